@@ -113,6 +113,8 @@ struct Chain {
 #[derive(Debug, Default)]
 pub(crate) struct Census {
     chains: BTreeMap<Key, Chain>,
+    /// Keys that have lost a majority of their replicas. A recovery may undo their chosen states.
+    pub(crate) damaged: BTreeSet<Key>,
     pub(crate) violations: Vec<Violation>,
 }
 
@@ -173,6 +175,8 @@ impl Census {
     }
 
     fn blame(&mut self, key: Key, wrong: Option<Wrong>) {
+        let is_local = |wrong: &Wrong| [BALLOT_TWICE, WENT_BACK, FORGOTTEN, ANSWERED_EARLY].contains(&wrong.kind);
+        let wrong = wrong.filter(|wrong| is_local(wrong) || !self.damaged.contains(&key));
         if let Some(Wrong { kind, words }) = wrong.filter(|_| self.violations.len() < VIOLATIONS_MAX) {
             self.violations.push(Violation::new(kind, format_args!("key {key}: {words}")));
         }

@@ -12,6 +12,7 @@ use quorate_protocol::api::failure::{Failure, Outcome, Reason};
 use quorate_protocol::api::message::{
     ChangeReply, Changed, OutcomeReply, OutcomeRequest, ReadReply, WriteContext, WriteReply, WriteRequest,
 };
+use quorate_protocol::client::cluster_time::TimeEstimate;
 use quorate_protocol::client::op_ids::{CONFIRM_MICROS, RequestSlots};
 use quorate_protocol::client::retry::{
     Alone, AttemptOptions, Attempts, ClientEffect, ClientInput, ClientTimer, GaveUp, Nature, Sending, Trouble,
@@ -25,6 +26,7 @@ use quorate_ring::NodeId;
 pub(crate) use self::workload::{Doing, Ended, Intent, Unsettled};
 use self::workload::{Known, LOCK};
 use crate::call::{Call, Caller, Mutation, Reply, Request, opened, values};
+use crate::clock::wall_ms;
 use crate::driver::WALL_BEGIN_MS;
 use crate::message::{Address, BUCKET, Key};
 use crate::options::{Options, Traffic};
@@ -110,6 +112,8 @@ enum Batched {
 pub(crate) struct Client {
     id: u8,
     pub(crate) skew_ms: i64,
+    /// Only the workload `clock` feeds it. Elsewhere nodes must cope with the wrong clocks of older clients.
+    pub(crate) time: TimeEstimate,
     lanes: RequestSlots,
     random: Random,
     /// The context seen per key, if this client keeps a session.
@@ -137,6 +141,7 @@ impl Client {
         Self {
             id,
             skew_ms: 0,
+            time: TimeEstimate::default(),
             lanes: RequestSlots::new(ClientId(u128::from(id)), options.core),
             random,
             session: keeps_session.then(BTreeMap::new),
@@ -187,14 +192,19 @@ impl Client {
         env.actions.push(ClientAction::Alarm(env.now.after(wait), ClientAlarm::Next));
     }
 
+    /// The time of day, as this client tells it.
+    pub(crate) fn now_ms(&mut self, now: Tick) -> u64 {
+        self.time.now_ms(now, wall_ms(now, self.skew_ms))
+    }
+
     /// Begins an operation.
     pub(crate) fn begin(&mut self, env: &mut ClientEnv<'_>, mut intent: Intent) {
         assert!(self.underway.is_none(), "a client does one operation at a time");
         self.count += 1;
         let number = self.count;
-        let wall = (WALL_BEGIN_MS + env.now.0 / 1_000).saturating_add_signed(self.skew_ms);
+        let wall = self.now_ms(env.now);
         // What is done to look after the run itself, which names a node or its own client, is to stay.
-        if env.options.traffic == Traffic::Expiry && self.id <= env.options.clients && env.via.is_empty() {
+        if env.options.has_expiry() && self.id <= env.options.clients && env.via.is_empty() {
             self.let_expire(&mut intent, env.options, wall);
         }
         let op = match &intent.what {

@@ -2,6 +2,7 @@
 
 use quorate_protocol::Tick;
 
+use crate::driver::WALL_BEGIN_MS;
 use crate::random::Random;
 
 const MILLION: u64 = 1_000_000;
@@ -30,6 +31,11 @@ impl Monotonic {
     pub(crate) fn when(self, shown: Tick) -> Tick {
         Tick((shown.0.saturating_sub(self.ahead_micros) * MILLION).div_ceil(self.rate))
     }
+}
+
+/// What a wall clock that is ahead by `skew_ms` shows at a tick of the run.
+pub(crate) fn wall_ms(now: Tick, skew_ms: i64) -> u64 {
+    (WALL_BEGIN_MS + now.0 / 1_000).saturating_add_signed(skew_ms)
 }
 
 #[cfg(test)]

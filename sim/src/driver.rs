@@ -352,6 +352,11 @@ impl Node {
         });
     }
 
+    /// Applies the layout of a member, as a start with `--join` does.
+    pub(crate) fn learn(&mut self, newer: Arc<Layout>) {
+        self.spawn(async move |node| drop(layout::learn(node, &newer).await));
+    }
+
     /// Somebody wants this layout next.
     pub(crate) fn want(&mut self, next: Layout) {
         self.spawn(async move |node| drop(layout::agree(node, Some(&next)).await));
@@ -411,7 +416,13 @@ impl Node {
 
     /// The wall clock of this node.
     fn wall_ms(&self, env: &Env<'_>) -> u64 {
-        (WALL_BEGIN_MS + env.run.0 / 1_000).saturating_add_signed(self.skew_ms)
+        crate::clock::wall_ms(env.run, self.skew_ms)
+    }
+
+    /// What its process tells a client of the cluster time, at this tick of the run.
+    pub(crate) fn time_bounds(&self, run: Tick) -> Option<(u64, u64)> {
+        let now = Moment { tick: self.clock.shows(run), wall_ms: crate::clock::wall_ms(run, self.skew_ms) };
+        self.process.executor.as_ref()?.node.time_bounds_at(now)
     }
 
     /// What its clocks show.
@@ -499,7 +510,11 @@ impl Node {
                 let Address::Node(from) = message.from else { return };
                 self.change_vouching(env, |vouching| vouching.heard(from, false));
             }
-            Payload::NotYou { .. } => {}
+            Payload::AskTime(sent) => self
+                .time_bounds(env.run)
+                .into_iter()
+                .for_each(|it| self.send(env, message.from, Payload::Time(sent, it))),
+            Payload::NotYou { .. } | Payload::Time(..) => {}
             Payload::Question(ticket, question) => match refusal {
                 Some(refusal) => {
                     self.send(env, message.from, Payload::Response(ticket, TaskResponse::Refused(refusal)))

@@ -216,6 +216,10 @@ pub(crate) enum Payload {
     NotYou {
         yours: Identity,
     },
+    /// From a client, at this tick: what is the cluster time?
+    AskTime(Tick),
+    /// To that client: the earliest and the latest time of day.
+    Time(Tick, (u64, u64)),
 }
 
 impl Payload {
@@ -310,6 +314,8 @@ impl fmt::Display for Payload {
                 news.keys.iter().try_for_each(|key| write!(f, " {}", Key::named(key)))?;
                 if news.is_all { Ok(()) } else { f.write_str(" and perhaps others") }
             }
+            Self::AskTime(_) => f.write_str("time?"),
+            Self::Time(_, (earliest_ms, latest_ms)) => write!(f, "time {earliest_ms} to {latest_ms}"),
             Self::Vouch => f.write_str("accepts you"),
             Self::NotYou { yours } => write!(f, "you lack what {} had", yours.node),
         }

@@ -165,25 +165,31 @@ impl Options {
         let traffic = limits.traffic.unwrap_or_else(|| Traffic::draw(seed));
         // Only clients tell these two apart.
         let traffic = if traffic == Traffic::Batch { Traffic::Eventual } else { traffic };
+        let (nodes, replicas) = if traffic == Traffic::Clock { (3, 3) } else { (nodes, replicas) };
         let awkward = awkward(seed, traffic, &mut random);
         let keys = keys::draw(seed, traffic, replicas);
         let keys_max = usize::from(limits.keys.unwrap_or(u8::MAX)).max(1);
         let mut faults = faults(seed, replicas, &limits.without);
         let has_moves = traffic.has_moves(seed);
-        let has_ring = traffic == Traffic::Upgrade || (has_moves && Random::of(seed, "has ring").chance(RING_PERMILLE));
+        let has_ring = matches!(traffic, Traffic::Upgrade | Traffic::Recovery)
+            || (has_moves && Random::of(seed, "has ring").chance(RING_PERMILLE));
         // Each key has a partition, and a ring has a power of two of them.
         let keys_max = if has_ring { 1 << keys_max.min(keys.len()).ilog2() } else { keys_max };
         if has_moves {
             // There are layouts of which nodes have truly not heard.
             faults.remove(&FaultKind::EpochLag);
         }
-        if traffic == Traffic::Upgrade {
-            // Its operator loses disks, as often as the cluster can bear.
+        if matches!(traffic, Traffic::Upgrade | Traffic::Recovery | Traffic::Clock) {
+            // The first two lose disks by plans of their own. The last needs all three clocks.
             faults.retain(|kind| !matches!(kind, FaultKind::FlippedBits | FaultKind::DiskLoss | FaultKind::OldCopy));
         }
         if traffic == Traffic::Expiry {
             // Nobody can say when a value expires on a clock that jumps by seconds.
             faults.remove(&FaultKind::ClockJump);
+        }
+        if traffic == Traffic::Clock {
+            // The run sets its clocks wrong by itself.
+            faults.remove(&FaultKind::Skew);
         }
         if traffic.only_counts(seed) {
             let racing = [FaultKind::Crash, FaultKind::Loss, FaultKind::Delay, FaultKind::Reset];
@@ -217,6 +223,17 @@ impl Options {
             return Beginning::Newest;
         }
         self.random_of("beginning", 0).pick(&[Beginning::Old, Beginning::Old, Beginning::Newest, Beginning::Empty])
+    }
+
+    /// Whether a fault may restart a node. The node then goes by its own clock until it has heard two peers.
+    pub(crate) fn has_restarts(&self) -> bool {
+        let restarting = [FaultKind::Crash, FaultKind::Blackout, FaultKind::Restart, FaultKind::DiskFull];
+        restarting.iter().any(|kind| self.faults.contains(kind))
+    }
+
+    /// Whether clients let values expire.
+    pub(crate) fn has_expiry(&self) -> bool {
+        self.traffic == Traffic::Expiry || (self.traffic == Traffic::Clock && !self.has_restarts())
     }
 
     /// The randomness of one of several that share a purpose.
@@ -307,7 +324,7 @@ fn node(seed: u64, traffic: Traffic) -> NodeOptions {
         resend_micros: random.pick(&[5_000, 50_000, 300_000]).max(sync_micros_max / 4),
         late_micros: random.pick(&[0, 20_000_000]),
         drift_ppm_max: Random::of(seed, "drift").pick(&[20, 1_000, DRIFT_PPM_MAX]),
-        compares: matches!(traffic, Traffic::Repair | Traffic::Expiry)
+        compares: matches!(traffic, Traffic::Repair | Traffic::Expiry | Traffic::Clock)
             || traffic.has_moves(seed)
             || Random::of(seed, "comparison").chance(500),
         takes_turns: Random::of(seed, "turns").chance(50),
@@ -326,7 +343,12 @@ fn client(seed: u64, traffic: Traffic, node: &NodeOptions) -> ClientOptions {
     ClientOptions {
         deadline_micros: deadline_micros.max(node.sync_micros_max * syncs),
         silence_micros: if is_patient { silence_micros.max(node.sync_micros_max * 3) } else { silence_micros },
-        burst_permille: random.pick(&[300, 600, 900]),
+        // Without bursts the operations last until a recovery is over, or clients have asked for the time again.
+        burst_permille: random.pick(if matches!(traffic, Traffic::Recovery | Traffic::Clock) {
+            &[0, 0, 300]
+        } else {
+            &[300, 600, 900]
+        }),
         session_permille: random.pick(&[0, 500, 1_000]),
         stranger_permille: random.pick(&[50, 150, 500]),
         wander_permille: random.pick(&[50, 300, 1_000]),

@@ -264,6 +264,20 @@ impl Recorder {
         sightings
     }
 
+    /// Takes a key out of the history. Its operations keep their indices, as reads that have failed.
+    pub(crate) fn forget(&mut self, key: Key) {
+        self.dots.remove(&key);
+        let key = self.key(key);
+        let History { operations, finals, .. } = &mut self.history;
+        for it in operations.iter_mut().filter(|operation| operation.key == key) {
+            (it.action, it.outcome, it.detail) = (Action::Read { seen: None }, Outcome::Fail, None);
+            it.end.get_or_insert(it.call);
+        }
+        finals.retain(|state| state.key != key);
+        self.not_in_session.retain(|(index, _)| operations[*index].key != key);
+        self.lost.retain(|index| operations[*index].key != key);
+    }
+
     /// What a replica holds at the end.
     pub(crate) fn hold(&mut self, replica: &str, key: Key, siblings: &Siblings) {
         let versions = siblings

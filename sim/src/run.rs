@@ -121,6 +121,9 @@ fn play(world: &mut World, violations: &mut Vec<Violation>, facts: &mut Facts) {
     world.end_scans();
     violations.extend(handed_off(world));
     violations.extend(healed(world));
+    if world.options.traffic == Traffic::Recovery {
+        violations.extend(world.check_recovery());
+    }
     violations.extend(liveness(world));
     violations.extend(served_everywhere(world));
     violations.extend(drain(world));
@@ -133,6 +136,7 @@ fn play(world: &mut World, violations: &mut Vec<Violation>, facts: &mut Facts) {
     violations.extend(decided(world));
     record_finals(world);
     world.recorder.resolve_increments(&world.census);
+    violations.extend(world.check_and_forget_damaged_keys());
     let options = world.options.clone();
     let judged = judge(&options, &mut world.recorder, quiet);
     *facts = judged.facts;
@@ -148,6 +152,9 @@ fn play(world: &mut World, violations: &mut Vec<Violation>, facts: &mut Facts) {
 
 fn chaos(world: &mut World) {
     world.run_until(Tick(SETTLE_MICROS / 3));
+    if world.options.traffic == Traffic::Clock {
+        world.set_clocks_wrong();
+    }
     let begin = world.now;
     let (chaos_micros, operations) = (world.options.chaos_micros, world.options.operations);
     let nodes: Vec<NodeId> = world.nodes.keys().copied().collect();
@@ -169,6 +176,7 @@ fn chaos(world: &mut World) {
     match world.options.traffic {
         Traffic::Scan => world.scan_until(end),
         Traffic::Watch => world.follow(),
+        Traffic::Recovery => world.plan_disaster(begin, chaos_micros),
         _ => {}
     }
     world.run_until(end);

@@ -9,10 +9,12 @@
 
 mod agenda;
 mod bootstrap;
+mod cluster_time;
 mod crash_point;
 mod fault;
 mod moves;
 mod operator;
+mod recovery;
 mod scans;
 mod tellers;
 mod upgrade;
@@ -37,6 +39,7 @@ use quorate_ring::{Member, NodeId, Partitions, PlacementTable, PreferenceList, R
 
 use self::agenda::Agenda;
 use self::crash_point::CrashPoint;
+use self::recovery::Disaster;
 use self::scans::Scans;
 use self::tellers::Tellers;
 use self::watch::Follower;
@@ -79,6 +82,10 @@ enum Event {
     Move,
     /// The operator starts nodes that have joined, and stops those that have left.
     Members,
+    /// Several nodes are lost for good.
+    Disaster,
+    /// The operator looks whether the cluster needs a recovery.
+    Recover,
     /// The operator upgrades.
     Upgrade(upgrade::Act),
     /// The process of a node without a data directory asks the others again, if it still runs.
@@ -142,6 +149,7 @@ pub(crate) struct World {
     pub(crate) recorder: Recorder,
     pub(crate) census: Census,
     pub(crate) tally: Tally,
+    disaster: Disaster,
     scans: Scans,
     follower: Follower,
     tellers: Tellers,
@@ -197,6 +205,7 @@ impl World {
             recorder: Recorder::default(),
             census: Census::default(),
             tally: Tally::default(),
+            disaster: Disaster::default(),
             scans: Scans::default(),
             follower: Follower::default(),
             tellers: Tellers::default(),
@@ -243,7 +252,8 @@ impl World {
     }
 
     /// Schedules a fault.
-    pub(crate) fn plan(&mut self, at: Tick, kind: FaultKind, strike: Strike) {
+    pub(crate) fn plan(&mut self, at: Tick, kind: FaultKind, mut strike: Strike) {
+        self.spare_right_clocks(&mut strike.fault);
         self.schedule(at, Event::Fault(kind, strike));
     }
 
@@ -271,6 +281,8 @@ impl World {
             Event::Fault(kind, strike) => self.strike(kind, &strike),
             Event::Move => self.move_some_keys(),
             Event::Members => self.start_and_stop_nodes(),
+            Event::Disaster => self.destroy_nodes(),
+            Event::Recover => self.recover(),
             Event::Upgrade(act) => self.act(act),
             Event::Bootstrap { node, claim } => self.bootstrap(node, claim),
             Event::Scan { scanner, asked } => self.scan_on(scanner, asked),
@@ -329,10 +341,13 @@ impl World {
             Payload::Answer { call, answer } => match call.by {
                 Caller::Teller => return self.tell((client, call.operation), Some(*answer)),
                 Caller::Scanner(scanner) => return self.has_page((scanner, call.operation), *answer),
-                Caller::Client | Caller::Node(_) => (call, answer.map_err(Trouble::Failed)),
+                Caller::Client | Caller::Node(_) => {
+                    (call, answer.inspect_err(|it| self.check_refusal(message.from, it)).map_err(Trouble::Failed))
+                }
             },
             Payload::NobodyThere { call } => (call, Err(Trouble::NotSent)),
             Payload::CallLost { call } => (call, Err(Trouble::Lost)),
+            Payload::Time(sent, bounds) => return self.hear_time(client, sent, bounds),
             Payload::Watching(said) => return self.hear_news(message.from, said),
             _ => return,
         };
@@ -387,6 +402,9 @@ impl World {
 
     /// Lets a client begin an operation, at these coordinators if any are named.
     pub(crate) fn begin(&mut self, client: u8, via: Vec<NodeId>, intent: Intent) {
+        if self.options.traffic == Traffic::Clock {
+            self.read_time(client);
+        }
         self.with_client(client, via, |machine, env| machine.begin(env, intent));
     }
 
@@ -411,6 +429,7 @@ impl World {
             let machine = self.nodes.remove(&node).expect("nodes stay");
             self.nodes.insert(node, machine.poll(&mut env));
         }
+        self.notice_recovery(self.nodes[&node].layout().epoch());
         let reached = self.reached_crash_point(node, &mut actions);
         for action in actions.drain(..) {
             match action {
@@ -473,6 +492,7 @@ impl World {
         };
         if let Some(chosen) = self.census.note(node, key, &is_majority, sight) {
             self.trace.say(self.now, format_args!("{key} version {} is chosen", chosen.token()));
+            self.check_next_dots(key, &chosen);
             if key == Key::REGISTER {
                 return self.chosen(&chosen);
             }
@@ -613,6 +633,8 @@ impl World {
             | Event::Client { .. }
             | Event::Scan { .. }
             | Event::Follow { .. }
+            | Event::Disaster
+            | Event::Recover
             | Event::Teller(_)
             | Event::ReadFollowed => false,
         };

@@ -94,6 +94,27 @@ fn a_cluster_is_upgraded_and_nodes_are_rebuilt_while_clients_work() {
     }
 }
 
+/// Keys with a majority lose nothing. The others keep what is left, and are served again.
+#[test]
+fn a_cluster_recovers_from_the_loss_of_most_copies_while_clients_work() {
+    hold(Traffic::Recovery, SEEDS / 2);
+    let is_partial = |line: &str| !line.contains(" 0 keys are whole") && !line.contains(" 0 are damaged");
+    assert!(some_run_has(Traffic::Recovery, |line| line.contains("recovers:") && is_partial(line)));
+    assert!(some_run_has(Traffic::Recovery, |line| line.contains("recovers:") && !line.contains(" 0 have no copy")));
+}
+
+#[test]
+fn one_wrong_clock_of_three_changes_no_answer() {
+    hold(Traffic::Clock, SEEDS / 2);
+    assert!(some_run_has(Traffic::Clock, |line| line.contains("-> c2 time ")));
+}
+
+/// Whether the trace of one of the first seeds has such a line.
+fn some_run_has(traffic: Traffic, is_wanted: impl Fn(&str) -> bool) -> bool {
+    let limits = Limits { traffic: Some(traffic), ..Limits::default() };
+    (1..=100).any(|seed| simulate(&Options::draw(seed, limits.clone()), true).trace.iter().any(|line| is_wanted(line)))
+}
+
 /// Every key that is there all along is found once and in order, whoever fails or moves meanwhile.
 #[test]
 fn scans_find_every_key_while_others_write() {

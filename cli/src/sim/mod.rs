@@ -101,6 +101,8 @@ pub(crate) struct Sim {
     /// follows all keys.
     /// transactions: keys that are read and changed together. log: a log with its chunks, and a consumer.
     /// types: collections and counters, changed at all levels. batch: as eventual, but each write is one of a batch.
+    /// upgrade: nodes of two releases. recovery: several nodes are lost for good. clock: one node of three and all
+    /// clients have wrong clocks.
     #[arg(long, value_name = "KIND", value_parser = one_of(Traffic::ALL), hide_possible_values = true)]
     workload: Option<Traffic>,
 

@@ -100,7 +100,12 @@ impl<E: Env> Node<E> {
 
     /// The earliest and latest time of day, for clients. This machine's clock alone counts only in a cluster of one.
     pub fn time_bounds(&self) -> Option<(u64, u64)> {
-        let (clock, now) = (self.clock(), self.moment());
+        self.time_bounds_at(self.moment())
+    }
+
+    /// [`Node::time_bounds`] when this machine's clocks show `now`.
+    pub fn time_bounds_at(&self, now: Moment) -> Option<(u64, u64)> {
+        let clock = self.clock();
         (clock.has_heard() || self.layout().members().len() == 1)
             .then(|| (clock.earliest_ms(now), clock.latest_ms(now)))
     }

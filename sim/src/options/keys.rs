@@ -44,6 +44,10 @@ pub enum Traffic {
     /// As `Membership`, while nodes of two releases restart, the upgrade is finalised, and nodes with empty data
     /// directories found, join and are rebuilt.
     Upgrade,
+    /// As `Membership`, until several nodes are lost for good and the operator runs `quorate node recover`.
+    Recovery,
+    /// Keys of every kind on three nodes. One node and all clients have wrong clocks; clients use the cluster time.
+    Clock,
 }
 
 impl Traffic {
@@ -64,6 +68,8 @@ impl Traffic {
         Self::Types,
         Self::Batch,
         Self::Upgrade,
+        Self::Recovery,
+        Self::Clock,
     ];
 
     /// Draws the traffic of a run: those from `Repair` on have to be asked for.
@@ -73,7 +79,10 @@ impl Traffic {
 
     /// Whether keys move in the run of a seed. They do in some runs of every kind.
     pub(crate) fn has_moves(self, seed: u64) -> bool {
-        matches!(self, Self::Membership | Self::Scan | Self::Lock | Self::Watch | Self::Upgrade)
+        if self == Self::Clock {
+            return false;
+        }
+        matches!(self, Self::Membership | Self::Scan | Self::Lock | Self::Watch | Self::Upgrade | Self::Recovery)
             || Random::of(seed, "has moves").chance(if self.has_tellers() { 300 } else { MOVES_PERMILLE })
     }
 
@@ -127,7 +136,7 @@ impl Traffic {
     pub(super) fn chaos_micros(self) -> u64 {
         match self {
             Self::Eventual => 40_000_000,
-            Self::Linearizable | Self::Once | Self::Upgrade => 24_000_000,
+            Self::Linearizable | Self::Once | Self::Upgrade | Self::Recovery | Self::Clock => 24_000_000,
             _ => 12_000_000,
         }
     }
@@ -138,7 +147,7 @@ impl Traffic {
             Self::Eventual | Self::Linearizable | Self::Once => super::OPERATIONS,
             Self::Transactions | Self::Log => 70,
             Self::Types if self.only_counts(seed) => super::OPERATIONS,
-            Self::Types => 120,
+            Self::Types | Self::Recovery => 120,
             _ => MIXED_OPERATIONS * u32::try_from(keys).expect("few keys"),
         }
     }
@@ -213,6 +222,7 @@ pub(super) fn draw(seed: u64, traffic: Traffic, replicas: u8) -> Vec<KeyOptions>
         Traffic::Linearizable | Traffic::Once => &[1, 1, 2, 3],
         Traffic::Transactions => &[2, 2, 3, 4, 4, 6],
         Traffic::Log => &[8, 8, 8, 16],
+        Traffic::Recovery => &[1, 2, 4, 8],
         Traffic::Types => &[1, 1, 2],
         _ => &[4, 6, 8, 10],
     };
@@ -249,9 +259,13 @@ fn key(random: &mut Random, traffic: Traffic, replicas: u8, has_moves: bool) -> 
         Traffic::Mixed => random.pick(&[Workload::Mixed, Workload::Mixed, Workload::Mixed, Workload::Chain]),
         Traffic::Once => random.pick(&[Workload::Increment, Workload::Increment, Workload::Chain]),
         Traffic::Scan => random.pick(&[Workload::Register, Workload::Resolved, Workload::Siblings]),
-        Traffic::Repair | Traffic::Membership | Traffic::Expiry | Traffic::Watch | Traffic::Upgrade => {
-            random.pick(&[Workload::Register, Workload::Resolved, Workload::Mixed, Workload::Chain])
-        }
+        Traffic::Repair
+        | Traffic::Membership
+        | Traffic::Expiry
+        | Traffic::Watch
+        | Traffic::Upgrade
+        | Traffic::Recovery
+        | Traffic::Clock => random.pick(&[Workload::Register, Workload::Resolved, Workload::Mixed, Workload::Chain]),
     };
     let levels = match workload {
         // What fewer than a majority have acknowledged may be missed for a while after a move.

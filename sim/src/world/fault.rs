@@ -304,7 +304,7 @@ impl World {
     }
 
     /// What only this node held is gone: nobody can be blamed for missing it.
-    fn lose(&mut self, node: NodeId) {
+    pub(super) fn lose(&mut self, node: NodeId) {
         self.node(node).has_lost = true;
         let others: Vec<&Image> = self
             .nodes

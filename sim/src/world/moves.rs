@@ -98,7 +98,8 @@ impl World {
 
     /// Data is gone if one home loses it and the other's disk is lost too.
     fn is_lossless(&self) -> bool {
-        self.options.traffic != Traffic::Upgrade && !LOSES_DISKS.iter().any(|kind| self.options.faults.contains(kind))
+        !matches!(self.options.traffic, Traffic::Upgrade | Traffic::Recovery)
+            && !LOSES_DISKS.iter().any(|kind| self.options.faults.contains(kind))
     }
 
     /// The layout in which one node gives away all that it holds, or takes some of all that it lacks.
@@ -154,6 +155,16 @@ impl World {
     /// A state of the register was chosen.
     pub(super) fn chosen(&mut self, state: &PaxosState) {
         let Some(layout) = register::layout(state).expect("a layout can be read") else { return };
+        self.adopt(layout);
+    }
+
+    /// Nodes may act by this layout from now on.
+    pub(super) fn adopt(&mut self, layout: Layout) {
+        if self.options.traffic == Traffic::Recovery && layout.epoch() < self.layout().epoch() {
+            // A recovery has overtaken it. A register that has lost its majority may even choose a ring epoch again.
+            self.layouts.entry(layout.epoch()).or_insert_with(|| Arc::new(layout));
+            return;
+        }
         match self.layouts.get(&layout.epoch()) {
             Some(known) if **known == layout => return,
             Some(_) => return self.blame(format_args!("two layouts were chosen for ring epoch {}", layout.epoch().0)),
