@@ -70,13 +70,18 @@ impl Layout {
         if let Some(node) = lost.iter().copied().find(|node| !self.members.contains_key(node)) {
             return Err(MemberRefusal::NoMember { node });
         }
-        // A move of the register cannot be given up without its new replicas.
-        let register = &self.of(Group::OF_LAYOUT).homes;
-        let can_agree = Needed::majority(register).is_met(register, |node| !self.is_lost(node, lost));
         // After a start a node waits for a majority of the members, also of those that hold nothing.
         let count_left = |lost| self.members.keys().filter(|node| !self.is_lost(**node, lost)).count();
         let nobody = BTreeSet::new();
         let can_start = 2 * count_left(lost) > count_left(&nobody);
+        // A new data directory waits for a majority of the other members. Without that, a new member may never vote.
+        let new_can_start = 2 * count_left(lost) > count_left(&nobody) + 1;
+        let is_new = |node| self.members_before.as_ref().is_some_and(|before| !before.contains_key(&node));
+        // A move of the register cannot be given up without its new replicas.
+        let register = &self.of(Group::OF_LAYOUT).homes;
+        let may_wait = |node| !new_can_start && is_new(node) && !register.old().contains(node);
+        let can_agree =
+            Needed::majority(register).is_met(register, |node| !self.is_lost(node, lost) && !may_wait(node));
         let is_whole = |(group, placed)| !self.is_used(group) || self.has_majority(placed, lost);
         if can_agree && can_start && self.iter().all(is_whole) {
             return Err(MemberRefusal::MostAreLeft);
