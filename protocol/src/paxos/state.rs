@@ -46,6 +46,10 @@ use crate::version::context::{Actor, Dot};
 use crate::version::hlc::Hlc;
 use crate::version::siblings::{Body, Siblings, Writer};
 
+/// A disaster recovery raises the ring epoch by a random 32-bit number. That exceeds this in all but one of four
+/// million cases.
+const RECOVERY_EPOCHS_MIN: u64 = 1_000;
+
 /// A Paxos state's version. Grows with every change of the key, also across delete and re-creation: a fencing token.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Token {
@@ -286,9 +290,9 @@ impl PaxosState {
     pub fn absorb(&self, eventual: &Siblings, ballot: Ballot) -> Self {
         let mut next = self.clone();
         if next.siblings.merge(eventual) {
-            // A disaster recovery, which raises the ring epoch, may have gone back to an older state. A write that
-            // reused the dot of a lost state would count as replaced.
-            if ballot.epoch > self.inc.epoch {
+            // A disaster recovery may have gone back to an older state. A write that reused the dot of a lost state
+            // would count as replaced. Without a recovery, skipping dots could only hide a bug.
+            if ballot.epoch.0.saturating_sub(self.inc.epoch.0) > RECOVERY_EPOCHS_MIN {
                 let own = eventual.context().spans().filter(|(first, _)| first.actor == Actor::Chain(self.inc));
                 next.seq = own.map(|(_, last)| last).fold(self.seq, u64::max);
             }
@@ -715,7 +719,7 @@ mod tests {
         let put = |value| Change::Write(Body::Value(bytes(value)));
         let stale = applied(&PaxosState::default(), &put("old"), 1);
         let mut view = (2..6).fold(stale.clone(), |it, counter| applied(&it, &put("lost"), counter)).siblings;
-        let absorbed = stale.absorb(&view, Ballot { epoch: RingEpoch(9), ..author(6).ballot });
+        let absorbed = stale.absorb(&view, Ballot { epoch: RingEpoch(9_000), ..author(6).ballot });
         view.merge(&applied(&absorbed, &put("new"), 6).siblings);
         assert_eq!(shown(&PaxosState { siblings: view, ..stale }), [b"new"]);
     }
