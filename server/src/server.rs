@@ -425,6 +425,7 @@ fn store_options(config: &Config, shares: Shares, rules: Options) -> StoreOption
         memtable_bytes: bytes(config.store.write_buffer),
         pending_writes_max: config.store.commit_queue_max,
         batch_writes_max: config.store.commit_batch_max,
+        compact_after: Duration::from_secs(60),
         rules,
         ..StoreOptions::default()
     }

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use quorate_checker::history::Outcome;
 use quorate_sim::campaign::{Campaign, ENOUGH_SEEDS, Tally};
-use quorate_sim::options::{Limits, Options};
+use quorate_sim::options::{Limits, Options, Traffic};
 use quorate_sim::run::{Report, simulate};
 use serde::Serialize;
 
@@ -96,8 +96,10 @@ impl Plan {
             doubts.extend(campaign.missing_faults().iter().map(|kind| format!("the fault {kind} never took effect")));
         }
         let permille = campaign.success_permille();
-        if campaign.seeds >= SUCCESS_SEEDS_MIN && permille < SUCCESS_PERMILLE_MIN {
-            doubts.push(format!("only {permille} of 1000 operations succeeded; {SUCCESS_PERMILLE_MIN} are wanted"));
+        // Until a recovery most copies are lost, and clients must fail.
+        let wanted = SUCCESS_PERMILLE_MIN / if self.limits.traffic == Some(Traffic::Recovery) { 5 } else { 1 };
+        if campaign.seeds >= SUCCESS_SEEDS_MIN && permille < wanted {
+            doubts.push(format!("only {permille} of 1000 operations succeeded; {wanted} are wanted"));
         }
         doubts
     }

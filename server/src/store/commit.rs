@@ -98,7 +98,7 @@ impl Tally {
 
 /// Starts the committing thread. It ends when the queue is closed and empty, or the disk full.
 pub(super) fn start(shared: Arc<Shared>) -> std::io::Result<JoinHandle<()>> {
-    shared.database.begin_compactions();
+    shared.database.begin_compactions_if_due(Duration::ZERO, 0);
     thread::Builder::new().name("group-commit".to_owned()).spawn(move || {
         let _guard = AbortOnPanic;
         let (mut gather_until, mut retry_after) = (Instant::now(), RETRY_AFTER_MIN);

@@ -446,6 +446,11 @@ impl Engine {
         self.measure(properties::BACKGROUND_ERRORS)
     }
 
+    /// The table files of records that no compaction has merged yet.
+    pub(super) fn level_zero_files(&self) -> u64 {
+        self.measure(&properties::num_files_at_level(0))
+    }
+
     /// A property of the whole database.
     fn measure(&self, property: &properties::PropName) -> u64 {
         self.db.property_int_value(property).ok().flatten().unwrap_or(0)

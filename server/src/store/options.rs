@@ -1,6 +1,7 @@
 //! What an operator may tune about the store, with the motive of every default.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_protocol::membership::layout::Layout;
 
@@ -30,6 +31,8 @@ pub struct StoreOptions {
     pub batch_bytes_max: usize,
     /// Most bytes of the disk that are kept free for deletes and compactions, if any. Table files are sized to fit.
     pub reserve_bytes_max: Option<u64>,
+    /// How long after a start compactions wait, unless writes need them sooner.
+    pub compact_after: Duration,
     /// Rules that it was told to break.
     pub rules: quorate_protocol::Options,
     /// The layout with which a new data directory is made. It gives the format, and the node's generation.
@@ -49,6 +52,7 @@ impl Default for StoreOptions {
             batch_writes_max: 4_096,
             batch_bytes_max: 4 << 20,
             reserve_bytes_max: None,
+            compact_after: Duration::ZERO,
             rules: quorate_protocol::Options::default(),
             first_layout: None,
         }

@@ -35,8 +35,11 @@ impl Upkeep {
         measure(shared);
         self.repeat("disk-space", shared, measure)?;
         self.repeat("store-index", shared, index::keep_complete)?;
-        let mut jobs = Jobs::default();
-        self.repeat("store-upkeep", shared, move |shared| jobs.run(shared))
+        let (mut jobs, began) = (Jobs::default(), Instant::now());
+        self.repeat("store-upkeep", shared, move |shared| {
+            shared.database.begin_compactions_if_due(began.elapsed(), shared.tally.read().bytes);
+            jobs.run(shared);
+        })
     }
 
     fn repeat(

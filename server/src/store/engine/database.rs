@@ -65,6 +65,8 @@ pub(crate) struct Database {
     path: Option<PathBuf>,
     options: StoreOptions,
     compacts: AtomicBool,
+    /// The wait after the start is over.
+    has_begun: AtomicBool,
     /// An error has shown damage, and the search for the file is pending.
     suspects: AtomicBool,
     /// Errors in the background that the open database does not count.
@@ -113,10 +115,10 @@ impl Database {
         let damages = Damages::default();
         damages.note_lost(path.as_deref().map(lost::read).transpose()?.unwrap_or_default());
         path.as_deref().map_or(Ok(()), tables::remove_scratch)?;
-        let (own, compacts) = (Mutex::new(engine.own()?), AtomicBool::new(false));
+        let (own, compacts) = (Mutex::new(engine.own()?), AtomicBool::new(true));
         let engine = ArcSwapOption::from_pointee(engine);
-        let (suspects, earlier_errors) = Default::default();
-        Ok(Self { engine, path, options: options.clone(), compacts, suspects, earlier_errors, own, damages })
+        let (has_begun, suspects, earlier_errors) = Default::default();
+        Ok(Self { engine, path, options: options.clone(), compacts, has_begun, suspects, earlier_errors, own, damages })
     }
 
     /// Saves a copy of the node metadata beside the database, before the store closes.
@@ -146,6 +148,21 @@ impl Database {
         self.compacts.store(true, Ordering::Relaxed);
         if let Some(Err(error)) = self.engine.load().as_ref().map(|engine| engine.begin_compactions()) {
             tracing::warn!(%error, "table files are not compacted until the database is opened again");
+        }
+    }
+
+    /// The same, once after a start. Each stop or crash leaves a small table file, which may set off a compaction just
+    /// when the caches are empty and the node has to catch up. So they wait for a while, or for a memtable of writes.
+    pub(crate) fn begin_compactions_if_due(&self, passed: Duration, written_bytes: u64) {
+        const NEW_FILES_MAX: u64 = 8;
+        let is_due = || {
+            passed >= self.options.compact_after
+                || written_bytes >= self.options.memtable_bytes as u64
+                || self.open().is_ok_and(|engine| engine.level_zero_files() >= NEW_FILES_MAX)
+        };
+        if !self.has_begun.load(Ordering::Relaxed) && self.compacts() && is_due() {
+            self.has_begun.store(true, Ordering::Relaxed);
+            self.begin_compactions();
         }
     }
 

@@ -8,6 +8,7 @@ mod disk_full;
 mod frozen;
 mod group_commit;
 mod hints;
+mod index;
 mod memory;
 mod node_record;
 mod purged;
