@@ -164,8 +164,8 @@ pub trait Disk {
     fn remove_damaged_files(&self, parts: &[StoredPart]) -> impl Future<Output = Result<(), Refusal>>;
 }
 
-/// The calls of a disk that wait for no sync, so that [`Storage`](crate::replica::storage::Storage) can make them under its
-/// locks. The disk reports to it each record, wipe and node record that becomes durable.
+/// The calls of a disk that wait for no sync, so that [`Storage`](crate::replica::storage::Storage) can make them
+/// under its locks. The disk reports to it each record, wipe and node record that becomes durable.
 pub trait Tables {
     /// Why nothing was read or written.
     type Error: Into<Refusal> + From<Refusal>;

@@ -335,7 +335,7 @@ impl Node {
         for peer in self.node().peers.all() {
             self.spawn(async move |node| hints::deliver(node, &peer).await);
         }
-        if options.node.has_index {
+        if options.node.has_journal {
             self.spawn(async |node| storage::keep_checkpointing(node, JOURNAL_MIN).await);
         }
         if options.node.read_micros_max > 0 {

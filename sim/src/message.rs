@@ -360,7 +360,7 @@ fn show_question(question: &TaskRequest) -> String {
         TaskRequest::Store(layout) => format!("store {}", layout.epoch()),
         TaskRequest::MarkDirectory(version) => format!("mark your directory with version {version}"),
         TaskRequest::Stopping(_) => "is stopping".to_owned(),
-        TaskRequest::Prints(..) => "which keys does your index have?".to_owned(),
+        TaskRequest::Prints(..) => "keys?".to_owned(),
         TaskRequest::DiskLatency(micros) => format!("my disk takes {micros} us"),
         TaskRequest::Reached => "whom do you reach?".to_owned(),
     }
@@ -381,7 +381,7 @@ fn show_answer(answer: &TaskResponse) -> String {
             Err(failure) => format!("failed: {}, {}", failure.reason, failure.outcome),
         },
         TaskResponse::Prints(None) => "has no index".to_owned(),
-        TaskResponse::Prints(Some(page)) => format!("has {} keys in its index", page.entries.len()),
+        TaskResponse::Prints(Some(_)) => "keys".to_owned(),
         TaskResponse::Reached(members) => format!("reaches {}", list(members, NodeId::to_string)),
         TaskResponse::Usage(_) => "usage".to_owned(),
         TaskResponse::Sums(_) => "sums".to_owned(),

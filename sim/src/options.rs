@@ -87,7 +87,9 @@ pub(crate) struct NodeOptions {
     pub(crate) compares: bool,
     /// The window for large requests is so small that ordinary ones take turns.
     pub(crate) takes_turns: bool,
-    /// Disks keep Merkle trees, and have an index from version 19 on.
+    /// Disks keep the Merkle journal. Such a disk has an index too.
+    pub(crate) has_journal: bool,
+    /// Disks have an index from version 19 on.
     pub(crate) has_index: bool,
     /// The longest read of a record that is not in memory. With 0, all are in memory.
     pub(crate) read_micros_max: u64,
@@ -332,7 +334,8 @@ fn node(seed: u64, traffic: Traffic) -> NodeOptions {
             || traffic.has_moves(seed)
             || Random::of(seed, "comparison").chance(500),
         takes_turns: Random::of(seed, "turns").chance(50),
-        has_index: Random::of(seed, "index").chance(500),
+        has_journal: Random::of(seed, "index").chance(500),
+        has_index: Random::of(seed, "index").chance(750),
         read_micros_max: [500, 5_000, 50_000].get(Random::of(seed, "slow reads").index(12)).copied().unwrap_or(0),
     }
 }

@@ -82,7 +82,7 @@ impl Tables for DiskHost<'_> {
                 return Ok(self.disk.queue().last());
             }
             Write::Purged(purged, _) => Change::Purged(Box::new(purged.clone())),
-            Write::Tree(entry) if self.options.has_index => {
+            Write::Tree(entry) if self.options.has_journal => {
                 Change::Tree(WriteSeq(self.disk.queue().last().0 + 1), entry.to_vec())
             }
             Write::Checkpoint(seq) => Change::Checkpoint(seq),

@@ -45,7 +45,8 @@ pub(super) fn options(cast: &Cast) -> Options {
             answer_bytes_max: 2 * state_bytes_max,
         },
         node: NodeOptions {
-            has_index: false,
+            has_index: true,
+            has_journal: false,
             read_micros_max: 0,
             // The lowest draw is a tenth of it.
             sync_micros_max: 20_000,
