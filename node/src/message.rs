@@ -71,6 +71,8 @@ pub enum TaskRequest {
     Stopping(IncarnationId),
     /// Which members do you reach at their addresses?
     Reached,
+    /// Resolve the transactions that depend on the votes of this keyspace: it is closing.
+    Release(BucketId),
 }
 
 impl TaskRequest {
@@ -90,6 +92,7 @@ impl TaskRequest {
             | Self::Usage(_)
             | Self::Propose(_)
             | Self::Finished(_) => ProtocolVersion::V18,
+            Self::Release(_) => ProtocolVersion::V19,
             Self::Store(layout) => layout.version(),
             Self::MarkDirectory(_) | Self::Stopping(_) | Self::Reached => ProtocolVersion::V19,
         }

@@ -217,7 +217,7 @@ pub enum Refusal {
     /// The replica cannot read its record of the key, and so cannot say that it has none.
     #[error("has a damaged file where its record of the key may be")]
     Damaged,
-    /// The bucket is new, and the replica has not heard of it.
+    /// The bucket is new, and the replica has not heard of it. Or the request names a retired keyspace.
     #[error("does not know this bucket yet")]
     UnknownBucket,
 }

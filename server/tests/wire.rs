@@ -20,7 +20,8 @@ use quorate_protocol::client::watch::News;
 use quorate_protocol::membership::bootstrap::Presence;
 use quorate_protocol::membership::incarnation::{IncarnationId, Position, Since};
 use quorate_protocol::membership::layout::{
-    Group, Layout, LayoutChange, LayoutRefusal, MemberChange, Membership, Rebuild, Site, UpgradeBlocker,
+    Clear, ClearRefusal, Group, Layout, LayoutChange, LayoutRefusal, MemberChange, Membership, Rebuild, Site,
+    UpgradeBlocker,
 };
 use quorate_protocol::membership::protocol_version::Versions;
 use quorate_protocol::paxos::acceptor::Rejected;
@@ -459,6 +460,13 @@ fn the_bytes_of_version_19_are_frozen() {
     line(lines, "rebuild", &rebuild);
     line(lines, "not finalized", &LayoutRefusal::from(UpgradeBlocker::Down { node: NodeId(2) }));
     line(lines, "not rebuilt", &layout().changed(&rebuild).expect_err("it is of version 18"));
+    let clear = Clear { bucket: "default".parse().expect("a name"), keyspace: BucketId(0), removes: false };
+    let default = BucketProperties::new(clear.bucket.clone(), 1, WriteMode::Mixed);
+    let closed = finalized.clone().with_bucket(default).changed(&LayoutChange::Clear(clear.clone()));
+    line(lines, "cleared layout", &closed.expect("it exists").cleared(&clear, 300).expect("it is closing"));
+    line(lines, "clear", &LayoutChange::Clear(clear));
+    line(lines, "not cleared", &LayoutRefusal::from(ClearRefusal::NotBegun { node: NodeId(2) }));
+    line(lines, "release", &asked(TaskRequest::Release(BucketId(300))));
     line(lines, "discovery", &Hello::of_client(Some("shop"), Class::Discovery));
     line(lines, "presence", &HelloReply::Presence(Presence::of(&finalized, true, false)));
     line(lines, "time", &KeyValueRequest::Time {});

@@ -1,8 +1,9 @@
-//! `quorate bucket`: lists, creates and changes buckets while the cluster runs.
+//! `quorate bucket`: lists, creates, changes, clears and removes buckets while the cluster runs.
 
 use clap::{Args, Subcommand};
+use quorate_client::Client;
 use quorate_protocol::api::bucket::{BucketName, BucketProperties, Counts};
-use quorate_protocol::membership::layout::{BucketRefusal, Layout, LayoutChange, LayoutRefusal};
+use quorate_protocol::membership::layout::{BucketRefusal, Clear, Layout, LayoutChange, LayoutRefusal};
 use quorate_protocol::replica::record::WriteMode;
 use quorate_protocol::{BucketId, Level};
 use serde::Serialize;
@@ -11,7 +12,8 @@ use crate::args::globals::{Globals, Output, operator};
 use crate::error::CliError;
 use crate::error::exit::Exit;
 use crate::membership::layout;
-use crate::membership::layout::{Secret, newest};
+use crate::membership::layout::{LayoutError, Secret, newest};
+use crate::membership::node::confirm;
 use crate::output::{self, Columns};
 
 /// Shows the buckets of the cluster, makes new ones, and changes them.
@@ -34,6 +36,33 @@ enum Action {
     ///
     /// With other replicas, copies are made or given up in the background, and reads and writes go on meanwhile.
     Set(Wanted),
+    /// Deletes all keys of a bucket at once, however many there are. It asks first.
+    ///
+    /// The bucket keeps its properties and its quota. Nodes free the space in the background.
+    Clear(Target),
+    /// Removes a bucket with all its keys and its quota. It asks first.
+    ///
+    /// A bucket that is created under the name later begins empty. Users keep their rights to the name.
+    Remove(Target),
+}
+
+#[derive(Clone, Debug, Args)]
+struct Target {
+    /// Its name.
+    name: BucketName,
+    /// Do not ask.
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    secret: Secret,
+}
+
+#[derive(Serialize)]
+struct ClearedFields<'a> {
+    outcome: &'static str,
+    epoch: u64,
+    bucket: &'a str,
+    removed: bool,
 }
 
 #[derive(Clone, Debug, Args)]
@@ -125,6 +154,8 @@ pub(crate) async fn run(command: &BucketCommand, globals: &Globals) -> Result<Ex
     let client = operator(globals).await?;
     let (layout, only) = match &command.action {
         Action::List => (newest(&client).await?.1, None),
+        Action::Clear(target) => return clear(&client, target, false, globals.output).await,
+        Action::Remove(target) => return clear(&client, target, true, globals.output).await,
         Action::Create(wanted) => {
             let change = |layout: &Layout| Ok(wanted.created(layout));
             (layout::change(&client, wanted.secret.key()?.as_ref(), change).await?, Some(&wanted.name))
@@ -136,6 +167,30 @@ pub(crate) async fn run(command: &BucketCommand, globals: &Globals) -> Result<Ex
     };
     let shown = layout.buckets().values().filter(|bucket| only.is_none_or(|only| bucket.name == *only));
     print_list(&layout, shown, globals.output)?;
+    Ok(Exit::Ok)
+}
+
+/// Deletes all keys of a bucket, and the bucket too if it `removes`.
+async fn clear(client: &Client, target: &Target, removes: bool, output: Output) -> Result<Exit, CliError> {
+    let (name, key, (_, before)) = (&target.name, target.secret.key()?, newest(client).await?);
+    let no_bucket = || LayoutError::from(LayoutRefusal::from(BucketRefusal::NoBucket { bucket: name.clone() }));
+    let change = |keyspace| LayoutChange::Clear(Clear { bucket: name.clone(), keyspace, removes });
+    before.changed(&change(before.keyspace(name.id()).ok_or_else(no_bucket)?)).map_err(LayoutError::from)?;
+    if !target.yes {
+        let what = if removes { "removes, with all its keys, the bucket" } else { "deletes all keys of the bucket" };
+        output::note(format_args!("this {what} {name}, on all nodes. Only a backup brings them back"));
+        confirm()?;
+    }
+    // Another operator may have cleared it while this one was asked.
+    let first = newest(client).await?.1.keyspace(name.id()).ok_or_else(no_bucket)?;
+    // A removal is not done while the bucket exists.
+    let wanted = |now: &Layout| Ok(change(now.keyspace(name.id()).filter(|_| removes).unwrap_or(first)));
+    let epoch = layout::change(client, key.as_ref(), wanted).await?.epoch().0;
+    if output == Output::Json {
+        output::print_json(&ClearedFields { outcome: "ok", epoch, bucket: name.as_str(), removed: removes })?;
+    } else {
+        output::print(format_args!("bucket {name} is {}", if removes { "removed" } else { "cleared" }))?;
+    }
     Ok(Exit::Ok)
 }
 

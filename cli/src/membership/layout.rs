@@ -9,7 +9,7 @@ use clap::Args;
 use futures::future::join_all;
 use quorate_client::Client;
 use quorate_protocol::membership::layout::{
-    Group, Layout, LayoutChange, LayoutRefusal, Membership, UpgradeBlocker, possible,
+    ClearRefusal, Group, Layout, LayoutChange, LayoutRefusal, Membership, UpgradeBlocker, possible,
 };
 use quorate_ring::{NodeId, PartitionId};
 use quorate_rpc::kv::{LayoutRequest, NotChanged};
@@ -85,6 +85,9 @@ impl From<LayoutError> for CliError {
         match error {
             LayoutError::Refused(NotChanged::Denied(_)) => Self::new(Exit::Denied, error),
             LayoutError::Refused(NotChanged::Refused(LayoutRefusal::Upgrade(_))) => Self::new(Exit::Unavailable, error),
+            LayoutError::Refused(NotChanged::Refused(LayoutRefusal::Clear(
+                ClearRefusal::NotBegun { .. } | ClearRefusal::NotConfirmed { .. },
+            ))) => Self::new(Exit::Unavailable, error),
             LayoutError::Refused(_) => Self::usage(error),
             LayoutError::Unanswered(error) => error.into(),
             LayoutError::Waits { .. }
@@ -132,9 +135,10 @@ pub(crate) async fn change(
             // Its peers may not have noticed yet that the node is down.
             NotChanged::Answers { node } => client.status_of(node).await.is_err(),
             // A node that was just restarted answers this command before its peers see it up.
-            NotChanged::Refused(LayoutRefusal::Upgrade(UpgradeBlocker::Down { node })) => {
-                client.status_of(node).await.is_ok()
-            }
+            NotChanged::Refused(
+                LayoutRefusal::Upgrade(UpgradeBlocker::Down { node })
+                | LayoutRefusal::Clear(ClearRefusal::NotBegun { node } | ClearRefusal::NotConfirmed { node }),
+            ) => client.status_of(node).await.is_ok(),
             NotChanged::Refused(_) | NotChanged::NotProven | NotChanged::NotThere { .. } | NotChanged::Denied(_) => {
                 false
             }

@@ -147,7 +147,7 @@ impl AdmissionQueue {
         if let Some(mut sizes) = self.sizes(now)
             && !self.is_large(holds.bytes())
         {
-            sizes.remove(&hash(key.bucket().id, key.name()));
+            sizes.remove(&hash(key.stored().bucket(), key.name()));
         }
     }
 
@@ -183,7 +183,7 @@ pub(crate) async fn of_key(
     if !node.memory.large_requests.is_large(own + stored) {
         return Ok(None);
     }
-    let kind = if is_change { Kind::Change(hash(key.bucket().id, key.name())) } else { Kind::Read };
+    let kind = if is_change { Kind::Change(hash(key.stored().bucket(), key.name())) } else { Kind::Read };
     // Boxed: it is rare, and would enlarge every request.
     Box::pin(wait_in_queue(node, Weight { own, stored, kind }, deadline)).await.map(Some)
 }

@@ -85,7 +85,9 @@ pub async fn run(node: &Node<impl Env>) {
 pub async fn count(node: &Node<impl Env>) -> BTreeMap<Payer, Usage> {
     let layout = node.layout();
     let mut wanted = limited(&layout);
-    wanted.extend(layout.buckets().values().map(|it| (Payer::Bucket(it.name.clone()), (it.id, Bytes::new()))));
+    wanted.extend(
+        layout.buckets().values().map(|it| (Payer::Bucket(it.name.clone()), (layout.keyspace_of(it), Bytes::new()))),
+    );
     let held = gather(node, &wanted).await;
     sums(wanted, &held)
 }
@@ -93,12 +95,13 @@ pub async fn count(node: &Node<impl Env>) -> BTreeMap<Payer, Usage> {
 /// The payers with a size quota, and the prefixes that count for each.
 fn limited(layout: &Layout) -> BTreeSet<(Payer, Keys)> {
     let buckets = layout.access().quotas.iter().filter(|(_, quota)| quota.limits_size());
-    let mut all: BTreeSet<_> =
-        buckets.map(|(name, _)| (Payer::Bucket(name.clone()), (name.id(), Bytes::new()))).collect();
+    let mut all: BTreeSet<_> = buckets
+        .filter_map(|(name, _)| Some((Payer::Bucket(name.clone()), (layout.keyspace(name.id())?, Bytes::new()))))
+        .collect();
     for (name, user) in layout.access().users.iter().filter(|(_, user)| user.quota.limits_size()) {
         for bucket in layout.buckets().values() {
             let prefixes = user.writable(&bucket.name).into_iter().map(Bytes::copy_from_slice);
-            all.extend(prefixes.map(|prefix| (Payer::User(name.clone()), (bucket.id, prefix))));
+            all.extend(prefixes.map(|prefix| (Payer::User(name.clone()), (layout.keyspace_of(bucket), prefix))));
         }
     }
     all

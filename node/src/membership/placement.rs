@@ -47,7 +47,7 @@ pub struct Map {
     pub layout: Arc<Layout>,
     /// Where they belong. Only [`Overrides`] can leave it out; then no rebalancing begins by itself.
     pub ring: Option<Arc<Ring>>,
-    /// The layout's buckets, and the one that holds the layout register.
+    /// The layout's buckets, and the one that holds the layout register, by keyspace.
     buckets: BTreeMap<BucketId, Arc<BucketProperties>>,
     overridden: BTreeMap<StoredPart, Arc<BucketProperties>>,
     /// Parts that this node is about to wipe. It is no replica of them meanwhile.
@@ -71,7 +71,7 @@ pub struct Location {
 #[derive(Debug)]
 pub struct Overrides {
     /// Gives each key a partition of its own.
-    pub locate: fn(&[u8]) -> StorageKey,
+    pub locate: fn(BucketId, &[u8]) -> StorageKey,
     /// The rules of each part. Its name and replica count stay those of its bucket.
     pub rules: BTreeMap<StoredPart, BucketProperties>,
     /// All simulated nodes, members or not.
@@ -87,7 +87,7 @@ pub struct Overrides {
 impl Map {
     fn new(layout: Arc<Layout>, ring: Option<Arc<Ring>>, overrides: Option<&Overrides>) -> Self {
         let buckets = layout.buckets().values().cloned().chain([register::bucket()]);
-        let buckets: BTreeMap<_, _> = buckets.map(|bucket| (bucket.id, Arc::new(bucket))).collect();
+        let buckets: BTreeMap<_, _> = buckets.map(|bucket| (layout.keyspace_of(&bucket), Arc::new(bucket))).collect();
         let overridden = overrides.iter().flat_map(|overrides| &overrides.rules).filter_map(|(part, rules)| {
             let BucketProperties { id, ref name, replicas, .. } = **buckets.get(&part.0)?;
             Some((*part, Arc::new(BucketProperties { id, name: name.clone(), replicas, ..rules.clone() })))
@@ -133,9 +133,10 @@ impl Placement {
         self.map.load()
     }
 
-    /// A bucket's properties.
+    /// The properties of the bucket that clients know by this number.
     pub fn bucket(&self, id: BucketId) -> Option<Arc<BucketProperties>> {
-        self.map().buckets.get(&id).cloned()
+        let map = self.map();
+        map.buckets.get(&map.layout.keyspace(id)?).cloned()
     }
 
     /// The ring epoch that all operations in flight use. Peers may rely on it.
@@ -176,7 +177,8 @@ impl Placement {
 
     /// This node's role in a partition of a bucket. None if there is no such partition.
     pub(crate) fn partition(&self, map: &Map, bucket: &BucketProperties, id: PartitionId) -> Option<PartitionRecord> {
-        Some(self.record(map, bucket, (bucket.id, id), map.layout.get(map.layout.group(bucket, id))?))
+        let part = (map.layout.keyspace_of(bucket), id);
+        Some(self.record(map, bucket, part, map.layout.get(map.layout.group(bucket, id))?))
     }
 
     fn record(&self, map: &Map, bucket: &BucketProperties, part: StoredPart, placed: &Placed) -> PartitionRecord {
@@ -193,7 +195,7 @@ impl Placement {
     fn locate(&self, map: &Map, bucket: BucketId, key: &[u8]) -> StorageKey {
         match &self.overrides {
             None => StorageKey::new(map.layout.partitions().of_key(key), bucket, key),
-            Some(overrides) => (overrides.locate)(key),
+            Some(overrides) => (overrides.locate)(bucket, key),
         }
     }
 }
@@ -209,7 +211,7 @@ impl<E: Env> Node<E> {
         self.placement.announced().min(self.placement.epoch(&self.placement.map()))
     }
 
-    /// Where the record of a key is stored.
+    /// Where the record of a key is stored. Here and between nodes, a bucket is named by its keyspace.
     pub fn locate(&self, bucket: BucketId, key: &[u8]) -> StorageKey {
         self.placement.locate(&self.placement.map(), bucket, key)
     }

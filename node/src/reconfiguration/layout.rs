@@ -29,7 +29,7 @@ use quorate_protocol::replica::key::{StorageKey, StoredPart};
 use quorate_protocol::replica::record::Role;
 use quorate_ring::{NodeId, PlacementError, RingEpoch};
 
-use super::{reachability, upgrade};
+use super::{clear, reachability, upgrade};
 use crate::coordinator::request::{Request, Response};
 use crate::env::{Disk, Event};
 use crate::message::TaskRequest;
@@ -210,7 +210,12 @@ pub async fn change<A: Future<Output = bool>, B: Future<Output = ()>>(
         return Err(NotChanged::NotThere { node: member, address: address.to_owned() });
     }
     let next = layout.changed_by(change, node.options())?;
-    if next != *layout {
+    if let LayoutChange::Clear(clear) = change {
+        audit(Stage::Begun).await;
+        let cleared = Box::pin(clear::run(node, clear, &next)).await;
+        audit(if node.layout().is_retired(clear.keyspace) { Stage::Done } else { Stage::Unknown }).await;
+        cleared?;
+    } else if next != *layout {
         if next.version() > layout.version() {
             upgrade::prepare_all(node, &layout, next.version()).await.map_err(LayoutRefusal::from)?;
         }

@@ -23,10 +23,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_protocol::api::failure::{Failure, Reason};
 use quorate_protocol::api::validate::check_key;
-use quorate_protocol::membership::register;
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::Key;
-use quorate_protocol::{BucketId, BucketProperties, Context, Level, SealedContext, Tick};
+use quorate_protocol::{BucketId, BucketProperties, Context, Level, OpId, SealedContext, Tick};
 
 pub use self::read::{copy, read, read_observed, scan};
 pub use self::transaction::{Checked, check_commit, commit, settle};
@@ -39,13 +38,35 @@ use crate::{Env, Node};
 
 /// A bucket that clients can use. A node that was down when it was created learns of it with a peer's next message.
 fn bucket(node: &Node<impl Env>, id: BucketId) -> Result<Arc<BucketProperties>, Failure> {
-    node.placement.bucket(id).filter(|_| id != register::BUCKET).ok_or_else(|| Refusal::UnknownBucket.into())
+    node.placement.bucket(id).ok_or_else(|| unknown(node, id))
+}
+
+/// The keyspace of a bucket that a client names.
+fn keyspace(node: &Node<impl Env>, id: BucketId) -> Result<BucketId, Failure> {
+    node.placement.map().layout.keyspace(id).ok_or_else(|| unknown(node, id))
+}
+
+/// Why there is no such bucket. Unless it was removed, the client asks another node.
+fn unknown(node: &Node<impl Env>, id: BucketId) -> Failure {
+    match node.layout().removed_name(id) {
+        Some(name) => Reason::UnknownBucket { bucket: name.to_string() }.into(),
+        None => Refusal::UnknownBucket.into(),
+    }
+}
+
+/// Refuses an operation that may have been applied before its bucket was cleared: the new keyspace does not remember
+/// it. If it was not, the client repeats it under a newer id. Call this after the key's keyspace was looked up.
+fn check_horizon(node: &Node<impl Env>, id: BucketId, op: OpId, margin_ms: u64) -> Result<(), Failure> {
+    match node.placement.map().layout.horizon_ms(id) {
+        Some(horizon_ms) if op.issued_ms <= horizon_ms + margin_ms => Err(Reason::OpIdTooOld { horizon_ms }.into()),
+        _ => Ok(()),
+    }
 }
 
 /// A key that a client names.
 fn locate(node: &Node<impl Env>, id: BucketId, name: &Bytes) -> Result<Key, Failure> {
     check_key(name)?;
-    node.key(id, name.clone()).filter(|_| id != register::BUCKET).ok_or_else(|| Refusal::UnknownBucket.into())
+    node.key(keyspace(node, id)?, name.clone()).ok_or_else(|| Refusal::UnknownBucket.into())
 }
 
 /// The tick by which a request must be answered.
@@ -53,9 +74,15 @@ fn deadline(node: &Node<impl Env>, begun: Tick, micros_left: u64) -> Tick {
     begun.after(micros_left.min(node.settings.timing.deadline_max))
 }
 
-/// Opens a context that a client has sent back.
+/// Opens a context that a client has sent back. One from before a clear has seen nothing of the bucket as it is.
 fn open(node: &Node<impl Env>, key: &Key, sealed: &SealedContext) -> Result<Context, Failure> {
-    node.settings.seal.open(key.bucket().id, key.name(), sealed).map_err(|_invalid| Reason::InvalidContext.into())
+    match node.settings.seal.open_with_keyspace(key.bucket().id, key.name(), sealed) {
+        Ok((context, keyspace)) if keyspace == key.stored().bucket() => Ok(context),
+        Ok((_, keyspace)) if node.layout().is_retired(keyspace) => Ok(Context::empty()),
+        // The client has seen a clear that this node has not heard of.
+        Ok(_) => Err(Refusal::UnknownBucket.into()),
+        Err(_invalid) => Err(Reason::InvalidContext.into()),
+    }
 }
 
 /// Lets a large request wait in the admission queue. A read at `one` does not, because it rarely needs another node.

@@ -11,7 +11,7 @@ use super::scan;
 use crate::admission::quota;
 use crate::env::Event;
 use crate::message::{Calls, ReplicaCall, TaskRequest, TaskResponse};
-use crate::reconfiguration::{layout, upgrade};
+use crate::reconfiguration::{clear, layout, upgrade};
 use crate::repair::{sync, tombstones};
 use crate::replica::acknowledgement::until_durable;
 use crate::replica::{Served, brought};
@@ -58,6 +58,7 @@ pub async fn answer(node: &Node<impl Env>, from: NodeId, request: TaskRequest) -
             node.finished(&ids);
             Ok(TaskResponse::Done)
         }
+        TaskRequest::Release(keyspace) => Box::pin(clear::release(node, keyspace)).await.map(|()| TaskResponse::Done),
         TaskRequest::Store(layout) => layout::store_ahead(node, &layout).await.map(|()| TaskResponse::Done),
         TaskRequest::MarkDirectory(version) => upgrade::mark(node, version).await.map(|()| TaskResponse::Done),
         TaskRequest::Reached => Ok(TaskResponse::Reached(crate::reconfiguration::reachability::reached_by(node))),

@@ -9,7 +9,7 @@ use quorate_protocol::limits::ANSWER_BYTES_MAX;
 use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest};
 use quorate_protocol::{BucketId, Context, Level, Siblings};
 
-use super::{bucket, deadline, locate, open};
+use super::{bucket, deadline, keyspace, locate, open};
 use crate::admission::in_flight::{admit, reserve};
 use crate::coordinator::request::{Operation, Request, Response};
 use crate::env::{Ending, Event, Op};
@@ -64,8 +64,8 @@ pub async fn read_observed(
 /// The node or its replica refuses.
 pub async fn copy(node: &Node<impl Env>, id: BucketId, key: Bytes) -> Result<Vec<Sibling>, Failure> {
     let _permit = admit(node)?;
-    bucket(node, id)?;
-    let call = ReplicaCall { bucket: id, key, request: ReplicaRequest::Read { strict: None }, micros_left: u64::MAX };
+    let bucket = keyspace(node, id)?;
+    let call = ReplicaCall { bucket, key, request: ReplicaRequest::Read { strict: None }, micros_left: u64::MAX };
     match peer::replica(node, &[call], false).await.pop() {
         Some(ReplicaReply::State { siblings }) => Ok(shown(node, Level::One, &siblings)),
         Some(ReplicaReply::Refused(refusal)) => Err(refusal.into()),
@@ -81,21 +81,22 @@ pub async fn scan(node: &Node<impl Env>, request: ScanRequest) -> Result<ScanRep
     let (begun, _permit) = (node.now(), admit(node)?);
     let ScanRequest { range, with_values, keys_max, partition: only, finishes, .. } = request;
     let (bucket, layout) = (bucket(node, request.bucket)?, node.layout());
-    let exists = |partition| layout.of_part((bucket.id, partition)).is_some();
+    let keyspace = layout.keyspace(bucket.id).ok_or(Refusal::UnknownBucket)?;
+    let exists = |partition| layout.of_part((keyspace, partition)).is_some();
     if !only.is_none_or(exists) {
         return Err(Refusal::Malformed.into());
     }
     let mut partitions = range.partitions(layout.partitions());
     partitions.retain(|partition| only.map_or_else(|| exists(*partition), |only| *partition == only));
     let (level, deadline) = (request.level.unwrap_or(bucket.level), deadline(node, begun, request.micros_left));
-    let request = RangeRequest { epoch: node.epoch(), bucket: bucket.id, partitions, range, with_values, keys_max };
+    let request = RangeRequest { epoch: node.epoch(), bucket: keyspace, partitions, range, with_values, keys_max };
     let page = page(node, request, (level, finishes && with_values), deadline, |bytes| reserve(node, bytes)).await;
     node.env.observe(Event::Answered(Op::Scan, level, begun, Ending::of(&page)));
     let page = page?;
     node.env.observe(Event::Scanned(page.receipt.level, page.keys.len()));
     let value = |key: &Bytes, Found { siblings, state, .. }| ScannedValue {
         siblings: if with_values { shown(node, page.receipt.level, &siblings) } else { Vec::new() },
-        context: with_values.then(|| node.settings.seal.seal(bucket.id, key, siblings.context())),
+        context: with_values.then(|| node.settings.seal.seal_in((bucket.id, keyspace), key, siblings.context())),
         token: state,
     };
     let keys = page.keys.into_iter().map(|(key, found)| ScannedKey { found: found.map(|it| value(&key, it)), key });

@@ -5,12 +5,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_protocol::api::failure::Failure;
 use quorate_protocol::api::message::{CommitReply, CommitRequest, KeyPart, KeyReply, OutcomeReply, SettleRequest};
+use quorate_protocol::api::outcome::UnknownWhy;
 use quorate_protocol::limits::TRANSACTION_READ_BYTES_MAX;
-use quorate_protocol::transaction::votes::{Part, Transaction};
-use quorate_protocol::{Level, Tick};
+use quorate_protocol::paxos::operation::ISSUED_AHEAD_MS_MAX;
+use quorate_protocol::transaction::votes::{KeyName, Part, Transaction};
+use quorate_protocol::{Level, OpId, Tick};
 
 use super::read::shown;
-use super::{bucket, deadline};
+use super::{bucket, check_horizon, deadline, unknown};
 use crate::admission::in_flight::{Permit, admit, reserve};
 use crate::admission::large_requests;
 use crate::admission::memory::PROPOSER_BYTES;
@@ -48,13 +50,17 @@ pub fn check_commit<E: Env>(node: &Node<E>, request: CommitRequest) -> Result<Ch
     let CommitRequest { id, attempt, since_ms, parts, until_written, micros_left } = request;
     let check = || {
         let (begun, permit, now_ms) = (node.now(), admit(node)?, node.latest_ms());
-        let keys: Vec<_> = parts.iter().map(|part| part.key.clone()).collect();
+        let named: Vec<_> = parts.iter().map(|part| part.key.clone()).collect();
+        let keys = in_keyspaces(node, &named)?;
         let admit = |KeyPart { key, part, ttl_ms }| {
             Ok(WritePolicy::of(&*bucket(node, key.bucket)?).admit(part, ttl_ms, now_ms)?)
         };
         let parts = parts.into_iter().map(admit).collect::<Result<Vec<_>, Failure>>()?;
         coordinator::check(node, id, &keys, &parts)?;
         let only_reads = parts.iter().all(|part| part.update.is_none());
+        if !only_reads {
+            check_horizons(node, id, &named, attempt.is_retry())?;
+        }
         let reads = parts.iter().filter(|part| only_reads || part.is_get()).count();
         let names: usize = keys.iter().map(|name| name.key.len()).sum();
         let values: usize = parts.iter().flat_map(Part::values).map(Bytes::len).sum();
@@ -101,6 +107,26 @@ pub async fn commit<E: Env>(node: &Node<E>, checked: Checked, answer: impl FnOnc
 /// There is no answer now.
 pub async fn settle(node: &Node<impl Env>, request: SettleRequest) -> Result<OutcomeReply, Failure> {
     let (_permit, SettleRequest { id, keys, micros_left }) = (admit(node)?, request);
-    keys.iter().try_for_each(|key| bucket(node, key.bucket).map(drop))?;
-    coordinator::outcome(node, (id, &keys), deadline(node, node.now(), micros_left)).await
+    let stored = in_keyspaces(node, &keys)?;
+    if check_horizons(node, id, &keys, true).is_err() {
+        return Ok(OutcomeReply::Unknown(UnknownWhy::Forgotten));
+    }
+    coordinator::outcome(node, (id, &stored), deadline(node, node.now(), micros_left)).await
+}
+
+/// A client's keys, as nodes name them. All keyspaces are those of one layout.
+fn in_keyspaces(node: &Node<impl Env>, keys: &[KeyName]) -> Result<Vec<KeyName>, Failure> {
+    let layout = node.layout();
+    let stored = |KeyName { bucket, key }: &KeyName| {
+        Ok(KeyName { bucket: layout.keyspace(*bucket).ok_or_else(|| unknown(node, *bucket))?, key: key.clone() })
+    };
+    keys.iter().map(stored).collect()
+}
+
+/// See [`check_horizon`]. If a transaction of several buckets `was_sent` before, the others may remember what the
+/// cleared one has forgotten. So that check allows for every clock that nodes accept.
+fn check_horizons(node: &Node<impl Env>, id: OpId, keys: &[KeyName], was_sent: bool) -> Result<(), Failure> {
+    let spans_buckets = keys.iter().any(|key| key.bucket != keys[0].bucket);
+    let margin_ms = if was_sent && spans_buckets { ISSUED_AHEAD_MS_MAX } else { 0 };
+    keys.iter().try_for_each(|key| check_horizon(node, key.bucket, id, margin_ms))
 }

@@ -10,7 +10,7 @@ use quorate_protocol::api::message::NewsRequest;
 use quorate_protocol::api::range::Followed;
 use quorate_protocol::client::watch::News;
 
-use super::bucket;
+use super::keyspace;
 use crate::admission::in_flight::admit;
 use crate::replica::watchers::{WatchId, Watchers};
 use crate::task::lock;
@@ -26,7 +26,7 @@ const WAIT_MICROS_MAX: u64 = 24 * 60 * 60 * 1_000_000;
 pub async fn watch(node: &Node<impl Env>, request: NewsRequest) -> Result<News<Bytes>, Failure> {
     let NewsRequest { followed, since, micros_left } = request;
     admit(node)?;
-    bucket(node, followed.bucket)?;
+    let followed = Followed { bucket: keyspace(node, followed.bucket)?, ..followed };
     let (listener, news) = oneshot::channel();
     let asked = lock(&node.storage.watchers.0).ask(followed.clone(), since, listener);
     let waiting = match asked {

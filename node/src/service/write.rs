@@ -6,13 +6,14 @@ use quorate_protocol::api::failure::{Failure, Outcome, Reason};
 use quorate_protocol::api::message::{
     ChangeReply, ChangeRequest, Changed, Edit, OutcomeReply, OutcomeRequest, WriteContext, WriteReply, WriteRequest,
 };
+use quorate_protocol::api::outcome::UnknownWhy;
 use quorate_protocol::paxos::operation::{Decision, Done};
 use quorate_protocol::paxos::{Change, Confirmation};
 use quorate_protocol::replica::key::Key;
 use quorate_protocol::replica::{Refusal, Seen};
 use quorate_protocol::{Attempt, Body, Context, Defect, Level, OpId, SealedContext, Tick};
 
-use super::{deadline, locate, open};
+use super::{check_horizon, deadline, locate, open};
 use crate::admission::in_flight::{Permit, admit};
 use crate::coordinator::forwarding::unanswered;
 use crate::coordinator::request::{Extras, Operation, Request, Response, WritePolicy};
@@ -123,6 +124,9 @@ pub async fn outcome(node: &Node<impl Env>, request: OutcomeRequest) -> Result<O
     let (op, permit) = (request.op, admit(node)?);
     let (key, deadline) =
         (locate(node, request.bucket, &request.key)?, deadline(node, node.now(), request.micros_left));
+    if check_horizon(node, request.bucket, op, 0).is_err() {
+        return Ok(OutcomeReply::Unknown(UnknownWhy::Forgotten));
+    }
     let state = coordinator::run(node, Request::linearizable_read(key.clone(), deadline), Permit::default())
         .await?
         .into_state();
@@ -239,6 +243,9 @@ fn check<E: Env>(
     };
     let operation = operation.admit(level, extras, WritePolicy::of(key.bucket()), || node.latest_ms());
     let operation = operation.map_err(|reason| refused(reason.into()))?;
+    if let Operation::Change { op, .. } = operation {
+        check_horizon(node, key.bucket().id, op, 0).map_err(refused)?;
+    }
     let permit = permit.with_memory(node, operation.values().map(|value| value.len()).sum()).map_err(refused)?;
     let request = Request { key: key.clone(), level, deadline: deadline(node, begun, micros_left), operation };
     Ok(Checked { request, permit, pending: Pending { key, session, op, level, begun } })

@@ -14,6 +14,7 @@
 //! - *Upon a key that has forgotten the transaction*: that key never votes yes again. If the transaction committed, it
 //!   locks no key any more. So send an abort to the others. The client gets only an outcome that some key remembers.
 //! - *Upon all keys having the outcome*: announce that it is finished. The keys may then drop its votes.
+//! - *Upon a key whose bucket is being cleared, or was*: its vote may be lost, so an [`Arbiter`] records the outcome.
 //! - *A read-only transaction* is optimistic: it reads all keys, and then reads them again. If none has changed, that
 //!   is a snapshot. It locks them only after [`OPTIMISTIC_READS_MAX`] reads.
 
@@ -57,8 +58,22 @@ pub trait Registers {
     fn is_full(&self, _: &KeyName) -> bool {
         false
     }
+    /// The arbiter of a transaction whose votes were just counted, if it needs one.
+    fn arbiter<'a>(&self, _: &'a [KeyName]) -> Option<Arbiter<'a>> {
+        None
+    }
     /// Announces that all keys of a transaction have its outcome. The message may get lost.
     fn finished(&self, transaction: &Transaction);
+}
+
+/// The first key of a transaction outside a bucket that is being cleared, or was. Two nodes may count the votes
+/// differently, one before the clear and one after. So this key gets the outcome first, and all follow its answer.
+#[derive(Clone, Copy, Debug)]
+pub struct Arbiter<'a> {
+    /// The key.
+    pub key: &'a KeyName,
+    /// False once some votes are lost.
+    pub may_commit: bool,
 }
 
 /// What a key has decided.
@@ -151,6 +166,22 @@ impl Tally {
             }
         }
         tally
+    }
+
+    /// Has the transaction's [`Arbiter`] record the outcome, if there is one. Unless it agrees with the votes, its
+    /// response alone counts.
+    async fn arbitrated(self, registers: &impl Registers, id: OpId, keys: &[KeyName]) -> Self {
+        let is_other = self.holder().is_some_and(|holder| holder.keys != keys);
+        let counted = self.outcome().filter(|_| !is_other);
+        let Some((counted, Arbiter { key, may_commit })) = counted.zip(registers.arbiter(keys)) else { return self };
+        let response = registers.change(key, Some(id), Change::Outcome { is_committed: counted && may_commit }).await;
+        if response.as_ref().is_ok_and(|response| is_applied(&response.decision) == counted) {
+            return self;
+        }
+        let mut alone = vec![None; keys.len()];
+        let index = keys.iter().position(|other| other == key).expect("the arbiter is one of them");
+        alone[index] = Some(response.map(|response| KeyResponse { was_sent: true, ..response }));
+        Self(alone)
     }
 
     fn decisions(&self) -> impl Iterator<Item = (usize, &Decision)> {
@@ -275,6 +306,7 @@ pub async fn commit(registers: &impl Registers, commit: &Commit) -> (Result<Reso
     if tally.has(|decision| matches!(decision, Decision::Voted { to, .. } if to.keys != transaction.keys)) {
         return (Err(Failure { outcome: Outcome::Unknown, ..Failure::refused(Reason::OtherKeys) }), Rest::NOTHING);
     }
+    let tally = if only_reads { tally } else { tally.arbitrated(registers, transaction.id, &transaction.keys).await };
     // A read-only transaction leaves no votes behind.
     let outcome = if only_reads && tally.is_committed() { Some(false) } else { tally.outcome() };
     // A key that has forgotten the transaction may have committed it.
@@ -354,17 +386,17 @@ pub(crate) async fn read(registers: &impl Registers, key: &KeyName) -> Result<Pa
     Ok(PaxosState { inc: token.inc, seq: token.seq, siblings: siblings.unwrap_or_default(), ..PaxosState::default() })
 }
 
-/// Resolves a transaction for which some key has voted yes. If too few replicas answer, it stays undecided.
-pub async fn settle(registers: &impl Registers, transaction: &Transaction) {
+/// Resolves a transaction for which some key has voted yes. False if too few replicas answer: some keys may then lack
+/// the outcome.
+pub async fn settle(registers: &impl Registers, transaction: &Transaction) -> bool {
     let follows_votes = !registers.options().has(Defect::AbortedByTimeout);
-    if let Some(is_committed) =
-        Tally::of(registers, transaction.id, &transaction.keys, |_| Change::Poll).await.outcome()
-    {
-        send_outcome(registers, transaction, is_committed && follows_votes).await;
-    }
+    let Transaction { id, keys, .. } = transaction;
+    let tally = Tally::of(registers, *id, keys, |_| Change::Poll).await.arbitrated(registers, *id, keys).await;
+    let Some(is_committed) = tally.outcome() else { return false };
+    send_outcome(registers, transaction, is_committed && follows_votes).await
 }
 
-async fn send_outcome(registers: &impl Registers, transaction: &Transaction, is_committed: bool) {
+async fn send_outcome(registers: &impl Registers, transaction: &Transaction, is_committed: bool) -> bool {
     let send = |key| registers.change(key, Some(transaction.id), Change::Outcome { is_committed });
     let mut all_know = true;
     for keys in transaction.keys.chunks(KEYS_AT_ONCE) {
@@ -373,6 +405,7 @@ async fn send_outcome(registers: &impl Registers, transaction: &Transaction, is_
     if all_know {
         registers.finished(transaction);
     }
+    all_know
 }
 
 /// Returns the outcome of a transaction, and resolves it if it is undecided.
@@ -381,6 +414,7 @@ async fn send_outcome(registers: &impl Registers, transaction: &Transaction, is_
 /// Too few keys have answered.
 pub async fn outcome(registers: &impl Registers, id: OpId, keys: &[KeyName]) -> Result<OutcomeReply, Failure> {
     let tally = Tally::of(registers, id, keys, |_| Change::Settle).await;
+    let tally = if tally.holder().is_some() { tally.arbitrated(registers, id, keys).await } else { tally };
     match tally.holder() {
         // Keys outside the transaction always vote no, which proves nothing.
         Some(holder) if holder.keys != keys => return Err(Failure::refused(Reason::OtherKeys)),

@@ -13,6 +13,7 @@ use quorate_protocol::admission::users::{Grant, User};
 use quorate_protocol::api::failure::{Failure, Outcome, Reason};
 use quorate_protocol::api::validate::{check_issued, check_transaction};
 use quorate_protocol::paxos::Change;
+use quorate_protocol::paxos::operation::Decision;
 use quorate_protocol::quorum::tally::Needed;
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::transaction::votes::{KeyName, Part, Transaction};
@@ -23,7 +24,7 @@ use crate::coordinator::request::{Operation, Request, Response};
 use crate::message::{FINISHED_MAX, NoAnswer, Proposal, TaskRequest, TaskResponse};
 use crate::task::lock;
 use crate::transaction::commit;
-use crate::transaction::commit::{Commit, KeyResponse, Registers, Resolution};
+use crate::transaction::commit::{Arbiter, Commit, KeyResponse, Registers, Resolution};
 use crate::{Env, Node, coordinator};
 
 /// Most forwarded steps in flight. They may wait long, and share connections with Paxos messages.
@@ -180,6 +181,11 @@ impl<E: Env> Registers for Cluster<'_, E> {
                 Err(failure) => failure,
             };
             was_sent |= failure.outcome == Outcome::Unknown;
+            if id.is_some() && node.layout().is_retired(key.bucket) {
+                // The key has forgotten all transactions, and never votes again.
+                let decision = Decision::TooOld { horizon_ms: node.layout().last_horizon_ms() };
+                return Ok(KeyResponse { decision, siblings: None, was_sent });
+            }
             pause = if failure.reason == Reason::Overloaded { RETRY_AFTER_MAX.min(2 * pause) } else { RETRY_AFTER };
             let again = node.now().after(pause);
             let is_lost = replica == node.me() && out_of_reach(node, key).is_some();
@@ -200,7 +206,7 @@ impl<E: Env> Registers for Cluster<'_, E> {
 
     fn is_full(&self, KeyName { bucket, key }: &KeyName) -> bool {
         let layout = self.node.layout();
-        let (access, Some(bucket)) = (layout.access(), layout.buckets().get(bucket)) else { return false };
+        let (access, Some(bucket)) = (layout.access(), layout.bucket_in(*bucket)) else { return false };
         let usage = lock(&self.node.usage);
         let is_full = |payer: Payer, quota: &Quota| quota.takes(&payer, usage.of(&payer), (true, true)).is_err();
         // An administrator may write any key, so it does not count.
@@ -211,6 +217,16 @@ impl<E: Env> Registers for Cluster<'_, E> {
         let mut writers = access.users.iter().filter(|(_, user)| may_write(user)).peekable();
         access.quotas.get(&bucket.name).is_some_and(|quota| is_full(Payer::Bucket(bucket.name.clone()), quota))
             || (writers.peek().is_some() && writers.all(|(name, user)| is_full(Payer::User(name.clone()), &user.quota)))
+    }
+
+    fn arbiter<'a>(&self, keys: &'a [KeyName]) -> Option<Arbiter<'a>> {
+        // Replies carry layouts. If a replica voted after it had released a keyspace, this node knows why.
+        let layout = self.node.layout();
+        let may_commit = !keys.iter().any(|key| layout.is_retired(key.bucket));
+        let goes =
+            |key: &KeyName| if may_commit { layout.is_closing(key.bucket) } else { layout.is_retired(key.bucket) };
+        let key = keys.iter().find(|key| !goes(key))?;
+        keys.iter().any(goes).then_some(Arbiter { key, may_commit })
     }
 
     fn finished(&self, transaction: &Transaction) {

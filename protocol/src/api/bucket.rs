@@ -1,7 +1,8 @@
 //! Buckets: named key spaces with their own replicas, default level and rules.
 //!
-//! There is always a bucket `default`, number 0. A bucket's number is part of every storage key and follows from its
-//! name alone, so every node computes the same one:
+//! There is always a bucket `default`, number 0. A bucket's number follows from its name alone, so every node
+//! computes the same one. Storage keys have its [keyspace](crate::membership::layout::Layout::keyspace), which is that
+//! number until a bucket is cleared or removed:
 //!
 //! ```text
 //! number("default") = 0

@@ -37,6 +37,7 @@ mod change;
 mod damage;
 mod encoding;
 mod guard;
+mod keyspace;
 mod majority;
 mod rebuild;
 mod recover;
@@ -45,6 +46,7 @@ mod upgrade;
 pub use change::{BUCKETS_MAX, BucketRefusal, LayoutChange, LayoutRefusal, MemberChange, MemberRefusal};
 pub use damage::Damage;
 pub use guard::Objection;
+pub use keyspace::{Clear, ClearRefusal};
 pub use rebuild::{Rebuild, RebuildRefusal};
 pub use recover::Loss;
 pub use upgrade::UpgradeBlocker;
@@ -107,6 +109,8 @@ pub struct Layout {
     epoch_floor: RingEpoch,
     /// Members that were rebuilt under their names. Since version 19.
     rebuilt: BTreeMap<NodeId, rebuild::Rebuilt>,
+    /// Where cleared buckets store their keys. Since version 19.
+    keyspaces: keyspace::Keyspaces,
 }
 
 /// What others must know of a member.
@@ -353,9 +357,9 @@ impl Layout {
         Group { buckets: if is_alone { alone } else { Buckets::Keeping(bucket.replicas) }, partition }
     }
 
-    /// In which groups each bucket has its keys, that of the register too.
+    /// The keyspace of each bucket and its groups, those of the register too.
     pub fn groups_by_bucket(&self) -> impl Iterator<Item = (BucketId, Buckets)> {
-        let of_clients = self.buckets.values().map(|bucket| (bucket.id, self.group(bucket, PartitionId(0)).buckets));
+        let of_clients = self.buckets.values().map(|it| (self.keyspace_of(it), self.group(it, PartitionId(0)).buckets));
         of_clients.chain([(register::BUCKET, Group::OF_LAYOUT.buckets)])
     }
 
@@ -380,7 +384,7 @@ impl Layout {
     pub fn of_part(&self, (bucket, partition): StoredPart) -> Option<&Placed> {
         self.get(match bucket {
             register::BUCKET => Group { partition, ..Group::OF_LAYOUT },
-            bucket => self.group(self.buckets.get(&bucket)?, partition),
+            keyspace => self.group(self.bucket_in(keyspace)?, partition),
         })
     }
 

@@ -135,7 +135,7 @@ impl Key {
     /// A context of it, as clients are given it.
     #[must_use]
     pub fn seal(&self, seal: &ContextSeal, context: &Context) -> SealedContext {
-        seal.seal(self.0.bucket.id, &self.0.name, context)
+        seal.seal_in((self.0.bucket.id, self.0.stored.bucket()), &self.0.name, context)
     }
 }
 

@@ -11,6 +11,8 @@
 //!
 //! The tag is a keyed BLAKE3 over version, bucket, key and context, cut to 128 bits. Its key is derived from the
 //! cluster's secret; a cluster without one derives it from its name, which guards against accidents only.
+//!
+//! If the bucket's keyspace differs from its number, four bytes with the keyspace follow the context, under the tag.
 
 use std::fmt;
 
@@ -88,10 +90,19 @@ impl ContextSeal {
     /// Seals what an answer about `key` has seen.
     #[must_use]
     pub fn seal(&self, bucket: BucketId, key: &[u8], context: &Context) -> SealedContext {
+        self.seal_in((bucket, bucket), key, context)
+    }
+
+    /// The same in a bucket that may have been cleared.
+    #[must_use]
+    pub fn seal_in(&self, (bucket, keyspace): (BucketId, BucketId), key: &[u8], context: &Context) -> SealedContext {
         let mut bytes = Vec::with_capacity(HEADER_BYTES + context.bytes());
         bytes.resize(HEADER_BYTES, 0);
         bytes[0] = VERSION;
         let mut bytes = postcard::to_extend(context, bytes).expect("a context always encodes");
+        if keyspace != bucket {
+            bytes.extend(keyspace.0.to_be_bytes());
+        }
         let tag = self.tag(bucket, key, &bytes[HEADER_BYTES..]);
         bytes[1..HEADER_BYTES].copy_from_slice(&tag);
         SealedContext(bytes.into())
@@ -102,6 +113,19 @@ impl ContextSeal {
     /// # Errors
     /// [`InvalidContext`] unless this cluster sealed exactly these bytes for this bucket and key.
     pub fn open(&self, bucket: BucketId, key: &[u8], sealed: &SealedContext) -> Result<Context, InvalidContext> {
+        self.open_with_keyspace(bucket, key, sealed).map(|(context, _)| context)
+    }
+
+    /// The same, with the keyspace in which it was sealed.
+    ///
+    /// # Errors
+    /// As for [`ContextSeal::open`].
+    pub fn open_with_keyspace(
+        &self,
+        bucket: BucketId,
+        key: &[u8],
+        sealed: &SealedContext,
+    ) -> Result<(Context, BucketId), InvalidContext> {
         let bytes = &sealed.0;
         if bytes.len() < HEADER_BYTES || bytes[0] != VERSION {
             return Err(InvalidContext);
@@ -113,7 +137,8 @@ impl ContextSeal {
         if as_hash(&header[1..]) != as_hash(&expected) {
             return Err(InvalidContext);
         }
-        postcard::from_bytes(payload).ok().ok_or(InvalidContext)
+        let (context, rest) = postcard::take_from_bytes(payload).ok().ok_or(InvalidContext)?;
+        Ok((context, rest.first_chunk().map_or(bucket, |keyspace| BucketId(u32::from_be_bytes(*keyspace)))))
     }
 
     fn tag(&self, bucket: BucketId, key: &[u8], payload: &[u8]) -> [u8; TAG_BYTES] {

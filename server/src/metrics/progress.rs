@@ -129,7 +129,7 @@ pub(crate) fn partitions(server: &Server) -> Vec<PartitionStatus> {
     let hints = server.store.partition_hints(partitions);
     let status = |partition: PartitionId| {
         let hints = hints[usize::from(partition.0)];
-        let groups = layout.buckets().values().map(|bucket| (bucket.id, layout.group(bucket, partition)));
+        let groups = layout.buckets().values().map(|it| (layout.keyspace_of(it), layout.group(it, partition)));
         let (mut counts, mut synced, mut waits_for) = (KeyCounts::default(), Vec::new(), BTreeSet::<NodeId>::new());
         for (bucket, group) in groups.filter(|(_, group)| layout.of(*group).homes.contains(server.node.me())) {
             let Placed { homes, next, leaving, refilling, .. } = layout.of(group);

@@ -76,7 +76,7 @@ fn trouble(node: NodeId, statuses: &[Status]) -> Option<String> {
 /// The names of the buckets that have keys in these groups.
 fn buckets(layout: &Layout, groups: &[Group]) -> Vec<String> {
     let ids: BTreeSet<_> = groups.iter().flat_map(|group| layout.parts_of(*group)).map(|(id, _)| id).collect();
-    ids.iter().filter_map(|id| layout.buckets().get(id)).map(|bucket| bucket.name.to_string()).collect()
+    ids.iter().filter_map(|id| layout.bucket_in(*id)).map(|bucket| bucket.name.to_string()).collect()
 }
 
 impl Fields {

@@ -7,7 +7,9 @@ use quorate_ring::{NodeId, Ring, RingEpoch, Weight, Zone};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use super::{Group, Layout, Membership, Placed, Rebuild, RebuildRefusal, Site, UpgradeBlocker, possible};
+use super::{
+    Clear, ClearRefusal, Group, Layout, Membership, Placed, Rebuild, RebuildRefusal, Site, UpgradeBlocker, possible,
+};
 use crate::admission::users::{AccessChange, AccessRefusal};
 use crate::api::bucket::{BucketName, BucketProperties, InvalidBucket};
 use crate::{Options, ProtocolVersion};
@@ -48,6 +50,8 @@ pub enum LayoutChange {
     Finalize(ProtocolVersion),
     /// A member is rebuilt on an empty data directory.
     Rebuild(Rebuild),
+    /// A bucket loses all its keys. [`Layout::changed`] takes the first step, [`Layout::cleared`] the second.
+    Clear(Clear),
 }
 
 impl LayoutChange {
@@ -63,7 +67,7 @@ impl LayoutChange {
             | Self::Abort
             | Self::Access(_)
             | Self::RaiseEpoch(_) => ProtocolVersion::V18,
-            Self::Finalize(_) | Self::Rebuild(_) => ProtocolVersion::V19,
+            Self::Finalize(_) | Self::Rebuild(_) | Self::Clear(_) => ProtocolVersion::V19,
         }
     }
 }
@@ -86,6 +90,9 @@ pub enum LayoutRefusal {
     /// A member is not rebuilt. Only upon [`LayoutChange::Rebuild`].
     #[error(transparent)]
     Rebuild(#[from] RebuildRefusal),
+    /// A bucket is not cleared, or not everywhere. Only upon [`LayoutChange::Clear`].
+    #[error(transparent)]
+    Clear(#[from] ClearRefusal),
 }
 
 /// A requested change of the members.
@@ -280,6 +287,7 @@ impl Layout {
             LayoutChange::Member(change) => self.with_members(change)?,
             LayoutChange::CreateBucket(bucket) => self.with_new_bucket(bucket)?,
             LayoutChange::SetBucket(bucket) => self.with_changed_bucket(bucket)?,
+            LayoutChange::Clear(clear) => self.closed(clear)?,
             LayoutChange::Pause(pause) => {
                 let set = |next: &mut Self| std::mem::replace(&mut next.is_paused, *pause) != *pause;
                 self.after(set).unwrap_or_else(|| self.clone())
@@ -333,6 +341,7 @@ impl Layout {
                 }
             }
             next.buckets.insert(name().id(), BucketProperties { id: name().id(), ..bucket.clone() });
+            next.begin_keyspace(name().id());
             true
         };
         Ok(self.after(add).expect("it is new"))

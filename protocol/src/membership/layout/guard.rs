@@ -4,7 +4,7 @@ use std::fmt;
 
 use quorate_ring::{NodeId, RingEpoch};
 
-use super::{Layout, LayoutChange, MemberChange, Rebuild};
+use super::{Clear, Layout, LayoutChange, MemberChange, Rebuild};
 use crate::BucketName;
 
 /// Why a change is not made now.
@@ -40,7 +40,11 @@ impl LayoutChange {
     /// The bucket whose administrator may ask for it. None if that takes the right over all buckets.
     #[must_use]
     pub fn bucket(&self) -> Option<&BucketName> {
-        if let Self::CreateBucket(bucket) | Self::SetBucket(bucket) = self { Some(&bucket.name) } else { None }
+        match self {
+            Self::CreateBucket(bucket) | Self::SetBucket(bucket) => Some(&bucket.name),
+            Self::Clear(clear) => Some(&clear.bucket),
+            _ => None,
+        }
     }
 
     /// Whether the register must choose it first. False for a recovery: most of the register's replicas may be gone.
@@ -68,6 +72,8 @@ impl fmt::Display for LayoutChange {
             }
             Self::CreateBucket(bucket) => write!(f, "create bucket {} {}", bucket.name, bucket.options().join(" ")),
             Self::SetBucket(bucket) => write!(f, "set bucket {} {}", bucket.name, bucket.options().join(" ")),
+            Self::Clear(Clear { bucket, removes: true, .. }) => write!(f, "remove bucket {bucket}"),
+            Self::Clear(Clear { bucket, .. }) => write!(f, "clear bucket {bucket}"),
             Self::Pause(pause) => f.write_str(if *pause { "pause moves" } else { "resume moves" }),
             Self::Recover { lost, .. } => {
                 f.write_str("accept the loss of data, and go on without")?;
