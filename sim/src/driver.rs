@@ -55,6 +55,8 @@ use quorate_ring::{NodeId, RingEpoch};
 
 pub(crate) use self::durable::Waiter;
 use self::executor::Executor;
+#[cfg(test)]
+pub(crate) use self::executor::SimNode;
 use self::peers::Link;
 use self::service::Forwarded;
 pub(crate) use self::watch::Watching;

@@ -29,7 +29,7 @@
 //! - logins, users, quotas, and the places of connections: `quorate-node` has these rules, but no run uses them;
 //! - an older binary: it is the same code, which is sent and stores nothing of a later version;
 //! - the questions of a node with an empty data directory: a round of them takes no time;
-//! - new buckets, and recovery from the loss of a majority;
+//! - recovery from the loss of a majority. Only the tests in `world/clear.rs` create, clear and remove buckets;
 //! - finding a damaged file, and when a node gives up what it held: the run chooses a replica that begins anew;
 //! - a slow disk for what peers say that they hold: it is durable at once, together with all written before;
 //! - a time to live that counts from the request: it comes as a moment;

@@ -44,6 +44,11 @@ pub(crate) const BUCKET: BucketId = BucketId(0);
 pub(crate) const FIRST_CHUNK: u8 = 3;
 pub(crate) const CHUNK_ENTRIES: u64 = 3;
 
+/// The keys from this one on stand for those of the keyspaces from 1 on, which only runs that clear buckets have.
+const FIRST_COUNTED: u8 = 192;
+pub(crate) const COUNTED_KEYS: u8 = 2;
+pub(crate) const COUNTED_KEYSPACES: u32 = 31;
+
 /// A key of the run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct Key(pub(crate) u8);
@@ -72,13 +77,27 @@ impl Key {
     pub(crate) fn stored(self) -> StorageKey {
         match self {
             Self::REGISTER => StorageKey::new(self.partition(), register::BUCKET, register::KEY),
-            Self(number) => StorageKey::new(self.partition(), BUCKET, &[number]),
+            Self(_) => StorageKey::new(self.partition(), self.split().0, &[self.split().1]),
         }
+    }
+
+    /// The key of the same name in a keyspace.
+    pub(crate) fn within(self, keyspace: BucketId) -> Self {
+        match keyspace.0 {
+            counted @ 1..=COUNTED_KEYSPACES => Self(FIRST_COUNTED + (counted as u8 - 1) * COUNTED_KEYS + self.0),
+            _ => self,
+        }
+    }
+
+    /// Its keyspace, and its number there.
+    fn split(self) -> (BucketId, u8) {
+        let counted = |index: u8| (BucketId(u32::from(index / COUNTED_KEYS) + 1), index % COUNTED_KEYS);
+        self.0.checked_sub(FIRST_COUNTED).map_or((BUCKET, self.0), counted)
     }
 
     /// Each key has homes of its own, and so a partition.
     pub(crate) fn partition(self) -> PartitionId {
-        PartitionId(if self == Self::REGISTER { 0 } else { u16::from(self.0) })
+        PartitionId(if self == Self::REGISTER { 0 } else { u16::from(self.split().1) })
     }
 
     /// It alone, so that each key can move by itself.
@@ -86,7 +105,8 @@ impl Key {
         if self == Self::REGISTER {
             Group::OF_LAYOUT
         } else {
-            layout.group(&layout.buckets()[&BUCKET], self.partition())
+            layout
+                .group(layout.bucket_in(self.split().0).unwrap_or_else(|| &layout.buckets()[&BUCKET]), self.partition())
         }
     }
 
@@ -110,12 +130,16 @@ impl Key {
 
     /// The only key of a part.
     pub(crate) fn in_part((bucket, partition): StoredPart) -> Self {
-        if bucket == register::BUCKET { Self::REGISTER } else { Self(u8::try_from(partition.0).expect("few keys")) }
+        if bucket == register::BUCKET {
+            Self::REGISTER
+        } else {
+            Self(u8::try_from(partition.0).expect("few keys")).within(bucket)
+        }
     }
 
     /// The key whose record lies there.
     pub(crate) fn of(stored: &StorageKey) -> Self {
-        Self::named(stored.key())
+        Self::named(stored.key()).within(stored.bucket())
     }
 }
 
@@ -351,6 +375,7 @@ fn show_question(question: &TaskRequest) -> String {
             format!("{} {}{id}", Doing(&proposal.change), Key::named(&proposal.key.key))
         }
         TaskRequest::Finished(ids) => format!("finished {}", list(ids, |id| ShortId(*id).to_string())),
+        TaskRequest::Release(keyspace) => format!("release {keyspace}"),
         TaskRequest::Store(layout) => format!("store {}", layout.epoch()),
         TaskRequest::MarkDirectory(version) => format!("mark your directory with version {version}"),
         TaskRequest::Stopping(_) => "is stopping".to_owned(),

@@ -9,6 +9,8 @@
 
 mod agenda;
 mod bootstrap;
+#[cfg(test)]
+mod clear;
 mod crash_point;
 mod fault;
 mod moves;

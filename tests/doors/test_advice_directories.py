@@ -170,11 +170,14 @@ def test_format_1_is_converted_after_its_refusals(tmp_path):
         shop.logs(3, "cannot rebuild it under its name")
         shop.bring_back(3, disk)
         shop.until_ready()
+        shop.refuses("bucket clear default --yes", "buckets can be cleared and removed only after")
         shop.refuses("upgrade finalize", "this cluster has a secret")
         (tmp_path / "n2/identity.new").mkdir()
         shop.refuses("upgrade finalize --config n1.toml", "could not mark its data directory")
         (tmp_path / "n2/identity.new").rmdir()
         shop.do("upgrade finalize --config n1.toml")
+        shop.do("bucket create spare --config n1.toml")
+        shop.do("bucket remove spare --yes --config n1.toml")
         has_the_keys_of_format_1(shop)
 
 

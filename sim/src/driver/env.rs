@@ -74,7 +74,7 @@ impl Network for Handle {
     }
 
     fn send(&self, Outgoing { to, call, deadline, from, is_awaited }: Outgoing) {
-        let (key, request) = (Key::named(&call.key), call.request);
+        let (key, request) = (Key::named(&call.key).within(call.bucket), call.request);
         // A deadline travels as the time that is left, so a delayed message is served however late.
         let is_paxos = matches!(request, ReplicaRequest::Paxos { .. });
         let deadline = if is_paxos { deadline.after(self.options.node.late_micros) } else { deadline };

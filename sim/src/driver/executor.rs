@@ -34,7 +34,7 @@ use crate::options::{Options, Traffic};
 use crate::random::Random;
 
 /// The node that a simulated process runs.
-pub(super) type SimNode = quorate_node::Node<Handle>;
+pub(crate) type SimNode = quorate_node::Node<Handle>;
 
 /// Memory for requests: more than any run needs.
 const REQUEST_MEMORY: usize = 1 << 30;
@@ -133,7 +133,7 @@ fn overrides(options: &Options) -> Overrides {
         ..register::bucket()
     };
     Overrides {
-        locate: |name| Key::named(name).stored(),
+        locate: |keyspace, name| Key::named(name).within(keyspace).stored(),
         rules: Key::of_clients(options).map(|key| (key.stored().part(), rules(key))).collect(),
         nodes: (1..=u64::from(options.nodes)).map(NodeId).collect(),
         has_ring: options.has_ring,
@@ -187,7 +187,7 @@ impl Node {
     }
 
     /// Begins a task.
-    pub(super) fn spawn(&mut self, task: impl AsyncFnOnce(&SimNode) + 'static) {
+    pub(crate) fn spawn(&mut self, task: impl AsyncFnOnce(&SimNode) + 'static) {
         let Executor { node, spawned, woken, .. } = self.executor();
         let node = Rc::clone(node);
         spawned.push(Box::pin(async move { task(&node).await }));

@@ -134,10 +134,24 @@ pub(crate) async fn dial(server: &Server, to: NodeId, address: &str, class: Clas
     handshake::accept(server, to, remembers, standing).await.map_err(PeerTrouble::Refused)?;
     // Before this node may serve: its readiness waits for every peer that has answered.
     server.links.peer(to).inspect(|link| _ = link.member.update(FailureDetector::greeted));
+    let connection = connection(server, to, (standing.run, version), stream, RemoteClock::new(Tick(tick), heard));
     if is_remembered {
+        catch_up(server, to, &connection).await;
         server.node.identity.update(|check| check.heard(to, true));
     }
-    Ok(connection(server, to, (standing.run, version), stream, RemoteClock::new(Tick(tick), heard)))
+    Ok(connection)
+}
+
+/// Learns a peer's layout before its word lets this node serve. A bucket may have been cleared while this node was
+/// down, and a read at `one` asks no peer.
+async fn catch_up(server: &Server, peer: NodeId, connection: &Connection) {
+    if server.node.identity.refusal().is_none() || server.node.layout().version() < ProtocolVersion::V19 {
+        return;
+    }
+    let (header, within) = (layout::header(server, server.node.epoch()), server.config.peer.connect_timeout);
+    if let Ok((_, header)) = connection.calls.ask(context(within), TaskRequest::Ping, header).await {
+        let _a_full_disk_still_serves_reads = layout::hear(&server.node.env.server(), peer, &header).await;
+    }
 }
 
 /// Why a peer is down that has not welcomed this node. Some refusals put this node in quarantine.

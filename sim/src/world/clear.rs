@@ -1,0 +1,257 @@
+//! Tests of clearing and removing a bucket, under random faults and moves.
+//!
+//! Clients write and read one key of the bucket `gone`, which the operator clears, or removes and creates again.
+//! Transactions append their number to its other key, and to both keys of the bucket `kept`. Many lose their
+//! coordinator right after its answer. The history checkers know no clear, so the checks are here.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
+use std::rc::Rc;
+
+use futures::channel::oneshot;
+use futures::future::{Either, select};
+use quorate_node::reconfiguration::layout;
+use quorate_node::{Env, Node, service};
+use quorate_protocol::api::failure::Outcome;
+use quorate_protocol::api::message::{CommitReply, CommitRequest, KeyPart, ReadRequest, WriteContext, WriteRequest};
+use quorate_protocol::membership::layout::{Clear, LayoutChange};
+use quorate_protocol::paxos::{Expect, Function};
+use quorate_protocol::replica::record::WriteMode;
+use quorate_protocol::transaction::votes::{KeyName, Part, Update};
+use quorate_protocol::{Attempt, Body, BucketId, BucketProperties, ClientId, Level, OpId};
+
+use super::World;
+use crate::driver::{SimNode, State, WALL_BEGIN_MS};
+use crate::fault::{self, FaultKind};
+use crate::message::{COUNTED_KEYS, COUNTED_KEYSPACES, Key};
+use crate::options::{Limits, Options, Traffic};
+use crate::random::Random;
+
+const STEPS: u64 = 300;
+const STEP_MICROS: u64 = 40_000;
+const DEADLINE_MICROS: u64 = 2_000_000;
+
+/// What clients were told. Each value and each transaction is the number of the step in which it began.
+#[derive(Default)]
+struct Told {
+    /// The step in which the last successful clear began.
+    cleared: u64,
+    clears: usize,
+    /// Whether each transaction is committed.
+    outcomes: BTreeMap<u64, bool>,
+    unknown: Vec<CommitRequest>,
+    last_read: Option<Vec<u64>>,
+}
+
+struct Run {
+    world: World,
+    random: Random,
+    told: Rc<RefCell<Told>>,
+}
+
+fn bucket(name: &str) -> BucketProperties {
+    BucketProperties::new(name.parse().expect("a name"), 3, WriteMode::Mixed)
+}
+
+async fn read(node: &Node<impl Env>, name: &str, key: u8, level: Level) -> Option<Vec<u64>> {
+    let (bucket, key, level) = (bucket(name).id, Key(key).name(), Some(level));
+    let found = service::read(node, ReadRequest { bucket, key, level, seen: None, micros_left: DEADLINE_MICROS }).await;
+    let bytes: Vec<u8> = found.ok()?.siblings.into_iter().flat_map(|sibling| sibling.value).collect();
+    Some(bytes.as_chunks().0.iter().copied().map(u64::from_be_bytes).collect())
+}
+
+impl Run {
+    fn new(seed: u64) -> Self {
+        let without = [FaultKind::FlippedBits, FaultKind::DiskLoss, FaultKind::OldCopy].into();
+        let limits = Limits { without, traffic: Some(Traffic::Membership), ..Limits::default() };
+        let mut options = Options { has_ring: true, ..Options::draw(seed, limits) };
+        options.keys = vec![options.keys[0].clone(); COUNTED_KEYS.into()];
+        let mut run =
+            Self { world: World::new(options, false), random: Random::of(seed, "clear"), told: Rc::default() };
+        // After one clear, new buckets have counted keyspaces: simulated disks know no others.
+        run.until(|run| run.world.layout().is_retired(BucketId(0)), |run| run.operate("default", 0));
+        for name in ["gone", "kept"] {
+            run.until(|run| run.world.layout().keyspace(bucket(name).id).is_some(), |run| run.operate(name, 0));
+        }
+        run
+    }
+
+    fn until(&mut self, holds: impl Fn(&Self) -> bool, act: impl Fn(&mut Self)) {
+        for _ in 0..100 {
+            if holds(self) {
+                return;
+            }
+            act(self);
+            self.world.run_until(self.world.now.after(DEADLINE_MICROS + STEP_MICROS));
+        }
+        panic!("the cluster makes no progress");
+    }
+
+    /// Runs a task on some node that serves.
+    fn spawn(&mut self, task: impl AsyncFnOnce(&SimNode, &RefCell<Told>) + 'static) {
+        let (up, told) = (Vec::from_iter(self.world.up()), Rc::clone(&self.told));
+        if !up.is_empty() {
+            self.world.with_node(self.random.pick(&up), |it, _| it.spawn(async move |node| task(node, &told).await));
+        }
+    }
+
+    /// Clears or removes a bucket, or creates it if there is none.
+    fn operate(&mut self, name: &str, step: u64) {
+        let (bucket, removes) = (bucket(name), step > 0 && self.random.chance(200));
+        let change = match self.world.layout().keyspace(bucket.id) {
+            Some(keyspace) if keyspace.0 == COUNTED_KEYSPACES => return,
+            Some(keyspace) => LayoutChange::Clear(Clear { bucket: bucket.name, keyspace, removes }),
+            None => LayoutChange::CreateBucket(bucket),
+        };
+        let epoch = self.world.layout().epoch();
+        self.spawn(async move |node, told| {
+            let done = layout::change(node, (&change, epoch), async |_, _| true, async |_| ()).await;
+            if done.is_ok() && matches!(change, LayoutChange::Clear(_)) {
+                let told = &mut *told.borrow_mut();
+                (told.cleared, told.clears) = (told.cleared.max(step), told.clears + 1);
+            }
+        });
+    }
+
+    fn op(&self, step: u64, lane: u16) -> OpId {
+        let horizon_ms = self.world.layout().last_horizon_ms();
+        let issued_ms = (WALL_BEGIN_MS + self.world.now.0 / 1_000).max(horizon_ms + 1);
+        OpId { client: ClientId(step.into()), lane, seq: step, issued_ms }
+    }
+
+    fn put(&mut self, step: u64) {
+        let request = WriteRequest {
+            bucket: bucket("gone").id,
+            key: Key(0).name(),
+            body: Body::Value(step.to_be_bytes().to_vec().into()),
+            ttl_ms: None,
+            fence: None,
+            context: WriteContext::Concurrent,
+            level: Some(self.random.pick(&[Level::Any, Level::One, Level::Quorum])),
+            op: self.op(step, OpId::EVENTUAL),
+            attempt: Attempt(0),
+            session: None,
+            micros_left: DEADLINE_MICROS,
+            begin_by: None,
+            edit: None,
+            confirmed: None,
+        };
+        // It begins now or never. One that is still on its way to a coordinator may follow the clear.
+        self.spawn(async move |node, _| drop(service::forwarded(node, request).await));
+    }
+
+    fn get(&mut self) {
+        let (key, level) = (self.random.pick(&[0, 1]), self.random.pick(&[Level::Quorum, Level::Linearizable]));
+        self.spawn(async move |node, told| {
+            let cleared = told.borrow().cleared;
+            let found = read(node, "gone", key, level).await.unwrap_or_default();
+            assert!(found.iter().all(|step| *step > cleared), "{found:?} are back after the clear of step {cleared}");
+        });
+    }
+
+    fn transaction(&mut self, step: u64) -> CommitRequest {
+        let part = |name, key, expect| {
+            let update = Some(Update::Modify(Function::Append(step.to_be_bytes().to_vec().into())));
+            let key = KeyName { bucket: bucket(name).id, key: Key(key).name() };
+            KeyPart { key, part: Part { expect, update }, ttl_ms: None }
+        };
+        let expect = self.random.chance(200).then_some(Expect::Absent);
+        let mut parts = vec![part("gone", 1, expect), part("kept", 0, None), part("kept", 1, None)];
+        self.random.shuffle(&mut parts);
+        let (id, micros_left) = (self.op(step, 0), DEADLINE_MICROS);
+        CommitRequest { id, attempt: Attempt(0), since_ms: id.issued_ms, parts, until_written: false, micros_left }
+    }
+
+    fn commit(&mut self, step: u64) {
+        let retry = self.told.borrow_mut().unknown.pop().filter(|_| self.random.chance(500));
+        let (request, dies) = (retry.unwrap_or_else(|| self.transaction(step)), self.random.chance(500));
+        self.spawn(async move |node, told| {
+            let Ok(checked) = service::check_commit(node, request.clone()) else { return };
+            let (sender, mut answered) = oneshot::channel();
+            let mut commit = pin!(service::commit(node, checked, |answer| drop(sender.send(answer))));
+            let (answer, is_over) = match select(&mut answered, &mut commit).await {
+                Either::Left((answer, _)) => (answer, dies),
+                Either::Right(((), answered)) => (answered.await, true),
+            };
+            match answer.expect("it answers") {
+                Err(failure) if failure.outcome == Outcome::Unknown => {
+                    told.borrow_mut().unknown.push(CommitRequest { attempt: Attempt(1), ..request });
+                }
+                answer => {
+                    told.borrow_mut().outcomes.insert(request.id.seq, matches!(answer, Ok(CommitReply::Committed(_))));
+                }
+            }
+            if !is_over {
+                commit.await;
+            }
+        });
+    }
+
+    fn chaos(&mut self) {
+        let (world, micros) = (&mut self.world, STEPS * STEP_MICROS);
+        let nodes = Vec::from_iter(world.nodes.keys().copied());
+        for (at, kind, fault) in fault::schedule(world.options.seed, &nodes, &world.options.faults, micros) {
+            world.plan(world.now.after(at), kind, fault);
+        }
+        if self.random.chance(300) {
+            world.plan_moves(world.now, micros);
+        }
+        for step in 1..=STEPS {
+            match self.random.below(12) {
+                0 => self.operate("gone", step),
+                1..4 => self.put(step),
+                4..8 => self.get(),
+                _ => self.commit(step),
+            }
+            let pause = self.random.pick(&[500, 5_000, 3 * STEP_MICROS]);
+            self.world.run_until(self.world.now.after(pause));
+        }
+        self.world.heal();
+        self.world.run_until(self.world.now.after(2 * DEADLINE_MICROS));
+    }
+
+    /// The transactions that a key of `kept` has applied, in their order.
+    fn applied(&mut self, key: u8) -> Vec<u64> {
+        let ask = |run: &mut Self| {
+            run.spawn(async move |node, told| {
+                let found = read(node, "kept", key, Level::Linearizable).await;
+                told.borrow_mut().last_read = found;
+            });
+        };
+        self.until(|run| run.told.borrow().last_read.is_some(), ask);
+        self.told.borrow_mut().last_read.take().expect("it was read")
+    }
+
+    /// Whether no disk has a record or a hint of a retired keyspace.
+    fn is_clean(&self) -> bool {
+        let layout = self.world.layout();
+        let members = self.world.nodes.values().filter(|it| it.state == State::Running && !layout.is_given_up(it.id));
+        members.map(|node| node.disk.durable()).all(|disk| {
+            let records = disk.records.keys().map(|key| key.stored().bucket());
+            !records.chain(disk.hints.values().map(|hint| hint.bucket)).any(|keyspace| layout.is_retired(keyspace))
+        })
+    }
+}
+
+/// `QUORATE_CLEAR_SEEDS=N`, set when the test is compiled, runs more seeds.
+#[test]
+fn no_value_returns_after_a_clear_and_transactions_stay_atomic() {
+    let seeds = option_env!("QUORATE_CLEAR_SEEDS").map_or(100, |count| count.parse().expect("a number"));
+    let (mut clears, mut commits) = (0, 0);
+    for seed in 0..seeds {
+        println!("seed {seed}");
+        let mut run = Run::new(seed);
+        run.chaos();
+        let applied = run.applied(0);
+        assert_eq!(applied, run.applied(1), "a transaction is half applied");
+        assert_eq!(BTreeSet::from_iter(&applied).len(), applied.len(), "one is applied twice");
+        for (step, is_committed) in &run.told.borrow().outcomes {
+            assert_eq!(applied.contains(step), *is_committed, "the client of step {step} was told otherwise");
+        }
+        run.until(Run::is_clean, |_| ());
+        (clears, commits) = (clears + run.told.borrow().clears as u64, commits + applied.len() as u64);
+    }
+    println!("{clears} clears, {commits} commits");
+    assert!(clears > 3 * seeds && commits > 3 * seeds);
+}
