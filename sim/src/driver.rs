@@ -38,6 +38,7 @@ use quorate_node::repair::{hints, paxos, sync};
 use quorate_node::replica::metadata::{Blocks, Metadata};
 use quorate_node::replica::storage::{Loaded, Storage};
 use quorate_node::replica::write_queue::WriteSeq;
+use quorate_node::replica::{disk_latency, storage};
 use quorate_node::service::peer;
 use quorate_node::transaction::recovery;
 use quorate_node::{Boot, coordinator};
@@ -77,6 +78,9 @@ const SILENT_MICROS: u64 = 1_500_000;
 
 /// What one synced write reserves: little, so that it happens.
 const BLOCKS: Blocks = Blocks { epochs: 16, promises: 32 };
+
+/// Changes after which the Merkle journal gets a checkpoint: few, so that it happens.
+const JOURNAL_MIN: u64 = 8;
 
 /// Heartbeats for which only memory holds what a replica has promised or learnt of a key.
 const HELD_HEARTBEATS: u32 = 3;
@@ -300,7 +304,13 @@ impl Node {
         let binary = self.installed.max(last.version);
         let (epoch_floor, purged) = (ledger.record().epoch_floor, self.disk.durable().purged.clone());
         let peers = last.known.keys().map(|peer| (*peer, last.known[peer])).collect();
-        let loaded = Loaded { metadata: ledger, incarnation: self.identity().run, peers, purged };
+        let loaded = Loaded {
+            metadata: ledger,
+            incarnation: self.identity().run,
+            peers,
+            purged,
+            trees: self.disk.durable().trees(),
+        };
         let boot = Boot {
             layout: Arc::clone(&last.layout),
             last: &last.own,
@@ -326,6 +336,13 @@ impl Node {
         self.spawn(async |node| recovery::run(node).await);
         for peer in self.node().peers.all() {
             self.spawn(async move |node| hints::deliver(node, &peer).await);
+        }
+        if options.node.has_index {
+            self.spawn(async |node| storage::keep_checkpointing(node, JOURNAL_MIN).await);
+        }
+        if options.node.read_micros_max > 0 {
+            self.spawn(async |node| coordinator::run_deferred(node).await);
+            self.spawn(async |node| disk_latency::run(node).await);
         }
         if options.has_moves {
             self.spawn(async |node| hints::keep_readdressing(node).await);
@@ -357,6 +374,11 @@ impl Node {
         });
     }
 
+    /// Applies the layout of a member, as a start with `--join` does.
+    pub(crate) fn learn(&mut self, newer: Arc<Layout>) {
+        self.spawn(async move |node| drop(layout::learn(node, &newer).await));
+    }
+
     /// Somebody wants this layout next.
     pub(crate) fn want(&mut self, next: Layout) {
         self.spawn(async move |node| drop(layout::agree(node, Some(&next)).await));
@@ -371,6 +393,7 @@ impl Node {
         let mut counted = MerkleTrees::default();
         Key::all(options).for_each(|key| self.disk.current().count(key, &mut counted));
         self.node().storage.with_trees(|trees| counted == *trees)
+            && (!options.node.has_index || self.disk.current().has_true_index())
     }
 
     /// What peers have to say before a process serves, which has found `last`.
@@ -416,7 +439,13 @@ impl Node {
 
     /// The wall clock of this node.
     fn wall_ms(&self, env: &Env<'_>) -> u64 {
-        (WALL_BEGIN_MS + env.run.0 / 1_000).saturating_add_signed(self.skew_ms)
+        crate::clock::wall_ms(env.run, self.skew_ms)
+    }
+
+    /// What its process tells a client of the cluster time, at this tick of the run.
+    pub(crate) fn time_bounds(&self, run: Tick) -> Option<(u64, u64)> {
+        let now = Moment { tick: self.clock.shows(run), wall_ms: crate::clock::wall_ms(run, self.skew_ms) };
+        self.process.executor.as_ref()?.node.time_bounds_at(now)
     }
 
     /// What its clocks show.
@@ -504,7 +533,11 @@ impl Node {
                 let Address::Node(from) = message.from else { return };
                 self.change_vouching(env, |vouching| vouching.heard(from, false));
             }
-            Payload::NotYou { .. } => {}
+            Payload::AskTime(sent) => self
+                .time_bounds(env.run)
+                .into_iter()
+                .for_each(|it| self.send(env, message.from, Payload::Time(sent, it))),
+            Payload::NotYou { .. } | Payload::Time(..) => {}
             Payload::Question(ticket, question) => match refusal {
                 Some(refusal) => {
                     self.send(env, message.from, Payload::Response(ticket, TaskResponse::Refused(refusal)))

@@ -240,6 +240,10 @@ pub(crate) enum Payload {
     NotYou {
         yours: Identity,
     },
+    /// From a client, at this tick: what is the cluster time?
+    AskTime(Tick),
+    /// To that client: the earliest and the latest time of day.
+    Time(Tick, (u64, u64)),
 }
 
 impl Payload {
@@ -334,6 +338,8 @@ impl fmt::Display for Payload {
                 news.keys.iter().try_for_each(|key| write!(f, " {}", Key::named(key)))?;
                 if news.is_all { Ok(()) } else { f.write_str(" and perhaps others") }
             }
+            Self::AskTime(_) => f.write_str("time?"),
+            Self::Time(_, (earliest_ms, latest_ms)) => write!(f, "time {earliest_ms} to {latest_ms}"),
             Self::Vouch => f.write_str("accepts you"),
             Self::NotYou { yours } => write!(f, "you lack what {} had", yours.node),
         }
@@ -379,6 +385,8 @@ fn show_question(question: &TaskRequest) -> String {
         TaskRequest::Store(layout) => format!("store {}", layout.epoch()),
         TaskRequest::MarkDirectory(version) => format!("mark your directory with version {version}"),
         TaskRequest::Stopping(_) => "is stopping".to_owned(),
+        TaskRequest::Prints(..) => "which keys does your index have?".to_owned(),
+        TaskRequest::DiskLatency(micros) => format!("my disk takes {micros} us"),
         TaskRequest::Reached => "whom do you reach?".to_owned(),
     }
 }
@@ -397,6 +405,8 @@ fn show_answer(answer: &TaskResponse) -> String {
             Ok(said) => Shown(&said.decision).to_string(),
             Err(failure) => format!("failed: {}, {}", failure.reason, failure.outcome),
         },
+        TaskResponse::Prints(None) => "has no index".to_owned(),
+        TaskResponse::Prints(Some(page)) => format!("has {} keys in its index", page.entries.len()),
         TaskResponse::Reached(members) => format!("reaches {}", list(members, NodeId::to_string)),
         TaskResponse::Usage(_) => "usage".to_owned(),
         TaskResponse::Sums(_) => "sums".to_owned(),
