@@ -346,6 +346,16 @@ impl MerkleTrees {
         *self.tree((bucket, partition)) = Tree { is_counted: true, ..Tree::default() };
     }
 
+    /// The buckets that have any tree.
+    pub fn buckets(&self) -> impl Iterator<Item = BucketId> {
+        self.0.keys().copied()
+    }
+
+    /// Removes all trees of a bucket.
+    pub fn remove(&mut self, bucket: BucketId) {
+        self.0.remove(&bucket);
+    }
+
     /// A copy of a part's tree, counted or not.
     #[must_use]
     pub fn copy(&self, (bucket, partition): StoredPart) -> Tree {

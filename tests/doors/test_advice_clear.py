@@ -64,7 +64,7 @@ def test_clients_sessions_and_watches_go_on_after_a_clear(tmp_path):
             finally:
                 watch.kill()
         assert shop.http("GET", "/v1/kv/default/k").text == "new"
-        shop.do("quota set --bucket default --keys 1")
+        shop.do("quota set default --keys 1")
         eventually(lambda: "has reached its quota of" in shop.do(f"put {os.urandom(4).hex()} v", code=None))
 
 

@@ -141,7 +141,7 @@ impl<'a, E: Env> Effects<'a, E> {
         delta: Siblings,
         only_copy: bool,
     ) -> Option<WriteSeq> {
-        let (node, bucket, key) = (self.node, task.key.bucket().id, task.key.name().clone());
+        let (node, bucket, key) = (self.node, task.key.stored().bucket(), task.key.name().clone());
         let hint = Hint { bucket, key, delta, epoch: task.location.partition.epoch, kept_ms: node.now_ms(), only_copy };
         let fits = node.settings.hint_limits.admit(node.disk.hint_load(target), hint.bytes());
         let written = if fits { node.disk.write_hint(target, &hint).ok() } else { None };
@@ -208,7 +208,8 @@ impl<'a, E: Env> Effects<'a, E> {
 
     fn send(&mut self, task: &Task<E::Trace>, to: NodeId, request: ReplicaRequest) {
         let (deadline, is_awaited) = (self.deadline(task), !is_notice(&request));
-        let call = ReplicaCall { bucket: task.key.bucket().id, key: task.key.name().clone(), micros_left: 0, request };
+        let call =
+            ReplicaCall { bucket: task.key.stored().bucket(), key: task.key.name().clone(), micros_left: 0, request };
         self.outgoing.push(Outgoing { to, call, deadline, from: task.id, is_awaited });
     }
 

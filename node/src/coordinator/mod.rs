@@ -563,7 +563,7 @@ impl<E: Env> Running<E> {
         if let Input::Reply { reply, .. } = &mut input {
             let (memory, bytes) = (&effects.node.memory, reply.bytes());
             if memory.large_requests.is_large(bytes) {
-                memory.large_requests.note((task.key.bucket().id, task.key.name()), bytes, effects.node.now());
+                memory.large_requests.note((task.key.stored().bucket(), task.key.name()), bytes, effects.node.now());
             }
             task.held.take(memory, reply, bytes, (task.kind == Kind::Propose).then(|| task.location.homes.len()));
         }

@@ -23,10 +23,11 @@ use quorate_protocol::membership::layout::{Clear, ClearRefusal, Layout, LayoutRe
 use quorate_protocol::replica::Refusal;
 use quorate_ring::NodeId;
 
-use super::layout::agree;
+use super::layout::{agree, drop_parts};
 use crate::env::Disk;
 use crate::message::TaskRequest;
 use crate::repair::paxos;
+use crate::replica::loading::load;
 use crate::task::{AT_ONCE_MAX, ask};
 use crate::transaction::commit;
 use crate::transaction::coordinator::Cluster;
@@ -34,6 +35,9 @@ use crate::{Env, Node};
 
 /// How far the time in an operation id may be ahead of the nodes' clocks, if a clear is to recognise its retries.
 const CLIENT_AHEAD_MS: u64 = 1_000;
+
+/// Parts that are wiped at a time. All keys are locked while their cached records go.
+const PARTS_AT_ONCE: usize = 32;
 
 /// Takes all steps. `closed` is the layout of the first.
 pub(super) async fn run(node: &Node<impl Env>, clear: &Clear, closed: &Layout) -> Result<(), NotChanged> {
@@ -96,6 +100,7 @@ pub(crate) async fn release(node: &Node<impl Env>, keyspace: BucketId) -> Result
     let unfinished = node.undecided().all().ok_or(Refusal::Overloaded)?;
     let mut open = BTreeMap::new();
     for key in unfinished.iter().filter(|key| key.bucket() != keyspace) {
+        load(node, key).await;
         let accepted = node.with_record(key, |records, store| records.accepted(store, key))?;
         let transactions = accepted.iter().flat_map(|it| it.state.votes.iter()).map(|vote| &vote.transaction);
         let spanning = transactions.filter(|it| it.keys.iter().any(|name| name.bucket == keyspace));
@@ -105,4 +110,25 @@ pub(crate) async fn release(node: &Node<impl Env>, keyspace: BucketId) -> Result
     let settling: Vec<_> = open.values().map(|transaction| commit::settle(&cluster, transaction)).collect();
     let ended: Vec<bool> = stream::iter(settling).buffer_unordered(AT_ONCE_MAX).collect().await;
     if ended.contains(&false) { Err(Refusal::Expired) } else { Ok(()) }
+}
+
+/// Wipes the keyspaces that a layout has retired. No request may use an earlier layout any more. `stored` has those
+/// that may have records. After a crash, their Merkle trees show them: they go only after the records.
+pub(super) async fn drop_retired(
+    node: &Node<impl Env>,
+    layout: &Layout,
+    stored: &mut BTreeSet<BucketId>,
+) -> Result<(), Refusal> {
+    stored.extend(layout.groups_by_bucket().map(|(keyspace, _)| keyspace));
+    node.storage.with_trees(|trees| stored.extend(trees.buckets()));
+    let retired: Vec<_> = stored.iter().copied().filter(|keyspace| layout.is_retired(*keyspace)).collect();
+    for keyspace in retired {
+        let parts: Vec<_> = layout.partitions().iter().map(|partition| (keyspace, partition)).collect();
+        for some in parts.chunks(PARTS_AT_ONCE) {
+            drop_parts(node, some).await?;
+        }
+        node.storage.remove_trees(keyspace);
+        stored.remove(&keyspace);
+    }
+    Ok(())
 }

@@ -10,6 +10,7 @@
 //!   ([`Rebalancer::next`](quorate_protocol::membership::rebalance::Rebalancer::next)) to the [`register`]. A leaving
 //!   member proposes its last step itself.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -343,11 +344,11 @@ fn parts_to_wipe(node: &Node<impl Env>, next: &Layout, wanted: Role) -> Vec<Stor
 }
 
 /// Drops the records of keys that live elsewhere, as long as the node runs: once no peer can need them, or once they
-/// are unreadable.
+/// are unreadable. Drops those of cleared buckets too.
 pub async fn keep_dropping(node: &Node<impl Env>) {
-    let first = node.layout();
+    let (first, mut keyspaces) = (node.layout(), BTreeSet::new());
     loop {
-        {
+        let layout = {
             // The lock delays a layout that makes this node a replica again.
             let _layout_stays = node.placement.lock().await;
             let parts = left_behind(node);
@@ -361,6 +362,10 @@ pub async fn keep_dropping(node: &Node<impl Env>) {
             if !parts.iter().all(keeps_layout) {
                 let _ = node.disk.write_layout(&first);
             }
+            node.layout()
+        };
+        if let Err(refusal) = clear::drop_retired(node, &layout, &mut keyspaces).await {
+            tracing::debug!(%refusal, "records of a cleared bucket are not dropped yet");
         }
         wait(node, node.drop_now.raised(), node.now().after(AGAIN)).await;
     }
@@ -377,7 +382,7 @@ fn left_behind(node: &Node<impl Env>) -> Vec<StoredPart> {
 }
 
 /// The caller must keep other tasks from using the parts meanwhile.
-async fn drop_parts(node: &Node<impl Env>, parts: &[StoredPart]) -> Result<(), Refusal> {
+pub(super) async fn drop_parts(node: &Node<impl Env>, parts: &[StoredPart]) -> Result<(), Refusal> {
     if !parts.is_empty() {
         node.undecided().dropped(parts);
         node.disk.durable(node.disk.access(|disk| node.storage.wipe(disk, parts))?).await?;

@@ -1,7 +1,7 @@
 //! Hinted handoff: the task that delivers hints. [`quorate_anti_entropy::handoff`] decides when to send and remove one.
 //!
 //! *Upon a newer layout, and periodically*: a hint whose target no longer replicates its key goes to its
-//! [`new_hint_targets`].
+//! [`new_hint_targets`]. One for a bucket that was cleared since is removed.
 
 use std::collections::VecDeque;
 
@@ -94,9 +94,14 @@ impl Delivery {
     /// Sends as many hints of a batch as fit into one message.
     async fn send(&self, node: &Node<impl Env>, batch: &mut VecDeque<(u64, Hint)>) -> Vec<HandoffInput> {
         let (mut seqs, mut calls, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut cleared = Vec::new();
         while bytes < MESSAGE_BYTES_MAX
             && let Some((seq, Hint { bucket, key, delta, .. })) = batch.pop_front()
         {
+            if node.layout().is_retired(bucket) {
+                cleared.push(HandoffInput::Answered { seq, reply: Some(ReplicaReply::Stored) });
+                continue;
+            }
             let request = ReplicaRequest::Replicate { strict: None, delta };
             let call = ReplicaCall { bucket, key, micros_left: node.settings.timing.answer_within, request };
             bytes += call.bytes();
@@ -107,7 +112,7 @@ impl Delivery {
             Ok(TaskResponse::Replica(replies)) => replies.into_iter(),
             _ => Vec::new().into_iter(),
         };
-        seqs.into_iter().map(|seq| HandoffInput::Answered { seq, reply: replies.next() }).collect()
+        seqs.into_iter().map(|seq| HandoffInput::Answered { seq, reply: replies.next() }).chain(cleared).collect()
     }
 }
 
@@ -144,6 +149,10 @@ pub async fn readdress(node: &Node<impl Env>, target: NodeId) -> Result<(), Refu
                 }
                 continue;
             };
+            if layout.is_retired(hint.bucket) {
+                node.disk.remove_hint(target, seq)?;
+                continue;
+            }
             let Some(placed) = layout.of_part(node.locate(hint.bucket, &hint.key).part()) else { continue };
             let is_purged = node.storage.purged().left_of(&hint.delta).is_some();
             let Some(new_hint_targets) = new_hint_targets(placed, target, hint.only_copy && !is_purged) else {

@@ -147,6 +147,11 @@ pub(crate) fn assign(
     let (key, syncs_weak, mut notes) = (key.stored(), key.bucket().fsync_before_ack, Notes::default());
     let minter = Minter { me, role, fallback_keys_max, epoch_floor: node.epoch_floor, level, syncs_weak, options };
     let is_late = || begin_by.is_some_and(|begin_by| begin_by < node.now());
+    // Held, so that no record is written behind the wipe of its keyspace.
+    let map = node.placement.map();
+    if map.layout.is_retired(key.bucket()) {
+        return Err(MintRefusal::Store(Refusal::UnknownBucket));
+    }
     node.env.observe(Event::Minting(key, role));
     let minted =
         node.with_record(key, |records, store| Ok(records.mint(store, key, minter, write, is_late, &mut notes)));

@@ -101,6 +101,11 @@ impl Undecided {
         .collect()
     }
 
+    /// All keys, unless the table is full and so may lack some.
+    pub(crate) fn all(&self) -> Option<Vec<StorageKey>> {
+        (self.since.len() < KEYS_MAX).then(|| self.since.keys().cloned().collect())
+    }
+
     /// Number of keys remembered.
     #[must_use]
     pub fn len(&self) -> usize {

@@ -234,10 +234,9 @@ impl Run {
     }
 }
 
-/// `QUORATE_CLEAR_SEEDS=N`, set when the test is compiled, runs more seeds.
 #[test]
 fn no_value_returns_after_a_clear_and_transactions_stay_atomic() {
-    let seeds = option_env!("QUORATE_CLEAR_SEEDS").map_or(100, |count| count.parse().expect("a number"));
+    let seeds = 100;
     let (mut clears, mut commits) = (0, 0);
     for seed in 0..seeds {
         println!("seed {seed}");

@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use quorate_anti_entropy::merkle::{Difference, MerkleTrees, Tree};
-use quorate_protocol::KeyRecord;
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::StoredPart;
+use quorate_protocol::{BucketId, KeyRecord};
 
 use super::Storage;
 use crate::env::{Disk, Tables, Write};
@@ -113,6 +113,14 @@ impl Storage {
         if has_changed && self.write_tree(disk, part).is_err() {
             self.needs_checkpoint();
         }
+    }
+
+    /// Removes the trees of a retired keyspace that is wiped, with the next checkpoint also from the disk.
+    pub(crate) fn remove_trees(&self, keyspace: BucketId) {
+        let mut locked = lock(&self.trees);
+        locked.trees.remove(keyspace);
+        locked.resets.retain(|part, _| part.0 != keyspace);
+        locked.changes = u64::MAX;
     }
 
     /// Notes that the journal may lack a tree.
