@@ -10,6 +10,9 @@ use crate::cluster::{Cluster, check_port};
 use crate::error::Problem;
 use crate::reader::{Decoder, Subtable};
 
+/// What it means that a size is not set.
+pub(crate) const BY_MEMORY: &str = "follows node.memory";
+
 /// This node. Section `[node]`; different on every node.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Node {
@@ -36,13 +39,19 @@ pub struct Node {
     /// is disconnected; if all are busy, the further one is refused. Other nodes and operators have places of their
     /// own. Each client takes an open file; the node raises the process's limit as far as it may.
     pub connections_max: usize,
+    /// `node.memory`: the memory that this node plans with. Default: half of the machine's or of its cgroup's limit.
+    /// Caches, buffers, open files and compaction threads follow from it, unless they have a setting that is set.
+    pub memory: Option<ByteSize>,
     /// `node.request_memory`: memory for requests: half for the values of those under way, half for what has not
     /// arrived whole or waits for its reader. Beyond it requests are answered `Overloaded`, and connections that do not
     /// finish requests or read answers are closed. A request takes up to 1 MiB for each copy of its value.
-    pub request_memory: ByteSize,
+    pub request_memory: Option<ByteSize>,
 }
 
 impl Node {
+    /// The least `node.memory`.
+    pub const MEMORY_MIN: ByteSize = ByteSize::mib(256);
+
     pub(crate) fn read(decoder: &mut Decoder, subtable: Subtable, cluster: &Cluster) -> Self {
         let mut table = decoder.table("node", "[node]", subtable);
         let id = table.key("id").required(NodeId(0));
@@ -55,10 +64,11 @@ impl Node {
             worker_threads: table.key("worker_threads").within(1, 1024).or_unset("one per core"),
             requests_in_flight_max: table.key("requests_in_flight_max").within(1, 1_000_000).or(1024),
             connections_max: table.key("connections_max").within(1, 1_000_000).or(1024),
+            memory: table.key("memory").within(Self::MEMORY_MIN, ByteSize::tib(16)).or_unset("half of what there is"),
             request_memory: table
                 .key("request_memory")
                 .within(ByteSize::mib(128), ByteSize::tib(1))
-                .or(ByteSize::mib(512)),
+                .or_unset(BY_MEMORY),
         };
         table.finish();
         node.check(decoder, cluster);

@@ -2,6 +2,7 @@
 
 use bytesize::ByteSize;
 
+use crate::node::BY_MEMORY;
 use crate::reader::{Decoder, Subtable};
 
 /// The storage engine. Section `[store]`.
@@ -9,10 +10,10 @@ use crate::reader::{Decoder, Subtable};
 pub struct Store {
     /// `store.block_cache`: memory for blocks read from disk. Raise it towards the size of the data that is read often,
     /// as far as memory allows.
-    pub block_cache: ByteSize,
+    pub block_cache: Option<ByteSize>,
     /// `store.write_buffer`: memory that collects writes before they become a file on disk. A larger one writes fewer,
     /// larger files and makes a restart after a crash replay more.
-    pub write_buffer: ByteSize,
+    pub write_buffer: Option<ByteSize>,
     /// `store.commit_queue_max`: writes that may wait for the next sync; further ones are answered `Overloaded`. Each
     /// waiting write holds its value in memory.
     pub commit_queue_max: usize,
@@ -25,8 +26,8 @@ impl Store {
     pub(crate) fn read(decoder: &mut Decoder, subtable: Subtable) -> Self {
         let mut table = decoder.table("store", "[store]", subtable);
         let store = Self {
-            block_cache: table.key("block_cache").within(ByteSize::mib(1), ByteSize::tib(1)).or(ByteSize::mib(64)),
-            write_buffer: table.key("write_buffer").within(ByteSize::mib(1), ByteSize::gib(16)).or(ByteSize::mib(32)),
+            block_cache: table.key("block_cache").within(ByteSize::mib(1), ByteSize::tib(1)).or_unset(BY_MEMORY),
+            write_buffer: table.key("write_buffer").within(ByteSize::mib(1), ByteSize::gib(16)).or_unset(BY_MEMORY),
             commit_queue_max: table.key("commit_queue_max").within(1, 1_000_000).or(8192),
             commit_batch_max: table.key("commit_batch_max").within(1, 1_000_000).or(1024),
         };

@@ -67,16 +67,17 @@ fn every_line_says_who_decided_it() {
     # worker_threads is not set: one per core            # default
     requests_in_flight_max = 1024                        # default
     connections_max = 1024                               # default
-    request_memory = "512 MiB"                           # default
+    # memory is not set: half of what there is           # default
+    # request_memory is not set: follows node.memory     # default
 
     [tls]
     # directory is not set: no encryption, and no users  # default
 
     [store]
-    block_cache = "1536 KiB"  # --set store.block_cache
-    write_buffer = "32 MiB"   # default
-    commit_queue_max = 8192   # default
-    commit_batch_max = 1024   # default
+    block_cache = "1536 KiB"                        # --set store.block_cache
+    # write_buffer is not set: follows node.memory  # default
+    commit_queue_max = 8192                         # default
+    commit_batch_max = 1024                         # default
 
     [peer]
     connect_timeout = "1s"        # default

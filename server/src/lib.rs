@@ -19,6 +19,7 @@ mod node;
 mod running;
 mod seldom;
 mod server;
+mod sizes;
 pub mod store;
 #[cfg(test)]
 mod tests;

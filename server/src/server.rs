@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
 use quorate_anti_entropy::{HandoffOptions, HintLimits};
-use quorate_config::{Address, ByteSize, Config, Secret};
+use quorate_config::{Address, Config, Secret};
 use quorate_node::reconfiguration::{layout, upgrade};
 use quorate_node::replica::dots::FALLBACK_KEYS_MAX;
 use quorate_node::replica::storage;
@@ -52,6 +52,7 @@ use crate::net::{accept, http};
 use crate::node::{Inspections, JOURNAL_MIN, Server};
 use crate::running::Running;
 use crate::seldom::Seldom;
+use crate::sizes::Sizes;
 use crate::store::{Expected, Init, MemoryDisk, OpenError, Opened, SharedStore, Store, StoreError, StoreOptions};
 use crate::write_back;
 
@@ -295,10 +296,11 @@ pub(crate) fn open(
         tracing::error!(%bug, does = bug.summary(), "this node has a planted bug and breaks its promises");
     }
     let members = config.cluster.nodes.len() + NEWCOMERS;
-    let shares = Shares::claim(config.node.connections_max, members)?;
+    let sizes = Sizes::of(&config);
+    let shares = Shares::claim(sizes.open_files, config.node.connections_max, members)?;
     let protocol = Options { defect: options.defect, ..Options::default() };
     let store_options =
-        StoreOptions { first_layout: Some(Arc::clone(&first)), ..store_options(&config, shares, protocol) };
+        StoreOptions { first_layout: Some(Arc::clone(&first)), ..store_options(&config, sizes, shares, protocol) };
     let (store, opened) = open_store(&config, disk.as_ref(), init(options.init), &store_options).map_err(Box::new)?;
     if !opened.clean {
         tracing::info!("last stop was not clean: recovered from the log");
@@ -330,12 +332,7 @@ pub(crate) fn open(
         layout_changes: Arc::new(Semaphore::new(LAYOUT_CHANGES_MAX)),
         hashing: Arc::default(),
         audit: if disk.is_some() { Audit::default() } else { Audit::in_directory(&config.node.data_dir) },
-        connections: Connections::new(
-            shares.clients,
-            members,
-            bytes(config.node.request_memory) / 2,
-            Arc::clone(&metrics),
-        ),
+        connections: Connections::new(shares.clients, members, sizes.requests / 2, Arc::clone(&metrics)),
         faults: FaultTable::new(options.initial_faults),
         faults_enabled: options.enable_faults,
         doors: options.doors,
@@ -361,7 +358,7 @@ pub(crate) fn settings(config: &Config, options: Options) -> Settings {
         timing: timing(config, options),
         seal: ContextSeal::new(config.cluster.id.as_str(), config.cluster.secret.as_ref().map(Secret::expose)),
         requests_max: config.node.requests_in_flight_max,
-        request_memory: bytes(config.node.request_memory),
+        request_memory: Sizes::of(config).requests,
         hint_limits: HintLimits {
             count_max: config.hints.per_peer_max as u64,
             bytes_max: config.hints.per_peer_bytes_max.as_u64(),
@@ -414,15 +411,16 @@ fn open_store(
     Store::open(&config.node.data_dir, &expected, init, &options.with_reserve(&config.node.data_dir))
 }
 
-fn bytes(size: ByteSize) -> usize {
-    usize::try_from(size.as_u64()).unwrap_or(usize::MAX)
-}
-
-fn store_options(config: &Config, shares: Shares, rules: Options) -> StoreOptions {
+fn store_options(config: &Config, sizes: Sizes, shares: Shares, rules: Options) -> StoreOptions {
+    let Sizes { memory, requests, block_cache, write_buffer, .. } = sizes;
+    tracing::info!(memory, requests, block_cache, write_buffer, open_files = shares.tables, "memory is divided up");
     StoreOptions {
         open_files_max: i32::try_from(shares.tables).unwrap_or(i32::MAX),
-        block_cache_bytes: bytes(config.store.block_cache),
-        memtable_bytes: bytes(config.store.write_buffer),
+        block_cache_bytes: block_cache,
+        memtable_bytes: write_buffer,
+        table_bytes: sizes.table_file as u64,
+        compactions_max: sizes.compactions as u64,
+        pending_bytes_max: sizes.commit_queue,
         pending_writes_max: config.store.commit_queue_max,
         batch_writes_max: config.store.commit_batch_max,
         rules,

@@ -64,10 +64,12 @@ class Nodes(contextlib.AbstractContextManager):
         (self.home / f"n{node}.toml").write_text(text + ('[tls]\ndirectory = "tls"\n' if self.tls else ""))
 
     def start(self, node, *options, binary=None):
+        # The nodes share one machine. Another binary may not know the setting.
+        env = os.environ | ({} if binary else {"QUORATE__NODE__MEMORY": "1536 MiB"})
         binary = binary or os.environ["QUORATE"]
         command = [binary, "server", "--config", f"n{node}.toml", "--exit-with-stdin", *options]
         with open(self.home / f"n{node}.log", "a") as log:
-            self.processes[node] = subprocess.Popen(command, cwd=self.home, stdin=subprocess.PIPE, stderr=log)
+            self.processes[node] = subprocess.Popen(command, cwd=self.home, env=env, stdin=subprocess.PIPE, stderr=log)
 
     def stop(self, node):
         process = self.processes.pop(node)

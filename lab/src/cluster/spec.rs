@@ -183,7 +183,8 @@ pub(crate) fn config_text<'a>(
         line(format_args!("\n[[cluster.node]]\nid = \"{id}\"\naddress = {}", quoted(address)));
     }
     line(format_args!("\n[node]\nid = \"{node}\"\ndata_dir = {}", quoted(&data_dir.to_string_lossy())));
-    line(format_args!("# The nodes share this machine's cores."));
+    line(format_args!("# The nodes share this machine's cores and memory."));
+    line(format_args!("memory = \"1536 MiB\""));
     line(format_args!("worker_threads = {}", worker_threads(spec.nodes)));
     line(format_args!("\n# On one machine reconnecting costs nothing, and whoever restarts a node is waiting for it."));
     line(format_args!("[peer]\nreconnect_max = \"200ms\""));

@@ -52,7 +52,7 @@ backup:
   resources:
     requests: {cpu: 100m, memory: 256Mi}
 
-# A node needs about 1.5 GiB with the default configuration.
+# A node plans with config.node.memory. The default is half of limits.memory, or 1.5 GiB without a limit.
 resources:
   requests: {cpu: 500m, memory: 2Gi}
 

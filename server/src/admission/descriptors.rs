@@ -9,8 +9,8 @@ use quorate_node::admission::connections::others_max;
 
 use crate::admission::connections::LEAVING_MAX;
 
-/// Table files that the store keeps open, where there are descriptors enough.
-const TABLES_MAX: usize = 512;
+/// Table files that the store gets before clients get theirs, where there are descriptors enough.
+const TABLES_FIRST: usize = 512;
 
 /// The minimum of each for a node to start.
 const TABLES_MIN: usize = 32;
@@ -44,9 +44,9 @@ impl Shares {
     ///
     /// # Errors
     /// [`TooFewFiles`]
-    pub(crate) fn claim(clients_max: usize, members: usize) -> Result<Self, TooFewFiles> {
-        let needed = TABLES_MAX + clients_max + rest(members);
-        let limit = raise(needed);
+    pub(crate) fn claim(tables_max: usize, clients_max: usize, members: usize) -> Result<Self, TooFewFiles> {
+        let needed = TABLES_FIRST + clients_max + rest(members);
+        let limit = raise(needed + tables_max.saturating_sub(TABLES_FIRST));
         let shares = Self::of(limit, clients_max, members)?;
         if shares.clients < clients_max {
             tracing::warn!(
@@ -55,13 +55,14 @@ impl Shares {
                  needs {needed} (ulimit -Hn, or LimitNOFILE= of systemd)"
             );
         }
-        Ok(shares)
+        // The store gets what clients leave.
+        Ok(Self { tables: tables_max.min(limit - shares.clients - rest(members)), ..shares })
     }
 
     fn of(limit: usize, clients_max: usize, members: usize) -> Result<Self, TooFewFiles> {
         let needed = TABLES_MIN + CLIENTS_MIN.min(clients_max) + rest(members);
         let spare = limit.checked_sub(needed).ok_or(TooFewFiles { limit, needed })?;
-        let tables = TABLES_MAX.min(limit / 4).min(TABLES_MIN + spare);
+        let tables = TABLES_FIRST.min(limit / 4).min(TABLES_MIN + spare);
         Ok(Self { tables, clients: clients_max.min(limit - tables - rest(members)) })
     }
 }
@@ -91,7 +92,7 @@ mod tests {
 
     #[test]
     fn clients_get_what_the_store_and_other_nodes_leave() {
-        assert_eq!(Shares::of(1 << 20, 1_000, 3), Ok(Shares { tables: TABLES_MAX, clients: 1_000 }));
+        assert_eq!(Shares::of(1 << 20, 1_000, 3), Ok(Shares { tables: TABLES_FIRST, clients: 1_000 }));
         for limit in [1_024, 4_096] {
             let Shares { tables, clients } = Shares::of(limit, 1_000_000, 3).expect("enough");
             assert!(tables >= 256 && clients >= 400, "{limit}: {tables} and {clients}");

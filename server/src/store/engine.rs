@@ -44,7 +44,6 @@ use rocksdb::{
     LogLevel, Options, ReadOptions, ReadTier, Snapshot, WriteBatch, WriteOptions, properties,
 };
 
-use super::commit::reserve::FILES_MIN;
 use super::options::StoreOptions;
 
 /// Where the node record is in the table `meta`.
@@ -92,11 +91,10 @@ const DELETED_SHARE: f64 = 0.25;
 const INFO_LOG_BYTES: usize = 4 << 20;
 const INFO_LOG_FILES: usize = 4;
 
-/// RocksDB's own sizes: of a table file, of the first level, of a compaction, and of the space that a manifest takes
-/// ahead. They shrink with the disk's reserve, in which a compaction must fit.
-const TABLE_BYTES: u64 = 64 << 20;
+/// RocksDB's own sizes: of the first level, of a compaction, and of the space that a manifest takes ahead.
+/// They shrink with the disk's reserve, in which a compaction must fit.
 const LEVEL_BYTES: u64 = 256 << 20;
-const COMPACTION_BYTES: u64 = 25 * TABLE_BYTES;
+const COMPACTION_BYTES: u64 = 1_600 << 20;
 const MANIFEST_BYTES: usize = 4 << 20;
 
 /// A RocksDB statistic.
@@ -576,7 +574,8 @@ fn settings(options: &StoreOptions) -> Options {
     settings.set_manual_wal_flush(false);
     settings.set_atomic_flush(true);
     settings.set_max_total_wal_size(options.wal_bytes_max);
-    settings.set_max_background_jobs(options.background_threads);
+    settings.set_db_write_buffer_size(2 * options.memtable_bytes);
+    settings.set_max_background_jobs(i32::try_from(options.compactions_max + 1).expect("a few"));
     settings.set_max_open_files(options.open_files_max);
     if options.reserve_bytes_max.is_some() {
         settings.set_manifest_preallocation_size(MANIFEST_BYTES.min(options.memtable_bytes / 8));
@@ -616,8 +615,8 @@ fn table_settings(name: &str, cache: &Cache, options: &StoreOptions) -> Options 
     table.set_memtable_whole_key_filtering(true);
     table.set_level_compaction_dynamic_level_bytes(true);
     table.add_compact_on_deletion_collector_factory(DELETED_WINDOW, DELETED_WINDOW / 2, DELETED_SHARE);
+    table.set_target_file_size_base(options.table_bytes);
     if let Some(reserve) = options.reserve_bytes_max {
-        table.set_target_file_size_base(TABLE_BYTES.min(reserve / FILES_MIN));
         table.set_max_bytes_for_level_base(LEVEL_BYTES.min(reserve / 8));
         table.set_max_compaction_bytes(COMPACTION_BYTES.min(reserve / 6));
     }

@@ -6,18 +6,21 @@ use quorate_protocol::membership::layout::Layout;
 
 /// Sizes and limits of one store.
 ///
-/// The defaults suit a node that shares a small machine: about 400 MiB of memory at most, two background threads.
+/// A node derives them from `node.memory`. The defaults take about 450 MiB of memory, and two background threads.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoreOptions {
     /// Bytes of decompressed blocks, indexes and filters kept in memory. Choose what is left after the memtables; point
     /// reads that miss it decompress one block.
     pub block_cache_bytes: usize,
-    /// Bytes of one memtable. Larger ones make fewer, larger files and a longer replay after a crash.
+    /// Bytes of one memtable. Larger ones make fewer, larger files and a longer replay after a crash. All tables are
+    /// flushed when one has so much, or all together twice as much.
     pub memtable_bytes: usize,
     /// Bytes of log after which memtables are flushed. Bounds the replay after a crash.
     pub wal_bytes_max: u64,
-    /// Threads that flush and compact.
-    pub background_threads: i32,
+    /// Bytes of one table file. Larger ones need fewer descriptors, and more space while they are compacted.
+    pub table_bytes: u64,
+    /// Compactions that run at a time, at most six. One more thread flushes.
+    pub compactions_max: u64,
     /// Files that RocksDB keeps open; below the process's own limit, which sockets share.
     pub open_files_max: i32,
     /// Writes queued or being synced before further ones are refused as overloaded.
@@ -42,7 +45,8 @@ impl Default for StoreOptions {
             block_cache_bytes: 128 << 20,
             memtable_bytes: 64 << 20,
             wal_bytes_max: 256 << 20,
-            background_threads: 2,
+            table_bytes: 64 << 20,
+            compactions_max: 1,
             open_files_max: 512,
             pending_writes_max: 32_768,
             pending_bytes_max: 64 << 20,

@@ -22,6 +22,10 @@
   "http" (dict "address" "0.0.0.0:8400" "hosts" (concat $hosts (dig "http" "hosts" list $config)))
 -}}
 {{- $_ := merge $ours.node (dict "listen" "0.0.0.0:7400" "metrics_address" "0.0.0.0:9400") -}}
+{{- /* Without a limit, a node would plan with half of the whole machine. */ -}}
+{{- if not (or (dig "node" "memory" "" $config) (($.Values.resources).limits).memory) -}}
+{{- $_ := set $ours.node "memory" "1536 MiB" -}}
+{{- end -}}
 {{- /* A node that lists itself alone founds a cluster only if that is said. */ -}}
 {{- if eq (int $.Values.nodes) 1 -}}
 {{- $_ := set $ours.cluster "replicas" 1 -}}

@@ -37,7 +37,7 @@ pub(crate) const BALLAST: &str = "db.reserve";
 /// A reserve in which compactions of RocksDB's usual sizes fit.
 const AMPLE_BYTES: u64 = 6 << 30;
 /// Memtables, or table files, that fit into a reserve at least.
-pub(crate) const FILES_MIN: u64 = 24;
+const FILES_MIN: u64 = 24;
 /// The store holds the ballast while the space left for values is below this plus the size of the reserve.
 const NEAR_BYTES: u64 = 1 << 30;
 /// Bytes a second that may eat into the reserve, and the longest pause for one batch.
@@ -67,6 +67,8 @@ impl StoreOptions {
         Self {
             reserve_bytes_max: Some(reserve),
             memtable_bytes: self.memtable_bytes.min(share(FILES_MIN)),
+            table_bytes: self.table_bytes.min(reserve / FILES_MIN),
+            compactions_max: self.compactions_max.min(1 + reserve / (AMPLE_BYTES / 3)),
             pending_bytes_max: self.pending_bytes_max.min(share(6)),
             ..self.clone()
         }
