@@ -222,6 +222,12 @@ impl KeyCounts {
 }
 
 impl Difference {
+    /// By how many bytes the key and its values have shrunk.
+    #[must_use]
+    pub fn freed_bytes(&self) -> u64 {
+        self.delta.counts.live_bytes.cast_signed().min(0).unsigned_abs()
+    }
+
     /// Between a key's record before and after a change. None if neither shows it.
     #[must_use]
     pub fn between(key: &[u8], before: &KeyRecord, after: &KeyRecord, options: Options) -> Option<Self> {

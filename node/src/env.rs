@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_anti_entropy::index::{Entry, Span};
+use quorate_anti_entropy::merkle::KeyCounts;
 use quorate_anti_entropy::tombstones::{PartId, Purge, Purged};
 use quorate_anti_entropy::{Difference, Found, Hint, HintLoad, Removed};
 use quorate_protocol::api::failure::Failure;
@@ -119,8 +120,8 @@ pub trait Disk {
     ) -> impl Future<Output = Result<Page<T>, Refusal>>;
     /// Reads the first durable records of a range, without the values that have expired by `now_ms`.
     fn read_range(&self, request: RangeRequest, now_ms: u64) -> impl Future<Output = Result<HeldPage, Refusal>>;
-    /// Frees the space of removed records.
-    fn reclaim_space(&self) -> impl Future<Output = ()>;
+    /// Frees the space of a wiped part in the background. It `held` so much, if it was counted.
+    fn reclaim_space(&self, part: StoredPart, held: Option<KeyCounts>);
 
     /// Waits until a write is durable.
     fn durable(&self, seq: WriteSeq) -> impl Future<Output = Result<(), Refusal>>;

@@ -385,7 +385,10 @@ fn left_behind(node: &Node<impl Env>) -> Vec<StoredPart> {
 pub(super) async fn drop_parts(node: &Node<impl Env>, parts: &[StoredPart]) -> Result<(), Refusal> {
     if !parts.is_empty() {
         node.undecided().dropped(parts);
+        let held: Vec<_> =
+            node.storage.with_trees(|trees| parts.iter().map(|it| trees.counted_keys(it.0, it.1)).collect());
         node.disk.durable(node.disk.access(|disk| node.storage.wipe(disk, parts))?).await?;
+        parts.iter().zip(held).for_each(|(part, held)| node.disk.reclaim_space(*part, held));
         node.disk.remove_damaged_files(&node.layout().parts()).await?;
     }
     Ok(())

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use quorate_anti_entropy::tombstones::{PartId, Purge, Purged, Purging, Retired, ends_registers, to_end};
-use quorate_anti_entropy::{MerkleTrees, Part, index};
+use quorate_anti_entropy::{Part, index};
 use quorate_protocol::api::validate::check_key;
 use quorate_protocol::membership::layout::Placed;
 use quorate_protocol::membership::rebalance::may_purge;
@@ -32,9 +32,6 @@ use crate::{Env, Node, coordinator};
 const PAGE: PageLimit = PageLimit { count: RETIRED_MAX, bytes: 1 << 20 };
 /// Intervals between two searches for expired values without an index. Each reads every part that has an expiry.
 const EXPIRED_SELDOM: u64 = 10;
-/// Removed records after which the node reclaims their space. The second limit applies if no tombstone is left.
-const RECLAIM_AFTER: u64 = 10_000;
-const RECLAIM_LAST: u64 = 1_000;
 
 /// What is kept from one round of purging to the next.
 #[derive(Debug, Default)]
@@ -44,8 +41,6 @@ pub(crate) struct Purger {
     expired_due: Tick,
     /// The first part that the last round had no time for, and whether it looked for expired values.
     left: Option<(usize, bool)>,
-    /// Records removed since space was last reclaimed.
-    removed: u64,
 }
 
 impl Purger {
@@ -77,14 +72,9 @@ impl Purger {
                 }
             }
         }
-        let is_last = || node.storage.with_trees(MerkleTrees::all_deleted) == 0;
-        if self.removed >= RECLAIM_AFTER || (self.removed >= RECLAIM_LAST && is_last()) {
-            self.removed = 0;
-            node.disk.reclaim_space().await;
-        }
     }
 
-    async fn purge_part(&mut self, node: &Node<impl Env>, part: StoredPart) -> Result<(), Interrupted> {
+    async fn purge_part(&self, node: &Node<impl Env>, part: StoredPart) -> Result<(), Interrupted> {
         node.serves()?;
         let Some(placed) = purgeable(node, part) else { return Ok(()) };
         if !can_succeed(node, part, &placed.homes).await? {
@@ -107,7 +97,6 @@ impl Purger {
                     return Ok(());
                 }
                 remove((&node.storage, &node.disk), &keys, now_ms, options, |key, purge, is_gone| {
-                    self.removed += u64::from(is_gone);
                     node.env.observe(Event::Purged(key, purge, is_gone));
                 })?;
             }

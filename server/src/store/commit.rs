@@ -1,5 +1,5 @@
 //! Group commit: one thread persists all waiting writes with one log write and one sync. It takes them from [`queue`].
-//! [`reserve`] keeps disk space for deletes, and [`upkeep`] does background maintenance.
+//! [`reserve`] keeps disk space for deletes, [`garbage`] frees it, and [`upkeep`] does background maintenance.
 //!
 //! **Promise.** The store acknowledges no write before the sync that covers it has returned, and no read shows it
 //! before either: RocksDB enters a batch into its memtable only after the log write and the sync have succeeded
@@ -25,6 +25,7 @@
 //!
 //! Sources: Rebello et al., *Can Applications Recover from fsync Failures?* (ATC'20).
 
+pub(crate) mod garbage;
 pub(crate) mod queue;
 pub(crate) mod reserve;
 pub(crate) mod upkeep;
@@ -308,8 +309,16 @@ fn note_waits(durations: &Histogram, batch: &Batch) {
 
 fn after_sync(shared: &Shared, seq: WriteSeq, write: &Write) {
     match &write.change {
-        Change::Record { key, .. } => shared.storage.synced(key, seq),
-        Change::HintGone { target, seq } => shared.reserve.note_garbage(shared.hints.forget(*target, *seq)),
+        Change::Record { key, value, difference } => {
+            shared.storage.synced(key, seq);
+            let purged = if value.is_none() { garbage::RECORD_BYTES } else { 0 };
+            shared.garbage.note(key.part(), purged + difference.map_or(0, |it| it.freed_bytes()));
+        }
+        Change::HintGone { target, seq } => {
+            let bytes = shared.hints.forget(*target, *seq);
+            shared.reserve.note_garbage(bytes);
+            shared.garbage.note_hint(bytes);
+        }
         Change::Node { reserved, .. } => shared.storage.reserved(*reserved),
         Change::Wipe { parts, since } => {
             shared.database.damages.not_needed_for(parts, since);

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use quorate_anti_entropy::index::{Entry, Span};
+use quorate_anti_entropy::merkle::KeyCounts;
 use quorate_anti_entropy::{Difference, Found, Hint, HintLoad, MerkleTrees};
 use quorate_node::env::{Disk, NotCached, Page, Tables, Walk, Write};
 use quorate_node::message::RangeRequest;
@@ -18,6 +19,7 @@ use quorate_protocol::{KeyRecord, ProtocolVersion};
 use quorate_ring::NodeId;
 use serde::Serialize;
 
+use super::commit::garbage::RECORD_BYTES;
 use super::commit::queue::Change;
 use super::records::encoding;
 use super::repair::index;
@@ -114,9 +116,9 @@ impl Disk for SharedStore {
         }
     }
 
-    async fn reclaim_space(&self) {
-        // If that fails, every write does, and says so.
-        let _ = self.blocking(Store::reclaim).await;
+    fn reclaim_space(&self, part: StoredPart, held: Option<KeyCounts>) {
+        let bytes = |held: KeyCounts| held.live_bytes + (held.live + held.deleted) * RECORD_BYTES;
+        self.shared.garbage.note(part, held.map_or(u64::MAX, bytes));
     }
 
     async fn mark_directory(&self, version: ProtocolVersion) -> Result<(), Refusal> {

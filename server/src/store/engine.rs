@@ -30,6 +30,7 @@ pub(crate) mod tables;
 pub(crate) mod wal;
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -488,6 +489,31 @@ impl Engine {
             self.db.compact_range_cf(&table, None::<&[u8]>, None::<&[u8]>);
         }
         // It fails if the database was quiesced meanwhile, which ends a compaction without an error.
+        self.flush()
+    }
+
+    /// The table of records.
+    pub(super) fn records(&self) -> Table<'_> {
+        self.db.cf_handle(RECORDS).expect("the table was opened")
+    }
+
+    /// Bytes of a table's files.
+    pub(super) fn table_bytes(&self, table: &Table<'_>) -> u64 {
+        self.measure_table(table, properties::LIVE_SST_FILES_SIZE)
+    }
+
+    fn measure_table(&self, table: &Table<'_>, property: &PropName) -> u64 {
+        self.db.property_int_value_cf(table, property).ok().flatten().unwrap_or(0)
+    }
+
+    /// About how many bytes of a table's files hold these keys, removed ones too.
+    pub(super) fn bytes_between(&self, table: &Table<'_>, keys: &Range<Vec<u8>>) -> u64 {
+        self.db.get_approximate_sizes_cf(table, &[rocksdb::Range::new(&keys.start, &keys.end)]).iter().sum()
+    }
+
+    /// Like [`Self::drop_garbage`], for some keys of one table.
+    pub(super) fn compact_between(&self, table: &Table<'_>, keys: &Range<Vec<u8>>) -> Result<(), rocksdb::Error> {
+        self.db.compact_range_cf(table, Some(&keys.start), Some(&keys.end));
         self.flush()
     }
 

@@ -90,7 +90,7 @@ pub use records::encoding::{RecordError, read_any_record};
 pub use repair::hints::PartitionHints;
 use tokio::sync::Semaphore;
 
-use self::commit::{queue, reserve, upkeep};
+use self::commit::{garbage, queue, reserve, upkeep};
 use self::directory::{identity, witness};
 use self::engine::{database, memory};
 use self::membership::{incarnations, metadata, peers};
@@ -163,6 +163,7 @@ pub(crate) struct Shared {
     database: database::Database,
     queue: queue::Queue,
     reserve: reserve::Reserve,
+    garbage: garbage::Garbage,
     /// A disk in memory has none.
     witness: Mutex<Option<witness::Witness>>,
     /// The node's state, to which commits are reported.
@@ -296,6 +297,7 @@ impl Store {
         let witness =
             witness.transpose().map_err(|error| directory::failed(directory, "write in", directory, error))?;
         let shared = Arc::new(Shared {
+            garbage: garbage::Garbage::load(path.as_deref(), options),
             reserve: reserve::Reserve::new(path, options),
             witness: Mutex::new(witness),
             database,
@@ -644,6 +646,7 @@ impl Drop for Store {
             database.quiesce();
         }
         self.upkeep.get_mut().stop();
+        self.shared.garbage.save();
     }
 }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use futures::channel::oneshot;
 use quorate_anti_entropy::index::{Entry, Span};
+use quorate_anti_entropy::merkle::KeyCounts;
 use quorate_anti_entropy::{Found, Hint, HintLoad};
 use quorate_node::env::{Clock, Disk, Page, Walk};
 use quorate_node::message::RangeRequest;
@@ -104,7 +105,7 @@ impl Disk for Handle {
         self.with(|node, env| node.access(env, |storage, disk| storage.end_count(disk, count, true)));
     }
 
-    async fn reclaim_space(&self) {}
+    fn reclaim_space(&self, _: StoredPart, _: Option<KeyCounts>) {}
 
     async fn mark_directory(&self, version: ProtocolVersion) -> Result<(), Refusal> {
         self.write(|node| Change::Node(NodeRecord { version, ..node.disk.current().node.clone() }))?;

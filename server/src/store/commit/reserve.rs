@@ -94,7 +94,7 @@ impl Reserve {
         Self { kept: database.zip(options.reserve_bytes_max), bytes_min, ..Self::default() }
     }
 
-    fn is_reached(&self) -> bool {
+    pub(super) fn is_reached(&self) -> bool {
         self.is_reached.load(Ordering::Relaxed)
     }
 

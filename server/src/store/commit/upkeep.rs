@@ -2,6 +2,7 @@
 //!
 //! **Rules.**
 //! - *Every [`POLL_EVERY`]*: measure the disk ([`super::reserve`]).
+//! - *Upon removed records*: compact their ranges ([`super::garbage`]).
 //! - *Upon deleted values on a disk that is nearly full*: compact everything. RocksDB would wait for more writes.
 //! - *Upon damage whose error names no file*: search for the file ([`crate::store::engine::tables`]).
 //! - *Upon compactions that have stopped although no file is damaged*: restart them, with exponential back-off.
@@ -15,6 +16,7 @@ use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use super::garbage::Reclaimer;
 use super::queue::{Change, Durability};
 use crate::store::repair::index;
 use crate::store::{Shared, Store, StoreError};
@@ -85,6 +87,7 @@ struct Jobs {
     search: Backoff,
     resume: Backoff,
     compact: Backoff,
+    reclaimer: Reclaimer,
 }
 
 impl Jobs {
@@ -110,6 +113,12 @@ impl Jobs {
             }
         } else if self.compact.is_over() && reserve.take_garbage() && !compact(shared).unwrap_or(false) {
             reserve.note_garbage(1);
+            self.compact.begin();
+        } else if self.compact.is_over()
+            && !reserve.is_reached()
+            && let Err(error) = self.reclaimer.step(shared)
+        {
+            tracing::debug!(%error, "the space of removed records is not free yet");
             self.compact.begin();
         }
     }

@@ -7,7 +7,6 @@ use quorate_protocol::replica::key::after_prefix;
 use quorate_ring::NodeId;
 
 use crate::store::engine::{Engine, PURGED_PREFIX};
-use crate::store::{Store, StoreError};
 
 /// The table `meta`'s key for a part.
 pub(crate) fn part_key(part: PartId) -> [u8; 24] {
@@ -43,15 +42,4 @@ pub(crate) fn load(engine: &Engine) -> Result<Option<Purged>, rocksdb::Error> {
     }
     walk.status()?;
     Ok(Some(purged))
-}
-
-impl Store {
-    /// Flushes the memtables, so that compactions free the space of purged records. Not for threads that run async
-    /// tasks.
-    ///
-    /// # Errors
-    /// `Engine` if RocksDB cannot write.
-    pub fn reclaim(&self) -> Result<(), StoreError> {
-        Ok(self.shared.database.open()?.flush()?)
-    }
 }
