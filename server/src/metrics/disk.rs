@@ -10,12 +10,13 @@ use crate::store::Store;
 /// Name, help, and how it is read.
 type Measure = (&'static str, &'static str, fn(&Store) -> u64);
 
-const MEASURES: [Measure; 5] = [
+const MEASURES: [Measure; 6] = [
     ("disk_size_bytes", "Size of the file system of the data directory", |store| store.space().size_bytes),
     ("disk_room_bytes", "Bytes that values may still take", |store| store.space().room_bytes),
     ("disk_reserve_bytes", "Bytes kept free for deletes and compactions", |store| store.space().reserve_bytes),
     ("disk_full", "1 while new values are refused for lack of space, else 0", |store| (!store.takes_values()).into()),
     ("compactions_stopped", "1 while compactions are off after an error, else 0", |store| (!store.compacts()).into()),
+    ("write_slowdown_percent", "0 while flushes and compactions keep up, 100 at the slowest", Store::slowdown_percent),
 ];
 
 #[derive(Debug, Default)]

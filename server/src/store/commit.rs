@@ -10,6 +10,7 @@
 //! - *Upon a batch with [`SHARED_MIN`] or more waiters*: gather for the next one as long as this one took,
 //!   [`GATHER_MAX`] at most. Under load, each write waits a little longer for its batch and less for the processor. An
 //!   idle node commits at once.
+//! - *Upon flushes or compactions that fall behind*: pause before each batch ([`throttle`]).
 //! - *Upon a synced batch*: drop its overlay entries, notify the waiters, then record the latencies.
 //! - *Upon a full disk*: reopen the database read-only, fail all waiters, and take no more writes. The batch and all
 //!   later writes stay queued. Their outcome is unknown, and dropping them would reuse their dots and break their Paxos
@@ -28,6 +29,7 @@
 pub(crate) mod garbage;
 pub(crate) mod queue;
 pub(crate) mod reserve;
+pub(crate) mod throttle;
 pub(crate) mod upkeep;
 
 use std::sync::Arc;
@@ -103,7 +105,9 @@ pub(super) fn start(shared: Arc<Shared>) -> std::io::Result<JoinHandle<()>> {
     thread::Builder::new().name("group-commit".to_owned()).spawn(move || {
         let _guard = AbortOnPanic;
         let (mut gather_until, mut retry_after) = (Instant::now(), RETRY_AFTER_MIN);
+        let mut throttle = throttle::Throttle::default();
         while let Some(batch) = shared.queue.take_batch(gather_until) {
+            throttle.before_write(&shared, batch.size_bytes);
             let (waiters, begun) = (batch.waiters, Instant::now());
             if commit(&shared, batch) {
                 let took = begun.elapsed();

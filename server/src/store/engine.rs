@@ -45,6 +45,7 @@ use rocksdb::{
     LogLevel, Options, ReadOptions, ReadTier, Snapshot, WriteBatch, WriteOptions, properties,
 };
 
+use super::commit::throttle::Backlog;
 use super::options::StoreOptions;
 
 /// Where the node record is in the table `meta`.
@@ -256,6 +257,7 @@ pub(crate) struct Engine {
     db: DB,
     /// The block cache.
     blocks: Cache,
+    memtable_bytes: u64,
     reads: ReadOptions,
     cached_reads: ReadOptions,
     synced: WriteOptions,
@@ -336,6 +338,7 @@ impl Engine {
         Ok(Self {
             db,
             blocks,
+            memtable_bytes: options.memtable_bytes as u64,
             reads: ReadOptions::default(),
             cached_reads,
             synced: writes(false),
@@ -438,6 +441,20 @@ impl Engine {
     /// Whether RocksDB has stopped writes until a flush or a compaction ends.
     pub(super) fn is_stopped(&self) -> bool {
         self.measure(properties::IS_WRITE_STOPPED) > 0
+    }
+
+    /// The background work that each table has left.
+    pub(super) fn backlogs(&self) -> impl Iterator<Item = Backlog> {
+        TABLES.iter().filter_map(|name| self.db.cf_handle(name)).map(|table| {
+            let measure = |property: &PropName| self.measure_table(&table, property);
+            let is_flushing = measure(properties::NUM_IMMUTABLE_MEM_TABLE) > 0;
+            let waiting = if is_flushing { measure(properties::CUR_SIZE_ACTIVE_MEM_TABLE) } else { 0 };
+            Backlog {
+                level_0_files: measure(&properties::num_files_at_level(0)),
+                compaction_bytes: measure(properties::ESTIMATE_PENDING_COMPACTION_BYTES),
+                memtable_percent: 100 * waiting / self.memtable_bytes.max(1),
+            }
+        })
     }
 
     /// How often a table file could not be written since the database was opened.
