@@ -18,9 +18,9 @@ def test_no_value_returns_from_a_node_that_was_down_or_from_hints(tmp_path):
         shop.kill(3)
         for bucket in "cleared", "removed":
             shop.do(f"put key:99 hinted --bucket {bucket}")
-        assert "Go on?" in shop.do("bucket clear cleared", stdin="n\n", code=2)
+        assert "give --yes" in shop.do("bucket clear cleared", code=2)
         assert len(shop.keys("cleared", "quorum")) == len(KEYS) + 1
-        shop.do("bucket clear cleared", stdin="y\n")
+        shop.do("bucket clear cleared --yes")
         assert shop.json("bucket", "remove", "removed", "--yes")["removed"]
         shop.refuses("bucket remove removed --yes", "no bucket is called")
         assert shop.http("GET", "/v1/kv/removed/key:1").status_code == 404

@@ -93,6 +93,10 @@ pub async fn scan(node: &Node<impl Env>, request: ScanRequest) -> Result<ScanRep
     let page = page(node, request, (level, finishes && with_values), deadline, |bytes| reserve(node, bytes)).await;
     node.env.observe(Event::Answered(Op::Scan, level, begun, Ending::of(&page)));
     let page = page?;
+    if node.layout().is_retired(keyspace) {
+        // Single keys may have failed because the bucket was cleared. The client asks for the page again.
+        return Err(Refusal::UnknownBucket.into());
+    }
     node.env.observe(Event::Scanned(page.receipt.level, page.keys.len()));
     let value = |key: &Bytes, Found { siblings, state, .. }| ScannedValue {
         siblings: if with_values { shown(node, page.receipt.level, &siblings) } else { Vec::new() },

@@ -58,7 +58,7 @@ async fn read(node: &Node<impl Env>, name: &str, key: u8, level: Level) -> Optio
     let (bucket, key, level) = (bucket(name).id, Key(key).name(), Some(level));
     let found = service::read(node, ReadRequest { bucket, key, level, seen: None, micros_left: DEADLINE_MICROS }).await;
     let bytes: Vec<u8> = found.ok()?.siblings.into_iter().flat_map(|sibling| sibling.value).collect();
-    Some(bytes.as_chunks().0.iter().copied().map(u64::from_be_bytes).collect())
+    Some(String::from_utf8_lossy(&bytes).split_whitespace().map(|step| step.parse().expect("a number")).collect())
 }
 
 impl Run {
@@ -124,7 +124,7 @@ impl Run {
         let request = WriteRequest {
             bucket: bucket("gone").id,
             key: Key(0).name(),
-            body: Body::Value(step.to_be_bytes().to_vec().into()),
+            body: Body::Value(format!("{step} ").into()),
             ttl_ms: None,
             fence: None,
             context: WriteContext::Concurrent,
@@ -152,7 +152,7 @@ impl Run {
 
     fn transaction(&mut self, step: u64) -> CommitRequest {
         let part = |name, key, expect| {
-            let update = Some(Update::Modify(Function::Append(step.to_be_bytes().to_vec().into())));
+            let update = Some(Update::Modify(Function::Append(format!("{step} ").into())));
             let key = KeyName { bucket: bucket(name).id, key: Key(key).name() };
             KeyPart { key, part: Part { expect, update }, ttl_ms: None }
         };

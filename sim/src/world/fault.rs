@@ -334,8 +334,7 @@ impl World {
     /// What was acknowledged from memory may be gone with it.
     fn excuse_unsynced(&mut self) {
         let images: Vec<&Image> = self.nodes.values().map(|node| node.disk.current()).collect();
-        let keys = &self.options.keys;
-        let lost = self.held_by_none(&images, |key| !keys[usize::from(key.0)].syncs_weak);
+        let lost = self.held_by_none(&images, |key| !self.options.syncs_weak(key));
         self.recorder.lost.extend(lost);
     }
 
