@@ -357,6 +357,11 @@ impl MerkleTrees {
         self.0.keys().copied()
     }
 
+    /// Makes sure that a part has a tree, counted or not.
+    pub fn touch(&mut self, part: StoredPart) {
+        self.tree(part);
+    }
+
     /// Removes all trees of a bucket.
     pub fn remove(&mut self, bucket: BucketId) {
         self.0.remove(&bucket);

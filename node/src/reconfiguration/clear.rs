@@ -112,23 +112,17 @@ pub(crate) async fn release(node: &Node<impl Env>, keyspace: BucketId) -> Result
     if ended.contains(&false) { Err(Refusal::Expired) } else { Ok(()) }
 }
 
-/// Wipes the keyspaces that a layout has retired. No request may use an earlier layout any more. `stored` has those
-/// that may have records. After a crash, their Merkle trees show them: they go only after the records.
-pub(super) async fn drop_retired(
-    node: &Node<impl Env>,
-    layout: &Layout,
-    stored: &mut BTreeSet<BucketId>,
-) -> Result<(), Refusal> {
-    stored.extend(layout.groups_by_bucket().map(|(keyspace, _)| keyspace));
-    node.storage.with_trees(|trees| stored.extend(trees.buckets()));
-    let retired: Vec<_> = stored.iter().copied().filter(|keyspace| layout.is_retired(*keyspace)).collect();
+/// Wipes the keyspaces that a layout has retired. No request may use an earlier layout any more. Their Merkle trees
+/// show which are left, also after a crash: one is stored before that layout, and they go after the records.
+pub(super) async fn drop_retired(node: &Node<impl Env>, layout: &Layout) -> Result<(), Refusal> {
+    let retired: Vec<_> =
+        node.storage.with_trees(|trees| trees.buckets().filter(|it| layout.is_retired(*it)).collect());
     for keyspace in retired {
         let parts: Vec<_> = layout.partitions().iter().map(|partition| (keyspace, partition)).collect();
         for some in parts.chunks(PARTS_AT_ONCE) {
             drop_parts(node, some).await?;
         }
         node.storage.remove_trees(keyspace);
-        stored.remove(&keyspace);
     }
     Ok(())
 }

@@ -10,7 +10,6 @@
 //!   ([`Rebalancer::next`](quorate_protocol::membership::rebalance::Rebalancer::next)) to the [`register`]. A leaving
 //!   member proposes its last step itself.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -327,6 +326,9 @@ fn is_replaced(node: &Node<impl Env>, newer: &Layout) -> bool {
 async fn store(node: &Node<impl Env>, layout: &Arc<Layout>) -> Result<(), Refusal> {
     upgrade::mark(node, layout.version()).await?;
     drop_parts(node, &parts_to_wipe(node, layout, Role::Home)).await?;
+    for (keyspace, _) in node.layout().groups_by_bucket().filter(|(keyspace, _)| layout.is_retired(*keyspace)) {
+        node.disk.access(|disk| node.storage.note_keyspace(disk, keyspace))?;
+    }
     if !node.options().has(Defect::LayoutNotStored) {
         node.disk.write_layout(layout)?;
     }
@@ -346,7 +348,7 @@ fn parts_to_wipe(node: &Node<impl Env>, next: &Layout, wanted: Role) -> Vec<Stor
 /// Drops the records of keys that live elsewhere, as long as the node runs: once no peer can need them, or once they
 /// are unreadable. Drops those of cleared buckets too.
 pub async fn keep_dropping(node: &Node<impl Env>) {
-    let (first, mut keyspaces) = (node.layout(), BTreeSet::new());
+    let first = node.layout();
     loop {
         let layout = {
             // The lock delays a layout that makes this node a replica again.
@@ -364,7 +366,7 @@ pub async fn keep_dropping(node: &Node<impl Env>) {
             }
             node.layout()
         };
-        if let Err(refusal) = clear::drop_retired(node, &layout, &mut keyspaces).await {
+        if let Err(refusal) = clear::drop_retired(node, &layout).await {
             tracing::debug!(%refusal, "records of a cleared bucket are not dropped yet");
         }
         wait(node, node.drop_now.raised(), node.now().after(AGAIN)).await;

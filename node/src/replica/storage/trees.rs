@@ -10,6 +10,7 @@ use quorate_anti_entropy::merkle::{Difference, MerkleTrees, Tree};
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::StoredPart;
 use quorate_protocol::{BucketId, KeyRecord};
+use quorate_ring::PartitionId;
 
 use super::Storage;
 use crate::env::{Disk, Tables, Write};
@@ -115,6 +116,12 @@ impl Storage {
         }
     }
 
+    /// Queues a tree of a keyspace, so that the next start knows that it may have records.
+    pub(crate) fn note_keyspace<D: Tables>(&self, disk: &mut D, keyspace: BucketId) -> Result<WriteSeq, D::Error> {
+        lock(&self.trees).trees.touch((keyspace, PartitionId(0)));
+        self.write_tree(disk, (keyspace, PartitionId(0)))
+    }
+
     /// Removes the trees of a retired keyspace that is wiped, with the next checkpoint also from the disk.
     pub(crate) fn remove_trees(&self, keyspace: BucketId) {
         let mut locked = lock(&self.trees);
@@ -159,7 +166,11 @@ async fn write_all(node: &Node<impl Env>) -> Result<(), Refusal> {
     lock(&node.storage.trees).changes = 0;
     // An empty entry marks the start. A tree that is counted later writes itself.
     let first = node.disk.access(|disk| disk.write(Write::Tree(&[])))?;
-    let parts: Vec<_> = node.storage.with_trees(|trees| trees.parts().map(|(part, _)| part).collect());
+    // Each keyspace stays in the journal, also one that is not counted.
+    let parts = Vec::from_iter(node.storage.with_trees(|trees| {
+        let firsts = trees.buckets().map(|keyspace| (keyspace, PartitionId(0)));
+        BTreeSet::from_iter(trees.parts().map(|(part, _)| part).chain(firsts))
+    }));
     for some in parts.chunks(TREES_AT_ONCE) {
         node.disk.access(|disk| some.iter().try_for_each(|part| node.storage.write_tree(disk, *part).map(drop)))?;
         node.disk.sync().await?;

@@ -33,15 +33,14 @@ pub(crate) struct Upkeep(Vec<(Sender<()>, JoinHandle<()>)>);
 
 impl Upkeep {
     pub(crate) fn start(&mut self, shared: &Arc<Shared>) -> io::Result<()> {
-        let measure = |shared: &Shared| shared.reserve.measure(&shared.database);
-        measure(shared);
-        self.repeat("disk-space", shared, measure)?;
-        self.repeat("store-index", shared, index::keep_complete)?;
         let (mut jobs, began) = (Jobs::default(), Instant::now());
-        self.repeat("store-upkeep", shared, move |shared| {
+        shared.reserve.measure(&shared.database);
+        self.repeat("disk-space", shared, move |shared| {
             shared.database.begin_compactions_if_due(began.elapsed(), shared.tally.read().bytes);
-            jobs.run(shared);
-        })
+            shared.reserve.measure(&shared.database);
+        })?;
+        self.repeat("store-index", shared, index::keep_complete)?;
+        self.repeat("store-upkeep", shared, move |shared| jobs.run(shared))
     }
 
     fn repeat(
