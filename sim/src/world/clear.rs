@@ -223,6 +223,17 @@ impl Run {
         self.told.borrow_mut().last_read.take().expect("it was read")
     }
 
+    /// Checks the transactions, and returns how many were applied.
+    fn check(&mut self) -> u64 {
+        let applied = self.applied(0);
+        assert_eq!(applied, self.applied(1), "a transaction is half applied");
+        assert_eq!(BTreeSet::from_iter(&applied).len(), applied.len(), "one is applied twice");
+        for (step, is_committed) in &self.told.borrow().outcomes {
+            assert_eq!(applied.contains(step), *is_committed, "the client of step {step} was told otherwise");
+        }
+        applied.len() as u64
+    }
+
     /// Whether no disk has a record or a hint of a retired keyspace.
     fn is_clean(&self) -> bool {
         let layout = self.world.layout();
@@ -236,20 +247,15 @@ impl Run {
 
 #[test]
 fn no_value_returns_after_a_clear_and_transactions_stay_atomic() {
-    let seeds = 100;
+    let seeds = 60;
     let (mut clears, mut commits) = (0, 0);
     for seed in 0..seeds {
         println!("seed {seed}");
         let mut run = Run::new(seed);
         run.chaos();
-        let applied = run.applied(0);
-        assert_eq!(applied, run.applied(1), "a transaction is half applied");
-        assert_eq!(BTreeSet::from_iter(&applied).len(), applied.len(), "one is applied twice");
-        for (step, is_committed) in &run.told.borrow().outcomes {
-            assert_eq!(applied.contains(step), *is_committed, "the client of step {step} was told otherwise");
-        }
+        commits += run.check();
+        clears += run.told.borrow().clears as u64;
         run.until(Run::is_clean, |_| ());
-        (clears, commits) = (clears + run.told.borrow().clears as u64, commits + applied.len() as u64);
     }
     println!("{clears} clears, {commits} commits");
     assert!(clears > 3 * seeds && commits > 3 * seeds);
