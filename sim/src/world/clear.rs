@@ -40,7 +40,8 @@ struct Told {
     clears: usize,
     /// Whether each transaction is committed.
     outcomes: BTreeMap<u64, bool>,
-    unknown: Vec<CommitRequest>,
+    /// Any answer may get lost.
+    retries: Vec<CommitRequest>,
     last_read: Option<Vec<u64>>,
 }
 
@@ -66,6 +67,8 @@ impl Run {
         let without = [FaultKind::FlippedBits, FaultKind::DiskLoss, FaultKind::OldCopy].into();
         let limits = Limits { without, traffic: Some(Traffic::Membership), ..Limits::default() };
         let mut options = Options { has_ring: true, ..Options::draw(seed, limits) };
+        // Every directory of format 13 stores its Merkle trees.
+        options.node.has_index = true;
         options.keys = vec![options.keys[0].clone(); COUNTED_KEYS.into()];
         let mut run =
             Self { world: World::new(options, false), random: Random::of(seed, "clear"), told: Rc::default() };
@@ -164,7 +167,7 @@ impl Run {
     }
 
     fn commit(&mut self, step: u64) {
-        let retry = self.told.borrow_mut().unknown.pop().filter(|_| self.random.chance(500));
+        let retry = self.random.chance(300).then(|| self.told.borrow_mut().retries.pop()).flatten();
         let (request, dies) = (retry.unwrap_or_else(|| self.transaction(step)), self.random.chance(500));
         self.spawn(async move |node, told| {
             let Ok(checked) = service::check_commit(node, request.clone()) else { return };
@@ -174,13 +177,16 @@ impl Run {
                 Either::Left((answer, _)) => (answer, dies),
                 Either::Right(((), answered)) => (answered.await, true),
             };
-            match answer.expect("it answers") {
-                Err(failure) if failure.outcome == Outcome::Unknown => {
-                    told.borrow_mut().unknown.push(CommitRequest { attempt: Attempt(1), ..request });
-                }
-                answer => {
-                    told.borrow_mut().outcomes.insert(request.id.seq, matches!(answer, Ok(CommitReply::Committed(_))));
-                }
+            let answer = answer.expect("it answers");
+            if let Ok(reply) = &answer {
+                let is_committed = matches!(reply, CommitReply::Committed(_));
+                let before = told.borrow_mut().outcomes.insert(request.id.seq, is_committed);
+                assert_ne!(before, Some(!is_committed), "a retry has another outcome");
+            }
+            if answer.is_err_and(|failure| failure.outcome == Outcome::NotApplied) {
+                told.borrow_mut().outcomes.insert(request.id.seq, false);
+            } else {
+                told.borrow_mut().retries.push(CommitRequest { attempt: Attempt(1), ..request });
             }
             if !is_over {
                 commit.await;
