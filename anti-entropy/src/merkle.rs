@@ -222,6 +222,12 @@ impl KeyCounts {
 }
 
 impl Difference {
+    /// By how many bytes the key and its values have shrunk.
+    #[must_use]
+    pub fn freed_bytes(&self) -> u64 {
+        self.delta.counts.live_bytes.cast_signed().min(0).unsigned_abs()
+    }
+
     /// Between a key's record before and after a change. None if neither shows it.
     #[must_use]
     pub fn between(key: &[u8], before: &KeyRecord, after: &KeyRecord, options: Options) -> Option<Self> {
@@ -344,6 +350,21 @@ impl MerkleTrees {
     /// There is nothing in a partition any more.
     pub fn empty(&mut self, bucket: BucketId, partition: PartitionId) {
         *self.tree((bucket, partition)) = Tree { is_counted: true, ..Tree::default() };
+    }
+
+    /// The buckets that have any tree.
+    pub fn buckets(&self) -> impl Iterator<Item = BucketId> {
+        self.0.keys().copied()
+    }
+
+    /// Makes sure that a part has a tree, counted or not.
+    pub fn touch(&mut self, part: StoredPart) {
+        self.tree(part);
+    }
+
+    /// Removes all trees of a bucket.
+    pub fn remove(&mut self, bucket: BucketId) {
+        self.0.remove(&bucket);
     }
 
     /// A copy of a part's tree, counted or not.

@@ -75,6 +75,8 @@ pub enum TaskRequest {
     Prints(Leaves, Option<Bytes>),
     /// My disk takes so many microseconds.
     DiskLatency(u64),
+    /// Resolve the transactions that depend on the votes of this keyspace: it is closing.
+    Release(BucketId),
 }
 
 impl TaskRequest {
@@ -94,6 +96,7 @@ impl TaskRequest {
             | Self::Usage(_)
             | Self::Propose(_)
             | Self::Finished(_) => ProtocolVersion::V18,
+            Self::Release(_) => ProtocolVersion::V19,
             Self::Store(layout) => layout.version(),
             Self::MarkDirectory(_) | Self::Stopping(_) | Self::Reached | Self::Prints(..) | Self::DiskLatency(_) => {
                 ProtocolVersion::V19

@@ -9,6 +9,8 @@
 
 mod agenda;
 mod bootstrap;
+#[cfg(test)]
+mod clear;
 mod cluster_time;
 mod crash_point;
 mod fault;

@@ -29,7 +29,7 @@ use quorate_protocol::replica::key::{StorageKey, StoredPart};
 use quorate_protocol::replica::record::Role;
 use quorate_ring::{NodeId, PlacementError, RingEpoch};
 
-use super::{reachability, upgrade};
+use super::{clear, reachability, upgrade};
 use crate::coordinator::request::{Request, Response};
 use crate::env::{Disk, Event};
 use crate::message::TaskRequest;
@@ -208,7 +208,12 @@ pub async fn change<A: Future<Output = bool>, B: Future<Output = ()>>(
         return Err(NotChanged::NotThere { node: member, address: address.to_owned() });
     }
     let next = layout.changed_by(change, node.options())?;
-    if next != *layout {
+    if let LayoutChange::Clear(clear) = change {
+        audit(Stage::Begun).await;
+        let cleared = Box::pin(clear::run(node, clear, &next)).await;
+        audit(if node.layout().is_retired(clear.keyspace) { Stage::Done } else { Stage::Unknown }).await;
+        cleared?;
+    } else if next != *layout {
         if next.version() > layout.version() {
             upgrade::prepare_all(node, &layout, next.version()).await.map_err(LayoutRefusal::from)?;
         }
@@ -321,6 +326,9 @@ fn is_replaced(node: &Node<impl Env>, newer: &Layout) -> bool {
 async fn store(node: &Node<impl Env>, layout: &Arc<Layout>) -> Result<(), Refusal> {
     upgrade::mark(node, layout.version()).await?;
     drop_parts(node, &parts_to_wipe(node, layout, Role::Home)).await?;
+    for (keyspace, _) in node.layout().groups_by_bucket().filter(|(keyspace, _)| layout.is_retired(*keyspace)) {
+        node.disk.access(|disk| node.storage.note_keyspace(disk, keyspace))?;
+    }
     if !node.options().has(Defect::LayoutNotStored) {
         node.disk.write_layout(layout)?;
     }
@@ -338,11 +346,11 @@ fn parts_to_wipe(node: &Node<impl Env>, next: &Layout, wanted: Role) -> Vec<Stor
 }
 
 /// Drops the records of keys that live elsewhere, as long as the node runs: once no peer can need them, or once they
-/// are unreadable.
+/// are unreadable. Drops those of cleared buckets too.
 pub async fn keep_dropping(node: &Node<impl Env>) {
     let first = node.layout();
     loop {
-        {
+        let layout = {
             // The lock delays a layout that makes this node a replica again.
             let _layout_stays = node.placement.lock().await;
             let parts = left_behind(node);
@@ -356,6 +364,10 @@ pub async fn keep_dropping(node: &Node<impl Env>) {
             if !parts.iter().all(keeps_layout) {
                 let _ = node.disk.write_layout(&first);
             }
+            node.layout()
+        };
+        if let Err(refusal) = clear::drop_retired(node, &layout).await {
+            tracing::debug!(%refusal, "records of a cleared bucket are not dropped yet");
         }
         wait(node, node.drop_now.raised(), node.now().after(AGAIN)).await;
     }
@@ -372,10 +384,13 @@ fn left_behind(node: &Node<impl Env>) -> Vec<StoredPart> {
 }
 
 /// The caller must keep other tasks from using the parts meanwhile.
-async fn drop_parts(node: &Node<impl Env>, parts: &[StoredPart]) -> Result<(), Refusal> {
+pub(super) async fn drop_parts(node: &Node<impl Env>, parts: &[StoredPart]) -> Result<(), Refusal> {
     if !parts.is_empty() {
         node.undecided().dropped(parts);
+        let held: Vec<_> =
+            node.storage.with_trees(|trees| parts.iter().map(|it| trees.counted_keys(it.0, it.1)).collect());
         node.disk.durable(node.disk.access(|disk| node.storage.wipe(disk, parts))?).await?;
+        parts.iter().zip(held).for_each(|(part, held)| node.disk.reclaim_space(*part, held));
         node.disk.remove_damaged_files(&node.layout().parts()).await?;
     }
     Ok(())

@@ -1,5 +1,5 @@
 //! Group commit: one thread persists all waiting writes with one log write and one sync. It takes them from [`queue`].
-//! [`reserve`] keeps disk space for deletes, and [`upkeep`] does background maintenance.
+//! [`reserve`] keeps disk space for deletes, [`garbage`] frees it, and [`upkeep`] does background maintenance.
 //!
 //! **Promise.** The store acknowledges no write before the sync that covers it has returned, and no read shows it
 //! before either: RocksDB enters a batch into its memtable only after the log write and the sync have succeeded
@@ -10,6 +10,7 @@
 //! - *Upon a batch with [`SHARED_MIN`] or more waiters*: gather for the next one as long as this one took,
 //!   [`GATHER_MAX`] at most. Under load, each write waits a little longer for its batch and less for the processor. An
 //!   idle node commits at once.
+//! - *Upon flushes or compactions that fall behind*: pause before each batch ([`throttle`]).
 //! - *Upon a synced batch*: drop its overlay entries, notify the waiters, then record the latencies.
 //! - *Upon a full disk*: reopen the database read-only, fail all waiters, and take no more writes. The batch and all
 //!   later writes stay queued. Their outcome is unknown, and dropping them would reuse their dots and break their Paxos
@@ -25,8 +26,10 @@
 //!
 //! Sources: Rebello et al., *Can Applications Recover from fsync Failures?* (ATC'20).
 
+pub(crate) mod garbage;
 pub(crate) mod queue;
 pub(crate) mod reserve;
+pub(crate) mod throttle;
 pub(crate) mod upkeep;
 
 use std::sync::Arc;
@@ -102,7 +105,9 @@ pub(super) fn start(shared: Arc<Shared>) -> std::io::Result<JoinHandle<()>> {
     thread::Builder::new().name("group-commit".to_owned()).spawn(move || {
         let _guard = AbortOnPanic;
         let (mut gather_until, mut retry_after) = (Instant::now(), RETRY_AFTER_MIN);
+        let mut throttle = throttle::Throttle::default();
         while let Some(batch) = shared.queue.take_batch(gather_until) {
+            throttle.before_write(&shared, batch.size_bytes);
             let (waiters, begun) = (batch.waiters, Instant::now());
             if commit(&shared, batch) {
                 let took = begun.elapsed();
@@ -308,8 +313,16 @@ fn note_waits(durations: &Histogram, batch: &Batch) {
 
 fn after_sync(shared: &Shared, seq: WriteSeq, write: &Write) {
     match &write.change {
-        Change::Record { key, .. } => shared.storage.synced(key, seq),
-        Change::HintGone { target, seq } => shared.reserve.note_garbage(shared.hints.forget(*target, *seq)),
+        Change::Record { key, value, difference } => {
+            shared.storage.synced(key, seq);
+            let purged = if value.is_none() { garbage::RECORD_BYTES } else { 0 };
+            shared.garbage.note(key.part(), purged + difference.map_or(0, |it| it.freed_bytes()));
+        }
+        Change::HintGone { target, seq } => {
+            let bytes = shared.hints.forget(*target, *seq);
+            shared.reserve.note_garbage(bytes);
+            shared.garbage.note_hint(bytes);
+        }
         Change::Node { reserved, .. } => shared.storage.reserved(*reserved),
         Change::Wipe { parts, since } => {
             shared.database.damages.not_needed_for(parts, since);

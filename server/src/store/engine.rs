@@ -30,6 +30,7 @@ pub(crate) mod tables;
 pub(crate) mod wal;
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -44,7 +45,7 @@ use rocksdb::{
     LogLevel, Options, ReadOptions, ReadTier, Snapshot, WriteBatch, WriteOptions, properties,
 };
 
-use super::commit::reserve::FILES_MIN;
+use super::commit::throttle::Backlog;
 use super::options::StoreOptions;
 
 /// Where the node record is in the table `meta`.
@@ -92,11 +93,10 @@ const DELETED_SHARE: f64 = 0.25;
 const INFO_LOG_BYTES: usize = 4 << 20;
 const INFO_LOG_FILES: usize = 4;
 
-/// RocksDB's own sizes: of a table file, of the first level, of a compaction, and of the space that a manifest takes
-/// ahead. They shrink with the disk's reserve, in which a compaction must fit.
-const TABLE_BYTES: u64 = 64 << 20;
+/// RocksDB's own sizes: of the first level, of a compaction, and of the space that a manifest takes ahead.
+/// They shrink with the disk's reserve, in which a compaction must fit.
 const LEVEL_BYTES: u64 = 256 << 20;
-const COMPACTION_BYTES: u64 = 25 * TABLE_BYTES;
+const COMPACTION_BYTES: u64 = 1_600 << 20;
 const MANIFEST_BYTES: usize = 4 << 20;
 
 /// A RocksDB statistic.
@@ -257,6 +257,7 @@ pub(crate) struct Engine {
     db: DB,
     /// The block cache.
     blocks: Cache,
+    memtable_bytes: u64,
     reads: ReadOptions,
     cached_reads: ReadOptions,
     synced: WriteOptions,
@@ -337,6 +338,7 @@ impl Engine {
         Ok(Self {
             db,
             blocks,
+            memtable_bytes: options.memtable_bytes as u64,
             reads: ReadOptions::default(),
             cached_reads,
             synced: writes(false),
@@ -441,6 +443,20 @@ impl Engine {
         self.measure(properties::IS_WRITE_STOPPED) > 0
     }
 
+    /// The background work that each table has left.
+    pub(super) fn backlogs(&self) -> impl Iterator<Item = Backlog> {
+        TABLES.iter().filter_map(|name| self.db.cf_handle(name)).map(|table| {
+            let measure = |property: &PropName| self.measure_table(&table, property);
+            let is_flushing = measure(properties::NUM_IMMUTABLE_MEM_TABLE) > 0;
+            let waiting = if is_flushing { measure(properties::CUR_SIZE_ACTIVE_MEM_TABLE) } else { 0 };
+            Backlog {
+                level_0_files: measure(&properties::num_files_at_level(0)),
+                compaction_bytes: measure(properties::ESTIMATE_PENDING_COMPACTION_BYTES),
+                memtable_percent: 100 * waiting / self.memtable_bytes.max(1),
+            }
+        })
+    }
+
     /// How often a table file could not be written since the database was opened.
     pub(super) fn background_errors(&self) -> u64 {
         self.measure(properties::BACKGROUND_ERRORS)
@@ -495,6 +511,31 @@ impl Engine {
             self.db.compact_range_cf(&table, None::<&[u8]>, None::<&[u8]>);
         }
         // It fails if the database was quiesced meanwhile, which ends a compaction without an error.
+        self.flush()
+    }
+
+    /// The table of records.
+    pub(super) fn records(&self) -> Table<'_> {
+        self.db.cf_handle(RECORDS).expect("the table was opened")
+    }
+
+    /// Bytes of a table's files.
+    pub(super) fn table_bytes(&self, table: &Table<'_>) -> u64 {
+        self.measure_table(table, properties::LIVE_SST_FILES_SIZE)
+    }
+
+    fn measure_table(&self, table: &Table<'_>, property: &PropName) -> u64 {
+        self.db.property_int_value_cf(table, property).ok().flatten().unwrap_or(0)
+    }
+
+    /// About how many bytes of a table's files hold these keys, removed ones too.
+    pub(super) fn bytes_between(&self, table: &Table<'_>, keys: &Range<Vec<u8>>) -> u64 {
+        self.db.get_approximate_sizes_cf(table, &[rocksdb::Range::new(&keys.start, &keys.end)]).iter().sum()
+    }
+
+    /// Like [`Self::drop_garbage`], for some keys of one table.
+    pub(super) fn compact_between(&self, table: &Table<'_>, keys: &Range<Vec<u8>>) -> Result<(), rocksdb::Error> {
+        self.db.compact_range_cf(table, Some(&keys.start), Some(&keys.end));
         self.flush()
     }
 
@@ -581,7 +622,8 @@ fn settings(options: &StoreOptions) -> Options {
     settings.set_manual_wal_flush(false);
     settings.set_atomic_flush(true);
     settings.set_max_total_wal_size(options.wal_bytes_max);
-    settings.set_max_background_jobs(options.background_threads);
+    settings.set_db_write_buffer_size(2 * options.memtable_bytes);
+    settings.set_max_background_jobs(i32::try_from(options.compactions_max + 1).expect("a few"));
     settings.set_max_open_files(options.open_files_max);
     if options.reserve_bytes_max.is_some() {
         settings.set_manifest_preallocation_size(MANIFEST_BYTES.min(options.memtable_bytes / 8));
@@ -621,8 +663,8 @@ fn table_settings(name: &str, cache: &Cache, options: &StoreOptions) -> Options 
     table.set_memtable_whole_key_filtering(true);
     table.set_level_compaction_dynamic_level_bytes(true);
     table.add_compact_on_deletion_collector_factory(DELETED_WINDOW, DELETED_WINDOW / 2, DELETED_SHARE);
+    table.set_target_file_size_base(options.table_bytes);
     if let Some(reserve) = options.reserve_bytes_max {
-        table.set_target_file_size_base(TABLE_BYTES.min(reserve / FILES_MIN));
         table.set_max_bytes_for_level_base(LEVEL_BYTES.min(reserve / 8));
         table.set_max_compaction_bytes(COMPACTION_BYTES.min(reserve / 6));
     }
