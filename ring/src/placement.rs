@@ -83,11 +83,20 @@ impl PlacementTable {
     /// # Errors
     /// [`PlacementError`] if there are fewer members than replicas, or the description breaks a limit.
     pub fn compute(spec: &RingSpec, replicas: u8) -> Result<Self, PlacementError> {
+        Self::with_tokens(spec, replicas, &mut None)
+    }
+
+    /// The same. Laying out the `tokens` is much of the work, so tables of equal members and partitions share them.
+    pub(crate) fn with_tokens(
+        spec: &RingSpec,
+        replicas: u8,
+        tokens: &mut Option<TokenRing>,
+    ) -> Result<Self, PlacementError> {
         let members = checked_members(spec, replicas)?;
         let nodes: Vec<NodeId> = members.iter().map(|member| member.id).collect();
-        let ring = TokenRing::new(&nodes, spec.partitions);
+        let ring = tokens.get_or_insert_with(|| TokenRing::new(&nodes, spec.partitions));
         let zones = Zones::new(&members, spec.headroom);
-        let assignment = Assignment::compute(&ring, &zones, usize::from(replicas));
+        let assignment = Assignment::compute(ring, &zones, usize::from(replicas));
 
         let mut lists = Vec::with_capacity(ring.partitions());
         let mut walks = Vec::with_capacity(ring.partitions() * (nodes.len() - usize::from(replicas)));

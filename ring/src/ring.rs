@@ -64,8 +64,9 @@ impl RingSpec {
             ([], [leaves]) => (old.load(leaves.id), 1),
             _ => return before.headroom,
         };
+        let mut tokens = None;
         let moves_little = |headroom: &Headroom| {
-            let new = PlacementTable::compute(&RingSpec { headroom: *headroom, ..self.clone() }, replicas);
+            let new = PlacementTable::with_tokens(&RingSpec { headroom: *headroom, ..self.clone() }, replicas, &mut tokens);
             new.is_ok_and(|new| 2 * new.moved_since(&old) * of <= 3 * ideal)
         };
         // Each try computes a table. A large ring gets the whole percents only.
@@ -91,7 +92,8 @@ impl Ring {
     pub fn new(mut spec: RingSpec, replica_counts: impl IntoIterator<Item = u8>) -> Result<Self, PlacementError> {
         spec.members.sort_unstable();
         let replica_counts: BTreeSet<u8> = replica_counts.into_iter().collect();
-        let table = |replicas| Ok((replicas, PlacementTable::compute(&spec, replicas)?));
+        let mut tokens = None;
+        let table = |replicas| Ok((replicas, PlacementTable::with_tokens(&spec, replicas, &mut tokens)?));
         let tables = replica_counts.into_iter().map(table).collect::<Result<_, _>>()?;
         Ok(Ring { spec, tables })
     }

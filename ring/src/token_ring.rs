@@ -154,7 +154,7 @@ impl TokenRing {
         let mut tokens = self.tokens.clone();
         // Finer than distances, however great the weight is: among equal ones the distance alone decides.
         let met = |token: &Token| (u64::from(token.distance()) << 16) / u64::from(weights[token.member()].get());
-        tokens.sort_unstable_by_key(|token| (met(token), token.member(), token.partition()));
+        tokens.sort_by_cached_key(|token| (met(token), token.member(), token.partition()));
         tokens
     }
 }

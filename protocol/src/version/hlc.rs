@@ -96,6 +96,8 @@ impl HybridClock {
 pub struct MajorityTime {
     /// What each other member's clock showed, less the ticks of that moment, in milliseconds.
     others: BTreeMap<NodeId, i64>,
+    /// The same offsets in their order. Sorting them at each heartbeat would grow with the square of the members.
+    sorted: Vec<i64>,
     /// Between which two of them the time lies; anywhere if there are fewer.
     middle: Option<(i64, i64)>,
 }
@@ -103,9 +105,11 @@ pub struct MajorityTime {
 impl MajorityTime {
     /// Another member's wall clock has shown `shown_ms` a moment ago.
     pub fn hear(&mut self, node: NodeId, shown_ms: u64, now: Tick) {
-        self.others.insert(node, shown_ms.cast_signed().wrapping_sub(ms(now)));
-        let mut shown: Vec<i64> = self.others.values().copied().collect();
-        shown.sort_unstable();
+        let (offset, shown) = (shown_ms.cast_signed().wrapping_sub(ms(now)), &mut self.sorted);
+        if let Some(before) = self.others.insert(node, offset) {
+            shown.remove(shown.partition_point(|other| *other < before));
+        }
+        shown.insert(shown.partition_point(|other| *other < offset), offset);
         self.middle = (shown.len() > 1).then(|| (shown[shown.len() / 2 - 1], shown[shown.len().div_ceil(2)]));
     }
 
@@ -120,8 +124,8 @@ impl MajorityTime {
     #[must_use]
     pub fn bounds_ms(&self, now: Tick, own_ms: u64) -> (u64, u64) {
         let known = self.now_ms(now, own_ms);
-        let shown = self.others.values().map(|offset| offset.wrapping_add(ms(now)).cast_unsigned());
-        match shown.min().filter(|_| self.middle.is_none()) {
+        let shown = self.sorted.first().map(|offset| offset.wrapping_add(ms(now)).cast_unsigned());
+        match shown.filter(|_| self.middle.is_none()) {
             Some(other) => (known.min(other), known.max(other)),
             None => (known, known),
         }

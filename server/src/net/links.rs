@@ -48,6 +48,10 @@ use crate::wire::{Header, PeerChannel, PeerClient, ReplicaCall};
 /// How often hinted handoff checks for new hints.
 const HINTS_EVERY: Duration = Duration::from_millis(250);
 
+/// Peers to which a node passes a new layout at once. Its proposer sends it to all; if every node did, each would
+/// decode it once for every member.
+const SUCCESSORS: usize = 4;
+
 /// A request on its way to a peer.
 pub(crate) struct Queued {
     pub(crate) call: ReplicaCall,
@@ -90,6 +94,8 @@ pub(crate) struct Link {
     waiting: Mutex<Option<mpsc::Receiver<Queued>>>,
     /// The newest ring epoch that the peer has reported.
     epoch: AtomicU64,
+    /// This node's ring epoch at its last heartbeat to the peer.
+    beat_epoch: AtomicU64,
     /// Cancelled when it is no member any more, or has another address, or this node stops.
     pub(crate) ended: CancellationToken,
     /// For requests that wait or are under way.
@@ -112,6 +118,7 @@ impl Link {
             queue,
             waiting: Mutex::new(Some(waiting)),
             epoch: AtomicU64::new(0),
+            beat_epoch: AtomicU64::new(0),
             ended: server.stopping.child_token(),
             memory: server.node.memory.for_one_peer(),
             connection: ArcSwapOption::empty(),
@@ -157,6 +164,21 @@ impl Link {
     /// The header of the next message to the peer.
     pub(crate) fn header(&self, server: &Server) -> Header {
         layout::header(server, RingEpoch(self.epoch.load(Ordering::Relaxed)))
+    }
+
+    /// The header of a heartbeat. The first after a new layout omits it: as a rule, the answer shows that the peer
+    /// has it already.
+    fn heartbeat_header(&self, server: &Server) -> Header {
+        let mut header = self.header(server);
+        let is_first = self.beat_epoch.swap(header.epoch.0, Ordering::Relaxed) != header.epoch.0;
+        header.layout.take_if(|_| is_first && !self.is_successor(server));
+        header
+    }
+
+    /// Whether the peer is among the [`SUCCESSORS`] that follow this node in the circle of ids.
+    fn is_successor(&self, server: &Server) -> bool {
+        let (links, me) = (server.links.by_node.load(), server.node.me());
+        links.range(me..).chain(links.range(..me)).take(SUCCESSORS).any(|(id, _)| *id == self.member.id)
     }
 
     /// Why it does not answer.

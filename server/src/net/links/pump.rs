@@ -120,13 +120,13 @@ pub(super) async fn run(
                     return PeerTrouble::Silent;
                 }
                 if pings.is_empty() {
-                    pings.push(beat(connection.calls.clone(), link.header(server), heartbeat.timeout()));
+                    pings.push(beat(connection.calls.clone(), link.heartbeat_header(server), heartbeat.timeout()));
                 }
             }
-            Ok(()) = layouts.changed() => {
+            Ok(()) = layouts.changed() => if link.is_successor(server) {
                 // Send the layout at once. Until the peer has it, it accepts stale requests and has its own refused.
                 pings.push(beat(connection.calls.clone(), link.header(server), heartbeat.timeout()));
-            }
+            },
             Some(outcome) = pings.next() => match outcome {
                 Beat::Heard(pong, exchange) => {
                     heartbeat.heard();
