@@ -9,6 +9,7 @@ use futures::future::BoxFuture;
 use quorate_config::Config;
 use quorate_node::admission::connections::CallerKind;
 use quorate_node::admission::memory::Reservation;
+use quorate_node::admission::quota;
 use quorate_node::service::guard::NodeCall;
 use quorate_protocol::admission::users::Principal;
 use quorate_protocol::api::failure::Reason;
@@ -100,6 +101,11 @@ impl Running {
     /// Its current layout: members, buckets and the replicas of keys.
     pub fn layout(&self) -> Arc<Layout> {
         self.0.server.node.layout()
+    }
+
+    /// About how many keys a bucket has, for one question to each node. The caller checks rights.
+    pub fn estimate_keys<'a>(&'a self, bucket: &'a str) -> BoxFuture<'a, Option<u64>> {
+        Box::pin(async move { quota::estimate_keys(&self.0.server.node, bucket.parse().ok()?).await })
     }
 
     /// Whether a member is up. This node always is.

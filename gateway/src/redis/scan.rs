@@ -28,6 +28,11 @@ use crate::pace::yield_if_due;
 /// Most keys that one call takes from one partition.
 const COUNT_MAX: usize = 16_384;
 
+/// `DBSIZE` reads this many keys before it asks the nodes for their counts.
+const FIRST_KEYS: u64 = 500;
+/// It reads all keys unless those counts are higher than this.
+const EXACT_KEYS_MAX: u64 = 10_000;
+
 /// Partitions that are read at a time where keys are few.
 const AT_ONCE_MAX: usize = 16;
 
@@ -184,7 +189,16 @@ pub(super) async fn keys(session: &mut Session, args: &[Bytes]) -> Answer {
 }
 
 pub(super) async fn dbsize(session: &mut Session, _: &[Bytes]) -> Answer {
-    Ok(Reply::count(session.keys.bucket_for(None).keys().count().await?))
+    let bucket = session.keys.bucket_for(None);
+    // This scan also checks that the caller may read the whole bucket.
+    let first = bucket.keys().limit(FIRST_KEYS).count().await?;
+    if first < FIRST_KEYS {
+        return Ok(Reply::count(first));
+    }
+    Ok(Reply::count(match session.keys.gateway.node.estimate_keys(bucket.name()).await {
+        Some(estimate) if estimate > EXACT_KEYS_MAX => estimate,
+        _ => bucket.keys().count().await?,
+    }))
 }
 
 fn checked(pattern: &[u8]) -> Result<&[u8], Refusal> {

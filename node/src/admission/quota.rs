@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use futures::future::{join, join_all};
 use quorate_anti_entropy::merkle::KeyCounts;
-use quorate_protocol::BucketId;
+use quorate_protocol::{BucketId, BucketName};
 use quorate_protocol::admission::quota::{Payer, Usage};
 use quorate_protocol::membership::layout::Layout;
 use quorate_protocol::replica::Refusal;
@@ -88,6 +88,14 @@ pub async fn count(node: &Node<impl Env>) -> BTreeMap<Payer, Usage> {
     wanted.extend(layout.buckets().values().map(|it| (Payer::Bucket(it.name.clone()), (it.id, Bytes::new()))));
     let held = gather(node, &wanted).await;
     sums(wanted, &held)
+}
+
+/// The keys of a bucket, by the counts of its replicas. None unless some replica has counted each partition.
+pub async fn estimate_keys(node: &Node<impl Env>, name: BucketName) -> Option<u64> {
+    let keys = (name.id(), Bytes::new());
+    let parts = gather(node, &[(Payer::Bucket(name), keys.clone())].into()).await.remove(&keys)?;
+    let is_whole = parts.len() == usize::from(node.layout().partitions().count());
+    is_whole.then(|| parts.values().map(|usage| usage.keys).sum())
 }
 
 /// The payers with a size quota, and the prefixes that count for each.
