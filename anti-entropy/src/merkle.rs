@@ -22,6 +22,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
+use quorate_protocol::admission::quota::Usage;
 use quorate_protocol::replica::key::StoredPart;
 use quorate_protocol::{Actor, BucketId, Context, Defect, Dot, KeyRecord, Options, Version};
 use quorate_ring::PartitionId;
@@ -150,6 +151,8 @@ pub struct Difference {
     pub delta: Delta,
     /// The key before and after.
     pub summaries: [Summary; 2],
+    /// What it counts toward a size quota, before and after.
+    pub usage: [Usage; 2],
 }
 
 /// What one write adds to a tree. All sums wrap.
@@ -199,6 +202,12 @@ impl KeyCounts {
         }
     }
 
+    /// What counts toward a size quota.
+    #[must_use]
+    pub fn usage(self) -> Usage {
+        Usage { keys: self.live, bytes: self.live_bytes }
+    }
+
     /// The counts of two sets of keys together.
     #[must_use]
     pub fn and(self, more: Self) -> Self {
@@ -229,9 +238,13 @@ impl Difference {
         let updates_leaf = !options.has(Defect::LeafNotUpdated) || has_value();
         let summaries = [before, after].map(|record| Summary::of(key, record));
         let sum = if updates_leaf { summaries[1].print.wrapping_sub(summaries[0].print) } else { 0 };
-        let counts = KeyCounts::of(key, after).less(KeyCounts::of(key, before));
-        (summaries[0] != summaries[1] || counts != KeyCounts::default())
-            .then(|| Self { delta: Delta { leaf: leaf(key), sum, counts }, summaries })
+        let each = [before, after].map(|record| KeyCounts::of(key, record));
+        let (counts, usage) = (each[1].less(each[0]), each.map(KeyCounts::usage));
+        (summaries[0] != summaries[1] || counts != KeyCounts::default()).then(|| Self {
+            delta: Delta { leaf: leaf(key), sum, counts },
+            summaries,
+            usage,
+        })
     }
 }
 

@@ -5,29 +5,28 @@
 //! **Rules.**
 //! - A partition counts as much as its fullest replica reports. If no replica answers, its last count stays.
 //! - A user holds all keys that it may write, even those that another user wrote.
-//! - Merkle trees do not count by prefix. So a replica reads a prefix again when its partition has changed.
+//! - Merkle trees do not count by prefix. A replica reads a prefix once, and then counts each write under it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use futures::future::{join, join_all};
-use quorate_anti_entropy::merkle::KeyCounts;
-use quorate_protocol::{BucketId, BucketName};
 use quorate_protocol::admission::quota::{Payer, Usage};
 use quorate_protocol::membership::layout::Layout;
-use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::StoredPart;
+use quorate_protocol::{BucketId, BucketName};
 use quorate_ring::PartitionId;
 
-use crate::env::{Disk, PageLimit, Walk};
 use crate::message::{TaskRequest, TaskResponse};
-use crate::task::{Signal, lock, walk};
+use crate::replica::storage::count_prefix;
+use crate::task::{Signal, lock};
 use crate::{Env, Node, replica};
 
 /// How often to count, and how long to wait for a node, in microseconds.
 const EVERY: u64 = 500_000;
 
-const PAGE: PageLimit = PageLimit { count: 512, bytes: 1 << 20 };
+/// Peers that a node asks in that time, on average. A larger cluster counts less often.
+const PEERS_MAX: usize = 16;
 
 /// A bucket and a prefix.
 type Keys = (BucketId, Bytes);
@@ -40,8 +39,6 @@ pub type Held = BTreeMap<Keys, BTreeMap<PartitionId, Usage>>;
 pub struct Counts {
     /// In the whole cluster, for payers with a size quota.
     all: BTreeMap<Payer, Usage>,
-    /// At this node, under the prefixes of those users.
-    read: Held,
 }
 
 impl Counts {
@@ -56,11 +53,15 @@ impl Counts {
 pub async fn run(node: &Node<impl Env>) {
     let (mut held, due) = (Held::new(), Signal::default());
     let everywhere = async {
+        let mut before = BTreeSet::new();
         loop {
             let (began, limited) = (node.now(), limited(&node.layout()));
             let wanted: BTreeSet<&Keys> = limited.iter().map(|(_, keys)| keys).collect();
             held.retain(|keys, _| wanted.contains(keys));
-            lock(&node.usage).read.retain(|keys, _| wanted.contains(keys));
+            if limited != before {
+                node.storage.prefixes.retain(|part, prefix| wanted.contains(&(part.0, prefix.clone())));
+                before.clone_from(&limited);
+            }
             if !limited.is_empty() {
                 due.raise();
                 for (keys, parts) in gather(node, &limited).await {
@@ -68,14 +69,13 @@ pub async fn run(node: &Node<impl Env>) {
                 }
             }
             lock(&node.usage).all = sums(limited, &held);
-            node.env.sleep_until(began.after(EVERY)).await;
+            node.env.sleep_until(began.after(EVERY * node.peer_ids().len().div_ceil(PEERS_MAX).max(1) as u64)).await;
         }
     };
     let here = async {
-        let mut trees = TreeSums::new();
         loop {
             due.raised().await;
-            trees = read_prefixes(node, &trees).await;
+            count_prefixes(node).await;
         }
     };
     join(everywhere, here).await;
@@ -141,61 +141,33 @@ async fn gather(node: &Node<impl Env>, wanted: &BTreeSet<(Payer, Keys)>) -> Held
 
 /// What this node holds of some buckets and under all prefixes, in the partitions that it owns and has counted.
 pub(crate) fn held(node: &Node<impl Env>, buckets: &[BucketId]) -> Held {
-    let mut held = lock(&node.usage).read.clone();
-    for (bucket, partition) in own_parts(node, buckets) {
-        let counts = node.storage.with_trees(|trees| trees.counted_keys(bucket, partition));
-        held.entry((bucket, Bytes::new())).or_default().extend(counts.map(|counts| (partition, usage(counts))));
+    let mut held = Held::new();
+    for part @ (bucket, partition) in own_parts(node) {
+        let whole = buckets.contains(&bucket).then(|| node.storage.with_trees(|it| it.counted_keys(bucket, partition)));
+        let whole = whole.flatten().map(|counts| (Bytes::new(), counts.usage()));
+        for (prefix, usage) in node.storage.prefixes.of(part).into_iter().chain(whole) {
+            held.entry((bucket, prefix)).or_default().insert(partition, usage);
+        }
     }
     held
 }
 
-fn own_parts(node: &Node<impl Env>, buckets: &[BucketId]) -> Vec<StoredPart> {
-    let mut parts = node.layout().parts();
-    let is_replica = |part: &StoredPart| node.partition(*part).is_some_and(|partition| partition.role.is_listed());
-    parts.retain(|part| buckets.contains(&part.0) && is_replica(part));
-    parts
+fn own_parts(node: &Node<impl Env>) -> Vec<StoredPart> {
+    let layout = node.layout();
+    let own = layout.iter().filter(|(_, placed)| placed.homes.contains(node.me()));
+    own.flat_map(|(group, _)| layout.parts_of(group)).collect()
 }
 
-fn usage(counts: KeyCounts) -> Usage {
-    Usage { keys: counts.live, bytes: counts.live_bytes }
-}
-
-/// For each partition: its Merkle hash before the last count, and that count.
-type TreeSums = BTreeMap<Keys, BTreeMap<PartitionId, (u64, Usage)>>;
-
-/// Counts the keys under each prefix of a user with a size quota. Leaves unreadable partitions to other replicas.
-async fn read_prefixes(node: &Node<impl Env>, before: &TreeSums) -> TreeSums {
+/// Completes the counters of all prefixes with a size quota. Leaves unreadable partitions to other replicas.
+async fn count_prefixes(node: &Node<impl Env>) {
     let wanted: BTreeSet<Keys> = limited(&node.layout()).into_iter().map(|(_, keys)| keys).collect();
-    let mut after = TreeSums::new();
-    for keys in wanted.into_iter().filter(|(_, prefix)| !prefix.is_empty()) {
-        let found = after.entry(keys.clone()).or_default();
-        for part in own_parts(node, &[keys.0]) {
-            let Some(sum) = replica::sum(node, part) else { continue };
-            let usage = match before.get(&keys).and_then(|parts| parts.get(&part.1)) {
-                Some((sum_before, usage)) if *sum_before == sum => Ok(*usage),
-                _ => read_all(node, Walk { prefix: keys.1.clone(), ..Walk::over(part, PAGE) }).await,
-            };
-            found.extend(usage.map(|usage| (part.1, (sum, usage))));
+    let own = own_parts(node);
+    for (bucket, prefix) in wanted.into_iter().filter(|(_, prefix)| !prefix.is_empty()) {
+        for part in &own {
+            if part.0 == bucket && replica::sum(node, *part).is_some() {
+                count_prefix(node, *part, &prefix).await;
+            }
         }
-        let found = found.iter().map(|(partition, (_, usage))| (*partition, *usage)).collect();
-        lock(&node.usage).read.insert(keys, found);
         node.env.yield_now().await;
-    }
-    after
-}
-
-async fn read_all(node: &Node<impl Env>, mut from: Walk) -> Result<Usage, Refusal> {
-    // Trees follow a write at once, and a walk shows it when it is durable.
-    node.disk.sync().await?;
-    let mut sum = Usage::default();
-    loop {
-        let mut page = walk(node, from.clone(), |key, record| {
-            let counts = KeyCounts::of(key, &record);
-            Some(((Bytes::copy_from_slice(key), usage(counts)), usize::try_from(counts.live_bytes).ok()?))
-        })
-        .await?;
-        sum = page.entries.iter().fold(sum, |sum, (_, usage)| sum.and(*usage));
-        let Some((last, _)) = page.entries.pop().filter(|_| page.more) else { return Ok(sum) };
-        from.after = Some(last);
     }
 }

@@ -7,6 +7,7 @@
 #![expect(clippy::missing_errors_doc, reason = "each error is the disk's, and after it nothing was done")]
 
 mod incarnations;
+mod prefixes;
 mod trees;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,6 +26,8 @@ use quorate_ring::NodeId;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 pub use self::incarnations::PeerIncarnations;
+use self::prefixes::Prefixes;
+pub(crate) use self::prefixes::count_prefix;
 use self::trees::Trees;
 pub use self::trees::{Count, checkpoint, keep_checkpointing};
 use super::metadata::{Metadata, NodeRecord, Reserved};
@@ -62,6 +65,7 @@ pub struct Storage {
     is_wiping: AtomicBool,
     purged: RwLock<Purged>,
     metadata: Mutex<Metadata>,
+    pub(crate) prefixes: Prefixes,
     /// The accepted incarnations of peers.
     pub peers: PeerIncarnations,
     /// Clients that wait for keys to change.
@@ -87,6 +91,7 @@ impl Storage {
             is_wiping: AtomicBool::new(false),
             purged: loaded.purged.into(),
             metadata: loaded.metadata.into(),
+            prefixes: Prefixes::default(),
             peers: PeerIncarnations::new(loaded.peers),
             watchers: Watchers::new(loaded.incarnation, options),
             absent: KeyRecord::default(),
@@ -147,6 +152,7 @@ impl Storage {
         for &(bucket, partition) in parts {
             stripes.iter_mut().for_each(|records| records.forget(bucket, partition));
             lock(&self.trees).empty((bucket, partition));
+            self.prefixes.wipe((bucket, partition));
         }
         Ok(seq)
     }
@@ -251,6 +257,7 @@ impl<D: Tables> RecordStore for Access<'_, D> {
         let written = self.disk.write_record(key, record, difference)?;
         if let Some(difference) = difference {
             lock(&self.storage.trees).change(key.part(), difference);
+            self.storage.prefixes.change(key, difference.usage);
         }
         Ok(written)
     }
