@@ -77,7 +77,7 @@ impl Purge {
 }
 
 /// Which key epochs of a node are stored together.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
 pub struct PartId {
     /// The node that gave out the dots.
     pub node: NodeId,
@@ -215,13 +215,18 @@ impl Purged {
         parts
     }
 
-    /// Merges what a peer remembers. Call it before pulling any record from that peer.
-    pub fn merge(&mut self, other: &Self) {
+    /// Merges what a peer remembers. Call it before pulling any record from that peer. Returns the parts that change.
+    pub fn merge(&mut self, other: &Self) -> BTreeSet<PartId> {
+        let mut changed = BTreeSet::new();
         for (part, spans) in &other.epochs {
-            let here = self.epochs.entry(*part).or_default();
-            spans.iter().for_each(|(span, epochs)| *here.entry(*span).or_default() |= epochs);
+            for (span, epochs) in spans {
+                let here = self.epochs.entry(*part).or_default().entry(*span).or_default();
+                changed.extend((!epochs.is_subset(here)).then_some(*part));
+                *here |= epochs;
+            }
         }
         self.add_past(other.past);
+        changed
     }
 
     /// All parts.

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_anti_entropy::tombstones::PartId;
 use quorate_anti_entropy::{Leaves, Listed, Part};
 use quorate_protocol::admission::quota::Usage;
 use quorate_protocol::api::failure::Failure;
@@ -75,6 +76,8 @@ pub enum TaskRequest {
     Prints(Leaves, Option<Bytes>),
     /// My disk takes so many microseconds.
     DiskLatency(u64),
+    /// Which parts of your purge summary have changed since this mark, above this part?
+    PurgedPage(Option<PurgedMark>, Option<PartId>),
 }
 
 impl TaskRequest {
@@ -94,6 +97,7 @@ impl TaskRequest {
             | Self::Usage(_)
             | Self::Propose(_)
             | Self::Finished(_) => ProtocolVersion::V18,
+            Self::PurgedPage(..) => ProtocolVersion::V19,
             Self::Store(layout) => layout.version(),
             Self::MarkDirectory(_) | Self::Stopping(_) | Self::Reached | Self::Prints(..) | Self::DiskLatency(_) => {
                 ProtocolVersion::V19
@@ -144,6 +148,8 @@ pub enum TaskResponse {
     Reached(#[serde(deserialize_with = "at_most::<_, _, NODES_MAX>")] Vec<NodeId>),
     /// The keys, in the order of the index. None while the part has no index.
     Prints(Option<Page<Listed>>),
+    /// The parts, in their order.
+    PurgedPage(PurgedPage),
 }
 
 impl TaskResponse {
@@ -169,7 +175,9 @@ impl TaskResponse {
                 page.iter().flat_map(|page| &page.entries).map(|it| size_of_val(it) + it.key.len()).sum()
             }
             Self::Sums(sums) => size_of_val(sums.as_slice()),
-            Self::Purged(purged) => purged.parts.iter().map(|(.., epochs)| epochs.len()).sum(),
+            Self::Purged(purged) | Self::PurgedPage(PurgedPage { keys: purged, .. }) => {
+                purged.parts.iter().map(|(.., epochs)| epochs.len()).sum()
+            }
             Self::Versions(rest, _, page) => {
                 rest.bytes() + page.iter().filter_map(|(_, version)| version.value().map(Bytes::len)).sum::<usize>()
             }
@@ -254,6 +262,26 @@ pub struct PurgedKeys {
     pub past: Past,
     /// Their key epochs, in parts: the node, its boot, the part's number, and the encoded epochs.
     pub parts: Vec<(NodeId, BootId, u64, Bytes)>,
+}
+
+/// A moment in the history of a node's purge summary.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PurgedMark {
+    /// The node's process.
+    pub incarnation: IncarnationId,
+    /// How often that has changed the summary.
+    pub changes: u64,
+}
+
+/// Some parts of a purge summary.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PurgedPage {
+    /// The parts.
+    pub keys: PurgedKeys,
+    /// Whether more follow.
+    pub more: bool,
+    /// When they were read.
+    pub mark: PurgedMark,
 }
 
 /// Why a peer gave no answer.

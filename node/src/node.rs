@@ -1,5 +1,6 @@
 //! The node: the state that its mechanisms share. It dies with the process; what survives is behind [`Env::Disk`].
 
+use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 
@@ -27,6 +28,7 @@ use crate::membership::identity::Identity;
 use crate::membership::peers::Peers;
 use crate::membership::placement::{Overrides, Placement};
 use crate::membership::readiness::Readiness;
+use crate::message::PurgedMark;
 use crate::repair::scrub::Scrub;
 use crate::replica::disk_latency::DiskLatency;
 use crate::replica::loading::Loads;
@@ -81,6 +83,8 @@ pub struct Node<E: Env> {
 
     /// Starts an anti-entropy sync with all peers.
     pub sync_now: Signal,
+    /// How far this process has pulled the purge summary of each peer.
+    pub(crate) purged_marks: Mutex<BTreeMap<NodeId, PurgedMark>>,
     /// The search for damaged files.
     pub scrub: Scrub,
     /// The node has tried to build every Merkle tree.
@@ -166,6 +170,8 @@ pub struct Timing {
     pub heartbeat_every: u64,
     /// For a sign of life, before a peer counts as down.
     pub heartbeat_timeout: u64,
+    /// Most parts of the purge summary in one message.
+    pub purged_parts_max: usize,
     /// How hints are delivered.
     pub handoff: HandoffOptions,
 }
@@ -205,6 +211,7 @@ impl<E: Env> Node<E> {
             confirmed: RwLock::default(),
             transactions: Transactions::default(),
             sync_now: Signal::default(),
+            purged_marks: Mutex::default(),
             scrub: Scrub::default(),
             is_counted: AtomicBool::new(false),
             readdress_now: Signal::default(),

@@ -390,6 +390,7 @@ fn timing(config: &Config, options: Options) -> Timing {
         resend_after: 250_000,
         heartbeat_every: micros(config.peer.heartbeat_interval),
         heartbeat_timeout: micros(config.peer.heartbeat_timeout),
+        purged_parts_max: 256,
         handoff: HandoffOptions {
             batch_max: config.hints.replay_batch,
             backoff_micros_min: micros(config.hints.replay_backoff_min),

@@ -256,6 +256,7 @@ impl Payload {
                 TaskRequest::Ping | TaskRequest::Purged | TaskRequest::Taken(_) | TaskRequest::Store(_),
             )
             | Self::Response(_, TaskResponse::Done | TaskResponse::Sums(_) | TaskResponse::Purged(_)) => true,
+            Self::Question(_, TaskRequest::PurgedPage(..)) | Self::Response(_, TaskResponse::PurgedPage(_)) => true,
             Self::Question(_, TaskRequest::Sums(parts)) => !matches!(parts.first(), Some(Part::Bucket(_))),
             _ => false,
         }
@@ -347,7 +348,7 @@ fn show_question(question: &TaskRequest) -> String {
         TaskRequest::Keys(..) => "keys?".to_owned(),
         TaskRequest::Versions(..) => "versions?".to_owned(),
         TaskRequest::Usage(_) => "usage?".to_owned(),
-        TaskRequest::Purged => "purged keys?".to_owned(),
+        TaskRequest::Purged | TaskRequest::PurgedPage(..) => "purged keys?".to_owned(),
         TaskRequest::Retire(_, keys) => {
             list(keys, |(key, deleted)| format!("{} is deleted {deleted}?", Key::named(key)))
         }
@@ -387,7 +388,7 @@ fn show_answer(answer: &TaskResponse) -> String {
         TaskResponse::Sums(_) => "sums".to_owned(),
         TaskResponse::Keys(_) => "keys".to_owned(),
         TaskResponse::Versions(..) => "versions".to_owned(),
-        TaskResponse::Purged(_) => "purged keys".to_owned(),
+        TaskResponse::Purged(_) | TaskResponse::PurgedPage(_) => "purged keys".to_owned(),
         TaskResponse::Retire(answers) => list(answers, |retired| format!("deleted: {retired:?}")),
     }
 }

@@ -87,6 +87,8 @@ pub(crate) struct NodeOptions {
     pub(crate) compares: bool,
     /// The window for large requests is so small that ordinary ones take turns.
     pub(crate) takes_turns: bool,
+    /// Nodes act as those of a large cluster with much data do.
+    pub(crate) is_large: bool,
     /// Disks keep Merkle trees, and have an index from version 19 on.
     pub(crate) has_index: bool,
     /// The longest read of a record that is not in memory. With 0, all are in memory.
@@ -332,6 +334,7 @@ fn node(seed: u64, traffic: Traffic) -> NodeOptions {
             || traffic.has_moves(seed)
             || Random::of(seed, "comparison").chance(500),
         takes_turns: Random::of(seed, "turns").chance(50),
+        is_large: Random::of(seed, "large").chance(400),
         has_index: Random::of(seed, "index").chance(500),
         read_micros_max: [500, 5_000, 50_000].get(Random::of(seed, "slow reads").index(12)).copied().unwrap_or(0),
     }

@@ -125,6 +125,7 @@ async fn pull(node: &Node<impl Env>, peer: NodeId) -> Result<bool, Interrupted> 
         tombstones::pull_purged(node, peer).await?;
     }
     let mut puller = Puller { node, peer, session, written: None };
+    let (may_clean, mut differing) = (puller.session.needs_purged(), Vec::new());
     loop {
         next = match next {
             Ask::Sums(parts) => {
@@ -133,6 +134,7 @@ async fn pull(node: &Node<impl Env>, peer: NodeId) -> Result<bool, Interrupted> 
             }
             Ask::Keys(leaves) => {
                 let part = (leaves.bucket, leaves.partition);
+                differing.extend(may_clean.then(|| leaves.clone()));
                 let taken = puller.pull_leaves(leaves).await;
                 puller.skip_damaged(part, taken)?;
                 puller.session.after_keys()
@@ -158,8 +160,10 @@ async fn pull(node: &Node<impl Env>, peer: NodeId) -> Result<bool, Interrupted> 
         node.peers.get(peer).inspect(|peer| _ = peer.update(|detector| detector.compared(began)));
     }
     if !taken.is_empty() {
-        for group in to_clean {
-            tombstones::clean(node, node.layout().parts_of(group)).await?;
+        let to_clean: BTreeSet<_> = to_clean.into_iter().flat_map(|group| layout.parts_of(group)).collect();
+        differing.retain(|leaves| to_clean.contains(&(leaves.bucket, leaves.partition)));
+        for leaves in &differing {
+            tombstones::clean(node, leaves).await?;
         }
         if must_be_durable {
             node.disk.sync().await?;

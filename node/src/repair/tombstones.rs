@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use quorate_anti_entropy::tombstones::{PartId, Purge, Purged, Purging, Retired, ends_registers, to_end};
-use quorate_anti_entropy::{MerkleTrees, Part, index};
+use quorate_anti_entropy::{Leaves, MerkleTrees, Part, index};
 use quorate_protocol::api::validate::check_key;
 use quorate_protocol::membership::layout::Placed;
 use quorate_protocol::membership::rebalance::may_purge;
@@ -18,14 +18,14 @@ use quorate_ring::{NodeId, PreferenceList};
 
 use super::sync::ask_sums;
 use crate::coordinator::request::Request;
-use crate::env::{Disk, Event, PageLimit, Walk};
-use crate::message::{PurgedKeys, RETIRED_MAX, TaskRequest, TaskResponse};
+use crate::env::{Disk, Event, PageLimit};
+use crate::message::{PurgedKeys, PurgedMark, PurgedPage, RETIRED_MAX, TaskRequest, TaskResponse};
 use crate::replica::index::Search;
 use crate::replica::loading::load_all;
 use crate::replica::storage::Storage;
 use crate::replica::sum;
 use crate::replica::undecided::FINISH_MICROS;
-use crate::task::{AT_ONCE_MAX, Interrupted, Throttle, WRONG_ANSWER, ask, rest};
+use crate::task::{AT_ONCE_MAX, Interrupted, Throttle, WRONG_ANSWER, ask, lock, rest};
 use crate::{Env, Node, coordinator};
 
 /// Keys that are asked about in one message.
@@ -271,43 +271,68 @@ pub(crate) fn remembered(node: &Node<impl Env>) -> Result<PurgedKeys, Refusal> {
     Ok(PurgedKeys { past: purged.past(), parts: parts.collect() })
 }
 
-/// Pulls a peer's purge summary. This precedes its records, so that values deleted there do not come back here.
+/// A page of the same.
+pub(crate) fn page(
+    node: &Node<impl Env>,
+    since: Option<PurgedMark>,
+    after: Option<PartId>,
+) -> Result<PurgedPage, Refusal> {
+    node.serves()?;
+    Ok(node.storage.purged_page(since, after, PageLimit { count: node.settings.timing.purged_parts_max, ..PAGE }))
+}
+
+/// Pulls what is new in a peer's purge summary. This precedes its records, so that values deleted there do not come
+/// back here.
 pub(crate) async fn pull_purged(node: &Node<impl Env>, peer: NodeId) -> Result<(), Interrupted> {
-    let TaskResponse::Purged(PurgedKeys { past, parts }) = ask(node, peer, TaskRequest::Purged).await? else {
-        return Err(WRONG_ANSWER);
-    };
+    if node.peers.get(peer).is_none_or(|peer| peer.version().min(node.settings.binary) < ProtocolVersion::V19) {
+        let TaskResponse::Purged(all) = ask(node, peer, TaskRequest::Purged).await? else { return Err(WRONG_ANSWER) };
+        return merge(node, all).map(drop);
+    }
+    let since = lock(&node.purged_marks).get(&peer).copied();
+    let (mut first, mut after) = (None, None);
+    loop {
+        let TaskResponse::PurgedPage(page) = ask(node, peer, TaskRequest::PurgedPage(since, after)).await? else {
+            return Err(WRONG_ANSWER);
+        };
+        // The parts of the first page may change while the others travel.
+        let mark = *first.get_or_insert(page.mark);
+        after = merge(node, page.keys)?;
+        if !page.more {
+            lock(&node.purged_marks).insert(peer, mark);
+            return Ok(());
+        }
+        node.disk.sync().await?;
+    }
+}
+
+/// Merges parts of a peer's summary, and returns the last of them.
+fn merge(node: &Node<impl Env>, PurgedKeys { past, parts }: PurgedKeys) -> Result<Option<PartId>, Interrupted> {
     let mut theirs = Purged::default();
     theirs.add_past(past);
     if !parts.iter().all(|&(node, boot, number, ref runs)| theirs.load(PartId { node, boot, number }, runs)) {
         return Err(WRONG_ANSWER);
     }
-    let merge = |purged: &mut Purged| {
-        purged.merge(&theirs);
-        theirs.parts().collect()
-    };
-    Ok(node.disk.access(|disk| node.storage.change_purged(disk, merge))?)
+    node.disk.access(|disk| node.storage.change_purged(disk, |purged| purged.merge(&theirs)))?;
+    Ok(theirs.parts().last())
 }
 
-/// Drops the purged versions that a new replica received before it had the purge summary.
-pub(crate) async fn clean(node: &Node<impl Env>, parts: Vec<StoredPart>) -> Result<(), Refusal> {
-    let (purged, options) = (Arc::new(node.storage.purged().clone()), node.options());
-    if purged.parts().next().is_none() {
+/// Drops the purged versions that a new replica received before it had the purge summary. An old replica holds no such
+/// value, so they can only be in the `leaves` that differ from it.
+pub(crate) async fn clean(node: &Node<impl Env>, leaves: &Leaves) -> Result<(), Refusal> {
+    if node.storage.purged().parts().next().is_none() {
         return Ok(());
     }
-    // A walk shows only what is durable.
+    // A search shows only what is durable.
     node.disk.sync().await?;
-    for part in parts {
-        let mut walk = Some(Walk::over(part, PAGE));
-        while let Some(from) = walk {
-            let purged = Arc::clone(&purged);
-            let pick = move |key: &[u8], record: KeyRecord| {
-                purged.left_of(&record.eventual).map(|_| (Bytes::copy_from_slice(key), key.len()))
-            };
-            let mut page = crate::task::walk(node, from.clone(), pick).await?;
-            for key in page.entries.iter().map(|key| StorageKey::new(part.1, part.0, key)) {
-                node.with_record(&key, |records, store| records.drop_purged(store, &key, options))?;
-            }
-            walk = page.more.then(|| Walk { after: page.entries.pop(), ..from });
+    let (storage, mut search) = (Arc::clone(&node.storage), Search::in_leaves(leaves, PAGE));
+    let pick = move |key: &[u8], record: KeyRecord| {
+        storage.purged().left_of(&record.eventual).map(|_| (Bytes::copy_from_slice(key), key.len()))
+    };
+    while let Some(page) = search.next(node, pick.clone()).await? {
+        let keys: Vec<_> = page.iter().map(|key| StorageKey::new(leaves.partition, leaves.bucket, key)).collect();
+        load_all(node, keys.clone()).await;
+        for key in keys {
+            node.with_record(&key, |records, store| records.drop_purged(store, &key, node.options()))?;
         }
     }
     Ok(())

@@ -15,6 +15,8 @@ use crate::{Env, Node};
 
 /// Records that are loaded ahead of their use.
 const AHEAD_MAX: usize = 16;
+/// Most leaves whose records are read one by one: a sixteenth of a part. Beyond that the part is walked.
+const LEAVES_MAX: usize = 256;
 
 /// A search for the durable records in a span of the index.
 #[derive(Debug)]
@@ -28,6 +30,13 @@ pub(crate) struct Search {
 impl Search {
     pub(crate) fn new(part: StoredPart, span: Span, limit: PageLimit) -> Self {
         Self { spans: Some(vec![span]), walk: Walk::over(part, limit), is_over: false }
+    }
+
+    /// A search for the records in some leaves.
+    pub(crate) fn in_leaves(Leaves { bucket, partition, leaves }: &Leaves, limit: PageLimit) -> Self {
+        let part = (*bucket, *partition);
+        let spans = (leaves.len() <= LEAVES_MAX).then(|| index::of_leaves(part, leaves));
+        Self { spans, walk: Walk { leaves: Some(leaves.clone()), ..Walk::over(part, limit) }, is_over: false }
     }
 
     /// The next page, as [`Disk::walk`] would give it. `pick` must refuse the records that the span does not mean.

@@ -8,14 +8,15 @@
 
 mod incarnations;
 mod prefixes;
+mod purged;
 mod trees;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Mutex, MutexGuard, RwLock};
 
-use quorate_anti_entropy::tombstones::{PartId, Purged};
+use quorate_anti_entropy::tombstones::Purged;
 use quorate_anti_entropy::{Difference, MerkleTrees};
 use quorate_protocol::membership::incarnation::{IncarnationId, Sighting};
 use quorate_protocol::paxos::Ballot;
@@ -64,6 +65,7 @@ pub struct Storage {
     wiping: Mutex<BTreeMap<StoredPart, WriteSeq>>,
     is_wiping: AtomicBool,
     purged: RwLock<Purged>,
+    purged_changes: Mutex<purged::Changes>,
     metadata: Mutex<Metadata>,
     pub(crate) prefixes: Prefixes,
     /// The accepted incarnations of peers.
@@ -89,6 +91,7 @@ impl Storage {
             trees: Trees::new(loaded.trees).into(),
             wiping: Mutex::default(),
             is_wiping: AtomicBool::new(false),
+            purged_changes: purged::Changes::new(loaded.incarnation, &loaded.purged).into(),
             purged: loaded.purged.into(),
             metadata: loaded.metadata.into(),
             prefixes: Prefixes::default(),
@@ -166,23 +169,6 @@ impl Storage {
 
     fn is_wiping(&self, part: StoredPart) -> bool {
         self.is_wiping.load(Ordering::Acquire) && lock(&self.wiping).contains_key(&part)
-    }
-
-    /// The summary of purged tombstones.
-    pub fn purged(&self) -> RwLockReadGuard<'_, Purged> {
-        self.purged.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Changes that summary, and writes the parts that `change` returns.
-    pub fn change_purged<D: Tables>(
-        &self,
-        disk: &mut D,
-        change: impl FnOnce(&mut Purged) -> BTreeSet<PartId>,
-    ) -> Result<(), D::Error> {
-        disk.admit()?;
-        let mut purged = self.purged.write().unwrap_or_else(PoisonError::into_inner);
-        let parts = change(&mut purged);
-        disk.write(Write::Purged(&purged, &parts)).map(drop)
     }
 
     /// Notes that a node record is durable. This process may now use the numbers that it reserves.

@@ -166,6 +166,7 @@ fn timing(options: &Options) -> Timing {
         resend_after: options.node.resend_micros,
         heartbeat_every: HEARTBEAT_MICROS,
         heartbeat_timeout: super::SILENT_MICROS,
+        purged_parts_max: if options.node.is_large { 3 } else { usize::MAX },
         handoff: HandoffOptions {
             batch_max: options.node.hint_batch_max,
             backoff_micros_min: 100_000,

@@ -45,6 +45,7 @@ pub(super) fn options(cast: &Cast) -> Options {
             answer_bytes_max: 2 * state_bytes_max,
         },
         node: NodeOptions {
+            is_large: false,
             has_index: false,
             read_micros_max: 0,
             // The lowest draw is a tenth of it.
