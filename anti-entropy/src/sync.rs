@@ -133,6 +133,7 @@ impl Pull {
         let (mut smaller, mut leaves) = (Vec::new(), None);
         for part in differing {
             match part {
+                Part::Partition { bucket, partition, depth: 0, .. } if self.has_left_out_of(bucket, partition) => {}
                 Part::Bucket(_) | Part::Partition { depth: 0, .. } => self.differing.push(part),
                 Part::Partition { bucket, partition, index, .. } => {
                     let parts = part.parts(&[]);
@@ -213,7 +214,7 @@ pub fn taking(reply: ReplicaReply, ours: Ballot, epoch: RingEpoch, options: Opti
         ReplicaReply::Stored | ReplicaReply::Refused(_) | ReplicaReply::Undecided { .. } => return Taking::LeftOut,
     };
     let PaxosReply::View(view) = *reply else { return Taking::LeftOut };
-    let is_chosen = view.accepted == view.decided || options.has(Defect::UndecidedCopied);
+    let is_chosen = is_chosen(view.accepted, view.decided, options);
     let is_ignored = options.has(Defect::UndecidedNotTaken)
         || (options.has(Defect::NewUndecidedNotTaken) && view.accepted.epoch >= epoch);
     if is_chosen && !view.accepted.is_zero() && view.state.is_some() {
@@ -224,6 +225,12 @@ pub fn taking(reply: ReplicaReply, ours: Ballot, epoch: RingEpoch, options: Opti
     } else {
         Taking::LeftOut
     }
+}
+
+/// Whether a replica that has accepted a state knows that it was chosen, so that others may copy it.
+#[must_use]
+pub fn is_chosen(accepted: Ballot, decided: Ballot, options: Options) -> bool {
+    accepted == decided || options.has(Defect::UndecidedCopied)
 }
 
 #[cfg(test)]

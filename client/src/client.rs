@@ -19,7 +19,7 @@ use quorate_protocol::membership::protocol_version::Versions;
 use quorate_protocol::{BucketId, BucketProperties, ClientId, Level, OpId, ProtocolVersion};
 use quorate_ring::{NodeId, Ring};
 use quorate_rpc::kv::{
-    Act, ConfirmRequest, Doors, LayoutRequest, NotChanged, PartitionStatus, Sibling, Status, Topology,
+    Act, ConfirmRequest, Doors, LayoutRequest, MoveProgress, NotChanged, PartitionStatus, Sibling, Status, Topology,
 };
 use rand::seq::IteratorRandom;
 use tarpc::client::RpcError;
@@ -380,6 +380,18 @@ impl Client {
         let ask = async |channel: Arc<Channel>, left| match channel.version {
             ProtocolVersion::V18 => Ok(Versions { binary: channel.version, directory: channel.version }),
             _ => channel.calls.versions(call_context(left)).await,
+        };
+        self.ask(Verb::Status, node, ask).await
+    }
+
+    /// What a node holds, and how fast it copies. None from a node of release 0.1.0. Needs an operator client.
+    ///
+    /// # Errors
+    /// As [`Client::status_of`].
+    pub async fn move_progress_of(&self, node: NodeId) -> Result<Option<MoveProgress>, Error> {
+        let ask = async |channel: Arc<Channel>, left| match channel.version {
+            ProtocolVersion::V18 => Ok(None),
+            _ => channel.calls.move_progress(call_context(left)).await.map(Some),
         };
         self.ask(Verb::Status, node, ask).await
     }

@@ -22,7 +22,7 @@ use quorate_protocol::replica::key::{StorageKey, StoredPart};
 use quorate_protocol::replica::record::Role;
 use quorate_protocol::replica::{Mint, Minted, Refusal, ReplicaReply, ReplicaRequest};
 use quorate_protocol::{KeyRecord, Level, ProtocolVersion, Tick};
-use quorate_ring::{NodeId, PartitionId, PreferenceList};
+use quorate_ring::{NodeId, PartitionId, PreferenceList, RingEpoch};
 
 use crate::coordinator::operation::{AfterSync, Outgoing, Task};
 use crate::membership::peers::Peer;
@@ -208,6 +208,19 @@ pub enum Write<'a> {
     Checkpoint(WriteSeq),
     /// How far the scrub is.
     Scrub(ScrubCursor),
+    /// How far a new replica has copied a part.
+    Copy(StoredPart, &'a CopyCursor),
+}
+
+/// The stored progress of a bulk copy. The order of the fields is part of the disk format.
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct CopyCursor {
+    /// The ring epoch at which the part's replicas last changed. After their next change the cursor means nothing.
+    pub since: RingEpoch,
+    /// The last key that was copied, while more follow.
+    pub after: Option<Bytes>,
+    /// The copy has ended.
+    pub is_done: bool,
 }
 
 /// A record is not in the disk's cache, or cannot be read.

@@ -13,7 +13,7 @@ use quorate_protocol::api::range::Range;
 use quorate_protocol::bounded::at_most;
 use quorate_protocol::membership::incarnation::IncarnationId;
 use quorate_protocol::membership::layout::{BUCKETS_MAX, Group, Layout};
-use quorate_protocol::paxos::{Change, Past};
+use quorate_protocol::paxos::{Accepted, Change, Past};
 use quorate_protocol::replica::key::StoredPart;
 use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest, Retired};
 use quorate_protocol::transaction::votes::KeyName;
@@ -78,6 +78,8 @@ pub enum TaskRequest {
     DiskLatency(u64),
     /// Which parts of your purge summary have changed since this mark, above this part?
     PurgedPage(Option<PurgedMark>, Option<PartId>),
+    /// Which records of a part do you hold, above this key?
+    Copy(StoredPart, Option<Bytes>),
 }
 
 impl TaskRequest {
@@ -97,7 +99,7 @@ impl TaskRequest {
             | Self::Usage(_)
             | Self::Propose(_)
             | Self::Finished(_) => ProtocolVersion::V18,
-            Self::PurgedPage(..) => ProtocolVersion::V19,
+            Self::PurgedPage(..) | Self::Copy(..) => ProtocolVersion::V19,
             Self::Store(layout) => layout.version(),
             Self::MarkDirectory(_) | Self::Stopping(_) | Self::Reached | Self::Prints(..) | Self::DiskLatency(_) => {
                 ProtocolVersion::V19
@@ -150,6 +152,8 @@ pub enum TaskResponse {
     Prints(Option<Page<Listed>>),
     /// The parts, in their order.
     PurgedPage(PurgedPage),
+    /// The records.
+    Copy(Page<Copied>),
 }
 
 impl TaskResponse {
@@ -174,6 +178,7 @@ impl TaskResponse {
             Self::Prints(page) => {
                 page.iter().flat_map(|page| &page.entries).map(|it| size_of_val(it) + it.key.len()).sum()
             }
+            Self::Copy(page) => page.entries.iter().map(Copied::bytes).sum(),
             Self::Sums(sums) => size_of_val(sums.as_slice()),
             Self::Purged(purged) | Self::PurgedPage(PurgedPage { keys: purged, .. }) => {
                 purged.parts.iter().map(|(.., epochs)| epochs.len()).sum()
@@ -242,6 +247,26 @@ pub struct KeysRequest {
     pub after: Option<Bytes>,
     /// The sender lacks most of the keys. Include small records, which saves both nodes a lookup of each.
     pub with_versions: bool,
+}
+
+/// What a new replica may copy of a record. Both are missing if it is too large for a page.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Copied {
+    /// The key.
+    pub key: Bytes,
+    /// Its Paxos state, if that is known to be chosen.
+    pub chosen: Option<Arc<Accepted>>,
+    /// Its eventual versions, unless that state has the same.
+    pub versions: Option<Siblings>,
+}
+
+impl Copied {
+    /// Roughly how many bytes it takes on the wire.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        let chosen = self.chosen.as_ref().map_or(0, |chosen| chosen.state.bytes());
+        self.key.len() + chosen + self.versions.as_ref().map_or(0, Siblings::bytes)
+    }
 }
 
 /// What a node has pulled from a peer during rebalancing.

@@ -30,6 +30,7 @@ use crate::membership::placement::{Overrides, Placement};
 use crate::membership::readiness::Readiness;
 use crate::message::PurgedMark;
 use crate::repair::scrub::Scrub;
+use crate::repair::sync::copy::Copier;
 use crate::replica::disk_latency::DiskLatency;
 use crate::replica::loading::Loads;
 use crate::replica::metadata::NodeRecord;
@@ -81,8 +82,12 @@ pub struct Node<E: Env> {
     confirmed: RwLock<Confirmed>,
     pub(crate) transactions: Transactions,
 
-    /// Starts an anti-entropy sync with all peers.
+    /// Starts an anti-entropy sync: with all peers if they are few, otherwise with those that something waits for.
     pub sync_now: Signal,
+    /// The next such sync is with all peers in any case.
+    pub(crate) wants_full_sync: AtomicBool,
+    /// The bulk copy of partitions that move here.
+    pub copier: Copier,
     /// How far this process has pulled the purge summary of each peer.
     pub(crate) purged_marks: Mutex<BTreeMap<NodeId, PurgedMark>>,
     /// The search for damaged files.
@@ -170,6 +175,10 @@ pub struct Timing {
     pub heartbeat_every: u64,
     /// For a sign of life, before a peer counts as down.
     pub heartbeat_timeout: u64,
+    /// Of bulk copy, before a sync runs beside it. With 0, anti-entropy alone fills a new replica.
+    pub copy_for: u64,
+    /// With more peers, a node does not sync with all upon each event, and reports a pull to only so many at first.
+    pub few_peers: usize,
     /// Most parts of the purge summary in one message.
     pub purged_parts_max: usize,
     /// How hints are delivered.
@@ -211,6 +220,8 @@ impl<E: Env> Node<E> {
             confirmed: RwLock::default(),
             transactions: Transactions::default(),
             sync_now: Signal::default(),
+            wants_full_sync: AtomicBool::new(false),
+            copier: Copier::default(),
             purged_marks: Mutex::default(),
             scrub: Scrub::default(),
             is_counted: AtomicBool::new(false),

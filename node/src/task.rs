@@ -131,9 +131,15 @@ pub(crate) async fn ask(
 
 /// Notifies all peers that are up and whose version has the request, and waits for them. Delivery is best effort.
 pub(crate) async fn notify_all(node: &Node<impl Env>, request: TaskRequest) {
+    notify(node, request, usize::MAX).await;
+}
+
+/// The same for the first `count_max` of those peers.
+pub(crate) async fn notify(node: &Node<impl Env>, request: TaskRequest, count_max: usize) {
     let (mut peers, within) = (node.peer_ids(), node.settings.timing.note_within);
     let knows = |version| request.since() <= version || node.options().has(Defect::NewMessageToOldPeer);
     peers.retain(|peer| node.version_with(*peer).is_some_and(knows));
+    peers.truncate(count_max);
     futures::future::join_all(peers.into_iter().map(|peer| node.env.ask(peer, request.clone(), within))).await;
 }
 

@@ -66,7 +66,8 @@ impl RingSpec {
         };
         let mut tokens = None;
         let moves_little = |headroom: &Headroom| {
-            let new = PlacementTable::with_tokens(&RingSpec { headroom: *headroom, ..self.clone() }, replicas, &mut tokens);
+            let new =
+                PlacementTable::with_tokens(&RingSpec { headroom: *headroom, ..self.clone() }, replicas, &mut tokens);
             new.is_ok_and(|new| 2 * new.moved_since(&old) * of <= 3 * ideal)
         };
         // Each try computes a table. A large ring gets the whole percents only.

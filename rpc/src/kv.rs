@@ -235,6 +235,15 @@ pub struct Status {
     pub unreadable: Vec<Group>,
 }
 
+/// One node's share in the progress of rebalancing.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct MoveProgress {
+    /// The bytes of keys and values in each group of which it is a replica.
+    pub held: BTreeMap<Group, u64>,
+    /// How many such bytes it has lately copied in a second; 0 if it has not measured that.
+    pub bytes_per_second: u64,
+}
+
 /// Where a node listens for other protocols than this one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Doors {
@@ -326,6 +335,8 @@ pub trait KeyValue {
     async fn versions() -> Versions;
     /// The time of day, unless the node has peers and has heard the clock of none. Since version 19.
     async fn time() -> Option<TimeBounds>;
+    /// What the node holds, and how fast it copies. Empty unless an operator asks. Since version 19.
+    async fn move_progress() -> MoveProgress;
 }
 
 /// Refuses a call whose answer has no place for a [`Failure`]. The reason goes into the text: tarpc writes the kind of

@@ -390,6 +390,8 @@ fn timing(config: &Config, options: Options) -> Timing {
         resend_after: 250_000,
         heartbeat_every: micros(config.peer.heartbeat_interval),
         heartbeat_timeout: micros(config.peer.heartbeat_timeout),
+        copy_for: 2_500_000,
+        few_peers: 5,
         purged_parts_max: 256,
         handoff: HandoffOptions {
             batch_max: config.hints.replay_batch,

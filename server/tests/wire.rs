@@ -477,6 +477,7 @@ fn the_bytes_of_version_19_are_frozen() {
     line(lines, "disk latency", &asked(TaskRequest::DiskLatency(300)));
     line(lines, "reached", &asked(TaskRequest::Reached));
     line(lines, "reached reply", &TaskResponse::Reached(vec![NodeId(2), NodeId(300)]));
+    moves(lines, &finalized);
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/wire-19.txt");
     if std::env::var_os("QUORATE_WRITE_GOLDEN").is_some() {
         std::fs::write(path, &lines).expect("the golden file can be written");
@@ -486,6 +487,28 @@ fn the_bytes_of_version_19_are_frozen() {
         let bytes = postcard::to_stdvec(&layout).expect("it encodes");
         assert_eq!(quorate_rpc::codec::decode::<Layout>(&bytes).expect("it decodes"), layout);
     }
+}
+
+fn moves(lines: &mut String, finalized: &Layout) {
+    use quorate_node::env::Page;
+    use quorate_node::message::{Copied, PurgedMark, PurgedPage};
+
+    let rate = LayoutChange::MoveRate(300);
+    line(lines, "move rate", &rate);
+    line(lines, "layout with a move rate", &finalized.changed(&rate).expect("it is finalised"));
+    line(lines, "no move rate", &LayoutRefusal::NoMoveRate);
+    line(lines, "move progress", &KeyValueRequest::MoveProgress {});
+    let held = [(Group::keeping(3, PartitionId(7)), 300)].into();
+    let progress = quorate_rpc::kv::MoveProgress { held, bytes_per_second: 9 };
+    line(lines, "move progress reply", &KeyValueResponse::MoveProgress(progress));
+    line(lines, "copy", &asked(TaskRequest::Copy((BucketId(1), PartitionId(7)), Some(key()))));
+    let entries = vec![Copied { key: key(), chosen: None, versions: Some(delta()) }];
+    line(lines, "copy reply", &TaskResponse::Copy(Page { entries, more: true }));
+    let mark = PurgedMark { incarnation: IncarnationId(300), changes: 7 };
+    let after = quorate_anti_entropy::tombstones::PartId { node: NodeId(2), boot: BootId(3), number: 4 };
+    line(lines, "purged page", &asked(TaskRequest::PurgedPage(Some(mark), Some(after))));
+    let keys = PurgedKeys { past: Past::default(), parts: vec![(NodeId(2), BootId(3), 300, key())] };
+    line(lines, "purged page reply", &TaskResponse::PurgedPage(PurgedPage { keys, more: true, mark }));
 }
 
 fn compare(lines: &str, golden: &str) {

@@ -19,10 +19,12 @@ use quorate_anti_entropy::index::{self, Summary};
 use quorate_anti_entropy::merkle::{Tree, journal};
 use quorate_anti_entropy::tombstones::Purged;
 use quorate_anti_entropy::{Difference, Hint, HintLoad, MerkleTrees};
+use quorate_node::env::CopyCursor;
 use quorate_node::replica::write_queue::{Full, Queue, Subject, WriteSeq};
 use quorate_protocol::membership::generation::Generation;
 use quorate_protocol::membership::incarnation::{Incarnations, Position, Sighting};
 use quorate_protocol::membership::layout::Layout;
+use quorate_protocol::replica::key::StoredPart;
 use quorate_protocol::{BootId, KeyRecord, Options, ProtocolVersion};
 use quorate_ring::NodeId;
 
@@ -53,6 +55,7 @@ pub(crate) struct Image {
     pub(crate) records: BTreeMap<Key, KeyRecord>,
     pub(crate) hints: BTreeMap<(NodeId, u64), Hint>,
     pub(crate) purged: Purged,
+    pub(crate) copies: BTreeMap<StoredPart, CopyCursor>,
     pub(crate) index: BTreeMap<Vec<u8>, Vec<u8>>,
     /// The Merkle journal, by the boot and the write that each piece begins with.
     pub(crate) journal: BTreeMap<(BootId, WriteSeq), Vec<u8>>,
@@ -72,6 +75,7 @@ pub(crate) enum Change {
     /// All that is remembered of deleted keys.
     Purged(Box<Purged>),
     Wipe(Vec<Key>),
+    Copy(StoredPart, CopyCursor),
 }
 
 impl Change {
@@ -112,6 +116,7 @@ impl Image {
                     self.journal.values_mut().rev().take(1).for_each(|last| journal::add_wipe(last, part));
                 }
             }
+            Change::Copy(part, cursor) => _ = self.copies.insert(*part, cursor.clone()),
             Change::Purged(purged) => self.purged.clone_from(purged),
         }
     }

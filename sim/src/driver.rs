@@ -307,6 +307,7 @@ impl Node {
             incarnation: self.identity().run,
             peers,
             purged,
+            copies: self.disk.durable().copies.clone(),
             trees: self.disk.durable().trees(),
         };
         let boot = Boot {

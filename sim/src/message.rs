@@ -347,6 +347,7 @@ fn show_question(question: &TaskRequest) -> String {
         TaskRequest::Sums(_) => "compares".to_owned(),
         TaskRequest::Keys(..) => "keys?".to_owned(),
         TaskRequest::Versions(..) => "versions?".to_owned(),
+        TaskRequest::Copy(part, _) => format!("copy of {}?", Key::in_part(*part)),
         TaskRequest::Usage(_) => "usage?".to_owned(),
         TaskRequest::Purged | TaskRequest::PurgedPage(..) => "purged keys?".to_owned(),
         TaskRequest::Retire(_, keys) => {
@@ -384,6 +385,7 @@ fn show_answer(answer: &TaskResponse) -> String {
         TaskResponse::Prints(None) => "has no index".to_owned(),
         TaskResponse::Prints(Some(page)) => format!("has {} keys in its index", page.entries.len()),
         TaskResponse::Reached(members) => format!("reaches {}", list(members, NodeId::to_string)),
+        TaskResponse::Copy(page) => format!("copy with {} records", page.entries.len()),
         TaskResponse::Usage(_) => "usage".to_owned(),
         TaskResponse::Sums(_) => "sums".to_owned(),
         TaskResponse::Keys(_) => "keys".to_owned(),

@@ -83,6 +83,13 @@ fn nodes_really_join_and_leave() {
     }
 }
 
+#[test]
+fn new_replicas_copy_records_in_bulk() {
+    let limits = Limits { traffic: Some(Traffic::Membership), ..Limits::default() };
+    let trace = |seed| simulate(&Options::draw(seed, limits.clone()), true).trace;
+    assert!((1..=100).any(|seed| trace(seed).iter().any(|line| line.contains("copy with 1 records"))));
+}
+
 /// Nodes of two releases work together, the upgrade is finalised, and nodes come back from lost disks.
 #[test]
 fn a_cluster_is_upgraded_and_nodes_are_rebuilt_while_clients_work() {

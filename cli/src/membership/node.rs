@@ -4,6 +4,7 @@
 
 mod ok_to_stop;
 mod plan;
+mod rate;
 
 use std::collections::BTreeSet;
 use std::io::{self, IsTerminal, Write};
@@ -147,6 +148,14 @@ enum Action {
         #[command(flatten)]
         secret: Secret,
     },
+    /// Shows or sets how fast a node copies the partitions that move to it. A new rate holds at once.
+    Rate {
+        /// Bytes a second at each node, such as 100MiB; 0 for no limit.
+        #[arg(value_name = "SIZE")]
+        rate: Option<bytesize::ByteSize>,
+        #[command(flatten)]
+        secret: Secret,
+    },
 }
 
 #[derive(Clone, Debug, Args)]
@@ -225,6 +234,7 @@ pub(crate) async fn run(command: &NodeCommand, globals: &Globals) -> Result<Exit
             print_list(&layout, globals.output)?;
             return Ok(Exit::Ok);
         }
+        Action::Rate { rate, secret } => return rate::run(&client, *rate, secret, globals.output).await,
         Action::Abort { how } => return change(&client, LayoutChange::Abort, how, globals).await,
         Action::Drain { node, how } => (MemberChange::Drain { node: *node }, how),
         Action::Keep { node, how } => (MemberChange::Stay { node: *node }, how),

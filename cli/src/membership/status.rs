@@ -5,6 +5,7 @@
 //! How many records a node holds is the storage engine's estimate, and named so: it counts overwritten versions too
 //! until they are compacted, so that replicas with the same records show different numbers.
 
+mod moves;
 mod partitions;
 
 use std::collections::BTreeMap;
@@ -13,15 +14,14 @@ use std::time::Duration;
 use clap::Args;
 use futures::future::join_all;
 use quorate_client::Error;
-use quorate_protocol::membership::layout::Layout;
 use quorate_ring::NodeId;
 use quorate_rpc::kv::{PeerStatus, Status, Topology};
 use serde::Serialize;
 
+use self::moves::RebalanceFields;
 use crate::args::globals::{Globals, Output, client};
 use crate::error::CliError;
 use crate::error::exit::Exit;
-use crate::membership::layout;
 use crate::output::{self, Columns};
 
 /// Shows how the nodes are.
@@ -54,34 +54,6 @@ struct StatusFields {
     #[serde(flatten)]
     moves: RebalanceFields,
     nodes: Vec<NodeAnswer<NodeFields>>,
-}
-
-#[derive(Default, Serialize)]
-struct RebalanceFields {
-    /// Partitions that are not yet where they belong.
-    partitions_moving: u64,
-    partitions_moved: u64,
-    /// At the pace so far.
-    seconds_left: Option<u64>,
-    paused: bool,
-}
-
-impl RebalanceFields {
-    fn new(layout: &Layout, (moved, in_ms): (u64, u64)) -> Self {
-        let left = layout::left(layout) as u64;
-        let seconds_left = (left * in_ms).checked_div(moved).map(|ms| ms.div_ceil(1_000));
-        Self { partitions_moving: left, partitions_moved: moved, seconds_left, paused: layout.is_paused() }
-    }
-
-    fn describe(&self) -> String {
-        let (left, moved) = (self.partitions_moving, self.partitions_moved);
-        let time = match self.seconds_left {
-            _ if self.paused => "paused until `quorate node resume`".to_owned(),
-            Some(seconds) => format!("about {} left", humantime::format_duration(Duration::from_secs(seconds))),
-            None => "no estimate yet".to_owned(),
-        };
-        format!("{left} partitions are on their way, {moved} have moved; {time}. `quorate node list` shows where")
-    }
 }
 
 #[derive(Serialize)]
@@ -175,9 +147,9 @@ pub(crate) async fn run(command: &StatusCommand, globals: &Globals) -> Result<Ex
     } else {
         let answers = join_all(asked.iter().map(|node| client.status_of(*node))).await;
         let pace = answers.iter().flatten().map(|status| (status.moved, status.moved_in_ms)).max().unwrap_or_default();
+        let silent: Vec<_> = asked.iter().zip(&answers).filter(|(_, it)| it.is_err()).map(|(node, _)| *node).collect();
         let nodes = collect(&topology, &asked, answers, must_answer, NodeFields::from)?;
-        let moving =
-            layout::newest(&client).await.map(|(_, layout)| RebalanceFields::new(&layout, pace)).unwrap_or_default();
+        let moving = RebalanceFields::ask(&client, pace, &silent).await;
         print_status(&topology, moving, nodes, globals.output)?;
     }
     Ok(Exit::Ok)

@@ -351,6 +351,10 @@ impl KeyValue for Server {
         None
     }
 
+    async fn move_progress(self, _: tarpc::context::Context) -> quorate_rpc::kv::MoveProgress {
+        quorate_rpc::kv::MoveProgress::default()
+    }
+
     async fn doors(self, _: tarpc::context::Context) -> quorate_client::Doors {
         quorate_client::Doors::default()
     }

@@ -228,7 +228,8 @@ const SERVER: &[Command] = &[
     same("command|info", -2, Run::Plain(about::command_info)).but(OUR_COMMANDS),
     same("config", -2, PARENT).but("Has only GET."),
     same("config|get", -3, Run::Session(about::config)).but("Knows the few settings that clients ask for."),
-    same("dbsize", 1, waits!(scan::dbsize)).but("Every node answers for the whole cluster. Above 10,000 keys the answer is an estimate."),
+    same("dbsize", 1, waits!(scan::dbsize))
+        .but("Every node answers for the whole cluster. Above 10,000 keys the answer is an estimate."),
     same("info", -1, Run::Session(about::info)).but("Has the few fields that clients ask for."),
     same("time", 1, Run::Session(about::time)).but("Counts whole milliseconds."),
 ];

@@ -1,8 +1,10 @@
 //! Anti-entropy sync: a node compares Merkle trees with its peers, and pulls what it lacks. [`scope`] has the rules.
 //!
 //! *Upon start*: build the trees that are not stored. *Once per interval*: sync with one peer after the other, then
-//! purge tombstones. Under client load, both nodes pause several times as long as they work.
+//! purge tombstones. Under client load, both nodes pause several times as long as they work. A new replica first gets
+//! most records by a [bulk copy](copy).
 
+pub mod copy;
 pub mod scope;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -19,7 +21,7 @@ use quorate_protocol::paxos::Ballot;
 use quorate_protocol::replica::key::{StorageKey, StoredPart};
 use quorate_protocol::replica::record::{PartitionRecord, Role};
 use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest};
-use quorate_protocol::{BucketId, Defect, KeyRecord, Siblings};
+use quorate_protocol::{BucketId, Defect, KeyRecord, Siblings, Tick};
 use quorate_ring::NodeId;
 
 use super::tombstones;
@@ -31,7 +33,7 @@ use crate::replica::index::{Search, list};
 use crate::replica::loading::load_all;
 use crate::replica::sum;
 use crate::replica::write_queue::WriteSeq;
-use crate::task::{Interrupted, Throttle, WRONG_ANSWER, ask, lock, notify_all, rest, rest_factor, wait, walk};
+use crate::task::{Interrupted, Throttle, WRONG_ANSWER, ask, lock, notify, rest, rest_factor, wait, walk};
 use crate::{Env, Node, replica};
 
 /// When to repeat an incomplete sync, in microseconds. Paxos repair has finished undecided keys by then.
@@ -47,30 +49,71 @@ const PAGE_WITH_VERSIONS: PageLimit = PageLimit { count: 128, ..PAGE };
 
 /// Syncs and purges, as long as the node runs.
 pub async fn run(node: &Node<impl Env>) {
-    let (timing, mut purger, mut all_due) = (node.settings.timing, Purger::new(node), node.now());
-    let mut again = AGAIN;
+    let timing = node.settings.timing;
+    let mut rounds = Rounds { purger: Purger::new(node), all_due: node.now(), again: AGAIN };
     loop {
         build_trees(node).await;
-        let (began, peers) = (node.now(), node.peer_ids());
-        let (is_with_all, mut is_whole) = (began >= all_due, true);
-        for peer in peers.iter().copied() {
-            if is_with_all || is_awaited(node, peer) {
-                is_whole &= node.is_up(peer) && with(node, peer).await;
-            }
-        }
-        purger.purge(node, began).await;
-        if is_with_all {
-            let (every, is_settled) = (timing.compare_every, is_settled(node));
-            all_due = began.after(if is_whole && is_settled { every } else { every.min(again) });
-            // Under linearizable load some key is always undecided, and a peer may be down for days.
-            again = if is_whole || !is_settled { AGAIN } else { again.saturating_mul(2) };
-        }
-        let is_urgent = peers.iter().any(|peer| node.is_up(*peer) && is_awaited(node, *peer));
-        let due = if is_urgent { all_due.min(began.after(timing.step_every)) } else { all_due };
-        if wait(node, node.sync_now.raised(), due).await {
-            (all_due, again) = (node.now(), AGAIN);
+        let due = if copy::for_a_while(node).await {
+            copy::during(node, rounds.next(node)).await;
+            node.now()
+        } else {
+            rounds.next(node).await
+        };
+        if wait(node, node.sync_now.raised(), due).await
+            && (node.wants_full_sync.swap(false, Ordering::Relaxed) || node.peer_ids().len() <= timing.few_peers)
+        {
+            (rounds.all_due, rounds.again) = (node.now(), AGAIN);
         }
     }
+}
+
+/// Starts a sync with all peers.
+pub fn start_with_all(node: &Node<impl Env>) {
+    node.wants_full_sync.store(true, Ordering::Relaxed);
+    node.sync_now.raise();
+}
+
+/// What is kept from one round of syncs to the next.
+struct Rounds {
+    purger: Purger,
+    /// When to sync with all peers.
+    all_due: Tick,
+    /// The pause after an incomplete round.
+    again: u64,
+}
+
+impl Rounds {
+    /// Syncs with the peers that are due, and purges. Returns when the next round is due.
+    async fn next(&mut self, node: &Node<impl Env>) -> Tick {
+        let (timing, began, peers) = (node.settings.timing, node.now(), node.peer_ids());
+        let (is_with_all, mut is_whole) = (began >= self.all_due, true);
+        let how = How { awaits_copy: true, reports_max: if is_with_all { usize::MAX } else { timing.few_peers } };
+        for peer in peers.iter().copied() {
+            if is_with_all || is_awaited(node, peer) {
+                is_whole &= node.is_up(peer) && try_pull(node, peer, how).await;
+            }
+        }
+        self.purger.purge(node, began).await;
+        let (every, is_settled) = (timing.compare_every, is_settled(node));
+        if is_with_all {
+            self.all_due = began.after(if is_whole && is_settled { every } else { every.min(self.again) });
+            // Under linearizable load some key is always undecided, and a peer may be down for days.
+            self.again = if is_whole || !is_settled { AGAIN } else { self.again.saturating_mul(2) };
+        } else if !is_settled {
+            (self.all_due, self.again) = (self.all_due.min(began.after(AGAIN)), AGAIN);
+        }
+        let is_urgent = peers.iter().any(|peer| node.is_up(*peer) && is_awaited(node, *peer));
+        if is_urgent { self.all_due.min(began.after(timing.step_every)) } else { self.all_due }
+    }
+}
+
+/// How a sync takes part in rebalancing.
+#[derive(Clone, Copy)]
+struct How {
+    /// It skips the parts that the bulk copy has yet to fill.
+    awaits_copy: bool,
+    /// It reports to the first so many peers that are up. As a rule the first member proposes the next layout.
+    reports_max: usize,
 }
 
 /// Whether rebalancing or blind writes wait for a sync with this peer.
@@ -112,15 +155,23 @@ pub fn unreadable(node: &Node<impl Env>) -> Vec<Group> {
 
 /// Pulls from one peer what this node lacks. False if it may still lack something.
 pub async fn with(node: &Node<impl Env>, peer: NodeId) -> bool {
-    let pulled = pull(node, peer).await;
+    try_pull(node, peer, How { awaits_copy: false, reports_max: usize::MAX }).await
+}
+
+async fn try_pull(node: &Node<impl Env>, peer: NodeId, how: How) -> bool {
+    let pulled = pull(node, peer, how).await;
     pulled.inspect_err(|error| tracing::debug!(%peer, %error, "what the peer holds was not compared")).unwrap_or(false)
 }
 
-async fn pull(node: &Node<impl Env>, peer: NodeId) -> Result<bool, Interrupted> {
+async fn pull(node: &Node<impl Env>, peer: NodeId, how: How) -> Result<bool, Interrupted> {
     node.serves()?;
     // The peer learns this layout before it answers. From then on neither acts by an earlier one.
     let (began, epoch) = (node.now(), node.epoch());
-    let (session, mut next) = SyncSession::begin(Scope::new(node.layout(), node.me(), peer), node.options());
+    let layout = node.layout();
+    let (mut session, mut next) = SyncSession::begin(Scope::new(layout.clone(), node.me(), peer), node.options());
+    let copying: BTreeSet<_> =
+        session.filling().filter(|group| how.awaits_copy && copy::is_due(node, &layout, *group)).collect();
+    copying.iter().flat_map(|group| layout.parts_of(*group)).for_each(|part| session.leave_out(part));
     if session.needs_purged() {
         tombstones::pull_purged(node, peer).await?;
     }
@@ -144,7 +195,8 @@ async fn pull(node: &Node<impl Env>, peer: NodeId) -> Result<bool, Interrupted> 
     }
     let layout = node.layout();
     let is_taken = |group| lock(&node.rebalancer).has_taken(&layout, group, (node.me(), peer));
-    let filling: Vec<Group> = puller.session.filling().filter(|group| !is_taken(*group)).collect();
+    let filling: Vec<Group> =
+        puller.session.filling().filter(|group| !is_taken(*group) && !copying.contains(group)).collect();
     for part in filling.into_iter().flat_map(|group| layout.parts_of(group)) {
         let taken = puller.pull_chosen(part).await;
         puller.skip_damaged(part, taken)?;
@@ -172,7 +224,7 @@ async fn pull(node: &Node<impl Env>, peer: NodeId) -> Result<bool, Interrupted> 
         node.env.observe(Event::Taken(peer));
         note_pulled(node, node.me(), &taken);
         // A peer that misses this report gets the next one.
-        notify_all(node, TaskRequest::Taken(taken)).await;
+        notify(node, TaskRequest::Taken(taken), how.reports_max).await;
     }
     Ok(is_whole)
 }

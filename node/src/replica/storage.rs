@@ -33,7 +33,7 @@ use self::trees::Trees;
 pub use self::trees::{Count, checkpoint, keep_checkpointing};
 use super::metadata::{Metadata, NodeRecord, Reserved};
 use super::records::{Keeping, RecordStore, Records, Rest};
-use crate::env::{Disk, Tables, Write};
+use crate::env::{CopyCursor, Disk, Tables, Write};
 use crate::replica::watchers::Watchers;
 use crate::replica::write_queue::WriteSeq;
 use crate::task::lock;
@@ -50,6 +50,8 @@ pub struct Loaded {
     pub peers: BTreeMap<NodeId, Sighting>,
     /// The summary of purged tombstones.
     pub purged: Purged,
+    /// The last bulk copy of each part.
+    pub copies: BTreeMap<StoredPart, CopyCursor>,
     /// The trees that the Merkle journal gives, and the number of changes in it.
     pub trees: (MerkleTrees, u64),
 }
@@ -67,6 +69,7 @@ pub struct Storage {
     purged: RwLock<Purged>,
     purged_changes: Mutex<purged::Changes>,
     metadata: Mutex<Metadata>,
+    pub(crate) copies: Mutex<BTreeMap<StoredPart, CopyCursor>>,
     pub(crate) prefixes: Prefixes,
     /// The accepted incarnations of peers.
     pub peers: PeerIncarnations,
@@ -94,6 +97,7 @@ impl Storage {
             purged_changes: purged::Changes::new(loaded.incarnation, &loaded.purged).into(),
             purged: loaded.purged.into(),
             metadata: loaded.metadata.into(),
+            copies: loaded.copies.into(),
             prefixes: Prefixes::default(),
             peers: PeerIncarnations::new(loaded.peers),
             watchers: Watchers::new(loaded.incarnation, options),

@@ -38,6 +38,7 @@ mod damage;
 mod encoding;
 mod guard;
 mod majority;
+mod move_rate;
 mod rebuild;
 mod recover;
 mod upgrade;
@@ -107,6 +108,8 @@ pub struct Layout {
     epoch_floor: RingEpoch,
     /// Members that were rebuilt under their names. Since version 19.
     rebuilt: BTreeMap<NodeId, rebuild::Rebuilt>,
+    /// See [`Layout::move_rate`]: 0 is no limit, none the default. Since version 19.
+    move_rate: Option<u64>,
 }
 
 /// What others must know of a member.
@@ -195,6 +198,12 @@ impl Placed {
     /// Whether one of its replicas may have begun with nothing.
     pub fn has_newcomers(&self) -> bool {
         self.next.is_some() || !self.refilling.is_empty()
+    }
+
+    /// Whether this replica may have begun with nothing.
+    pub fn is_newcomer(&self, node: NodeId) -> bool {
+        let is_added = self.next.is_some() && self.homes.contains(node) && !self.homes.old().contains(node);
+        is_added || self.refilling.contains(&node)
     }
 
     /// Whether the other replicas can refill those that have lost their data. They must know all that a majority has

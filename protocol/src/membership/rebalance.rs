@@ -3,8 +3,8 @@
 //! **Promise.** A move ends only when every majority of the new replicas holds, for each key, everything that a
 //! majority of the old ones has acknowledged or chosen. No node drops anything that others lack.
 //!
-//! There is no transfer protocol: replicas pull what they lack by the usual anti-entropy sync. This module tracks which
-//! pulls have finished since the replicas changed.
+//! Replicas pull what they lack by the usual anti-entropy sync; a bulk copy before it only saves time. This module
+//! tracks which pulls have finished since the replicas changed.
 //!
 //! **Rules.**
 //! - *Upon a group that belongs elsewhere*: it begins to move when all added replicas and a majority of the new
@@ -118,6 +118,9 @@ fn is_stuck(placed: &Placed, to: &PreferenceList, is_up: impl Fn(NodeId) -> bool
 /// Most groups of the same buckets that move at a time. Until its move is over, a group's operations need a
 /// majority twice.
 pub const MOVING_MAX: usize = 32;
+
+/// A smaller record counts as this many bytes toward [`Layout::move_rate`]: it costs processor time all the same.
+pub const RECORD_BYTES_MIN: u64 = 512;
 
 /// The progress of rebalancing: for each group, which node has finished a pull from which.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]

@@ -12,7 +12,7 @@ use quorate_node::membership::placement::Map;
 use quorate_protocol::Tick;
 use quorate_protocol::membership::layout::{Group, Placed};
 use quorate_ring::{NodeId, PartitionId};
-use quorate_rpc::kv::{PartitionStatus, PeerStatus, PeerTrouble};
+use quorate_rpc::kv::{MoveProgress, PartitionStatus, PeerStatus, PeerTrouble};
 
 use crate::metrics::Dropped;
 use crate::node::Server;
@@ -163,6 +163,15 @@ pub(crate) fn partitions(server: &Server) -> Vec<PartitionStatus> {
         })
     };
     partitions.iter().filter_map(status).collect()
+}
+
+/// What this node holds of each group, and how fast it copies.
+pub(crate) fn moves(server: &Server) -> MoveProgress {
+    let (node, layout) = (&server.node, server.node.layout());
+    let own = layout.iter().filter(|(group, placed)| placed.homes.contains(node.me()) && layout.is_used(*group));
+    let bytes = |(bucket, partition)| node.storage.with_trees(|trees| trees.counts(bucket, partition).live_bytes);
+    let held = own.map(|(group, _)| (group, layout.parts_of(group).into_iter().map(bytes).sum()));
+    MoveProgress { held: held.collect(), bytes_per_second: node.copier.bytes_per_second() }
 }
 
 /// The age of the oldest hint for `target` with a sequence number above `after`.

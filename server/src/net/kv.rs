@@ -24,7 +24,7 @@ use quorate_protocol::{BucketId, ProtocolVersion};
 use quorate_ring::NodeId;
 use quorate_rpc::kv::{
     Act, ChangeReply, ChangeRequest, CommitReply, CommitRequest, ConfirmRequest, Doors, KeyValue, KeyValueRequest,
-    KeyValueResponse, LayoutReply, LayoutRequest, NewsRequest, NotChanged, OutcomeReply, OutcomeRequest,
+    KeyValueResponse, LayoutReply, LayoutRequest, MoveProgress, NewsRequest, NotChanged, OutcomeReply, OutcomeRequest,
     PartitionStatus, ReadReply, ReadRequest, ScanReply, ScanRequest, SettleRequest, Sibling, Status, TimeBounds,
     Topology, WriteReply, WriteRequest, Writes,
 };
@@ -176,6 +176,10 @@ impl KeyValue for KvService {
         self.server.inspect(self.is_operators, progress::partitions).await
     }
 
+    async fn move_progress(self, _: Context) -> MoveProgress {
+        if self.is_operators { self.server.inspect(true, progress::moves).await } else { MoveProgress::default() }
+    }
+
     async fn metrics(self, _: Context) -> String {
         self.server.inspect(self.is_operators, Server::render_metrics).await
     }
@@ -189,7 +193,7 @@ impl KeyValue for KvService {
     }
 
     async fn compare(self, _: Context) {
-        self.act("compare with all peers", |server| server.node.sync_now.raise()).await;
+        self.act("compare with all peers", |server| quorate_node::repair::sync::start_with_all(&server.node)).await;
     }
 
     async fn scrub(self, _: Context) {

@@ -59,6 +59,7 @@ impl Weighed for KeyValueResponse {
     fn bytes(&self) -> usize {
         match self {
             Self::Partitions(partitions) => size_of_val(&partitions[..]),
+            Self::MoveProgress(progress) => progress.held.len() * size_of::<[u64; 3]>(),
             Self::Read(Ok(reply)) => {
                 context_bytes(&reply.context, None)
                     + reply.siblings.iter().map(|sibling| sibling.value.len()).sum::<usize>()

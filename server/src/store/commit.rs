@@ -286,6 +286,7 @@ fn changes(shared @ Shared { database, .. }: &Shared, engine: &Engine, batch: &B
             | Change::Peer { .. }
             | Change::Layout { .. }
             | Change::Purged { .. }
+            | Change::Copy { .. }
             | Change::Scrub { .. } => {
                 let (key, value) = write.change.own().expect("what the node knows of itself");
                 changes.put_cf(&engine.meta(), key, value);
@@ -326,6 +327,7 @@ fn after_sync(shared: &Shared, seq: WriteSeq, write: &Write) {
         | Change::FillIndex
         | Change::ClearIndex
         | Change::Scrub { .. }
+        | Change::Copy { .. }
         | Change::Peer { .. }
         | Change::Layout { .. }
         | Change::Purged { .. }

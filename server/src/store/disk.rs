@@ -261,6 +261,7 @@ impl Tables for &Shared {
             }
             Write::Tree(entry) => Change::Tree(entry.to_vec()),
             Write::Checkpoint(from) => Change::Checkpoint(from),
+            Write::Copy(part, cursor) => Change::Copy { part, value: encode(&(part, cursor)) },
             Write::Scrub(cursor) => Change::Scrub { value: encode(&cursor) },
             Write::Wipe(parts) => Change::Wipe { parts: parts.to_vec(), since: self.database.damages.names() },
         })

@@ -95,7 +95,7 @@ use self::directory::{identity, witness};
 use self::engine::{database, memory};
 use self::membership::{incarnations, metadata, peers};
 use self::records::{range, scan};
-use self::repair::{hints, index, tombstones};
+use self::repair::{copy, hints, index, tombstones};
 use crate::metrics::times;
 use crate::wire::RangeRequest;
 
@@ -274,11 +274,17 @@ impl Store {
         let mut runs = incarnations::load(&engine).map_err(damaged)?.ok_or_else(|| unreadable("list of starts"))?;
         let metadata = metadata::start(last, &mut runs, &engine).map_err(damaged)?;
         let record = metadata.record().clone();
-        let at = engine.position();
+        let (at, copies) = (engine.position(), copy::load(&engine));
         let database = database::Database::new(engine, path.clone(), options)
             .map_err(|error| directory::not_opened(directory, error))?;
-        let loaded =
-            Loaded { metadata, incarnation: runs.current(), peers, purged, trees: index::load_trees(&database) };
+        let loaded = Loaded {
+            metadata,
+            incarnation: runs.current(),
+            peers,
+            purged,
+            copies,
+            trees: index::load_trees(&database),
+        };
         let storage = Arc::new(Storage::new(loaded, Self::STRIPES, rand::random(), options.rules));
         let opened = Opened {
             storage: Arc::clone(&storage),

@@ -1,6 +1,7 @@
-//! Repair: [`hints`], [`merkle`] trees, the [`index`], purged [`tombstones`], and damaged files
+//! Repair: [`hints`], [`merkle`] trees, the [`index`], purged [`tombstones`], [`copy`] cursors, and damaged files
 //! ([`damage`], [`rewrite`], [`lost`]).
 
+pub(crate) mod copy;
 pub(crate) mod damage;
 pub(crate) mod hints;
 pub(crate) mod index;

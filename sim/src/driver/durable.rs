@@ -62,6 +62,7 @@ impl Node {
                 Change::HintGone(..)
                 | Change::Peer(..)
                 | Change::Purged(_)
+                | Change::Copy(..)
                 | Change::Tree(..)
                 | Change::Checkpoint(_) => {}
             }

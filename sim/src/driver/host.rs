@@ -81,6 +81,7 @@ impl Tables for DiskHost<'_> {
                 self.disk.told(peer, sighting);
                 return Ok(self.disk.queue().last());
             }
+            Write::Copy(part, cursor) => Change::Copy(part, cursor.clone()),
             Write::Purged(purged, _) => Change::Purged(Box::new(purged.clone())),
             Write::Tree(entry) if self.options.has_index => {
                 Change::Tree(WriteSeq(self.disk.queue().last().0 + 1), entry.to_vec())

@@ -7,16 +7,18 @@ use futures::future::join_all;
 use humantime::format_duration;
 use quorate_client::{Client, Status};
 use quorate_protocol::membership::layout::{Layout, Loss, Membership, Site, possible};
-use quorate_protocol::membership::rebalance::MOVING_MAX;
+use quorate_protocol::membership::rebalance::{MOVING_MAX, RECORD_BYTES_MIN};
 use quorate_protocol::quorum::tally::Needed;
 use quorate_ring::{NodeId, PartitionId, PreferenceList};
 
 use crate::membership::layout::{holds_keys, ranges};
 use crate::output::json;
 
-/// The assumed pull rate of a node on a small machine. `quorate status` later uses the measured rate.
+/// The assumed rate of anti-entropy on a small machine. `quorate status` later uses the measured rate.
 const RECORDS_A_SECOND: u64 = 4_000;
 const BYTES_A_SECOND: u64 = 10 << 20;
+/// The assumed rate of a bulk copy without a limit: about a gigabit link.
+const UNLIMITED_BYTES_A_SECOND: u64 = 100 << 20;
 
 /// Where a partition is, and where it will be.
 struct Route<'a> {
@@ -53,13 +55,13 @@ pub(super) async fn describe(client: &Client, now: &Layout, next: &Layout) -> St
             Membership::Lost => loss(client, &routes, &up, *node).await,
         });
     }
-    lines.extend(transfer(&routes, &serving));
+    lines.extend(transfer(&routes, &serving, now));
     lines.extend(levels(&routes, &up, now.members().keys().copied().filter(|node| !up.contains(node))));
     lines.join("\n")
 }
 
 /// Which node pulls which partitions, and what that costs.
-fn transfer(routes: &[Route], serving: &[Status]) -> Vec<String> {
+fn transfer(routes: &[Route], serving: &[Status], layout: &Layout) -> Vec<String> {
     let mut pulled = BTreeMap::<NodeId, Vec<PartitionId>>::new();
     for route in routes {
         for node in route.to.iter().filter(|node| !route.from.contains(*node)) {
@@ -74,7 +76,11 @@ fn transfer(routes: &[Route], serving: &[Status]) -> Vec<String> {
     let held = sum(|status| status.partitions).max(1);
     let (bytes, records) = (sum(|status| status.disk_bytes) / held, sum(|status| status.records) / held);
     // Nodes pull in parallel. Each step of rebalancing adds about a second.
-    let copying = (most * records / RECORDS_A_SECOND).max(most * bytes / BYTES_A_SECOND);
+    let copying = if layout.has_move_rate() {
+        most * bytes.max(records * RECORD_BYTES_MIN) / layout.move_rate().map_or(UNLIMITED_BYTES_A_SECOND, u64::from)
+    } else {
+        (most * records / RECORDS_A_SECOND).max(most * bytes / BYTES_A_SECOND)
+    };
     let time = format_duration(Duration::from_secs(copying + copies.div_ceil(MOVING_MAX as u64)));
     let all = format!("{copies} copies of partitions move, about {} MiB in roughly {time}", (copies * bytes) >> 20);
     let each = pulled

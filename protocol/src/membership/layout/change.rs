@@ -48,6 +48,8 @@ pub enum LayoutChange {
     Finalize(ProtocolVersion),
     /// A member is rebuilt on an empty data directory.
     Rebuild(Rebuild),
+    /// A new replica copies at most so many bytes a second; 0 for no limit.
+    MoveRate(u64),
 }
 
 impl LayoutChange {
@@ -63,7 +65,7 @@ impl LayoutChange {
             | Self::Abort
             | Self::Access(_)
             | Self::RaiseEpoch(_) => ProtocolVersion::V18,
-            Self::Finalize(_) | Self::Rebuild(_) => ProtocolVersion::V19,
+            Self::Finalize(_) | Self::Rebuild(_) | Self::MoveRate(_) => ProtocolVersion::V19,
         }
     }
 }
@@ -86,6 +88,9 @@ pub enum LayoutRefusal {
     /// A member is not rebuilt. Only upon [`LayoutChange::Rebuild`].
     #[error(transparent)]
     Rebuild(#[from] RebuildRefusal),
+    /// The cluster version has no move rate. Only upon [`LayoutChange::MoveRate`].
+    #[error("moves have a rate only after the upgrade is finalised: run `quorate upgrade finalize`")]
+    NoMoveRate,
 }
 
 /// A requested change of the members.
@@ -285,6 +290,7 @@ impl Layout {
                 self.after(set).unwrap_or_else(|| self.clone())
             }
             LayoutChange::Recover { lost, jump } => self.recovered(lost, *jump)?,
+            LayoutChange::MoveRate(rate) => self.with_move_rate(*rate)?,
             LayoutChange::Abort => self.aborted()?,
             LayoutChange::Access(change) => self.with_access(change)?,
             LayoutChange::RaiseEpoch(floor) => {

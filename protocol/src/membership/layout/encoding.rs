@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! cluster version 18:                      origin | epoch | .. | epoch_floor
-//! later:              RESERVED | version | origin | epoch | .. | epoch_floor | rebuilt
+//! later:              RESERVED | version | origin | epoch | .. | epoch_floor | rebuilt | move_rate
 //! ```
 //!
 //! Nothing is appended to a layout of 18: a node of 18 would ignore it, and drop it with the next change.
@@ -19,7 +19,7 @@ use crate::ProtocolVersion;
 const RESERVED: u64 = u64::MAX;
 
 /// Most values that the decoder reads.
-const PARTS_MAX: usize = 5;
+const PARTS_MAX: usize = 6;
 
 impl Serialize for Layout {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
@@ -37,12 +37,13 @@ impl Serialize for Layout {
             access,
             epoch_floor,
             rebuilt,
+            move_rate,
         } = self;
         let body = (epoch, members, headroom, gone, groups, buckets, is_paused, members_before, access, epoch_floor);
         if *version == ProtocolVersion::V18 {
             (origin, body).serialize(serializer)
         } else {
-            (RESERVED, version, origin, body, rebuilt).serialize(serializer)
+            (RESERVED, version, origin, body, rebuilt, move_rate).serialize(serializer)
         }
     }
 }
@@ -73,6 +74,7 @@ impl<'de> Visitor<'de> for AnyVersion {
         let (epoch, members, headroom, gone, groups, buckets, is_paused, members_before, access, epoch_floor) =
             next(&mut parts)?;
         let rebuilt = if is_versioned { next(&mut parts)? } else { Default::default() };
+        let move_rate = if is_versioned { next(&mut parts)? } else { None };
         Ok(Layout {
             version,
             origin,
@@ -87,6 +89,7 @@ impl<'de> Visitor<'de> for AnyVersion {
             access,
             epoch_floor,
             rebuilt,
+            move_rate,
         })
     }
 }

@@ -73,6 +73,8 @@ impl fmt::Display for LayoutChange {
                 f.write_str("accept the loss of data, and go on without")?;
                 lost.iter().try_for_each(|node| write!(f, " {node}"))
             }
+            Self::MoveRate(0) => f.write_str("lift the limit on the rate of moves"),
+            Self::MoveRate(rate) => write!(f, "limit moves to {rate} bytes a second"),
             Self::Abort => f.write_str("abort the changes of members"),
             Self::Access(change) => change.fmt(f),
             Self::RaiseEpoch(floor) => write!(f, "raise the ring epoch to {}", floor.0),

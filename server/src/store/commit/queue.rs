@@ -30,7 +30,7 @@ use tokio::task::coop::consume_budget;
 
 use crate::store::error::StoreError;
 use crate::store::options::StoreOptions;
-use crate::store::repair::{rewrite, tombstones};
+use crate::store::repair::{copy, rewrite, tombstones};
 use crate::store::{StoredPart, engine};
 
 /// Memory that a queued write takes beside its key and value, roughly.
@@ -142,6 +142,8 @@ pub(crate) enum Change {
     ClearIndex,
     /// The progress of the scrub.
     Scrub { value: Bytes },
+    /// The cursor of a bulk copy is replaced.
+    Copy { part: StoredPart, value: Bytes },
     /// A hint is kept.
     Hint { target: NodeId, seq: u64, value: Bytes },
     /// A hint is no longer needed.
@@ -176,6 +178,7 @@ impl Change {
             Self::Node { value, .. } => Some((engine::NODE_KEY.to_vec(), value)),
             Self::Peer { node, value } => Some((engine::peer_key(*node).to_vec(), value)),
             Self::Scrub { value } => Some((engine::SCRUB_KEY.to_vec(), value)),
+            Self::Copy { part, value } => Some((copy::key(*part), value)),
             Self::Layout { value } => Some((engine::LAYOUT_KEY.to_vec(), value)),
             Self::Purged { part, value } => Some((
                 part.map_or_else(|| engine::PURGED_PREFIX.to_vec(), |part| tombstones::part_key(part).to_vec()),
@@ -205,6 +208,7 @@ impl Change {
             | Self::Peer { value, .. }
             | Self::Layout { value }
             | Self::Scrub { value }
+            | Self::Copy { value, .. }
             | Self::Purged { value, .. } => value.len(),
             Self::Wipe { parts, .. } => size_of_val(parts.as_slice()),
             Self::HintGone { .. } | Self::Rewrite(_) | Self::Reopen | Self::FilesGone { .. } => 0,

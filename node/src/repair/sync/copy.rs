@@ -1,0 +1,262 @@
+//! Bulk copy: a new replica reads each part once from one old replica, in the order of the keys.
+//!
+//! **Promise.** The copy only saves time. The sync that follows finds what it has missed, and only that sync counts for
+//! rebalancing. So a cursor may be lost, and a part may go on at another source.
+//!
+//! **Rules.**
+//! - *Upon a part in which this node is new or refilling*: pull the source's purge summary, then page after page,
+//!   within the [rate](Layout::move_rate). Syncs skip the part meanwhile.
+//! - *Upon a request for a page*: send versions, and the Paxos states that are known to be chosen.
+//! - *Upon a page*: merge it like any write, unless the replicas have changed. Write the cursor behind it.
+//! - *Upon an error*: use other sources next time. Leave a damaged part to the sync, which has it repaired.
+
+mod pace;
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+use futures::future::join;
+use futures::{StreamExt, stream};
+use quorate_anti_entropy::sync::is_chosen;
+use quorate_protocol::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use quorate_protocol::membership::layout::{Group, Layout, Placed};
+use quorate_protocol::membership::rebalance::RECORD_BYTES_MIN;
+use quorate_protocol::paxos::{Accepted, PaxosRequest};
+use quorate_protocol::replica::key::{StorageKey, StoredPart};
+use quorate_protocol::replica::record::Role;
+use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest};
+use quorate_protocol::{KeyRecord, Options, Tick};
+use quorate_ring::{NodeId, RingEpoch};
+
+use self::pace::{Speed, TokenBucket};
+use crate::env::{CopyCursor, Disk, Event, Page, PageLimit, Tables, Walk, Write};
+use crate::message::{Copied, TaskRequest, TaskResponse};
+use crate::repair::tombstones::pull_purged;
+use crate::replica::loading::load_all;
+use crate::task::{Interrupted, WRONG_ANSWER, ask, lock};
+use crate::{Env, Node, replica};
+
+/// Parts that a node copies at a time, each with one page under way.
+const PARTS_AT_ONCE: usize = 8;
+/// The writes of clients share their commits with a page, so a larger one would be felt as latency.
+const PAGE: PageLimit = PageLimit { count: 256, bytes: 256 << 10 };
+/// A larger record is left to the sync.
+const RECORD_BYTES_MAX: usize = 3 * VALUE_BYTES_MAX;
+/// Records that a node stores before it yields to other tasks.
+const YIELD_EVERY: usize = 16;
+
+/// What the copies of one node share.
+#[derive(Debug, Default)]
+pub struct Copier {
+    tokens: Mutex<TokenBucket>,
+    speed: Mutex<Speed>,
+    /// Chooses among the sources of a part.
+    failures: AtomicUsize,
+}
+
+impl Copier {
+    /// The bytes of keys and values that the node has lately gained in a second; 0 if it has not measured that.
+    pub fn bytes_per_second(&self) -> u64 {
+        lock(&self.speed).bytes_per_second
+    }
+}
+
+/// The copy of one part.
+#[derive(Debug)]
+struct Job {
+    part: StoredPart,
+    source: NodeId,
+    cursor: CopyCursor,
+}
+
+/// Whether this node has yet to copy some part of a group, and can.
+pub(super) fn is_due(node: &Node<impl Env>, layout: &Layout, group: Group) -> bool {
+    !jobs(node, layout, group, layout.of(group)).is_empty()
+}
+
+fn jobs(node: &Node<impl Env>, layout: &Layout, group: Group, placed: &Placed) -> Vec<Job> {
+    let is_on = layout.has_move_rate() && node.settings.timing.copy_for > 0;
+    if !is_on || group == Group::OF_LAYOUT || !placed.is_newcomer(node.me()) {
+        return Vec::new();
+    }
+    let sources: Vec<_> = placed.homes.iter().filter(|it| !placed.is_newcomer(*it) && node.is_up(*it)).collect();
+    let turn = usize::from(group.partition.0) + node.copier.failures.load(Ordering::Relaxed);
+    let cursors = lock(&node.storage.copies);
+    let job = |part| {
+        let cursor = cursors.get(&part).filter(|cursor| cursor.since == placed.since).cloned();
+        let cursor = cursor.unwrap_or(CopyCursor { since: placed.since, ..CopyCursor::default() });
+        let source = sources[turn.checked_rem(sources.len())?];
+        (!cursor.is_done).then_some(Job { part, source, cursor })
+    };
+    layout.parts_of(group).into_iter().filter_map(job).collect()
+}
+
+/// Goes on copying while other work is done.
+pub(super) async fn during(node: &Node<impl Env>, work: impl Future) {
+    let is_done = AtomicBool::new(false);
+    let work = async {
+        work.await;
+        is_done.store(true, Ordering::Relaxed);
+    };
+    let copy = async {
+        let mut is_left = true;
+        while is_left && !is_done.load(Ordering::Relaxed) {
+            is_left = for_a_while(node).await;
+        }
+    };
+    join(work, copy).await;
+}
+
+/// Copies what is due. True if the time was up first.
+pub(super) async fn for_a_while(node: &Node<impl Env>) -> bool {
+    let layout = node.layout();
+    let mut due: Vec<_> = layout.iter().flat_map(|(group, placed)| jobs(node, &layout, group, placed)).collect();
+    if due.is_empty() || node.serves().is_err() {
+        return false;
+    }
+    lock(&node.copier.speed).resume(node.now());
+    let (has_failed, is_refused) = (&AtomicBool::new(false), &AtomicBool::new(false));
+    let failed = |peer: NodeId, error: Interrupted| {
+        tracing::debug!(%peer, %error, "a copy from the peer was interrupted");
+        has_failed.store(true, Ordering::Relaxed);
+        // As on a full disk: further pages would travel in vain.
+        is_refused.fetch_or(matches!(error, Interrupted::RefusedHere(_)), Ordering::Relaxed);
+    };
+    for source in due.iter().map(|job| job.source).collect::<BTreeSet<_>>() {
+        if let Err(error) = pull_purged(node, source).await {
+            due.retain(|job| job.source != source);
+            failed(source, error);
+        }
+    }
+    let until = node.now().after(node.settings.timing.copy_for);
+    let copy = |mut job: Job| async move {
+        while !job.cursor.is_done && !is_refused.load(Ordering::Relaxed) && take_tokens(node, until).await {
+            match job.next_page(node).await {
+                Ok(()) => {}
+                Err(Interrupted::Refused(Refusal::Damaged) | Interrupted::RefusedHere(Refusal::Damaged)) => {
+                    job.cursor.is_done = true;
+                }
+                Err(error) => return failed(job.source, error),
+            }
+            lock(&node.storage.copies).insert(job.part, job.cursor.clone());
+        }
+    };
+    stream::iter(due).for_each_concurrent(PARTS_AT_ONCE, copy).await;
+    node.copier.failures.fetch_add(has_failed.load(Ordering::Relaxed).into(), Ordering::Relaxed);
+    lock(&node.copier.speed).add(0, node.now());
+    node.now() >= until
+}
+
+/// Waits until the rate allows a page, and pays for a full one. False if `until` comes first.
+async fn take_tokens(node: &Node<impl Env>, until: Tick) -> bool {
+    while node.now() < until {
+        let taken = lock(&node.copier.tokens).take(PAGE.bytes as u64, node.layout().move_rate(), node.now());
+        let Err(micros) = taken else { return true };
+        // The rate may change, and a short page gives tokens back.
+        node.env.sleep_until(until.min(node.now().after(micros.min(node.settings.timing.step_every)))).await;
+    }
+    false
+}
+
+impl Job {
+    /// Copies one page, durably.
+    async fn next_page(&mut self, node: &Node<impl Env>) -> Result<(), Interrupted> {
+        let (bucket, partition) = self.part;
+        let request = TaskRequest::Copy(self.part, self.cursor.after.clone());
+        let TaskResponse::Copy(Page { mut entries, more }) = ask(node, self.source, request).await? else {
+            return Err(WRONG_ANSWER);
+        };
+        let cost = entries.iter().map(|record| RECORD_BYTES_MIN.max(record.bytes() as u64)).sum();
+        lock(&node.copier.tokens).correct(PAGE.bytes as u64, cost);
+        // The key itself could keep its whole page in memory.
+        self.cursor.after = entries.last().filter(|_| more).map(|last| Bytes::copy_from_slice(&last.key));
+        self.cursor.is_done = self.cursor.after.is_none();
+        if entries.is_empty() {
+            return Ok(());
+        }
+        let held = || node.storage.with_trees(|trees| trees.counts(bucket, partition).live_bytes);
+        let before = held();
+        while !entries.is_empty() {
+            let some: Vec<_> = entries.drain(..YIELD_EVERY.min(entries.len())).collect();
+            load_all(node, some.iter().map(|record| StorageKey::new(partition, bucket, &record.key)).collect()).await;
+            some.into_iter().try_for_each(|record| self.store(node, record))?;
+            node.env.yield_now().await;
+        }
+        lock(&node.copier.speed).add(held().saturating_sub(before), node.now());
+        let written = node.disk.access(|disk| disk.write(Write::Copy(self.part, &self.cursor)))?;
+        Ok(node.disk.durable(written).await?)
+    }
+
+    fn store(&self, node: &Node<impl Env>, record: Copied) -> Result<(), Refusal> {
+        let _layout_stays = node.placement.map();
+        // This node may have left and come back since it asked, and the record may hold a value that was purged.
+        let partition =
+            node.partition(self.part).filter(|it| it.since == self.cursor.since).ok_or(Refusal::Stranger)?;
+        let (key, bytes) = (node.locate(self.part.0, &record.key), record.bytes() as u64);
+        for request in requests(record, partition.epoch) {
+            if let ReplicaReply::Refused(refusal) = replica::serve(node, &key, &request, true).reply {
+                return Err(refusal);
+            }
+        }
+        node.env.observe(Event::Pulled(self.source, self.part.1, bytes));
+        Ok(())
+    }
+}
+
+/// The requests that store a record at the local replica.
+fn requests(Copied { chosen, versions, .. }: Copied, epoch: RingEpoch) -> impl Iterator<Item = ReplicaRequest> {
+    let learn = chosen.map(Arc::unwrap_or_clone).map(|Accepted { ballot, state }| ReplicaRequest::Paxos {
+        epoch,
+        request: PaxosRequest::Learn { ballot, state: Some(Box::new(state)) },
+    });
+    learn.into_iter().chain(versions.map(|delta| ReplicaRequest::Replicate { strict: None, delta }))
+}
+
+/// The page that a new replica asks for. That node keeps the rate, so this one does not rest.
+pub(crate) async fn page(
+    node: &Node<impl Env>,
+    part: StoredPart,
+    after: Option<Bytes>,
+) -> Result<Page<Copied>, Refusal> {
+    node.serves()?;
+    if after.as_ref().is_some_and(|after| after.len() > KEY_BYTES_MAX) {
+        return Err(Refusal::Malformed);
+    }
+    node.partition(part).filter(|partition| partition.role == Role::Home).ok_or(Refusal::Stranger)?;
+    let options = node.options();
+    let pick = move |key: &[u8], record| Some(offered(key, record, options));
+    node.disk.walk(Walk { after, ..Walk::over(part, PAGE) }, pick).await
+}
+
+/// What travels of a record, and how many bytes were read for it.
+fn offered(key: &[u8], KeyRecord { eventual, paxos, .. }: KeyRecord, options: Options) -> (Copied, usize) {
+    let chosen = paxos.accepted.filter(|accepted| is_chosen(accepted.ballot, paxos.decided, options));
+    let is_news = chosen.as_ref().map_or(!eventual.is_empty(), |chosen| chosen.state.siblings != eventual);
+    let record = Copied { key: Bytes::copy_from_slice(key), chosen, versions: is_news.then_some(eventual) };
+    let bytes = record.bytes();
+    (if bytes <= RECORD_BYTES_MAX { record } else { Copied { chosen: None, versions: None, ..record } }, bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_protocol::Body;
+    use quorate_protocol::paxos::state::Authorship;
+    use quorate_protocol::paxos::{Ballot, Change, PaxosState};
+    use quorate_protocol::version::hlc::Hlc;
+
+    use super::*;
+
+    #[test]
+    fn a_state_travels_only_if_it_is_chosen_and_its_value_travels_once() {
+        let (ballot, put) = (Ballot { counter: 1, ..Ballot::ZERO }, Change::Write(Body::Value("v".into())));
+        let (state, _) = PaxosState::default().apply(&put, Authorship { ballot, hlc: Hlc(1), op: None });
+        let (mut record, accepted) = (KeyRecord::default(), Arc::new(Accepted { ballot, state }));
+        record.paxos.accepted = Some(Arc::clone(&accepted));
+        let copied = |chosen| Copied { key: "k".into(), chosen, versions: None };
+        assert_eq!(offered(b"k", record.clone(), Options::default()).0, copied(None));
+        record.paxos.learn(&accepted, &mut record.eventual).expect("one state");
+        assert_eq!(offered(b"k", record, Options::default()).0, copied(Some(accepted)));
+    }
+}

@@ -1,0 +1,26 @@
+//! Bulk copy: stores one cursor for each part that has ever moved to this node.
+
+use std::collections::BTreeMap;
+
+use quorate_node::env::CopyCursor;
+use quorate_protocol::replica::key::{StoredPart, after_prefix, prefix};
+
+use crate::store::engine::Engine;
+
+const PREFIX: &[u8] = b"copy";
+
+/// The table `meta`'s key for a part. Its value is the part and its cursor.
+pub(crate) fn key((bucket, partition): StoredPart) -> Vec<u8> {
+    [PREFIX, &prefix(partition, bucket)].concat()
+}
+
+/// Reads the cursors. Without one, a copy only begins again.
+pub(crate) fn load(engine: &Engine) -> BTreeMap<StoredPart, CopyCursor> {
+    let (mut walk, mut cursors) =
+        (engine.entries_between(&engine.meta(), PREFIX, after_prefix(PREFIX)), BTreeMap::new());
+    while let Some((_, value)) = walk.item() {
+        cursors.extend(postcard::from_bytes::<(StoredPart, CopyCursor)>(value));
+        walk.next();
+    }
+    cursors
+}
