@@ -1,0 +1,91 @@
+"""Jobs whose cost must not follow the size of the data: moves, counts for quotas, and `DBSIZE`."""
+
+import contextlib
+
+from conftest import eventually
+from nodes import Nodes, counting
+
+
+def load(nodes, keys, value="v", level="all"):
+    nodes.run("load", "-", "--format=tsv", "--level", level, stdin="".join(f"{key}\t{value}\n" for key in keys))
+
+
+@contextlib.contextmanager
+def few_partitions(home):
+    with Nodes(home, tls=False, started=False) as nodes:
+        for node in 1, 2, 3:
+            nodes.start(node, "--init", "--set", "cluster.partitions=16")
+        nodes.until_ready()
+        yield nodes
+
+
+def test_a_copy_keeps_its_rate_shows_what_is_left_and_goes_on_after_a_kill(tmp_path):
+    records, size = 1000, 8000
+    with few_partitions(tmp_path) as nodes:
+        # The tag puts all keys into one part.
+        load(nodes, (f"{{tag}}{key}" for key in range(0, records, 2)), "v" * size)
+        load(nodes, (f"{{tag}}{key}" for key in range(1, records, 2)), "v" * size, "linearizable")
+        # A clean stop writes down which states are chosen.
+        for node in 1, 2:
+            nodes.stop(node)
+            nodes.start(node)
+            nodes.until_ready()
+        assert nodes.json("node", "rate")["bytes_per_second"] == 32 << 20
+        assert "200.0 KiB" in nodes.run("node", "rate", "200KiB")
+        nodes.lose(3)
+        nodes.start(3, "--auto")
+        nodes.until_ready()
+        eventually(lambda: nodes.metric("quorate_keys_pulled", 3) > records / 4)
+        status = nodes.json("status")
+        assert 0 < status["bytes_left"] < records * size * 3 / 4
+        assert status["seconds_left"] >= status["bytes_left"] / (200 << 10)
+        assert "are left to copy" in nodes.run("status")
+
+        nodes.kill(3)
+        nodes.start(3)
+        nodes.until_ready()
+        assert nodes.json("node", "rate", "0")["bytes_per_second"] is None
+        eventually(lambda: nodes.json("status")["partitions_moving"] == 0)
+        assert records / 10 < nodes.metric("quorate_keys_pulled", 3) < records * 0.85
+        assert nodes.json("status")["bytes_left"] == 0
+        nodes.kill(1)
+        nodes.kill(2)
+        eventually(lambda: nodes.run("count", "--level", "one", node=3, code=None).strip() == str(records))
+
+
+def test_nodes_join_a_larger_cluster_while_clients_write(tmp_path):
+    with few_partitions(tmp_path) as nodes:
+        load(nodes, (f"key:{key}" for key in range(500)))
+        with counting(nodes.redis(), "count"):
+            for node in range(4, 9):
+                nodes.configure(node, [1, node])
+                nodes.start(node, "--auto")
+                nodes.until_ready()
+            eventually(lambda: nodes.json("status")["partitions_moving"] == 0)
+        nodes.run("sync")
+        assert nodes.json("count", "--prefix", "key:", "--level", "all")["keys"] == 500
+
+
+def test_dbsize_reads_all_keys_only_of_a_small_bucket(tmp_path):
+    with few_partitions(tmp_path) as nodes, contextlib.closing(nodes.redis()) as redis:
+        load(nodes, range(700))
+        assert redis("DBSIZE") == 700
+        load(nodes, range(700, 10_100))
+        before = nodes.metric("quorate_keys_scanned")
+        assert redis("DBSIZE") == 10_100
+        assert 0 < nodes.metric("quorate_keys_scanned") - before < 2_000
+
+
+def test_the_count_of_a_prefix_follows_writes_and_deletes(tmp_path):
+    with Nodes(tmp_path) as nodes:
+
+        def holds(keys):
+            eventually(lambda: any({"kim", keys} <= set(it.split()) for it in nodes.run("quota", "list").splitlines()))
+
+        load(nodes, [*(f"kim:{{tag}}{key}" for key in range(600)), "lee:{tag}"])
+        nodes.user("kim", "write:default/kim:", options=["--keys=5000"])
+        holds("600")
+        load(nodes, ["kim:a", "kim:b", "kim:{tag}0", "kin"])
+        holds("602")
+        nodes.run("del", "kim:{tag}7", "--level", "all")
+        holds("601")
