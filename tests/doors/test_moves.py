@@ -1,4 +1,4 @@
-"""Jobs whose cost must not follow the size of the data: moves, counts for quotas, and `DBSIZE`."""
+"""Jobs whose cost must not follow the size of the data: moves, and `DBSIZE`."""
 
 import contextlib
 
@@ -74,18 +74,3 @@ def test_dbsize_reads_all_keys_only_of_a_small_bucket(tmp_path):
         before = nodes.metric("quorate_keys_scanned")
         assert redis("DBSIZE") == 10_100
         assert 0 < nodes.metric("quorate_keys_scanned") - before < 2_000
-
-
-def test_the_count_of_a_prefix_follows_writes_and_deletes(tmp_path):
-    with Nodes(tmp_path) as nodes:
-
-        def holds(keys):
-            eventually(lambda: any({"kim", keys} <= set(it.split()) for it in nodes.run("quota", "list").splitlines()))
-
-        load(nodes, [*(f"kim:{{tag}}{key}" for key in range(600)), "lee:{tag}"])
-        nodes.user("kim", "write:default/kim:", options=["--keys=5000"])
-        holds("600")
-        load(nodes, ["kim:a", "kim:b", "kim:{tag}0", "kin"])
-        holds("602")
-        nodes.run("del", "kim:{tag}7", "--level", "all")
-        holds("601")

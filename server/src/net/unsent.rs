@@ -118,6 +118,7 @@ impl Weighed for KeyValueResponse {
             Self::Copy(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
             Self::Audit(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
             Self::Usage(_)
+            | Self::MoveProgress(_)
             | Self::Doors(_)
             | Self::Versions(_)
             | Self::WriteMany(_)
