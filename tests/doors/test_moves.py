@@ -34,7 +34,8 @@ def test_a_copy_keeps_its_rate_shows_what_is_left_and_goes_on_after_a_kill(tmp_p
         assert "200.0 KiB" in nodes.run("node", "rate", "200KiB")
         nodes.lose(3)
         nodes.start(3, "--auto")
-        nodes.until_ready()
+        # It answers, but is not ready until it is filled.
+        eventually(lambda: nodes.is_ready(3) is not None)
         eventually(lambda: nodes.metric("quorate_keys_pulled", 3) > records / 4)
         status = nodes.json("status")
         assert 0 < status["bytes_left"] < records * size * 3 / 4
@@ -43,7 +44,7 @@ def test_a_copy_keeps_its_rate_shows_what_is_left_and_goes_on_after_a_kill(tmp_p
 
         nodes.kill(3)
         nodes.start(3)
-        nodes.until_ready()
+        eventually(lambda: nodes.is_ready(3) is not None and nodes.metric("quorate_keys_pulled", 3))
         assert nodes.json("node", "rate", "0")["bytes_per_second"] is None
         eventually(lambda: nodes.json("status")["partitions_moving"] == 0)
         assert records / 10 < nodes.metric("quorate_keys_pulled", 3) < records * 0.85

@@ -84,7 +84,7 @@ const NOTHING: Run = Run::Plain(|_| Ok(OK));
 
 const KEY_BY_KEY: &str = "Key by key. Atomic within MULTI.";
 const FEW_KEYS: &str = "A transaction has at most 128 keys, of any slots, and 256 commands.";
-const ALL_KEYS: &str = "Every node answers for the whole cluster, and reads all keys for that.";
+const ALL_KEYS: &str = "Every node answers for the whole cluster. Above 10,000 keys the answer is an estimate.";
 const RING: &str = "Tells the ring. Every node that answers is a master.";
 const ANY_NODE: &str = "Does nothing: any node serves any key.";
 const OUR_COMMANDS: &str = "Tells the commands that Quorate has.";
@@ -228,8 +228,7 @@ const SERVER: &[Command] = &[
     same("command|info", -2, Run::Plain(about::command_info)).but(OUR_COMMANDS),
     same("config", -2, PARENT).but("Has only GET."),
     same("config|get", -3, Run::Session(about::config)).but("Knows the few settings that clients ask for."),
-    same("dbsize", 1, waits!(scan::dbsize))
-        .but("Every node answers for the whole cluster. Above 10,000 keys the answer is an estimate."),
+    same("dbsize", 1, waits!(scan::dbsize)).but(ALL_KEYS),
     same("info", -1, Run::Session(about::info)).but("Has the few fields that clients ask for."),
     same("time", 1, Run::Session(about::time)).but("Counts whole milliseconds."),
 ];
