@@ -20,13 +20,13 @@ pub(super) struct Changes {
     /// The number of each part's last change.
     last: BTreeMap<PartId, u64>,
     /// The parts of a change that the disk has refused. Memory has them, so the next change must write them.
-    unwritten: Option<BTreeSet<PartId>>,
+    unwritten: BTreeSet<PartId>,
 }
 
 impl Changes {
     pub(super) fn new(incarnation: IncarnationId, purged: &Purged) -> Self {
         let last = purged.parts().map(|part| (part, 0)).collect();
-        Self { mark: PurgedMark { incarnation, changes: 0 }, last, unwritten: None }
+        Self { mark: PurgedMark { incarnation, changes: 0 }, last, unwritten: BTreeSet::new() }
     }
 
     fn note(&mut self, parts: &BTreeSet<PartId>) {
@@ -65,14 +65,10 @@ impl Storage {
     ) -> Result<(), D::Error> {
         disk.admit()?;
         let mut purged = self.purged.write().unwrap_or_else(PoisonError::into_inner);
-        let (mut changes, past) = (lock(&self.purged_changes), purged.past());
-        let mut parts = change(&mut purged);
-        if parts.is_empty() && past == purged.past() && changes.unwritten.is_none() {
-            return Ok(());
-        }
+        let (mut parts, mut changes) = (change(&mut purged), lock(&self.purged_changes));
         changes.note(&parts);
-        parts.extend(changes.unwritten.take().into_iter().flatten());
-        disk.write(Write::Purged(&purged, &parts)).map(drop).inspect_err(|_| changes.unwritten = Some(parts))
+        parts.append(&mut changes.unwritten);
+        disk.write(Write::Purged(&purged, &parts)).map(drop).inspect_err(|_| changes.unwritten = parts)
     }
 
     /// The parts above `after` that have changed `since`. All of them if that mark is of another process.
