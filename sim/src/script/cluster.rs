@@ -46,7 +46,8 @@ pub(super) fn options(cast: &Cast) -> Options {
         },
         node: NodeOptions {
             is_large: false,
-            has_index: false,
+            has_index: true,
+            has_journal: false,
             read_micros_max: 0,
             // The lowest draw is a tenth of it.
             sync_micros_max: 20_000,
