@@ -39,6 +39,7 @@ mod encoding;
 mod guard;
 mod keyspace;
 mod majority;
+mod move_rate;
 mod rebuild;
 mod recover;
 mod upgrade;
@@ -111,6 +112,8 @@ pub struct Layout {
     rebuilt: BTreeMap<NodeId, rebuild::Rebuilt>,
     /// Where cleared buckets store their keys. Since version 19.
     keyspaces: keyspace::Keyspaces,
+    /// See [`Layout::move_rate`]: 0 is no limit, none the default. Since version 19.
+    move_rate: Option<u64>,
 }
 
 /// What others must know of a member.
@@ -199,6 +202,12 @@ impl Placed {
     /// Whether one of its replicas may have begun with nothing.
     pub fn has_newcomers(&self) -> bool {
         self.next.is_some() || !self.refilling.is_empty()
+    }
+
+    /// Whether this replica may have begun with nothing.
+    pub fn is_newcomer(&self, node: NodeId) -> bool {
+        let is_added = self.next.is_some() && self.homes.contains(node) && !self.homes.old().contains(node);
+        is_added || self.refilling.contains(&node)
     }
 
     /// Whether the other replicas can refill those that have lost their data. They must know all that a majority has

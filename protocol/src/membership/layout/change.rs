@@ -52,6 +52,8 @@ pub enum LayoutChange {
     Rebuild(Rebuild),
     /// A bucket loses all its keys. [`Layout::changed`] takes the first step, [`Layout::cleared`] the second.
     Clear(Clear),
+    /// A new replica copies at most so many bytes a second; 0 for no limit.
+    MoveRate(u64),
 }
 
 impl LayoutChange {
@@ -67,7 +69,7 @@ impl LayoutChange {
             | Self::Abort
             | Self::Access(_)
             | Self::RaiseEpoch(_) => ProtocolVersion::V18,
-            Self::Finalize(_) | Self::Rebuild(_) | Self::Clear(_) => ProtocolVersion::V19,
+            Self::Finalize(_) | Self::Rebuild(_) | Self::Clear(_) | Self::MoveRate(_) => ProtocolVersion::V19,
         }
     }
 }
@@ -93,6 +95,9 @@ pub enum LayoutRefusal {
     /// A bucket is not cleared, or not everywhere. Only upon [`LayoutChange::Clear`].
     #[error(transparent)]
     Clear(#[from] ClearRefusal),
+    /// The cluster version has no move rate. Only upon [`LayoutChange::MoveRate`].
+    #[error("moves have a rate only after the upgrade is finalised: run `quorate upgrade finalize`")]
+    NoMoveRate,
 }
 
 /// A requested change of the members.
@@ -293,6 +298,7 @@ impl Layout {
                 self.after(set).unwrap_or_else(|| self.clone())
             }
             LayoutChange::Recover { lost, jump } => self.recovered(lost, *jump)?,
+            LayoutChange::MoveRate(rate) => self.with_move_rate(*rate)?,
             LayoutChange::Abort => self.aborted()?,
             LayoutChange::Access(change) => self.with_access(change)?,
             LayoutChange::RaiseEpoch(floor) => {

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! cluster version 18:                      origin | epoch | .. | epoch_floor
-//! later:              RESERVED | version | origin | epoch | .. | epoch_floor | rebuilt | keyspaces
+//! later:              RESERVED | version | origin | epoch | .. | epoch_floor | rebuilt | keyspaces | move_rate
 //! ```
 //!
 //! Nothing is appended to a layout of 18: a node of 18 would ignore it, and drop it with the next change.
@@ -19,7 +19,7 @@ use crate::ProtocolVersion;
 const RESERVED: u64 = u64::MAX;
 
 /// Most values that the decoder reads.
-const PARTS_MAX: usize = 6;
+const PARTS_MAX: usize = 7;
 
 impl Serialize for Layout {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
@@ -38,12 +38,13 @@ impl Serialize for Layout {
             epoch_floor,
             rebuilt,
             keyspaces,
+            move_rate,
         } = self;
         let body = (epoch, members, headroom, gone, groups, buckets, is_paused, members_before, access, epoch_floor);
         if *version == ProtocolVersion::V18 {
             (origin, body).serialize(serializer)
         } else {
-            (RESERVED, version, origin, body, rebuilt, keyspaces).serialize(serializer)
+            (RESERVED, version, origin, body, rebuilt, keyspaces, move_rate).serialize(serializer)
         }
     }
 }
@@ -75,6 +76,7 @@ impl<'de> Visitor<'de> for AnyVersion {
             next(&mut parts)?;
         let rebuilt = if is_versioned { next(&mut parts)? } else { Default::default() };
         let keyspaces = if is_versioned { next(&mut parts)? } else { Default::default() };
+        let move_rate = if is_versioned { next(&mut parts)? } else { None };
         Ok(Layout {
             version,
             origin,
@@ -90,6 +92,7 @@ impl<'de> Visitor<'de> for AnyVersion {
             epoch_floor,
             rebuilt,
             keyspaces,
+            move_rate,
         })
     }
 }
