@@ -74,7 +74,9 @@ class Cluster:
         return json.loads(ran.stdout)
 
     def is_settled(self) -> bool:
-        return bool(self.run("status", "--node", "n1")["partitions_moving"] == 0)
+        """False also if a busy machine lets the question time out."""
+        ran = subprocess.run(self.command("status", "--node", "n1"), capture_output=True)
+        return ran.returncode == 0 and json.loads(ran.stdout)["partitions_moving"] == 0
 
     def metric(self, node: int, name: str) -> float:
         """The sum of a metric's samples; 0 while the node does not listen."""

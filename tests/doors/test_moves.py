@@ -69,6 +69,8 @@ def test_nodes_join_a_larger_cluster_while_clients_write(tmp_path):
 
 def test_dbsize_reads_all_keys_only_of_a_small_bucket(tmp_path):
     with few_partitions(tmp_path) as nodes, contextlib.closing(nodes.redis()) as redis:
+        # The bucket then stores its keys under another id.
+        nodes.run("bucket", "clear", "default", "--yes")
         load(nodes, range(700))
         assert redis("DBSIZE") == 700
         load(nodes, range(700, 10_100))
