@@ -6,11 +6,12 @@ import os
 import random
 import re
 import signal
+import signal
 import subprocess
 import tempfile
 import time
 import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -38,7 +39,8 @@ def seconds_until(is_done: Callable[[], bool], limit: float, pause: float = 0.2)
 class Cluster:
     """The nodes n1, n2 and so on, with their files in `home`."""
 
-    def __init__(self, binary: Path, home: Path) -> None:
+    def __init__(self, binary: Path, home: Path, settings: Sequence[str] = ()) -> None:
+        self.settings = settings
         self.binary, self.home = binary.resolve(), home
         self.network = f"127.{random.randrange(1, 255)}.{random.randrange(255)}"
         self.nodes: dict[int, subprocess.Popen[bytes]] = {}
@@ -51,9 +53,29 @@ class Cluster:
         sites = "".join(f'[[cluster.node]]\nid = "n{it}"\naddress = "{self.address(it)}"\n' for it in members)
         own = f'id = "n{node}"\ndata_dir = "n{node}"\nmetrics_address = "{self.address(node, 9400)}"\n'
         (self.home / f"n{node}.toml").write_text(f'[cluster]\nid = "measured"\n{sites}[node]\n{own}')
-        command = [str(self.binary), "server", "--config", f"n{node}.toml", "--init", "--exit-with-stdin", *options]
-        with open(self.home / f"n{node}.log", "w") as log:
-            self.nodes[node] = subprocess.Popen(command, cwd=self.home, stdin=subprocess.PIPE, stderr=log)
+        self.spawn(node, ["--init", *options], {})
+
+    def spawn(self, node: int, options: list[str], variables: dict[str, str]) -> None:
+        settings = [f"--set={it}" for it in (f"http.address={self.address(node, 8400)}", *self.settings)]
+        command = [str(self.binary), "server", "--config", f"n{node}.toml", "--exit-with-stdin", *settings, *options]
+        with open(self.home / f"n{node}.log", "a") as log:
+            env = os.environ | variables
+            self.nodes[node] = subprocess.Popen(command, cwd=self.home, env=env, stdin=subprocess.PIPE, stderr=log)
+
+    def stop(self, node: int, how: signal.Signals = signal.SIGTERM) -> None:
+        with self.nodes.pop(node) as process:
+            process.send_signal(how)
+
+    def start_again(self, node: int, **variables: str) -> None:
+        """Starts a stopped node with more environment variables, and waits until it is ready."""
+        self.spawn(node, [], variables)
+        if seconds_until(lambda: self.is_ready(node), 600, 0.01) is None:
+            raise SystemExit(f"n{node} is not ready:\n" + (self.home / f"n{node}.log").read_text()[-2000:])
+
+    def is_ready(self, node: int) -> bool:
+        with contextlib.suppress(OSError), self.http.open(f"http://{self.address(node, 9400)}/readyz", timeout=10):
+            return True
+        return False
 
     def join(self) -> int:
         """Starts one more node, and returns it once it is a member."""
@@ -97,10 +119,10 @@ class Cluster:
 
 
 @contextlib.contextmanager
-def founded(binary: Path, count: int) -> Iterator[Cluster]:
+def founded(binary: Path, count: int, settings: Sequence[str] = ()) -> Iterator[Cluster]:
     """A cluster whose nodes all reach each other. Its processes and files go at the end."""
     with tempfile.TemporaryDirectory(dir=os.environ.get("TMPDIR", "/var/tmp")) as home:
-        cluster, members = Cluster(binary, Path(home)), range(1, count + 1)
+        cluster, members = Cluster(binary, Path(home), settings), range(1, count + 1)
         try:
             for node in members:
                 cluster.start(node, members)

@@ -101,7 +101,7 @@ impl TaskRequest {
             | Self::Usage(_)
             | Self::Propose(_)
             | Self::Finished(_) => ProtocolVersion::V18,
-            Self::Release(_) |            Self::PurgedPage(..) | Self::Copy(..) => ProtocolVersion::V19,
+            Self::Release(_) | Self::PurgedPage(..) | Self::Copy(..) => ProtocolVersion::V19,
             Self::Store(layout) => layout.version(),
             Self::MarkDirectory(_) | Self::Stopping(_) | Self::Reached | Self::Prints(..) | Self::DiskLatency(_) => {
                 ProtocolVersion::V19

@@ -19,6 +19,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use futures::FutureExt;
 use futures::channel::oneshot;
+use futures::future::join_all;
 use quorate_protocol::api::failure::Failure;
 use quorate_protocol::notes::Mark;
 use quorate_protocol::replica::key::{Key, StorageKey};
@@ -26,7 +27,8 @@ use quorate_protocol::transaction::votes::Transaction;
 use quorate_protocol::{BucketId, Siblings, Tick};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::env::Event;
+use crate::env::{Disk, Event};
+use crate::replica::disk_latency;
 use crate::replica::loading::is_in_memory;
 use crate::task::{lock, wait};
 use crate::{Env, Node};
@@ -180,7 +182,10 @@ pub(crate) async fn of_key(
     is_change: bool,
     deadline: Tick,
 ) -> Result<Option<QueueEntry>, Failure> {
-    let stored = size(node, key.stored());
+    let stored = match size(node, key.stored()) {
+        Some(bytes) => bytes,
+        None => Box::pin(size_on_disk(node, key.stored())).await,
+    };
     if !node.memory.large_requests.is_large(own + stored) {
         return Ok(None);
     }
@@ -201,7 +206,14 @@ pub(crate) async fn of_transaction(
     }
     let queue = &node.memory.large_requests;
     let keys = transaction.keys.iter().map(|name| node.locate(name.bucket, &name.key));
-    let stored = keys.fold(0, |sum, key| if sum > queue.window_bytes { sum } else { sum + size(node, &key) });
+    let (mut stored, mut on_disk) = (0, Vec::new());
+    for key in keys {
+        match if stored > queue.window_bytes { Some(0) } else { size(node, &key) } {
+            Some(bytes) => stored += bytes,
+            None => on_disk.push(async move { size_on_disk(node, &key).await }),
+        }
+    }
+    stored += join_all(on_disk).await.into_iter().sum::<usize>();
     if !queue.is_large(own + stored) {
         return Ok(None);
     }
@@ -219,20 +231,29 @@ pub(crate) fn is_busy(node: &Node<impl Env>) -> bool {
     node.memory.requests.held() >= *window_bytes || Arc::strong_count(queue) > 1 || Arc::strong_count(reads) > READS_MIN
 }
 
-/// About how many bytes a key holds, as far as this node knows.
-fn size(node: &Node<impl Env>, key: &StorageKey) -> usize {
+/// About how many bytes a key holds, if this node knows that without a disk read.
+fn size(node: &Node<impl Env>, key: &StorageKey) -> Option<usize> {
     let (queue, now) = (&node.memory.large_requests, node.now());
     let noted = queue.sizes(now).and_then(|sizes| sizes.get(&hash(key.bucket(), key.key())).copied());
     if let Some((bytes, _)) = noted.filter(|(_, at)| now.since(*at) < SIZE_MICROS) {
-        return bytes;
+        return Some(bytes);
     }
-    if !is_in_memory(node, key) {
-        // The reply notes the size, for the next request.
-        return 0;
-    }
+    is_in_memory(node, key).then(|| read_size(node, key))
+}
+
+/// The same for any other key. A slow disk is not waited for: the key then counts as small.
+async fn size_on_disk(node: &Node<impl Env>, key: &StorageKey) -> usize {
+    let slow = node.layout().of_part(key.part()).and_then(|placed| disk_latency::slow(node, placed.homes.as_slice()));
+    let until = node.now().after(node.settings.timing.hedge_after);
+    let is_loaded = slow != Some(node.me()) && wait(node, disk_latency::timed(node, node.disk.fetch(key)), until).await;
+    if is_loaded { read_size(node, key) } else { 0 }
+}
+
+fn read_size(node: &Node<impl Env>, key: &StorageKey) -> usize {
+    let queue = &node.memory.large_requests;
     let bytes = node.with_record(key, |records, store| records.bytes(store, key)).unwrap_or(0);
     if queue.is_large(bytes) {
-        queue.note((key.bucket(), key.key()), bytes, now);
+        queue.note((key.bucket(), key.key()), bytes, node.now());
     }
     bytes
 }

@@ -77,7 +77,7 @@ impl<E: Env> Drop for Timed<'_, E> {
 }
 
 /// Measures a read.
-pub(super) async fn timed(node: &Node<impl Env>, read: impl Future<Output = ()>) {
+pub(crate) async fn timed(node: &Node<impl Env>, read: impl Future<Output = ()>) {
     let timed = Timed(node, node.now());
     {
         let mut reads = lock(&node.disk_latency.reads);

@@ -127,8 +127,8 @@ async fn an_answer_counts_until_its_caller_takes_it() {
 /// A node began as many as fitted into its memory, and finished hardly any in time.
 #[tokio::test]
 async fn large_requests_take_turns_and_a_small_one_passes_them() {
-    // It owns the directory, in which so much data needs further files.
-    let mut cluster = TestCluster::of(1, &[MEMORY]).await;
+    // It owns the directory, in which so much data needs further files. No read waits for them.
+    let mut cluster = TestCluster::of(1, &[MEMORY, "store.write_buffer=256 MiB"]).await;
     let n1 = cluster.start(N1);
     let (node, keys) = (&n1.server.node, (0..40_u8).map(|key| Bytes::from(vec![key])));
     for key in keys.clone() {

@@ -72,7 +72,9 @@ fn a_range_has_the_keys_of_many_partitions_in_one_order() {
     for number in 0..1_200_u16 {
         let key = format!("{}:{number:04}", if number % 3 == 0 { "order" } else { "user" });
         let stored = StorageKey::new(PartitionId(number * 7 % 600), BucketId(0), key.as_bytes());
-        let (_, commit) = store.update(&stored, Durability::Buffered, count_up).expect("the store takes writes");
+        let (_, commit) = store
+            .update(&stored, Durability::Buffered, |it| super::write_large(it, 0, 1))
+            .expect("the store takes writes");
         drop(commit);
         all.push(bytes::Bytes::from(key));
     }
