@@ -41,6 +41,7 @@ pub const KEY: &[u8] = b"layout-aoex";
 
 /// What to do about the next layout.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::large_enum_variant, reason = "it is returned once for each layout, and never stored")]
 pub enum Step {
     /// There is a newer one than this node knows: learn it.
     Learn(Layout),
