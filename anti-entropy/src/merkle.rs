@@ -386,6 +386,12 @@ impl MerkleTrees {
         self.0.get(&bucket).and_then(|trees| trees.get(usize::from(partition.0))).cloned().unwrap_or_default()
     }
 
+    /// The leaves of a counted part that are not 0.
+    #[must_use]
+    pub fn leaves(&self, (bucket, partition): StoredPart) -> Vec<(u16, u64)> {
+        self.counted_tree(bucket, partition).map(|tree| tree.leaves.used()).unwrap_or_default()
+    }
+
     /// Corrects a tree: when it was `then`, the records added up to `found`. Later changes stay. Returns whether that
     /// has changed what it shows.
     pub fn counted(&mut self, part: StoredPart, then: &Tree, found: &Tree) -> bool {

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use quorate_protocol::admission::quota::{Payer, Usage};
 use quorate_protocol::admission::users::UserName;
 use quorate_protocol::api::failure::{Failure, Outcome, Reason};
+use quorate_protocol::api::snapshot::{Query, SnapshotId, SnapshotReply, SnapshotRequest};
 use quorate_protocol::client::op_ids::{CONFIRM_MICROS, LanesExhausted, RequestSlots};
 use quorate_protocol::client::retry::AttemptOptions;
 use quorate_protocol::membership::layout::{Layout, LayoutRefusal, UpgradeBlocker};
@@ -341,6 +342,31 @@ impl Client {
     ) -> Result<Result<Vec<Sibling>, Failure>, Error> {
         let ask = async |channel: Arc<Channel>, left| channel.calls.copy(call_context(left), bucket, key).await;
         self.ask(Verb::Get, node, ask).await
+    }
+
+    /// Takes, reads or releases a snapshot of a cluster of version 19, for `quorate backup`. Needs the right `admin:*`.
+    ///
+    /// # Errors
+    /// As [`Client::status_of`]. The node may have lost the snapshot, too.
+    #[doc(hidden)]
+    pub async fn cluster_snapshot(
+        &self,
+        node: NodeId,
+        id: SnapshotId,
+        request: SnapshotRequest,
+    ) -> Result<SnapshotReply, Error> {
+        let sent = request.clone();
+        let ask = async |channel: Arc<Channel>, left| channel.calls.snapshot(call_context(left), id, sent).await;
+        let failure = match (request, self.ask(Verb::Scan, node, ask).await?) {
+            (SnapshotRequest::Begin { .. }, Ok(reply @ SnapshotReply::Begun { .. }))
+            | (SnapshotRequest::Read(_, Query::Sums(_)), Ok(reply @ SnapshotReply::Sums(_)))
+            | (SnapshotRequest::Read(_, Query::Page(_)), Ok(reply @ SnapshotReply::Page(_)))
+            | (SnapshotRequest::End, Ok(reply)) => return Ok(reply),
+            (_, Ok(_)) => quorate_protocol::replica::Refusal::Malformed.into(),
+            (_, Err(failure)) => failure,
+        };
+        let operation = Box::new(operation(Verb::Scan, Subject::Node(node), DEFAULT_BUCKET, None));
+        Err(Error::Failed { operation, coordinator: node, failure: Box::new(failure), outcome: Outcome::NotApplied })
     }
 
     /// Asks one node for its metrics, in Prometheus' text format.

@@ -13,6 +13,7 @@ use quorate_anti_entropy::tombstones::{PartId, Purge, Purged};
 use quorate_anti_entropy::{Difference, Found, Hint, HintLoad, Removed};
 use quorate_protocol::api::failure::Failure;
 use quorate_protocol::api::message::{WriteReply, WriteRequest};
+use quorate_protocol::api::snapshot::SnapshotId;
 use quorate_protocol::machine::Input;
 use quorate_protocol::membership::incarnation::Sighting;
 use quorate_protocol::membership::layout::{Group, Layout};
@@ -32,6 +33,7 @@ use crate::replica::Terms;
 use crate::replica::metadata::NodeRecord;
 use crate::replica::write_queue::WriteSeq;
 use crate::service::scan::page::HeldPage;
+use crate::snapshot::message::{DiskAnswer, DiskCall};
 
 /// All that a node needs from the process that runs it.
 pub trait Env: Clock + Network + Observer {
@@ -131,6 +133,9 @@ pub trait Disk {
     /// Reads all records of a part into a [`Count`](crate::replica::storage::Count), which builds its Merkle tree.
     /// The disk rests `rest` times as long as it works.
     fn build_tree(&self, part: StoredPart, rest: u32) -> impl Future<Output = ()>;
+
+    /// Takes, reads or drops a snapshot of the durable records. Snapshots die with the process.
+    fn snapshot(&self, id: SnapshotId, call: DiskCall) -> impl Future<Output = Result<DiskAnswer, Refusal>>;
 
     /// Writes the layout for the next start.
     fn write_layout(&self, layout: &Arc<Layout>) -> Result<(), Refusal>;

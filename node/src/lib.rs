@@ -6,6 +6,7 @@
 //! Each folder is one mechanism. It imports only folders below it in this list:
 //!
 //! - [`service`]: the requests of clients and peers, from their checks to their replies;
+//! - [`snapshot`]: all keys as of one instant, for backups;
 //! - [`reconfiguration`]: agreeing on the next layout, applying it, and rolling upgrades;
 //! - [`repair`]: hinted handoff, anti-entropy, tombstone garbage collection, Paxos repair, the scrub;
 //! - [`transaction`]: two-phase commit, and its recovery;
@@ -26,6 +27,7 @@ pub mod reconfiguration;
 pub mod repair;
 pub mod replica;
 pub mod service;
+pub mod snapshot;
 pub mod task;
 pub mod transaction;
 

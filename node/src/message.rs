@@ -10,6 +10,7 @@ use quorate_anti_entropy::{Leaves, Listed, Part};
 use quorate_protocol::admission::quota::Usage;
 use quorate_protocol::api::failure::Failure;
 use quorate_protocol::api::range::Range;
+use quorate_protocol::api::snapshot::SnapshotId;
 use quorate_protocol::bounded::at_most;
 use quorate_protocol::membership::incarnation::IncarnationId;
 use quorate_protocol::membership::layout::{BUCKETS_MAX, Group, Layout};
@@ -24,6 +25,7 @@ use serde::{Deserialize, Serialize};
 use crate::admission::quota::Held;
 use crate::env::Page;
 use crate::service::scan::page::{HeldKey, HeldPage};
+use crate::snapshot;
 use crate::transaction::commit::KeyResponse;
 
 /// Most requests in one message: as many as `peer.batch_max` and `hints.replay_batch` may be set to. The smallest ones
@@ -82,6 +84,8 @@ pub enum TaskRequest {
     PurgedPage(Option<PurgedMark>, Option<PartId>),
     /// Which records of a part do you hold, above this key?
     Copy(StoredPart, Option<Bytes>),
+    /// Take this step of a cluster snapshot.
+    Snapshot(SnapshotId, snapshot::message::Request),
 }
 
 impl TaskRequest {
@@ -102,6 +106,7 @@ impl TaskRequest {
             | Self::Propose(_)
             | Self::Finished(_) => ProtocolVersion::V18,
             Self::Release(_) | Self::PurgedPage(..) | Self::Copy(..) => ProtocolVersion::V19,
+            Self::Snapshot(..) => ProtocolVersion::V19,
             Self::Store(layout) => layout.version(),
             Self::MarkDirectory(_) | Self::Stopping(_) | Self::Reached | Self::Prints(..) | Self::DiskLatency(_) => {
                 ProtocolVersion::V19
@@ -156,6 +161,8 @@ pub enum TaskResponse {
     PurgedPage(PurgedPage),
     /// The records.
     Copy(Page<Copied>),
+    /// The result of the step.
+    Snapshot(snapshot::message::Response),
 }
 
 impl TaskResponse {
@@ -172,6 +179,7 @@ impl TaskResponse {
     pub fn bytes(&self) -> usize {
         match self {
             Self::Replica(replies) => replies.iter().map(ReplicaReply::bytes).sum(),
+            Self::Snapshot(response) => response.bytes(),
             Self::Range(page) => page.keys.iter().map(HeldKey::bytes).sum(),
             Self::Keys(page) => {
                 let versions = page.entries.iter().filter_map(|(_, versions)| versions.as_ref().map(Siblings::bytes));

@@ -36,6 +36,7 @@ use crate::replica::loading::Loads;
 use crate::replica::metadata::NodeRecord;
 use crate::replica::storage::Storage;
 use crate::replica::undecided::Undecided;
+use crate::snapshot::Snapshots;
 use crate::task::{ClientLoad, Signal, lock};
 use crate::transaction::recovery::Transactions;
 
@@ -81,6 +82,7 @@ pub struct Node<E: Env> {
     pub(crate) ballots: Mutex<Ballots>,
     confirmed: RwLock<Confirmed>,
     pub(crate) transactions: Transactions,
+    pub(crate) snapshots: Snapshots,
 
     /// Starts an anti-entropy sync: with all peers if they are few, otherwise with those that something waits for.
     pub sync_now: Signal,
@@ -219,6 +221,7 @@ impl<E: Env> Node<E> {
             ballots: boot.last.ballots(id, options).into(),
             confirmed: RwLock::default(),
             transactions: Transactions::default(),
+            snapshots: Snapshots::default(),
             sync_now: Signal::default(),
             wants_full_sync: AtomicBool::new(false),
             copier: Copier::default(),

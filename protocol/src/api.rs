@@ -7,4 +7,5 @@ pub mod media_type;
 pub mod message;
 pub mod outcome;
 pub mod range;
+pub mod snapshot;
 pub mod validate;

@@ -396,6 +396,13 @@ defects! {
         "A node with an empty data directory founds a cluster although some nodes do not answer."
     ReadyBeforeUsed "ready-before-used"
         "A node that has started is ready before its peers use it."
+    // Backups.
+    BackupNotFrozen "backup-not-frozen"
+        "A node commits again after its own snapshot, before the other nodes have taken theirs."
+    BackupOfMinority "backup-of-minority"
+        "A backup reads a partition from the snapshot of one replica."
+    BackupIgnoresVotes "backup-ignores-votes"
+        "A backup takes a key that a transaction holds as unchanged, without a look at the other votes."
 }
 
 impl Defect {

@@ -9,6 +9,7 @@ use quorate_protocol::admission::quota::{Payer, Usage};
 use quorate_protocol::admission::users::Principal;
 use quorate_protocol::api::failure::{Failure, Reason};
 pub use quorate_protocol::api::message::*;
+use quorate_protocol::api::snapshot::{SnapshotId, SnapshotReply, SnapshotRequest};
 use quorate_protocol::client::watch::News;
 use quorate_protocol::membership::layout::{Group, Layout, LayoutChange};
 use quorate_protocol::membership::protocol_version::Versions;
@@ -337,6 +338,8 @@ pub trait KeyValue {
     async fn time() -> Option<TimeBounds>;
     /// What the node holds, and how fast it copies. Empty unless an operator asks. Since version 19.
     async fn move_progress() -> MoveProgress;
+    /// Takes, reads or releases a snapshot of the cluster. Since version 19.
+    async fn snapshot(id: SnapshotId, request: SnapshotRequest) -> Result<SnapshotReply, Failure>;
 }
 
 /// Refuses a call whose answer has no place for a [`Failure`]. The reason goes into the text: tarpc writes the kind of

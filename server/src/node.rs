@@ -9,6 +9,7 @@ use quorate_node::coordinator;
 use quorate_node::reconfiguration::layout;
 use quorate_node::repair::{hints, paxos, scrub, sync};
 use quorate_node::replica::{disk_latency, storage};
+use quorate_node::snapshot::participant;
 use quorate_node::transaction::recovery;
 use quorate_protocol::BootId;
 use quorate_protocol::membership::identity::Directory;
@@ -95,6 +96,7 @@ impl Server {
         self.spawn(|server| async move { quota::run(&server.node).await });
         self.spawn(|server| async move { paxos::run(&server.node).await });
         self.spawn(|server| async move { recovery::run(&server.node).await });
+        self.spawn(|server| async move { participant::run(&server.node).await });
         self.spawn(|server| async move { hints::keep_readdressing(&server.node).await });
         self.spawn(|server| async move { layout::run(&server.node).await });
         self.spawn(|server| async move { layout::keep_dropping(&server.node).await });

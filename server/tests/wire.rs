@@ -486,6 +486,7 @@ fn the_bytes_of_version_19_are_frozen() {
     line(lines, "reached", &asked(TaskRequest::Reached));
     line(lines, "reached reply", &TaskResponse::Reached(vec![NodeId(2), NodeId(300)]));
     moves(lines, &finalized);
+    snapshots(lines);
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/wire-19.txt");
     if std::env::var_os("QUORATE_WRITE_GOLDEN").is_some() {
         std::fs::write(path, &lines).expect("the golden file can be written");
@@ -517,6 +518,34 @@ fn moves(lines: &mut String, finalized: &Layout) {
     line(lines, "purged page", &asked(TaskRequest::PurgedPage(Some(mark), Some(after))));
     let keys = PurgedKeys { past: Past::default(), parts: vec![(NodeId(2), BootId(3), 300, key())] };
     line(lines, "purged page reply", &TaskResponse::PurgedPage(PurgedPage { keys, more: true, mark }));
+}
+
+fn snapshots(lines: &mut String) {
+    use quorate_node::snapshot::message::{Frozen, FrozenAt, Request, Response, Stored};
+    use quorate_protocol::api::snapshot::{
+        KeyPage, Query, Selection, SnapshotId, SnapshotKey, SnapshotReply, SnapshotRequest, Sums,
+    };
+
+    fn page<T>(content: T) -> KeyPage<T> {
+        KeyPage { keys: vec![SnapshotKey { key: "k".into(), leaf: 300, print: Some(7), content }], more: true }
+    }
+    let (id, at, part) = (SnapshotId(300), FrozenAt(7), (BucketId(1), PartitionId(2)));
+    let leaves = Selection::Leaves { leaves: vec![300], after: None };
+    let pages = [Selection::After(Some("k".into())), Selection::Keys(vec!["k".into()]), leaves];
+    line(lines, "snapshot", &KeyValueRequest::Snapshot { id, request: SnapshotRequest::End });
+    line(lines, "snapshot begin", &SnapshotRequest::Begin { level: Level::All, hold_micros: 300 });
+    line(lines, "snapshot reads", &pages.map(|it| SnapshotRequest::Read(part, Query::Page(it))));
+    line(lines, "snapshot reply", &KeyValueResponse::Snapshot(Ok(SnapshotReply::Ended)));
+    line(lines, "snapshot begun", &SnapshotReply::Begun { layout: layout().into(), directories: vec![300] });
+    let sums = [Sums::Unchanged, Sums::Unknown, Sums::Leaves(vec![(300, Some(7))])];
+    line(lines, "snapshot sums", &sums.map(SnapshotReply::Sums));
+    line(lines, "snapshot page", &SnapshotReply::Page(page(vec![Body::Value("v".into())])));
+    line(lines, "freeze", &TaskRequest::Snapshot(id, Request::Freeze { epoch: RingEpoch(2), hold_micros: 300 }));
+    let read = Request::Read(at, part, Query::Sums(Some(9)));
+    line(lines, "snapshot steps", &[Request::Thaw(at), read, Request::Renew, Request::Release]);
+    line(lines, "frozen", &TaskResponse::Snapshot(Response::Frozen(Frozen { at, directory: 300, parts: vec![part] })));
+    let stored = Response::Page(page(Stored { eventual: Some(delta()), accepted: None }));
+    line(lines, "snapshot responses", &[Response::Done, Response::Sums(Sums::Unknown), stored]);
 }
 
 fn compare(lines: &str, golden: &str) {

@@ -7,6 +7,7 @@ use quorate_protocol::api::message::{
     ChangeReply, ChangeRequest, Changed, CommitReply, CommitRequest, KeyPart, OutcomeReply, OutcomeRequest, ReadReply,
     ReadRequest, ScanReply, ScanRequest, SettleRequest, Sibling, WriteContext, WriteReply, WriteRequest,
 };
+use quorate_protocol::api::snapshot::{SnapshotId, SnapshotReply, SnapshotRequest};
 use quorate_protocol::client::retry::Sending;
 use quorate_protocol::paxos::operation::Decision;
 use quorate_protocol::paxos::{Change, Confirmation, Expect, Function};
@@ -42,6 +43,7 @@ pub(crate) enum Request {
     Scan(ScanRequest),
     Commit(CommitRequest),
     Settle(SettleRequest),
+    Snapshot(SnapshotId, SnapshotRequest),
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -53,6 +55,7 @@ pub(crate) enum Reply {
     Outcome(OutcomeReply),
     Scan(ScanReply),
     Commit(CommitReply),
+    Snapshot(SnapshotReply),
 }
 
 /// What every write and change says.
@@ -117,7 +120,7 @@ impl Request {
             | Self::Write(WriteRequest { key, .. })
             | Self::Change(ChangeRequest { key, .. })
             | Self::Outcome(OutcomeRequest { key, .. }) => Some(Key::named(key)),
-            Self::Scan(_) | Self::Commit(_) | Self::Settle(_) => None,
+            Self::Scan(_) | Self::Commit(_) | Self::Settle(_) | Self::Snapshot(..) => None,
         }
     }
 }
@@ -186,6 +189,7 @@ impl fmt::Display for Request {
                     write!(f, " {} {does}", Key::named(&key.key))
                 })
             }
+            Self::Snapshot(id, request) => write!(f, "snapshot {:x}: {request:?}", id.0),
             Self::Settle(transaction) => write!(f, "settle {}", ShortId(transaction.id)),
         }
     }
@@ -217,6 +221,8 @@ impl fmt::Display for Reply {
                 page.keys.iter().try_for_each(|it| write!(f, " {}", Key::named(&it.key)))?;
                 page.next.map_or(Ok(()), |next| write!(f, ", go on behind {}", Key::named(&next)))
             }
+            Self::Snapshot(SnapshotReply::Begun { directories, .. }) => write!(f, "snapshot of {directories:?}"),
+            Self::Snapshot(reply) => write!(f, "{reply:?}"),
             Self::Commit(CommitReply::Committed(_)) => f.write_str("committed"),
             Self::Commit(CommitReply::Aborted(why)) => write!(f, "aborted: {why:?}"),
         }

@@ -6,7 +6,7 @@
 //! |---|---|
 //! | `executor`, `env` | tokio, under the node's tasks |
 //! | `service`, `watch` | the calls of clients and peers |
-//! | `disk`, `host`, `durable` | RocksDB and the group commit |
+//! | `disk`, `host`, `durable`, `snapshot` | RocksDB and the group commit |
 //! | `peers` | connections: their hello and heartbeats |
 //! | `upgrade` | the binary's version, `/readyz`, and SIGTERM |
 //! | `observer`, `chain` | metrics: they tell the checker what replicas and proposers do |
@@ -20,6 +20,7 @@ mod host;
 mod observer;
 mod peers;
 mod service;
+mod snapshot;
 mod upgrade;
 mod watch;
 
@@ -40,6 +41,7 @@ use quorate_node::replica::storage::{Loaded, Storage};
 use quorate_node::replica::write_queue::WriteSeq;
 use quorate_node::replica::{disk_latency, storage};
 use quorate_node::service::peer;
+use quorate_node::snapshot::participant;
 use quorate_node::transaction::recovery;
 use quorate_node::{Boot, coordinator};
 use quorate_protocol::machine::Input;
@@ -222,6 +224,7 @@ struct Process {
     asked: Vec<Asked>,
     /// Counts the questions of its tasks.
     questions: u64,
+    snapshots: snapshot::Snapshots,
 }
 
 impl Node {
@@ -344,6 +347,9 @@ impl Node {
         if options.node.read_micros_max > 0 {
             self.spawn(async |node| coordinator::run_deferred(node).await);
             self.spawn(async |node| disk_latency::run(node).await);
+        }
+        if options.has_backups() {
+            self.spawn(async |node| participant::run(node).await);
         }
         if options.has_moves {
             self.spawn(async |node| hints::keep_readdressing(node).await);
@@ -579,6 +585,7 @@ impl Node {
             Alarm::Question => self.give_up(NoAnswer::TimedOut, |asked| asked.until <= env.now),
             Alarm::Heartbeat => self.heartbeat(env),
             Alarm::Patience => self.change_vouching(env, IdentityCheck::time_out),
+            Alarm::Synced(seq) if !self.process.snapshots.frozen.is_empty() => self.process.snapshots.held.push(seq),
             Alarm::Synced(seq) if self.disk.is_full && self.disk.takes_writes() => {
                 env.actions.push(Action::Mark(Mark::WritesHeldBack));
                 let (told, settled) = self.disk.hold_back(seq);

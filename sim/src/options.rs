@@ -171,9 +171,14 @@ impl Options {
         let nodes = nodes.min(limits.nodes.unwrap_or(7)).max(replicas);
         let clients = u8::try_from(random.between(3, 6)).expect("at most 6");
         let traffic = limits.traffic.unwrap_or_else(|| Traffic::draw(seed));
-        // Only clients tell these two apart.
-        let traffic = if traffic == Traffic::Batch { Traffic::Eventual } else { traffic };
         let (nodes, replicas) = if traffic == Traffic::Clock { (3, 3) } else { (nodes, replicas) };
+        // Only clients tell these apart.
+        let traffic = match traffic {
+            Traffic::Batch => Traffic::Eventual,
+            Traffic::Backup if Random::of(seed, "backups").chance(300) => Traffic::Log,
+            Traffic::Backup => Traffic::Transactions,
+            other => other,
+        };
         let awkward = awkward(seed, traffic, &mut random);
         let keys = keys::draw(seed, traffic, replicas);
         let keys_max = usize::from(limits.keys.unwrap_or(u8::MAX)).max(1);
@@ -223,6 +228,11 @@ impl Options {
             faults,
             limits,
         }
+    }
+
+    /// Whether the first teller makes backups.
+    pub(crate) fn has_backups(&self) -> bool {
+        self.limits.traffic == Some(Traffic::Backup)
     }
 
     /// How the cluster of the run begins.

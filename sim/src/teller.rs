@@ -3,6 +3,7 @@
 //! Each is an `async` function that waits for its [`Desk`]. It sends a request again, to any node, if no answer comes.
 
 mod accounts;
+mod backup;
 mod log;
 mod types;
 
@@ -23,6 +24,7 @@ use quorate_protocol::{Attempt, ClientId, Level, OpId, Siblings, Tick};
 use quorate_ring::NodeId;
 
 pub(crate) use self::accounts::Accounts;
+pub(crate) use self::backup::Backups;
 pub(crate) use self::log::Logged;
 pub(crate) use self::types::Typed;
 use crate::call::{Mutation, Reply, Request, values};
@@ -46,6 +48,7 @@ pub(crate) enum Wish {
 #[derive(Debug, Default)]
 pub(crate) struct Books {
     pub(crate) accounts: Accounts,
+    pub(crate) backups: Backups,
     pub(crate) log: Logged,
     pub(crate) types: Typed,
     /// Operations that are still to be begun.
@@ -94,6 +97,8 @@ impl Teller {
             while self.now() < end && self.books.borrow().left > 0 {
                 self.books.borrow_mut().left -= 1;
                 match self.options.traffic {
+                    _ if self.options.has_backups() && self.number == 1 => _ = self.back_up().await,
+                    Traffic::Transactions if self.options.has_backups() => self.append().await,
                     Traffic::Log => self.use_log().await,
                     Traffic::Types => self.use_types().await,
                     _ => self.use_accounts().await,
@@ -110,6 +115,7 @@ impl Teller {
     pub(crate) fn audit(self) -> LocalBoxFuture<'static, ()> {
         let audit = async move {
             match self.options.traffic {
+                _ if self.options.has_backups() => self.audit_backups().await,
                 Traffic::Log => self.audit_log().await,
                 Traffic::Types => self.audit_types().await,
                 _ => self.audit_accounts().await,

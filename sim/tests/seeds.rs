@@ -163,6 +163,11 @@ fn transactions_are_strictly_serializable_and_logs_keep_their_order() {
     hold(Traffic::Log, SEEDS / 5);
 }
 
+#[test]
+fn a_backup_is_of_one_instant() {
+    hold(Traffic::Backup, SEEDS / 2);
+}
+
 /// Campaigns that always began at the same seed had the code fitted to it. What fails elsewhere is written down and
 /// stays fixed, as far as a seed still gives the same run.
 #[test]

@@ -6,8 +6,17 @@ use super::tree::Violation;
 const FILES: [&str; 5] = ["env.rs", "lib.rs", "message.rs", "node.rs", "task.rs"];
 
 /// Each may import those before it.
-const FOLDERS: [&str; 8] =
-    ["membership", "replica", "admission", "coordinator", "transaction", "repair", "reconfiguration", "service"];
+const FOLDERS: [&str; 9] = [
+    "membership",
+    "replica",
+    "admission",
+    "coordinator",
+    "transaction",
+    "repair",
+    "reconfiguration",
+    "snapshot",
+    "service",
+];
 
 const SEAM_METHODS_MAX: usize = 50;
 

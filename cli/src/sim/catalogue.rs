@@ -188,8 +188,8 @@ impl Search {
              - Bugs of the eventual levels were searched for with `--workload eventual`, those of moves with\n  \
              `--workload membership`, those of scans with `--workload scan`, those of expiry with\n  \
              `--workload expiry`, those of locks with `--workload lock`, those of watches with\n  \
-             `--workload watch`, those of upgrades with `--workload upgrade`, those of consensus with all \
-             workloads.\n\n\
+             `--workload watch`, those of upgrades with `--workload upgrade`, those of backups with\n  \
+             `--workload backup`, those of consensus with all workloads.\n\n\
              To see one:\n\n\
              ```sh\n\
              quorate sim --bug {} --seeds {seeds}    # exit code 9, and the command that repeats the run\n\

@@ -10,6 +10,7 @@ use futures::StreamExt;
 use quorate_client::{Client, ClientBuilder, Level, NodeId, OpId, Outcome, Receipt, Sibling, Status, Topology};
 use quorate_protocol::admission::quota::{Payer, Usage};
 use quorate_protocol::api::failure::{Failure, Reason};
+use quorate_protocol::api::snapshot::{SnapshotId, SnapshotReply, SnapshotRequest};
 use quorate_protocol::client::watch::News;
 use quorate_protocol::membership::layout::Layout;
 use quorate_protocol::paxos::dedup::{Lookup, Recorded};
@@ -345,6 +346,15 @@ impl Server {
 impl KeyValue for Server {
     async fn versions(self, _: tarpc::context::Context) -> quorate_protocol::membership::protocol_version::Versions {
         quorate_protocol::membership::protocol_version::Versions::default()
+    }
+
+    async fn snapshot(
+        self,
+        _: tarpc::context::Context,
+        _: SnapshotId,
+        _: SnapshotRequest,
+    ) -> Result<SnapshotReply, Failure> {
+        Ok(SnapshotReply::Ended)
     }
 
     async fn time(self, _: tarpc::context::Context) -> Option<quorate_rpc::kv::TimeBounds> {

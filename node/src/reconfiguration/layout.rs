@@ -386,6 +386,7 @@ fn left_behind(node: &Node<impl Env>) -> Vec<StoredPart> {
 /// The caller must keep other tasks from using the parts meanwhile.
 pub(super) async fn drop_parts(node: &Node<impl Env>, parts: &[StoredPart]) -> Result<(), Refusal> {
     if !parts.is_empty() {
+        node.snapshots.forget(parts);
         node.undecided().dropped(parts);
         let held: Vec<_> =
             node.storage.with_trees(|trees| parts.iter().map(|it| trees.counted_keys(it.0, it.1)).collect());

@@ -346,6 +346,11 @@ impl Records {
         slots.filter_map(|slot| Some((&slot.key, slot.written.as_ref()?)))
     }
 
+    /// All keys that have a pending write.
+    pub(crate) fn pending_keys(&self) -> impl Iterator<Item = &StorageKey> {
+        self.slots.pending().map(|slot| &slot.key)
+    }
+
     /// A key's volatile state: what memory holds beyond its last write, durable or pending.
     #[must_use]
     pub fn held(&self, key: &StorageKey) -> Volatile {

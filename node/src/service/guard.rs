@@ -63,6 +63,8 @@ pub enum NodeCall<'a> {
     Users,
     /// To start an anti-entropy sync or a scrub.
     Heal,
+    /// To read a snapshot of all keys and users.
+    Backup,
     /// To inject faults.
     Faults,
     /// To change the layout.
@@ -78,7 +80,7 @@ impl NodeCall<'_> {
         let administers = |bucket| principal.may(layout, now_s, (Right::Admin, bucket, b""));
         match self {
             Self::Connect | Self::Status => principal.logged_in(layout, now_s).map(drop),
-            Self::Users | Self::Heal | Self::Faults => administers(None),
+            Self::Users | Self::Heal | Self::Backup | Self::Faults => administers(None),
             Self::Change(change) => administers(change.bucket()),
         }
     }

@@ -19,6 +19,7 @@ use crate::repair::{sync, tombstones};
 use crate::replica::acknowledgement::until_durable;
 use crate::replica::loading::{Load, load_all};
 use crate::replica::{Served, brought, disk_latency};
+use crate::snapshot::participant;
 use crate::task::{Throttle, wait};
 use crate::transaction::coordinator;
 use crate::{Env, Node, replica};
@@ -73,6 +74,7 @@ pub async fn answer(node: &Node<impl Env>, from: NodeId, request: TaskRequest) -
             disk_latency::hear(node, from, micros);
             Ok(TaskResponse::Done)
         }
+        TaskRequest::Snapshot(id, request) => participant::answer(node, id, request).await.map(TaskResponse::Snapshot),
         TaskRequest::Stopping(incarnation) => {
             node.peers.get(from).inspect(|peer| _ = peer.update(|detector| detector.stopping(incarnation)));
             node.env.observe(Event::PeerStopping(from));

@@ -22,6 +22,7 @@ fn need(request: &Call) -> Need<'_> {
         Call::Outcome { request } => Need::outcome(request),
         Call::Commit { request } => Need::commit(request),
         Call::Settle { request } => Need::settle(request),
+        Call::Snapshot { .. } => Need::Node(NodeCall::Backup),
         Call::Confirm { request } => Need::Client(request.client),
         Call::Compare {} | Call::Scrub {} => Need::Node(NodeCall::Heal),
         Call::Usage {} | Call::Audit {} => Need::Node(NodeCall::Users),

@@ -10,9 +10,10 @@ use quorate_anti_entropy::MerkleTrees;
 use quorate_node::admission::quota;
 use quorate_node::reconfiguration::layout::Stage;
 use quorate_node::service::guard::NodeCall;
-use quorate_node::{coordinator, service};
+use quorate_node::{coordinator, service, snapshot};
 use quorate_protocol::admission::quota::{Payer, Usage};
 use quorate_protocol::api::failure::{Failure, Reason};
+use quorate_protocol::api::snapshot::{SnapshotId, SnapshotReply, SnapshotRequest};
 use quorate_protocol::client::watch::News;
 use quorate_protocol::membership::generation::Generation;
 use quorate_protocol::membership::layout::{Group, Layout};
@@ -145,6 +146,10 @@ impl KeyValue for KvService {
 
     async fn scan(self, _: Context, request: ScanRequest) -> Result<ScanReply, Failure> {
         Box::pin(service::scan(self.serving()?, request)).await
+    }
+
+    async fn snapshot(self, _: Context, id: SnapshotId, request: SnapshotRequest) -> Result<SnapshotReply, Failure> {
+        Box::pin(snapshot::serve(self.serving()?, id, request)).await
     }
 
     async fn news(self, _: Context, request: NewsRequest) -> Result<News<Bytes>, Failure> {

@@ -76,6 +76,7 @@ impl Weighed for KeyValueResponse {
             }
             Self::Scan(Ok(page)) => page.keys.iter().map(ScannedKey::bytes).sum(),
             Self::Commit(Ok(reply)) => reply.bytes(),
+            Self::Snapshot(answer) => answer.as_ref().map_or(0, |reply| reply.bytes()),
             Self::Metrics(text) => text.len(),
             Self::News(Ok(news)) => news.keys.iter().map(Bytes::len).sum(),
             Self::Copy(Ok(siblings)) => siblings.iter().map(|sibling| sibling.value.len()).sum(),
@@ -109,6 +110,7 @@ impl Weighed for KeyValueResponse {
         match self {
             Self::Read(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
             Self::Scan(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
+            Self::Snapshot(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
             Self::Metrics(text) => text.clear(),
             Self::Partitions(partitions) => partitions.clear(),
             Self::News(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),

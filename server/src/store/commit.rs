@@ -170,6 +170,7 @@ impl Drop for AbortOnPanic {
 
 /// Persists one batch and notifies its waiters. If the disk is full, queues it again and returns false.
 pub(super) fn commit(shared: &Shared, batch: Batch) -> bool {
+    let _no_freeze = shared.commit_gate.lock();
     shared.reserve.before_write(&shared.database, batch.size_bytes as u64);
     match write(shared, &batch) {
         Ok(()) => {

@@ -12,6 +12,8 @@ use quorate_node::env::{Disk, NotCached, Page, Tables, Walk, Write};
 use quorate_node::message::RangeRequest;
 use quorate_node::replica::write_queue::WriteSeq;
 use quorate_node::service::scan::page::HeldPage;
+use quorate_node::snapshot::message::{DiskAnswer, DiskCall};
+use quorate_protocol::api::snapshot::SnapshotId;
 use quorate_protocol::membership::layout::Layout;
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::{StorageKey, StoredPart};
@@ -157,6 +159,10 @@ impl Disk for SharedStore {
 
     async fn remove_damaged_files(&self, parts: &[StoredPart]) -> Result<(), Refusal> {
         Ok(self.remove_damaged(parts)?.await?)
+    }
+
+    async fn snapshot(&self, id: SnapshotId, call: DiskCall) -> Result<DiskAnswer, Refusal> {
+        self.snapshots.call(&self.shared, id, call).await
     }
 
     fn directory_version(&self) -> ProtocolVersion {

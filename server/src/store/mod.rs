@@ -34,7 +34,7 @@
 //!   To either, what memory alone holds of the key is applied.
 //! - An absent record and the default record are the same thing, and stored as the former.
 //!
-//! **Deliberately missing.** Snapshots across keys, transactions, expiry: one key's record is the unit of everything.
+//! **Deliberately missing.** Transactions and expiry: one key's record is the unit of everything.
 
 mod commit;
 mod directory;
@@ -46,6 +46,7 @@ mod membership;
 mod options;
 mod records;
 mod repair;
+mod snapshot;
 #[cfg(test)]
 mod tests;
 
@@ -131,6 +132,7 @@ pub struct Store {
     range_reads: Arc<Semaphore>,
     /// And those that read single records.
     point_reads: Arc<Semaphore>,
+    snapshots: snapshot::Snapshots,
     /// Callers commit.
     commits_in_place: bool,
     shared: Arc<Shared>,
@@ -162,6 +164,8 @@ impl Committer {
 pub(crate) struct Shared {
     database: database::Database,
     queue: queue::Queue,
+    /// Locked during each commit, and while a snapshot holds the commits.
+    commit_gate: Mutex<()>,
     reserve: reserve::Reserve,
     garbage: garbage::Garbage,
     /// A disk in memory has none.
@@ -308,6 +312,7 @@ impl Store {
             witness: Mutex::new(witness),
             database,
             queue: queue::Queue::new(options),
+            commit_gate: Mutex::default(),
             storage,
             nonce: last.nonce,
             hints,
@@ -322,6 +327,7 @@ impl Store {
         let store = Self {
             committer,
             upkeep: Mutex::default(),
+            snapshots: snapshot::Snapshots::default(),
             commits_in_place: false,
             point_reads: Arc::new(Semaphore::new(disk::POINT_READS_MAX)),
             range_reads: Arc::new(Semaphore::new(disk::RANGE_READS_MAX)),
@@ -626,6 +632,7 @@ impl Store {
     pub fn close(&self) -> Result<(), StoreError> {
         // Release the lock at once: `queued` takes it too.
         let Some(committer) = self.committer.lock().take() else { return Ok(()) };
+        self.snapshots.close();
         let written = self.write_all_held();
         self.shared.queue.close();
         let mark = metadata::NodeRecord { nonce: self.shared.nonce, own: self.shared.storage.stop(written.is_ok()) };
@@ -644,6 +651,7 @@ impl Store {
 
 impl Drop for Store {
     fn drop(&mut self) {
+        self.snapshots.close();
         if let Some(committer) = self.committer.get_mut().take() {
             self.shared.queue.close();
             committer.finish();

@@ -10,6 +10,8 @@ use quorate_node::env::{Clock, Disk, Page, Walk};
 use quorate_node::message::RangeRequest;
 use quorate_node::replica::write_queue::WriteSeq;
 use quorate_node::service::scan::page::{Fill, HeldKey, HeldPage};
+use quorate_node::snapshot::message::{DiskAnswer, DiskCall};
+use quorate_protocol::api::snapshot::SnapshotId;
 use quorate_protocol::membership::layout::Layout;
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::{StorageKey, StoredPart};
@@ -110,6 +112,10 @@ impl Disk for Handle {
     async fn mark_directory(&self, version: ProtocolVersion) -> Result<(), Refusal> {
         self.write(|node| Change::Node(NodeRecord { version, ..node.disk.current().node.clone() }))?;
         self.sync().await
+    }
+
+    async fn snapshot(&self, id: SnapshotId, call: DiskCall) -> Result<DiskAnswer, Refusal> {
+        self.with(|node, env| node.snapshot(env, id, call))
     }
 
     fn directory_version(&self) -> ProtocolVersion {

@@ -47,6 +47,7 @@ impl Node {
 
     /// Something has become durable: tells those who waited for it.
     pub(super) fn after_sync(&mut self, env: &mut Env<'_>, told: Vec<Waiter>) {
+        self.process.snapshots.synced();
         for (seq, change) in self.disk.take_settled() {
             match change {
                 Change::Record(key, record, _) => {

@@ -2,8 +2,8 @@
 
 use futures::channel::oneshot;
 use quorate_node::message::{NoAnswer, ReplicaCall};
-use quorate_node::service;
 use quorate_node::service::peer;
+use quorate_node::{service, snapshot};
 use quorate_protocol::api::failure::Failure;
 use quorate_protocol::api::message::{ChangeReply, CommitReply, WriteReply};
 use quorate_protocol::replica::ReplicaRequest;
@@ -47,6 +47,7 @@ impl Node {
                 Request::Outcome(request) => Box::pin(service::outcome(node, request)).await.map(Reply::Outcome),
                 Request::Scan(request) => Box::pin(service::scan(node, request)).await.map(Reply::Scan),
                 Request::Settle(request) => Box::pin(service::settle(node, request)).await.map(Reply::Outcome),
+                Request::Snapshot(id, it) => Box::pin(snapshot::serve(node, id, it)).await.map(Reply::Snapshot),
                 Request::Commit(request) => match service::check_commit(node, request) {
                     Ok(checked) => {
                         let answer = |reply| answer(node.env.leaving(reply, CommitReply::shed).map(Reply::Commit));

@@ -48,6 +48,8 @@ pub enum Traffic {
     Recovery,
     /// Keys of every kind on three nodes. One node and all clients have wrong clocks; clients use the cluster time.
     Clock,
+    /// Transactions or a log, while a client makes backups.
+    Backup,
 }
 
 impl Traffic {
@@ -70,6 +72,7 @@ impl Traffic {
         Self::Upgrade,
         Self::Recovery,
         Self::Clock,
+        Self::Backup,
     ];
 
     /// Draws the traffic of a run: those from `Repair` on have to be asked for.
@@ -129,6 +132,9 @@ impl Traffic {
         }
         if (Defect::FinalizedUnmarked..=Defect::ReadyBeforeUsed).contains(&bug) {
             return Some(Self::Upgrade);
+        }
+        if (Defect::BackupNotFrozen..=Defect::BackupIgnoresVotes).contains(&bug) {
+            return Some(Self::Backup);
         }
         let is_of_consensus = (Defect::CleanJudgedByReplier..=Defect::PromiseNotSynced).contains(&bug);
         (!is_of_consensus).then_some(Self::Eventual)
@@ -254,7 +260,7 @@ fn key(random: &mut Random, traffic: Traffic, replicas: u8, has_moves: bool) -> 
     ];
     let workload = match traffic {
         Traffic::Eventual | Traffic::Batch => random.pick(&EVENTUAL),
-        Traffic::Linearizable | Traffic::Log => Workload::Chain,
+        Traffic::Linearizable | Traffic::Log | Traffic::Backup => Workload::Chain,
         Traffic::Transactions => random.pick(&[Workload::Chain, Workload::Increment, Workload::Mixed]),
         Traffic::Types => Workload::Mixed,
         Traffic::Lock => random.pick(&[Workload::Chain, Workload::Chain, Workload::Mixed]),

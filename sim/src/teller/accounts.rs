@@ -182,7 +182,7 @@ impl Teller {
     }
 }
 
-fn ended(ending: &Ending) -> Ended {
+pub(super) fn ended(ending: &Ending) -> Ended {
     match ending {
         Ok(Reply::Commit(CommitReply::Aborted(_)) | Reply::Outcome(OutcomeReply::NotApplied(_)))
         | Err(Outcome::NotApplied) => Ended::Fail,

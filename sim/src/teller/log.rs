@@ -19,9 +19,9 @@ use crate::call::Reply;
 use crate::judge::Violation;
 use crate::message::{CHUNK_ENTRIES, FIRST_CHUNK, Key};
 
-const TAIL: Key = Key(0);
-const POSITION: Key = Key(1);
-const EFFECTS: Key = Key(2);
+pub(super) const TAIL: Key = Key(0);
+pub(super) const POSITION: Key = Key(1);
+pub(super) const EFFECTS: Key = Key(2);
 
 /// How often the last look may fail in a healthy cluster.
 const TRIES: usize = 6;

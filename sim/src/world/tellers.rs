@@ -143,11 +143,12 @@ impl World {
         self.until_tellers_rest();
         // The last one is answered before its keys have the outcome.
         let held = held.or(is_whole.then(|| self.until_released()).flatten());
-        let Books { accounts, log, types, .. } = &*self.tellers.books.borrow();
-        for ended in accounts.endings().chain(log.endings()).chain(types.endings()) {
+        let Books { accounts, backups, log, types, .. } = &*self.tellers.books.borrow();
+        for ended in accounts.endings().chain(log.endings()).chain(types.endings()).chain(backups.endings()) {
             *self.tally.operations.entry(ended).or_default() += 1;
         }
         let found = match self.options.traffic {
+            _ if self.options.has_backups() => [backups.judge(is_whole), log.judge(false)].concat(),
             Traffic::Log => log.judge(is_whole),
             Traffic::Types => {
                 let may_lose = [FaultKind::FlippedBits, FaultKind::DiskLoss, FaultKind::OldCopy];

@@ -147,6 +147,11 @@ impl Slots {
         slots.map(|(_, slot)| slot).filter(move |slot| slot.key.bucket() == bucket)
     }
 
+    /// The slots that have a pending write.
+    pub(super) fn pending(&self) -> impl Iterator<Item = &Slot> {
+        self.slots.iter().filter(|slot| slot.pending.is_some())
+    }
+
     /// Removes the slots of a bucket's keys in a partition.
     pub(super) fn forget(&mut self, bucket: BucketId, partition: PartitionId) {
         let gone: Vec<StorageKey> = self.of_part(bucket, partition).map(|slot| slot.key.clone()).collect();

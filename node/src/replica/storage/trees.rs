@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quorate_anti_entropy::merkle::{Difference, MerkleTrees, Tree};
+use quorate_anti_entropy::merkle::{Difference, MerkleTrees, Tree, leaf};
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::StoredPart;
 use quorate_protocol::{BucketId, KeyRecord};
@@ -78,6 +78,13 @@ impl Storage {
     /// Reads the Merkle trees. Writes wait meanwhile.
     pub fn with_trees<T>(&self, read: impl FnOnce(&MerkleTrees) -> T) -> T {
         read(&lock(&self.trees).trees)
+    }
+
+    /// Copies the trees. Also returns the leaves that have pending writes: only there the durable records differ.
+    pub(crate) fn copy_trees(&self) -> (MerkleTrees, BTreeSet<(StoredPart, u16)>) {
+        let stripes = self.lock_all();
+        let pending = stripes.iter().flat_map(|records| records.pending_keys());
+        (self.with_trees(MerkleTrees::clone), pending.map(|key| (key.part(), leaf(key.key()))).collect())
     }
 
     /// Begins a count. `snapshot` fixes the durable records, and must not wait: all keys are locked.

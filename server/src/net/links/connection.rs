@@ -9,6 +9,7 @@ use futures::FutureExt;
 use parking_lot::Mutex;
 use quorate_node::membership::failure_detector::FailureDetector;
 use quorate_node::message::{NoAnswer, TaskRequest, TaskResponse};
+use quorate_node::snapshot::message::Request;
 use quorate_protocol::membership::handshake::Unwelcome;
 use quorate_protocol::membership::incarnation::IncarnationId;
 use quorate_protocol::membership::remote_clock::RemoteClock;
@@ -238,7 +239,8 @@ pub(crate) async fn ask(
         request,
         TaskRequest::MarkDirectory(_) | TaskRequest::Stopping(_) | TaskRequest::Reached | TaskRequest::DiskLatency(_)
     );
-    let is_bulk = !is_short && !is_of_clients && !is_of_members;
+    let holds_commits = matches!(&request, TaskRequest::Snapshot(_, step) if !matches!(step, Request::Read(..)));
+    let is_bulk = !holds_commits && !is_short && !is_of_clients && !is_of_members;
     let connection = if is_bulk { bulk(server, &link, &main).await? } else { Arc::clone(&main) };
     if request.since() > connection.version {
         // The peer has restarted with an older binary since the task checked its version.

@@ -1,0 +1,59 @@
+//! Snapshots of a simulated disk: a copy of its durable records. No sync ends while one is frozen.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_node::replica::write_queue::WriteSeq;
+use quorate_node::snapshot::message::{DiskAnswer, DiskCall, PageBuilder};
+use quorate_protocol::KeyRecord;
+use quorate_protocol::api::snapshot::SnapshotId;
+use quorate_protocol::replica::Refusal;
+
+use super::{Action, Alarm, Env, Node};
+use crate::message::Key;
+
+/// The snapshots of one process.
+#[derive(Debug, Default)]
+pub(super) struct Snapshots {
+    records: BTreeMap<SnapshotId, BTreeMap<Key, KeyRecord>>,
+    pub(super) frozen: BTreeSet<SnapshotId>,
+    /// The syncs that wait for the thaw.
+    pub(super) held: Vec<WriteSeq>,
+}
+
+impl Snapshots {
+    /// A simulated hello syncs at once, even a frozen disk. That disk has then not held its commits.
+    pub(super) fn synced(&mut self) {
+        self.records.retain(|id, _| !self.frozen.contains(id));
+    }
+}
+
+impl Node {
+    pub(super) fn snapshot(
+        &mut self,
+        env: &mut Env<'_>,
+        id: SnapshotId,
+        call: DiskCall,
+    ) -> Result<DiskAnswer, Refusal> {
+        let Snapshots { records, frozen, held } = &mut self.process.snapshots;
+        match call {
+            DiskCall::Freeze => {
+                records.insert(id, self.disk.durable().records.clone());
+                frozen.insert(id);
+                return Ok(DiskAnswer::Frozen(self.id.0));
+            }
+            // Every selection of a run is the only key of the part.
+            DiskCall::Read(part, _) => {
+                let (key, mut page) = (Key::in_part(part), PageBuilder::default());
+                if let Some(record) = records.get(&id).ok_or(Refusal::Expired)?.get(&key) {
+                    page.record(&key.name(), record.clone());
+                }
+                return Ok(page.finish());
+            }
+            DiskCall::Release => _ = records.remove(&id),
+            DiskCall::Thaw => {}
+        }
+        frozen.remove(&id);
+        env.actions.extend(held.drain(..).map(|seq| Action::Alarm(env.now, Alarm::Synced(seq))));
+        records.get(&id).map(|_| DiskAnswer::Done).ok_or(Refusal::Expired)
+    }
+}
