@@ -1,34 +1,38 @@
 //! `quorate backup`: the keys, buckets, users and quotas of a running cluster, in a directory or an S3 store.
 //!
-//! **Promise.** A backup that is listed is whole, and was read back. It holds each key as a read found it at some
-//! moment while the backup was made, with every write that was acknowledged before at its level or at `linearizable`.
+//! **Promise.** A backup that is listed is whole, and its files were read back. It holds all keys as of one instant,
+//! with every write that was acknowledged before at its level or at `linearizable`. At cluster version 18 each key has
+//! an instant of its own.
 //!
 //! ```text
-//!   cluster --scan--> records in order --+--> what differs --> pages of one layer --> read back --> manifest
-//!   the layers of the backup before -----+
+//!   cluster snapshot --fingerprints--+--> keys that differ --> pages of one layer --> read back --> manifest
+//!   the index of the backup before --+
 //! ```
 //!
-//! A backup holds values, and nothing by which nodes vote: no dots, promises or identities. It is restored into a new
-//! cluster by ordinary writes. See `docs/design/gateways.md`.
+//! A backup holds values, and nothing by which nodes vote: no dots, promises or identities. It is restored by ordinary
+//! writes. See `docs/design/backups.md`.
 
 mod archive;
 mod create;
+mod extract;
+mod index;
 mod layers;
+mod pass;
 mod place;
+mod prune;
 mod restore;
 mod scan;
+mod snapshot;
 
 use std::num::NonZeroU32;
 
 use bytesize::ByteSize;
 use clap::{Args, Subcommand};
-use quorate_protocol::Level;
 use serde_json::json;
 
 pub(crate) use self::archive::FORMAT;
 use self::archive::{Archive, Manifest};
 use crate::args::globals::{Globals, Output};
-use crate::args::one_of;
 use crate::error::CliError;
 use crate::error::exit::Exit;
 use crate::membership::layout::Secret;
@@ -46,21 +50,19 @@ pub(crate) struct BackupCommand {
 
 #[derive(Clone, Debug, Subcommand)]
 enum What {
-    /// Adds a backup. It stores only what has changed since the last one, and reads everything back.
+    /// Adds a backup of one instant. It fetches only what has changed since the last one, or since an interruption.
     Create {
         place: String,
-        /// Store everything, so that no earlier backup is needed.
-        #[arg(long)]
-        full: bool,
-        /// With all, it also has every write at one, and needs every node.
-        #[arg(long, default_value = "quorum", value_parser = one_of(&[Level::Quorum, Level::All]))]
-        level: Level,
+        #[command(flatten)]
+        how: create::How,
     },
     /// Shows the backups, and which earlier ones each needs.
     List { place: String },
     /// Reads a backup to its end, and checks every byte. Needs no cluster.
     Verify(Which),
     /// Puts a backup into a new, empty cluster with another cluster.id, and reads it back from there.
+    ///
+    /// With --bucket, it puts one bucket or prefix into any cluster.
     Restore {
         #[command(flatten)]
         which: Which,
@@ -68,7 +70,18 @@ enum What {
         #[arg(long)]
         again: bool,
         #[command(flatten)]
+        extract: extract::Extract,
+        #[command(flatten)]
         secret: Secret,
+    },
+    /// Deletes the backups that no rule keeps, and that no kept one needs. Needs no cluster.
+    Prune {
+        place: String,
+        #[command(flatten)]
+        rule: prune::Rule,
+        /// Only show which backups would go.
+        #[arg(long)]
+        dry_run: bool,
     },
 }
 
@@ -115,18 +128,28 @@ enum BackupError {
     Differs,
     #[error("all is restored but these collections, which are beyond the size limit: {0}")]
     LeftOut(String),
+    #[error(
+        "{file} is {what}: a restore does not need it, but no later backup can build on it; make the next one with \
+         --full"
+    )]
+    DamagedIndex { file: String, what: &'static str },
+    #[error("the backup has no keys in {0}")]
+    NothingThere(String),
+    #[error("there are keys in {0} already: name another target with --into, or have them deleted with --replace")]
+    Occupied(String),
 }
 
 impl From<BackupError> for CliError {
     fn from(error: BackupError) -> Self {
         use BackupError::{
-            Damaged, Differs, LeftOut, NoAdmin, NoBackup, NoPlace, NoRootCertificates, NotEmpty, OtherFormat,
-            Overtaken, SameCluster, Store,
+            Damaged, DamagedIndex, Differs, LeftOut, NoAdmin, NoBackup, NoPlace, NoRootCertificates, NotEmpty,
+            NothingThere, Occupied, OtherFormat, Overtaken, SameCluster, Store,
         };
         let exit = match error {
             NoPlace(_) | NoBackup | OtherFormat { .. } | SameCluster(_) | NotEmpty(_) => Exit::Usage,
+            NothingThere(_) | Occupied(_) => Exit::Usage,
             Store(_) | NoRootCertificates | Overtaken(_) => Exit::Failure,
-            Damaged { .. } | Differs | LeftOut(_) => Exit::CheckFailed,
+            Damaged { .. } | DamagedIndex { .. } | Differs | LeftOut(_) => Exit::CheckFailed,
             NoAdmin => Exit::Denied,
         };
         Self::new(exit, error)
@@ -139,25 +162,37 @@ impl From<BackupError> for CliError {
 /// Exit 9 if a backup is damaged, 6 if keys cannot be read or written, 10 without the right.
 pub(crate) async fn run(command: &BackupCommand, globals: &Globals) -> Result<Exit, CliError> {
     let (manifests, said) = match &command.what {
-        What::Create { place, full, level } => {
-            let manifest = create::run(&Archive::open(place, true)?, *full, *level, globals).await?;
+        What::Create { place, how } => {
+            let manifest = create::run(&Archive::open(place, true)?, how, globals).await?;
             (vec![manifest], "made, and read back")
         }
         What::List { place } => (Archive::open(place, false)?.all().await?, ""),
         What::Verify(which) => {
             let (archive, manifest) = which.open().await?;
             layers::verify(&archive, &manifest).await?;
+            for pack in manifest.packs() {
+                archive.check_pack(pack).await?;
+            }
             (vec![manifest], "whole")
         }
-        What::Restore { which, again, secret } => {
+        What::Restore { which, again, extract, secret } => {
             let (archive, manifest) = which.open().await?;
-            restore::run(&archive, &manifest, (*again, secret.key()?), globals).await?;
-            (vec![manifest], "restored, and read back")
+            if let Some(bucket) = &extract.bucket {
+                extract::run((&archive, &manifest), (bucket, extract), (*again, secret.key()?), globals).await?;
+                (vec![manifest], "restored in part, and read back")
+            } else {
+                restore::run(&archive, &manifest, (*again, secret.key()?), globals).await?;
+                (vec![manifest], "restored, and read back")
+            }
+        }
+        What::Prune { place, rule, dry_run } => {
+            let gone = prune::run(&Archive::open(place, false)?, rule, *dry_run).await?;
+            (gone, if *dry_run { "not kept, and would be deleted" } else { "deleted" })
         }
     };
     print(&manifests, globals.output)?;
-    if !said.is_empty() {
-        output::note(format_args!("backup {} is {said}", manifests[0].number));
+    for manifest in manifests.iter().filter(|_| !said.is_empty()) {
+        output::note(format_args!("backup {} is {said}", manifest.number));
     }
     Ok(Exit::Ok)
 }
@@ -177,12 +212,12 @@ impl Which {
 fn print(manifests: &[Manifest], output: Output) -> Result<(), CliError> {
     let (mut table, mut objects) =
         (Columns::new(&["#backup", "cluster", "begun", "#keys", "#stored", "needs"]), vec![]);
-    for Manifest { number, cluster, begun, sum, layers, .. } in manifests {
-        let (own, earlier) = layers.split_last().expect("a manifest that was read has a layer");
-        let (bytes, needs) = (own.bytes(), Vec::from_iter(earlier.iter().map(|layer| layer.backup)));
+    for manifest @ Manifest { number, cluster, begun, sum, index, fetched_keys, .. } in manifests {
+        let ((bytes, index_bytes), needs) = (manifest.own_bytes(), manifest.needs());
         objects.push(json!({
             "number": number, "cluster": cluster, "begun": begun,
             "keys": sum.keys, "stored_bytes": bytes, "needs": needs,
+            "one_instant": index.is_some(), "index_bytes": index_bytes, "fetched_keys": fetched_keys,
         }));
         let needs = needs.iter().map(u32::to_string).collect::<Vec<_>>().join(" ");
         table.row([

@@ -90,7 +90,7 @@ class Request(BaseHTTPRequestHandler):
             self.end_headers()
             self.wfile.write(body)
 
-    do_GET = do_PUT = answer
+    do_GET = do_PUT = do_POST = do_DELETE = answer
 
 
 @contextlib.contextmanager

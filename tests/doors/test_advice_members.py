@@ -189,7 +189,7 @@ def test_a_backup_is_restored_after_each_refusal(tmp_path):
         old.move("manifest", "../backups/000002.json")
         second.do("backup verify ../backups")
 
-        next((tmp_path / "backups/000002").iterdir()).unlink()
+        next(file for file in (tmp_path / "backups/000002").iterdir() if not file.suffix).unlink()
         second.refuses("backup restore ../backups", "this backup cannot be restored")
         second.do("backup restore ../backups --backup 1")
         second.do("del key:1")  # as if the restore had been interrupted

@@ -12,6 +12,7 @@ from pages import ROOT, read
 
 MEMBERS, PLACES = "tests/doors/test_advice_members.py", "tests/doors/test_backup_places.py"
 UNKNOWN, VALUES = "tests/doors/test_unknown.py", "client/tests/client/values.rs"
+IN_PART = "tests/doors/test_backup_instant.py::test_a_bucket_or_prefix_is_restored_into_the_running_cluster"
 # Rows that another test provokes and cures.
 ELSEWHERE = {
     "exit 1": f"{PLACES}::test_a_refusal_is_not_waited_out",
@@ -25,6 +26,9 @@ ELSEWHERE = {
     "has no disk space left": "tests/doors/test_disk.py::test_every_kind_of_delete_works_and_half_of_them_make_room",
     "the place of the backups cannot be used": f"{PLACES}::test_a_refusal_is_not_waited_out",
     "has no root certificates": f"{PLACES}::test_only_tls_needs_root_certificates",
+    "no later backup can build on it": IN_PART,
+    "the backup has no keys in": IN_PART,
+    "name another target with --into": IN_PART,
     "somebody else has made backup": (
         f"{PLACES}::test_the_first_of_two_backups_stays_with_or_without_conditional_writes"
     ),

@@ -56,6 +56,9 @@ def test_an_s3_store_serves_like_a_directory(tmp_path, place):
         assert [backup["needs"] for backup in old.json("backup", "list", place)["backups"]] == [[], [1]]
         restored.run("backup", "restore", place, "--backup", "1")
         assert restored.redis()("MGET", "other", *range(8)) == ["1", *large]
+        old.run("backup", "create", place, "--full")
+        old.run("backup", "prune", place, "--keep-last", "1")
+        assert [backup["number"] for backup in old.json("backup", "list", place)["backups"]] == [3]
 
 
 @pytest.mark.parametrize(("method", "failure"), [("PUT", s3.refusal(503, "SlowDown")), ("GET", None)])

@@ -1,23 +1,33 @@
-//! The files of backups. None is ever changed.
+//! The files of backups. Only a draft is ever changed.
 //!
 //! ```text
-//!   000007.json           the manifest, written last; behind it a line with its BLAKE3 hash
-//!   000007/<BLAKE3 hash>  a page: records in order, in postcard, compressed by LZ4
+//!   000007.json                 the manifest, written last; behind it a line with its BLAKE3 hash
+//!   000007.draft                the manifest of the work so far, until the backup is whole
+//!   000007/<BLAKE3 hash>        a page: records in order, in postcard, compressed by LZ4
+//!   000007/<BLAKE3 hash>.index  a pack: blocks of the index, in postcard
 //! ```
 
+use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
 
-use quorate_protocol::BucketProperties;
+use bytes::Bytes;
 use quorate_protocol::admission::users::Access;
+use quorate_protocol::{BucketId, BucketProperties};
 use quorate_ring::{Partitions, RingEpoch};
+use rand::seq::SliceRandom;
 use serde::{Deserialize, Serialize};
 
 use super::BackupError;
+use super::index::Index;
 use super::layers::{Entry, Sum};
 use super::place::Place;
 
 /// Raised by every change of these files that an earlier version would misread.
 pub(crate) const FORMAT: u32 = 1;
+
+/// A new backup checks about so many bytes of the earlier files that it needs, chosen at random.
+const SAMPLE_BYTES: u64 = 8 << 20;
 
 /// A place with backups.
 #[derive(Clone)]
@@ -38,11 +48,17 @@ pub(super) struct Manifest {
     pub(super) access: Access,
     /// Of all that it holds.
     pub(super) sum: Sum,
-    /// A full one first, its own last.
+    /// Those of a full backup first, its own last.
     pub(super) layers: Vec<Layer>,
+    /// Only a backup of one instant has one.
+    #[serde(default)]
+    pub(super) index: Option<Index>,
+    /// How many keys it has read from the cluster with their values.
+    #[serde(default)]
+    pub(super) fetched_keys: u64,
 }
 
-/// What one backup has stored.
+/// What one pass of a backup has stored.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Layer {
     pub(super) backup: u32,
@@ -53,9 +69,58 @@ pub(super) struct Layer {
 pub(super) struct Page {
     hash: String,
     bytes: u64,
+    /// The buckets of its first and last record. Release 0.1.0 did not note them.
+    #[serde(default)]
+    buckets: Option<(BucketId, BucketId)>,
+}
+
+/// A file of the index.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Pack {
+    backup: u32,
+    hash: String,
+    bytes: u64,
+}
+
+impl Manifest {
+    /// The earlier backups whose files it uses.
+    pub(super) fn needs(&self) -> BTreeSet<u32> {
+        self.layers.iter().map(|layer| layer.backup).filter(|backup| *backup != self.number).collect()
+    }
+
+    /// The bytes of its own pages, and of its own packs.
+    pub(super) fn own_bytes(&self) -> (u64, u64) {
+        let pages = self.layers.iter().filter(|layer| layer.backup == self.number).map(Layer::bytes);
+        (pages.sum(), self.packs().filter(|pack| pack.backup == self.number).map(|pack| pack.bytes).sum())
+    }
+
+    pub(super) fn packs(&self) -> impl Iterator<Item = &Pack> {
+        self.index.iter().flat_map(|index| &index.packs)
+    }
+
+    fn encoded(&self) -> Bytes {
+        let json = serde_json::to_string(self).expect("its keys are texts");
+        format!("{json}\n\"{}\"\n", hash(json.as_bytes())).into()
+    }
+}
+
+impl Pack {
+    fn file(&self) -> String {
+        format!("{:06}/{}.index", self.backup, self.hash)
+    }
+
+    pub(super) fn damaged(&self, what: &'static str) -> BackupError {
+        BackupError::DamagedIndex { file: self.file(), what }
+    }
 }
 
 impl Layer {
+    /// Only the pages that may have records of a bucket.
+    pub(super) fn of_bucket(&self, bucket: BucketId) -> Self {
+        let may_have = |page: &&Page| page.buckets.is_none_or(|(first, last)| (first..=last).contains(&bucket));
+        Self { backup: self.backup, pages: self.pages.iter().filter(may_have).cloned().collect() }
+    }
+
     pub(super) fn bytes(&self) -> u64 {
         self.pages.iter().map(|page| page.bytes).sum()
     }
@@ -90,11 +155,54 @@ impl Archive {
     }
 
     pub(super) async fn manifest(&self, number: u32) -> Result<Manifest, BackupError> {
+        self.read_manifest(manifest_file(number)).await
+    }
+
+    /// What an interrupted backup has left, if that can be used.
+    pub(super) async fn draft(&self, number: u32) -> Result<Option<Manifest>, BackupError> {
+        match self.read_manifest(draft_file(number)).await {
+            Err(error @ BackupError::Store(_)) => Err(error),
+            read => Ok(read.ok()),
+        }
+    }
+
+    pub(super) async fn save_draft(&self, manifest: &Manifest) -> Result<(), BackupError> {
+        Ok(self.0.write(&draft_file(manifest.number), &manifest.encoded()).await?)
+    }
+
+    /// Empties the draft if the store forbids deleting it.
+    pub(super) async fn remove_draft(&self, number: u32) {
+        let file = draft_file(number);
+        if self.0.list().await.is_ok_and(|files| files.contains(&file)) && self.0.delete(&file).await.is_err() {
+            let _only_takes_space = self.0.write(&file, &Bytes::new()).await;
+        }
+    }
+
+    pub(super) async fn remove_manifest(&self, number: u32) -> Result<(), BackupError> {
+        Ok(self.0.delete(&manifest_file(number)).await?)
+    }
+
+    /// Deletes the pages, packs and drafts of some backups. Files with other names stay.
+    pub(super) async fn remove_files(&self, is_unused: impl Fn(u32) -> bool) -> Result<(), BackupError> {
+        let is_unused = |name: &str| name.parse().is_ok_and(|it| name == format!("{it:06}") && is_unused(it));
+        let mut files = self.0.list().await?;
+        files.retain(|file| file.strip_suffix(".draft").is_some_and(is_unused));
+        for directory in self.0.directories().await?.into_iter().filter(|name| is_unused(name)) {
+            let is_ours = |name: &String| blake3::Hash::from_hex(name.trim_end_matches(".index")).is_ok();
+            let names = self.0.list_in(&directory).await?.into_iter().filter(is_ours);
+            files.extend(names.map(|name| format!("{directory}/{name}")));
+        }
+        for file in files {
+            self.0.delete(&file).await?;
+        }
+        Ok(())
+    }
+
+    async fn read_manifest(&self, file: String) -> Result<Manifest, BackupError> {
         #[derive(Deserialize)]
         struct AnyFormat {
             format: u32,
         }
-        let file = manifest_file(number);
         let bytes = self.0.read(&file).await?.ok_or(BackupError::NoBackup)?;
         let damaged = || BackupError::Damaged { file: file.clone(), what: "damaged" };
         let parts = std::str::from_utf8(&bytes).ok().and_then(|text| text.trim_end().rsplit_once('\n'));
@@ -109,15 +217,14 @@ impl Archive {
 
     /// Makes a backup visible, unless there is one with its number.
     pub(super) async fn add(&self, manifest: &Manifest) -> Result<(), BackupError> {
-        let json = serde_json::to_string(manifest).expect("its keys are texts");
-        let text = format!("{json}\n\"{}\"\n", hash(json.as_bytes()));
-        let is_ours = self.0.create(&manifest_file(manifest.number), &text.into()).await?;
+        let is_ours = self.0.create(&manifest_file(manifest.number), &manifest.encoded()).await?;
         is_ours.then_some(()).ok_or(BackupError::Overtaken(manifest.number))
     }
 
     pub(super) async fn add_page(&self, backup: u32, entries: &[Entry]) -> Result<Page, BackupError> {
         let bytes = lz4_flex::compress_prepend_size(&postcard::to_stdvec(entries).expect("records can be written"));
-        let page = Page { hash: hash(&bytes), bytes: bytes.len() as u64 };
+        let buckets = entries.first().zip(entries.last()).map(|(first, last)| (first.name.0, last.name.0));
+        let page = Page { hash: hash(&bytes), bytes: bytes.len() as u64, buckets };
         self.0.write(&page_file(backup, &page), &bytes.into()).await?;
         Ok(page)
     }
@@ -129,6 +236,59 @@ impl Archive {
         let plain = (hash(&bytes) == page.hash).then(|| lz4_flex::decompress_size_prepended(&bytes).ok()).flatten();
         plain.and_then(|plain| postcard::from_bytes(&plain).ok()).ok_or_else(|| damaged("damaged"))
     }
+
+    pub(super) async fn add_pack(&self, backup: u32, bytes: Bytes) -> Result<Pack, BackupError> {
+        let pack = Pack { backup, hash: hash(&bytes), bytes: bytes.len() as u64 };
+        self.0.write(&pack.file(), &bytes).await?;
+        Ok(pack)
+    }
+
+    pub(super) async fn pack_range(&self, pack: &Pack, range: Range<u64>) -> Result<Bytes, BackupError> {
+        let read = self.0.read_range(&pack.file(), range).await;
+        if read.is_err() {
+            // The file may be missing, or too short.
+            self.check_pack(pack).await?;
+        }
+        Ok(read?)
+    }
+
+    pub(super) async fn check_pack(&self, pack: &Pack) -> Result<(), BackupError> {
+        let bytes = self.0.read(&pack.file()).await?.ok_or_else(|| pack.damaged("missing"))?;
+        (hash(&bytes) == pack.hash).then_some(()).ok_or_else(|| pack.damaged("damaged"))
+    }
+
+    /// Reads the files that a backup has written. Of the earlier files that it needs, checks that all pages are there,
+    /// and reads a sample.
+    pub(super) async fn read_back(&self, manifest: &Manifest) -> Result<(), BackupError> {
+        enum File<'a> {
+            Page(&'a Page),
+            Pack(&'a Pack),
+        }
+        let mut files: Vec<_> = manifest.packs().map(|pack| (pack.backup, pack.bytes, File::Pack(pack))).collect();
+        for Layer { backup, pages } in manifest.layers.iter().filter(|layer| !layer.pages.is_empty()) {
+            let listed = BTreeSet::from_iter(self.0.list_in(&format!("{backup:06}")).await?);
+            for page in pages.iter().filter(|page| !listed.contains(&page.hash)) {
+                self.page(*backup, page).await?;
+            }
+            files.extend(pages.iter().map(|page| (*backup, page.bytes, File::Page(page))));
+        }
+        files.shuffle(&mut rand::rng());
+        let mut sampled = 0;
+        for (backup, bytes, file) in files {
+            let is_earlier = backup != manifest.number;
+            match file {
+                _ if is_earlier && sampled >= SAMPLE_BYTES => {}
+                File::Page(page) => drop(self.page(backup, page).await?),
+                File::Pack(pack) => self.check_pack(pack).await?,
+            }
+            sampled += if is_earlier { bytes } else { 0 };
+        }
+        Ok(())
+    }
+}
+
+fn draft_file(number: u32) -> String {
+    format!("{number:06}.draft")
 }
 
 pub(super) fn manifest_file(number: u32) -> String {

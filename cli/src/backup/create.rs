@@ -1,44 +1,185 @@
-//! Making a backup.
+//! Making a backup: from a cluster snapshot, or by a scan while the cluster is at version 18.
+//!
+//! *Upon a failure of the cluster*: take a new snapshot through another node, and make another [`pass`].
 
-use quorate_protocol::Level;
+use std::num::NonZeroU64;
+use std::time::Duration;
+
+use bytesize::ByteSize;
+use clap::Args;
+use quorate_client::Client;
+use quorate_protocol::api::snapshot::HOLD_MICROS_MAX;
+use quorate_protocol::membership::layout::Layout;
+use quorate_protocol::{Level, ProtocolVersion};
+use quorate_ring::NodeId;
+use tokio::time::sleep;
 
 use super::archive::{Archive, FORMAT, Layer, Manifest};
-use super::layers::{self, Reader};
+use super::layers::{self, Reader, Sum};
+use super::pass::{self, Interrupted};
+use super::snapshot::Snapshot;
 use super::{BackupError, scan};
 use crate::args::globals::{Globals, connect, operator};
+use crate::args::one_of;
 use crate::error::CliError;
 use crate::membership::layout::newest;
+use crate::output;
 
 /// A backup that would have more layers is a full one: reading takes a page of memory for each.
 const LAYERS_MAX: usize = 32;
 
-pub(super) async fn run(archive: &Archive, full: bool, level: Level, globals: &Globals) -> Result<Manifest, CliError> {
-    let (_, layout) = newest(&operator(globals).await?).await?;
+/// How long nodes may hold their commits at first, in microseconds. It doubles with every second failure.
+const HOLD_MICROS_MIN: u64 = 250_000;
+
+/// Failures without progress after which the command gives up, and the pause after each.
+const FAILURES_MAX: u32 = 30;
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// The time for one call, unless `--timeout` names another. A node rests after each page while it has clients.
+const CALL_WITHIN: Duration = Duration::from_secs(30);
+
+#[derive(Clone, Debug, Args)]
+pub(super) struct How {
+    /// Store everything, so that no earlier backup is needed.
+    #[arg(long)]
+    full: bool,
+    /// With all, it also has every write at one, and needs every node.
+    #[arg(long, default_value = "quorum", value_parser = one_of(&[Level::Quorum, Level::All]))]
+    level: Level,
+    /// Fetch at most so many bytes of keys and values in a second, such as 50MB [default: no limit].
+    #[arg(long, value_name = "SIZE")]
+    bytes_per_second: Option<ByteSize>,
+}
+
+pub(super) async fn run(archive: &Archive, how: &How, globals: &Globals) -> Result<Manifest, CliError> {
+    let (node, layout) = newest(&operator(globals).await?).await?;
     if layout.access().users.is_empty() {
         return Err(BackupError::NoAdmin.into());
     }
-    let client = connect(globals, None).await?;
-    let begun = humantime::format_rfc3339_seconds(client.now()).to_string();
-    let (cluster, partitions) = (client.topology().cluster.clone(), client.ring().partitions());
+    let mut patient = globals.clone();
+    patient.timeout.get_or_insert(CALL_WITHIN);
+    let client = connect(&patient, None).await?;
     let last = archive.numbers().await?.pop();
-    let before = match last.filter(|_| !full) {
+    let before = match last.filter(|_| !how.full) {
         Some(last) => Some(archive.manifest(last).await?),
         None => None,
     };
-    let is_base = |before: &Manifest| before.partitions == partitions && is_worth_keeping(&before.layers);
-    let mut layers = before.filter(is_base).map(|before| before.layers).unwrap_or_default();
-    let (number, buckets) = (last.unwrap_or(0) + 1, Vec::from_iter(layout.buckets().values().cloned()));
-    let now = scan::all(&client, &buckets, level);
-    let (layer, sum) = layers::write(archive, number, Reader::new(archive, &layers), now).await?;
-    layers.push(layer);
-    let (epoch, access) = (layout.epoch(), layout.access().clone());
-    let manifest = Manifest { format: FORMAT, number, cluster, begun, epoch, partitions, buckets, access, sum, layers };
-    layers::verify(archive, &manifest).await?;
+    let base = before.filter(|before| before.partitions == layout.partitions() && is_worth_keeping(&before.layers));
+    let number = last.unwrap_or(0) + 1;
+    let manifest = if layout.version() < ProtocolVersion::V19 {
+        by_scan(archive, &client, empty(&client, &layout, number), base, how.level).await?
+    } else {
+        let draft = archive.draft(number).await?.filter(|draft| !how.full || draft.needs().is_empty());
+        let made = by_snapshots(archive, (&client, node), number, draft.into_iter().chain(base).collect(), how).await;
+        if matches!(made, Err(Interrupted::Archive(BackupError::Damaged { .. } | BackupError::DamagedIndex { .. }))) {
+            archive.remove_draft(number).await;
+        }
+        made.map_err(|interrupted| match interrupted {
+            Interrupted::Cluster(error) => CliError::from(error),
+            Interrupted::Archive(error) => error.into(),
+        })?
+    };
     archive.add(&manifest).await?;
+    archive.remove_draft(number).await;
     Ok(archive.manifest(number).await?)
+}
+
+/// The manifest of a backup that begins now, and has no keys yet.
+fn empty(client: &Client, layout: &Layout, number: u32) -> Manifest {
+    Manifest {
+        format: FORMAT,
+        number,
+        cluster: client.topology().cluster.clone(),
+        begun: humantime::format_rfc3339_seconds(client.now()).to_string(),
+        epoch: layout.epoch(),
+        partitions: layout.partitions(),
+        buckets: layout.buckets().values().cloned().collect(),
+        access: layout.access().clone(),
+        sum: Sum::default(),
+        layers: Vec::new(),
+        index: None,
+        fetched_keys: 0,
+    }
+}
+
+async fn by_scan(
+    archive: &Archive,
+    client: &Client,
+    empty: Manifest,
+    base: Option<Manifest>,
+    level: Level,
+) -> Result<Manifest, CliError> {
+    output::note(
+        "the cluster is at version 18: this backup reads all keys, at no set rate, and is not of one instant; it may \
+         hold part of a transaction or of a log. Backups after `quorate upgrade finalize` do not",
+    );
+    let (mut layers, now) =
+        (base.map(|it| it.layers).unwrap_or_default(), scan::all(client, &empty.buckets, b"", level));
+    let (layer, sum) = layers::write(archive, empty.number, Reader::new(archive, &layers), now).await?;
+    layers.push(layer);
+    let manifest = Manifest { sum, layers, fetched_keys: sum.keys, ..empty };
+    layers::verify(archive, &manifest).await?;
+    Ok(manifest)
+}
+
+/// Builds on the first of `bases` that is of this cluster.
+async fn by_snapshots(
+    archive: &Archive,
+    (client, mut node): (&Client, NodeId),
+    number: u32,
+    mut bases: Vec<Manifest>,
+    how: &How,
+) -> Result<Manifest, Interrupted> {
+    let rate = how.bytes_per_second.and_then(|size| NonZeroU64::new(size.as_u64()));
+    let (mut failures, mut furthest) = (0, None);
+    loop {
+        let (hold_micros, reached) = (HOLD_MICROS_MAX.min(HOLD_MICROS_MIN << (failures / 2)), furthest);
+        let attempt = async {
+            let snapshot = Snapshot::begin(client, node, (how.level, hold_micros), rate).await?;
+            bases = vec![built_on(&bases, &snapshot, empty(client, &snapshot.layout, number))];
+            let passed = pass::run(archive, &snapshot, &mut bases[0], &mut furthest).await;
+            snapshot.end().await;
+            passed
+        };
+        let ended = attempt.await;
+        failures = if furthest > reached { 1 } else { failures + 1 };
+        match ended {
+            Ok(()) => break,
+            Err(Interrupted::Cluster(error)) if error.is_retryable() && failures < FAILURES_MAX => {
+                if failures == 1 && furthest.is_some() {
+                    output::note(format_args!("the snapshot is lost; taking another: {error}"));
+                }
+            }
+            Err(error) => return Err(error),
+        }
+        sleep(PAUSE).await;
+        client.refresh().await;
+        let nodes = client.nodes();
+        node = nodes.iter().find(|next| **next > node).or(nodes.first()).copied().unwrap_or(node);
+    }
+    let manifest = bases.swap_remove(0);
+    archive.read_back(&manifest).await?;
+    Ok(manifest)
+}
+
+fn built_on(bases: &[Manifest], snapshot: &Snapshot, empty: Manifest) -> Manifest {
+    let is_comparable = |base: &&Manifest| {
+        base.index.as_ref().is_some_and(|index| snapshot.directories.iter().any(|it| index.directories.contains(it)))
+    };
+    let Some(Manifest { number, sum, layers, index, fetched_keys, .. }) = bases.iter().find(is_comparable).cloned()
+    else {
+        return empty;
+    };
+    let fetched_keys = if number == empty.number { fetched_keys } else { 0 };
+    if fetched_keys > 0 {
+        output::note(format_args!("backup {number} goes on after {fetched_keys} keys"));
+    }
+    Manifest { sum, layers, index, fetched_keys, ..empty }
 }
 
 /// Not once the changes have grown larger than what they were made to.
 fn is_worth_keeping(layers: &[Layer]) -> bool {
-    layers.len() < LAYERS_MAX && layers[1..].iter().map(Layer::bytes).sum::<u64>() <= layers[0].bytes()
+    let (full, changes) = layers.split_at(layers.partition_point(|layer| layer.backup == layers[0].backup));
+    let bytes = |layers: &[Layer]| layers.iter().map(Layer::bytes).sum::<u64>();
+    layers.len() < LAYERS_MAX && bytes(changes) <= bytes(full)
 }

@@ -17,7 +17,7 @@ use crate::error::CliError;
 use crate::output::progress::Display;
 
 /// A page ends with the record that makes it this long.
-const PAGE_BYTES: usize = 4 << 20;
+pub(super) const PAGE_BYTES: usize = 4 << 20;
 
 /// One key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,6 +37,12 @@ pub(super) struct Sum {
 }
 
 impl Sum {
+    /// Takes out some records, and adds others.
+    pub(super) fn replace(&mut self, old: Self, new: Self) {
+        self.keys = self.keys.wrapping_sub(old.keys).wrapping_add(new.keys);
+        self.hashes = self.hashes.wrapping_sub(old.hashes).wrapping_add(new.hashes);
+    }
+
     pub(super) fn add(&mut self, Entry { name: (bucket, _, key), values }: &Entry) {
         self.keys += u64::from(!values.is_empty());
         for value in values {
@@ -69,6 +75,19 @@ impl Reader {
         Self { archive: archive.clone(), layers: layers.iter().map(unread).collect() }
     }
 
+    /// The next record that `pick` returns.
+    pub(super) async fn find_map(
+        &mut self,
+        pick: impl Fn(Entry) -> Option<Entry>,
+    ) -> Result<Option<Entry>, BackupError> {
+        while let Some(entry) = self.next().await? {
+            if let Some(picked) = pick(entry) {
+                return Ok(Some(picked));
+            }
+        }
+        Ok(None)
+    }
+
     pub(super) async fn next(&mut self) -> Result<Option<Entry>, BackupError> {
         loop {
             for Unread { backup, pages, entries } in &mut self.layers {
@@ -92,6 +111,41 @@ impl Reader {
     }
 }
 
+/// Writes the pages of one layer.
+pub(super) struct Writer {
+    archive: Archive,
+    layer: Layer,
+    page: Vec<Entry>,
+    bytes: usize,
+}
+
+impl Writer {
+    pub(super) fn new(archive: &Archive, backup: u32) -> Self {
+        Self { archive: archive.clone(), layer: Layer { backup, pages: Vec::new() }, page: Vec::new(), bytes: 0 }
+    }
+
+    /// Adds the next record in their order.
+    pub(super) async fn push(&mut self, entry: Entry) -> Result<(), BackupError> {
+        let values: usize = entry.values.iter().filter_map(Body::value).map(Bytes::len).sum();
+        self.bytes += size_of::<Entry>() + entry.name.2.len() + values;
+        self.page.push(entry);
+        if self.bytes >= PAGE_BYTES { self.end_page().await } else { Ok(()) }
+    }
+
+    /// Stores all records so far.
+    pub(super) async fn flush(&mut self) -> Result<Layer, BackupError> {
+        self.end_page().await?;
+        Ok(self.layer.clone())
+    }
+
+    async fn end_page(&mut self) -> Result<(), BackupError> {
+        if std::mem::take(&mut self.bytes) > 0 {
+            self.layer.pages.push(self.archive.add_page(self.layer.backup, &std::mem::take(&mut self.page)).await?);
+        }
+        Ok(())
+    }
+}
+
 /// Stores a layer with what `now` has otherwise than `before`. Returns it, and the sum of `now`.
 pub(super) async fn write(
     archive: &Archive,
@@ -99,7 +153,7 @@ pub(super) async fn write(
     mut before: Reader,
     mut now: impl Stream<Item = Result<Entry, CliError>> + Unpin,
 ) -> Result<(Layer, Sum), CliError> {
-    let (mut pages, mut page, mut bytes, mut sum) = (Vec::new(), Vec::new(), 0, Sum::default());
+    let (mut layer, mut sum) = (Writer::new(archive, backup), Sum::default());
     let (mut old, mut new, mut display) = (before.next().await?, now.try_next().await?, Display::new("keys", None));
     loop {
         let order = match (&old, &new) {
@@ -113,19 +167,12 @@ pub(super) async fn write(
         is.iter().for_each(|entry| sum.add(entry));
         if is != was {
             let entry = is.or(was.map(|gone| Entry { values: Vec::new(), ..gone })).expect("one of them is there");
-            bytes += size_of::<Entry>()
-                + entry.name.2.len()
-                + entry.values.iter().filter_map(Body::value).map(Bytes::len).sum::<usize>();
-            page.push(entry);
-        }
-        if bytes >= PAGE_BYTES || (bytes > 0 && old.is_none() && new.is_none()) {
-            pages.push(archive.add_page(backup, &std::mem::take(&mut page)).await?);
-            bytes = 0;
+            layer.push(entry).await?;
         }
         display.at(sum.keys, "");
     }
     display.end();
-    Ok((Layer { backup, pages }, sum))
+    Ok((layer.flush().await?, sum))
 }
 
 /// Reads all of a backup, and compares it with what the cluster had shown.

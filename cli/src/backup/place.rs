@@ -8,6 +8,7 @@
 //! - *Upon a place that cannot create a file only if it is absent*: look first, write, and read back.
 
 use std::fs::DirBuilder;
+use std::ops::Range;
 use std::os::unix::fs::DirBuilderExt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -63,7 +64,9 @@ impl Place {
             let _told_below = DirBuilder::new().recursive(true).mode(0o700).create(place);
         }
         let store = LocalFileSystem::new_with_prefix(place).ok().filter(|_| std::path::Path::new(place).is_dir());
-        Ok(Self::new(store.ok_or_else(|| BackupError::NoPlace(place.to_owned()))?.with_fsync(true)))
+        Ok(Self::new(
+            store.ok_or_else(|| BackupError::NoPlace(place.to_owned()))?.with_fsync(true).with_automatic_cleanup(true),
+        ))
     }
 
     fn in_s3(bucket: &str, prefix: &str) -> Result<Self, BackupError> {
@@ -90,8 +93,31 @@ impl Place {
 
     /// The names of the files at the top.
     pub(super) async fn list(&self) -> Result<Vec<String>> {
-        let files = self.with_retries(|| self.store.list_with_delimiter(None)).await?.objects;
+        self.list_in("").await
+    }
+
+    /// The names of the files in a directory.
+    pub(super) async fn list_in(&self, directory: &str) -> Result<Vec<String>> {
+        let directory = (!directory.is_empty()).then(|| Path::from(directory));
+        let files = self.with_retries(|| self.store.list_with_delimiter(directory.as_ref())).await?.objects;
         Ok(files.iter().filter_map(|file| Some(file.location.filename()?.to_owned())).collect())
+    }
+
+    /// The names of the directories at the top.
+    pub(super) async fn directories(&self) -> Result<Vec<String>> {
+        let directories = self.with_retries(|| self.store.list_with_delimiter(None)).await?.common_prefixes;
+        Ok(directories.iter().filter_map(|directory| Some(directory.filename()?.to_owned())).collect())
+    }
+
+    pub(super) async fn delete(&self, file: &str) -> Result<()> {
+        match self.with_retries(|| async { self.store.delete(&Path::from(file)).await }).await {
+            Err(Error::NotFound { .. }) => Ok(()),
+            deleted => deleted,
+        }
+    }
+
+    pub(super) async fn read_range(&self, file: &str, range: Range<u64>) -> Result<Bytes> {
+        self.with_retries(|| async { self.store.get_range(&Path::from(file), range.clone()).await }).await
     }
 
     pub(super) async fn read(&self, file: &str) -> Result<Option<Bytes>> {

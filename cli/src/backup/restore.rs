@@ -11,8 +11,8 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use futures::TryStreamExt;
-use futures::future::join_all;
-use quorate_client::{Client, Sibling};
+use futures::future::{join_all, try_join_all};
+use quorate_client::{Bucket, Client, Error, Expect, Sibling};
 use quorate_protocol::admission::users::{AccessChange, UserName};
 use quorate_protocol::api::validate::check_body;
 use quorate_protocol::limits::SIBLINGS_MAX;
@@ -29,8 +29,8 @@ use super::layers::{self, Entry, Reader, Sum};
 use super::{BackupError, scan};
 use crate::args::globals::{Globals, connect, operator};
 use crate::bulk::Record;
-use crate::bulk::put::Putter;
-use crate::error::CliError;
+use crate::bulk::put::{Putter, has_expired};
+use crate::error::{CliError, exit_of};
 use crate::membership::layout;
 use crate::membership::layout::newest;
 use crate::output::progress::Display;
@@ -40,12 +40,12 @@ use crate::output::progress::Display;
 const EPOCHS_PER_SECOND: u64 = 1 << 20;
 
 /// A batch ends with so many records, or bytes of values; so many are written at a time.
-const BATCH_RECORDS: usize = 256;
+pub(super) const BATCH_RECORDS: usize = 256;
 const BATCH_BYTES: usize = 4 << 20;
 const BATCHES_MAX: usize = 4;
 
 /// For how long a write that fails is tried again.
-const PATIENCE: Duration = Duration::from_secs(60);
+pub(super) const PATIENCE: Duration = Duration::from_secs(60);
 
 pub(super) async fn run(
     archive: &Archive,
@@ -63,26 +63,18 @@ pub(super) async fn run(
     for _ in 0..2 {
         layout = change(LayoutChange::RaiseEpoch(floor)).await?;
     }
-    // A smaller cluster keeps as many copies as it can.
-    let nodes = u8::try_from(layout.ring().members.len()).unwrap_or(u8::MAX);
-    let fitted =
-        |bucket: &BucketProperties| BucketProperties { replicas: bucket.replicas.min(nodes), ..bucket.clone() };
-    for bucket in &manifest.buckets {
-        let open = BucketProperties { blind_writes: true, siblings_max: SIBLINGS_MAX, ..fitted(bucket) };
-        let is_there = layout.buckets().contains_key(&bucket.id);
+    let open = |it| BucketProperties { blind_writes: true, siblings_max: SIBLINGS_MAX, ..fitted(it, &layout) };
+    let opened: Vec<BucketProperties> = manifest.buckets.iter().map(open).collect();
+    for open in opened.clone() {
+        let is_there = layout.buckets().contains_key(&open.id);
         change(if is_there { LayoutChange::SetBucket(open) } else { LayoutChange::CreateBucket(open) }).await?;
     }
     client.refresh().await;
-    let (written, left_out) = write(&client, Reader::new(archive, &manifest.layers), manifest, again).await?;
-    let (mut found, mut scanned) = (Sum::default(), scan::all(&client, &manifest.buckets, Level::Quorum));
-    while let Some(entry) = scanned.try_next().await? {
-        found.add(&lasting(entry));
-    }
-    if found != written {
-        return Err(BackupError::Differs.into());
-    }
+    let source = (Reader::new(archive, &manifest.layers), manifest.sum.keys);
+    let (written, left_out) = write(&client, source, Some, &opened, again).await?;
+    read_back(&client, &opened, b"", written).await?;
     for bucket in &manifest.buckets {
-        change(LayoutChange::SetBucket(fitted(bucket))).await?;
+        change(LayoutChange::SetBucket(fitted(bucket, &layout))).await?;
     }
     for access in access_changes(manifest) {
         change(LayoutChange::Access(access)).await?;
@@ -105,28 +97,53 @@ async fn check_cluster(client: &Client, layout: &Layout, manifest: &Manifest, ag
     Ok(())
 }
 
-/// Writes all records. Returns the sum of the values that do not expire, and the keys of collections that are too
-/// large.
-async fn write(
+/// A smaller cluster keeps as many copies as it can.
+pub(super) fn fitted(bucket: &BucketProperties, layout: &Layout) -> BucketProperties {
+    let nodes = u8::try_from(layout.ring().members.len()).unwrap_or(u8::MAX);
+    BucketProperties { replicas: bucket.replicas.min(nodes), ..bucket.clone() }
+}
+
+pub(super) fn level_of(bucket: &BucketProperties) -> Level {
+    if bucket.write_mode == WriteMode::LinOnly { Level::Linearizable } else { Level::Quorum }
+}
+
+/// Checks that the keys with a prefix have the sum that [`write()`] has returned.
+pub(super) async fn read_back(
     client: &Client,
-    mut reader: Reader,
-    manifest: &Manifest,
+    buckets: &[BucketProperties],
+    prefix: &[u8],
+    written: Sum,
+) -> Result<(), CliError> {
+    let (mut found, mut scanned) = (Sum::default(), scan::all(client, buckets, prefix, Level::Quorum));
+    while let Some(entry) = scanned.try_next().await? {
+        found.add(&lasting(entry));
+    }
+    if found == written { Ok(()) } else { Err(BackupError::Differs.into()) }
+}
+
+/// Writes the records that `pick` returns, which are `keys` many. Returns the sum of the values that do not expire, and
+/// the keys of collections that are too large.
+pub(super) async fn write(
+    client: &Client,
+    (mut reader, keys): (Reader, u64),
+    pick: impl Fn(Entry) -> Option<Entry>,
+    buckets: &[BucketProperties],
     again: bool,
 ) -> Result<(Sum, Vec<String>), CliError> {
     let putter = |bucket: &BucketProperties| {
-        let level = Some(if bucket.write_mode == WriteMode::LinOnly { Level::Linearizable } else { Level::Quorum });
+        let level = Some(level_of(bucket));
         let (client, name) = (client.clone(), Arc::from(bucket.name.as_str()));
         (bucket.id, Putter { client, bucket: name, level, give_up_after: PATIENCE, stop: CancellationToken::new() })
     };
-    let putters: BTreeMap<BucketId, Putter> = manifest.buckets.iter().map(putter).collect();
+    let putters: BTreeMap<BucketId, Putter> = buckets.iter().map(putter).collect();
     let (mut sum, mut batches, mut count, mut left_out) = (Sum::default(), JoinSet::new(), 0, Vec::new());
-    let (mut display, mut next) = (Display::new("keys restored", Some(manifest.sum.keys)), reader.next().await?);
+    let (mut display, mut next) = (Display::new("keys restored", Some(keys)), reader.find_map(&pick).await?);
     while let Some(bucket) = next.as_ref().map(|entry| entry.name.0) {
         let (mut records, mut bytes) = (Vec::new(), 0);
         while let Some(mut entry) =
             next.take_if(|it| it.name.0 == bucket && records.len() < BATCH_RECORDS && bytes < BATCH_BYTES)
         {
-            next = reader.next().await?;
+            next = reader.find_map(&pick).await?;
             // Both sides of a partition have filled it.
             if entry.values.extract_if(.., |value| check_body(value).is_err()).count() > 0 {
                 left_out.push(format!("{}/{}", putters[&bucket].bucket, entry.name.2.escape_ascii()));
@@ -140,19 +157,49 @@ async fn write(
         }
         count += records.len() as u64;
         let putter = putters[&bucket].clone();
+        let needs_context = buckets.iter().any(|it| it.id == bucket && !it.blind_writes);
         batches.spawn(async move {
             let records = if again { still_to_write(&putter, records).await } else { records };
-            putter.store_all(&records).await.into_iter().find_map(Result::err)
+            if needs_context {
+                let written = try_join_all(records.into_iter().map(|record| write_in_context(&putter, record))).await;
+                return written.err().map(|error| (exit_of(&error), error));
+            }
+            putter.store_all(&records).await.into_iter().find_map(Result::err).map(|it| (it.exit(), it.error))
         });
         while batches.len() >= if next.is_some() { BATCHES_MAX } else { 1 } {
-            if let Some(failed) = batches.join_next().await.expect("there is one").expect("writing does not panic") {
-                return Err(CliError::new(failed.exit(), failed.error));
+            if let Some((exit, error)) =
+                batches.join_next().await.expect("there is one").expect("writing does not panic")
+            {
+                return Err(CliError::new(exit, error));
             }
         }
         display.at(count, "");
     }
     display.end();
     Ok((sum, left_out))
+}
+
+/// Writes a record into a bucket that refuses blind writes.
+async fn write_in_context(putter: &Putter, record: Record) -> Result<(), Error> {
+    let level = putter.level.unwrap_or(Level::Quorum);
+    replace(&putter.client.bucket(&putter.bucket).level(level).deadline(PATIENCE), level, &record.key, record.values)
+        .await
+}
+
+/// Reads a key, and replaces what it has found. The values get the same context, and so become siblings. Reading back
+/// finds a compare-and-set that has failed.
+pub(super) async fn replace(bucket: &Bucket, level: Level, key: &[u8], values: Vec<Body>) -> Result<(), Error> {
+    let (read, now) = (bucket.get(key).await?, bucket.now());
+    for value in values {
+        match level {
+            _ if has_expired(&value, now) => {}
+            Level::Linearizable => {
+                _ = bucket.cas(key).expect(read.token().map_or(Expect::Absent, Expect::from)).write(value).await?
+            }
+            _ => _ = bucket.write(key, value).context(read.context()).await?,
+        }
+    }
+    Ok(())
 }
 
 /// Leaves out the records that an earlier restore has written, and deletes what it has left of the others: a put that

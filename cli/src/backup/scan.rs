@@ -27,10 +27,12 @@ const PAUSE: Duration = Duration::from_millis(200);
 pub(super) fn all(
     client: &Client,
     buckets: &[BucketProperties],
+    prefix: &[u8],
     level: Level,
 ) -> impl Stream<Item = Result<Entry, CliError>> + Unpin + use<> {
     let partitions = client.ring().partitions();
-    let mut scans: Vec<_> = buckets.iter().map(|it| (it.id, client.bucket(it.name.as_str()).scan())).collect();
+    let mut scans: Vec<_> =
+        buckets.iter().map(|it| (it.id, client.bucket(it.name.as_str()).scan().prefix(prefix))).collect();
     scans.sort_by_key(|(bucket, _)| *bucket);
     let of_bucket = move |(bucket, scan): (BucketId, Scan<Read>)| {
         let scan = scan.level(level).finishing();

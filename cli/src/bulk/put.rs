@@ -141,7 +141,7 @@ impl Putter {
 }
 
 /// Whether it is too late to put a value.
-fn has_expired(body: &Body, now: SystemTime) -> bool {
+pub(crate) fn has_expired(body: &Body, now: SystemTime) -> bool {
     moment(body).is_some_and(|at| at <= now)
 }
 

@@ -1,0 +1,92 @@
+//! A cluster snapshot, read through the node that coordinates it.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::num::NonZeroU64;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_client::{Client, Error};
+use quorate_protocol::api::snapshot::{KeyPage, Query, Selection, SnapshotId, SnapshotReply, SnapshotRequest, Sums};
+use quorate_protocol::membership::layout::Layout;
+use quorate_protocol::replica::key::StoredPart;
+use quorate_protocol::{Body, BucketId, Level};
+use quorate_ring::NodeId;
+use tokio::time::{Instant, sleep_until, timeout};
+
+/// How long to wait for the release of a snapshot. The nodes release it anyway when its lease ends.
+const END_WITHIN: Duration = Duration::from_secs(2);
+
+const OTHER_REPLY: &str = "the client checks the kind of a reply";
+
+pub(super) struct Snapshot {
+    client: Client,
+    node: NodeId,
+    id: SnapshotId,
+    pub(super) layout: Arc<Layout>,
+    /// The number under which nodes store the keys of each bucket.
+    stored_as: BTreeMap<BucketId, BucketId>,
+    pub(super) directories: Vec<u64>,
+    bytes_per_second: Option<NonZeroU64>,
+    /// When the rate allows the next page.
+    next_page: Cell<Instant>,
+}
+
+impl Snapshot {
+    pub(super) async fn begin(
+        client: &Client,
+        node: NodeId,
+        (level, hold_micros): (Level, u64),
+        bytes_per_second: Option<NonZeroU64>,
+    ) -> Result<Self, Error> {
+        let (client, id) = (client.clone(), SnapshotId(rand::random()));
+        let reply = client.cluster_snapshot(node, id, SnapshotRequest::Begin { level, hold_micros }).await?;
+        let SnapshotReply::Begun { layout, directories } = reply else { unreachable!("{OTHER_REPLY}") };
+        let stored_as = layout.buckets().keys().copied().zip(layout.groups_by_bucket().map(|(id, _)| id)).collect();
+        Ok(Self {
+            client,
+            node,
+            id,
+            layout,
+            stored_as,
+            directories,
+            bytes_per_second,
+            next_page: Instant::now().into(),
+        })
+    }
+
+    pub(super) async fn sums(&self, part: StoredPart, known: Option<u64>) -> Result<Sums, Error> {
+        let Some(part) = self.stored(part) else { return Ok(Sums::Unknown) };
+        let reply = self.call(SnapshotRequest::Read(part, Query::Sums(known))).await?;
+        if let SnapshotReply::Sums(sums) = reply { Ok(sums) } else { unreachable!("{OTHER_REPLY}") }
+    }
+
+    pub(super) async fn page(&self, part: StoredPart, selection: Selection) -> Result<KeyPage<Vec<Body>>, Error> {
+        let Some(part) = self.stored(part) else { return Ok(KeyPage::default()) };
+        let (asked, reply) = (Instant::now(), self.call(SnapshotRequest::Read(part, Query::Page(selection))).await?);
+        if let Some(rate) = self.bytes_per_second {
+            let takes = Duration::from_micros(reply.bytes() as u64 * 1_000_000 / rate);
+            self.next_page.set(self.next_page.get().max(asked) + takes);
+            sleep_until(self.next_page.get()).await;
+        }
+        if let SnapshotReply::Page(page) = reply { Ok(page) } else { unreachable!("{OTHER_REPLY}") }
+    }
+
+    /// Each bucket in each partition.
+    pub(super) fn parts(&self) -> impl Iterator<Item = StoredPart> {
+        self.stored_as.keys().flat_map(|bucket| self.layout.partitions().iter().map(|partition| (*bucket, partition)))
+    }
+
+    /// None if the bucket is gone.
+    fn stored(&self, (bucket, partition): StoredPart) -> Option<StoredPart> {
+        Some((*self.stored_as.get(&bucket)?, partition))
+    }
+
+    pub(super) async fn end(self) {
+        let _lease_ends = timeout(END_WITHIN, self.call(SnapshotRequest::End)).await;
+    }
+
+    async fn call(&self, request: SnapshotRequest) -> Result<SnapshotReply, Error> {
+        self.client.cluster_snapshot(self.node, self.id, request).await
+    }
+}
