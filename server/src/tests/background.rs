@@ -33,7 +33,7 @@ async fn a_write_waits_for_silent_replicas_behind_its_answer() {
 #[tokio::test]
 async fn a_write_that_finds_no_room_behind_its_answer_keeps_its_hints_at_once() {
     let n1 = among_the_silent().await;
-    let quarter = n1.server.node.settings.request_memory / 4;
+    let quarter = crate::sizes::Sizes::of(&n1.server.config).requests / 4;
     let _taken = n1.server.node.memory.background.take(quarter).expect("nothing goes on yet");
     write(&n1.server.node, put("k", "v", Level::One)).await.expect("n1 has it");
     assert_eq!((n1.server.node.env.background.len(), hints(&n1)), (0, (1, 1)));
