@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_anti_entropy::tombstones::PartId;
 use quorate_anti_entropy::{Leaves, Listed, Part};
 use quorate_protocol::admission::quota::Usage;
 use quorate_protocol::api::failure::Failure;
@@ -12,7 +13,7 @@ use quorate_protocol::api::range::Range;
 use quorate_protocol::bounded::at_most;
 use quorate_protocol::membership::incarnation::IncarnationId;
 use quorate_protocol::membership::layout::{BUCKETS_MAX, Group, Layout};
-use quorate_protocol::paxos::{Change, Past};
+use quorate_protocol::paxos::{Accepted, Change, Past};
 use quorate_protocol::replica::key::StoredPart;
 use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest, Retired};
 use quorate_protocol::transaction::votes::KeyName;
@@ -77,6 +78,10 @@ pub enum TaskRequest {
     DiskLatency(u64),
     /// Resolve the transactions that depend on the votes of this keyspace: it is closing.
     Release(BucketId),
+    /// Which parts of your purge summary have changed since this mark, above this part?
+    PurgedPage(Option<PurgedMark>, Option<PartId>),
+    /// Which records of a part do you hold, above this key?
+    Copy(StoredPart, Option<Bytes>),
 }
 
 impl TaskRequest {
@@ -96,7 +101,7 @@ impl TaskRequest {
             | Self::Usage(_)
             | Self::Propose(_)
             | Self::Finished(_) => ProtocolVersion::V18,
-            Self::Release(_) => ProtocolVersion::V19,
+            Self::Release(_) | Self::PurgedPage(..) | Self::Copy(..) => ProtocolVersion::V19,
             Self::Store(layout) => layout.version(),
             Self::MarkDirectory(_) | Self::Stopping(_) | Self::Reached | Self::Prints(..) | Self::DiskLatency(_) => {
                 ProtocolVersion::V19
@@ -147,6 +152,10 @@ pub enum TaskResponse {
     Reached(#[serde(deserialize_with = "at_most::<_, _, NODES_MAX>")] Vec<NodeId>),
     /// The keys, in the order of the index. None while the part has no index.
     Prints(Option<Page<Listed>>),
+    /// The parts, in their order.
+    PurgedPage(PurgedPage),
+    /// The records.
+    Copy(Page<Copied>),
 }
 
 impl TaskResponse {
@@ -171,8 +180,11 @@ impl TaskResponse {
             Self::Prints(page) => {
                 page.iter().flat_map(|page| &page.entries).map(|it| size_of_val(it) + it.key.len()).sum()
             }
+            Self::Copy(page) => page.entries.iter().map(Copied::bytes).sum(),
             Self::Sums(sums) => size_of_val(sums.as_slice()),
-            Self::Purged(purged) => purged.parts.iter().map(|(.., epochs)| epochs.len()).sum(),
+            Self::Purged(purged) | Self::PurgedPage(PurgedPage { keys: purged, .. }) => {
+                purged.parts.iter().map(|(.., epochs)| epochs.len()).sum()
+            }
             Self::Versions(rest, _, page) => {
                 rest.bytes() + page.iter().filter_map(|(_, version)| version.value().map(Bytes::len)).sum::<usize>()
             }
@@ -239,6 +251,26 @@ pub struct KeysRequest {
     pub with_versions: bool,
 }
 
+/// What a new replica may copy of a record. Both are missing if it is too large for a page.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Copied {
+    /// The key.
+    pub key: Bytes,
+    /// Its Paxos state, if that is known to be chosen.
+    pub chosen: Option<Arc<Accepted>>,
+    /// Its eventual versions, unless that state has the same.
+    pub versions: Option<Siblings>,
+}
+
+impl Copied {
+    /// Roughly how many bytes it takes on the wire.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        let chosen = self.chosen.as_ref().map_or(0, |chosen| chosen.state.bytes());
+        self.key.len() + chosen + self.versions.as_ref().map_or(0, Siblings::bytes)
+    }
+}
+
 /// What a node has pulled from a peer during rebalancing.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Taken {
@@ -257,6 +289,26 @@ pub struct PurgedKeys {
     pub past: Past,
     /// Their key epochs, in parts: the node, its boot, the part's number, and the encoded epochs.
     pub parts: Vec<(NodeId, BootId, u64, Bytes)>,
+}
+
+/// A moment in the history of a node's purge summary.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PurgedMark {
+    /// The node's process.
+    pub incarnation: IncarnationId,
+    /// How often that has changed the summary.
+    pub changes: u64,
+}
+
+/// Some parts of a purge summary.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PurgedPage {
+    /// The parts.
+    pub keys: PurgedKeys,
+    /// Whether more follow.
+    pub more: bool,
+    /// When they were read.
+    pub mark: PurgedMark,
 }
 
 /// Why a peer gave no answer.

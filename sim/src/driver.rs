@@ -309,6 +309,7 @@ impl Node {
             incarnation: self.identity().run,
             peers,
             purged,
+            copies: self.disk.durable().copies.clone(),
             trees: self.disk.durable().trees(),
         };
         let boot = Boot {
@@ -337,7 +338,7 @@ impl Node {
         for peer in self.node().peers.all() {
             self.spawn(async move |node| hints::deliver(node, &peer).await);
         }
-        if options.node.has_index {
+        if options.node.has_journal {
             self.spawn(async |node| storage::keep_checkpointing(node, JOURNAL_MIN).await);
         }
         if options.node.read_micros_max > 0 {

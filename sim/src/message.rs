@@ -280,6 +280,7 @@ impl Payload {
                 TaskRequest::Ping | TaskRequest::Purged | TaskRequest::Taken(_) | TaskRequest::Store(_),
             )
             | Self::Response(_, TaskResponse::Done | TaskResponse::Sums(_) | TaskResponse::Purged(_)) => true,
+            Self::Question(_, TaskRequest::PurgedPage(..)) | Self::Response(_, TaskResponse::PurgedPage(_)) => true,
             Self::Question(_, TaskRequest::Sums(parts)) => !matches!(parts.first(), Some(Part::Bucket(_))),
             _ => false,
         }
@@ -370,8 +371,9 @@ fn show_question(question: &TaskRequest) -> String {
         TaskRequest::Sums(_) => "compares".to_owned(),
         TaskRequest::Keys(..) => "keys?".to_owned(),
         TaskRequest::Versions(..) => "versions?".to_owned(),
+        TaskRequest::Copy(part, _) => format!("copy of {}?", Key::in_part(*part)),
         TaskRequest::Usage(_) => "usage?".to_owned(),
-        TaskRequest::Purged => "purged keys?".to_owned(),
+        TaskRequest::Purged | TaskRequest::PurgedPage(..) => "purged keys?".to_owned(),
         TaskRequest::Retire(_, keys) => {
             list(keys, |(key, deleted)| format!("{} is deleted {deleted}?", Key::named(key)))
         }
@@ -385,7 +387,7 @@ fn show_question(question: &TaskRequest) -> String {
         TaskRequest::Store(layout) => format!("store {}", layout.epoch()),
         TaskRequest::MarkDirectory(version) => format!("mark your directory with version {version}"),
         TaskRequest::Stopping(_) => "is stopping".to_owned(),
-        TaskRequest::Prints(..) => "which keys does your index have?".to_owned(),
+        TaskRequest::Prints(..) => "keys?".to_owned(),
         TaskRequest::DiskLatency(micros) => format!("my disk takes {micros} us"),
         TaskRequest::Reached => "whom do you reach?".to_owned(),
     }
@@ -406,13 +408,14 @@ fn show_answer(answer: &TaskResponse) -> String {
             Err(failure) => format!("failed: {}, {}", failure.reason, failure.outcome),
         },
         TaskResponse::Prints(None) => "has no index".to_owned(),
-        TaskResponse::Prints(Some(page)) => format!("has {} keys in its index", page.entries.len()),
+        TaskResponse::Prints(Some(_)) => "keys".to_owned(),
         TaskResponse::Reached(members) => format!("reaches {}", list(members, NodeId::to_string)),
+        TaskResponse::Copy(page) => format!("copy with {} records", page.entries.len()),
         TaskResponse::Usage(_) => "usage".to_owned(),
         TaskResponse::Sums(_) => "sums".to_owned(),
         TaskResponse::Keys(_) => "keys".to_owned(),
         TaskResponse::Versions(..) => "versions".to_owned(),
-        TaskResponse::Purged(_) => "purged keys".to_owned(),
+        TaskResponse::Purged(_) | TaskResponse::PurgedPage(_) => "purged keys".to_owned(),
         TaskResponse::Retire(answers) => list(answers, |retired| format!("deleted: {retired:?}")),
     }
 }

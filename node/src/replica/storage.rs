@@ -7,14 +7,16 @@
 #![expect(clippy::missing_errors_doc, reason = "each error is the disk's, and after it nothing was done")]
 
 mod incarnations;
+mod prefixes;
+mod purged;
 mod trees;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Mutex, MutexGuard, RwLock};
 
-use quorate_anti_entropy::tombstones::{PartId, Purged};
+use quorate_anti_entropy::tombstones::Purged;
 use quorate_anti_entropy::{Difference, MerkleTrees};
 use quorate_protocol::membership::incarnation::{IncarnationId, Sighting};
 use quorate_protocol::paxos::Ballot;
@@ -25,11 +27,13 @@ use quorate_ring::NodeId;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 pub use self::incarnations::PeerIncarnations;
+use self::prefixes::Prefixes;
+pub(crate) use self::prefixes::count_prefix;
 use self::trees::Trees;
 pub use self::trees::{Count, checkpoint, keep_checkpointing};
 use super::metadata::{Metadata, NodeRecord, Reserved};
 use super::records::{Keeping, RecordStore, Records, Rest};
-use crate::env::{Disk, Tables, Write};
+use crate::env::{CopyCursor, Disk, Tables, Write};
 use crate::replica::watchers::Watchers;
 use crate::replica::write_queue::WriteSeq;
 use crate::task::lock;
@@ -46,6 +50,8 @@ pub struct Loaded {
     pub peers: BTreeMap<NodeId, Sighting>,
     /// The summary of purged tombstones.
     pub purged: Purged,
+    /// The last bulk copy of each part.
+    pub copies: BTreeMap<StoredPart, CopyCursor>,
     /// The trees that the Merkle journal gives, and the number of changes in it.
     pub trees: (MerkleTrees, u64),
 }
@@ -61,7 +67,10 @@ pub struct Storage {
     wiping: Mutex<BTreeMap<StoredPart, WriteSeq>>,
     is_wiping: AtomicBool,
     purged: RwLock<Purged>,
+    purged_changes: Mutex<purged::Changes>,
     metadata: Mutex<Metadata>,
+    pub(crate) copies: Mutex<BTreeMap<StoredPart, CopyCursor>>,
+    pub(crate) prefixes: Prefixes,
     /// The accepted incarnations of peers.
     pub peers: PeerIncarnations,
     /// Clients that wait for keys to change.
@@ -85,8 +94,11 @@ impl Storage {
             trees: Trees::new(loaded.trees).into(),
             wiping: Mutex::default(),
             is_wiping: AtomicBool::new(false),
+            purged_changes: purged::Changes::new(loaded.incarnation, &loaded.purged).into(),
             purged: loaded.purged.into(),
             metadata: loaded.metadata.into(),
+            copies: loaded.copies.into(),
+            prefixes: Prefixes::default(),
             peers: PeerIncarnations::new(loaded.peers),
             watchers: Watchers::new(loaded.incarnation, options),
             absent: KeyRecord::default(),
@@ -147,6 +159,7 @@ impl Storage {
         for &(bucket, partition) in parts {
             stripes.iter_mut().for_each(|records| records.forget(bucket, partition));
             lock(&self.trees).empty((bucket, partition));
+            self.prefixes.wipe((bucket, partition));
         }
         Ok(seq)
     }
@@ -160,23 +173,6 @@ impl Storage {
 
     fn is_wiping(&self, part: StoredPart) -> bool {
         self.is_wiping.load(Ordering::Acquire) && lock(&self.wiping).contains_key(&part)
-    }
-
-    /// The summary of purged tombstones.
-    pub fn purged(&self) -> RwLockReadGuard<'_, Purged> {
-        self.purged.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Changes that summary, and writes the parts that `change` returns.
-    pub fn change_purged<D: Tables>(
-        &self,
-        disk: &mut D,
-        change: impl FnOnce(&mut Purged) -> BTreeSet<PartId>,
-    ) -> Result<(), D::Error> {
-        disk.admit()?;
-        let mut purged = self.purged.write().unwrap_or_else(PoisonError::into_inner);
-        let parts = change(&mut purged);
-        disk.write(Write::Purged(&purged, &parts)).map(drop)
     }
 
     /// Notes that a node record is durable. This process may now use the numbers that it reserves.
@@ -251,6 +247,7 @@ impl<D: Tables> RecordStore for Access<'_, D> {
         let written = self.disk.write_record(key, record, difference)?;
         if let Some(difference) = difference {
             lock(&self.storage.trees).change(key.part(), difference);
+            self.storage.prefixes.change(key, difference.usage);
         }
         Ok(written)
     }
