@@ -126,7 +126,14 @@ pub(crate) async fn change(
     loop {
         let (node, layout) = newest(client).await?;
         let request = LayoutRequest::new(wanted(&layout)?, layout.epoch(), key);
-        let refusal = match client.change_layout(node, request).await? {
+        // A clear takes several steps, and may outlast one call. Asking again does no harm.
+        let is_clear = matches!(request.change, LayoutChange::Clear(_));
+        let answer = client.change_layout(node, request).await;
+        if is_clear && answer.is_err() && Instant::now() < until {
+            sleep(POLL_EVERY).await;
+            continue;
+        }
+        let refusal = match answer? {
             Ok(layout) => return Ok(layout),
             Err(refusal) => refusal,
         };

@@ -16,6 +16,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use futures::future::try_join_all;
 use futures::stream::{self, FuturesUnordered, StreamExt};
 use quorate_protocol::BucketId;
 use quorate_protocol::api::message::NotChanged;
@@ -92,10 +93,10 @@ pub(crate) async fn release(node: &Node<impl Env>, keyspace: BucketId) -> Result
     }
     // The search after a start may not have ended yet.
     node.disk.sync().await?;
-    for part in layout.parts() {
-        if part.0 != keyspace && node.partition(part).is_some_and(|partition| partition.role.is_listed()) {
-            paxos::find(node, part).await?;
-        }
+    let mut parts = layout.parts();
+    parts.retain(|part| part.0 != keyspace && node.partition(*part).is_some_and(|it| it.role.is_listed()));
+    for some in parts.chunks(AT_ONCE_MAX) {
+        try_join_all(some.iter().map(|part| paxos::find(node, *part))).await?;
     }
     let unfinished = node.undecided().all().ok_or(Refusal::Overloaded)?;
     let mut open = BTreeMap::new();

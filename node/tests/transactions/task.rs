@@ -164,7 +164,7 @@ async fn run(scenario: &Scenario, place: usize, registers: &Replay<'_>) {
             alone(transaction.keys[part].key[0], Some(transaction.id), Change::Vote(transaction, parts[part].clone()))
                 .await;
         }
-        Job::Settle(which) => commit::settle(registers, &of(which).transaction).await,
+        Job::Settle(which) => _ = commit::settle(registers, &of(which).transaction).await,
         Job::Ask(which) => tell(match commit::outcome(registers, id(which), &of(which).transaction.keys).await {
             Ok(OutcomeReply::Applied { .. }) => Told::Outcome(true),
             Ok(OutcomeReply::NotApplied(_)) => Told::Outcome(false),
