@@ -38,6 +38,8 @@ pub struct Placement {
     announced: AtomicU64,
     /// The ring epoch of the last layout that was stored.
     stored: FairMutex<RingEpoch>,
+    /// The newest layout that the node has heard of. A full disk may keep it from being applied.
+    heard: ArcSwap<Layout>,
 }
 
 /// A layout, and what follows from it.
@@ -121,6 +123,7 @@ impl Placement {
             me: settings.id,
             promise_floor,
             announced: layout.epoch().0.into(),
+            heard: ArcSwap::new(Arc::clone(&layout)),
             map: ArcSwap::from_pointee(Map::new(layout, ring, overrides.as_deref())),
             overrides,
             stored: FairMutex::default(),
@@ -155,6 +158,16 @@ impl Placement {
     pub fn layout_after(&self, known: RingEpoch) -> Option<Arc<Layout>> {
         let map = self.map();
         (known < map.layout.epoch()).then(|| Arc::clone(&map.layout))
+    }
+
+    /// Notes an agreed layout, before it is stored.
+    pub(crate) fn hear(&self, layout: &Arc<Layout>) {
+        self.heard.rcu(|known| Arc::clone(if known.epoch() < layout.epoch() { layout } else { known }));
+    }
+
+    /// The newest layout that the node has heard of, applied or not.
+    pub(crate) fn heard(&self) -> Arc<Layout> {
+        self.heard.load_full()
     }
 
     /// Keeps other tasks from storing or applying a layout. The guard has the ring epoch that was stored last.

@@ -259,6 +259,7 @@ pub async fn learn(node: &Node<impl Env>, layout: &Arc<Layout>) -> Result<(), Le
     if layout.epoch() <= node.epoch() || layout.origin() != node.layout().origin() {
         return Ok(());
     }
+    node.placement.hear(layout);
     Box::pin(apply(node, Arc::clone(layout))).await
 }
 

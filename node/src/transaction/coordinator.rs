@@ -221,7 +221,7 @@ impl<E: Env> Registers for Cluster<'_, E> {
 
     fn arbiter<'a>(&self, keys: &'a [KeyName]) -> Option<Arbiter<'a>> {
         // Replies carry layouts. If a replica voted after it had released a keyspace, this node knows why.
-        let layout = self.node.layout();
+        let layout = self.node.placement.heard();
         let may_commit = !keys.iter().any(|key| layout.is_retired(key.bucket));
         let goes =
             |key: &KeyName| if may_commit { layout.is_closing(key.bucket) } else { layout.is_retired(key.bucket) };
