@@ -65,6 +65,7 @@ class Cluster:
     def stop(self, node: int, how: signal.Signals = signal.SIGTERM) -> None:
         with self.nodes.pop(node) as process:
             process.send_signal(how)
+            process.wait()
 
     def start_again(self, node: int, **variables: str) -> None:
         """Starts a stopped node with more environment variables, and waits until it is ready."""
@@ -115,6 +116,13 @@ class Cluster:
 
     def cpu_seconds(self) -> float:
         return self.stat(14, 15) / os.sysconf("SC_CLK_TCK")
+
+    def until_idle(self) -> None:
+        """Waits until compactions have ended."""
+        before = -1.0
+        while self.cpu_seconds() - before > 0.1:
+            before = self.cpu_seconds()
+            time.sleep(1)
 
     def resident_bytes(self) -> int:
         return self.stat(24) * os.sysconf("SC_PAGE_SIZE")

@@ -94,10 +94,10 @@ impl Network for TokioEnv {
         Links::start(&server);
     }
 
-    fn send(&self, Outgoing { to, call, deadline, from, is_awaited }: Outgoing) {
+    fn send(&self, Outgoing { to, call, deadline, from, is_awaited, is_cold }: Outgoing) {
         let reply = ReplyTo::new(to, is_awaited.then(|| (self.server(), from)));
         match self.links.peer(to) {
-            Some(link) => link.send(Queued { call, deadline, reply }),
+            Some(link) => link.send(Queued { call, deadline, reply, is_cold }),
             None => reply.down(),
         }
     }

@@ -243,6 +243,7 @@ fn size(node: &Node<impl Env>, key: &StorageKey) -> Option<usize> {
 
 /// The same for any other key. A slow disk is not waited for: the key then counts as small.
 async fn size_on_disk(node: &Node<impl Env>, key: &StorageKey) -> usize {
+    node.loads.note_cold(key);
     let slow = node.layout().of_part(key.part()).and_then(|placed| disk_latency::slow(node, placed.homes.as_slice()));
     let until = node.now().after(node.settings.timing.hedge_after);
     let is_loaded = slow != Some(node.me()) && wait(node, disk_latency::timed(node, node.disk.fetch(key)), until).await;

@@ -210,7 +210,8 @@ impl<'a, E: Env> Effects<'a, E> {
         let (deadline, is_awaited) = (self.deadline(task), !is_notice(&request));
         let call =
             ReplicaCall { bucket: task.key.stored().bucket(), key: task.key.name().clone(), micros_left: 0, request };
-        self.outgoing.push(Outgoing { to, call, deadline, from: task.id, is_awaited });
+        let is_cold = self.node.loads.was_cold(task.key.stored());
+        self.outgoing.push(Outgoing { to, call, deadline, from: task.id, is_awaited, is_cold });
     }
 
     fn set_timer(&mut self, task: &mut Task<E::Trace>, timer: Timer, at: Tick) {

@@ -98,4 +98,6 @@ pub struct Outgoing {
     pub from: OperationId,
     /// Whether that operation waits for the reply.
     pub is_awaited: bool,
+    /// Its record is probably not in memory. Other requests should not share its message, and so its wait.
+    pub is_cold: bool,
 }

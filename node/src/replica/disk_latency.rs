@@ -96,6 +96,7 @@ pub async fn run(node: &Node<impl Env>) {
         node.env.sleep_until(until).await;
         let micros = lock(&node.disk_latency.reads).latency(until).max(if syncs { 0 } else { STALL });
         let differs = micros > 2 * sent || 2 * micros < sent || until.since(sent_at) > VALID_FOR / 2;
+        node.loads.forget_cold();
         hear(node, node.me(), micros);
         if differs && micros.max(sent) * SLOW_FACTOR >= SLOW_MIN {
             (sent, sent_at) = (micros, until);

@@ -8,12 +8,13 @@
 //! - *Upon a record that has left the cache again*: read it under the lock, so that every request makes progress.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use futures::channel::oneshot;
 use futures::{StreamExt, stream};
 use quorate_protocol::replica::key::StorageKey;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::disk_latency;
 use crate::env::Disk;
@@ -23,15 +24,40 @@ use crate::{Env, Node};
 /// Records that a background task reads at a time.
 const AT_ONCE_MAX: usize = 16;
 
+/// Entries of [`Loads::recent`].
+const RECENT: usize = 1_024;
+
 /// The requests that wait for a record.
 #[derive(Debug, Default)]
 pub(crate) struct Loads {
     /// For each key, the end of its last request.
     last: Mutex<BTreeMap<StorageKey, oneshot::Receiver<()>>>,
     count: AtomicUsize,
+    /// The hashes of some keys that requests have lately waited for. It is made upon the first.
+    recent: OnceLock<Box<[AtomicU64]>>,
 }
 
 impl Loads {
+    /// Notes that a request has not found a key in memory.
+    pub(crate) fn note_cold(&self, key: &StorageKey) {
+        let (recent, hash) =
+            (self.recent.get_or_init(|| (0..RECENT).map(|_| 0.into()).collect()), xxh3_64(key.as_bytes()));
+        recent[hash as usize % RECENT].store(hash, Ordering::Relaxed);
+    }
+
+    /// Forgets those keys: by now they are in the caches, or not in use.
+    pub(super) fn forget_cold(&self) {
+        self.recent.get().into_iter().flatten().for_each(|hash| hash.store(0, Ordering::Relaxed));
+    }
+
+    /// Whether a key was cold a short while ago. The other replicas then probably have to read their disks too.
+    pub(crate) fn was_cold(&self, key: &StorageKey) -> bool {
+        self.recent.get().is_some_and(|recent| {
+            let hash = xxh3_64(key.as_bytes());
+            recent[hash as usize % RECENT].load(Ordering::Relaxed) == hash
+        })
+    }
+
     pub(crate) fn count(&self) -> usize {
         self.count.load(Ordering::Relaxed)
     }
@@ -53,6 +79,7 @@ impl Load {
         if (loads.count() == 0 || !lock(&loads.last).contains_key(key)) && is_in_memory(node, key) {
             return None;
         }
+        loads.note_cold(key);
         let (end, ended) = oneshot::channel();
         loads.count.fetch_add(1, Ordering::Relaxed);
         let before = lock(&loads.last).insert(key.clone(), ended);

@@ -57,6 +57,7 @@ pub(crate) struct Queued {
     pub(crate) call: ReplicaCall,
     pub(crate) deadline: Tick,
     pub(crate) reply: ReplyTo,
+    pub(crate) is_cold: bool,
 }
 
 /// A connection to one incarnation of a peer. The remote clock bound ends with it.

@@ -32,7 +32,7 @@ use crate::store::membership::metadata::NodeRecord;
 pub(super) const RANGE_READS_MAX: usize = 16;
 
 /// Records that are read from the disk at a time, each on a thread. Further ones wait.
-pub(super) const POINT_READS_MAX: usize = 128;
+pub(super) const POINT_READS_MAX: usize = 64;
 
 /// A store that threads share.
 #[derive(Clone)]

@@ -80,7 +80,7 @@ const MEMTABLE_BLOOM: f64 = 0.02;
 
 /// Bytes of a table block before compression. A few dozen small records: little index, and lz4 finds something to
 /// compress.
-const BLOCK_BYTES: usize = 16 << 10;
+const BLOCK_BYTES: usize = 8 << 10;
 /// A false positive in about a hundred lookups of absent keys.
 const BLOOM_BITS_PER_KEY: f64 = 10.0;
 /// Entries per slot of a block's hash index; it spares point reads most of the search within the block.

@@ -73,7 +73,7 @@ impl Network for Handle {
         self.with(|node, env| node.change_vouching(env, |_| ()));
     }
 
-    fn send(&self, Outgoing { to, call, deadline, from, is_awaited }: Outgoing) {
+    fn send(&self, Outgoing { to, call, deadline, from, is_awaited, .. }: Outgoing) {
         let (key, request) = (Key::named(&call.key).within(call.bucket), call.request);
         // A deadline travels as the time that is left, so a delayed message is served however late.
         let is_paxos = matches!(request, ReplicaRequest::Paxos { .. });

@@ -41,11 +41,11 @@ use crate::{Env, Node, replica};
 /// Parts that a node copies at a time, each with one page under way.
 const PARTS_AT_ONCE: usize = 8;
 /// The writes of clients share their commits with a page, so a larger one would be felt as latency.
-const PAGE: PageLimit = PageLimit { count: 256, bytes: 256 << 10 };
+const PAGE: PageLimit = PageLimit { count: 128, bytes: 96 << 10 };
 /// A larger record is left to the sync.
 const RECORD_BYTES_MAX: usize = 3 * VALUE_BYTES_MAX;
 /// Records that a node stores before it yields to other tasks.
-const YIELD_EVERY: usize = 16;
+const YIELD_EVERY: usize = 8;
 
 /// What the copies of one node share.
 #[derive(Debug, Default)]

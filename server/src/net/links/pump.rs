@@ -227,13 +227,14 @@ struct Batch {
     bytes: usize,
 }
 
-/// Splits what waits into messages of requests whose answers wait for the disk and messages of others, none above
+/// Splits what waits into messages of requests that wait for nothing, for a disk read and for a sync, none above
 /// [`MESSAGE_BYTES_MAX`] unless it holds one request.
 fn batches(waiting: &mut Vec<Queued>, now: Tick) -> Vec<Batch> {
-    let (mut batches, mut quick_and_slow) = (Vec::new(), [Batch::default(), Batch::default()]);
+    let (mut batches, mut quick_and_slow) = (Vec::new(), <[Batch; 3]>::default());
     let count = waiting.len();
-    for (index, Queued { mut call, deadline, reply }) in waiting.drain(..).enumerate() {
-        let (batch, more) = (&mut quick_and_slow[usize::from(call.request.is_slow())], call.bytes());
+    for (index, Queued { mut call, deadline, reply, is_cold }) in waiting.drain(..).enumerate() {
+        let (batch, more) =
+            (&mut quick_and_slow[if call.request.is_slow() { 2 } else { usize::from(is_cold) }], call.bytes());
         if !batch.calls.is_empty() && (batch.bytes + more > MESSAGE_BYTES_MAX || batch.calls.len() == CALLS_MAX) {
             batches.push(std::mem::take(batch));
         }
@@ -303,7 +304,7 @@ mod tests {
         let request =
             ReplicaRequest::Replicate { strict: None, delta: Siblings::delta(Context::empty(), dot, version) };
         let call = ReplicaCall { bucket: BucketId(0), key: "k".into(), micros_left: 0, request };
-        Queued { call, deadline: server.node.now().after(60_000_000), reply: ReplyTo::new(N2, None) }
+        Queued { call, deadline: server.node.now().after(60_000_000), reply: ReplyTo::new(N2, None), is_cold: false }
     }
 
     /// A read once overtook the news that the write before it was chosen.
