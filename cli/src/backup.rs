@@ -179,7 +179,7 @@ pub(crate) async fn run(command: &BackupCommand, globals: &Globals) -> Result<Ex
             let (archive, manifest) = which.open().await?;
             if let Some(bucket) = &extract.bucket {
                 extract::run((&archive, &manifest), (bucket, extract), (*again, secret.key()?), globals).await?;
-                (vec![manifest], "restored in part, and read back")
+                (vec![manifest], "the source of the chosen keys: all are restored, and read back")
             } else {
                 restore::run(&archive, &manifest, (*again, secret.key()?), globals).await?;
                 (vec![manifest], "restored, and read back")
@@ -187,6 +187,12 @@ pub(crate) async fn run(command: &BackupCommand, globals: &Globals) -> Result<Ex
         }
         What::Prune { place, rule, dry_run } => {
             let gone = prune::run(&Archive::open(place, false)?, rule, *dry_run).await?;
+            if gone.is_empty() {
+                output::note(format_args!(
+                    "nothing to delete: the rule keeps each backup, or a kept one needs it. One made with \
+                     `quorate backup create --full` needs no earlier one"
+                ));
+            }
             (gone, if *dry_run { "not kept, and would be deleted" } else { "deleted" })
         }
     };

@@ -90,6 +90,7 @@ def test_a_node_alone_gets_company_before_it_leaves(tmp_path):
         shop.edit(2, "replicas = 1", "")
         shop.does_not_start(2, "lists no other node to ask", "--auto")
         shop.does_not_start(2, "no member answers at", "--init", "--join", shop.address(9))
+        assert "during the hello" not in shop.log(2)
         shop.start(2, "--auto", "--join", shop.address(1))
         shop.until_ready()
         shop.do("node remove n1 --yes")

@@ -39,6 +39,14 @@ pub enum JoinError {
         /// The cause.
         source: HelloError,
     },
+    /// No connection to the address was made.
+    #[error("no member answers at {address}")]
+    NotConnected {
+        /// Where it was tried.
+        address: String,
+        /// The cause.
+        source: std::io::Error,
+    },
     /// The member broke off.
     #[error("the member at {address} did not answer in time; whether this node was let in is not known: ask again")]
     Broken {
@@ -75,7 +83,7 @@ impl JoinError {
             Self::Unreachable { source, .. } => {
                 matches!(source, HelloError::Refused(HelloRefusal::OtherCluster { .. }))
             }
-            Self::Refused(_) | Self::Broken { .. } | Self::Unproven { .. } => false,
+            Self::Refused(_) | Self::NotConnected { .. } | Self::Broken { .. } | Self::Unproven { .. } => false,
         }
     }
 
@@ -121,7 +129,7 @@ pub(crate) async fn ask(
     let Welcomed { stream, version, .. } = match connect(network, address, &hello, GREET_WITHIN).await {
         Ok(welcomed) => welcomed,
         Err(DialError::Hello(error)) => return Err(unreachable(error)),
-        Err(DialError::Connect(error)) => return Err(unreachable(error.into())),
+        Err(DialError::Connect(source)) => return Err(JoinError::NotConnected { address: address.to_owned(), source }),
         Err(DialError::TimedOut) => return Err(unreachable(std::io::Error::from(std::io::ErrorKind::TimedOut).into())),
     };
     let member = KeyValueClient::new(client::Config::default(), framed(stream)).spawn();
