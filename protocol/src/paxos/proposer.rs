@@ -21,6 +21,7 @@
 //!   extended, in the first phase.
 //! - *If no answer could carry the new state*: refuse the operations. A put or delete leaves one version and is never
 //!   refused for this.
+//! - *Upon a rejection, and replicas that stay silent after a resend*: treat them as if they had rejected too.
 //! - *Upon rejections that leave no majority*: wait, longer each time, and begin again at a new ballot. Another
 //!   proposer may still complete the operations; the state of the next round shows whether it did. After some
 //!   defeats, a ballot that has become too low during the wait is replaced at once.
@@ -697,6 +698,10 @@ impl Proposer {
             Phase::Accepting(accepting) => (accepting.request(), accepting.tally.open().collect()),
             Phase::Idle | Phase::Drawing | Phase::BackingOff | Phase::Blocked | Phase::Gathering(_) => return,
         };
+        // The silent replica may be up with a stalled disk, while the one that has rejected would take a higher ballot.
+        if self.beaten && self.resends > self.defeats {
+            return self.back_off(now, out);
+        }
         if !open.is_empty() {
             out.sometimes(Mark::RoundResent);
         }

@@ -236,6 +236,10 @@ impl LinearizableRead {
     fn resend(&mut self, now: Tick, out: &mut Out) {
         self.resends += 1;
         if let Some(repair) = self.repair.as_ref().filter(|repair| !repair.over) {
+            if repair.beaten && self.resends > 1 {
+                // A round needs no silent replica: the one that has rejected takes a higher ballot.
+                return self.finish(Found::Round, out);
+            }
             let open: Vec<NodeId> = repair.holders.open().collect();
             let accept = self.accept_message(repair);
             open.into_iter().for_each(|node| self.send(node, accept.clone(), out));
