@@ -20,6 +20,7 @@ ERRORS = {
     "protocol/src/admission/users/grant.rs": "InvalidGrant",
     "protocol/src/api/message.rs": "NotChanged",
     "protocol/src/membership/layout/change.rs": "LayoutRefusal MemberRefusal BucketRefusal",
+    "protocol/src/membership/layout/keyspace.rs": "ClearRefusal",
     "protocol/src/membership/layout/rebuild.rs": "RebuildRefusal",
     "protocol/src/membership/layout/upgrade.rs": "UpgradeBlocker",
     "protocol/src/api/bucket.rs": "InvalidBucket",

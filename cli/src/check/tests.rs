@@ -147,11 +147,12 @@ fn histories_of_clean_simulations_keep_their_promises() {
 /// Seeds within which every planted bug is found.
 const SEEDS_PER_BUG: u64 = 2_000;
 
-/// The first run with a bug that breaks a promise.
+/// The first run with a bug that breaks a promise, and in which the search for an order was not given up.
 fn broken_by(defect: Defect) -> SimReport {
     let limits = SimLimits { defect: Some(defect), traffic: Traffic::showing(defect), ..SimLimits::default() };
     let mut runs = (1..=SEEDS_PER_BUG).map(|seed| simulate(&Options::draw(seed, limits.clone()), false));
-    runs.find(|report| !report.violations.is_empty()).unwrap_or_else(|| panic!("{defect} is not found"))
+    runs.find(|report| !report.violations.is_empty() && report.tally.keys_undecided == 0)
+        .unwrap_or_else(|| panic!("{defect} is not found"))
 }
 
 /// A checker that never found a bug proves nothing, so the simulator must find every one.

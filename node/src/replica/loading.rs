@@ -7,9 +7,9 @@
 //!   share one read.
 //! - *Upon a record that has left the cache again*: read it under the lock, so that every request makes progress.
 
-use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 
 use futures::channel::oneshot;
 use futures::{StreamExt, stream};
@@ -24,8 +24,8 @@ use crate::{Env, Node};
 /// Records that a background task reads at a time.
 const AT_ONCE_MAX: usize = 16;
 
-/// Entries of [`Loads::recent`].
-const RECENT: usize = 1_024;
+/// Most keys that are remembered as cold.
+const COLD_MAX: usize = 4_096;
 
 /// The requests that wait for a record.
 #[derive(Debug, Default)]
@@ -33,29 +33,32 @@ pub(crate) struct Loads {
     /// For each key, the end of its last request.
     last: Mutex<BTreeMap<StorageKey, oneshot::Receiver<()>>>,
     count: AtomicUsize,
-    /// The hashes of some keys that requests have lately waited for. It is made upon the first.
-    recent: OnceLock<Box<[AtomicU64]>>,
+    /// The hashes of the keys that requests have lately waited for.
+    cold: Mutex<BTreeSet<u64>>,
+    /// Whether there is any. Otherwise requests need no lock.
+    has_cold: AtomicBool,
 }
 
 impl Loads {
     /// Notes that a request has not found a key in memory.
     pub(crate) fn note_cold(&self, key: &StorageKey) {
-        let (recent, hash) =
-            (self.recent.get_or_init(|| (0..RECENT).map(|_| 0.into()).collect()), xxh3_64(key.as_bytes()));
-        recent[hash as usize % RECENT].store(hash, Ordering::Relaxed);
+        let mut cold = lock(&self.cold);
+        if cold.len() >= COLD_MAX {
+            cold.clear();
+        }
+        cold.insert(xxh3_64(key.as_bytes()));
+        self.has_cold.store(true, Ordering::Relaxed);
     }
 
     /// Forgets those keys: by now they are in the caches, or not in use.
     pub(super) fn forget_cold(&self) {
-        self.recent.get().into_iter().flatten().for_each(|hash| hash.store(0, Ordering::Relaxed));
+        self.has_cold.store(false, Ordering::Relaxed);
+        lock(&self.cold).clear();
     }
 
     /// Whether a key was cold a short while ago. The other replicas then probably have to read their disks too.
     pub(crate) fn was_cold(&self, key: &StorageKey) -> bool {
-        self.recent.get().is_some_and(|recent| {
-            let hash = xxh3_64(key.as_bytes());
-            recent[hash as usize % RECENT].load(Ordering::Relaxed) == hash
-        })
+        self.has_cold.load(Ordering::Relaxed) && lock(&self.cold).contains(&xxh3_64(key.as_bytes()))
     }
 
     pub(crate) fn count(&self) -> usize {
