@@ -68,7 +68,7 @@ impl Run {
         let limits = Limits { without, traffic: Some(Traffic::Membership), ..Limits::default() };
         let mut options = Options { has_ring: true, ..Options::draw(seed, limits) };
         // Every directory of format 13 stores its Merkle trees.
-        options.node.has_index = true;
+        (options.node.has_index, options.node.has_journal) = (true, true);
         options.keys = vec![options.keys[0].clone(); COUNTED_KEYS.into()];
         let mut run =
             Self { world: World::new(options, false), random: Random::of(seed, "clear"), told: Rc::default() };

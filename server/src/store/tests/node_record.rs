@@ -64,7 +64,7 @@ fn epochs_are_unique_across_threads_blocks_and_a_kill() {
         while drawn.len() < 40_000 {
             match store.next_key_epoch() {
                 Ok(epoch) => drawn.push(epoch),
-                Err(StoreError::Overloaded { .. }) => drop(bump(&store, "a")),
+                Err(StoreError::Refused(quorate_protocol::replica::Refusal::Overloaded)) => drop(bump(&store, "a")),
                 Err(error) => panic!("{error}"),
             }
         }
