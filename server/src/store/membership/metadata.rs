@@ -26,7 +26,7 @@ const FORMAT_WITHOUT_CEILING: u8 = 2;
 /// The format before that: also without `vouched`, of directories whose nodes served from their first start on.
 const FORMAT_WITHOUT_VOUCHED: u8 = 1;
 
-/// [`Ballot::ZERO`] in postcard.
+/// The zero ballot in postcard.
 const NO_CEILING: [u8; 4] = [0; 4];
 
 /// The node record as it is stored, behind the number of its format, in postcard.
