@@ -1,4 +1,4 @@
-//! Index lookups: reads the records that the [index](quorate_anti_entropy::index) names. A part without an index, as
+//! Index lookups: reads the records that the [index] names. A part without an index, as
 //! in data format 12, is walked instead.
 
 use bytes::Bytes;
