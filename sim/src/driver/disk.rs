@@ -88,7 +88,10 @@ impl Disk for Handle {
             while let Some((key, record)) = records.next() {
                 let name = key.name();
                 let held = HeldKey::new(key.partition(), name, record.clone(), request.with_values, now_ms);
-                if !page.push(held, &mut fill, request.keys_max) && records.peek().is_some() {
+                // Deleted keys end a page too: a run has too few keys to reach the real limit on them.
+                let goes_on =
+                    page.push(held, &mut fill, request.keys_max) && page.keys.len() < request.keys_max as usize;
+                if !goes_on && records.peek().is_some() {
                     return page.cut();
                 }
             }
