@@ -3,6 +3,7 @@
 pub(crate) mod completions;
 pub(crate) mod globals;
 pub(crate) mod level;
+pub(crate) mod numbers;
 pub(crate) mod refusal;
 pub(crate) mod synonyms;
 

@@ -33,6 +33,7 @@ use serde_json::json;
 pub(crate) use self::archive::FORMAT;
 use self::archive::{Archive, Manifest};
 use crate::args::globals::{Globals, Output};
+use crate::args::numbers;
 use crate::error::CliError;
 use crate::error::exit::Exit;
 use crate::membership::layout::Secret;
@@ -89,7 +90,7 @@ enum What {
 struct Which {
     place: String,
     /// Which backup [default: the last].
-    #[arg(long, value_name = "NUMBER")]
+    #[arg(long, value_name = "NUMBER", value_parser = numbers::positive)]
     backup: Option<NonZeroU32>,
 }
 
@@ -178,12 +179,15 @@ pub(crate) async fn run(command: &BackupCommand, globals: &Globals) -> Result<Ex
         What::Restore { which, again, extract, secret } => {
             let (archive, manifest) = which.open().await?;
             if let Some(bucket) = &extract.bucket {
-                extract::run((&archive, &manifest), (bucket, extract), (*again, secret.key()?), globals).await?;
-                (vec![manifest], "the source of the chosen keys: all are restored, and read back")
-            } else {
-                restore::run(&archive, &manifest, (*again, secret.key()?), globals).await?;
-                (vec![manifest], "restored, and read back")
+                let keys =
+                    extract::run((&archive, &manifest), (bucket, extract), (*again, secret.key()?), globals).await?;
+                print(std::slice::from_ref(&manifest), globals.output)?;
+                let keys = output::Count(keys, "key");
+                output::note(format_args!("{keys} of backup {} restored, and read back", manifest.number));
+                return Ok(Exit::Ok);
             }
+            restore::run(&archive, &manifest, (*again, secret.key()?), globals).await?;
+            (vec![manifest], "restored, and read back")
         }
         What::Prune { place, rule, dry_run } => {
             let gone = prune::run(&Archive::open(place, false)?, rule, *dry_run).await?;

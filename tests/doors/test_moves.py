@@ -43,6 +43,7 @@ def test_a_copy_keeps_its_rate_shows_what_is_left_and_goes_on_after_a_kill(tmp_p
         assert "are left to copy" in nodes.run("status")
 
         nodes.kill(3)
+        assert "no estimate while n3 does not answer" in nodes.run("status", code=None)
         nodes.start(3)
         eventually(lambda: nodes.is_ready(3) is not None and nodes.metric("quorate_keys_pulled", 3))
         assert nodes.json("node", "rate", "0")["bytes_per_second"] is None

@@ -12,6 +12,7 @@ use quorate_protocol::membership::layout::{Layout, LayoutChange};
 use serde_json::{Value, json};
 
 use crate::args::globals::{Globals, Output, operator};
+use crate::args::numbers;
 use crate::error::CliError;
 use crate::error::exit::Exit;
 use crate::membership::layout;
@@ -49,7 +50,7 @@ pub(super) struct Limits {
     #[arg(long, value_name = "COUNT")]
     operations_per_second: Option<u64>,
     /// Bytes written and read a second at each node, such as 10MiB; 0 for no limit.
-    #[arg(long, value_name = "SIZE")]
+    #[arg(long, value_name = "SIZE", value_parser = numbers::rate)]
     bytes_per_second: Option<ByteSize>,
 
     /// Keys in the whole cluster; 0 for no limit. Of a user: those that it may write.
@@ -57,7 +58,7 @@ pub(super) struct Limits {
     keys: Option<u64>,
 
     /// Bytes of these keys and their values, without copies, such as 10GiB; 0 for no limit.
-    #[arg(long, value_name = "SIZE")]
+    #[arg(long, value_name = "SIZE", value_parser = numbers::size)]
     bytes: Option<ByteSize>,
 }
 

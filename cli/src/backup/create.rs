@@ -20,7 +20,7 @@ use super::pass::{self, Interrupted};
 use super::snapshot::Snapshot;
 use super::{BackupError, scan};
 use crate::args::globals::{Globals, connect, operator};
-use crate::args::one_of;
+use crate::args::{numbers, one_of};
 use crate::error::CliError;
 use crate::membership::layout::newest;
 use crate::output;
@@ -47,7 +47,7 @@ pub(super) struct How {
     #[arg(long, default_value = "quorum", value_parser = one_of(&[Level::Quorum, Level::All]))]
     level: Level,
     /// Fetch at most so many bytes of keys and values in a second, such as 50MB [default: no limit].
-    #[arg(long, value_name = "SIZE")]
+    #[arg(long, value_name = "SIZE", value_parser = numbers::rate)]
     bytes_per_second: Option<ByteSize>,
 }
 

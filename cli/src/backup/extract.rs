@@ -39,12 +39,13 @@ pub(super) struct Extract {
     replace: bool,
 }
 
+/// Returns how many keys it has restored.
 pub(super) async fn run(
     (archive, manifest): (&Archive, &Manifest),
     (name, extract): (&BucketName, &Extract),
     (again, key): (bool, Option<PeerKey>),
     globals: &Globals,
-) -> Result<(), CliError> {
+) -> Result<u64, CliError> {
     let (manager, client) = (operator(globals).await?, connect(globals, None).await?);
     let (_, layout) = newest(&manager).await?;
     if layout.access().users.is_empty() {
@@ -95,7 +96,7 @@ pub(super) async fn run(
         change(LayoutChange::SetBucket(created)).await?;
     }
     restore::read_back(&client, &targets, into_prefix.as_bytes(), written).await?;
-    if left_out.is_empty() { Ok(()) } else { Err(BackupError::LeftOut(left_out.join(", ")).into()) }
+    if left_out.is_empty() { Ok(count) } else { Err(BackupError::LeftOut(left_out.join(", ")).into()) }
 }
 
 async fn delete_all(client: &Client, target: &BucketProperties, prefix: &str) -> Result<(), Error> {

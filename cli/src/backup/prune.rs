@@ -3,20 +3,21 @@
 //! **Promise.** Each backup that is listed is whole, wherever this is interrupted. Manifests go first, newest first.
 
 use std::collections::BTreeSet;
-use std::num::NonZeroUsize;
+use std::num::NonZeroU32;
 use std::time::Duration;
 
 use clap::Args;
 
 use super::BackupError;
 use super::archive::{Archive, Manifest};
+use crate::args::numbers;
 
 #[derive(Clone, Debug, Args)]
 #[group(required = true, multiple = true)]
 pub(super) struct Rule {
     /// Keep so many of the newest backups.
-    #[arg(long, value_name = "COUNT")]
-    keep_last: Option<NonZeroUsize>,
+    #[arg(long, value_name = "COUNT", value_parser = numbers::positive)]
+    keep_last: Option<NonZeroU32>,
     /// Keep the backups that are at most this much older than the newest, such as 30d.
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     keep_within: Option<Duration>,
@@ -31,7 +32,7 @@ pub(super) async fn run(archive: &Archive, rule: &Rule, is_dry_run: bool) -> Res
     let mut kept = BTreeSet::new();
     for (newer, manifest) in all.iter().rev().enumerate() {
         let is_recent = rule.keep_within.is_some_and(|within| age(manifest).unwrap_or_default() <= within);
-        if is_recent || newer < rule.keep_last.map_or(1, NonZeroUsize::get) {
+        if is_recent || newer < rule.keep_last.map_or(1, |count| count.get() as usize) {
             kept.extend(manifest.layers.iter().map(|layer| layer.backup));
         }
     }

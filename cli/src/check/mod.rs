@@ -60,6 +60,7 @@ use self::measures::{Measures, MeasuresFields};
 use self::promises::{CheckFields, Findings};
 use self::sample::Sample;
 use crate::args::globals::{Globals, Output};
+use crate::args::numbers;
 use crate::error::CliError;
 use crate::error::exit::Exit;
 use crate::output::{self, Columns, Count};
@@ -94,7 +95,7 @@ pub(crate) struct Check {
     limit: u64,
 
     /// The largest history that is read, such as 4GiB [default: an eighth of the memory that this process may use].
-    #[arg(long, value_name = "SIZE")]
+    #[arg(long, value_name = "SIZE", value_parser = numbers::size)]
     size_max: Option<ByteSize>,
 
     /// Check nothing: write a linearizable history of so many operations to FILE, which must not exist, to try the

@@ -21,6 +21,7 @@ use quorate_rpc::tls::Files;
 use serde::Serialize;
 
 use crate::args::globals::{Globals, Output, operator};
+use crate::args::numbers;
 use crate::error::CliError;
 use crate::error::exit::Exit;
 use crate::membership::layout;
@@ -151,7 +152,7 @@ enum Action {
     /// Shows or sets how fast a node copies the partitions that move to it. A new rate holds at once.
     Rate {
         /// Bytes a second at each node, such as 100MiB; 0 for no limit.
-        #[arg(value_name = "SIZE")]
+        #[arg(value_name = "SIZE", value_parser = numbers::rate)]
         rate: Option<bytesize::ByteSize>,
         #[command(flatten)]
         secret: Secret,

@@ -91,8 +91,8 @@ pub(crate) struct Sim {
     bug: Option<Defect>,
 
     /// What the keys are for: eventual, linearizable, mixed, once, repair, membership, scan, expiry, lock, watch,
-    /// transactions, log, types, batch or backup [default: drawn by the seed, one of the first four; with --bug the one
-    /// under which it shows].
+    /// transactions, log, types, batch, upgrade, recovery, clock or backup [default: drawn by the seed, one of the
+    /// first four; with --bug the one under which it shows].
     ///
     /// eventual: no linearizable operations. linearizable: registers with nothing else. mixed: both on one key. once:
     /// counters, which show what was applied twice. repair: all kinds of key, and no hints, so that replicas get what

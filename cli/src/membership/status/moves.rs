@@ -23,6 +23,9 @@ pub(super) struct RebalanceFields {
     /// At the pace so far.
     seconds_left: Option<u64>,
     paused: bool,
+    /// A new replica that does not answer.
+    #[serde(skip)]
+    waits_for: Option<NodeId>,
 }
 
 impl RebalanceFields {
@@ -34,22 +37,27 @@ impl RebalanceFields {
         let ask = |node| async move { Some((node, client.move_progress_of(node).await.ok()??)) };
         let reports: BTreeMap<_, _> = join_all(asked.map(ask)).await.into_iter().flatten().collect();
         let lacking = lacking(&layout, &reports);
+        let waits_for = lacking.keys().copied().find(|node| silent.contains(node));
         let by_partitions = (left * in_ms).checked_div(moved).map(|ms| ms.div_ceil(1_000));
         Self {
             partitions_moving: left,
             partitions_moved: moved,
             bytes_left: (left == 0 || !reports.is_empty()).then(|| lacking.values().sum()),
-            seconds_left: seconds_to_copy(&layout, &lacking, &reports).or(by_partitions),
+            seconds_left: seconds_to_copy(&layout, &lacking, &reports)
+                .or(by_partitions)
+                .filter(|_| waits_for.is_none()),
+            waits_for,
             paused: layout.is_paused(),
         }
     }
 
     pub(super) fn describe(&self) -> String {
         let (left, moved) = (self.partitions_moving, self.partitions_moved);
-        let time = match self.seconds_left {
+        let time = match (self.waits_for, self.seconds_left) {
             _ if self.paused => "paused until `quorate node resume`".to_owned(),
-            Some(seconds) => format!("about {} left", humantime::format_duration(Duration::from_secs(seconds))),
-            None => "no estimate yet".to_owned(),
+            (Some(node), _) => format!("no estimate while {node} does not answer"),
+            (_, Some(seconds)) => format!("about {} left", humantime::format_duration(Duration::from_secs(seconds))),
+            _ => "no estimate yet".to_owned(),
         };
         let bytes = self.bytes_left.filter(|bytes| *bytes > 0).map_or_else(String::new, |bytes| {
             format!(". {} are left to copy; `quorate node rate` sets how fast", ByteSize(bytes))
