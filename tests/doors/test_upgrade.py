@@ -6,6 +6,7 @@
 import itertools
 import json
 import os
+import random
 import subprocess
 import threading
 import time
@@ -16,6 +17,7 @@ import pytest
 
 from conftest import eventually
 from nodes import Nodes, counting, operation
+from resp import PATIENCE
 
 NEW, OLD = os.environ["QUORATE"], os.environ.get("QUORATE_PREVIOUS")
 pytestmark = pytest.mark.skipif(not OLD, reason="`make upgrade` names the binary of the last release")
@@ -148,3 +150,39 @@ def test_both_releases_found_a_cluster_together_and_join_it(tmp_path):
         nodes.start(3, "--auto")
         eventually(lambda: "cannot rebuild it under its name" in nodes.log(3))
         assert "n3 does not answer" in nodes.run("upgrade", "status")
+
+
+def test_nodes_are_killed_while_they_migrate_their_data(tmp_path):
+    count, begun, ended = 100_000, "building the repair index", "the repair index is complete"
+    (tmp_path / "rows.tsv").write_text("".join(f"key:{it}\t{it:0600}\n" for it in range(count)))
+    with Nodes(tmp_path, tls=False, binary=OLD) as nodes:
+
+        def kill_again_and_again(node):
+            """Returns how many kills came before the end of the migration."""
+            deadline, early = time.monotonic() + PATIENCE, 0
+            while begun not in nodes.log(node):
+                assert time.monotonic() < deadline
+                time.sleep(0.005)
+            while early < 8 and ended not in nodes.log(node):
+                nodes.kill(node)
+                early += 1
+                nodes.start(node)
+                time.sleep(random.uniform(0.1, 0.8))
+            return early
+
+        nodes.run("load", "rows.tsv", "--level", "all")
+        for node in 1, 2, 3:
+            nodes.stop(node)
+            nodes.start(node)
+            nodes.until_ready()
+        with ThreadPoolExecutor() as pool:
+            kills = pool.map(kill_again_and_again, (1, 2, 3))
+            eventually(lambda: nodes.json("upgrade", "finalize", code=None)["outcome"] == "ok")
+            assert sum(kills) > 0
+        nodes.until_ready()
+        assert versions(nodes) == (19, {(19, 13)})
+        assert f"{count}" in nodes.run("count", "--level", "all")
+        # The scrub compares the index and the stored trees with the records.
+        nodes.run("scrub")
+        for node in 1, 2, 3:
+            assert "did not match" not in nodes.log(node)
