@@ -4,8 +4,7 @@
 //! must fail, and the catalogue says how soon it does.
 //!
 //! Each is one line of the code that ships, which switches off a named condition: `let checks_x = !options.has(..)`. A
-//! rule that guards several places is one predicate. Three bugs add a step, because no correct code takes it:
-//! [`Defect::RegisterMovedAtOnce`], [`Defect::LayoutDroppedWithRecords`] and [`Defect::LayoutDroppedWithRegister`].
+//! rule that guards several places is one predicate. All bugs share one switch, in [`Options`](crate::Options).
 //! [`Defect::of_nodes`] refuses the bugs that only clients can have.
 
 use std::fmt;
@@ -236,7 +235,7 @@ defects! {
     LayoutNotStored "layout-not-stored"
         "A node answers by a newer layout that a crash makes it forget."
     LayoutDroppedWithRecords "layout-dropped-with-records"
-        "A former home forgets the newer layouts when it drops its records."
+        "A node that gives up its last records does not store the layouts that say so."
     LayoutDroppedWithRegister "layout-dropped-with-register"
         "A former home of the register keeps nothing that says that the register has moved."
     UnchosenLayoutUsed "unchosen-layout-used"

@@ -51,7 +51,7 @@ use crate::paxos::message::{PaxosReply, PaxosRequest};
 use crate::replica::record::{KeyRecord, OwnDots, PartitionRecord, Role, WriteMode};
 use crate::version::context::{Actor, Context, Dot};
 use crate::version::hlc::Hlc;
-use crate::version::siblings::{Body, Siblings, Writer};
+use crate::version::siblings::{Body, Known, Siblings, Writer};
 
 /// What a coordinator asks of a replica, about one key.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -277,7 +277,15 @@ pub fn apply(
 /// Merges a delta in; returns true when that changed anything.
 fn store(record: &mut KeyRecord, delta: &Siblings, options: Options) -> bool {
     let keeps_tombstones = !options.has(Defect::TombstoneDroppedEarly);
-    (keeps_tombstones || delta.has_value()) && record.eventual.merge_with(delta, options)
+    if !keeps_tombstones && !delta.has_value() {
+        return false;
+    }
+    let must_merge = *record.eventual.known() != Known::default() && !options.has(Defect::RepairOverwrites);
+    if must_merge {
+        record.eventual.merge(delta)
+    } else {
+        std::mem::replace(&mut record.eventual, delta.clone()) != *delta
+    }
 }
 
 fn guard(

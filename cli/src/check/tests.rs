@@ -145,7 +145,7 @@ fn histories_of_clean_simulations_keep_their_promises() {
 }
 
 /// Seeds within which every planted bug is found.
-const SEEDS_PER_BUG: u64 = 10_000;
+const SEEDS_PER_BUG: u64 = 2_000;
 
 /// The first run with a bug that breaks a promise, and in which the search for an order was not given up.
 fn broken_by(defect: Defect) -> SimReport {

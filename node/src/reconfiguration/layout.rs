@@ -330,10 +330,19 @@ async fn store(node: &Node<impl Env>, layout: &Arc<Layout>) -> Result<(), Refusa
     for (keyspace, _) in node.layout().groups_by_bucket().filter(|(keyspace, _)| layout.is_retired(*keyspace)) {
         node.disk.access(|disk| node.storage.note_keyspace(disk, keyspace))?;
     }
-    if !node.options().has(Defect::LayoutNotStored) {
+    if must_store(node, layout) {
         node.disk.write_layout(layout)?;
     }
     node.disk.sync().await
+}
+
+/// A node stores every layout, also one that leaves it nothing. After a restart it would act as a replica again.
+fn must_store(node: &Node<impl Env>, layout: &Layout) -> bool {
+    let (options, me) = (node.options(), node.me());
+    let kept = || layout.iter().filter(|(_, it)| it.next.as_ref().unwrap_or(&it.homes).contains(me));
+    !options.has(Defect::LayoutNotStored)
+        && (!options.has(Defect::LayoutDroppedWithRecords) || kept().any(|(group, _)| group != Group::OF_LAYOUT))
+        && (register::remembers_move(options) || kept().any(|(group, _)| group == Group::OF_LAYOUT))
 }
 
 /// The parts that this node must wipe for a newer layout, and in which it then has this role.
@@ -349,7 +358,6 @@ fn parts_to_wipe(node: &Node<impl Env>, next: &Layout, wanted: Role) -> Vec<Stor
 /// Drops the records of keys that live elsewhere, as long as the node runs: once no peer can need them, or once they
 /// are unreadable. Drops those of cleared buckets too.
 pub async fn keep_dropping(node: &Node<impl Env>) {
-    let first = node.layout();
     loop {
         let layout = {
             // The lock delays a layout that makes this node a replica again.
@@ -357,13 +365,6 @@ pub async fn keep_dropping(node: &Node<impl Env>) {
             let parts = left_behind(node);
             if let Err(refusal) = drop_parts(node, &parts).await {
                 tracing::debug!(%refusal, "records of keys that live elsewhere are not dropped yet");
-            }
-            let keeps_layout = |(bucket, _): &StoredPart| match *bucket {
-                register::BUCKET => register::remembers_move(node.options()),
-                _ => !node.options().has(Defect::LayoutDroppedWithRecords),
-            };
-            if !parts.iter().all(keeps_layout) {
-                let _ = node.disk.write_layout(&first);
             }
             node.layout()
         };

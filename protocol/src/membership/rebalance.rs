@@ -185,7 +185,8 @@ impl Rebalancer {
             begun.for_each(|(group, _)| *moving.entry(group.buckets).or_default() += 1);
             let mut has_changed = false;
             for (group, placed) in layout.iter() {
-                if !is_used(group) {
+                let moves_in_steps = group != Group::OF_LAYOUT || !options.has(Defect::RegisterMovedAtOnce);
+                if !is_used(group) || !moves_in_steps {
                     has_changed |= aim(group).is_some_and(|to| next.place(group, to));
                     continue;
                 }

@@ -20,7 +20,7 @@
 use quorate_ring::NodeId;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::membership::layout::{Group, Layout, Membership, Site};
+use crate::membership::layout::{Layout, Membership, Site};
 use crate::paxos::state::Expect;
 use crate::paxos::{Change, PaxosState};
 use crate::replica::record::WriteMode;
@@ -29,7 +29,7 @@ use crate::{Body, BucketId, BucketProperties, Defect, Options, Tick};
 /// The bucket of the register. It takes linearizable writes only.
 pub const BUCKET: BucketId = BucketId(u32::MAX);
 
-/// How the nodes keep it, in [`Group::OF_LAYOUT`].
+/// How the nodes keep it, in [`Group::OF_LAYOUT`](super::layout::Group::OF_LAYOUT).
 #[must_use]
 pub fn bucket() -> BucketProperties {
     let name = "internal".parse().expect("a name");
@@ -73,12 +73,7 @@ pub fn step(
         None => next,
     };
     let Some(next) = next else { return Ok(Step::Rest) };
-    let mut next = next.clone();
-    let moves_in_steps = !options.has(Defect::RegisterMovedAtOnce);
-    if !moves_in_steps {
-        next.finish(Group::OF_LAYOUT);
-    }
-    let body = Body::Value(postcard::to_stdvec(&next).expect("a layout can be written").into());
+    let body = Body::Value(postcard::to_stdvec(next).expect("a layout can be written").into());
     let expect = Expect::Token(held.token());
     let is_conditional = !options.has(Defect::RegisterNotCompared);
     Ok(Step::Write(if is_conditional { Change::Cas { expect, body } } else { Change::Write(body) }))

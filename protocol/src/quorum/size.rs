@@ -18,6 +18,7 @@
 
 use quorate_ring::{NodeId, PreferenceList, RingEpoch};
 
+use crate::Defect;
 use crate::options::Options;
 use crate::quorum::level::{Access, InvalidLevel, Level};
 use crate::quorum::tally::{Needed, Tally};
@@ -34,7 +35,8 @@ impl StrictQuorum {
     /// More than half of the replicas.
     #[must_use]
     pub fn majority(homes: PreferenceList, epoch: RingEpoch, options: Options) -> Self {
-        let needed = Needed::majority_with(&homes, options);
+        let exceeds_half = !options.has(Defect::MajorityRoundedDown);
+        let needed = Needed::by(&homes, |replicas| (replicas / 2 + u8::from(exceeds_half)).max(1));
         Self { homes, needed, epoch }
     }
 

@@ -23,19 +23,18 @@ impl Needed {
     /// More than half.
     #[must_use]
     pub fn majority(homes: &PreferenceList) -> Self {
-        Self::majority_with(homes, Options::default())
+        Self::by(homes, |replicas| replicas / 2 + 1)
     }
 
-    /// [`Needed::majority`] for a strict quorum.
-    pub(crate) fn majority_with(homes: &PreferenceList, options: Options) -> Self {
-        let exceeds_half = !options.has(Defect::MajorityRoundedDown);
-        Self(homes.halves().map(|half| (half.count() / 2 + u8::from(exceeds_half)).max(1)))
+    /// As many as a rule gives for the length of each preference list.
+    pub(crate) fn by(homes: &PreferenceList, rule: impl Fn(u8) -> u8) -> Self {
+        Self(homes.halves().map(Places::count).map(rule))
     }
 
     /// All.
     #[must_use]
     pub fn all(homes: &PreferenceList) -> Self {
-        Self(homes.halves().map(Places::count))
+        Self::by(homes, |replicas| replicas)
     }
 
     /// As many as a level says.

@@ -43,10 +43,8 @@ use self::crdt::{Places, collection};
 pub use self::edit::{Edited, Writer};
 use crate::api::collection::Kind;
 use crate::api::media_type::MediaType;
-use crate::defect::Defect;
 use crate::ids::OpId;
 use crate::limits::CONTEXT_LEN_MAX;
-use crate::options::Options;
 use crate::version::context::{Actor, Context, DOT_BYTES, Dot};
 use crate::version::hlc::Hlc;
 use crate::version::sorted::SortedMap;
@@ -409,16 +407,10 @@ impl Siblings {
 
     /// Merges `other` in; returns true when that changed anything.
     pub fn merge(&mut self, other: &Self) -> bool {
-        self.merge_with(other, Options::default())
-    }
-
-    /// [`Siblings::merge`] at a replica.
-    pub(crate) fn merge_with(&mut self, other: &Self, options: Options) -> bool {
-        let compares = !options.has(Defect::RepairOverwrites);
-        if compares && (Arc::ptr_eq(&self.0, &other.0) || self.0.contains(&other.0)) {
+        if Arc::ptr_eq(&self.0, &other.0) || self.0.contains(&other.0) {
             return false;
         }
-        if !compares || self.0.is_replaced_by(&other.0) {
+        if self.0.is_replaced_by(&other.0) {
             *self = other.clone();
         } else {
             Arc::make_mut(&mut self.0).merge(&other.0);

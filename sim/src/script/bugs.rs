@@ -56,7 +56,7 @@ pub const BUG_SCRIPTS: [BugScript; 34] = [
     told!(LayoutDroppedWithRecords, "members/dropping_the_layout_with_the_records_is_caught"),
     told!(LayoutDroppedWithRegister, "members/dropping_all_of_the_register_is_caught"),
     told!(UnchosenLayoutUsed, "members/acting_by_a_layout_that_is_not_chosen_is_caught"),
-    told!(RegisterMovedAtOnce, "members/moving_the_register_in_one_step_is_caught"),
+    told!(StickyInMixedBucket, "linearizable/skipping_prepare_in_a_mixed_bucket_is_caught"),
     told!(BallotReusedAfterRestart, "linearizable/counting_ballots_from_the_start_again_is_caught"),
 ];
 
