@@ -72,6 +72,7 @@ test-doors: binary ## test the Redis door, HTTP and the console with real client
 
 test-long: binary model ## run what takes hours: all models, SEEDS of each workload, the catalogue, API and install
 	$(CARGO_TEST) --test movement -- --ignored sixty_clusters </dev/null
+	$(CARGO_TEST) --lib -- --ignored many_clears </dev/null
 	scripts/simulate-workloads "$(BINARY)" $(SEEDS) "$(CARGO_TARGET_DIR)/failure" </dev/null
 	"$(BINARY)" sim --catalogue "$(CARGO_TARGET_DIR)/bug-catalogue.md" --trials 2 --seeds 2000 </dev/null
 	scripts/check-api </dev/null

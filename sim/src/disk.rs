@@ -19,7 +19,7 @@ use quorate_anti_entropy::index::{self, Summary};
 use quorate_anti_entropy::merkle::{Tree, journal};
 use quorate_anti_entropy::tombstones::Purged;
 use quorate_anti_entropy::{Difference, Hint, HintLoad, MerkleTrees};
-use quorate_node::env::CopyCursor;
+use quorate_node::env::{CopyCursor, ScrubCursor};
 use quorate_node::replica::write_queue::{Full, Queue, Subject, WriteSeq};
 use quorate_protocol::membership::generation::Generation;
 use quorate_protocol::membership::incarnation::{Incarnations, Position, Sighting};
@@ -56,6 +56,7 @@ pub(crate) struct Image {
     pub(crate) hints: BTreeMap<(NodeId, u64), Hint>,
     pub(crate) purged: Purged,
     pub(crate) copies: BTreeMap<StoredPart, CopyCursor>,
+    pub(crate) scrub: Option<ScrubCursor>,
     pub(crate) index: BTreeMap<Vec<u8>, Vec<u8>>,
     /// The Merkle journal, by the boot and the write that each piece begins with.
     pub(crate) journal: BTreeMap<(BootId, WriteSeq), Vec<u8>>,
@@ -76,6 +77,7 @@ pub(crate) enum Change {
     Purged(Box<Purged>),
     Wipe(Vec<Key>),
     Copy(StoredPart, CopyCursor),
+    Scrub(ScrubCursor),
 }
 
 impl Change {
@@ -117,6 +119,7 @@ impl Image {
                 }
             }
             Change::Copy(part, cursor) => _ = self.copies.insert(*part, cursor.clone()),
+            Change::Scrub(cursor) => self.scrub = Some(*cursor),
             Change::Purged(purged) => self.purged.clone_from(purged),
         }
     }

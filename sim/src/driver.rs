@@ -8,6 +8,7 @@
 //! | `service`, `watch` | the calls of clients and peers |
 //! | `disk`, `host`, `durable`, `snapshot` | RocksDB and the group commit |
 //! | `peers` | connections: their hello and heartbeats |
+//! | `recount` | an operator who starts scrubs and sets size quotas |
 //! | `upgrade` | the binary's version, `/readyz`, and SIGTERM |
 //! | `observer`, `chain` | metrics: they tell the checker what replicas and proposers do |
 
@@ -19,6 +20,7 @@ mod executor;
 mod host;
 mod observer;
 mod peers;
+mod recount;
 mod service;
 mod snapshot;
 mod upgrade;
@@ -348,6 +350,9 @@ impl Node {
             self.spawn(async |node| coordinator::run_deferred(node).await);
             self.spawn(async |node| disk_latency::run(node).await);
         }
+        if options.node.recounts {
+            self.start_recounts();
+        }
         if options.has_backups() {
             self.spawn(async |node| participant::run(node).await);
         }
@@ -395,11 +400,12 @@ impl Node {
         &self.layout
     }
 
-    /// Whether its hash trees have followed all that it has written.
+    /// Whether its Merkle trees, its index and its prefix counters have followed all that it has written.
     pub(crate) fn has_true_trees(&self, options: &Options) -> bool {
         let mut counted = MerkleTrees::default();
         Key::all(options).for_each(|key| self.disk.current().count(key, &mut counted));
         self.node().storage.with_trees(|trees| counted == *trees)
+            && self.has_true_prefix_counts(options)
             && (!options.node.has_index || self.disk.current().has_true_index())
     }
 

@@ -34,7 +34,7 @@
 //! - of the clients' cluster time: transactions, and a client or gateway that starts before its node has heard two
 //!   peers. Only the workload `clock` asks for the time. Elsewhere clients use their own clocks, as in release 0.1.0;
 //! - finding a damaged file, and when a node gives up what it held: the run chooses a replica that begins anew;
-//! - the scrub, and filling the index page by page: a disk has all of its index or none;
+//! - filling the index, which the store does: here a disk only says at times that its index is incomplete;
 //! - a slow disk for what peers say that they hold: it is durable at once, together with all written before;
 //! - a time to live that counts from the request: it comes as a moment;
 //! - the limits of sizes, but for that of a key's state, which scripts lower; and how queues and memory fill up.

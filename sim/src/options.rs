@@ -91,6 +91,8 @@ pub(crate) struct NodeOptions {
     pub(crate) has_journal: bool,
     /// Disks have an index from version 19 on.
     pub(crate) has_index: bool,
+    /// Nodes scrub and count prefixes while clients write, and the index of a part is at times incomplete.
+    pub(crate) recounts: bool,
     /// The longest read of a record that is not in memory. With 0, all are in memory.
     pub(crate) read_micros_max: u64,
     /// Nodes act as those of a large cluster with much data do.
@@ -349,6 +351,7 @@ fn node(seed: u64, traffic: Traffic) -> NodeOptions {
         has_journal: Random::of(seed, "index").chance(500),
         is_large: Random::of(seed, "large").chance(400),
         has_index: Random::of(seed, "index").chance(750),
+        recounts: Random::of(seed, "recounts").chance(150),
         read_micros_max: [500, 5_000, 50_000].get(Random::of(seed, "slow reads").index(12)).copied().unwrap_or(0),
     }
 }

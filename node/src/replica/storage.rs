@@ -27,8 +27,7 @@ use quorate_ring::NodeId;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 pub use self::incarnations::PeerIncarnations;
-use self::prefixes::Prefixes;
-pub(crate) use self::prefixes::count_prefix;
+pub use self::prefixes::{Prefixes, count_prefix};
 use self::trees::Trees;
 pub use self::trees::{Count, checkpoint, keep_checkpointing};
 use super::metadata::{Metadata, NodeRecord, Reserved};
@@ -70,7 +69,8 @@ pub struct Storage {
     purged_changes: Mutex<purged::Changes>,
     metadata: Mutex<Metadata>,
     pub(crate) copies: Mutex<BTreeMap<StoredPart, CopyCursor>>,
-    pub(crate) prefixes: Prefixes,
+    /// What is held under the prefixes that have a size quota.
+    pub prefixes: Prefixes,
     /// The accepted incarnations of peers.
     pub peers: PeerIncarnations,
     /// Clients that wait for keys to change.

@@ -61,6 +61,10 @@ impl Disk for Handle {
 
     async fn read_index(&self, _: StoredPart, spans: Vec<Span>, count_max: usize) -> Option<Vec<Entry>> {
         (self.options.node.has_index && self.directory_version() >= ProtocolVersion::V19).then_some(())?;
+        // A real disk fills its index after a migration, and again after damage.
+        if self.options.node.recounts && self.chance(0.3) {
+            return None;
+        }
         self.with(|node, _| {
             let entries = spans.into_iter().flat_map(|span| node.disk.durable().index.range(span)).take(count_max);
             Some(entries.map(|(key, value)| (key.clone(), value.clone())).collect())

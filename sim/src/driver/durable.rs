@@ -64,6 +64,7 @@ impl Node {
                 | Change::Peer(..)
                 | Change::Purged(_)
                 | Change::Copy(..)
+                | Change::Scrub(_)
                 | Change::Tree(..)
                 | Change::Checkpoint(_) => {}
             }

@@ -87,8 +87,8 @@ impl Tables for DiskHost<'_> {
                 Change::Tree(WriteSeq(self.disk.queue().last().0 + 1), entry.to_vec())
             }
             Write::Checkpoint(seq) => Change::Checkpoint(seq),
-            // No run scrubs.
-            Write::Tree(_) | Write::Scrub(_) => return Ok(self.disk.queue().last()),
+            Write::Scrub(cursor) => Change::Scrub(cursor),
+            Write::Tree(_) => return Ok(self.disk.queue().last()),
             Write::Wipe(parts) => {
                 self.admit()?;
                 let keys: Vec<Key> = parts.iter().map(|part| Key::in_part(*part)).collect();

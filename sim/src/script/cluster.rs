@@ -46,6 +46,7 @@ pub(super) fn options(cast: &Cast) -> Options {
         },
         node: NodeOptions {
             is_large: false,
+            recounts: false,
             has_index: true,
             has_journal: false,
             read_micros_max: 0,

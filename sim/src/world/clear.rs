@@ -253,7 +253,16 @@ impl Run {
 
 #[test]
 fn no_value_returns_after_a_clear_and_transactions_stay_atomic() {
-    let seeds = 60;
+    check_seeds(60);
+}
+
+#[test]
+#[ignore = "takes minutes: `make test-long`"]
+fn many_clears() {
+    check_seeds(3_000);
+}
+
+fn check_seeds(seeds: u64) {
     let (mut clears, mut commits) = (0, 0);
     for seed in 0..seeds {
         println!("seed {seed}");

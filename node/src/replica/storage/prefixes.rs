@@ -25,7 +25,7 @@ const PAGE: PageLimit = PageLimit { count: 512, bytes: 1 << 20 };
 
 /// All counters.
 #[derive(Debug, Default)]
-pub(crate) struct Prefixes {
+pub struct Prefixes {
     /// Whether there is any. Otherwise writes take no lock here.
     is_used: AtomicBool,
     parts: Mutex<BTreeMap<StoredPart, Counters>>,
@@ -102,7 +102,7 @@ impl Prefixes {
     }
 
     /// The complete counters of a part.
-    pub(crate) fn of(&self, part: StoredPart) -> Vec<(Bytes, Usage)> {
+    pub fn of(&self, part: StoredPart) -> Vec<(Bytes, Usage)> {
         let parts = lock(&self.parts);
         let all = parts.get(&part).into_iter().flat_map(|counters| &counters.by_prefix);
         all.filter(|(_, it)| it.is_complete).map(|(prefix, it)| (prefix.clone(), it.usage)).collect()
@@ -120,7 +120,7 @@ impl Prefixes {
 }
 
 /// Completes a counter, unless its keys cannot be read. Only one task may call this.
-pub(crate) async fn count_prefix(node: &Node<impl Env>, part: StoredPart, prefix: &Bytes) {
+pub async fn count_prefix(node: &Node<impl Env>, part: StoredPart, prefix: &Bytes) {
     let prefixes = &node.storage.prefixes;
     while let Some(from) = prefixes.next_page(part, prefix) {
         let page = read(node, from).await;

@@ -1,0 +1,41 @@
+//! Scrubs and prefix counts under simulation. Both read records while clients change them.
+
+use bytes::Bytes;
+use quorate_anti_entropy::merkle::KeyCounts;
+use quorate_node::env::Clock;
+use quorate_node::repair::scrub;
+use quorate_node::replica::storage::count_prefix;
+
+use super::Node;
+use crate::message::Key;
+use crate::options::Options;
+
+/// The rounds of one process, and the longest pause before each, in microseconds.
+const ROUNDS: usize = 8;
+const PAUSE_MICROS_MAX: u64 = 3_000_000;
+
+impl Node {
+    pub(super) fn start_recounts(&mut self) {
+        let stored = self.disk.durable().scrub;
+        self.spawn(async move |node| scrub::run(node, stored).await);
+        self.spawn(async |node| {
+            for _ in 0..ROUNDS {
+                let pause = node.env.with(|_, env| env.random.below(PAUSE_MICROS_MAX));
+                node.env.sleep_until(node.now().after(pause)).await;
+                node.scrub.now.raise();
+                for part in node.layout().parts() {
+                    count_prefix(node, part, &Bytes::new()).await;
+                }
+            }
+        });
+    }
+
+    /// Whether each complete counter equals what the records give.
+    pub(super) fn has_true_prefix_counts(&self, options: &Options) -> bool {
+        Key::all(options).all(|key| {
+            let (stored, record) = (key.stored(), self.disk.current().records.get(&key));
+            let held = record.map(|record| KeyCounts::of(stored.key(), record).usage()).unwrap_or_default();
+            self.node().storage.prefixes.of(stored.part()).iter().all(|(_, counted)| *counted == held)
+        })
+    }
+}
