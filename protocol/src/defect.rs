@@ -235,7 +235,7 @@ defects! {
     LayoutNotStored "layout-not-stored"
         "A node answers by a newer layout that a crash makes it forget."
     LayoutDroppedWithRecords "layout-dropped-with-records"
-        "A node that gives up its last records does not store the layouts that say so."
+        "A former home drops its records, and stores no layout that says where they live now."
     LayoutDroppedWithRegister "layout-dropped-with-register"
         "A former home of the register keeps nothing that says that the register has moved."
     UnchosenLayoutUsed "unchosen-layout-used"

@@ -336,13 +336,13 @@ async fn store(node: &Node<impl Env>, layout: &Arc<Layout>) -> Result<(), Refusa
     node.disk.sync().await
 }
 
-/// A node stores every layout, also one that leaves it nothing. After a restart it would act as a replica again.
+/// A node stores every layout, also one that takes groups away. Else it would replicate them again after a restart.
 fn must_store(node: &Node<impl Env>, layout: &Layout) -> bool {
     let (options, me) = (node.options(), node.me());
-    let kept = || layout.iter().filter(|(_, it)| it.next.as_ref().unwrap_or(&it.homes).contains(me));
+    let foreign = || layout.iter().filter(|(_, it)| !it.next.as_ref().unwrap_or(&it.homes).contains(me));
     !options.has(Defect::LayoutNotStored)
-        && (!options.has(Defect::LayoutDroppedWithRecords) || kept().any(|(group, _)| group != Group::OF_LAYOUT))
-        && (register::remembers_move(options) || kept().any(|(group, _)| group == Group::OF_LAYOUT))
+        && (!options.has(Defect::LayoutDroppedWithRecords) || foreign().all(|(group, _)| group == Group::OF_LAYOUT))
+        && (register::remembers_move(options) || foreign().all(|(group, _)| group != Group::OF_LAYOUT))
 }
 
 /// The parts that this node must wipe for a newer layout, and in which it then has this role.
