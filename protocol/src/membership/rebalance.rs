@@ -185,8 +185,7 @@ impl Rebalancer {
             begun.for_each(|(group, _)| *moving.entry(group.buckets).or_default() += 1);
             let mut has_changed = false;
             for (group, placed) in layout.iter() {
-                let moves_in_steps = group != Group::OF_LAYOUT || !options.has(Defect::RegisterMovedAtOnce);
-                if !is_used(group) || !moves_in_steps {
+                if !is_used(group) {
                     has_changed |= aim(group).is_some_and(|to| next.place(group, to));
                     continue;
                 }
@@ -211,7 +210,9 @@ impl Rebalancer {
                     newcomers.all(|node| is_up(node) && may_take(node)) && Needed::majority(to).is_met(to, can_answer)
                 };
                 let to = aim(group).filter(can_take);
-                if !layout.is_paused() && *moving < MOVING_MAX && to.is_some_and(|to| next.begin(group, to)) {
+                let moves_in_steps = group != Group::OF_LAYOUT || !options.has(Defect::RegisterMovedAtOnce);
+                let begin = if moves_in_steps { Layout::begin } else { Layout::place };
+                if !layout.is_paused() && *moving < MOVING_MAX && to.is_some_and(|to| begin(next, group, to)) {
                     *moving += 1;
                     has_changed = true;
                 }
