@@ -538,12 +538,12 @@ mod tests {
             bytes.extend(written.journal_entry(PLACE));
             journal::add_change(&mut bytes, PLACE, removal.delta);
             written.change(PLACE, removal);
-            let mut read = MerkleTrees::default();
-            assert_eq!((read.replay(&bytes), &read), (Some(2), &written));
-            assert_eq!(read.replay(&bytes[..bytes.len() - 1]), None);
+            let mut read = journal::Replay::default();
+            assert_eq!((read.apply(&bytes), read.changes, &read.trees), (Some(()), 2, &written));
+            assert_eq!(read.apply(&bytes[..bytes.len() - 1]), None);
             written.forget(PLACE);
-            read.replay(&written.journal_entry(PLACE));
-            assert_eq!(read.parts().count(), 0);
+            read.apply(&written.journal_entry(PLACE));
+            assert_eq!(read.trees.parts().count(), 0);
         }
     }
 

@@ -184,12 +184,14 @@ pub trait Tables {
     fn read_record(&mut self, key: &StorageKey) -> Result<Option<(KeyRecord, usize)>, Self::Error>;
     /// The same, if that needs no wait for the disk.
     fn read_cached(&mut self, key: &StorageKey) -> Result<Option<(KeyRecord, usize)>, NotCached>;
-    /// Queues a record, atomically with its changes to the index and the Merkle journal. Returns its size in bytes.
+    /// Queues a record, atomically with its changes to the index and the Merkle journal, and further `entries` of that
+    /// journal. Returns its size in bytes.
     fn write_record(
         &mut self,
         key: &StorageKey,
         record: &KeyRecord,
         difference: Option<Difference>,
+        entries: Vec<u8>,
     ) -> Result<(WriteSeq, usize), Self::Error>;
     /// Queues any other write.
     fn write(&mut self, write: Write<'_>) -> Result<WriteSeq, Self::Error>;
@@ -208,7 +210,7 @@ pub enum Write<'a> {
     Purged(&'a Purged, &'a BTreeSet<PartId>),
     /// All records of these parts are removed, atomically with their index and their stored trees.
     Wipe(&'a [StoredPart]),
-    /// An entry of the Merkle journal. A disk without an index keeps none.
+    /// Entries of the Merkle journal. A disk without an index keeps none.
     Tree(&'a [u8]),
     /// The Merkle journal begins with this write: earlier entries are removed.
     Checkpoint(WriteSeq),

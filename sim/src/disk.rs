@@ -16,6 +16,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use quorate_anti_entropy::index::{self, Summary};
+use quorate_anti_entropy::merkle::journal::Replay;
 use quorate_anti_entropy::merkle::{Tree, journal};
 use quorate_anti_entropy::tombstones::Purged;
 use quorate_anti_entropy::{Difference, Hint, HintLoad, MerkleTrees};
@@ -65,7 +66,7 @@ pub(crate) struct Image {
 /// One atomic change.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Change {
-    Record(Key, Box<KeyRecord>, Option<Box<Difference>>),
+    Record(Key, Box<KeyRecord>, Option<Box<(Difference, Vec<u8>)>>),
     Tree(WriteSeq, Vec<u8>),
     Checkpoint(WriteSeq),
     Hint(NodeId, u64, Hint),
@@ -92,13 +93,12 @@ impl Image {
             Change::Tree(seq, entry) => _ = self.journal.insert((self.node.own.boot, *seq), entry.clone()),
             Change::Checkpoint(seq) => self.journal.retain(|at, _| *at >= (self.node.own.boot, *seq)),
             Change::Record(key, record, difference) => {
-                if let Some(difference) = difference {
+                if let Some((difference, entries)) = difference.as_deref() {
                     self.change_index(*key, difference.summaries);
-                    self.journal
-                        .values_mut()
-                        .rev()
-                        .take(1)
-                        .for_each(|last| journal::add_change(last, key.stored().part(), difference.delta));
+                    if let Some(last) = self.journal.values_mut().next_back() {
+                        journal::add_change(last, key.stored().part(), difference.delta);
+                        last.extend_from_slice(entries);
+                    }
                 }
                 self.records.insert(*key, KeyRecord::clone(record));
             }
@@ -140,11 +140,11 @@ impl Image {
         built.index == self.index
     }
 
-    /// The trees that the journal gives, and the number of changes in it.
-    pub(crate) fn trees(&self) -> (MerkleTrees, u64) {
-        let mut trees = MerkleTrees::default();
-        let changes = self.journal.values().map(|entries| trees.replay(entries).expect("it is not damaged")).sum();
-        (trees, changes)
+    /// What the journal gives.
+    pub(crate) fn replay(&self) -> Replay {
+        let mut found = Replay::default();
+        self.journal.values().for_each(|entries| found.apply(entries).expect("it is not damaged"));
+        found
     }
 
     /// Counts the record of a key into a Merkle tree of its own.

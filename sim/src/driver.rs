@@ -315,7 +315,7 @@ impl Node {
             peers,
             purged,
             copies: self.disk.durable().copies.clone(),
-            trees: self.disk.durable().trees(),
+            journal: self.disk.durable().replay(),
         };
         let boot = Boot {
             layout: Arc::clone(&last.layout),

@@ -1,6 +1,8 @@
-"""Jobs whose cost must not follow the size of the data: moves, and `DBSIZE`."""
+"""Jobs whose cost must not follow the size of the data: moves, starts, and `DBSIZE`."""
 
 import contextlib
+import os
+from pathlib import Path
 
 from conftest import eventually
 from nodes import Nodes, counting
@@ -78,3 +80,29 @@ def test_dbsize_reads_all_keys_only_of_a_small_bucket(tmp_path):
         before = nodes.metric("quorate_keys_scanned")
         assert redis("DBSIZE") == 10_100
         assert 0 < nodes.metric("quorate_keys_scanned") - before < 2_000
+
+
+def test_a_start_does_not_read_the_keys_under_a_quota_again(tmp_path):
+    records, size = 2000, 20_000
+    with Nodes(tmp_path) as nodes:
+
+        def held():
+            return [(user["keys"], user["bytes"]) for user in nodes.json("quota", "list")["users"]]
+
+        # With one copy of each key, the sum needs the counters of every node.
+        nodes.run("bucket", "create", "single", "--replicas", "1")
+        rows = "".join(f"k{key:04}\t{os.urandom(size // 2).hex()}\n" for key in range(records))
+        nodes.run("load", "-", "--format=tsv", "--bucket=single", stdin=rows)
+        nodes.user("kim", "write:single/k", options=["--keys", "10000"])
+        eventually(lambda: held() == [(records, records * (size + 5))])
+        nodes.stop(3)
+        nodes.start(3)
+        nodes.until_ready()
+        for key in range(20):
+            nodes.run("del", f"k{key:04}", "--bucket=single")
+        nodes.kill(3)
+        nodes.start(3)
+        nodes.until_ready()
+        eventually(lambda: held() == [(records - 20, (records - 20) * (size + 5))])
+        read = int(Path(f"/proc/{nodes.processes[3].pid}/io").read_text().split()[1])
+        assert read < records * size / 3 / 3

@@ -3,7 +3,13 @@
 //! An entry is a whole tree, or what one write adds to a tree. The disk stores the latter atomically with its record.
 //! So a replay in order gives the trees of exactly the records that have survived. A tree that was never written whole
 //! stays without a hash. A *checkpoint* writes every tree whole, and then removes all earlier entries.
+//!
+//! The counters of prefixes with a size quota are stored in the same way. They follow each whole tree of their part.
 
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use quorate_protocol::admission::quota::Usage;
 use quorate_protocol::replica::key::StoredPart;
 use serde::{Deserialize, Serialize};
 
@@ -24,6 +30,10 @@ enum Entry {
         sums: Vec<[u8; 8]>,
     },
     Unknown,
+    /// A counter is set, or removed.
+    Prefix(Bytes, Option<Usage>),
+    /// What a key under the prefix took before a write, and after it.
+    PrefixChange(Bytes, [Usage; 2]),
 }
 
 impl Entry {
@@ -62,6 +72,16 @@ pub fn add_wipe(journal: &mut Vec<u8>, part: StoredPart) {
     Entry::whole(&Tree::default()).add_to(journal, part);
 }
 
+/// Appends the entry that sets the counter of a prefix, or removes it.
+pub fn add_prefix(journal: &mut Vec<u8>, part: StoredPart, prefix: &Bytes, usage: Option<Usage>) {
+    Entry::Prefix(prefix.clone(), usage).add_to(journal, part);
+}
+
+/// Appends the entry for one write under a prefix.
+pub fn add_prefix_change(journal: &mut Vec<u8>, part: StoredPart, prefix: &[u8], change: [Usage; 2]) {
+    Entry::PrefixChange(Bytes::copy_from_slice(prefix), change).add_to(journal, part);
+}
+
 impl MerkleTrees {
     /// The entry that stores a part's tree whole, or says that it has no hash.
     #[must_use]
@@ -71,35 +91,51 @@ impl MerkleTrees {
         bytes
     }
 
-    /// Applies some entries, and returns how many were changes. None if they do not decode: no tree can be used then.
-    pub fn replay(&mut self, mut entries: &[u8]) -> Option<u64> {
-        let mut changes = 0;
+    /// The number of changes that take about half the bytes of a checkpoint.
+    #[must_use]
+    pub fn changes_per_checkpoint(&self) -> u64 {
+        const LEAVES_PER_CHANGE: u64 = 6;
+        self.parts().map(|(_, it)| 1 + it.live.saturating_add(it.deleted).min(LEAVES.into()) / LEAVES_PER_CHANGE).sum()
+    }
+}
+
+/// What the entries so far give.
+#[derive(Debug, Default)]
+pub struct Replay {
+    /// The trees.
+    pub trees: MerkleTrees,
+    /// What each part holds under the prefixes that are counted.
+    pub prefixes: BTreeMap<StoredPart, BTreeMap<Bytes, Usage>>,
+    /// The entries that a checkpoint would save.
+    pub changes: u64,
+}
+
+impl Replay {
+    /// Applies some entries. None if they do not decode: no tree can be used then.
+    pub fn apply(&mut self, mut entries: &[u8]) -> Option<()> {
         while !entries.is_empty() {
             let ((part, entry), rest) = postcard::take_from_bytes(entries).ok()?;
-            let tree = self.tree(part);
+            let (tree, prefixes) = (self.trees.tree(part), self.prefixes.entry(part).or_default());
             match entry {
                 Entry::Change { leaf: LEAVES.., .. } => return None,
                 Entry::Change { leaf, sum, counts } => {
                     tree.change(Delta { leaf, sum: u64::from_le_bytes(sum), counts: loaded(counts) });
-                    changes += 1;
+                    self.changes += 1;
                 }
                 Entry::Whole { counts, used, sums } => {
+                    prefixes.clear();
                     *tree = Tree { counts: loaded(counts), is_counted: true, ..Tree::default() };
                     let bits = used.into_iter().flat_map(|byte| (0..8).map(move |bit| byte >> bit & 1 == 1));
                     let leaves = (0..LEAVES).zip(bits).filter(|(_, is_used)| *is_used);
                     leaves.zip(sums).for_each(|((leaf, _), sum)| tree.add_to_leaf(leaf, u64::from_le_bytes(sum)));
                 }
                 Entry::Unknown => tree.is_counted = false,
+                Entry::Prefix(prefix, Some(usage)) => _ = prefixes.insert(prefix, usage),
+                Entry::Prefix(prefix, None) => _ = prefixes.remove(&prefix),
+                Entry::PrefixChange(prefix, change) => _ = prefixes.entry(prefix).and_modify(|it| it.change(change)),
             }
             entries = rest;
         }
-        Some(changes)
-    }
-
-    /// The number of changes that take about half the bytes of a checkpoint.
-    #[must_use]
-    pub fn changes_per_checkpoint(&self) -> u64 {
-        const LEAVES_PER_CHANGE: u64 = 6;
-        self.parts().map(|(_, it)| 1 + it.live.saturating_add(it.deleted).min(LEAVES.into()) / LEAVES_PER_CHANGE).sum()
+        Some(())
     }
 }

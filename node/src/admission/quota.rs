@@ -17,6 +17,7 @@ use quorate_protocol::replica::key::StoredPart;
 use quorate_protocol::{BucketId, BucketName};
 use quorate_ring::PartitionId;
 
+use crate::env::Disk;
 use crate::message::{TaskRequest, TaskResponse};
 use crate::replica::storage::count_prefix;
 use crate::task::{Signal, lock};
@@ -53,14 +54,16 @@ impl Counts {
 pub async fn run(node: &Node<impl Env>) {
     let (mut held, due) = (Held::new(), Signal::default());
     let everywhere = async {
-        let mut before = BTreeSet::new();
+        let mut before = None;
         loop {
             let (began, limited) = (node.now(), limited(&node.layout()));
             let wanted: BTreeSet<&Keys> = limited.iter().map(|(_, keys)| keys).collect();
             held.retain(|keys, _| wanted.contains(keys));
-            if limited != before {
-                node.storage.prefixes.retain(|part, prefix| wanted.contains(&(part.0, prefix.clone())));
-                before.clone_from(&limited);
+            let is_wanted = |part: StoredPart, prefix: &Bytes| wanted.contains(&(part.0, prefix.clone()));
+            if before.as_ref() != Some(&limited)
+                && node.disk.access(|disk| node.storage.retain_prefixes(disk, is_wanted)).is_ok()
+            {
+                before = Some(limited.clone());
             }
             if !limited.is_empty() {
                 due.raise();

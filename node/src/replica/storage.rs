@@ -16,8 +16,9 @@ use std::ops::Deref;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, RwLock};
 
+use quorate_anti_entropy::Difference;
+use quorate_anti_entropy::merkle::journal::Replay;
 use quorate_anti_entropy::tombstones::Purged;
-use quorate_anti_entropy::{Difference, MerkleTrees};
 use quorate_protocol::membership::incarnation::{IncarnationId, Sighting};
 use quorate_protocol::paxos::Ballot;
 use quorate_protocol::replica::Refusal;
@@ -51,8 +52,8 @@ pub struct Loaded {
     pub purged: Purged,
     /// The last bulk copy of each part.
     pub copies: BTreeMap<StoredPart, CopyCursor>,
-    /// The trees that the Merkle journal gives, and the number of changes in it.
-    pub trees: (MerkleTrees, u64),
+    /// What the Merkle journal gives.
+    pub journal: Replay,
 }
 
 /// The replica's state above the disk.
@@ -91,14 +92,14 @@ impl Storage {
         Self {
             stripes: (0..stripes).map(|_| Mutex::default()).collect(),
             seed,
-            trees: Trees::new(loaded.trees).into(),
+            trees: Trees::new(loaded.journal.trees, loaded.journal.changes).into(),
             wiping: Mutex::default(),
             is_wiping: AtomicBool::new(false),
             purged_changes: purged::Changes::new(loaded.incarnation, &loaded.purged).into(),
             purged: loaded.purged.into(),
             metadata: loaded.metadata.into(),
             copies: loaded.copies.into(),
-            prefixes: Prefixes::default(),
+            prefixes: Prefixes::new(loaded.journal.prefixes),
             peers: PeerIncarnations::new(loaded.peers),
             watchers: Watchers::new(loaded.incarnation, options),
             absent: KeyRecord::default(),
@@ -244,7 +245,8 @@ impl<D: Tables> RecordStore for Access<'_, D> {
         record: &KeyRecord,
         difference: Option<Difference>,
     ) -> Result<(WriteSeq, usize), D::Error> {
-        let written = self.disk.write_record(key, record, difference)?;
+        let entries = difference.map(|it| self.storage.prefixes.entries(key, it.usage)).unwrap_or_default();
+        let written = self.disk.write_record(key, record, difference, entries)?;
         if let Some(difference) = difference {
             lock(&self.storage.trees).change(key.part(), difference);
             self.storage.prefixes.change(key, difference.usage);

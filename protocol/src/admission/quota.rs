@@ -152,6 +152,12 @@ impl Meters {
 }
 
 impl Usage {
+    /// Counts a write, by what its key took before and after.
+    pub fn change(&mut self, [before, after]: [Self; 2]) {
+        let Self { keys, bytes } = self.and(after);
+        *self = Self { keys: keys.saturating_sub(before.keys), bytes: bytes.saturating_sub(before.bytes) };
+    }
+
     /// Both together.
     #[must_use]
     pub fn and(self, more: Self) -> Self {

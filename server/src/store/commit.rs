@@ -315,7 +315,7 @@ fn note_waits(durations: &Histogram, batch: &Batch) {
 
 fn after_sync(shared: &Shared, seq: WriteSeq, write: &Write) {
     match &write.change {
-        Change::Record { key, value, difference } => {
+        Change::Record { key, value, difference, .. } => {
             shared.storage.synced(key, seq);
             let purged = if value.is_none() { garbage::RECORD_BYTES } else { 0 };
             shared.garbage.note(key.part(), purged + difference.map_or(0, |it| it.freed_bytes()));

@@ -239,11 +239,12 @@ impl Tables for &Shared {
         key: &StorageKey,
         record: &KeyRecord,
         difference: Option<Difference>,
+        entries: Vec<u8>,
     ) -> Result<(WriteSeq, usize), StoreError> {
         let value = (!record.is_empty()).then(|| encoding::encode(record));
         let bytes = value.as_ref().map_or(0, Vec::len);
         let (seq, _commit) =
-            self.queue.push(Change::Record { key: key.clone(), value, difference }, Durability::Buffered)?;
+            self.queue.push(Change::Record { key: key.clone(), value, difference, entries }, Durability::Buffered)?;
         Ok((seq, bytes))
     }
 

@@ -288,7 +288,7 @@ impl Store {
             peers,
             purged,
             copies,
-            trees: index::load_trees(&database),
+            journal: index::replay_journal(&database),
         };
         let storage = Arc::new(Storage::new(loaded, Self::STRIPES, rand::random(), options.rules));
         let opened = Opened {

@@ -68,8 +68,9 @@ impl Tables for DiskHost<'_> {
         key: &StorageKey,
         record: &KeyRecord,
         difference: Option<Difference>,
+        entries: Vec<u8>,
     ) -> Result<(WriteSeq, usize), Refusal> {
-        let difference = difference.filter(|_| self.options.has_index).map(Box::new);
+        let difference = difference.filter(|_| self.options.has_index).map(|it| Box::new((it, entries)));
         Ok((self.push(Change::Record(Key::of(key), Box::new(record.clone()), difference))?, self.record_bytes()))
     }
 

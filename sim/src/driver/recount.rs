@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_anti_entropy::merkle::KeyCounts;
-use quorate_node::env::Clock;
+use quorate_node::env::{Clock, Disk};
 use quorate_node::repair::scrub;
 use quorate_node::replica::storage::count_prefix;
 
@@ -23,6 +23,10 @@ impl Node {
                 let pause = node.env.with(|_, env| env.random.below(PAUSE_MICROS_MAX));
                 node.env.sleep_until(node.now().after(pause)).await;
                 node.scrub.now.raise();
+                if node.env.chance(0.3) {
+                    let _or_they_stay = node.disk.access(|disk| node.storage.retain_prefixes(disk, |_, _| false));
+                    continue;
+                }
                 for part in node.layout().parts() {
                     count_prefix(node, part, &Bytes::new()).await;
                 }
@@ -30,12 +34,14 @@ impl Node {
         });
     }
 
-    /// Whether each complete counter equals what the records give.
+    /// Whether each complete counter, in memory and in the journal, equals what the records give.
     pub(super) fn has_true_prefix_counts(&self, options: &Options) -> bool {
+        let journal = self.disk.current().replay().prefixes;
         Key::all(options).all(|key| {
             let (stored, record) = (key.stored(), self.disk.current().records.get(&key));
             let held = record.map(|record| KeyCounts::of(stored.key(), record).usage()).unwrap_or_default();
             self.node().storage.prefixes.of(stored.part()).iter().all(|(_, counted)| *counted == held)
+                && journal.get(&stored.part()).is_none_or(|all| all.values().all(|counted| *counted == held))
         })
     }
 }

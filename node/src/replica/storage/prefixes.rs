@@ -1,6 +1,6 @@
-//! Prefix counters: the keys and bytes under some prefixes of each part, for size quotas. Memory alone holds them.
+//! Prefix counters: the keys and bytes under some prefixes of each part, for size quotas.
 //!
-//! A new counter reads its keys once, page by page, while writes go on.
+//! A new counter reads its keys once, page by page, while writes go on. From then on the Merkle [journal] stores it.
 //!
 //! **Rules.**
 //! - *Upon a write to a key that was counted*: add the difference.
@@ -12,12 +12,13 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use quorate_anti_entropy::merkle::KeyCounts;
+use quorate_anti_entropy::merkle::{KeyCounts, journal};
 use quorate_protocol::admission::quota::Usage;
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::{StorageKey, StoredPart};
 
-use crate::env::{Disk, Page, PageLimit, Walk};
+use super::Storage;
+use crate::env::{Disk, Page, PageLimit, Tables, Walk, Write};
 use crate::task::{lock, walk};
 use crate::{Env, Node};
 
@@ -38,6 +39,13 @@ struct Counters {
     by_prefix: BTreeMap<Bytes, Counter>,
 }
 
+impl Counters {
+    fn counter(&mut self, prefix: Bytes) -> &mut Counter {
+        self.lengths.insert(prefix.len());
+        self.by_prefix.entry(prefix).or_default()
+    }
+}
+
 #[derive(Debug, Default)]
 struct Counter {
     usage: Usage,
@@ -55,8 +63,7 @@ impl Counter {
 
     fn change(&mut self, key: &[u8], [before, after]: [Usage; 2]) {
         if self.covers(key) {
-            let Usage { keys, bytes } = self.usage.and(after);
-            self.usage = Usage { keys: keys.saturating_sub(before.keys), bytes: bytes.saturating_sub(before.bytes) };
+            self.usage.change([before, after]);
         } else {
             self.written.insert(Bytes::copy_from_slice(key), after);
         }
@@ -73,27 +80,49 @@ impl Counter {
 }
 
 impl Prefixes {
-    /// Counts a write. The caller holds the key's lock, and has queued the write.
-    pub(super) fn change(&self, key: &StorageKey, usage: [Usage; 2]) {
+    pub(super) fn new(stored: BTreeMap<StoredPart, BTreeMap<Bytes, Usage>>) -> Self {
+        let mut parts = BTreeMap::<_, Counters>::new();
+        for (part, prefixes) in stored {
+            for (prefix, usage) in prefixes {
+                *parts.entry(part).or_default().counter(prefix) =
+                    Counter { usage, is_complete: true, ..Counter::default() };
+            }
+        }
+        Self { is_used: (!parts.is_empty()).into(), parts: parts.into() }
+    }
+
+    /// Visits the counters of a key, each with the length of its prefix.
+    fn each_of(&self, key: &StorageKey, mut visit: impl FnMut(usize, &mut Counter)) {
         if self.is_used.load(Ordering::Acquire)
             && let Some(Counters { lengths, by_prefix }) = lock(&self.parts).get_mut(&key.part())
         {
             for length in lengths.range(..=key.key().len()) {
                 if let Some(counter) = by_prefix.get_mut(&key.key()[..*length]) {
-                    counter.change(key.key(), usage);
+                    visit(*length, counter);
                 }
             }
         }
     }
 
-    /// Drops all other counters.
-    pub(crate) fn retain(&self, is_wanted: impl Fn(StoredPart, &Bytes) -> bool) {
-        let mut parts = lock(&self.parts);
-        parts.retain(|part, counters| {
-            counters.by_prefix.retain(|prefix, _| is_wanted(*part, prefix));
-            !counters.by_prefix.is_empty()
+    /// The journal entries for a write. The caller holds the key's lock.
+    pub(super) fn entries(&self, key: &StorageKey, usage: [Usage; 2]) -> Vec<u8> {
+        let mut entries = Vec::new();
+        self.each_of(key, |length, counter| {
+            if counter.is_complete && usage[0] != usage[1] {
+                journal::add_prefix_change(&mut entries, key.part(), &key.key()[..length], usage);
+            }
         });
-        self.is_used.store(!parts.is_empty(), Ordering::Release);
+        entries
+    }
+
+    /// Counts a write. The caller holds the key's lock, and has queued the write.
+    pub(super) fn change(&self, key: &StorageKey, usage: [Usage; 2]) {
+        self.each_of(key, |_, counter| counter.change(key.key(), usage));
+    }
+
+    /// The number of counters.
+    pub(super) fn count(&self) -> u64 {
+        lock(&self.parts).values().map(|counters| counters.by_prefix.len() as u64).sum()
     }
 
     /// Drops the counters of a part.
@@ -112,25 +141,65 @@ impl Prefixes {
     fn next_page(&self, part: StoredPart, prefix: &Bytes) -> Option<Walk> {
         let mut parts = lock(&self.parts);
         self.is_used.store(true, Ordering::Release);
-        let counters = parts.entry(part).or_default();
-        counters.lengths.insert(prefix.len());
-        let Counter { counted_to, is_complete, .. } = counters.by_prefix.entry(prefix.clone()).or_default();
+        let Counter { counted_to, is_complete, .. } = parts.entry(part).or_default().counter(prefix.clone());
         (!*is_complete).then(|| Walk { prefix: prefix.clone(), after: counted_to.clone(), ..Walk::over(part, PAGE) })
+    }
+}
+
+impl Storage {
+    /// Drops all other prefix counters. Each leaves the journal before a write passes it by.
+    pub fn retain_prefixes<D: Tables>(
+        &self,
+        disk: &mut D,
+        is_wanted: impl Fn(StoredPart, &Bytes) -> bool,
+    ) -> Result<(), D::Error> {
+        // A checkpoint must not store one again.
+        let _all_keys = self.lock_all();
+        let (mut parts, mut entries) = (lock(&self.prefixes.parts), Vec::new());
+        for (part, counters) in &*parts {
+            let unwanted = counters.by_prefix.keys().filter(|prefix| !is_wanted(*part, prefix));
+            unwanted.for_each(|prefix| journal::add_prefix(&mut entries, *part, prefix, None));
+        }
+        if !entries.is_empty() {
+            disk.write(Write::Tree(&entries))?;
+        }
+        parts.retain(|part, counters| {
+            counters.by_prefix.retain(|prefix, _| is_wanted(*part, prefix));
+            !counters.by_prefix.is_empty()
+        });
+        self.prefixes.is_used.store(!parts.is_empty(), Ordering::Release);
+        Ok(())
+    }
+
+    /// Adds a page to a counter, and stores the counter if it is complete. None if the counter is gone.
+    fn add_page(
+        &self,
+        disk: &mut impl Tables,
+        (part, prefix): (StoredPart, &Bytes),
+        page: Option<Page<(Bytes, Usage)>>,
+    ) -> Option<()> {
+        // No write is queued and not yet counted: the page may show it.
+        let _all_keys = self.lock_all();
+        let mut parts = lock(&self.prefixes.parts);
+        let by_prefix = &mut parts.get_mut(&part)?.by_prefix;
+        let mut counter = by_prefix.remove(prefix)?;
+        counter.add(page?);
+        if counter.is_complete {
+            let mut entry = Vec::new();
+            journal::add_prefix(&mut entry, part, prefix, Some(counter.usage));
+            let _or_the_next_checkpoint_does = disk.write(Write::Tree(&entry));
+        }
+        by_prefix.insert(prefix.clone(), counter);
+        Some(())
     }
 }
 
 /// Completes a counter, unless its keys cannot be read. Only one task may call this.
 pub async fn count_prefix(node: &Node<impl Env>, part: StoredPart, prefix: &Bytes) {
-    let prefixes = &node.storage.prefixes;
-    while let Some(from) = prefixes.next_page(part, prefix) {
-        let page = read(node, from).await;
-        // No write is queued and not yet counted: the page may show it.
-        let _all_keys = node.storage.lock_all();
-        let mut parts = lock(&prefixes.parts);
-        let Some(Counters { by_prefix, .. }) = parts.get_mut(&part) else { return };
-        match (page, by_prefix.get_mut(prefix)) {
-            (Ok(page), Some(counter)) => counter.add(page),
-            _ => return drop(by_prefix.remove(prefix)),
+    while let Some(from) = node.storage.prefixes.next_page(part, prefix) {
+        let page = read(node, from).await.ok();
+        if node.disk.access(|disk| Ok(node.storage.add_page(disk, (part, prefix), page))) != Ok(Some(())) {
+            return;
         }
     }
 }

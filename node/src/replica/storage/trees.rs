@@ -1,12 +1,12 @@
 //! Merkle trees of the stored records: counts a part while writes go on, and keeps the
-//! [journal](quorate_anti_entropy::merkle::journal) short.
+//! [journal] short.
 //!
 //! A whole tree is queued under all key locks. So it contains exactly the changes that were queued before it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quorate_anti_entropy::merkle::{Difference, MerkleTrees, Tree, leaf};
+use quorate_anti_entropy::merkle::{Difference, MerkleTrees, Tree, journal, leaf};
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::StoredPart;
 use quorate_protocol::{BucketId, KeyRecord};
@@ -34,7 +34,7 @@ pub(super) struct Trees {
 }
 
 impl Trees {
-    pub(super) fn new((trees, changes): (MerkleTrees, u64)) -> Self {
+    pub(super) fn new(trees: MerkleTrees, changes: u64) -> Self {
         Self { trees, changes, resets: BTreeMap::new() }
     }
 
@@ -117,6 +117,7 @@ impl Storage {
         drop(locked);
         if has_changed && had_hash && is_readable {
             tracing::warn!(bucket = %part.0, partition = %part.1, "a Merkle tree did not match its records: corrected");
+            let _a_full_disk_keeps_them = self.retain_prefixes(disk, |other, _| other != part);
         }
         if has_changed && self.write_tree(disk, part).is_err() {
             self.needs_checkpoint();
@@ -142,10 +143,14 @@ impl Storage {
         lock(&self.trees).changes = u64::MAX;
     }
 
-    /// Queues the tree of a part, whole.
+    /// Queues the tree of a part, whole, with its prefix counters.
     pub fn write_tree<D: Tables>(&self, disk: &mut D, part: StoredPart) -> Result<WriteSeq, D::Error> {
         let _no_writes = self.lock_all();
-        disk.write(Write::Tree(&self.with_trees(|trees| trees.journal_entry(part))))
+        let mut entries = self.with_trees(|trees| trees.journal_entry(part));
+        for (prefix, usage) in self.prefixes.of(part) {
+            journal::add_prefix(&mut entries, part, &prefix, Some(usage));
+        }
+        disk.write(Write::Tree(&entries))
     }
 }
 
@@ -154,7 +159,11 @@ pub async fn keep_checkpointing(node: &Node<impl Env>, changes_min: u64) {
     loop {
         node.env.sleep_until(node.now().after(EVERY)).await;
         if lock(&node.storage.trees).changes >= changes_min {
-            checkpoint(node, node.storage.with_trees(MerkleTrees::changes_per_checkpoint)).await;
+            checkpoint(
+                node,
+                node.storage.with_trees(MerkleTrees::changes_per_checkpoint) + node.storage.prefixes.count(),
+            )
+            .await;
         }
     }
 }

@@ -130,8 +130,8 @@ pub struct Pending {
 /// One change of the database.
 #[derive(Clone, Debug)]
 pub(crate) enum Change {
-    /// A key's record is replaced, or removed.
-    Record { key: StorageKey, value: Option<Vec<u8>>, difference: Option<Difference> },
+    /// A key's record is replaced, or removed. The `entries` go into the Merkle journal with it.
+    Record { key: StorageKey, value: Option<Vec<u8>>, difference: Option<Difference>, entries: Vec<u8> },
     /// An entry of the Merkle journal.
     Tree(Vec<u8>),
     /// The entries of that journal before this write are removed.

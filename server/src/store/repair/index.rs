@@ -20,7 +20,8 @@ use std::time::Instant;
 use std::{fs, io, thread};
 
 use quorate_anti_entropy::index::{self, Entry, Span, Summary};
-use quorate_anti_entropy::merkle::{MerkleTrees, journal};
+use quorate_anti_entropy::merkle::journal;
+use quorate_anti_entropy::merkle::journal::Replay;
 use quorate_node::replica::write_queue::WriteSeq;
 use quorate_protocol::BootId;
 use quorate_protocol::replica::key::{PREFIX_BYTES, StoredPart, after_prefix, prefix};
@@ -65,9 +66,10 @@ pub(crate) fn add_batch(shared: &Shared, engine: &Engine, batch: &Batch, changes
     };
     for (seq, write) in &batch.writes {
         match &write.change {
-            Change::Record { key, difference: Some(difference), .. } => {
+            Change::Record { key, difference: Some(difference), entries: further, .. } => {
                 add_key(&table, key.as_bytes(), difference.summaries, changes);
                 journal::add_change(&mut entries, key.part(), difference.delta);
+                entries.extend_from_slice(further);
             }
             Change::Wipe { parts, .. } => {
                 for part in parts {
@@ -196,22 +198,22 @@ pub(crate) fn read(database: &Database, part: StoredPart, spans: Vec<Span>, coun
     Some(entries)
 }
 
-/// The stored trees, and the number of changes in the journal. If it is damaged, all trees are counted again.
-pub(crate) fn load_trees(database: &Database) -> (MerkleTrees, u64) {
+/// The stored trees and prefix counters. If the journal is damaged, all are counted again.
+pub(crate) fn replay_journal(database: &Database) -> Replay {
     let replay = || {
-        let (engine, mut trees, mut changes) = (database.open().ok()?, MerkleTrees::default(), 0);
-        let Some(table) = engine.index() else { return Some((trees, changes)) };
+        let (engine, mut found) = (database.open().ok()?, Replay::default());
+        let Some(table) = engine.index() else { return Some(found) };
         let mut walk = engine.entries_between(&table, JOURNAL, after_prefix(JOURNAL));
         while let Some(entries) = walk.value() {
-            changes += trees.replay(entries)?;
+            found.apply(entries)?;
             walk.next();
         }
         walk.status().map_err(|error| database.failed(&engine, error)).ok()?;
-        let lost: Vec<_> = trees.parts().filter(|(part, _)| database.damages.lost(*part).is_some()).collect();
-        lost.into_iter().for_each(|(part, _)| trees.forget(part));
-        Some((trees, changes))
+        let lost: Vec<_> = found.trees.parts().filter(|(part, _)| database.damages.lost(*part).is_some()).collect();
+        lost.into_iter().for_each(|(part, _)| found.trees.forget(part));
+        Some(found)
     };
-    replay().unwrap_or((MerkleTrees::default(), u64::MAX))
+    replay().unwrap_or(Replay { changes: u64::MAX, ..Replay::default() })
 }
 
 /// Notes beside a closed database that a file of the table is about to go.

@@ -490,8 +490,12 @@ fn bytes_that_are_no_record_are_named_and_go_when_their_part_begins_anew() {
     let place = TestStore::new();
     let (store, part) = (place.init(), SHARED[0]);
     let key = key_in(part, 0);
-    let garbage =
-        crate::store::commit::queue::Change::Record { key: key.clone(), value: Some(vec![9]), difference: None };
+    let garbage = crate::store::commit::queue::Change::Record {
+        key: key.clone(),
+        value: Some(vec![9]),
+        difference: None,
+        entries: Vec::new(),
+    };
     let (_, written) = store.shared.queue.push(garbage, super::Durability::Synced).expect("there is room");
     written.wait().expect("there is room");
     assert!(matches!(store.read(&key), Err(StoreError::DamagedRecord { .. })));
