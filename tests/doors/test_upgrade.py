@@ -170,11 +170,12 @@ def test_nodes_are_killed_while_they_migrate_their_data(tmp_path):
                 time.sleep(random.uniform(0.1, 0.8))
             return early
 
-        nodes.run("load", "rows.tsv", "--level", "all")
         for node in 1, 2, 3:
             nodes.stop(node)
             nodes.start(node)
             nodes.until_ready()
+        nodes.run("load", "rows.tsv", "--level", "all")
+        assert versions(nodes) == (18, {(19, 12)})
         with ThreadPoolExecutor() as pool:
             kills = pool.map(kill_again_and_again, (1, 2, 3))
             eventually(lambda: nodes.json("upgrade", "finalize", code=None)["outcome"] == "ok")
@@ -182,6 +183,8 @@ def test_nodes_are_killed_while_they_migrate_their_data(tmp_path):
         nodes.until_ready()
         assert versions(nodes) == (19, {(19, 13)})
         assert f"{count}" in nodes.run("count", "--level", "all")
+        # A kill may come between the last page and its line in the log.
+        eventually(lambda: sum(ended in nodes.log(node) for node in (1, 2, 3)) >= 2)
         # The scrub compares the index and the stored trees with the records.
         nodes.run("scrub")
         for node in 1, 2, 3:
