@@ -3,6 +3,7 @@
 import contextlib
 import json
 import secrets
+import shutil
 import socket
 import subprocess
 
@@ -73,7 +74,9 @@ class ControlPlane(contextlib.ExitStack):
         eventually(self.is_ready)
 
     def start_controllers(self):
-        options = [f"--kubeconfig={self.kubeconfig}", "--leader-elect=false", "--secure-port=0"]
+        # `kubectl config` rewrites the original in place, perhaps just while they read it.
+        own = shutil.copy(self.kubeconfig, self.home / "controllers.kubeconfig")
+        options = [f"--kubeconfig={own}", "--leader-elect=false", "--secure-port=0"]
         self.start("kube-scheduler", *options)
         options += [f"--controllers={CONTROLLERS}", "--pvclaimbinder-sync-period=1s"]
         self.start("kube-controller-manager", *options)
