@@ -93,6 +93,7 @@ impl World {
     pub(super) fn recover(&mut self) {
         self.schedule(self.now.after(RETRY_MICROS), Event::Recover);
         let running = self.nodes.values().filter(|node| node.state == State::Running);
+        let running = running.filter(|node| !node.layout().is_former_member(node.id));
         let Some(asked) = running.max_by_key(|node| node.layout().epoch()) else { return };
         let (asked, layout) = (asked.id, Arc::clone(asked.layout()));
         self.introduce_strangers(&layout);
