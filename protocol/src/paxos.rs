@@ -23,6 +23,7 @@ pub mod message;
 pub mod operation;
 pub mod proposer;
 pub mod read;
+mod recovery;
 pub mod replica;
 pub mod state;
 #[cfg(test)]

@@ -471,8 +471,8 @@ impl Proposer {
         self.versions = promises.values().map(|promise| promise.accepted).collect::<BTreeSet<_>>().len();
         let eventual: Vec<_> = promises.values_mut().map(|promise| self.eventual_of(promise)).collect();
         let Some(found) = self.base(&promises, highest) else { return self.back_off(now, out) };
+        let mut base = found.or_new_register(&eventual, drawn.ballot, chosen);
         // A forgotten operation must not count as new. Raising the horizon alone needs no second phase.
-        let mut base = found.clone();
         base.once.may_lack(promises.values().map(|promise| promise.forgotten_ms).max().unwrap_or_default());
         if !chosen {
             out.sometimes(Mark::UndecidedAdopted);

@@ -46,10 +46,6 @@ use crate::version::context::{Actor, Dot};
 use crate::version::hlc::Hlc;
 use crate::version::siblings::{Body, Siblings, Writer};
 
-/// A disaster recovery raises the ring epoch by a random 32-bit number. That exceeds this in all but one of four
-/// million cases.
-const RECOVERY_EPOCHS_MIN: u64 = 1_000;
-
 /// A Paxos state's version. Grows with every change of the key, also across delete and re-creation: a fencing token.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Token {
@@ -292,7 +288,7 @@ impl PaxosState {
         if next.siblings.merge(eventual) {
             // A disaster recovery may have gone back to an older state. A write that reused the dot of a lost state
             // would count as replaced. Without a recovery, skipping dots could only hide a bug.
-            if ballot.epoch.0.saturating_sub(self.inc.epoch.0) > RECOVERY_EPOCHS_MIN {
+            if self.may_be_recovered(ballot) {
                 let own = eventual.context().spans().filter(|(first, _)| first.actor == Actor::Chain(self.inc));
                 next.seq = own.map(|(_, last)| last).fold(self.seq, u64::max);
             }
