@@ -651,10 +651,6 @@ impl World {
     pub(crate) fn away(&self) -> BTreeSet<NodeId> {
         let is_away = |node: &Node| match self.empty.contains_key(&node.id) {
             true => self.layout().version() < ProtocolVersion::V19 || self.layout().is_given_up(node.id),
-            // A recovery undoes a join of which no survivor had heard.
-            false if self.options.traffic == Traffic::Recovery && !self.layout().members().contains_key(&node.id) => {
-                true
-            }
             false => matches!(node.state, State::Damaged | State::Outside) || node.is_quarantined(),
         };
         self.nodes.values().filter(|node| is_away(node)).map(|node| node.id).collect()

@@ -150,6 +150,13 @@ impl World {
             self.census.damaged.insert(Key::REGISTER);
         }
         self.disaster.operations_before = self.recorder.history.operations.len();
+        // It undoes the joins of which no survivor had heard. The operator stops those nodes, and empties their disks.
+        for id in Vec::from_iter(self.nodes.keys().copied()) {
+            let is_unknown = !next.members().contains_key(&id) && !next.is_former_member(id);
+            if is_unknown && !matches!(self.state(id), State::Outside | State::Damaged) {
+                self.retire(id);
+            }
+        }
         self.adopt(next);
     }
 
