@@ -4,7 +4,7 @@
 //! `quorate node recover` does: it asks the node with the newest layout to go on without them. Other faults go on.
 //!
 //! **Checks.**
-//! - Keys that the command reports with a majority keep every promise, throughout the run.
+//! - Keys that the command reports with a majority keep every promise, unless all survivors have missed their move.
 //! - The other keys are *damaged*. Their replicas must end with every version that the surviving replicas showed, and
 //!   reads must show what is written after the recovery. The other checks of histories leave them out.
 //! - Every key is served again, and its replicas converge.
@@ -144,6 +144,9 @@ impl World {
         let words = format!("{epoch} recovers: {} keys are whole, {most} are damaged, {all} have no copy", keys - most);
         self.trace.say(self.now, words);
         self.census.damaged.extend(Key::of_clients(&self.options).filter(|key| loss.most.contains(&key.partition())));
+        let newest = Arc::clone(self.layout());
+        let has_moved_unheard = |key: &Key| key.placed(&newest).homes.old() != key.placed(&before).homes.old();
+        self.census.damaged.extend(Key::of_clients(&self.options).filter(has_moved_unheard));
         self.disaster.left.extend(left.into_iter().filter(|(key, ..)| self.census.damaged.contains(key)));
         let register = Key::REGISTER.placed(&before).homes.old();
         if !Needed::majority(&register).is_met(&register, |node| !lost.contains(&node)) {

@@ -107,7 +107,8 @@ pub(super) fn of_recovery(layout: &Layout, gone: &BTreeSet<NodeId>) -> String {
     lines.push(
         "Without a majority, acknowledged writes may be missing: deleted keys may be back, counters may go back, a \
          lock may be given out twice, and a transaction may be there in part. `quorate ring --key KEY` tells the \
-         partition of a key."
+         partition of a key. If all nodes that are left have missed the end of a move, its partitions may have lost \
+         writes too."
             .to_owned(),
     );
     lines.push(
