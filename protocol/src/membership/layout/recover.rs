@@ -7,6 +7,7 @@
 //!
 //! **Rules.**
 //! - Keys of which a majority is left keep their replicas, and lose nothing. They move as when one node is given up.
+//!   That is judged by the newest layout of the survivors. Keys whose move they have all missed may lose writes.
 //! - Elsewhere lost nodes are no longer replicas. Those that are left are enough, whatever they hold.
 //! - If no replica is left, former replicas that still hold the keys take over again. That undoes the move.
 //! - Keys of which no copy is left begin empty.
