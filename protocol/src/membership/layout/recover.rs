@@ -76,11 +76,11 @@ impl Layout {
         let nobody = BTreeSet::new();
         let can_start = 2 * count_left(lost) > count_left(&nobody);
         // A new data directory waits for a majority of the other members. Without that, a new member may never vote.
+        // The layout does not say who has been accepted, so that goes for each new replica of the register.
         let new_can_start = 2 * count_left(lost) > count_left(&nobody) + 1;
-        let is_new = |node| self.members_before.as_ref().is_some_and(|before| !before.contains_key(&node));
         // A move of the register cannot be given up without its new replicas.
         let register = &self.of(Group::OF_LAYOUT).homes;
-        let may_wait = |node| !new_can_start && is_new(node) && !register.old().contains(node);
+        let may_wait = |node| !new_can_start && !register.old().contains(node);
         let can_agree =
             Needed::majority(register).is_met(register, |node| !self.is_lost(node, lost) && !may_wait(node));
         let is_whole = |(group, placed)| !self.is_used(group) || self.has_majority(placed, lost);
