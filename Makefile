@@ -75,6 +75,7 @@ test-long: binary model ## run what takes hours: all models, SEEDS of each workl
 	$(CARGO_TEST) --lib -- --ignored many_clears </dev/null
 	scripts/simulate-workloads "$(BINARY)" $(SEEDS) "$(CARGO_TARGET_DIR)/failure" </dev/null
 	"$(BINARY)" sim --catalogue "$(CARGO_TARGET_DIR)/bug-catalogue.md" --trials 2 --seeds 2000 </dev/null
+	KILLS=200 POWER_FAILURES=20 $(MAKE) --no-print-directory test-doors ARGS='-k test_crashes'
 	scripts/check-api </dev/null
 	scripts/check-install </dev/null
 

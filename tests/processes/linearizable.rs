@@ -273,7 +273,9 @@ fn log_bytes(cluster: &TestCluster) -> u64 {
     let logs = files
         .map(|file| file.expect("listed"))
         .filter(|file| file.path().extension().is_some_and(|name| name == "log"));
-    logs.map(|log| log.metadata().expect("it is there").len()).sum()
+    // Without preallocated zeros.
+    let written = |log: Vec<u8>| log.iter().rposition(|byte| *byte != 0).unwrap_or(0) as u64;
+    logs.map(|log| written(std::fs::read(log.path()).expect("it is there"))).sum()
 }
 
 /// Each client took a place in the key's table for ten seconds. The 129th was refused, and each change wrote six

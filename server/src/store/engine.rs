@@ -12,7 +12,8 @@
 //! - *Recovery mode*: the default stops at the first bad log record and opens successfully, so a flipped bit would
 //!   silently drop later, acknowledged writes. `TolerateCorruptedTailRecords` forgives a torn end and refuses a bad
 //!   checksum. What it still misses, damaged lengths and types, [`self::wal`] finds beforehand.
-//! - *No log recycling*: in a recycled file the old records behind the end look like damage.
+//! - *No log recycling*: in a recycled file the old records behind the end look like damage. [`preallocation`] gives
+//!   the same speed with zeros.
 //! - *Logs tracked*: each log names its predecessor, closed logs are listed in the manifest, and a database without any
 //!   log is refused, so a log that was deleted is noticed.
 //! - *Atomic flush*: the tables are flushed together, so a small table never keeps old logs alive, and there is usually
@@ -25,6 +26,7 @@
 pub(crate) mod database;
 pub(crate) mod manifest;
 pub(crate) mod memory;
+pub(crate) mod preallocation;
 pub(crate) mod stall;
 pub(crate) mod tables;
 pub(crate) mod wal;

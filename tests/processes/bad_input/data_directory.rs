@@ -140,7 +140,8 @@ async fn a_log_that_was_damaged_after_a_crash_is_refused_and_the_node_never_star
     assert!(length > 200_000, "the writes are in the log: {length} bytes");
     let whole = fs::read(&log).expect("readable");
     let file = fs::File::options().write(true).open(&log).expect("writable");
-    let middle = length / 2;
+    // Preallocated zeros may follow the writes.
+    let middle = 100_000;
     let there = &whole[usize::try_from(middle).expect("a short log")..][..8];
     file.write_all_at(&there.iter().map(|byte| !byte).collect::<Vec<_>>(), middle).expect("damaged");
     for _ in 0..2 {

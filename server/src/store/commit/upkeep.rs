@@ -1,23 +1,25 @@
 //! Background maintenance: it runs even while the store gets no writes.
 //!
 //! **Rules.**
-//! - *Every [`POLL_EVERY`]*: measure the disk ([`super::reserve`]).
+//! - *Every [`POLL_EVERY`]*: measure the disk ([`super::reserve`]), and extend the log ([`preallocation`]).
 //! - *Upon removed records*: compact their ranges ([`super::garbage`]).
 //! - *Upon deleted values on a disk that is nearly full*: compact everything. RocksDB would wait for more writes.
 //! - *Upon damage whose error names no file*: search for the file ([`crate::store::engine::tables`]).
 //! - *Upon compactions that have stopped although no file is damaged*: restart them, with exponential back-off.
 //! - *Upon an index that is incomplete*: [fill it](crate::store::repair::index).
 //!
-//! Measuring and filling have threads of their own, because the rest may take hours.
+//! Measuring, extending and filling have threads of their own, because the rest may take hours.
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use super::garbage::Reclaimer;
 use super::queue::{Change, Durability};
+use crate::store::engine::preallocation;
 use crate::store::repair::index;
 use crate::store::{Shared, Store, StoreError};
 
@@ -38,6 +40,15 @@ impl Upkeep {
         self.repeat("disk-space", shared, move |shared| {
             shared.database.begin_compactions_if_due(began.elapsed(), shared.tally.read().bytes);
             shared.reserve.measure(&shared.database);
+        })?;
+        let mut last = shared.tally.read();
+        self.repeat("log-preallocate", shared, move |shared| {
+            let before = std::mem::replace(&mut last, shared.tally.read());
+            // The index and the zeros come with the same data format.
+            let is_allowed = shared.wants_index.load(Ordering::Relaxed) && !shared.reserve.is_reached();
+            if is_allowed && let Some(bytes) = preallocation::wanted_bytes(before, last) {
+                shared.database.preallocate(bytes);
+            }
         })?;
         self.repeat("store-index", shared, index::keep_complete)?;
         self.repeat("store-upkeep", shared, move |shared| jobs.run(shared))

@@ -42,7 +42,7 @@ use parking_lot::Mutex;
 use quorate_protocol::KeyRecord;
 use quorate_protocol::membership::incarnation::Position;
 
-use super::{Engine, Own, manifest, tables, wal};
+use super::{Engine, Own, manifest, preallocation, tables, wal};
 use crate::store::error::StoreError;
 use crate::store::options::StoreOptions;
 use crate::store::records::encoding;
@@ -173,6 +173,17 @@ impl Database {
     /// Adds the table of the index, unless it is there.
     pub(crate) fn create_index(&self, engine: &Engine) -> Result<(), rocksdb::Error> {
         if engine.index().is_some() { Ok(()) } else { engine.create_index(&self.options, self.compacts()) }
+    }
+
+    /// Keeps so many zeros ahead of the log, where that makes syncs faster.
+    pub(crate) fn preallocate(&self, bytes: u64) {
+        // While the database is open, no other thread checks or replays the logs.
+        let (Some(path), Ok(_open)) = (&self.path, self.open()) else { return };
+        if preallocation::overwrites_in_place(path)
+            && let Err(error) = preallocation::extend(path, bytes)
+        {
+            tracing::debug!(%error, "the log is not preallocated");
+        }
     }
 
     /// Asks for a search for damaged table files.
@@ -356,6 +367,8 @@ impl Database {
     /// Reopens the database read-only. If that fails, it stays closed until [`Self::reopen`].
     pub(crate) fn reopen_read_only(&self) {
         let (path, _) = self.closed(|_| ());
+        // Cuts off preallocated zeros. If that fails and matters, opening says so.
+        drop(check_logs(path));
         match sync_logs(path).map_err(NotOpened::from).and_then(|()| Ok(Engine::open_to_read(path, &self.options)?)) {
             Ok(engine) => self.engine.store(Some(Arc::new(engine))),
             Err(error) => tracing::error!(%error, "nothing can be read until the disk has room"),
@@ -415,19 +428,14 @@ pub(crate) fn check_logs(database: &Path) -> Result<(), NotOpened> {
     wal::cut_unfinished(database)?.map_or(Ok(()), |damage| Err(NotOpened::Damaged(damage)))
 }
 
-fn logs(database: &Path) -> io::Result<Vec<PathBuf>> {
-    let paths = fs::read_dir(database)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
-    Ok(paths.into_iter().filter(|path| path.extension().is_some_and(|extension| extension == "log")).collect())
-}
-
 /// Syncs the logs. Their last batch may be complete but not durable, and a reopened database would show it.
 fn sync_logs(database: &Path) -> io::Result<()> {
-    logs(database)?.iter().try_for_each(|log| File::open(log)?.sync_all())
+    wal::logs(database)?.iter().try_for_each(|log| File::open(log)?.sync_all())
 }
 
 fn has_space(database: &Path) -> io::Result<bool> {
     let mut needed = SPARE_BYTES as u64;
-    for log in logs(database)? {
+    for log in wal::logs(database)? {
         needed += fs::metadata(log)?.len();
     }
     let disk = statvfs(database)?;

@@ -23,13 +23,15 @@
 //! the manifests only the one that `CURRENT` names is checked. RocksDB makes a new one whole, synced, before it names
 //! it by a rename, so one that is not named may look like anything.
 //!
+//! Any log may end in [preallocated](super::preallocation) zeros. They are cut off too. The next log has the length of
+//! its predecessor, so RocksDB refuses one in which zeros have replaced batches.
+//!
 //! **What cannot be told apart.**
-//! - A file cut off between two batches looks like one that was never longer.
+//! - A file that is cut off, or all zeros, from some batch on looks like one that was never longer.
 //! - Damage within the last batch looks like a power failure if the batch holds a sector of zeros, or a length was
 //!   damaged: then an acknowledged write is lost here. Any other damage to it is refused.
-//! - A file system that shows old data in place of what was never written makes a power failure look like damage. So do
-//!   the few bytes of a header at the end of a sector, and a change of the manifest that has several records, if the
-//!   first of them is the one not written.
+//! - A file system that shows old data in place of what was never written makes a power failure look like damage. So
+//!   does a change of the manifest that has several records, if the first of them is the one not written.
 //!
 //! Sources: RocksDB, *Write Ahead Log File Format*; Pillai et al., *All File Systems Are Not Created Equal* (OSDI'14).
 
@@ -63,15 +65,16 @@ pub(crate) struct DamagedLog {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum End {
     Whole,
+    /// Only zeros follow from here.
+    Zeros(u64),
     /// A batch was not finished; its first unreadable record begins here.
     Unfinished(u64),
     /// The record that begins here was damaged.
     Damaged(u64),
 }
 
-/// Cuts off what a crash has left unfinished in the database in `directory`. Returns the first damage it finds; then
-/// nothing was changed.
-pub(crate) fn cut_unfinished(directory: &Path) -> io::Result<Option<DamagedLog>> {
+/// The logs in `directory`, the newest last.
+pub(crate) fn logs(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let mut logs = Vec::new();
     for entry in fs::read_dir(directory)? {
         let file = entry?.path();
@@ -81,6 +84,13 @@ pub(crate) fn cut_unfinished(directory: &Path) -> io::Result<Option<DamagedLog>>
     }
     // Their numbers have leading zeros, up to a million.
     logs.sort_by_key(|log| (log.as_os_str().len(), log.clone()));
+    Ok(logs)
+}
+
+/// Cuts off what a crash has left unfinished in the database in `directory`. Returns the first damage it finds; then
+/// nothing was changed.
+pub(crate) fn cut_unfinished(directory: &Path) -> io::Result<Option<DamagedLog>> {
+    let logs = logs(directory)?;
     let newest = logs.last().cloned();
     // RocksDB itself reports a bad `CURRENT`.
     let manifest = fs::read_to_string(directory.join("CURRENT")).ok().map(|name| directory.join(name.trim_end()));
@@ -90,12 +100,13 @@ pub(crate) fn cut_unfinished(directory: &Path) -> io::Result<Option<DamagedLog>>
         let may_be_unfinished = Some(&file) == newest.as_ref() || Some(&file) == manifest.as_ref();
         match end(File::open(&file)?)? {
             End::Whole => {}
+            End::Zeros(offset) => unfinished.push((file, offset)),
             End::Unfinished(offset) if may_be_unfinished => unfinished.push((file, offset)),
             End::Unfinished(offset) | End::Damaged(offset) => return Ok(Some(DamagedLog { file, offset })),
         }
     }
     for (file, offset) in unfinished {
-        tracing::info!(file = %file.display(), offset, "the last write before a crash was not finished and is cut off");
+        tracing::info!(file = %file.display(), offset, "the unused or unfinished end of a log is cut off");
         let file = File::options().write(true).open(file)?;
         file.set_len(offset)?;
         file.sync_all()?;
@@ -105,19 +116,25 @@ pub(crate) fn cut_unfinished(directory: &Path) -> io::Result<Option<DamagedLog>>
 
 fn end(mut log: impl Read) -> io::Result<End> {
     let mut block = Vec::with_capacity(BLOCK_BYTES);
-    let mut start = 0;
+    let (mut start, mut unused) = (0, 0);
     loop {
         block.clear();
         log.by_ref().take(BLOCK_BYTES as u64).read_to_end(&mut block)?;
         if block.is_empty() {
-            return Ok(End::Whole);
+            return Ok(if unused > 0 { End::Zeros(start - unused) } else { End::Whole });
         }
-        if let Some(unreadable) = first_unreadable(&block) {
+        let unreadable = readable_bytes(&block);
+        if unreadable < block.len() && BLOCK_BYTES - unreadable >= HEADER_BYTES {
             log.read_to_end(&mut block)?;
             let offset = start + unreadable as u64;
+            if is_zero(&block[unreadable..]) {
+                // The unused bytes that end a block are written with the next batch.
+                return Ok(End::Zeros(if unreadable == 0 { offset - unused } else { offset }));
+            }
             return Ok(if is_unfinished(&block, unreadable) { End::Unfinished(offset) } else { End::Damaged(offset) });
         }
         start += block.len() as u64;
+        unused = (block.len() - unreadable) as u64;
     }
 }
 
@@ -133,35 +150,34 @@ fn is_unfinished(blocks: &[u8], offset: usize) -> bool {
             if is_last && TYPES.contains(kind) && rest.len() < length {
                 return !holds_record(rest);
             }
+            // A kill between two writes: RocksDB hands over a header and its payload separately.
+            if length > 0 && is_zero(&blocks[offset + HEADER_BYTES..]) {
+                return true;
+            }
             offset..offset + HEADER_BYTES + length.min(rest.len())
         }
     };
-    has_unwritten_sector(first, record, is_last) && !holds_record(&first[offset + 1..]) && !begins_batch(others)
+    has_unwritten_sector(first, record) && !holds_record(&first[offset + 1..]) && !begins_batch(others)
 }
 
 /// Whether a sector in which `record` lies was never written. A record may begin in one that was written before, and
 /// ended in zeros.
-fn has_unwritten_sector(block: &[u8], record: Range<usize>, is_last: bool) -> bool {
+fn has_unwritten_sector(block: &[u8], record: Range<usize>) -> bool {
     let first = record.start / SECTOR_BYTES;
     (first..record.end.div_ceil(SECTOR_BYTES)).any(|sector| {
         let end = ((sector + 1) * SECTOR_BYTES).min(block.len());
-        let of_record = &block[record.start.max(sector * SECTOR_BYTES)..end];
-        let tells = sector > first || of_record.len() >= HEADER_BYTES || (is_last && end == block.len());
-        tells && of_record.iter().all(|byte| *byte == 0)
+        is_zero(&block[record.start.max(sector * SECTOR_BYTES)..end])
     })
 }
 
 /// Whether a batch begins in the blocks that follow upon an unfinished one, and so was written after it was synced.
 fn begins_batch(blocks: &[u8]) -> bool {
-    let mut blocks = blocks.chunks(BLOCK_BYTES).peekable();
+    let mut blocks = blocks.chunks(BLOCK_BYTES);
     while let Some(block) = blocks.next() {
         let kind = block.get(HEADER_BYTES - 1);
         let goes_on = match record_bytes(block) {
             Some(_) if kind == Some(&MIDDLE) => true,
-            Some(bytes) if kind == Some(&LAST) => {
-                let rest = &block[bytes..];
-                return blocks.peek().is_some() || rest.iter().any(|byte| *byte != 0);
-            }
+            Some(bytes) if kind == Some(&LAST) => return !is_zero(&block[bytes..]) || !blocks.all(is_zero),
             Some(_) => false,
             None => !holds_record(block),
         };
@@ -172,16 +188,17 @@ fn begins_batch(blocks: &[u8]) -> bool {
     false
 }
 
-/// Offset in the block of the first record that is cut off or fails its checksum.
-fn first_unreadable(block: &[u8]) -> Option<usize> {
+/// Length of the records that a block begins with, up to the first that is cut off or fails its checksum.
+fn readable_bytes(block: &[u8]) -> usize {
     let mut offset = 0;
-    while BLOCK_BYTES - offset >= HEADER_BYTES && offset < block.len() {
-        match record_bytes(&block[offset..]) {
-            Some(bytes) => offset += bytes,
-            None => return Some(offset),
-        }
+    while let Some(bytes) = record_bytes(&block[offset..]) {
+        offset += bytes;
     }
-    None
+    offset
+}
+
+fn is_zero(bytes: &[u8]) -> bool {
+    bytes.iter().all(|byte| *byte == 0)
 }
 
 /// Whether a readable record begins anywhere in `bytes`.
@@ -266,7 +283,7 @@ mod tests {
             assert_eq!(found(&bytes[..end]), expected, "torn after {end} bytes");
         }
         let allocated = [bytes.as_slice(), &[0; 2 * BLOCK_BYTES]].concat();
-        assert_eq!(found(&allocated), End::Unfinished(bytes.len() as u64), "allocated and not written");
+        assert_eq!(found(&allocated), End::Zeros(bytes.len() as u64), "allocated and not written");
     }
 
     /// The length of a file may be on the disk before what is in it. A node was once lost when its last pages were not:
@@ -283,7 +300,7 @@ mod tests {
                     torn[(page * PAGE_BYTES).max(begin)..((page + 1) * PAGE_BYTES).min(bytes.len())].fill(0);
                 }
                 assert!(
-                    matches!(found(&torn), End::Unfinished(offset) if offset >= begin as u64),
+                    matches!(found(&torn), End::Unfinished(offset) | End::Zeros(offset) if offset >= begin as u64),
                     "{last} bytes, pages {missing:b}"
                 );
             }
@@ -294,6 +311,31 @@ mod tests {
                     matches!(found(&damaged), End::Damaged(offset) if offset < begin as u64),
                     "{last} bytes behind, page at {page}"
                 );
+            }
+        }
+    }
+
+    /// In place, the disk writes the sectors of a batch in any order. The batch begins at each byte near the end of a
+    /// sector and of a block.
+    #[test]
+    fn a_preallocated_log_may_lack_any_sectors_of_its_last_batch_and_of_no_other() {
+        let preallocated = |bytes: &[u8]| [bytes, &vec![0; 2 * BLOCK_BYTES + 9 - bytes.len()]].concat();
+        for synced in [SECTOR_BYTES, BLOCK_BYTES].into_iter().flat_map(|end| end - 9..=end) {
+            let lengths = [synced - HEADER_BYTES, 1_100, 20];
+            let ((last, starts), (followed, _)) = (log(&lengths[..2]), log(&lengths));
+            assert_eq!(found(&preallocated(&last[..synced])), End::Zeros(synced as u64));
+            let is_cut = |end| matches!(end, End::Unfinished(at) | End::Zeros(at) if at >= synced as u64);
+            assert!(is_cut(found(&preallocated(&last[..starts[1] + HEADER_BYTES]))), "a header at {synced}");
+            let first = starts[1] / SECTOR_BYTES;
+            for missing in 1..1 << (last.len().div_ceil(SECTOR_BYTES) - first) {
+                let torn = |bytes| {
+                    let mut bytes = preallocated(bytes);
+                    let lost = (starts[1]..last.len()).filter(|at| missing >> (at / SECTOR_BYTES - first) & 1 == 1);
+                    lost.for_each(|at| bytes[at] = 0);
+                    found(&bytes)
+                };
+                assert!(is_cut(torn(&last)), "sectors {missing:b} at {synced}");
+                assert!(matches!(torn(&followed), End::Damaged(_)), "sectors {missing:b} at {synced}");
             }
         }
     }

@@ -12,6 +12,7 @@ use quorate_protocol::{BootId, Options};
 use quorate_ring::RingEpoch;
 
 use super::*;
+use crate::store::engine::preallocation;
 
 const WRITES: u64 = 40;
 
@@ -229,15 +230,46 @@ fn a_manifest_that_is_not_in_use_may_look_like_anything() {
 
 /// The next log is begun after the last batch was synced: an older one cannot be unfinished.
 #[test]
-fn an_older_log_that_ends_in_zeros_is_refused() {
-    let place = killed();
-    let log = place.log();
-    let mut older = fs::read(&log).expect("readable");
+fn an_older_log_may_have_zeros_behind_its_batches_and_not_in_their_place() {
+    let place = TestStore::new();
+    let store = place.init();
+    (0..WRITES).for_each(|index| assert_eq!(bump(&store, &format!("k{index}")), 1));
+    let (whole, damaged) = (place.as_killed(), place.as_killed());
+    preallocation::extend(&whole.path().join("db"), 1).expect("space");
+    let mut older = fs::read(damaged.log()).expect("readable");
     let end = last_record(&older);
     older[end..].fill(0);
-    fs::write(&log, older).expect("writable");
-    fs::write(log.with_file_name("999999.log"), "").expect("writable");
-    assert!(matches!(place.refusal(), OpenError::LogDamaged { .. }));
+    fs::write(damaged.log(), older).expect("writable");
+    store.shared.database.open().expect("open").flush().expect("space");
+    bump(&store, "in the next log");
+    for copy in [&whole, &damaged] {
+        fs::copy(place.log(), copy.log().with_file_name(place.log().file_name().expect("a file"))).expect("space");
+    }
+    let (store, _) = whole.reopen();
+    assert!(all_there(&store) && durable_count(&store, "in the next log") == 1);
+    assert!(damaged.refusal().to_string().contains("is damaged"));
+}
+
+#[test]
+fn a_power_failure_at_any_write_to_a_preallocated_log_loses_that_write_at_most() {
+    const SECTOR_BYTES: usize = 512;
+    let place = TestStore::new();
+    let store = place.init();
+    preallocation::extend(&place.path().join("db"), 1).expect("space");
+    let name = |index: usize| format!("{index:0>900}");
+    for index in 0..40 {
+        let before = fs::read(place.log()).expect("readable");
+        bump(&store, &name(index));
+        let mut bytes = fs::read(place.log()).expect("readable");
+        assert_eq!(bytes.len(), before.len(), "it is written in place");
+        let sectors = bytes.chunks_mut(SECTOR_BYTES).zip(before.chunks(SECTOR_BYTES)).filter(|(new, old)| new != old);
+        let lost = sectors.enumerate().filter(|(bit, _)| index >> bit & 1 == 1);
+        lost.for_each(|(_, (new, old))| new.copy_from_slice(old));
+        let torn = place.as_killed();
+        fs::write(torn.log(), bytes).expect("writable");
+        let (survivor, _) = torn.reopen();
+        assert!((0..index).all(|earlier| durable_count(&survivor, &name(earlier)) == 1), "write {index}");
+    }
 }
 
 /// Left alone, RocksDB takes a damaged length near the end of the file for a torn write and opens without what follows,
