@@ -109,6 +109,11 @@ pub struct Records {
 }
 
 impl Records {
+    /// An empty table with a cache of about so many bytes.
+    pub(crate) fn within(cache_bytes: usize) -> Self {
+        Self { slots: Slots::within(cache_bytes), ..Self::default() }
+    }
+
     /// Applies `transition` to the key's latest record, and writes the change together with the key's volatile state.
     /// Returns the transition's result, and the key's pending write, if any.
     ///

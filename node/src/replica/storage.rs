@@ -82,15 +82,15 @@ pub struct Storage {
 }
 
 impl Storage {
-    /// Spreads keys over `stripes` locks, by a hash with this `seed`.
+    /// Spreads keys over `stripes` locks, by a hash with this `seed`. They share `cache_bytes` for decoded records.
     ///
     /// # Panics
     /// Unless `stripes` is a power of two.
     #[must_use]
-    pub fn new(loaded: Loaded, stripes: usize, seed: u64, options: Options) -> Self {
+    pub fn new(loaded: Loaded, (stripes, cache_bytes): (usize, usize), seed: u64, options: Options) -> Self {
         assert!(stripes.is_power_of_two(), "a mask chooses the stripe");
         Self {
-            stripes: (0..stripes).map(|_| Mutex::default()).collect(),
+            stripes: (0..stripes).map(|_| Records::within(cache_bytes / stripes).into()).collect(),
             seed,
             trees: Trees::new(loaded.journal.trees, loaded.journal.changes).into(),
             wiping: Mutex::default(),

@@ -290,7 +290,8 @@ impl Store {
             copies,
             journal: index::replay_journal(&database),
         };
-        let storage = Arc::new(Storage::new(loaded, Self::STRIPES, rand::random(), options.rules));
+        let cache = (Self::STRIPES, options.block_cache_bytes);
+        let storage = Arc::new(Storage::new(loaded, cache, rand::random(), options.rules));
         let opened = Opened {
             storage: Arc::clone(&storage),
             boot: record.boot,
@@ -323,9 +324,8 @@ impl Store {
             position,
             durations: times::histogram(),
         });
-        let committer = Mutex::default();
         let store = Self {
-            committer,
+            committer: Mutex::default(),
             upkeep: Mutex::default(),
             snapshots: snapshot::Snapshots::default(),
             commits_in_place: false,

@@ -3,7 +3,7 @@
 //! **Promise.** Pending writes and volatile state are never evicted. Other records are, by the *clock* algorithm: the
 //! hand evicts a record that was not used since it last passed.
 //!
-//! A table has some dozens of keys. A lookup scans an array of their short hashes.
+//! A table has some hundreds of keys at most. A lookup scans an array of their short hashes.
 
 use quorate_protocol::paxos::volatile::Volatile;
 use quorate_protocol::replica::key::StorageKey;
@@ -14,8 +14,13 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::replica::records::RecordStore;
 use crate::replica::write_queue::WriteSeq;
 
-/// Most decoded records, apart from pending writes. A write that has become durable counts from the next load on.
-const CACHED_MAX: usize = 64;
+/// The range of a table's capacity: its decoded records, apart from pending writes. A write that has become durable
+/// counts from the next load on. A larger table would take too long to scan.
+const CAPACITY_MIN: usize = 64;
+const CAPACITY_MAX: usize = 512;
+
+/// Tags that a lookup compares at once.
+const LANES: usize = 32;
 
 /// Largest record, in bytes as it is stored, that is kept decoded.
 const CACHED_BYTES_MAX: usize = 4 << 10;
@@ -96,19 +101,30 @@ pub(super) struct Slots {
     cached: usize,
     /// Where the last eviction search stopped.
     hand: usize,
+    /// Its capacity beyond the least.
+    extra: usize,
 }
 
 /// A key's partition, and a short hash of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Tag(PartitionId, u16);
+struct Tag(u32);
 
 impl Tag {
     fn of(key: &StorageKey) -> Self {
-        Self(key.partition(), (xxh3_64(key.as_bytes()) >> 48) as u16)
+        Self(u32::from(key.partition().0) << 16 | (xxh3_64(key.as_bytes()) >> 48) as u32)
+    }
+
+    fn is_of(self, partition: PartitionId) -> bool {
+        self.0 >> 16 == u32::from(partition.0)
     }
 }
 
 impl Slots {
+    /// A table whose records take about `bytes` if all are of the largest size.
+    pub(super) fn within(bytes: usize) -> Self {
+        Self { extra: (bytes / CACHED_BYTES_MAX).clamp(CAPACITY_MIN, CAPACITY_MAX) - CAPACITY_MIN, ..Self::default() }
+    }
+
     /// Works on a key's slot, which is empty if nothing is known of the key.
     pub(super) fn update<T>(&mut self, key: &StorageKey, work: impl FnOnce(&mut Slot) -> T) -> T {
         let mut at = self.find(key);
@@ -143,7 +159,7 @@ impl Slots {
 
     /// The slots of a bucket's keys in a partition.
     pub(super) fn of_part(&self, bucket: BucketId, partition: PartitionId) -> impl Iterator<Item = &Slot> {
-        let slots = self.tags.iter().zip(&self.slots).filter(move |(tag, _)| tag.0 == partition);
+        let slots = self.tags.iter().zip(&self.slots).filter(move |(tag, _)| tag.is_of(partition));
         slots.map(|(_, slot)| slot).filter(move |slot| slot.key.bucket() == bucket)
     }
 
@@ -164,7 +180,11 @@ impl Slots {
 
     fn find(&self, key: &StorageKey) -> Option<usize> {
         let wanted = Tag::of(key);
-        self.tags.iter().zip(&self.slots).position(|(tag, slot)| *tag == wanted && slot.key == *key)
+        // Without an early exit, the compiler uses vector instructions.
+        let has_tag = |tags: &[Tag]| tags.iter().fold(false, |found, tag| found | (*tag == wanted));
+        let chunks = self.tags.chunks(LANES).enumerate().filter(|(_, tags)| has_tag(tags));
+        let mut candidates = chunks.flat_map(|(chunk, tags)| chunk * LANES..chunk * LANES + tags.len());
+        candidates.find(|at| self.tags[*at] == wanted && self.slots[*at].key == *key)
     }
 
     fn add(&mut self, key: &StorageKey) -> usize {
@@ -200,7 +220,7 @@ impl Slots {
 
     /// Evicts records until another one fits.
     fn evict(&mut self) {
-        while self.cached >= CACHED_MAX {
+        while self.cached >= CAPACITY_MIN + self.extra {
             self.hand = (self.hand + 1) % self.slots.len();
             self.update_at(self.hand, |slot| {
                 if slot.is_cached() && !std::mem::take(&mut slot.was_used) {
@@ -245,7 +265,7 @@ pub(super) mod tests {
         assert!(slots.iter().map(|slot| Tag::of(&slot.key)).eq(slots.tags.iter().copied()));
         assert_eq!(slots.iter().filter(|slot| slot.held.is_some()).count(), slots.held);
         assert_eq!(slots.iter().filter(|slot| slot.is_cached()).count(), slots.cached);
-        assert!(slots.cached <= CACHED_MAX);
+        assert!(slots.cached <= CAPACITY_MIN);
     }
 
     #[test]
@@ -254,13 +274,20 @@ pub(super) mod tests {
         queue(&mut slots, 0, WriteSeq(7), 100);
         (1..=2).for_each(|n| keep(&mut slots, n, 100));
         hold(&mut slots, 1);
-        for n in 3..5 * CACHED_MAX {
+        for n in 3..5 * CAPACITY_MIN {
             keep(&mut slots, n, 100);
             assert!(is_cached(&mut slots, 2));
             audit(&slots);
         }
         assert!(slots.update(&key(0), |slot| slot.written.is_some() && slot.pending == Some(WriteSeq(7))));
         assert!(!is_cached(&mut slots, 1) && slots.held_keys(|_| true) == [key(1)]);
+    }
+
+    #[test]
+    fn more_memory_keeps_more_records() {
+        let mut slots = Slots::within(200 * CACHED_BYTES_MAX);
+        (0..1_000).for_each(|n| keep(&mut slots, n, 100));
+        assert_eq!((0..1_000).filter(|n| slots.find(&key(*n)).is_some()).count(), 200);
     }
 
     #[test]
