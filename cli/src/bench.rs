@@ -2,6 +2,7 @@
 //!
 //! - *Without `--suite`*: a running cluster is measured, at one level after the other. The keys `bench:000000` and so
 //!   on of the bucket `default` are written first, and stay unless `--clean-up` says otherwise.
+//! - *With `--ycsb`*: the same, with the core workloads of YCSB.
 //! - *With `--suite`*: a cluster of its own is started and nine operations are measured. With `--rival` another store
 //!   is measured between two rounds of ours, and the ratios are printed.
 //! - *Upon an answer that breaks the level's promise*: examples on stderr, and exit 9.
@@ -11,6 +12,7 @@
 
 mod clean;
 mod suite;
+mod ycsb;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -53,9 +55,19 @@ const WARM_UP: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Bench {
     /// Reads, writes and compare-and-sets in percent, such as 95r5w, 40r40w20c, 100r or 100w; compare-and-sets are at
-    /// linearizable only.
+    /// linearizable only. In 50r50m, m reads a key and then writes it.
     #[arg(long, default_value = "50r50w", conflicts_with = "suite")]
     mix: Mix,
+
+    /// Run workloads of YCSB on zipfian keys: each as fast as the clients can, and then at half of that rate.
+    #[arg(
+        long,
+        value_delimiter = ',',
+        value_name = "WORKLOAD,..",
+        ignore_case = true,
+        conflicts_with_all = ["suite", "mix", "rate", "dist", "history"]
+    )]
+    ycsb: Vec<ycsb::CoreWorkload>,
 
     /// The levels to measure, one after the other; `+session` behind a level gives each worker a session.
     #[arg(
@@ -94,8 +106,13 @@ pub(crate) struct Bench {
     )]
     dist: Distribution,
 
-    /// Length of the values.
-    #[arg(long, default_value_t = 128, value_parser = value_bytes)]
+    /// Length of the values; with --ycsb it is 1000 by default.
+    #[arg(
+        long,
+        default_value_t = 128,
+        default_value_if("ycsb", clap::builder::ArgPredicate::IsPresent, "1000"),
+        value_parser = value_bytes
+    )]
     value_bytes: usize,
 
     /// How long to measure, per level or operation, after a second of warm-up.
@@ -174,8 +191,15 @@ impl From<BenchError> for CliError {
 /// Exit 9 when an answer was wrong, 2 for a level that the mix cannot use, 6 when the keys could not be written.
 pub(crate) async fn run(command: Bench, globals: &Globals) -> Result<Exit, CliError> {
     let mut stop = process::signals()?;
-    let work =
-        async { if command.suite { suite::run(&command, globals).await } else { levels(&command, globals).await } };
+    let work = async {
+        if command.suite {
+            suite::run(&command, globals).await
+        } else if command.ycsb.is_empty() {
+            levels(&command, globals).await
+        } else {
+            ycsb::run(&command, globals).await
+        }
+    };
     tokio::select! {
         done = work => done,
         _ = stop.next() => Err(process::interrupted("the measurement")),
@@ -274,9 +298,7 @@ async fn levels(command: &Bench, globals: &Globals) -> Result<Exit, CliError> {
             "no client was without an answer for longer than {}",
             quorate_protocol::api::failure::Micros(longest)
         ));
-        verdict.verified += report.verdict.verified;
-        verdict.violations += report.verdict.violations;
-        verdict.examples.extend(report.verdict.examples);
+        verdict.add(report.verdict);
     }
     if let Some(history) = history.and_then(Arc::into_inner) {
         history.finish().map_err(BenchError::from)?;
@@ -292,7 +314,8 @@ async fn levels(command: &Bench, globals: &Globals) -> Result<Exit, CliError> {
 impl Bench {
     /// Refuses levels that one of the mix's operations does not have; which counts are possible depends on the bucket.
     fn check_levels(&self) -> Result<(), BenchError> {
-        let (reads, compares) = (self.mix.has(Operation::Get), self.mix.has(Operation::Cas));
+        let (reads, compares) =
+            (self.mix.has(Operation::Get) || self.mix.has(Operation::Modify), self.mix.has(Operation::Cas));
         for level in &self.level {
             if reads && level.read == Level::Any {
                 return Err(level.read.needed(Access::Read, 1).expect_err("no read is at any").into());
@@ -416,6 +439,8 @@ mod tests {
             "--clients 0",
             "--rival x",
             "--suite --mix 100r",
+            "--ycsb e",
+            "--ycsb a --rate 5",
         ] {
             assert!(parse(line).is_err(), "{line}");
         }

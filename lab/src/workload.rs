@@ -73,6 +73,8 @@ pub enum Operation {
     Put,
     /// A compare-and-set.
     Cas,
+    /// A get, and then a put of the same key. Nothing makes the two atomic.
+    Modify,
 }
 
 impl std::fmt::Display for Operation {

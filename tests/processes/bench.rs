@@ -87,3 +87,15 @@ async fn levels_are_measured_one_after_the_other_and_sessions_kept() {
     assert!(sum(&rows, "verified") > 50 && sum(&rows, "violations") == 0 && sum(&rows, "failed") == 0, "{ran}");
     cluster.cli(&["bench", "--level", "any"]).await.exits(2);
 }
+
+#[tokio::test]
+async fn each_workload_of_ycsb_has_its_operations_at_half_of_its_highest_rate() {
+    let cluster = TestCluster::start(spec(3)).await;
+    let bench = ["bench", "--ycsb", "c,F", "--seconds", "2", "--clients", "4", "--keys", "20", "--output", "json"];
+    let ran = cluster.cli(&bench).await.exits(0).says("values of 1000 bytes");
+    let rows = rows(&ran);
+    let names: Vec<_> = rows.iter().filter_map(|row| row["workload"].as_str().zip(row["op"].as_str())).collect();
+    assert_eq!(names, [("C", "get"), ("F", "get"), ("F", "modify")], "{ran}");
+    assert!(rows.iter().all(|row| row["ops_per_s"].as_u64() < row["highest_ops_per_s"].as_u64()), "{ran}");
+    assert!(sum(&rows, "verified") > 0, "{ran}");
+}

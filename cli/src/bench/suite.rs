@@ -171,9 +171,7 @@ async fn round(
         let (bucket, ledger) = ledgers.of(task.keys);
         let report = setup.measure(bucket, &plan(command, seed, task), ledger, None).await?;
         rows.extend(Row::of(&report).into_iter().map(|row| Row { keys: task.keys.name(), ..row }));
-        verdict.verified += report.verdict.verified;
-        verdict.violations += report.verdict.violations;
-        verdict.examples.extend(report.verdict.examples);
+        verdict.add(report.verdict);
         if let Some(row) = rows.last() {
             output::note(format_args!("{}: {:.0}/s", row.name(), row.ops_per_s));
         }

@@ -292,6 +292,10 @@ impl<'a, T: Target> Worker<'a, T> {
                 Operation::Get => self.get(key).await,
                 Operation::Put => self.put(key).await,
                 Operation::Cas => self.cas(key).await,
+                Operation::Modify => match self.get(key).await {
+                    read if read.is_answered() => self.put(key).await,
+                    failed => failed,
+                },
             };
             if intended >= *counted {
                 let micros = done.returned.saturating_duration_since(intended).as_micros();

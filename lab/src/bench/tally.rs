@@ -87,7 +87,8 @@ impl ReadCheck {
         }
     }
 
-    pub(super) fn add(&mut self, other: Self) {
+    /// Adds the result of another run.
+    pub fn add(&mut self, other: Self) {
         self.verified += other.verified;
         self.violations += other.violations;
         other.examples.into_iter().for_each(|violation| self.show(violation));

@@ -112,6 +112,10 @@ impl Worker {
                 Operation::Get => drop(self.read(key, Some(due)).await),
                 Operation::Put => drop(self.put(key, Some(due), Put::Blind).await),
                 Operation::Cas => self.update(key, due).await,
+                Operation::Modify => {
+                    drop(self.read(key, Some(due)).await);
+                    drop(self.put(key, None, Put::Blind).await);
+                }
             }
             progress.count();
         }

@@ -6,11 +6,13 @@ use std::str::FromStr;
 use super::Operation;
 
 /// Shares of reads, writes and compare-and-sets in percent, together 100. Written `50r50w`, `40r40w20c`, `100r`.
+/// `m` is a read that a write of the same key follows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Mix {
     reads: u8,
     writes: u8,
     cas: u8,
+    modifies: u8,
 }
 
 /// The text is no mix.
@@ -26,18 +28,19 @@ pub struct InvalidMix {
 
 impl Mix {
     /// Reads only.
-    pub const READS: Self = Self { reads: 100, writes: 0, cas: 0 };
+    pub const READS: Self = Self { reads: 100, writes: 0, cas: 0, modifies: 0 };
     /// Writes only.
-    pub const WRITES: Self = Self { reads: 0, writes: 100, cas: 0 };
+    pub const WRITES: Self = Self { reads: 0, writes: 100, cas: 0, modifies: 0 };
     /// Compare-and-sets only.
-    pub const CAS: Self = Self { reads: 0, writes: 0, cas: 100 };
+    pub const CAS: Self = Self { reads: 0, writes: 0, cas: 100, modifies: 0 };
 
     /// What an operation does that drew `percent`, below 100.
     pub fn pick(self, percent: u8) -> Operation {
         match percent {
             percent if percent < self.reads => Operation::Get,
             percent if percent < self.reads + self.writes => Operation::Put,
-            _ => Operation::Cas,
+            percent if percent < 100 - self.modifies => Operation::Cas,
+            _ => Operation::Modify,
         }
     }
 
@@ -51,8 +54,13 @@ impl Mix {
         self.operations().any(|other| other == operation)
     }
 
-    fn shares(self) -> [(u8, Operation, char); 3] {
-        [(self.reads, Operation::Get, 'r'), (self.writes, Operation::Put, 'w'), (self.cas, Operation::Cas, 'c')]
+    fn shares(self) -> [(u8, Operation, char); 4] {
+        [
+            (self.reads, Operation::Get, 'r'),
+            (self.writes, Operation::Put, 'w'),
+            (self.cas, Operation::Cas, 'c'),
+            (self.modifies, Operation::Modify, 'm'),
+        ]
     }
 }
 
@@ -73,16 +81,16 @@ impl FromStr for Mix {
 
 /// Shares in the order of [`Mix::shares`]; one that is zero may be left out.
 fn read(text: &str) -> Option<Mix> {
-    let (mut rest, mut shares) = (text, [0u8; 3]);
-    for (share, letter) in shares.iter_mut().zip(['r', 'w', 'c']) {
+    let (mut rest, mut shares) = (text, [0u8; 4]);
+    for (share, letter) in shares.iter_mut().zip(['r', 'w', 'c', 'm']) {
         if let Some((digits, behind)) = rest.split_once(letter) {
             *share = percent(digits)?;
             rest = behind;
         }
     }
     let total: u16 = shares.iter().map(|share| u16::from(*share)).sum();
-    let [reads, writes, cas] = shares;
-    (rest.is_empty() && total == 100).then_some(Mix { reads, writes, cas })
+    let [reads, writes, cas, modifies] = shares;
+    (rest.is_empty() && total == 100).then_some(Mix { reads, writes, cas, modifies })
 }
 
 fn percent(digits: &str) -> Option<u8> {
@@ -96,7 +104,7 @@ mod tests {
 
     #[test]
     fn a_mix_is_percentages_that_make_a_hundred() {
-        for text in ["50r50w", "95r5w", "1r99w", "100r", "100w", "40r40w20c", "50r50c", "100c"] {
+        for text in ["50r50w", "95r5w", "1r99w", "100r", "100w", "40r40w20c", "50r50c", "100c", "50r50m"] {
             assert_eq!(text.parse::<Mix>().expect("a mix").to_string(), text);
         }
         assert_eq!("0r100w".parse(), Ok(Mix::WRITES));
