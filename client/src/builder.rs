@@ -51,6 +51,7 @@ pub struct ClientBuilder {
     deadline: Duration,
     connect_timeout: Duration,
     attempts: AttemptOptions,
+    hedging: Option<bool>,
     network: Arc<dyn Network>,
     class: Class,
     authority: Option<PathBuf>,
@@ -67,6 +68,7 @@ impl Default for ClientBuilder {
             deadline: Duration::from_secs(2),
             connect_timeout: Duration::from_millis(500),
             attempts: AttemptOptions::default(),
+            hedging: None,
             network: Arc::new(Tcp),
             class: Class::Client,
             authority: None,
@@ -149,6 +151,14 @@ impl ClientBuilder {
         self
     }
 
+    /// Whether to ask a second node as soon as the first has stalled, usually after 20 ms. On by default, unless
+    /// [`attempts`](Self::attempts) sets other times. A put without a context that is sent twice may leave a sibling.
+    #[must_use]
+    pub fn hedging(mut self, is_on: bool) -> Self {
+        self.hedging = Some(is_on);
+        self
+    }
+
     /// Where nodes are reached, by default over this machine's TCP. For simulations.
     #[must_use]
     pub fn network(mut self, network: Arc<dyn Network>) -> Self {
@@ -225,7 +235,9 @@ impl ClientBuilder {
 
     fn link_settings(&self, local: Option<Arc<dyn Local>>) -> LinkSettings {
         let (network, clock) = (Arc::clone(&self.network), Clock::start());
+        let times = |options: AttemptOptions| (options.silence_micros, options.begin_micros);
         LinkSettings {
+            hedges: self.hedging.unwrap_or(times(self.attempts) == times(AttemptOptions::default())),
             class: self.class,
             login: self.login.clone(),
             network,

@@ -13,6 +13,7 @@ use quorate_protocol::admission::quota::{Payer, Usage};
 use quorate_protocol::admission::users::UserName;
 use quorate_protocol::api::failure::{Failure, Outcome, Reason};
 use quorate_protocol::api::snapshot::{Query, SnapshotId, SnapshotReply, SnapshotRequest};
+use quorate_protocol::client::hedging::HedgeBudget;
 use quorate_protocol::client::op_ids::{CONFIRM_MICROS, LanesExhausted, RequestSlots};
 use quorate_protocol::client::retry::AttemptOptions;
 use quorate_protocol::membership::layout::{Layout, LayoutRefusal, UpgradeBlocker};
@@ -81,6 +82,7 @@ pub struct Client {
 #[derive(Debug)]
 pub(crate) struct Inner {
     pub(crate) options: AttemptOptions,
+    pub(crate) hedge_budget: Mutex<HedgeBudget>,
     pub(crate) clock: Clock,
     pub(crate) link_settings: LinkSettings,
     snapshot: ArcSwap<Snapshot>,
@@ -124,6 +126,7 @@ impl Client {
         let via = link_settings.local.as_ref().map(|node| node.id());
         let inner = Inner {
             options,
+            hedge_budget: Mutex::default(),
             clock: link_settings.clock,
             link_settings,
             snapshot: ArcSwap::from_pointee(snapshot),

@@ -255,7 +255,7 @@ impl Inner {
                 routing::order(&replicas, others, |link| link.health.standing(now), draw)
             }
         });
-        let driven = drive(request, &candidates, self, budget, draw).await;
+        let driven = drive((request, info.level), &candidates, self, budget, draw).await;
         let receipt = driven.result.as_ref().ok().and_then(R::receipt);
         // A failure carries no ring epoch, and a stale ring may have caused it.
         let has_failed = driven

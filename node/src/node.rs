@@ -167,6 +167,9 @@ pub struct Timing {
     pub note_within: u64,
     /// For a replica's answer to a read, before a further one is asked.
     pub hedge_after: u64,
+    /// For any answer of a peer, before requests avoid it. Without it, they rely on the failure detector alone, and
+    /// the hedges of reads have no budget.
+    pub stall_after: Option<u64>,
     /// For the answer to a client, whatever it asks for.
     pub deadline_max: u64,
     /// For a replica to store a write, before the coordinator keeps a hint.

@@ -4,11 +4,13 @@
 //! that happened. So the decisions are a pure machine, driven by the client and by tests alike.
 //!
 //! - [`retry`]: coordinators, attempts, back-off, the total deadline;
+//! - [`hedging`]: when a stalled coordinator is given up early;
 //! - [`op_ids`]: operation ids, request slots and confirmations;
 //! - [`cluster_time`]: the time of day that operation ids carry;
 //! - [`watch`]: watches on keys.
 
 pub mod cluster_time;
+pub mod hedging;
 pub mod op_ids;
 pub mod retry;
 pub mod watch;

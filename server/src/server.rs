@@ -381,6 +381,7 @@ fn timing(config: &Config, options: Options) -> Timing {
         agree_within: 5_000_000,
         note_within: micros(config.peer.connect_timeout),
         hedge_after: micros(config.coordination.hedge_after),
+        stall_after: Some(micros(config.coordination.hedge_after) / 2),
         deadline_max: micros(config.coordination.deadline_max),
         hint_after: micros(config.coordination.hint_after),
         // Messages are lost with their connection only, which the node notices. This is for any other loss.

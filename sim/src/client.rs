@@ -13,6 +13,7 @@ use quorate_protocol::api::message::{
     ChangeReply, Changed, OutcomeReply, OutcomeRequest, ReadReply, WriteContext, WriteReply, WriteRequest,
 };
 use quorate_protocol::client::cluster_time::TimeEstimate;
+use quorate_protocol::client::hedging::{Heard, HedgeBudget, Latency};
 use quorate_protocol::client::op_ids::{CONFIRM_MICROS, RequestSlots};
 use quorate_protocol::client::retry::{
     Alone, AttemptOptions, Attempts, ClientEffect, ClientInput, ClientTimer, GaveUp, Nature, Sending, Trouble,
@@ -84,8 +85,8 @@ struct Underway {
     machine: Attempts,
     /// The machine as it was before it began.
     fresh: Attempts,
-    /// To whom each sending went.
-    sent: Vec<NodeId>,
+    /// To whom each sending went, and when.
+    sent: Vec<(NodeId, Tick)>,
     /// Who gave the last good answer.
     answered_by: Option<NodeId>,
     intent: Intent,
@@ -131,6 +132,9 @@ pub(crate) struct Client {
     settles: bool,
     /// Its next operation gives up soon.
     hurries: bool,
+    /// Of all nodes together.
+    latency: Latency,
+    hedge_budget: HedgeBudget,
 }
 
 impl Client {
@@ -153,6 +157,8 @@ impl Client {
             unknown: None,
             settles: false,
             hurries: false,
+            latency: Latency::default(),
+            hedge_budget: HedgeBudget::default(),
         }
     }
 
@@ -249,7 +255,9 @@ impl Client {
             Doing::Change { .. } | Doing::Settle(_) => Nature::Change,
         };
         let candidates = if env.via.is_empty() { self.candidates(env, intent) } else { env.via.clone() };
-        Attempts::new(attempts, candidates, nature, first, deadline, self.random.next())
+        let machine = Attempts::new(attempts, candidates, nature, first, deadline, self.random.next());
+        self.hedge_budget.earn();
+        if env.options.node.hedges && patience == 0 { machine.hedged(self.latency.interval_micros()) } else { machine }
     }
 
     fn record(&self, env: &mut ClientEnv<'_>, intent: &Intent, op: Option<OpId>) -> Index {
@@ -307,7 +315,9 @@ impl Client {
             return;
         }
         if let (Ok(_), Some(underway)) = (&brought, &mut self.underway) {
-            underway.answered_by = underway.sent.get(call.sending.0 as usize).copied();
+            let sent = underway.sent.get(call.sending.0 as usize);
+            underway.answered_by = sent.map(|(node, _)| *node);
+            sent.iter().for_each(|(_, at)| self.latency.record(env.now.since(*at)));
         }
         let input = match brought {
             Ok(reply @ Reply::Change(ChangeReply { changed: Changed::Conflict { recorded: false, .. }, .. })) => {
@@ -366,6 +376,11 @@ impl Client {
     fn step(&mut self, env: &mut ClientEnv<'_>, input: ClientInput<Reply>) {
         let Some(underway) = &mut self.underway else { return };
         let mut effects = Vec::new();
+        if let ClientInput::Timer(ClientTimer::Check(sending)) = input {
+            // Chance answers the probes: the promises must hold whatever the client believes of a node.
+            let heard = Heard { probe: if self.random.chance(600) { env.now } else { Tick(0) }, ..Heard::default() };
+            underway.machine.check(env.now, (sending, heard), &mut self.hedge_budget, &mut effects, env.notes);
+        }
         underway.machine.step(env.now, input, &mut effects, env.notes);
         let operation = underway.number;
         for effect in effects {
@@ -397,7 +412,7 @@ impl Client {
         begin_by: Option<Tick>,
     ) {
         let Some(underway) = &mut self.underway else { return };
-        underway.sent.push(to);
+        underway.sent.push((to, env.now));
         let (Intent { key, level, what }, micros_left) = (&underway.intent, underway.deadline.since(env.now));
         let (key, session) = (*key, self.session.as_ref().and_then(|seen| seen.get(key)).cloned());
         let mut mutation = |session| {

@@ -24,6 +24,7 @@
 //!   leaves blind writes to another one. Founders, and nodes in scripts, do not wait for the word of their peers;
 //! - second pages and rests of comparing and purging: a partition has one key here, and work takes no time;
 //! - the client's side of transactions and logs, but for reading a log: tellers send and retry by themselves;
+//! - a client's probes of a stalled node, which chance answers, and its routing around that node;
 //! - the rule of the client that a watch at `one` waits for the only replica with its state;
 //! - the other writes of a batch: a node serves each by itself, so a client here follows one of them;
 //! - logins, users, quotas, and the places of connections: `quorate-node` has these rules, but no run uses them;

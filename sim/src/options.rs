@@ -97,6 +97,8 @@ pub(crate) struct NodeOptions {
     pub(crate) read_micros_max: u64,
     /// Nodes act as those of a large cluster with much data do.
     pub(crate) is_large: bool,
+    /// Nodes avoid stalled peers, and clients hedge.
+    pub(crate) hedges: bool,
 }
 
 /// How clients behave.
@@ -349,6 +351,7 @@ fn node(seed: u64, traffic: Traffic) -> NodeOptions {
             || Random::of(seed, "comparison").chance(500),
         takes_turns: Random::of(seed, "turns").chance(50),
         has_journal: Random::of(seed, "index").chance(500),
+        hedges: Random::of(seed, "hedges").chance(400),
         is_large: Random::of(seed, "large").chance(400),
         has_index: Random::of(seed, "index").chance(750),
         recounts: Random::of(seed, "recounts").chance(150),

@@ -21,6 +21,7 @@
 //! | `buckets.rs` | buckets that are made and changed while the cluster runs |
 //! | `releases.rs` | what earlier releases have stored opens whole |
 //! | `zombie.rs` | what a node does that was stopped with requests in its sockets |
+//! | `stalls.rs` | requests leave a stalled node before any time-out |
 //! | `overload.rs` | too much is refused at once, and later no more |
 //! | `bad_input.rs` | every row of the table of bad input |
 //! | `faults.rs` | faults of a comparison: made at their times, shown, mended |
@@ -81,6 +82,7 @@ mod redis_rs;
 mod releases;
 mod siblings;
 mod sim_check;
+mod stalls;
 mod story;
 mod transactions;
 mod watches;

@@ -1,10 +1,12 @@
 //! Node health: how fast a node answers, and whether to avoid it for now.
 //!
-//! Lock-free, because every operation reads and writes it; a lost update costs an estimate, nothing else.
+//! Routing takes no lock, because every operation reads all nodes; a lost update costs an estimate, nothing else.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use parking_lot::Mutex;
 use quorate_protocol::Tick;
+use quorate_protocol::client::hedging::{Heard, Latency};
 
 use crate::net::routing::Standing;
 
@@ -23,11 +25,17 @@ pub(crate) struct Health {
     suspected: AtomicBool,
     /// The node failed a request, and is avoided until this tick.
     avoid_until: AtomicU64,
+    /// The node answered no operation for long, and is avoided until this tick or its next answer.
+    stuck_until: AtomicU64,
+    pub(crate) heard: Mutex<Heard>,
+    /// Of the operations that may be hedged.
+    pub(crate) latency: Mutex<Latency>,
 }
 
 impl Health {
     pub(crate) fn standing(&self, now: Tick) -> Standing {
-        if self.is_suspected() || self.avoid_until.load(Ordering::Relaxed) > now.0 {
+        let until = self.avoid_until.load(Ordering::Relaxed).max(self.stuck_until.load(Ordering::Relaxed));
+        if self.is_suspected() || until > now.0 {
             Standing::Failing
         } else {
             Standing::Answers { micros: self.latency_micros.load(Ordering::Relaxed) }
@@ -44,6 +52,17 @@ impl Health {
         let after = if before == 0 { micros } else { (before * (INERTIA - 1) + micros) / INERTIA };
         self.latency_micros.store(after.max(1), Ordering::Relaxed);
         self.trust();
+    }
+
+    /// Records the answer to an operation, good or not.
+    pub(crate) fn answered(&self, now: Tick) {
+        self.heard.lock().operation = now;
+        self.stuck_until.store(0, Ordering::Relaxed);
+    }
+
+    /// Records that the node answers probes, but no operations.
+    pub(crate) fn stuck(&self, now: Tick) {
+        self.stuck_until.store(now.after(AVOID_MICROS).0, Ordering::Relaxed);
     }
 
     /// Records that the node answered with a failure.

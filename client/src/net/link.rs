@@ -17,6 +17,7 @@ use std::{fmt, io};
 
 use arc_swap::ArcSwapOption;
 use quorate_protocol::api::failure::Micros;
+use quorate_protocol::client::hedging::Verdict;
 use quorate_protocol::membership::remote_clock::RemoteClock;
 use quorate_protocol::{ProtocolVersion, Tick};
 use quorate_ring::NodeId;
@@ -234,6 +235,8 @@ pub(crate) struct Link {
     connecting: Mutex<()>,
     last_error: ArcSwapOption<LinkError>,
     probing: AtomicBool,
+    /// Held while a probe for hedging is under way.
+    pinging: Arc<Mutex<()>>,
 }
 
 impl Link {
@@ -250,6 +253,7 @@ impl Link {
             connecting: Mutex::new(()),
             last_error: ArcSwapOption::empty(),
             probing: AtomicBool::new(false),
+            pinging: Arc::default(),
         }
     }
 
@@ -314,6 +318,37 @@ impl Link {
         self.last_error.store(Some(error));
         self.health.suspect();
         self.start_probe();
+    }
+
+    /// Acts on the check of an unanswered attempt.
+    pub(crate) fn follow(self: &Arc<Self>, verdict: Verdict, now: Tick) {
+        match verdict {
+            Verdict::Working => {}
+            Verdict::Probe => self.ping(now),
+            Verdict::Silent => self.suspect(Arc::new(LinkError::Silent)),
+            Verdict::Stuck => {
+                self.health.stuck(now);
+                self.ping(now);
+            }
+        }
+    }
+
+    /// Probes the node once, for all operations that wait.
+    fn ping(self: &Arc<Self>, now: Tick) {
+        let Some(channel) = self.live() else {
+            // A login may take long. The connect time-out judges that.
+            self.health.heard.lock().probe = now;
+            return;
+        };
+        let Ok(pinging) = Arc::clone(&self.pinging).try_lock_owned() else { return };
+        let link = Arc::clone(self);
+        tokio::spawn(async move {
+            let answer = channel.calls.tick(call_context(Duration::ZERO)).await;
+            drop(pinging);
+            if matches!(answer, Ok(_) | Err(RpcError::Server(_))) {
+                link.health.heard.lock().probe = link.settings.clock.now();
+            }
+        });
     }
 
     fn start_probe(self: &Arc<Self>) {

@@ -33,6 +33,8 @@ pub(crate) struct LinkSettings {
     pub(crate) login: Option<Login>,
     pub(crate) network: Arc<dyn Network>,
     pub(crate) connect_timeout: Duration,
+    /// Operations leave a stalled node early.
+    pub(crate) hedges: bool,
     pub(crate) clock: Clock,
     pub(crate) time: Arc<ClusterTime>,
     /// The node in this process, if there is one.

@@ -7,6 +7,7 @@
 //! - *Upon `Send`*: connect if need be, and call. If too little time is left for an answer, report *not sent*. Convert
 //!   the time by which an eventual write must begin to the node's clock.
 //! - *Upon an answer*: measure its node. *Upon silence, a broken connection or a failed connect*: suspect its node.
+//! - *Upon `Check`*: tell the machine what the node has answered lately, and probe or avoid it by the verdict.
 //! - *Upon the end*: drop the calls that are still out, which cancels them as far as that is possible.
 
 use std::future::{Future, poll_fn};
@@ -17,6 +18,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use parking_lot::Mutex;
 use quorate_protocol::api::failure::{Failure, Outcome, Reason, Receipt};
+use quorate_protocol::client::hedging::gains_from_hedge;
 use quorate_protocol::client::op_ids::RequestSlots;
 use quorate_protocol::client::retry::{
     Attempts, ClientEffect, ClientInput, ClientTimer, GaveUp, Leftover, Nature, Sending, Trouble,
@@ -64,6 +66,11 @@ pub(crate) trait Request: Clone + Send + Sync {
         false
     }
 
+    /// Whether a second coordinator can help, in a bucket with this level.
+    fn may_hedge(&self, _: Level) -> bool {
+        false
+    }
+
     /// Adds the age of the operation id, if the node needs it.
     fn with_age(self, _: &Inner) -> Self {
         self
@@ -96,6 +103,10 @@ impl Request for ReadRequest {
             KeyValueResponse::Read(answer) => Ok(answer),
             _ => Err(RpcError::Shutdown),
         })
+    }
+
+    fn may_hedge(&self, level: Level) -> bool {
+        self.level.unwrap_or(level) != Level::All
     }
 
     fn receipt(reply: &ReadReply) -> Option<&Receipt> {
@@ -142,6 +153,10 @@ impl Request for WriteRequest {
         })
     }
 
+    fn may_hedge(&self, level: Level) -> bool {
+        gains_from_hedge(self, level)
+    }
+
     fn receipt(reply: &WriteReply) -> Option<&Receipt> {
         Some(&reply.receipt)
     }
@@ -176,6 +191,10 @@ impl Request for ChangeRequest {
             KeyValueResponse::Change(answer) => Ok(answer),
             _ => Err(RpcError::Shutdown),
         })
+    }
+
+    fn may_hedge(&self, _: Level) -> bool {
+        true
     }
 
     fn receipt(reply: &ChangeReply) -> Option<&Receipt> {
@@ -242,6 +261,10 @@ impl Request for CommitRequest {
 
     fn call(self, channel: &Channel, left: Duration) -> impl Future<Output = CallResult<CommitReply>> + Send {
         channel.calls.commit(call_context(left), self)
+    }
+
+    fn may_hedge(&self, _: Level) -> bool {
+        true
     }
 
     fn receipt(_: &CommitReply) -> Option<&Receipt> {
@@ -337,7 +360,7 @@ pub(crate) struct Driven<R> {
 /// # Panics
 /// If there is no candidate.
 pub(crate) async fn drive<R: Request>(
-    request: &R,
+    (request, bucket_level): (&R, Level),
     candidates: &[&Arc<Link>],
     inner: &Inner,
     budget: Budget,
@@ -346,20 +369,28 @@ pub(crate) async fn drive<R: Request>(
     let nodes = candidates.iter().map(|link| link.node).collect();
     let mut machine =
         Attempts::new(inner.options, nodes, request.nature(), request.first_attempt(), budget.deadline, seed);
+    // A write that must connect first would miss a short start deadline.
+    let is_ready = || request.nature() != Nature::Write || candidates[0].live().is_some();
+    let is_hedged = inner.link_settings.hedges && candidates.len() > 1 && request.may_hedge(bucket_level) && is_ready();
+    if is_hedged {
+        inner.hedge_budget.lock().earn();
+        machine = machine.hedged(candidates[0].health.latency.lock().interval_micros());
+    }
+    let mut now = if is_hedged { budget.clock.now() } else { budget.started };
     let (mut notes, mut effects) = (Notes::default(), Vec::with_capacity(4));
     let mut timers = Timers::new(budget);
     let mut in_flight = SmallVec::new();
     let mut log = AttemptLog::default();
     let sleep = sleep_until(budget.end());
     tokio::pin!(sleep);
-    machine.step(budget.started, ClientInput::Start, &mut effects, &mut notes);
+    machine.step(now, ClientInput::Start, &mut effects, &mut notes);
     loop {
         for effect in effects.drain(..) {
             match effect {
                 ClientEffect::Send { sending, to, attempt, begin_by } => {
                     let link =
                         *candidates.iter().find(|link| link.node == to).expect("the machine sends to candidates");
-                    log.sent.push(Sent { link, is_in_flight: true });
+                    log.sent.push(Sent { link, at: now, is_in_flight: true });
                     let sent = Box::pin(send(link, request, inner, (attempt, begin_by), budget));
                     in_flight.push(sent.map(move |result| (sending, result)));
                 }
@@ -381,10 +412,20 @@ pub(crate) async fn drive<R: Request>(
             (sending, result) = first(&mut in_flight) => log.input::<R>(sending, result, budget),
             () = sleep.as_mut() => ClientInput::Timer(timers.due()),
         };
-        if let ClientInput::Timer(ClientTimer::Silence(sending)) = &input {
-            log.silence(*sending);
+        now = budget.clock.now();
+        match input {
+            ClientInput::Timer(ClientTimer::Silence(sending)) => log.silence(sending),
+            ClientInput::Timer(ClientTimer::Check(sending)) => {
+                let link = log.sent[sending.0 as usize].link;
+                let signs = (sending, *link.health.heard.lock());
+                link.follow(machine.check(now, signs, &mut inner.hedge_budget.lock(), &mut effects, &mut notes), now);
+            }
+            ClientInput::Answered(sending, _)
+            | ClientInput::Provisional(sending, _)
+            | ClientInput::Troubled(sending, Trouble::Failed(_)) => log.answered(sending, now, is_hedged),
+            _ => {}
         }
-        machine.step(budget.clock.now(), input, &mut effects, &mut notes);
+        machine.step(now, input, &mut effects, &mut notes);
     }
 }
 
@@ -460,6 +501,7 @@ async fn send<R: Request>(
 
 struct Sent<'a> {
     link: &'a Arc<Link>,
+    at: Tick,
     is_in_flight: bool,
 }
 
@@ -498,6 +540,7 @@ impl AttemptLog<'_> {
                 link.health.trust();
                 if failure.reason.is_retryable()
                     && !matches!(failure.reason, Reason::Behind | Reason::Held | Reason::OverQuota { .. })
+                    && failure.reason != (Reason::Refused { refusal: Refusal::Expired })
                 {
                     link.health.avoid(budget.clock.now());
                 }
@@ -519,6 +562,15 @@ impl AttemptLog<'_> {
             }
         };
         ClientInput::Troubled(sending, trouble)
+    }
+
+    /// Notes a sign of life, and the latency that sets the interval of later checks.
+    fn answered(&self, sending: Sending, now: Tick, is_hedged: bool) {
+        let Sent { link, at, .. } = &self.sent[sending.0 as usize];
+        link.health.answered(now);
+        if is_hedged {
+            link.health.latency.lock().record(now.since(*at));
+        }
     }
 
     /// Suspects the node of an attempt that is still unanswered.
@@ -559,7 +611,7 @@ fn is_more_informative(earlier: &Failure, later: &Failure) -> bool {
 /// The operation's timers, behind one sleeper.
 struct Timers {
     budget: Budget,
-    set: SmallVec<[(Tick, ClientTimer); 2]>,
+    set: SmallVec<[(Tick, ClientTimer); 3]>,
 }
 
 impl Timers {

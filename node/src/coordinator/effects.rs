@@ -24,6 +24,7 @@ use crate::admission::in_flight::Permit;
 use crate::admission::memory::Reservation;
 use crate::coordinator::request::Response;
 use crate::env::{Disk, Event, Step};
+use crate::membership::stalls;
 use crate::message::ReplicaCall;
 use crate::replica::loading::Load;
 use crate::replica::write_queue::WriteSeq;
@@ -210,11 +211,14 @@ impl<'a, E: Env> Effects<'a, E> {
         let (deadline, is_awaited) = (self.deadline(task), !is_notice(&request));
         let call =
             ReplicaCall { bucket: task.key.stored().bucket(), key: task.key.name().clone(), micros_left: 0, request };
+        if is_awaited {
+            stalls::asked(self.node, to);
+        }
         let is_cold = self.node.loads.was_cold(task.key.stored());
         self.outgoing.push(Outgoing { to, call, deadline, from: task.id, is_awaited, is_cold });
     }
 
-    fn set_timer(&mut self, task: &mut Task<E::Trace>, timer: Timer, at: Tick) {
+    pub(super) fn set_timer(&mut self, task: &mut Task<E::Trace>, timer: Timer, at: Tick) {
         let number = task.id.number;
         self.timers.insert((at, number, timer));
         if task.timers.spilled() {

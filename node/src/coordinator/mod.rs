@@ -22,6 +22,7 @@
 //! - *Upon new replicas for a key*: go on with them. Do not send them a write that was replaced meanwhile.
 //! - *Upon a read that needs a round*: propose a change that does nothing. If the session has seen more than the state
 //!   that comes of it, try again a few times: a write at a weaker level may be on its way.
+//! - *Upon the hedge timer of a read, and a spent budget*: put the hedge off, unless a replica has stalled.
 //! - *Upon an undecided reply to a strict read or command*: read the key at `linearizable` for it (`resolve`).
 
 pub(crate) mod commit_tracker;
@@ -37,6 +38,7 @@ pub(crate) mod shards;
 use std::collections::BTreeMap;
 
 use quorate_protocol::api::failure::{Failure, Outcome, Reason, Receipt};
+use quorate_protocol::client::hedging::HedgeBudget;
 use quorate_protocol::machine::{Effect, Input, Moved, Outbox, Timer};
 use quorate_protocol::paxos::operation::{Answer, Decision, Done, Operation as Proposal, Ticket};
 use quorate_protocol::paxos::proposer::{PreparedBallot, Proposer, ProposerPlan};
@@ -61,10 +63,11 @@ use crate::coordinator::request::{Operation, Request, Response};
 use crate::env::Step;
 use crate::membership::failure_detector::round_trip;
 use crate::membership::placement::Location;
+use crate::membership::stalls;
 use crate::replica::Served;
 use crate::replica::loading::is_in_memory;
 use crate::task::lock;
-use crate::{Env, replica};
+use crate::{Env, Node, replica};
 
 /// Rounds after which a read gives up on what its session has seen: it is a write at a weaker level, which a majority
 /// lacks.
@@ -86,6 +89,7 @@ struct Coordinator<E: Env> {
     last: u64,
     out: Outboxes,
     resolved: Resolved,
+    hedges: HedgeBudget,
 }
 
 /// One for each kind of machine. They are empty between two steps, so all operations share them.
@@ -109,8 +113,8 @@ impl Outboxes {
 
 impl<E: Env> Default for Coordinator<E> {
     fn default() -> Self {
-        let (operations, proposers, prepared, out, resolved) = Default::default();
-        Self { operations, proposers, prepared, last: 0, out, resolved }
+        let (operations, proposers, prepared, out, resolved, hedges) = Default::default();
+        Self { operations, proposers, prepared, last: 0, out, resolved, hedges }
     }
 }
 
@@ -121,6 +125,8 @@ struct Running<E: Env> {
     undecided: UndecidedReplies,
     /// It continues after its answer.
     is_background: bool,
+    /// Its hedge has been put off once.
+    is_hedge_overdue: bool,
 }
 
 #[derive(Debug)]
@@ -172,6 +178,7 @@ impl<E: Env> Coordinator<E> {
     /// Serves a request, which another node may have forwarded.
     fn begin(&mut self, effects: &mut Effects<'_, E>, request: Request<Key>, caller: Caller, origin: Origin<'_>) {
         self.out.clear();
+        self.hedges.earn();
         self.dispatch(effects, request, caller, origin);
         self.resume(effects);
     }
@@ -225,7 +232,13 @@ impl<E: Env> Coordinator<E> {
     fn deliver(&mut self, effects: &mut Effects<'_, E>, number: u64, input: Input) {
         self.out.clear();
         if let Some(mut operation) = self.operations.remove(&number) {
-            operation.step(effects, input, &mut self.out);
+            if matches!(input, Input::Timer(Timer::Hedge)) && !operation.may_hedge(effects.node, &mut self.hedges) {
+                let (node, task) = (effects.node, &mut operation.task);
+                let wait = node.settings.timing.resend_after.min(task.deadline.since(node.now()) / 2);
+                effects.set_timer(task, Timer::Hedge, node.now().after(wait));
+            } else {
+                operation.step(effects, input, &mut self.out);
+            }
             self.run(effects, operation);
             self.resume(effects);
         }
@@ -532,11 +545,26 @@ impl<E: Env> Coordinator<E> {
 
 impl<E: Env> Running<E> {
     fn new(task: Task<E::Trace>, machine: Machine) -> Box<Self> {
-        Box::new(Self { task, machine, undecided: UndecidedReplies::default(), is_background: false })
+        Box::new(Self {
+            task,
+            machine,
+            undecided: UndecidedReplies::default(),
+            is_background: false,
+            is_hedge_overdue: false,
+        })
     }
 
     fn is_read_under_way(&self) -> bool {
         matches!(self.machine, Machine::Read(_, Some(_)) | Machine::Linearizable(_, Some(_)))
+    }
+
+    /// Whether its hedge timer may go off now. If all replicas are slow, more reads would make them slower.
+    fn may_hedge(&mut self, node: &Node<E>, budget: &mut HedgeBudget) -> bool {
+        let is_limited = node.settings.timing.stall_after.is_some() && self.is_read_under_way();
+        !is_limited
+            || has_late_replica(node, &self.task, node.now())
+            || budget.spend()
+            || std::mem::replace(&mut self.is_hedge_overdue, true)
     }
 
     /// Goes on with the key's new replicas.
@@ -612,6 +640,10 @@ impl<E: Env> Running<E> {
     }
 }
 
+fn has_late_replica<E: Env>(node: &Node<E>, task: &Task<E::Trace>, now: Tick) -> bool {
+    task.location.homes.iter().any(|replica| stalls::is_late(node, replica, now))
+}
+
 /// Whether this node knows that the versions of a write were replaced.
 fn is_replaced<E: Env>(effects: &mut Effects<'_, E>, task: &mut Task<E::Trace>, delta: &Siblings) -> bool {
     if effects.node.storage.purged().left_of(delta).is_some() {
@@ -650,8 +682,10 @@ fn submit<E: Env>(
     waiters.insert(ticket, waiter);
     effects.observe(task, Step::Submitted(proposer, ticket));
     task.deadline = task.deadline.max(proposal.deadline);
-    let down = effects.node.down(&task.location.homes);
-    proposer.submit(effects.node.now(), ticket, proposal, down, out);
+    let (node, now) = (effects.node, effects.node.now());
+    let patience = |micros| if has_late_replica(node, task, now) { micros / 8 } else { 2 * micros };
+    proposer.set_patience(node.settings.timing.stall_after.map(patience));
+    proposer.submit(now, ticket, proposal, node.down(&task.location.homes), out);
 }
 
 fn reply<E: Env>(effects: &mut Effects<'_, E>, caller: Option<Caller>, answer: Result<Response, Failure>) {

@@ -19,6 +19,7 @@ use super::forwarding::no_replica_reachable;
 use crate::coordinator::request::{Operation, Request};
 use crate::membership::failure_detector::may_lack_writes;
 use crate::membership::placement::Location;
+use crate::membership::stalls;
 use crate::replica::disk_latency;
 use crate::{Env, Node};
 
@@ -88,13 +89,26 @@ pub(super) fn plan(
                     attempt: request.operation.attempt(),
                     deadline: request.deadline,
                     hint_after_micros: timing.hint_after,
+                    search_micros: timing.stall_after,
                     options,
                 })),
-                Route::Forward(replica) => Ok(Plan::Forward(replica, quorum.needed().count())),
+                Route::Forward(replica) => {
+                    Ok(Plan::Forward(responsive(node, location, replica), quorum.needed().count()))
+                }
                 Route::Here(_) | Route::Nowhere => Err(no_replica_reachable(&quorum, &down)),
             }
         }
     }
+}
+
+/// The replica to forward to: `first`, unless it is silent and another one is not.
+fn responsive(node: &Node<impl Env>, location: &Location, first: NodeId) -> NodeId {
+    if !stalls::is_silent(node, first) {
+        return first;
+    }
+    let answers =
+        |replica: &NodeId| *replica != node.me() && node.is_up(*replica) && !stalls::is_silent(node, *replica);
+    location.homes.old().iter().find(answers).unwrap_or(first)
 }
 
 /// Builds the request that assigns a write its dot.

@@ -23,6 +23,7 @@ use super::{Coordinator, Machine};
 use crate::admission::in_flight::Permit;
 use crate::coordinator::operation::OperationId;
 use crate::coordinator::request::{Request, Response};
+use crate::membership::stalls;
 use crate::task::{Signal, lock, wait};
 use crate::{Env, Node};
 
@@ -139,6 +140,9 @@ pub fn stopped() -> Failure {
 
 /// Gives an operation an input, unless it has ended. The caller must hold no lock that the operation could need.
 pub fn deliver(node: &Node<impl Env>, to: OperationId, input: Input) {
+    if let Input::Reply { from, .. } = input {
+        stalls::answered(node, from);
+    }
     step(node, to.shard, |coordinator, effects| coordinator.deliver(effects, to.number, input));
 }
 

@@ -1,7 +1,8 @@
 //! Membership: this node's view of the cluster. [`reconfiguration`](crate::reconfiguration) changes it.
 //!
 //! [`placement`] locates keys, [`peers`] has a [`failure_detector`] for each member, and [`clock`] tells the time of
-//! day. [`identity`] and [`readiness`] say whether this node serves and is ready.
+//! day. [`identity`] and [`readiness`] say whether this node serves and is ready. `stalls` notices a silent peer
+//! sooner than the failure detector.
 
 pub mod clock;
 pub mod failure_detector;
@@ -9,3 +10,4 @@ pub mod identity;
 pub mod peers;
 pub mod placement;
 pub mod readiness;
+pub(crate) mod stalls;

@@ -10,6 +10,7 @@ use quorate_protocol::membership::layout::Layout;
 use quorate_ring::NodeId;
 
 use crate::membership::failure_detector::FailureDetector;
+use crate::membership::stalls::Stall;
 use crate::task::{Signal, lock};
 use crate::{Env, Node, Settings, Timing};
 
@@ -26,6 +27,7 @@ pub struct Peer {
     /// A copy of the detector's verdict, so that requests need no lock.
     is_up: AtomicBool,
     version: Mutex<ProtocolVersion>,
+    stall: Stall,
 }
 
 impl Peer {
@@ -37,6 +39,7 @@ impl Peer {
             detector: FailureDetector::new(timing.heartbeat_every, timing.heartbeat_timeout).into(),
             is_up: false.into(),
             version: ProtocolVersion::NEWEST.into(),
+            stall: Stall::default(),
         }
     }
 
@@ -67,6 +70,7 @@ impl Peer {
         change(&mut detector);
         if detector.is_up() != before.is_up() {
             self.is_up.store(detector.is_up(), Ordering::Relaxed);
+            self.stall.end();
             self.handoff_now.raise();
         }
         notify(before, *detector);
@@ -106,6 +110,10 @@ impl Peers {
     /// One of them.
     pub fn get(&self, id: NodeId) -> Option<Arc<Peer>> {
         self.0.load().get(&id).cloned()
+    }
+
+    pub(super) fn with_stall<T>(&self, id: NodeId, work: impl FnOnce(&Stall) -> T) -> Option<T> {
+        self.0.load().get(&id).map(|peer| work(&peer.stall))
     }
 
     /// All of them, by id.

@@ -15,6 +15,7 @@ use quorate_protocol::Tick;
 use quorate_ring::NodeId;
 
 use crate::env::Disk;
+use crate::membership::stalls;
 use crate::message::TaskRequest;
 use crate::task::{lock, notify_all, wait};
 use crate::{Env, Node};
@@ -125,12 +126,17 @@ pub(crate) fn slow(node: &Node<impl Env>, replicas: &[NodeId]) -> Option<NodeId>
     (micros >= SLOW_MIN && micros / SLOW_FACTOR > next).then_some(slowest)
 }
 
-/// Some replicas in the order in which a read asks them: by distance, and a slow one last.
+/// Some replicas in the order in which a read asks them: by distance, then a slow one, then stalled ones.
 pub(crate) fn preferred(node: &Node<impl Env>, replicas: impl IntoIterator<Item = NodeId>) -> Vec<NodeId> {
     let mut replicas = Vec::from_iter(replicas);
     node.env.sort_by_distance(&mut replicas);
     if let Some(slow) = slow(node, &replicas) {
         replicas.sort_by_key(|replica| *replica == slow);
+    }
+    let now = node.now();
+    let is_late = |replica: &NodeId| *replica != node.me() && stalls::is_late(node, *replica, now);
+    if replicas.iter().any(is_late) {
+        replicas.sort_by_cached_key(is_late);
     }
     replicas
 }

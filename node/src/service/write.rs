@@ -9,6 +9,7 @@ use quorate_protocol::api::message::{
     ChangeReply, ChangeRequest, Changed, Edit, OutcomeReply, OutcomeRequest, WriteContext, WriteReply, WriteRequest,
 };
 use quorate_protocol::api::outcome::UnknownWhy;
+use quorate_protocol::client::hedging::gains_from_hedge;
 use quorate_protocol::paxos::operation::{Decision, Done};
 use quorate_protocol::paxos::{Change, Confirmation};
 use quorate_protocol::replica::key::Key;
@@ -22,6 +23,7 @@ use crate::coordinator::forwarding::unanswered;
 use crate::coordinator::request::{Extras, Operation, Request, Response, WritePolicy};
 use crate::coordinator::{Forward, Origin};
 use crate::env::{Ending, Event, Op};
+use crate::membership::stalls;
 use crate::replica::disk_latency;
 use crate::replica::loading::Load;
 use crate::task::wait;
@@ -226,8 +228,10 @@ async fn forward<E: Env>(
     pending: Pending,
 ) -> Answer {
     let is_retry = request.attempt.is_retry();
-    let answer = node.env.forward(replica, WriteRequest { micros_left: deadline.since(node.now()), ..request }).await;
-    answer.unwrap_or_else(|no_answer| {
+    // Its client cannot retry it sooner.
+    let give_up_from = request.begin_by.filter(|_| gains_from_hedge(&request, pending.level)).map(Tick);
+    let call = node.env.forward(replica, WriteRequest { micros_left: deadline.since(node.now()), ..request });
+    stalls::forwarded(node, replica, give_up_from, call).await.unwrap_or_else(|no_answer| {
         let (layout, took) = (node.layout(), node.now().since(pending.begun));
         let homes = &layout.of(layout.group(pending.key.bucket(), pending.key.stored().partition())).homes;
         let failure = unanswered(no_answer, is_retry, (replica, needed), homes, took, node.options());

@@ -21,6 +21,7 @@ use quorate_protocol::{Attempt, Level, OpId, Options, Tick};
 use quorate_ring::{NodeId, PreferenceList};
 
 use crate::coordinator::request::{Operation, Request, Response};
+use crate::membership::stalls;
 use crate::message::{FINISHED_MAX, NoAnswer, Proposal, TaskRequest, TaskResponse};
 use crate::task::lock;
 use crate::transaction::commit;
@@ -94,9 +95,10 @@ fn out_of_reach(node: &Node<impl Env>, key: &KeyName) -> Option<Reason> {
         .then(|| Reason::Unreachable { needed: needed.count(), alive })
 }
 
-/// The key's first replica that is up, or else this node.
+/// The key's first replica that is up and not silent, or else this node.
 fn first_replica(node: &Node<impl Env>, key: &KeyName) -> NodeId {
-    replicas(node, key).and_then(|replicas| replicas.iter().find(|replica| node.is_up(*replica))).unwrap_or(node.me())
+    let answers = |replica: &NodeId| node.is_up(*replica) && !stalls::is_silent(node, *replica);
+    replicas(node, key).and_then(|replicas| replicas.iter().find(answers)).unwrap_or(node.me())
 }
 
 /// Has this node's coordinator take a step at a key.
@@ -150,7 +152,8 @@ impl<'a, E: Env> Cluster<'a, E> {
         }
         let within = proposal.micros_left / 2;
         let request = TaskRequest::Propose(Box::new(Proposal { micros_left: within - within / 8, ..proposal }));
-        let outcome = match self.node.env.ask(replica, request, within).await {
+        let call = self.node.env.ask(replica, request, within);
+        let outcome = match stalls::forwarded(self.node, replica, Some(Tick(0)), call).await {
             Ok(TaskResponse::Proposed(response)) => return *response,
             Ok(TaskResponse::Refused(_)) | Err(NoAnswer::Unreachable | NoAnswer::Overloaded) => Outcome::NotApplied,
             Ok(_) | Err(NoAnswer::Broken | NoAnswer::TimedOut) => Outcome::Unknown,

@@ -160,6 +160,7 @@ impl Move<'_> {
             attempt: Attempt(0),
             deadline: DEADLINE,
             hint_after_micros: 500_000,
+            search_micros: None,
             options,
         }
     }

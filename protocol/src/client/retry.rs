@@ -14,6 +14,7 @@
 //! - *Upon a quota that is reached*: end, and tell the caller when to try again. Ask no other node.
 //! - *Upon silence* for the attempt time-out: send to the next candidate as well; the earlier attempt stays valid. Skip
 //!   a node that has an unanswered attempt: the operation would only compete with itself.
+//! - *Upon a coordinator that has stalled*: the same, but sooner ([`super::hedging`]).
 //! - *The [`Attempt`] number* grows exactly when an earlier attempt of a mutation may have been applied. The
 //!   coordinator of such a retry searches for the operation before it writes. An attempt that follows only definite
 //!   failures counts as a first one.
@@ -36,13 +37,13 @@
 //! - *Upon a refusal for age of an operation that was not applied*: end. The client starts again with a newer id.
 //!
 //! The rule on eventual writes rests on clocks that run about equally fast, not on clocks that agree: nodes and clients
-//! compare their monotonic clocks when they connect. With [`AttemptOptions::begin_micros`] well below
-//! [`AttemptOptions::silence_micros`] a difference in rate of a third does no harm.
+//! compare their monotonic clocks when they connect. See [`crate::membership::remote_clock`].
 //!
 //! Sources: Jepsen's Aerospike 3.99 analysis; JAVA-819 and CASSANDRA-9086 on retries that apply twice.
 
 use quorate_ring::NodeId;
 
+use super::hedging::{Checks, Heard, HedgeBudget, Verdict};
 use crate::api::failure::{Failure, Outcome, Reason};
 use crate::defect::Defect;
 use crate::ids::{Attempt, Tick};
@@ -138,6 +139,8 @@ pub enum ClientInput<A> {
 pub enum ClientTimer {
     /// This attempt has been silent for long.
     Silence(Sending),
+    /// Call [`Attempts::check`] for this attempt.
+    Check(Sending),
     /// Begin another round.
     Backoff,
     /// The total deadline.
@@ -250,6 +253,8 @@ pub struct Attempts {
     attempt: Attempt,
     /// Time within which a coordinator must begin an eventual write; longer after one was refused for it.
     begin_micros: u64,
+    /// Of the latest attempt, if the operation is hedged.
+    checks: Option<Checks>,
     next_candidate: usize,
     rounds: u32,
     /// What the current round has brought.
@@ -287,6 +292,7 @@ impl Attempts {
             sent: Vec::new(),
             attempt: first,
             begin_micros: options.begin_micros,
+            checks: None,
             next_candidate: 0,
             rounds: 0,
             round: Round::default(),
@@ -295,6 +301,44 @@ impl Attempts {
             last: None,
             over: false,
         }
+    }
+
+    /// Hedges the operation, with checks at this interval, if it can be sent twice.
+    #[must_use]
+    pub fn hedged(mut self, interval_micros: u64) -> Self {
+        if self.candidates.len() > 1 && self.nature != Nature::Once {
+            let checks = Checks::new(interval_micros, Tick(0));
+            (self.checks, self.begin_micros) = (Some(checks), self.begin_micros.min(checks.begin_micros()));
+        }
+        self
+    }
+
+    /// Upon [`ClientTimer::Check`]: judges the node of that attempt, and hedges if it has stalled.
+    pub fn check<A>(
+        &mut self,
+        now: Tick,
+        (sending, heard): (Sending, Heard),
+        budget: &mut HedgeBudget,
+        out: &mut Vec<ClientEffect<A>>,
+        notes: &mut Notes,
+    ) -> Verdict {
+        let is_awaited = self.is_awaited(sending);
+        let Some(checks) = self.checks.as_mut().filter(|_| is_awaited) else { return Verdict::Working };
+        let verdict = checks.judge(now, heard);
+        let wants_hedge = verdict == Verdict::Silent || (verdict == Verdict::Stuck && self.nature != Nature::Write);
+        if !wants_hedge {
+            out.push(ClientEffect::SetTimer(ClientTimer::Check(sending), checks.next()));
+        } else if budget.spend() {
+            notes.sometimes(Mark::CoordinatorChanged);
+            self.send_next(now, out);
+        }
+        verdict
+    }
+
+    /// Whether the next step depends on the answer to this attempt.
+    fn is_awaited(&self, sending: Sending) -> bool {
+        let is_latest = sending.0 + 1 == self.sendings();
+        is_latest && self.status(sending) == Some(Status::InFlight) && !self.waiting && !self.over
     }
 
     /// Advances the operation by one input; effects are appended to `out`.
@@ -315,12 +359,7 @@ impl Attempts {
             ClientInput::Provisional(sending, answer) => self.provisional(now, sending, answer, out, notes),
             ClientInput::Troubled(sending, trouble) => self.troubled(now, sending, trouble, out, notes),
             ClientInput::Timer(ClientTimer::Silence(sending)) => {
-                let is_latest = sending.0 + 1 == self.sendings();
-                if is_latest
-                    && self.status(sending) == Some(Status::InFlight)
-                    && !self.waiting
-                    && self.candidates.len() > 1
-                {
+                if self.is_awaited(sending) && self.candidates.len() > 1 {
                     notes.sometimes(Mark::CoordinatorChanged);
                     self.send_next(now, out);
                 }
@@ -332,7 +371,7 @@ impl Attempts {
                     None => self.fail(now, out),
                 }
             }
-            ClientInput::Timer(ClientTimer::Backoff) => {}
+            ClientInput::Timer(ClientTimer::Backoff | ClientTimer::Check(_)) => {}
             ClientInput::Timer(ClientTimer::Deadline) => self.end(true, out),
         }
     }
@@ -377,7 +416,7 @@ impl Attempts {
             Trouble::Lost => (Status::Unknown, true),
             Trouble::Failed(failure) => {
                 if failure.reason == (Reason::Refused { refusal: Refusal::Expired }) {
-                    self.begin_micros = self.begin_micros.saturating_mul(2);
+                    self.begin_micros = self.begin_micros.saturating_mul(2).max(self.options.begin_micros);
                 }
                 let status = if failure.outcome == Outcome::Unknown { Status::Unknown } else { Status::NotApplied };
                 (status, failure.reason.is_retryable() && !matches!(failure.reason, Reason::OverQuota { .. }))
@@ -478,6 +517,10 @@ impl Attempts {
         let silence = now.after(self.options.silence_micros);
         if silence < self.deadline {
             out.push(ClientEffect::SetTimer(ClientTimer::Silence(sending), silence));
+        }
+        if let Some(checks) = &mut self.checks {
+            *checks = Checks::new(checks.interval_micros, now);
+            out.push(ClientEffect::SetTimer(ClientTimer::Check(sending), checks.next()));
         }
     }
 

@@ -20,8 +20,8 @@ use crate::ids::Tick;
 const RATE_DIVISOR: u64 = 100;
 
 /// Clocks are compared again if the last comparison is older than so many times the time that is to be translated.
-/// Since a hundredth of the age is held back, a tenth of that time is lost at most.
-const AGE_FACTOR: u64 = 10;
+/// Since a hundredth of the age is held back, a quarter of that time is lost at most.
+const AGE_FACTOR: u64 = 25;
 
 /// What is known of another process's clock. It holds for that process only, so for one connection to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,7 +111,7 @@ mod tests {
         assert_eq!(far, RemoteClock::new(Tick(5 * SECOND), Tick(0)), "it came half a second late");
         far.hear(Tick(5_999_000), later);
         assert_eq!(far.at_least(later), Tick(5_999_000));
-        let soon = |now: Tick| far.is_too_old_for(now.after(SECOND / 10), now);
+        let soon = |now: Tick| far.is_too_old_for(now.after(SECOND / AGE_FACTOR), now);
         assert!(!soon(later.after(SECOND)) && soon(later.after(SECOND + 1)));
     }
 }

@@ -21,7 +21,7 @@
 //!   extended, in the first phase.
 //! - *If no answer could carry the new state*: refuse the operations. A put or delete leaves one version and is never
 //!   refused for this.
-//! - *Upon a rejection, and replicas that stay silent after a resend*: treat them as if they had rejected too.
+//! - *Upon a rejection, and replicas that stay silent for a while*: treat them as if they had rejected too.
 //! - *Upon rejections that leave no majority*: wait, longer each time, and begin again at a new ballot. Another
 //!   proposer may still complete the operations; the state of the next round shows whether it did. After some
 //!   defeats, a ballot that has become too low during the wait is replaced at once.
@@ -172,6 +172,7 @@ pub struct Proposer {
     holders: Holders,
     /// Large rounds in a row during which many more operations arrived.
     crowded: u8,
+    patience_micros: Option<u64>,
 }
 
 type Out = Outbox<Answer>;
@@ -202,6 +203,7 @@ impl Proposer {
             versions: 0,
             holders: Holders::default(),
             crowded: 0,
+            patience_micros: None,
             plan,
         }
     }
@@ -262,6 +264,11 @@ impl Proposer {
         }
     }
 
+    /// Sets how long a round waits for silent replicas after a rejection. With none, it waits until after a resend.
+    pub fn set_patience(&mut self, micros: Option<u64>) {
+        self.patience_micros = micros.map(|micros| micros + self.plan.rtt_micros);
+    }
+
     /// Advances the round by one input. `confirmed` is what clients have confirmed to this node.
     pub fn step(&mut self, now: Tick, input: Input, confirmed: &Confirmed, out: &mut Out) {
         match input {
@@ -284,7 +291,11 @@ impl Proposer {
             Input::Timer(Timer::Deadline) => self.deadline(now, out),
             Input::Timer(Timer::Resend) => self.resend(now, out),
             Input::Timer(Timer::Retry) if self.phase == Phase::BackingOff => self.begin(now, out),
-            Input::Timer(Timer::Hedge) if self.timers.wake_fired(now, out) => self.stop_waiting(now, out),
+            Input::Timer(Timer::Hedge) if self.timers.wake_fired(now, out) => {
+                let is_rejected = self.beaten && matches!(self.phase, Phase::Preparing { .. } | Phase::Accepting(_));
+                let gives_up = is_rejected && self.patience_micros.is_some();
+                if gives_up { self.back_off(now, out) } else { self.stop_waiting(now, out) }
+            }
             _ => {}
         }
     }
@@ -665,6 +676,9 @@ impl Proposer {
         tally.no(node);
         let (verdict, answered) = (tally.progress(), small(tally.count()));
         if verdict != Progress::Lost {
+            if let Some(micros) = self.patience_micros.filter(|_| self.beaten) {
+                self.timers.wake_at(now.after(resend_micros(self.defeats, micros, self.state_bytes())), out);
+            }
             return;
         }
         if self.beaten {
@@ -710,10 +724,13 @@ impl Proposer {
         self.arm_resend(now, out);
     }
 
-    fn arm_resend(&mut self, now: Tick, out: &mut Out) {
+    fn state_bytes(&self) -> usize {
         let latest = if let Phase::Accepting(it) = &self.phase { Some(&it.proposal) } else { self.known.as_ref() };
-        let bytes = latest.map_or(0, |latest| latest.state.bytes());
-        self.timers.resend_at(now.after(resend_micros(self.resends, self.plan.resend_micros, bytes)), out);
+        latest.map_or(0, |latest| latest.state.bytes())
+    }
+
+    fn arm_resend(&mut self, now: Tick, out: &mut Out) {
+        self.timers.resend_at(now.after(resend_micros(self.resends, self.plan.resend_micros, self.state_bytes())), out);
     }
 
     /// Fails the operations whose time is over.

@@ -176,6 +176,7 @@ impl Replicas {
             attempt: Attempt(0),
             deadline: Tick(1_000_000),
             hint_after_micros: 500_000,
+            search_micros: None,
             options: self.options,
         }
     }

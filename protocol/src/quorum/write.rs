@@ -13,6 +13,8 @@
 //!   one as having seen nothing, since what its first coordinator had seen is not known. So a retry can at worst bring
 //!   a replaced write back as a visible sibling; it never overwrites. A blind delete that has seen nothing deletes
 //!   nothing: if the key has a value, it fails.
+//! - *Upon a retry whose level needs no majority, and no majority answers in time*: go on with the replies so far. At
+//!   such a level a majority may lack the first attempt too. A blind delete waits: it must know whether a value stays.
 //! - *Upon start of a command on a collection*: at a strict level read from a majority first, and apply it to what they
 //!   hold. So it sees all that was acknowledged at such a level: a removal does not miss the add before it.
 //! - *Upon the dot*: send the delta to every replica that can be reached, at once and in parallel with making it
@@ -77,6 +79,8 @@ pub struct WritePlan {
     pub deadline: Tick,
     /// How long to wait for an acknowledgement before a hint is kept, in microseconds.
     pub hint_after_micros: u64,
+    /// How long a retry at a weak level waits for a majority, in microseconds. With none, it needs one.
+    pub search_micros: Option<u64>,
     /// How to behave.
     pub options: Options,
 }
@@ -210,6 +214,7 @@ impl Write {
             Input::HintRefused(node) => self.hint_refused(now, node, out),
             Input::Timer(Timer::Hint) => self.hint_unanswered(out),
             Input::Timer(Timer::Deadline) => self.deadline(now, out),
+            Input::Timer(Timer::Hedge) if self.search_micros().is_some() => self.end_read(now, out),
             Input::Timer(Timer::Hedge | Timer::Resend | Timer::Retry) | Input::Drawn(_) | Input::BallotRefused => {}
         }
     }
@@ -264,6 +269,9 @@ impl Write {
             Some(_) => self.plan.level.is_strict() && !self.plan.options.has(Defect::CommandWithoutLook),
             None => self.plan.attempt.is_retry(),
         };
+        if reads_first && let Some(micros) = self.search_micros() {
+            out.push(Effect::SetTimer { timer: Timer::Hedge, at: now.after(micros) });
+        }
         if reads_first { self.read_first(now, out) } else { self.mint(out) }
     }
 
@@ -318,31 +326,48 @@ impl Write {
 
     /// Goes on after the read, once a majority has answered or cannot any more.
     fn after_read(&mut self, now: Tick, out: &mut Out) {
-        let Phase::Reading { replies, tally } = &self.phase else { return };
+        let Phase::Reading { tally, .. } = &self.phase else { return };
         match tally.progress() {
             Progress::Pending => {}
+            Progress::Lost if self.search_micros().is_some() => {
+                if tally.open().next().is_none() {
+                    self.end_read(now, out);
+                }
+            }
             Progress::Lost => {
                 let answered = small(tally.count());
                 let needed = Needed::majority(self.plan.quorum.homes()).count();
                 self.phase = Phase::Refused;
                 self.fail(WriteFailureCause::Reason(Reason::Unavailable { needed, answered }), self.untouched(), out);
             }
-            Progress::Met => {
-                let repair = Repair::decide(replies);
-                if let Some(edit) = &mut self.plan.mint.edit {
-                    edit.found = repair.merged;
-                    return self.mint(out);
-                }
-                let found = self.plan.mint.op.and_then(|op| repair.merged.dot_of(&op));
-                match found {
-                    Some(dot) => self.send_again(now, repair, dot, out),
-                    None if self.would_delete_nothing(&repair) => {
-                        self.phase = Phase::Refused;
-                        self.fail(WriteFailureCause::Reason(Reason::NotDeleted), Outcome::Unknown, out);
-                    }
-                    None => self.apply_again(out),
-                }
+            Progress::Met => self.end_read(now, out),
+        }
+    }
+
+    /// How long this write searches for its first attempt, if it can do without a majority.
+    fn search_micros(&self) -> Option<u64> {
+        let WritePlan { mint, level, quorum, .. } = &self.plan;
+        let is_weak = !level.is_strict() && self.needed() < Needed::majority(quorum.homes()).count();
+        let is_blind_delete = mint.seen == Seen::Blind && mint.body == Body::Tombstone;
+        self.plan.search_micros.filter(|_| is_weak && !is_blind_delete && mint.edit.is_none())
+    }
+
+    /// Goes on with what the read has found.
+    fn end_read(&mut self, now: Tick, out: &mut Out) {
+        let Phase::Reading { replies, .. } = &self.phase else { return };
+        let repair = Repair::decide(replies);
+        if let Some(edit) = &mut self.plan.mint.edit {
+            edit.found = repair.merged;
+            return self.mint(out);
+        }
+        let found = self.plan.mint.op.and_then(|op| repair.merged.dot_of(&op));
+        match found {
+            Some(dot) => self.send_again(now, repair, dot, out),
+            None if self.would_delete_nothing(&repair) => {
+                self.phase = Phase::Refused;
+                self.fail(WriteFailureCause::Reason(Reason::NotDeleted), Outcome::Unknown, out);
             }
+            None => self.apply_again(out),
         }
     }
 

@@ -161,6 +161,7 @@ fn timing(options: &Options) -> Timing {
         agree_within: FINISH_MICROS,
         note_within: 2 * options.network.delay_micros_max + options.node.sync_micros_max / 4,
         hedge_after: options.node.hedge_after_micros,
+        stall_after: options.node.hedges.then_some(options.node.sync_micros_max.max(15_000)),
         deadline_max: u64::MAX,
         hint_after: options.node.hint_after_micros,
         resend_after: options.node.resend_micros,

@@ -45,6 +45,7 @@ pub(super) fn options(cast: &Cast) -> Options {
             answer_bytes_max: 2 * state_bytes_max,
         },
         node: NodeOptions {
+            hedges: false,
             is_large: false,
             recounts: false,
             has_index: true,

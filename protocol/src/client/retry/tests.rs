@@ -408,3 +408,41 @@ fn an_operation_refused_for_its_age_is_begun_anew_unless_it_may_have_been_applie
     };
     assert_eq!((until(false), until(true)), (Some(7), None));
 }
+
+/// When an operation that gets no answer is sent a second time. `heard` gets the time of each check.
+fn second_attempt_at(nature: Nature, mut budget: HedgeBudget, heard: fn(Tick) -> Heard) -> Option<u64> {
+    let nodes = vec![NodeId(1), NodeId(2)];
+    let mut machine = Attempts::new(AttemptOptions::default(), nodes, nature, Attempt(0), DEADLINE, 7).hedged(10_000);
+    let (mut out, mut timers, notes) = (Vec::new(), std::collections::BTreeSet::new(), &mut Notes::default());
+    machine.step(Tick(0), ClientInput::Start, &mut out, notes);
+    let may_begin_until = begin_by(&out);
+    loop {
+        for effect in out.drain(..) {
+            if let ClientEffect::SetTimer(timer, at) = effect {
+                timers.insert((at, timer));
+            }
+        }
+        let (now, timer) = timers.pop_first()?;
+        match timer {
+            ClientTimer::Check(it) => _ = machine.check(now, (it, heard(now)), &mut budget, &mut out, notes),
+            timer => machine.step(now, ClientInput::Timer(timer), &mut out, notes),
+        }
+        if sent(&out).is_some() {
+            assert!(Some(now) > may_begin_until);
+            return Some(now.0 / 1_000);
+        }
+    }
+}
+
+#[test]
+fn a_hedge_depends_on_what_the_node_still_answers_and_on_the_budget() {
+    let millis = |budget, heard: fn(Tick) -> Heard| {
+        [Nature::Read, Nature::Change, Nature::Write, Nature::Once].map(|it| second_attempt_at(it, budget, heard))
+    };
+    let (mut budget, unhedged) = (HedgeBudget::default(), [Some(700), Some(700), Some(700), None]);
+    assert_eq!(millis(budget, |_| Heard::default()), [Some(20), Some(20), Some(20), None]);
+    assert_eq!(millis(budget, |probe| Heard { probe, ..Heard::default() }), [Some(40), Some(40), Some(700), None]);
+    assert_eq!(millis(budget, |operation| Heard { operation, ..Heard::default() }), unhedged);
+    while budget.spend() {}
+    assert_eq!(millis(budget, |_| Heard::default()), unhedged);
+}

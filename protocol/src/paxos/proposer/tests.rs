@@ -74,6 +74,22 @@ fn an_operation_that_too_few_replicas_can_take_is_refused_at_once_and_says_by_wh
 }
 
 #[test]
+fn a_rejected_round_waits_for_a_silent_replica_only_as_long_as_its_patience() {
+    let (mut proposer, mut out) = (Cluster::new().proposer(1), Outbox::default());
+    let at = |counter| Ballot { counter, ..Ballot::ZERO };
+    proposer.set_patience(Some(500));
+    proposer.submit(Tick(0), Ticket(0), put(1, 1, "a"), BTreeSet::new(), &mut out);
+    let drawn = Drawn { now_ms: 0, ballot: at(1), next: at(2), hlc: crate::version::hlc::Hlc(1) };
+    let reply = ReplicaReply::Paxos(Box::new(PaxosReply::Rejected(Rejected { ballot: at(1), limit: at(9) })));
+    for input in [Input::Drawn(drawn), Input::Reply { from: NodeId(2), reply }, Input::Timer(Timer::Hedge)] {
+        proposer.step(Tick(0), input, &Confirmed::default(), &mut out);
+    }
+    assert_eq!(proposer.preparing(), Some(at(1)));
+    proposer.step(Tick(500 + proposer.plan.rtt_micros), Input::Timer(Timer::Hedge), &Confirmed::default(), &mut out);
+    assert_eq!((&proposer.phase, proposer.seen()), (&Phase::BackingOff, at(9)));
+}
+
+#[test]
 fn operations_that_wait_together_share_a_round_and_see_each_other() {
     let mut cluster = Cluster::new();
     let mut proposer = cluster.proposer(1);

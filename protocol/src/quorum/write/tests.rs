@@ -228,6 +228,22 @@ fn a_retry_without_a_majority_to_ask_stays_unknown() {
 }
 
 #[test]
+fn a_retry_at_one_goes_on_without_a_majority_unless_it_is_a_blind_delete() {
+    for is_noticed in [false, true] {
+        let mut replicas = Replicas::new(3);
+        replicas.write(replicas.put(1, Level::All, "theirs", Seen::Blind)).expect("stored");
+        *(if is_noticed { &mut replicas.down } else { &mut replicas.silent }) = [NodeId(2), NodeId(3)].into();
+        let mut plan = replicas.put(1, Level::One, "mine", Seen::Blind);
+        (plan.mint.op, plan.attempt, plan.search_micros) = (op(1), Attempt(1), Some(1_000));
+        let dots = [(); 2].map(|()| replicas.write(plan.clone()).expect("one replica is enough").dot);
+        assert_eq!(dots[0], dots[1], "it finds what the reachable replicas hold");
+        assert_eq!(replicas.records[&NodeId(1)].eventual.live_count(), 2, "and replaces nothing");
+        plan.mint = Mint { body: Body::Tombstone, op: op(2), ..plan.mint };
+        assert_eq!(replicas.write(plan).expect_err("no majority").outcome, Outcome::Unknown);
+    }
+}
+
+#[test]
 fn an_acknowledgement_repeated_counts_once() {
     let mut replicas = Replicas::new(3);
     let plan = replicas.put(1, Level::All, "a", Seen::Blind);
