@@ -10,7 +10,6 @@ use quorate_protocol::replica::ReplicaRequest;
 use quorate_protocol::{Siblings, Tick};
 use quorate_ring::NodeId;
 
-use super::env::SAME_PROCESS;
 use super::executor::Handle;
 use super::observer::say;
 use super::{Env, Node};
@@ -83,7 +82,8 @@ impl Node {
     /// A write that this process has forwarded is answered, or never will be.
     pub(super) fn forward_ended(&mut self, call: Call, answer: Result<Result<Reply, Failure>, NoAnswer>) {
         if let Some((_, waiting)) = self.process.forwarded.remove(&call) {
-            waiting.send(answer).expect(SAME_PROCESS);
+            // The node may have given up on a silent replica.
+            drop(waiting.send(answer));
         }
     }
 }
