@@ -53,12 +53,16 @@ pub(crate) struct BackupCommand {
 enum What {
     /// Adds a backup of one instant. It fetches only what has changed since the last one, or since an interruption.
     Create {
+        /// A directory, or s3://BUCKET/PREFIX.
         place: String,
         #[command(flatten)]
         how: create::How,
     },
     /// Shows the backups, and which earlier ones each needs.
-    List { place: String },
+    List {
+        /// A directory, or s3://BUCKET/PREFIX.
+        place: String,
+    },
     /// Reads a backup to its end, and checks every byte. Needs no cluster.
     Verify(Which),
     /// Puts a backup into a new, empty cluster with another cluster.id, and reads it back from there.
@@ -77,6 +81,7 @@ enum What {
     },
     /// Deletes the backups that no rule keeps, and that no kept one needs. Needs no cluster.
     Prune {
+        /// A directory, or s3://BUCKET/PREFIX.
         place: String,
         #[command(flatten)]
         rule: prune::Rule,
@@ -88,6 +93,7 @@ enum What {
 
 #[derive(Clone, Debug, Args)]
 struct Which {
+    /// A directory, or s3://BUCKET/PREFIX.
     place: String,
     /// Which backup [default: the last].
     #[arg(long, value_name = "NUMBER", value_parser = numbers::positive)]

@@ -25,7 +25,7 @@ pub(super) enum CoreWorkload {
     B,
     /// Reads only.
     C,
-    /// Half reads, half reads that a write follows.
+    /// Half reads, half read-modify-writes.
     F,
 }
 
@@ -87,7 +87,7 @@ pub(super) async fn run(command: &Bench, globals: &Globals) -> Result<Exit, CliE
 
 fn table(lines: &[Line]) -> Columns {
     let mut table =
-        Columns::new(&["workload", "#highest ops/s", "op at half of it", "#ops/s", "#p50", "#p99", "#failed"]);
+        Columns::new(&["workload", "#highest total/s", "at half that load", "#ops/s", "#p50", "#p99", "#failed"]);
     for Line { workload, highest_ops_per_s, at_half: row } in lines {
         table.row(vec![
             format!("{workload:?}"),

@@ -18,8 +18,8 @@ pub struct Mix {
 /// The text is no mix.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{text:?} is not a mix; write percentages of reads, writes and compare-and-sets that make 100, as in 50r50w, \
-     40r40w20c, 95r5w or 100w"
+    "{text:?} is not a mix; write percentages of reads, writes, compare-and-sets and read-modify-writes that make \
+     100, as in 50r50w, 40r40w20c, 50r50m or 100w"
 )]
 pub struct InvalidMix {
     /// What was written.
