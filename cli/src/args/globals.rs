@@ -93,7 +93,8 @@ pub(crate) async fn connect(globals: &Globals, outcome: Option<Outcome>) -> Resu
 
 /// A client builder for the cluster that the options name.
 pub(crate) fn client(globals: &Globals) -> Result<ClientBuilder, CliError> {
-    let mut builder = logged_in(globals)?.seeds(&globals.seeds());
+    // A load or a restore may saturate a node until it seems stalled. Hedges would then store values twice.
+    let mut builder = logged_in(globals)?.seeds(&globals.seeds()).hedging(false);
     if let Some(timeout) = globals.timeout {
         builder = builder.deadline(timeout).connect_timeout(timeout.min(CONNECT_TIMEOUT_MAX));
     }
