@@ -15,6 +15,7 @@ use futures::future::join_all;
 use quorate_client::{Client, ClientBuilder};
 use quorate_config::{Address, Config};
 use quorate_protocol::membership::layout::{Layout, LayoutChange, MemberChange, Membership, Site, possible};
+use quorate_protocol::replica::Refusal;
 use quorate_ring::{NodeId, Weight, Zone};
 use quorate_rpc::kv::NotChanged;
 use quorate_rpc::tls::Files;
@@ -327,8 +328,20 @@ async fn recover(
     let after = layout::change(client, secret.key()?.as_ref(), |_| Ok(wanted.clone())).await?;
     output::note("the nodes that are left serve all keys; `quorate server --join` adds others, which then take copies");
     note_uninformed(client, &after).await;
+    note_quarantined(client, &after).await;
     print_list(&after, globals.output)?;
     Ok(Exit::Ok)
+}
+
+/// Names the surviving members that serve nothing. A lost peer may have refused one for a leave that is undone now.
+async fn note_quarantined(client: &Client, recovered: &Layout) {
+    for node in recovered.members().keys().copied().filter(|node| !recovered.is_given_up(*node)) {
+        if client.status_of(node).await.is_ok_and(|status| status.refusal == Some(Refusal::Quarantined)) {
+            output::note(format_args!(
+                "{node} is quarantined, so its keys may wait. Restart it: a lost node may have refused it"
+            ));
+        }
+    }
 }
 
 /// Names the surviving members that still have an older layout. A member refuses nodes whose join it has missed. If

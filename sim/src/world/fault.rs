@@ -201,7 +201,7 @@ impl World {
         }
     }
 
-    fn start(&mut self, node: NodeId) -> bool {
+    pub(super) fn start(&mut self, node: NodeId) -> bool {
         // A start is written down before anything else.
         self.crash_points.remove(&node);
         if self.state(node) != State::Dead || self.nodes[&node].disk.is_full {

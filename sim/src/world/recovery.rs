@@ -33,6 +33,8 @@ const RETRY_MICROS: u64 = 1_000_000;
 #[derive(Debug, Default)]
 pub(super) struct Disaster {
     lost: BTreeSet<NodeId>,
+    /// The nodes that had left, and that a recovery has made members again.
+    recalled: BTreeSet<NodeId>,
     /// By the ring epoch that each would begin.
     asked: BTreeMap<RingEpoch, Request>,
     /// The versions of damaged keys that surviving replicas showed at the recovery.
@@ -92,6 +94,7 @@ impl World {
     /// The operator asks for a recovery, if the cluster needs one.
     pub(super) fn recover(&mut self) {
         self.schedule(self.now.after(RETRY_MICROS), Event::Recover);
+        self.restart_recalled();
         let running = self.nodes.values().filter(|node| node.state == State::Running);
         let running = running.filter(|node| !node.layout().is_former_member(node.id));
         let Some(asked) = running.max_by_key(|node| node.layout().epoch()) else { return };
@@ -122,6 +125,18 @@ impl World {
         }
     }
 
+    /// A node stays quarantined once a peer has refused it as a former member. The command advises a restart.
+    fn restart_recalled(&mut self) {
+        for node in self.disaster.recalled.clone() {
+            let is_member = self.layout().members().contains_key(&node) && !self.layout().is_given_up(node);
+            if is_member && self.state(node) == State::Running && self.nodes[&node].is_quarantined() {
+                self.trace.say(self.now, format_args!("{node} is a member again, and is restarted"));
+                self.crash(node);
+                self.start(node);
+            }
+        }
+    }
+
     /// The versions that surviving replicas and former replicas show.
     fn versions_left(&self, layout: &Layout) -> Vec<(Key, NodeId, Dot)> {
         let mut left = Vec::new();
@@ -145,6 +160,7 @@ impl World {
         self.trace.say(self.now, words);
         self.census.damaged.extend(Key::of_clients(&self.options).filter(|key| loss.most.contains(&key.partition())));
         let newest = Arc::clone(self.layout());
+        self.disaster.recalled.extend(next.members().keys().filter(|node| newest.is_former_member(**node)));
         let has_moved_unheard = |key: &Key| key.placed(&newest).homes.old() != key.placed(&before).homes.old();
         self.census.damaged.extend(Key::of_clients(&self.options).filter(has_moved_unheard));
         self.disaster.left.extend(left.into_iter().filter(|(key, ..)| self.census.damaged.contains(key)));
