@@ -20,6 +20,9 @@ import pytest
 from conftest import eventually
 from nodes import Nodes
 
+KILLS, POWER_FAILURES = int(os.environ.get("KILLS", 5)), int(os.environ.get("POWER_FAILURES", 3))
+pytestmark = pytest.mark.timeout(300 + 20 * max(KILLS, POWER_FAILURES))
+
 ALL = (1, 2, 3)
 EXT4_IOC_SHUTDOWN, NO_LOG_FLUSH = 0x8004587D, 2
 
@@ -109,11 +112,11 @@ def survives(home, crash, times):
 
 
 def test_kills_lose_nothing(tmp_path):
-    survives(tmp_path, kill, int(os.environ.get("KILLS", 5)))
+    survives(tmp_path, kill, KILLS)
 
 
 def test_power_failures_lose_nothing(disk):
-    survives(disk, cut_power, int(os.environ.get("POWER_FAILURES", 3)))
+    survives(disk, cut_power, POWER_FAILURES)
 
 
 def test_without_syncs_a_power_failure_loses_writes(disk, tmp_path, monkeypatch):
