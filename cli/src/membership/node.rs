@@ -14,7 +14,9 @@ use clap::{Args, Subcommand};
 use futures::future::join_all;
 use quorate_client::{Client, ClientBuilder};
 use quorate_config::{Address, Config};
-use quorate_protocol::membership::layout::{Layout, LayoutChange, MemberChange, Membership, Site, possible};
+use quorate_protocol::membership::layout::{
+    Layout, LayoutChange, MemberChange, Membership, RECOVERY_JUMP_MIN, Site, possible,
+};
 use quorate_protocol::replica::Refusal;
 use quorate_ring::{NodeId, Weight, Zone};
 use quorate_rpc::kv::NotChanged;
@@ -316,7 +318,7 @@ async fn recover(
     {
         return Err(LayoutError::from(NotChanged::Answers { node }).into());
     }
-    let wanted = LayoutChange::Recover { lost: gone.clone(), jump: rand::random() };
+    let wanted = LayoutChange::Recover { lost: gone.clone(), jump: RECOVERY_JUMP_MIN.max(rand::random()) };
     layout.changed(&wanted).map_err(LayoutError::from)?;
     output::note(plan::of_recovery(&layout, &gone));
     let cluster = client.topology().cluster.clone();

@@ -49,7 +49,7 @@ pub use damage::Damage;
 pub use guard::Objection;
 pub use keyspace::{Clear, ClearRefusal};
 pub use rebuild::{Rebuild, RebuildRefusal};
-pub use recover::Loss;
+pub use recover::{Loss, RECOVERY_JUMP_MIN};
 pub use upgrade::UpgradeBlocker;
 
 /// Buckets whose keys live together.

@@ -483,6 +483,8 @@ impl Proposer {
         let eventual: Vec<_> = promises.values_mut().map(|promise| self.eventual_of(promise)).collect();
         let Some(found) = self.base(&promises, highest) else { return self.back_off(now, out) };
         let mut base = found.or_new_register(&eventual, drawn.ballot, chosen);
+        // With reserved dots it is a new state, which no answer may rest on before it is accepted.
+        let chosen = !base.reserve_lost_dots(highest, drawn.ballot) && chosen;
         // A forgotten operation must not count as new. Raising the horizon alone needs no second phase.
         base.once.may_lack(promises.values().map(|promise| promise.forgotten_ms).max().unwrap_or_default());
         if !chosen {

@@ -286,12 +286,6 @@ impl PaxosState {
     pub fn absorb(&self, eventual: &Siblings, ballot: Ballot) -> Self {
         let mut next = self.clone();
         if next.siblings.merge(eventual) {
-            // A disaster recovery may have gone back to an older state. A write that reused the dot of a lost state
-            // would count as replaced. Without a recovery, skipping dots could only hide a bug.
-            if self.may_be_recovered(ballot) {
-                let own = eventual.context().spans().filter(|(first, _)| first.actor == Actor::Chain(self.inc));
-                next.seq = own.map(|(_, last)| last).fold(self.seq, u64::max);
-            }
             next.grow(ballot);
         }
         next
@@ -406,6 +400,9 @@ impl PaxosState {
         if self.is_initial() {
             self.inc = ballot;
         }
+        if let Cow::Owned(skipped) = self.past_lost_dots(ballot) {
+            *self = skipped;
+        }
         self.seq += 1;
         self.siblings.cover(Dot { actor: Actor::Chain(self.inc), n: self.seq });
     }
@@ -425,15 +422,17 @@ impl PaxosState {
 
     /// One new version in place of all that is there.
     fn with(&self, body: &Body, author: Authorship) -> Self {
-        self.next(self.siblings.replaced(body, self.writer(author)), author)
+        let base = self.past_lost_dots(author.ballot);
+        base.next(base.siblings.replaced(body, base.writer(author)), author)
     }
 
     /// The state after a function, and its result.
     fn modified(&self, function: &Function, author: Authorship) -> Result<(Self, Option<Bytes>), Inapplicable> {
         let edit = |commands: &[Command]| {
+            let base = self.past_lost_dots(author.ballot);
             // What has expired was taken out before.
-            let edited = self.siblings.edited(commands, self.writer(author), 0)?;
-            Ok((if edited.has_changed() { self.next(edited.after, author) } else { self.clone() }, Some(edited.result)))
+            let edited = base.siblings.edited(commands, base.writer(author), 0)?;
+            Ok((if edited.has_changed() { base.next(edited.after, author) } else { self.clone() }, Some(edited.result)))
         };
         if let Function::Edit(commands) = function {
             return edit(commands);

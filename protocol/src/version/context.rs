@@ -147,6 +147,12 @@ impl Context {
         }
     }
 
+    /// Adds a dot and all earlier ones of its actor.
+    pub(crate) fn insert_up_to(&mut self, Dot { actor, n }: Dot) {
+        self.vector.0.insert(actor, self.vector.at(actor).max(n));
+        self.compact(actor);
+    }
+
     /// The same set with `dot` added.
     #[must_use]
     pub fn with(mut self, dot: Dot) -> Self {

@@ -405,6 +405,13 @@ impl Siblings {
         Arc::make_mut(&mut self.0).known.insert(dot);
     }
 
+    /// The same for a dot and all earlier ones of its actor. Versions that it holds stay.
+    pub(crate) fn cover_up_to(&mut self, dot: Dot) {
+        let known = &mut Arc::make_mut(&mut self.0).known;
+        known.seen.insert_up_to(dot);
+        known.normalize();
+    }
+
     /// Merges `other` in; returns true when that changed anything.
     pub fn merge(&mut self, other: &Self) -> bool {
         if Arc::ptr_eq(&self.0, &other.0) || self.0.contains(&other.0) {

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use quorate_checker::history::{Action, History, KeyId, Operation, Outcome};
 use quorate_checker::level::Promise;
-use quorate_protocol::membership::layout::{Layout, LayoutChange};
+use quorate_protocol::membership::layout::{Layout, LayoutChange, RECOVERY_JUMP_MIN};
 use quorate_protocol::paxos::PaxosState;
 use quorate_protocol::quorum::tally::Needed;
 use quorate_protocol::{Actor, Dot, Tick};
@@ -105,7 +105,8 @@ impl World {
         if !lost.iter().all(|node| self.disaster.lost.contains(node) || self.layout().is_former_member(*node)) {
             return;
         }
-        let change = LayoutChange::Recover { lost, jump: self.options.random_of("jump", self.now.0).next() as u32 };
+        let jump = RECOVERY_JUMP_MIN.max(self.options.random_of("jump", self.now.0).next() as u32);
+        let change = LayoutChange::Recover { lost, jump };
         let Ok(next) = layout.changed(&change) else { return };
         self.trace.say(self.now, format_args!("{asked} is asked to {change}"));
         self.disaster.asked.insert(next.epoch(), Request { left: self.versions_left(&layout), before: layout, next });

@@ -22,6 +22,9 @@ use super::{Group, Layout, MemberRefusal, Membership, Placed, possible};
 use crate::BucketProperties;
 use crate::quorum::tally::Needed;
 
+/// The least jump that a recovery should ask for. Paxos tells a recovery from other layouts by it.
+pub const RECOVERY_JUMP_MIN: u32 = 1 << 20;
+
 /// What is gone of one bucket with some members.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Loss {
