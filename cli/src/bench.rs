@@ -370,7 +370,8 @@ fn show(report: &Report, table: &mut Columns, output: Output) -> Result<(), CliE
 }
 
 fn note_missed(report: &Report) {
-    if report.missed > 0 {
+    // A few are due in the last moment of any run.
+    if report.missed > 1 + report.operations.iter().map(|(_, tally)| tally.ok).sum::<u64>() / 100 {
         let missed = report.missed;
         output::note(format_args!(
             "the store is slower than the rate: {missed} operations that were due had not begun at the end"
