@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use futures::StreamExt;
-use quorate_client::{Cas, Expect, Level, Outcome};
+use quorate_client::{Cas, Client, Expect, Level, Outcome};
 use quorate_lab::cluster::{BucketSpec, ClusterSpec};
 use quorate_protocol::replica::record::WriteMode;
 use serde_json::Value;
@@ -287,7 +287,8 @@ async fn hundreds_of_clients_change_a_key_once_each_and_a_change_of_it_stays_sma
     let cluster = TestCluster::start(spec(3)).await;
     let all = &cluster;
     let changes = futures::stream::iter(0..CLIENTS).map(|_| async move {
-        let kv = all.client().await;
+        // A key must remember a hedged change while its other attempt may arrive.
+        let kv = all.connect(Client::builder().deadline(PATIENCE).hedging(false)).await;
         kv.incr("page:views", 1).await.unwrap_or_else(|error| panic!("{error}"));
         kv.close().await;
     });
