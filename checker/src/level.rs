@@ -10,7 +10,7 @@ use crate::history::{Action, History, Operation};
 pub enum Promise {
     /// Nothing here: any level that is not named below.
     Weak,
-    /// `quorum`, `all`: an acknowledged write is at a majority of the owners.
+    /// `quorum`, `each_quorum`, `all`: an acknowledged write is at a majority of the owners.
     Strict,
     /// `linearizable`, and an operation without level: a history that names none is judged by its whole.
     Linearizable,
@@ -21,7 +21,7 @@ impl Promise {
     pub fn of_level(level: &str) -> Self {
         match level.split('+').next() {
             Some("linearizable") => Self::Linearizable,
-            Some("quorum" | "all") => Self::Strict,
+            Some("quorum" | "each_quorum" | "all") => Self::Strict,
             _ => Self::Weak,
         }
     }
@@ -63,7 +63,7 @@ pub fn copies(level: &str, access: Access, replicas: u8) -> Option<u8> {
     let copies = match level {
         "any" => return None,
         "one" => 1,
-        "quorum" | "linearizable" => majority(replicas),
+        "quorum" | "each_quorum" | "linearizable" => majority(replicas),
         "all" => replicas,
         other => {
             let (reads, writes) = counts(other)?;
@@ -71,6 +71,11 @@ pub fn copies(level: &str, access: Access, replicas: u8) -> Option<u8> {
         }
     };
     (1..=replicas).contains(&copies).then_some(copies)
+}
+
+/// The region of a level such as `local_quorum@eu`, without `+session`.
+pub fn region(level: &str) -> Option<&str> {
+    level.strip_prefix("local_quorum@")
 }
 
 /// Whether a level, without `+session`, is an explicit count (`r2w1`): what it promises depends on the number of home

@@ -5,6 +5,7 @@
 //! - `dots`: operations say which versions they became, or there are final states. No dot names two versions.
 //! - `overlap`: a read and a write are at levels whose counts add up to more than N; reads at `quorum` and `all` never
 //!   go back.
+//! - `regions`: reads and writes at `local_quorum@R` meet each other, and those at `each_quorum` and `all`.
 //! - `sessions`: reads at a level with `+session`: read-your-writes, monotonic reads.
 //! - `siblings`: any level below `linearizable`, or final states. Nothing is invented, lost or back again.
 //! - `causality`: writes below `linearizable` say what they covered. None replaced what had replaced it, nor what its
@@ -32,7 +33,7 @@ use serde_json::Value;
 use crate::dots::Sighting;
 use crate::finding::{Allowances, Judgement, Violation};
 use crate::history::{History, Nanos, Operation, Outcome};
-use crate::level::{Access, Promise, copies, is_count, split_session};
+use crate::level::{Access, Promise, copies, is_count, region, split_session};
 use crate::sessions::{self, Guarantee};
 use crate::{causality, convergence, dots, durability, once, overlap, siblings, tokens};
 
@@ -199,6 +200,7 @@ pub fn judge(history: &History, facts: &Facts) -> Vec<Judged> {
             let promise = |_: usize, operation: &Operation| facts.promise(history, operation);
             let replicas = u32::from(facts.replicas.unwrap_or(REPLICAS_ASSUMED));
             checks.push(Judged::new("overlap", overlap::check(history, replicas, &promise, allow)));
+            checks.extend(where_said("regions", of_regions(history, allow)));
             checks.extend(of_sessions(history, allow));
             checks.push(Judged::new("causality", causality::check(history)));
         }
@@ -228,6 +230,23 @@ fn where_said(name: &'static str, judgement: Judgement) -> Option<Judged> {
 /// A level as the history spells it, and whether it belongs to a session.
 fn level<'a>(history: &'a History, operation: &Operation) -> Option<(&'a str, bool)> {
     Some(split_session(history.names.word_text(operation.level?)))
+}
+
+/// What local quorums promise. A local majority need not meet a majority of all, so each region is judged by itself,
+/// as if it had one copy.
+fn of_regions(history: &History, allow: &Allowances<'_>) -> Judgement {
+    let mut all = Judgement::default();
+    for local in BTreeSet::from_iter(history.operations.iter().filter_map(|it| region(level(history, it)?.0))) {
+        let meets = |(level, _)| matches!(level, "each_quorum" | "all") || region(level) == Some(local);
+        let promise = |_: usize, operation: &Operation| overlap::Promise {
+            copies: level(history, operation).is_some_and(meets).into(),
+            ..overlap::Promise::default()
+        };
+        let Judgement { judged, violations } = overlap::check(history, 1, &promise, allow);
+        all.judged += judged;
+        all.violations.extend(violations);
+    }
+    all
 }
 
 /// What sessions promise at any level; `None` without any session.

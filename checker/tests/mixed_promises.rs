@@ -159,3 +159,27 @@ fn old_states_on_mixed_keys_are_noticed() {
     println!("{search} by search, {kinds:?}");
     assert!(search > HISTORIES / 200 && kinds.len() >= 3, "{search} by search, {kinds:?}");
 }
+
+/// A local majority and a majority of all need not meet, in either direction.
+#[test]
+fn a_stale_read_breaks_a_promise_only_where_the_levels_must_meet() {
+    let is_accused = |written_at: &str, read_at: &str| {
+        let mut history = History::default();
+        let (key, value) = (history.names.key("k"), history.names.value("v"));
+        let (write, read) = (Action::Write { value }, Action::Read { seen: Some(Seen::Absent) });
+        for (call, action, level) in [(0, write, written_at), (2, read, read_at)] {
+            let (level, end, outcome) = (Some(history.names.word(level)), Some(call + 1), Outcome::Ok);
+            history.operations.push(Operation { process: call, key, action, call, end, outcome, level, detail: None });
+        }
+        quorate_checker::promises::judge(&history, &Default::default()).iter().any(|it| !it.violations.is_empty())
+    };
+    let eu = "local_quorum@eu";
+    for (one, other) in
+        [(eu, eu), (eu, "each_quorum"), (eu, "all"), ("each_quorum", "quorum"), ("each_quorum", "linearizable")]
+    {
+        assert!(is_accused(one, other) && is_accused(other, one), "{one}, {other}");
+    }
+    for other in ["local_quorum@us", "quorum", "linearizable", "one"] {
+        assert!(!is_accused(eu, other) && !is_accused(other, eu), "{other}");
+    }
+}

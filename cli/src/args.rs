@@ -30,6 +30,7 @@ use crate::kv::{
 };
 use crate::membership::bucket::BucketCommand;
 use crate::membership::node::NodeCommand;
+use crate::membership::region::RegionCommand;
 use crate::membership::ring::RingCommand;
 use crate::membership::status::StatusCommand;
 use crate::membership::upgrade::UpgradeCommand;
@@ -90,6 +91,7 @@ pub(crate) enum Command {
     Sync(SyncCommand),
     Scrub(ScrubCommand),
     Node(NodeCommand),
+    Region(RegionCommand),
     Upgrade(UpgradeCommand),
     Bucket(BucketCommand),
     User(UserCommand),

@@ -11,7 +11,7 @@
 //! - `kv/`: commands on keys, including scans, watches, locks, transactions and logs.
 //! - `bulk/`: `load` and `dump`.
 //! - `admission/`: `cert`, `user`, `quota` and `audit`.
-//! - `membership/`: `node`, `bucket`, `ring`, `status` and `upgrade`.
+//! - `membership/`: `node`, `region`, `bucket`, `ring`, `status` and `upgrade`.
 //! - `repair.rs`: `sync` and `scrub`.
 //! - `server/`: `server` and `config`.
 //! - `backup/`, `bank.rs`, `bench/`, `check/`, `compare/`, `demo/`, `sim/`, `story/`: the command of that name.
@@ -31,7 +31,7 @@ use tokio::runtime::Runtime;
 use tracing_subscriber::EnvFilter;
 
 use self::args::completions;
-use self::membership::{bucket, node, ring, status, upgrade};
+use self::membership::{bucket, node, region, ring, status, upgrade};
 use self::server::config;
 
 mod admission;
@@ -107,6 +107,7 @@ fn run(command: Command, globals: &Globals) -> Result<ExitCode, CliError> {
         Command::Scrub(_) => with_runtime(repair::run(repair::Job::Scrub, globals)),
         Command::Upgrade(command) => with_runtime(upgrade::run(&command, globals)),
         Command::Node(command) => with_runtime(node::run(&command, globals)),
+        Command::Region(command) => with_runtime(region::run(&command, globals)),
         Command::Bucket(command) => with_runtime(bucket::run(&command, globals)),
         Command::User(command) => with_runtime(admission::user(command, globals)),
         Command::Quota(command) => with_runtime(admission::quota(&command, globals)),

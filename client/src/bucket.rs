@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use futures::stream::{StreamExt, iter};
 use quorate_protocol::api::collection::Command;
-use quorate_protocol::{Body, Level, OpId};
+use quorate_protocol::{Body, Level, OpId, Scope, ScopedLevel};
 use quorate_ring::NodeId;
 
 use crate::client::Inner;
@@ -72,6 +72,25 @@ impl Bucket {
     pub fn level(mut self, level: Level) -> Self {
         self.settings.level = Some(level);
         self
+    }
+
+    /// Among which replicas `quorum` needs its majority.
+    #[must_use]
+    pub fn scope(mut self, scope: Scope) -> Self {
+        self.settings.scope = scope;
+        self
+    }
+
+    /// Sets both level and scope, as a word such as `local_quorum` names them.
+    #[must_use]
+    pub fn at(self, level: ScopedLevel) -> Self {
+        self.level(level.base()).scope(level.scope())
+    }
+
+    /// A level with the scope that operations through this value have. Receipts and errors name only the level.
+    #[must_use]
+    pub fn scoped(&self, level: Level) -> ScopedLevel {
+        self.settings.scoped(level, &self.inner)
     }
 
     /// The total deadline of operations made through this value that name none.

@@ -8,6 +8,8 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use quorate_protocol::Level;
 use quorate_protocol::admission::users::UserName;
 use quorate_protocol::client::retry::AttemptOptions;
+use quorate_protocol::membership::layout::Regions;
+use quorate_ring::Region;
 use quorate_rpc::hello::{Class, Welcome};
 use quorate_rpc::kv::{Local, Topology};
 use quorate_rpc::login::Login;
@@ -18,7 +20,7 @@ use tokio::time::timeout;
 
 use crate::client::Client;
 use crate::error::{ConnectError, FailedSeed, SeedError};
-use crate::net::link::{Channel, call_context};
+use crate::net::link::Channel;
 use crate::net::topology::{InvalidTopology, LinkSettings, Snapshot};
 use crate::operation::clock::Clock;
 use crate::operation::cluster_time::ClusterTime;
@@ -48,6 +50,7 @@ pub struct ClientBuilder {
     seeds: Vec<String>,
     cluster: Option<String>,
     level: Option<Level>,
+    region: Option<Region>,
     deadline: Duration,
     connect_timeout: Duration,
     attempts: AttemptOptions,
@@ -65,6 +68,7 @@ impl Default for ClientBuilder {
             seeds: Vec::new(),
             cluster: None,
             level: None,
+            region: None,
             deadline: Duration::from_secs(2),
             connect_timeout: Duration::from_millis(500),
             attempts: AttemptOptions::default(),
@@ -97,6 +101,13 @@ impl ClientBuilder {
     #[must_use]
     pub fn level(mut self, level: Level) -> Self {
         self.level = Some(level);
+        self
+    }
+
+    /// The region in which the client runs. It asks the replicas there first, and [`crate::Scope::Local`] means them.
+    #[must_use]
+    pub fn region(mut self, region: Region) -> Self {
+        self.region = Some(region);
         self
     }
 
@@ -228,7 +239,7 @@ impl ClientBuilder {
     pub fn inside(mut self, node: Arc<dyn Local>) -> Result<Client, InvalidTopology> {
         let principal = node.principal();
         self.login = Some(Login::For(principal.clone()));
-        let (topology, settings) = (node.topology(), self.link_settings(Some(node)));
+        let (topology, settings) = ((node.topology(), node.regions()), self.link_settings(Some(node)));
         let snapshot = Snapshot::new(topology, &settings, None)?;
         Ok(Client::new(snapshot, (self.attempts, settings), principal.user_name(), self.level, self.deadline))
     }
@@ -245,6 +256,7 @@ impl ClientBuilder {
             clock,
             time: Arc::new(ClusterTime::new(clock)),
             local,
+            region: self.region,
         }
     }
 
@@ -258,12 +270,16 @@ impl ClientBuilder {
         Ok((snapshot, user))
     }
 
-    async fn learn(&self, address: &str, settings: &LinkSettings) -> Result<(Channel, Welcome, Topology), SeedError> {
+    async fn learn(
+        &self,
+        address: &str,
+        settings: &LinkSettings,
+    ) -> Result<(Channel, Welcome, (Topology, Regions)), SeedError> {
         let (channel, welcome) = Channel::open(address, self.cluster.as_deref(), settings).await?;
-        let topology = timeout(self.connect_timeout, channel.calls.topology(call_context(self.connect_timeout)));
+        let topology = timeout(self.connect_timeout, Box::pin(channel.topology(self.connect_timeout)));
         let (topology, ()) = tokio::join!(topology, Box::pin(settings.time.ask(&channel, self.connect_timeout)));
         match topology {
-            Ok(Ok(topology)) if topology.cluster != welcome.cluster => {
+            Ok(Ok((topology, _))) if topology.cluster != welcome.cluster => {
                 Err(InvalidTopology::OtherCluster { expected: welcome.cluster, found: topology.cluster }.into())
             }
             Ok(Ok(topology)) => Ok((channel, welcome, topology)),

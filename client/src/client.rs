@@ -16,9 +16,9 @@ use quorate_protocol::api::snapshot::{Query, SnapshotId, SnapshotReply, Snapshot
 use quorate_protocol::client::hedging::HedgeBudget;
 use quorate_protocol::client::op_ids::{CONFIRM_MICROS, LanesExhausted, RequestSlots};
 use quorate_protocol::client::retry::AttemptOptions;
-use quorate_protocol::membership::layout::{Layout, LayoutRefusal, UpgradeBlocker};
+use quorate_protocol::membership::layout::{Layout, LayoutRefusal, Regions, UpgradeBlocker};
 use quorate_protocol::membership::protocol_version::Versions;
-use quorate_protocol::{BucketId, BucketProperties, ClientId, Level, OpId, ProtocolVersion};
+use quorate_protocol::{BucketId, BucketProperties, ClientId, Level, OpId, ProtocolVersion, Scope};
 use quorate_ring::{NodeId, Ring};
 use quorate_rpc::kv::{
     Act, ConfirmRequest, Doors, LayoutRequest, MoveProgress, NotChanged, PartitionStatus, Sibling, Status, Topology,
@@ -138,7 +138,7 @@ impl Client {
             updates: Session::new(),
             watches: Arc::new(Semaphore::new(WATCHES_MAX)),
         };
-        let settings = Settings { level, deadline, session: None, via, fence: None };
+        let settings = Settings { level, scope: Scope::Cluster, deadline, session: None, via, fence: None };
         Self { inner: Arc::new(inner), default_bucket: Arc::from(DEFAULT_BUCKET), settings }
     }
 
@@ -291,6 +291,12 @@ impl Client {
     #[must_use]
     pub fn ring(&self) -> Arc<Ring> {
         Arc::clone(&self.inner.snapshot.load().ring)
+    }
+
+    /// The regions of members and buckets, as far as the client knows.
+    #[must_use]
+    pub fn regions(&self) -> Arc<Regions> {
+        Arc::clone(&self.inner.snapshot.load().regions)
     }
 
     /// The members of the cluster, in order.
@@ -605,7 +611,7 @@ impl Inner {
         let _turn = self.refreshing.lock().await;
         let before = self.snapshot.load_full();
         if let Some(node) = &self.link_settings.local {
-            return self.install(node.topology(), &before);
+            return self.install((node.topology(), node.regions()), &before);
         }
         let mut links: Vec<&Arc<Link>> = before.links.values().collect();
         links.sort_by_key(|link| (link.health.is_suspected(), link.live().is_none()));
@@ -619,11 +625,11 @@ impl Inner {
         false
     }
 
-    fn install(&self, topology: Topology, before: &Snapshot) -> bool {
-        if topology == *before.topology {
+    fn install(&self, (topology, regions): (Topology, Regions), before: &Snapshot) -> bool {
+        if topology == *before.topology && regions == *before.regions {
             return true;
         }
-        match Snapshot::new(topology, &self.link_settings, Some(before)) {
+        match Snapshot::new((topology, regions), &self.link_settings, Some(before)) {
             Ok(snapshot) => {
                 debug!(epoch = %snapshot.ring.epoch(), "topology changed");
                 self.snapshot.store(Arc::new(snapshot));

@@ -71,8 +71,10 @@ pub use quorate_protocol::api::failure::{Outcome, Reason, Receipt, ReplicaReport
 pub use quorate_protocol::client::retry::AttemptOptions;
 pub use quorate_protocol::paxos::state::Inapplicable;
 pub use quorate_protocol::transaction::log::Unreadable;
-pub use quorate_protocol::{Body, BucketProperties, ClientId, Dot, Level, MediaType, OpId, OpIdTextError};
-pub use quorate_ring::NodeId;
+pub use quorate_protocol::{
+    Body, BucketProperties, ClientId, Dot, Level, MediaType, OpId, OpIdTextError, Scope, ScopedLevel,
+};
+pub use quorate_ring::{NodeId, Region};
 pub use quorate_rpc::kv::{Doors, Expiry, NotAppliedWhy, PartitionStatus, Sibling, Status, Topology, UnknownWhy};
 pub use session::{LineProblem, SESSION_KEYS_MAX, Session, SessionTextError};
 pub use transaction::Transaction;

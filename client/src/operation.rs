@@ -12,10 +12,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_protocol::api::failure::{Reason, Sized};
 use quorate_protocol::api::validate::{check_key, check_length, check_ttl};
-use quorate_protocol::{Access, Attempt, BucketProperties, Level, OpId};
+use quorate_protocol::{Access, Attempt, BucketProperties, Level, OpId, Scope, ScopedLevel};
 use quorate_ring::{NodeId, PartitionId};
 use quorate_rpc::kv::{KeyValueRequest, KeyValueResponse, ReadReply, ReadRequest};
-use smallvec::SmallVec;
 use tokio::time::timeout_at;
 
 use crate::client::Inner;
@@ -35,6 +34,7 @@ pub(crate) const DEFAULT_BUCKET: &str = "default";
 pub(crate) struct Settings {
     /// The bucket's own level if absent.
     pub(crate) level: Option<Level>,
+    pub(crate) scope: Scope,
     pub(crate) deadline: Duration,
     pub(crate) session: Option<Session>,
     /// The only node that is asked, if one was named.
@@ -44,6 +44,18 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
+    /// A level with this scope. [`Scope::Local`] becomes the client's region, if it has one.
+    pub(crate) fn scoped(&self, level: Level, inner: &Inner) -> ScopedLevel {
+        let region = (self.scope == Scope::Local).then(|| inner.link_settings.region()).flatten();
+        ScopedLevel::new(level, region.map_or(self.scope, Scope::Region))
+    }
+
+    /// The level to put in a read. None leaves it to the bucket, which has no scope.
+    pub(crate) fn level_sent(&self, info: &BucketProperties, inner: &Inner) -> Option<ScopedLevel> {
+        let level = self.level.or((self.scope != Scope::Cluster).then_some(info.level));
+        level.map(|level| self.scoped(level, inner))
+    }
+
     /// Attaches a fencing token to writes. Only linearizable writes check it, so this sets the level.
     pub(crate) fn fence(&mut self, fence: Token) {
         (self.fence, self.level) = (Some(fence), Some(Level::Linearizable));
@@ -88,9 +100,9 @@ impl Target {
     }
 
     /// The level to put in a request. `linearizable` is always explicit, because retries depend on it.
-    pub(crate) fn level_sent(&self, info: &BucketProperties) -> Option<Level> {
+    pub(crate) fn level_sent(&self, info: &BucketProperties) -> Option<ScopedLevel> {
         let is_linearizable = self.level(info) == Level::Linearizable;
-        if is_linearizable { Some(Level::Linearizable) } else { self.settings.level }
+        if is_linearizable { Some(Level::Linearizable.into()) } else { self.settings.level_sent(info, &self.inner) }
     }
 
     /// Sends a mutation under a new operation id, or retries it under that of an earlier call. If the key refuses a new
@@ -245,10 +257,8 @@ impl Inner {
     ) -> Driven<R::Reply> {
         let draw = rand::random();
         let candidates = via.map(|node| vec![snapshot.link(node)]).unwrap_or_else(|| {
-            let (replicas, others) = snapshot.placed(info, partition);
+            let (replicas, others) = snapshot.placed(info, partition, request.region());
             let now = budget.clock.now();
-            let replicas: SmallVec<[_; 4]> = replicas.iter().map(|node| snapshot.link(node)).collect();
-            let others = others.iter().map(|node| snapshot.link(*node));
             if request.wants_ring_order() {
                 routing::in_ring_order(&replicas, others, |link| link.health.standing(now))
             } else {

@@ -23,7 +23,7 @@ use quorate_protocol::paxos::proposer::{PreparedBallot, Proposer};
 use quorate_protocol::replica::key::{StorageKey, StoredPart};
 use quorate_protocol::replica::record::Role;
 use quorate_protocol::replica::{Mint, Minted, Refusal, ReplicaReply, ReplicaRequest};
-use quorate_protocol::{KeyRecord, Level, ProtocolVersion, Tick};
+use quorate_protocol::{KeyRecord, ProtocolVersion, ScopedLevel, Tick};
 use quorate_ring::{NodeId, PartitionId, PreferenceList, RingEpoch};
 
 use crate::coordinator::operation::{AfterSync, Outgoing, Task};
@@ -299,13 +299,13 @@ pub enum Event<'a, T> {
     Mark(Mark),
 
     /// A client's request that arrived at this tick has ended.
-    Answered(Op, Level, Tick, Ending<'a>),
+    Answered(Op, ScopedLevel, Tick, Ending<'a>),
     /// Admission control has refused a request.
     Overloaded,
     /// A client got several siblings of a key.
-    Siblings(Level),
+    Siblings(ScopedLevel),
     /// A page of a scan has this many keys.
-    Scanned(Level, usize),
+    Scanned(ScopedLevel, usize),
     /// A linearizable write has left a collection of this many bytes.
     Collection(usize),
     /// An operation of the coordinator takes a step.

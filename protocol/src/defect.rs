@@ -402,6 +402,21 @@ defects! {
         "A backup reads a partition from the snapshot of one replica."
     BackupIgnoresVotes "backup-ignores-votes"
         "A backup takes a key that a transaction holds as unchanged, without a look at the other votes."
+    // Regions.
+    LocalIsCoordinators "local-is-coordinators"
+        "A local quorum counts the region of its coordinator, and not that of its request."
+    EachQuorumBySum "each-quorum-by-sum"
+        "A quorum of each region counts the answers of all regions together."
+    EmptyHalfIsMet "empty-half-is-met"
+        "During a move, a list without a replica in the region needs no answer for a local quorum."
+    LocalWithoutEpoch "local-without-epoch"
+        "A write at a local quorum keeps its first layout, and replicas store it whatever its ring epoch."
+    FillIgnoresRegions "fill-ignores-regions"
+        "A new replica pulls from a majority of all old ones, and not also from one in its region."
+    FinishIgnoresRegions "finish-ignores-regions"
+        "A move ends when a majority of all new replicas has pulled, although that of a region has not."
+    FallbackOutsideRegions "fallback-outside-regions"
+        "A node outside the regions of a bucket keeps hints of its values."
 }
 
 impl Defect {

@@ -13,6 +13,7 @@
 //! | idea | file |
 //! |---|---|
 //! | who: node ids, zones, members | `node.rs` |
+//! | regions, and the copies that each keeps | `region.rs` |
 //! | the slot function that Redis Cluster clients know | `slot.rs` |
 //! | fixed, equal partitions of the slots | `partition.rs` |
 //! | N distinct nodes in order | `preference_list.rs` |
@@ -32,6 +33,7 @@ mod node;
 mod partition;
 mod placement;
 mod preference_list;
+mod region;
 mod ring;
 mod slot;
 mod token_ring;
@@ -41,5 +43,6 @@ pub use node::{Member, NodeId, NodeIdError, Weight, WeightError, ZONE_BYTES_MAX,
 pub use partition::{PartitionId, Partitions, PartitionsError};
 pub use placement::{NODES_MAX, PlacementError, PlacementTable};
 pub use preference_list::{Places, PreferenceList, PreferenceListError, REPLICAS_MAX};
+pub use region::{Copies, InvalidCopies, InvalidRegion, Region};
 pub use ring::{Ring, RingEpoch, RingSpec};
 pub use slot::{SLOTS, Slot, SlotError, slot_of, slot_of_prefix};

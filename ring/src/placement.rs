@@ -42,6 +42,8 @@
 //! Sources: Karger et al. 1997; Dynamo §4.2, §4.3 (preference lists skip virtual nodes of the same node) and §6.2
 //! strategy 3; Mirrokni, Thorup, Zadimoghaddam 2018.
 
+use std::collections::BTreeMap;
+
 use thiserror::Error;
 
 use crate::assignment::Assignment;
@@ -49,6 +51,7 @@ use crate::capacity::Zones;
 use crate::node::{Member, NodeId};
 use crate::partition::{PartitionId, Partitions};
 use crate::preference_list::{PreferenceList, REPLICAS_MAX};
+use crate::region::{Copies, Region};
 use crate::ring::{RingEpoch, RingSpec};
 use crate::token_ring::TokenRing;
 
@@ -120,6 +123,29 @@ impl PlacementTable {
         };
         table.fingerprint = fingerprint(&table, &members);
         Ok(table)
+    }
+
+    /// The table in which each region places its copies on a ring of its own members. That ring has the usual headroom,
+    /// so a change in one region moves nothing in another. None if a region has too few members.
+    pub(crate) fn by_region(spec: &RingSpec, regions: &BTreeMap<NodeId, Region>, copies: &Copies) -> Option<Self> {
+        let (&RingSpec { epoch, partitions, .. }, replicas) = (spec, copies.total());
+        let members = checked_members(spec, replicas).ok()?;
+        let of_region = |(region, count)| {
+            let own = members.iter().filter(|member| regions.get(&member.id) == Some(&region));
+            Self::compute(&RingSpec::new(epoch, partitions, own.cloned().collect()), count).ok()
+        };
+        let tables: Vec<Self> = copies.iter().map(of_region).collect::<Option<_>>()?;
+        let nodes = || members.iter().map(|member| member.id);
+        let outside = Vec::from_iter(nodes().filter(|node| regions.get(node).is_none_or(|it| copies.of(*it) == 0)));
+        let (mut lists, mut walks) = (Vec::new(), Vec::new());
+        for partition in partitions.iter() {
+            let homes = Vec::from_iter(tables.iter().flat_map(|table| table.preference_list(partition)));
+            lists.push(PreferenceList::new(homes).ok()?.by_region(copies)?);
+            walks.extend(tables.iter().flat_map(|table| table.walk(partition)).chain(&outside));
+        }
+        let loads = nodes().map(|node| (node, tables.iter().map(|table| table.load(node)).sum())).collect();
+        let table = Self { epoch, partitions, replicas, lists, walks, loads, fingerprint: 0 };
+        Some(Self { fingerprint: fingerprint(&table, &members), ..table })
     }
 
     /// The homes of a partition, in ring order.

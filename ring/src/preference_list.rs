@@ -7,8 +7,12 @@
 //! While a partition moves it has two lists, the old and the new one. They are joined into one that knows which of its
 //! nodes belong to which: whoever needs a majority needs one of each.
 //!
+//! A list that is placed by region knows the region of each place. So a partition moves also when only its regions
+//! change, and a local quorum never changes without a move.
+//!
 //! Sources: Dynamo §4.3; Ongaro, *Consensus: Bridging Theory and Practice* (2014) §4.3, joint consensus.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::iter::Copied;
 use std::slice;
@@ -17,6 +21,7 @@ use std::sync::Arc;
 use thiserror::Error;
 
 use crate::node::NodeId;
+use crate::region::{Copies, Region};
 
 /// Most copies of a key. Every write goes to all of them, and seven survive three failures; to read in more places, use
 /// caches.
@@ -29,6 +34,8 @@ pub struct PreferenceList {
     nodes: Arc<[NodeId]>,
     /// The places of those that belong to the old and to the new list; all, twice, if there is one list.
     halves: [Places; 2],
+    /// The same for each region. None if neither list is placed by region.
+    regions: Option<Arc<BTreeMap<Region, [Places; 2]>>>,
 }
 
 /// Some places of a preference list.
@@ -85,7 +92,7 @@ impl PreferenceList {
         }
         match nodes.iter().enumerate().find(|(at, node)| nodes[..*at].contains(node)) {
             Some((_, &node)) => Err(PreferenceListError::Duplicate { node }),
-            None => Ok(PreferenceList { halves: [Places::first(nodes.len()); 2], nodes }),
+            None => Ok(PreferenceList { halves: [Places::first(nodes.len()); 2], nodes, regions: None }),
         }
     }
 
@@ -95,16 +102,65 @@ impl PreferenceList {
     pub fn joined(&self, next: &Self) -> Self {
         assert!(!self.is_joined() && !next.is_joined(), "a partition has one change at a time");
         let nodes: Arc<[NodeId]> = self.iter().chain(next.iter().filter(|node| !self.contains(*node))).collect();
-        let mut new = Places::default();
-        for node in next {
-            new.insert(nodes.iter().position(|known| *known == node).expect("all nodes of both are there"));
-        }
-        PreferenceList { nodes, halves: [Places::first(self.len()), new] }
+        let in_joined = |places: Places| {
+            let mut joined = Places::default();
+            for node in next.at(places) {
+                joined.insert(nodes.iter().position(|known| *known == node).expect("all nodes of both are there"));
+            }
+            joined
+        };
+        let of_region = |region| (region, [self.in_region(region)[0], in_joined(next.in_region(region)[0])]);
+        let regions = shared(self.regions().chain(next.regions()).map(of_region));
+        PreferenceList { halves: [self.halves[0], in_joined(next.halves[0])], nodes, regions }
     }
 
     /// Whether it is two lists joined.
     pub fn is_joined(&self) -> bool {
-        self.halves[0] != self.halves[1]
+        self.halves[0] != self.halves[1] || self.regions().map(|it| self.in_region(it)).any(|[old, new]| old != new)
+    }
+
+    /// The same nodes, divided among regions in the order of `copies`. None unless it is one list of that many nodes.
+    pub fn by_region(&self, copies: &Copies) -> Option<Self> {
+        let mut next = 0;
+        let regions = copies.iter().map(|(region, count)| {
+            let places = Places(Places::first(count.into()).0 << next);
+            next += count;
+            (region, [places; 2])
+        });
+        let fits = !self.is_joined() && self.len() == usize::from(copies.total());
+        fits.then(|| Self { regions: shared(regions), ..self.clone() })
+    }
+
+    /// The copies of each region in the old list, if that is placed by region.
+    pub fn copies(&self) -> Option<Copies> {
+        let counts = self.regions().map(|region| (region, self.in_region(region)[0].count()));
+        Vec::from_iter(counts.filter(|(_, count)| *count > 0)).try_into().ok()
+    }
+
+    /// Whether one of the lists is placed by region.
+    pub fn has_regions(&self) -> bool {
+        self.regions.is_some()
+    }
+
+    /// The regions of both lists.
+    pub fn regions(&self) -> impl Iterator<Item = Region> {
+        self.regions.iter().flat_map(|regions| regions.keys().copied())
+    }
+
+    /// The places of a region in the old list and in the new one. Either may be empty.
+    pub fn in_region(&self, region: Region) -> [Places; 2] {
+        self.regions.as_ref().and_then(|regions| regions.get(&region).copied()).unwrap_or_default()
+    }
+
+    /// The local replicas of a region in each list: its own, or all if it has none there.
+    pub fn local(&self, region: Region) -> [Places; 2] {
+        let own = self.in_region(region);
+        [0, 1].map(|half| if own[half].count() > 0 { own[half] } else { self.halves[half] })
+    }
+
+    /// The nodes at some places.
+    pub fn at(&self, places: Places) -> impl Iterator<Item = NodeId> {
+        self.iter().enumerate().filter(move |(place, _)| places.contains(*place)).map(|(_, node)| node)
     }
 
     /// The old one of two lists joined.
@@ -114,7 +170,9 @@ impl PreferenceList {
             return self.clone();
         }
         let nodes: Arc<[NodeId]> = self.nodes[..usize::from(self.halves[0].count())].into();
-        PreferenceList { halves: [self.halves[0]; 2], nodes }
+        let regions = self.regions().map(|region| (region, [self.in_region(region)[0]; 2]));
+        let regions = shared(regions.filter(|(_, [old, _])| old.count() > 0));
+        PreferenceList { halves: [self.halves[0]; 2], nodes, regions }
     }
 
     /// The places of the nodes of the old list and of the new one. If there is only one list, it comes twice.
@@ -152,6 +210,10 @@ impl PreferenceList {
     pub fn position(&self, node: NodeId) -> Option<usize> {
         self.iter().position(|home| home == node)
     }
+}
+
+fn shared(regions: impl Iterator<Item = (Region, [Places; 2])>) -> Option<Arc<BTreeMap<Region, [Places; 2]>>> {
+    Some(BTreeMap::from_iter(regions)).filter(|regions| !regions.is_empty()).map(Arc::new)
 }
 
 impl<'a> IntoIterator for &'a PreferenceList {

@@ -18,6 +18,7 @@ use crate::node::{Member, NodeId};
 use crate::partition::Partitions;
 use crate::placement::{PlacementError, PlacementTable};
 use crate::preference_list::PreferenceList;
+use crate::region::{Copies, Region};
 
 /// Counts the memberships a cluster has had. Written `e1`. Higher is newer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -82,6 +83,7 @@ pub struct Ring {
     spec: RingSpec,
     /// By replica count.
     tables: BTreeMap<u8, PlacementTable>,
+    regional: BTreeMap<Copies, PlacementTable>,
 }
 
 impl Ring {
@@ -96,7 +98,26 @@ impl Ring {
         let mut tokens = None;
         let table = |replicas| Ok((replicas, PlacementTable::with_tokens(&spec, replicas, &mut tokens)?));
         let tables = replica_counts.into_iter().map(table).collect::<Result<_, _>>()?;
-        Ok(Ring { spec, tables })
+        Ok(Ring { spec, tables, regional: BTreeMap::new() })
+    }
+
+    /// Adds a table for each of these copies whose regions have enough members.
+    #[must_use]
+    pub fn with_regions<'a>(
+        mut self,
+        regions: &BTreeMap<NodeId, Region>,
+        copies: impl IntoIterator<Item = &'a Copies>,
+    ) -> Self {
+        for copies in BTreeSet::from_iter(copies) {
+            let table = PlacementTable::by_region(&self.spec, regions, copies);
+            self.regional.extend(table.map(|table| (copies.clone(), table)));
+        }
+        self
+    }
+
+    /// The table for copies by region; none if the ring was not made for them, or a region has too few members.
+    pub fn regional_table(&self, copies: &Copies) -> Option<&PlacementTable> {
+        self.regional.get(copies)
     }
 
     /// The description, with its members in order of their ids.

@@ -11,11 +11,11 @@ use quorate_protocol::api::failure::{Failure, Reason};
 pub use quorate_protocol::api::message::*;
 use quorate_protocol::api::snapshot::{SnapshotId, SnapshotReply, SnapshotRequest};
 use quorate_protocol::client::watch::News;
-use quorate_protocol::membership::layout::{Group, Layout, LayoutChange};
+use quorate_protocol::membership::layout::{Group, Layout, LayoutChange, Regions};
 use quorate_protocol::membership::protocol_version::Versions;
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::{BucketId, BucketProperties, Level};
-use quorate_ring::{NodeId, PartitionId, RingEpoch, RingSpec};
+use quorate_ring::{NodeId, PartitionId, Region, RingEpoch, RingSpec};
 use serde::{Deserialize, Serialize};
 
 use crate::hello::HelloRefusal;
@@ -275,6 +275,14 @@ pub trait Local: std::fmt::Debug + Send + Sync {
     }
     /// Where things are.
     fn topology(&self) -> Topology;
+    /// As [`KeyValue::regions`].
+    fn regions(&self) -> Regions {
+        Regions::default()
+    }
+    /// Its own region.
+    fn region(&self) -> Option<Region> {
+        None
+    }
     /// For whom it serves the calls.
     fn principal(&self) -> Principal;
     /// Whether a bucket still has these properties.
@@ -340,6 +348,8 @@ pub trait KeyValue {
     async fn move_progress() -> MoveProgress;
     /// Takes, reads or releases a snapshot of the cluster. Since version 19.
     async fn snapshot(id: SnapshotId, request: SnapshotRequest) -> Result<SnapshotReply, Failure>;
+    /// The regions of members and buckets. Since version 19.
+    async fn regions() -> Regions;
 }
 
 /// Refuses a call whose answer has no place for a [`Failure`]. The reason goes into the text: tarpc writes the kind of

@@ -28,9 +28,9 @@ use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 use quorate_anti_entropy::MerkleTrees;
 use quorate_node::env::{Ending, Op};
-use quorate_protocol::Level;
 use quorate_protocol::api::failure::{Failure, Reason};
 use quorate_protocol::paxos::state::Inapplicable;
+use quorate_protocol::{Level, ScopedLevel};
 use quorate_ring::NodeId;
 use quorate_rpc::delay::Delays;
 use quorate_rpc::kv::{PartitionStatus, PeerStatus};
@@ -329,11 +329,11 @@ impl Metrics {
         );
     }
 
-    fn begin_at_zero(&self, level: Level) {
-        let (is_read, level) = (level != Level::Any, LevelLabel(level));
+    fn begin_at_zero(&self, base: Level) {
+        let (is_read, level) = (base != Level::Any, LevelLabel::of(base.into()));
         drop(self.hints_stored.get_or_create(&LevelLabels { level }));
         drop(self.unknown.get_or_create(&LevelLabels { level }));
-        let ops: &[Op] = match level.0 {
+        let ops: &[Op] = match base {
             Level::Any => &[Op::Put, Op::Delete, Op::Modify],
             Level::Linearizable => &[Op::Get, Op::Scan, Op::Put, Op::Delete, Op::Cas, Op::Modify, Op::Commit],
             Level::One | Level::Quorum | Level::All | Level::Counts { .. } => {
@@ -356,7 +356,7 @@ impl Metrics {
     }
 
     /// A request was answered.
-    pub(crate) fn answered(&self, op: Op, level: Level, ending: Ending<'_>, took: Duration) {
+    pub(crate) fn answered(&self, op: Op, level: ScopedLevel, ending: Ending<'_>, took: Duration) {
         let ended = match ending {
             Ending::Ok => Ended::Ok,
             Ending::Conflict => Ended::Conflict,
@@ -365,27 +365,27 @@ impl Metrics {
         if let Ending::Failed(Failure { reason: Reason::Inapplicable { why: Inapplicable::LockLost }, .. }) = ending {
             self.writes_fenced.inc();
         }
-        let labels = RequestLabels { op: OpLabel(op), level: LevelLabel(level), outcome: ended };
+        let labels = RequestLabels { op: OpLabel(op), level: LevelLabel::of(level), outcome: ended };
         self.durations.get_or_create(&labels).observe(took.as_secs_f64());
         self.requests.get_or_create(&labels).inc();
         if ended == Ended::Unknown {
-            self.unknown.get_or_create(&LevelLabels { level: LevelLabel(level) }).inc();
+            self.unknown.get_or_create(&LevelLabels { level: LevelLabel::of(level) }).inc();
         }
     }
 
     /// A read brought a replica up to date.
-    pub(crate) fn repaired(&self, level: Level, kind: RepairKind) {
-        self.repairs.get_or_create(&RepairLabels { kind, level: LevelLabel(level) }).inc();
+    pub(crate) fn repaired(&self, level: ScopedLevel, kind: RepairKind) {
+        self.repairs.get_or_create(&RepairLabels { kind, level: LevelLabel::of(level) }).inc();
     }
 
     /// A read found a replica stale.
-    pub(crate) fn stale(&self, level: Level) {
-        self.stale.get_or_create(&LevelLabels { level: LevelLabel(level) }).inc();
+    pub(crate) fn stale(&self, level: ScopedLevel) {
+        self.stale.get_or_create(&LevelLabels { level: LevelLabel::of(level) }).inc();
     }
 
     /// A read found siblings.
-    pub(crate) fn conflict(&self, level: Level) {
-        self.conflicts.get_or_create(&LevelLabels { level: LevelLabel(level) }).inc();
+    pub(crate) fn conflict(&self, level: ScopedLevel) {
+        self.conflicts.get_or_create(&LevelLabels { level: LevelLabel::of(level) }).inc();
     }
 
     /// A change has left a collection of this size. Each change of it writes all of it.
@@ -396,13 +396,13 @@ impl Metrics {
     }
 
     /// Counts the keys of one page of a scan.
-    pub(crate) fn scanned(&self, level: Level, keys: usize) {
-        self.scanned.get_or_create(&LevelLabels { level: LevelLabel(level) }).inc_by(keys as u64);
+    pub(crate) fn scanned(&self, level: ScopedLevel, keys: usize) {
+        self.scanned.get_or_create(&LevelLabels { level: LevelLabel::of(level) }).inc_by(keys as u64);
     }
 
     /// A hint of a write at `level` is on its way to the store.
-    pub(crate) fn hint_stored(&self, level: Level) {
-        self.hints_stored.get_or_create(&LevelLabels { level: LevelLabel(level) }).inc();
+    pub(crate) fn hint_stored(&self, level: ScopedLevel) {
+        self.hints_stored.get_or_create(&LevelLabels { level: LevelLabel::of(level) }).inc();
     }
 
     /// Counts hints that the node refused or discarded.

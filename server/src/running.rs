@@ -13,9 +13,9 @@ use quorate_node::admission::quota;
 use quorate_node::service::guard::NodeCall;
 use quorate_protocol::admission::users::Principal;
 use quorate_protocol::api::failure::Reason;
-use quorate_protocol::membership::layout::Layout;
+use quorate_protocol::membership::layout::{Layout, Regions};
 use quorate_protocol::{BucketProperties, ProtocolVersion};
-use quorate_ring::NodeId;
+use quorate_ring::{NodeId, Region};
 use quorate_rpc::kv::{KeyValueRequest, KeyValueResponse, Local, TimeBounds, Topology};
 use quorate_rpc::login::{Login, LoginRefusal};
 use quorate_rpc::net::{Network, Stream};
@@ -223,6 +223,14 @@ impl Local for Running {
 
     fn topology(&self) -> Topology {
         topology(&self.0.server)
+    }
+
+    fn regions(&self) -> Regions {
+        self.0.server.node.layout().regions().clone()
+    }
+
+    fn region(&self) -> Option<Region> {
+        self.0.server.node.placement.map().layout.regions().of(self.id())
     }
 
     fn is_current(&self, bucket: &BucketProperties) -> bool {

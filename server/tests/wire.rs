@@ -124,7 +124,7 @@ fn write_request() -> WriteRequest {
         ttl_ms: None,
         fence: Some(token()),
         context: WriteContext::Seen(sealed()),
-        level: Some(Level::Counts { r: 2, w: 1 }),
+        level: Some(Level::Counts { r: 2, w: 1 }.into()),
         op: op(),
         attempt: Attempt(1),
         session: None,
@@ -486,6 +486,7 @@ fn the_bytes_of_version_19_are_frozen() {
     line(lines, "reached", &asked(TaskRequest::Reached));
     line(lines, "reached reply", &TaskResponse::Reached(vec![NodeId(2), NodeId(300)]));
     moves(lines, &finalized);
+    regions(lines, &finalized);
     snapshots(lines);
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/wire-19.txt");
     if std::env::var_os("QUORATE_WRITE_GOLDEN").is_some() {
@@ -496,6 +497,27 @@ fn the_bytes_of_version_19_are_frozen() {
         let bytes = postcard::to_stdvec(&layout).expect("it encodes");
         assert_eq!(quorate_rpc::codec::decode::<Layout>(&bytes).expect("it decodes"), layout);
     }
+}
+
+fn regions(lines: &mut String, finalized: &Layout) {
+    use quorate_protocol::membership::layout::{RegionChange, RegionRefusal, Regions};
+    use quorate_protocol::{InvalidLevel, Scope, ScopedLevel};
+
+    let (region, copies) = ("eu".parse().expect("a name"), "eu=1".parse().ok());
+    let (bucket, nodes) = (bucket(), [(NodeId(2), region)].into());
+    let mut layout = finalized.clone().with_bucket(bucket.clone());
+    layout.set_member(NodeId(2), Site::new("b:7400".to_owned(), None, Weight::default()));
+    let regions = Regions { nodes, copies: copies.clone().map(|it| (bucket.id, it)).into_iter().collect() };
+    line(lines, "regions", &KeyValueRequest::Regions {});
+    line(lines, "regions reply", &KeyValueResponse::Regions(regions.clone()));
+    line(lines, "layout with regions", &layout.founded_in(regions));
+    let add = RegionChange::Add { region, nodes: [NodeId(2)].into(), copies: [(bucket.name.clone(), 3)].into() };
+    let changes =
+        [add, RegionChange::Remove { region, is_lost: true }, RegionChange::Place { bucket, copies, is_new: true }];
+    line(lines, "region changes", &changes.map(LayoutChange::Region));
+    line(lines, "region refusals", &(LayoutRefusal::from(RegionRefusal::Unknown(region)), InvalidLevel::NoRegion));
+    let scopes = [Scope::Local, Scope::Region(region), Scope::Each];
+    line(lines, "scoped levels", &scopes.map(|scope| ScopedLevel::new(Level::Quorum, scope)));
 }
 
 fn moves(lines: &mut String, finalized: &Layout) {

@@ -11,7 +11,7 @@ use quorate_protocol::api::snapshot::{SnapshotId, SnapshotReply, SnapshotRequest
 use quorate_protocol::client::retry::Sending;
 use quorate_protocol::paxos::operation::Decision;
 use quorate_protocol::paxos::{Change, Confirmation, Expect, Function};
-use quorate_protocol::{Attempt, Body, BootId, Context, Level, OpId, SealedContext, Siblings};
+use quorate_protocol::{Attempt, Body, BootId, Context, Level, OpId, ScopedLevel, SealedContext, Siblings};
 
 use crate::message::{Address, BUCKET, Key, or};
 
@@ -70,7 +70,7 @@ pub(crate) struct Mutation {
 }
 
 impl Mutation {
-    pub(crate) fn write(self, level: Level, body: Body, context: WriteContext) -> WriteRequest {
+    pub(crate) fn write(self, level: impl Into<ScopedLevel>, body: Body, context: WriteContext) -> WriteRequest {
         let Self { key, op, attempt, session, micros_left, confirmed } = self;
         let (ttl_ms, fence, begin_by, edit) = Default::default();
         WriteRequest {
@@ -80,7 +80,7 @@ impl Mutation {
             ttl_ms,
             fence,
             context,
-            level: Some(level),
+            level: Some(level.into()),
             op,
             attempt,
             session,
@@ -109,8 +109,8 @@ impl Mutation {
 }
 
 impl Request {
-    pub(crate) fn read(key: Key, level: Level, seen: Option<SealedContext>, micros_left: u64) -> Self {
-        Self::Read(ReadRequest { bucket: BUCKET, key: key.name(), level: Some(level), seen, micros_left })
+    pub(crate) fn read(key: Key, level: impl Into<ScopedLevel>, seen: Option<SealedContext>, micros_left: u64) -> Self {
+        Self::Read(ReadRequest { bucket: BUCKET, key: key.name(), level: Some(level.into()), seen, micros_left })
     }
 
     /// Its key, if it is about one.
@@ -146,7 +146,7 @@ impl fmt::Display for Call {
 impl fmt::Display for Request {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (key, at) =
-            (self.key().unwrap_or(Key(0)), |level: &Option<Level>| level.expect("clients name their level"));
+            (self.key().unwrap_or(Key(0)), |level: &Option<ScopedLevel>| level.expect("clients name their level"));
         if let Self::Write(WriteRequest { confirmed, fence, .. })
         | Self::Change(ChangeRequest { confirmed, fence, .. }) = self
         {
@@ -158,7 +158,7 @@ impl fmt::Display for Request {
             Self::Write(WriteRequest { edit: Some(edit), level, attempt, .. }) => {
                 write!(f, "{:?} {key} at {}{}", edit.command, at(level), Retry(*attempt))
             }
-            Self::Write(WriteRequest { body, level: Some(Level::Linearizable), attempt, .. }) => {
+            Self::Write(WriteRequest { body, level, attempt, .. }) if at(level) == Level::Linearizable => {
                 write!(f, "{} {key} at linearizable{}", Doing(&Change::Write(body.clone())), Retry(*attempt))
             }
             Self::Write(WriteRequest { body, context, level, attempt, .. }) => {

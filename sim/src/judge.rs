@@ -31,7 +31,9 @@ pub struct Violation {
 
 /// Kinds of violation that a history alone does not show: what was wrong was not an answer, nor what a replica held, or
 /// values must be read as sets and counters to see it.
-const BEYOND_HISTORY: [&str; 48] = [
+const BEYOND_HISTORY: [&str; 50] = [
+    "local-write-exposed",
+    "stored-outside-regions",
     "backup-torn",
     "backup-misses-change",
     "wrong-time",

@@ -13,7 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_protocol::Tick;
-use quorate_ring::NodeId;
+use quorate_ring::{NodeId, Region};
 use smallvec::{SmallVec, smallvec};
 
 use crate::fault::{Episode, FaultKind};
@@ -38,6 +38,10 @@ pub(crate) struct Network {
     held: BTreeMap<(Address, Address), Vec<Message>>,
     /// Messages that a fault affected.
     pub(crate) struck: BTreeMap<FaultKind, u64>,
+    /// The region of each node, if the run has regions.
+    regions: Vec<Region>,
+    /// What a message between two regions takes in addition.
+    far_micros: u64,
 }
 
 /// When copies of a message arrive; empty if it is lost.
@@ -48,6 +52,8 @@ impl Network {
         let nodes = (1..=u64::from(options.nodes)).map(|node| Address::Node(NodeId(node)));
         let everybody: Vec<Address> = nodes.chain((1..=options.clients + 2).map(Address::Client)).collect();
         let links = |from| everybody.iter().map(|to| options.random_of("network", link(from, *to))).collect();
+        // A transaction must fit into a deadline.
+        let far_max = options.client.deadline_micros / 60;
         Self {
             options: options.network,
             links: everybody.iter().copied().map(links).collect(),
@@ -57,6 +63,11 @@ impl Network {
             slow: BTreeMap::new(),
             held: BTreeMap::new(),
             struck: BTreeMap::new(),
+            regions: (1..=options.nodes.into())
+                .filter(|_| options.has_regions())
+                .map(|it| options.region(it))
+                .collect(),
+            far_micros: options.random_of("distance", 0).pick(&[0, 5_000, 20_000, 60_000]).min(far_max),
         }
     }
 
@@ -132,6 +143,8 @@ impl Network {
             Address::Node(node) => usize::try_from(node.0).expect("few nodes") - 1,
             Address::Client(client) => self.nodes + usize::from(client) - 1,
         });
+        let is_far = self.regions.get(from).zip(self.regions.get(to)).is_some_and(|(one, other)| one != other);
+        let added = added + if is_far { self.far_micros } else { 0 };
         let random = &mut self.links[from][to];
         // Drawn for every message alike, so that one result does not change all later ones.
         let draws = [random.below(1000), random.below(1000), random.below(1000)];

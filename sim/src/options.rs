@@ -13,6 +13,7 @@ use quorate_protocol::Defect;
 use quorate_protocol::limits::ANSWER_BYTES_MAX;
 use quorate_protocol::options::{Awkward, Options as CoreOptions};
 use quorate_protocol::replica::record::WriteMode;
+use quorate_ring::Region;
 
 pub use self::keys::Traffic;
 pub(crate) use self::keys::{KeyOptions, LevelMix, MIXED_OPERATIONS, Workload};
@@ -176,19 +177,16 @@ impl Options {
         let clients = u8::try_from(random.between(3, 6)).expect("at most 6");
         let traffic = limits.traffic.unwrap_or_else(|| Traffic::draw(seed));
         let (nodes, replicas) = if traffic == Traffic::Clock { (3, 3) } else { (nodes, replicas) };
-        // Only clients tell these apart.
-        let traffic = match traffic {
-            Traffic::Batch => Traffic::Eventual,
-            Traffic::Backup if Random::of(seed, "backups").chance(300) => Traffic::Log,
-            Traffic::Backup => Traffic::Transactions,
-            other => other,
-        };
+        let has_regions = traffic == Traffic::Regions;
+        let (nodes, replicas) = if has_regions { (random.pick(&[6, 7, 8]), 3) } else { (nodes, replicas) };
+        let traffic = traffic.of_keys(seed);
         let awkward = awkward(seed, traffic, &mut random);
         let keys = keys::draw(seed, traffic, replicas);
         let keys_max = usize::from(limits.keys.unwrap_or(u8::MAX)).max(1);
         let mut faults = faults(seed, replicas, &limits.without);
         let has_moves = traffic.has_moves(seed);
-        let has_ring = matches!(traffic, Traffic::Upgrade | Traffic::Recovery)
+        let has_ring = has_regions
+            || matches!(traffic, Traffic::Upgrade | Traffic::Recovery)
             || (has_moves && Random::of(seed, "has ring").chance(RING_PERMILLE));
         // Each key has a partition, and a ring has a power of two of them.
         let keys_max = if has_ring { 1 << keys_max.min(keys.len()).ilog2() } else { keys_max };
@@ -237,6 +235,17 @@ impl Options {
     /// Whether the first teller makes backups.
     pub(crate) fn has_backups(&self) -> bool {
         self.limits.traffic == Some(Traffic::Backup)
+    }
+
+    /// Whether nodes and clients have regions.
+    pub(crate) fn has_regions(&self) -> bool {
+        self.limits.traffic == Some(Traffic::Regions)
+    }
+
+    /// Where the node or the client with this number is, in a run with regions. A run has two or three.
+    pub(crate) fn region(&self, number: u64) -> Region {
+        let index = usize::try_from(number % (2 + self.seed % 2)).expect("below 3");
+        ["ap", "eu", "us"][index].parse().expect("a name")
     }
 
     /// How the cluster of the run begins.

@@ -12,7 +12,7 @@ use quorate_checker::history::{
     Action, Detail, FinalState, FinalVersion, History, KeyId, Operation, Outcome, Seen, ValueId, WordId,
 };
 use quorate_protocol::paxos::{Change, Function, Token};
-use quorate_protocol::{Attempt, Body, Context, Dot, Level, OpId, Siblings, Tick};
+use quorate_protocol::{Attempt, Body, Context, Dot, OpId, ScopedLevel, Siblings, Tick};
 
 use crate::driver::MintRecord;
 use crate::message::Key;
@@ -41,7 +41,7 @@ pub(crate) struct Recorder {
     by_op: BTreeMap<OpId, Index>,
     /// Every dot given out, by key.
     pub(crate) dots: BTreeMap<Key, Vec<Given>>,
-    levels: BTreeMap<(Level, bool), WordId>,
+    levels: BTreeMap<(ScopedLevel, bool), WordId>,
     /// Operations whose every copy went with a lost disk.
     pub(crate) lost: BTreeSet<Index>,
     /// Disks that were lost or damaged.
@@ -79,7 +79,7 @@ pub(crate) struct Guarded {
 pub(crate) struct Begun<'a> {
     pub(crate) client: u8,
     pub(crate) key: Key,
-    pub(crate) level: Level,
+    pub(crate) level: ScopedLevel,
     pub(crate) session: bool,
     /// The operation's name and what it writes, unless it reads.
     pub(crate) put: Option<(OpId, Put<'a>)>,
@@ -124,7 +124,7 @@ impl Recorder {
         body.value().map_or(Action::Delete, |value| Action::Write { value: self.value(value) })
     }
 
-    fn level(&mut self, level: Level, session: bool) -> WordId {
+    fn level(&mut self, level: ScopedLevel, session: bool) -> WordId {
         if let Some(word) = self.levels.get(&(level, session)) {
             return *word;
         }

@@ -7,7 +7,6 @@ use quorate_anti_entropy::merkle::print;
 use quorate_anti_entropy::tombstones::to_end;
 use quorate_checker::history::History;
 use quorate_checker::promises::Facts;
-use quorate_protocol::membership::layout::possible;
 use quorate_protocol::notes::Mark;
 use quorate_protocol::paxos::Ballot;
 use quorate_protocol::{Dot, KeyRecord, Level, Tick};
@@ -167,6 +166,9 @@ fn chaos(world: &mut World) {
     if world.options.traffic == Traffic::Upgrade {
         world.plan_upgrade(begin, chaos_micros);
     }
+    if world.options.has_regions() {
+        world.plan_regions(begin, chaos_micros);
+    }
     let end = begin.after(chaos_micros);
     if world.options.traffic.has_tellers() {
         world.open_desks(operations, end);
@@ -220,7 +222,7 @@ fn read_and_written(world: &mut World, key: Key) -> Option<Violation> {
     let level = if workload.is_linearizable() { Level::Linearizable } else { Level::Quorum };
     let scanner = scanner(world);
     for _ in 0..TRIES {
-        if !try_once(world, scanner, Vec::new(), Intent { key, level, what: Doing::Read }) {
+        if !try_once(world, scanner, Vec::new(), Intent { key, level: level.into(), what: Doing::Read }) {
             continue;
         }
         let update = world.clients.get_mut(&scanner).expect("clients stay").update(key, workload);
@@ -360,11 +362,11 @@ fn moved(world: &mut World) -> Option<Violation> {
         let is_over = !world.strike_off();
         let (layout, away) = (Arc::clone(world.layout()), world.away());
         let is_known = world.nodes.values().all(|node| away.contains(&node.id) || node.layout() == &layout);
-        let ring = world.options.has_ring.then(|| possible(layout.ring()).ok()).flatten();
+        let ring = world.options.has_ring.then(|| layout.placement().ok()).flatten();
         let moving = layout.misplaced(|group| layout.aim(group, ring.as_ref()?)).next();
         let moving = moving.map(|group| (group, layout.of(group)));
         // The run gives up nodes also if too few stay then.
-        let are_enough = |ring: &Ring| layout.buckets().values().all(|bucket| ring.table(bucket.replicas).is_some());
+        let are_enough = |ring: &Ring| layout.aim(Key(0).group(&layout), ring).is_some();
         let going =
             layout.members().keys().find(|node| ring.as_ref().is_some_and(are_enough) && layout.is_going(**node));
         if is_over && is_known && moving.is_none() && going.is_none() {
@@ -482,7 +484,9 @@ fn scan(world: &mut World) -> Vec<Violation> {
             some => Level::Counts { r: some, w: 1 },
         };
         let scanner = scanner(world);
-        if !(0..TRIES).any(|_| try_once(world, scanner, Vec::new(), Intent { key, level, what: Doing::Read })) {
+        if !(0..TRIES)
+            .any(|_| try_once(world, scanner, Vec::new(), Intent { key, level: level.into(), what: Doing::Read }))
+        {
             violations.push(stuck("scan", key, "read", level));
         }
     }

@@ -88,7 +88,7 @@ impl Scanner {
         });
         self.asked += 1;
         let range = Range { after: scan.after.clone(), ..Range::default() };
-        let (level, with_values, keys_max) = (Some(scan.level), scan.with_values, scan.keys_max);
+        let (level, with_values, keys_max) = (Some(scan.level.into()), scan.with_values, scan.keys_max);
         let (bucket, partition, finishes) = (BUCKET, None, false);
         (ScanRequest { bucket, range, partition, with_values, keys_max, level, finishes, micros_left }, self.asked)
     }

@@ -16,6 +16,7 @@
 //!   deleted keys; it does the first once, and with this one alone.
 //! - `move k1 to n1 n2 n4 via=n1`, `abort k1 via=n1`: asks a node to have the key live elsewhere; to give that up. The
 //!   nodes end a move by themselves. `register`, by which they agree on it, can stand for the key.
+//! - `move .. copies=eu=2,ap=1`: the same by region; the first nodes are in the region with the most copies.
 //! - `refill k1 n3 via=n1`: tells a node that a home replica has lost what it held, so that all agree on it.
 //! - `remove n4 via=n1`: asks a node to have a member leave. That one is stopped for good once it is forgotten.
 //! - `hold n1 -> n2`, `deliver n1 -> n2`: keeps what is sent from one to the other; sends it on.

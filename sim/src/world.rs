@@ -17,6 +17,7 @@ mod fault;
 mod moves;
 mod operator;
 mod recovery;
+mod regions;
 mod scans;
 mod tellers;
 mod upgrade;
@@ -88,6 +89,8 @@ enum Event {
     Disaster,
     /// The operator looks whether the cluster needs a recovery.
     Recover,
+    /// Where values are stored is checked against the regions.
+    CheckRegions,
     /// The operator upgrades.
     Upgrade(upgrade::Act),
     /// The process of a node without a data directory asks the others again, if it still runs.
@@ -285,6 +288,7 @@ impl World {
             Event::Members => self.start_and_stop_nodes(),
             Event::Disaster => self.destroy_nodes(),
             Event::Recover => self.recover(),
+            Event::CheckRegions => self.check_regions(),
             Event::Upgrade(act) => self.act(act),
             Event::Bootstrap { node, claim } => self.bootstrap(node, claim),
             Event::Scan { scanner, asked } => self.scan_on(scanner, asked),
@@ -540,6 +544,7 @@ impl World {
                         self.has_read_followed(ended);
                         continue;
                     }
+                    self.check_regions();
                     self.done.push((client, matches!(ended, Ended::Succeeded | Ended::Conflicted)));
                     if self.workload.is_some() {
                         self.with_client(client, Vec::new(), Client::think);
@@ -637,6 +642,7 @@ impl World {
             | Event::Follow { .. }
             | Event::Disaster
             | Event::Recover
+            | Event::CheckRegions
             | Event::Teller(_)
             | Event::ReadFollowed => false,
         };
@@ -674,7 +680,8 @@ fn first_layout(options: &Options, nodes: &[NodeId]) -> Layout {
     let partitions = Partitions::new(count).expect("a power of two");
     let spec = RingSpec::new(EPOCH, partitions, nodes.iter().map(|node| Member::new(*node)).collect());
     if options.has_ring {
-        return Layout::found(spec, [], [bucket]).expect("there are nodes");
+        let layout = Layout::found(spec, [], [bucket]).expect("there are nodes");
+        return if options.has_regions() { layout.founded_in(regions::first(options, nodes)) } else { layout };
     }
     let table = PlacementTable::compute(&spec, replicas).expect("there are as many nodes as replicas");
     let placed = |key: Key| {

@@ -122,7 +122,7 @@ macro_rules! folders {
     };
 }
 
-folders! { disk expiry handoff identity linearizable members purge read repair retry session versions write }
+folders! { disk expiry handoff identity linearizable members purge read regions repair retry session versions write }
 
 #[test]
 fn every_folder_is_played() {

@@ -111,6 +111,14 @@ fn a_cluster_recovers_from_the_loss_of_most_copies_while_clients_work() {
 }
 
 #[test]
+fn local_levels_keep_their_promises_while_regions_change() {
+    hold(Traffic::Regions, SEEDS / 2);
+    for event in ["at local_quorum@", "at each_quorum", "Region(Remove", "refilling", "purges", "commit T"] {
+        assert!(some_run_has(Traffic::Regions, |line| line.contains(event)), "no run has: {event}");
+    }
+}
+
+#[test]
 fn one_wrong_clock_of_three_changes_no_answer() {
     hold(Traffic::Clock, SEEDS / 2);
     assert!(some_run_has(Traffic::Clock, |line| line.contains("-> c2 time ")));

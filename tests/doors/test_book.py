@@ -37,6 +37,7 @@ ALONE = [
     "bug-catalogue.md",
     "configuration.md",
     "model-checking.md",
+    "regions.md",
     "run-nodes.md",
     "security.md",
     "stories.md",
@@ -146,7 +147,7 @@ def test_commands_within_sentences_name_what_exists():
     prose = "".join(re.sub(r"```.*?```", "", read(name), flags=re.S) for name in PAGES)
     unknown = []
     for command in set(re.findall(r"`quorate\s([^`]+)`", prose)):
-        words = re.match(r"(?:(?:node|bucket|config|backup|user|quota)\s)?(?:[a-z][a-z-]*)?", command)[0].split()
+        words = re.match(r"(?:(?:node|region|bucket|config|backup|user|quota)\s)?(?:[a-z][a-z-]*)?", command)[0].split()
         known = subprocess.run([os.environ["QUORATE"], *words, "--help"], capture_output=True, text=True)
         if known.returncode or any(option not in known.stdout for option in re.findall(r"--[a-z-]+", command)):
             unknown.append(command)

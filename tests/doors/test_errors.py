@@ -22,6 +22,7 @@ ERRORS = {
     "protocol/src/membership/layout/change.rs": "LayoutRefusal MemberRefusal BucketRefusal",
     "protocol/src/membership/layout/keyspace.rs": "ClearRefusal",
     "protocol/src/membership/layout/rebuild.rs": "RebuildRefusal",
+    "protocol/src/membership/layout/regions.rs": "RegionRefusal",
     "protocol/src/membership/layout/upgrade.rs": "UpgradeBlocker",
     "protocol/src/api/bucket.rs": "InvalidBucket",
     "protocol/src/paxos/state.rs": "Inapplicable",

@@ -111,6 +111,8 @@ def test_nodes_are_upgraded_and_go_back_and_are_finalised_while_clients_work(tmp
             for turn, (binary, protocol) in enumerate([(NEW, 19), (OLD, 18), (NEW, 19)]):
                 restart_all(nodes, binary, turn, login)
                 assert versions(nodes) == (18, {(protocol, 12)})
+                nodes.run("put", "scoped", turn, "--level", "local_quorum", "--region", "eu")
+            assert "regions only after" in nodes.run("region", "add", "eu", "n1", "--yes", code=2)
             with counting(nodes.redis("app"), "hits:finalize"):
                 nodes.run("upgrade", "finalize")
             assert versions(nodes) == (19, {(19, 13)})
@@ -119,6 +121,12 @@ def test_nodes_are_upgraded_and_go_back_and_are_finalised_while_clients_work(tmp
             nodes.run("bucket", "create", "later", binary=OLD)
             assert "later" in nodes.run("bucket", "list", binary=OLD)
             assert versions(nodes)[0] == 19
+            nodes.run(*"region add eu n1 n2 --yes".split())
+            nodes.run(*"region add us n3 --yes".split())
+            nodes.run(*"bucket set default --replicas eu=2,us=1".split())
+            eventually(lambda: "partition" not in nodes.run("region", "list"))
+            assert nodes.run("get", "old", "--level", "local_quorum@us") == nodes.run("get", "old", binary=OLD)
+            assert "later" in nodes.run("bucket", "list", binary=OLD)
 
         nodes.stop(3)
         nodes.start(3, binary=OLD)

@@ -43,7 +43,7 @@ fn put_at_all(key: &str, seq: u64) -> WriteRequest {
         ttl_ms: None,
         fence: None,
         context: WriteContext::Concurrent,
-        level: Some(Level::All),
+        level: Some(Level::All.into()),
         op: OpId { client: ClientId(7), lane: 0, seq, issued_ms: 1 },
         attempt: Attempt(0),
         session: None,

@@ -24,7 +24,7 @@ fn read() -> ReadRequest {
     ReadRequest {
         bucket: BucketId(0),
         key: "large".into(),
-        level: Some(Level::One),
+        level: Some(Level::One.into()),
         seen: None,
         micros_left: 60_000_000,
     }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use clap::{Args, ColorChoice, ValueEnum};
 use quorate_client::{Client, ClientBuilder};
 use quorate_protocol::Outcome;
+use quorate_ring::Region;
 
 use crate::error::CliError;
 
@@ -43,6 +44,10 @@ pub(crate) struct Globals {
         default_value = CLUSTER_DEFAULT
     )]
     pub(crate) cluster: Vec<String>,
+
+    /// The region in which this command runs. It asks the replicas there first, and `local_quorum` means them.
+    #[arg(long, global = true, value_name = "REGION", env = "QUORATE_REGION")]
+    region: Option<Region>,
 
     /// The cluster's authority.pem, if it has TLS [default: the one beside --certificate].
     #[arg(long, global = true, value_name = "FILE", env = "QUORATE_AUTHORITY")]
@@ -88,7 +93,17 @@ impl Globals {
 /// # Errors
 /// [`CliError::Connect`] if a seed is no address, or none answers. Nothing was sent.
 pub(crate) async fn connect(globals: &Globals, outcome: Option<Outcome>) -> Result<Client, CliError> {
-    client(globals)?.connect().await.map_err(|source| CliError::Connect { source, outcome })
+    let client = client(globals)?.connect().await.map_err(|source| CliError::Connect { source, outcome })?;
+    note_empty_region(&client, globals.region);
+    Ok(client)
+}
+
+/// Warns of a region without nodes: its name may be mistyped.
+pub(crate) fn note_empty_region(client: &Client, region: Option<Region>) {
+    let regions = client.regions();
+    if let Some(region) = region.filter(|it| !regions.nodes.is_empty() && regions.members(*it).count() == 0) {
+        crate::output::note(format_args!("no node is in region {region}, so all replicas count as local"));
+    }
 }
 
 /// A client builder for the cluster that the options name.
@@ -98,7 +113,7 @@ pub(crate) fn client(globals: &Globals) -> Result<ClientBuilder, CliError> {
     if let Some(timeout) = globals.timeout {
         builder = builder.deadline(timeout).connect_timeout(timeout.min(CONNECT_TIMEOUT_MAX));
     }
-    Ok(builder)
+    Ok(globals.region.into_iter().fold(builder, ClientBuilder::region))
 }
 
 /// Connects as an operator.

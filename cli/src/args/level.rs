@@ -1,6 +1,6 @@
 //! Consistency levels: their help text.
 
-use quorate_protocol::Level;
+use quorate_protocol::{Level, Scope, ScopedLevel};
 
 /// The default of most commands.
 pub(crate) const BUCKETS_OWN: &str = "the bucket's own level";
@@ -9,7 +9,9 @@ pub(crate) const BUCKETS_OWN: &str = "the bucket's own level";
 pub(crate) fn help(default: &str) -> String {
     const REPLICAS: u8 = 3;
     let levels = [Level::Any, Level::One, Level::Quorum, Level::All, Level::Counts { r: 2, w: 1 }, Level::Linearizable];
-    let lines = levels.map(|level| format!("{level}: {}", level.describe(REPLICAS)));
+    let scoped = [Scope::Local, Scope::Each].map(|scope| ScopedLevel::new(Level::Quorum, scope));
+    let levels = levels.into_iter().map(ScopedLevel::from).chain(scoped);
+    let lines = Vec::from_iter(levels.map(|level| format!("{level}: {}", level.describe(REPLICAS))));
     format!(
         "How many replicas must take part [default: {default}]. With 3 home replicas per key:\n\n{}",
         lines.join("\n\n")

@@ -18,7 +18,7 @@ use quorate_protocol::api::validate::check_body;
 use quorate_protocol::limits::SIBLINGS_MAX;
 use quorate_protocol::membership::layout::{Layout, LayoutChange};
 use quorate_protocol::replica::record::WriteMode;
-use quorate_protocol::{Body, BucketId, BucketProperties, Level};
+use quorate_protocol::{Body, BucketId, BucketProperties, Level, ScopedLevel};
 use quorate_ring::RingEpoch;
 use quorate_rpc::proof::PeerKey;
 use tokio::task::JoinSet;
@@ -131,7 +131,7 @@ pub(super) async fn write(
     again: bool,
 ) -> Result<(Sum, Vec<String>), CliError> {
     let putter = |bucket: &BucketProperties| {
-        let level = Some(level_of(bucket));
+        let level = Some(level_of(bucket).into());
         let (client, name) = (client.clone(), Arc::from(bucket.name.as_str()));
         (bucket.id, Putter { client, bucket: name, level, give_up_after: PATIENCE, stop: CancellationToken::new() })
     };
@@ -181,7 +181,7 @@ pub(super) async fn write(
 
 /// Writes a record into a bucket that refuses blind writes.
 async fn write_in_context(putter: &Putter, record: Record) -> Result<(), Error> {
-    let level = putter.level.unwrap_or(Level::Quorum);
+    let level = putter.level.map_or(Level::Quorum, ScopedLevel::base);
     replace(&putter.client.bucket(&putter.bucket).level(level).deadline(PATIENCE), level, &record.key, record.values)
         .await
 }
@@ -205,7 +205,7 @@ pub(super) async fn replace(bucket: &Bucket, level: Level, key: &[u8], values: V
 /// Leaves out the records that an earlier restore has written, and deletes what it has left of the others: a put that
 /// is retried replaces nothing, so the old value would stay as a sibling. Reading back finds what has failed here.
 async fn still_to_write(putter: &Putter, records: Vec<Record>) -> Vec<Record> {
-    let bucket = &putter.client.bucket(&putter.bucket).level(putter.level.unwrap_or(Level::Quorum));
+    let bucket = &putter.client.bucket(&putter.bucket).level(putter.level.map_or(Level::Quorum, ScopedLevel::base));
     let look = |record: Record| async move {
         if let Ok(read) = bucket.get(&record.key).deadline(PATIENCE).await
             && !read.siblings().is_empty()
@@ -213,7 +213,7 @@ async fn still_to_write(putter: &Putter, records: Vec<Record>) -> Vec<Record> {
             if read.siblings().iter().map(Sibling::body).eq(record.values.iter().cloned()) {
                 return None;
             }
-            if putter.level != Some(Level::Linearizable) {
+            if putter.level != Some(Level::Linearizable.into()) {
                 let _read_back = bucket.delete(&record.key).context(read.context()).deadline(PATIENCE).await;
             }
         }

@@ -23,7 +23,7 @@ use clap::Args;
 use futures::stream::{self, Stream, StreamExt};
 use quorate_client::{Client, Error, Read, Sibling, Verb};
 use quorate_protocol::api::bucket::BucketName;
-use quorate_protocol::{Body, BucketProperties, Level};
+use quorate_protocol::{Body, BucketProperties, Level, ScopedLevel};
 use serde::Serialize;
 
 use super::{Format, Record, jsonl, tsv};
@@ -50,7 +50,7 @@ pub(crate) struct Dump {
     /// How many replicas each list and each record is read from [default: quorum, or linearizable if that is the
     /// bucket's own level].
     #[arg(long, value_name = "LEVEL", long_help = level::help(DEFAULT_LEVEL))]
-    level: Option<Level>,
+    level: Option<ScopedLevel>,
 
     /// How records are written; JSON lines carry siblings, bucket names, any bytes, and
     /// when values expire [default: tsv, or jsonl with
@@ -157,7 +157,7 @@ fn scan(command: &Dump, client: &Client, bucket: &str) -> impl Stream<Item = Res
     let is_linearizable = |info: &BucketProperties| info.name.as_str() == bucket && info.level == Level::Linearizable;
     let default =
         if client.topology().buckets.iter().any(is_linearizable) { Level::Linearizable } else { Level::Quorum };
-    let scan = client.bucket(bucket).scan().level(command.level.unwrap_or(default));
+    let scan = client.bucket(bucket).at(command.level.unwrap_or(default.into())).scan();
     let partitions = client.topology().ring.partitions.iter();
     let scans: Vec<_> = partitions.map(|partition| scan.clone().partition(partition).stream()).collect();
     stream::iter(scans).flatten_unordered(usize::from(command.concurrency))

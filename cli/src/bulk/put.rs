@@ -12,7 +12,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use futures::FutureExt;
 use futures::future::join_all;
 use quorate_client::{Bucket, Client, Error, OpId, Reason};
-use quorate_protocol::{Body, Level, Outcome};
+use quorate_protocol::{Body, Outcome, ScopedLevel};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
@@ -31,7 +31,7 @@ pub(crate) struct Putter {
     /// The bucket of records that name none.
     pub(crate) bucket: Arc<str>,
     /// The level; the bucket's own if absent.
-    pub(crate) level: Option<Level>,
+    pub(crate) level: Option<ScopedLevel>,
     /// How long one value is put again.
     pub(crate) give_up_after: Duration,
     /// After this nothing is put again.
@@ -84,7 +84,7 @@ impl Putter {
     fn bucket_of(&self, record: &Record) -> Bucket {
         let bucket = self.client.bucket(record.bucket.as_deref().unwrap_or(&self.bucket));
         match self.level {
-            Some(level) => bucket.level(level),
+            Some(level) => bucket.at(level),
             None => bucket,
         }
     }

@@ -9,7 +9,7 @@ use futures::future::join_all;
 use quorate_client::{Bucket, Cas, Change, Changed, Client, Error, Expect, LockError, OpId, Receipt};
 use quorate_gateway::CallError;
 use quorate_lab::cluster::{Cluster, ClusterError, Life, Node, Pair};
-use quorate_protocol::{Access, Level};
+use quorate_protocol::{Access, Level, Scope};
 use quorate_ring::NodeId;
 
 use super::answer::{self, list};
@@ -316,7 +316,7 @@ impl Shell {
     ) -> Option<String> {
         let partitions = self.client.topology().ring.partitions;
         let bucket = target.bucket.as_ref().map_or("default", |name| name.as_str());
-        let request = Request { operation, access, bucket, key: &target.key, partitions };
+        let request = Request { operation, access, scope: Scope::Cluster, bucket, key: &target.key, partitions };
         target.explain.then(|| match result {
             Ok(receipt) => explain::answered(&request, receipt),
             Err(error) => explain::failed(&request, target.level.or(self.level), error.outcome(), error.replicas()),

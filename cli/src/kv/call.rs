@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use clap::Args;
-use quorate_client::{Collection, Level, Outcome, Sibling};
+use quorate_client::{Collection, Outcome, ScopedLevel, Sibling};
 use quorate_gateway::{CallError, Said};
 use quorate_protocol::BucketName;
 use serde::Serialize;
@@ -32,7 +32,7 @@ pub(crate) struct CallCommand {
 
     /// How many replicas must take part [default: the bucket's own level].
     #[arg(long, value_name = "LEVEL", long_help = level::help(level::BUCKETS_OWN))]
-    level: Option<Level>,
+    level: Option<ScopedLevel>,
 }
 
 #[derive(Serialize)]
@@ -44,7 +44,7 @@ struct CallFields<'a> {
 /// Runs `call`.
 pub(crate) async fn call(command: CallCommand, globals: &Globals) -> Result<Exit, CliError> {
     let client = connect(globals, Some(Outcome::NotApplied)).await?;
-    let bucket = command.level.into_iter().fold(client.bucket(command.bucket.as_str()), quorate_client::Bucket::level);
+    let bucket = command.level.into_iter().fold(client.bucket(command.bucket.as_str()), quorate_client::Bucket::at);
     let said = match quorate_gateway::call(&bucket, command.words.into_iter().map(Bytes::from).collect()).await {
         Ok(said) => said,
         Err(refused @ CallError::Refused(_)) => return Err(CliError::usage(refused)),

@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 use quorate_client::{Entry, Log, LogError, OpId, Unreadable};
 use quorate_protocol::api::bucket::BucketName;
 use quorate_protocol::transaction::log::{ENTRY_BYTES_MAX, PUSH_MAX};
-use quorate_protocol::{Level, Outcome};
+use quorate_protocol::{Level, Outcome, ScopedLevel};
 use quorate_text::Decoded;
 use serde::Serialize;
 
@@ -58,8 +58,8 @@ enum Verb {
         #[arg(long)]
         follow: bool,
         /// The level at which the end of the log is read. Below quorum it may seem shorter, but never another.
-        #[arg(long, value_name = "LEVEL", default_value_t = Level::Linearizable)]
-        level: Level,
+        #[arg(long, value_name = "LEVEL", default_value_t = Level::Linearizable.into())]
+        level: ScopedLevel,
     },
     /// Removes the oldest entries.
     Trim {
@@ -89,7 +89,9 @@ pub(crate) async fn log(LogCommand { verb, bucket }: LogCommand, globals: &Globa
     let position = match verb {
         Verb::Push { entry: Some(entry), .. } => Some(log.push(entry).await.map_err(in_doubt)?),
         Verb::Push { entry: None, verbatim, .. } => push_lines(&log, verbatim).await?,
-        Verb::Read { from, follow, level, .. } => return read(&log.level(level), from, follow, globals.output).await,
+        Verb::Read { from, follow, level, .. } => {
+            return read(&log.level(level.base()).scope(level.scope()), from, follow, globals.output).await;
+        }
         Verb::Trim { before, .. } => log.trim(before).await.map(|()| None).map_err(in_doubt)?,
     };
     match (globals.output, position) {

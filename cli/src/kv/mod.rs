@@ -21,9 +21,9 @@ use bytes::Bytes;
 use clap::Args;
 use quorate_client::{Bucket, Client, Error, OpId, Receipt};
 use quorate_protocol::api::bucket::BucketName;
-use quorate_protocol::{Access, Level, Outcome};
+use quorate_protocol::{Access, Level, Outcome, ScopedLevel};
 
-use crate::args::globals::{Globals, Output, connect};
+use crate::args::globals::{Globals, Output, connect, note_empty_region};
 use crate::args::level;
 use crate::error::CliError;
 use crate::error::exit::Exit;
@@ -67,7 +67,7 @@ pub(crate) struct Target {
 
     /// How many replicas must take part [default: the bucket's own level].
     #[arg(long, value_name = "LEVEL", long_help = level::help(level::BUCKETS_OWN))]
-    level: Option<Level>,
+    level: Option<ScopedLevel>,
 }
 
 /// What all requests about a key can be told.
@@ -120,7 +120,7 @@ impl KeyOptions {
     /// Checks everything that can be checked here, then connects; `outcome` is as [`connect`] has it.
     async fn prepare(
         &self,
-        level: Option<Level>,
+        level: Option<ScopedLevel>,
         globals: &Globals,
         outcome: Option<Outcome>,
     ) -> Result<Prepared, CliError> {
@@ -133,7 +133,8 @@ impl KeyOptions {
         let client = connect(globals, outcome).await?;
         let mut bucket = client.bucket(self.bucket.as_str());
         if let Some(level) = level {
-            bucket = bucket.level(level);
+            note_empty_region(&client, level.scope().region());
+            bucket = bucket.at(level);
         }
         if let Some(file) = &session {
             bucket = bucket.session(file.session());
@@ -173,7 +174,8 @@ impl Prepared {
 
     fn story(&self, operation: &'static str, access: Access, result: Result<&Receipt, &Error>) -> String {
         let partitions = self.client.topology().ring.partitions;
-        let request = Request { operation, access, bucket: self.bucket.name(), key: &self.key, partitions };
+        let scope = self.bucket.scoped(Level::Quorum).scope();
+        let request = Request { operation, access, scope, bucket: self.bucket.name(), key: &self.key, partitions };
         match result {
             Ok(receipt) => explain::answered(&request, receipt),
             Err(error) => explain::failed(&request, error.operation().level, error.outcome(), error.replicas()),

@@ -10,7 +10,7 @@ use std::io::{self, BufWriter, IsTerminal, Write};
 use bytes::Bytes;
 use clap::Args;
 use quorate_client::{Bucket, Client, Error, Items, Read, Verb};
-use quorate_protocol::Level;
+use quorate_protocol::ScopedLevel;
 use quorate_protocol::api::bucket::BucketName;
 use quorate_protocol::api::failure::Reason;
 use quorate_protocol::api::range::Range;
@@ -82,7 +82,7 @@ struct Which {
 
     /// How each key is read [default: the bucket's own level].
     #[arg(long, value_name = "LEVEL", long_help = level::help(level::BUCKETS_OWN))]
-    level: Option<Level>,
+    level: Option<ScopedLevel>,
 }
 
 /// Which part of them.
@@ -138,7 +138,7 @@ impl Which {
 
     async fn bucket(&self, globals: &Globals) -> Result<(Client, Bucket), CliError> {
         let client = connect(globals, None).await?;
-        let bucket = self.level.into_iter().fold(client.bucket(self.bucket.as_str()), Bucket::level);
+        let bucket = self.level.into_iter().fold(client.bucket(self.bucket.as_str()), Bucket::at);
         Ok((client, bucket))
     }
 }

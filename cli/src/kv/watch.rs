@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::Args;
 use quorate_client::{Bucket, KeyText, Read, Update, Watch};
-use quorate_protocol::Level;
+use quorate_protocol::ScopedLevel;
 use quorate_protocol::api::bucket::BucketName;
 use quorate_protocol::api::range::Range;
 use tokio::time::interval;
@@ -55,7 +55,7 @@ pub(crate) struct WatchCommand {
 
     /// How keys are read [default: the bucket's own level].
     #[arg(long, value_name = "LEVEL", long_help = level::help(level::BUCKETS_OWN))]
-    level: Option<Level>,
+    level: Option<ScopedLevel>,
 
     /// Print only what the session in this file has not seen, and keep it: to go on later where this has ended,
     /// whatever has happened meanwhile.
@@ -93,7 +93,7 @@ pub(crate) async fn watch(command: &WatchCommand, globals: &Globals) -> Result<E
     let save = || file.as_ref().map_or(Ok(()), SessionFile::save);
     save()?;
     let client = connect(globals, None).await?;
-    let bucket = command.level.into_iter().fold(client.bucket(command.bucket.as_str()), Bucket::level);
+    let bucket = command.level.into_iter().fold(client.bucket(command.bucket.as_str()), Bucket::at);
     let watch = command.watch(&bucket)?;
     let mut updates = file.iter().fold(watch, |watch, file| watch.session(file.session())).stream();
     let mut signals = process::signals()?;

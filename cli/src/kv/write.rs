@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
-use quorate_client::{Context, KeyText, OpId, Receipt, Token, Write, Written};
+use quorate_client::{Context, KeyText, OpId, Token, Write, Written};
 use quorate_protocol::Access;
 use quorate_protocol::api::failure::ReplicaStatus;
 use quorate_protocol::limits::VALUE_BYTES_MAX;
@@ -156,21 +156,20 @@ fn read_value(input: impl Read, is_base64: bool) -> Result<Bytes, InvalidInput> 
 fn print(prepared: &Prepared, done: &str, written: &Written, output: Output) -> Result<(), CliError> {
     match output {
         Output::Json => output::print_json(&ChangeFields::written(prepared.bucket.name(), &prepared.key, written)),
-        Output::Table => {
-            output::print(format_args!("{done} {}{}", KeyText(&prepared.key), where_it_is(written.receipt())))
-        }
+        Output::Table => output::print(format_args!("{done} {}{}", KeyText(&prepared.key), where_it_is(written))),
         Output::Raw => Ok(()),
     }
 }
 
 /// Who had the write when it was acknowledged.
-fn where_it_is(receipt: &Receipt) -> String {
+fn where_it_is(written: &Written) -> String {
+    let receipt = written.receipt();
     if receipt.hint_only {
         return format!(" at {}, as a hint only: no home replica has it yet", receipt.level);
     }
     let holders =
         receipt.replicas.iter().filter(|report| report.status == ReplicaStatus::Answered).map(|report| report.node);
-    format!(" at {} on {}", receipt.level, nodes(holders).join(", "))
+    format!(" at {} on {}", written.level(), nodes(holders).join(", "))
 }
 
 #[cfg(test)]

@@ -3,9 +3,10 @@
 use clap::{Args, Subcommand};
 use quorate_client::Client;
 use quorate_protocol::api::bucket::{BucketName, BucketProperties, Counts};
-use quorate_protocol::membership::layout::{BucketRefusal, Clear, Layout, LayoutChange, LayoutRefusal};
+use quorate_protocol::membership::layout::{BucketRefusal, Clear, Layout, LayoutChange, LayoutRefusal, RegionChange};
 use quorate_protocol::replica::record::WriteMode;
 use quorate_protocol::{BucketId, Level};
+use quorate_ring::{Copies, InvalidCopies};
 use serde::Serialize;
 
 use crate::args::globals::{Globals, Output, operator};
@@ -69,9 +70,10 @@ struct ClearedFields<'a> {
 struct Wanted {
     /// Its name: 1 to 64 of a-z 0-9 _ -
     name: BucketName,
-    /// Nodes that keep a copy of each key. A new bucket has as many as the bucket default.
-    #[arg(long, value_name = "COUNT")]
-    replicas: Option<u8>,
+    /// Nodes that keep a copy of each key: a number, or one for each region as in eu=3,us=3. A new bucket has those of
+    /// the bucket default.
+    #[arg(long, value_name = "COUNT", value_parser = replicas)]
+    replicas: Option<Replicas>,
     /// Which writes it takes: all, or linearizable ones only, which then need one round trip.
     #[arg(long, value_name = "MODE")]
     write_mode: Option<WriteMode>,
@@ -97,6 +99,17 @@ struct Wanted {
     secret: Secret,
 }
 
+/// The number of copies, and their regions if they have any.
+#[derive(Clone, Debug)]
+struct Replicas(u8, Option<Copies>);
+
+fn replicas(text: &str) -> Result<Replicas, InvalidCopies> {
+    match text.parse() {
+        Ok(count) => Ok(Replicas(count, None)),
+        Err(_) => text.parse().map(|copies: Copies| Replicas(copies.total(), Some(copies))),
+    }
+}
+
 #[derive(Serialize)]
 struct ListFields {
     outcome: &'static str,
@@ -115,13 +128,15 @@ struct BucketFields {
     fsync_before_ack: bool,
     show_newest: bool,
     counts: Counts,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    regions: Option<String>,
 }
 
 impl Wanted {
     /// Overrides a bucket's properties with those that were given.
     fn over(&self, bucket: BucketProperties) -> BucketProperties {
         BucketProperties {
-            replicas: self.replicas.unwrap_or(bucket.replicas),
+            replicas: self.replicas.as_ref().map_or(bucket.replicas, |it| it.0),
             write_mode: self.write_mode.unwrap_or(bucket.write_mode),
             level: self.level.unwrap_or(bucket.level),
             siblings_max: self.siblings_max.unwrap_or(bucket.siblings_max),
@@ -135,14 +150,23 @@ impl Wanted {
 
     fn created(&self, layout: &Layout) -> LayoutChange {
         let like = layout.buckets().get(&BucketId(0)).map_or(1, |default| default.replicas);
-        let (replicas, write_mode) = (self.replicas.unwrap_or(like), self.write_mode.unwrap_or_default());
-        LayoutChange::CreateBucket(self.over(BucketProperties::new(self.name.clone(), replicas, write_mode)))
+        let bucket = self.over(BucketProperties::new(self.name.clone(), like, self.write_mode.unwrap_or_default()));
+        match self.replicas.as_ref().map_or(layout.regions().copies.get(&BucketId(0)), |it| it.1.as_ref()).cloned() {
+            None => LayoutChange::CreateBucket(bucket),
+            copies => LayoutChange::Region(RegionChange::Place { bucket, copies, is_new: true }),
+        }
     }
 
     fn set(&self, layout: &Layout) -> Result<LayoutChange, LayoutRefusal> {
         let known = layout.buckets().get(&self.name.id()).filter(|known| known.name == self.name);
         let known = known.ok_or_else(|| BucketRefusal::NoBucket { bucket: self.name.clone() })?;
-        Ok(LayoutChange::SetBucket(self.over(known.clone())))
+        let bucket = self.over(known.clone());
+        Ok(match self.replicas.clone() {
+            Some(Replicas(_, copies)) if copies.as_ref() != layout.regions().copies.get(&known.id) => {
+                LayoutChange::Region(RegionChange::Place { bucket, copies, is_new: false })
+            }
+            _ => LayoutChange::SetBucket(bucket),
+        })
     }
 }
 
@@ -209,6 +233,7 @@ fn print_list<'a>(
         fsync_before_ack: bucket.fsync_before_ack,
         show_newest: bucket.show_newest,
         counts: bucket.counts,
+        regions: layout.regions().copies.get(&bucket.id).map(Copies::to_string),
     };
     let mut buckets: Vec<BucketFields> = buckets.map(fields).collect();
     buckets.sort_by(|a, b| a.name.cmp(&b.name));
@@ -229,7 +254,7 @@ fn print_list<'a>(
     for bucket in buckets {
         table.row([
             bucket.name,
-            bucket.replicas.to_string(),
+            bucket.regions.unwrap_or_else(|| bucket.replicas.to_string()),
             bucket.write_mode.to_string(),
             bucket.level.to_string(),
             bucket.siblings_max.to_string(),

@@ -8,10 +8,11 @@ use std::time::Duration;
 use clap::Args;
 use futures::future::join_all;
 use quorate_client::Client;
+use quorate_protocol::BucketName;
 use quorate_protocol::membership::layout::{
-    ClearRefusal, Group, Layout, LayoutChange, LayoutRefusal, Membership, UpgradeBlocker, possible,
+    ClearRefusal, Group, Layout, LayoutChange, LayoutRefusal, Membership, UpgradeBlocker,
 };
-use quorate_ring::{NodeId, PartitionId};
+use quorate_ring::{Copies, NodeId, PartitionId};
 use quorate_rpc::kv::{LayoutRequest, NotChanged};
 use quorate_rpc::proof::PeerKey;
 use tokio::time::{Instant, sleep};
@@ -278,15 +279,32 @@ pub(crate) fn holds_keys(layout: &Layout, group: Group) -> bool {
 
 /// The number of groups that still have to move.
 pub(crate) fn left(layout: &Layout) -> usize {
-    let ring = possible(layout.ring()).ok();
+    let ring = layout.placement().ok();
     layout.misplaced(|group| layout.aim(group, ring.as_ref()?)).filter(|group| *group != Group::OF_LAYOUT).count()
 }
 
-/// Prints how many groups still have to move, if any.
+/// Prints how many groups still have to move, if any, and which buckets have nowhere to go.
 pub(crate) fn note_left(layout: &Layout) {
     let left = left(layout);
     if left > 0 {
         let paused = if layout.is_paused() { "; they wait for `quorate node resume`" } else { "" };
         output::note(format_args!("{left} partitions are on their way{paused}"));
     }
+    let Ok(ring) = layout.placement() else { return };
+    for bucket in layout.buckets().values() {
+        if let Some(copies) = layout.regions().copies.get(&bucket.id).filter(|it| ring.regional_table(it).is_none()) {
+            output::note(TooFewNodes { bucket: bucket.name.clone(), copies: copies.clone() });
+        }
+    }
+}
+
+/// A recovery has left a region with fewer nodes than copies.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "too few nodes are left for the copies {copies} of bucket {bucket}, so its keys stay where they are: add nodes \
+     with `quorate region add`, or change its --replicas"
+)]
+pub(crate) struct TooFewNodes {
+    pub(crate) bucket: BucketName,
+    pub(crate) copies: Copies,
 }

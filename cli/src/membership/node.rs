@@ -14,9 +14,7 @@ use clap::{Args, Subcommand};
 use futures::future::join_all;
 use quorate_client::{Client, ClientBuilder};
 use quorate_config::{Address, Config};
-use quorate_protocol::membership::layout::{
-    Layout, LayoutChange, MemberChange, Membership, RECOVERY_JUMP_MIN, Site, possible,
-};
+use quorate_protocol::membership::layout::{Layout, LayoutChange, MemberChange, Membership, RECOVERY_JUMP_MIN, Site};
 use quorate_protocol::replica::Refusal;
 use quorate_ring::{NodeId, Weight, Zone};
 use quorate_rpc::kv::NotChanged;
@@ -163,7 +161,7 @@ enum Action {
 }
 
 #[derive(Clone, Debug, Args)]
-struct How {
+pub(super) struct How {
     /// Do not ask.
     #[arg(long)]
     yes: bool,
@@ -266,6 +264,15 @@ pub(crate) async fn run(command: &NodeCommand, globals: &Globals) -> Result<Exit
 }
 
 async fn change(client: &Client, wanted: LayoutChange, how: &How, globals: &Globals) -> Result<Exit, CliError> {
+    carry_out(client, wanted, how).await?;
+    if globals.output == Output::Json {
+        print_list(&newest(client).await?.1, globals.output)?;
+    }
+    Ok(Exit::Ok)
+}
+
+/// Shows the plan of a change, asks, makes it, and waits until the keys have moved.
+pub(super) async fn carry_out(client: &Client, wanted: LayoutChange, how: &How) -> Result<(), CliError> {
     let (_, layout) = newest(client).await?;
     let next = layout.changed(&wanted).map_err(LayoutError::from)?;
     output::note(plan::describe(client, &layout, &next).await);
@@ -283,10 +290,7 @@ async fn change(client: &Client, wanted: LayoutChange, how: &How, globals: &Glob
         }
         output::note(format_args!("all keys have moved after {:.1} s", begun.elapsed().as_secs_f64()));
     }
-    if globals.output == Output::Json {
-        print_list(&newest(client).await?.1, globals.output)?;
-    }
-    Ok(Exit::Ok)
+    Ok(())
 }
 
 /// The plan for this node to join the cluster of `member`. `None` if it is a member already.
@@ -377,7 +381,7 @@ pub(crate) fn confirm() -> Result<(), CliError> {
 }
 
 fn print_list(layout: &Layout, output: Output) -> Result<(), CliError> {
-    let ring = possible(layout.ring()).ok();
+    let ring = layout.placement().ok();
     let groups = || layout.iter().filter(|(group, _)| holds_keys(layout, *group));
     let fields = |(node, site): (&NodeId, &Site)| MemberFields {
         node: node.to_string(),
@@ -392,8 +396,8 @@ fn print_list(layout: &Layout, output: Output) -> Result<(), CliError> {
         },
         partitions: groups().filter(|(_, placed)| placed.homes.contains(*node)).count(),
         partitions_in_the_end: groups()
-            .filter(|(group, _)| {
-                ring.as_ref().and_then(|ring| layout.aim(*group, ring)).is_some_and(|aim| aim.contains(*node))
+            .filter(|(group, placed)| {
+                ring.as_ref().and_then(|ring| layout.aim(*group, ring)).unwrap_or(&placed.homes).contains(*node)
             })
             .count(),
         joining: layout.is_joining(*node),

@@ -13,7 +13,7 @@ use serde::Serialize;
 use crate::args::globals::{Globals, Output, connect};
 use crate::error::CliError;
 use crate::error::exit::Exit;
-use crate::membership::layout::{newest, note_left};
+use crate::membership::layout::{TooFewNodes, newest, note_left};
 use crate::output::json::{KeyFields, nodes};
 use crate::output::{self, Columns, text};
 
@@ -99,7 +99,10 @@ pub(crate) async fn run(command: &RingCommand, globals: &Globals) -> Result<Exit
     let topology = client.topology();
     let info = bucket(&topology, &command.bucket)?;
     let ring = client.ring();
-    let table = ring.nearest_table(info.replicas).expect("the client's ring has a table for every bucket");
+    if let Some(copies) = client.regions().copies.get(&info.id).filter(|it| ring.regional_table(it).is_none()) {
+        return Err(CliError::new(Exit::Failure, TooFewNodes { bucket: info.name.clone(), copies: copies.clone() }));
+    }
+    let table = client.regions().table(&ring, info).expect("the client's ring has a table for every bucket");
     let fields = RingFields {
         outcome: "ok",
         cluster: topology.cluster.clone(),

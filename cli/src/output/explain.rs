@@ -15,7 +15,7 @@
 
 use quorate_client::KeyText;
 use quorate_protocol::api::failure::{Micros, Receipt, ReplicaReport, ReplicaStatus};
-use quorate_protocol::{Access, Level, Outcome};
+use quorate_protocol::{Access, Level, Outcome, Scope, ScopedLevel};
 use quorate_ring::{Partitions, slot_of};
 
 /// The request to explain.
@@ -24,6 +24,7 @@ pub(crate) struct Request<'a> {
     /// `get`, `put`, `del`, `siblings`.
     pub(crate) operation: &'static str,
     pub(crate) access: Access,
+    pub(crate) scope: Scope,
     pub(crate) bucket: &'a str,
     pub(crate) key: &'a [u8],
     /// How the cluster groups slots into partitions.
@@ -33,13 +34,14 @@ pub(crate) struct Request<'a> {
 /// Explains a request that was answered.
 pub(crate) fn answered(request: &Request<'_>, receipt: &Receipt) -> String {
     let Receipt { level, coordinator, epoch, replicas, micros, .. } = receipt;
+    let level = ScopedLevel::new(*level, request.scope);
     let mut lines = vec![
         format!("{} at {level}, bucket {}: answered after {}", request.name(), request.bucket, Micros(*micros)),
         format!("{} at ring epoch {epoch}; {coordinator} coordinated", request.placement(replicas)),
     ];
     lines.extend(parts(request.access, replicas));
     lines.push(reached(request.access, receipt));
-    if *level == Level::Linearizable {
+    if level == Level::Linearizable {
         lines.push(decided(request.access, receipt));
     }
     if let Ok(homes) = u8::try_from(replicas.len()) {
@@ -55,7 +57,7 @@ pub(crate) fn failed(
     outcome: Outcome,
     replicas: &[ReplicaReport],
 ) -> String {
-    let at_level = level.map_or_else(String::new, |level| format!(" at {level}"));
+    let at_level = level.map_or_else(String::new, |level| format!(" at {}", ScopedLevel::new(level, request.scope)));
     let first = format!("{}{at_level}, bucket {}: failed, {outcome}", request.name(), request.bucket);
     let mut lines = vec![first, request.placement(replicas)];
     lines.extend(parts(request.access, replicas));
@@ -148,7 +150,14 @@ mod tests {
     use super::*;
 
     fn request(operation: &'static str, access: Access) -> Request<'static> {
-        Request { operation, access, bucket: "default", key: b"cart:7", partitions: Partitions::default() }
+        Request {
+            operation,
+            access,
+            scope: Scope::Cluster,
+            bucket: "default",
+            key: b"cart:7",
+            partitions: Partitions::default(),
+        }
     }
 
     fn report(node: u64, status: ReplicaStatus, micros: u64) -> ReplicaReport {

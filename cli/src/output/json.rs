@@ -218,7 +218,7 @@ impl ReadFields {
             siblings: read.siblings().iter().map(SiblingFields::from).collect(),
             context: read.context().to_string(),
             token: read.token().map(|token| token.to_string()),
-            receipt: read.receipt().into(),
+            receipt: ReceiptFields { level: read.level().to_string(), ..read.receipt().into() },
         }
     }
 }
@@ -242,7 +242,9 @@ impl ChangeFields {
     }
 
     pub(crate) fn written(bucket: &str, key: &[u8], written: &Written) -> Self {
-        Self::new(bucket, key, written.op(), written.context(), written.token(), written.receipt())
+        let mut fields = Self::new(bucket, key, written.op(), written.context(), written.token(), written.receipt());
+        fields.receipt.level = written.level().to_string();
+        fields
     }
 
     fn changed<T>(bucket: &str, key: &[u8], changed: &Changed<T>) -> Self {

@@ -21,8 +21,8 @@ use quorate_protocol::api::failure::{Failure, Receipt};
 use quorate_protocol::api::validate::{check_key, check_write};
 use quorate_protocol::client::retry::{Alone, Nature};
 use quorate_protocol::limits::VALUE_BYTES_MAX;
-use quorate_protocol::{Access, Attempt, Body, BucketProperties, Level};
-use quorate_ring::NodeId;
+use quorate_protocol::{Access, Attempt, Body, BucketProperties, Level, ScopedLevel};
+use quorate_ring::{NodeId, Region};
 use quorate_rpc::kv::{WRITES_MAX, WriteContext, WriteReply, WriteRequest, Writes};
 use tarpc::client::RpcError;
 use tokio::time::sleep_until;
@@ -60,7 +60,7 @@ pub(crate) async fn write_many(bucket: &Bucket, pairs: Vec<(Bytes, Bytes)>) -> V
         && bucket.settings.fence.is_none()
         && check_write(level, true, info.write_mode, info.name.as_str()).is_ok()
     {
-        let batch = &Batch { bucket, snapshot, info, level, pairs };
+        let batch = &Batch { bucket, snapshot, info, level: bucket.scoped(level), pairs };
         let mut calls = iter(batch.calls()).map(|indexes| batch.send(indexes)).buffer_unordered(CALLS_MAX);
         while let Some(outcomes) = calls.next().await {
             outcomes.into_iter().for_each(|(index, result)| results[index] = Some(result));
@@ -77,7 +77,7 @@ struct Batch<'a> {
     bucket: &'a Bucket,
     snapshot: &'a Snapshot,
     info: &'a BucketProperties,
-    level: Level,
+    level: ScopedLevel,
     pairs: &'a Pairs,
 }
 
@@ -90,9 +90,10 @@ impl Batch<'_> {
             if check_key(key).is_err() || value.len() > CALL_BYTES_MAX {
                 continue;
             }
-            let (replicas, _) = self.snapshot.placed(self.info, self.snapshot.ring.partitions().of_key(key));
-            let answers = |replica: &NodeId| self.snapshot.link(*replica).health.standing(now).answers();
-            let (indexes, bytes) = open.entry(replicas.iter().find(answers).unwrap_or(replicas.first())).or_default();
+            let partition = self.snapshot.ring.partitions().of_key(key);
+            let (replicas, _) = self.snapshot.placed(self.info, partition, self.level.scope().region());
+            let first = replicas.iter().find(|link| link.health.standing(now).answers()).unwrap_or(&replicas[0]);
+            let (indexes, bytes) = open.entry(first.node).or_default();
             if indexes.len() == WRITES_MAX || *bytes + value.len() > CALL_BYTES_MAX {
                 calls.push(std::mem::take(indexes));
                 *bytes = 0;
@@ -125,7 +126,9 @@ impl Batch<'_> {
         let (mut outcomes, mut failed) = (Vec::with_capacity(answers.len()), Vec::new());
         for ((index, write), answer) in writes.zip(answers) {
             match answer {
-                Ok(reply) => outcomes.push((index, Ok(Written::new(write.op, reply, driven.sendings)))),
+                Ok(reply) => {
+                    outcomes.push((index, Ok(Written::new(write.op, self.level.scope(), reply, driven.sendings))))
+                }
                 Err(failure) => {
                     let alone = driven.leftover.alone(failure.outcome);
                     let outcome = alone.outcome();
@@ -177,6 +180,10 @@ impl Batch<'_> {
 impl Request for Writes {
     type Reply = Vec<Result<WriteReply, Failure>>;
 
+    fn region(&self) -> Option<Region> {
+        self.0.first()?.region()
+    }
+
     fn nature(&self) -> Nature {
         Nature::Write
     }
@@ -185,8 +192,9 @@ impl Request for Writes {
         Self(self.0.iter().map(|write| write.sent_as(attempt, begin_by, micros_left)).collect())
     }
 
-    async fn call(self, channel: &Channel, left: Duration) -> Result<Result<Self::Reply, Failure>, RpcError> {
+    async fn call(mut self, channel: &Channel, left: Duration) -> Result<Result<Self::Reply, Failure>, RpcError> {
         let count = self.0.len();
+        self.0.iter_mut().for_each(|write| channel.adapt(&mut write.level));
         match channel.calls.write_many(call_context(left), self).await? {
             // The client cannot match these answers to the writes.
             Ok(answers) if answers.len() != count => Err(RpcError::Shutdown),

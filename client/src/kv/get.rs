@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use quorate_protocol::api::failure::Receipt;
-use quorate_protocol::{Access, Level, SealedContext};
+use quorate_protocol::{Access, Level, Scope, ScopedLevel, SealedContext};
 use quorate_rpc::kv::{ReadReply, ReadRequest, ScannedValue, Sibling};
 
 use crate::error::{Error, Verb};
@@ -32,6 +32,12 @@ impl Get {
     /// The level, instead of the client's or the bucket's.
     pub fn level(mut self, level: Level) -> Self {
         self.target.settings.level = Some(level);
+        self
+    }
+
+    /// Among which replicas `quorum` needs its majority.
+    pub fn scope(mut self, scope: Scope) -> Self {
+        self.target.settings.scope = scope;
         self
     }
 
@@ -70,7 +76,7 @@ impl Get {
         if let Some(guard) = guard {
             guard.remember(reply.context.clone(), !reply.siblings.is_empty());
         }
-        Ok(Read::new(target.key, reply))
+        Ok(Read::new(target.key, request.level.map_or(Scope::Cluster, ScopedLevel::scope), reply))
     }
 }
 
@@ -91,21 +97,27 @@ pub struct Read {
     context: Context,
     token: Option<Token>,
     unseen: u64,
+    scope: Scope,
     receipt: Receipt,
 }
 
 impl Read {
-    fn new(key: Bytes, reply: ReadReply) -> Self {
+    fn new(key: Bytes, scope: Scope, reply: ReadReply) -> Self {
         let token = reply.token.map(Token::from);
         let ReadReply { siblings, context, unseen, receipt, .. } = reply;
-        Self { key, siblings, context: context.into(), token, unseen, receipt }
+        Self { key, siblings, context: context.into(), token, unseen, scope, receipt }
     }
 
     /// A key that a scan found. It carries the receipt of its page.
-    pub(crate) fn scanned(key: Bytes, found: ScannedValue, receipt: &Receipt) -> Self {
+    pub(crate) fn scanned(key: Bytes, found: ScannedValue, (receipt, scope): (&Receipt, Scope)) -> Self {
         let context = found.context.unwrap_or_else(|| SealedContext::from_bytes(Bytes::new()));
         let (siblings, token) = (found.siblings, found.token);
-        Self::new(key, ReadReply { siblings, context, token, unseen: 0, receipt: receipt.clone() })
+        Self::new(key, scope, ReadReply { siblings, context, token, unseen: 0, receipt: receipt.clone() })
+    }
+
+    /// The level that was reached, with its scope.
+    pub fn level(&self) -> ScopedLevel {
+        ScopedLevel::new(self.receipt.level, self.scope)
     }
 
     /// The value, or `None` if the key is absent or deleted. A collection is one value, see [`Sibling::collection`].

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use futures::stream::{self, BoxStream, Stream, StreamExt};
 use quorate_protocol::api::failure::{Outcome, Reason, Receipt};
 use quorate_protocol::api::range::Range;
-use quorate_protocol::{Access, Level};
+use quorate_protocol::{Access, Level, Scope};
 use quorate_ring::PartitionId;
 use quorate_rpc::kv::{ScanReply, ScanRequest, ScannedKey, ScannedValue};
 
@@ -53,7 +53,7 @@ pub struct Scan<T = Read> {
     page_keys: u32,
     with_values: bool,
     finishes: bool,
-    item: fn(Bytes, ScannedValue, &Receipt) -> T,
+    item: fn(Bytes, ScannedValue, (&Receipt, Scope)) -> T,
 }
 
 impl Scan<Read> {
@@ -89,7 +89,7 @@ impl Scan<Bytes> {
 }
 
 impl<T: Send + 'static> Scan<T> {
-    fn new(bucket: Bucket, with_values: bool, item: fn(Bytes, ScannedValue, &Receipt) -> T) -> Self {
+    fn new(bucket: Bucket, with_values: bool, item: fn(Bytes, ScannedValue, (&Receipt, Scope)) -> T) -> Self {
         let (range, partition, limit) = (Range::default(), None, None);
         Self { bucket, range, partition, limit, page_keys: PAGE_KEYS, with_values, finishes: false, item }
     }
@@ -122,6 +122,12 @@ impl<T: Send + 'static> Scan<T> {
     /// The level at which each key is read, instead of the bucket's.
     pub fn level(mut self, level: Level) -> Self {
         self.bucket.settings.level = Some(level);
+        self
+    }
+
+    /// Among which replicas `quorum` needs its majority.
+    pub fn scope(mut self, scope: Scope) -> Self {
+        self.bucket.settings.scope = scope;
         self
     }
 
@@ -163,7 +169,8 @@ impl<T: Send + 'static> Scan<T> {
     }
 
     fn item(&self, ScannedKey { key, found }: ScannedKey, receipt: &Receipt) -> Result<T, Error> {
-        found.map(|value| (self.item)(key.clone(), value, receipt)).map_err(|failure| Error::Failed {
+        let scope = self.bucket.scoped(receipt.level).scope();
+        found.map(|value| (self.item)(key.clone(), value, (receipt, scope))).map_err(|failure| Error::Failed {
             operation: Box::new(operation(Verb::Get, Subject::Key(key), &self.bucket.name, Some(receipt.level))),
             coordinator: receipt.coordinator,
             failure: Box::new(failure),
@@ -197,7 +204,7 @@ impl<T: Send + 'static> Scan<T> {
             partition: self.partition,
             with_values: self.with_values,
             keys_max: wanted.min(self.page_keys),
-            level: settings.level,
+            level: settings.level_sent(&info, inner),
             finishes: self.finishes,
             micros_left: 0,
         };

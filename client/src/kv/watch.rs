@@ -41,7 +41,7 @@ use quorate_protocol::api::failure::{Reason, ReplicaStatus};
 use quorate_protocol::api::range::Followed;
 use quorate_protocol::client::watch::{News, Position, Watch as Machine, WatchEffect};
 use quorate_protocol::replica::Refusal;
-use quorate_protocol::{Dot, Level};
+use quorate_protocol::{Dot, Level, Scope};
 use quorate_ring::NodeId;
 use quorate_rpc::kv::{NewsRequest, Sibling};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -89,6 +89,7 @@ pub struct Watch {
 
 /// What a watch reports.
 #[derive(Clone, Debug)]
+#[expect(clippy::large_enum_variant, reason = "nearly all updates are keys, and the variants are released")]
 pub enum Update {
     /// What a key holds now; no value if it was deleted or has expired.
     Key(Read),
@@ -105,6 +106,12 @@ impl Watch {
     /// at some time after its key had changed.
     pub fn level(mut self, level: Level) -> Self {
         self.bucket.settings.level = Some(level);
+        self
+    }
+
+    /// Among which replicas `quorum` needs its majority.
+    pub fn scope(mut self, scope: Scope) -> Self {
+        self.bucket.settings.scope = scope;
         self
     }
 

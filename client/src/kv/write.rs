@@ -11,7 +11,7 @@ use quorate_protocol::api::collection::Command;
 use quorate_protocol::api::failure::{Outcome, Reason, Receipt};
 use quorate_protocol::api::validate::{check_commands, check_write};
 use quorate_protocol::paxos::state::Inapplicable;
-use quorate_protocol::{Access, Body, Dot, Level, OpId};
+use quorate_protocol::{Access, Body, Dot, Level, OpId, Scope, ScopedLevel};
 use quorate_rpc::kv::{Edit, WriteContext, WriteReply, WriteRequest};
 
 use crate::error::{Error, Verb};
@@ -47,6 +47,12 @@ impl Write {
     /// The level, instead of the client's or the bucket's.
     pub fn level(mut self, level: Level) -> Self {
         self.target.settings.level = Some(level);
+        self
+    }
+
+    /// Among which replicas `quorum` needs its majority.
+    pub fn scope(mut self, scope: Scope) -> Self {
+        self.target.settings.scope = scope;
         self
     }
 
@@ -128,6 +134,7 @@ impl Write {
             .map_err(|reason| target.invalid(verb, Some(&info), reason))?;
         let guard = target.turn(verb, &info, budget).await?;
         let session = guard.as_ref().and_then(|guard| guard.seen());
+        let level = target.settings.scoped(target.level(&info), &target.inner);
         let request = |op, attempt| WriteRequest {
             bucket: info.id,
             key: target.key.clone(),
@@ -136,7 +143,7 @@ impl Write {
             fence: target.settings.fence.map(Token::into),
             context: context.clone(),
             // Always sent: the level decides whether nodes remember the operation id.
-            level: Some(target.level(&info)),
+            level: Some(level),
             op,
             attempt,
             session: session.clone(),
@@ -150,7 +157,7 @@ impl Write {
             let seen = reply.session.clone().unwrap_or_else(|| reply.context.clone());
             guard.remember(seen, body.value().is_some() || command.is_some());
         }
-        Ok(Written::new(op, reply, sendings))
+        Ok(Written::new(op, level.scope(), reply, sendings))
     }
 }
 
@@ -171,27 +178,42 @@ pub struct Written {
     context: Context,
     token: Option<Token>,
     result: Option<Bytes>,
+    scope: Scope,
     receipt: Receipt,
     sendings: u32,
 }
 
 impl Written {
-    pub(crate) fn new(op: OpId, reply: WriteReply, sendings: u32) -> Self {
+    pub(crate) fn new(op: OpId, scope: Scope, reply: WriteReply, sendings: u32) -> Self {
         let token = reply.token.map(Token::from);
         let WriteReply { dot, context, result, receipt, .. } = reply;
-        Self { op, dot, context: context.into(), token, result, receipt, sendings }
+        Self { op, dot, context: context.into(), token, result, scope, receipt, sendings }
     }
 
     /// The result of a change that set a value.
     pub(crate) fn by_change<T>(changed: &Changed<T>) -> Self {
         let (context, receipt) = (changed.context().clone(), changed.receipt().clone());
-        Self { op: changed.op(), dot: None, context, token: Some(changed.token()), result: None, receipt, sendings: 1 }
+        Self {
+            op: changed.op(),
+            dot: None,
+            context,
+            token: Some(changed.token()),
+            result: None,
+            scope: Scope::Cluster,
+            receipt,
+            sendings: 1,
+        }
     }
 
     /// The operation id, the same in every attempt. Do not retry with it: nodes forget the id of an answered
     /// linearizable write, and would apply the write again.
     pub fn op(&self) -> OpId {
         self.op
+    }
+
+    /// The level that was reached, with its scope.
+    pub fn level(&self) -> ScopedLevel {
+        ScopedLevel::new(self.receipt.level, self.scope)
     }
 
     /// The write's dot, which readers see as [`Sibling::dot`](crate::Sibling::dot). Absent at `linearizable`, which has

@@ -18,8 +18,9 @@ use std::{fmt, io};
 use arc_swap::ArcSwapOption;
 use quorate_protocol::api::failure::Micros;
 use quorate_protocol::client::hedging::Verdict;
+use quorate_protocol::membership::layout::Regions;
 use quorate_protocol::membership::remote_clock::RemoteClock;
-use quorate_protocol::{ProtocolVersion, Tick};
+use quorate_protocol::{ProtocolVersion, ScopedLevel, Tick};
 use quorate_ring::NodeId;
 use quorate_rpc::hello::{self, DialError, Hello, HelloError, HelloRefusal, Welcome, Welcomed};
 use quorate_rpc::kv::{IN_FLIGHT_MAX, KeyValueClient, Topology};
@@ -178,6 +179,22 @@ impl Channel {
             sampling: Mutex::default(),
             came_late: AtomicBool::new(false),
         }
+    }
+
+    /// Puts a level into the form that the node can read.
+    pub(crate) fn adapt(&self, level: &mut Option<ScopedLevel>) {
+        *level = level.map(|level| level.for_version(self.version));
+    }
+
+    /// Asks the node for all that routing needs.
+    pub(crate) async fn topology(&self, within: Duration) -> Result<(Topology, Regions), RpcError> {
+        let regions = async {
+            match self.version {
+                ProtocolVersion::V18 => Ok(Regions::default()),
+                _ => self.calls.regions(call_context(within)).await,
+            }
+        };
+        tokio::try_join!(self.calls.topology(call_context(within)), regions)
     }
 
     pub(crate) fn is_open(&self) -> bool {
@@ -359,10 +376,10 @@ impl Link {
 
     /// Asks the node for the topology; an answer clears the suspicion. Drops a silent connection: after a network
     /// partition, it may need longer to recover than a new one needs to open.
-    pub(crate) async fn topology(&self) -> Result<Topology, TopologyError> {
+    pub(crate) async fn topology(&self) -> Result<(Topology, Regions), TopologyError> {
         let channel = self.channel_now().await?;
         let within = self.settings.connect_timeout;
-        let answer = timeout(within, channel.calls.topology(call_context(within))).await;
+        let answer = timeout(within, Box::pin(channel.topology(within))).await;
         if answer.is_err() {
             self.channel.compare_and_swap(&Some(Arc::clone(&channel)), None);
         }

@@ -1,7 +1,8 @@
 //! Routing: which coordinators an operation tries, in which order.
 //!
 //! **Promise.** Every replica of the key is a candidate. So are a few other nodes, because any node can coordinate. A
-//! node that failed lately comes last, but stays a candidate.
+//! node that failed lately comes last, but stays a candidate. Replicas outside the client's region count as the first
+//! of the other nodes.
 //!
 //! **Rules.**
 //! - *Among replicas that answer*: draw two, and ask the clearly faster one first. If they are about equally fast, the

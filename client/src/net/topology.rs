@@ -13,11 +13,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_protocol::BucketProperties;
-use quorate_ring::{NodeId, PartitionId, PlacementError, PreferenceList, Ring};
+use quorate_protocol::membership::layout::Regions;
+use quorate_ring::{NodeId, PartitionId, PlacementError, Region, Ring};
 use quorate_rpc::hello::Class;
 use quorate_rpc::kv::{Local, Topology};
 use quorate_rpc::login::Login;
 use quorate_rpc::net::Network;
+use smallvec::SmallVec;
 
 use crate::net::link::Link;
 use crate::operation::clock::Clock;
@@ -39,13 +41,26 @@ pub(crate) struct LinkSettings {
     pub(crate) time: Arc<ClusterTime>,
     /// The node in this process, if there is one.
     pub(crate) local: Option<Arc<dyn Local>>,
+    pub(crate) region: Option<Region>,
 }
+
+impl LinkSettings {
+    /// The client's region: the one that it was given, or that of the node in this process.
+    pub(crate) fn region(&self) -> Option<Region> {
+        self.region.or_else(|| self.local.as_ref()?.region())
+    }
+}
+
+type Links<'a> = SmallVec<[&'a Arc<Link>; 4]>;
 
 /// One version of the topology, with its ring and links.
 #[derive(Debug)]
 pub(crate) struct Snapshot {
     pub(crate) topology: Arc<Topology>,
     pub(crate) ring: Arc<Ring>,
+    pub(crate) regions: Arc<Regions>,
+    /// The client's own.
+    region: Option<Region>,
     pub(crate) links: BTreeMap<NodeId, Arc<Link>>,
     buckets: Vec<Arc<BucketProperties>>,
 }
@@ -80,7 +95,7 @@ pub enum InvalidTopology {
 impl Snapshot {
     /// Computes the placement; takes over links of `before` where the address is the same.
     pub(crate) fn new(
-        topology: Topology,
+        (topology, regions): (Topology, Regions),
         settings: &LinkSettings,
         before: Option<&Self>,
     ) -> Result<Self, InvalidTopology> {
@@ -92,7 +107,7 @@ impl Snapshot {
         }
         let members = u8::try_from(topology.ring.members.len()).unwrap_or(u8::MAX);
         let replicas = topology.buckets.iter().map(|bucket| bucket.replicas.min(members));
-        let ring = Ring::new(topology.ring.clone(), replicas)?;
+        let ring = Ring::new(topology.ring.clone(), replicas)?.with_regions(&regions.nodes, regions.copies.values());
         // Nodes without keys get a link too: a caller may ask for their status.
         let link = |(node, address): &(NodeId, String)| {
             let kept = before.and_then(|before| before.links.get(node)).filter(|link| link.address == *address);
@@ -104,17 +119,28 @@ impl Snapshot {
             return Err(InvalidTopology::NoAddress { node: member.id });
         }
         let buckets = topology.buckets.iter().cloned().map(Arc::new).collect();
-        Ok(Self { topology: Arc::new(topology), ring: Arc::new(ring), links, buckets })
+        let (regions, region) = (Arc::new(regions), settings.region());
+        Ok(Self { topology: Arc::new(topology), ring: Arc::new(ring), regions, region, links, buckets })
     }
 
     pub(crate) fn bucket(&self, name: &str) -> Option<Arc<BucketProperties>> {
         self.buckets.iter().find(|bucket| bucket.name.as_str() == name).cloned()
     }
 
-    /// The replicas of a partition for a bucket, and the other nodes in ring order.
-    pub(crate) fn placed(&self, bucket: &BucketProperties, partition: PartitionId) -> (&PreferenceList, &[NodeId]) {
-        let table = self.ring.nearest_table(bucket.replicas).expect("the ring was made for every bucket");
-        (table.preference_list(partition), table.walk(partition))
+    /// The replicas of a partition to ask first: those in `region`, or else in the client's, or all if that has none.
+    /// Then the other nodes, replicas first.
+    pub(crate) fn placed<'a>(
+        &'a self,
+        bucket: &BucketProperties,
+        partition: PartitionId,
+        region: Option<Region>,
+    ) -> (Links<'a>, impl Iterator<Item = &'a Arc<Link>> + use<'a>) {
+        let table = self.regions.table(&self.ring, bucket).expect("the ring was made for every bucket");
+        let replicas = table.preference_list(partition);
+        let [near, _] = region.or(self.region).map_or(replicas.halves(), |region| replicas.local(region));
+        let far = replicas.iter().enumerate().filter(move |(place, _)| !near.contains(*place)).map(|(_, node)| node);
+        let others = far.chain(table.walk(partition).iter().copied());
+        (replicas.at(near).map(|node| self.link(node)).collect(), others.map(|node| self.link(node)))
     }
 
     pub(crate) fn link(&self, node: NodeId) -> &Arc<Link> {

@@ -26,7 +26,7 @@ use quorate_protocol::client::retry::{
 use quorate_protocol::notes::Notes;
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::{Attempt, Level, Tick};
-use quorate_ring::NodeId;
+use quorate_ring::{NodeId, Region};
 use quorate_rpc::kv::{
     ChangeReply, ChangeRequest, Changed, CommitReply, CommitRequest, KeyValueRequest, KeyValueResponse, OutcomeReply,
     OutcomeRequest, ReadReply, ReadRequest, ScanReply, ScanRequest, SettleRequest, WriteReply, WriteRequest,
@@ -61,6 +61,11 @@ pub(crate) trait Request: Clone + Send + Sync {
 
     fn receipt(reply: &Self::Reply) -> Option<&Receipt>;
 
+    /// The region that its level names.
+    fn region(&self) -> Option<Region> {
+        None
+    }
+
     /// Whether all clients should ask the same coordinator first.
     fn wants_ring_order(&self) -> bool {
         false
@@ -90,6 +95,10 @@ pub(crate) trait Request: Clone + Send + Sync {
 impl Request for ReadRequest {
     type Reply = ReadReply;
 
+    fn region(&self) -> Option<Region> {
+        self.level?.scope().region()
+    }
+
     fn nature(&self) -> Nature {
         Nature::Read
     }
@@ -98,7 +107,8 @@ impl Request for ReadRequest {
         Self { micros_left, ..self.clone() }
     }
 
-    fn call(self, channel: &Channel, left: Duration) -> impl Future<Output = CallResult<ReadReply>> + Send {
+    fn call(mut self, channel: &Channel, left: Duration) -> impl Future<Output = CallResult<ReadReply>> + Send {
+        channel.adapt(&mut self.level);
         channel.direct.send(left, KeyValueRequest::Read { request: self }).map(|answer| match answer? {
             KeyValueResponse::Read(answer) => Ok(answer),
             _ => Err(RpcError::Shutdown),
@@ -106,7 +116,7 @@ impl Request for ReadRequest {
     }
 
     fn may_hedge(&self, level: Level) -> bool {
-        self.level.unwrap_or(level) != Level::All
+        self.level.unwrap_or(level.into()) != Level::All
     }
 
     fn receipt(reply: &ReadReply) -> Option<&Receipt> {
@@ -114,17 +124,21 @@ impl Request for ReadRequest {
     }
 
     fn wants_ring_order(&self) -> bool {
-        self.level == Some(Level::Linearizable)
+        self.level == Some(Level::Linearizable.into())
     }
 }
 
 impl Request for WriteRequest {
     type Reply = WriteReply;
 
+    fn region(&self) -> Option<Region> {
+        self.level?.scope().region()
+    }
+
     /// A linearizable write is applied once and in order, however late an attempt begins.
     fn nature(&self) -> Nature {
         match &self.edit {
-            _ if self.level == Some(Level::Linearizable) => Nature::Change,
+            _ if self.level == Some(Level::Linearizable.into()) => Nature::Change,
             Some(edit) if !edit.command.is_repeatable() => Nature::Once,
             _ => Nature::Write,
         }
@@ -146,7 +160,8 @@ impl Request for WriteRequest {
         self
     }
 
-    fn call(self, channel: &Channel, left: Duration) -> impl Future<Output = CallResult<WriteReply>> + Send {
+    fn call(mut self, channel: &Channel, left: Duration) -> impl Future<Output = CallResult<WriteReply>> + Send {
+        channel.adapt(&mut self.level);
         channel.direct.send(left, KeyValueRequest::Write { request: self }).map(|answer| match answer? {
             KeyValueResponse::Write(answer) => Ok(answer),
             _ => Err(RpcError::Shutdown),
@@ -167,7 +182,7 @@ impl Request for WriteRequest {
     }
 
     fn wants_ring_order(&self) -> bool {
-        self.level == Some(Level::Linearizable)
+        self.level == Some(Level::Linearizable.into())
     }
 }
 
@@ -303,6 +318,10 @@ impl Request for SettleRequest {
 impl Request for ScanRequest {
     type Reply = ScanReply;
 
+    fn region(&self) -> Option<Region> {
+        self.level?.scope().region()
+    }
+
     fn nature(&self) -> Nature {
         Nature::Read
     }
@@ -311,7 +330,8 @@ impl Request for ScanRequest {
         Self { micros_left, ..self.clone() }
     }
 
-    fn call(self, channel: &Channel, left: Duration) -> impl Future<Output = CallResult<ScanReply>> + Send {
+    fn call(mut self, channel: &Channel, left: Duration) -> impl Future<Output = CallResult<ScanReply>> + Send {
+        channel.adapt(&mut self.level);
         channel.calls.scan(call_context(left), self)
     }
 

@@ -4,13 +4,13 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_protocol::Level;
 use quorate_protocol::api::failure::{Outcome, Reason};
 use quorate_protocol::api::validate::check_function;
 use quorate_protocol::paxos::Function;
 use quorate_protocol::paxos::state::{Inapplicable, number};
 use quorate_protocol::transaction::log;
 use quorate_protocol::transaction::log::{LogChange, Page, Unreadable};
+use quorate_protocol::{Level, Scope};
 use tokio::time::{Instant, sleep};
 
 use crate::bucket::Bucket;
@@ -87,6 +87,12 @@ impl Log {
     /// The level at which its end is read, instead of `linearizable`. Below `quorum` the log may seem shorter.
     pub fn level(mut self, level: Level) -> Self {
         self.bucket.settings.level = Some(level);
+        self
+    }
+
+    /// Among which replicas `quorum` needs its majority.
+    pub fn scope(mut self, scope: Scope) -> Self {
+        self.bucket.settings.scope = scope;
         self
     }
 

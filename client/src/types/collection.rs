@@ -7,10 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quorate_protocol::Level;
 use quorate_protocol::api::collection::{Collection, Command, Counter, End, Kind, Only, score, score_text, span};
 use quorate_protocol::api::failure::Reason;
 use quorate_protocol::paxos::state::{Inapplicable, number};
+use quorate_protocol::{Level, Scope};
 
 use crate::error::{Error, Verb};
 use crate::kv::get::Get;
@@ -50,6 +50,13 @@ macro_rules! collections {
             #[must_use]
             pub fn level(mut self, level: Level) -> Self {
                 self.0.settings.level = Some(level);
+                self
+            }
+
+            /// Among which replicas `quorum` needs its majority.
+            #[must_use]
+            pub fn scope(mut self, scope: Scope) -> Self {
+                self.0.settings.scope = scope;
                 self
             }
 

@@ -20,7 +20,7 @@ use quorate_protocol::replica::record::WriteMode;
 use quorate_protocol::version::hlc::Hlc;
 use quorate_protocol::version::sealed::{ContextSeal, InvalidContext};
 use quorate_protocol::{
-    Actor, BootId, BucketId, BucketProperties, Context, Dot, KeyEpoch, SealedContext, Siblings, Version,
+    Actor, BootId, BucketId, BucketProperties, Context, Dot, KeyEpoch, ScopedLevel, SealedContext, Siblings, Version,
 };
 use quorate_ring::{Member, Partitions, RingEpoch, RingSpec};
 use quorate_rpc::hello::{self, HelloRefusal, HelloReply, Welcome};
@@ -326,9 +326,9 @@ impl Server {
         }
     }
 
-    fn receipt(&self, level: Option<Level>) -> Receipt {
+    fn receipt(&self, level: Option<ScopedLevel>) -> Receipt {
         let epoch = lock(&self.shared.topology).ring.epoch;
-        let level = level.unwrap_or(Level::Quorum);
+        let level = level.map_or(Level::Quorum, ScopedLevel::base);
         Receipt {
             level,
             coordinator: self.node,
@@ -361,6 +361,10 @@ impl KeyValue for Server {
         None
     }
 
+    async fn regions(self, _: tarpc::context::Context) -> quorate_protocol::membership::layout::Regions {
+        Default::default()
+    }
+
     async fn move_progress(self, _: tarpc::context::Context) -> quorate_rpc::kv::MoveProgress {
         quorate_rpc::kv::MoveProgress::default()
     }
@@ -381,7 +385,7 @@ impl KeyValue for Server {
 
     async fn write(self, _: context::Context, request: WriteRequest) -> Result<WriteReply, Failure> {
         self.play(Seen::Write(self.node, request.clone())).await?;
-        if request.level == Some(Level::Linearizable) {
+        if request.level == Some(Level::Linearizable.into()) {
             let change = Change::Write(request.body.clone());
             let done = lock(&self.shared.store).change(request.bucket, &request.key, &change, request.op)?;
             return Ok(WriteReply {
@@ -407,7 +411,7 @@ impl KeyValue for Server {
     async fn change(self, _: context::Context, request: ChangeRequest) -> Result<ChangeReply, Failure> {
         let scripted = self.play(Seen::Change(self.node, request.clone())).await?;
         let mut store = lock(&self.shared.store);
-        let receipt = self.receipt(Some(Level::Linearizable));
+        let receipt = self.receipt(Some(Level::Linearizable.into()));
         if let Some(changed) = scripted {
             let context = store.seal.seal(request.bucket, &request.key, &Context::empty());
             return Ok(ChangeReply { changed, token: Default::default(), context, session: None, receipt });
@@ -563,8 +567,8 @@ impl Store {
 
     fn read(&self, request: &ReadRequest, receipt: Receipt) -> ReadReply {
         let place = (request.bucket, request.key.clone());
-        let chain =
-            (request.level == Some(Level::Linearizable)).then(|| self.chains.get(&place).cloned().unwrap_or_default());
+        let chain = (request.level == Some(Level::Linearizable.into()))
+            .then(|| self.chains.get(&place).cloned().unwrap_or_default());
         let siblings = match &chain {
             Some(chain) => chain.siblings.clone(),
             None => self.records.get(&place).cloned().unwrap_or_default(),

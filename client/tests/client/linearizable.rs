@@ -125,7 +125,7 @@ async fn a_linearizable_put_says_nothing_of_when_it_must_begin() {
     let (_, request) = cluster.next_write().await;
     assert_eq!(
         (request.level, request.begin_by),
-        (Some(Level::Linearizable), None),
+        (Some(Level::Linearizable.into()), None),
         "by the bucket's level, which is said then"
     );
 }

@@ -10,10 +10,10 @@ use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use futures::future::{join, join_all};
 use futures::stream::unfold;
-use quorate_client::{BucketProperties, Level, NodeId, Status};
-use quorate_protocol::Access;
+use quorate_client::{BucketProperties, Level, NodeId, Scope, ScopedLevel, Status};
 use quorate_protocol::membership::layout::Site;
 use quorate_protocol::quorum::tally::Needed;
+use quorate_protocol::{Access, Options};
 use quorate_rpc::kv::Local;
 use quorate_server::METRICS_MEDIA_TYPE;
 use serde::Serialize;
@@ -131,9 +131,9 @@ pub(super) async fn readyz(request: ApiRequest) -> Result<&'static str, Problem>
     request.head.takes(&["bucket"])?;
     let (gateway, not_ready) = (request.gateway(), |why| Problem::new(StatusCode::SERVICE_UNAVAILABLE, why));
     let bucket = gateway.properties(&request.bucket_name()?)?;
-    if let Some(level) = request.head.query::<Level>("level")?.filter(|level| *level != Level::Any) {
+    if let Some(level) = request.head.query::<ScopedLevel>("level")?.filter(|level| *level != Level::Any) {
         for access in [Access::Read, Access::Write] {
-            level.needed(access, bucket.replicas).map_err(Problem::invalid)?;
+            level.base().needed(access, bucket.replicas).map_err(Problem::invalid)?;
         }
         let (available, all) = (gateway.available(&bucket, level), gateway.client.ring().partitions().count());
         if available < all.into() {
@@ -158,7 +158,7 @@ impl Gateway {
             replicas: bucket.replicas,
             level: bucket.level.to_string(),
             available: [Level::One, Level::Quorum, Level::All, Level::Linearizable]
-                .map(|level| (level.to_string(), self.available(bucket, level)))
+                .map(|level| (level.to_string(), self.available(bucket, level.into())))
                 .into(),
         };
         Cluster {
@@ -174,12 +174,17 @@ impl Gateway {
     }
 
     /// How many partitions can be read and written at a level through this node.
-    fn available(&self, bucket: &BucketProperties, level: Level) -> usize {
+    fn available(&self, bucket: &BucketProperties, level: ScopedLevel) -> usize {
+        let scope = self.client.default_bucket().at(level).scoped(level.base()).scope();
         let layout = self.node.layout();
         let partitions = self.client.ring().partitions().iter();
         let homes = partitions.filter_map(|partition| Some(&layout.get(layout.group(bucket, partition))?.homes));
         let is_met = |homes, access| {
-            Needed::of(level, access, homes).is_ok_and(|needed| needed.is_met(homes, |node| self.node.reaches(node)))
+            let needed = match scope {
+                Scope::Cluster => Needed::of(level.base(), access, homes),
+                _ => Needed::in_scope(scope, homes, Options::default()),
+            };
+            needed.is_ok_and(|needed| needed.is_met(homes, |node| self.node.reaches(node)))
         };
         homes.filter(|homes| is_met(homes, Access::Read) && is_met(homes, Access::Write)).count()
     }

@@ -10,8 +10,8 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures::FutureExt;
 use quorate_client::{
-    Body, Bucket, Cas, Change, ClientId, Context, Expect, Get, Level, MediaType, OpId, Receipt, ReplicaStatus, Sibling,
-    Token, Write,
+    Body, Bucket, Cas, Change, ClientId, Context, Expect, Get, Level, MediaType, OpId, Receipt, ReplicaStatus,
+    ScopedLevel, Sibling, Token, Write,
 };
 use quorate_protocol::admission::users::UserName;
 use quorate_protocol::limits::VALUE_BYTES_MAX;
@@ -125,7 +125,7 @@ impl Reading {
                 several if self.wants_parts => multipart(several),
                 _ => (StatusCode::MULTIPLE_CHOICES, Json(Item::from(&read))).into_response(),
             };
-            describe(response.headers_mut(), read.context(), read.token(), read.receipt());
+            describe(response.headers_mut(), read.context(), read.token(), read.level(), read.receipt());
             Ok(response)
         })
     }
@@ -162,9 +162,11 @@ async fn write(request: &ApiRequest, body: Body) -> Result<Response, Problem> {
         request.head.key_path(),
         WriteOptions::of(&request.head, &body, request.gateway().node.now_ms(), request.caller.principal.user_name())?,
     );
-    let Done { context, token, receipt } = options.write(request.bucket(&bucket)?, &key, body).await?;
+    let bucket = request.bucket(&bucket)?;
+    let scope = bucket.scoped(Level::Quorum).scope();
+    let Done { context, token, receipt } = options.write(bucket, &key, body).await?;
     let mut response = StatusCode::NO_CONTENT.into_response();
-    describe(response.headers_mut(), &context, token, &receipt);
+    describe(response.headers_mut(), &context, token, ScopedLevel::new(receipt.level, scope), &receipt);
     Ok(response)
 }
 
@@ -276,10 +278,10 @@ fn multipart(siblings: &[Sibling]) -> Response {
     (StatusCode::MULTIPLE_CHOICES, [(CONTENT_TYPE, media_type)], body).into_response()
 }
 
-fn describe(headers: &mut HeaderMap, context: &Context, token: Option<Token>, receipt: &Receipt) {
+fn describe(headers: &mut HeaderMap, context: &Context, token: Option<Token>, level: ScopedLevel, receipt: &Receipt) {
     // One allocation for three headers.
     let mut text = String::with_capacity(192);
-    write!(text, "{}", receipt.level).expect("a string takes everything");
+    write!(text, "{level}").expect("a string takes everything");
     let level = text.len();
     context.write_to(&mut text);
     let timing = text.len();

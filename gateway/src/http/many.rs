@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
-use quorate_client::{Body, Bucket, Level, Scan};
+use quorate_client::{Body, Bucket, Scan, ScopedLevel};
 use quorate_protocol::bounded::at_most;
 use quorate_server::Unread;
 use serde::{Deserialize, Serialize};
@@ -126,7 +126,7 @@ struct Operation {
 struct Checked {
     bucket: String,
     key: Bytes,
-    level: Option<Level>,
+    level: Option<ScopedLevel>,
     write: Option<(Body, WriteOptions)>,
 }
 
@@ -158,7 +158,7 @@ pub(super) async fn batch(request: ApiRequest, body: axum::body::Body) -> Result
     request.head.named()?;
     let prepare = |operation: Operation| {
         let checked = operation.check()?;
-        Ok((checked.level.into_iter().fold(request.bucket(&checked.bucket)?, Bucket::level), checked))
+        Ok((checked.level.into_iter().fold(request.bucket(&checked.bucket)?, Bucket::at), checked))
     };
     let mut left = operations.into_iter().map(prepare).collect::<Result<Vec<_>, Problem>>()?;
     let (mut results, held) = (Vec::new(), Mutex::new(request.caller.visit.hold(0)));

@@ -13,7 +13,7 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode, Uri};
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use percent_encoding::percent_decode;
-use quorate_client::{Bucket, BucketProperties, Level, Reason};
+use quorate_client::{Bucket, BucketProperties, Reason, ScopedLevel};
 use quorate_server::Unread;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
@@ -55,7 +55,7 @@ pub(super) struct Named {
     /// Without either, the level of the listener or of the bucket counts.
     #[param(rename = "Quorate-Level", value_type = Option<String>, nullable = false)]
     #[param(pattern = "^(any|one|quorum|all|linearizable|r[1-7]w[1-7])$", example = "quorum")]
-    level: Option<Level>,
+    level: Option<ScopedLevel>,
 }
 
 impl FromRequestParts<()> for ApiRequest {
@@ -141,8 +141,8 @@ impl ApiRequest {
 
     /// A bucket at the level of this request.
     pub(super) fn bucket(&self, name: &str) -> Result<Bucket, Problem> {
-        let level = self.head.named()?.level.or(self.caller.level);
-        Ok(level.into_iter().fold(self.caller.client.bucket(name), Bucket::level))
+        let level = self.head.named()?.level.or(self.caller.level.map(ScopedLevel::from));
+        Ok(level.into_iter().fold(self.caller.client.bucket(name), Bucket::at))
     }
 
     /// The gateway, if the caller may inject faults.

@@ -60,8 +60,9 @@ async fn masters(session: &Session) -> Result<Vec<Master>, Refusal> {
     let mut masters: Vec<Master> =
         reached.filter_map(|(node, listeners)| Master::new(*node, listeners, session.listener_level)).collect();
     let (reached, is_cut_off) = (masters.len(), gateway.is_cut_off());
-    let (ring, replicas) = (gateway.client.ring(), gateway.rule(session.keys.bucket.name(), |rules| rules.replicas));
-    let table = replicas.and_then(|replicas| ring.nearest_table(replicas)).filter(|_| !masters.is_empty());
+    let (ring, regions) = (gateway.client.ring(), gateway.client.regions());
+    let table = gateway.rule(session.keys.bucket.name(), |rules| regions.table(&ring, rules));
+    let table = table.flatten().filter(|_| !masters.is_empty());
     let table = table.ok_or(Refusal::new("CLUSTERDOWN this node is no member, or the bucket does not exist"))?;
     for partition in ring.partitions().iter() {
         let index_of = |masters: &[Master], node| masters.iter().position(|master| master.node == node);

@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::str::FromStr;
 
 use bytes::Bytes;
-use quorate_client::{Body, Bucket, Cas, Context, Expect, Fate, Level, Write};
+use quorate_client::{Body, Bucket, Cas, Context, Expect, Fate, ScopedLevel, Write};
 
 use super::reply::{Answer, OK, Refusal, Reply, SYNTAX, option, shown};
 use super::session::Session;
@@ -12,10 +12,10 @@ use super::session::Session;
 pub(super) fn level(session: &mut Session, args: &[Bytes]) -> Answer {
     session.level = match args {
         [] => {
-            let of_bucket = session.keys.gateway.rule(session.keys.bucket.name(), |rules| rules.level);
+            let of_bucket = session.keys.gateway.rule(session.keys.bucket.name(), |rules| rules.level.into());
             return Ok(session.level.or(of_bucket).map_or(Reply::Nil, Reply::bulk));
         }
-        [level] if option(level) == "default" => session.listener_level,
+        [level] if option(level) == "default" => session.listener_level.map(ScopedLevel::from),
         [level] => Some(parsed(&option(level))?),
         _ => return Err(SYNTAX),
     };
@@ -41,7 +41,7 @@ pub(super) async fn explain(session: &mut Session, args: &[Bytes]) -> Answer {
     let read = to_read(session, &args[1..])?.get(&args[0]).await?;
     let receipt = read.receipt();
     Ok(Reply::Map(vec![
-        ("level", Reply::bulk(receipt.level)),
+        ("level", Reply::bulk(read.level())),
         ("coordinator", Reply::bulk(receipt.coordinator)),
         ("needed", Reply::count(receipt.needed)),
         ("replicas", Reply::Array(receipt.replicas.iter().map(Reply::bulk).collect())),
@@ -92,7 +92,7 @@ fn options(session: &Session, args: &[Bytes]) -> Result<(Bucket, Option<Context>
     for pair in args.chunks(2) {
         let [name, value] = pair else { return Err(SYNTAX) };
         match option(name).as_str() {
-            "level" => bucket = bucket.level(parsed::<Level>(&option(value))?),
+            "level" => bucket = bucket.at(parsed::<ScopedLevel>(&option(value))?),
             "context" => context = Some(parsed(&String::from_utf8_lossy(value))?),
             _ => return Err(SYNTAX),
         }

@@ -7,7 +7,8 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::iter;
 use quorate_client::{
-    Body, Bucket, BucketProperties, ClientId, Command, Counter, Error, Inapplicable, Level, Reason, Sibling,
+    Body, Bucket, BucketProperties, ClientId, Command, Counter, Error, Inapplicable, Level, Reason, ScopedLevel,
+    Sibling,
 };
 use quorate_protocol::ProtocolVersion;
 use quorate_protocol::admission::users::UserName;
@@ -103,7 +104,7 @@ impl OnKeys {
 pub(super) struct Keys {
     pub(super) gateway: Arc<Gateway>,
     /// The level in force; that of the bucket if absent.
-    pub(super) level: Option<Level>,
+    pub(super) level: Option<ScopedLevel>,
     /// The client behind `bucket`. Each login has its own.
     pub(super) client: ClientId,
     pub(super) user: Option<UserName>,
@@ -149,7 +150,8 @@ impl Keys {
         let is_raised = self.level.is_none_or(|level| level == Level::Quorum)
             && self.gateway.recent.has(key)
             && self.gateway.node.layout().version() < ProtocolVersion::V19
-            && self.level.or_else(|| self.gateway.rule(self.bucket.name(), |rules| rules.level)) == Some(Level::Quorum);
+            && self.level.map(ScopedLevel::base).or_else(|| self.gateway.rule(self.bucket.name(), |rules| rules.level))
+                == Some(Level::Quorum);
         if is_raised { Cow::Owned(self.bucket.clone().level(Level::Linearizable)) } else { Cow::Borrowed(&self.bucket) }
     }
 
@@ -213,7 +215,10 @@ impl Keys {
     /// See [`Does::Merge`]. None if it has to be linearizable.
     async fn merge(&self, step: Step, key: &Bytes, args: &[Bytes]) -> Result<Option<Reply>, Refusal> {
         let rules = self.gateway.rule(self.bucket.name(), |rules| {
-            (self.level.unwrap_or(rules.level), rules.blind_writes && rules.write_mode == WriteMode::Mixed)
+            (
+                self.level.map_or(rules.level, ScopedLevel::base),
+                rules.blind_writes && rules.write_mode == WriteMode::Mixed,
+            )
         });
         let Some((level, true)) = rules.filter(|(level, _)| !level.is_strict()) else { return Ok(None) };
         let read = self.bucket.get(key).level(if level == Level::Any { Level::One } else { level }).await?;

@@ -104,7 +104,8 @@ impl Session {
         }
         let is_cut_off = gateway.members.was_cut_off.load(Ordering::Relaxed) && gateway.is_cut_off();
         // The client would lose this state at another node.
-        let has_state = || self.db != 0 || self.level != self.listener_level || self.transaction.is_watching();
+        let has_state =
+            || self.db != 0 || self.level != self.listener_level.map(Into::into) || self.transaction.is_watching();
         if !is_cut_off || has_state() || !self.is_of_cluster_client() {
             return Ok(());
         }
@@ -134,8 +135,10 @@ impl Session {
 
     fn is_of_cluster_client(&self) -> bool {
         let (gateway, Routing { has_map, recent }) = (&self.keys.gateway, &self.routing);
-        let (ring, replicas) = (gateway.client.ring(), gateway.rule(self.keys.bucket.name(), |rules| rules.replicas));
-        let Some(table) = replicas.and_then(|replicas| ring.nearest_table(replicas)) else { return false };
+        let (ring, regions) = (gateway.client.ring(), gateway.client.regions());
+        let Some(Some(table)) = gateway.rule(self.keys.bucket.name(), |rules| regions.table(&ring, rules)) else {
+            return false;
+        };
         // The client's map may be from a time when a node was unreachable.
         let follows_map = |down: Option<NodeId>| {
             let is_mine = |partition: &PartitionId| {

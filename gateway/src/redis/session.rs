@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use quorate_client::Level;
+use quorate_client::{Level, ScopedLevel};
 use quorate_protocol::admission::users::{Principal, UserName};
 use quorate_rpc::login::{Login, LoginRefusal};
 use quorate_server::ConnectionSlot;
@@ -26,7 +26,7 @@ pub(super) struct Session {
     pub(super) keys: Arc<Keys>,
     /// The index of its bucket in `redis.buckets`.
     pub(super) db: usize,
-    pub(super) level: Option<Level>,
+    pub(super) level: Option<ScopedLevel>,
     pub(super) listener_level: Option<Level>,
     pub(super) transaction: Transaction,
     pub(super) routing: Routing,
@@ -50,11 +50,11 @@ impl Session {
     ) -> Self {
         let principal = if gateway.node.knows(&shown) { shown.clone() } else { Principal::Nobody };
         Self {
-            keys: keys(gateway, (&principal, 0), level, visit),
+            keys: keys(gateway, (&principal, 0), level.map(ScopedLevel::from), visit),
             shown,
             principal,
             db: 0,
-            level,
+            level: level.map(ScopedLevel::from),
             listener_level: level,
             transaction: Transaction::default(),
             routing: Routing::default(),
@@ -67,7 +67,7 @@ impl Session {
 
     /// Rebuilds `keys` after a change of login, bucket or level.
     pub(super) fn renew_keys(&mut self) {
-        let level = self.transaction.is_watching().then_some(Level::Linearizable).or(self.level);
+        let level = self.transaction.is_watching().then_some(Level::Linearizable.into()).or(self.level);
         self.keys = keys(&self.keys.gateway, (&self.principal, self.db), level, Arc::clone(&self.keys.visit));
     }
 
@@ -93,12 +93,12 @@ impl Session {
 fn keys(
     gateway: &Arc<Gateway>,
     (principal, db): (&Principal, usize),
-    level: Option<Level>,
+    level: Option<ScopedLevel>,
     visit: Arc<ConnectionSlot>,
 ) -> Arc<Keys> {
     let client = gateway.clients.of(principal);
     let bucket = client.bucket(gateway.node.config().redis.buckets[db].as_str());
-    let bucket = level.into_iter().fold(bucket, quorate_client::Bucket::level);
+    let bucket = level.into_iter().fold(bucket, quorate_client::Bucket::at);
     Arc::new(Keys {
         gateway: Arc::clone(gateway),
         level,

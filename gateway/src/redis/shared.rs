@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate_client::{Body, Bucket, ClientId, Level};
+use quorate_client::{Body, Bucket, ClientId, ScopedLevel};
 use quorate_protocol::admission::quota::Quota;
 use tokio::sync::oneshot;
 use tokio::task::yield_now;
@@ -54,7 +54,7 @@ pub(super) struct QueueKey {
     bucket: String,
     key: Bytes,
     login: ClientId,
-    level: Option<Level>,
+    level: Option<ScopedLevel>,
     /// Of an addition.
     sign: Option<Ordering>,
 }

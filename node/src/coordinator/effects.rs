@@ -94,7 +94,7 @@ impl<'a, E: Env> Effects<'a, E> {
                 }
             }
             Effect::Mint { mint, role } => {
-                match dots::assign(node, &task.key, (role, task.level), &mint, task.begin_by) {
+                match dots::assign(node, &task.key, (role, task.level.base()), &mint, task.begin_by) {
                     Ok((minted, after)) => {
                         // A write that has read the key holds all of it, in several copies.
                         task.held.bytes +=
@@ -134,7 +134,7 @@ impl<'a, E: Env> Effects<'a, E> {
         out.pop()
     }
 
-    /// Writes a hint, unless too much is stored for its target.
+    /// Writes a hint, unless too much is stored for its target, or this node is outside the bucket's regions.
     pub(super) fn keep_hint(
         &self,
         task: &mut Task<E::Trace>,
@@ -145,7 +145,8 @@ impl<'a, E: Env> Effects<'a, E> {
         let (node, bucket, key) = (self.node, task.key.stored().bucket(), task.key.name().clone());
         let hint = Hint { bucket, key, delta, epoch: task.location.partition.epoch, kept_ms: node.now_ms(), only_copy };
         let fits = node.settings.hint_limits.admit(node.disk.hint_load(target), hint.bytes());
-        let written = if fits { node.disk.write_hint(target, &hint).ok() } else { None };
+        let written =
+            if fits && node.may_keep_hints(&task.key) { node.disk.write_hint(target, &hint).ok() } else { None };
         self.observe(task, if written.is_some() { Step::HintWritten } else { Step::HintDropped(target) });
         written
     }

@@ -48,7 +48,7 @@ use quorate_protocol::quorum::undecided::UndecidedReplies;
 use quorate_protocol::quorum::write::{Write, WriteFailure, WriteFailureCause, Written};
 use quorate_protocol::replica::key::Key;
 use quorate_protocol::replica::{ReplicaReply, ReplicaRequest};
-use quorate_protocol::{Context, Dot, Level, OpId, Siblings, Tick, paxos};
+use quorate_protocol::{Context, Dot, Level, OpId, ScopedLevel, Siblings, Tick, paxos};
 
 pub use self::deferred::run_deferred;
 use self::effects::{Caller, Effects, Ready};
@@ -309,7 +309,7 @@ impl<E: Env> Coordinator<E> {
         &mut self,
         effects: &mut Effects<'_, E>,
         key: Key,
-        (location, level, deadline, begin_by): (Location, Level, Tick, Option<Tick>),
+        (location, level, deadline, begin_by): (Location, ScopedLevel, Tick, Option<Tick>),
         machine: Machine,
     ) {
         let task =
@@ -471,7 +471,8 @@ impl<E: Env> Coordinator<E> {
         let now = effects.node.now();
         let proposer = Proposer::new(plan, now);
         let id = effects.id(self.number());
-        let mut task = Task { held, ..Task::new(id, Kind::Propose, key.clone(), location, Level::Linearizable, now) };
+        let mut task =
+            Task { held, ..Task::new(id, Kind::Propose, key.clone(), location, Level::Linearizable.into(), now) };
         let me = effects.node.me();
         let tracker = CommitTracker::new(task.location.homes.iter().filter(|replica| *replica != me));
         effects.observe(&mut task, Step::ProposerStarted(&proposer, prepared));

@@ -3,7 +3,7 @@
 use quorate_protocol::machine::{Input, Timer};
 use quorate_protocol::replica::key::Key;
 use quorate_protocol::replica::{Refusal, ReplicaReply};
-use quorate_protocol::{Level, Tick};
+use quorate_protocol::{ScopedLevel, Tick};
 use quorate_ring::NodeId;
 use smallvec::SmallVec;
 
@@ -43,7 +43,7 @@ pub struct Task<T> {
     /// The key.
     pub key: Key,
     /// The level.
-    pub level: Level,
+    pub level: ScopedLevel,
     /// What the observer keeps with it.
     pub trace: T,
     pub(super) location: Location,
@@ -57,7 +57,14 @@ pub struct Task<T> {
 }
 
 impl<T: Default> Task<T> {
-    pub(super) fn new(id: OperationId, kind: Kind, key: Key, location: Location, level: Level, deadline: Tick) -> Self {
+    pub(super) fn new(
+        id: OperationId,
+        kind: Kind,
+        key: Key,
+        location: Location,
+        level: ScopedLevel,
+        deadline: Tick,
+    ) -> Self {
         let (trace, held, timers) = Default::default();
         Self { id, kind, key, level, trace, location, deadline, begin_by: None, held, timers }
     }

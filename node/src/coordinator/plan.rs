@@ -11,8 +11,8 @@ use quorate_protocol::replica::key::Key;
 use quorate_protocol::replica::record::Role;
 use quorate_protocol::replica::{Edit, Mint, Seen};
 use quorate_protocol::version::hlc::Hlc;
-use quorate_protocol::{Body, Level, Siblings};
-use quorate_ring::NodeId;
+use quorate_protocol::{Body, Context, Defect, Level, Scope, ScopedLevel, Siblings};
+use quorate_ring::{NodeId, PreferenceList, Region};
 
 use super::Origin;
 use super::forwarding::no_replica_reachable;
@@ -38,77 +38,110 @@ pub(super) fn plan(
     location: &Location,
     origin: Origin<'_>,
 ) -> Result<Plan, Failure> {
-    let (me, options, epoch, timing) = (node.me(), node.options(), location.partition.epoch, &node.settings.timing);
-    let invalid = |invalid| Failure::refused(Reason::InvalidLevel(invalid));
     match &request.operation {
         Operation::Change { .. } | Operation::Own(_) => unreachable!("a change goes to its key's proposer"),
-        Operation::Read { seen } => {
-            let quorum = ReadQuorum::of(request.level, location.homes.clone(), epoch, options).map_err(invalid)?;
-            let is_linearizable = request.level == Level::Linearizable;
-            let preferred = disk_latency::preferred(node, &location.homes);
-            let spares_some = !request.level.is_strict() && usize::from(quorum.needed().count()) < location.homes.len();
-            let plan = ReadPlan {
-                me,
-                level: request.level,
-                epoch,
-                since: location.partition.since,
-                quorum,
-                preferred,
-                down: node.down(&location.homes),
-                seen: seen.clone(),
-                repair_behind: !is_linearizable && spares_some && node.env.chance(node.settings.read_repair_chance),
-                hedge_after_micros: timing.hedge_after,
-                resend_micros: timing.resend_after,
-                now_ms: node.earliest_ms(),
-                deadline: request.deadline,
-                options,
-            };
-            Ok(if is_linearizable { Plan::Linearizable(plan) } else { Plan::Read(plan) })
-        }
-        Operation::Write { .. } | Operation::Edit { .. } => {
-            let quorum = WriteQuorum::of(request.level, location.homes.clone(), epoch, options).map_err(invalid)?;
-            let down = node.down(&location.homes);
-            let is_blind =
-                matches!(request.operation, Operation::Write { seen: Seen::Blind, .. } | Operation::Edit { .. });
-            let is_sync_off = node.settings.overrides.as_ref().is_some_and(|it| it.is_sync_off.load(Ordering::Relaxed));
-            let has_caught_up = |replica| is_sync_off || node.peers.has_caught_up_with(replica);
-            let lacks_writes = is_blind && may_lack_writes(me, &location.homes, has_caught_up);
-            // Without the key's record a node has seen nothing to remove.
-            let needs_record = matches!(&request.operation, Operation::Edit { command, .. } if !command.only_adds());
-            let (is_slow, was_forwarded) = (matches!(origin, Origin::SlowDisk), matches!(origin, Origin::Forwarded));
-            match route((me, location.partition.role), lacks_writes || is_slow, &quorum, &down, was_forwarded) {
-                Route::Here(role) if role == Role::Home || !needs_record => Ok(Plan::Write(WritePlan {
-                    me,
-                    role,
-                    level: request.level,
-                    epoch,
-                    since: location.partition.since,
-                    down,
-                    quorum,
-                    mint: mint(node, &request.operation, location),
-                    attempt: request.operation.attempt(),
-                    deadline: request.deadline,
-                    hint_after_micros: timing.hint_after,
-                    search_micros: timing.stall_after,
-                    options,
-                })),
-                Route::Forward(replica) => {
-                    Ok(Plan::Forward(responsive(node, location, replica), quorum.needed().count()))
-                }
-                Route::Here(_) | Route::Nowhere => Err(no_replica_reachable(&quorum, &down)),
-            }
-        }
+        Operation::Read { seen } => read(node, request, location, seen),
+        Operation::Write { .. } | Operation::Edit { .. } => write(node, request, location, origin),
     }
 }
 
-/// The replica to forward to: `first`, unless it is silent and another one is not.
-fn responsive(node: &Node<impl Env>, location: &Location, first: NodeId) -> NodeId {
-    if !stalls::is_silent(node, first) {
-        return first;
+fn read(node: &Node<impl Env>, request: &Request<Key>, location: &Location, seen: &Context) -> Result<Plan, Failure> {
+    let (me, options, epoch, timing) = (node.me(), node.options(), location.partition.epoch, &node.settings.timing);
+    let quorum = ReadQuorum::of(level_of(node, request), location.homes.clone(), epoch, options)
+        .map_err(Reason::InvalidLevel)?;
+    let is_linearizable = request.level == Level::Linearizable;
+    let mut preferred = disk_latency::preferred(node, &location.homes);
+    if quorum.needed().is_local(&location.homes) {
+        preferred.sort_by_key(|replica| !quorum.needed().includes(&location.homes, *replica));
     }
+    let spares_some = !request.level.base().is_strict() && usize::from(quorum.needed().count()) < location.homes.len();
+    let plan = ReadPlan {
+        me,
+        level: request.level.base(),
+        epoch,
+        since: location.partition.since,
+        quorum,
+        preferred,
+        down: node.down(&location.homes),
+        seen: seen.clone(),
+        repair_behind: !is_linearizable && spares_some && node.env.chance(node.settings.read_repair_chance),
+        hedge_after_micros: timing.hedge_after,
+        resend_micros: timing.resend_after,
+        now_ms: node.earliest_ms(),
+        deadline: request.deadline,
+        options,
+    };
+    Ok(if is_linearizable { Plan::Linearizable(plan) } else { Plan::Read(plan) })
+}
+
+fn write(
+    node: &Node<impl Env>,
+    request: &Request<Key>,
+    location: &Location,
+    origin: Origin<'_>,
+) -> Result<Plan, Failure> {
+    let (me, options, epoch, timing) = (node.me(), node.options(), location.partition.epoch, &node.settings.timing);
+    let quorum = WriteQuorum::of(level_of(node, request), location.homes.clone(), epoch, options)
+        .map_err(Reason::InvalidLevel)?;
+    let down = node.down(&location.homes);
+    let is_blind = matches!(request.operation, Operation::Write { seen: Seen::Blind, .. } | Operation::Edit { .. });
+    let is_sync_off = node.settings.overrides.as_ref().is_some_and(|it| it.is_sync_off.load(Ordering::Relaxed));
+    let has_caught_up = |replica| is_sync_off || node.peers.has_caught_up_with(replica);
+    let nearby = nearby(node, request, &location.homes);
+    let is_local = !request.level.base().is_strict() || quorum.needed().is_local(&location.homes);
+    let peers = nearby.as_ref().filter(|_| is_local).unwrap_or(&location.homes);
+    let lacks_writes = is_blind && may_lack_writes(me, peers, has_caught_up);
+    let may_keep_hints = || node.may_keep_hints(&request.key);
+    // Without the key's record a node has seen nothing to remove.
+    let needs_record = matches!(&request.operation, Operation::Edit { command, .. } if !command.only_adds());
+    let (is_slow, was_forwarded) = (matches!(origin, Origin::SlowDisk), matches!(origin, Origin::Forwarded));
+    match route((me, location.partition.role), lacks_writes || is_slow, &quorum, &down, was_forwarded) {
+        Route::Here(role) if role == Role::Home || (!needs_record && may_keep_hints()) => Ok(Plan::Write(WritePlan {
+            me,
+            role,
+            level: request.level.base(),
+            epoch,
+            since: location.partition.since,
+            down,
+            quorum,
+            mint: mint(node, &request.operation, location),
+            attempt: request.operation.attempt(),
+            deadline: request.deadline,
+            hint_after_micros: timing.hint_after,
+            search_micros: timing.stall_after,
+            options,
+        })),
+        Route::Forward(replica) => {
+            Ok(Plan::Forward(responsive(node, location, nearby.as_ref(), replica), quorum.needed().count()))
+        }
+        Route::Here(_) | Route::Nowhere => Err(no_replica_reachable(&quorum, &down)),
+    }
+}
+
+/// The level of a request. Its region holds at every coordinator.
+fn level_of(node: &Node<impl Env>, request: &Request<Key>) -> ScopedLevel {
+    let keeps_region = !node.options().has(Defect::LocalIsCoordinators) || request.level.scope().region().is_none();
+    let other = if keeps_region { None } else { own_region(node) };
+    other.map_or(request.level, |region| ScopedLevel::new(Level::Quorum, Scope::Region(region)))
+}
+
+fn own_region(node: &Node<impl Env>) -> Option<Region> {
+    node.placement.map().layout.regions().of(node.me())
+}
+
+/// The old replicas in the region of the request, or else in that of this node.
+fn nearby(node: &Node<impl Env>, request: &Request<Key>, homes: &PreferenceList) -> Option<PreferenceList> {
+    let region = homes.has_regions().then(|| request.level.scope().region().or_else(|| own_region(node)))??;
+    let [old, _] = homes.in_region(region);
+    PreferenceList::new(Vec::from_iter(homes.at(old))).ok()
+}
+
+/// The replica to forward to: a `nearby` one that answers; else `first`, unless it is silent and another one is not.
+fn responsive(node: &Node<impl Env>, location: &Location, nearby: Option<&PreferenceList>, first: NodeId) -> NodeId {
     let answers =
         |replica: &NodeId| *replica != node.me() && node.is_up(*replica) && !stalls::is_silent(node, *replica);
-    location.homes.old().iter().find(answers).unwrap_or(first)
+    let other = || stalls::is_silent(node, first).then(|| location.homes.old().iter().find(answers))?;
+    nearby.into_iter().flatten().find(answers).or_else(other).unwrap_or(first)
 }
 
 /// Builds the request that assigns a write its dot.

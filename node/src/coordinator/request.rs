@@ -14,7 +14,7 @@ use quorate_protocol::quorum::write::Written;
 use quorate_protocol::replica::record::WriteMode;
 use quorate_protocol::replica::{Refusal, Seen};
 use quorate_protocol::transaction::votes::{Part, Update};
-use quorate_protocol::{Attempt, Body, BucketProperties, Context, Level, OpId, Tick, paxos};
+use quorate_protocol::{Attempt, Body, BucketProperties, Context, Level, OpId, ScopedLevel, Tick, paxos};
 
 /// A client's request about the key `K`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,7 +22,7 @@ pub struct Request<K> {
     /// The key.
     pub key: K,
     /// The level.
-    pub level: Level,
+    pub level: ScopedLevel,
     /// When to answer at the latest.
     pub deadline: Tick,
     /// The operation.
@@ -79,7 +79,7 @@ pub enum Operation {
 impl<K> Request<K> {
     /// Reads the key's newest chosen state, and resolves any undecided one.
     pub fn linearizable_read(key: K, deadline: Tick) -> Self {
-        Self { key, level: Level::Linearizable, deadline, operation: Operation::Read { seen: Context::empty() } }
+        Self { key, level: Level::Linearizable.into(), deadline, operation: Operation::Read { seen: Context::empty() } }
     }
 
     /// Ends a deleted key's Paxos register, see [`to_end`](quorate_anti_entropy::tombstones::to_end).
@@ -89,7 +89,7 @@ impl<K> Request<K> {
 
     /// A change that this node itself wants, see [`Operation::Own`].
     pub fn own(key: K, deadline: Tick, change: paxos::Change) -> Self {
-        Self { key, level: Level::Linearizable, deadline, operation: Operation::Own(change) }
+        Self { key, level: Level::Linearizable.into(), deadline, operation: Operation::Own(change) }
     }
 }
 

@@ -11,13 +11,13 @@ use arc_swap::{ArcSwap, Guard};
 use bytes::Bytes;
 use futures::lock::MutexGuard;
 use quorate_protocol::api::bucket::Counts;
-use quorate_protocol::membership::layout::{Layout, Placed, possible};
+use quorate_protocol::membership::layout::{Layout, Placed};
 use quorate_protocol::membership::rebalance::partition_record;
 use quorate_protocol::membership::register;
 use quorate_protocol::paxos::Ballot;
 use quorate_protocol::replica::key::{Key, StorageKey, StoredPart};
 use quorate_protocol::replica::record::PartitionRecord;
-use quorate_protocol::{BucketId, BucketProperties};
+use quorate_protocol::{BucketId, BucketProperties, Defect};
 use quorate_ring::{NodeId, PartitionId, PlacementError, PreferenceList, Ring, RingEpoch, RingSpec};
 
 use crate::env::Event;
@@ -103,14 +103,15 @@ impl Map {
         self.overridden.get(&part).or_else(|| self.buckets.get(&part.0))
     }
 
-    /// The ring of a later layout. Each step of a rebalancing changes the layout, but only members change the ring.
+    /// The ring of a later layout. The steps of a rebalancing do not change it; members and regions do.
     ///
     /// # Errors
     /// Too few of its members stay.
     pub(crate) fn ring_of(&self, layout: &Layout) -> Result<Option<Arc<Ring>>, PlacementError> {
         let Some(ring) = &self.ring else { return Ok(None) };
-        let is_same = RingSpec { epoch: ring.epoch(), ..layout.ring() } == *ring.spec();
-        Ok(Some(if is_same { Arc::clone(ring) } else { Arc::new(possible(layout.ring())?) }))
+        let is_same = RingSpec { epoch: ring.epoch(), ..layout.ring() } == *ring.spec()
+            && layout.regions() == self.layout.regions();
+        Ok(Some(if is_same { Arc::clone(ring) } else { Arc::new(layout.placement()?) }))
     }
 }
 
@@ -118,7 +119,7 @@ impl Placement {
     pub(crate) fn new(layout: Arc<Layout>, promise_floor: Ballot, settings: &Settings) -> Result<Self, PlacementError> {
         let overrides = settings.overrides.clone();
         let has_ring = overrides.as_ref().is_none_or(|overrides| overrides.has_ring);
-        let ring = has_ring.then(|| possible(layout.ring()).map(Arc::new)).transpose()?;
+        let ring = has_ring.then(|| layout.placement().map(Arc::new)).transpose()?;
         Ok(Self {
             me: settings.id,
             promise_floor,
@@ -234,6 +235,12 @@ impl<E: Env> Node<E> {
         let map = self.placement.map();
         let stored = self.placement.locate(&map, bucket, &name);
         Some(Key::new(Arc::clone(map.bucket(stored.part())?), name, stored))
+    }
+
+    /// Whether this node may store hints of a key. The values of a bucket stay in its regions.
+    pub(crate) fn may_keep_hints(&self, key: &Key) -> bool {
+        self.placement.map().layout.regions().may_store(self.me(), key.bucket().id)
+            || self.options().has(Defect::FallbackOutsideRegions)
     }
 
     /// This node's role in a part, if that exists.

@@ -7,7 +7,7 @@ use quorate_protocol::api::message::{
 };
 use quorate_protocol::limits::ANSWER_BYTES_MAX;
 use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest};
-use quorate_protocol::{BucketId, Context, Level, Siblings};
+use quorate_protocol::{BucketId, Context, Level, ScopedLevel, Siblings};
 
 use super::{bucket, deadline, keyspace, locate, open};
 use crate::admission::in_flight::{admit, reserve};
@@ -36,7 +36,8 @@ pub async fn read_observed(
     let (begun, permit) = (node.now(), admit(node)?);
     let key = locate(node, request.bucket, &request.key)?;
     let seen = request.seen.as_ref().map_or(Ok(Context::empty()), |sealed| open(node, &key, sealed))?;
-    let (level, deadline) = (request.level.unwrap_or(key.bucket().level), deadline(node, begun, request.micros_left));
+    let (level, deadline) =
+        (request.level.unwrap_or(key.bucket().level.into()), deadline(node, begun, request.micros_left));
     let (mut permit, _counted) = (permit.with_memory(node, 0)?, node.memory.large_requests.reading());
     let request = Request { key: key.clone(), level, deadline, operation: Operation::Read { seen: seen.clone() } };
     permit.queue_entry = super::queue_if_large(node, &request).await?;
@@ -67,7 +68,7 @@ pub async fn copy(node: &Node<impl Env>, id: BucketId, key: Bytes) -> Result<Vec
     let bucket = keyspace(node, id)?;
     let call = ReplicaCall { bucket, key, request: ReplicaRequest::Read { strict: None }, micros_left: u64::MAX };
     match peer::replica(node, &[call], false).await.pop() {
-        Some(ReplicaReply::State { siblings }) => Ok(shown(node, Level::One, &siblings)),
+        Some(ReplicaReply::State { siblings }) => Ok(shown(node, Level::One.into(), &siblings)),
         Some(ReplicaReply::Refused(refusal)) => Err(refusal.into()),
         _ => unreachable!("a read is answered with a state"),
     }
@@ -88,7 +89,7 @@ pub async fn scan(node: &Node<impl Env>, request: ScanRequest) -> Result<ScanRep
     }
     let mut partitions = range.partitions(layout.partitions());
     partitions.retain(|partition| only.map_or_else(|| exists(*partition), |only| *partition == only));
-    let (level, deadline) = (request.level.unwrap_or(bucket.level), deadline(node, begun, request.micros_left));
+    let (level, deadline) = (request.level.unwrap_or(bucket.level.into()), deadline(node, begun, request.micros_left));
     let request = RangeRequest { epoch: node.epoch(), bucket: keyspace, partitions, range, with_values, keys_max };
     let page = page(node, request, (level, finishes && with_values), deadline, |bytes| reserve(node, bytes)).await;
     node.env.observe(Event::Answered(Op::Scan, level, begun, Ending::of(&page)));
@@ -97,9 +98,9 @@ pub async fn scan(node: &Node<impl Env>, request: ScanRequest) -> Result<ScanRep
         // Single keys may have failed because the bucket was cleared. The client asks for the page again.
         return Err(Refusal::UnknownBucket.into());
     }
-    node.env.observe(Event::Scanned(page.receipt.level, page.keys.len()));
+    node.env.observe(Event::Scanned(level, page.keys.len()));
     let value = |key: &Bytes, Found { siblings, state, .. }| ScannedValue {
-        siblings: if with_values { shown(node, page.receipt.level, &siblings) } else { Vec::new() },
+        siblings: if with_values { shown(node, level, &siblings) } else { Vec::new() },
         context: with_values.then(|| node.settings.seal.seal_in((bucket.id, keyspace), key, siblings.context())),
         token: state,
     };
@@ -115,7 +116,7 @@ fn unseen(siblings: &Siblings, had_seen: &Context) -> u64 {
 }
 
 /// The values that a client is shown, oldest first.
-pub(super) fn shown(node: &Node<impl Env>, level: Level, siblings: &Siblings) -> Vec<Sibling> {
+pub(super) fn shown(node: &Node<impl Env>, level: ScopedLevel, siblings: &Siblings) -> Vec<Sibling> {
     let (versions, now_ms) = (siblings.visible().into_iter(), node.earliest_ms());
     let expiry = |at_ms: u64| Expiry { at_ms, left_ms: at_ms.saturating_sub(now_ms) };
     let shown: Vec<Sibling> = versions

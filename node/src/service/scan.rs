@@ -8,7 +8,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use quorate_protocol::api::failure::{Failure, Reason, ReplicaStatus};
 use quorate_protocol::replica::Refusal;
-use quorate_protocol::{Context, Level, Tick};
+use quorate_protocol::{Context, Level, ScopedLevel, Tick};
 use quorate_ring::NodeId;
 
 use crate::coordinator::request::{Operation, Request};
@@ -31,7 +31,7 @@ const LAYOUT_WAIT_MICROS: u64 = 50_000;
 pub async fn page<M>(
     node: &Node<impl Env>,
     mut request: RangeRequest,
-    (level, finishes): (Level, bool),
+    (level, finishes): (ScopedLevel, bool),
     deadline: Tick,
     reserve: impl Fn(usize) -> Result<M, Failure>,
 ) -> Result<ScanPage, Failure> {
@@ -56,12 +56,21 @@ pub async fn page<M>(
 }
 
 /// Where the keys of a range live, by the layout in force.
-fn plan(node: &Node<impl Env>, request: &RangeRequest, level: Level, deadline: Tick) -> Result<ScanPlan, Refusal> {
+fn plan(
+    node: &Node<impl Env>,
+    request: &RangeRequest,
+    level: ScopedLevel,
+    deadline: Tick,
+) -> Result<ScanPlan, Refusal> {
     let layout = node.layout();
     let homes = |partition| Some((partition, layout.of_part((request.bucket, partition))?.homes.clone()));
     let homes: BTreeMap<_, _> =
         request.partitions.iter().copied().map(homes).collect::<Option<_>>().ok_or(Refusal::Malformed)?;
     let nodes: BTreeSet<NodeId> = homes.values().flatten().collect();
+    let mut preferred = disk_latency::preferred(node, nodes.iter().copied());
+    if let Some(region) = level.scope().region() {
+        preferred.sort_by_key(|replica| layout.regions().of(*replica) != Some(region));
+    }
     Ok(ScanPlan {
         me: node.me(),
         level,
@@ -69,7 +78,7 @@ fn plan(node: &Node<impl Env>, request: &RangeRequest, level: Level, deadline: T
         epoch: request.epoch,
         homes,
         down: node.down(nodes.iter().copied()),
-        preferred: disk_latency::preferred(node, nodes),
+        preferred,
         keys_max: request.keys_max,
         hedge_after: node.settings.timing.hedge_after.saturating_mul(HEDGE_FACTOR),
         deadline,
@@ -83,7 +92,7 @@ async fn attempt<M>(
     plan: ScanPlan,
     reserve: &impl Fn(usize) -> Result<M, Failure>,
 ) -> Result<ScanPage, Failure> {
-    let (level, deadline) = (if plan.finishes { Level::Linearizable } else { plan.level }, plan.deadline);
+    let (level, deadline) = (if plan.finishes { Level::Linearizable.into() } else { plan.level }, plan.deadline);
     let mut scan = Scan::new(plan, node.now()).map_err(|invalid| Failure::refused(Reason::InvalidLevel(invalid)))?;
     let (mut work, mut effects, mut memory) = (FuturesUnordered::new(), Vec::new(), Vec::new());
     let mut input = ScanInput::Start;
@@ -108,7 +117,7 @@ async fn attempt<M>(
 async fn carry_out(
     node: &Node<impl Env>,
     request: &RangeRequest,
-    (level, deadline): (Level, Tick),
+    (level, deadline): (ScopedLevel, Tick),
     effect: ScanEffect,
 ) -> ScanInput {
     match effect {

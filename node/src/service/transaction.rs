@@ -77,7 +77,7 @@ pub fn check_commit<E: Env>(node: &Node<E>, request: CommitRequest) -> Result<Ch
 
 /// Commits a transaction. This goes on after the `answer`, and must be run to its end even if the client leaves.
 pub async fn commit<E: Env>(node: &Node<E>, checked: Checked, answer: impl FnOnce(Result<CommitReply, Failure>)) {
-    let (level, begun) = (Level::Linearizable, checked.begun);
+    let (level, begun) = (Level::Linearizable.into(), checked.begun);
     let entry =
         large_requests::of_transaction(node, checked.work_bytes, &checked.commit.transaction, checked.deadline).await;
     let _held = match entry.and_then(|entry| Ok((entry, reserve(node, checked.further_bytes)?))) {

@@ -15,7 +15,7 @@ use quorate_protocol::paxos::{Change, Confirmation};
 use quorate_protocol::replica::key::Key;
 use quorate_protocol::replica::record::Role;
 use quorate_protocol::replica::{Refusal, Seen};
-use quorate_protocol::{Attempt, Body, Context, Defect, Level, OpId, SealedContext, Tick};
+use quorate_protocol::{Attempt, Body, Context, Defect, Level, OpId, ScopedLevel, SealedContext, Tick};
 
 use super::{check_horizon, deadline, locate, open};
 use crate::admission::in_flight::{Permit, admit};
@@ -44,7 +44,7 @@ struct Pending {
     /// What its session has seen.
     session: Option<Context>,
     op: Op,
-    level: Level,
+    level: ScopedLevel,
     begun: Tick,
 }
 
@@ -144,7 +144,8 @@ pub async fn outcome(node: &Node<impl Env>, request: OutcomeRequest) -> Result<O
     }
     let (operation, permit) =
         (Operation::Change { op, attempt: Attempt(1), change: Change::Settle }, permit.with_memory(node, 0)?);
-    let done = coordinator::run(node, Request { key, level: Level::Linearizable, deadline, operation }, permit).await;
+    let done =
+        coordinator::run(node, Request { key, level: Level::Linearizable.into(), deadline, operation }, permit).await;
     let done = done.map_err(|failure| Failure { outcome: Outcome::NotApplied, ..failure })?.into_done();
     OutcomeReply::settled(&done, &op).map_err(|reason| Failure { replicas: done.receipt.replicas, ..reason.into() })
 }
@@ -229,7 +230,7 @@ async fn forward<E: Env>(
 ) -> Answer {
     let is_retry = request.attempt.is_retry();
     // Its client cannot retry it sooner.
-    let give_up_from = request.begin_by.filter(|_| gains_from_hedge(&request, pending.level)).map(Tick);
+    let give_up_from = request.begin_by.filter(|_| gains_from_hedge(&request, pending.level.base())).map(Tick);
     let call = node.env.forward(replica, WriteRequest { micros_left: deadline.since(node.now()), ..request });
     stalls::forwarded(node, replica, give_up_from, call).await.unwrap_or_else(|no_answer| {
         let (layout, took) = (node.layout(), node.now().since(pending.begun));
@@ -254,7 +255,7 @@ fn check_write<E: Env>(node: &Node<E>, request: &WriteRequest) -> Result<Checked
             Some(Edit { command, age_ms }) => Operation::Edit { op, attempt, begin_by, command, age_ms },
             None => Operation::Write { op, attempt, begin_by, seen, body: request.body.clone() },
         };
-        let level = request.level.unwrap_or(key.bucket().level);
+        let level = request.level.unwrap_or(key.bucket().level.into());
         check(node, permit, (key, level, operation), Extras { ttl_ms, fence }, request.session.as_ref(), micros_left)
     };
     check().map_err(|failure| failure.of(attempt))
@@ -265,7 +266,7 @@ fn check_change<E: Env>(node: &Node<E>, request: ChangeRequest) -> Result<Checke
     let check = || {
         let permit = admit_confirming(node, op, confirmed)?;
         let asked =
-            (locate(node, bucket, &key)?, Level::Linearizable, Operation::of_client(&key, op, attempt, change)?);
+            (locate(node, bucket, &key)?, Level::Linearizable.into(), Operation::of_client(&key, op, attempt, change)?);
         check(node, permit, asked, Extras { ttl_ms, fence }, session.as_ref(), micros_left)
     };
     check().map_err(|failure| failure.of(attempt))
@@ -283,7 +284,7 @@ fn admit_confirming<E: Env>(node: &Node<E>, op: OpId, confirmed: Option<Confirma
 fn check<E: Env>(
     node: &Node<E>,
     permit: Permit,
-    (key, level, operation): (Key, Level, Operation),
+    (key, level, operation): (Key, ScopedLevel, Operation),
     extras: Extras,
     session: Option<&SealedContext>,
     micros_left: u64,
@@ -302,7 +303,7 @@ fn check<E: Env>(
         node.env.observe(Event::Answered(op, level, begun, Ending::Failed(&failure)));
         failure
     };
-    let operation = operation.admit(level, extras, WritePolicy::of(key.bucket()), || node.latest_ms());
+    let operation = operation.admit(level.base(), extras, WritePolicy::of(key.bucket()), || node.latest_ms());
     let operation = operation.map_err(|reason| refused(reason.into()))?;
     if let Operation::Change { op, .. } = operation {
         check_horizon(node, key.bucket().id, op, 0).map_err(refused)?;

@@ -120,8 +120,9 @@ pub(crate) async fn propose(node: &Node<impl Env>, proposal: Proposal) -> Result
         (Some(op), change) => Operation::Change { op, attempt: Attempt(0), change },
         (None, change) => Operation::Own(change),
     };
-    let done =
-        coordinator::run_own(node, Request { key, level: Level::Linearizable, deadline, operation }).await?.into_done();
+    let done = coordinator::run_own(node, Request { key, level: Level::Linearizable.into(), deadline, operation })
+        .await?
+        .into_done();
     Ok(KeyResponse::decided(done, is_get))
 }
 

@@ -19,7 +19,7 @@ use crate::paxos::{Change, Confirmation, Token};
 use crate::transaction::votes::{KeyName, Part};
 use crate::version::context::DOT_BYTES;
 use crate::version::hlc::Hlc;
-use crate::{Attempt, Body, BucketId, ClientId, Dot, Level, MediaType, OpId, SealedContext};
+use crate::{Attempt, Body, BucketId, ClientId, Dot, MediaType, OpId, ScopedLevel, SealedContext};
 
 /// A read of one key.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -29,7 +29,7 @@ pub struct ReadRequest {
     /// The key.
     pub key: Bytes,
     /// The level; the bucket's own if absent.
-    pub level: Option<Level>,
+    pub level: Option<ScopedLevel>,
     /// What the session has seen of this key; the answer covers it.
     pub seen: Option<SealedContext>,
     /// Microseconds until the client stops waiting.
@@ -127,7 +127,7 @@ pub struct WriteRequest {
     /// What it replaces.
     pub context: WriteContext,
     /// The level; the bucket's own if absent.
-    pub level: Option<Level>,
+    pub level: Option<ScopedLevel>,
     /// The operation, the same in every attempt.
     pub op: OpId,
     /// Whether an earlier attempt may have been applied.
@@ -269,7 +269,7 @@ pub struct ScanRequest {
     /// Most keys to return, at least one. A page may have fewer, or none, and not be the last.
     pub keys_max: u32,
     /// How each key is read; the bucket's own level if absent.
-    pub level: Option<Level>,
+    pub level: Option<ScopedLevel>,
     /// Whether keys with an undecided state are read at `linearizable`. Only with values.
     pub finishes: bool,
     /// Microseconds until the client stops waiting.

@@ -14,7 +14,7 @@
 //! Sources: Dean and Barroso, *The Tail at Scale* (2013); RFC 6298 for the estimate.
 
 use crate::api::message::{WriteContext, WriteRequest};
-use crate::{Body, Level, Tick};
+use crate::{Body, Level, ScopedLevel, Tick};
 
 /// The shortest interval, in microseconds. A healthy process may wait about this long for a core.
 const INTERVAL_MIN: u64 = 10_000;
@@ -39,7 +39,7 @@ const VALUE_BYTES_MAX: usize = 64 << 10;
 /// The retry of a blind eventual delete would fail, while its first attempt may yet succeed.
 #[must_use]
 pub fn gains_from_hedge(write: &WriteRequest, bucket_level: Level) -> bool {
-    let level = write.level.unwrap_or(bucket_level);
+    let level = write.level.map_or(bucket_level, ScopedLevel::base);
     let is_blind_delete = write.edit.is_none() && write.body == Body::Tombstone && write.context == WriteContext::Blind;
     let is_small = write.body.value().is_none_or(|value| value.len() <= VALUE_BYTES_MAX);
     is_small && level != Level::All && (level == Level::Linearizable || !is_blind_delete)

@@ -42,6 +42,7 @@ mod majority;
 mod move_rate;
 mod rebuild;
 mod recover;
+mod regions;
 mod upgrade;
 
 pub use change::{BUCKETS_MAX, BucketRefusal, LayoutChange, LayoutRefusal, MemberChange, MemberRefusal};
@@ -50,6 +51,7 @@ pub use guard::Objection;
 pub use keyspace::{Clear, ClearRefusal};
 pub use rebuild::{Rebuild, RebuildRefusal};
 pub use recover::{Loss, RECOVERY_JUMP_MIN};
+pub use regions::{RegionChange, RegionRefusal, Regions};
 pub use upgrade::UpgradeBlocker;
 
 /// Buckets whose keys live together.
@@ -59,6 +61,7 @@ pub enum Buckets {
     /// size.
     Keeping(u8),
     /// One whose number of copies is changing, until it has the same replicas as other buckets with the new number.
+    /// One that keeps its copies by region stays so.
     Changing(BucketId),
 }
 
@@ -114,6 +117,8 @@ pub struct Layout {
     keyspaces: keyspace::Keyspaces,
     /// See [`Layout::move_rate`]: 0 is no limit, none the default. Since version 19.
     move_rate: Option<u64>,
+    /// Since version 19.
+    regions: Regions,
 }
 
 /// What others must know of a member.
@@ -411,8 +416,11 @@ impl Layout {
         }
     }
 
-    /// Where a ring places a group. None if the ring has too few members.
+    /// Where the ring of [`Layout::placement`] puts a group. None if the ring has too few members.
     pub fn aim<'a>(&self, group: Group, ring: &'a Ring) -> Option<&'a PreferenceList> {
+        if let Some(copies) = self.copies_of(group) {
+            return Some(ring.regional_table(&copies)?.preference_list(group.partition));
+        }
         let copies = match (self.replicas(group), ring.members().len()) {
             (0, 0..=2) => ring.tables().last()?.replicas(),
             (0, 3 | 4) => 3,
@@ -422,10 +430,10 @@ impl Layout {
         Some(ring.table(copies)?.preference_list(group.partition))
     }
 
-    /// The buckets that are getting more copies, or fewer.
+    /// The buckets that are getting more copies, or fewer, and then join the others again.
     pub fn changing(&self) -> Vec<BucketId> {
         let id = |buckets: &Buckets| if let Buckets::Changing(bucket) = buckets { Some(*bucket) } else { None };
-        self.groups.keys().filter_map(id).collect()
+        self.groups.keys().filter_map(id).filter(|id| !self.regions.copies.contains_key(id)).collect()
     }
 
     /// Whether anything is kept in a group.
@@ -588,6 +596,7 @@ impl Layout {
             return false;
         }
         let forgotten = self.members.remove(&node);
+        self.regions.nodes.remove(&node);
         self.gone.extend(forgotten.iter().map(|_| node));
         forgotten.is_some()
     }

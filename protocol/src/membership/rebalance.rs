@@ -17,6 +17,8 @@
 //! - *Upon a majority of the new replicas, and all reachable ones, being bootstrapped*: the move ends. Safety needs
 //!   only the majority. But without the others the partition would survive fewer failures than it seems to, and a blind
 //!   write at an empty replica would replace nothing.
+//! - The same holds for each region whose local replicas change: the new ones pull from a majority of the old ones too.
+//!   If that majority is lost, all that are left will do.
 //! - *Upon too few of the new replicas being up*, while enough old ones are: abort the move. That is always safe.
 //! - *Upon a majority of the replicas having pulled everything from a former one, with no move under way*: that one has
 //!   left, and may drop its copy.
@@ -33,7 +35,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_ring::{NodeId, PreferenceList, RingEpoch};
+use quorate_ring::{NodeId, Places, PreferenceList, RingEpoch};
 
 use crate::defect::Defect;
 use crate::membership::layout::{Buckets, Group, Layout, Membership, Placed};
@@ -110,9 +112,36 @@ pub fn without(layout: &Layout, me: NodeId, has_hints: impl FnOnce() -> bool, op
 }
 
 /// Whether a move keeps its keys from being served, which the old replicas alone could do.
-fn is_stuck(placed: &Placed, to: &PreferenceList, is_up: impl Fn(NodeId) -> bool) -> bool {
+fn is_stuck(
+    group: Group,
+    placed: &Placed,
+    to: &PreferenceList,
+    is_up: impl Fn(NodeId) -> bool,
+    options: Options,
+) -> bool {
     let has_majority = |homes: &PreferenceList| Needed::majority(homes).is_met(homes, &is_up);
-    !has_majority(to) && has_majority(&placed.homes.old())
+    !(has_majority(to) && has_local_majorities(group, &placed.homes, &is_up, options))
+        && has_majority(&placed.homes.old())
+}
+
+/// The old and the new local replicas of each region. The register has no local levels.
+fn local_replicas(group: Group, homes: &PreferenceList) -> impl Iterator<Item = [Places; 2]> {
+    homes.regions().filter(move |_| group != Group::OF_LAYOUT).map(|region| homes.local(region))
+}
+
+fn is_majority(homes: &PreferenceList, among: Places, counts: impl Fn(NodeId) -> bool) -> bool {
+    2 * homes.at(among).filter(|node| counts(*node)).count() > usize::from(among.count())
+}
+
+/// Whether a majority of the new local replicas counts, in each region where a move changes them.
+fn has_local_majorities(
+    group: Group,
+    joined: &PreferenceList,
+    counts: impl Fn(NodeId) -> bool,
+    options: Options,
+) -> bool {
+    local_replicas(group, joined).all(|[old, new]| old == new || is_majority(joined, new, &counts))
+        || options.has(Defect::FinishIgnoresRegions)
 }
 
 /// Most groups of the same buckets that move at a time. Until its move is over, a group's operations need a
@@ -190,14 +219,14 @@ impl Rebalancer {
                     continue;
                 }
                 if let Some(to) = &placed.next {
-                    has_changed |= match is_stuck(placed, to, is_up) {
+                    has_changed |= match is_stuck(group, placed, to, is_up, options) {
                         true => next.abort(group),
-                        false => self.is_over(group, placed, to, is_up, options) && next.finish(group),
+                        false => self.is_over(layout, group, to, is_up, options) && next.finish(group),
                     };
                     continue;
                 }
                 for node in &placed.refilling {
-                    has_changed |= self.is_bootstrapped(group, placed, *node, options) && next.refilled(group, *node);
+                    has_changed |= self.is_bootstrapped(layout, group, *node, options) && next.refilled(group, *node);
                 }
                 for node in &placed.leaving {
                     let has_left = is_lost(*node) || self.has_left(group, placed, *node, options);
@@ -207,7 +236,10 @@ impl Rebalancer {
                 let can_take = |to: &&PreferenceList| {
                     let mut newcomers = to.iter().filter(|node| !placed.homes.contains(*node));
                     let can_answer = |node| is_up(node) && !placed.refilling.contains(&node);
-                    newcomers.all(|node| is_up(node) && may_take(node)) && Needed::majority(to).is_met(to, can_answer)
+                    newcomers.all(|node| is_up(node) && may_take(node))
+                        && Needed::majority(to).is_met(to, can_answer)
+                        && (placed.homes == **to
+                            || has_local_majorities(group, &placed.homes.joined(to), can_answer, options))
                 };
                 let to = aim(group).filter(can_take);
                 let moves_in_steps = group != Group::OF_LAYOUT || !options.has(Defect::RegisterMovedAtOnce);
@@ -254,30 +286,41 @@ impl Rebalancer {
     }
 
     /// Whether a replica has pulled all that a majority of the old replicas has chosen or acknowledged: every such
-    /// majority contains one of its sources.
-    fn is_bootstrapped(&self, group: Group, placed: &Placed, node: NodeId, options: Options) -> bool {
-        let old = placed.homes.old();
+    /// majority contains one of its sources. So does every local majority that it is to stand for.
+    fn is_bootstrapped(&self, layout: &Layout, group: Group, node: NodeId, options: Options) -> bool {
+        let placed = layout.of(group);
+        let (homes, old) = (&placed.homes, placed.homes.old());
         let sources = self.sources(group, placed, node, options);
         let is_source = |from| {
             let is_itself = from == node && !placed.refilling.contains(&node);
             is_itself || sources.is_some_and(|sources| sources.contains(&from))
         };
         let meets_every_majority = !Needed::majority(&old).is_met(&old, |replica| !is_source(replica));
-        meets_every_majority
+        let has_lost = |replica| layout.is_given_up(replica) || placed.refilling.contains(&replica);
+        let meets_local = |[old, new]: [Places; 2]| {
+            let must_pull = (old != new || has_lost(node)) && homes.at(new).any(|replica| replica == node);
+            !must_pull
+                || !is_majority(homes, old, |replica| !is_source(replica))
+                || homes.at(old).all(|replica| is_source(replica) || has_lost(replica))
+        };
+        let meets_local = local_replicas(group, homes).all(meets_local) || options.has(Defect::FillIgnoresRegions);
+        (meets_every_majority && meets_local)
             || (options.has(Defect::FilledFromOne) && old.iter().any(is_source))
             || (options.has(Defect::OldHomeCountsAsFull) && old.contains(node))
     }
 
     fn is_over(
         &self,
+        layout: &Layout,
         group: Group,
-        placed: &Placed,
         next: &PreferenceList,
         is_up: impl Fn(NodeId) -> bool,
         options: Options,
     ) -> bool {
-        let is_bootstrapped = |node| self.is_bootstrapped(group, placed, node, options);
+        let is_bootstrapped = |node| self.is_bootstrapped(layout, group, node, options);
+        let in_each_region = has_local_majorities(group, &layout.of(group).homes, is_bootstrapped, options);
         let enough_are_bootstrapped = Needed::majority(next).is_met(next, is_bootstrapped)
+            && in_each_region
             && next.iter().all(|node| is_bootstrapped(node) || !is_up(node));
         enough_are_bootstrapped || (options.has(Defect::OneFullHomeEnough) && next.iter().any(is_bootstrapped))
     }

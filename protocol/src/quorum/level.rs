@@ -23,6 +23,8 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+use super::scope::Scope;
+
 /// How many replicas must take part before an operation is answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Level {
@@ -76,6 +78,15 @@ pub enum InvalidLevel {
         level: Level,
         /// Home replicas per key in the bucket.
         replicas: u8,
+    },
+    /// `local_quorum` in a bucket with regions, from a client that has none.
+    #[error("level local_quorum needs a region: give the client one, or name it as in local_quorum@eu")]
+    NoRegion,
+    /// A level with a scope, where only a plain one is possible.
+    #[error("level {text} cannot be used here: name it for a read, a write or a scan")]
+    Scoped {
+        /// What was written.
+        text: String,
     },
 }
 
@@ -173,6 +184,7 @@ impl FromStr for Level {
             "quorum" => return Ok(Self::Quorum),
             "all" => return Ok(Self::All),
             "linearizable" => return Ok(Self::Linearizable),
+            _ if Scope::named(text).is_some() => return Err(InvalidLevel::Scoped { text: text.to_owned() }),
             _ => {}
         }
         let (r, w) = text.strip_prefix('r').and_then(|rest| rest.split_once('w')).ok_or_else(unknown)?;

@@ -34,7 +34,7 @@ use crate::notes::Mark;
 use crate::options::Options;
 use crate::quorum::level::Level;
 use crate::quorum::size::ReadQuorum;
-use crate::quorum::tally::{Nodes, Progress, Tally, shown_count};
+use crate::quorum::tally::{Nodes, Progress, Tally};
 use crate::replica::{ReplicaReply, ReplicaRequest};
 use crate::version::context::Context;
 use crate::version::siblings::Siblings;
@@ -130,10 +130,11 @@ impl Read {
         &self.plan.seen
     }
 
-    /// Whether a further reply would enter its answer, and so must not lack a chosen state.
+    /// Whether a further reply would enter its answer, and so must not lack a chosen state. A local read may lack one:
+    /// only other regions could tell it what is chosen.
     #[must_use]
     pub fn needs_chosen(&self) -> bool {
-        !self.answered && self.holders.is_none()
+        !self.answered && self.holders.is_none() && !self.plan.quorum.needed().is_local(self.plan.quorum.homes())
     }
 
     /// True when no input can lead to anything any more.
@@ -172,7 +173,8 @@ impl Read {
         }
         if self.tally.progress() == Progress::Lost {
             out.sometimes(Mark::Unreachable);
-            let alive = shown_count(self.plan.quorum.homes(), |node| !self.plan.down.contains(&node));
+            let ReadPlan { quorum, down, .. } = &self.plan;
+            let alive = quorum.needed().shown_count(quorum.homes(), |node| !down.contains(&node));
             let reason = Reason::Unreachable { needed: self.needed(), alive: small(alive) };
             return self.fail(reason, out);
         }
@@ -365,10 +367,13 @@ impl Read {
         if self.answered {
             return;
         }
-        if self.has_unasked() {
+        // A replica outside a local quorum can only bring what the session has seen.
+        let awaits_session = self.holders.is_none() && self.tally.progress() == Progress::Met;
+        let quorum = &self.plan.quorum;
+        if self.unasked().any(|node| awaits_session || quorum.needed().includes(quorum.homes(), node)) {
             out.sometimes(Mark::Hedged);
+            self.ask(1, out);
         }
-        self.ask(1, out);
         self.arm_hedge(now, out);
     }
 

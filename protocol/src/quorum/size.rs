@@ -1,6 +1,6 @@
 //! Quorum sizes: which replicas must take part, as types that prove what they promise.
 //!
-//! - [`StrictQuorum`]: a majority or all of the replicas, at one ring epoch. Any two overlap in a replica.
+//! - [`StrictQuorum`]: a majority or all of the replicas, at one ring epoch. Any two of one [`Scope`] overlap.
 //! - [`PlainQuorum`]: a number of replicas, whatever their epoch. Two need not overlap.
 //! - [`SloppyQuorum`]: one durable copy anywhere, a hint included. It overlaps with nothing.
 //!
@@ -18,16 +18,17 @@
 
 use quorate_ring::{NodeId, PreferenceList, RingEpoch};
 
-use crate::Defect;
 use crate::options::Options;
 use crate::quorum::level::{Access, InvalidLevel, Level};
 use crate::quorum::tally::{Needed, Tally};
+use crate::{Defect, Scope, ScopedLevel};
 
 /// A majority or all of the replicas, each acting at one ring epoch.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct StrictQuorum {
     homes: PreferenceList,
     needed: Needed,
+    scope: Scope,
     epoch: RingEpoch,
 }
 
@@ -37,14 +38,22 @@ impl StrictQuorum {
     pub fn majority(homes: PreferenceList, epoch: RingEpoch, options: Options) -> Self {
         let exceeds_half = !options.has(Defect::MajorityRoundedDown);
         let needed = Needed::by(&homes, |replicas| (replicas / 2 + u8::from(exceeds_half)).max(1));
-        Self { homes, needed, epoch }
+        Self { homes, needed, scope: Scope::Cluster, epoch }
+    }
+
+    /// A majority in a scope.
+    fn in_scope(scope: Scope, homes: PreferenceList, epoch: RingEpoch, options: Options) -> Result<Self, InvalidLevel> {
+        if scope == Scope::Cluster {
+            return Ok(Self::majority(homes, epoch, options));
+        }
+        Ok(Self { needed: Needed::in_scope(scope, &homes, options)?, homes, scope, epoch })
     }
 
     /// Every replica.
     #[must_use]
     pub fn all(homes: PreferenceList, epoch: RingEpoch) -> Self {
         let needed = Needed::all(&homes);
-        Self { homes, needed, epoch }
+        Self { homes, needed, scope: Scope::Cluster, epoch }
     }
 }
 
@@ -87,10 +96,17 @@ impl ReadQuorum {
     ///
     /// # Errors
     /// [`InvalidLevel`] if the level does not exist for reads or for this many replicas.
-    pub fn of(level: Level, homes: PreferenceList, epoch: RingEpoch, options: Options) -> Result<Self, InvalidLevel> {
+    pub fn of(
+        level: impl Into<ScopedLevel>,
+        homes: PreferenceList,
+        epoch: RingEpoch,
+        options: Options,
+    ) -> Result<Self, InvalidLevel> {
+        let scoped = level.into();
+        let (level, scope) = (scoped.base(), scoped.scope());
         let needed = Needed::of(level, Access::Read, &homes)?;
         Ok(match level {
-            Level::Quorum | Level::Linearizable => Self::Strict(StrictQuorum::majority(homes, epoch, options)),
+            Level::Quorum | Level::Linearizable => Self::Strict(StrictQuorum::in_scope(scope, homes, epoch, options)?),
             Level::All => Self::Strict(StrictQuorum::all(homes, epoch)),
             Level::Any | Level::One | Level::Counts { .. } => Self::Plain(PlainQuorum { homes, needed }),
         })
@@ -142,10 +158,17 @@ impl WriteQuorum {
     ///
     /// # Errors
     /// [`InvalidLevel`] if the level does not exist for this many replicas.
-    pub fn of(level: Level, homes: PreferenceList, epoch: RingEpoch, options: Options) -> Result<Self, InvalidLevel> {
+    pub fn of(
+        level: impl Into<ScopedLevel>,
+        homes: PreferenceList,
+        epoch: RingEpoch,
+        options: Options,
+    ) -> Result<Self, InvalidLevel> {
+        let scoped = level.into();
+        let (level, scope) = (scoped.base(), scoped.scope());
         let needed = Needed::of(level, Access::Write, &homes)?;
         Ok(match level {
-            Level::Quorum | Level::Linearizable => Self::Strict(StrictQuorum::majority(homes, epoch, options)),
+            Level::Quorum | Level::Linearizable => Self::Strict(StrictQuorum::in_scope(scope, homes, epoch, options)?),
             Level::All => Self::Strict(StrictQuorum::all(homes, epoch)),
             Level::One | Level::Counts { .. } => Self::Plain(PlainQuorum { homes, needed }),
             Level::Any => Self::Sloppy(SloppyQuorum { homes, needed }),
@@ -185,6 +208,12 @@ impl WriteQuorum {
             Self::Strict(quorum) => Some(quorum.epoch),
             Self::Plain(_) | Self::Sloppy(_) => None,
         }
+    }
+
+    /// Among which replicas it counts.
+    #[must_use]
+    pub fn scope(&self) -> Scope {
+        if let Self::Strict(quorum) = self { quorum.scope } else { Scope::Cluster }
     }
 
     /// True only at `any`: a durable hint counts.

@@ -10,14 +10,21 @@ use smallvec::SmallVec;
 
 use crate::defect::Defect;
 use crate::options::Options;
-use crate::quorum::level::{Access, InvalidLevel, Level};
+use crate::quorum::level::{Access, InvalidLevel, Level, majority};
+use crate::quorum::scope::Scope;
 
 /// Some replicas of a key, as a rule without an allocation.
 pub(crate) type Nodes = SmallVec<[NodeId; 4]>;
 
 /// How many replicas must take part: of the old and of the new preference list, which are usually the same.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Needed([u8; 2]);
+pub struct Needed {
+    counts: [u8; 2],
+    /// The replicas that count in each list.
+    among: [Places; 2],
+    /// Each region needs a majority too.
+    in_each_region: bool,
+}
 
 impl Needed {
     /// More than half.
@@ -28,7 +35,59 @@ impl Needed {
 
     /// As many as a rule gives for the length of each preference list.
     pub(crate) fn by(homes: &PreferenceList, rule: impl Fn(u8) -> u8) -> Self {
-        Self(homes.halves().map(Places::count).map(rule))
+        Self { counts: homes.halves().map(Places::count).map(rule), among: homes.halves(), in_each_region: false }
+    }
+
+    /// A majority in a scope.
+    ///
+    /// # Errors
+    /// [`InvalidLevel::NoRegion`].
+    pub fn in_scope(scope: Scope, homes: &PreferenceList, options: Options) -> Result<Self, InvalidLevel> {
+        let most = |places: Places| majority(places.count()).min(places.count());
+        let of_all = Self::majority(homes);
+        match scope {
+            Scope::Local if homes.has_regions() => Err(InvalidLevel::NoRegion),
+            Scope::Local | Scope::Cluster => Ok(of_all),
+            Scope::Region(region) => {
+                let needs_both = !options.has(Defect::EmptyHalfIsMet) || homes.regions().all(|it| it != region);
+                let among = if needs_both { homes.local(region) } else { homes.in_region(region) };
+                Ok(Self { counts: among.map(most), among, in_each_region: false })
+            }
+            Scope::Each => {
+                let counts = [0, 1].map(|half| homes.regions().map(|it| most(homes.in_region(it)[half])).sum());
+                Ok(Self { counts, in_each_region: !options.has(Defect::EachQuorumBySum), ..of_all }.max(of_all))
+            }
+        }
+    }
+
+    /// Whether some replicas do not count. Then it need not meet a majority of all.
+    #[must_use]
+    pub fn is_local(self, homes: &PreferenceList) -> bool {
+        self.among != homes.halves()
+    }
+
+    /// Whether a replica counts.
+    #[must_use]
+    pub fn includes(self, homes: &PreferenceList, node: NodeId) -> bool {
+        homes.position(node).is_some_and(|place| self.among.iter().any(|among| among.contains(place)))
+    }
+
+    /// How many replicas take part and count, as shown to users: of the old or the new list, whichever are fewer.
+    pub fn shown_count(self, homes: &PreferenceList, takes_part: impl Fn(NodeId) -> bool) -> usize {
+        let [old, new] = self.counted(homes, indexes(homes, takes_part));
+        old.min(new).into()
+    }
+
+    /// How many of these replicas count in each list. A region cannot make up for another that needs a majority.
+    fn counted(self, homes: &PreferenceList, places: Places) -> [u8; 2] {
+        [0, 1].map(|half| {
+            let surplus = |region| {
+                let own: Places = homes.in_region(region)[half];
+                places.and(own).count().saturating_sub(majority(own.count()))
+            };
+            let surplus: u8 = if self.in_each_region { homes.regions().map(surplus).sum() } else { 0 };
+            places.and(self.among[half]).count() - surplus
+        })
     }
 
     /// All.
@@ -43,26 +102,25 @@ impl Needed {
     /// [`InvalidLevel`] if the level does not exist for this access or this many replicas.
     pub fn of(level: Level, access: Access, homes: &PreferenceList) -> Result<Self, InvalidLevel> {
         let [old, new] = homes.halves().map(|half| level.needed(access, half.count()));
-        Ok(Self([old?, new?]))
+        Ok(Self { counts: [old?, new?], among: homes.halves(), in_each_region: false })
     }
 
     /// Whichever asks for more.
     #[must_use]
     pub fn max(self, other: Self) -> Self {
-        Self([self.0[0].max(other.0[0]), self.0[1].max(other.0[1])])
+        Self { counts: [0, 1].map(|half| self.counts[half].max(other.counts[half])), ..self }
     }
 
     /// The number shown to users.
     #[must_use]
     pub fn count(self) -> u8 {
-        self.0[0].max(self.0[1])
+        self.counts[0].max(self.counts[1])
     }
 
     /// Whether those replicas are enough for which `takes_part` is true.
     pub fn is_met(self, homes: &PreferenceList, takes_part: impl Fn(NodeId) -> bool) -> bool {
-        let indexes = indexes(homes, takes_part);
-        let met = |(half, needed): (Places, u8)| indexes.and(half).count() >= needed;
-        homes.halves().into_iter().zip(self.0).all(met)
+        let [old, new] = self.counted(homes, indexes(homes, takes_part));
+        old >= self.counts[0] && new >= self.counts[1]
     }
 }
 
@@ -77,9 +135,7 @@ fn indexes(homes: &PreferenceList, takes_part: impl Fn(NodeId) -> bool) -> Place
 /// How many replicas take part, as shown to users: of the old or of the new preference list, whichever are fewer.
 #[must_use]
 pub fn shown_count(homes: &PreferenceList, takes_part: impl Fn(NodeId) -> bool) -> usize {
-    let indexes = indexes(homes, takes_part);
-    let [old, new] = homes.halves().map(|half| indexes.and(half).count());
-    usize::from(old.min(new))
+    Needed::all(homes).shown_count(homes, takes_part)
 }
 
 /// Where a count stands.
@@ -120,8 +176,12 @@ impl Tally {
         if is_repeat && !self.options.has(Defect::QuorumCountedByMessages) {
             return;
         }
+        if self.needed.in_each_region {
+            self.counts = self.needed.counted(&self.homes, self.yes);
+            return;
+        }
         let counts_once = !self.options.has(Defect::NodeTwiceOnPreferenceList);
-        for (count, half) in self.counts.iter_mut().zip(self.homes.halves()) {
+        for (count, half) in self.counts.iter_mut().zip(self.needed.among) {
             *count = count.saturating_add(u8::from(half.contains(index) || !counts_once));
         }
     }
@@ -160,8 +220,8 @@ impl Tally {
     /// Where the count stands.
     #[must_use]
     pub fn progress(&self) -> Progress {
-        let has_old_quorum = self.counts[0] >= self.needed.0[0] || self.options.has(Defect::NewMajorityCounts);
-        let has_new_quorum = self.counts[1] >= self.needed.0[1] || self.options.has(Defect::OldMajorityCounts);
+        let has_old_quorum = self.counts[0] >= self.needed.counts[0] || self.options.has(Defect::NewMajorityCounts);
+        let has_new_quorum = self.counts[1] >= self.needed.counts[1] || self.options.has(Defect::OldMajorityCounts);
         let one_list_suffices = !protects_weak_writes(self.options) && self.needed.count() == 1;
         if (has_old_quorum && has_new_quorum) || (one_list_suffices && !self.is_empty()) {
             Progress::Met

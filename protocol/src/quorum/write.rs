@@ -47,8 +47,9 @@ use crate::notes::Mark;
 use crate::options::Options;
 use crate::quorum::level::{InvalidLevel, Level};
 use crate::quorum::read_repair::Repair;
+use crate::quorum::scope::{Scope, ScopedLevel};
 use crate::quorum::size::WriteQuorum;
-use crate::quorum::tally::{Needed, Nodes, Progress, Tally, shown_count};
+use crate::quorum::tally::{Needed, Nodes, Progress, Tally};
 use crate::replica::record::Role;
 use crate::replica::{Mint, Minted, Refusal, ReplicaReply, ReplicaRequest, Seen, TooManySiblings};
 use crate::version::context::{Context, Dot};
@@ -232,8 +233,9 @@ impl Write {
     /// [`InvalidLevel`] if the level does not exist for them; the write goes on as it was.
     pub fn moved(&mut self, now: Tick, moved: Moved, out: &mut Out) -> Result<(), InvalidLevel> {
         let Moved { homes, down, epoch, since } = moved;
-        let quorum = WriteQuorum::of(self.plan.level, homes.clone(), epoch, self.plan.options)?;
-        if self.answered {
+        let level = ScopedLevel::new(self.plan.level, self.plan.quorum.scope());
+        let quorum = WriteQuorum::of(level, homes.clone(), epoch, self.plan.options)?;
+        if self.answered || !self.follows_layout() {
             return Ok(());
         }
         self.acks = quorum.tally(self.plan.options);
@@ -248,6 +250,11 @@ impl Write {
         Ok(())
     }
 
+    /// A write counts only by the layout that its replicas have, at a local level too.
+    fn follows_layout(&self) -> bool {
+        !self.plan.options.has(Defect::LocalWithoutEpoch) || self.plan.quorum.scope().region().is_none()
+    }
+
     fn start(&mut self, now: Tick, out: &mut Out) {
         let homes = self.plan.quorum.homes().clone();
         for node in homes.iter().filter(|node| self.plan.down.contains(node)) {
@@ -255,7 +262,7 @@ impl Write {
         }
         let is_up = |node: NodeId| !self.plan.down.contains(&node);
         if !self.counts_hints() && !self.plan.quorum.needed().is_met(&homes, is_up) {
-            let alive = small(shown_count(&homes, is_up));
+            let alive = small(self.plan.quorum.needed().shown_count(&homes, is_up));
             out.sometimes(Mark::Unreachable);
             self.phase = Phase::Refused;
             let reason = Reason::Unreachable { needed: self.needed(), alive };
@@ -279,7 +286,8 @@ impl Write {
     /// for those: it counts only replicas that show its write at every level.
     #[must_use]
     pub fn needs_chosen(&self) -> bool {
-        self.plan.mint.edit.is_some() && matches!(self.phase, Phase::Reading { .. })
+        let is_local = || self.plan.quorum.needed().is_local(self.plan.quorum.homes());
+        self.plan.mint.edit.is_some() && matches!(self.phase, Phase::Reading { .. }) && !is_local()
     }
 
     fn counts_hints(&self) -> bool {
@@ -308,7 +316,7 @@ impl Write {
     /// Reads from every replica that can be reached: what became of the first attempt, or what a command is to change.
     fn read_first(&mut self, now: Tick, out: &mut Out) {
         let homes = self.plan.quorum.homes().clone();
-        let mut tally = Tally::new(homes.clone(), Needed::majority(&homes), self.plan.options);
+        let mut tally = Tally::new(homes.clone(), self.needed_to_read(), self.plan.options);
         for node in homes.iter() {
             if self.plan.down.contains(&node) {
                 tally.no(node);
@@ -324,6 +332,12 @@ impl Write {
         self.after_read(now, out);
     }
 
+    /// The majority of that read. It has the write's scope.
+    fn needed_to_read(&self) -> Needed {
+        let quorum = &self.plan.quorum;
+        if quorum.scope() == Scope::Cluster { Needed::majority(quorum.homes()) } else { quorum.needed() }
+    }
+
     /// Goes on after the read, once a majority has answered or cannot any more.
     fn after_read(&mut self, now: Tick, out: &mut Out) {
         let Phase::Reading { tally, .. } = &self.phase else { return };
@@ -336,7 +350,7 @@ impl Write {
             }
             Progress::Lost => {
                 let answered = small(tally.count());
-                let needed = Needed::majority(self.plan.quorum.homes()).count();
+                let needed = self.needed_to_read().count();
                 self.phase = Phase::Refused;
                 self.fail(WriteFailureCause::Reason(Reason::Unavailable { needed, answered }), self.untouched(), out);
             }
@@ -476,7 +490,8 @@ impl Write {
 
     fn send_delta(&mut self, node: NodeId, out: &mut Out) {
         let Phase::Replicating { delta, .. } = &self.phase else { return };
-        let request = ReplicaRequest::Replicate { strict: self.plan.quorum.strict_epoch(), delta: delta.clone() };
+        let strict = self.plan.quorum.strict_epoch().filter(|_| self.follows_layout());
+        let request = ReplicaRequest::Replicate { strict, delta: delta.clone() };
         self.reports.asked(node);
         out.push(Effect::Send { to: node, request });
     }

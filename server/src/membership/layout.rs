@@ -8,7 +8,7 @@ use quorate_node::reconfiguration::layout;
 use quorate_node::service::guard::needs_secret;
 use quorate_node::service::peer;
 use quorate_protocol::api::failure::Reason;
-use quorate_protocol::membership::layout::{Layout, LayoutChange, MemberChange, possible};
+use quorate_protocol::membership::layout::{Layout, LayoutChange, LayoutRefusal, MemberChange, possible};
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::StoredPart;
 use quorate_protocol::{BucketProperties, ProtocolVersion};
@@ -80,7 +80,14 @@ pub(crate) async fn change(
             .await?;
         Ok(server.node.layout())
     });
-    changed.await.unwrap_or_else(|| Err(NotChanged::Disagreed { why: Reason::ShuttingDown.to_string() }))
+    match changed.await {
+        None => Err(NotChanged::Disagreed { why: Reason::ShuttingDown.to_string() }),
+        // Such a caller could not decode it.
+        Some(Err(NotChanged::Refused(LayoutRefusal::Region(why)))) if version < ProtocolVersion::V19 => {
+            Err(NotChanged::Disagreed { why: why.to_string() })
+        }
+        Some(changed) => changed,
+    }
 }
 
 /// Whether a member answers at an address.

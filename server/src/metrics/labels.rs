@@ -2,8 +2,8 @@
 
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue, LabelValueEncoder};
 use quorate_node::env::Op;
-use quorate_protocol::Level;
 use quorate_protocol::api::failure::Outcome;
+use quorate_protocol::{Scope, ScopedLevel};
 
 /// Which operation a request was.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -40,7 +40,14 @@ impl From<Outcome> for Ended {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) struct LevelLabel(pub(super) Level);
+pub(super) struct LevelLabel(ScopedLevel);
+
+impl LevelLabel {
+    /// Leaves out the region: clients may name any, and each would make new series.
+    pub(super) fn of(level: ScopedLevel) -> Self {
+        Self(level.scope().region().map_or(level, |_| ScopedLevel::new(level.base(), Scope::Local)))
+    }
+}
 
 impl EncodeLabelValue for LevelLabel {
     fn encode(&self, encoder: &mut LabelValueEncoder) -> Result<(), std::fmt::Error> {

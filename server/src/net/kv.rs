@@ -16,7 +16,7 @@ use quorate_protocol::api::failure::{Failure, Reason};
 use quorate_protocol::api::snapshot::{SnapshotId, SnapshotReply, SnapshotRequest};
 use quorate_protocol::client::watch::News;
 use quorate_protocol::membership::generation::Generation;
-use quorate_protocol::membership::layout::{Group, Layout};
+use quorate_protocol::membership::layout::{Group, Layout, Regions};
 use quorate_protocol::membership::protocol_version::Versions;
 use quorate_protocol::membership::rebalance::role;
 use quorate_protocol::replica::Refusal;
@@ -179,6 +179,10 @@ impl KeyValue for KvService {
 
     async fn partitions(self, _: Context) -> Vec<PartitionStatus> {
         self.server.inspect(self.is_operators, progress::partitions).await
+    }
+
+    async fn regions(self, _: Context) -> Regions {
+        self.server.node.layout().regions().clone()
     }
 
     async fn move_progress(self, _: Context) -> MoveProgress {

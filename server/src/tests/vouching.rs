@@ -44,7 +44,7 @@ async fn a_new_node_serves_no_client_and_is_no_replica() {
         partition: None,
         with_values: false,
         keys_max: 1,
-        level: Some(Level::One),
+        level: Some(Level::One.into()),
         micros_left: 1_000_000,
     };
     assert_eq!(service::scan(&n1.server.node, scan).await.err(), Some(not_vouched()));

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate_protocol::api::message::WriteContext;
 use quorate_protocol::paxos::state::{Expect, Function};
 use quorate_protocol::paxos::{Change, Token};
-use quorate_protocol::{Body, Level, OpId, SealedContext};
+use quorate_protocol::{Body, Level, OpId, Scope, ScopedLevel, SealedContext};
 
 use super::Client;
 use crate::collection::Collection;
@@ -27,7 +27,7 @@ pub(super) const LOCK: Key = Key(0);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Intent {
     pub(crate) key: Key,
-    pub(crate) level: Level,
+    pub(crate) level: ScopedLevel,
     pub(crate) what: Doing,
 }
 
@@ -71,7 +71,7 @@ impl Client {
     pub(crate) fn draw(&mut self, options: &Options, done: u32) -> Intent {
         if let (true, Some(unsettled)) = (std::mem::take(&mut self.settles), self.unknown) {
             let unsettled = Unsettled { settle: !done.is_multiple_of(4), ..unsettled };
-            return Intent { key: unsettled.key, level: Level::Linearizable, what: Doing::Settle(unsettled) };
+            return Intent { key: unsettled.key, level: Level::Linearizable.into(), what: Doing::Settle(unsettled) };
         }
         let key = match self.update {
             Some(key) => key,
@@ -92,7 +92,9 @@ impl Client {
             Doing::Write { .. } => self.random.pick(&of_key.levels.writes),
         };
         let what = if options.traffic == Traffic::Lock { self.guarded(key, what) } else { what };
-        Intent { key, level, what }
+        let local = options.has_regions().then(|| Scope::Region(options.region(self.id.into())));
+        let scope = local.map(|local| self.random.pick(&[local, local, local, Scope::Each, Scope::Cluster]));
+        Intent { key, level: ScopedLevel::new(level, scope.unwrap_or_default()), what }
     }
 
     /// Any key. Of those whose operations a search is to judge, the one that it is the turn of: few operations on a key
@@ -261,7 +263,7 @@ impl Client {
             }
         };
         let level = if workload.is_linearizable() { Level::Linearizable } else { Level::Quorum };
-        Intent { key, level, what }
+        Intent { key, level: level.into(), what }
     }
 
     /// Has some of the values that it puts expire, soon or a little later; now and then says so of what is there.
@@ -306,7 +308,7 @@ impl Client {
         } else {
             Change::Write(Body::Value(self.value()))
         };
-        Intent { key, level: Level::Linearizable, what: change(to, Vec::new()) }
+        Intent { key, level: Level::Linearizable.into(), what: change(to, Vec::new()) }
     }
 }
 

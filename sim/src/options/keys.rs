@@ -50,6 +50,8 @@ pub enum Traffic {
     Clock,
     /// Transactions or a log, while a client makes backups.
     Backup,
+    /// Keys of every kind or transactions, with copies by region. Clients use local levels, and regions change.
+    Regions,
 }
 
 impl Traffic {
@@ -73,6 +75,7 @@ impl Traffic {
         Self::Recovery,
         Self::Clock,
         Self::Backup,
+        Self::Regions,
     ];
 
     /// Draws the traffic of a run: those from `Repair` on have to be asked for.
@@ -80,13 +83,27 @@ impl Traffic {
         Random::of(seed, "traffic").pick(&[Self::Eventual, Self::Eventual, Self::Linearizable, Self::Mixed, Self::Once])
     }
 
+    /// The traffic whose keys a run has. Only clients or the operator tell the two apart.
+    pub(super) fn of_keys(self, seed: u64) -> Self {
+        match self {
+            Self::Batch => Self::Eventual,
+            Self::Backup if Random::of(seed, "backups").chance(300) => Self::Log,
+            Self::Backup => Self::Transactions,
+            Self::Regions if Self::Transactions.has_moves(seed) && seed.is_multiple_of(3) => Self::Transactions,
+            Self::Regions if Random::of(seed, "all kinds").chance(400) => Self::Membership,
+            other => other,
+        }
+    }
+
     /// Whether keys move in the run of a seed. They do in some runs of every kind.
     pub(crate) fn has_moves(self, seed: u64) -> bool {
         if self == Self::Clock {
             return false;
         }
-        matches!(self, Self::Membership | Self::Scan | Self::Lock | Self::Watch | Self::Upgrade | Self::Recovery)
-            || Random::of(seed, "has moves").chance(if self.has_tellers() { 300 } else { MOVES_PERMILLE })
+        matches!(
+            self,
+            Self::Membership | Self::Scan | Self::Lock | Self::Watch | Self::Upgrade | Self::Recovery | Self::Regions
+        ) || Random::of(seed, "has moves").chance(if self.has_tellers() { 300 } else { MOVES_PERMILLE })
     }
 
     /// Whether a run has only counters, changed at `one`, while nodes crash and messages are late: resets race there.
@@ -136,6 +153,9 @@ impl Traffic {
         if (Defect::BackupNotFrozen..=Defect::BackupIgnoresVotes).contains(&bug) {
             return Some(Self::Backup);
         }
+        if (Defect::LocalIsCoordinators..=Defect::FallbackOutsideRegions).contains(&bug) {
+            return Some(Self::Regions);
+        }
         let is_of_consensus = (Defect::CleanJudgedByReplier..=Defect::PromiseNotSynced).contains(&bug);
         (!is_of_consensus).then_some(Self::Eventual)
     }
@@ -152,7 +172,7 @@ impl Traffic {
     /// Operations of a run with so many keys, unless limits say less.
     pub(super) fn operations(self, seed: u64, keys: usize) -> u32 {
         match self {
-            Self::Eventual | Self::Linearizable | Self::Once => super::OPERATIONS,
+            Self::Eventual | Self::Linearizable | Self::Once | Self::Regions => super::OPERATIONS,
             Self::Transactions | Self::Log => 70,
             Self::Types if self.only_counts(seed) => super::OPERATIONS,
             Self::Types | Self::Recovery => 120,
@@ -230,7 +250,7 @@ pub(super) fn draw(seed: u64, traffic: Traffic, replicas: u8) -> Vec<KeyOptions>
         Traffic::Linearizable | Traffic::Once => &[1, 1, 2, 3],
         Traffic::Transactions => &[2, 2, 3, 4, 4, 6],
         Traffic::Log => &[8, 8, 8, 16],
-        Traffic::Recovery => &[1, 2, 4, 8],
+        Traffic::Recovery | Traffic::Regions => &[1, 2, 4, 8],
         Traffic::Types => &[1, 1, 2],
         _ => &[4, 6, 8, 10],
     };
@@ -266,7 +286,7 @@ fn key(random: &mut Random, traffic: Traffic, replicas: u8, has_moves: bool) -> 
         Traffic::Lock => random.pick(&[Workload::Chain, Workload::Chain, Workload::Mixed]),
         Traffic::Mixed => random.pick(&[Workload::Mixed, Workload::Mixed, Workload::Mixed, Workload::Chain]),
         Traffic::Once => random.pick(&[Workload::Increment, Workload::Increment, Workload::Chain]),
-        Traffic::Scan => random.pick(&[Workload::Register, Workload::Resolved, Workload::Siblings]),
+        Traffic::Scan | Traffic::Regions => random.pick(&[Workload::Register, Workload::Resolved, Workload::Siblings]),
         Traffic::Repair
         | Traffic::Membership
         | Traffic::Expiry
@@ -334,7 +354,8 @@ mod tests {
         for traffic in Traffic::ALL {
             let modes = keys(*traffic).filter(|key| key.write_mode == WriteMode::LinOnly);
             assert!(modes.clone().all(|key| matches!(key.workload, Workload::Chain | Workload::Increment)));
-            assert_eq!(modes.count() > 0, !matches!(traffic, Traffic::Eventual | Traffic::Batch | Traffic::Types));
+            let is_eventual = matches!(traffic, Traffic::Eventual | Traffic::Batch | Traffic::Types | Traffic::Regions);
+            assert_eq!(modes.count() > 0, !is_eventual);
         }
     }
 }

@@ -23,7 +23,7 @@ macro_rules! told {
 }
 
 /// All of them.
-pub const BUG_SCRIPTS: [BugScript; 34] = [
+pub const BUG_SCRIPTS: [BugScript; 40] = [
     told!(OldRoundJoined, "linearizable/joining_a_round_with_older_promises_is_caught"),
     told!(GoneDroppedAfterCrash, "versions/dropping_the_note_of_a_count_from_before_a_crash_is_caught"),
     told!(CleanJudgedByReplier, "linearizable/judging_by_what_the_replier_has_accepted_is_caught"),
@@ -58,6 +58,12 @@ pub const BUG_SCRIPTS: [BugScript; 34] = [
     told!(UnchosenLayoutUsed, "members/acting_by_a_layout_that_is_not_chosen_is_caught"),
     told!(StickyInMixedBucket, "linearizable/skipping_prepare_in_a_mixed_bucket_is_caught"),
     told!(BallotReusedAfterRestart, "linearizable/counting_ballots_from_the_start_again_is_caught"),
+    told!(FilledFromOne, "members/filling_from_one_old_home_is_caught"),
+    told!(EachQuorumBySum, "regions/counting_all_regions_together_is_caught"),
+    told!(EmptyHalfIsMet, "regions/reading_a_new_region_before_it_is_filled_is_caught"),
+    told!(LocalWithoutEpoch, "regions/counting_a_local_write_by_an_old_layout_is_caught"),
+    told!(FillIgnoresRegions, "regions/dropping_a_region_without_pulling_from_it_is_caught"),
+    told!(FinishIgnoresRegions, "regions/ending_a_move_without_the_new_region_is_caught"),
 ];
 
 impl BugScript {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::str::FromStr;
 
 use quorate_protocol::replica::record::WriteMode;
-use quorate_protocol::{Defect, Level};
+use quorate_protocol::{Defect, Level, ScopedLevel};
 use quorate_ring::{NodeId, PreferenceList};
 
 use super::{KEY, Mistake};
@@ -89,7 +89,7 @@ pub(super) enum Wish {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Deed {
     pub(super) client: u8,
-    pub(super) level: Level,
+    pub(super) level: ScopedLevel,
     /// The coordinators it tries, first to last.
     pub(super) via: Vec<NodeId>,
     pub(super) what: What,
@@ -253,7 +253,13 @@ impl<'a> Words<'a> {
         let wish = match verb {
             "move" if self.flag("to") => {
                 let homes = self.plain.drain(..).map(|node| read("node", node)).collect::<Result<Vec<_>, _>>()?;
-                Wish::Move(PreferenceList::new(homes).ok().ok_or(Mistake::Missing { what: "list of distinct nodes" })?)
+                let homes =
+                    PreferenceList::new(homes).ok().ok_or(Mistake::Missing { what: "list of distinct nodes" })?;
+                let homes = match self.named("copies")? {
+                    Some(copies) => homes.by_region(&copies),
+                    None => Some(homes),
+                };
+                Wish::Move(homes.ok_or(Mistake::Missing { what: "node for each copy" })?)
             }
             "move" => return Err(Mistake::Missing { what: "`to`" }),
             "abort" => Wish::Abort,
@@ -282,7 +288,7 @@ impl<'a> Words<'a> {
             What::Get | What::Put(..) | What::Delete(_) => {
                 self.named("level")?.ok_or(Mistake::Missing { what: "level" })?
             }
-            What::Cas(..) | What::Increment | What::Settle => Level::Linearizable,
+            What::Cas(..) | What::Increment | What::Settle => Level::Linearizable.into(),
         };
         let ttl = self.named.remove("ttl").map(span).transpose()?;
         let via = self.named.remove("via").ok_or(Mistake::Missing { what: "via" })?;
@@ -394,7 +400,7 @@ mod tests {
     fn a_line_is_read_word_by_word() {
         let put = "begin put c1 k1 v1 context level=r2w1 via=n1,n2 ttl=2s".parse();
         let what = What::Put("v1".to_owned(), Sight::Context);
-        let level = Level::Counts { r: 2, w: 1 };
+        let level = Level::Counts { r: 2, w: 1 }.into();
         let deed = Deed { client: 1, level, via: vec![NodeId(1), NodeId(2)], what, ttl: Some(2_000_000) };
         assert_eq!(put, Ok(Command::Do { deed, waits: false }));
         assert_eq!("run 20ms".parse(), Ok(Command::Run { micros: 20_000 }));

@@ -56,7 +56,7 @@ fn bucket(name: &str) -> BucketProperties {
 }
 
 async fn read(node: &Node<impl Env>, name: &str, key: u8, level: Level) -> Option<Vec<u64>> {
-    let (bucket, key, level) = (bucket(name).id, Key(key).name(), Some(level));
+    let (bucket, key, level) = (bucket(name).id, Key(key).name(), Some(level.into()));
     let found = service::read(node, ReadRequest { bucket, key, level, seen: None, micros_left: DEADLINE_MICROS }).await;
     let bytes: Vec<u8> = found.ok()?.siblings.into_iter().flat_map(|sibling| sibling.value).collect();
     Some(String::from_utf8_lossy(&bytes).split_whitespace().map(|step| step.parse().expect("a number")).collect())
@@ -131,7 +131,7 @@ impl Run {
             ttl_ms: None,
             fence: None,
             context: WriteContext::Concurrent,
-            level: Some(self.random.pick(&[Level::Any, Level::One, Level::Quorum])),
+            level: Some(self.random.pick(&[Level::Any, Level::One, Level::Quorum]).into()),
             op: self.op(step, OpId::EVENTUAL),
             attempt: Attempt(0),
             session: None,

@@ -13,7 +13,7 @@ use quorate_protocol::membership::register;
 use quorate_protocol::paxos::PaxosState;
 use quorate_ring::{NodeId, PreferenceList};
 
-use super::{Event, World, site};
+use super::{Event, World, regions, site};
 use crate::driver::{Node, State};
 use crate::fault::FaultKind;
 use crate::judge::Violation;
@@ -31,7 +31,7 @@ const MOVES_MAX: u64 = 80;
 const ABORT_PERMILLE: u32 = 250;
 
 /// Faults after which a node comes back with another disk, or never.
-const LOSES_DISKS: [FaultKind; 3] = [FaultKind::FlippedBits, FaultKind::DiskLoss, FaultKind::OldCopy];
+pub(super) const LOSES_DISKS: [FaultKind; 3] = [FaultKind::FlippedBits, FaultKind::DiskLoss, FaultKind::OldCopy];
 
 /// How many of 1,000 times a home loses what it held of a key, rather than that the key moves.
 const LOST_PERMILLE: u32 = 200;
@@ -83,11 +83,14 @@ impl World {
             return self.joins_or_leaves(layout, &keys, random);
         }
         let key = if random.chance(REGISTER_PERMILLE) { Key::REGISTER } else { random.pick(&keys) };
-        let Placed { homes, next, .. } = key.placed(layout);
+        let Placed { homes, next, refilling, .. } = key.placed(layout);
         if self.is_lossless() && (self.options.has_ring || random.chance(LOST_PERMILLE)) {
             // Whoever learns this layout drops its record.
             let lost = random.pick(homes.as_slice());
-            return layout.after(|next| next.refill(key.group(layout), lost));
+            // A region of two or three copies survives one loss at a time.
+            let may_lose =
+                !self.options.has_regions() || (regions::survive_losses(&self.options) && refilling.is_empty());
+            return layout.after(|next| may_lose && next.refill(key.group(layout), lost));
         }
         if next.is_some() {
             return layout.after(|next| random.chance(ABORT_PERMILLE) && next.abort(key.group(layout)));

@@ -22,7 +22,7 @@ const UNREACHABLE_PERMILLE: u32 = 500;
 
 /// How many nodes of a run found its cluster. The others may join.
 pub(super) fn founders(options: &Options) -> usize {
-    let (least, all) = (u64::from(options.replicas), u64::from(options.nodes));
+    let (least, all) = (if options.has_regions() { 5 } else { u64::from(options.replicas) }, u64::from(options.nodes));
     let founders = if options.has_ring { options.random_of("founders", 0).between(least, all) } else { all };
     usize::try_from(founders).expect("few nodes")
 }
@@ -44,6 +44,9 @@ impl World {
         }
         if self.nodes[&node].state != State::Outside && self.away().contains(&node) {
             return LayoutChange::Member(MemberChange::Lose { node });
+        }
+        if self.options.has_regions() && random.chance(600) {
+            return LayoutChange::Region(self.some_region_change(layout, node, random));
         }
         match random.below(12) {
             0..3 => LayoutChange::Member(MemberChange::Leave { node }),

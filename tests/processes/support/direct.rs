@@ -70,7 +70,7 @@ impl Direct {
     pub(crate) async fn get(&self, key: &str, level: Level) -> Result<ReadReply, Failure> {
         let key = key.as_bytes().to_vec().into();
         let request =
-            ReadRequest { bucket: BucketId(0), key, level: Some(level), seen: None, micros_left: self.micros() };
+            ReadRequest { bucket: BucketId(0), key, level: Some(level.into()), seen: None, micros_left: self.micros() };
         self.calls.read(self.context(), request).await.expect("the node answers")
     }
 
@@ -121,7 +121,7 @@ impl Direct {
             ttl_ms: None,
             fence: None,
             context,
-            level: level.into(),
+            level: level.into().map(Into::into),
             op: OpId { client: self.client, lane: 0, seq, issued_ms: seq },
             attempt: Attempt(0),
             session: None,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use humantime::format_duration;
 use quorate_client::{Client, Status};
-use quorate_protocol::membership::layout::{Layout, Loss, Membership, Site, possible};
+use quorate_protocol::membership::layout::{Layout, Loss, Membership, Site};
 use quorate_protocol::membership::rebalance::{MOVING_MAX, RECORD_BYTES_MIN};
 use quorate_protocol::quorum::tally::Needed;
 use quorate_ring::{NodeId, PartitionId, PreferenceList};
@@ -29,7 +29,7 @@ struct Route<'a> {
 
 /// The plan for getting from one layout to the next, a line for each point.
 pub(super) async fn describe(client: &Client, now: &Layout, next: &Layout) -> String {
-    let Ok(ring) = possible(next.ring()) else { return String::new() };
+    let Ok(ring) = next.placement() else { return String::new() };
     let groups = now.iter().filter(|(group, _)| holds_keys(now, *group));
     let routes: Vec<Route> = groups
         .map(|(group, placed)| {

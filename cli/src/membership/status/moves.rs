@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytesize::ByteSize;
 use futures::future::join_all;
 use quorate_client::Client;
-use quorate_protocol::membership::layout::{Layout, possible};
+use quorate_protocol::membership::layout::Layout;
 use quorate_ring::NodeId;
 use quorate_rpc::kv::MoveProgress;
 use serde::Serialize;
@@ -70,7 +70,7 @@ impl RebalanceFields {
 
 /// The bytes that each new or future replica lacks, compared with the fullest replica of each group.
 fn lacking(layout: &Layout, reports: &BTreeMap<NodeId, MoveProgress>) -> BTreeMap<NodeId, u64> {
-    let (ring, mut lacking) = (possible(layout.ring()).ok(), BTreeMap::new());
+    let (ring, mut lacking) = (layout.placement().ok(), BTreeMap::new());
     for (group, placed) in layout.iter().filter(|(group, _)| layout::holds_keys(layout, *group)) {
         let held = |node| reports.get(&node).and_then(|report| report.held.get(&group)).copied().unwrap_or(0);
         let size = placed.homes.iter().map(held).max().unwrap_or(0);

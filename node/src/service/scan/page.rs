@@ -35,7 +35,7 @@ use quorate_protocol::machine::Timer;
 use quorate_protocol::quorum::size::ReadQuorum;
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::record::{PartitionRecord, Role};
-use quorate_protocol::{Defect, InvalidLevel, KeyRecord, Level, Options, Siblings, Tick};
+use quorate_protocol::{Defect, InvalidLevel, KeyRecord, Level, Options, ScopedLevel, Siblings, Tick};
 use quorate_ring::{NodeId, PartitionId, PreferenceList, RingEpoch};
 use serde::{Deserialize, Serialize};
 
@@ -197,7 +197,7 @@ pub struct ScanPlan {
     /// This node.
     pub me: NodeId,
     /// How each key is read.
-    pub level: Level,
+    pub level: ScopedLevel,
     /// Whether it finishes undecided keys, and so finds every linearizable write that was acknowledged.
     pub finishes: bool,
     /// The ring epoch that this node acts under.
@@ -573,7 +573,7 @@ impl Scan {
             self.next = keys.last().map(|(last, _)| last.clone());
         }
         let receipt = Receipt {
-            level: self.plan.level,
+            level: self.plan.level.base(),
             coordinator: self.plan.me,
             epoch: self.plan.epoch,
             needed: self.parts.values().map(|part| part.quorum.needed().count()).max().unwrap_or(0),

@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::{
-    Clear, ClearRefusal, Group, Layout, Membership, Placed, Rebuild, RebuildRefusal, Site, UpgradeBlocker, possible,
+    Clear, ClearRefusal, Group, Layout, Membership, Placed, Rebuild, RebuildRefusal, RegionChange, RegionRefusal, Site,
+    UpgradeBlocker, possible,
 };
 use crate::admission::users::{AccessChange, AccessRefusal};
 use crate::api::bucket::{BucketName, BucketProperties, InvalidBucket};
@@ -54,6 +55,8 @@ pub enum LayoutChange {
     Clear(Clear),
     /// A new replica copies at most so many bytes a second; 0 for no limit.
     MoveRate(u64),
+    /// Regions change.
+    Region(RegionChange),
 }
 
 impl LayoutChange {
@@ -69,7 +72,9 @@ impl LayoutChange {
             | Self::Abort
             | Self::Access(_)
             | Self::RaiseEpoch(_) => ProtocolVersion::V18,
-            Self::Finalize(_) | Self::Rebuild(_) | Self::Clear(_) | Self::MoveRate(_) => ProtocolVersion::V19,
+            Self::Finalize(_) | Self::Rebuild(_) | Self::Clear(_) | Self::MoveRate(_) | Self::Region(_) => {
+                ProtocolVersion::V19
+            }
         }
     }
 }
@@ -98,6 +103,9 @@ pub enum LayoutRefusal {
     /// The cluster version has no move rate. Only upon [`LayoutChange::MoveRate`].
     #[error("moves have a rate only after the upgrade is finalised: run `quorate upgrade finalize`")]
     NoMoveRate,
+    /// Regions do not change, or could not keep their copies. Since version 19.
+    #[error(transparent)]
+    Region(#[from] RegionRefusal),
 }
 
 /// A requested change of the members.
@@ -286,7 +294,8 @@ impl Layout {
 
     /// The same, by a node that may have a planted bug.
     pub fn changed_by(&self, change: &LayoutChange, options: Options) -> Result<Self, LayoutRefusal> {
-        Ok(match change {
+        let next = match change {
+            LayoutChange::Region(change) => self.with_regions(change)?,
             LayoutChange::Finalize(version) => self.finalized(*version),
             LayoutChange::Rebuild(rebuild) => self.with_rebuild(rebuild, options)?,
             LayoutChange::Member(change) => self.with_members(change)?,
@@ -297,7 +306,8 @@ impl Layout {
                 let set = |next: &mut Self| std::mem::replace(&mut next.is_paused, *pause) != *pause;
                 self.after(set).unwrap_or_else(|| self.clone())
             }
-            LayoutChange::Recover { lost, jump } => self.recovered(lost, *jump)?,
+            // It may leave a region with too few nodes.
+            LayoutChange::Recover { lost, jump } => return Ok(self.recovered(lost, *jump)?),
             LayoutChange::MoveRate(rate) => self.with_move_rate(*rate)?,
             LayoutChange::Abort => self.aborted()?,
             LayoutChange::Access(change) => self.with_access(change)?,
@@ -309,7 +319,9 @@ impl Layout {
                 };
                 self.after(raise).unwrap_or_else(|| self.clone())
             }
-        })
+        };
+        next.check_regions(self)?;
+        Ok(next)
     }
 
     fn with_access(&self, change: &AccessChange) -> Result<Self, LayoutRefusal> {
@@ -323,7 +335,7 @@ impl Layout {
         Ok(self.after(set).unwrap_or_else(|| self.clone()))
     }
 
-    fn with_new_bucket(&self, bucket: &BucketProperties) -> Result<Self, BucketRefusal> {
+    pub(super) fn with_new_bucket(&self, bucket: &BucketProperties) -> Result<Self, BucketRefusal> {
         bucket.check()?;
         let name = || bucket.name.clone();
         match self.buckets.get(&name().id()) {
@@ -370,7 +382,7 @@ impl Layout {
         ring.ok_or_else(|| BucketRefusal::TooFewNodes { bucket: bucket.name.clone(), replicas, nodes })
     }
 
-    fn with_changed_bucket(&self, bucket: &BucketProperties) -> Result<Self, BucketRefusal> {
+    pub(super) fn with_changed_bucket(&self, bucket: &BucketProperties) -> Result<Self, BucketRefusal> {
         let name = || bucket.name.clone();
         let known = self.buckets.get(&name().id()).filter(|known| known.name == bucket.name);
         let known = known.ok_or_else(|| BucketRefusal::NoBucket { bucket: name() })?;
@@ -421,7 +433,7 @@ impl Layout {
         if stay < usize::from(replicas) { Err(MemberRefusal::TooFew { stay, replicas }) } else { Ok(()) }
     }
 
-    fn with_members(&self, change: &MemberChange) -> Result<Self, MemberRefusal> {
+    pub(super) fn with_members(&self, change: &MemberChange) -> Result<Self, MemberRefusal> {
         let node = change.node();
         let known = self.members.get(&node);
         let becomes = |known: &Site, membership| Site { membership, ..known.clone() };

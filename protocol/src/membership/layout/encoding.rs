@@ -1,25 +1,27 @@
 //! Layout encoding: the same bytes in the register, on the disk and on the wire.
 //!
 //! ```text
-//! cluster version 18:                      origin | epoch | .. | epoch_floor
-//! later:              RESERVED | version | origin | epoch | .. | epoch_floor | rebuilt | keyspaces | move_rate
+//! version 18:                      origin | epoch | .. | epoch_floor
+//! later:      RESERVED | version | origin | epoch | .. | epoch_floor | rebuilt | keyspaces | move_rate | regions
 //! ```
 //!
 //! Nothing is appended to a layout of 18: a node of 18 would ignore it, and drop it with the next change.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
+use quorate_ring::{Copies, PreferenceList};
 use serde::de::{self, DeserializeOwned, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::Layout;
+use super::{Buckets, Layout};
 use crate::ProtocolVersion;
 
 /// The origin of no cluster. A version follows it.
 const RESERVED: u64 = u64::MAX;
 
 /// Most values that the decoder reads.
-const PARTS_MAX: usize = 7;
+const PARTS_MAX: usize = 8;
 
 impl Serialize for Layout {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
@@ -39,12 +41,14 @@ impl Serialize for Layout {
             rebuilt,
             keyspaces,
             move_rate,
+            regions,
         } = self;
         let body = (epoch, members, headroom, gone, groups, buckets, is_paused, members_before, access, epoch_floor);
         if *version == ProtocolVersion::V18 {
             (origin, body).serialize(serializer)
         } else {
-            (RESERVED, version, origin, body, rebuilt, keyspaces, move_rate).serialize(serializer)
+            (RESERVED, version, origin, body, rebuilt, keyspaces, move_rate, (regions, ListRegions::of(self)))
+                .serialize(serializer)
         }
     }
 }
@@ -77,7 +81,8 @@ impl<'de> Visitor<'de> for AnyVersion {
         let rebuilt = if is_versioned { next(&mut parts)? } else { Default::default() };
         let keyspaces = if is_versioned { next(&mut parts)? } else { Default::default() };
         let move_rate = if is_versioned { next(&mut parts)? } else { None };
-        Ok(Layout {
+        let (regions, lists): (_, ListRegions) = if is_versioned { next(&mut parts)? } else { Default::default() };
+        let layout = Layout {
             version,
             origin,
             epoch,
@@ -93,7 +98,51 @@ impl<'de> Visitor<'de> for AnyVersion {
             rebuilt,
             keyspaces,
             move_rate,
-        })
+            regions,
+        };
+        lists.add_to(layout).ok_or_else(|| de::Error::custom("a layout has regions that do not fit its replicas"))
+    }
+}
+
+/// The regions of all preference lists. The form of a group is that of version 18, which has no place for them.
+#[derive(Default, Serialize, Deserialize)]
+struct ListRegions {
+    distinct: Vec<Option<Copies>>,
+    /// For each partition, the index into `distinct` of its old list and of its new one.
+    groups: BTreeMap<Buckets, Vec<[usize; 2]>>,
+}
+
+impl ListRegions {
+    fn of(layout: &Layout) -> Self {
+        let (mut distinct, mut groups) = (Vec::new(), BTreeMap::new());
+        let mut index = |copies| {
+            distinct.iter().position(|known| *known == copies).unwrap_or_else(|| {
+                distinct.push(copies);
+                distinct.len() - 1
+            })
+        };
+        for (buckets, all) in layout.groups.iter().filter(|(_, all)| all.iter().any(|it| it.homes.has_regions())) {
+            let copies = all.iter().map(|it| [it.homes.copies(), it.next.as_ref().and_then(PreferenceList::copies)]);
+            groups.insert(*buckets, copies.map(|both| both.map(&mut index)).collect());
+        }
+        Self { distinct, groups }
+    }
+
+    fn add_to(&self, mut layout: Layout) -> Option<Layout> {
+        let divided = |list: PreferenceList, index: usize| match self.distinct.get(index)? {
+            Some(copies) => list.by_region(copies),
+            None => Some(list),
+        };
+        for (buckets, indexes) in &self.groups {
+            for (placed, [old, new]) in layout.groups.get_mut(buckets)?.iter_mut().zip(indexes) {
+                placed.homes = divided(placed.homes.old(), *old)?;
+                if let Some(next) = &mut placed.next {
+                    *next = divided(next.clone(), *new)?;
+                    placed.homes = placed.homes.joined(next);
+                }
+            }
+        }
+        Some(layout)
     }
 }
 

@@ -4,7 +4,7 @@ use std::fmt;
 
 use quorate_ring::{NodeId, RingEpoch};
 
-use super::{Clear, Layout, LayoutChange, MemberChange, Rebuild};
+use super::{Clear, Layout, LayoutChange, MemberChange, Rebuild, RegionChange};
 use crate::BucketName;
 
 /// Why a change is not made now.
@@ -25,6 +25,9 @@ impl LayoutChange {
         match self {
             Self::Member(MemberChange::Lose { node }) if is_up(*node) => Some(Objection::Answers(*node)),
             Self::Rebuild(Rebuild { node, .. }) if is_up(*node) => Some(Objection::Answers(*node)),
+            Self::Region(RegionChange::Remove { region, is_lost: true }) => {
+                layout.regions.members(*region).find(|node| is_up(*node)).map(Objection::Answers)
+            }
             Self::Recover { lost, .. } => lost.iter().copied().find(|node| is_up(*node)).map(Objection::Answers),
             _ => None,
         }
@@ -42,6 +45,7 @@ impl LayoutChange {
     pub fn bucket(&self) -> Option<&BucketName> {
         match self {
             Self::CreateBucket(bucket) | Self::SetBucket(bucket) => Some(&bucket.name),
+            Self::Region(RegionChange::Place { bucket, .. }) => Some(&bucket.name),
             Self::Clear(clear) => Some(&clear.bucket),
             _ => None,
         }
@@ -82,6 +86,7 @@ impl fmt::Display for LayoutChange {
             Self::MoveRate(0) => f.write_str("lift the limit on the rate of moves"),
             Self::MoveRate(rate) => write!(f, "limit moves to {rate} bytes a second"),
             Self::Abort => f.write_str("abort the changes of members"),
+            Self::Region(change) => change.fmt(f),
             Self::Access(change) => change.fmt(f),
             Self::RaiseEpoch(floor) => write!(f, "raise the ring epoch to {}", floor.0),
             Self::Finalize(version) => write!(f, "raise the cluster version to {version}"),

@@ -177,6 +177,7 @@ impl Layout {
             keyspaces.removed.push_back(bucket.name.clone());
             keyspaces.removed.drain(..keyspaces.removed.len().saturating_sub(BUCKETS_MAX));
             next.buckets.remove(&bucket.id);
+            next.regions.copies.remove(&bucket.id);
             next.groups.remove(&Buckets::Changing(bucket.id));
             Arc::make_mut(&mut next.access).quotas.remove(&bucket.name);
         } else {

@@ -69,6 +69,15 @@ impl Layout {
         old.or_else(|| left(placed.homes.iter().collect())).or_else(|| left(former.collect()))
     }
 
+    /// Where a group begins anew whose values must stay in their regions.
+    fn survivors_in_regions(&self, group: Group) -> Option<PreferenceList> {
+        let copies = self.copies_of(group)?;
+        let of_region = |(region, count)| {
+            self.regions.members(region).filter(|node| !self.is_given_up(*node)).take(usize::from(count))
+        };
+        PreferenceList::new(Vec::from_iter(copies.iter().flat_map(of_region))).ok()
+    }
+
     /// The layout in which the cluster goes on without these members.
     pub(super) fn recovered(&self, lost: &BTreeSet<NodeId>, jump: u32) -> Result<Self, MemberRefusal> {
         if let Some(node) = lost.iter().copied().find(|node| !self.members.contains_key(node)) {
@@ -102,7 +111,8 @@ impl Layout {
             let is_whole = self.is_used(group) && self.has_majority(placed, lost);
             let left = if is_whole { Some(placed.homes.old()) } else { self.left_of(placed, lost) };
             let nearest = |replicas: u8| Some(ring.nearest_table(replicas)?.preference_list(group.partition).clone());
-            let homes = left.or_else(|| nearest(self.replicas(group).max(1)));
+            let homes =
+                left.or_else(|| next.survivors_in_regions(group)).or_else(|| nearest(self.replicas(group).max(1)));
             let homes = homes.ok_or(MemberRefusal::NobodyIsLeft)?;
             let holds = |node: &NodeId| !self.is_lost(*node, lost) && !homes.contains(*node);
             let leaving = placed.homes.iter().chain(placed.leaving.iter().copied()).filter(holds).collect();

@@ -73,7 +73,7 @@ fn plan(range: &Range, level: Level, keys_max: u32, down: BTreeSet<NodeId>) -> S
     ScanPlan {
         finishes: false,
         me: NodeId(1),
-        level,
+        level: level.into(),
         epoch: RingEpoch(1),
         homes: partitions.into_iter().map(|partition| (partition, homes(partition))).collect(),
         preferred: (1..=5).map(NodeId).collect(),

@@ -1,0 +1,289 @@
+//! Regions in the layout: the region of each member, and the buckets that keep their copies by region.
+//!
+//! Such a bucket has groups of its own. A change here only says where they belong; they get there by ordinary
+//! [moves](crate::membership::rebalance).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use quorate_ring::{Copies, NodeId, PlacementError, PlacementTable, REPLICAS_MAX, Region, Ring};
+use serde::{Deserialize, Serialize};
+use thiserror::Error;
+
+use super::{BucketRefusal, Buckets, Group, Layout, LayoutRefusal, MemberChange, MemberRefusal, Membership, possible};
+use crate::{BucketId, BucketName, BucketProperties, ProtocolVersion};
+
+/// What places keys by region.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Regions {
+    /// The members that have a region.
+    pub nodes: BTreeMap<NodeId, Region>,
+    /// The buckets that keep their copies by region.
+    pub copies: BTreeMap<BucketId, Copies>,
+}
+
+impl Regions {
+    /// The region of a member.
+    pub fn of(&self, node: NodeId) -> Option<Region> {
+        self.nodes.get(&node).copied()
+    }
+
+    /// The members in a region.
+    pub fn members(&self, region: Region) -> impl Iterator<Item = NodeId> {
+        self.nodes.iter().filter(move |(_, of)| **of == region).map(|(node, _)| *node)
+    }
+
+    /// Whether a node may store values of a bucket.
+    pub fn may_store(&self, node: NodeId, bucket: BucketId) -> bool {
+        self.copies.get(&bucket).is_none_or(|copies| self.of(node).is_some_and(|region| copies.of(region) > 0))
+    }
+
+    /// The table by which to route to a bucket. While members are missing, it is only a guess.
+    pub fn table<'a>(&self, ring: &'a Ring, bucket: &BucketProperties) -> Option<&'a PlacementTable> {
+        let regional = self.copies.get(&bucket.id).and_then(|copies| ring.regional_table(copies));
+        regional.or_else(|| ring.nearest_table(bucket.replicas))
+    }
+}
+
+/// A requested change of regions.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum RegionChange {
+    /// Members are in a region from now on.
+    Add {
+        /// The region, new or not.
+        region: Region,
+        /// The members.
+        nodes: BTreeSet<NodeId>,
+        /// How many copies these buckets keep there from now on.
+        copies: BTreeMap<BucketName, u8>,
+    },
+    /// No bucket keeps copies in a region any more, and its members leave.
+    Remove {
+        /// The region.
+        region: Region,
+        /// Its members are gone for good, with what they alone held.
+        is_lost: bool,
+    },
+    /// A bucket is created or changed, together with its copies by region.
+    Place {
+        /// Its properties.
+        bucket: BucketProperties,
+        /// They overrule its replica count. With none, its copies may be anywhere.
+        copies: Option<Copies>,
+        /// Whether it is created.
+        is_new: bool,
+    },
+}
+
+/// Why regions do not change, or forbid another change.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, Error)]
+pub enum RegionRefusal {
+    /// The cluster version has no regions.
+    #[error("a cluster has regions only after `quorate upgrade finalize`")]
+    NotFinalized,
+    /// No member and no bucket has this region.
+    #[error("no region is called {0}; `quorate region list` shows all")]
+    Unknown(Region),
+    /// A region would have fewer nodes than copies.
+    #[error(
+        "region {region} has too few nodes for bucket {bucket}: {copies} needed, {nodes} staying. `quorate region add` \
+         gives it more"
+    )]
+    TooFewNodes {
+        /// The region.
+        region: Region,
+        /// The bucket.
+        bucket: BucketName,
+        /// Its copies there.
+        copies: u8,
+        /// The members that would stay there.
+        nodes: usize,
+    },
+    /// A bucket would have no copy, or too many.
+    #[error("bucket {0} must keep 1 to {REPLICAS_MAX} copies over all regions: change its --replicas first")]
+    Total(BucketName),
+    /// The change treats a bucket as placed by region and it is not, or the other way round.
+    #[error("name all copies of bucket {0} by region, as in `quorate bucket set {0} --replicas eu=3,us=3`")]
+    NameAll(BucketName),
+}
+
+impl Layout {
+    /// The regions of members and buckets.
+    pub fn regions(&self) -> &Regions {
+        &self.regions
+    }
+
+    /// The ring of the members that stay, with all tables that [`Layout::aim`] needs.
+    ///
+    /// # Errors
+    /// As [`possible`].
+    pub fn placement(&self) -> Result<Ring, PlacementError> {
+        let Regions { nodes, copies } = &self.regions;
+        Ok(possible(self.ring())?.with_regions(nodes, copies.values().chain(&self.register_copies())))
+    }
+
+    /// The same first layout, of a cluster that has regions from its start.
+    #[must_use]
+    pub fn founded_in(mut self, regions: Regions) -> Self {
+        self.regions = regions.clone();
+        for (id, copies) in regions.copies {
+            let Some(bucket) = self.buckets.get(&id).cloned() else { continue };
+            self.set_apart(&bucket);
+            self.buckets.insert(id, BucketProperties { replicas: copies.total(), ..bucket });
+        }
+        self.place_empty(|_| true);
+        self
+    }
+
+    /// The copies by region that a group is to have.
+    pub(super) fn copies_of(&self, group: Group) -> Option<Copies> {
+        match group.buckets {
+            Buckets::Changing(bucket) => self.regions.copies.get(&bucket).cloned(),
+            Buckets::Keeping(0) => self.register_copies(),
+            Buckets::Keeping(_) => None,
+        }
+    }
+
+    /// With three regions or more, the register has five or three copies, and no region has a majority of them.
+    fn register_copies(&self) -> Option<Copies> {
+        let regions = BTreeSet::from_iter(self.regions.nodes.values().copied());
+        let with_more_than = |count| regions.iter().copied().filter(move |region| self.staying_in(*region) > count);
+        with_more_than(0).nth(2)?;
+        let places = Vec::from_iter(with_more_than(0).chain(with_more_than(1)));
+        let mut counts = BTreeMap::<Region, u8>::new();
+        for region in places.get(..5).unwrap_or(&places[..3]) {
+            *counts.entry(*region).or_default() += 1;
+        }
+        Vec::from_iter(counts).try_into().ok()
+    }
+
+    fn staying_in(&self, region: Region) -> usize {
+        let stays = |node: &NodeId| self.members.get(node).is_some_and(|site| site.membership == Membership::Stays);
+        self.regions.members(region).filter(stays).count()
+    }
+
+    /// Puts the groups that hold nothing yet where they belong.
+    fn place_empty(&mut self, is_empty: impl Fn(&Group) -> bool) {
+        let Ok(ring) = self.placement() else { return };
+        for group in Vec::from_iter(self.iter().map(|(group, _)| group).filter(is_empty)) {
+            if let Some(homes) = self.aim(group, &ring) {
+                self.place(group, homes);
+            }
+        }
+    }
+
+    /// Refuses a layout whose regions cannot keep their copies. What was missing `before`, as after a recovery, may
+    /// stay missing.
+    pub(super) fn check_regions(&self, before: &Self) -> Result<(), RegionRefusal> {
+        for bucket in self.buckets.values() {
+            let Some(wanted) = self.regions.copies.get(&bucket.id) else { continue };
+            if wanted.total() != bucket.replicas {
+                return Err(RegionRefusal::NameAll(bucket.name.clone()));
+            }
+            for (region, copies) in wanted.iter() {
+                let missing = |layout: &Self| {
+                    let copies = layout.regions.copies.get(&bucket.id).map_or(0, |it| it.of(region));
+                    usize::from(copies).saturating_sub(layout.staying_in(region))
+                };
+                if missing(self) > missing(before) {
+                    let (bucket, nodes) = (bucket.name.clone(), self.staying_in(region));
+                    return Err(RegionRefusal::TooFewNodes { region, bucket, copies, nodes });
+                }
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn with_regions(&self, change: &RegionChange) -> Result<Self, LayoutRefusal> {
+        if self.version < ProtocolVersion::V19 {
+            return Err(RegionRefusal::NotFinalized.into());
+        }
+        // Each step begins at this ring epoch, so that all of them together make one layout.
+        let (mut next, step) = (self.clone(), |next: Self| Self { epoch: self.epoch, ..next });
+        match change {
+            RegionChange::Place { bucket, copies, is_new } => {
+                next = step(next.with_copies(bucket, copies.as_ref(), *is_new)?);
+            }
+            RegionChange::Add { region, nodes, copies } => {
+                if let Some(node) = nodes.iter().copied().find(|node| !self.members.contains_key(node)) {
+                    return Err(MemberRefusal::NoMember { node }.into());
+                }
+                next.regions.nodes.extend(nodes.iter().map(|node| (*node, *region)));
+                for (bucket, count) in copies {
+                    next = step(next.with_count(bucket, *region, *count)?);
+                }
+            }
+            RegionChange::Remove { region, is_lost } => {
+                let is_there = |id| self.regions.copies.get(id).is_some_and(|copies| copies.of(*region) > 0);
+                if !self.buckets.keys().any(is_there) && self.regions.members(*region).next().is_none() {
+                    return Err(RegionRefusal::Unknown(*region).into());
+                }
+                for bucket in self.buckets.values().filter(|bucket| is_there(&bucket.id)) {
+                    next = step(next.with_count(&bucket.name, *region, 0)?);
+                }
+                for node in self.regions.members(*region).filter(|node| !self.is_given_up(*node)) {
+                    let goes = if *is_lost { MemberChange::Lose { node } } else { MemberChange::Leave { node } };
+                    next = step(next.with_members(&goes)?);
+                }
+            }
+        }
+        Ok(if next == *self { next } else { Self { epoch: self.next_epoch(), ..next } })
+    }
+
+    /// The next layout, in which a bucket keeps so many copies in one region.
+    fn with_count(&self, name: &BucketName, region: Region, count: u8) -> Result<Self, LayoutRefusal> {
+        let bucket = self.buckets.get(&name.id()).filter(|known| known.name == *name);
+        let bucket = bucket.ok_or_else(|| BucketRefusal::NoBucket { bucket: name.clone() })?;
+        let copies = self.regions.copies.get(&bucket.id).ok_or_else(|| RegionRefusal::NameAll(name.clone()))?;
+        let copies = copies.with(region, count).map_err(|_count| RegionRefusal::Total(name.clone()))?;
+        self.with_copies(bucket, Some(&copies), false)
+    }
+
+    /// The next layout, in which a bucket has these properties and copies.
+    fn with_copies(
+        &self,
+        bucket: &BucketProperties,
+        copies: Option<&Copies>,
+        is_new: bool,
+    ) -> Result<Self, LayoutRefusal> {
+        let (id, replicas) = (bucket.name.id(), copies.map_or(bucket.replicas, Copies::total));
+        let (bucket, exists) = (BucketProperties { id, replicas, ..bucket.clone() }, self.buckets.contains_key(&id));
+        if is_new && exists && self.regions.copies.get(&id) != copies {
+            return Err(BucketRefusal::Exists { bucket: bucket.name }.into());
+        }
+        let next = if is_new { self.with_new_bucket(&bucket)? } else { self.with_changed_bucket(&bucket)? };
+        let mut next = Self { epoch: self.next_epoch(), ..next };
+        next.regions.copies.remove(&id);
+        if let Some(copies) = copies {
+            next.regions.copies.insert(id, copies.clone());
+            next.set_apart(&bucket);
+        }
+        if !exists {
+            next.place_empty(|group| group.buckets == Buckets::Changing(id));
+        }
+        Ok(next)
+    }
+}
+
+impl fmt::Display for RegionChange {
+    /// For the audit log.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Add { region, nodes, copies } => {
+                write!(f, "add to region {region}:")?;
+                nodes.iter().try_for_each(|node| write!(f, " {node}"))?;
+                copies.iter().try_for_each(|(bucket, count)| write!(f, ", {count} copies of bucket {bucket}"))
+            }
+            Self::Remove { region, is_lost: true } => write!(f, "give up region {region} as lost"),
+            Self::Remove { region, .. } => write!(f, "remove region {region}"),
+            Self::Place { bucket, copies, is_new } => {
+                let (verb, [count, others @ ..]) = (if *is_new { "create" } else { "set" }, bucket.options());
+                let replicas = copies.as_ref().map_or(count, |copies| format!("--replicas {copies}"));
+                write!(f, "{verb} bucket {} {replicas} {}", bucket.name, others.join(" "))
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

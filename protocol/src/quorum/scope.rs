@@ -1,0 +1,162 @@
+//! Scopes: among which replicas `quorum` needs its majority, when a bucket keeps its copies by region.
+//!
+//! | level | needs a majority of | a read sees the acknowledged writes at |
+//! |---|---|---|
+//! | `local_quorum` in R | the replicas in R, or all if R has none | `local_quorum` in R, `each_quorum`, `all` |
+//! | `quorum` | all replicas | `quorum`, `each_quorum`, `all`, `linearizable` |
+//! | `each_quorum` | the replicas in each region | all of these |
+//!
+//! The request names its region, so a failover never changes what its level means. No other level has a scope: with
+//! local consensus, two regions could each give out one lock.
+
+use std::fmt;
+use std::str::FromStr;
+
+use quorate_ring::Region;
+use serde::{Deserialize, Serialize};
+
+use crate::{InvalidLevel, Level, ProtocolVersion};
+
+/// Among which replicas [`Level::Quorum`] needs a majority. Other levels ignore it. In a bucket without regions, all
+/// scopes mean the same.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Scope {
+    /// All replicas: `quorum`.
+    #[default]
+    Cluster,
+    /// Those in the client's region: `local_quorum`.
+    Local,
+    /// Those in this region: `local_quorum@eu`.
+    Region(Region),
+    /// Those in each region: `each_quorum`.
+    Each,
+}
+
+impl Scope {
+    /// The scope that is written as this level, unless that is a plain one.
+    pub(crate) fn named(text: &str) -> Option<Self> {
+        match text {
+            "local_quorum" => Some(Self::Local),
+            "each_quorum" => Some(Self::Each),
+            _ => text.strip_prefix("local_quorum@")?.parse().ok().map(Self::Region),
+        }
+    }
+
+    /// The region that it names.
+    #[must_use]
+    pub fn region(self) -> Option<Region> {
+        if let Self::Region(region) = self { Some(region) } else { None }
+    }
+}
+
+/// A level with its scope, written as one word. Without a scope it has the text and the bytes of its [`Level`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct ScopedLevel {
+    level: Level,
+    scope: Scope,
+}
+
+impl ScopedLevel {
+    /// Drops the scope unless the level is `quorum`.
+    #[must_use]
+    pub fn new(level: Level, scope: Scope) -> Self {
+        Self { level, scope: if level == Level::Quorum { scope } else { Scope::Cluster } }
+    }
+
+    /// The level without its scope.
+    #[must_use]
+    pub fn base(self) -> Level {
+        self.level
+    }
+
+    /// The scope.
+    #[must_use]
+    pub fn scope(self) -> Scope {
+        self.scope
+    }
+
+    /// The same for a node that speaks `version`. A cluster with a node of 18 has no regions, so nothing is lowered.
+    #[must_use]
+    pub fn for_version(self, version: ProtocolVersion) -> Self {
+        if version < ProtocolVersion::V19 { self.level.into() } else { self }
+    }
+
+    /// As [`Level::describe`].
+    #[must_use]
+    pub fn describe(self, replicas: u8) -> String {
+        match self.scope {
+            Scope::Cluster => self.level.describe(replicas),
+            Scope::Local | Scope::Region(_) => "a majority of the replicas in the client's region answers, or of all \
+                if it has none: a read sees the writes at local_quorum in that region, at each_quorum and at all, and \
+                may miss any other"
+                .to_owned(),
+            Scope::Each => "a majority of the replicas in each region answers: as quorum, and it meets local_quorum \
+                in every region; one unreachable region makes the operation fail"
+                .to_owned(),
+        }
+    }
+}
+
+impl From<Level> for ScopedLevel {
+    fn from(level: Level) -> Self {
+        Self { level, scope: Scope::Cluster }
+    }
+}
+
+impl PartialEq<Level> for ScopedLevel {
+    fn eq(&self, level: &Level) -> bool {
+        self.level == *level && self.scope == Scope::Cluster
+    }
+}
+
+impl fmt::Display for ScopedLevel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.scope {
+            Scope::Cluster => self.level.fmt(f),
+            Scope::Local => f.write_str("local_quorum"),
+            Scope::Region(region) => write!(f, "local_quorum@{region}"),
+            Scope::Each => f.write_str("each_quorum"),
+        }
+    }
+}
+
+impl FromStr for ScopedLevel {
+    type Err = InvalidLevel;
+
+    fn from_str(text: &str) -> Result<Self, InvalidLevel> {
+        match Scope::named(text) {
+            Some(scope) => Ok(Self::new(Level::Quorum, scope)),
+            None => text.parse::<Level>().map(Self::from),
+        }
+    }
+}
+
+impl Serialize for ScopedLevel {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
+impl<'de> Deserialize<'de> for ScopedLevel {
+    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        String::deserialize(deserializer)?.parse().map_err(serde::de::Error::custom)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_scope_is_one_word_and_only_quorum_has_one() {
+        for word in ["one", "quorum", "local_quorum", "local_quorum@eu-1", "each_quorum"] {
+            assert_eq!(word.parse::<ScopedLevel>().expect("a level").to_string(), word);
+        }
+        for word in ["local_quorum@", "each_quorum@eu", "linearizable@eu"] {
+            assert!(word.parse::<ScopedLevel>().is_err(), "{word}");
+        }
+        assert_eq!(ScopedLevel::new(Level::Linearizable, Scope::Local), Level::Linearizable);
+        assert_eq!(ScopedLevel::new(Level::Quorum, Scope::Each).for_version(ProtocolVersion::V18), Level::Quorum);
+    }
+}

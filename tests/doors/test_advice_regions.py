@@ -1,0 +1,46 @@
+"""The cures of `docs/errors.md` for regions work."""
+
+from nodes import Nodes
+
+
+def test_refusals_about_regions_name_their_cure(tmp_path):
+    with Nodes(tmp_path, tls=False) as shop:
+
+        def run(line, code=0):
+            return shop.run(*line.split(), code=code)
+
+        assert "no region is called" in run("region remove eu --yes", 2)
+        assert "(none)" in run("region list")
+        assert "has too few nodes for bucket" in run("bucket create near --replicas eu=1", 2)
+        run("region add eu n1 --yes")
+        run("bucket create near --replicas eu=1")
+
+        assert "level local_quorum needs a region" in run("put k v --bucket near --level local_quorum", 2)
+        assert "cannot be used here: name it for a read" in run("bucket set near --level local_quorum", 2)
+        assert "at local_quorum@eu on n1" in run("put k v --bucket near --level local_quorum --region eu")
+        assert "no node is in region ue" in run("get k --bucket near --level local_quorum --region ue")
+
+        assert "name all copies of bucket" in run("region add us n2 n3 --copies 2 --yes", 2)
+        run("bucket set default --replicas eu=1")
+        run("region add us n2 n3 --copies 2 --yes --no-wait")
+
+        assert "copies over all regions" in run("region remove eu --yes", 2)
+        run("bucket set near --replicas us=1")
+        run("region remove eu --yes")
+        assert shop.run("get", "k", "--bucket=near", "--level=local_quorum@us", node=2) == "v"
+
+
+def test_a_recovery_names_the_buckets_that_have_lost_a_region(tmp_path):
+    with Nodes(tmp_path, tls=False) as shop:
+        for line in "region add eu n1 n2 --yes", "region add us n3 --yes", "bucket create far --replicas eu=2,us=1":
+            shop.run(*line.split())
+        for key in range(8):
+            receipt = shop.json("put", key, "v", "--bucket=far", "--level=local_quorum@us")["receipt"]
+            assert (receipt["level"], receipt["coordinator"]) == ("local_quorum@us", "n3")
+        shop.lose(1)
+        shop.lose(2)
+        advice = "too few nodes are left for the copies eu=2,us=1 of bucket far"
+        assert advice in shop.run("node", "recover", "--accept-data-loss", "--confirm=shop")
+        assert advice in shop.run("ring", "--bucket=far", code=1)
+        assert advice not in shop.run("bucket", "set", "far", "--replicas=us=1")
+        assert shop.run("get", 7, "--bucket=far") == "v"
