@@ -1,8 +1,8 @@
 //! Routing: which coordinators an operation tries, in which order.
 //!
 //! **Promise.** Every replica of the key is a candidate. So are a few other nodes, because any node can coordinate. A
-//! node that failed lately comes last, but stays a candidate. Replicas outside the client's region count as the first
-//! of the other nodes.
+//! node that failed lately comes last, but stays a candidate. With regions, only the local replicas count as replicas
+//! here. Far ones come first among the other nodes, so some may be left out.
 //!
 //! **Rules.**
 //! - *Among replicas that answer*: draw two, and ask the clearly faster one first. If they are about equally fast, the
