@@ -419,6 +419,19 @@ impl Client {
         self.ask(Verb::Status, node, ask).await
     }
 
+    /// For each other region, the age in milliseconds of the oldest write from there that is not known to have arrived
+    /// at a node. Empty without regions.
+    ///
+    /// # Errors
+    /// As [`Client::status_of`].
+    pub async fn lag(&self, node: NodeId) -> Result<BTreeMap<quorate_ring::Region, u64>, Error> {
+        let ask = async |channel: Arc<Channel>, left| match channel.version {
+            ProtocolVersion::V18 => Ok(BTreeMap::new()),
+            _ => channel.calls.lag(call_context(left)).await,
+        };
+        self.ask(Verb::Status, node, ask).await
+    }
+
     /// What a node holds, and how fast it copies. None from a node of release 0.1.0. Needs an operator client.
     ///
     /// # Errors

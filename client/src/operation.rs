@@ -255,9 +255,9 @@ impl Inner {
         via: Option<NodeId>,
         budget: Budget,
     ) -> Driven<R::Reply> {
-        let draw = rand::random();
-        let candidates = via.map(|node| vec![snapshot.link(node)]).unwrap_or_else(|| {
-            let (replicas, others) = snapshot.placed(info, partition, request.region());
+        let (draw, level) = (rand::random(), request.level().unwrap_or(info.level.into()));
+        let mut candidates = via.map(|node| vec![snapshot.link(node)]).unwrap_or_else(|| {
+            let (replicas, others) = snapshot.placed(info, partition, level.scope().region());
             let now = budget.clock.now();
             if request.wants_ring_order() {
                 routing::in_ring_order(&replicas, others, |link| link.health.standing(now))
@@ -265,7 +265,12 @@ impl Inner {
                 routing::order(&replicas, others, |link| link.health.standing(now), draw)
             }
         });
-        let driven = drive((request, info.level), &candidates, self, budget, draw).await;
+        if let Some(region) = level.scope().region() {
+            // A far coordinator needs the local replicas too, also those that failed lately.
+            candidates.sort_by_key(|link| snapshot.regions.of(link.node) != Some(region));
+        }
+        let is_far = snapshot.is_far(candidates[0].node, level);
+        let driven = drive((request, info.level, is_far), &candidates, self, budget, draw).await;
         let receipt = driven.result.as_ref().ok().and_then(R::receipt);
         // A failure carries no ring epoch, and a stale ring may have caused it.
         let has_failed = driven

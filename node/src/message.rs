@@ -19,7 +19,7 @@ use quorate_protocol::replica::key::StoredPart;
 use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest, Retired};
 use quorate_protocol::transaction::votes::KeyName;
 use quorate_protocol::{BootId, BucketId, Context, Dot, OpId, ProtocolVersion, Siblings, Version};
-use quorate_ring::{NODES_MAX, NodeId, PartitionId, RingEpoch, SLOTS};
+use quorate_ring::{NODES_MAX, NodeId, PartitionId, REPLICAS_MAX, RingEpoch, SLOTS};
 use serde::{Deserialize, Serialize};
 
 use crate::admission::quota::Held;
@@ -86,6 +86,10 @@ pub enum TaskRequest {
     Copy(StoredPart, Option<Bytes>),
     /// Take this step of a cluster snapshot.
     Snapshot(SnapshotId, snapshot::message::Request),
+    /// Serve these requests of a coordinator in another region, and pass them on.
+    Relay(Relay),
+    /// Which of your writes may not have reached me?
+    Backlog,
 }
 
 impl TaskRequest {
@@ -106,7 +110,7 @@ impl TaskRequest {
             | Self::Propose(_)
             | Self::Finished(_) => ProtocolVersion::V18,
             Self::Release(_) | Self::PurgedPage(..) | Self::Copy(..) => ProtocolVersion::V19,
-            Self::Snapshot(..) => ProtocolVersion::V19,
+            Self::Snapshot(..) | Self::Relay(_) | Self::Backlog => ProtocolVersion::V19,
             Self::Store(layout) => layout.version(),
             Self::MarkDirectory(_) | Self::Stopping(_) | Self::Reached | Self::Prints(..) | Self::DiskLatency(_) => {
                 ProtocolVersion::V19
@@ -163,6 +167,10 @@ pub enum TaskResponse {
     Copy(Page<Copied>),
     /// The result of the step.
     Snapshot(snapshot::message::Response),
+    /// The replies of the replicas that have answered in time.
+    Relayed(#[serde(deserialize_with = "at_most::<_, _, NODES_MAX>")] Vec<Relayed>),
+    /// How old those writes are.
+    Backlog(Backlog),
 }
 
 impl TaskResponse {
@@ -180,6 +188,7 @@ impl TaskResponse {
         match self {
             Self::Replica(replies) => replies.iter().map(ReplicaReply::bytes).sum(),
             Self::Snapshot(response) => response.bytes(),
+            Self::Relayed(relayed) => relayed.iter().map(Relayed::bytes).sum(),
             Self::Range(page) => page.keys.iter().map(HeldKey::bytes).sum(),
             Self::Keys(page) => {
                 let versions = page.entries.iter().filter_map(|(_, versions)| versions.as_ref().map(Siblings::bytes));
@@ -200,7 +209,7 @@ impl TaskResponse {
             Self::Proposed(response) => {
                 response.iter().flat_map(|response| &response.siblings).map(Siblings::bytes).sum()
             }
-            Self::Done | Self::Refused(_) | Self::Retire(_) | Self::Reached(_) => 0,
+            Self::Done | Self::Refused(_) | Self::Retire(_) | Self::Reached(_) | Self::Backlog(_) => 0,
         }
     }
 }
@@ -229,6 +238,44 @@ impl ReplicaCall {
 /// The requests of one message, at most [`CALLS_MAX`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Calls(#[serde(deserialize_with = "at_most::<_, _, CALLS_MAX>")] pub Vec<ReplicaCall>);
+
+/// Requests for several replicas of one region.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Relay {
+    /// The process that coordinates them.
+    pub origin: (NodeId, IncarnationId),
+    /// The requests.
+    pub calls: Calls,
+    /// The replicas beside the receiver. A partition that moves has two preference lists.
+    #[serde(deserialize_with = "at_most::<_, _, { 2 * REPLICAS_MAX as usize }>")]
+    pub others: Vec<NodeId>,
+}
+
+/// What one replica has replied to a [`Relay`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Relayed {
+    /// The replica.
+    pub replica: NodeId,
+    /// Its process.
+    pub incarnation: IncarnationId,
+    /// Its replies.
+    pub replies: Vec<ReplicaReply>,
+}
+
+impl Relayed {
+    pub(crate) fn bytes(&self) -> usize {
+        self.replies.iter().map(ReplicaReply::bytes).sum()
+    }
+}
+
+/// The writes of one node that another may lack.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Backlog {
+    /// The age of the oldest hint, or zero.
+    pub oldest_micros: u64,
+    /// For how long the node has neither dropped a hint nor restarted.
+    pub complete_micros: u64,
+}
 
 /// The first keys of a range in some partitions.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

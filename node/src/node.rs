@@ -21,10 +21,12 @@ use crate::admission::in_flight::InFlight;
 use crate::admission::memory::Budget;
 use crate::admission::quota;
 use crate::coordinator::deferred::Deferred;
+use crate::coordinator::relay;
 use crate::coordinator::shards::Shards;
 use crate::env::{Disk, Env, Event};
 use crate::membership::clock::ClusterClock;
-use crate::membership::identity::Identity;
+use crate::membership::identity::{Identity, neighbours};
+use crate::membership::lag::Lags;
 use crate::membership::peers::Peers;
 use crate::membership::placement::{Overrides, Placement};
 use crate::membership::readiness::Readiness;
@@ -62,6 +64,8 @@ pub struct Node<E: Env> {
     pub(crate) loads: Arc<Loads>,
     pub(crate) disk_latency: DiskLatency,
     pub(crate) deferred: Deferred,
+    pub(crate) relays: relay::Queue,
+    pub(crate) lags: Mutex<Lags>,
     /// The replica continues no key epoch below this one.
     pub(crate) epoch_floor: KeyEpoch,
     undecided: Mutex<Undecided>,
@@ -200,18 +204,22 @@ impl<E: Env> Node<E> {
         let Settings { id, options, .. } = settings;
         let peers = Peers::default();
         peers.set(&boot.layout, &settings);
+        let mut identity = boot.identity;
+        identity.region(neighbours(&boot.layout, id));
         Ok(Self {
             env,
             disk,
             placement: Placement::new(boot.layout, boot.last.promise_floor(options), &settings)?,
             peers,
-            identity: Identity::new(boot.identity),
+            identity: Identity::new(identity),
             clock: ClusterClock::new(options).into(),
             readiness: Mutex::default(),
             storage: boot.storage,
             loads: Arc::default(),
             disk_latency: DiskLatency::default(),
             deferred: Deferred::default(),
+            relays: relay::Queue::default(),
+            lags: Mutex::default(),
             logins: Logins::new(boot.secret).into(),
             epoch_floor: boot.epoch_floor,
             undecided: Mutex::default(),

@@ -136,11 +136,19 @@ pub(crate) async fn notify_all(node: &Node<impl Env>, request: TaskRequest) {
 
 /// The same for the first `count_max` of those peers.
 pub(crate) async fn notify(node: &Node<impl Env>, request: TaskRequest, count_max: usize) {
-    let (mut peers, within) = (node.peer_ids(), node.settings.timing.note_within);
+    let mut peers = node.peer_ids();
     let knows = |version| request.since() <= version || node.options().has(Defect::NewMessageToOldPeer);
     peers.retain(|peer| node.version_with(*peer).is_some_and(knows));
     peers.truncate(count_max);
-    futures::future::join_all(peers.into_iter().map(|peer| node.env.ask(peer, request.clone(), within))).await;
+    futures::future::join_all(
+        peers.into_iter().map(|peer| node.env.ask(peer, request.clone(), note_within(node, peer))),
+    )
+    .await;
+}
+
+/// How long to wait for a peer to acknowledge a notification.
+pub(crate) fn note_within(node: &Node<impl Env>, peer: NodeId) -> u64 {
+    node.settings.timing.note_within + node.peers.distance(peer)
 }
 
 /// Waits for an event, but not beyond `until`. True if it came.

@@ -417,6 +417,10 @@ defects! {
         "A move ends when a majority of all new replicas has pulled, although that of a region has not."
     FallbackOutsideRegions "fallback-outside-regions"
         "A node outside the regions of a bucket keeps hints of its values."
+    LocalConsensus "local-consensus"
+        "A proposer needs only a majority of the replicas in its own region."
+    RelayAcksForRegion "relay-acks-for-region"
+        "The reply of a relay counts for all replicas of its region."
 }
 
 impl Defect {

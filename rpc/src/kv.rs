@@ -350,6 +350,8 @@ pub trait KeyValue {
     async fn snapshot(id: SnapshotId, request: SnapshotRequest) -> Result<SnapshotReply, Failure>;
     /// The regions of members and buckets. Since version 19.
     async fn regions() -> Regions;
+    /// How many milliseconds the node is behind each other region. Since version 19.
+    async fn lag() -> BTreeMap<Region, u64>;
 }
 
 /// Refuses a call whose answer has no place for a [`Failure`]. The reason goes into the text: tarpc writes the kind of

@@ -6,6 +6,7 @@ mod admission;
 mod disk;
 pub(crate) mod events;
 mod labels;
+pub(crate) mod lag;
 pub(crate) mod progress;
 mod read_repair;
 mod repair;

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use quorate_config::Config;
 use quorate_node::admission::quota;
 use quorate_node::coordinator;
+use quorate_node::membership::lag;
 use quorate_node::reconfiguration::layout;
 use quorate_node::repair::{hints, paxos, scrub, sync};
 use quorate_node::replica::{disk_latency, storage};
@@ -103,6 +104,7 @@ impl Server {
         self.spawn(|server| async move { scrub::run(&server.node, server.store.scrub_cursor()).await });
         self.spawn(|server| async move { storage::keep_checkpointing(&server.node, JOURNAL_MIN).await });
         self.spawn(|server| async move { disk_latency::run(&server.node).await });
+        self.spawn(|server| async move { lag::run(&server.node).await });
         self.spawn(|server| async move { scrub::repair_damage(&server.node).await });
     }
 
@@ -118,6 +120,7 @@ impl Server {
         Links::set(&server, &server.node.peers.all());
         server.spawn(|server| async move { coordinator::run_timers(&server.node).await });
         server.spawn(|server| async move { coordinator::run_deferred(&server.node).await });
+        server.spawn(|server| async move { coordinator::relay::run(&server.node).await });
         server
     }
 

@@ -482,6 +482,7 @@ impl Server {
         self.metrics.connection_bytes.set(i64::try_from(self.connections.bytes()).unwrap_or(i64::MAX));
         self.metrics.refresh(&self.store, self.node.layout().epoch().0, self.node.undecided().len(), peers);
         let valid_s = self.tls.as_ref().map(|tls| tls.expires_s().cast_signed() - self.now_s().cast_signed());
-        self.metrics.render(&progress::peers(self), &progress::partitions(self), valid_s)
+        crate::metrics::lag::render(self)
+            + &self.metrics.render(&progress::peers(self), &progress::partitions(self), valid_s)
     }
 }

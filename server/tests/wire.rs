@@ -520,6 +520,25 @@ fn regions(lines: &mut String, finalized: &Layout) {
     line(lines, "scoped levels", &scopes.map(|scope| ScopedLevel::new(Level::Quorum, scope)));
 }
 
+fn wide_area(lines: &mut String) {
+    use quorate_node::message::{Backlog, Relay, Relayed};
+
+    let (replica, incarnation) = (NodeId(2), IncarnationId(300));
+    let relay = Relay { origin: (NodeId(1), incarnation), calls: Calls(Vec::new()), others: vec![replica] };
+    line(lines, "relay", &[TaskRequest::Relay(relay), TaskRequest::Backlog]);
+    line(
+        lines,
+        "relayed",
+        &TaskResponse::Relayed(vec![Relayed { replica, incarnation, replies: vec![ReplicaReply::Stored] }]),
+    );
+    line(lines, "backlog", &TaskResponse::Backlog(Backlog { oldest_micros: 7, complete_micros: 300 }));
+    line(
+        lines,
+        "lag",
+        &(KeyValueRequest::Lag {}, KeyValueResponse::Lag([("eu".parse().expect("a name"), 300)].into())),
+    );
+}
+
 fn moves(lines: &mut String, finalized: &Layout) {
     use quorate_node::env::Page;
     use quorate_node::message::{Copied, PurgedMark, PurgedPage};

@@ -35,6 +35,7 @@ use std::task::{Poll, Waker};
 use futures::channel::oneshot;
 use quorate_anti_entropy::MerkleTrees;
 use quorate_node::membership::clock::Moment;
+use quorate_node::membership::lag;
 use quorate_node::message::{NoAnswer, TaskRequest, TaskResponse};
 use quorate_node::reconfiguration::layout;
 use quorate_node::repair::{hints, paxos, sync};
@@ -350,6 +351,10 @@ impl Node {
             self.spawn(async |node| coordinator::run_deferred(node).await);
             self.spawn(async |node| disk_latency::run(node).await);
         }
+        if options.has_regions() {
+            self.spawn(async |node| coordinator::relay::run(node).await);
+            self.spawn(async |node| lag::run(node).await);
+        }
         if options.node.recounts {
             self.start_recounts();
         }
@@ -573,8 +578,16 @@ impl Node {
     fn answer(&mut self, to: Address, ticket: Ticket, question: TaskRequest) {
         let Address::Node(peer) = to else { return };
         self.spawn(async move |node| {
+            let calls = if let TaskRequest::Relay(relay) = &question { &relay.calls.0[..] } else { &[] };
+            let keys = Vec::from_iter(calls.iter().map(|call| Key::named(&call.key).within(call.bucket)));
             let answer = node.env.leaving(peer::answer(node, peer, question).await, TaskResponse::shed);
-            node.env.with(|node, env| node.send(env, to, Payload::Response(ticket, answer)));
+            node.env.with(|node, env| {
+                if let TaskResponse::Relayed(relayed) = &answer {
+                    let own = relayed.iter().filter(|it| it.replica == node.id).flat_map(|it| &it.replies);
+                    keys.into_iter().zip(own).for_each(|(key, reply)| observer::say(env, key, reply));
+                }
+                node.send(env, to, Payload::Response(ticket, answer));
+            });
         });
     }
 

@@ -281,6 +281,7 @@ impl Payload {
             )
             | Self::Response(_, TaskResponse::Done | TaskResponse::Sums(_) | TaskResponse::Purged(_)) => true,
             Self::Question(_, TaskRequest::PurgedPage(..)) | Self::Response(_, TaskResponse::PurgedPage(_)) => true,
+            Self::Question(_, TaskRequest::Backlog) | Self::Response(_, TaskResponse::Backlog(_)) => true,
             Self::Question(_, TaskRequest::Sums(parts)) => !matches!(parts.first(), Some(Part::Bucket(_))),
             _ => false,
         }
@@ -368,6 +369,15 @@ fn show_question(question: &TaskRequest) -> String {
             let keys = list(&asked.partitions, |partition| format!("k{}", partition.0));
             format!("range {keys} from {}", or(asked.range.after.as_deref(), "the start"))
         }
+        TaskRequest::Relay(relay) => {
+            let others = list(&relay.others, NodeId::to_string);
+            format!(
+                "{} of {}, also for [{others}]",
+                show_question(&TaskRequest::Replica(relay.calls.clone())),
+                relay.origin.0
+            )
+        }
+        TaskRequest::Backlog => "backlog?".to_owned(),
         TaskRequest::Sums(_) => "compares".to_owned(),
         TaskRequest::Keys(..) => "keys?".to_owned(),
         TaskRequest::Versions(..) => "versions?".to_owned(),
@@ -413,6 +423,8 @@ fn show_answer(answer: &TaskResponse) -> String {
         TaskResponse::Prints(Some(_)) => "keys".to_owned(),
         TaskResponse::Reached(members) => format!("reaches {}", list(members, NodeId::to_string)),
         TaskResponse::Copy(page) => format!("copy with {} records", page.entries.len()),
+        TaskResponse::Relayed(all) => list(all, |it| format!("{}: {}", it.replica, list(&it.replies, show_reply))),
+        TaskResponse::Backlog(_) => "backlog".to_owned(),
         TaskResponse::Usage(_) => "usage".to_owned(),
         TaskResponse::Sums(_) => "sums".to_owned(),
         TaskResponse::Keys(_) => "keys".to_owned(),

@@ -52,8 +52,7 @@ impl Network {
         let nodes = (1..=u64::from(options.nodes)).map(|node| Address::Node(NodeId(node)));
         let everybody: Vec<Address> = nodes.chain((1..=options.clients + 2).map(Address::Client)).collect();
         let links = |from| everybody.iter().map(|to| options.random_of("network", link(from, *to))).collect();
-        // A transaction must fit into a deadline.
-        let far_max = options.client.deadline_micros / 60;
+
         Self {
             options: options.network,
             links: everybody.iter().copied().map(links).collect(),
@@ -67,7 +66,7 @@ impl Network {
                 .filter(|_| options.has_regions())
                 .map(|it| options.region(it))
                 .collect(),
-            far_micros: options.random_of("distance", 0).pick(&[0, 5_000, 20_000, 60_000]).min(far_max),
+            far_micros: options.far_micros(),
         }
     }
 

@@ -248,6 +248,11 @@ impl Options {
         ["ap", "eu", "us"][index].parse().expect("a name")
     }
 
+    /// What a message between two regions takes in addition. A transaction must fit into a deadline.
+    pub(crate) fn far_micros(&self) -> u64 {
+        self.random_of("distance", 0).pick(&[0, 5_000, 20_000, 60_000]).min(self.client.deadline_micros / 60)
+    }
+
     /// How the cluster of the run begins.
     pub(crate) fn beginning(&self) -> Beginning {
         if self.traffic != Traffic::Upgrade {

@@ -29,7 +29,10 @@ def metrics(tmp_path_factory):
     """What one of two nodes with TLS answers to /metrics, after a write and a comparison."""
     folder, quorate = tmp_path_factory.mktemp("monitoring"), os.environ["QUORATE"]
     addresses = {node: (free_address(), free_address()) for node in ("n1", "n2")}
-    members = "".join(f'[[cluster.node]]\nid = "{node}"\naddress = "{at}"\n' for node, (at, _) in addresses.items())
+    members = "".join(
+        f'[[cluster.node]]\nid = "{node}"\naddress = "{at}"\nregion = "of-{node}"\n'
+        for node, (at, _) in addresses.items()
+    )
     subprocess.run([quorate, "cert", "n1=127.0.0.1", "n2=127.0.0.1"], cwd=folder, check=True)
     with contextlib.ExitStack() as stack:
         for node, (_, at) in addresses.items():
@@ -41,6 +44,7 @@ def metrics(tmp_path_factory):
             stack.callback(stack.enter_context(subprocess.Popen(command, cwd=folder)).terminate)
         put = [quorate, "put", "a", "b", "--certificate", "tls/admin.pem", "--cluster", addresses["n1"][0]]
         late = ["quorate_request_duration_seconds_sum", "quorate_peer_compared_seconds{", "quorate_peer_delay_seconds_"]
+        late.append("quorate_region_lag_seconds{")
 
         def complete():
             # The client chooses which node coordinates a write.

@@ -46,8 +46,9 @@ def commands(nodes, process, binary, stop):
             nodes.run("put", key, value, "--level", level, binary=binary)
             seen.append(operation(process, "write", key, value, level, call))
             call = time.monotonic_ns()
-            value = nodes.json("get", key, "--level", level, binary=binary)["siblings"]
-            seen.append(operation(process, "read", key, value[0]["value"], level, call))
+            # A blind put that was retried leaves the old value as a sibling.
+            values = [it["value"] for it in nodes.json("get", key, "--level", level, binary=binary)["siblings"]]
+            seen.append(operation(process, "read", key, values[0] if len(values) == 1 else values, level, call))
     return seen
 
 

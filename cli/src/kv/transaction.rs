@@ -55,6 +55,10 @@ pub(crate) struct TxnCommand {
     /// Apply nothing: say what became of the same steps, and end them if that was open.
     #[arg(long, value_name = "ID", conflicts_with = "retry")]
     outcome: Option<TransactionId>,
+
+    /// Answer as soon as it is committed, one round earlier. Reads below `linearizable` may not show it yet.
+    #[arg(long)]
+    no_wait: bool,
 }
 
 /// Reads several keys as of one moment.
@@ -141,7 +145,7 @@ impl FromStr for Step {
 
 /// The transaction of some steps, and its keys in the order in which they were first named.
 pub(crate) fn built(bucket: &Bucket, steps: Vec<Step>) -> Result<(Commit, Vec<(String, Bytes)>), text::InvalidInput> {
-    let (mut commit, mut name, mut keys) = (bucket.commit().until_written(), bucket.name().to_owned(), Vec::new());
+    let (mut commit, mut name, mut keys) = (bucket.commit(), bucket.name().to_owned(), Vec::new());
     for step in steps {
         let (key, action) = match step {
             Step::Key(key, action) => (text::key(&key, false)?, action),
@@ -182,11 +186,12 @@ fn steps_of_stdin() -> Result<Vec<Step>, CliError> {
 
 /// Runs `txn`.
 pub(crate) async fn txn(command: TxnCommand, globals: &Globals) -> Result<Exit, CliError> {
-    let TxnCommand { steps, bucket, retry, outcome } = command;
+    let TxnCommand { steps, bucket, retry, outcome, no_wait } = command;
     let steps = if steps.is_empty() { steps_of_stdin()? } else { steps };
     let unsent = if retry.or(outcome).is_some() { Outcome::Unknown } else { Outcome::NotApplied };
     let client = connect(globals, Some(unsent)).await?;
     let (commit, keys) = built(&client.bucket(bucket.as_str()), steps).map_err(CliError::usage)?;
+    let commit = if no_wait { commit } else { commit.until_written() };
     if let Some(id) = outcome {
         let fate = commit.outcome(id).await?;
         let told = match fate {

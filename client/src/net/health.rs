@@ -2,6 +2,7 @@
 //!
 //! Routing takes no lock, because every operation reads all nodes; a lost update costs an estimate, nothing else.
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
@@ -29,10 +30,16 @@ pub(crate) struct Health {
     stuck_until: AtomicU64,
     pub(crate) heard: Mutex<Heard>,
     /// Of the operations that may be hedged.
-    pub(crate) latency: Mutex<Latency>,
+    latency: Mutex<Latency>,
+    /// Of those among them that wait for another region.
+    far_latency: OnceLock<Mutex<Latency>>,
 }
 
 impl Health {
+    pub(crate) fn latency(&self, is_far: bool) -> &Mutex<Latency> {
+        if is_far { self.far_latency.get_or_init(|| Latency::FAR.into()) } else { &self.latency }
+    }
+
     pub(crate) fn standing(&self, now: Tick) -> Standing {
         let until = self.avoid_until.load(Ordering::Relaxed).max(self.stuck_until.load(Ordering::Relaxed));
         if self.is_suspected() || until > now.0 {

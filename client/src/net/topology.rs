@@ -12,8 +12,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_protocol::BucketProperties;
 use quorate_protocol::membership::layout::Regions;
+use quorate_protocol::{BucketProperties, Level, ScopedLevel};
 use quorate_ring::{NodeId, PartitionId, PlacementError, Region, Ring};
 use quorate_rpc::hello::Class;
 use quorate_rpc::kv::{Local, Topology};
@@ -141,6 +141,13 @@ impl Snapshot {
         let far = replicas.iter().enumerate().filter(move |(place, _)| !near.contains(*place)).map(|(_, node)| node);
         let others = far.chain(table.walk(partition).iter().copied());
         (replicas.at(near).map(|node| self.link(node)).collect(), others.map(|node| self.link(node)))
+    }
+
+    /// Whether an operation at this coordinator may wait for another region.
+    pub(crate) fn is_far(&self, coordinator: NodeId, level: ScopedLevel) -> bool {
+        let Some(its) = self.regions.of(coordinator) else { return false };
+        let is_local = matches!(level.base(), Level::One | Level::Any) || level.scope().region() == Some(its);
+        self.regions.nodes.values().any(|other| *other != its) && !(is_local && self.region == Some(its))
     }
 
     pub(crate) fn link(&self, node: NodeId) -> &Arc<Link> {

@@ -18,15 +18,15 @@ use std::time::Duration;
 use futures::FutureExt;
 use parking_lot::Mutex;
 use quorate_protocol::api::failure::{Failure, Outcome, Reason, Receipt};
-use quorate_protocol::client::hedging::gains_from_hedge;
+use quorate_protocol::client::hedging::{Verdict, gains_from_hedge};
 use quorate_protocol::client::op_ids::RequestSlots;
 use quorate_protocol::client::retry::{
     Attempts, ClientEffect, ClientInput, ClientTimer, GaveUp, Leftover, Nature, Sending, Trouble,
 };
 use quorate_protocol::notes::Notes;
 use quorate_protocol::replica::Refusal;
-use quorate_protocol::{Attempt, Level, Tick};
-use quorate_ring::{NodeId, Region};
+use quorate_protocol::{Attempt, Level, ScopedLevel, Tick};
+use quorate_ring::NodeId;
 use quorate_rpc::kv::{
     ChangeReply, ChangeRequest, Changed, CommitReply, CommitRequest, KeyValueRequest, KeyValueResponse, OutcomeReply,
     OutcomeRequest, ReadReply, ReadRequest, ScanReply, ScanRequest, SettleRequest, WriteReply, WriteRequest,
@@ -61,9 +61,9 @@ pub(crate) trait Request: Clone + Send + Sync {
 
     fn receipt(reply: &Self::Reply) -> Option<&Receipt>;
 
-    /// The region that its level names.
-    fn region(&self) -> Option<Region> {
-        None
+    /// Its level, unless that is the bucket's.
+    fn level(&self) -> Option<ScopedLevel> {
+        Some(Level::Linearizable.into())
     }
 
     /// Whether all clients should ask the same coordinator first.
@@ -95,8 +95,8 @@ pub(crate) trait Request: Clone + Send + Sync {
 impl Request for ReadRequest {
     type Reply = ReadReply;
 
-    fn region(&self) -> Option<Region> {
-        self.level?.scope().region()
+    fn level(&self) -> Option<ScopedLevel> {
+        self.level
     }
 
     fn nature(&self) -> Nature {
@@ -131,8 +131,8 @@ impl Request for ReadRequest {
 impl Request for WriteRequest {
     type Reply = WriteReply;
 
-    fn region(&self) -> Option<Region> {
-        self.level?.scope().region()
+    fn level(&self) -> Option<ScopedLevel> {
+        self.level
     }
 
     /// A linearizable write is applied once and in order, however late an attempt begins.
@@ -318,8 +318,8 @@ impl Request for SettleRequest {
 impl Request for ScanRequest {
     type Reply = ScanReply;
 
-    fn region(&self) -> Option<Region> {
-        self.level?.scope().region()
+    fn level(&self) -> Option<ScopedLevel> {
+        self.level
     }
 
     fn nature(&self) -> Nature {
@@ -375,12 +375,13 @@ pub(crate) struct Driven<R> {
     pub(crate) leftover: Leftover,
 }
 
-/// Sends `request` to the candidates, in order and as often as it takes. Ends by the budget's deadline.
+/// Sends `request` to the candidates, in order and as often as it takes. Ends by the budget's deadline. `is_far`
+/// says that it may wait for another region.
 ///
 /// # Panics
 /// If there is no candidate.
 pub(crate) async fn drive<R: Request>(
-    (request, bucket_level): (&R, Level),
+    (request, bucket_level, is_far): (&R, Level, bool),
     candidates: &[&Arc<Link>],
     inner: &Inner,
     budget: Budget,
@@ -394,13 +395,13 @@ pub(crate) async fn drive<R: Request>(
     let is_hedged = inner.link_settings.hedges && candidates.len() > 1 && request.may_hedge(bucket_level) && is_ready();
     if is_hedged {
         inner.hedge_budget.lock().earn();
-        machine = machine.hedged(candidates[0].health.latency.lock().interval_micros());
+        machine = machine.hedged(candidates[0].health.latency(is_far).lock().interval_micros());
     }
     let mut now = if is_hedged { budget.clock.now() } else { budget.started };
     let (mut notes, mut effects) = (Notes::default(), Vec::with_capacity(4));
     let mut timers = Timers::new(budget);
     let mut in_flight = SmallVec::new();
-    let mut log = AttemptLog::default();
+    let mut log = AttemptLog { is_far, ..AttemptLog::default() };
     let sleep = sleep_until(budget.end());
     tokio::pin!(sleep);
     machine.step(now, ClientInput::Start, &mut effects, &mut notes);
@@ -438,7 +439,8 @@ pub(crate) async fn drive<R: Request>(
             ClientInput::Timer(ClientTimer::Check(sending)) => {
                 let link = log.sent[sending.0 as usize].link;
                 let signs = (sending, *link.health.heard.lock());
-                link.follow(machine.check(now, signs, &mut inner.hedge_budget.lock(), &mut effects, &mut notes), now);
+                let verdict = machine.check(now, signs, &mut inner.hedge_budget.lock(), &mut effects, &mut notes);
+                link.follow(if is_far && verdict == Verdict::Stuck { Verdict::Probe } else { verdict }, now);
             }
             ClientInput::Answered(sending, _)
             | ClientInput::Provisional(sending, _)
@@ -529,6 +531,8 @@ struct Sent<'a> {
 #[derive(Default)]
 struct AttemptLog<'a> {
     sent: SmallVec<[Sent<'a>; 1]>,
+    /// It waits for another region. If that fails, its coordinator is still the best one for local operations.
+    is_far: bool,
     /// The last node that answered with success.
     answered_by: Option<NodeId>,
     failure: Option<(NodeId, Failure)>,
@@ -558,7 +562,12 @@ impl AttemptLog<'_> {
             }
             SendResult::Failure(failure) => {
                 link.health.trust();
+                let lacks_replicas = matches!(
+                    failure.reason,
+                    Reason::Unreachable { .. } | Reason::Unavailable { .. } | Reason::TimedOut { .. }
+                );
                 if failure.reason.is_retryable()
+                    && !(self.is_far && lacks_replicas)
                     && !matches!(failure.reason, Reason::Behind | Reason::Held | Reason::OverQuota { .. })
                     && failure.reason != (Reason::Refused { refusal: Refusal::Expired })
                 {
@@ -589,14 +598,14 @@ impl AttemptLog<'_> {
         let Sent { link, at, .. } = &self.sent[sending.0 as usize];
         link.health.answered(now);
         if is_hedged {
-            link.health.latency.lock().record(now.since(*at));
+            link.health.latency(self.is_far).lock().record(now.since(*at));
         }
     }
 
     /// Suspects the node of an attempt that is still unanswered.
     fn silence(&mut self, sending: Sending) {
         let sent = &self.sent[sending.0 as usize];
-        if sent.is_in_flight {
+        if sent.is_in_flight && !(self.is_far && sent.link.health.heard.lock().probe > sent.at) {
             sent.link.suspect(Arc::new(LinkError::Silent));
         }
     }

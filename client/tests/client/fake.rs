@@ -365,6 +365,10 @@ impl KeyValue for Server {
         Default::default()
     }
 
+    async fn lag(self, _: tarpc::context::Context) -> std::collections::BTreeMap<quorate_ring::Region, u64> {
+        Default::default()
+    }
+
     async fn move_progress(self, _: tarpc::context::Context) -> quorate_rpc::kv::MoveProgress {
         quorate_rpc::kv::MoveProgress::default()
     }

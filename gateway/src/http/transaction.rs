@@ -82,15 +82,19 @@ struct StepResult {
 /// Transactions and linearizable requests have one order that keeps to real time. A key is checked before it is
 /// changed. One that is read with `get` is neither. A transaction that changes nothing is a snapshot.
 #[utoipa::path(post, path = "/v1/transaction", tag = "Keys", request_body = Transaction,
-    params(("Idempotency-Key" = Option<String>, Header, description = "The `operation` of a 504: it is applied once.")),
+    params(("Idempotency-Key" = Option<String>, Header, description = "The `operation` of a 504: it is applied once."),
+        ("wait" = Option<bool>, Query, description = "`false` answers a round earlier, before weaker levels see it.")),
     responses((status = 200, description = "All of it was applied.", body = Applied),
         (status = 412, description = "A check did not hold. Nothing was applied.", body = Problem),
         (status = 504, description = "It may have been applied: all of it, or nothing.", body = Problem)))]
 pub(super) async fn commit(request: ApiRequest, body: axum::body::Body) -> Result<Json<Applied>, Problem> {
     let (Transaction { operations }, _held) = request.json(body, BYTES_MAX).await?;
-    request.head.takes(&[])?;
+    request.head.takes(&["wait"])?;
     let retried: Option<TransactionId> = request.head.header("idempotency-key")?;
-    let mut commit = retried.into_iter().fold(request.bucket("default")?.commit().until_written(), Commit::retry);
+    let mut commit = retried.into_iter().fold(request.bucket("default")?.commit(), Commit::retry);
+    if request.head.query("wait")?.unwrap_or(true) {
+        commit = commit.until_written();
+    }
     let mut names = Vec::new();
     for mut step in operations {
         let bucket = step.bucket.take().unwrap_or_else(|| "default".to_owned());

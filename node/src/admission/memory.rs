@@ -10,6 +10,7 @@
 //! | of these, the large states that proposers work on | an eighth |
 //! | of these, the values that Redis commands compute | an eighth |
 //! | of these, what waits for one other node or is under way to it | a quarter |
+//! | of these, the same for all nodes in other regions together | an eighth |
 //!
 //! Small values are not counted, since their number is bounded.
 //!
@@ -41,6 +42,8 @@ pub struct Budget {
     pub requests: Arc<Memory>,
     /// For those of them that continue after their answer.
     pub background: Arc<Memory>,
+    /// For what is sent to other regions. So a cut link leaves memory for local requests.
+    pub far: Arc<Memory>,
     /// The admission queue of large requests. Its window is a sixty-fourth of the whole.
     pub large_requests: AdmissionQueue,
     states: Arc<Memory>,
@@ -54,7 +57,8 @@ impl Budget {
         let (requests, part_bytes_max) = (Memory::new(bytes / 2), bytes / 4);
         let (background, states) = (requests.part(part_bytes_max), requests.part(bytes / 8));
         let large_requests = AdmissionQueue::new(bytes / 64);
-        Self { large_requests, background, states, computed: requests.part(bytes / 8), requests, part_bytes_max }
+        let (computed, far) = (requests.part(bytes / 8), requests.part(bytes / 8));
+        Self { large_requests, background, states, computed, far, requests, part_bytes_max }
     }
 
     /// Reserves memory for a proposer whose key has a state of `bytes`: for that state, the next one, and its record.
@@ -154,6 +158,11 @@ impl Memory {
     pub fn take(self: &Arc<Self>, bytes: usize) -> Option<Reservation> {
         let mut reservation = Reservation::default();
         reservation.grow(self, bytes).then_some(reservation)
+    }
+
+    /// The same, but for a quarter of the pool at most. So the largest value can go to several replicas at once.
+    pub fn take_shared(self: &Arc<Self>, bytes: usize) -> Option<Reservation> {
+        self.take(bytes.min(self.bytes_max() / 4))
     }
 
     fn add(&self, bytes: usize) -> bool {

@@ -24,7 +24,7 @@ use crate::admission::in_flight::Permit;
 use crate::admission::memory::Reservation;
 use crate::coordinator::request::Response;
 use crate::env::{Disk, Event, Step};
-use crate::membership::stalls;
+use crate::membership::{lag, stalls};
 use crate::message::ReplicaCall;
 use crate::replica::loading::Load;
 use crate::replica::write_queue::WriteSeq;
@@ -147,6 +147,9 @@ impl<'a, E: Env> Effects<'a, E> {
         let fits = node.settings.hint_limits.admit(node.disk.hint_load(target), hint.bytes());
         let written =
             if fits && node.may_keep_hints(&task.key) { node.disk.write_hint(target, &hint).ok() } else { None };
+        if written.is_none() {
+            lag::hint_dropped(node, target);
+        }
         self.observe(task, if written.is_some() { Step::HintWritten } else { Step::HintDropped(target) });
         written
     }

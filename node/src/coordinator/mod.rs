@@ -31,6 +31,7 @@ mod effects;
 pub mod forwarding;
 pub mod operation;
 mod plan;
+pub mod relay;
 pub mod request;
 mod resolve;
 pub(crate) mod shards;
@@ -44,6 +45,7 @@ use quorate_protocol::paxos::operation::{Answer, Decision, Done, Operation as Pr
 use quorate_protocol::paxos::proposer::{PreparedBallot, Proposer, ProposerPlan};
 use quorate_protocol::paxos::read::{Found, LinearizableRead};
 use quorate_protocol::quorum::read::{Read, ReadAnswer, is_behind_session};
+use quorate_protocol::quorum::tally::Needed;
 use quorate_protocol::quorum::undecided::UndecidedReplies;
 use quorate_protocol::quorum::write::{Write, WriteFailure, WriteFailureCause, Written};
 use quorate_protocol::replica::key::Key;
@@ -456,16 +458,17 @@ impl<E: Env> Coordinator<E> {
         let held = Held::of_proposer(&effects.node.memory, bytes)?;
         // Only one proposer may use a prepared ballot.
         let prepared = self.prepared.remove(key);
+        let far_round = 2 * effects.node.nearest_quorum(&location.homes, Needed::majority(&location.homes));
         let plan = ProposerPlan {
             me: effects.node.me(),
             epoch: location.partition.epoch,
             since: location.partition.since,
             local,
-            rtt_micros: round_trip(effects.node.env.rtt_micros(&location.homes)),
-            homes: location.homes.clone(),
+            rtt_micros: round_trip(effects.node.env.rtt_micros(&location.homes)).max(far_round),
+            homes: plan::acceptors(effects.node, &location.homes),
             write_mode: location.partition.write_mode,
             prepared,
-            resend_micros: effects.node.settings.timing.resend_after,
+            resend_micros: effects.node.settings.timing.resend_after + 2 * effects.node.farthest(&location.homes),
             options: effects.node.options(),
         };
         let now = effects.node.now();

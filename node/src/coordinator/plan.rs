@@ -55,6 +55,7 @@ fn read(node: &Node<impl Env>, request: &Request<Key>, location: &Location, seen
         preferred.sort_by_key(|replica| !quorum.needed().includes(&location.homes, *replica));
     }
     let spares_some = !request.level.base().is_strict() && usize::from(quorum.needed().count()) < location.homes.len();
+    let to_quorum = node.nearest_quorum(&location.homes, quorum.needed());
     let plan = ReadPlan {
         me,
         level: request.level.base(),
@@ -65,8 +66,8 @@ fn read(node: &Node<impl Env>, request: &Request<Key>, location: &Location, seen
         down: node.down(&location.homes),
         seen: seen.clone(),
         repair_behind: !is_linearizable && spares_some && node.env.chance(node.settings.read_repair_chance),
-        hedge_after_micros: timing.hedge_after,
-        resend_micros: timing.resend_after,
+        hedge_after_micros: timing.hedge_after + to_quorum,
+        resend_micros: timing.resend_after + 2 * node.farthest(&location.homes),
         now_ms: node.earliest_ms(),
         deadline: request.deadline,
         options,
@@ -87,7 +88,7 @@ fn write(
     let is_blind = matches!(request.operation, Operation::Write { seen: Seen::Blind, .. } | Operation::Edit { .. });
     let is_sync_off = node.settings.overrides.as_ref().is_some_and(|it| it.is_sync_off.load(Ordering::Relaxed));
     let has_caught_up = |replica| is_sync_off || node.peers.has_caught_up_with(replica);
-    let nearby = nearby(node, request, &location.homes);
+    let nearby = nearby(node, request.level.scope().region(), &location.homes);
     let is_local = !request.level.base().is_strict() || quorum.needed().is_local(&location.homes);
     let peers = nearby.as_ref().filter(|_| is_local).unwrap_or(&location.homes);
     let lacks_writes = is_blind && may_lack_writes(me, peers, has_caught_up);
@@ -107,7 +108,7 @@ fn write(
             mint: mint(node, &request.operation, location),
             attempt: request.operation.attempt(),
             deadline: request.deadline,
-            hint_after_micros: timing.hint_after,
+            hint_after_micros: timing.hint_after + 2 * node.farthest(&location.homes),
             search_micros: timing.stall_after,
             options,
         })),
@@ -121,17 +122,20 @@ fn write(
 /// The level of a request. Its region holds at every coordinator.
 fn level_of(node: &Node<impl Env>, request: &Request<Key>) -> ScopedLevel {
     let keeps_region = !node.options().has(Defect::LocalIsCoordinators) || request.level.scope().region().is_none();
-    let other = if keeps_region { None } else { own_region(node) };
+    let other = if keeps_region { None } else { node.region_of(node.me()) };
     other.map_or(request.level, |region| ScopedLevel::new(Level::Quorum, Scope::Region(region)))
 }
 
-fn own_region(node: &Node<impl Env>) -> Option<Region> {
-    node.placement.map().layout.regions().of(node.me())
+/// The acceptors of a key: all its replicas, in whichever region the proposer is.
+pub(super) fn acceptors(node: &Node<impl Env>, homes: &PreferenceList) -> PreferenceList {
+    let spans_regions = !node.options().has(Defect::LocalConsensus);
+    let local = if spans_regions { None } else { nearby(node, None, homes) };
+    local.unwrap_or_else(|| homes.clone())
 }
 
 /// The old replicas in the region of the request, or else in that of this node.
-fn nearby(node: &Node<impl Env>, request: &Request<Key>, homes: &PreferenceList) -> Option<PreferenceList> {
-    let region = homes.has_regions().then(|| request.level.scope().region().or_else(|| own_region(node)))??;
+fn nearby(node: &Node<impl Env>, named: Option<Region>, homes: &PreferenceList) -> Option<PreferenceList> {
+    let region = homes.has_regions().then(|| named.or_else(|| node.region_of(node.me())))??;
     let [old, _] = homes.in_region(region);
     PreferenceList::new(Vec::from_iter(homes.at(old))).ok()
 }

@@ -19,7 +19,7 @@ use quorate_ring::NodeId;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::effects::{Caller, Effects, Timers};
-use super::{Coordinator, Machine};
+use super::{Coordinator, Machine, relay};
 use crate::admission::in_flight::Permit;
 use crate::coordinator::operation::OperationId;
 use crate::coordinator::request::{Request, Response};
@@ -189,6 +189,10 @@ fn step<E: Env, T>(
     if at < next_timer.load(Ordering::Relaxed) && at < next_timer.fetch_min(at, Ordering::Relaxed) {
         is_earlier.raise();
     }
-    outgoing.into_iter().for_each(|request| node.env.send(request));
+    if node.peers.has_far() {
+        relay::send(node, outgoing);
+    } else {
+        outgoing.into_iter().for_each(|request| node.env.send(request));
+    }
     result
 }

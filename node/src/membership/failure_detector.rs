@@ -30,6 +30,8 @@ const RTT_MICROS_MAX: u64 = 50_000;
 pub struct FailureDetector {
     every_micros: u64,
     timeout_micros: u64,
+    /// The round trip to a peer in another region.
+    distance_micros: u64,
     /// The process of the peer that answers, if one does.
     answering: Option<IncarnationId>,
     /// The last process of the peer that said that it stops.
@@ -55,6 +57,7 @@ impl FailureDetector {
         Self {
             every_micros,
             timeout_micros,
+            distance_micros: 0,
             answering: None,
             stopping: None,
             is_alive: false,
@@ -64,6 +67,17 @@ impl FailureDetector {
             interrupted: None,
             synced: None,
         }
+    }
+
+    /// Sets the round trip to a peer in another region.
+    pub fn set_distance(&mut self, micros: u64) {
+        self.distance_micros = micros;
+    }
+
+    /// The time-out, and two round trips.
+    #[must_use]
+    pub fn timeout_micros(&self) -> u64 {
+        self.timeout_micros.saturating_add(2 * self.distance_micros)
     }
 
     /// The peer has answered a hello.
@@ -144,13 +158,13 @@ impl FailureDetector {
     /// Whether it has given no sign of life for the time-out.
     #[must_use]
     pub fn is_silent(&self) -> bool {
-        self.every_micros.saturating_mul(self.silent_beats) >= self.timeout_micros
+        self.every_micros.saturating_mul(self.silent_beats) >= self.timeout_micros()
     }
 
     /// Whether it has given none for so long that a new connection is worth trying.
     #[must_use]
     pub fn needs_new_connection(&self) -> bool {
-        self.every_micros.saturating_mul(self.silent_beats) >= self.timeout_micros.saturating_mul(TIMEOUTS_MAX)
+        self.every_micros.saturating_mul(self.silent_beats) >= self.timeout_micros().saturating_mul(TIMEOUTS_MAX)
     }
 
     /// Notes a complete anti-entropy sync: this node has all that the peer held at `began`.
@@ -197,6 +211,19 @@ mod tests {
     use futures::FutureExt;
 
     use super::*;
+
+    #[test]
+    fn a_far_peer_may_be_silent_for_two_round_trips_longer() {
+        let beats = [0, 500].map(|distance| {
+            let mut detector = FailureDetector::new(500, 1_500);
+            detector.set_distance(distance);
+            (1..10).find(|beat| {
+                detector.beat(Tick(beat * 500), false, &Signal::default());
+                detector.is_silent()
+            })
+        });
+        assert_eq!(beats, [Some(3), Some(5)]);
+    }
 
     #[test]
     fn an_interruption_is_made_up_for_by_a_comparison_that_began_after_it() {

@@ -1,9 +1,11 @@
 //! The identity check: a node serves only while its peers accept its data directory. [`IdentityCheck`] has the rule.
 
+use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use quorate_protocol::membership::identity::IdentityCheck;
+use quorate_protocol::membership::layout::Layout;
 use quorate_protocol::replica::Refusal;
 use quorate_ring::NodeId;
 
@@ -50,6 +52,13 @@ impl Identity {
             self.changed.raised().await;
         }
     }
+}
+
+/// The other members in the region of a node.
+pub(crate) fn neighbours(layout: &Layout, me: NodeId) -> BTreeSet<NodeId> {
+    let (regions, mut others) = (layout.regions(), layout.others(me));
+    others.retain(|other| regions.of(me).is_some_and(|own| regions.of(*other) == Some(own)));
+    others
 }
 
 impl<E: Env> Node<E> {

@@ -9,6 +9,7 @@ use quorate_protocol::ProtocolVersion;
 use quorate_protocol::membership::layout::Layout;
 use quorate_ring::NodeId;
 
+use crate::membership::distance::Distance;
 use crate::membership::failure_detector::FailureDetector;
 use crate::membership::stalls::Stall;
 use crate::task::{Signal, lock};
@@ -23,6 +24,8 @@ pub struct Peer {
     pub address: String,
     /// Wakes the hinted handoff to it. The environment raises this when further hints may be durable.
     pub handoff_now: Signal,
+    /// How far it is.
+    pub distance: Distance,
     detector: Mutex<FailureDetector>,
     /// A copy of the detector's verdict, so that requests need no lock.
     is_up: AtomicBool,
@@ -36,6 +39,7 @@ impl Peer {
             id,
             address: address.to_owned(),
             handoff_now: Signal::default(),
+            distance: Distance::default(),
             detector: FailureDetector::new(timing.heartbeat_every, timing.heartbeat_timeout).into(),
             is_up: false.into(),
             version: ProtocolVersion::NEWEST.into(),
@@ -47,6 +51,12 @@ impl Peer {
     #[inline]
     pub fn is_up(&self) -> bool {
         self.is_up.load(Ordering::Relaxed)
+    }
+
+    /// Notes the round trip of a heartbeat.
+    pub fn measured(&self, rtt_micros: u64) {
+        self.distance.measured(rtt_micros);
+        lock(&self.detector).set_distance(self.distance.micros());
     }
 
     /// The state of its failure detector.
@@ -90,7 +100,10 @@ impl Peer {
 
 /// All other members.
 #[derive(Debug, Default)]
-pub struct Peers(ArcSwap<BTreeMap<NodeId, Arc<Peer>>>);
+pub struct Peers {
+    by_id: ArcSwap<BTreeMap<NodeId, Arc<Peer>>>,
+    has_far: AtomicBool,
+}
 
 impl Peers {
     /// Follows the members of a layout. One with a new address counts as a new peer.
@@ -104,38 +117,55 @@ impl Peers {
             let known = self.get(id).filter(|peer| peer.address == address);
             (id, known.unwrap_or_else(|| Arc::new(Peer::new(id, address, &settings.timing))))
         };
-        self.0.store(Arc::new(members.into_iter().map(entry).collect()));
+        let (peers, regions): (BTreeMap<_, _>, _) = (members.into_iter().map(entry).collect(), layout.regions());
+        for (id, peer) in &peers {
+            peer.distance.set_far(regions.of(*id).zip(regions.of(settings.id)).is_some_and(|(its, own)| its != own));
+        }
+        self.has_far.store(peers.values().any(|peer| peer.distance.is_far()), Ordering::Relaxed);
+        self.by_id.store(Arc::new(peers));
+    }
+
+    /// Whether some are in other regions.
+    #[inline]
+    pub(crate) fn has_far(&self) -> bool {
+        self.has_far.load(Ordering::Relaxed)
+    }
+
+    /// See [`Distance::micros`].
+    #[inline]
+    pub(crate) fn distance(&self, id: NodeId) -> u64 {
+        if self.has_far() { self.by_id.load().get(&id).map_or(0, |peer| peer.distance.micros()) } else { 0 }
     }
 
     /// One of them.
     pub fn get(&self, id: NodeId) -> Option<Arc<Peer>> {
-        self.0.load().get(&id).cloned()
+        self.by_id.load().get(&id).cloned()
     }
 
     pub(super) fn with_stall<T>(&self, id: NodeId, work: impl FnOnce(&Stall) -> T) -> Option<T> {
-        self.0.load().get(&id).map(|peer| work(&peer.stall))
+        self.by_id.load().get(&id).map(|peer| work(&peer.stall))
     }
 
     /// All of them, by id.
     pub fn all(&self) -> Vec<Arc<Peer>> {
-        self.0.load().values().cloned().collect()
+        self.by_id.load().values().cloned().collect()
     }
 
     /// True if an anti-entropy sync with `peer` has finished since either node was last unreachable.
     pub(crate) fn has_caught_up_with(&self, peer: NodeId) -> bool {
-        self.0.load().get(&peer).is_some_and(|peer| lock(&peer.detector).has_caught_up())
+        self.by_id.load().get(&peer).is_some_and(|peer| lock(&peer.detector).has_caught_up())
     }
 }
 
 impl<E: Env> Node<E> {
     /// Whether a node takes requests. This one always does.
     pub fn is_up(&self, node: NodeId) -> bool {
-        node == self.me() || self.peers.0.load().get(&node).is_some_and(|peer| peer.is_up())
+        node == self.me() || self.peers.by_id.load().get(&node).is_some_and(|peer| peer.is_up())
     }
 
     /// Those of `nodes` that take no requests.
     pub fn down(&self, nodes: impl IntoIterator<Item = NodeId>) -> BTreeSet<NodeId> {
-        let peers = self.peers.0.load();
+        let peers = self.peers.by_id.load();
         nodes.into_iter().filter(|id| *id != self.me() && !peers.get(id).is_some_and(|peer| peer.is_up())).collect()
     }
 
@@ -143,7 +173,7 @@ impl<E: Env> Node<E> {
     pub(crate) fn peer_ids(&self) -> Vec<NodeId> {
         let map = self.placement.map();
         let is_member = |id: &NodeId| map.ring.is_none() || map.layout.members().contains_key(id);
-        self.peers.0.load().keys().copied().filter(is_member).collect()
+        self.peers.by_id.load().keys().copied().filter(is_member).collect()
     }
 
     /// The newest protocol version that this node and another both speak, if that one is up.

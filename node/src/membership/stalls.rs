@@ -70,7 +70,7 @@ pub(crate) fn is_silent(node: &Node<impl Env>, peer: NodeId) -> bool {
 
 /// The time that a far peer gets in addition, in microseconds.
 fn margin(node: &Node<impl Env>, peer: NodeId) -> u64 {
-    PreferenceList::new(vec![peer]).map_or(0, |peer| 2 * node.env.rtt_micros(&peer))
+    PreferenceList::new(vec![peer]).map_or(0, |peer| 2 * node.env.rtt_micros(&peer)).max(2 * node.peers.distance(peer))
 }
 
 /// Waits for the answer to a forwarded request. From `give_up_from` on, it times out if the peer is silent.
@@ -83,7 +83,7 @@ pub(crate) async fn forwarded<T>(
     let until_silent = async {
         let Some(micros) = node.settings.timing.stall_after else { return pending().await };
         loop {
-            node.env.sleep_until(node.now().after(micros)).await;
+            node.env.sleep_until(node.now().after(micros + node.peers.distance(peer))).await;
             Box::pin(ping(node, peer, micros + margin(node, peer))).await;
             if is_silent(node, peer) && give_up_from.is_some_and(|from| node.now() >= from) {
                 return;

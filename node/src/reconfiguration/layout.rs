@@ -32,6 +32,7 @@ use quorate_ring::{NodeId, PlacementError, RingEpoch};
 use super::{clear, reachability, upgrade};
 use crate::coordinator::request::{Request, Response};
 use crate::env::{Disk, Event};
+use crate::membership::identity::neighbours;
 use crate::message::TaskRequest;
 use crate::repair::sync::{AGAIN, ask_sums, is_unreadable};
 use crate::replica::sum;
@@ -289,7 +290,10 @@ async fn apply(node: &Node<impl Env>, layout: Arc<Layout>) -> Result<(), LearnEr
     node.env.observe(Event::LayoutApplied(&layout));
     node.expect_promises();
     // Operations may need new members. Peers may rely on this node only once no operation uses an older layout.
-    node.identity.update(|check| check.members(layout.others(node.me())));
+    node.identity.update(|check| {
+        check.region(neighbours(&layout, node.me()));
+        check.members(layout.others(node.me()));
+    });
     node.peers.set(&layout, &node.settings);
     node.env.connect(&node.peers.all());
     coordinator::move_operations(node);

@@ -14,6 +14,7 @@ use quorate_protocol::membership::layout::Layout;
 use quorate_ring::NodeId;
 
 use crate::message::{TaskRequest, TaskResponse};
+use crate::task::note_within;
 use crate::{Env, Node};
 
 /// The answer to [`TaskRequest::Reached`].
@@ -33,7 +34,7 @@ async fn view_of(node: &Node<impl Env>, replica: NodeId) -> Option<(NodeId, Vec<
         return Some((replica, reached_by(node)));
     }
     node.version_with(replica).filter(|version| TaskRequest::Reached.since() <= *version)?;
-    let answer = node.env.ask(replica, TaskRequest::Reached, node.settings.timing.note_within).await;
+    let answer = node.env.ask(replica, TaskRequest::Reached, note_within(node, replica)).await;
     if let Ok(TaskResponse::Reached(members)) = answer { Some((replica, members)) } else { None }
 }
 

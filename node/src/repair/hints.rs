@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use quorate_anti_entropy::{Found, Handoff, HandoffEffect, HandoffInput, Hint};
+use quorate_anti_entropy::{Found, Handoff, HandoffEffect, HandoffInput, Hint, Removed};
 use quorate_protocol::Tick;
 use quorate_protocol::membership::rebalance::new_hint_targets;
 use quorate_protocol::notes::Notes;
@@ -13,6 +13,7 @@ use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest};
 use quorate_ring::NodeId;
 
 use crate::env::{Disk, Event};
+use crate::membership::lag;
 use crate::membership::peers::Peer;
 use crate::message::{Calls, ReplicaCall, TaskRequest, TaskResponse};
 use crate::task::{ask, wait};
@@ -75,6 +76,9 @@ impl Delivery {
                     HandoffEffect::Send { seq, hint } => batch.push_back((seq, hint)),
                     HandoffEffect::Remove { seqs, why } => {
                         node.env.observe(Event::HintsRemoved(self.peer, why, seqs.len() as u64));
+                        if why != Removed::Delivered {
+                            lag::hint_dropped(node, self.peer);
+                        }
                         self.to_remove.extend(seqs);
                         self.remove(node);
                     }

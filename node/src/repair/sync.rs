@@ -27,6 +27,7 @@ use quorate_ring::NodeId;
 use super::tombstones;
 use super::tombstones::Purger;
 use crate::env::{Disk, Event, Page, PageLimit, Walk};
+use crate::membership::lag;
 use crate::message::{Calls, KeysRequest, ReplicaCall, Taken, TaskRequest, TaskResponse};
 use crate::repair::sync::scope::{Fetched, Scope, SyncOutcome, SyncSession, offered};
 use crate::replica::index::{Search, list};
@@ -85,7 +86,9 @@ struct Rounds {
 impl Rounds {
     /// Syncs with the peers that are due, and purges. Returns when the next round is due.
     async fn next(&mut self, node: &Node<impl Env>) -> Tick {
-        let (timing, began, peers) = (node.settings.timing, node.now(), node.peer_ids());
+        let (timing, began, mut peers) = (node.settings.timing, node.now(), node.peer_ids());
+        // What the own region has need not cross a wide-area link.
+        peers.sort_by_cached_key(|peer| node.peers.distance(*peer));
         let (is_with_all, mut is_whole) = (began >= self.all_due, true);
         let how = How { awaits_copy: true, reports_max: if is_with_all { usize::MAX } else { timing.few_peers } };
         for peer in peers.iter().copied() {
@@ -208,6 +211,9 @@ async fn pull(node: &Node<impl Env>, peer: NodeId, how: How) -> Result<bool, Int
         node.disk.durable(written).await?;
     }
     node.env.observe(Event::Synced(peer, &complete, began));
+    if copying.is_empty() {
+        lag::synced(node, peer, began);
+    }
     if is_whole {
         node.peers.get(peer).inspect(|peer| _ = peer.update(|detector| detector.compared(began)));
     }

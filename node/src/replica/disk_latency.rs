@@ -126,12 +126,16 @@ pub(crate) fn slow(node: &Node<impl Env>, replicas: &[NodeId]) -> Option<NodeId>
     (micros >= SLOW_MIN && micros / SLOW_FACTOR > next).then_some(slowest)
 }
 
-/// Some replicas in the order in which a read asks them: by distance, then a slow one, then stalled ones.
+/// Some replicas in the order in which a read asks them: by distance, a slow one last in its region, then
+/// stalled ones.
 pub(crate) fn preferred(node: &Node<impl Env>, replicas: impl IntoIterator<Item = NodeId>) -> Vec<NodeId> {
     let mut replicas = Vec::from_iter(replicas);
     node.env.sort_by_distance(&mut replicas);
     if let Some(slow) = slow(node, &replicas) {
         replicas.sort_by_key(|replica| *replica == slow);
+    }
+    if node.peers.has_far() {
+        replicas.sort_by_cached_key(|replica| node.peers.distance(*replica));
     }
     let now = node.now();
     let is_late = |replica: &NodeId| *replica != node.me() && stalls::is_late(node, *replica, now);

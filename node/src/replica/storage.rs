@@ -72,6 +72,8 @@ pub struct Storage {
     pub(crate) copies: Mutex<BTreeMap<StoredPart, CopyCursor>>,
     /// What is held under the prefixes that have a size quota.
     pub prefixes: Prefixes,
+    /// The incarnation of this process.
+    pub(crate) incarnation: IncarnationId,
     /// The accepted incarnations of peers.
     pub peers: PeerIncarnations,
     /// Clients that wait for keys to change.
@@ -100,6 +102,7 @@ impl Storage {
             metadata: loaded.metadata.into(),
             copies: loaded.copies.into(),
             prefixes: Prefixes::new(loaded.journal.prefixes),
+            incarnation: loaded.incarnation,
             peers: PeerIncarnations::new(loaded.peers),
             watchers: Watchers::new(loaded.incarnation, options),
             absent: KeyRecord::default(),

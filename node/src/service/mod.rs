@@ -13,6 +13,7 @@
 pub mod guard;
 pub mod peer;
 mod read;
+pub(crate) mod relay;
 pub mod scan;
 mod transaction;
 mod watch;

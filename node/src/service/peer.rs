@@ -10,9 +10,10 @@ use quorate_protocol::replica::key::StorageKey;
 use quorate_protocol::replica::{Refusal, ReplicaReply};
 use quorate_ring::NodeId;
 
-use super::scan;
+use super::{relay, scan};
 use crate::admission::quota;
 use crate::env::Event;
+use crate::membership::lag;
 use crate::message::{Calls, ReplicaCall, TaskRequest, TaskResponse};
 use crate::reconfiguration::{clear, layout, upgrade};
 use crate::repair::{sync, tombstones};
@@ -75,6 +76,8 @@ pub async fn answer(node: &Node<impl Env>, from: NodeId, request: TaskRequest) -
             Ok(TaskResponse::Done)
         }
         TaskRequest::Snapshot(id, request) => participant::answer(node, id, request).await.map(TaskResponse::Snapshot),
+        TaskRequest::Relay(request) => relay::serve(node, request).await.map(TaskResponse::Relayed),
+        TaskRequest::Backlog => Ok(TaskResponse::Backlog(lag::backlog(node, from).await)),
         TaskRequest::Stopping(incarnation) => {
             node.peers.get(from).inspect(|peer| _ = peer.update(|detector| detector.stopping(incarnation)));
             node.env.observe(Event::PeerStopping(from));

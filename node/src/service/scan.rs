@@ -80,7 +80,8 @@ fn plan(
         down: node.down(nodes.iter().copied()),
         preferred,
         keys_max: request.keys_max,
-        hedge_after: node.settings.timing.hedge_after.saturating_mul(HEDGE_FACTOR),
+        hedge_after: node.settings.timing.hedge_after.saturating_mul(HEDGE_FACTOR)
+            + if level.scope().region().is_none() { node.farthest(node.peer_ids()) } else { 0 },
         deadline,
         options: node.options(),
     })

@@ -299,5 +299,5 @@ async fn ask(
 
 /// Delivery is best effort.
 async fn notify(node: &Node<impl Env>, id: SnapshotId, nodes: Vec<NodeId>, request: Request) {
-    join_all(nodes.into_iter().map(|to| ask(node, to, id, request.clone(), node.settings.timing.note_within))).await;
+    join_all(nodes.into_iter().map(|to| ask(node, to, id, request.clone(), crate::task::note_within(node, to)))).await;
 }

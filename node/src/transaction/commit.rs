@@ -26,7 +26,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use quorate_protocol::api::failure::{Excess, Failure, Outcome, Reason};
 use quorate_protocol::api::message::Aborted;
 use quorate_protocol::api::outcome::{NotAppliedWhy, OutcomeReply, UnknownWhy};
-use quorate_protocol::limits::{TRANSACTION_READ_BYTES_MAX, VALUE_BYTES_MAX};
+use quorate_protocol::limits::{TRANSACTION_KEYS_MAX, TRANSACTION_READ_BYTES_MAX, VALUE_BYTES_MAX};
 use quorate_protocol::paxos::operation::{Decision, Done};
 use quorate_protocol::paxos::{Change, Expect, PaxosState, Token};
 use quorate_protocol::replica::Refusal;
@@ -58,6 +58,11 @@ pub trait Registers {
     fn is_full(&self, _: &KeyName) -> bool {
         false
     }
+    /// Whether rounds may wait for another region. All keys are then asked at once.
+    fn is_far(&self) -> bool {
+        false
+    }
+
     /// The arbiter of a transaction whose votes were just counted, if it needs one.
     fn arbiter<'a>(&self, _: &'a [KeyName]) -> Option<Arbiter<'a>> {
         None
@@ -152,7 +157,7 @@ impl Tally {
             async move { (index, response.await) }
         };
         let asked: Vec<_> = keys.iter().enumerate().map(ask).collect();
-        let mut asked = stream::iter(asked).buffer_unordered(KEYS_AT_ONCE);
+        let mut asked = stream::iter(asked).buffer_unordered(keys_at_once(registers));
         let mut tally = Self(vec![None; keys.len()]);
         let mut bytes = 0;
         while let Some((index, mut response)) = asked.next().await {
@@ -245,6 +250,10 @@ impl Tally {
             None => Failure { outcome: Outcome::Unknown, ..failures.swap_remove(0) },
         }
     }
+}
+
+fn keys_at_once(registers: &impl Registers) -> usize {
+    if registers.is_far() { TRANSACTION_KEYS_MAX } else { KEYS_AT_ONCE }
 }
 
 fn value_bytes(siblings: &Siblings) -> usize {
@@ -366,7 +375,7 @@ async fn snapshot(
 /// The versions of some keys, each read by itself.
 async fn read_all(registers: &impl Registers, keys: &[KeyName]) -> Result<Vec<PaxosState>, Failure> {
     let reads: Vec<_> = keys.iter().map(|key| read(registers, key)).collect();
-    let (mut found, mut bytes) = (stream::iter(reads).buffered(KEYS_AT_ONCE), 0);
+    let (mut found, mut bytes) = (stream::iter(reads).buffered(keys_at_once(registers)), 0);
     let mut states = Vec::with_capacity(keys.len());
     while let Some(state) = found.try_next().await? {
         bytes += value_bytes(&state.siblings);
@@ -399,7 +408,7 @@ pub async fn settle(registers: &impl Registers, transaction: &Transaction) -> bo
 async fn send_outcome(registers: &impl Registers, transaction: &Transaction, is_committed: bool) -> bool {
     let send = |key| registers.change(key, Some(transaction.id), Change::Outcome { is_committed });
     let mut all_know = true;
-    for keys in transaction.keys.chunks(KEYS_AT_ONCE) {
+    for keys in transaction.keys.chunks(keys_at_once(registers)) {
         all_know &= join_all(keys.iter().map(send)).await.iter().all(Result::is_ok);
     }
     if all_know {

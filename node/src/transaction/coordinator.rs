@@ -1,7 +1,7 @@
 //! The transaction coordinator: runs the [commit protocol](super::commit) against the keys of the cluster.
 //!
 //! A step at a key goes to its first replica that is up, as the requests of clients do. So all proposals for a key meet
-//! in one queue. If that node does not answer, this one proposes.
+//! in one queue. Each region has its own first replica. If that node does not answer, this one proposes.
 
 use std::collections::BTreeSet;
 use std::pin::pin;
@@ -95,10 +95,12 @@ fn out_of_reach(node: &Node<impl Env>, key: &KeyName) -> Option<Reason> {
         .then(|| Reason::Unreachable { needed: needed.count(), alive })
 }
 
-/// The key's first replica that is up and not silent, or else this node.
+/// The key's first replica that is up and not silent, if possible in this region; or else this node.
 fn first_replica(node: &Node<impl Env>, key: &KeyName) -> NodeId {
     let answers = |replica: &NodeId| node.is_up(*replica) && !stalls::is_silent(node, *replica);
-    replicas(node, key).and_then(|replicas| replicas.iter().find(answers)).unwrap_or(node.me())
+    replicas(node, key)
+        .and_then(|replicas| replicas.iter().filter(answers).min_by_key(|it| node.is_far(*it)))
+        .unwrap_or(node.me())
 }
 
 /// Has this node's coordinator take a step at a key.
@@ -206,6 +208,10 @@ impl<E: Env> Registers for Cluster<'_, E> {
                 node.env.sleep_until(again).await;
             }
         }
+    }
+
+    fn is_far(&self) -> bool {
+        self.node.peers.has_far()
     }
 
     fn is_full(&self, KeyName { bucket, key }: &KeyName) -> bool {

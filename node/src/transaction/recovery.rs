@@ -18,7 +18,7 @@ use super::coordinator::Cluster;
 use super::log_compaction::compact_log;
 use crate::env::Event;
 use crate::message::TaskRequest;
-use crate::task::Signal;
+use crate::task::{Signal, note_within};
 use crate::transaction::commit;
 use crate::{Env, Node};
 
@@ -105,8 +105,9 @@ pub async fn run(node: &Node<impl Env>) {
         loop {
             shared.has_finished.raised().await;
             node.env.sleep_until(node.now().after(NOTIFY_AFTER)).await;
-            let (finished, within) = (std::mem::take(&mut *shared.finished()), node.settings.timing.note_within);
-            join_all(finished.into_iter().map(|(to, ids)| node.env.ask(to, TaskRequest::Finished(ids), within))).await;
+            let finished = std::mem::take(&mut *shared.finished());
+            let tell = |(to, ids)| node.env.ask(to, TaskRequest::Finished(ids), note_within(node, to));
+            join_all(finished.into_iter().map(tell)).await;
         }
     };
     join(work, notify).await;

@@ -22,6 +22,9 @@ const INTERVAL_MIN: u64 = 10_000;
 /// The interval for a node that has not answered yet, in microseconds.
 const INTERVAL_FIRST: u64 = 24_000;
 
+/// The same for operations that wait for another region.
+const INTERVAL_FIRST_FAR: u64 = 240_000;
+
 /// Checks in a row after which a node counts as stuck.
 const STUCK_AFTER: u8 = 4;
 
@@ -59,6 +62,9 @@ impl Default for Latency {
 }
 
 impl Latency {
+    /// The first estimate for operations that wait for another region.
+    pub const FAR: Self = Self { mean: 0, deviation: INTERVAL_FIRST_FAR / 4 };
+
     /// Adds the time of an answer. It is capped, so that one stall does not hide the next.
     pub fn record(&mut self, micros: u64) {
         let micros = micros.min(2 * self.interval_micros());

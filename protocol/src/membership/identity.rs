@@ -8,7 +8,8 @@
 //! - *When all others say that they accept and remember this incarnation*: serve.
 //! - *Upon some of them being silent for [`PATIENCE_MICROS`]*: fewer answers are enough, so that a node can start
 //!   while another is down:
-//!   - of a directory that served before: a majority of the members, this node included;
+//!   - of a directory that served before: a majority of the members, this node included. A majority of its region will
+//!     do, so that a region that is cut off can restart its nodes; but never this node alone;
 //!   - of a *new* one: a majority of the others. Any two such majorities share a member, which accepts one new
 //!     directory and refuses another;
 //!   - of one that was *moved*, as every file-by-file copy was: all others. One peer may remember more than the rest.
@@ -44,6 +45,8 @@ pub enum Directory {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct IdentityCheck {
     others: BTreeSet<NodeId>,
+    /// Those of them in the same region.
+    neighbours: BTreeSet<NodeId>,
     directory: Directory,
     /// For each peer that has responded, whether it accepts the directory.
     responses: BTreeMap<NodeId, bool>,
@@ -57,8 +60,15 @@ impl IdentityCheck {
     /// Of a node that has just started; `others` are the other members of its cluster.
     #[must_use]
     pub fn new(others: BTreeSet<NodeId>, directory: Directory, options: Options) -> Self {
-        let mut check =
-            Self { others, directory, responses: BTreeMap::new(), waits_for_all: true, is_accepted: false, options };
+        let mut check = Self {
+            others,
+            neighbours: BTreeSet::new(),
+            directory,
+            responses: BTreeMap::new(),
+            waits_for_all: true,
+            is_accepted: false,
+            options,
+        };
         check.count();
         check
     }
@@ -87,6 +97,12 @@ impl IdentityCheck {
         self.count();
     }
 
+    /// These of the other members are in the same region from now on.
+    pub fn region(&mut self, neighbours: BTreeSet<NodeId>) {
+        self.neighbours = neighbours;
+        self.count();
+    }
+
     /// [`PATIENCE_MICROS`] have passed since the start.
     pub fn time_out(&mut self) {
         self.waits_for_all = false;
@@ -97,6 +113,10 @@ impl IdentityCheck {
         let accepting = self.responses.values().filter(|accepts| **accepts).count();
         let needs_quorum = !self.options.has(Defect::FirstWordTrusted);
         self.is_accepted |= accepting >= self.needed() || (accepting > 0 && !needs_quorum);
+        if self.directory == Directory::Known && !self.waits_for_all {
+            let near = self.neighbours.iter().filter(|it| self.responses.get(it) == Some(&true)).count();
+            self.is_accepted |= near >= self.neighbours.len().div_ceil(2).max(1);
+        }
     }
 
     /// How many of the others must accept the directory at present.
@@ -138,6 +158,19 @@ mod tests {
         assert_eq!(check.needed(), usize::try_from(others).expect("few"), "all, at first");
         check.time_out();
         check.needed()
+    }
+
+    #[test]
+    fn a_majority_of_its_region_accepts_only_a_known_directory() {
+        for directory in [Directory::Known, Directory::New, Directory::Moved] {
+            let mut check = check(6, directory);
+            check.region([NodeId(2), NodeId(3)].into());
+            check.time_out();
+            check.heard(NodeId(7), true);
+            assert_eq!(check.refusal(), Some(Refusal::NotVouched), "n7 is in another region");
+            check.heard(NodeId(2), true);
+            assert_eq!(check.refusal().is_none(), directory == Directory::Known);
+        }
     }
 
     #[test]

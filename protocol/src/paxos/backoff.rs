@@ -6,7 +6,7 @@
 //! A busy rival goes on during the wait, so the ballot drawn after it is too low again. Waiting alone would starve the
 //! loser. So it takes that rejection as news of where the rival is, and outbids it at once.
 
-/// Longest wait, in microseconds.
+/// Longest wait, in microseconds, unless a round takes longer.
 pub(super) const BACKOFF_MICROS_MAX: u64 = 50_000;
 
 /// Shortest mean wait, in microseconds. A proposer rejected by its own replica learns it at once, and must not spin
@@ -37,7 +37,7 @@ pub(super) fn skips_wait(defeats: u32) -> bool {
 /// each, at most [`BACKOFF_MICROS_MAX`] and an eighth of what is left, but never below the first wait. `seed` decides
 /// where in that range.
 pub(super) fn backoff_micros(defeats: u32, base_micros: u64, left_micros: u64, seed: u64) -> u64 {
-    let base = base_micros.clamp(BACKOFF_MICROS_MIN, BACKOFF_MICROS_MAX);
+    let base = base_micros.max(BACKOFF_MICROS_MIN);
     let doubled = base.saturating_mul(1 << defeats.min(20));
     let limit = BACKOFF_MICROS_MAX.min(left_micros / 8).max(base);
     let mean = doubled.min(limit);
@@ -68,6 +68,7 @@ mod tests {
         assert!(high < BACKOFF_MICROS_MAX * 3 / 2);
         let (_, high) = spread(30, 8_000);
         assert!(high < 1_500, "an eighth of what is left, and half of that");
+        assert!(backoff_micros(0, 240_000, 1_000_000, 1) >= 120_000, "a far rival needs its round");
         let (low, _) = spread(30, 0);
         assert!(low >= 500, "a rejection that costs nothing does not lead to the next at once");
     }

@@ -31,7 +31,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_ring::NodeId;
 
 use super::acceptor::Accepted;
-use super::backoff::{backoff_micros, resend_micros};
+use super::backoff::{BACKOFF_MICROS_MAX, backoff_micros, resend_micros};
 use super::ballot::{Ballot, highest, is_proof};
 use super::message::{PaxosReply, PaxosRequest, View};
 use super::state::PaxosState;
@@ -423,7 +423,8 @@ impl LinearizableRead {
             return self.finish(Found::Round, out);
         }
         let left = self.plan.deadline.since(now);
-        let wait = backoff_micros(self.rejected, self.plan.hedge_after_micros / 4, left, now.0 ^ self.plan.me.0);
+        let base = BACKOFF_MICROS_MAX.min(self.plan.hedge_after_micros / 4);
+        let wait = backoff_micros(self.rejected, base, left, now.0 ^ self.plan.me.0);
         out.push(Effect::SetTimer { timer: Timer::Retry, at: now.after(wait) });
     }
 

@@ -28,7 +28,7 @@ fn need(request: &Call) -> Need<'_> {
         Call::Usage {} | Call::Audit {} => Need::Node(NodeCall::Users),
         // These three check more themselves.
         Call::WriteMany { .. } | Call::Layout {} | Call::ChangeLayout { .. } => Need::Node(NodeCall::Connect),
-        Call::MoveProgress {} | Call::Regions {} => Need::Node(NodeCall::Status),
+        Call::MoveProgress {} | Call::Regions {} | Call::Lag {} => Need::Node(NodeCall::Status),
         Call::Topology {} | Call::Tick {} | Call::Doors {} | Call::Versions {} => Need::Node(NodeCall::Status),
         Call::Status {} | Call::Metrics {} | Call::Partitions {} | Call::Time {} => Need::Node(NodeCall::Status),
     }

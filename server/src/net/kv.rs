@@ -185,6 +185,10 @@ impl KeyValue for KvService {
         self.server.node.layout().regions().clone()
     }
 
+    async fn lag(self, _: Context) -> BTreeMap<quorate_ring::Region, u64> {
+        self.server.node.lag_ms()
+    }
+
     async fn move_progress(self, _: Context) -> MoveProgress {
         if self.is_operators { self.server.inspect(true, progress::moves).await } else { MoveProgress::default() }
     }

@@ -101,6 +101,8 @@ pub(crate) struct Link {
     pub(crate) ended: CancellationToken,
     /// For requests that wait or are under way.
     memory: Arc<Memory>,
+    /// The same while it is in another region.
+    far_memory: Arc<Memory>,
     connection: ArcSwapOption<Connection>,
     /// Signals each accepted handshake of the peer.
     met: watch::Sender<()>,
@@ -122,6 +124,7 @@ impl Link {
             beat_epoch: AtomicU64::new(0),
             ended: server.stopping.child_token(),
             memory: server.node.memory.for_one_peer(),
+            far_memory: Arc::clone(&server.node.memory.far),
             connection: ArcSwapOption::empty(),
             met: watch::Sender::default(),
             pulled: Default::default(),
@@ -207,7 +210,9 @@ impl Link {
         if !self.is_up() {
             return outgoing.reply.down();
         }
-        let Some(reservation) = self.memory.take(outgoing.call.bytes()) else {
+        let (bytes, is_far) = (outgoing.call.bytes(), self.member.distance.is_far());
+        let reserved = if is_far { self.far_memory.take_shared(bytes) } else { self.memory.take(bytes) };
+        let Some(reservation) = reserved else {
             return outgoing.reply.overloaded();
         };
         let outgoing = Queued { reply: outgoing.reply.holding(reservation), ..outgoing };

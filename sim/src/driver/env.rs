@@ -120,7 +120,7 @@ impl Network for Handle {
         Ok(answer.await.expect(SAME_PROCESS)?.map(written))
     }
 
-    /// All peers are equally far.
+    /// All peers are equally far, but for their regions, which the node knows.
     fn sort_by_distance(&self, nodes: &mut [NodeId]) {
         self.with(|node, env| {
             env.random.shuffle(nodes);

@@ -106,6 +106,9 @@ impl Node {
             // It stands for the answer to a ping.
             Payload::Heartbeat { hears_you: true, uses_you, .. } => {
                 link.peer.update(|it| it.answered(run, &handle.sync_now));
+                if link.peer.distance.is_far() {
+                    link.peer.measured(2 * env.options.far_micros() + env.options.network.delay_micros_max);
+                }
                 if *uses_you && sender.remembers == Some(own) {
                     link.peer.update(|it| it.uses_this_node(run));
                 }

@@ -153,7 +153,7 @@ impl Traffic {
         if (Defect::BackupNotFrozen..=Defect::BackupIgnoresVotes).contains(&bug) {
             return Some(Self::Backup);
         }
-        if (Defect::LocalIsCoordinators..=Defect::FallbackOutsideRegions).contains(&bug) {
+        if (Defect::LocalIsCoordinators..=Defect::RelayAcksForRegion).contains(&bug) {
             return Some(Self::Regions);
         }
         let is_of_consensus = (Defect::CleanJudgedByReplier..=Defect::PromiseNotSynced).contains(&bug);

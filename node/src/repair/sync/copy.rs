@@ -6,6 +6,8 @@
 //! **Rules.**
 //! - *Upon a part in which this node is new or refilling*: pull the source's purge summary, then page after page,
 //!   within the [rate](Layout::move_rate). Syncs skip the part meanwhile.
+//! - *With regions*: copy within the own region. If all its replicas are new, the first copies from the nearest other
+//!   region, and the rest from that one. It makes them wait for a part, unless its own copies fail.
 //! - *Upon a request for a page*: send versions, and the Paxos states that are known to be chosen.
 //! - *Upon a page*: merge it like any write, unless the replicas have changed. Write the cursor behind it.
 //! - *Upon an error*: use other sources next time. Leave a damaged part to the sync, which has it repaired.
@@ -54,6 +56,8 @@ pub struct Copier {
     speed: Mutex<Speed>,
     /// Chooses among the sources of a part.
     failures: AtomicUsize,
+    /// A copy has failed in the last pass.
+    has_failed: AtomicBool,
 }
 
 impl Copier {
@@ -68,6 +72,8 @@ impl Copier {
 struct Job {
     part: StoredPart,
     source: NodeId,
+    /// The source is a new replica too.
+    is_second_hand: bool,
     cursor: CopyCursor,
 }
 
@@ -81,16 +87,30 @@ fn jobs(node: &Node<impl Env>, layout: &Layout, group: Group, placed: &Placed) -
     if !is_on || group == Group::OF_LAYOUT || !placed.is_newcomer(node.me()) {
         return Vec::new();
     }
-    let sources: Vec<_> = placed.homes.iter().filter(|it| !placed.is_newcomer(*it) && node.is_up(*it)).collect();
+    let sources = sources(node, layout, placed);
     let turn = usize::from(group.partition.0) + node.copier.failures.load(Ordering::Relaxed);
     let cursors = lock(&node.storage.copies);
     let job = |part| {
         let cursor = cursors.get(&part).filter(|cursor| cursor.since == placed.since).cloned();
         let cursor = cursor.unwrap_or(CopyCursor { since: placed.since, ..CopyCursor::default() });
         let source = sources[turn.checked_rem(sources.len())?];
-        (!cursor.is_done).then_some(Job { part, source, cursor })
+        (!cursor.is_done).then_some(Job { part, source, is_second_hand: placed.is_newcomer(source), cursor })
     };
     layout.parts_of(group).into_iter().filter_map(job).collect()
+}
+
+/// The replicas to copy from. After an error, any old one will do.
+fn sources(node: &Node<impl Env>, layout: &Layout, placed: &Placed) -> Vec<NodeId> {
+    let up = || placed.homes.iter().filter(|it| node.is_up(*it));
+    let mut old: Vec<_> = up().filter(|it| !placed.is_newcomer(*it)).collect();
+    let nearest = old.iter().copied().min_by_key(|it| node.peers.distance(*it));
+    let Some(nearest) = nearest.filter(|_| node.peers.has_far() && !node.copier.has_failed.load(Ordering::Relaxed))
+    else {
+        return old;
+    };
+    old.retain(|it| layout.regions().of(*it) == layout.regions().of(nearest));
+    let first_here = up().find(|it| !node.is_far(*it)).filter(|first| *first != node.me() && node.is_far(nearest));
+    first_here.map_or(old, |first| vec![first])
 }
 
 /// Goes on copying while other work is done.
@@ -138,6 +158,9 @@ pub(super) async fn for_a_while(node: &Node<impl Env>) -> bool {
                 Err(Interrupted::Refused(Refusal::Damaged) | Interrupted::RefusedHere(Refusal::Damaged)) => {
                     job.cursor.is_done = true;
                 }
+                Err(Interrupted::Refused(Refusal::Overloaded)) if job.is_second_hand => {
+                    return lock(&node.copier.tokens).correct(PAGE.bytes as u64, 0);
+                }
                 Err(error) => return failed(job.source, error),
             }
             lock(&node.storage.copies).insert(job.part, job.cursor.clone());
@@ -145,6 +168,7 @@ pub(super) async fn for_a_while(node: &Node<impl Env>) -> bool {
     };
     stream::iter(due).for_each_concurrent(PARTS_AT_ONCE, copy).await;
     node.copier.failures.fetch_add(has_failed.load(Ordering::Relaxed).into(), Ordering::Relaxed);
+    node.copier.has_failed.store(has_failed.load(Ordering::Relaxed), Ordering::Relaxed);
     lock(&node.copier.speed).add(0, node.now());
     node.now() >= until
 }
@@ -225,9 +249,22 @@ pub(crate) async fn page(
         return Err(Refusal::Malformed);
     }
     node.partition(part).filter(|partition| partition.role == Role::Home).ok_or(Refusal::Stranger)?;
+    if is_copying(node, part) {
+        return Err(Refusal::Overloaded);
+    }
     let options = node.options();
     let pick = move |key: &[u8], record| Some(offered(key, record, options));
     node.disk.walk(Walk { after, ..Walk::over(part, PAGE) }, pick).await
+}
+
+/// Whether this node is about to copy a part itself.
+fn is_copying(node: &Node<impl Env>, part: StoredPart) -> bool {
+    let layout = node.layout();
+    let Some(placed) = layout.of_part(part).filter(|it| node.peers.has_far() && it.is_newcomer(node.me())) else {
+        return false;
+    };
+    let is_done = lock(&node.storage.copies).get(&part).is_some_and(|it| it.since == placed.since && it.is_done);
+    !is_done && !node.copier.has_failed.load(Ordering::Relaxed) && !sources(node, &layout, placed).is_empty()
 }
 
 /// What travels of a record, and how many bytes were read for it.

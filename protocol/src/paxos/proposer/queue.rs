@@ -245,7 +245,9 @@ impl Proposer {
             return self.begin(now, out);
         }
         let round = round_micros.max(self.plan.rtt_micros);
-        let mut wake = now.after(TIMEOUT_MICROS_MAX.min(REREAD_AFTER_ROUNDS * round));
+        // Between regions, a few rounds may take longer than the upper bound.
+        let timeout_max = TIMEOUT_MICROS_MAX.max(TIMEOUT_ROUNDS_OF_OLDER * self.plan.rtt_micros);
+        let mut wake = now.after(timeout_max.min(REREAD_AFTER_ROUNDS * round));
         for holder in votes.blocking().map(|vote| &vote.transaction) {
             let since = blocking_since.iter().find(|(id, _)| *id == holder.id).map(|(_, since)| *since);
             blocking_since.extend(since.is_none().then_some((holder.id, now)));
@@ -254,7 +256,7 @@ impl Proposer {
                 true => TIMEOUT_ROUNDS_OF_OLDER * round,
                 false => TIMEOUT_MICROS_MIN.max(TIMEOUT_ROUNDS * round),
             };
-            let due = since.unwrap_or(now).after(TIMEOUT_MICROS_MAX.min(timeout));
+            let due = since.unwrap_or(now).after(timeout_max.min(timeout));
             if due <= now {
                 recovery_jobs.push(RecoveryJob::Settle(Arc::clone(holder)));
             } else {

@@ -38,6 +38,9 @@ const WAITING_MAX: usize = 4_096;
 /// How often to ask a peer that could not remember this process.
 const GREET_EVERY: Duration = Duration::from_secs(2);
 
+/// A handshake takes several round trips, and comes before they are measured. Another region gets so many time-outs.
+const FAR_CONNECT_FACTOR: u32 = 3;
+
 /// Keeps a peer connected until the node stops.
 pub(super) async fn keep(server: Arc<Server>, link: Arc<Link>, mut queue: mpsc::Receiver<Queued>) {
     loop {
@@ -129,7 +132,9 @@ pub(crate) async fn dial(server: &Server, to: NodeId, address: &str, class: Clas
         topology: server.node.layout().origin(),
         login: None,
     };
-    let greeted = greet(server, address, &hello).await.map_err(|error| trouble(server, to, error));
+    let is_far = server.links.peer(to).is_some_and(|link| link.member.distance.is_far());
+    let within = server.config.peer.connect_timeout * if is_far { FAR_CONNECT_FACTOR } else { 1 };
+    let greeted = greet(server, address, &hello, within).await.map_err(|error| trouble(server, to, error));
     let ((stream, Host { standing, tick, remembers: is_remembered }), version) = greeted?;
     let heard = server.node.now();
     handshake::accept(server, to, remembers, standing).await.map_err(PeerTrouble::Refused)?;
@@ -201,7 +206,12 @@ pub(super) fn connection(
 }
 
 /// Greets a peer in the newest version that both speak, unless that is below the cluster version.
-async fn greet(server: &Server, address: &str, hello: &Hello) -> Result<((Stream, Host), ProtocolVersion), NotWelcome> {
+async fn greet(
+    server: &Server,
+    address: &str,
+    hello: &Hello,
+    within: Duration,
+) -> Result<((Stream, Host), ProtocolVersion), NotWelcome> {
     let dial = |version| async move {
         let mut stream = server.network.connect(address).await.map_err(HelloError::from)?;
         let standing = |remembered| handshake::standing(server, remembered);
@@ -209,8 +219,7 @@ async fn greet(server: &Server, address: &str, hello: &Hello) -> Result<((Stream
         Ok((stream, host))
     };
     let late = |_| Err(HelloError::Io(std::io::ErrorKind::TimedOut.into()).into());
-    let dial =
-        |version| timeout(server.config.peer.connect_timeout, dial(version)).map(move |it| it.unwrap_or_else(late));
+    let dial = |version| timeout(within, dial(version)).map(move |it| it.unwrap_or_else(late));
     let trouble: fn(&NotWelcome) -> Option<&HelloError> =
         |error| if let NotWelcome::Trouble(trouble) = error { Some(trouble) } else { None };
     negotiate(server.node.layout().version(), dial, trouble).await
@@ -240,7 +249,8 @@ pub(crate) async fn ask(
         TaskRequest::MarkDirectory(_) | TaskRequest::Stopping(_) | TaskRequest::Reached | TaskRequest::DiskLatency(_)
     );
     let holds_commits = matches!(&request, TaskRequest::Snapshot(_, step) if !matches!(step, Request::Read(..)));
-    let is_bulk = !holds_commits && !is_short && !is_of_clients && !is_of_members;
+    let is_of_regions = matches!(request, TaskRequest::Relay(_) | TaskRequest::Backlog);
+    let is_bulk = !holds_commits && !is_of_regions && !is_short && !is_of_clients && !is_of_members;
     let connection = if is_bulk { bulk(server, &link, &main).await? } else { Arc::clone(&main) };
     if request.since() > connection.version {
         // The peer has restarted with an older binary since the task checked its version.

@@ -46,7 +46,6 @@ impl Watch for Signs {
 /// When to send the next heartbeat, and whether the peer lives.
 pub(super) struct Heartbeat {
     interval: Interval,
-    timeout: Duration,
     signs: Arc<Signs>,
 }
 
@@ -61,10 +60,10 @@ pub(super) enum Beat {
 }
 
 impl Heartbeat {
-    pub(super) fn new(every: Duration, timeout: Duration, signs: Arc<Signs>) -> Self {
+    pub(super) fn new(every: Duration, signs: Arc<Signs>) -> Self {
         let mut interval = interval(every);
         interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        Self { interval, timeout, signs }
+        Self { interval, signs }
     }
 
     /// Waits until the next heartbeat is due. Returns whether there was a sign of life since the last one.
@@ -76,11 +75,6 @@ impl Heartbeat {
     /// The peer has answered something.
     pub(super) fn heard(&self) {
         self.signs.moved();
-    }
-
-    /// How long one heartbeat may take.
-    pub(super) fn timeout(&self) -> Duration {
-        self.timeout
     }
 }
 

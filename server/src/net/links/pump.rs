@@ -71,8 +71,8 @@ pub(super) async fn run(
     queue: &mut mpsc::Receiver<Queued>,
 ) -> PeerTrouble {
     let config = &server.config.peer;
-    let mut heartbeat =
-        Heartbeat::new(config.heartbeat_interval, config.heartbeat_timeout, Arc::clone(&connection.signs));
+    let mut heartbeat = Heartbeat::new(config.heartbeat_interval, Arc::clone(&connection.signs));
+    let timeout = || Duration::from_micros(link.member.detector().timeout_micros());
     let mut pings = FuturesUnordered::new();
     let mut ways = Ways::new(Instant::now());
     let mut messages = FuturesUnordered::new();
@@ -120,12 +120,12 @@ pub(super) async fn run(
                     return PeerTrouble::Silent;
                 }
                 if pings.is_empty() {
-                    pings.push(beat(connection.calls.clone(), link.heartbeat_header(server), heartbeat.timeout()));
+                    pings.push(beat(connection.calls.clone(), link.heartbeat_header(server), timeout()));
                 }
             }
             Ok(()) = layouts.changed() => if link.is_successor(server) {
                 // Send the layout at once. Until the peer has it, it accepts stale requests and has its own refused.
-                pings.push(beat(connection.calls.clone(), link.header(server), heartbeat.timeout()));
+                pings.push(beat(connection.calls.clone(), link.header(server), timeout()));
             },
             Some(outcome) = pings.next() => match outcome {
                 Beat::Heard(pong, exchange) => {
@@ -143,6 +143,7 @@ pub(super) async fn run(
 /// A peer has answered a heartbeat.
 async fn hear_beat(server: &Arc<Server>, link: &Link, connection: &Connection, pong: &Pong, exchange: &Exchange) {
     link.rtt_micros.store(exchange.round_trip_micros(), Ordering::Relaxed);
+    link.member.measured(exchange.round_trip_micros());
     server.node.storage.peers.note_position(link.member.id, connection.incarnation, pong.header.position);
     let _answers_count = layout::hear(server, link.member.id, &pong.header).await;
     connection.clock.lock().hear(Tick(pong.tick), server.node.now());
