@@ -43,13 +43,21 @@ class Cluster:
         self.binary, self.home = binary.resolve(), home
         self.network = f"127.{random.randrange(1, 255)}.{random.randrange(255)}"
         self.nodes: dict[int, subprocess.Popen[bytes]] = {}
+        self.regions: dict[int, str] = {}
+        # What comes before a node's command, and after that of every node.
+        self.prefixes: dict[int, str] = {}
+        self.options: list[str] = []
         self.http = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
     def address(self, node: int, port: int = 7400) -> str:
         return f"{self.network}.{node}:{port}"
 
+    def site(self, node: int) -> str:
+        region = f'region = "{self.regions[node]}"\n' if node in self.regions else ""
+        return f'[[cluster.node]]\nid = "n{node}"\naddress = "{self.address(node)}"\n{region}'
+
     def start(self, node: int, members: range, *options: str) -> None:
-        sites = "".join(f'[[cluster.node]]\nid = "n{it}"\naddress = "{self.address(it)}"\n' for it in members)
+        sites = "".join(map(self.site, members))
         own = f'id = "n{node}"\ndata_dir = "n{node}"\nmetrics_address = "{self.address(node, 9400)}"\n'
         (self.home / f"n{node}.toml").write_text(f'[cluster]\nid = "measured"\n{sites}[node]\n{own}')
         self.spawn(node, ["--init", *options], {})
@@ -57,6 +65,7 @@ class Cluster:
     def spawn(self, node: int, options: list[str], variables: dict[str, str]) -> None:
         settings = [f"--set={it}" for it in (f"http.address={self.address(node, 8400)}", *self.settings)]
         command = [str(self.binary), "server", "--config", f"n{node}.toml", "--exit-with-stdin", *settings, *options]
+        command = [*self.prefixes.get(node, "").split(), *command, *self.options]
         with open(self.home / f"n{node}.log", "a") as log:
             env = os.environ | variables
             self.nodes[node] = subprocess.Popen(command, cwd=self.home, env=env, stdin=subprocess.PIPE, stderr=log)
@@ -128,10 +137,13 @@ class Cluster:
 
 
 @contextlib.contextmanager
-def founded(binary: Path, count: int, settings: Sequence[str] = ()) -> Iterator[Cluster]:
+def founded(
+    binary: Path, count: int, settings: Sequence[str] = (), prepare: Callable[[Cluster], None] = lambda _: None
+) -> Iterator[Cluster]:
     """A cluster whose nodes all reach each other. Its processes and files go at the end."""
     with tempfile.TemporaryDirectory(dir=os.environ.get("TMPDIR", "/var/tmp")) as home:
         cluster, members = Cluster(binary, Path(home), settings), range(1, count + 1)
+        prepare(cluster)
         try:
             for node in members:
                 cluster.start(node, members)

@@ -488,6 +488,7 @@ fn the_bytes_of_version_19_are_frozen() {
     moves(lines, &finalized);
     regions(lines, &finalized);
     snapshots(lines);
+    wide_area(lines);
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/wire-19.txt");
     if std::env::var_os("QUORATE_WRITE_GOLDEN").is_some() {
         std::fs::write(path, &lines).expect("the golden file can be written");

@@ -219,7 +219,7 @@ pub(crate) async fn txn(command: TxnCommand, globals: &Globals) -> Result<Exit, 
 /// Runs `snapshot`.
 pub(crate) async fn snapshot(command: SnapshotCommand, globals: &Globals) -> Result<Exit, CliError> {
     let steps = command.keys.into_iter().map(|key| Step::Key(key, Action::Get)).collect();
-    txn(TxnCommand { steps, bucket: command.bucket, retry: None, outcome: None }, globals).await
+    txn(TxnCommand { steps, bucket: command.bucket, retry: None, outcome: None, no_wait: false }, globals).await
 }
 
 /// All of a transaction may have been applied.

@@ -22,7 +22,7 @@ use quorate_protocol::api::validate::{check_key, check_write};
 use quorate_protocol::client::retry::{Alone, Nature};
 use quorate_protocol::limits::VALUE_BYTES_MAX;
 use quorate_protocol::{Access, Attempt, Body, BucketProperties, Level, ScopedLevel};
-use quorate_ring::{NodeId, Region};
+use quorate_ring::NodeId;
 use quorate_rpc::kv::{WRITES_MAX, WriteContext, WriteReply, WriteRequest, Writes};
 use tarpc::client::RpcError;
 use tokio::time::sleep_until;
@@ -180,8 +180,8 @@ impl Batch<'_> {
 impl Request for Writes {
     type Reply = Vec<Result<WriteReply, Failure>>;
 
-    fn region(&self) -> Option<Region> {
-        self.0.first()?.region()
+    fn level(&self) -> Option<quorate_protocol::ScopedLevel> {
+        self.0.first()?.level
     }
 
     fn nature(&self) -> Nature {
