@@ -28,6 +28,9 @@ use std::num::NonZeroU32;
 
 use bytesize::ByteSize;
 use clap::{Args, Subcommand};
+use quorate_protocol::BucketName;
+use quorate_protocol::replica::record::WriteMode;
+use quorate_ring::Copies;
 use serde_json::json;
 
 pub(crate) use self::archive::FORMAT;
@@ -144,17 +147,23 @@ enum BackupError {
     NothingThere(String),
     #[error("there are keys in {0} already: name another target with --into, or have them deleted with --replace")]
     Occupied(String),
+    #[error(
+        "the backup keeps bucket {bucket} at {copies}, and this cluster has too few nodes there: add them with \
+         `quorate region add`, or choose other copies with `quorate bucket create {bucket} --write-mode {write_mode} \
+         --replicas ..`"
+    )]
+    NoRegions { bucket: BucketName, copies: Copies, write_mode: WriteMode },
 }
 
 impl From<BackupError> for CliError {
     fn from(error: BackupError) -> Self {
         use BackupError::{
-            Damaged, DamagedIndex, Differs, LeftOut, NoAdmin, NoBackup, NoPlace, NoRootCertificates, NotEmpty,
-            NothingThere, Occupied, OtherFormat, Overtaken, SameCluster, Store,
+            Damaged, DamagedIndex, Differs, LeftOut, NoAdmin, NoBackup, NoPlace, NoRegions, NoRootCertificates,
+            NotEmpty, NothingThere, Occupied, OtherFormat, Overtaken, SameCluster, Store,
         };
         let exit = match error {
             NoPlace(_) | NoBackup | OtherFormat { .. } | SameCluster(_) | NotEmpty(_) => Exit::Usage,
-            NothingThere(_) | Occupied(_) => Exit::Usage,
+            NothingThere(_) | Occupied(_) | NoRegions { .. } => Exit::Usage,
             Store(_) | NoRootCertificates | Overtaken(_) => Exit::Failure,
             Damaged { .. } | DamagedIndex { .. } | Differs | LeftOut(_) => Exit::CheckFailed,
             NoAdmin => Exit::Denied,

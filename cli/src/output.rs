@@ -119,6 +119,15 @@ impl Columns {
         self.table.add_row(row);
     }
 
+    /// Leaves a column out if no row has a text in it.
+    pub(crate) fn hide_if_empty(&mut self, index: usize) {
+        if self.table.column_cells_iter(index).flatten().all(|cell| cell.content().is_empty())
+            && let Some(column) = self.table.column_mut(index)
+        {
+            column.set_constraint(comfy_table::ColumnConstraint::Hidden);
+        }
+    }
+
     fn cells(&self, texts: impl IntoIterator<Item = String>) -> Vec<Cell> {
         let cell = |(text, is_number): (String, &bool)| {
             let alignment = if *is_number { CellAlignment::Right } else { CellAlignment::Left };

@@ -90,7 +90,9 @@ impl Bucket {
     /// A level with the scope that operations through this value have. Receipts and errors name only the level.
     #[must_use]
     pub fn scoped(&self, level: Level) -> ScopedLevel {
-        self.settings.scoped(level, &self.inner)
+        let snapshot = self.inner.snapshot.load();
+        let info = if snapshot.regions.scopes.is_empty() { None } else { snapshot.bucket(&self.name) };
+        self.settings.scoped(level, info.as_deref(), &self.inner)
     }
 
     /// The total deadline of operations made through this value that name none.

@@ -21,7 +21,8 @@ use quorate_protocol::membership::protocol_version::Versions;
 use quorate_protocol::{BucketId, BucketProperties, ClientId, Level, OpId, ProtocolVersion, Scope};
 use quorate_ring::{NodeId, Ring};
 use quorate_rpc::kv::{
-    Act, ConfirmRequest, Doors, LayoutRequest, MoveProgress, NotChanged, PartitionStatus, Sibling, Status, Topology,
+    Act, ConfirmRequest, Doors, LayoutRequest, MoveProgress, NotChanged, PartitionStatus, ScopedDoors, Sibling, Status,
+    Topology,
 };
 use rand::seq::IteratorRandom;
 use tarpc::client::RpcError;
@@ -85,7 +86,7 @@ pub(crate) struct Inner {
     pub(crate) hedge_budget: Mutex<HedgeBudget>,
     pub(crate) clock: Clock,
     pub(crate) link_settings: LinkSettings,
-    snapshot: ArcSwap<Snapshot>,
+    pub(crate) snapshot: ArcSwap<Snapshot>,
     /// Tick of the last refresh that an operation caused; zero before the first.
     refreshed_at: AtomicU64,
     refreshing: tokio::sync::Mutex<()>,
@@ -330,11 +331,19 @@ impl Client {
         self.ask(Verb::Status, node, ask).await
     }
 
-    /// Asks one node where it listens for Redis clients and HTTP.
+    /// Asks one node where it listens for Redis clients and HTTP. Listeners whose level has a scope are left out.
     ///
     /// # Errors
     /// As [`Client::status_of`].
     pub async fn doors_of(&self, node: NodeId) -> Result<Doors, Error> {
+        let ScopedDoors { redis, http } = self.scoped_doors_of(node).await?.without_scopes();
+        let redis = redis.into_iter().map(|(level, address)| (level.map(|level| level.base()), address));
+        Ok(Doors { redis: redis.collect(), http })
+    }
+
+    /// As [`Client::doors_of`], with all listeners.
+    #[doc(hidden)]
+    pub async fn scoped_doors_of(&self, node: NodeId) -> Result<ScopedDoors, Error> {
         let ask = async |channel: Arc<Channel>, left| channel.calls.doors(call_context(left)).await;
         self.ask(Verb::Status, node, ask).await
     }
@@ -569,7 +578,7 @@ impl Inner {
     ) -> Result<(Arc<Snapshot>, Arc<BucketProperties>), Reason> {
         let snapshot = self.snapshot.load_full();
         if let Some(info) = snapshot.bucket(name)
-            && self.link_settings.local.as_ref().is_none_or(|node| node.is_current(&info))
+            && self.link_settings.local.as_ref().is_none_or(|node| node.is_current(&info, &snapshot.regions))
         {
             return Ok((snapshot, info));
         }

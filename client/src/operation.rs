@@ -44,16 +44,22 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
-    /// A level with this scope. [`Scope::Local`] becomes the client's region, if it has one.
-    pub(crate) fn scoped(&self, level: Level, inner: &Inner) -> ScopedLevel {
-        let region = (self.scope == Scope::Local).then(|| inner.link_settings.region()).flatten();
-        ScopedLevel::new(level, region.map_or(self.scope, Scope::Region))
+    /// A level with this scope, or with the bucket's if neither level nor scope is set. [`Scope::Local`] becomes the
+    /// client's region, if it has one.
+    pub(crate) fn scoped(&self, level: Level, info: Option<&BucketProperties>, inner: &Inner) -> ScopedLevel {
+        let region = || inner.link_settings.region();
+        let scope = match (self.level, self.scope, info) {
+            (None, Scope::Cluster, Some(info)) => inner.snapshot.load().regions.level_for(info, region).scope(),
+            (_, Scope::Local, _) => region().map_or(Scope::Local, Scope::Region),
+            (_, scope, _) => scope,
+        };
+        ScopedLevel::new(level, scope)
     }
 
-    /// The level to put in a read. None leaves it to the bucket, which has no scope.
+    /// The level to put in a read. None leaves it to the node, which does not know the client's region.
     pub(crate) fn level_sent(&self, info: &BucketProperties, inner: &Inner) -> Option<ScopedLevel> {
-        let level = self.level.or((self.scope != Scope::Cluster).then_some(info.level));
-        level.map(|level| self.scoped(level, inner))
+        let level = self.scoped(self.level.unwrap_or(info.level), Some(info), inner);
+        (self.level.is_some() || level.scope() != Scope::Cluster).then_some(level)
     }
 
     /// Attaches a fencing token to writes. Only linearizable writes check it, so this sets the level.

@@ -4,21 +4,24 @@
 //! refused.
 
 use quorate_protocol::api::bucket::{BucketName, BucketProperties, InvalidBucket};
+use quorate_protocol::membership::layout::{BucketSpec, Regions};
 use quorate_protocol::replica::record::WriteMode;
-use quorate_protocol::{BucketId, limits};
-use quorate_ring::REPLICAS_MAX;
+use quorate_protocol::{BucketId, ScopedLevel, limits};
 
 use crate::cluster::Cluster;
 use crate::error::Problem;
 use crate::layer::{Entry, Item, Shape, Table};
 use crate::origin::Origin;
 use crate::reader::{Decoder, Subtable};
+use crate::replicas;
 
-/// Reads the declared buckets, adds `default` if it is not among them, and puts it first.
+/// Reads the declared buckets, adds `default` if it is not among them, and puts it first. Their copies and scopes go
+/// into `regions`, which has the nodes.
 pub(crate) fn read_all(
     decoder: &mut Decoder,
     mut subtables: Vec<Subtable>,
     cluster: &Cluster,
+    regions: &mut Regions,
 ) -> Vec<BucketProperties> {
     if !subtables.iter().any(|subtable| names_default(&subtable.table)) {
         subtables.push(undeclared_default()); // last, so that the others keep their index in errors
@@ -26,21 +29,24 @@ pub(crate) fn read_all(
     let mut buckets: Vec<BucketProperties> = Vec::new();
     for (index, subtable) in subtables.into_iter().enumerate() {
         let bucket = read(decoder, index, subtable, cluster);
-        check_name(&bucket, decoder, index, &buckets);
-        buckets.push(bucket);
+        replicas::check(decoder, &path(index, "replicas"), bucket.copies.as_ref(), &regions.nodes);
+        check_name(&bucket.properties, decoder, index, &buckets);
+        regions.set(&bucket);
+        buckets.push(bucket.properties);
     }
     buckets.sort_by_key(|bucket| bucket.id != BucketId(0));
     buckets
 }
 
-fn read(decoder: &mut Decoder, index: usize, subtable: Subtable, cluster: &Cluster) -> BucketProperties {
+fn read(decoder: &mut Decoder, index: usize, subtable: Subtable, cluster: &Cluster) -> BucketSpec {
     let mut table = decoder.table(&format!("bucket[{index}]"), "[[bucket]]", subtable);
     let name = table.key("name").required(BucketName::default_bucket());
-    let replicas = table.key("replicas").within(1, REPLICAS_MAX).or(cluster.replicas);
+    let (replicas, copies) = replicas::read(&mut table, (cluster.replicas, cluster.copies.as_ref()));
     let write_mode = table.key("write_mode").or(WriteMode::default());
     let default = BucketProperties::new(name, replicas, write_mode);
+    let level = table.key("level").or(ScopedLevel::from(default.level));
     let bucket = BucketProperties {
-        level: table.key("level").or(default.level),
+        level: level.base(),
         siblings_max: table.key("siblings_max").within(1, limits::SIBLINGS_MAX).or(default.siblings_max),
         blind_writes: table.key("blind_writes").or(default.blind_writes),
         fsync_before_ack: table.key("fsync_before_ack").or(default.fsync_before_ack),
@@ -49,9 +55,11 @@ fn read(decoder: &mut Decoder, index: usize, subtable: Subtable, cluster: &Clust
         ..default
     };
     table.finish();
-    check_replicas(&bucket, decoder, index, cluster);
+    if copies.is_none() {
+        check_replicas(&bucket, decoder, index, cluster);
+    }
     check(&bucket, decoder, index);
-    bucket
+    BucketSpec { properties: bucket, copies, scope: level.scope() }
 }
 
 fn check_replicas(bucket: &BucketProperties, decoder: &mut Decoder, index: usize, cluster: &Cluster) {

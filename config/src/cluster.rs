@@ -3,12 +3,13 @@
 //! Members, number of partitions and replicas count when a cluster is founded, or when this node joins one. From then
 //! on the nodes go by what they have agreed on.
 
-use quorate_ring::{NODES_MAX, NodeId, Partitions, REPLICAS_MAX, SLOTS, Weight, Zone};
+use quorate_ring::{Copies, NODES_MAX, NodeId, Partitions, Region, SLOTS, Weight, Zone};
 
 use crate::address::{Address, ClusterId, Secret};
 use crate::error::Problem;
 use crate::origin::Origin;
 use crate::reader::{Decoder, Subtable};
+use crate::replicas;
 
 /// The cluster this node belongs to. Section `[cluster]`; the same on every node.
 #[derive(Clone, Debug, PartialEq)]
@@ -31,6 +32,8 @@ pub struct Cluster {
     /// `cluster.replicas`: nodes that keep a copy of each key (the N of N, R and W). An odd number: 3 lets a majority
     /// survive one lost node, 5 two. At most the number of nodes and at most 7.
     pub replicas: u8,
+    /// Their regions, if `cluster.replicas` names any.
+    pub copies: Option<Copies>,
     /// The nodes, one `[[cluster.node]]` each, in the order declared. At least one; ids and addresses differ.
     pub nodes: Vec<ClusterNode>,
 }
@@ -42,6 +45,8 @@ pub struct ClusterNode {
     pub id: NodeId,
     /// `address`: host and port where peers and clients reach the node. Required.
     pub address: Address,
+    /// `region`: its data centre. Default: none. Zones lie within a region.
+    pub region: Option<Region>,
     /// `zone`: what fails together with the node, such as a rack or data centre. Default: none. With zones, the
     /// replicas of a key are spread over as many zones as there are.
     pub zone: Option<Zone>,
@@ -63,7 +68,7 @@ impl Cluster {
         let partitions = table.key("partitions").within(1, SLOTS).or(Self::PARTITIONS);
         let nodes = table.subtables("node");
         let possible = u8::try_from(nodes.len()).unwrap_or(u8::MAX).clamp(1, Self::REPLICAS);
-        let replicas = table.key("replicas").within(1, REPLICAS_MAX).or(possible);
+        let (replicas, copies) = replicas::read(&mut table, (possible, None));
         table.finish();
         if secret.as_ref().is_some_and(Secret::is_trivial) {
             decoder.refuse(decoder.origin("cluster.secret"), Problem::TrivialSecret);
@@ -74,7 +79,8 @@ impl Cluster {
             .enumerate()
             .map(|(index, subtable)| ClusterNode::read(decoder, index, subtable))
             .collect();
-        let cluster = Self { id, secret, epoch, partitions: power_of_two(decoder, partitions), replicas, nodes };
+        let cluster =
+            Self { id, secret, epoch, partitions: power_of_two(decoder, partitions), replicas, copies, nodes };
         cluster.check_nodes(decoder, origin);
         cluster.check_distinct(decoder);
         cluster
@@ -88,7 +94,7 @@ impl Cluster {
             decoder.refuse(cluster, Problem::NoNodes);
         } else if self.nodes.len() > NODES_MAX {
             decoder.refuse(cluster, Problem::TooManyNodes { nodes: self.nodes.len() });
-        } else if usize::from(self.replicas) > self.nodes.len() {
+        } else if self.copies.is_none() && usize::from(self.replicas) > self.nodes.len() {
             let (key, replicas, nodes) = ("cluster.replicas".to_owned(), self.replicas, self.nodes.len());
             decoder.refuse(decoder.origin("cluster.replicas"), Problem::TooManyReplicas { key, replicas, nodes });
         }
@@ -129,11 +135,12 @@ impl ClusterNode {
         let mut table = decoder.table(&path, "[[cluster.node]]", subtable);
         let id = table.key("id").required(NodeId(0));
         let address = table.key("address").required(Address::stand_in());
+        let region = table.key("region").or_unset("it is in no region");
         let zone = table.key("zone").or_unset("zones play no part in placement");
         let weight = table.key("weight").within(1, Weight::MAX.get()).or(Weight::default().get());
         table.finish();
         check_port(decoder, &Self::path(index, "address"), &address);
-        Self { id, address, zone, weight: Weight::new(weight).unwrap_or_default() }
+        Self { id, address, region, zone, weight: Weight::new(weight).unwrap_or_default() }
     }
 }
 

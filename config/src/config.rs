@@ -1,10 +1,10 @@
 //! The configuration as a whole: read, checked, queried, shown.
 
 use quorate_protocol::BucketProperties;
+use quorate_protocol::membership::layout::{Layout, Regions};
 use quorate_ring::{Member, RingEpoch, RingSpec};
 
 use crate::address::Address;
-use crate::bucket;
 use crate::cluster::{Cluster, ClusterNode};
 use crate::coordination::Coordination;
 use crate::doors::{Http, Redis};
@@ -19,6 +19,7 @@ use crate::peer::Peer;
 use crate::reader::{Decoder, Subtable};
 use crate::store::Store;
 use crate::tls::Tls;
+use crate::{bucket, replicas};
 
 /// The configuration of one node, complete and consistent.
 #[derive(Clone, Debug)]
@@ -45,6 +46,8 @@ pub struct Config {
     pub log: Log,
     /// `[[bucket]]`: `default` first, then in the order declared; numbers and names differ.
     pub buckets: Vec<BucketProperties>,
+    /// The regions of nodes and buckets, with which a cluster is founded.
+    pub regions: Regions,
     effective: Vec<EffectiveTable>,
 }
 
@@ -76,8 +79,13 @@ impl Config {
 
         let decoder_ref = &mut decoder;
         let cluster = Cluster::read(decoder_ref, cluster);
+        let node = Node::read(decoder_ref, node, &cluster);
+        let nodes = cluster.nodes.iter().map(|it| (it.id, it.region)).chain([(node.id, node.region)]);
+        let nodes = nodes.filter_map(|(id, region)| Some((id, region?))).collect();
+        replicas::check(decoder_ref, "cluster.replicas", cluster.copies.as_ref(), &nodes);
+        let mut regions = Regions { nodes, ..Regions::default() };
         let config = Self {
-            node: Node::read(decoder_ref, node, &cluster),
+            node,
             tls: Tls::read(decoder_ref, tls),
             store: Store::read(decoder_ref, store),
             peer: Peer::read(decoder_ref, peer),
@@ -86,7 +94,8 @@ impl Config {
             redis: Redis::read(decoder_ref, redis),
             http: Http::read(decoder_ref, http),
             log: Log::read(decoder_ref, log),
-            buckets: bucket::read_all(decoder_ref, buckets, &cluster),
+            buckets: bucket::read_all(decoder_ref, buckets, &cluster, &mut regions),
+            regions,
             cluster,
             effective: Vec::new(),
         };
@@ -117,6 +126,12 @@ impl Config {
         let member = |node: &ClusterNode| Member { id: node.id, zone: node.zone.clone(), weight: node.weight };
         let members = self.cluster.nodes.iter().map(member).collect();
         RingSpec::new(RingEpoch(self.cluster.epoch.into()), self.cluster.partitions, members)
+    }
+
+    /// Where a cluster that is founded with it keeps its keys. None if it has no regions.
+    pub fn regional_layout(&self) -> Option<Layout> {
+        let regions = (!self.regions.is_empty()).then(|| self.regions.clone())?;
+        Some(Layout::found(self.ring_spec(), [], self.buckets.clone()).ok()?.founded_in(regions))
     }
 
     /// Who decided the value of a key such as `peer.queue_max` or `cluster.node[0].id`; `None` if there is no such key.

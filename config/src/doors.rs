@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use quorate_protocol::{BucketName, Level};
+use quorate_protocol::{BucketName, Level, ScopedLevel};
 
 use crate::address::Address;
 use crate::error::Problem;
@@ -34,7 +34,7 @@ pub struct Listener {
     /// Host and port. Port 0 lets the system choose.
     pub address: Address,
     /// The level of requests that name none; that of their bucket if absent.
-    pub level: Option<Level>,
+    pub level: Option<ScopedLevel>,
 }
 
 impl Redis {
@@ -66,8 +66,8 @@ fn listeners(table: &mut TableReader<'_>) -> Vec<Listener> {
 }
 
 /// Refuses `any`: every read that names no level of its own would fail.
-fn can_read(level: Option<Level>) -> Result<(), Problem> {
-    if level == Some(Level::Any) { Err(Problem::WriteOnlyListener) } else { Ok(()) }
+fn can_read(level: Option<ScopedLevel>) -> Result<(), Problem> {
+    if level == Some(Level::Any.into()) { Err(Problem::WriteOnlyListener) } else { Ok(()) }
 }
 
 impl FromStr for Listener {

@@ -13,7 +13,7 @@ use std::{fmt, io};
 
 use quorate_protocol::api::bucket::{BucketName, InvalidBucket};
 use quorate_protocol::{BucketId, InvalidLevel};
-use quorate_ring::{NODES_MAX, NodeId, REPLICAS_MAX};
+use quorate_ring::{NODES_MAX, NodeId, REPLICAS_MAX, Region};
 use quorate_text::{Lookalike, shortened};
 
 use crate::address::Address;
@@ -116,6 +116,12 @@ pub enum Problem {
     /// More replicas than nodes to hold them.
     #[error("{key} is {replicas}, but the cluster has {}", Nodes(*nodes))]
     TooManyReplicas { key: String, replicas: u8, nodes: usize },
+    /// More copies in a region than it has nodes.
+    #[error("{key} has {region} = {copies}, but region {region} has {}", Nodes(*nodes))]
+    SmallRegion { key: String, region: Region, copies: u8, nodes: usize },
+    /// This node is given two regions.
+    #[error("node.region is {region}, but [[cluster.node]] has {id} in region {listed}")]
+    TwoRegions { id: NodeId, region: Region, listed: Region },
     /// More nodes than a ring can hold.
     #[error("the cluster has {nodes} nodes")]
     TooManyNodes { nodes: usize },
@@ -224,6 +230,10 @@ impl Problem {
                 };
                 format!("write {wanted}, or declare more nodes: replicas of a key live on different nodes")
             }
+            Self::SmallRegion { region, .. } => {
+                format!("keep fewer copies there, or write region = \"{region}\" in more [[cluster.node]]")
+            }
+            Self::TwoRegions { .. } => "leave node.region out, or write the same region in both places".to_owned(),
             Self::NotAMember { members, .. } => format!("write {}, or declare this node", one_of(members)),
             Self::AddressTaken { .. } => "write another port".to_owned(),
             Self::NoPort { .. } => "write the port that peers and clients connect to".to_owned(),

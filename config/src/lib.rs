@@ -39,6 +39,7 @@ mod node;
 mod origin;
 mod peer;
 mod reader;
+mod replicas;
 mod setting;
 mod store;
 mod tls;

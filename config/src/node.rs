@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use bytesize::ByteSize;
-use quorate_ring::NodeId;
+use quorate_ring::{NodeId, Region};
 
 use crate::address::Address;
 use crate::cluster::{Cluster, check_port};
@@ -19,6 +19,8 @@ pub struct Node {
     /// `node.id`: which of the cluster's nodes this one is. Required, here or as `--set node.id=n1`, so that all nodes
     /// can share one file.
     pub id: NodeId,
+    /// `node.region`: the region in which this node joins a cluster. Default: its region in `[[cluster.node]]`.
+    pub region: Option<Region>,
     /// `node.listen`: host and port to listen on. Default: the node's address in `[[cluster.node]]`. Set it when the
     /// address that others use is not one of this machine, such as behind NAT or in a container: `0.0.0.0:7400`.
     pub listen: Address,
@@ -56,8 +58,14 @@ impl Node {
         let mut table = decoder.table("node", "[node]", subtable);
         let id = table.key("id").required(NodeId(0));
         let own = cluster.node(id).map_or_else(Address::stand_in, |node| node.address.clone());
+        let listed = cluster.node(id).and_then(|node| node.region);
+        let agrees = |region: &Region| match listed {
+            Some(listed) if listed != *region => Err(Problem::TwoRegions { id, region: *region, listed }),
+            _ => Ok(()),
+        };
         let node = Self {
             id,
+            region: table.key("region").check(agrees).or_unset("that in [[cluster.node]]").or(listed),
             listen: table.key("listen").or(own),
             data_dir: table.key("data_dir").required(PathBuf::new()),
             metrics_address: table.key("metrics_address").or_unset("no metrics are served"),

@@ -173,6 +173,11 @@ impl<'d> TableReader<'d> {
         if self.path.is_empty() { name.to_owned() } else { format!("{}.{name}", self.path) }
     }
 
+    /// What is written for a key that can have several types.
+    pub(crate) fn peek(&self, name: &str) -> Option<&Item> {
+        self.remaining.get(name).map(|entry| &entry.item)
+    }
+
     /// Takes the key `name` out of the table.
     pub(crate) fn key<T: Setting>(&mut self, name: &'static str) -> Key<'_, 'd, T> {
         self.known.push(name);
@@ -313,7 +318,7 @@ impl<T: Setting> Key<'_, '_, T> {
     }
 
     /// The value written, if it is valid. Reports one of the wrong type or form.
-    fn written(self) -> Option<T> {
+    pub(crate) fn written(self) -> Option<T> {
         match self.state {
             State::Read(value, origin) => {
                 self.reader.effective(self.name, Effective::of(&value), origin);

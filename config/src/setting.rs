@@ -10,8 +10,8 @@ use std::time::Duration;
 use bytesize::ByteSize;
 use quorate_protocol::api::bucket::Counts;
 use quorate_protocol::replica::record::WriteMode;
-use quorate_protocol::{BucketName, Level};
-use quorate_ring::{NodeId, Zone};
+use quorate_protocol::{BucketName, ScopedLevel};
+use quorate_ring::{NodeId, Region, Zone};
 
 use crate::address::{Address, ClusterId, Secret};
 use crate::doors::Listener;
@@ -153,10 +153,12 @@ texts! {
     NodeId: "the name of a node: n and a number, in quotes, such as \"n1\"; or a host name that ends in a hyphen \
         and a number, such as \"quorate-0\"",
     Zone: "the name of a zone, in quotes, such as \"eu-west-1a\"",
+    Region: "1 to 24 of a-z 0-9 _ -, with a letter first, in quotes, such as \"eu-west\"",
     Address: "a host and a port, in quotes, such as \"127.0.0.1:7400\"",
     ClusterId: "1 to 64 letters, digits, dots, hyphens or underscores, in quotes, such as \"shop-production\"",
     BucketName: "1 to 64 lower-case letters, digits, hyphens or underscores, in quotes, such as \"carts\"",
-    Level: "one, quorum, all, linearizable or rXwY, in quotes, such as \"quorum\" or \"r2w1\"",
+    ScopedLevel: "one, quorum, local_quorum, each_quorum, all, linearizable or rXwY, in quotes, such as \"quorum\" \
+        or \"r2w1\"",
     Counts: "\"linearizable\" or \"merge\"",
     WriteMode: "\"mixed\" or \"lin_only\"",
     LogFormat: "\"text\" or \"json\"",

@@ -1,9 +1,11 @@
 //! What is allowed and probably not meant.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use quorate_protocol::BucketName;
-use quorate_ring::{NodeId, Zone};
+use quorate_protocol::membership::layout::RegionWarning;
+use quorate_ring::{Copies, NodeId};
 
 use crate::address::Secret;
 use crate::config::Config;
@@ -38,11 +40,13 @@ pub enum Warning {
     },
     /// There are fewer zones than replicas, so that some replicas share a zone.
     FewZones {
-        /// Different zones declared.
+        /// Different zones declared, in the cluster or in one region.
         zones: usize,
-        /// Replicas of each key.
+        /// Replicas of each key there.
         replicas: u8,
     },
+    /// The regions are fragile.
+    Regions(RegionWarning),
 }
 
 impl Warning {
@@ -51,7 +55,11 @@ impl Warning {
     pub fn is_of_founding(&self) -> bool {
         match self {
             Self::NoSecret | Self::ShortSecret { .. } | Self::SecretOnCommandLine => false,
-            Self::SingleCopy { .. } | Self::NotSynced { .. } | Self::PartlyZoned { .. } | Self::FewZones { .. } => true,
+            Self::SingleCopy { .. }
+            | Self::NotSynced { .. }
+            | Self::PartlyZoned { .. }
+            | Self::FewZones { .. }
+            | Self::Regions(_) => true,
         }
     }
 }
@@ -66,6 +74,7 @@ impl Config {
             warnings.extend((!bucket.fsync_before_ack).then(|| Warning::NotSynced { bucket: name() }));
         }
         warnings.extend(self.zone_warning());
+        warnings.extend(self.regional_layout().iter().flat_map(|it| it.region_warnings()).map(Warning::Regions));
         warnings
     }
 
@@ -82,24 +91,29 @@ impl Config {
 
     fn zone_warning(&self) -> Option<Warning> {
         let nodes = &self.cluster.nodes;
-        let mut zones: Vec<&Zone> = nodes.iter().filter_map(|node| node.zone.as_ref()).collect();
-        zones.sort_unstable();
-        zones.dedup();
-        if zones.is_empty() {
+        if nodes.iter().all(|node| node.zone.is_none()) {
             return None;
         }
         let without: Vec<NodeId> = nodes.iter().filter(|node| node.zone.is_none()).map(|node| node.id).collect();
         if !without.is_empty() {
             return Some(Warning::PartlyZoned { without });
         }
-        let replicas = self.buckets.iter().map(|bucket| bucket.replicas).max()?;
-        (zones.len() < usize::from(replicas)).then_some(Warning::FewZones { zones: zones.len(), replicas })
+        let anywhere = self.buckets.iter().filter(|bucket| !self.regions.copies.contains_key(&bucket.id));
+        let anywhere = anywhere.map(|bucket| (None, bucket.replicas)).max();
+        let by_region =
+            self.regions.copies.values().flat_map(Copies::iter).map(|(region, count)| (Some(region), count));
+        anywhere.into_iter().chain(by_region).find_map(|(region, replicas)| {
+            let there = nodes.iter().filter(|node| region.is_none() || self.regions.of(node.id) == region);
+            let zones = BTreeSet::from_iter(there.map(|node| &node.zone)).len();
+            (zones < usize::from(replicas)).then_some(Warning::FewZones { zones, replicas })
+        })
     }
 }
 
 impl fmt::Display for Warning {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Regions(warning) => warning.fmt(f),
             Self::NoSecret => f.write_str(
                 "there is no cluster.secret: contexts are guarded against accidents only, not against forgery; and \
                  whoever can connect can pass for a node that has not been met yet, or shut a known one out",

@@ -261,7 +261,7 @@ fn bucket_levels_must_be_possible() {
     );
     insta::assert_snapshot!(errors_with("[[bucket]]\nname = \"carts\"\nlevel = \"eventual\"\n"), @r#"
     q.toml:17:9: bucket[0].level cannot be the text "eventual"
-      write one, quorum, all, linearizable or rXwY, in quotes, such as "quorum" or "r2w1"
+      write one, quorum, local_quorum, each_quorum, all, linearizable or rXwY, in quotes, such as "quorum" or "r2w1"
     "#);
 }
 
@@ -361,4 +361,42 @@ fn spans_underline_the_culprit() {
     let culprits: Vec<&str> = errors.errors().iter().map(|error| &text[error.span().expect("in the file")]).collect();
     assert_eq!(culprits, ["\"many\"", "batch_mx"]);
     assert!(errors.errors().iter().all(|error| !error.help().is_empty()));
+}
+
+/// The good configuration, with n1 and n2 in eu and n3 in us.
+fn in_regions(set: &[&str]) -> Result<Config, ConfigErrors> {
+    let regions = [("7400\"", "eu"), ("7401\"", "eu"), ("7402\"", "us")];
+    let add = |text: String, (port, region)| text.replace(port, &format!("{port}\nregion = \"{region}\""));
+    read(&regions.into_iter().fold(GOOD.to_owned(), add), &[], set)
+}
+
+#[test]
+fn copies_by_region_are_a_table_or_a_text_and_buckets_inherit_them() {
+    let buckets = r#"bucket=[{ name = "near", level = "local_quorum" }, { name = "plain", replicas = 2 }]"#;
+    for replicas in ["cluster.replicas={ us = 1, eu = 2 }", "cluster.replicas=eu=2,us=1"] {
+        let config = in_regions(&[replicas, buckets]).expect("good");
+        let [near, plain] = [1, 2].map(|index| config.regions.spec(&config.buckets[index]));
+        assert_eq!(near.options()[..3], ["--replicas eu=2,us=1", "--write-mode mixed", "--level local_quorum"]);
+        assert_eq!((near.properties.replicas, plain.copies), (3, None));
+        assert_eq!(read(&config.render(), &[], &[]).expect("what is shown is good").regions, config.regions);
+        let warnings: String = config.warnings().iter().map(ToString::to_string).collect();
+        assert!(warnings.contains("near keeps fewer than 3 copies in eu, us"), "{warnings}");
+        assert!(warnings.contains("plain does not name its copies by region"), "{warnings}");
+    }
+}
+
+#[test]
+fn impossible_regions_are_refused_once() {
+    for (set, expected) in [
+        ("cluster.replicas=eu=3,us=1", "cluster.replicas has eu = 3, but region eu has 2 nodes"),
+        (r#"bucket=[{ name = "b", replicas = { ue = 1 } }]"#, "region ue has 0 nodes"),
+        ("cluster.replicas={ eu = 4, us = 4 }", "at most 7 in all"),
+        ("cluster.replicas={ eu = 0 }", "1 copy or more"),
+        ("cluster.replicas=eu=1,eu=1", "each region once"),
+        ("node.region=us", "node.region is us, but [[cluster.node]] has n1 in region eu"),
+        ("node.region=EU", "1 to 24 of a-z"),
+    ] {
+        let errors = in_regions(&[set]).expect_err(set);
+        assert!(errors.errors().len() == 1 && errors.to_string().contains(expected), "{errors}");
+    }
 }

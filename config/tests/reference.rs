@@ -92,15 +92,18 @@ fn every_key_is_named_and_only_optional_ones_are_not_set() {
     let (known, named) = (keys(&effective), keys(&with_everything_set()));
     assert_eq!(known, named, "keys the code knows, keys the reference names");
     let left: Vec<_> = effective.lines().filter(|line| line.ends_with("# default")).collect();
-    let is_of_a_node = |line: &&str| line.starts_with("# zone is not set") || line.starts_with("weight = 100");
-    assert!(left.len() == 4 && left.iter().all(is_of_a_node), "keys that the reference does not set: {left:#?}");
+    let is_of_a_node =
+        |line: &&str| ["# region is not", "# zone is not", "weight = 100"].iter().any(|it| line.starts_with(it));
+    assert!(left.len() == 6 && left.iter().all(is_of_a_node), "keys that the reference does not set: {left:#?}");
 
     let unset: Vec<_> = REFERENCE.lines().filter_map(|line| key(line, true)).collect();
     assert_eq!(
         unset,
         [
             "secret",
+            "region",
             "zone",
+            "region",
             "listen",
             "metrics_address",
             "worker_threads",

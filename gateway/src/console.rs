@@ -34,6 +34,7 @@ const FILES: &[(&str, &str)] = &[
     ("/console/live.js", include_str!("console/live.js")),
     ("/console/overview.js", include_str!("console/overview.js")),
     ("/console/overview/load.js", include_str!("console/overview/load.js")),
+    ("/console/overview/regions.js", include_str!("console/overview/regions.js")),
     ("/console/parts.js", include_str!("console/parts.js")),
     ("/console/ring.js", include_str!("console/ring.js")),
     ("/console/ring/wheel.js", include_str!("console/ring/wheel.js")),

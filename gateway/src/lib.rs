@@ -20,18 +20,21 @@ mod failure;
 mod http;
 mod pace;
 mod redis;
+mod region_links;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use quorate_client::{Doors, Level};
+use quorate_client::ScopedLevel;
 use quorate_config::{Config, Listener};
+use quorate_rpc::kv::ScopedDoors;
 use quorate_server::{Running, ServeError};
 use tokio::net::TcpListener;
 
 pub use http::read_any_request;
 pub use redis::{CallError, Said, call, is_collection_command, run_any_commands};
+pub use region_links::{RegionLink, region_links};
 
 /// Pause after a connection could not be accepted, as when descriptors have run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -46,7 +49,7 @@ pub struct Listeners {
 #[derive(Debug)]
 struct Bound {
     socket: TcpListener,
-    level: Option<Level>,
+    level: Option<ScopedLevel>,
     /// The address that the node advertises for it.
     address: String,
 }
@@ -64,8 +67,8 @@ impl Listeners {
     }
 
     /// The addresses that the node reports for its gateways.
-    pub fn addresses(&self) -> Doors {
-        Doors {
+    pub fn addresses(&self) -> ScopedDoors {
+        ScopedDoors {
             redis: self.redis.iter().map(|bound| (bound.level, bound.address.clone())).collect(),
             http: self.http.first().map(|bound| bound.address.clone()),
         }

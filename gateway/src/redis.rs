@@ -41,9 +41,9 @@ mod updates;
 use std::sync::Arc;
 use std::sync::atomic::AtomicI64;
 
-use quorate_client::{Client, Doors, NodeId};
+use quorate_client::{Client, NodeId};
 use quorate_ring::Partitions;
-use quorate_rpc::kv::Local;
+use quorate_rpc::kv::{Local, ScopedDoors};
 use quorate_server::{GatewayConnection, Running};
 
 use crate::Bound;
@@ -69,7 +69,7 @@ struct Gateway {
     recent: recent::Recent,
     cursors: scan::Cursors,
     /// The addresses of all nodes that answer.
-    addresses: Cached<Vec<(NodeId, Doors)>>,
+    addresses: Cached<Vec<(NodeId, ScopedDoors)>>,
     members: redirect::Members,
     partitions: Partitions,
     /// How many connections there have been.

@@ -36,4 +36,6 @@ pub trait Admin {
     async fn faults() -> Faults;
     /// Pauses the node for so many milliseconds, [`PAUSE_MS_MAX`] at most; returns before the pause.
     async fn pause(ms: u64);
+    /// The faults that the node was started with. Since version 19.
+    async fn initial_faults() -> Faults;
 }

@@ -205,8 +205,8 @@ pub enum HelloRefusal {
     },
     /// The two sides are of clusters that were founded differently.
     #[error(
-        "it was founded with other members, partitions or buckets; give new nodes the same [cluster] and [[bucket]] \
-         sections, and an empty data directory: the present one keeps the old sections"
+        "it was founded with other members, regions, partitions or buckets; give new nodes the same [cluster] and \
+         [[bucket]] sections, and an empty data directory: the present one keeps the old sections"
     )]
     OtherTopology,
     /// The caller is no member of the listener's cluster.

@@ -14,7 +14,7 @@ use quorate_protocol::client::watch::News;
 use quorate_protocol::membership::layout::{Group, Layout, LayoutChange, Regions};
 use quorate_protocol::membership::protocol_version::Versions;
 use quorate_protocol::replica::Refusal;
-use quorate_protocol::{BucketId, BucketProperties, Level};
+use quorate_protocol::{BucketId, BucketProperties, Level, Scope, ScopedLevel};
 use quorate_ring::{NodeId, PartitionId, Region, RingEpoch, RingSpec};
 use serde::{Deserialize, Serialize};
 
@@ -254,6 +254,24 @@ pub struct Doors {
     pub http: Option<String>,
 }
 
+/// [`Doors`] whose levels may have scopes. Without any, it has the same bytes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ScopedDoors {
+    /// The addresses for Redis clients, each with its level if it has one.
+    pub redis: Vec<(Option<ScopedLevel>, String)>,
+    /// The address for HTTP and the console.
+    pub http: Option<String>,
+}
+
+impl ScopedDoors {
+    /// Only the listeners that a caller of version 18 can decode.
+    #[must_use]
+    pub fn without_scopes(mut self) -> Self {
+        self.redis.retain(|(level, _)| level.is_none_or(|level| level.scope() == Scope::Cluster));
+        self
+    }
+}
+
 /// Between which bounds the time of day lies, by the members' clocks. They differ if a node knows only two clocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct TimeBounds {
@@ -285,8 +303,8 @@ pub trait Local: std::fmt::Debug + Send + Sync {
     }
     /// For whom it serves the calls.
     fn principal(&self) -> Principal;
-    /// Whether a bucket still has these properties.
-    fn is_current(&self, bucket: &BucketProperties) -> bool;
+    /// Whether a bucket still has these properties, and the default level that `regions` give it.
+    fn is_current(&self, bucket: &BucketProperties, regions: &Regions) -> bool;
     /// Answers a call.
     fn call(&self, request: KeyValueRequest) -> BoxFuture<'_, Result<KeyValueResponse, tarpc::ServerError>>;
 }
@@ -329,7 +347,7 @@ pub trait KeyValue {
     /// Puts or deletes many keys; answers in their order.
     async fn write_many(writes: Writes) -> Result<Vec<Result<WriteReply, Failure>>, Failure>;
     /// Where else the node listens.
-    async fn doors() -> Doors;
+    async fn doors() -> ScopedDoors;
     /// What the node's own replica holds of a key. No other one is asked, and nothing is repaired.
     async fn copy(bucket: BucketId, key: Bytes) -> Result<Vec<Sibling>, Failure>;
     /// What each bucket holds, and each user with a size, as far as nodes answer. Only operators may ask.

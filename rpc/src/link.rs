@@ -66,6 +66,12 @@ pub async fn faults(network: &dyn Network, address: &str, cluster: &str) -> Resu
     ask(network, address, cluster, Class::Admin, async |stream| admin(stream).faults(context::current()).await).await
 }
 
+/// The faults that the node at `address` was started with. It must speak version 19.
+pub async fn initial_faults(network: &dyn Network, address: &str, cluster: &str) -> Result<Faults, LinkError> {
+    ask(network, address, cluster, Class::Admin, async |stream| admin(stream).initial_faults(context::current()).await)
+        .await
+}
+
 /// Pauses the node at `address` for so many milliseconds.
 pub async fn pause(network: &dyn Network, address: &str, cluster: &str, ms: u64) -> Result<(), LinkError> {
     ask(network, address, cluster, Class::Admin, async |stream| admin(stream).pause(context::current(), ms).await).await

@@ -15,7 +15,7 @@ use quorate_node::transaction::recovery;
 use quorate_protocol::BootId;
 use quorate_protocol::membership::identity::Directory;
 use quorate_protocol::membership::incarnation::Incarnations;
-use quorate_rpc::kv::Doors;
+use quorate_rpc::kv::ScopedDoors;
 use quorate_rpc::net::Network;
 use quorate_rpc::proof::PeerKey;
 use quorate_rpc::tls::Tls;
@@ -60,7 +60,7 @@ pub(crate) struct Server {
     pub(crate) hashing: Arc<Mutex<()>>,
     pub(crate) audit: Audit,
     /// The addresses of its gateways.
-    pub(crate) doors: Doors,
+    pub(crate) doors: ScopedDoors,
     pub(crate) links: Arc<Links>,
     pub(crate) faults: FaultTable,
     pub(crate) faults_enabled: bool,

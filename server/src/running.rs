@@ -233,8 +233,9 @@ impl Local for Running {
         self.0.server.node.placement.map().layout.regions().of(self.id())
     }
 
-    fn is_current(&self, bucket: &BucketProperties) -> bool {
-        self.0.server.node.placement.bucket(bucket.id).is_some_and(|current| *current == *bucket)
+    fn is_current(&self, bucket: &BucketProperties, regions: &Regions) -> bool {
+        let layout = &self.0.server.node.placement.map().layout;
+        layout.buckets().get(&bucket.id) == Some(bucket) && layout.regions().level(bucket) == regions.level(bucket)
     }
 
     fn call(&self, request: KeyValueRequest) -> BoxFuture<'_, Result<KeyValueResponse, ServerError>> {

@@ -25,7 +25,7 @@ use quorate_protocol::version::sealed::ContextSeal;
 use quorate_protocol::{Defect, Options, ProtocolVersion};
 use quorate_ring::PlacementError;
 use quorate_rpc::admin::Faults;
-use quorate_rpc::kv::Doors;
+use quorate_rpc::kv::ScopedDoors;
 use quorate_rpc::net::{Listener, Network, Tcp};
 use quorate_rpc::proof::PeerKey;
 use quorate_rpc::tls::{FileError, Tls};
@@ -92,7 +92,7 @@ pub struct ServeOptions {
     /// so.
     pub defect: Option<Defect>,
     /// The addresses of this process's gateways. Clients can ask for them.
-    pub doors: Doors,
+    pub doors: ScopedDoors,
 }
 
 /// What a node runs on: by default this machine's TCP and the data directory of its configuration. Simulations
@@ -238,7 +238,7 @@ async fn first_layout(
         // Check first: the cluster would wait for an admitted node that cannot start.
         Store::check_directory(&config.node.data_dir, init(options.init)).map_err(Box::new)?;
     }
-    let first = founding.founded_at(ProtocolVersion::NEWEST);
+    let first = founding.founded_at(ProtocolVersion::NEWEST).founded_in(config.regions.clone());
     let rules = Options { defect: options.defect, ..Options::default() };
     let bootstrap = Bootstrap { config, first: &first, network: &**network, listener, tls, options: rules };
     let layout = match &options.join {

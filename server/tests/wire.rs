@@ -504,17 +504,19 @@ fn regions(lines: &mut String, finalized: &Layout) {
     use quorate_protocol::membership::layout::{RegionChange, RegionRefusal, Regions};
     use quorate_protocol::{InvalidLevel, Scope, ScopedLevel};
 
-    let (region, copies) = ("eu".parse().expect("a name"), "eu=1".parse().ok());
+    let (region, copies) = ("eu".parse().expect("a name"), "eu=1".parse().expect("copies"));
     let (bucket, nodes) = (bucket(), [(NodeId(2), region)].into());
     let mut layout = finalized.clone().with_bucket(bucket.clone());
     layout.set_member(NodeId(2), Site::new("b:7400".to_owned(), None, Weight::default()));
-    let regions = Regions { nodes, copies: copies.clone().map(|it| (bucket.id, it)).into_iter().collect() };
+    let (copies, scopes) = ([(bucket.id, copies)].into(), [(bucket.id, Scope::Local)].into());
+    let regions = Regions { nodes, copies, scopes };
+    let place = RegionChange::Place { bucket: regions.spec(&bucket), is_new: true };
+    let join = RegionChange::Join { node: NodeId(2), site: layout.members()[&NodeId(2)].clone(), region };
     line(lines, "regions", &KeyValueRequest::Regions {});
     line(lines, "regions reply", &KeyValueResponse::Regions(regions.clone()));
     line(lines, "layout with regions", &layout.founded_in(regions));
     let add = RegionChange::Add { region, nodes: [NodeId(2)].into(), copies: [(bucket.name.clone(), 3)].into() };
-    let changes =
-        [add, RegionChange::Remove { region, is_lost: true }, RegionChange::Place { bucket, copies, is_new: true }];
+    let changes = [add, RegionChange::Remove { region, is_lost: true }, place, join];
     line(lines, "region changes", &changes.map(LayoutChange::Region));
     line(lines, "region refusals", &(LayoutRefusal::from(RegionRefusal::Unknown(region)), InvalidLevel::NoRegion));
     let scopes = [Scope::Local, Scope::Region(region), Scope::Each];

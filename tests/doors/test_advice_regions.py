@@ -16,7 +16,6 @@ def test_refusals_about_regions_name_their_cure(tmp_path):
         run("bucket create near --replicas eu=1")
 
         assert "level local_quorum needs a region" in run("put k v --bucket near --level local_quorum", 2)
-        assert "cannot be used here: name it for a read" in run("bucket set near --level local_quorum", 2)
         assert "at local_quorum@eu on n1" in run("put k v --bucket near --level local_quorum --region eu")
         assert "no node is in region ue" in run("get k --bucket near --level local_quorum --region ue")
 
@@ -44,3 +43,32 @@ def test_a_recovery_names_the_buckets_that_have_lost_a_region(tmp_path):
         assert advice in shop.run("ring", "--bucket=far", code=1)
         assert advice not in shop.run("bucket", "set", "far", "--replicas=us=1")
         assert shop.run("get", 7, "--bucket=far") == "v"
+
+
+def test_a_restore_applies_regions_or_says_why_not(tmp_path):
+    def buckets(nodes):
+        return {it["name"]: (it.get("regions"), it["level"]) for it in nodes.json("bucket", "list")["buckets"]}
+
+    for name in "old", "new":
+        (tmp_path / name).mkdir()
+    with Nodes(tmp_path / "old") as old:
+        for line in (
+            "region add eu n1 n2 --yes",
+            "region add us n3 --yes",
+            "bucket create near --replicas eu=2 --level local_quorum",
+            "bucket create far --replicas eu=1,us=1 --level each_quorum",
+            "put k near --bucket near",
+            "put k far --bucket far",
+            "backup create ../place",
+            "backup restore ../place --bucket far --into twin",
+        ):
+            old.run(*line.split())
+        assert buckets(old)["twin"] == ("eu=1,us=1", "each_quorum")
+    with Nodes(tmp_path / "new", name="new") as new:
+        new.run(*"region add eu n1 n2 n3 --yes".split())
+        assert "this cluster has too few nodes there" in new.run("backup", "restore", "../place", code=2)
+        assert list(buckets(new)) == ["default"]
+        new.run(*"bucket create far --replicas eu=3".split())
+        assert "bucket far keeps the replicas that it has here" in new.run("backup", "restore", "../place")
+        for name, settings in ("near", ("eu=2", "local_quorum")), ("far", ("eu=3", "each_quorum")):
+            assert (buckets(new)[name], new.run("get", "k", "--bucket", name, "--region=eu")) == (settings, name)

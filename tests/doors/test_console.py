@@ -14,6 +14,7 @@ import pytest
 import requests
 from conftest import PATIENCE, demo, eventually
 from playwright.sync_api import expect, sync_playwright
+from regional import cut_off, regional
 
 HOSTILE = "<img src=x onerror=window.attacked=1>"
 
@@ -291,3 +292,22 @@ def test_a_lost_node_is_named_and_found_again_without_faults(noisy_page):
             expect(page.get_by_text("started without --enable-faults")).to_be_visible()
             expect(page.get_by_role("alert")).to_be_empty()
             check_looks(page)
+
+
+def test_regions_are_drawn_and_have_their_levels(noisy_page, tmp_path):
+    page = noisy_page
+    with regional(tmp_path) as shop:
+        page.goto(f"http://{shop.host()}:8400/")
+        expect(page.locator("#regions svg")).to_contain_text("eu2 of 2 up2 copies")
+        expect(page.locator("#regions tbody tr")).to_have_count(6)
+        cut_off(shop, 3)
+        expect(page.locator("#regions svg .lost")).to_have_count(3)
+        expect(page.locator("#health-each_quorum")).to_contain_text("unavailable")
+        expect(page.locator("#health-local_quorum")).to_contain_text("All 16 partitions")
+        check_looks(page)
+        click(page, "Faults", "link")
+        click(page, "Start workload")
+        expect(page.locator("#lane-local_quorum-read-n3 .latest")).to_contain_text("stale")
+        expect(page.locator("#lane-each_quorum-write-n1 .latest")).to_contain_text("refused")
+        click(page, "Heal all links")
+        expect(page.locator("#story")).to_contain_text("Nothing is broken.")

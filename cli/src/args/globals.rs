@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::{Args, ColorChoice, ValueEnum};
 use quorate_client::{Client, ClientBuilder};
 use quorate_protocol::Outcome;
-use quorate_ring::Region;
+use quorate_ring::{InvalidRegion, Region};
 
 use crate::error::CliError;
 
@@ -30,6 +30,9 @@ pub(crate) enum Output {
     Raw,
 }
 
+/// An empty text names no region. Behind an alias, because clap gives `Option<Option<_>>` another meaning.
+type RegionOrEmpty = Option<Region>;
+
 /// The options of all commands.
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Options of all commands")]
@@ -46,8 +49,8 @@ pub(crate) struct Globals {
     pub(crate) cluster: Vec<String>,
 
     /// The region in which this command runs. It asks the replicas there first, and `local_quorum` means them.
-    #[arg(long, global = true, value_name = "REGION", env = "QUORATE_REGION")]
-    region: Option<Region>,
+    #[arg(long, global = true, value_name = "REGION", env = "QUORATE_REGION", value_parser = region)]
+    region: Option<RegionOrEmpty>,
 
     /// The cluster's authority.pem, if it has TLS [default: the one beside --certificate].
     #[arg(long, global = true, value_name = "FILE", env = "QUORATE_AUTHORITY")]
@@ -76,6 +79,11 @@ pub(crate) struct Globals {
 }
 
 impl Globals {
+    /// The region in which the command runs.
+    pub(crate) fn region(&self) -> Option<Region> {
+        self.region.flatten()
+    }
+
     /// Whether connections are encrypted.
     pub(crate) fn has_tls(&self) -> bool {
         self.authority.is_some() || self.certificate.is_some()
@@ -94,7 +102,7 @@ impl Globals {
 /// [`CliError::Connect`] if a seed is no address, or none answers. Nothing was sent.
 pub(crate) async fn connect(globals: &Globals, outcome: Option<Outcome>) -> Result<Client, CliError> {
     let client = client(globals)?.connect().await.map_err(|source| CliError::Connect { source, outcome })?;
-    note_empty_region(&client, globals.region);
+    note_empty_region(&client, globals.region());
     Ok(client)
 }
 
@@ -113,7 +121,7 @@ pub(crate) fn client(globals: &Globals) -> Result<ClientBuilder, CliError> {
     if let Some(timeout) = globals.timeout {
         builder = builder.deadline(timeout).connect_timeout(timeout.min(CONNECT_TIMEOUT_MAX));
     }
-    Ok(globals.region.into_iter().fold(builder, ClientBuilder::region))
+    Ok(globals.region().into_iter().fold(builder, ClientBuilder::region))
 }
 
 /// Connects as an operator.
@@ -140,6 +148,10 @@ pub(crate) fn logged_in(globals: &Globals) -> Result<ClientBuilder, CliError> {
 #[derive(Debug, thiserror::Error)]
 #[error("--user needs a password: set QUORATE_PASSWORD, or run the command at a terminal")]
 struct NoPassword;
+
+fn region(text: &str) -> Result<RegionOrEmpty, InvalidRegion> {
+    (!text.is_empty()).then(|| text.parse()).transpose()
+}
 
 fn timeout(text: &str) -> Result<Duration, InvalidTimeout> {
     let duration = humantime::parse_duration(text).map_err(|source| InvalidTimeout::Unreadable { source })?;

@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_protocol::admission::users::Access;
+use quorate_protocol::membership::layout::Regions;
 use quorate_protocol::{BucketId, BucketProperties};
 use quorate_ring::{Partitions, RingEpoch};
 use rand::seq::SliceRandom;
@@ -45,6 +46,9 @@ pub(super) struct Manifest {
     /// Records are in the order of these.
     pub(super) partitions: Partitions,
     pub(super) buckets: Vec<BucketProperties>,
+    /// The copies by region and the scopes of those buckets.
+    #[serde(default, skip_serializing_if = "Regions::is_empty")]
+    pub(super) regions: Regions,
     pub(super) access: Access,
     /// Of all that it holds.
     pub(super) sum: Sum,

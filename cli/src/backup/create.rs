@@ -9,7 +9,7 @@ use bytesize::ByteSize;
 use clap::Args;
 use quorate_client::Client;
 use quorate_protocol::api::snapshot::HOLD_MICROS_MAX;
-use quorate_protocol::membership::layout::Layout;
+use quorate_protocol::membership::layout::{Layout, Regions};
 use quorate_protocol::{Level, ProtocolVersion};
 use quorate_ring::NodeId;
 use tokio::time::sleep;
@@ -94,6 +94,7 @@ fn empty(client: &Client, layout: &Layout, number: u32) -> Manifest {
         epoch: layout.epoch(),
         partitions: layout.partitions(),
         buckets: layout.buckets().values().cloned().collect(),
+        regions: Regions { nodes: [].into(), ..layout.regions().clone() },
         access: layout.access().clone(),
         sum: Sum::default(),
         layers: Vec::new(),

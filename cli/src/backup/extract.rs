@@ -8,7 +8,7 @@ use futures::TryStreamExt;
 use quorate_client::{Client, Error, Read};
 use quorate_protocol::api::validate::check_key;
 use quorate_protocol::limits::SIBLINGS_MAX;
-use quorate_protocol::membership::layout::LayoutChange;
+use quorate_protocol::membership::layout::{BucketSpec, LayoutChange};
 use quorate_protocol::{Body, BucketName, BucketProperties, Level};
 use quorate_rpc::proof::PeerKey;
 
@@ -73,7 +73,6 @@ pub(super) async fn run(
     }
     let change = async |change: LayoutChange| layout::change(&manager, key.as_ref(), |_| Ok(change.clone())).await;
     let existing = layout.buckets().values().find(|bucket| bucket.name == *into);
-    let created = BucketProperties { id: into.id(), name: into.clone(), ..restore::fitted(source, &layout) };
     let target = if let Some(target) = existing {
         let keys = client.bucket(into.as_str()).keys().prefix(into_prefix).level(Level::Quorum);
         if extract.replace {
@@ -83,16 +82,19 @@ pub(super) async fn run(
         }
         target.clone()
     } else {
-        let open = BucketProperties { siblings_max: SIBLINGS_MAX, ..created.clone() };
-        change(LayoutChange::CreateBucket(open.clone())).await?;
+        let properties =
+            BucketProperties { id: into.id(), name: into.clone(), siblings_max: SIBLINGS_MAX, ..source.clone() };
+        let open = restore::fitted(BucketSpec { properties, ..manifest.regions.spec(source) }, &layout)?;
+        change(open.clone().change(&layout, true)).await?;
         client.refresh().await;
-        open
+        open.properties
     };
     let (id, targets) = (target.id, [target]);
     let pick = |entry: Entry| Some(Entry { name: (id, entry.name.1, renamed(&entry)?), ..entry });
     let (written, left_out) =
         restore::write(&client, (Reader::new(archive, &layers), count), pick, &targets, again).await?;
     if existing.is_none() {
+        let created = BucketProperties { siblings_max: source.siblings_max, ..targets[0].clone() };
         change(LayoutChange::SetBucket(created)).await?;
     }
     restore::read_back(&client, &targets, into_prefix.as_bytes(), written).await?;
@@ -101,7 +103,8 @@ pub(super) async fn run(
 
 async fn delete_all(client: &Client, target: &BucketProperties, prefix: &str) -> Result<(), Error> {
     let level = restore::level_of(target);
-    let bucket = &client.bucket(target.name.as_str()).level(level).deadline(PATIENCE);
+    let bucket =
+        &client.bucket(target.name.as_str()).level(level).scope(restore::scope_of(client, target)).deadline(PATIENCE);
     let reads = bucket.scan().prefix(prefix).level(Level::Quorum).finishing().stream();
     let delete = |read: Read| async move { restore::replace(bucket, level, read.key(), vec![Body::Tombstone]).await };
     reads.try_for_each_concurrent(BATCH_RECORDS, delete).await

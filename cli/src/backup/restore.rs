@@ -16,10 +16,10 @@ use quorate_client::{Bucket, Client, Error, Expect, Sibling};
 use quorate_protocol::admission::users::{AccessChange, UserName};
 use quorate_protocol::api::validate::check_body;
 use quorate_protocol::limits::SIBLINGS_MAX;
-use quorate_protocol::membership::layout::{Layout, LayoutChange};
+use quorate_protocol::membership::layout::{BucketSpec, Layout, LayoutChange};
 use quorate_protocol::replica::record::WriteMode;
-use quorate_protocol::{Body, BucketId, BucketProperties, Level, ScopedLevel};
-use quorate_ring::RingEpoch;
+use quorate_protocol::{Body, BucketId, BucketProperties, Level, ProtocolVersion, Scope, ScopedLevel};
+use quorate_ring::{Copies, RingEpoch};
 use quorate_rpc::proof::PeerKey;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -33,6 +33,7 @@ use crate::bulk::put::{Putter, has_expired};
 use crate::error::{CliError, exit_of};
 use crate::membership::layout;
 use crate::membership::layout::newest;
+use crate::output::note;
 use crate::output::progress::Display;
 
 /// A restored cluster begins at so many ring epochs for each second since 1970. That is above those of the old cluster,
@@ -56,6 +57,8 @@ pub(super) async fn run(
     let (manager, client) = (operator(globals).await?, connect(globals, None).await?);
     let (_, mut layout) = newest(&manager).await?;
     check_cluster(&client, &layout, manifest, again).await?;
+    let buckets = manifest.buckets.iter().map(|bucket| fitted(manifest.regions.spec(bucket), &layout));
+    let buckets = buckets.collect::<Result<Vec<_>, _>>()?;
     layers::verify(archive, manifest).await?;
     let change = async |change: LayoutChange| layout::change(&manager, key.as_ref(), |_| Ok(change.clone())).await;
     let now_s = client.now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
@@ -63,18 +66,19 @@ pub(super) async fn run(
     for _ in 0..2 {
         layout = change(LayoutChange::RaiseEpoch(floor)).await?;
     }
-    let open = |it| BucketProperties { blind_writes: true, siblings_max: SIBLINGS_MAX, ..fitted(it, &layout) };
-    let opened: Vec<BucketProperties> = manifest.buckets.iter().map(open).collect();
-    for open in opened.clone() {
-        let is_there = layout.buckets().contains_key(&open.id);
-        change(if is_there { LayoutChange::SetBucket(open) } else { LayoutChange::CreateBucket(open) }).await?;
+    let mut opened = Vec::new();
+    for mut open in buckets.clone() {
+        (open.properties.blind_writes, open.properties.siblings_max) = (true, SIBLINGS_MAX);
+        opened.push(open.properties.clone());
+        let is_new = !layout.buckets().contains_key(&open.properties.id);
+        change(open.change(&layout, is_new)).await?;
     }
     client.refresh().await;
     let source = (Reader::new(archive, &manifest.layers), manifest.sum.keys);
     let (written, left_out) = write(&client, source, Some, &opened, again).await?;
     read_back(&client, &opened, b"", written).await?;
-    for bucket in &manifest.buckets {
-        change(LayoutChange::SetBucket(fitted(bucket, &layout))).await?;
+    for bucket in buckets {
+        change(LayoutChange::SetBucket(bucket.properties)).await?;
     }
     for access in access_changes(manifest) {
         change(LayoutChange::Access(access)).await?;
@@ -97,10 +101,34 @@ async fn check_cluster(client: &Client, layout: &Layout, manifest: &Manifest, ag
     Ok(())
 }
 
-/// A smaller cluster keeps as many copies as it can.
-pub(super) fn fitted(bucket: &BucketProperties, layout: &Layout) -> BucketProperties {
-    let nodes = u8::try_from(layout.ring().members.len()).unwrap_or(u8::MAX);
-    BucketProperties { replicas: bucket.replicas.min(nodes), ..bucket.clone() }
+/// The bucket as this cluster can keep it. A smaller cluster keeps as many copies as it can. Copies by region go
+/// elsewhere only if the cluster has the bucket already: there may be rules on where its values are stored.
+pub(super) fn fitted(mut bucket: BucketSpec, layout: &Layout) -> Result<BucketSpec, BackupError> {
+    let BucketProperties { id, name, write_mode, mut replicas, .. } = bucket.properties.clone();
+    let (members, regions) = (layout.ring().members, layout.regions());
+    let nodes_in = |region| members.iter().filter(|member| regions.of(member.id) == Some(region)).count();
+    if let Some(copies) = bucket.copies.take_if(|it| it.iter().any(|(region, count)| nodes_in(region) < count.into())) {
+        let Some(known) = layout.buckets().get(&id) else {
+            return Err(BackupError::NoRegions { bucket: name, copies, write_mode });
+        };
+        replicas = known.replicas;
+        note(format_args!(
+            "bucket {name} keeps the replicas that it has here: too few nodes for {copies} of the backup"
+        ));
+    }
+    if bucket.scope != Scope::Cluster && layout.version() < ProtocolVersion::V19 {
+        note(format_args!("bucket {name} gets the level quorum: {} needs `quorate upgrade finalize`", bucket.level()));
+        bucket.scope = Scope::Cluster;
+    }
+    bucket.copies = bucket.copies.or_else(|| regions.copies.get(&id).cloned());
+    let most = u8::try_from(members.len()).unwrap_or(u8::MAX);
+    bucket.properties.replicas = bucket.copies.as_ref().map_or(replicas.min(most), Copies::total);
+    Ok(bucket)
+}
+
+/// The scope of writes that `local_quorum` must see in every region.
+pub(super) fn scope_of(client: &Client, bucket: &BucketProperties) -> Scope {
+    if client.regions().copies.contains_key(&bucket.id) { Scope::Each } else { Scope::Cluster }
 }
 
 pub(super) fn level_of(bucket: &BucketProperties) -> Level {
@@ -131,7 +159,7 @@ pub(super) async fn write(
     again: bool,
 ) -> Result<(Sum, Vec<String>), CliError> {
     let putter = |bucket: &BucketProperties| {
-        let level = Some(level_of(bucket).into());
+        let level = Some(ScopedLevel::new(level_of(bucket), scope_of(client, bucket)));
         let (client, name) = (client.clone(), Arc::from(bucket.name.as_str()));
         (bucket.id, Putter { client, bucket: name, level, give_up_after: PATIENCE, stop: CancellationToken::new() })
     };
@@ -181,9 +209,9 @@ pub(super) async fn write(
 
 /// Writes a record into a bucket that refuses blind writes.
 async fn write_in_context(putter: &Putter, record: Record) -> Result<(), Error> {
-    let level = putter.level.map_or(Level::Quorum, ScopedLevel::base);
-    replace(&putter.client.bucket(&putter.bucket).level(level).deadline(PATIENCE), level, &record.key, record.values)
-        .await
+    let level = putter.level.unwrap_or(Level::Quorum.into());
+    let bucket = putter.client.bucket(&putter.bucket).at(level).deadline(PATIENCE);
+    replace(&bucket, level.base(), &record.key, record.values).await
 }
 
 /// Reads a key, and replaces what it has found. The values get the same context, and so become siblings. Reading back
@@ -205,7 +233,7 @@ pub(super) async fn replace(bucket: &Bucket, level: Level, key: &[u8], values: V
 /// Leaves out the records that an earlier restore has written, and deletes what it has left of the others: a put that
 /// is retried replaces nothing, so the old value would stay as a sibling. Reading back finds what has failed here.
 async fn still_to_write(putter: &Putter, records: Vec<Record>) -> Vec<Record> {
-    let bucket = &putter.client.bucket(&putter.bucket).level(putter.level.map_or(Level::Quorum, ScopedLevel::base));
+    let bucket = &putter.client.bucket(&putter.bucket).at(putter.level.unwrap_or(Level::Quorum.into()));
     let look = |record: Record| async move {
         if let Ok(read) = bucket.get(&record.key).deadline(PATIENCE).await
             && !read.siblings().is_empty()

@@ -156,7 +156,7 @@ impl Prepared {
         if self.explain {
             output::note(self.story(operation, access, result.as_ref().map(receipt)).trim_end());
         }
-        Ok(result?)
+        result.map_err(|error| CliError::Client(Box::new(error), self.bucket.scoped(Level::Quorum).scope()))
     }
 
     /// Ends a command that had an answer, once it was printed or could not be: keeps the session, if there is one, and

@@ -3,9 +3,9 @@
 use clap::{Args, Subcommand};
 use quorate_client::Client;
 use quorate_protocol::api::bucket::{BucketName, BucketProperties, Counts};
-use quorate_protocol::membership::layout::{BucketRefusal, Clear, Layout, LayoutChange, LayoutRefusal, RegionChange};
+use quorate_protocol::membership::layout::{BucketRefusal, BucketSpec, Clear, Layout, LayoutChange, LayoutRefusal};
 use quorate_protocol::replica::record::WriteMode;
-use quorate_protocol::{BucketId, Level};
+use quorate_protocol::{BucketId, Scope, ScopedLevel};
 use quorate_ring::{Copies, InvalidCopies};
 use serde::Serialize;
 
@@ -77,9 +77,9 @@ struct Wanted {
     /// Which writes it takes: all, or linearizable ones only, which then need one round trip.
     #[arg(long, value_name = "MODE")]
     write_mode: Option<WriteMode>,
-    /// The level of requests that name none.
+    /// The level of requests that name none. With `local_quorum`, a client without a region gets `each_quorum`.
     #[arg(long)]
-    level: Option<Level>,
+    level: Option<ScopedLevel>,
     /// Concurrent values that one key may hold.
     #[arg(long, value_name = "COUNT")]
     siblings_max: Option<usize>,
@@ -122,7 +122,7 @@ struct BucketFields {
     name: String,
     replicas: u8,
     write_mode: WriteMode,
-    level: Level,
+    level: ScopedLevel,
     siblings_max: usize,
     blind_writes: bool,
     fsync_before_ack: bool,
@@ -134,39 +134,33 @@ struct BucketFields {
 
 impl Wanted {
     /// Overrides a bucket's properties with those that were given.
-    fn over(&self, bucket: BucketProperties) -> BucketProperties {
-        BucketProperties {
+    fn over(&self, BucketSpec { properties: bucket, copies, scope }: BucketSpec) -> BucketSpec {
+        let properties = BucketProperties {
             replicas: self.replicas.as_ref().map_or(bucket.replicas, |it| it.0),
             write_mode: self.write_mode.unwrap_or(bucket.write_mode),
-            level: self.level.unwrap_or(bucket.level),
+            level: self.level.map_or(bucket.level, ScopedLevel::base),
             siblings_max: self.siblings_max.unwrap_or(bucket.siblings_max),
             blind_writes: self.blind_writes.unwrap_or(bucket.blind_writes),
             fsync_before_ack: self.fsync_before_ack.unwrap_or(bucket.fsync_before_ack),
             show_newest: self.show_newest.unwrap_or(bucket.show_newest),
             counts: self.counts.unwrap_or(bucket.counts),
             ..bucket
-        }
+        };
+        let copies = self.replicas.as_ref().map_or(copies, |it| it.1.clone());
+        BucketSpec { properties, copies, scope: self.level.map_or(scope, ScopedLevel::scope) }
     }
 
     fn created(&self, layout: &Layout) -> LayoutChange {
         let like = layout.buckets().get(&BucketId(0)).map_or(1, |default| default.replicas);
-        let bucket = self.over(BucketProperties::new(self.name.clone(), like, self.write_mode.unwrap_or_default()));
-        match self.replicas.as_ref().map_or(layout.regions().copies.get(&BucketId(0)), |it| it.1.as_ref()).cloned() {
-            None => LayoutChange::CreateBucket(bucket),
-            copies => LayoutChange::Region(RegionChange::Place { bucket, copies, is_new: true }),
-        }
+        let properties = BucketProperties::new(self.name.clone(), like, self.write_mode.unwrap_or_default());
+        let copies = layout.regions().copies.get(&BucketId(0)).cloned();
+        self.over(BucketSpec { properties, copies, scope: Scope::Cluster }).change(layout, true)
     }
 
     fn set(&self, layout: &Layout) -> Result<LayoutChange, LayoutRefusal> {
         let known = layout.buckets().get(&self.name.id()).filter(|known| known.name == self.name);
         let known = known.ok_or_else(|| BucketRefusal::NoBucket { bucket: self.name.clone() })?;
-        let bucket = self.over(known.clone());
-        Ok(match self.replicas.clone() {
-            Some(Replicas(_, copies)) if copies.as_ref() != layout.regions().copies.get(&known.id) => {
-                LayoutChange::Region(RegionChange::Place { bucket, copies, is_new: false })
-            }
-            _ => LayoutChange::SetBucket(bucket),
-        })
+        Ok(self.over(layout.regions().spec(known)).change(layout, false))
     }
 }
 
@@ -227,7 +221,7 @@ fn print_list<'a>(
         name: bucket.name.to_string(),
         replicas: bucket.replicas,
         write_mode: bucket.write_mode,
-        level: bucket.level,
+        level: layout.regions().level(bucket),
         siblings_max: bucket.siblings_max,
         blind_writes: bucket.blind_writes,
         fsync_before_ack: bucket.fsync_before_ack,

@@ -103,7 +103,7 @@ enum Action {
         how: How,
     },
     /// Changes what the cluster knows of a member. What its configuration file says of it does not count any more.
-    #[group(id = "changed", required = true, multiple = true, args = ["address", "zone", "no_zone", "weight"])]
+    #[group(id = "changed", required = true, multiple = true, args = ["address", "region", "zone", "no_zone", "weight"])]
     Set {
         /// The member.
         node: NodeId,
@@ -184,6 +184,8 @@ struct ListFields {
 struct MemberFields {
     node: String,
     address: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    region: Option<String>,
     zone: Option<String>,
     weight: u16,
     membership: &'static str,
@@ -386,6 +388,7 @@ fn print_list(layout: &Layout, output: Output) -> Result<(), CliError> {
     let fields = |(node, site): (&NodeId, &Site)| MemberFields {
         node: node.to_string(),
         address: site.address.clone(),
+        region: layout.regions().of(*node).map(String::from),
         zone: site.zone.as_ref().map(ToString::to_string),
         weight: site.weight.get(),
         membership: match site.membership {
@@ -413,11 +416,12 @@ fn print_list(layout: &Layout, output: Output) -> Result<(), CliError> {
     }
     let mut table = Columns::new(&["node", "address", "zone", "#weight", "membership", "#partitions", "#in the end"]);
     for node in nodes {
-        let zone = node.zone.unwrap_or_default();
+        let (region, zone) = (node.region.unwrap_or_default(), node.zone.unwrap_or_default());
         let (now, then) = (node.partitions.to_string(), node.partitions_in_the_end.to_string());
         let membership = if node.joining { "joins" } else { node.membership };
-        table.row([node.node, node.address, zone, node.weight.to_string(), membership.to_owned(), now, then]);
+        table.row([node.node, node.address, region, zone, node.weight.to_string(), membership.to_owned(), now, then]);
     }
+    table.hide_if_empty(2);
     output::print(table)?;
     layout::note_left(layout);
     Ok(())

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use clap::{Args, Subcommand};
 use quorate_protocol::BucketName;
-use quorate_protocol::membership::layout::{Layout, LayoutChange, RegionChange};
+use quorate_protocol::membership::layout::{Layout, LayoutChange, Outage, RegionChange};
 use quorate_ring::{NodeId, Region};
 use serde::Serialize;
 
@@ -27,7 +27,7 @@ pub(crate) struct RegionCommand {
 
 #[derive(Clone, Debug, Subcommand)]
 enum Action {
-    /// Shows each region with its nodes and copies.
+    /// Shows each region with its nodes and copies, what stops without it, and what is fragile.
     List,
     /// Puts members into a region, new or not. They join first, with `quorate server --join`.
     Add {
@@ -63,6 +63,8 @@ struct ListFields {
     epoch: u64,
     without_region: Vec<String>,
     regions: Vec<RegionFields>,
+    outages: Vec<Outage>,
+    warnings: Vec<String>,
 }
 
 #[derive(Serialize)]
@@ -106,8 +108,17 @@ fn print_list(layout: &Layout, output: Output) -> Result<(), CliError> {
     let of_buckets = all.copies.values().flat_map(|copies| copies.iter().map(|(region, _)| region));
     let names = BTreeSet::from_iter(all.nodes.values().copied().chain(of_buckets));
     let (regions, without_region) = (Vec::from_iter(names.into_iter().map(fields)), nodes(None));
+    let (outages, warnings) =
+        (layout.outages(), Vec::from_iter(layout.region_warnings().iter().map(ToString::to_string)));
     if output == Output::Json {
-        return output::print_json(&ListFields { outcome: "ok", epoch: layout.epoch().0, without_region, regions });
+        return output::print_json(&ListFields {
+            outcome: "ok",
+            epoch: layout.epoch().0,
+            without_region,
+            regions,
+            outages,
+            warnings,
+        });
     }
     let mut table = Columns::new(&["region", "nodes", "copies"]);
     for RegionFields { name, nodes, copies } in regions {
@@ -118,6 +129,8 @@ fn print_list(layout: &Layout, output: Output) -> Result<(), CliError> {
         table.row(["(none)".to_owned(), without_region.join(" "), String::new()]);
     }
     output::print(table)?;
+    outages.iter().try_for_each(|outage| output::print(format_args!("\n{outage}")))?;
+    warnings.iter().for_each(|warning| output::note(format_args!("warning: {warning}")));
     note_left(layout);
     Ok(())
 }

@@ -3,10 +3,13 @@
 //! The command computes this from the cluster's ring description, with the same function as the nodes: a key's slot,
 //! the slot's partition, the partition's preference list.
 
+use std::collections::BTreeMap;
+
 use clap::Args;
 use quorate_protocol::BucketProperties;
 use quorate_protocol::api::bucket::BucketName;
-use quorate_ring::{PartitionId, PlacementTable, Ring, SLOTS, slot_of};
+use quorate_protocol::membership::layout::Regions;
+use quorate_ring::{PartitionId, PlacementTable, Region, Ring, SLOTS, slot_of};
 use quorate_rpc::kv::Topology;
 use serde::Serialize;
 
@@ -60,6 +63,9 @@ struct KeyPlacement {
     slot: u16,
     partition: u16,
     preference_list: Vec<String>,
+    /// The region of each of them that has one.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    regions: BTreeMap<String, Region>,
 }
 
 #[derive(Serialize)]
@@ -76,6 +82,8 @@ struct WholeRing {
 struct NodeFields {
     node: String,
     address: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    region: Option<String>,
     zone: Option<String>,
     partitions: usize,
 }
@@ -114,7 +122,7 @@ pub(crate) async fn run(command: &RingCommand, globals: &Globals) -> Result<Exit
     let layout = newest(&client).await.ok().map(|(_, layout)| layout);
     match key {
         Some(key) => {
-            print_placement(fields, table, &key, globals.output)?;
+            print_placement(fields, table, &client.regions(), &key, globals.output)?;
             let partition = table.partitions().of(slot_of(&key));
             let placed = layout.as_ref().and_then(|layout| layout.get(layout.group(info, partition)));
             if let Some(placed) = placed.filter(|placed| placed.homes != *table.preference_list(partition)) {
@@ -122,7 +130,7 @@ pub(crate) async fn run(command: &RingCommand, globals: &Globals) -> Result<Exit
             }
         }
         None => {
-            print_ring(whole(fields, &topology, &ring, table), globals.output)?;
+            print_ring(whole(fields, &topology, &client.regions(), &ring, table), globals.output)?;
             if let Some(layout) = layout {
                 note_left(&layout);
             }
@@ -138,10 +146,18 @@ fn bucket<'a>(topology: &'a Topology, name: &BucketName) -> Result<&'a BucketPro
     })
 }
 
-fn print_placement(ring: RingFields, table: &PlacementTable, key: &[u8], output: Output) -> Result<(), CliError> {
+fn print_placement(
+    ring: RingFields,
+    table: &PlacementTable,
+    regions: &Regions,
+    key: &[u8],
+    output: Output,
+) -> Result<(), CliError> {
     let slot = slot_of(key);
     let partition = table.partitions().of(slot);
     let preference_list = nodes(table.preference_list(partition));
+    let regions = table.preference_list(partition).iter().filter_map(|it| Some((it.to_string(), regions.of(it)?)));
+    let regions = BTreeMap::from_iter(regions);
     match output {
         Output::Json => output::print_json(&KeyPlacement {
             ring,
@@ -149,13 +165,15 @@ fn print_placement(ring: RingFields, table: &PlacementTable, key: &[u8], output:
             slot: slot.number(),
             partition: partition.0,
             preference_list,
+            regions,
         }),
         Output::Table | Output::Raw => {
+            let named = |node: &String| regions.get(node).map_or(node.clone(), |region| format!("{node} ({region})"));
             let mut columns = Columns::new(&["#slot", "partition", "home replicas", "epoch"]);
             columns.row([
                 slot.to_string(),
                 partition.to_string(),
-                preference_list.join(" "),
+                Vec::from_iter(preference_list.iter().map(named)).join(" "),
                 format!("e{}", ring.epoch),
             ]);
             output::print(columns)
@@ -163,12 +181,19 @@ fn print_placement(ring: RingFields, table: &PlacementTable, key: &[u8], output:
     }
 }
 
-fn whole(ring: RingFields, topology: &Topology, computed: &Ring, table: &PlacementTable) -> WholeRing {
+fn whole(
+    ring: RingFields,
+    topology: &Topology,
+    regions: &Regions,
+    computed: &Ring,
+    table: &PlacementTable,
+) -> WholeRing {
     let address =
         |node| topology.addresses.iter().find(|(member, _)| *member == node).map(|(_, address)| address.clone());
     let member_fields = |member: &quorate_ring::Member| NodeFields {
         node: member.id.to_string(),
         address: address(member.id).unwrap_or_default(),
+        region: regions.of(member.id).map(String::from),
         zone: member.zone.as_ref().map(ToString::to_string),
         partitions: table.load(member.id),
     };
@@ -201,10 +226,12 @@ fn print_ring(whole: WholeRing, output: Output) -> Result<(), CliError> {
     output::print(format_args!(
         "cluster {cluster}, epoch e{epoch}, bucket {bucket} with {replicas} home replicas per key\n"
     ))?;
-    let mut members = Columns::new(&["node", "address", "zone", "#partitions"]);
+    let mut members = Columns::new(&["node", "address", "region", "zone", "#partitions"]);
     for member in whole.nodes {
-        members.row([member.node, member.address, member.zone.unwrap_or_default(), member.partitions.to_string()]);
+        let (region, zone) = (member.region.unwrap_or_default(), member.zone.unwrap_or_default());
+        members.row([member.node, member.address, region, zone, member.partitions.to_string()]);
     }
+    members.hide_if_empty(2);
     output::print(format_args!("{members}\n"))?;
     let mut table = Columns::new(&["partition", "slots", "home replicas"]);
     for line in whole.table {
@@ -241,7 +268,8 @@ mod tests {
         let topology = topology();
         let ring = Ring::new(topology.ring.clone(), [3]).expect("three members");
         let table = ring.table(3).expect("made for three");
-        let json = serde_json::to_value(whole(fields(), &topology, &ring, table)).expect("serialises");
+        let json =
+            serde_json::to_value(whole(fields(), &topology, &Regions::default(), &ring, table)).expect("serialises");
         assert_eq!(json["outcome"], "ok");
         assert_eq!((&json["slots"], &json["partitions"], &json["replicas"]), (&16384.into(), &2.into(), &3.into()));
         let first = serde_json::json!({"node": "n1", "address": "127.0.0.1:7400", "zone": null, "partitions": 2});

@@ -13,7 +13,9 @@ use std::time::Duration;
 
 use clap::Args;
 use futures::future::join_all;
-use quorate_client::Error;
+use quorate_client::{Client, Error};
+use quorate_gateway::{RegionLink, region_links};
+use quorate_protocol::api::failure::Micros;
 use quorate_ring::NodeId;
 use quorate_rpc::kv::{PeerStatus, Status, Topology};
 use serde::Serialize;
@@ -30,6 +32,9 @@ use crate::output::{self, Columns};
 /// the one of --node: whether all are up is to be read from the answer. The number of records is the storage engine's
 /// estimate: it counts overwritten versions until they are compacted, so replicas that hold the same may show different
 /// numbers.
+///
+/// With regions, a second table has the round trip and the lag of each pair. Lag is the age of the oldest write that is
+/// not known to have arrived.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct StatusCommand {
     /// Only this node.
@@ -54,6 +59,8 @@ struct StatusFields {
     #[serde(flatten)]
     moves: RebalanceFields,
     nodes: Vec<NodeAnswer<NodeFields>>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    region_links: Vec<RegionLink>,
 }
 
 #[derive(Serialize)]
@@ -67,6 +74,8 @@ struct AnswersFields<T> {
 struct NodeAnswer<T> {
     node: String,
     address: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    region: Option<String>,
     up: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
@@ -139,37 +148,45 @@ pub(crate) async fn run(command: &StatusCommand, globals: &Globals) -> Result<Ex
     let must_answer = command.node.is_some();
     if command.metrics {
         let answers = join_all(asked.iter().map(|node| client.metrics_of(*node))).await;
-        let nodes = collect(&topology, &asked, answers, must_answer, |text| MetricsText { text })?;
+        let nodes = collect(&client, &asked, answers, must_answer, |text| MetricsText { text })?;
         print_metrics(nodes, globals.output)?;
     } else if command.partitions {
         let answers = join_all(asked.iter().map(|node| client.partitions_of(*node))).await;
-        partitions::print(collect(&topology, &asked, answers, must_answer, partitions::fields)?, globals.output)?;
+        partitions::print(collect(&client, &asked, answers, must_answer, partitions::fields)?, globals.output)?;
     } else {
         let answers = join_all(asked.iter().map(|node| client.status_of(*node))).await;
         let pace = answers.iter().flatten().map(|status| (status.moved, status.moved_in_ms)).max().unwrap_or_default();
         let silent: Vec<_> = asked.iter().zip(&answers).filter(|(_, it)| it.is_err()).map(|(node, _)| *node).collect();
-        let nodes = collect(&topology, &asked, answers, must_answer, NodeFields::from)?;
+        let mut links = region_links(&client, &Vec::from_iter(answers.iter().flatten().cloned())).await;
+        links.retain(|link| {
+            asked.iter().any(|node| client.regions().of(*node).is_some_and(|it| it.to_string() == link.to))
+        });
+        let nodes = collect(&client, &asked, answers, must_answer, NodeFields::from)?;
         let moving = RebalanceFields::ask(&client, pace, &silent).await;
-        print_status(&topology, moving, nodes, globals.output)?;
+        print_status(&topology, moving, nodes, links, globals.output)?;
     }
     Ok(Exit::Ok)
 }
 
 fn collect<A, T>(
-    topology: &Topology,
+    client: &Client,
     asked: &[NodeId],
     answers: Vec<Result<A, Error>>,
     must_answer: bool,
     fields: impl Fn(A) -> T,
 ) -> Result<Vec<NodeAnswer<T>>, CliError> {
+    let topology = client.topology();
     let address =
         |node| topology.addresses.iter().find(|(member, _)| *member == node).map(|(_, address)| address.clone());
     let answer = |(node, answer): (&NodeId, Result<A, Error>)| {
+        let region = client.regions().of(*node).map(String::from);
         let (node, address) = (node.to_string(), address(*node).unwrap_or_default());
         match answer {
-            Ok(answer) => Ok(NodeAnswer { node, address, up: true, error: None, answer: Some(fields(answer)) }),
+            Ok(answer) => Ok(NodeAnswer { node, address, region, up: true, error: None, answer: Some(fields(answer)) }),
             Err(error) if must_answer => Err(CliError::from(error)),
-            Err(error) => Ok(NodeAnswer { node, address, up: false, error: Some(error.to_string()), answer: None }),
+            Err(error) => {
+                Ok(NodeAnswer { node, address, region, up: false, error: Some(error.to_string()), answer: None })
+            }
         }
     };
     asked.iter().zip(answers).map(answer).collect()
@@ -236,13 +253,17 @@ fn print_status(
     topology: &Topology,
     moves: RebalanceFields,
     nodes: Vec<NodeAnswer<NodeFields>>,
+    region_links: Vec<RegionLink>,
     output: Output,
 ) -> Result<(), CliError> {
     let (cluster, epoch) = (topology.cluster.clone(), topology.ring.epoch.0);
     match output {
-        Output::Json => output::print_json(&StatusFields { outcome: "ok", cluster, epoch, moves, nodes }),
+        Output::Json => output::print_json(&StatusFields { outcome: "ok", cluster, epoch, moves, nodes, region_links }),
         Output::Table | Output::Raw => {
             output::print(format_args!("cluster {cluster}, epoch e{epoch}\n\n{}", status_table(&nodes)))?;
+            if !region_links.is_empty() {
+                output::print(format_args!("\n{}", links_table(region_links)))?;
+            }
             awaited(&nodes).into_iter().chain(out_of_hints(&nodes)).for_each(output::note);
             if moves.partitions_moving > 0 {
                 output::note(moves.describe());
@@ -312,9 +333,10 @@ fn ago(ms: u64) -> String {
 }
 
 fn status_table(nodes: &[NodeAnswer<NodeFields>]) -> Columns {
-    const HEADINGS: [&str; 12] = [
+    const HEADINGS: [&str; 13] = [
         "node",
         "address",
+        "region",
         "state",
         "#boot",
         "up for",
@@ -327,16 +349,18 @@ fn status_table(nodes: &[NodeAnswer<NodeFields>]) -> Columns {
         "peers down",
     ];
     let mut columns = Columns::new(&HEADINGS);
-    for NodeAnswer { node, address, answer, .. } in nodes {
+    for NodeAnswer { node, address, region, answer, .. } in nodes {
+        let region = region.clone().unwrap_or_default();
         let Some(fields) = answer else {
-            let unknown = HEADINGS.iter().skip(3).map(|_| String::new());
-            columns.row([node.clone(), address.clone(), "no answer".to_owned()].into_iter().chain(unknown));
+            let unknown = HEADINGS.iter().skip(4).map(|_| String::new());
+            columns.row([node.clone(), address.clone(), region, "no answer".to_owned()].into_iter().chain(unknown));
             continue;
         };
         let down: Vec<String> = fields.peers.iter().filter(|peer| !peer.up).map(PeerFields::describe).collect();
         columns.row([
             node.clone(),
             address.clone(),
+            region,
             fields.state().to_owned(),
             fields.boot.to_string(),
             humantime::format_duration(Duration::from_secs(fields.uptime_seconds)).to_string(),
@@ -348,6 +372,17 @@ fn status_table(nodes: &[NodeAnswer<NodeFields>]) -> Columns {
             fields.compared(),
             down.join(", "),
         ]);
+    }
+    columns.hide_if_empty(2);
+    columns
+}
+
+fn links_table(links: Vec<RegionLink>) -> Columns {
+    let mut columns = Columns::new(&["from", "to", "#round trip", "#lag"]);
+    for RegionLink { from, to, rtt_micros, lag_ms } in links {
+        let round_trip = rtt_micros.map_or("no contact".to_owned(), |micros| Micros(micros).to_string());
+        let lag = lag_ms.map(|ms| humantime::format_duration(Duration::from_millis(ms)).to_string());
+        columns.row([from, to, round_trip, lag.unwrap_or("unknown".to_owned())]);
     }
     columns
 }
@@ -422,6 +457,7 @@ mod tests {
         let answer = |node: &str, answer: Option<NodeFields>, error: Option<&str>| NodeAnswer {
             node: node.to_owned(),
             address: "127.0.0.1:7400".to_owned(),
+            region: None,
             up: answer.is_some(),
             error: error.map(str::to_owned),
             answer,

@@ -5,6 +5,7 @@
 
 use clap::{Args, Subcommand};
 use quorate_config::Warning;
+use quorate_protocol::membership::layout::Outage;
 use serde::Serialize;
 
 use crate::args::globals::{Globals, Output};
@@ -23,6 +24,8 @@ pub(crate) struct Configuration {
 #[derive(Clone, Debug, Subcommand)]
 enum Action {
     /// Reports everything that is wrong with a configuration, and what is allowed but probably not meant.
+    ///
+    /// With regions, it also says which levels stop without each of them.
     Check(#[command(flatten)] Settings),
     /// Prints the configuration in force, each key with who decided it; secrets are not shown.
     Show(#[command(flatten)] Settings),
@@ -34,6 +37,8 @@ struct Checked {
     cluster: String,
     node: String,
     warnings: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    outages: Vec<Outage>,
 }
 
 #[derive(Serialize)]
@@ -58,12 +63,14 @@ fn check(settings: &Settings, output: Output) -> Result<(), CliError> {
     let config = settings.read()?;
     let warnings: Vec<String> = config.warnings().iter().map(Warning::to_string).collect();
     let (cluster, node) = (config.cluster.id.to_string(), config.node.id.to_string());
+    let outages = config.regional_layout().map(|layout| layout.outages()).unwrap_or_default();
     match output {
-        Output::Json => output::print_json(&Checked { outcome: "ok", cluster, node, warnings }),
+        Output::Json => output::print_json(&Checked { outcome: "ok", cluster, node, warnings, outages }),
         Output::Table | Output::Raw => {
             for warning in &warnings {
                 output::note(format_args!("warning: {warning}"));
             }
+            outages.iter().try_for_each(output::print)?;
             output::print(format_args!("{}: ok for node {node} of cluster {cluster}", settings.config.display()))
         }
     }

@@ -134,7 +134,7 @@ impl Write {
             .map_err(|reason| target.invalid(verb, Some(&info), reason))?;
         let guard = target.turn(verb, &info, budget).await?;
         let session = guard.as_ref().and_then(|guard| guard.seen());
-        let level = target.settings.scoped(target.level(&info), &target.inner);
+        let level = target.settings.scoped(target.level(&info), Some(&info), &target.inner);
         let request = |op, attempt| WriteRequest {
             bucket: info.id,
             key: target.key.clone(),

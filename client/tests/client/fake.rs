@@ -373,8 +373,8 @@ impl KeyValue for Server {
         quorate_rpc::kv::MoveProgress::default()
     }
 
-    async fn doors(self, _: tarpc::context::Context) -> quorate_client::Doors {
-        quorate_client::Doors::default()
+    async fn doors(self, _: tarpc::context::Context) -> quorate_rpc::kv::ScopedDoors {
+        quorate_rpc::kv::ScopedDoors::default()
     }
 
     async fn copy(self, _: tarpc::context::Context, _: BucketId, _: Bytes) -> Result<Vec<Sibling>, Failure> {

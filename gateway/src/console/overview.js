@@ -2,6 +2,7 @@
 
 import { bucketNames, live } from "./live.js";
 import { load } from "./overview/load.js";
+import { regions } from "./overview/regions.js";
 import { LEVELS, age, are, badge, choice, masthead, size, table } from "./parts.js";
 
 export const title = "Overview";
@@ -20,9 +21,13 @@ export function view() {
   const lede = `Cluster \`${name}\` as ${node} sees it: ${plural(nodes.length, "node")}, ` +
     `${plural(bucket.replicas, "replica")} of each key, ring epoch ${epoch}.`;
   const heads = ["Node", "State", "Address", "Version", "Up for", "Records, about", "On disk", "In flight", "Hints"];
+  const levels = LEVELS.filter((level) => level in bucket.available);
   return [
     masthead(headline(down), lede, choice("Bucket", "bucket", bucketNames(), bucket.name)),
-    html("div", { class: "cards" }, LEVELS.map((level) => health(level, bucket.available[level], partitions, down))),
+    html("div", { class: levels.length > 4 ? "cards wide" : "cards" },
+      levels.map((level) => health(level, bucket.available[level], partitions, down)),
+    ),
+    regions(live.cluster, bucket.copies),
     html("section", {}, html("h2", {}, "Nodes"), table(heads, nodes.map(nodeRow), 4)),
     html("section", {}, html("h2", {}, "Load in the last minute"), load(live.history)),
   ];
@@ -51,7 +56,7 @@ function troublesOf({ report }) {
 }
 
 function nodeRow(member) {
-  const { node, up, http, address, zone, membership, report } = member;
+  const { node, up, http, address, region, zone, membership, report } = member;
   const remarks = troublesOf(member).concat(MEMBERSHIPS[membership] ?? []).map((text) => html("small", {}, text));
   const numbers = report && [
     report.version, age(report.uptime_seconds), count(report.records), size(report.disk_bytes),
@@ -60,7 +65,7 @@ function nodeRow(member) {
   return [
     http && node !== live.cluster.node ? html("a", { href: `http://${http}/` }, node) : node,
     [up ? badge("kept", "up") : badge("broken", report ? "out of reach" : "down"), remarks],
-    [address, zone && html("small", {}, `zone ${zone}`)],
+    [address, region && html("small", {}, `region ${region}`), zone && html("small", {}, `zone ${zone}`)],
     ...(numbers ?? Array(6).fill(UNKNOWN)),
   ];
 }

@@ -11,9 +11,10 @@ use axum::response::{IntoResponse, Response};
 use futures::future::{join, join_all};
 use futures::stream::unfold;
 use quorate_client::{BucketProperties, Level, NodeId, Scope, ScopedLevel, Status};
+use quorate_protocol::Access;
 use quorate_protocol::membership::layout::Site;
 use quorate_protocol::quorum::tally::Needed;
-use quorate_protocol::{Access, Options};
+use quorate_ring::Copies;
 use quorate_rpc::kv::Local;
 use quorate_server::METRICS_MEDIA_TYPE;
 use serde::Serialize;
@@ -26,6 +27,7 @@ use super::load::{self, Load};
 use super::problem::Problem;
 use super::request::ApiRequest;
 use crate::cached::with_timeout;
+use crate::{RegionLink, region_links};
 
 #[derive(Serialize, ToSchema)]
 pub(super) struct Cluster {
@@ -39,12 +41,16 @@ pub(super) struct Cluster {
     partitions: u16,
     buckets: Vec<BucketHealth>,
     nodes: Vec<Member>,
+    /// For each pair of regions, in both directions.
+    region_links: Vec<RegionLink>,
 }
 
 #[derive(Serialize, ToSchema)]
 struct BucketHealth {
     name: String,
     replicas: u8,
+    /// Its copies in each region, if it names them.
+    copies: BTreeMap<String, u8>,
     /// That of requests that name none.
     level: String,
     /// For each level, how many partitions have enough replicas in this node's reach.
@@ -55,6 +61,7 @@ struct BucketHealth {
 struct Member {
     node: String,
     address: String,
+    region: Option<String>,
     zone: Option<String>,
     /// `stays`, `drained`, `leaves` or `lost`.
     membership: String,
@@ -153,55 +160,63 @@ impl Gateway {
     async fn cluster_status(&self) -> Cluster {
         self.client.refresh().await;
         let layout = self.node.layout();
+        let regions = layout.regions();
+        let scopes = [self.node.region().map(|_| Scope::Local), (!regions.nodes.is_empty()).then_some(Scope::Each)];
+        let mut levels = Vec::from([Level::One, Level::Quorum, Level::All, Level::Linearizable].map(ScopedLevel::from));
+        levels.extend(scopes.into_iter().flatten().map(|scope| ScopedLevel::new(Level::Quorum, scope)));
+        let copies = |bucket| regions.copies.get(&bucket).into_iter().flat_map(Copies::iter);
         let health = |bucket: &BucketProperties| BucketHealth {
             name: bucket.name.to_string(),
             replicas: bucket.replicas,
-            level: bucket.level.to_string(),
-            available: [Level::One, Level::Quorum, Level::All, Level::Linearizable]
-                .map(|level| (level.to_string(), self.available(bucket, level.into())))
-                .into(),
+            copies: copies(bucket.id).map(|(region, count)| (region.to_string(), count)).collect(),
+            level: regions.level(bucket).to_string(),
+            available: levels.iter().map(|level| (level.to_string(), self.available(bucket, *level))).collect(),
         };
+        let at_ms = self.node.now_ms();
+        let members = join_all(layout.members().iter().map(|(node, site)| self.member(*node, site))).await;
+        let (nodes, statuses): (Vec<_>, Vec<_>) = members.into_iter().unzip();
+        let statuses = Vec::from_iter(statuses.into_iter().flatten());
+        let region_links = region_links(&self.client, &statuses).await;
         Cluster {
             name: self.node.config().cluster.id.to_string(),
             node: self.node.id().to_string(),
-            at_ms: self.node.now_ms(),
+            at_ms,
             epoch: layout.epoch().0,
             faults_enabled: self.node.faults_enabled(),
             partitions: self.client.ring().partitions().count(),
             buckets: layout.buckets().values().map(health).collect(),
-            nodes: join_all(layout.members().iter().map(|(node, site)| self.member(*node, site))).await,
+            nodes,
+            region_links,
         }
     }
 
     /// How many partitions can be read and written at a level through this node.
     fn available(&self, bucket: &BucketProperties, level: ScopedLevel) -> usize {
-        let scope = self.client.default_bucket().at(level).scoped(level.base()).scope();
+        let level = self.client.default_bucket().at(level).scoped(level.base());
         let layout = self.node.layout();
         let partitions = self.client.ring().partitions().iter();
         let homes = partitions.filter_map(|partition| Some(&layout.get(layout.group(bucket, partition))?.homes));
         let is_met = |homes, access| {
-            let needed = match scope {
-                Scope::Cluster => Needed::of(level.base(), access, homes),
-                _ => Needed::in_scope(scope, homes, Options::default()),
-            };
-            needed.is_ok_and(|needed| needed.is_met(homes, |node| self.node.reaches(node)))
+            Needed::at(level, access, homes).is_ok_and(|needed| needed.is_met(homes, |node| self.node.reaches(node)))
         };
         homes.filter(|homes| is_met(homes, Access::Read) && is_met(homes, Access::Write)).count()
     }
 
-    async fn member(&self, node: NodeId, site: &Site) -> Member {
-        let report = async { Ok(report(self.client.status_of(node).await?, &self.client.metrics_of(node).await?)) };
+    async fn member(&self, node: NodeId, site: &Site) -> (Member, Option<Status>) {
+        let said = async { Ok((self.client.status_of(node).await?, self.client.metrics_of(node).await?)) };
         let up = self.node.reaches(node);
-        let (report, doors) = join(with_timeout(report), with_timeout(self.client.doors_of(node))).await;
-        Member {
+        let (said, doors) = join(with_timeout(said), with_timeout(self.client.doors_of(node))).await;
+        let member = Member {
             node: node.to_string(),
             address: site.address.clone(),
+            region: self.node.layout().regions().of(node).map(String::from),
             zone: site.zone.as_ref().map(ToString::to_string),
             membership: format!("{:?}", site.membership).to_lowercase(),
             up,
             http: doors.and_then(|doors| doors.http),
-            report,
-        }
+            report: said.as_ref().map(|(status, metrics)| report(status.clone(), metrics)),
+        };
+        (member, said.map(|(status, _)| status))
     }
 }
 

@@ -1,4 +1,7 @@
 //! Fault injection. Both this node and the target node must run with `--enable-faults`.
+//!
+//! A delay between regions that a node was started with is a *distance*, not a fault. It is not listed, other delays
+//! add to it, and mending keeps it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -81,6 +84,8 @@ pub(super) async fn set(request: ApiRequest, body: Body) -> Result<Json<Broken>,
 }
 
 /// Mend all links
+///
+/// Delays between regions that the nodes were started with stay.
 #[utoipa::path(delete, path = "/v1/faults", tag = "Faults",
     responses((status = 200, description = "The faults in force now.", body = Broken)))]
 pub(super) async fn heal(request: ApiRequest) -> Result<Json<Broken>, Problem> {
@@ -110,6 +115,18 @@ impl Gateway {
         found.ok_or_else(|| Problem::new(StatusCode::NOT_FOUND, format_args!("{node} is no member")))
     }
 
+    /// The distances from a node to those of other regions, in microseconds. That to a region is the least initial
+    /// delay to any of its nodes: a node may have been restarted behind a slow link, or before another has joined.
+    async fn distances(&self, node: NodeId, address: &str) -> Option<BTreeMap<NodeId, u64>> {
+        let (layout, cluster) = (self.node.layout(), self.node.config().cluster.id.as_str());
+        let regions = layout.regions();
+        let Some(own) = regions.of(node) else { return Some(BTreeMap::new()) };
+        let initial = link::initial_faults(&**self.node.network(), address, cluster).await.ok()?.links;
+        let distance = |region| regions.members(region).filter_map(|to| Some(initial.get(&to)?.delay_micros)).min();
+        let far = regions.nodes.iter().filter(|(_, region)| **region != own);
+        Some(far.filter_map(|(to, region)| Some((*to, distance(*region).filter(|micros| *micros > 0)?))).collect())
+    }
+
     /// Changes the links that leave each node.
     async fn change_links(
         &self,
@@ -118,14 +135,24 @@ impl Gateway {
         let _guard = self.faults_lock.lock().await;
         let (layout, cluster, change) = (self.node.layout(), self.node.config().cluster.id.as_str(), &change);
         let update = |node, address: String| async move {
-            let before = link::faults(&**self.node.network(), &address, cluster).await.ok()?;
-            let mut faults = before.clone();
-            change(node, &mut faults.links);
-            faults.links.retain(|_, fault| *fault != LinkFault::default());
-            if faults != before {
-                link::set_faults(&**self.node.network(), &address, cluster, faults.clone()).await.ok()?;
+            let mut faults = link::faults(&**self.node.network(), &address, cluster).await.ok()?;
+            let distances = self.distances(node, &address).await?;
+            for (to, fault) in &mut faults.links {
+                fault.delay_micros = fault.delay_micros.saturating_sub(distances.get(to).copied().unwrap_or(0));
             }
-            Some(faults.links)
+            let is_broken = |_: &NodeId, fault: &mut LinkFault| *fault != LinkFault::default();
+            faults.links.retain(is_broken);
+            let before = faults.links.clone();
+            change(node, &mut faults.links);
+            faults.links.retain(is_broken);
+            let broken = faults.links.clone();
+            if broken != before {
+                for (to, micros) in distances {
+                    faults.links.entry(to).or_default().delay_micros += micros;
+                }
+                link::set_faults(&**self.node.network(), &address, cluster, faults).await.ok()?;
+            }
+            Some(broken)
         };
         let updates =
             layout.members().iter().map(|(node, site)| timeout(UPDATE_TIMEOUT, update(*node, site.address.clone())));

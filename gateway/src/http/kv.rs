@@ -100,6 +100,7 @@ pub(super) async fn get(request: ApiRequest) -> Result<Response, Problem> {
 /// A read that has not begun. It refers to no byte of its request, so the connection can use its buffer again.
 pub(super) struct Reading {
     read: <Get as IntoFuture>::IntoFuture,
+    bucket: Bucket,
     wants_parts: bool,
     empty: HeaderMap,
 }
@@ -108,9 +109,10 @@ impl Reading {
     pub(super) fn of(request: ApiRequest) -> Result<Self, Problem> {
         request.head.takes(&[])?;
         let KeyPath { bucket, key } = request.head.key_path();
-        let read = request.bucket(&bucket)?.get(key).into_future();
+        let bucket = request.bucket(&bucket)?;
         Ok(Self {
-            read,
+            read: bucket.get(key).into_future(),
+            bucket,
             wants_parts: request.head.accepts("multipart/mixed"),
             empty: request.head.into_empty_headers(),
         })
@@ -118,7 +120,7 @@ impl Reading {
 
     pub(super) fn answer(self) -> impl Future<Output = Result<Response, Problem>> {
         self.read.map(move |read| {
-            let read = read?;
+            let read = read.map_err(|error| Problem::from(error).through(&self.bucket))?;
             let mut response = match read.siblings() {
                 [] => Problem::new(StatusCode::NOT_FOUND, "the key has no value").into_response(),
                 [only] => raw(only, self.empty),
@@ -163,10 +165,10 @@ async fn write(request: &ApiRequest, body: Body) -> Result<Response, Problem> {
         WriteOptions::of(&request.head, &body, request.gateway().node.now_ms(), request.caller.principal.user_name())?,
     );
     let bucket = request.bucket(&bucket)?;
-    let scope = bucket.scoped(Level::Quorum).scope();
-    let Done { context, token, receipt } = options.write(bucket, &key, body).await?;
+    let written = options.write(bucket.clone(), &key, body).await;
+    let Done { context, token, receipt } = written.map_err(|problem| problem.through(&bucket))?;
     let mut response = StatusCode::NO_CONTENT.into_response();
-    describe(response.headers_mut(), &context, token, ScopedLevel::new(receipt.level, scope), &receipt);
+    describe(response.headers_mut(), &context, token, bucket.scoped(receipt.level), &receipt);
     Ok(response)
 }
 

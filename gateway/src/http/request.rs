@@ -51,8 +51,9 @@ pub(super) struct KeyPath<'a> {
 #[derive(IntoParams)]
 #[into_params(parameter_in = Header)]
 pub(super) struct Named {
-    /// `any` (writes only), `one`, `quorum`, `all`, `linearizable`, or counts such as `r2w1`. `?level=` does the same.
-    /// Without either, the level of the listener or of the bucket counts.
+    /// `any` (writes only), `one`, `quorum`, `all`, `linearizable`, or counts such as `r2w1`. With regions also
+    /// `local_quorum` or `each_quorum`. `?level=` does the same. Without either, the level of the listener or of the
+    /// bucket counts.
     #[param(rename = "Quorate-Level", value_type = Option<String>, nullable = false)]
     #[param(pattern = "^(any|one|quorum|all|linearizable|r[1-7]w[1-7])$", example = "quorum")]
     level: Option<ScopedLevel>,
@@ -141,7 +142,7 @@ impl ApiRequest {
 
     /// A bucket at the level of this request.
     pub(super) fn bucket(&self, name: &str) -> Result<Bucket, Problem> {
-        let level = self.head.named()?.level.or(self.caller.level.map(ScopedLevel::from));
+        let level = self.head.named()?.level.or(self.caller.level);
         Ok(level.into_iter().fold(self.caller.client.bucket(name), Bucket::at))
     }
 

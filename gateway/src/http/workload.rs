@@ -1,7 +1,8 @@
 //! Live workload for the console's fault page: it compares levels while the client reads the response.
 //!
 //! Each level has its own key. One writer increments it, through one node. Each replica has a reader, which asks only
-//! that node. A read is *stale* if it shows less than was acknowledged before it began.
+//! that node. A read is *stale* if it shows less than was acknowledged before it began. For `local_quorum`,
+//! each of them is in the region of its node.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,7 +12,8 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use futures::StreamExt;
 use futures::stream::{iter, select_all, unfold};
-use quorate_client::{Bucket, Error, Level, NodeId, Outcome};
+use quorate_client::{Bucket, Error, Level, NodeId, Outcome, Scope, ScopedLevel};
+use quorate_protocol::membership::layout::Regions;
 use quorate_rpc::kv::Local;
 use serde::Serialize;
 use serde_json::json;
@@ -56,15 +58,17 @@ pub(super) struct Probe {
 /// The key of one level.
 struct Counter {
     bucket: Bucket,
-    level: Level,
+    level: ScopedLevel,
+    regions: Arc<Regions>,
     key: String,
     acknowledged: AtomicU64,
 }
 
 /// Compare levels live
 ///
-/// Runs as long as the answer is read. The event `start` names the writer's node and the readers' nodes. Then each
-/// event `probe` tells one operation. It uses three keys of the bucket `default`, and deletes them at its end.
+/// Runs as long as the answer is read. The event `start` names the levels, the writer's node and the readers'
+/// nodes. Then each event `probe` tells one operation. It uses one key of the bucket `default` for each level, and
+/// deletes them at its end.
 #[utoipa::path(post, path = "/v1/faults/workload", tag = "Faults", operation_id = "workload",
     params(("writer" = Option<String>, Query, description = "The node that gets the writes; this one by default.")),
     responses((status = 200, description = "The data of `probe` is a Probe.", content_type = "text/event-stream")))]
@@ -83,9 +87,14 @@ pub(super) async fn run(request: ApiRequest) -> Result<Response, Problem> {
     let mut readers = replicas_of(&prefix);
     readers.sort();
     let mut clients = Vec::new();
-    for level in LEVELS {
-        let bucket = gateway.client.default_bucket().level(level).deadline(DEADLINE);
-        let counter = Arc::new(Counter { bucket, level, key: format!("{prefix}{level}"), acknowledged: 0.into() });
+    let (regions, mut levels) = (gateway.client.regions(), LEVELS.map(ScopedLevel::from).to_vec());
+    if regions.copies.contains_key(&bucket.id) {
+        levels.extend([Scope::Local, Scope::Each].map(|scope| ScopedLevel::new(Level::Quorum, scope)));
+    }
+    for level in levels.iter().copied() {
+        let bucket = gateway.client.default_bucket().level(level.base()).deadline(DEADLINE);
+        let (regions, key) = (Arc::clone(&regions), format!("{prefix}{level}"));
+        let counter = Arc::new(Counter { bucket, level, regions, key, acknowledged: 0.into() });
         for (node, writes) in readers.iter().map(|node| (*node, false)).chain([(writer, true)]) {
             let first = Instant::now() + if writes { Duration::ZERO } else { EVERY / 2 };
             let next = move |(counter, at): (Arc<Counter>, Instant)| async move {
@@ -96,8 +105,8 @@ pub(super) async fn run(request: ApiRequest) -> Result<Response, Problem> {
             clients.push(unfold((Arc::clone(&counter), first), next).boxed());
         }
     }
-    let start = event("start", json!({ "writer": writer.to_string(), "readers": names(readers), "prefix": prefix }));
-    Ok(events(iter([start]).chain(select_all(clients)).take_until(async move {
+    let start = json!({ "levels": levels, "writer": writer.to_string(), "readers": names(readers), "prefix": prefix });
+    Ok(events(iter([event("start", start)]).chain(select_all(clients)).take_until(async move {
         let _permit = permit;
         sleep(LASTS).await;
     })))
@@ -106,7 +115,11 @@ pub(super) async fn run(request: ApiRequest) -> Result<Response, Problem> {
 impl Counter {
     async fn probe(&self, node: NodeId, writes: bool) -> Probe {
         let (begun, known) = (Instant::now(), self.acknowledged.load(Ordering::Relaxed));
-        let bucket = self.bucket.clone().via(node);
+        let scope = match self.level.scope() {
+            Scope::Local => self.regions.of(node).map_or(Scope::Each, Scope::Region),
+            scope => scope,
+        };
+        let bucket = self.bucket.clone().scope(scope).via(node);
         let value = if writes { self.write(bucket, known + 1).await } else { self.read(bucket).await };
         let behind = value.as_ref().map_or(0, |value| known.saturating_sub(*value));
         Probe {

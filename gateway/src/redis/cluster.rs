@@ -2,7 +2,8 @@
 //!
 //! Quorate has the same slots. Every node that answers is shown as a master, with the slots of which it is the first
 //! replica that answers. The Rust client sends its linearizable operations there too. Any node serves any key, so a
-//! client with an old map is only slower.
+//! client with an old map is only slower. With regions, the replicas in the region of the asked node come first, and
+//! nodes of other regions are shown only if they get slots: a client may ask any node of its map for the next map.
 //!
 //! A node that is cut off gives the slots that it cannot serve to the nodes out of its reach: see [`super::redirect`].
 
@@ -10,9 +11,9 @@ use std::fmt::Write;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use quorate_client::{Doors, Level, NodeId};
-use quorate_ring::{PartitionId, PlacementTable, SLOTS, slot_of};
-use quorate_rpc::kv::Local;
+use quorate_client::{NodeId, ScopedLevel};
+use quorate_ring::{PartitionId, PlacementTable, Region, SLOTS, slot_of};
+use quorate_rpc::kv::{Local, ScopedDoors};
 
 use super::Gateway;
 use super::redirect::CUT_OFF;
@@ -30,21 +31,28 @@ pub(super) struct Master {
 
 impl Master {
     /// Without slots. None if the node has no listener with this level: a client must not change its level by routing.
-    pub(super) fn new(node: NodeId, listeners: &Doors, listener_level: Option<Level>) -> Option<Self> {
+    pub(super) fn new(node: NodeId, listeners: &ScopedDoors, listener_level: Option<ScopedLevel>) -> Option<Self> {
         let (_, address) = listeners.redis.iter().find(|(level, _)| *level == listener_level)?;
         let (host, port) = address.rsplit_once(':')?;
         Some(Self { node, host: host.trim_matches(['[', ']']).to_owned(), port: port.parse().ok()?, slots: Vec::new() })
     }
 }
 
-/// All nodes, in the order in which they become the master of a partition.
-pub(super) fn in_order(table: &PlacementTable, partition: PartitionId) -> impl Iterator<Item = NodeId> {
-    table.preference_list(partition).iter().chain(table.walk(partition).iter().copied())
+/// All nodes, in the order in which they become the master of a partition: first the replicas in `region`.
+pub(super) fn in_order(
+    table: &PlacementTable,
+    partition: PartitionId,
+    region: Option<Region>,
+) -> impl Iterator<Item = NodeId> {
+    let replicas = table.preference_list(partition);
+    let [near, _] = region.map_or(replicas.halves(), |region| replicas.local(region));
+    let far = replicas.iter().enumerate().filter(move |(place, _)| !near.contains(*place)).map(|(_, node)| node);
+    replicas.at(near).chain(far).chain(table.walk(partition).iter().copied())
 }
 
-async fn addresses(gateway: &Gateway) -> Vec<(NodeId, Doors)> {
+async fn addresses(gateway: &Gateway) -> Vec<(NodeId, ScopedDoors)> {
     gateway.client.refresh().await;
-    let ask = |node| async move { Some((node, with_timeout(gateway.client.doors_of(node)).await?)) };
+    let ask = |node| async move { Some((node, with_timeout(gateway.client.scoped_doors_of(node)).await?)) };
     let asked: Vec<_> =
         gateway.client.nodes().into_iter().filter(|node| gateway.node.reaches(*node)).map(ask).collect();
     let addresses: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
@@ -72,7 +80,9 @@ async fn masters(session: &Session) -> Result<Vec<Master>, Refusal> {
                 masters.len() - 1
             })
         } else {
-            in_order(table, partition).find_map(|node| index_of(&masters[..reached], node)).unwrap_or(0)
+            in_order(table, partition, gateway.node.region())
+                .find_map(|node| index_of(&masters[..reached], node))
+                .unwrap_or(0)
         };
         let (ranges, slots) = (&mut masters[first].slots, ring.partitions().slots(partition));
         match ranges.last_mut() {
@@ -80,6 +90,7 @@ async fn masters(session: &Session) -> Result<Vec<Master>, Refusal> {
             _ => ranges.push([slots.start, slots.end - 1]),
         }
     }
+    masters.retain(|master| !master.slots.is_empty() || regions.of(master.node) == gateway.node.region());
     Ok(masters)
 }
 

@@ -12,10 +12,12 @@ use super::session::Session;
 pub(super) fn level(session: &mut Session, args: &[Bytes]) -> Answer {
     session.level = match args {
         [] => {
-            let of_bucket = session.keys.gateway.rule(session.keys.bucket.name(), |rules| rules.level.into());
+            let gateway = &session.keys.gateway;
+            let of_bucket =
+                gateway.rule(session.keys.bucket.name(), |rules| gateway.node.layout().regions().level(rules));
             return Ok(session.level.or(of_bucket).map_or(Reply::Nil, Reply::bulk));
         }
-        [level] if option(level) == "default" => session.listener_level.map(ScopedLevel::from),
+        [level] if option(level) == "default" => session.listener_level,
         [level] => Some(parsed(&option(level))?),
         _ => return Err(SYNTAX),
     };

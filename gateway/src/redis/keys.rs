@@ -141,6 +141,7 @@ impl Keys {
     /// Runs a command on one key. Its answer counts as the connection's memory while it waits for earlier ones.
     pub(super) async fn run_held(&self, command: OnKeys, args: &[Bytes]) -> (Answer, quorate_server::Unread) {
         let answer = self.run(command, &args[0], &args[1..]).await;
+        let answer = answer.map_err(|refusal| self.bucket.scoped(Level::Quorum).scope().named_in(&refusal).into());
         let held = self.visit.hold(answer.as_ref().map_or(0, Reply::bytes));
         (answer, held)
     }

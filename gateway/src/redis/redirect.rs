@@ -15,11 +15,11 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use parking_lot::Mutex;
-use quorate_client::{Doors, NodeId};
+use quorate_client::NodeId;
 use quorate_protocol::Access;
 use quorate_protocol::quorum::tally::Needed;
 use quorate_ring::{PartitionId, slot_of};
-use quorate_rpc::kv::Local;
+use quorate_rpc::kv::{Local, ScopedDoors};
 use tokio::time::sleep;
 
 use super::Gateway;
@@ -45,7 +45,7 @@ pub(super) const CUT_OFF: Refusal =
 #[derive(Default)]
 pub(super) struct Members {
     /// Where each listened when it was last reached.
-    pub(super) addresses: Mutex<BTreeMap<NodeId, Doors>>,
+    pub(super) addresses: Mutex<BTreeMap<NodeId, ScopedDoors>>,
     /// The last result of [`Gateway::is_cut_off`], so that not every command computes it.
     was_cut_off: AtomicBool,
 }
@@ -82,7 +82,7 @@ impl Gateway {
             if !others.is_empty() {
                 // A temporary client: its connections close with it, and free their connection slots.
                 let client = &Clients::new(&self.node).of(&self.node.principal());
-                let ask = |node| async move { Some((node, with_timeout(client.doors_of(node)).await?)) };
+                let ask = |node| async move { Some((node, with_timeout(client.scoped_doors_of(node)).await?)) };
                 for (node, addresses) in join_all(others.into_iter().map(ask)).await.into_iter().flatten() {
                     self.members.addresses.lock().insert(node, addresses);
                     answered.push(node);
@@ -104,8 +104,7 @@ impl Session {
         }
         let is_cut_off = gateway.members.was_cut_off.load(Ordering::Relaxed) && gateway.is_cut_off();
         // The client would lose this state at another node.
-        let has_state =
-            || self.db != 0 || self.level != self.listener_level.map(Into::into) || self.transaction.is_watching();
+        let has_state = || self.db != 0 || self.level != self.listener_level || self.transaction.is_watching();
         if !is_cut_off || has_state() || !self.is_of_cluster_client() {
             return Ok(());
         }
@@ -120,11 +119,15 @@ impl Session {
     pub(super) fn other_master(&self, partition: PartitionId) -> Result<Option<Master>, Refusal> {
         let (gateway, layout) = (&self.keys.gateway, self.keys.gateway.node.layout());
         let placed = gateway.rule(self.keys.bucket.name(), |rules| {
-            Some((self.listener_level.unwrap_or(rules.level), &layout.get(layout.group(rules, partition))?.homes))
+            let level = match self.listener_level {
+                Some(level) => gateway.client.default_bucket().at(level).scoped(level.base()),
+                None => layout.regions().level_for(rules, || gateway.node.region()),
+            };
+            Some((level, &layout.get(layout.group(rules, partition))?.homes))
         });
         let Some((level, homes)) = placed.flatten() else { return Ok(None) };
         let reaches = |node| gateway.node.reaches(node);
-        let fails = |access| Needed::of(level, access, homes).is_ok_and(|needed| !needed.is_met(homes, reaches));
+        let fails = |access| Needed::at(level, access, homes).is_ok_and(|needed| !needed.is_met(homes, reaches));
         if !(fails(Access::Read) && fails(Access::Write)) {
             return Ok(None);
         }
@@ -142,7 +145,8 @@ impl Session {
         // The client's map may be from a time when a node was unreachable.
         let follows_map = |down: Option<NodeId>| {
             let is_mine = |partition: &PartitionId| {
-                in_order(table, *partition).find(|node| Some(*node) != down) == Some(gateway.node.id())
+                in_order(table, *partition, gateway.node.region()).find(|node| Some(*node) != down)
+                    == Some(gateway.node.id())
             };
             let (mine, all) = (|| gateway.partitions.iter().filter(is_mine).count(), gateway.partitions.count());
             recent.iter().all(is_mine) && chance(recent.len(), mine(), all.into()) <= CHANCE_MAX

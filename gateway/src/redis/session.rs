@@ -27,7 +27,7 @@ pub(super) struct Session {
     /// The index of its bucket in `redis.buckets`.
     pub(super) db: usize,
     pub(super) level: Option<ScopedLevel>,
-    pub(super) listener_level: Option<Level>,
+    pub(super) listener_level: Option<ScopedLevel>,
     pub(super) transaction: Transaction,
     pub(super) routing: Routing,
     pub(super) is_resp3: bool,
@@ -44,17 +44,17 @@ pub(super) struct Session {
 impl Session {
     pub(super) fn new(
         gateway: &Arc<Gateway>,
-        level: Option<Level>,
+        level: Option<ScopedLevel>,
         visit: Arc<ConnectionSlot>,
         shown: Principal,
     ) -> Self {
         let principal = if gateway.node.knows(&shown) { shown.clone() } else { Principal::Nobody };
         Self {
-            keys: keys(gateway, (&principal, 0), level.map(ScopedLevel::from), visit),
+            keys: keys(gateway, (&principal, 0), level, visit),
             shown,
             principal,
             db: 0,
-            level: level.map(ScopedLevel::from),
+            level,
             listener_level: level,
             transaction: Transaction::default(),
             routing: Routing::default(),

@@ -137,6 +137,11 @@ impl Placement {
         self.map.load()
     }
 
+    /// The level of a request that names none. Such a request names no region either.
+    pub fn default_level(&self, bucket: &BucketProperties) -> quorate_protocol::ScopedLevel {
+        self.map().layout.regions().level_for(bucket, || None)
+    }
+
     /// The properties of the bucket that clients know by this number.
     pub fn bucket(&self, id: BucketId) -> Option<Arc<BucketProperties>> {
         let map = self.map();

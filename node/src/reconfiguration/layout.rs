@@ -17,9 +17,7 @@ use quorate_anti_entropy::Part;
 use quorate_protocol::Defect;
 use quorate_protocol::api::failure::Reason;
 use quorate_protocol::api::message::NotChanged;
-use quorate_protocol::membership::layout::{
-    Damage, Group, Layout, LayoutChange, LayoutRefusal, MemberChange, Objection,
-};
+use quorate_protocol::membership::layout::{Damage, Group, Layout, LayoutChange, LayoutRefusal, Objection};
 use quorate_protocol::membership::rebalance::{must_wipe, role, without};
 use quorate_protocol::membership::register;
 use quorate_protocol::membership::register::Step;
@@ -221,7 +219,7 @@ pub async fn change<A: Future<Output = bool>, B: Future<Output = ()>>(
         audit(Stage::Begun).await;
         // If an earlier request has made this join, the node may have asked since to be rebuilt. That would replace the
         // directory that it makes upon this answer.
-        let is_join = matches!(change, LayoutChange::Member(MemberChange::Join { .. }));
+        let is_join = change.is_join();
         let is_made = |has_proposed: bool| *node.layout() == next && (has_proposed || !is_join);
         let made = match change.needs_agreement() {
             true => agree(node, Some(&next)).await.map(is_made),

@@ -36,8 +36,8 @@ pub async fn read_observed(
     let (begun, permit) = (node.now(), admit(node)?);
     let key = locate(node, request.bucket, &request.key)?;
     let seen = request.seen.as_ref().map_or(Ok(Context::empty()), |sealed| open(node, &key, sealed))?;
-    let (level, deadline) =
-        (request.level.unwrap_or(key.bucket().level.into()), deadline(node, begun, request.micros_left));
+    let level = request.level.unwrap_or_else(|| node.placement.default_level(key.bucket()));
+    let deadline = deadline(node, begun, request.micros_left);
     let (mut permit, _counted) = (permit.with_memory(node, 0)?, node.memory.large_requests.reading());
     let request = Request { key: key.clone(), level, deadline, operation: Operation::Read { seen: seen.clone() } };
     permit.queue_entry = super::queue_if_large(node, &request).await?;
@@ -89,7 +89,8 @@ pub async fn scan(node: &Node<impl Env>, request: ScanRequest) -> Result<ScanRep
     }
     let mut partitions = range.partitions(layout.partitions());
     partitions.retain(|partition| only.map_or_else(|| exists(*partition), |only| *partition == only));
-    let (level, deadline) = (request.level.unwrap_or(bucket.level.into()), deadline(node, begun, request.micros_left));
+    let level = request.level.unwrap_or_else(|| node.placement.default_level(&bucket));
+    let deadline = deadline(node, begun, request.micros_left);
     let request = RangeRequest { epoch: node.epoch(), bucket: keyspace, partitions, range, with_values, keys_max };
     let page = page(node, request, (level, finishes && with_values), deadline, |bytes| reserve(node, bytes)).await;
     node.env.observe(Event::Answered(Op::Scan, level, begun, Ending::of(&page)));

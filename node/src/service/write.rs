@@ -255,7 +255,7 @@ fn check_write<E: Env>(node: &Node<E>, request: &WriteRequest) -> Result<Checked
             Some(Edit { command, age_ms }) => Operation::Edit { op, attempt, begin_by, command, age_ms },
             None => Operation::Write { op, attempt, begin_by, seen, body: request.body.clone() },
         };
-        let level = request.level.unwrap_or(key.bucket().level.into());
+        let level = request.level.unwrap_or_else(|| node.placement.default_level(key.bucket()));
         check(node, permit, (key, level, operation), Extras { ttl_ms, fence }, request.session.as_ref(), micros_left)
     };
     check().map_err(|failure| failure.of(attempt))

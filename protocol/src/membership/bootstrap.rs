@@ -101,10 +101,12 @@ pub fn step(first: &Layout, me: NodeId, answers: &BTreeMap<NodeId, Presence>, op
     Step::Wait { silent, differing }
 }
 
-/// The first layout, at the newest cluster version that all responding nodes support.
+/// The first layout, at the newest cluster version that all responding nodes support. One with regions keeps its
+/// version: an older one has no place for them.
 #[must_use]
 pub fn founded_with(first: &Layout, answers: &BTreeMap<NodeId, Presence>) -> Layout {
-    first.founded_at(answers.values().map(|presence| presence.version).fold(first.version(), Ord::min))
+    let versions = answers.values().map(|presence| presence.version).filter(|_| first.regions().is_empty());
+    first.founded_at(versions.fold(first.version(), Ord::min))
 }
 
 /// What a node asks of a member that knows this layout. It may make its directory with the first layout that is chosen

@@ -33,6 +33,7 @@ use crate::membership::register;
 use crate::replica::key::StoredPart;
 use crate::{BucketId, BucketProperties, ProtocolVersion};
 
+mod bucket_spec;
 mod change;
 mod damage;
 mod encoding;
@@ -42,15 +43,18 @@ mod majority;
 mod move_rate;
 mod rebuild;
 mod recover;
+mod region_risks;
 mod regions;
 mod upgrade;
 
+pub use bucket_spec::BucketSpec;
 pub use change::{BUCKETS_MAX, BucketRefusal, LayoutChange, LayoutRefusal, MemberChange, MemberRefusal};
 pub use damage::Damage;
 pub use guard::Objection;
 pub use keyspace::{Clear, ClearRefusal};
 pub use rebuild::{Rebuild, RebuildRefusal};
 pub use recover::{Loss, RECOVERY_JUMP_MIN};
+pub use region_risks::{Outage, RegionWarning};
 pub use regions::{RegionChange, RegionRefusal, Regions};
 pub use upgrade::UpgradeBlocker;
 
@@ -627,8 +631,11 @@ impl Layout {
 /// Differs between clusters that were founded with other members, partitions or buckets.
 fn origin(ring: &Ring, buckets: &BTreeMap<BucketId, BucketProperties>) -> u64 {
     let ring = ring.tables().last().map_or(0, PlacementTable::fingerprint);
-    let founding = postcard::to_stdvec(&(ring, buckets)).expect("buckets can be written");
-    let digest = blake3::hash(&founding);
+    digest(&(ring, buckets))
+}
+
+fn digest(founding: &impl Serialize) -> u64 {
+    let digest = blake3::hash(&postcard::to_stdvec(founding).expect("a layout can be written"));
     let (first, _) = digest.as_bytes().split_first_chunk().expect("a digest has 32 bytes");
     u64::from_be_bytes(*first)
 }

@@ -60,7 +60,10 @@ pub enum Access {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
 pub enum InvalidLevel {
     /// The text names no level.
-    #[error("{text:?} is not a level; write any, one, quorum, all, linearizable or rXwY such as r2w1")]
+    #[error(
+        "{text:?} is not a level; write any, one, quorum, all, linearizable or rXwY such as r2w1; with regions also \
+         local_quorum or each_quorum"
+    )]
     Unknown {
         /// What was written.
         text: String,

@@ -19,7 +19,7 @@ use crate::{InvalidLevel, Level, ProtocolVersion};
 
 /// Among which replicas [`Level::Quorum`] needs a majority. Other levels ignore it. In a bucket without regions, all
 /// scopes mean the same.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Scope {
     /// All replicas: `quorum`.
@@ -41,6 +41,15 @@ impl Scope {
             "each_quorum" => Some(Self::Each),
             _ => text.strip_prefix("local_quorum@")?.parse().ok().map(Self::Region),
         }
+    }
+
+    /// The text of a failed operation, with this scope in the name of its level. Errors themselves have no scope.
+    #[must_use]
+    pub fn named_in(self, error: &impl ToString) -> String {
+        let text = error.to_string();
+        // The last one: a key comes before the level.
+        let Some((operation, why)) = text.rsplit_once(" at quorum: ") else { return text };
+        format!("{operation} at {}: {why}", ScopedLevel::new(Level::Quorum, self))
     }
 
     /// The region that it names.
@@ -156,6 +165,7 @@ mod tests {
         for word in ["local_quorum@", "each_quorum@eu", "linearizable@eu"] {
             assert!(word.parse::<ScopedLevel>().is_err(), "{word}");
         }
+        assert!(matches!("each_quorum".parse::<Level>(), Err(InvalidLevel::Scoped { .. })));
         assert_eq!(ScopedLevel::new(Level::Linearizable, Scope::Local), Level::Linearizable);
         assert_eq!(ScopedLevel::new(Level::Quorum, Scope::Each).for_version(ProtocolVersion::V18), Level::Quorum);
     }

@@ -38,6 +38,17 @@ impl Needed {
         Self { counts: homes.halves().map(Places::count).map(rule), among: homes.halves(), in_each_region: false }
     }
 
+    /// What a level needs, with or without a scope.
+    ///
+    /// # Errors
+    /// As [`Needed::of`] and [`Needed::in_scope`].
+    pub fn at(level: crate::ScopedLevel, access: Access, homes: &PreferenceList) -> Result<Self, InvalidLevel> {
+        match level.scope() {
+            Scope::Cluster => Self::of(level.base(), access, homes),
+            scope => Self::in_scope(scope, homes, Options::default()),
+        }
+    }
+
     /// A majority in a scope.
     ///
     /// # Errors

@@ -111,7 +111,8 @@ impl Bootstrap<'_> {
         };
         members.extend(seed);
         let (site, mut why) = (&self.first.members()[&me], String::new());
-        let request = |known: &Layout| bootstrap::request(known, me, Site::clone(site), claim);
+        let request =
+            |known: &Layout| bootstrap::request(known, me, Site::clone(site), claim).in_region(self.config.node.region);
         for member in members {
             match join::ask(self.network, self.config, member, request).await {
                 Ok(layout) if layout.admits(me, claim) => {
@@ -210,7 +211,8 @@ fn why_not_founded(
         Some(HelloError::Io(_)) | None => format!("{node} does not answer at {}", first.members()[node].address),
         Some(trouble) => format!("{node}: {trouble}"),
     });
-    let differing = differing.iter().map(|node| format!("{node} has other [cluster] or [[bucket]] sections"));
+    let regions = if first.regions().is_empty() { "" } else { " (each founder must list the regions of all)" };
+    let differing = differing.iter().map(|node| format!("{node} has other [cluster] or [[bucket]] sections{regions}"));
     let reasons: Vec<String> = silent.chain(differing).collect();
     format!("a cluster is founded only when all its nodes answer and agree; {}", reasons.join("; "))
 }

@@ -111,6 +111,7 @@ pub fn joining(config: &Config) -> LayoutChange {
     let me = config.cluster.node(config.node.id).expect("a configuration names its own node");
     let (address, zone) = (me.address.to_string(), me.zone.clone());
     LayoutChange::Member(MemberChange::Join { node: me.id, address, zone, weight: me.weight })
+        .in_region(config.node.region)
 }
 
 /// Asks the member at `address` for the change that `request` makes of its layout. Returns the layout to begin with.

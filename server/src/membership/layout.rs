@@ -7,11 +7,11 @@ use quorate_config::{Config, Origin};
 use quorate_node::reconfiguration::layout;
 use quorate_node::service::guard::needs_secret;
 use quorate_node::service::peer;
+use quorate_protocol::ProtocolVersion;
 use quorate_protocol::api::failure::Reason;
-use quorate_protocol::membership::layout::{Layout, LayoutChange, LayoutRefusal, MemberChange, possible};
+use quorate_protocol::membership::layout::{BucketSpec, Layout, LayoutRefusal, possible};
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::StoredPart;
-use quorate_protocol::{BucketProperties, ProtocolVersion};
 use quorate_ring::{NodeId, PlacementError, RingEpoch};
 use quorate_rpc::hello::{Class, Hello, connect};
 use quorate_rpc::kv::{LayoutRequest, NotChanged, Topology};
@@ -68,7 +68,7 @@ pub(crate) async fn change(
     }
     // A node that joins asks for itself. The change follows this layout or none, see `LayoutRequest::epoch`.
     let needed = server.node.layout().version();
-    if version < needed && matches!(request.change, LayoutChange::Member(MemberChange::Join { .. })) {
+    if version < needed && request.change.is_join() {
         let why = format!("the cluster is at version {needed}, and this node speaks {version}: give it a newer binary");
         return Err(NotChanged::Disagreed { why });
     }
@@ -105,17 +105,23 @@ pub(crate) fn compare_file(server: &Server) {
     if is_written && configured != fixed {
         tracing::warn!(%configured, %fixed, "the number of partitions was fixed when the cluster was founded");
     }
+    let me = server.config.node.id;
+    if let Some(region) = server.config.node.region.filter(|region| layout.regions().of(me) != Some(*region)) {
+        tracing::warn!(
+            advice = format!("quorate region add {region} {me}"),
+            "this node is not in the region of its configuration, which counts only when it founds or joins a cluster"
+        );
+    }
     for bucket in server.config.declared_buckets() {
-        let known = layout.buckets().get(&bucket.id);
-        if known == Some(bucket) {
+        let wanted = server.config.regions.spec(bucket);
+        let known = layout.buckets().get(&bucket.id).map(|known| layout.regions().spec(known));
+        if known.as_ref() == Some(&wanted) {
             continue;
         }
-        let (verb, change) = match known {
-            None => ("create", LayoutChange::CreateBucket(bucket.clone())),
-            Some(_) => ("set", LayoutChange::SetBucket(bucket.clone())),
-        };
+        let verb = if known.is_none() { "create" } else { "set" };
+        let change = wanted.clone().change(&layout, known.is_none());
         let advice = match layout.changed(&change) {
-            Ok(_) => format!("quorate bucket {verb} {}{}", bucket.name, options(bucket, known)),
+            Ok(_) => format!("quorate bucket {verb} {}{}", bucket.name, options(&wanted, known.as_ref())),
             Err(refusal) => refusal.to_string(),
         };
         tracing::warn!(
@@ -128,8 +134,8 @@ pub(crate) fn compare_file(server: &Server) {
 }
 
 /// The options of `quorate bucket` that make a bucket of `known`, or of none.
-fn options(bucket: &BucketProperties, known: Option<&BucketProperties>) -> String {
-    let known = known.map(BucketProperties::options);
+fn options(bucket: &BucketSpec, known: Option<&BucketSpec>) -> String {
+    let known = known.map(BucketSpec::options);
     let is_new = |option: &String| known.as_ref().is_none_or(|known| !known.contains(option));
     bucket.options().into_iter().filter(is_new).map(|option| format!(" {option}")).collect()
 }

@@ -32,6 +32,10 @@ impl Admin for AdminService {
         self.0.faults.current()
     }
 
+    async fn initial_faults(self, _: Context) -> Faults {
+        self.0.faults.initial.clone()
+    }
+
     /// Blocks every thread that runs tasks, as a garbage collector would.
     async fn pause(self, _: Context, ms: u64) {
         tracing::warn!(ms, "node stands still on request");

@@ -29,12 +29,14 @@ pub(crate) type Link = Arc<ArcSwap<LinkFault>>;
 pub(crate) struct FaultTable {
     links: Mutex<BTreeMap<NodeId, Link>>,
     faults: ArcSwap<Faults>,
+    /// Those that the node was started with.
+    pub(crate) initial: Faults,
 }
 
 impl FaultTable {
     /// A table with these faults in force.
     pub(crate) fn new(faults: Faults) -> Self {
-        let table = Self::default();
+        let table = Self { initial: faults.clone(), ..Self::default() };
         table.set(faults);
         table
     }

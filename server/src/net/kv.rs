@@ -24,10 +24,10 @@ use quorate_protocol::replica::record::Role;
 use quorate_protocol::{BucketId, ProtocolVersion};
 use quorate_ring::NodeId;
 use quorate_rpc::kv::{
-    Act, ChangeReply, ChangeRequest, CommitReply, CommitRequest, ConfirmRequest, Doors, KeyValue, KeyValueRequest,
+    Act, ChangeReply, ChangeRequest, CommitReply, CommitRequest, ConfirmRequest, KeyValue, KeyValueRequest,
     KeyValueResponse, LayoutReply, LayoutRequest, MoveProgress, NewsRequest, NotChanged, OutcomeReply, OutcomeRequest,
-    PartitionStatus, ReadReply, ReadRequest, ScanReply, ScanRequest, SettleRequest, Sibling, Status, TimeBounds,
-    Topology, WriteReply, WriteRequest, Writes,
+    PartitionStatus, ReadReply, ReadRequest, ScanReply, ScanRequest, ScopedDoors, SettleRequest, Sibling, Status,
+    TimeBounds, Topology, WriteReply, WriteRequest, Writes,
 };
 use quorate_rpc::tarpc::context::Context;
 use quorate_rpc::tarpc::server::Serve;
@@ -161,8 +161,9 @@ impl KeyValue for KvService {
         Box::pin(service::copy(self.serving()?, bucket, key)).await
     }
 
-    async fn doors(self, _: Context) -> Doors {
-        self.server.doors.clone()
+    async fn doors(self, _: Context) -> ScopedDoors {
+        let doors = self.server.doors.clone();
+        if self.version < ProtocolVersion::V19 { doors.without_scopes() } else { doors }
     }
 
     async fn versions(self, _: Context) -> Versions {

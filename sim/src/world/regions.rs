@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 
 use quorate_checker::history::Outcome;
 use quorate_checker::level::split_session;
-use quorate_protocol::membership::layout::{Layout, RegionChange, Regions};
+use quorate_protocol::membership::layout::{BucketSpec, Layout, RegionChange, Regions};
 use quorate_protocol::{Dot, Scope, ScopedLevel, Tick};
 use quorate_ring::{Copies, NodeId, Places, REPLICAS_MAX, Region};
 
@@ -83,7 +83,11 @@ impl World {
         match random.below(12) {
             0 => add(random.next()),
             1 if left >= self.options.replicas => RegionChange::Remove { region, is_lost: false },
-            _ => RegionChange::Place { bucket, copies: some_copies(&self.options, regions, random), is_new: false },
+            _ => {
+                let bucket =
+                    BucketSpec { copies: some_copies(&self.options, regions, random), ..regions.spec(&bucket) };
+                RegionChange::Place { bucket, is_new: false }
+            }
         }
     }
 

@@ -46,14 +46,14 @@ function linkButton([node, peer], [from, to], wire) {
 }
 
 function nodeButton(member, [x, y]) {
-  const { node } = member;
+  const { node, region } = member;
   const [kind, words] = stateOf(member);
   const radius = isCrowded() ? 22 : 32;
   const identity = { id: `node-${node}`, "data-node": node, "aria-label": `Node ${node}: ${words || "up"}` };
   return svg("g", { ...BUTTON, ...identity, class: `node ${kind}`, transform: `translate(${x} ${y})` },
     disc(radius),
     label(0, radius * 0.21, node, { "font-size": radius * 0.62, "font-weight": 650 }),
-    label(0, y < 0 ? -radius - 10 : radius + 20, ` ${words}`, { class: "remark" }),
+    label(0, y < 0 ? -radius - 10 : radius + 20, ` ${[region, words].filter(Boolean).join(", ")}`, { class: "remark" }),
   );
 }
 

@@ -1,13 +1,15 @@
 // The lanes: for each level, what its writer and each of its readers got. Each outcome has a colour and a shape.
 
-import { legend, note } from "../parts.js";
+import { LEVELS, legend, note } from "../parts.js";
 import { picture } from "../screen.js";
-import { COMPARED, SLOW_MS, TICKS, TICK_MS, workload } from "./workload.js";
+import { compared, SLOW_MS, TICKS, TICK_MS, workload } from "./workload.js";
 
 const PROMISES = {
   one: "waits for a single replica",
   quorum: "waits for a majority",
   linearizable: "acts like a single copy",
+  local_quorum: "waits for a majority in its own region",
+  each_quorum: "waits for a majority in every region",
 };
 
 /** Words, and a path around the pen's position, `r` wide to each side. */
@@ -31,10 +33,10 @@ export function lanes() {
 
 function introduction() {
   return html("div", { class: "introduction" },
-    html("h2", {}, "The same work at three levels"),
+    html("h2", {}, "The same work at each level"),
     note("Each level gets a key. One writer counts it up, and a reader on each replica reads it, five times a " +
       "second. A read is stale if it misses a write that was already acknowledged."),
-    COMPARED.map((level, index) => html("p", { class: "spread" }, levelName(level, index), PROMISES[level])),
+    compared().map((it) => html("p", { class: "spread" }, levelName(it, LEVELS.indexOf(it)), PROMISES[it])),
   );
 }
 
@@ -59,9 +61,9 @@ function chart(width, unit) {
   const right = left + step * TICKS;
   const x = linear([workload.now - TICKS, workload.now], [left, right]);
   const block = Math.round(row * (workload.readers.length + 2.6));
-  const bottom = top + block * COMPARED.length - row / 2;
-  const levels = COMPARED.map((level, index) => svg("g", { transform: `translate(0 ${top + index * block})` },
-    shapeAt(markOf(index), unit * 0.4, unit * 0.45, unit * 0.4),
+  const bottom = top + block * compared().length - row / 2;
+  const levels = compared().map((level, index) => svg("g", { transform: `translate(0 ${top + index * block})` },
+    shapeAt(markOf(LEVELS.indexOf(level)), unit * 0.4, unit * 0.45, unit * 0.4),
     label(unit * 1.2, unit * 0.8, [
       svg("tspan", { class: "heading" }, level),
       svg("tspan", { class: "aside", dx: unit * 0.7 }, PROMISES[level]),

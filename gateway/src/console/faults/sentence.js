@@ -3,7 +3,7 @@
 import { live, nodeNames } from "../live.js";
 import { are } from "../parts.js";
 import { allLinks, between, isPaused, pairs } from "./network.js";
-import { COMPARED, workload } from "./workload.js";
+import { compared, workload } from "./workload.js";
 
 /** For each outcome: the verb for one level, and for several. */
 const VERBS = {
@@ -36,9 +36,9 @@ function linkClauses(state, words) {
 export function effect() {
   if (!workload.stream) return `${workload.ending} Start the workload, cut off a node, and watch the levels differ.`;
   if (!workload.lanes.some(({ steady }) => steady)) return "The workload is starting.";
-  const groups = [...Map.groupBy(COMPARED, (level) => behaviour(level, 0)).values()];
+  const groups = [...Map.groupBy(compared(), (level) => behaviour(level, 0)).values()];
   const homes = workload.readers.length < nodeNames().length ? ` The keys live on ${listed(workload.readers)}.` : "";
-  if (groups.length === 1) return `Every level ${behaviour(COMPARED[0], 0)}.${homes}`;
+  if (groups.length === 1) return `Every level ${behaviour(compared()[0], 0)}.${homes}`;
   const clause = (levels) => `${listed(levels.map((it) => `\`${it}\``))} ${behaviour(levels[0], levels.length - 1)}`;
   return `${groups.map(clause).join("; ")}.`;
 }

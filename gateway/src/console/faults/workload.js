@@ -3,13 +3,20 @@
 // Time is counted in ticks. A lane keeps the worst outcome of each tick, so that one stale read is not hidden.
 
 import { events } from "../http.js";
+import { live } from "../live.js";
 import { redraw } from "../screen.js";
 
 export const TICK_MS = 500;
 export const TICKS = 50;
 export const SLOW_MS = 200;
-export const COMPARED = ["one", "quorum", "linearizable"];
 const BEST_FIRST = ["ok", "slow", "stale", "unknown", "refused"];
+
+/** The levels that a workload compares. With regions there are two more. */
+export function compared() {
+  if (workload.lanes.length > 0) return [...new Set(workload.lanes.map(({ level }) => level))];
+  const { copies } = live.cluster.buckets.find(({ name }) => name === "default");
+  return ["one", "quorum", "linearizable", ...(Object.keys(copies).length > 0 ? ["local_quorum", "each_quorum"] : [])];
+}
 
 /** `stream` is set while it runs. `ending` says why it ended, unless the user stopped it. */
 export const workload = { stream: null, writer: null, readers: [], lanes: [], events: [], now: 0, ending: "" };
@@ -46,10 +53,10 @@ export function markEvent(words) {
   if (workload.stream) workload.events = [...workload.events.slice(-TICKS), { tick: tickOf(), words }];
 }
 
-function begin({ writer, readers }) {
+function begin({ levels, writer, readers }) {
   const clients = [{ op: "write", node: writer }, ...readers.map((node) => ({ op: "read", node }))];
   workload.readers = readers;
-  workload.lanes = COMPARED.flatMap((level) => clients.map((client) => ({ level, ...client, ticks: new Map() })));
+  workload.lanes = levels.flatMap((level) => clients.map((client) => ({ level, ...client, ticks: new Map() })));
 }
 
 function record(probe) {

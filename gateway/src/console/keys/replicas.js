@@ -5,7 +5,7 @@
 
 import { json, request } from "../http.js";
 import { live } from "../live.js";
-import { badge, button, choice, empty, note, size } from "../parts.js";
+import { LEVELS, badge, button, choice, empty, note, size } from "../parts.js";
 import { bytesOf, decoded, readable } from "./bytes.js";
 
 const VALUE_BYTES_SHOWN_MAX = 2000;
@@ -13,6 +13,8 @@ const VALUE_BYTES_SHOWN_MAX = 2000;
 /** Replaced for each key, so that a late answer never lands on another key. */
 let opened = null;
 let level = "quorum";
+
+const levels = () => LEVELS.filter((it) => it !== "linearizable" && it in live.cluster.buckets[0].available);
 
 export function open(bucket, key) {
   const hasAddress = ![bucket, key].some((part) => ["", ".", ".."].includes(part));
@@ -109,7 +111,7 @@ function resolver({ read, result }) {
     html("h2", {}, "Resolve siblings"),
     note("Read the key, then choose its value. Unlike looking, this read may repair replicas."),
     html("div", { class: "controls" },
-      choice("Level", "level", ["one", "quorum", "all"], level),
+      choice("Level", "level", levels(), level),
       button("Read the key", "read", { id: "read" }),
       html("span", { role: "status" }, result),
     ),

@@ -396,6 +396,9 @@ impl Layout {
                 next.add_groups(&ring);
                 next.set_apart(known);
             }
+            if bucket.level != known.level {
+                next.regions.scopes.remove(&known.id);
+            }
             let bucket = BucketProperties { id: known.id, ..bucket.clone() };
             next.buckets.insert(known.id, bucket.clone()).is_none_or(|before| before != bucket)
         };

@@ -45,7 +45,7 @@ impl LayoutChange {
     pub fn bucket(&self) -> Option<&BucketName> {
         match self {
             Self::CreateBucket(bucket) | Self::SetBucket(bucket) => Some(&bucket.name),
-            Self::Region(RegionChange::Place { bucket, .. }) => Some(&bucket.name),
+            Self::Region(RegionChange::Place { bucket, .. }) => Some(&bucket.properties.name),
             Self::Clear(clear) => Some(&clear.bucket),
             _ => None,
         }

@@ -178,6 +178,7 @@ impl Layout {
             keyspaces.removed.drain(..keyspaces.removed.len().saturating_sub(BUCKETS_MAX));
             next.buckets.remove(&bucket.id);
             next.regions.copies.remove(&bucket.id);
+            next.regions.scopes.remove(&bucket.id);
             next.groups.remove(&Buckets::Changing(bucket.id));
             Arc::make_mut(&mut next.access).quotas.remove(&bucket.name);
         } else {

@@ -10,8 +10,11 @@ use quorate_ring::{Copies, NodeId, PlacementError, PlacementTable, REPLICAS_MAX,
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use super::{BucketRefusal, Buckets, Group, Layout, LayoutRefusal, MemberChange, MemberRefusal, Membership, possible};
-use crate::{BucketId, BucketName, BucketProperties, ProtocolVersion};
+use super::{
+    BucketRefusal, BucketSpec, Buckets, Group, Layout, LayoutChange, LayoutRefusal, MemberChange, MemberRefusal,
+    Membership, Site, digest, possible,
+};
+use crate::{BucketId, BucketName, BucketProperties, ProtocolVersion, Scope, ScopedLevel};
 
 /// What places keys by region.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -20,9 +23,35 @@ pub struct Regions {
     pub nodes: BTreeMap<NodeId, Region>,
     /// The buckets that keep their copies by region.
     pub copies: BTreeMap<BucketId, Copies>,
+    /// The buckets whose default level has a scope.
+    pub scopes: BTreeMap<BucketId, Scope>,
 }
 
 impl Regions {
+    /// Whether no member and no bucket has anything to do with regions.
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// The regions that have members.
+    pub fn names(&self) -> BTreeSet<Region> {
+        self.nodes.values().copied().collect()
+    }
+
+    /// The default level of a bucket, as it was set.
+    pub fn level(&self, bucket: &BucketProperties) -> ScopedLevel {
+        ScopedLevel::new(bucket.level, self.scopes.get(&bucket.id).copied().unwrap_or_default())
+    }
+
+    /// The default level of a bucket for a client. Without a region, `local_quorum` becomes `each_quorum`, which meets
+    /// it in every region.
+    pub fn level_for(&self, bucket: &BucketProperties, client: impl FnOnce() -> Option<Region>) -> ScopedLevel {
+        match self.level(bucket).scope() {
+            Scope::Local => ScopedLevel::new(bucket.level, client().map_or(Scope::Each, Scope::Region)),
+            scope => ScopedLevel::new(bucket.level, scope),
+        }
+    }
+
     /// The region of a member.
     pub fn of(&self, node: NodeId) -> Option<Region> {
         self.nodes.get(&node).copied()
@@ -66,13 +95,39 @@ pub enum RegionChange {
     },
     /// A bucket is created or changed, together with its copies by region.
     Place {
-        /// Its properties.
-        bucket: BucketProperties,
-        /// They overrule its replica count. With none, its copies may be anywhere.
-        copies: Option<Copies>,
+        /// Its settings.
+        bucket: BucketSpec,
         /// Whether it is created.
         is_new: bool,
     },
+    /// As [`MemberChange::Join`], into a region. A node that is a member already stays where it is.
+    Join {
+        /// The node.
+        node: NodeId,
+        /// Its address, zone and weight.
+        site: Site,
+        /// The region, new or not.
+        region: Region,
+    },
+}
+
+impl LayoutChange {
+    /// The same change, but a node that joins does so in this region.
+    #[must_use]
+    pub fn in_region(self, region: Option<Region>) -> Self {
+        match (self, region) {
+            (Self::Member(MemberChange::Join { node, address, zone, weight }), Some(region)) => {
+                Self::Region(RegionChange::Join { node, site: Site::new(address, zone, weight), region })
+            }
+            (change, _) => change,
+        }
+    }
+
+    /// Whether a node asks to join.
+    #[must_use]
+    pub fn is_join(&self) -> bool {
+        matches!(self, Self::Member(MemberChange::Join { .. }) | Self::Region(RegionChange::Join { .. }))
+    }
 }
 
 /// Why regions do not change, or forbid another change.
@@ -118,13 +173,18 @@ impl Layout {
     /// # Errors
     /// As [`possible`].
     pub fn placement(&self) -> Result<Ring, PlacementError> {
-        let Regions { nodes, copies } = &self.regions;
+        let Regions { nodes, copies, .. } = &self.regions;
         Ok(possible(self.ring())?.with_regions(nodes, copies.values().chain(&self.register_copies())))
     }
 
-    /// The same first layout, of a cluster that has regions from its start.
+    /// The same first layout, of a cluster that has regions from its start. They are part of its origin, so founders
+    /// who disagree on them refuse each other.
     #[must_use]
     pub fn founded_in(mut self, regions: Regions) -> Self {
+        if regions.is_empty() {
+            return self;
+        }
+        self.origin = self.origin.wrapping_add(digest(&regions));
         self.regions = regions.clone();
         for (id, copies) in regions.copies {
             let Some(bucket) = self.buckets.get(&id).cloned() else { continue };
@@ -146,7 +206,7 @@ impl Layout {
 
     /// With three regions or more, the register has five or three copies, and no region has a majority of them.
     fn register_copies(&self) -> Option<Copies> {
-        let regions = BTreeSet::from_iter(self.regions.nodes.values().copied());
+        let regions = self.regions.names();
         let with_more_than = |count| regions.iter().copied().filter(move |region| self.staying_in(*region) > count);
         with_more_than(0).nth(2)?;
         let places = Vec::from_iter(with_more_than(0).chain(with_more_than(1)));
@@ -201,8 +261,13 @@ impl Layout {
         // Each step begins at this ring epoch, so that all of them together make one layout.
         let (mut next, step) = (self.clone(), |next: Self| Self { epoch: self.epoch, ..next });
         match change {
-            RegionChange::Place { bucket, copies, is_new } => {
-                next = step(next.with_copies(bucket, copies.as_ref(), *is_new)?);
+            RegionChange::Place { bucket, is_new } => next = step(next.with_spec(bucket, *is_new)?),
+            RegionChange::Join { node, site, region } => {
+                let Site { address, zone, weight, .. } = site.clone();
+                next = step(next.with_members(&MemberChange::Join { node: *node, address, zone, weight })?);
+                if !self.members.contains_key(node) {
+                    next.regions.nodes.insert(*node, *region);
+                }
             }
             RegionChange::Add { region, nodes, copies } => {
                 if let Some(node) = nodes.iter().copied().find(|node| !self.members.contains_key(node)) {
@@ -236,26 +301,21 @@ impl Layout {
         let bucket = bucket.ok_or_else(|| BucketRefusal::NoBucket { bucket: name.clone() })?;
         let copies = self.regions.copies.get(&bucket.id).ok_or_else(|| RegionRefusal::NameAll(name.clone()))?;
         let copies = copies.with(region, count).map_err(|_count| RegionRefusal::Total(name.clone()))?;
-        self.with_copies(bucket, Some(&copies), false)
+        self.with_spec(&BucketSpec { copies: Some(copies), ..self.regions.spec(bucket) }, false)
     }
 
-    /// The next layout, in which a bucket has these properties and copies.
-    fn with_copies(
-        &self,
-        bucket: &BucketProperties,
-        copies: Option<&Copies>,
-        is_new: bool,
-    ) -> Result<Self, LayoutRefusal> {
+    /// The next layout, in which a bucket has these settings.
+    fn with_spec(&self, spec: &BucketSpec, is_new: bool) -> Result<Self, LayoutRefusal> {
+        let (bucket, copies) = (&spec.properties, spec.copies.as_ref());
         let (id, replicas) = (bucket.name.id(), copies.map_or(bucket.replicas, Copies::total));
         let (bucket, exists) = (BucketProperties { id, replicas, ..bucket.clone() }, self.buckets.contains_key(&id));
-        if is_new && exists && self.regions.copies.get(&id) != copies {
+        if is_new && exists && (self.regions.copies.get(&id) != copies || self.regions.level(&bucket) != spec.level()) {
             return Err(BucketRefusal::Exists { bucket: bucket.name }.into());
         }
         let next = if is_new { self.with_new_bucket(&bucket)? } else { self.with_changed_bucket(&bucket)? };
         let mut next = Self { epoch: self.next_epoch(), ..next };
-        next.regions.copies.remove(&id);
-        if let Some(copies) = copies {
-            next.regions.copies.insert(id, copies.clone());
+        next.regions.set(spec);
+        if copies.is_some() {
             next.set_apart(&bucket);
         }
         if !exists {
@@ -276,11 +336,11 @@ impl fmt::Display for RegionChange {
             }
             Self::Remove { region, is_lost: true } => write!(f, "give up region {region} as lost"),
             Self::Remove { region, .. } => write!(f, "remove region {region}"),
-            Self::Place { bucket, copies, is_new } => {
-                let (verb, [count, others @ ..]) = (if *is_new { "create" } else { "set" }, bucket.options());
-                let replicas = copies.as_ref().map_or(count, |copies| format!("--replicas {copies}"));
-                write!(f, "{verb} bucket {} {replicas} {}", bucket.name, others.join(" "))
+            Self::Place { bucket, is_new } => {
+                let verb = if *is_new { "create" } else { "set" };
+                write!(f, "{verb} bucket {} {}", bucket.properties.name, bucket.options().join(" "))
             }
+            Self::Join { node, site, region } => write!(f, "let {node} join region {region}, at {}", site.address),
         }
     }
 }

@@ -3,10 +3,9 @@
 use quorate_ring::{Member, PartitionId, Partitions, RingEpoch, RingSpec};
 
 use super::*;
-use crate::membership::layout::LayoutChange;
 use crate::quorum::tally::Needed;
 use crate::replica::record::WriteMode;
-use crate::{Options, Scope};
+use crate::{Level, Options};
 
 const DEFAULT: BucketId = BucketId(0);
 
@@ -20,7 +19,7 @@ fn founded(copies: &str) -> Layout {
     let spec = RingSpec::new(RingEpoch(1), Partitions::new(16).expect("a power of two"), members);
     let bucket = BucketProperties::new(BucketName::default_bucket(), 3, WriteMode::Mixed);
     let nodes = (1..=9).map(NodeId).zip(["eu", "us", "ap"].into_iter().flat_map(|name| [region(name); 4])).collect();
-    let regions = Regions { nodes, copies: [(DEFAULT, copies.parse().expect("copies"))].into() };
+    let regions = Regions { nodes, copies: [(DEFAULT, copies.parse().expect("copies"))].into(), scopes: [].into() };
     Layout::found(spec, [], [bucket]).expect("a ring").founded_at(ProtocolVersion::V19).founded_in(regions)
 }
 
@@ -78,4 +77,49 @@ fn a_new_region_needs_a_majority_of_the_old_replicas_until_its_move_ends() {
         assert!(is_met(scope, &[0, 1, 3]) && !is_met(scope, &[0, 3]) && !is_met(scope, &[0, 1, 2]));
     }
     assert_eq!(homes.old(), old);
+}
+
+#[test]
+fn founders_with_other_regions_have_another_origin() {
+    assert_ne!(founded("eu=2,us=1").origin(), founded("eu=1,us=2").origin());
+    assert_eq!(founded("eu=2,us=1").origin(), founded("us=1,eu=2").origin());
+}
+
+#[test]
+fn a_node_joins_its_region_by_one_layout_and_a_member_stays_in_its_own() {
+    let (before, node) = (founded("eu=3"), NodeId(10));
+    let join = MemberChange::Join { node, address: "h:1".to_owned(), zone: None, weight: Default::default() };
+    let join = |name| LayoutChange::Member(join.clone()).in_region(Some(region(name)));
+    let after = before.changed(&join("us")).expect("it is new");
+    assert_eq!((after.epoch(), after.regions().of(node)), (before.next_epoch(), Some(region("us"))));
+    assert_eq!(after.changed(&join("eu")).as_ref(), Ok(&after));
+}
+
+#[test]
+fn a_scope_lasts_until_the_level_of_its_bucket_changes() {
+    let spec = |layout: &Layout| layout.regions().spec(&layout.buckets()[&DEFAULT]);
+    let plain = founded("eu=3,us=3");
+    let local = plain.changed(&BucketSpec { scope: Scope::Local, ..spec(&plain) }.change(&plain, false));
+    let remove = LayoutChange::Region(RegionChange::Remove { region: region("us"), is_lost: false });
+    let mut layout = local.and_then(|local| local.changed(&remove)).expect("eu is left");
+    let bucket = spec(&layout).properties;
+    let levels = [Some(region("eu")), None].map(|client| layout.regions().level_for(&bucket, || client).to_string());
+    assert_eq!(levels, ["local_quorum@eu", "each_quorum"]);
+    for level in [Level::One, Level::Quorum] {
+        layout = layout.changed(&LayoutChange::SetBucket(BucketProperties { level, ..bucket.clone() })).expect("valid");
+        assert_eq!(spec(&layout).level(), level);
+    }
+}
+
+#[test]
+fn an_outage_names_the_levels_that_stop() {
+    let without_eu = |copies| founded(copies).outages()[1].to_string();
+    for (copies, stops) in [
+        ("eu=3,us=3,ap=1", "in default: each_quorum, all"),
+        ("eu=3,us=3", "in default: local_quorum@ap, quorum, each_quorum, all, linearizable"),
+        ("eu=3", "in default: one, local_quorum@ap, local_quorum@us, quorum, each_quorum, all, linearizable"),
+        ("us=3", "without region eu, the layout can still change, and no level stops"),
+    ] {
+        assert!(without_eu(copies).ends_with(stops), "{}", without_eu(copies));
+    }
 }

@@ -1,0 +1,61 @@
+//! A bucket as an operator describes it: its properties, and what the layout's [`Regions`] keep of it.
+
+use quorate_ring::Copies;
+use serde::{Deserialize, Serialize};
+
+use super::{Layout, LayoutChange, RegionChange, Regions};
+use crate::{BucketProperties, Scope, ScopedLevel};
+
+/// All settings of a bucket.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct BucketSpec {
+    /// Those that do not depend on regions.
+    pub properties: BucketProperties,
+    /// They overrule its replica count. With none, its copies may be anywhere.
+    pub copies: Option<Copies>,
+    /// The scope of its default level.
+    pub scope: Scope,
+}
+
+impl BucketSpec {
+    /// Its default level.
+    #[must_use]
+    pub fn level(&self) -> ScopedLevel {
+        ScopedLevel::new(self.properties.level, self.scope)
+    }
+
+    /// The options of `quorate bucket` that make it.
+    #[must_use]
+    pub fn options(&self) -> Vec<String> {
+        let [count, write_mode, _level, others @ ..] = self.properties.options();
+        let replicas = self.copies.as_ref().map_or(count, |copies| format!("--replicas {copies}"));
+        [replicas, write_mode, format!("--level {}", self.level())].into_iter().chain(others).collect()
+    }
+
+    /// The change that creates the bucket, or sets it. It is one of version 18 unless regions change.
+    #[must_use]
+    pub fn change(self, layout: &Layout, is_new: bool) -> LayoutChange {
+        match (layout.regions.spec(&self.properties) == self, is_new) {
+            (true, true) => LayoutChange::CreateBucket(self.properties),
+            (true, false) => LayoutChange::SetBucket(self.properties),
+            (false, _) => LayoutChange::Region(RegionChange::Place { bucket: self, is_new }),
+        }
+    }
+}
+
+impl Regions {
+    /// All settings of a bucket.
+    pub fn spec(&self, bucket: &BucketProperties) -> BucketSpec {
+        let (copies, scope) = (self.copies.get(&bucket.id).cloned(), self.level(bucket).scope());
+        BucketSpec { properties: bucket.clone(), copies, scope }
+    }
+
+    /// Replaces the copies and the scope of a bucket.
+    pub fn set(&mut self, bucket: &BucketSpec) {
+        let (id, scope) = (bucket.properties.name.id(), bucket.level().scope());
+        self.copies.remove(&id);
+        self.copies.extend(bucket.copies.clone().map(|copies| (id, copies)));
+        self.scopes.remove(&id);
+        self.scopes.extend((scope != Scope::Cluster).then_some((id, scope)));
+    }
+}
