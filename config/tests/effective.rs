@@ -50,17 +50,20 @@ fn every_line_says_who_decided_it() {
     [[cluster.node]]
     id = "n1"                                           # q.toml:4
     address = "127.0.0.1:7400"                          # q.toml:4
+    # region is not set: it is in no region             # default
     # zone is not set: zones play no part in placement  # default
     weight = 100                                        # default
 
     [[cluster.node]]
     id = "n2"                                           # q.toml:5
     address = "127.0.0.1:7401"                          # q.toml:5
+    # region is not set: it is in no region             # default
     # zone is not set: zones play no part in placement  # default
     weight = 100                                        # default
 
     [node]
     id = "n2"                                            # --set node.id
+    # region is not set: that in [[cluster.node]]        # default
     listen = "127.0.0.1:7401"                            # default
     data_dir = "data"                                    # q.toml:10
     # metrics_address is not set: no metrics are served  # default

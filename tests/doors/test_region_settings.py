@@ -69,6 +69,7 @@ def test_a_region_that_is_cut_off_serves_its_default_level_and_healing_keeps_its
     assert "cluster_state:ok" in redis(shop, 3, 6379, "CLUSTER", "INFO")
     assert redis(shop, 3, 6379, "SET", "alone", "v") == "OK"
     eventually(lambda: link(shop, "us", "eu")["rtt_micros"] is None)
+    eventually(lambda: (link(shop, "us", "eu")["lag_ms"] or 0) > 1_000)
     assert "no contact" in shop.run("status")
     assert " at each_quorum: " in str(redis(shop, 1, 6381, "GET", "k"))
     assert " at each_quorum: " in shop.http("GET", "/v1/kv/default/k?level=each_quorum").json()["detail"]

@@ -103,7 +103,7 @@ enum Action {
         how: How,
     },
     /// Changes what the cluster knows of a member. What its configuration file says of it does not count any more.
-    #[group(id = "changed", required = true, multiple = true, args = ["address", "region", "zone", "no_zone", "weight"])]
+    #[group(id = "changed", required = true, multiple = true, args = ["address", "zone", "no_zone", "weight"])]
     Set {
         /// The member.
         node: NodeId,
@@ -414,7 +414,8 @@ fn print_list(layout: &Layout, output: Output) -> Result<(), CliError> {
             nodes,
         });
     }
-    let mut table = Columns::new(&["node", "address", "zone", "#weight", "membership", "#partitions", "#in the end"]);
+    let mut table =
+        Columns::new(&["node", "address", "region", "zone", "#weight", "membership", "#partitions", "#in the end"]);
     for node in nodes {
         let (region, zone) = (node.region.unwrap_or_default(), node.zone.unwrap_or_default());
         let (now, then) = (node.partitions.to_string(), node.partitions_in_the_end.to_string());
