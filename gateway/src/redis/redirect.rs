@@ -112,7 +112,8 @@ impl Session {
         Err(format!("MOVED {} {host}:{port}", slot.number()).into())
     }
 
-    /// An unreachable replica, if this node can neither read nor write the partition at the listener's level.
+    /// An unreachable replica, if this node can neither read nor write the partition at the listener's level. One
+    /// in its own region comes first.
     ///
     /// # Errors
     /// [`CUT_OFF`] if it knows the address of none.
@@ -133,7 +134,8 @@ impl Session {
         }
         let addresses = gateway.members.addresses.lock();
         let master = |node| Master::new(node, addresses.get(&node)?, self.listener_level);
-        homes.iter().filter(|node| !reaches(*node)).find_map(master).map(Some).ok_or(CUT_OFF)
+        let near = homes.iter().filter(|node| layout.regions().of(*node) == gateway.node.region());
+        near.chain(homes.iter()).filter(|node| !reaches(*node)).find_map(master).map(Some).ok_or(CUT_OFF)
     }
 
     fn is_of_cluster_client(&self) -> bool {
