@@ -118,6 +118,18 @@ groups:
             The node dropped writes that it kept for another node. That node is stale until it has compared its data.
           description: >-
             Start the node that is away, then run `quorate repair`.
+      - alert: QuorateRegionLags
+        expr: >-
+          max by (job, from, to) (quorate_region_lag_seconds) > 60
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            A region may lack writes of another that are over a minute old. Its reads at `local_quorum` may be that
+            stale.
+          description: >-
+            Run `quorate status`. Start the nodes that are down, or repair the link. If both work, widen the link.
       - alert: QuorateComparisonLate
         expr: >-
           quorate_peer_compared_seconds > 3600 and quorate_peer_up == 1

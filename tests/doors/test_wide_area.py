@@ -105,3 +105,23 @@ def test_no_local_request_fails_while_regions_come_are_cut_off_and_go(tmp_path):
         shop.start(6, *OPTIONS)
         eventually(lambda: shop.is_ready(6))
         assert shop.run("get", "during", "--level=local_quorum@ap", node=6) == "the cut"
+
+
+def test_requests_that_wait_for_a_far_region_leave_room_for_local_ones(tmp_path):
+    with Nodes(tmp_path, tls=False, started=False) as shop, ThreadPoolExecutor(12) as pool:
+        settings = "--set=node.requests_in_flight_max=8", "--set=peer.heartbeat_timeout=1m"
+        for node in 1, 2, 3:
+            shop.start(node, "--init", *OPTIONS, *settings)
+        shop.until_ready()
+        shop.run(*"region add eu n1 --yes".split())
+        shop.run(*"region add us n2 n3 --yes".split())
+        shop.run(*"bucket set default --replicas eu=1,us=2".split())
+        until_moved(shop)
+        shop.http("PUT", "/v1/faults", json=[{"from": "n1", "to": it, "cut": True} for it in ("n2", "n3")])
+        for _ in range(12):
+            pool.submit(shop.run, "get", "far", "--level=quorum", "--via=n1", code=None)
+        eventually(lambda: shop.metric("quorate_overloaded_total") > 0)
+        for _ in range(5):
+            assert shop.http("PUT", "/v1/kv/default/near?level=local_quorum", data="value").ok
+        shop.kill(1)
+        shop.start(1, *OPTIONS)

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
+use quorate_protocol::ScopedLevel;
 use quorate_protocol::api::failure::{Failure, Reason};
 
 use super::large_requests::QueueEntry;
@@ -81,6 +82,14 @@ pub(crate) fn admit(node: &Node<impl Env>) -> Result<Permit, Failure> {
     let permit = permit.ok_or_else(|| overloaded(node))?;
     node.client_load.note();
     Ok(permit)
+}
+
+/// Keeps the last quarter of the limit for local levels. Other requests pile up when a link to a region is cut.
+#[inline]
+pub(crate) fn admit_level(node: &Node<impl Env>, level: ScopedLevel) -> Result<(), Failure> {
+    let may_cross = node.peers.has_far() && !level.is_local_in(node.region_of(node.me()));
+    let limit = node.in_flight.limit.load(Ordering::Relaxed);
+    if may_cross && node.in_flight.count() > limit - limit / 4 { Err(overloaded(node)) } else { Ok(()) }
 }
 
 /// Reserves memory for a request, or refuses it at once.

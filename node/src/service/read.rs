@@ -10,7 +10,7 @@ use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest};
 use quorate_protocol::{BucketId, Context, Level, ScopedLevel, Siblings};
 
 use super::{bucket, deadline, keyspace, locate, open};
-use crate::admission::in_flight::{admit, reserve};
+use crate::admission::in_flight::{admit, admit_level, reserve};
 use crate::coordinator::request::{Operation, Request, Response};
 use crate::env::{Ending, Event, Op};
 use crate::message::{RangeRequest, ReplicaCall};
@@ -38,6 +38,7 @@ pub async fn read_observed(
     let seen = request.seen.as_ref().map_or(Ok(Context::empty()), |sealed| open(node, &key, sealed))?;
     let level = request.level.unwrap_or_else(|| node.placement.default_level(key.bucket()));
     let deadline = deadline(node, begun, request.micros_left);
+    admit_level(node, level)?;
     let (mut permit, _counted) = (permit.with_memory(node, 0)?, node.memory.large_requests.reading());
     let request = Request { key: key.clone(), level, deadline, operation: Operation::Read { seen: seen.clone() } };
     permit.queue_entry = super::queue_if_large(node, &request).await?;

@@ -13,7 +13,7 @@ use quorate_protocol::{Level, OpId, Tick};
 
 use super::read::shown;
 use super::{bucket, check_horizon, deadline, unknown};
-use crate::admission::in_flight::{Permit, admit, reserve};
+use crate::admission::in_flight::{Permit, admit, admit_level, reserve};
 use crate::admission::large_requests;
 use crate::admission::memory::PROPOSER_BYTES;
 use crate::coordinator::request::WritePolicy;
@@ -50,6 +50,7 @@ pub fn check_commit<E: Env>(node: &Node<E>, request: CommitRequest) -> Result<Ch
     let CommitRequest { id, attempt, since_ms, parts, until_written, micros_left } = request;
     let check = || {
         let (begun, permit, now_ms) = (node.now(), admit(node)?, node.latest_ms());
+        admit_level(node, Level::Linearizable.into())?;
         let named: Vec<_> = parts.iter().map(|part| part.key.clone()).collect();
         let keys = in_keyspaces(node, &named)?;
         let admit = |KeyPart { key, part, ttl_ms }| {

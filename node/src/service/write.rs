@@ -18,7 +18,7 @@ use quorate_protocol::replica::{Refusal, Seen};
 use quorate_protocol::{Attempt, Body, Context, Defect, Level, OpId, ScopedLevel, SealedContext, Tick};
 
 use super::{check_horizon, deadline, locate, open};
-use crate::admission::in_flight::{Permit, admit};
+use crate::admission::in_flight::{Permit, admit, admit_level};
 use crate::coordinator::forwarding::unanswered;
 use crate::coordinator::request::{Extras, Operation, Request, Response, WritePolicy};
 use crate::coordinator::{Forward, Origin};
@@ -308,6 +308,7 @@ fn check<E: Env>(
     if let Operation::Change { op, .. } = operation {
         check_horizon(node, key.bucket().id, op, 0).map_err(refused)?;
     }
+    admit_level(node, level).map_err(refused)?;
     let permit = permit.with_memory(node, operation.values().map(|value| value.len()).sum()).map_err(refused)?;
     let request = Request { key: key.clone(), level, deadline: deadline(node, begun, micros_left), operation };
     Ok(Checked { request, permit, pending: Pending { key, session, op, level, begun } })

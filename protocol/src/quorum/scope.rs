@@ -85,6 +85,12 @@ impl ScopedLevel {
         self.scope
     }
 
+    /// Whether the replicas in a region can meet it alone.
+    #[must_use]
+    pub fn is_local_in(self, region: Option<Region>) -> bool {
+        matches!(self.level, Level::One | Level::Any) || region.map(Scope::Region) == Some(self.scope)
+    }
+
     /// The same for a node that speaks `version`. A cluster with a node of 18 has no regions, so nothing is lowered.
     #[must_use]
     pub fn for_version(self, version: ProtocolVersion) -> Self {
