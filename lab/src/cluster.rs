@@ -38,6 +38,7 @@ mod home;
 mod node;
 mod ports;
 mod process;
+mod sides;
 mod spec;
 mod watch;
 
@@ -62,6 +63,7 @@ pub use link::LinkError;
 pub use node::Node;
 pub use ports::Ports;
 pub use process::Life;
+pub use sides::Sides;
 pub use spec::{BucketSpec, ClusterSpec, Dir, Facts};
 
 use home::Home;

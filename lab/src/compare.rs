@@ -18,7 +18,7 @@
 //! | what to compare, and where | `plan.rs`, `../level.rs` |
 //! | which fault is made when | `schedule.rs` |
 //! | making faults, and proving that they took effect | `stage.rs` |
-//! | the clients' network, which a partition divides | `sides.rs` |
+//! | the clients' network, which a partition divides | `../cluster/sides.rs` |
 //! | when operations are due | `../arrivals.rs` |
 //! | what a client does | `client.rs` |
 //! | what it noted, and the history that follows | `note.rs`, `covers.rs` |
@@ -38,7 +38,6 @@ mod plan;
 mod progress;
 mod run;
 pub mod schedule;
-pub mod sides;
 pub mod stage;
 
 pub use error::CompareError;

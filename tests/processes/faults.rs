@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use quorate_client::Client;
 use quorate_lab::cluster::{Cluster, ClusterSpec, Life};
 use quorate_lab::compare::schedule::{FaultKind, Planned, plan};
-use quorate_lab::compare::sides::Sides;
+use quorate_lab::cluster::Sides;
 use quorate_lab::compare::stage::{Made, Running, Stage, StageError};
 use tokio::time::timeout;
 

@@ -38,7 +38,7 @@ pub use error::StageError;
 pub use running::Running;
 
 use super::schedule::{FaultKind, Planned, Target};
-use super::sides::Sides;
+use crate::cluster::Sides;
 use crate::cluster::{Cluster, FaultState, InvalidFault, Life, Node};
 use act::Act;
 use view::View;

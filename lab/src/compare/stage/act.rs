@@ -13,8 +13,8 @@ use super::clock::Offset;
 use super::evidence::{Evidence, told};
 use super::view::View;
 use super::{LOOK_EVERY, Made, Stage, StageError};
+use crate::cluster::Sides;
 use crate::compare::schedule::{Planned, Target};
-use crate::compare::sides::Sides;
 
 /// How often a clock is asked before it is made wrong. Without an answer nothing can show afterwards.
 const ASKED_MAX: usize = 3;

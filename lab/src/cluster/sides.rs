@@ -4,7 +4,7 @@
 //! packet between them were dropped; nobody is told. When they are joined everything goes on where it stood, as TCP
 //! does that sends again: nothing is lost, and nothing changes its place.
 //!
-//! **Who takes part.** Nodes cut the links among themselves ([`stage`](super::stage)); they know nothing of clients.
+//! **Who takes part.** Nodes cut the links among themselves; they know nothing of clients.
 //! Each client gets the [`Network`] of its home, and all of them follow one [`Sides`].
 //!
 //! **Rules**
