@@ -20,6 +20,7 @@ pub(crate) mod numbers;
 mod outcomes;
 mod promise;
 mod ratios;
+mod regions;
 pub mod report;
 mod siblings;
 mod updates;
@@ -27,7 +28,7 @@ mod updates;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use self::promise::Judgement;
@@ -35,6 +36,7 @@ use self::report::{Cost, Fault, Grade, Level, Report, Run, Window};
 use crate::gamma::{self, Score};
 use crate::history::{History, Nanos, Operation};
 use crate::prediction::Delays;
+pub use crate::prediction::regions::Site;
 use crate::promises::Facts;
 use crate::staleness::Staleness;
 use crate::verdict::Limits;
@@ -89,6 +91,8 @@ pub struct Subject {
     pub replicas: u8,
     /// What became of the faults that were planned.
     pub faults: Vec<Fault>,
+    /// The regions, if the cluster has any.
+    pub regions: Vec<Site>,
     /// Delays, for the prediction.
     pub delays: Delays,
     /// Seed of the prediction.
@@ -110,6 +114,8 @@ pub struct Subject {
 struct Measured<'a> {
     history: &'a History,
     window: Window,
+    /// Only those of these processes, if any are given.
+    clients: Option<&'a BTreeSet<u64>>,
 }
 
 impl<'a> Measured<'a> {
@@ -120,8 +126,9 @@ impl<'a> Measured<'a> {
     }
 
     fn has(self, index: usize) -> bool {
-        let due = Self::due(&self.history.operations[index]);
-        (self.window.begin_ns..self.window.end_ns).contains(&due)
+        let operation = &self.history.operations[index];
+        (self.window.begin_ns..self.window.end_ns).contains(&Self::due(operation))
+            && self.clients.is_none_or(|clients| clients.contains(&operation.process))
     }
 
     fn operations(self) -> impl Iterator<Item = &'a Operation> {
@@ -139,7 +146,7 @@ pub fn measure(history: &History, subject: &Subject) -> Level {
     let Subject { level, window, replicas, .. } = subject;
     assert!(window.begin_ns <= window.end_ns, "a window ends after it begins");
     let facts = Facts::of(history, Some(*replicas));
-    let measured = Measured { history, window: *window };
+    let measured = Measured { history, window: *window, clients: None };
     let reads = freshness::Reads::of(measured);
     let judgement = Judgement::of(history, &facts, subject, &reads.stale);
     let operations = outcomes::operations(measured);
@@ -168,7 +175,8 @@ pub fn measure(history: &History, subject: &Subject) -> Level {
         siblings: siblings::of(measured),
         conflicts: outcomes::conflicts(measured),
         availability: outcomes::availability(measured),
-        latency: latency::of(measured),
+        latency: latency::of(measured.operations()),
+        regions: regions::of(measured, subject),
         operations,
         cost,
         counter_examples: excerpt::counter_examples(history, &level.slug(), &judgement, &reads.stale),

@@ -37,6 +37,8 @@
 //! Source: Bailis et al., Probabilistically Bounded Staleness for Practical Partial Quorums (VLDB 2012), sections 4 and
 //! 5.
 
+pub(crate) mod regions;
+
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{RngCore, SeedableRng};
 

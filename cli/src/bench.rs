@@ -19,17 +19,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use quorate_client::Client;
+use quorate_client::{Client, ClientBuilder};
 use quorate_lab::bench::{
     ClientTarget, History, HistoryError, Ledger, LoadError, Pace, Plan, ReadCheck, Report, Row, Sharing, load,
     run as measure,
 };
-use quorate_lab::cluster::ClusterError;
+use quorate_lab::cluster::{ClusterError, RegionError};
 use quorate_lab::level::Levels;
 use quorate_lab::rival::RivalError;
 use quorate_lab::workload::{Distribution, Mix, Operation, VALUE_BYTES_MIN, Workload};
 use quorate_protocol::limits::VALUE_BYTES_MAX;
-use quorate_protocol::{Access, InvalidLevel, Level};
+use quorate_protocol::{Access, InvalidLevel, Level, Scope};
 
 use crate::args::globals::{Globals, Output};
 use crate::args::{one_of, rate};
@@ -70,6 +70,7 @@ pub(crate) struct Bench {
     ycsb: Vec<ycsb::CoreWorkload>,
 
     /// The levels to measure, one after the other; `+session` behind a level gives each worker a session.
+    /// `local_quorum` is that of --region.
     #[arg(
         long,
         value_parser = Levels::same,
@@ -157,6 +158,10 @@ enum BenchError {
     NoBucket,
     #[error(transparent)]
     Level(#[from] InvalidLevel),
+    #[error(transparent)]
+    Region(#[from] RegionError),
+    #[error("local_quorum needs a region: give --region, or write local_quorum@REGION")]
+    NoRegion,
     #[error("the mix has compare-and-sets, which are at linearizable only, not at {level}")]
     CasLevel { level: Levels },
     #[error(transparent)]
@@ -176,7 +181,9 @@ enum BenchError {
 impl From<BenchError> for CliError {
     fn from(error: BenchError) -> Self {
         let exit = match error {
-            BenchError::Level(_) | BenchError::CasLevel { .. } => Exit::Usage,
+            BenchError::Level(_) | BenchError::Region(_) | BenchError::NoRegion | BenchError::CasLevel { .. } => {
+                Exit::Usage
+            }
             BenchError::Violations { .. } => Exit::CheckFailed,
             BenchError::Load(_) => Exit::Unavailable,
             _ => Exit::Failure,
@@ -189,7 +196,8 @@ impl From<BenchError> for CliError {
 ///
 /// # Errors
 /// Exit 9 when an answer was wrong, 2 for a level that the mix cannot use, 6 when the keys could not be written.
-pub(crate) async fn run(command: Bench, globals: &Globals) -> Result<Exit, CliError> {
+pub(crate) async fn run(mut command: Bench, globals: &Globals) -> Result<Exit, CliError> {
+    command.level.iter_mut().for_each(|level| *level = level.in_region(globals.region()));
     let mut stop = process::signals()?;
     let work = async {
         if command.suite {
@@ -214,14 +222,14 @@ struct Setup {
 }
 
 impl Setup {
-    async fn connect(seeds: &str, workers: u16, connections: u16, globals: &Globals) -> Result<Self, CliError> {
+    async fn connect(seeds: &str, workers: u16, command: &Bench, globals: &Globals) -> Result<Self, CliError> {
         let mut clients = Vec::new();
-        for _ in 0..connections.min(workers) {
+        for _ in 0..command.connections.min(workers) {
             let builder = crate::args::globals::logged_in(globals)?.seeds(seeds);
-            clients.push(
-                globals.timeout.into_iter().fold(builder, quorate_client::ClientBuilder::deadline).connect().await?,
-            );
+            let builder = globals.region().into_iter().fold(builder, ClientBuilder::region);
+            clients.push(globals.timeout.into_iter().fold(builder, ClientBuilder::deadline).connect().await?);
         }
+        command.check_regions(&clients[0])?;
         let topology = clients[0].topology();
         let bucket = topology
             .buckets
@@ -275,7 +283,7 @@ impl Setup {
 async fn levels(command: &Bench, globals: &Globals) -> Result<Exit, CliError> {
     command.check_levels()?;
     let workers = command.clients.unwrap_or(if command.rate.is_some() { CLIENTS_OPEN } else { CLIENTS_CLOSED });
-    let setup = Setup::connect(&globals.seeds(), workers, command.connections, globals).await?;
+    let setup = Setup::connect(&globals.seeds(), workers, command, globals).await?;
     let seed = command.seed.unwrap_or_else(rand::random);
     output::note(format_args!("seed {seed}; {workers} clients on {} connections per node", setup.clients.len()));
     let history = command.history.as_deref().map(History::create).transpose().map_err(BenchError::from)?.map(Arc::new);
@@ -318,11 +326,26 @@ impl Bench {
             (self.mix.has(Operation::Get) || self.mix.has(Operation::Modify), self.mix.has(Operation::Cas));
         for level in &self.level {
             if reads && level.read == Level::Any {
-                return Err(level.read.needed(Access::Read, 1).expect_err("no read is at any").into());
+                return Err(level.read.base().needed(Access::Read, 1).expect_err("no read is at any").into());
             }
             if compares && level.write != Level::Linearizable {
                 return Err(BenchError::CasLevel { level: *level });
             }
+        }
+        Ok(())
+    }
+
+    /// Refuses a mistyped or missing region: `local_quorum` would measure something else.
+    fn check_regions(&self, client: &Client) -> Result<(), BenchError> {
+        let nodes = &client.regions().nodes;
+        if nodes.is_empty() {
+            return Ok(());
+        }
+        for level in &self.level {
+            if level.read.scope() == Scope::Local {
+                return Err(BenchError::NoRegion);
+            }
+            level.check_regions(nodes)?;
         }
         Ok(())
     }

@@ -15,6 +15,7 @@
 mod cart;
 mod table;
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufReader};
 use std::path::{Path, PathBuf};
@@ -22,23 +23,25 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use clap::Args;
+use clap::builder::ArgPredicate::IsPresent;
 use quorate_checker::format;
 use quorate_checker::measure::report::{Grade, Level, PlannedFault, Report, Run};
 use quorate_checker::measure::{LevelName, Subject, measure, report};
 use quorate_client::{Client, ConnectError};
 use quorate_lab::cluster::{ClusterError, ClusterSpec};
 use quorate_lab::compare::{
-    CompareError, Faults, Phase, Plan, Planned, Progress, ScheduleError, StageError, WhichCluster, page,
+    CompareError, Faults, Nodes, Phase, Plan, Planned, Progress, ScheduleError, StageError, WhichCluster, page,
     plan as plan_faults, run as run_level,
 };
 use quorate_lab::level::Levels;
 use quorate_lab::workload::{Distribution, Mix};
-use quorate_ring::NodeId;
+use quorate_ring::{NodeId, Region};
 use serde::Serialize;
 use tokio_util::sync::CancellationToken;
 
 use crate::args::globals::{Globals, Output};
 use crate::args::{one_of, rate};
+use crate::demo::geography::Geography;
 use crate::error::CliError;
 use crate::error::exit::Exit;
 use crate::output::progress::Display;
@@ -50,6 +53,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// Deadline of each operation, unless --timeout says otherwise. Shorter than the client's own: a client that waits sees
 /// nothing.
 const DEADLINE: Duration = Duration::from_secs(1);
+/// The same with regions: proposers that compete need several long round trips.
+const DEADLINE_WITH_REGIONS: Duration = Duration::from_secs(2);
 
 /// Operations of one level that are kept in memory until all is over.
 const OPERATIONS_MAX: f64 = 5_000_000.0;
@@ -69,16 +74,22 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(50);
 ///
 /// Written to the directory: report.html, which opens from disk; report.json; history-LEVEL.jsonl for each, as `quorate
 /// check` reads it.
+///
+/// With --regions, the clients of each region are measured apart, beside a prediction from the round trips. The
+/// defaults are then: --levels one,local_quorum,quorum,each_quorum,linearizable --faults cut --seconds 30 --clients 70
+/// --keys 50 --rate 50 --timeout 2s.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Compare {
     /// The levels, in order: a level, or READ/WRITE such as one/quorum; `+session` behind either gives each client a
     /// session.
     #[arg(long, value_delimiter = ',', default_value = "one,quorum,linearizable", value_name = "LEVEL,..")]
+    #[arg(default_value_if("regions", IsPresent, "one,local_quorum,quorum,each_quorum,linearizable"))]
     levels: Vec<Levels>,
 
-    /// The faults: any of kill, pause, partition, one-way, slow, skew, over and over until the end; at stated times as
-    /// in kill:n2@5s-8s; or none.
+    /// The faults: any of kill, pause, partition, one-way, slow, skew, cut (of a region), over and over until the end;
+    /// at stated times as in kill:n2@5s-8s or cut:us@5s-15s; or none.
     #[arg(long, default_value = "partition,kill,slow", value_name = "FAULT,..")]
+    #[arg(default_value_if("regions", IsPresent, "cut"))]
     faults: Faults,
 
     /// Decides operations and faults [default: drawn, and printed].
@@ -87,6 +98,7 @@ pub(crate) struct Compare {
 
     /// How long the clients work, per level.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..=3_600))]
+    #[arg(default_value_if("regions", IsPresent, "30"))]
     seconds: u64,
 
     /// Where the report and the histories go; made if it is not there.
@@ -97,12 +109,17 @@ pub(crate) struct Compare {
     #[arg(long, default_value_t = 3, value_name = "COUNT", conflicts_with = "against")]
     nodes: u16,
 
+    #[command(flatten)]
+    geography: Geography,
+
     /// Clients, each with one operation at a time. They live beside the nodes, and share their side of a partition.
     #[arg(long, default_value_t = 24, value_parser = clap::value_parser!(u16).range(1..=1_000))]
+    #[arg(default_value_if("regions", IsPresent, "70"))]
     clients: u16,
 
     /// How many keys: the fewer, the more clients meet.
     #[arg(long, default_value_t = 24, value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
+    #[arg(default_value_if("regions", IsPresent, "50"))]
     keys: u64,
 
     /// Which keys are popular: uniform or zipfian.
@@ -126,12 +143,13 @@ pub(crate) struct Compare {
 
     /// Operations that are due a second, of all clients together.
     #[arg(long, default_value_t = 400.0, value_parser = rate::<100_000>)]
+    #[arg(default_value_if("regions", IsPresent, "50"))]
     rate: f64,
 
     /// Use the running cluster at these addresses, instead of clusters of its own. No process can be killed or paused
     /// there; other faults need nodes that were started with --enable-faults. The keys begin with `compare:` and stay.
     /// What writes replaced, and so lost updates, is judged in part only if the cluster has a secret.
-    #[arg(long, value_name = "HOST:PORT,..")]
+    #[arg(long, value_name = "HOST:PORT,..", conflicts_with_all = ["regions", "latency"])]
     against: Option<String>,
 
     /// A setting for every node, as `server` takes it; may be given several times.
@@ -161,7 +179,7 @@ enum Failure {
     #[error("cannot write {}", path.display())]
     Write { path: PathBuf, source: io::Error },
     #[error("at {level}")]
-    Level { level: Levels, source: CompareError },
+    Level { level: Levels, source: Box<CompareError> },
     #[error("{}", path.display())]
     Unreadable { path: PathBuf, source: format::ReadError },
 }
@@ -172,12 +190,16 @@ impl From<Failure> for CliError {
             Failure::Schedule(_) | Failure::Twice { .. } | Failure::Nodes { .. } | Failure::TooMany { .. } => {
                 Exit::Usage
             }
-            Failure::Level {
-                source: CompareError::Level(_) | CompareError::Stage(StageError::NotOurProcess { .. }),
-                ..
-            } => Exit::Usage,
-            Failure::Level { source: CompareError::Cluster(ClusterError::NodeCount { .. }), .. } => Exit::Usage,
-            Failure::Level { source: CompareError::Load { .. }, .. } | Failure::Connect { .. } => Exit::Unavailable,
+            Failure::Level { source, .. } => match **source {
+                CompareError::Level(_)
+                | CompareError::Stage(StageError::NotOurProcess { .. })
+                | CompareError::Cluster(
+                    ClusterError::NodeCount { .. } | ClusterError::UnknownNode { .. } | ClusterError::InvalidFault(_),
+                ) => Exit::Usage,
+                CompareError::Load { .. } => Exit::Unavailable,
+                _ => Exit::Failure,
+            },
+            Failure::Connect { .. } => Exit::Unavailable,
             _ => Exit::Failure,
         };
         Self::new(exit, error)
@@ -229,9 +251,14 @@ async fn compare(command: &Compare, globals: &Globals, stop: &CancellationToken)
     let place = command.place()?;
     let found = Found::at(&place).await?;
     for level in &command.levels {
-        level.check(found.replicas).map_err(|source| Failure::Level { level: *level, source: source.into() })?;
+        level
+            .check(found.replicas)
+            .map_err(|source| Failure::Level { level: *level, source: Box::new(source.into()) })?;
+        level.check_regions(&found.regions).map_err(CliError::usage)?;
     }
-    let plan = command.plan(seed, &found.nodes, globals.timeout.unwrap_or(DEADLINE))?;
+    let nodes = Nodes { all: &found.nodes, regions: &found.regions };
+    let deadline = if found.regions.is_empty() { DEADLINE } else { DEADLINE_WITH_REGIONS };
+    let plan = command.plan(seed, nodes, globals.timeout.unwrap_or(deadline))?;
     std::fs::create_dir_all(&command.out).map_err(written(&command.out))?;
     if command.carts {
         return cart::compare(command, (&plan, &place), globals.output, stop).await;
@@ -250,7 +277,9 @@ async fn compare(command: &Compare, globals: &Globals, stop: &CancellationToken)
             }
             Err(error) => {
                 failed = Some(match error {
-                    Failure::Level { source: CompareError::Stopped, .. } => process::interrupted(COMPARISON),
+                    Failure::Level { source, .. } if matches!(*source, CompareError::Stopped) => {
+                        process::interrupted(COMPARISON)
+                    }
                     error => error.into(),
                 });
                 break;
@@ -286,15 +315,24 @@ impl Compare {
             None if self.nodes == 0 => Err(Failure::Nodes { nodes: self.nodes }.into()),
             None => {
                 let binary = process::binary()?;
-                let mut settings = vec![format!("peer.heartbeat_interval={}ms", HEARTBEAT_INTERVAL.as_millis())];
-                settings.extend_from_slice(&self.set);
-                let spec = ClusterSpec::new(binary, self.nodes);
-                Ok(WhichCluster::Own(ClusterSpec { enable_faults: true, bug: self.planted.bug(), settings, ..spec }))
+                let spec = self.geography.applied_to(ClusterSpec::new(binary, self.nodes))?;
+                // With regions the prediction needs no samples of delays.
+                let often = spec
+                    .regions
+                    .is_empty()
+                    .then(|| format!("peer.heartbeat_interval={}ms", HEARTBEAT_INTERVAL.as_millis()));
+                let settings = often.into_iter().chain(self.set.iter().cloned()).collect();
+                Ok(WhichCluster::Own(Box::new(ClusterSpec {
+                    enable_faults: true,
+                    bug: self.planted.bug(),
+                    settings,
+                    ..spec
+                })))
             }
         }
     }
 
-    fn plan(&self, seed: u64, nodes: &[NodeId], deadline: Duration) -> Result<Plan, Failure> {
+    fn plan(&self, seed: u64, nodes: Nodes<'_>, deadline: Duration) -> Result<Plan, Failure> {
         let window = Duration::from_secs(self.seconds);
         let operations = self.rate * window.as_secs_f64();
         if operations > OPERATIONS_MAX {
@@ -337,6 +375,7 @@ impl Compare {
 /// What there will be to work on, or is.
 struct Found {
     nodes: Vec<NodeId>,
+    regions: BTreeMap<NodeId, Region>,
     /// Home replicas of each key.
     replicas: u8,
 }
@@ -344,15 +383,21 @@ struct Found {
 impl Found {
     async fn at(place: &WhichCluster) -> Result<Self, Failure> {
         match place {
-            WhichCluster::Own(spec) => {
-                Ok(Self { nodes: (1..=u64::from(spec.nodes)).map(NodeId).collect(), replicas: spec.replicas() })
-            }
+            WhichCluster::Own(spec) => Ok(Self {
+                nodes: (1..=u64::from(spec.nodes)).map(NodeId).collect(),
+                regions: spec.regions.nodes().clone(),
+                replicas: spec.replicas(),
+            }),
             WhichCluster::Running { seeds } => {
                 let client =
                     Client::connect(seeds).await.map_err(|source| Failure::Connect { seeds: seeds.clone(), source })?;
                 let topology = client.topology();
                 let bucket = topology.buckets.iter().find(|bucket| bucket.name.as_str() == DEFAULT_BUCKET);
-                Ok(Self { nodes: client.nodes(), replicas: bucket.map_or(1, |bucket| bucket.replicas) })
+                Ok(Self {
+                    nodes: client.nodes(),
+                    regions: client.regions().nodes.clone(),
+                    replicas: bucket.map_or(1, |bucket| bucket.replicas),
+                })
             }
         }
     }
@@ -369,7 +414,9 @@ async fn measure_level(
     let path = out.join(LevelName::from(level).history());
     let progress = Arc::new(Progress::default());
     let work = run_level(plan, level, place, &path, &progress, stop);
-    let subject = shown(work, plan, level, &progress).await.map_err(|source| Failure::Level { level, source })?;
+    let subject = shown(work, plan, level, &progress)
+        .await
+        .map_err(|source| Failure::Level { level, source: Box::new(source) })?;
     let judged = tokio::task::spawn_blocking(move || judge(path, &subject));
     judged.await.expect("judging does not panic")
 }

@@ -18,10 +18,12 @@
 mod answer;
 mod command;
 mod complete;
+pub(crate) mod geography;
 mod held;
 mod input;
 mod manual;
 mod members;
+mod regions;
 mod shell;
 mod view;
 
@@ -29,10 +31,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use command::{Command, CommandError, pair_and_round_trip};
+use command::{Command, CommandError};
+use geography::Geography;
 use input::{Input, InputError, Line, PROMPT};
-use quorate_client::Client;
-use quorate_lab::cluster::{Cluster, ClusterError, ClusterSpec, Dir, Doors, Node, Pair, Ports, Stranger, kept};
+use quorate_client::Region;
+use quorate_lab::cluster::{Cluster, ClusterError, ClusterSpec, Dir, Doors, Node, Ports, Stranger, kept};
 use quorate_lab::stop::StopSignals;
 use quorate_protocol::Defect;
 use serde::Serialize;
@@ -63,7 +66,7 @@ pub(crate) struct Demo {
     nodes: Option<u16>,
 
     /// Home replicas per key [default: 3, or the number of nodes if there are fewer].
-    #[arg(long, value_name = "COUNT")]
+    #[arg(long, value_name = "COUNT", conflicts_with = "regions")]
     replicas: Option<u8>,
 
     /// Keep the data in this directory, and go on with what is there [default: a temporary directory, removed at the
@@ -71,9 +74,8 @@ pub(crate) struct Demo {
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
 
-    /// A round trip between two nodes, which `heal` leaves alone; may be given several times.
-    #[arg(long, value_name = "A-B=TIME", value_parser = pair_and_round_trip)]
-    latency: Vec<(Pair, Duration)>,
+    #[command(flatten)]
+    geography: Geography,
 
     /// A setting for every node, as `server` takes it; may be given several times.
     #[arg(long, value_name = "SECTION.KEY=VALUE")]
@@ -119,6 +121,8 @@ struct ClusterFields {
 struct NodeFields {
     node: String,
     address: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    region: Option<Region>,
     doors: Option<Doors>,
     process: Option<u32>,
     config: String,
@@ -143,8 +147,11 @@ struct ScriptLine<'a> {
 pub(crate) async fn run(command: Demo, globals: &Globals) -> Result<Exit, CliError> {
     let mut stop = process::signals()?;
     let binary = process::binary()?;
+    let spec = command.spec(&binary)?;
+    let region = spec.regions.names().next().map(|first| globals.region().unwrap_or(first));
+    region.map_or(Ok(()), |region| spec.regions.check(region)).map_err(CliError::usage)?;
     let started = tokio::select! {
-        started = Cluster::start(command.spec(&binary)) => started,
+        started = Cluster::start(spec) => started,
         _ = stop.next() => return Err(process::interrupted("the script")),
     };
     let mut cluster = started.map_err(not_started)?;
@@ -156,10 +163,10 @@ pub(crate) async fn run(command: Demo, globals: &Globals) -> Result<Exit, CliErr
         watch(&mut cluster, &binary, &mut stop).await;
         return stopped(cluster).await.map(|()| Exit::Ok);
     }
-    let client = Client::builder().seeds(&cluster.seeds());
+    let client = cluster.client_in(region);
     let client = globals.timeout.into_iter().fold(client, quorate_client::ClientBuilder::deadline).connect().await?;
-    let mut input = Input::open(question(&cluster));
-    let (mut shell, is_person) = (Shell::new(cluster, client), input.is_terminal());
+    let mut input = Input::open(question(&cluster), cluster.regions().names().map(String::from).collect());
+    let (mut shell, is_person) = (Shell::new(cluster, client, region, globals.timeout), input.is_terminal());
     let score = {
         let mut talk = std::pin::pin!(talk(&mut shell, &mut input, globals.output));
         loop {
@@ -189,19 +196,21 @@ pub(crate) async fn run(command: Demo, globals: &Globals) -> Result<Exit, CliErr
 }
 
 impl Demo {
-    fn spec(&self, binary: &Path) -> ClusterSpec {
+    fn spec(&self, binary: &Path) -> Result<ClusterSpec, CliError> {
         let kept = self.dir.as_deref().and_then(kept);
-        ClusterSpec {
+        let spec = ClusterSpec {
             dir: self.dir.clone().map_or(Dir::Temporary, Dir::Kept),
             ports: Ports::PreferredBase(PORT_BASE),
             doors: true,
             enable_faults: true,
             bug: self.planted.bug(),
             replicas: self.replicas.or(kept.as_ref().map(|facts| facts.replicas)),
+            partitions: kept.as_ref().and_then(|facts| facts.partitions),
             settings: self.set.clone(),
-            latency: self.latency.clone(),
+            regions: kept.as_ref().map(|facts| facts.regions.clone()).unwrap_or_default(),
             ..ClusterSpec::new(binary, self.nodes.or(kept.as_ref().map(|facts| facts.nodes)).unwrap_or(NODES))
-        }
+        };
+        self.geography.applied_to(spec)
     }
 }
 
@@ -210,6 +219,7 @@ impl ClusterFields {
         let fields = |node: &Node| NodeFields {
             node: node.id().to_string(),
             address: node.address().to_owned(),
+            region: cluster.regions().of(node.id()),
             doors: node.doors(),
             process: node.pid(),
             config: node.config().display().to_string(),
@@ -233,10 +243,13 @@ fn question(cluster: &Cluster) -> String {
 /// What can be copied into another terminal as it is: comments and commands.
 fn block(cluster: &Cluster, binary: &Path) -> String {
     let binary = quoted(&binary.to_string_lossy());
-    let nodes = cluster
-        .nodes()
-        .map(|node| format!("#   {}  {}  process {}", node.id(), node.address(), node.pid().unwrap_or_default()));
-    let nodes = nodes.collect::<Vec<_>>().join("\n");
+    let nodes = cluster.nodes().map(|node| {
+        let region = cluster.regions().of(node.id()).map_or_else(String::new, |region| format!("  in {region}"));
+        format!("#   {}  {}  process {}{region}", node.id(), node.address(), node.pid().unwrap_or_default())
+    });
+    let far =
+        (!cluster.regions().is_empty()).then(|| format!("# Round trips: {}.", regions::round_trips(cluster.regions())));
+    let nodes = nodes.chain(far).collect::<Vec<_>>().join("\n");
     let place = match cluster.spec().dir {
         Dir::Temporary => "removed at the end",
         Dir::Kept(_) => "kept",
@@ -310,7 +323,8 @@ fn start_again(node: &Node, binary: &Path, bug: Option<Defect>) -> String {
 async fn talk(shell: &mut Shell, input: &mut Input, output: Output) -> Result<Score, CliError> {
     let mut score = Score::default();
     if input.is_terminal() {
-        output::print("`help` lists the commands.")?;
+        let place = shell.region.map_or_else(String::new, |region| format!(" The client is in {region}."));
+        output::print(format_args!("`help` lists the commands.{place}"))?;
     }
     loop {
         let line = match input.next(shell.cluster.nodes().map(|node| node.id().to_string()).collect()).await {
@@ -418,7 +432,8 @@ mod tests {
     fn options_become_the_cluster() {
         let words =
             ["demo", "--nodes", "5", "--latency", "n1-n2=80ms", "--latency", "n1-n3=10ms", "--set", "hints.age_max=1h"];
-        let spec = Words::try_parse_from(words).expect("options").demo.spec(Path::new("/bin/quorate"));
+        let spec =
+            Words::try_parse_from(words).expect("options").demo.spec(Path::new("/bin/quorate")).expect("a cluster");
         assert_eq!((spec.nodes, spec.replicas(), spec.latency.len(), spec.settings.len()), (5, 3, 2, 1));
         assert!(spec.enable_faults && spec.dir == Dir::Temporary && spec.ports == Ports::PreferredBase(7400));
         assert!(Words::try_parse_from(["demo", "--latency", "n1-n1=80ms"]).is_err());

@@ -25,9 +25,9 @@ use clap::Args;
 use judgement::Judged;
 use quorate_checker::Overall;
 use quorate_checker::measure::report::PromiseVerdict;
-use quorate_lab::story::record::Ending;
+use quorate_lab::story::record::{Ending, Stamps};
 use quorate_lab::story::{Story, StoryCluster, StoryError};
-use quorate_protocol::Level;
+use quorate_protocol::ScopedLevel;
 use serde::Serialize;
 
 use crate::args::globals::{Globals, Output};
@@ -69,9 +69,9 @@ enum TellError {
     #[error(
         "the story did not come out as told at {level}, in {tries} tries: {claims}; on a machine with less to do it may"
     )]
-    NotAsTold { level: Level, tries: u32, claims: String },
+    NotAsTold { level: ScopedLevel, tries: u32, claims: String },
     #[error("{level} broke its own promise: {words}")]
-    Broken { level: Level, words: String },
+    Broken { level: ScopedLevel, words: String },
 }
 
 impl TellError {
@@ -215,7 +215,7 @@ async fn tell(story: Story, binary: &Path, output: Output) -> Result<Vec<Scene>,
     Ok(scenes)
 }
 
-async fn play(cluster: &mut StoryCluster, level: Level) -> Result<Scene, TellError> {
+async fn play(cluster: &mut StoryCluster, level: ScopedLevel) -> Result<Scene, TellError> {
     let mut tries = 0;
     loop {
         tries += 1;
@@ -304,7 +304,13 @@ fn drawn(scene: &Scene) -> String {
 
 fn ending(story: Story, scenes: &[Scene]) -> String {
     let words = words::words(story);
-    let table = if story == Story::Partition { format!("\n{}\n", sides(scenes)) } else { String::new() };
+    let table = match story {
+        Story::Partition => Some(sides(scenes)),
+        Story::Distance => Some(prices(scenes)),
+        Story::LastWriteWins => Some(stamps(scenes)),
+        _ => None,
+    };
+    let table = table.map_or_else(String::new, |table| format!("\n{table}\n"));
     let wrapped = |text: &str| words::wrapped(text, timeline::WIDTH, "");
     format!("{table}\n{}\n{}", wrapped(words.moral), wrapped(&format!("Read on: {}.", words.read_on)))
 }
@@ -322,6 +328,32 @@ fn sides(scenes: &[Scene]) -> String {
             (Ending::Unknown | Ending::Conflict, _) => "unknown".to_owned(),
         });
         table.row(std::iter::once(run.level.to_string()).chain(served));
+    }
+    table.to_string()
+}
+
+/// How long the write and the read took at each level and distance.
+fn prices(scenes: &[Scene]) -> String {
+    let distances = scenes.iter().take(1).flat_map(|scene| &scene.judged.run.faults);
+    let headings =
+        Vec::from_iter(distances.flat_map(|it| [format!("#{} apart: write", it.target), "#read".to_owned()]));
+    let mut table = Columns::new(&Vec::from_iter(["level"].into_iter().chain(headings.iter().map(String::as_str))));
+    for run in scenes.iter().map(|scene| &scene.judged.run) {
+        let played = run.operations.iter().filter(|operation| operation.end > run.begin);
+        let times = played.map(|operation| format!("{:.1}ms", (operation.end - operation.call).as_secs_f64() * 1e3));
+        table.row(std::iter::once(run.level.to_string()).chain(times));
+    }
+    table.to_string()
+}
+
+/// The three stamps of each write.
+fn stamps(scenes: &[Scene]) -> String {
+    let mut table = Columns::new(&["write", "wall clock", "Lamport", "version vector"]);
+    for Stamps { value, wall_ms, lamport: (counter, node), vector } in
+        scenes.iter().flat_map(|scene| &scene.judged.run.stamps)
+    {
+        let wall = humantime::format_rfc3339_millis(std::time::UNIX_EPOCH + std::time::Duration::from_millis(*wall_ms));
+        table.row([value.clone(), wall.to_string(), format!("({counter}, {node})"), vector.clone()]);
     }
     table.to_string()
 }

@@ -43,6 +43,8 @@ pub struct Answer {
     pub op: Option<OpId>,
     /// The node that answered, unless the operation failed.
     pub coordinator: Option<NodeId>,
+    /// How many replicas its level needed, unless the operation failed.
+    pub needed: Option<u8>,
     /// What each home replica did, if known.
     pub replicas: Vec<ReplicaReport>,
 }
@@ -50,7 +52,16 @@ pub struct Answer {
 impl Answer {
     /// An answer without any details.
     pub fn new(ending: Ending, values: Vec<Bytes>) -> Self {
-        Self { ending, values, values_omitted: false, token: None, op: None, coordinator: None, replicas: Vec::new() }
+        Self {
+            ending,
+            values,
+            values_omitted: false,
+            token: None,
+            op: None,
+            coordinator: None,
+            needed: None,
+            replicas: Vec::new(),
+        }
     }
 
     /// The answer for what a call of the Rust client returned.
@@ -69,7 +80,7 @@ impl Answer {
 
     fn ok(op: Option<OpId>, token: Option<Token>, receipt: &Receipt) -> Self {
         let (coordinator, replicas) = (Some(receipt.coordinator), receipt.replicas.clone());
-        Self { op, token, coordinator, replicas, ..Self::new(Ending::Ok, Vec::new()) }
+        Self { op, token, coordinator, needed: Some(receipt.needed), replicas, ..Self::new(Ending::Ok, Vec::new()) }
     }
 
     /// The values as text.

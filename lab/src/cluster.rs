@@ -31,6 +31,7 @@
 //!
 //! **Deliberately missing.** Nodes on other machines.
 
+mod delay;
 mod doors;
 mod error;
 mod faults;
@@ -38,6 +39,7 @@ mod home;
 mod node;
 mod ports;
 mod process;
+mod regions;
 mod sides;
 mod spec;
 mod watch;
@@ -49,7 +51,8 @@ use std::process::ExitStatus;
 use std::time::Duration;
 
 use futures::future::join_all;
-use quorate_ring::NodeId;
+use quorate_client::{Client, ClientBuilder};
+use quorate_ring::{NodeId, Region};
 use quorate_rpc::admin::Faults;
 use quorate_rpc::kv::Status;
 pub(crate) use quorate_rpc::link;
@@ -63,6 +66,7 @@ pub use link::LinkError;
 pub use node::Node;
 pub use ports::Ports;
 pub use process::Life;
+pub use regions::{RegionError, RegionSpec};
 pub use sides::Sides;
 pub use spec::{BucketSpec, ClusterSpec, Dir, Facts};
 
@@ -77,6 +81,9 @@ const STARTS_MAX: usize = 4;
 /// Longest that a graceful shutdown of the whole cluster may take before the nodes are killed.
 const SHUTDOWN_MAX: Duration = Duration::from_secs(5);
 
+/// How long a client in a region waits for a connection: three of the longest round trips.
+pub(crate) const CONNECT_MAX: Duration = Duration::from_millis(1_500);
+
 /// A running cluster.
 #[derive(Debug)]
 pub struct Cluster {
@@ -84,6 +91,7 @@ pub struct Cluster {
     facts: Facts,
     nodes: BTreeMap<NodeId, Node>,
     faults: FaultState,
+    sides: Sides,
     ports: Reservation,
     door_ports: Reservation,
     /// Dropped after the nodes, which write into it.
@@ -170,8 +178,11 @@ impl Cluster {
         let ports = ports.map_err(|source| ClusterError::Ports { count, source })?;
         let nodes = ids.into_iter().map(|id| Ok((id, Node::new(id, home.directory_of(id)?))));
         let nodes = nodes.collect::<Result<BTreeMap<_, _>, ClusterError>>()?;
-        let faults = FaultState::new(spec.latency.iter().copied().collect());
-        let mut cluster = Self { spec, facts, nodes, faults, ports, door_ports: Reservation::default(), home };
+        let mut faults = FaultState::new(spec.latency.iter().copied().collect());
+        faults.regions = spec.regions.clone();
+        faults.regions.nodes.clone_from(&facts.regions.nodes);
+        let (sides, door_ports) = (Sides::new([]), Reservation::default());
+        let mut cluster = Self { spec, facts, nodes, faults, sides, ports, door_ports, home };
         cluster.configure()?;
         if cluster.facts.members.is_empty() {
             cluster.write_members()?;
@@ -185,6 +196,7 @@ impl Cluster {
         for (node, port) in self.nodes.values_mut().zip(self.ports.ports()) {
             node.address = format!("127.0.0.1:{port}");
         }
+        self.tell_clients();
         if self.facts.has_changed { Ok(()) } else { self.nodes.values().try_for_each(|node| self.write_config(node)) }
     }
 
@@ -223,6 +235,12 @@ impl Cluster {
     /// # Errors
     /// [`ClusterError`] when a node has or had this name, none runs, there are too many, or it does not come up.
     pub async fn join(&mut self, id: NodeId) -> Result<(), ClusterError> {
+        self.join_in(id, None).await
+    }
+
+    /// As [`Cluster::join`], into one of the cluster's regions if one is given.
+    pub async fn join_in(&mut self, id: NodeId, region: Option<Region>) -> Result<(), ClusterError> {
+        region.map_or(Ok(()), |region| self.regions().check(region))?;
         if self.home.names().any(|name| name == id) {
             return Err(ClusterError::Taken { node: id, free: self.free_name() });
         }
@@ -239,6 +257,11 @@ impl Cluster {
         let mut port = Reservation::take(wish, 1).map_err(|source| ClusterError::Ports { count: 1, source })?;
         let address = format!("127.0.0.1:{}", port.ports()[0]);
         self.nodes.insert(id, Node { address, ..Node::new(id, self.home.directory_of(id)?) });
+        if let Some(region) = region {
+            self.facts.regions.nodes.insert(id, region);
+            self.faults.regions.nodes.insert(id, region);
+            self.tell_faults().await?;
+        }
         self.write_config(&self.nodes[&id])?;
         port.hand_over();
         self.ports.add(port);
@@ -247,6 +270,7 @@ impl Cluster {
         let came_up = self.wait_until_all_answer().await;
         if self.node(id)?.life() == Life::Dead {
             self.nodes.remove(&id);
+            self.faults.forget(id);
         }
         came_up?;
         self.facts.has_changed = true;
@@ -270,6 +294,7 @@ impl Cluster {
     fn write_members(&mut self) -> Result<(), ClusterError> {
         let members = self.nodes().map(|node| (node.id, node.address.parse().expect("an address of this machine")));
         self.facts.members = members.collect();
+        self.facts.regions = self.regions().clone();
         self.home.describe(&self.facts)
     }
 
@@ -306,6 +331,24 @@ impl Cluster {
     /// What was asked for.
     pub fn spec(&self) -> &ClusterSpec {
         &self.spec
+    }
+
+    /// Its regions, as they are now.
+    pub fn regions(&self) -> &RegionSpec {
+        &self.faults.regions
+    }
+
+    /// The network of its clients.
+    pub(crate) fn sides(&self) -> &Sides {
+        &self.sides
+    }
+
+    /// A client of the cluster. One in a region is as far from other regions as the nodes there, and is cut off with
+    /// them.
+    pub fn client_in(&self, region: Option<Region>) -> ClientBuilder {
+        let client = Client::builder().seeds(&self.seeds());
+        let Some(region) = region else { return client };
+        client.region(region).network(self.sides.network_in(region)).connect_timeout(CONNECT_MAX)
     }
 
     /// The faults that have been made.
@@ -402,6 +445,17 @@ impl Cluster {
         self.change_faults(|faults| faults.partition(groups)).await
     }
 
+    /// Cuts a region off from the others, with its clients. Returns when all running nodes have noticed.
+    pub async fn cut_off(&mut self, region: Region) -> Result<(), ClusterError> {
+        self.change_faults(|faults| faults.cut_off(region)).await?;
+        self.wait_until_noticed_cut(region).await
+    }
+
+    /// Puts two regions, written `eu-us`, a round trip apart. Healing does not undo it.
+    pub async fn set_round_trip(&mut self, pair: &str, round_trip: Duration) -> Result<(), ClusterError> {
+        self.change_faults(|faults| Ok(faults.regions.set_round_trip(pair, round_trip)?)).await
+    }
+
     /// Loses every message from one node to another.
     pub async fn one_way(&mut self, from: NodeId, to: NodeId) -> Result<(), ClusterError> {
         self.change_faults(|faults| faults.one_way(from, to)).await
@@ -466,11 +520,16 @@ impl Cluster {
         self.tell_faults().await
     }
 
+    fn tell_clients(&self) {
+        self.sides.follow(self.nodes().map(|node| (node.address.clone(), node.id)).collect(), self.faults.clone());
+    }
+
     /// Tells every running node its faults, unless it has them already.
     async fn tell_faults(&mut self) -> Result<(), ClusterError> {
         if !self.spec.enable_faults {
             return Ok(());
         }
+        self.tell_clients();
         let (cluster, faults, ids) = (&self.facts.cluster, &self.faults, self.ids());
         let running = self.nodes.values_mut().filter(|node| node.life() == Life::Running);
         let telling = running.map(async |node| {

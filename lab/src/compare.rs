@@ -44,5 +44,5 @@ pub use error::CompareError;
 pub use plan::{Plan, WhichCluster};
 pub use progress::{Phase, Progress};
 pub use run::run;
-pub use schedule::{FaultKind, Faults, Planned, ScheduleError, plan};
+pub use schedule::{FaultKind, Faults, Nodes, Planned, ScheduleError, plan};
 pub use stage::StageError;

@@ -1,19 +1,23 @@
 //! The levels of a client that measures: that of reads, that of writes, and whether it has a session.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
 use quorate_checker::level::split_session;
 use quorate_checker::measure::LevelName;
-use quorate_protocol::{Access, InvalidLevel, Level};
+use quorate_protocol::{Access, InvalidLevel, Level, Scope, ScopedLevel};
+use quorate_ring::{NodeId, Region};
+
+use crate::cluster::RegionError;
 
 /// Written `quorum`, `one/quorum` for reads and writes, and `+session` behind either.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Levels {
     /// The level of reads.
-    pub read: Level,
+    pub read: ScopedLevel,
     /// The level of writes.
-    pub write: Level,
+    pub write: ScopedLevel,
     /// Whether each client has a session, which promises that it reads its own writes and never goes back.
     pub session: bool,
 }
@@ -27,28 +31,49 @@ impl Levels {
     /// [`InvalidLevel`], also for two levels.
     pub fn same(text: &str) -> Result<Self, InvalidLevel> {
         let (level, session) = split_session(text);
-        Ok(Self { session, ..level.parse::<Level>()?.into() })
+        Ok(Self { session, ..level.parse::<ScopedLevel>()?.into() })
     }
 
     /// Refuses a level that reads or writes cannot have, or that is impossible with so many home replicas.
     pub fn check(self, replicas: u8) -> Result<(), InvalidLevel> {
-        self.read.needed(Access::Read, replicas)?;
-        self.write.needed(Access::Write, replicas).map(drop)
+        self.read.base().needed(Access::Read, replicas)?;
+        self.write.base().needed(Access::Write, replicas).map(drop)
+    }
+
+    /// Refuses a level that names a region in which none of these nodes is.
+    pub fn check_regions(self, nodes: &BTreeMap<NodeId, Region>) -> Result<(), RegionError> {
+        let mut named = [self.read, self.write].into_iter().filter_map(|level| level.scope().region());
+        named.try_for_each(|region| RegionError::check(region, nodes))
+    }
+
+    /// The levels of a client in this region. `local_quorum` then names it, as the checker needs.
+    #[must_use]
+    pub fn in_region(self, region: Option<Region>) -> Self {
+        let [read, write] = [self.read, self.write].map(|level| match (level.scope(), region) {
+            (Scope::Local, Some(region)) => ScopedLevel::new(level.base(), Scope::Region(region)),
+            _ => level,
+        });
+        Self { read, write, ..self }
     }
 
     /// The level at which keys are written before the measurement: that of writes, or `quorum` where it would be
     /// weaker, so that all levels begin with keys that everybody has.
-    pub fn for_loading(self, replicas: u8) -> Level {
+    pub fn for_loading(self, replicas: u8) -> ScopedLevel {
         let needed = |level: Level| level.needed(Access::Write, replicas).unwrap_or(0);
-        if needed(self.write) >= needed(Level::Quorum) { self.write } else { Level::Quorum }
+        if needed(self.write.base()) >= needed(Level::Quorum) { self.write } else { Level::Quorum.into() }
     }
 
     /// Whether a read that begins after an acknowledged write must show it, with so many home replicas: by overlapping
     /// quorums.
     pub fn overlaps(self, replicas: u8) -> bool {
+        let both = [self.read, self.write];
+        if both.iter().any(|level| matches!(level.scope(), Scope::Local | Scope::Region(_))) {
+            let is_one_region = self.read == self.write && self.read.scope().region().is_some();
+            return is_one_region || both.iter().any(|level| *level == Level::All || level.scope() == Scope::Each);
+        }
         // A hint counts for a write at `any`, and overlaps with nothing.
-        let write = self.write.needed(Access::Write, replicas).ok().filter(|_| self.write != Level::Any);
-        let read = self.read.needed(Access::Read, replicas).ok();
+        let write = self.write.base().needed(Access::Write, replicas).ok().filter(|_| self.write != Level::Any);
+        let read = self.read.base().needed(Access::Read, replicas).ok();
         read.zip(write).is_some_and(|(read, write)| u16::from(read) + u16::from(write) > u16::from(replicas))
     }
 
@@ -70,6 +95,12 @@ impl Levels {
 
 impl From<Level> for Levels {
     fn from(level: Level) -> Self {
+        ScopedLevel::from(level).into()
+    }
+}
+
+impl From<ScopedLevel> for Levels {
+    fn from(level: ScopedLevel) -> Self {
         Self { read: level, write: level, session: false }
     }
 }
@@ -145,6 +176,18 @@ mod tests {
             assert!(!overlaps(text, 3), "{text}");
         }
         assert!(overlaps("one", 1) && overlaps("quorum", 5) && !overlaps("r2w2", 5) && !overlaps("any", 1));
+    }
+
+    #[test]
+    fn a_local_quorum_overlaps_only_within_its_region() {
+        let in_eu = |text| level(text).in_region("eu".parse().ok());
+        assert_eq!(in_eu("local_quorum/local_quorum@us").to_string(), "local_quorum@eu/local_quorum@us");
+        for text in ["local_quorum", "local_quorum/each_quorum", "all/local_quorum", "quorum/each_quorum"] {
+            assert!(in_eu(text).overlaps(7), "{text}");
+        }
+        for text in ["local_quorum/quorum", "linearizable/local_quorum", "local_quorum/local_quorum@us"] {
+            assert!(!in_eu(text).overlaps(7), "{text}");
+        }
     }
 
     #[test]

@@ -21,11 +21,14 @@
 pub mod record;
 
 mod actor;
+mod distance;
 mod history;
+mod last_write_wins;
 mod lost_update;
 mod partition;
 mod paused_client;
 mod quorum_is_not_enough;
+mod region_cut_off;
 mod siblings;
 mod stage;
 mod stale_read;
@@ -36,10 +39,10 @@ use std::fmt;
 use std::path::Path;
 use std::time::Duration;
 
-use quorate_client::{ConnectError, Level};
+use quorate_client::{ConnectError, Level, Scope, ScopedLevel};
 use serde::Serialize;
 
-use crate::cluster::ClusterError;
+use crate::cluster::{ClusterError, RegionSpec};
 use record::Run;
 use stage::{Notice, Stage};
 
@@ -63,6 +66,12 @@ pub enum Story {
     Partition,
     /// A coordinator that dies between the votes and the outcome.
     TwoPhaseCommit,
+    /// What each level costs as regions move apart.
+    Distance,
+    /// Carts and a lock in a region that is cut off.
+    RegionCutOff,
+    /// Wall clocks, Lamport timestamps and version vectors.
+    LastWriteWins,
 }
 
 /// A story could not be played to its end.
@@ -92,7 +101,7 @@ impl fmt::Display for Story {
 
 impl Story {
     /// All of them, in the order in which they are best read.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 11] = [
         Self::StaleRead,
         Self::QuorumIsNotEnough,
         Self::LostUpdate,
@@ -101,6 +110,9 @@ impl Story {
         Self::PausedClient,
         Self::Partition,
         Self::TwoPhaseCommit,
+        Self::Distance,
+        Self::RegionCutOff,
+        Self::LastWriteWins,
     ];
 
     /// What it shows, in a sentence.
@@ -114,25 +126,39 @@ impl Story {
             Self::PausedClient => "who held the lock too long ago is turned away by his fencing token",
             Self::Partition => "what each level still serves on both sides of a partition",
             Self::TwoPhaseCommit => "a coordinator dies between the phases: two-phase commit blocks, ours does not",
+            Self::Distance => "the price of linearizability grows with the round trip between regions",
+            Self::RegionCutOff => "in a region that is cut off, carts go on and a lock is refused",
+            Self::LastWriteWins => "timestamps lose writes that version vectors keep",
         }
     }
 
     /// The levels that its schedule is played at, in order.
-    pub fn levels(self) -> Vec<Level> {
-        match self {
+    pub fn levels(self) -> Vec<ScopedLevel> {
+        let local = ScopedLevel::new(Level::Quorum, Scope::Local);
+        let plain = match self {
+            Self::Distance => return vec![local, Level::Quorum.into(), Level::Linearizable.into()],
+            Self::RegionCutOff => return vec![local],
             Self::StaleRead => vec![Level::One, Level::Quorum, Level::Linearizable],
             Self::QuorumIsNotEnough => vec![Level::Counts { r: 2, w: 2 }, Level::Quorum, Level::Linearizable],
             Self::LostUpdate | Self::PausedClient => vec![Level::Quorum, Level::Linearizable],
-            Self::Siblings => vec![Level::Quorum],
+            Self::Siblings | Self::LastWriteWins => vec![Level::Quorum],
             Self::UnknownOutcome | Self::TwoPhaseCommit => vec![Level::Linearizable],
             Self::Partition => {
                 vec![Level::One, Level::Counts { r: 2, w: 2 }, Level::Quorum, Level::All, Level::Linearizable]
             }
+        };
+        plain.into_iter().map(ScopedLevel::from).collect()
+    }
+
+    fn regions(self) -> RegionSpec {
+        match self {
+            Self::Distance | Self::RegionCutOff => "eu=1,us=1,ap=1".parse().expect("three regions"),
+            _ => RegionSpec::default(),
         }
     }
 
     fn notice(self) -> Notice {
-        if self == Self::Partition { Notice::Soon } else { Notice::Never }
+        if matches!(self, Self::Partition | Self::RegionCutOff) { Notice::Soon } else { Notice::Never }
     }
 }
 
@@ -149,7 +175,7 @@ impl StoryCluster {
     /// # Errors
     /// [`StoryError`] when it does not come up. No process remains then.
     pub async fn open(story: Story, binary: &Path) -> Result<Self, StoryError> {
-        Ok(Self { story, stage: Stage::build(binary, story.notice()).await? })
+        Ok(Self { story, stage: Stage::build(binary, story.notice(), story.regions()).await? })
     }
 
     /// Plays the story's schedule at one of its levels.
@@ -157,8 +183,8 @@ impl StoryCluster {
     /// # Errors
     /// [`StoryError`] when it could not be played to its end. That operations of clients fail is no error: it is on the
     /// record.
-    pub async fn play(&mut self, level: Level) -> Result<Run, StoryError> {
-        let stage = &mut self.stage;
+    pub async fn play(&mut self, scoped: ScopedLevel) -> Result<Run, StoryError> {
+        let (stage, level) = (&mut self.stage, scoped.base());
         match self.story {
             Story::StaleRead => stale_read::play(stage, level).await,
             Story::LostUpdate => lost_update::play(stage, level).await,
@@ -168,6 +194,9 @@ impl StoryCluster {
             Story::TwoPhaseCommit => two_phase_commit::play(stage, level).await,
             Story::Partition => partition::play(stage, level).await,
             Story::QuorumIsNotEnough => quorum_is_not_enough::play(stage, level).await,
+            Story::Distance => distance::play(stage, scoped).await,
+            Story::RegionCutOff => region_cut_off::play(stage, scoped).await,
+            Story::LastWriteWins => last_write_wins::play(stage, level).await,
         }
     }
 

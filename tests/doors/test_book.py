@@ -59,7 +59,10 @@ INSTEAD = {
         "docs/bug-catalogue.md --trials 2 --seeds 2000": "c.md --trials 1 --seeds 1  # exit code 9: it misses bugs",
         "repair --seeds 2000": "repair --seeds 2000 --from 1 --no-shrink",
     },
-    "compare.md": {"partition,kill,slow --seconds 20": "kill --seconds 4"},
+    "compare.md": {
+        "partition,kill,slow --seconds 20": "kill --seconds 4",
+        "--out regions/": "--out regions/ --levels each_quorum --faults none --seconds 1 --keys 4",
+    },
     "performance.md": {"--seconds 10": "--seconds 1"},
     "testing.md": {
         "--seeds 2000": "--seeds 5 --from 1",

@@ -99,3 +99,16 @@ async fn each_workload_of_ycsb_has_its_operations_at_half_of_its_highest_rate() 
     assert!(rows.iter().all(|row| row["ops_per_s"].as_u64() < row["highest_ops_per_s"].as_u64()), "{ran}");
     assert!(sum(&rows, "verified") > 0, "{ran}");
 }
+
+#[tokio::test]
+async fn a_local_quorum_is_measured_in_a_region_that_exists() {
+    let cluster = TestCluster::start(spec(2).in_regions("eu=1,us=1".parse().expect("regions"))).await;
+    let bench = async |more: &str| {
+        let words = format!("bench --cluster {} --seconds 1 --keys 8 --clients 4 {more}", cluster.seeds());
+        crate::support::cli::run(&Vec::from_iter(words.split(' '))).await
+    };
+    bench("--level local_quorum").await.exits(2).says("needs a region");
+    bench("--level local_quorum --region ap").await.exits(2).says("no region ap");
+    let ran = bench("--level local_quorum,each_quorum --region us").await.exits(0);
+    assert!(["local_quorum@us", "each_quorum", " 0 violations"].iter().all(|part| ran.text().contains(part)), "{ran}");
+}

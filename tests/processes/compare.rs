@@ -154,6 +154,12 @@ async fn what_cannot_be_compared_is_refused_before_anything_starts() {
         (&["--faults", "partition", "--seconds", "1"], "long enough"),
         (&["--rate", "0"], "rate"),
         (&["--nodes", "0"], "0 nodes"),
+        (&["--faults", "cut"], "two regions or more"),
+        (&["--regions", "eu,us", "--faults", "cut:ap"], "no region ap; the regions are eu, us"),
+        (&["--regions", "eu,us", "--levels", "local_quorum@ap"], "no region ap"),
+        (&["--regions", "eu,us", "--latency", "eu-ap=5ms"], "two different regions"),
+        (&["--regions", "eu=4,us=4"], "1 to 7"),
+        (&["--regions", "eu,us", "--nodes", "4"], "cannot be used with"),
     ] {
         compare(&out, arguments).await.exits(2).says(says);
     }
@@ -169,4 +175,27 @@ async fn a_cart_that_is_a_hash_keeps_what_both_sides_put_in() {
     assert!(number(&carts, "/levels/0/hash/done") > 0, "{carts}");
     assert_eq!(number(&carts, "/levels/0/hash/lost"), 0, "{carts}");
     assert!(number(&carts, "/levels/0/value/lost") > 0, "{carts}");
+}
+
+#[tokio::test]
+async fn each_region_is_measured_beside_its_prediction() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let arguments = "--regions eu=2,us=1 --latency eu-us=60ms --levels local_quorum,quorum --faults cut:us@1500ms-6s \
+        --seconds 6 --keys 8 --timeout 5s";
+    let ran = compare(dir.path(), &Vec::from_iter(arguments.split(' '))).await.exits(0);
+    assert!(ran.text().lines().any(|line| line.starts_with("quorum ") && line.contains("(60ms)")), "{ran}");
+    let report = report(dir.path());
+    let [local, quorum] = levels(&report) else { panic!("two levels") };
+    let checks = local["promise"]["checks"].as_array().expect("checks");
+    assert!(checks.iter().any(|check| check["check"] == "regions"), "the history names regions: {checks:?}");
+
+    let [local, quorum] = [local, quorum].map(|level| &level["regions"][1]);
+    let predicted = |region: &Value, what: &str| region["predicted"][what].as_f64().expect("a prediction");
+    assert_eq!((text(local, "/name"), number(local, "/operations/all/refused")), ("us", 0));
+    assert!(number(local, "/staleness/reads/count") > 0 && predicted(local, "stale_percent") > 0.0, "{local}");
+    assert!(
+        number(quorum, "/latency/read/p50_ns") >= 60_000_000 && predicted(quorum, "ok_percent") < 100.0,
+        "{quorum}"
+    );
+    assert_eq!(number(quorum, "/staleness/reads/count"), 0);
 }

@@ -115,10 +115,11 @@ async fn the_commands_of_the_readme_go_as_it_says() {
     let scripts =
         pages.iter().flat_map(|page| page.split("```text\n").skip(1)).filter_map(|rest| rest.split("```").next());
     let scripts: Vec<&str> = scripts.collect();
-    assert_eq!(scripts.len(), 4, "the pages show commands of the demo");
+    assert_eq!(scripts.len(), 5, "the pages show commands of the demo");
     let place = TempRoot::new().await;
     for script in scripts {
-        place.demo(script).await.exits(0);
+        let options: &[&str] = if script.contains("\nregion ") { &["--regions", "eu,us,ap"] } else { &[] };
+        place.demo_of(options, script).await.exits(0);
     }
     place.assert_nothing_left();
 }
@@ -529,4 +530,37 @@ async fn at_a_terminal_ctrl_c_clears_the_line_and_asks_before_it_ends_the_cluste
     let history =
         std::fs::read_to_string(home.path().join("quorate/history")).expect("lines are kept for the next run");
     assert!(history.contains("put cart milk\n") && !history.contains("del ca"), "{history}");
+}
+
+#[tokio::test]
+async fn regions_are_killed_restarted_and_grown_and_stay_in_a_kept_directory() {
+    let place = TempRoot::new().await;
+    let dir = place.path().join("kept").display().to_string();
+    let script = "\
+put k 1 --level each_quorum --explain
+!region xx
+!kill xx
+!add xx
+!level local_quorum@xx
+!get k --level local_quorum@xx
+kill us
+!get k --level each_quorum
+put k 2 --level local_quorum
+restart us
+add us
+get k --level each_quorum --via n4
+";
+    let ran =
+        place.demo_of(&["--regions", "eu=2,us=1", "--latency", "eu-us=6ms", "--dir", &dir], script).await.exits(0);
+    assert_eq!(ran.text().matches("error: there is no region xx; the regions are eu, us").count(), 5, "{ran}");
+    for part in [
+        "n3 in us stored the write, from another region",
+        "error: get \"k\" at each_quorum",
+        "  local_quorum@eu: n1 and n2 have it",
+        "plus 6ms from the client in eu to n4 in us",
+    ] {
+        assert!(ran.text().contains(part), "{part}: {ran}");
+    }
+    let again = place.demo_of(&["--dir", &dir, "--region", "us"], "region\n").await.exits(0);
+    assert!(again.text().contains("the client is in us, with n3 and n4"), "{again}");
 }

@@ -4,9 +4,8 @@
 use std::time::{Duration, Instant};
 
 use quorate_client::Client;
-use quorate_lab::cluster::{Cluster, ClusterSpec, Life};
-use quorate_lab::compare::schedule::{FaultKind, Planned, plan};
-use quorate_lab::cluster::Sides;
+use quorate_lab::cluster::{Cluster, ClusterSpec, Life, Sides};
+use quorate_lab::compare::schedule::{FaultKind, Nodes, Planned, plan};
 use quorate_lab::compare::stage::{Made, Running, Stage, StageError};
 use tokio::time::timeout;
 
@@ -18,7 +17,7 @@ const NODES: [quorate_client::NodeId; 3] = [N1, N2, N3];
 /// A schedule whose last fault ends within a minute.
 fn schedule(faults: &str) -> Vec<Planned> {
     let faults = faults.parse().unwrap_or_else(|error| panic!("{error}"));
-    plan(&faults, &NODES, Duration::from_secs(60), 7).unwrap_or_else(|error| panic!("{error}"))
+    plan(&faults, Nodes::plain(&NODES), Duration::from_secs(60), 7).unwrap_or_else(|error| panic!("{error}"))
 }
 
 fn addresses(cluster: &Cluster) -> Vec<(quorate_client::NodeId, String)> {
@@ -179,4 +178,23 @@ async fn clients_are_on_the_side_of_the_node_they_live_beside() {
     cluster.wait_until_connected().await.unwrap_or_else(|error| panic!("{error}"));
     let read = lonely.get("k").await.unwrap_or_else(|error| panic!("{error}"));
     assert_eq!(read.single().expect("one value").as_deref(), Some(&b"v"[..]));
+}
+
+#[tokio::test]
+async fn a_client_pays_the_distance_to_another_region_and_is_cut_off_with_its_own() {
+    let mut cluster = TestCluster::start(faulty(2).in_regions("eu=1,us=1".parse().expect("regions"))).await;
+    let (eu, round_trip) = ("eu".parse().expect("a region"), Duration::from_millis(100));
+    let client = cluster.client_in(Some(eu)).deadline(PATIENCE).connect().await.expect("a client");
+    let [near, far] = [N1, N2].map(|id| client.default_bucket().level(quorate_client::Level::One).via(id));
+    far.get("k").await.expect("it connects");
+    cluster.set_round_trip("eu-us", round_trip).await.expect("two regions");
+    let began = Instant::now();
+    far.get("k").await.expect("an answer");
+    assert!(began.elapsed() >= round_trip);
+
+    cluster.cut_off(eu).await.expect("a cut");
+    near.get("k").await.expect("its own region answers");
+    far.get("k").deadline(5 * round_trip).await.expect_err("the other is out of reach");
+    cluster.heal().await.expect("healed");
+    far.get("k").await.expect("it is back");
 }

@@ -127,6 +127,30 @@ async fn a_partition_leaves_each_level_what_it_promises() {
 }
 
 #[tokio::test]
+async fn a_linearizable_write_waits_for_two_round_trips_and_a_local_one_for_none() {
+    let told = told("distance").await;
+    let claims = Vec::from_iter(each(&told, "claims").into_iter().map(|(_, claims)| claims.to_string()));
+    assert!(claims[0].contains("waits for no other region") && claims[2].contains("at least 400ms"), "{told}");
+}
+
+#[tokio::test]
+async fn a_region_that_is_cut_off_fills_its_cart_and_gets_no_lock() {
+    let told = told("region-cut-off").await;
+    assert_eq!(
+        did(&levels(&told)[0], "B")[1..],
+        ["cart: write milk,tea: n3", "lock: take: refused", "cart: read milk,eggs,tea: n3", "lock: taken"]
+    );
+}
+
+#[tokio::test]
+async fn timestamps_keep_one_write_where_version_vectors_keep_two() {
+    let told = told("last-write-wins").await;
+    let level = &levels(&told)[0];
+    assert_eq!([did(level, "wall clocks"), did(level, "Lamport")], [["would keep: a"], ["would keep: c"]]);
+    assert_eq!(level["siblings"], 1);
+}
+
+#[tokio::test]
 async fn a_story_is_drawn_for_any_terminal_and_written_as_a_page() {
     let turn = turn().await;
     let directory = tempfile::tempdir().expect("a directory");
@@ -162,10 +186,13 @@ async fn stories_are_listed_and_others_refused() {
         "paused-client",
         "partition",
         "two-phase-commit",
+        "distance",
+        "region-cut-off",
+        "last-write-wins",
     ] {
         assert!(listed.text().lines().any(|line| line.starts_with(name) && line.len() <= 100), "{listed}");
     }
     let json = run(&["story", "--list", "--output", "json"]).await.exits(0).json();
-    assert_eq!(json["stories"].as_array().map(Vec::len), Some(8));
+    assert_eq!(json["stories"].as_array().map(Vec::len), Some(11));
     run(&["story", "no-such"]).await.exits(2).says("possible values");
 }

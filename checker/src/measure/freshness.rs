@@ -111,10 +111,10 @@ fn step(
 }
 
 /// What the model is to count; `None` for levels of which it says nothing. Reads here ask no more replicas than they
-/// need.
-fn quorums(Subject { level, replicas: n, .. }: &Subject) -> Option<Quorums> {
+/// need. With regions it says nothing: there, the delays of two links are not alike.
+fn quorums(Subject { level, replicas: n, regions, .. }: &Subject) -> Option<Quorums> {
     let linearizable = [&level.read, &level.write].map(|level| Promise::of_level(level) == Promise::Linearizable);
-    if level.session || linearizable.contains(&true) {
+    if level.session || regions.len() > 1 || linearizable.contains(&true) {
         return None;
     }
     let (r, w) = (copies(&level.read, Access::Read, *n)?, copies(&level.write, Access::Write, *n)?);

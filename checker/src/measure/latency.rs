@@ -7,14 +7,14 @@ use super::Measured;
 use super::numbers::quantile;
 use super::outcomes::Answer;
 use super::report::{Bar, Latency, Series};
-use crate::history::{Kind, Nanos};
+use crate::history::{Kind, Nanos, Operation};
 
 /// Ten bounds a decade, evenly on a logarithmic scale, in thousandths.
 const MANTISSAS: [Nanos; 10] = [1_000, 1_259, 1_585, 1_995, 2_512, 3_162, 3_981, 5_012, 6_310, 7_943];
 
-pub(super) fn of(measured: Measured<'_>) -> Latency {
+pub(super) fn of<'a>(operations: impl Iterator<Item = &'a Operation>) -> Latency {
     let [mut all, mut read, mut write, mut cas] = [const { Vec::<Nanos>::new() }; 4];
-    for operation in measured.operations().filter(|operation| Answer::of(operation).is_ok()) {
+    for operation in operations.filter(|operation| Answer::of(operation).is_ok()) {
         let Some(end) = operation.end else { continue };
         let took = end - Measured::due(operation);
         all.push(took);

@@ -198,6 +198,8 @@ fn promised(LevelName { read, write, session }: &LevelName, replicas: u8) -> Vec
     // Replicas learn after the answer what was chosen: weak reads may lag behind linearizable writes.
     let meets = reads != Weak || writes != Linearizable;
     let overlaps = meets && counts.is_some_and(|(r, w)| u16::from(r) + u16::from(w) > u16::from(replicas));
+    let is_local = |level: &str| level.starts_with("local_quorum");
+    let meets_local = |local: &str, other: &str| is_local(local) && matches!(other, "each_quorum" | "all");
     let monotonic = match reads {
         Strict => true,
         Linearizable => writes == Linearizable,
@@ -206,7 +208,8 @@ fn promised(LevelName { read, write, session }: &LevelName, replicas: u8) -> Vec
     let linearizable = reads == Linearizable && writes == Linearizable;
     let all = [
         ("every-level", true),
-        ("overlap", overlaps),
+        ("overlap", overlaps || meets_local(read, write) || meets_local(write, read)),
+        ("local-overlap", is_local(read) && read == write),
         ("monotonic-reads", monotonic),
         ("session", *session),
         ("linearizable", linearizable),

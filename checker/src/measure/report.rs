@@ -101,8 +101,32 @@ pub struct Level {
     pub operations: Operations,
     pub availability: Availability,
     pub latency: Latency,
+    #[serde(default)]
+    pub regions: Vec<Region>,
     pub cost: Cost,
     pub counter_examples: Vec<CounterExample>,
+}
+
+/// What the clients of one region got.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Region {
+    pub name: String,
+    pub copies: u8,
+    pub clients: Vec<u64>,
+    pub round_trips_ns: Vec<Nanos>,
+    pub latency: Latency,
+    pub staleness: Staleness,
+    pub operations: Operations,
+    pub predicted: RegionPrediction,
+}
+
+/// What distance and cuts alone would have given them.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct RegionPrediction {
+    pub read_ns: Option<Nanos>,
+    pub write_ns: Option<Nanos>,
+    pub stale_percent: Option<f64>,
+    pub ok_percent: Option<f64>,
 }
 
 /// An interval of a history's clock. What is due at its end is outside.

@@ -24,6 +24,7 @@ fn subject(level: &str, end: Nanos) -> Subject {
         window: Window { begin_ns: 0, end_ns: end },
         replicas: 3,
         faults: Vec::new(),
+        regions: Vec::new(),
         delays: Delays::default(),
         seed: 1,
         messages: None,
@@ -71,6 +72,66 @@ fn stale_read(level: &str) -> Script {
     script.read(2, &["v2"], 30 * MS, 31 * MS);
     script.read(3, &["v0"], 50 * MS, 51 * MS);
     script
+}
+
+/// Clients 1, 2 and 3 are in eu, us and ap. us is cut off in the second second.
+fn by_region(script: &Script, level: &str) -> Vec<report::Region> {
+    let sites = [("eu", 3, 1, [0, 40, 120]), ("us", 3, 2, [40, 0, 80]), ("ap", 1, 3, [120, 80, 0])];
+    let sites = sites.map(|(name, copies, client, ms)| Site {
+        name: name.to_owned(),
+        copies,
+        clients: [client].into(),
+        round_trips: ms.map(|ms| ms * MS).into(),
+    });
+    let (begin_ns, end_ns) = (Some(SECOND), Some(2 * SECOND));
+    let cut =
+        Fault { kind: "cut".to_owned(), target: "us".to_owned(), begin_ns, end_ns, took_effect: true, effect: None };
+    measure(
+        &script.history,
+        &Subject { replicas: 7, regions: sites.into(), faults: vec![cut], ..subject(level, 3 * SECOND) },
+    )
+    .regions
+}
+
+#[test]
+fn a_level_is_predicted_to_wait_for_the_nearest_replicas_that_it_reaches() {
+    let mut script = script("one");
+    for client in 1..=3 {
+        script.read(client, &[], 0, MS);
+        script.read(client, &[], SECOND, SECOND + MS);
+    }
+    for (level, read_ms, rounds, ok) in [
+        ("one", [0, 0, 0], 1, [100.0; 3]),
+        ("local_quorum", [0, 0, 0], 1, [100.0; 3]),
+        ("quorum", [40, 40, 80], 1, [100.0, 50.0, 100.0]),
+        ("each_quorum", [120, 80, 120], 1, [50.0; 3]),
+        ("linearizable", [40, 40, 80], 2, [100.0, 50.0, 100.0]),
+    ] {
+        let predicted = by_region(&script, level).into_iter().map(|region| region.predicted);
+        let expected = [0, 1, 2].map(|at| (Some(read_ms[at] * MS), Some(rounds * read_ms[at] * MS), Some(ok[at])));
+        assert_eq!(Vec::from_iter(predicted.map(|it| (it.read_ns, it.write_ns, it.ok_percent))), expected, "{level}");
+    }
+    for level in ["one+session", "local_quorum@us"] {
+        assert_eq!(by_region(&script, level)[0].predicted, report::RegionPrediction::default(), "{level}");
+    }
+}
+
+#[test]
+fn a_region_is_stale_until_a_write_has_crossed_the_distance_or_the_cut() {
+    let mut script = script("one");
+    script.write(1, "a", 0, MS);
+    script.read(2, &["a"], 30 * MS, 31 * MS);
+    script.read(3, &[], 30 * MS, 32 * MS);
+    script.write(1, "b", 1_100 * MS, 1_101 * MS);
+    for (client, value) in [(1, "b"), (2, "a"), (3, "b")] {
+        script.read(client, &[value], 1_500 * MS, 1_509 * MS);
+    }
+    let regions = by_region(&script, "one");
+    for (region, stale) in regions.iter().zip([0.0, 50.0, 50.0].map(Some)) {
+        assert_eq!((region.staleness.reads.percent, region.predicted.stale_percent), (stale, stale), "{}", region.name);
+    }
+    let slowest = Vec::from_iter(regions.iter().map(|region| region.latency.read.max_ns));
+    assert_eq!(slowest, [None, Some(MS), Some(2 * MS)], "only reads outside the cut count");
 }
 
 #[test]

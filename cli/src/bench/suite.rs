@@ -112,7 +112,7 @@ pub(super) async fn run(command: &Bench, globals: &Globals) -> Result<Exit, CliE
     let cluster = Cluster::start(spec(command, &binary)).await.map_err(BenchError::from)?;
     output::note(format_args!("{NODES} nodes with their data in {}", cluster.dir().display()));
     let workers = command.clients.unwrap_or(CLIENTS_CLOSED);
-    let setup = Setup::connect(&cluster.seeds(), workers, command.connections, globals).await?;
+    let setup = Setup::connect(&cluster.seeds(), workers, command, globals).await?;
     let seed = command.seed.unwrap_or_else(rand::random);
     output::note(format_args!("seed {seed}; {workers} clients on {} connections per node", setup.clients.len()));
     let ledgers = Ledgers { default: setup.ledger(command.keys), lin_only: setup.ledger(command.keys) };

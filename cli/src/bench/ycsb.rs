@@ -54,7 +54,7 @@ struct Line {
 pub(super) async fn run(command: &Bench, globals: &Globals) -> Result<Exit, CliError> {
     command.check_levels()?;
     let workers = command.clients.unwrap_or(CLIENTS_CLOSED);
-    let setup = Setup::connect(&globals.seeds(), workers, command.connections, globals).await?;
+    let setup = Setup::connect(&globals.seeds(), workers, command, globals).await?;
     let seed = command.seed.unwrap_or_else(rand::random);
     output::note(format_args!("seed {seed}; {workers} clients; values of {} bytes", command.value_bytes));
     let (mut verdict, mut lines) = (ReadCheck::default(), Vec::new());

@@ -39,7 +39,7 @@ pub(super) async fn compare(
         levels.push(match shown(run(plan, level, place, &progress, stop), plan, level, &progress).await {
             Ok(carts) => carts,
             Err(CompareError::Stopped) => return Err(process::interrupted(COMPARISON)),
-            Err(source) => return Err(Failure::Level { level, source }.into()),
+            Err(source) => return Err(Failure::Level { level, source: Box::new(source) }.into()),
         });
     }
     let mut table = Columns::new(&["level", "cart", "done", "refused", "unknown", "lost", "back", "missed"]);

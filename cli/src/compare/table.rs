@@ -1,7 +1,7 @@
 //! A report in twelve lines: a row per question, a column per level. Below it, why a level was judged as it was.
 
 use quorate_checker::Overall;
-use quorate_checker::measure::report::{Grade, Level, Quantiles, Rate, Report};
+use quorate_checker::measure::report::{Grade, Level, Quantiles, Rate, Region, Report};
 use quorate_protocol::api::failure::Micros;
 
 use crate::output::Columns;
@@ -39,7 +39,27 @@ pub(super) fn of(report: &Report) -> String {
         table.row(std::iter::once(question.to_owned()).chain(report.levels.iter().map(answer)));
     }
     let sentences: Vec<String> = report.levels.iter().flat_map(sentences).collect();
-    if sentences.is_empty() { table.to_string() } else { format!("{table}\n\n{}", sentences.join("\n")) }
+    let parts = [Some(table.to_string()), by_region(report), (!sentences.is_empty()).then(|| sentences.join("\n"))];
+    Vec::from_iter(parts.into_iter().flatten()).join("\n\n")
+}
+
+/// A row for each level and region; `None` without regions.
+fn by_region(report: &Report) -> Option<String> {
+    report.levels.first()?.regions.first()?;
+    let mut table = Columns::new(&["level", "region", "#read p50", "#write p50", "#stale reads", "#answered"]);
+    for level in &report.levels {
+        for Region { name, latency, staleness, operations, predicted, .. } in &level.regions {
+            let cells = [
+                [latency.read.p50_ns, predicted.read_ns].map(time),
+                [latency.write.p50_ns, predicted.write_ns].map(time),
+                [staleness.reads.percent, predicted.stale_percent].map(percent),
+                [operations.all.ok_percent, predicted.ok_percent].map(percent),
+            ];
+            let cells = cells.map(|[measured, predicted]| format!("{measured} {:>7}", format!("({predicted})")));
+            table.row([level.name.clone(), name.clone()].into_iter().chain(cells));
+        }
+    }
+    Some(format!("{table}\nin brackets: predicted from round trips and cuts alone; latency is measured between faults"))
 }
 
 /// One level in a line, as soon as it is judged.

@@ -13,8 +13,8 @@ use quorate_client::{ContextTextError, Expect, OpId, OpIdTextError, TokenTextErr
 use quorate_lab::cluster::{InvalidFault, Pair, read_signed_ms, read_time};
 use quorate_protocol::api::bucket::{BucketName, InvalidBucketName};
 use quorate_protocol::api::failure::Reason;
-use quorate_protocol::{InvalidLevel, Level};
-use quorate_ring::{NodeId, NodeIdError};
+use quorate_protocol::{InvalidLevel, ScopedLevel};
+use quorate_ring::{InvalidRegion, NodeId, NodeIdError, Region};
 
 use super::manual::{self, Entry};
 use crate::args::refusal::nearest;
@@ -37,7 +37,7 @@ outcome OP-ID --key K [--settle]     what became of an operation; --settle: a li
                  options: --level L  --bucket B  --explain  --via n2 (ask that node and no other);
                  of put and del also --context C, --concurrent, --fence TOKEN (of a lock); of put and cas --ttl 30s
                  cas and incr are linearizable and take no level; they and put and del take --op-id OP-ID, to retry
-                 levels: any (writes only), one, quorum, all, linearizable, rXwY such as r2w1
+                 levels: any (writes only), one, local_quorum, quorum, each_quorum, all, linearizable, rXwY such as r2w1
 level L          the level of commands that name none; `level` alone shows it
 
 kill n2          SIGKILL, as in a crash            restart n2       start it on its own data, wait until it is back
@@ -52,6 +52,8 @@ partition n1>n2      lose messages from n1 to n2 only
 slow n3 200ms    messages from n3 arrive later     latency n1-n2 80ms   a round trip between the two takes that long
 skew n2 +3s      its wall clock is wrong           heal             mend all of these; kill and pause stay
 
+region us        with --regions: move the client   cut us           cut a region off with its clients, until `heal`
+                 also kill us, restart us, add us, latency eu-us 60ms, and the level local_quorum@us
 ring [K]         where keys live, or where K does  status           how the nodes are
 help [COMMAND]   this, or more on one command      quit             stop the cluster
 
@@ -77,24 +79,58 @@ pub(super) enum Command {
     Unwatch,
     Lock { target: Target, ttl: Duration },
     Unlock(Bytes),
-    Level(Option<Level>),
+    Level(Option<ScopedLevel>),
     Kill(NodeId),
     Pause(NodeId),
     Resume(NodeId),
     Restart(NodeId),
-    Add(Option<NodeId>),
+    Add(Option<NodeId>, Option<Region>),
     Remove(NodeId),
     Replace { node: NodeId, with: Option<NodeId> },
     Partition(Vec<BTreeSet<NodeId>>),
     OneWay { from: NodeId, to: NodeId },
     Slow { node: NodeId, delay: Duration },
-    Latency { pair: Pair, round_trip: Duration },
+    Latency { pair: Between, round_trip: Duration },
     Skew { node: NodeId, skew_ms: i64 },
+    Region(Option<Region>),
+    Cut(Region),
+    KillRegion(Region),
+    RestartRegion(Region),
     Heal,
     Ring(Option<Bytes>),
     Status,
     Help(Option<&'static Entry>),
     Quit,
+}
+
+impl Command {
+    /// The region that it names, by itself or in its level.
+    pub(super) fn region(&self) -> Option<Region> {
+        match self {
+            Self::Region(region) | Self::Add(_, region) => *region,
+            Self::Cut(region) | Self::KillRegion(region) | Self::RestartRegion(region) => Some(*region),
+            Self::Level(level) => (*level)?.scope().region(),
+            Self::Get(target)
+            | Self::Siblings(target)
+            | Self::Ttl(target)
+            | Self::Put { target, .. }
+            | Self::Del { target, .. }
+            | Self::Mget { target, .. }
+            | Self::Mput { target, .. }
+            | Self::Call { target, .. }
+            | Self::Scan { target, .. }
+            | Self::Watch { target, .. } => target.level?.scope().region(),
+            _ => None,
+        }
+    }
+}
+
+/// The two ends of a round trip.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Between {
+    Nodes(Pair),
+    /// As written. Names may have hyphens, so only the cluster can split it.
+    Regions(String),
 }
 
 /// What is shown of the keys that are found.
@@ -116,7 +152,7 @@ const SCAN_KEYS: u64 = 20;
 pub(super) struct Target {
     pub(super) key: Bytes,
     pub(super) bucket: Option<BucketName>,
-    pub(super) level: Option<Level>,
+    pub(super) level: Option<ScopedLevel>,
     pub(super) explain: bool,
     /// The only node to ask; by default the client finds one that answers.
     pub(super) via: Option<NodeId>,
@@ -160,6 +196,8 @@ pub(super) enum CommandError {
     #[error(transparent)]
     Fault(#[from] InvalidFault),
     #[error(transparent)]
+    Region(#[from] InvalidRegion),
+    #[error(transparent)]
     Range(#[from] Reason),
 }
 
@@ -199,12 +237,19 @@ impl FromStr for Command {
             ("unlock", [name]) => Ok(Self::Unlock(Bytes::copy_from_slice(name.as_bytes()))),
             ("level", []) => Ok(Self::Level(None)),
             ("level", [level]) => Ok(Self::Level(Some(level.parse()?))),
+            ("region", []) => Ok(Self::Region(None)),
+            ("region", [region]) => Ok(Self::Region(Some(region.parse()?))),
+            ("cut", [region]) => Ok(Self::Cut(region.parse()?)),
+            ("kill", [region]) if is_region(region) => Ok(Self::KillRegion(region.parse()?)),
+            ("restart", [region]) if is_region(region) => Ok(Self::RestartRegion(region.parse()?)),
             ("kill", [id]) => Ok(Self::Kill(node(id)?)),
             ("pause", [id]) => Ok(Self::Pause(node(id)?)),
             ("resume", [id]) => Ok(Self::Resume(node(id)?)),
             ("restart", [id]) => Ok(Self::Restart(node(id)?)),
-            ("add", []) => Ok(Self::Add(None)),
-            ("add", [new]) => Ok(Self::Add(Some(node(new)?))),
+            ("add", []) => Ok(Self::Add(None, None)),
+            ("add", [region]) if is_region(region) => Ok(Self::Add(None, Some(region.parse()?))),
+            ("add", [new]) => Ok(Self::Add(Some(node(new)?), None)),
+            ("add", [new, region]) if is_region(region) => Ok(Self::Add(Some(node(new)?), Some(region.parse()?))),
             ("remove", [id]) => Ok(Self::Remove(node(id)?)),
             ("replace", [old]) => Ok(Self::Replace { node: node(old)?, with: None }),
             ("replace", [old, new]) => Ok(Self::Replace { node: node(old)?, with: Some(node(new)?) }),
@@ -240,7 +285,7 @@ fn usage(usage: impl Into<String>) -> CommandError {
 #[derive(Default)]
 struct Arguments {
     plain: Vec<String>,
-    level: Option<Level>,
+    level: Option<ScopedLevel>,
     bucket: Option<BucketName>,
     explain: bool,
     via: Option<NodeId>,
@@ -445,9 +490,13 @@ fn node(text: &str) -> Result<NodeId, CommandError> {
     text.parse().map_err(|source| CommandError::Node { text: text.to_owned(), source })
 }
 
-fn pair(text: &str) -> Result<Pair, CommandError> {
+fn is_region(text: &str) -> bool {
+    text.parse::<Region>().is_ok() && text.parse::<NodeId>().is_err()
+}
+
+fn pair(text: &str) -> Result<Between, CommandError> {
     let (a, b) = text.split_once('-').ok_or_else(|| usage("latency n1-n2 80ms"))?;
-    Ok(Pair::new(node(a)?, node(b)?)?)
+    Ok(if is_region(a) { Between::Regions(text.to_owned()) } else { Between::Nodes(Pair::new(node(a)?, node(b)?)?) })
 }
 
 fn time(text: &str) -> Result<Duration, CommandError> {
@@ -458,8 +507,8 @@ fn no_time(text: &str) -> CommandError {
     CommandError::Time { text: text.to_owned() }
 }
 
-/// `--latency n1-n2=80ms`: two nodes and the round trip between them.
-pub(super) fn pair_and_round_trip(text: &str) -> Result<(Pair, Duration), CommandError> {
+/// `--latency n1-n2=80ms`: two nodes or regions, and the round trip between them.
+pub(super) fn pair_and_round_trip(text: &str) -> Result<(Between, Duration), CommandError> {
     let (nodes, round_trip) = text.split_once('=').ok_or_else(|| usage("--latency n1-n2=80ms"))?;
     Ok((pair(nodes)?, time(round_trip)?))
 }
@@ -501,7 +550,7 @@ mod tests {
     #[test]
     fn options_may_stand_anywhere_behind_the_command() {
         let full = Target {
-            level: Some(Level::All),
+            level: Some(quorate_protocol::Level::All.into()),
             explain: true,
             bucket: Some("carts".parse().expect("a name")),
             ..target("a")
@@ -589,7 +638,8 @@ mod tests {
     #[test]
     fn new_nodes_need_no_name() {
         let (n2, n5) = (NodeId(2), NodeId(5));
-        assert_eq!([read("add"), read("add n5")], [Command::Add(None), Command::Add(Some(n5))]);
+        assert_eq!([read("add"), read("add n5")], [Command::Add(None, None), Command::Add(Some(n5), None)]);
+        assert_eq!(read("add n5 us"), Command::Add(Some(n5), "us".parse().ok()));
         assert_eq!(read("remove n2"), Command::Remove(n2));
         assert_eq!(read("replace n2"), Command::Replace { node: n2, with: None });
         assert_eq!(read("replace n2 n5"), Command::Replace { node: n2, with: Some(n5) });
@@ -609,7 +659,11 @@ mod tests {
         assert_eq!(read("slow n3 200ms"), Command::Slow { node: NodeId(3), delay: Duration::from_millis(200) });
         assert_eq!(read("slow n3 0"), Command::Slow { node: NodeId(3), delay: Duration::ZERO });
         let pair = Pair::new(NodeId(1), NodeId(2)).expect("two nodes");
-        assert_eq!(read("latency n2-n1 80ms"), Command::Latency { pair, round_trip: Duration::from_millis(80) });
+        let pair = Between::Nodes(pair);
+        assert_eq!(
+            read("latency n2-n1 80ms"),
+            Command::Latency { pair: pair.clone(), round_trip: Duration::from_millis(80) }
+        );
         assert!(refused("latency n1-n1 80ms").contains("no link to itself"));
         assert_eq!(read("skew n2 +3s"), Command::Skew { node: NodeId(2), skew_ms: 3_000 });
         assert_eq!(read("skew n2 -1500ms"), Command::Skew { node: NodeId(2), skew_ms: -1_500 });

@@ -1,4 +1,4 @@
-//! Tab at the prompt: commands, their options, nodes, levels, and the keys that were typed before.
+//! Tab at the prompt: commands, their options, nodes, regions, levels, and the keys that were typed before.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -15,17 +15,22 @@ use super::manual::{ENTRIES, about};
 #[derive(Debug, Default)]
 pub(super) struct Offers {
     pub(super) nodes: Vec<String>,
+    regions: Vec<String>,
     keys: BTreeSet<String>,
     /// Whether the line that is being edited has nothing in it.
     is_empty: Cell<bool>,
 }
 
-const LEVELS: [&str; 5] = ["any", "one", "quorum", "all", "linearizable"];
+const LEVELS: [&str; 7] = ["any", "one", "local_quorum", "quorum", "each_quorum", "all", "linearizable"];
 
 /// Most keys that are remembered.
 const KEYS_MAX: usize = 1_000;
 
 impl Offers {
+    pub(super) fn new(regions: Vec<String>) -> Self {
+        Self { regions, ..Self::default() }
+    }
+
     /// Remembers the key of a line that was entered.
     pub(super) fn learn(&mut self, line: &str) {
         let mut words = line.trim_start_matches('!').split_whitespace();
@@ -53,12 +58,16 @@ impl Offers {
         };
         match (*command, rest.last().copied().unwrap_or_default()) {
             ("help", "") => self.next(&[]),
-            ("level", "") | (_, "--level") => owned(&LEVELS),
+            ("level", "") | (_, "--level") => {
+                let named = self.regions.iter().map(|region| format!("local_quorum@{region}"));
+                LEVELS.map(str::to_owned).into_iter().chain(named).collect()
+            }
+            ("region" | "cut" | "add", "") => self.regions.clone(),
+            ("kill" | "restart" | "latency", "") => [&self.nodes[..], &self.regions].concat(),
             (_, "--via") => self.nodes.clone(),
             (_, "--expect") => owned(&["absent", "value:", "token:"]),
             (_, "--key" | "--after") | ("ring", "") => self.keys.iter().cloned().collect(),
-            ("kill" | "pause" | "resume" | "restart" | "remove" | "replace", "")
-            | ("slow" | "skew" | "partition" | "latency", "") => self.nodes.clone(),
+            ("pause" | "resume" | "remove" | "replace" | "slow" | "skew" | "partition", "") => self.nodes.clone(),
             (command, last) => {
                 let options = about(command).map_or(&[][..], |entry| entry.options);
                 let keys = self.keys.iter().filter(|_| last.is_empty() && options.contains(&"--explain"));
@@ -112,20 +121,22 @@ mod tests {
 
     #[test]
     fn tab_offers_what_may_come_next() {
-        let mut offers = Offers { nodes: vec!["n1".to_owned(), "n2".to_owned()], ..Offers::default() };
+        let mut offers = Offers { nodes: vec!["n1".to_owned(), "n2".to_owned()], ..Offers::new(vec!["eu".to_owned()]) };
         offers.learn("put cart:7 milk");
         offers.learn("put --concurrent k v");
         offers.learn("kill n2");
         for (line, offer) in [
             ("ge", "get "),
             ("!ge", "!get "),
-            ("re", "restart |resume |remove |replace "),
+            ("re", "restart |resume |remove |replace |region "),
             ("help si", "help siblings "),
             ("get c", "get cart:7 "),
             ("get cart:7 --l", "get cart:7 --level "),
             ("get cart:7 --level q", "get cart:7 --level quorum "),
             ("cas cart:7 --expect v", "cas cart:7 --expect value:"),
-            ("kill ", "kill n1 |kill n2 "),
+            ("kill ", "kill n1 |kill n2 |kill eu "),
+            ("cut ", "cut eu "),
+            ("level lo", "level local_quorum |level local_quorum@eu "),
             ("get k --via n2", "get k --via n2 "),
             ("level li", "level linearizable "),
             ("heal ", ""),

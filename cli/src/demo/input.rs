@@ -59,17 +59,15 @@ pub(super) struct Input {
 }
 
 impl Input {
-    /// Begins to read; nothing is read yet. A person is asked `question` before the end.
-    pub(super) fn open(question: String) -> Self {
+    /// Begins to read; nothing is read yet. A person is asked `question` before the end. Tab offers `regions`.
+    pub(super) fn open(question: String, regions: Vec<String>) -> Self {
         let (wanted, asked) = mpsc::channel(1);
         let (sender, lines) = mpsc::channel(1);
         let before = tcgetattr(io::stdin()).ok().filter(|_| io::stdin().is_terminal());
         let is_terminal = before.is_some();
-        thread::spawn(
-            move || {
-                if is_terminal { edit_lines(asked, &sender, &question) } else { read_lines(asked, &sender) }
-            },
-        );
+        thread::spawn(move || {
+            if is_terminal { edit_lines(asked, &sender, &question, regions) } else { read_lines(asked, &sender) }
+        });
         Self { wanted, lines, before }
     }
 
@@ -109,8 +107,13 @@ fn read_lines(mut asked: mpsc::Receiver<Vec<String>>, lines: &mpsc::Sender<Line>
     }
 }
 
-fn edit_lines(mut asked: mpsc::Receiver<Vec<String>>, lines: &mpsc::Sender<Line>, question: &str) {
-    let mut prompt = match Prompt::open() {
+fn edit_lines(
+    mut asked: mpsc::Receiver<Vec<String>>,
+    lines: &mpsc::Sender<Line>,
+    question: &str,
+    regions: Vec<String>,
+) {
+    let mut prompt = match Prompt::open(regions) {
         Ok(prompt) => prompt,
         Err(source) => {
             // Nobody may be listening any more.
@@ -136,12 +139,12 @@ struct Prompt {
 }
 
 impl Prompt {
-    fn open() -> Result<Self, ReadlineError> {
+    fn open(regions: Vec<String>) -> Result<Self, ReadlineError> {
         // Bracketed paste would have to be switched off again when the demo ends while a line is being edited.
         let config =
             Config::builder().bracketed_paste(false).completion_type(CompletionType::List).history_ignore_space(true);
         let mut editor = Editor::with_config(config.max_history_size(HISTORY_MAX)?.build())?;
-        editor.set_helper(Some(Offers::default()));
+        editor.set_helper(Some(Offers::new(regions)));
         let history = history_file();
         if let Some(file) = &history {
             // There is none before the first run.

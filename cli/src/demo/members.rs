@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::time::Duration;
 
 use quorate_client::Client;
 use quorate_lab::cluster::{Life, Node};
 use quorate_protocol::BucketId;
-use quorate_protocol::membership::layout::{Group, Layout, LayoutChange, MemberChange, Placed};
-use quorate_ring::{NodeId, Weight};
+use quorate_protocol::membership::layout::{Group, Layout, LayoutChange, MemberChange, Placed, RegionChange};
+use quorate_ring::{NodeId, Region, Weight};
 use tokio::time::Instant;
 
 use super::shell::{Failure, Shell};
@@ -17,14 +18,17 @@ use crate::output::Columns;
 
 /// Characters for what the node with the most partitions had and has.
 const BAR: usize = 40;
+/// Deadline of one change of the layout. It competes with the steps of a move, perhaps across regions.
+const CHANGE_MAX: Duration = Duration::from_secs(20);
 
 impl Shell {
     /// Lets a new node join, an old one leave, or both. Returns when all keys have moved. A new node needs no name, and
-    /// an old one that is dead is given up for good.
+    /// an old one that is dead is given up for good. `region` is that of the new one.
     pub(super) async fn change_members(
         &mut self,
         comes: Option<Option<NodeId>>,
         goes: Option<NodeId>,
+        region: Option<Region>,
     ) -> Result<String, Failure> {
         let is_lost = goes.map(|old| self.life(old)).transpose()? == Some(Life::Dead);
         let takes_part = |node: &Node| !is_lost || Some(node.id()) != goes;
@@ -39,7 +43,7 @@ impl Shell {
             return Err(Failure::Apart { mending });
         }
         let comes = comes.map(|name| name.unwrap_or_else(|| self.cluster.free_name()));
-        let operator = Client::builder().seeds(&self.cluster.seeds()).operator().connect().await;
+        let operator = Client::builder().seeds(&self.cluster.seeds()).operator().deadline(CHANGE_MAX).connect().await;
         let operator = operator.map_err(|_no_answer| LayoutError::Untold)?;
         let (began, (_, before)) = (Instant::now(), layout::newest(&operator).await?);
         let join = comes.map(|node| MemberChange::Join {
@@ -49,11 +53,18 @@ impl Shell {
             weight: Weight::default(),
         });
         let leave = goes.map(|node| if is_lost { MemberChange::Lose { node } } else { MemberChange::Leave { node } });
-        let changes = join.into_iter().chain(leave.clone()).map(LayoutChange::Member);
-        let planned = changes.into_iter().try_fold(Layout::clone(&before), |layout, change| layout.changed(&change));
+        let place = comes.zip(region).map(|(node, region)| RegionChange::Add {
+            region,
+            nodes: [node].into(),
+            copies: BTreeMap::new(),
+        });
+        let changes =
+            [join.map(LayoutChange::Member), place.map(LayoutChange::Region), leave.clone().map(LayoutChange::Member)];
+        let planned =
+            changes.into_iter().flatten().try_fold(Layout::clone(&before), |layout, change| layout.changed(&change));
         planned.map_err(LayoutError::from)?;
         if let Some(new) = comes {
-            self.cluster.join(new).await?;
+            self.cluster.join_in(new, region).await?;
             // The node that they know may be the one that goes.
             tokio::join!(operator.refresh(), self.client.refresh());
         }

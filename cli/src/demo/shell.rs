@@ -6,14 +6,14 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::future::join_all;
-use quorate_client::{Bucket, Cas, Change, Changed, Client, Error, Expect, LockError, OpId, Receipt};
+use quorate_client::{Bucket, Cas, Change, Changed, Client, ConnectError, Error, Expect, LockError, OpId, Receipt};
 use quorate_gateway::CallError;
 use quorate_lab::cluster::{Cluster, ClusterError, Life, Node, Pair};
-use quorate_protocol::{Access, Level, Scope};
-use quorate_ring::NodeId;
+use quorate_protocol::{Access, Level, Scope, ScopedLevel};
+use quorate_ring::{NodeId, Region};
 
 use super::answer::{self, list};
-use super::command::{Command, HELP, Shows, Target};
+use super::command::{Between, Command, HELP, Shows, Target};
 use super::held::Held;
 use super::view;
 use crate::kv::{FateInWords, Wanted, WriteOptions, expires_in};
@@ -26,8 +26,12 @@ use crate::output::text::Shown;
 pub(super) struct Shell {
     pub(super) cluster: Cluster,
     pub(super) client: Client,
+    /// Where the client is, if the cluster has regions.
+    pub(super) region: Option<Region>,
+    /// The client's deadline, unless it is the default.
+    pub(super) timeout: Option<Duration>,
     pub(super) held: Held,
-    level: Option<Level>,
+    level: Option<ScopedLevel>,
 }
 
 /// What a command came to.
@@ -42,6 +46,7 @@ pub(super) struct Reply {
 pub(super) enum Failure {
     Operation {
         error: Box<Error>,
+        scope: Scope,
         access: Access,
         mending: Vec<String>,
     },
@@ -57,6 +62,8 @@ pub(super) enum Failure {
     Members(Box<LayoutError>),
     Lock(LockError),
     NotHeld(Bytes),
+    /// No node answers a client in the region to which it was to move.
+    NotMoved(Box<ConnectError>),
 }
 
 impl From<LayoutError> for Failure {
@@ -74,10 +81,13 @@ impl From<ClusterError> for Failure {
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Operation { error, access, mending } => f.write_str(&answer::failure(error, *access, mending)),
+            Self::Operation { error, scope, access, mending } => {
+                f.write_str(&answer::failure(error, *access, *scope, mending))
+            }
             Self::Conflict(found) => f.write_str(found),
             Self::Batch(lines) => f.write_str(&lines.join("\n")),
             Self::Members(error) => error.fmt(f),
+            Self::NotMoved(error) => write!(f, "the client stays where it is: {error}"),
             Self::Lock(error) => error.fmt(f),
             Self::NotHeld(name) => write!(f, "this prompt does not hold the lock {}", Shown(name)),
             Self::Apart { mending } => {
@@ -102,8 +112,8 @@ impl fmt::Display for Failure {
 }
 
 impl Shell {
-    pub(super) fn new(cluster: Cluster, client: Client) -> Self {
-        Self { cluster, client, held: Held::default(), level: None }
+    pub(super) fn new(cluster: Cluster, client: Client, region: Option<Region>, timeout: Option<Duration>) -> Self {
+        Self { cluster, client, region, timeout, held: Held::default(), level: None }
     }
 
     /// The cluster, to be stopped.
@@ -123,6 +133,9 @@ impl Shell {
 
     /// Does what a command asks for; `quit` is the caller's to do.
     pub(super) async fn run(&mut self, command: Command) -> Reply {
+        if let Some(Err(unknown)) = command.region().map(|region| self.cluster.regions().check(region)) {
+            return Err(ClusterError::from(unknown)).into();
+        }
         match command {
             Command::Get(target) => self.read("get", &target, answer::read).await,
             Command::Siblings(target) => self.read("siblings", &target, answer::siblings).await,
@@ -148,22 +161,36 @@ impl Shell {
             }
             Command::Unlock(name) => self.unlock(&name).await.into(),
             Command::Level(level) => self.set_level(level),
-            Command::Ring(key) => Reply::said(view::ring(&self.client.ring(), &self.client.topology(), key.as_ref())),
-            Command::Status => Reply::said(view::status(&self.cluster, self.level).await),
+            Command::Ring(key) => Reply::said(view::ring(
+                &self.client.ring(),
+                &self.client.topology(),
+                &self.client.regions(),
+                key.as_ref(),
+            )),
+            Command::Status => Reply::said(view::status(&self.cluster, self.level, self.region).await),
             Command::Help(Some(entry)) => Reply::said(entry.to_string()),
             Command::Help(None) | Command::Quit => Reply::said(HELP.to_owned()),
             Command::Kill(node) => self.kill(node).await.into(),
             Command::Pause(node) => self.pause(node).await.into(),
             Command::Resume(node) => self.resume(node).await.into(),
             Command::Restart(node) => self.restart(node).await.into(),
-            Command::Add(name) => self.change_members(Some(name), None).await.into(),
-            Command::Remove(node) => self.change_members(None, Some(node)).await.into(),
-            Command::Replace { node, with } => self.change_members(Some(with), Some(node)).await.into(),
+            Command::Add(name, region) => self.change_members(Some(name), None, region.or(self.region)).await.into(),
+            Command::Remove(node) => self.change_members(None, Some(node), None).await.into(),
+            Command::Replace { node, with } => {
+                self.change_members(Some(with), Some(node), self.cluster.regions().of(node)).await.into()
+            }
             Command::Partition(groups) => self.partition(&groups).await.into(),
             Command::OneWay { from, to } => self.one_way(from, to).await.into(),
             Command::Slow { node, delay } => self.slow(node, delay).await.into(),
-            Command::Latency { pair, round_trip } => self.latency(pair, round_trip).await.into(),
+            Command::Latency { pair: Between::Regions(pair), round_trip } => {
+                self.set_round_trip(&pair, round_trip).await.into()
+            }
+            Command::Latency { pair: Between::Nodes(pair), round_trip } => self.latency(pair, round_trip).await.into(),
             Command::Skew { node, skew_ms } => self.skew(node, skew_ms).await.into(),
+            Command::Region(region) => self.move_client(region).await.into(),
+            Command::Cut(region) => self.cut_off(region).await.into(),
+            Command::KillRegion(region) => self.kill_region(region).await.into(),
+            Command::RestartRegion(region) => self.restart_region(region).await.into(),
             Command::Heal => self.heal().await.into(),
         }
     }
@@ -174,7 +201,9 @@ impl Shell {
         let story = self.story(operation, Access::Read, target, read.as_ref().map(quorate_client::Read::receipt));
         Reply {
             story,
-            result: read.map(|read| tell(&read)).map_err(|error| self.failed(error, Access::Read, target.via)),
+            result: read
+                .map(|read| tell(&read) + &self.detour(read.receipt()))
+                .map_err(|error| self.failed(error, Access::Read, Some(target))),
         }
     }
 
@@ -190,8 +219,8 @@ impl Shell {
         Reply {
             story,
             result: written
-                .map(|written| answer::written(done, &written))
-                .map_err(|error| self.failed(error, Access::Write, target.via)),
+                .map(|written| answer::written(done, &written) + &self.detour(written.receipt()))
+                .map_err(|error| self.failed(error, Access::Write, Some(target))),
         }
     }
 
@@ -224,7 +253,7 @@ impl Shell {
                 Cas::Applied { .. } => Ok(answer::changed(done, &changed)),
                 Cas::Conflict { current } => Err(Failure::Conflict(answer::conflict(&target.key, current))),
             },
-            Err(error) => Err(self.failed(error, Access::Write, target.via)),
+            Err(error) => Err(self.failed(error, Access::Write, Some(target))),
         };
         Reply { story, result }
     }
@@ -237,7 +266,7 @@ impl Shell {
             Err(CallError::Refused(why)) => Err(Failure::Conflict(why)),
             Err(CallError::Failed(error)) => {
                 let access = if error.operation().verb.is_mutation() { Access::Write } else { Access::Read };
-                Err(self.failed(error, access, target.via))
+                Err(self.failed(error, access, Some(target)))
             }
         }
     }
@@ -247,7 +276,7 @@ impl Shell {
         let changed = op.into_iter().fold(change, Change::op_id).in_full().await;
         let story = self.story("incr", Access::Write, target, changed.as_ref().map(Changed::receipt));
         let tell = |changed: Changed<i64>| answer::changed(&changed.value.to_string(), &changed);
-        Reply { story, result: changed.map(tell).map_err(|error| self.failed(error, Access::Write, target.via)) }
+        Reply { story, result: changed.map(tell).map_err(|error| self.failed(error, Access::Write, Some(target))) }
     }
 
     async fn expire(&self, target: &Target, ttl: Option<Duration>, op: Option<OpId>) -> Reply {
@@ -261,14 +290,14 @@ impl Shell {
         let tell = |changed: Changed<bool>| {
             answer::changed(if changed.value { &done } else { "the key has no value" }, &changed)
         };
-        Reply { story, result: changed.map(tell).map_err(|error| self.failed(error, Access::Write, target.via)) }
+        Reply { story, result: changed.map(tell).map_err(|error| self.failed(error, Access::Write, Some(target))) }
     }
 
     async fn outcome(&self, target: &Target, op: OpId, settle: bool) -> Reply {
         let ask = self.bucket(target).outcome(&target.key, op);
         let fate = if settle { ask.settle().await } else { ask.await };
         let result = fate.map(|fate| FateInWords(&fate).to_string());
-        Reply { story: None, result: result.map_err(|error| self.failed(error, Access::Read, target.via)) }
+        Reply { story: None, result: result.map_err(|error| self.failed(error, Access::Read, Some(target))) }
     }
 
     async fn scan(&self, target: &Target, wanted: &Wanted, shows: Shows) -> Reply {
@@ -278,7 +307,7 @@ impl Shell {
             Shows::Keys => answer::scanned(wanted, wanted.of(bucket.keys()).stream(), answer::key).await,
             Shows::Count => wanted.of(bucket.keys()).count().await.map(|count| count.to_string()),
         };
-        Reply { story: None, result: found.map_err(|error| self.failed(error, Access::Read, target.via)) }
+        Reply { story: None, result: found.map_err(|error| self.failed(error, Access::Read, Some(target))) }
     }
 
     fn watch(&mut self, target: &Target, is_prefix: bool) -> Reply {
@@ -304,7 +333,7 @@ impl Shell {
             None => self.client.default_bucket(),
         };
         let bucket = target.via.into_iter().fold(bucket, Bucket::via);
-        target.level.or(self.level).into_iter().fold(bucket, Bucket::level)
+        target.level.or(self.level).into_iter().fold(bucket, Bucket::at)
     }
 
     fn story(
@@ -316,16 +345,20 @@ impl Shell {
     ) -> Option<String> {
         let partitions = self.client.topology().ring.partitions;
         let bucket = target.bucket.as_ref().map_or("default", |name| name.as_str());
-        let request = Request { operation, access, scope: Scope::Cluster, bucket, key: &target.key, partitions };
+        let (scope, regions) = (self.bucket(target).scoped(Level::Quorum).scope(), self.client.regions());
+        let level = target.level.or(self.level).map(ScopedLevel::base);
+        let request = Request { operation, access, scope, bucket, key: &target.key, partitions };
         target.explain.then(|| match result {
-            Ok(receipt) => explain::answered(&request, receipt),
-            Err(error) => explain::failed(&request, target.level.or(self.level), error.outcome(), error.replicas()),
+            Ok(receipt) => explain::answered_in(&regions, &request, receipt),
+            Err(error) => explain::failed_in(&regions, &request, level, error.outcome(), error.replicas()),
         })
     }
 
     /// The failure, with the commands that would bring back the replicas that did not answer; any node if none is
     /// known, or the one that was asked for.
-    fn failed(&self, error: Error, access: Access, via: Option<NodeId>) -> Failure {
+    fn failed(&self, error: Error, access: Access, target: Option<&Target>) -> Failure {
+        let via = target.and_then(|target| target.via);
+        let scope = target.map_or(Scope::Cluster, |target| self.bucket(target).scoped(Level::Quorum).scope());
         let missing = answer::missing(error.replicas());
         let is_missing = |node: &Node| match (missing.as_slice(), via) {
             ([], None) => true,
@@ -336,7 +369,7 @@ impl Shell {
         let is_cut =
             |node: &Node| faults.cuts_off(node.id()) || node.life() == Life::Running && faults.delays(node.id());
         let mending = self.mending(is_missing, is_cut);
-        Failure::Operation { error: Box::new(error), access, mending }
+        Failure::Operation { error: Box::new(error), scope, access, mending }
     }
 
     /// The commands that bring back some nodes, and the links of those that are cut off.
@@ -350,7 +383,7 @@ impl Shell {
         back.chain(nodes().any(is_cut).then(|| "heal".to_owned())).collect()
     }
 
-    fn set_level(&mut self, level: Option<Level>) -> Reply {
+    fn set_level(&mut self, level: Option<ScopedLevel>) -> Reply {
         self.level = level.or(self.level);
         Reply::said(match self.level {
             Some(level) => format!("{level}: {}", level.describe(self.cluster.spec().replicas())),

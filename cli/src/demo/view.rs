@@ -3,18 +3,20 @@
 use bytes::Bytes;
 use futures::future::join_all;
 use quorate_lab::cluster::{Cluster, Life, Node};
-use quorate_protocol::{BucketId, Level};
-use quorate_ring::{Ring, slot_of};
+use quorate_protocol::membership::layout::Regions;
+use quorate_protocol::{BucketId, ScopedLevel};
+use quorate_ring::{Region, Ring, slot_of};
 use quorate_rpc::kv::{Status, Topology};
 
 use super::answer::list;
+use super::regions::round_trips;
 use crate::output::Columns;
 use crate::output::json::nodes;
 
 /// Where a key lives, or how much of all keys each node has; by the bucket `default`.
-pub(super) fn ring(ring: &Ring, topology: &Topology, key: Option<&Bytes>) -> String {
-    let default = topology.buckets.iter().find(|bucket| bucket.id == BucketId(0)).map(|bucket| bucket.replicas);
-    let Some(table) = default.and_then(|replicas| ring.nearest_table(replicas)) else {
+pub(super) fn ring(ring: &Ring, topology: &Topology, regions: &Regions, key: Option<&Bytes>) -> String {
+    let default = topology.buckets.iter().find(|bucket| bucket.id == BucketId(0));
+    let Some(table) = default.and_then(|bucket| regions.table(ring, bucket)) else {
         return "the nodes tell no bucket default".to_owned();
     };
     if let Some(key) = key {
@@ -38,21 +40,24 @@ pub(super) fn ring(ring: &Ring, topology: &Topology, key: Option<&Bytes>) -> Str
 }
 
 /// How each node is, by its process and by its own word, and what is broken.
-pub(super) async fn status(cluster: &Cluster, level: Option<Level>) -> String {
+pub(super) async fn status(cluster: &Cluster, level: Option<ScopedLevel>, client: Option<Region>) -> String {
     let statuses = join_all(cluster.nodes().map(async |node| match node.life() {
         Life::Running => cluster.status(node.id()).await.ok(),
         Life::Paused | Life::Dead => None,
     }));
     let mut columns = Columns::new(&["node", "address", "process", "#boot", "#records", "#hints kept", "sees down"]);
     for (node, status) in cluster.nodes().zip(statuses.await) {
-        columns.row(row(node, status.as_ref()));
+        columns.row(row(node, cluster.regions().of(node.id()), status.as_ref()));
     }
     let level = level.map_or_else(|| "each bucket's own".to_owned(), |level| level.to_string());
     let bug = cluster.spec().bug.map_or_else(String::new, |bug| format!("; planted bug: {bug}"));
-    format!("{columns}\nfaults: {}; level: {level}{bug}", cluster.faults())
+    let regions = client.map_or_else(String::new, |region| {
+        format!("\nthe client is in {region}; round trips: {}", round_trips(cluster.regions()))
+    });
+    format!("{columns}\nfaults: {}; level: {level}{bug}{regions}", cluster.faults())
 }
 
-fn row(node: &Node, status: Option<&Status>) -> [String; 7] {
+fn row(node: &Node, region: Option<Region>, status: Option<&Status>) -> [String; 7] {
     let process = match (node.life(), node.pid(), status) {
         (Life::Running, Some(pid), Some(_)) => format!("running ({pid})"),
         (Life::Running, Some(pid), None) => format!("does not answer ({pid})"),
@@ -61,7 +66,7 @@ fn row(node: &Node, status: Option<&Status>) -> [String; 7] {
     };
     let told = |text: fn(&Status) -> String| status.map(text).unwrap_or_default();
     [
-        node.id().to_string(),
+        region.map_or_else(|| node.id().to_string(), |region| format!("{} in {region}", node.id())),
         node.address().to_owned(),
         process,
         told(|status| status.boot.to_string()),
@@ -91,10 +96,10 @@ mod tests {
         let addresses = [1, 2, 3].map(|id| (NodeId(id), format!("127.0.0.1:740{}", id - 1))).to_vec();
         let topology = Topology { cluster: "demo".to_owned(), ring: spec.clone(), addresses, buckets: vec![bucket] };
         let made = Ring::new(spec, [3]).expect("three members");
-        let key = ring(&made, &topology, Some(&Bytes::from_static(b"foo")));
+        let key = ring(&made, &topology, &Regions::default(), Some(&Bytes::from_static(b"foo")));
         assert!(key.contains("12182  p190") || key.contains("12182") && key.contains("p190"), "{key}");
         assert!(["n1", "n2", "n3"].iter().all(|node| key.contains(node)), "{key}");
-        let all = ring(&made, &topology, None);
+        let all = ring(&made, &topology, &Regions::default(), None);
         assert!(
             all.contains("127.0.0.1:7402")
                 && all.ends_with("256 partitions, 3 home replicas each, ring epoch e1; `ring K` shows those of a key"),

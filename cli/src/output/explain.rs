@@ -11,12 +11,14 @@
 //! ```
 //!
 //! Replicas appear in the order in which they answered or failed; the rest follow. The coordinator measures the times,
-//! so they exclude the trip to and from the client.
+//! so they exclude the trip to and from the client. If nodes have regions, each is named with its own, and answers
+//! from outside the coordinator's are marked.
 
 use quorate_client::KeyText;
 use quorate_protocol::api::failure::{Micros, Receipt, ReplicaReport, ReplicaStatus};
+use quorate_protocol::membership::layout::Regions;
 use quorate_protocol::{Access, Level, Outcome, Scope, ScopedLevel};
-use quorate_ring::{Partitions, slot_of};
+use quorate_ring::{NodeId, Partitions, Region, slot_of};
 
 /// The request to explain.
 #[derive(Clone, Copy, Debug)]
@@ -31,15 +33,31 @@ pub(crate) struct Request<'a> {
     pub(crate) partitions: Partitions,
 }
 
-/// Explains a request that was answered.
+/// As [`answered_in`], without regions.
 pub(crate) fn answered(request: &Request<'_>, receipt: &Receipt) -> String {
+    answered_in(&Regions::default(), request, receipt)
+}
+
+/// As [`failed_in`], without regions.
+pub(crate) fn failed(
+    request: &Request<'_>,
+    level: Option<Level>,
+    outcome: Outcome,
+    replicas: &[ReplicaReport],
+) -> String {
+    failed_in(&Regions::default(), request, level, outcome, replicas)
+}
+
+/// Explains a request that was answered.
+pub(crate) fn answered_in(regions: &Regions, request: &Request<'_>, receipt: &Receipt) -> String {
     let Receipt { level, coordinator, epoch, replicas, micros, .. } = receipt;
     let level = ScopedLevel::new(*level, request.scope);
+    let (home, coordinator) = (regions.of(*coordinator), named(regions, *coordinator));
     let mut lines = vec![
         format!("{} at {level}, bucket {}: answered after {}", request.name(), request.bucket, Micros(*micros)),
         format!("{} at ring epoch {epoch}; {coordinator} coordinated", request.placement(replicas)),
     ];
-    lines.extend(parts(request.access, replicas));
+    lines.extend(parts(request.access, replicas, regions, home));
     lines.push(reached(request.access, receipt));
     if level == Level::Linearizable {
         lines.push(decided(request.access, receipt));
@@ -51,7 +69,8 @@ pub(crate) fn answered(request: &Request<'_>, receipt: &Receipt) -> String {
 }
 
 /// Explains a request that failed. Its error gives the reason.
-pub(crate) fn failed(
+pub(crate) fn failed_in(
+    regions: &Regions,
     request: &Request<'_>,
     level: Option<Level>,
     outcome: Outcome,
@@ -60,7 +79,7 @@ pub(crate) fn failed(
     let at_level = level.map_or_else(String::new, |level| format!(" at {}", ScopedLevel::new(level, request.scope)));
     let first = format!("{}{at_level}, bucket {}: failed, {outcome}", request.name(), request.bucket);
     let mut lines = vec![first, request.placement(replicas)];
-    lines.extend(parts(request.access, replicas));
+    lines.extend(parts(request.access, replicas, regions, None));
     lines.join("\n  ") + "\n"
 }
 
@@ -77,8 +96,13 @@ impl Request<'_> {
     }
 }
 
-/// A line for each replica. Those that answered or failed come first.
-fn parts(access: Access, replicas: &[ReplicaReport]) -> Vec<String> {
+/// `n4`, or `n4 in us`.
+fn named(regions: &Regions, node: NodeId) -> String {
+    regions.of(node).map_or_else(|| node.to_string(), |region| format!("{node} in {region}"))
+}
+
+/// A line for each replica. Those that answered or failed come first. `home` is the coordinator's region.
+fn parts(access: Access, replicas: &[ReplicaReport], regions: &Regions, home: Option<Region>) -> Vec<String> {
     let mut reports: Vec<&ReplicaReport> = replicas.iter().collect();
     reports.sort_by_key(|report| (!has_result(report), report.micros));
     let part = |report: &ReplicaReport| {
@@ -94,13 +118,15 @@ fn parts(access: Access, replicas: &[ReplicaReport]) -> Vec<String> {
             (ReplicaStatus::TimedOut, _) => "timed out".to_owned(),
             (ReplicaStatus::Refused(refusal), _) => refusal.to_string(),
         };
+        let is_far = home.zip(regions.of(*node)).is_some_and(|(home, region)| home != region);
         let marks = [
+            (is_far && *status == ReplicaStatus::Answered, ", from another region"),
             (*stale, "; it was stale"),
             (*repaired, "; it was sent what it lacked"),
             (*hinted, "; a hint is kept for it"),
         ];
         let marks: String = marks.into_iter().filter(|(is_so, _)| *is_so).map(|(_, text)| text).collect();
-        format!("{when:12}  {node} {did}{marks}")
+        format!("{when:12}  {} {did}{marks}", named(regions, *node))
     };
     reports.into_iter().map(part).collect()
 }
@@ -183,7 +209,7 @@ mod tests {
         let stale = ReplicaReport { stale: true, repaired: true, ..report(3, ReplicaStatus::Answered, 1_100) };
         let replicas = vec![stale, report(2, ReplicaStatus::Answered, 210), ReplicaReport::not_asked(NodeId(1))];
         let receipt = Receipt { versions: 2, ..receipt(Level::Quorum, replicas) };
-        insta::assert_snapshot!("quorum", answered(&request("get", Access::Read), &receipt));
+        insta::assert_snapshot!("quorum", answered_in(&Regions::default(), &request("get", Access::Read), &receipt));
     }
 
     #[test]
@@ -191,7 +217,7 @@ mod tests {
         let hinted = ReplicaReport { hinted: true, ..report(1, ReplicaStatus::Down, 0) };
         let replicas = vec![report(2, ReplicaStatus::Answered, 900), hinted, report(3, ReplicaStatus::Waiting, 0)];
         let receipt = Receipt { hint_only: false, needed: 1, ..receipt(Level::One, replicas) };
-        insta::assert_snapshot!("one", answered(&request("put", Access::Write), &receipt));
+        insta::assert_snapshot!("one", answered_in(&Regions::default(), &request("put", Access::Write), &receipt));
     }
 
     #[test]
@@ -201,7 +227,13 @@ mod tests {
             report(3, ReplicaStatus::TimedOut, 500_000),
             report(1, ReplicaStatus::Refused(Refusal::DiskFull), 1_500),
         ];
-        let text = failed(&request("put", Access::Write), Some(Level::Quorum), Outcome::Unknown, &replicas);
+        let text = failed_in(
+            &Regions::default(),
+            &request("put", Access::Write),
+            Some(Level::Quorum),
+            Outcome::Unknown,
+            &replicas,
+        );
         insta::assert_snapshot!(text, @r#"
         put "cart:7" at quorum, bucket default: failed, outcome unknown
           slot 9546, partition p149, home replicas n2 n3 n1
@@ -214,7 +246,7 @@ mod tests {
     #[test]
     fn a_linearizable_request_tells_how_it_was_decided() {
         let last = |access, receipt: &Receipt| {
-            let story = answered(&request("get", access), receipt);
+            let story = answered_in(&Regions::default(), &request("get", access), receipt);
             story.lines().rev().nth(1).map(|line| line.trim().to_owned()).unwrap_or_default()
         };
         let answered = vec![report(2, ReplicaStatus::Answered, 900), report(1, ReplicaStatus::Answered, 1_000)];
@@ -230,10 +262,30 @@ mod tests {
     }
 
     #[test]
+    fn answers_from_outside_the_region_of_the_coordinator_are_marked() {
+        let nodes = [(1, "ap"), (2, "eu"), (3, "us")].map(|(id, name)| (NodeId(id), name.parse().expect("a region")));
+        let regions = Regions { nodes: nodes.into(), ..Regions::default() };
+        let replicas = vec![
+            report(2, ReplicaStatus::Answered, 200),
+            report(3, ReplicaStatus::Answered, 41_000),
+            report(1, ReplicaStatus::Waiting, 0),
+        ];
+        let text = answered_in(&regions, &request("get", Access::Read), &receipt(Level::Quorum, replicas));
+        for end in [
+            "n2 in eu coordinated",
+            "n2 in eu answered",
+            "n3 in us answered, from another region",
+            "n1 in ap had not answered yet",
+        ] {
+            assert!(text.lines().any(|line| line.ends_with(end)), "{end}: {text}");
+        }
+    }
+
+    #[test]
     fn a_hint_is_not_called_a_replica() {
         let replicas = vec![ReplicaReport { hinted: true, ..report(1, ReplicaStatus::Down, 0) }];
         let receipt = Receipt { hint_only: true, ..receipt(Level::Any, replicas) };
-        let story = answered(&request("put", Access::Write), &receipt);
+        let story = answered_in(&Regions::default(), &request("put", Access::Write), &receipt);
         assert!(story.contains("no home replica holds the write yet: only a hint does"), "{story}");
     }
 }

@@ -57,7 +57,9 @@ fn holds(claim: &Claim, run: &Run, measured: &report::Level) -> bool {
         Claim::Stale(some) => (measured.staleness.reads.count > 0) == *some,
         Claim::LostUpdate(some) => (measured.lost_updates.count > 0) == *some && measured.lost_updates.judged > 0,
         Claim::Siblings(some) => (measured.siblings.made > 0) == *some,
-        Claim::Ends { .. } | Claim::Shows { .. } => run.tells(claim).unwrap_or(false),
+        Claim::Ends { .. } | Claim::Shows { .. } | Claim::Waits { .. } | Claim::Local { .. } => {
+            run.tells(claim).unwrap_or(false)
+        }
     }
 }
 
@@ -76,6 +78,8 @@ pub(super) fn words(claim: &Claim, run: &Run) -> String {
         Claim::Siblings(some) => format!("{} read shows siblings", if *some { "a" } else { "no" }),
         Claim::Ends { at, ending } => format!("{} ends {}", named(*at), ending_word(*ending)),
         Claim::Shows { at, values } => format!("{} shows {}", named(*at), values.join(" + ")),
+        Claim::Waits { at, least } => format!("{} takes at least {least:?}", named(*at)),
+        Claim::Local { at } => format!("{} waits for no other region", named(*at)),
     }
 }
 
@@ -107,6 +111,7 @@ fn subject(run: &Run) -> Subject {
         window: Window { begin_ns: nanos(run.begin), end_ns: nanos(run.end) },
         replicas: REPLICAS,
         faults: run.faults.iter().map(fault).collect(),
+        regions: Vec::new(),
         delays: Delays::default(),
         seed: 0,
         messages: None,
@@ -153,7 +158,7 @@ mod tests {
         let operation = |(at, (act, ending, values, seq)): (usize, &Step)| record::Operation {
             client: 0,
             key: "k".to_owned(),
-            level: Level::Quorum,
+            level: Level::Quorum.into(),
             via: None,
             act: act.clone(),
             call: Duration::from_millis(10 * at as u64 + 1),
@@ -165,9 +170,10 @@ mod tests {
             error: None,
         };
         Run {
-            level: Level::Quorum,
+            level: Level::Quorum.into(),
             clients: vec!["A".to_owned()],
             operations: steps.iter().enumerate().map(operation).collect(),
+            stamps: Vec::new(),
             pauses: Vec::new(),
             faults: Vec::new(),
             copies: Vec::new(),

@@ -125,6 +125,9 @@ fn faults(run: &Run) -> Vec<(String, Vec<&Fault>)> {
         let name = match fault.kind {
             "one-way" => format!("{} lost", fault.target),
             "kill" => format!("{} dead", fault.target),
+            "cut" => format!("{} cut off", fault.target),
+            "distance" => format!("{} apart", fault.target),
+            "skew" => fault.target.replace(' ', " clock "),
             "slow" => fault.target.replace(" +", " late "),
             _ => fault.target.clone(),
         };
@@ -185,7 +188,8 @@ pub(super) fn label(run: &Run, operation: &Operation) -> String {
         (Act::Other(what), Ending::Ok) => return format!("{what}: {}", operation.answer.texts().join(" and ")),
         (Act::Other(what), Ending::NotApplied) => return format!("{what}: blocked"),
         (Act::Other(what), _) => return format!("{what}: outcome unknown"),
-        (Act::Lock, _) => "taken".to_owned(),
+        (Act::Lock, Ending::Ok) => "taken".to_owned(),
+        (Act::Lock, _) => "take".to_owned(),
         (Act::Ask, Ending::Ok) => format!("outcome? applied: {}", values()),
         (Act::Ask, _) => "outcome?".to_owned(),
     };

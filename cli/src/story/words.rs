@@ -42,6 +42,39 @@ const PARTITION: Words = Words {
     read_on: "DDIA chapter 9, \"the CAP theorem\"; Gilbert and Lynch (2002)",
 };
 
+const DISTANCE: Words = Words {
+    scene: "n1, n2 and n3 are in three regions. A, beside n1, writes x and reads it three times. The round trip \
+        between the regions grows from 20 ms to 80 ms and 200 ms.",
+    moral: "local_quorum waits only for its own region, so distance costs it nothing; the other regions get the \
+        write half a round trip later, and are stale until then. quorum needs a second region: one round trip for a \
+        write, and one for a read. A linearizable write takes two, one for each phase of Paxos. This price is paid \
+        on every operation, also when nothing is broken. To avoid it, keep a majority of the copies in the region of \
+        the clients.",
+    read_on: "DDIA chapter 9, \"linearizability and network delays\"; docs/regions.md",
+};
+
+const REGION_CUT_OFF: Words = Words {
+    scene: "n1 is in eu, n2 in us and n3 in ap, which is cut off. A in eu and B in ap add to one cart, and each \
+        asks for a free lock. When the link is back, C merges the carts at each_quorum, and B asks again.",
+    moral: "A cart at local_quorum needs only its own region, so both sides went on. Neither write had seen the \
+        other: the store kept both, and C merged them (a set or a hash merges by itself). Two holders of a lock \
+        cannot be merged, so a lock needs a majority of all copies. eu and us had one; ap could not know that the \
+        lock was free, and refused. Choose the level for each kind of data, by whether it can be merged.",
+    read_on: "DDIA chapter 9, \"the cost of linearizability\"; docs/regions.md",
+};
+
+const LAST_WRITE_WINS: Words = Words {
+    scene: "The clock of n1 is 5 s ahead. A writes a through n1. B and C both read it, and replace it with b and c. \
+        Quorate orders writes by version vectors; the story works out what the highest wall-clock time and the \
+        highest Lamport timestamp would keep of the same writes.",
+    moral: "By wall clocks the first write is the last: a wins, and two acknowledged writes are lost without an \
+        error. Lamport timestamps follow causality, so b and c beat the a that they had seen. But they also order \
+        writes that are concurrent: c wins by the name of its node, and b is lost. Version vectors show that b and c \
+        each include a, and that neither includes the other. So the store drops a and keeps both, whatever the clocks \
+        say.",
+    read_on: "DDIA chapter 8, \"timestamps for ordering events\", and chapter 9, \"Lamport timestamps\"",
+};
+
 /// The words of a story.
 pub(super) fn words(story: Story) -> Words {
     match story {
@@ -106,6 +139,9 @@ pub(super) fn words(story: Story) -> Words {
             read_on: "DDIA chapter 8, figures 8-4 and 8-5 (\"fencing tokens\")",
         },
         Story::Partition => PARTITION,
+        Story::Distance => DISTANCE,
+        Story::RegionCutOff => REGION_CUT_OFF,
+        Story::LastWriteWins => LAST_WRITE_WINS,
     }
 }
 

@@ -10,6 +10,7 @@ use quorate_ring::NodeId;
 
 use super::faults::InvalidFault;
 use super::link::LinkError;
+use super::regions::RegionError;
 use super::spec::Facts;
 
 /// Why a cluster of processes failed. Unless it says otherwise, the cluster is as it was and can be used on.
@@ -57,6 +58,8 @@ pub enum ClusterError {
     FaultsDisabled,
     #[error(transparent)]
     InvalidFault(#[from] InvalidFault),
+    #[error(transparent)]
+    Region(#[from] RegionError),
     /// A node could not be told its faults. It is told again with the next fault.
     #[error("cannot set the faults of {node}")]
     Faults { node: NodeId, source: LinkError },

@@ -6,7 +6,8 @@
 //! - *Upon a partition*: links between different groups are cut, both ways; earlier cuts are forgotten. A node in no
 //!   group keeps all its links, which makes it a bridge.
 //! - *Upon a one-way cut*: messages of that direction are lost; other cuts stay.
-//! - *Upon heal*: everything is mended except the latencies the cluster was started with.
+//! - *Upon cutting a region off*: all links between it and other regions are cut; other cuts stay.
+//! - *Upon heal*: everything is mended except the latencies the cluster was started with, and those between regions.
 //!
 //! A request needs its answer, so one cut direction is enough to make two nodes count each other as down.
 
@@ -14,8 +15,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
-use quorate_ring::NodeId;
+use quorate_ring::{NodeId, Region};
 use quorate_rpc::admin::{Faults, LinkFault};
+
+use super::regions::{RegionError, RegionSpec};
 
 /// Round trips above this may make a node count as down, by the usual heartbeat time-out.
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
@@ -67,6 +70,8 @@ pub enum InvalidFault {
     TooSlow { delay: Duration, delay_max: Duration },
     #[error("a clock can be wrong by at most {} days", ms_max / (24 * 3600 * 1000))]
     TooSkewed { ms_max: u64 },
+    #[error(transparent)]
+    Region(#[from] RegionError),
 }
 
 /// Reads a time with its unit; zero needs no unit.
@@ -93,6 +98,8 @@ pub struct FaultState {
     latency: BTreeMap<Pair, Duration>,
     skew_ms: BTreeMap<NodeId, i64>,
     geography: BTreeMap<Pair, Duration>,
+    /// They give the round trip of pairs that have none of their own.
+    pub(super) regions: RegionSpec,
 }
 
 impl FaultState {
@@ -130,6 +137,31 @@ impl FaultState {
         Pair::new(from, to)?;
         self.cuts.insert((from, to));
         Ok(())
+    }
+
+    /// Cuts every link between a region and the others.
+    ///
+    /// # Errors
+    /// [`InvalidFault::Region`]; nothing has changed then.
+    pub fn cut_off(&mut self, region: Region) -> Result<(), InvalidFault> {
+        self.regions.check(region)?;
+        let border = self.border(region);
+        if border.is_empty() {
+            return Err(RegionError::Alone(region).into());
+        }
+        self.cuts.extend(border);
+        Ok(())
+    }
+
+    /// The links into and out of a region.
+    fn border(&self, region: Region) -> BTreeSet<(NodeId, NodeId)> {
+        let others = self.regions.nodes.iter().filter(|(_, of)| **of != region);
+        others.flat_map(|(b, _)| self.regions.members(region).flat_map(|a| [(a, *b), (*b, a)])).collect()
+    }
+
+    /// True when no node of a region has a link with `node`, in either direction.
+    pub fn parts(&self, region: Region, node: NodeId) -> bool {
+        self.regions.members(region).all(|own| self.cuts.contains(&(own, node)) && self.cuts.contains(&(node, own)))
     }
 
     /// Delays every message that `node` sends to other nodes; zero ends it.
@@ -173,7 +205,8 @@ impl FaultState {
 
     /// Heals everything but the initial latencies.
     pub fn heal(&mut self) {
-        *self = Self::new(std::mem::take(&mut self.geography));
+        let Self { geography, regions, .. } = std::mem::take(self);
+        *self = Self { regions, ..Self::new(geography) };
     }
 
     /// The nodes that a fault is about, some more than once.
@@ -187,6 +220,7 @@ impl FaultState {
     pub fn forget(&mut self, node: NodeId) {
         self.cuts.retain(|(from, to)| *from != node && *to != node);
         self.slow.remove(&node);
+        self.regions.nodes.remove(&node);
         self.skew_ms.remove(&node);
         for distances in [&mut self.latency, &mut self.geography] {
             distances.retain(|pair, _| !pair.nodes().contains(&node));
@@ -227,7 +261,9 @@ impl FaultState {
     fn link(&self, from: NodeId, to: NodeId) -> LinkFault {
         let half =
             Pair::new(from, to).ok().and_then(|pair| self.latency.get(&pair).or_else(|| self.geography.get(&pair)));
-        let delay = half.copied().unwrap_or_default() / 2 + self.slow.get(&from).copied().unwrap_or_default();
+        let by_region = || Some(self.regions.round_trip(self.regions.of(from)?, self.regions.of(to)?));
+        let delay = half.copied().or_else(by_region).unwrap_or_default() / 2
+            + self.slow.get(&from).copied().unwrap_or_default();
         let delay_micros = u64::try_from(delay.as_micros()).unwrap_or(u64::MAX);
         LinkFault { cut: self.cuts.contains(&(from, to)), delay_micros }
     }
@@ -242,7 +278,14 @@ impl fmt::Display for FaultState {
     /// `n1-n2 cut, n2 -> n3 cut, n3 slow by 200ms, n1-n2 80ms apart, clock of n2 wrong by +3000ms`
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut parts = Vec::new();
-        for (from, to) in &self.cuts {
+        let mut borders = BTreeSet::new();
+        for (region, border) in self.regions.names().map(|region| (region, self.border(region))) {
+            if !border.is_empty() && border.is_subset(&self.cuts) {
+                parts.push(format!("{region} cut off"));
+                borders.extend(border);
+            }
+        }
+        for (from, to) in self.cuts.difference(&borders) {
             match (self.cuts.contains(&(*to, *from)), from < to) {
                 (true, true) => parts.push(format!("{from}-{to} cut")),
                 (true, false) => {}

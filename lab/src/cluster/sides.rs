@@ -1,4 +1,4 @@
-//! The clients' own network, in which a client is on the side of the node it lives beside.
+//! The clients' own network, in which a client is on the side of the node it lives beside, or in a region.
 //!
 //! **Promise.** While the sides are separate, nothing passes between a client and a node of another side, as if every
 //! packet between them were dropped; nobody is told. When they are joined everything goes on where it stood, as TCP
@@ -12,13 +12,15 @@
 //!   being made when they parted is handed over when they are joined.
 //! - *Upon reading, writing, flushing or closing a stream to a node of another side*: wait; be woken when the sides
 //!   change.
+//! - *Upon a node in another region*: bytes take half the regions' round trip each way. If no node of the client's
+//!   region has a link to it, it is on another side.
 //! - *Upon what was written before*: it is on its way and arrives. Its answer is read when the sides are joined.
 //!
 //! **Invariants.** Looking whether the way is free and asking to be woken is one step under one lock, so no change is
 //! missed. Each direction of a stream has one waker at most, which goes with it.
 //!
-//! **Deliberately missing.** One-way cuts, delays and clocks: they are faults between nodes. An address that is none of
-//! the nodes' is with everybody, so clients must use the nodes' addresses as they stand in the topology.
+//! **Deliberately missing.** One-way cuts, slow nodes and clocks: they are faults between nodes. An address that is
+//! none of the nodes' is with everybody, so clients must use the nodes' addresses as they stand in the topology.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -30,9 +32,12 @@ use std::task::{Context, Poll, Waker, ready};
 
 use futures::future::BoxFuture;
 use parking_lot::{Mutex, MutexGuard};
-use quorate_ring::NodeId;
+use quorate_ring::{NodeId, Region};
 use quorate_rpc::net::{Listener, Network, Stream, Tcp};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+use super::delay::delayed;
+use super::faults::FaultState;
 
 /// Who is separate from whom, shared by all clients. Clones are the same.
 #[derive(Clone)]
@@ -42,12 +47,14 @@ pub struct Sides {
 
 struct Shared {
     inner: Arc<dyn Network>,
-    nodes: BTreeMap<String, NodeId>,
     state: Mutex<State>,
 }
 
 #[derive(Default)]
 struct State {
+    nodes: BTreeMap<String, NodeId>,
+    /// The regions, and the cuts between them.
+    faults: FaultState,
     /// The number of each node's side; a node that is not here is with everybody.
     side_of: BTreeMap<NodeId, usize>,
     /// Those who wait, by the number of their gate.
@@ -64,23 +71,35 @@ impl Sides {
     /// The same on another network.
     pub fn over(inner: Arc<dyn Network>, addresses: impl IntoIterator<Item = (NodeId, String)>) -> Self {
         let nodes = addresses.into_iter().map(|(node, address)| (address, node)).collect();
-        Self { shared: Arc::new(Shared { inner, nodes, state: Mutex::default() }) }
+        Self { shared: Arc::new(Shared { inner, state: Mutex::new(State { nodes, ..State::default() }) }) }
     }
 
     /// The network of the clients that live beside a node.
     pub fn network(&self, home: NodeId) -> Arc<dyn Network> {
+        let home = Home { node: Some(home), region: self.state().faults.regions.of(home) };
         Arc::new(Beside { home, sides: self.clone() })
+    }
+
+    /// The network of the clients in a region.
+    pub(super) fn network_in(&self, region: Region) -> Arc<dyn Network> {
+        Arc::new(Beside { home: Home { node: None, region: Some(region) }, sides: self.clone() })
+    }
+
+    /// Takes over the addresses, regions and cuts that a cluster has now.
+    pub(super) fn follow(&self, nodes: BTreeMap<String, NodeId>, faults: FaultState) {
+        self.change(|state| (state.nodes, state.faults) = (nodes, faults));
     }
 
     /// Parts the sides, which have no node in common. Whoever was parted before and is no more, is together again.
     pub fn separate(&self, sides: &[BTreeSet<NodeId>]) {
         let numbered = sides.iter().enumerate();
-        self.change(numbered.flat_map(|(number, side)| side.iter().map(move |node| (*node, number))).collect());
+        let side_of = numbered.flat_map(|(number, side)| side.iter().map(move |node| (*node, number))).collect();
+        self.change(|state| state.side_of = side_of);
     }
 
     /// Ends the partition.
     pub fn join(&self) {
-        self.change(BTreeMap::new());
+        self.change(|state| state.side_of.clear());
     }
 
     /// Whether nothing passes between two nodes' sides.
@@ -88,9 +107,9 @@ impl Sides {
         self.state().parts(a, b)
     }
 
-    fn change(&self, side_of: BTreeMap<NodeId, usize>) {
+    fn change(&self, change: impl FnOnce(&mut State)) {
         let mut state = self.state();
-        state.side_of = side_of;
+        change(&mut state);
         let waiting = std::mem::take(&mut state.waiting);
         drop(state);
         // All of them: whoever is still separate waits again.
@@ -103,6 +122,11 @@ impl Sides {
 }
 
 impl State {
+    fn blocks(&self, home: Home, node: NodeId) -> bool {
+        home.node.is_some_and(|home| self.parts(home, node))
+            || home.region.is_some_and(|region| self.faults.parts(region, node))
+    }
+
     fn parts(&self, a: NodeId, b: NodeId) -> bool {
         matches!((self.side_of.get(&a), self.side_of.get(&b)), (Some(a), Some(b)) if a != b)
     }
@@ -114,22 +138,41 @@ impl fmt::Debug for Sides {
     }
 }
 
-/// The network of the clients beside one node.
+/// Where clients live.
+#[derive(Clone, Copy, Debug)]
+struct Home {
+    node: Option<NodeId>,
+    region: Option<Region>,
+}
+
+/// The network of the clients of one home.
 #[derive(Debug)]
 struct Beside {
-    home: NodeId,
+    home: Home,
     sides: Sides,
+}
+
+impl Beside {
+    /// Delays a stream if it leads to another region.
+    fn at_distance(&self, stream: Stream, node: NodeId) -> Stream {
+        let (sides, there) = (self.sides.clone(), self.sides.state().faults.regions.of(node));
+        match self.home.region.zip(there).filter(|(here, there)| here != there) {
+            Some((here, there)) => delayed(stream, move || sides.state().faults.regions.round_trip(here, there) / 2),
+            None => stream,
+        }
+    }
 }
 
 impl Network for Beside {
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
         Box::pin(async move {
             let shared = &self.sides.shared;
-            let Some(node) = shared.nodes.get(address).copied() else { return shared.inner.connect(address).await };
+            let node = self.sides.state().nodes.get(address).copied();
+            let Some(node) = node else { return shared.inner.connect(address).await };
             let gate = || Gate::new(&self.sides, self.home, node);
             let (reading, writing) = (gate(), gate());
             poll_fn(|cx| reading.poll_open(cx)).await;
-            let inner = shared.inner.connect(address).await?;
+            let inner = self.at_distance(shared.inner.connect(address).await?, node);
             poll_fn(|cx| reading.poll_open(cx)).await;
             Ok(Box::new(Guarded { inner, reading, writing }) as Stream)
         })
@@ -143,13 +186,13 @@ impl Network for Beside {
 /// The way between a client's home and a node, for one waiter at a time.
 struct Gate {
     sides: Sides,
-    home: NodeId,
+    home: Home,
     node: NodeId,
     number: u64,
 }
 
 impl Gate {
-    fn new(sides: &Sides, home: NodeId, node: NodeId) -> Self {
+    fn new(sides: &Sides, home: Home, node: NodeId) -> Self {
         let mut state = sides.state();
         state.gates += 1;
         Self { sides: sides.clone(), home, node, number: state.gates }
@@ -158,7 +201,7 @@ impl Gate {
     /// Ready while the way is free. Otherwise its last caller is woken when that may have changed.
     fn poll_open(&self, cx: &Context<'_>) -> Poll<()> {
         let mut state = self.sides.state();
-        if !state.parts(self.home, self.node) {
+        if !state.blocks(self.home, self.node) {
             return Poll::Ready(());
         }
         let earlier = state.waiting.insert(self.number, cx.waker().clone());

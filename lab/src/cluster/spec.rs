@@ -15,6 +15,10 @@ use serde::{Deserialize, Serialize};
 
 use super::faults::Pair;
 use super::ports::Ports;
+use super::regions::RegionSpec;
+
+/// Few, so that a join ends soon: each batch of partitions that moves takes several agreements across regions.
+const PARTITIONS_IN_REGIONS: u16 = 32;
 
 /// Where the nodes keep their data.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -78,6 +82,8 @@ pub struct ClusterSpec {
     pub settings: Vec<String>,
     /// Round trips between nodes, which stay when faults are healed.
     pub latency: Vec<(Pair, Duration)>,
+    /// Its regions, as [`ClusterSpec::in_regions`] sets them.
+    pub regions: RegionSpec,
     /// How long starting, connecting and stopping may take before it counts as failed.
     pub patience: Duration,
 }
@@ -98,7 +104,24 @@ impl ClusterSpec {
             buckets: Vec::new(),
             settings: Vec::new(),
             latency: Vec::new(),
+            regions: RegionSpec::default(),
             patience: Duration::from_secs(30),
+        }
+    }
+
+    /// The same in these regions, if there are any. They decide the numbers of nodes and replicas.
+    #[must_use]
+    pub fn in_regions(self, regions: RegionSpec) -> Self {
+        match regions.total() {
+            0 => self,
+            total => Self {
+                nodes: total.into(),
+                replicas: Some(total),
+                partitions: self.partitions.or(Some(PARTITIONS_IN_REGIONS)),
+                enable_faults: true,
+                regions,
+                ..self
+            },
         }
     }
 
@@ -131,6 +154,9 @@ pub struct Facts {
     /// Some have joined or left.
     #[serde(default)]
     pub has_changed: bool,
+    /// Its regions, with the nodes that are in them now.
+    #[serde(default, skip_serializing_if = "RegionSpec::is_empty")]
+    pub regions: RegionSpec,
 }
 
 impl Facts {
@@ -145,12 +171,13 @@ impl Facts {
             partitions: spec.partitions,
             members,
             has_changed,
+            regions: spec.regions.clone(),
         }
     }
 
     /// True when both were founded alike, under whatever name.
     pub(crate) fn same_shape(&self, other: &Self) -> bool {
-        let shape = |facts: &Self| (facts.nodes, facts.replicas, facts.partitions);
+        let shape = |facts: &Self| (facts.nodes, facts.replicas, facts.partitions, facts.regions.to_string());
         shape(self) == shape(other)
     }
 }
@@ -158,6 +185,9 @@ impl Facts {
 impl std::fmt::Display for Facts {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{} nodes, {} replicas", self.nodes, self.replicas)?;
+        if !self.regions.is_empty() {
+            write!(f, ", regions {}", self.regions)?;
+        }
         match self.partitions {
             Some(partitions) => write!(f, ", {partitions} partitions"),
             None => Ok(()),
@@ -175,14 +205,17 @@ pub(crate) fn config_text<'a>(
 ) -> String {
     let mut text = String::new();
     let mut line = |args: std::fmt::Arguments<'_>| writeln!(text, "{args}").expect("a string takes everything");
-    line(format_args!("[cluster]\nid = {}\nreplicas = {}", quoted(&facts.cluster), facts.replicas));
+    let region = |id| facts.regions.of(id).map_or_else(String::new, |region| format!("\nregion = \"{region}\""));
+    let replicas =
+        if facts.regions.is_empty() { facts.replicas.to_string() } else { quoted(&facts.regions.to_string()) };
+    line(format_args!("[cluster]\nid = {}\nreplicas = {replicas}", quoted(&facts.cluster)));
     if let Some(partitions) = facts.partitions {
         line(format_args!("partitions = {partitions}"));
     }
     for (id, address) in members {
-        line(format_args!("\n[[cluster.node]]\nid = \"{id}\"\naddress = {}", quoted(address)));
+        line(format_args!("\n[[cluster.node]]\nid = \"{id}\"\naddress = {}{}", quoted(address), region(id)));
     }
-    line(format_args!("\n[node]\nid = \"{node}\"\ndata_dir = {}", quoted(&data_dir.to_string_lossy())));
+    line(format_args!("\n[node]\nid = \"{node}\"\ndata_dir = {}{}", quoted(&data_dir.to_string_lossy()), region(node)));
     line(format_args!("# The nodes share this machine's cores and memory."));
     line(format_args!("memory = \"1536 MiB\""));
     line(format_args!("worker_threads = {}", worker_threads(spec.nodes)));

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use quorate_ring::NodeId;
+use quorate_ring::{NodeId, Region};
 use quorate_rpc::kv::Status;
 use quorate_rpc::net::Tcp;
 use tokio::time::{Instant, sleep};
@@ -78,6 +78,15 @@ impl Cluster {
     pub async fn wait_until_noticed_dead(&mut self, id: NodeId) -> Result<(), ClusterError> {
         let expected = self.running().into_iter().filter(|other| *other != id);
         let expected = expected.map(|observer| Expected { observer, peer: id, up: false }).collect();
+        self.wait_for_views(expected).await
+    }
+
+    /// Waits until the running nodes of a region, and those that are cut off from it, see each other down.
+    pub(super) async fn wait_until_noticed_cut(&mut self, region: Region) -> Result<(), ClusterError> {
+        let (inside, outside): (Vec<_>, Vec<_>) =
+            self.running().into_iter().partition(|id| self.regions().of(*id) == Some(region));
+        let links = inside.iter().flat_map(|a| outside.iter().flat_map(|b| [(*a, *b), (*b, *a)]));
+        let expected = links.map(|(observer, peer)| Expected { observer, peer, up: false }).collect();
         self.wait_for_views(expected).await
     }
 

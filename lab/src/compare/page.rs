@@ -14,7 +14,7 @@
 const TEMPLATE: &str = include_str!("page/report.html");
 
 /// What the template names, with what it holds.
-const FILES: [(&str, &str); 25] = [
+const FILES: [(&str, &str); 26] = [
     ("page.css", include_str!("../../../gateway/web/page.css")),
     ("charts.css", include_str!("../../../gateway/web/charts.css")),
     ("timeline.css", include_str!("page/timeline.css")),
@@ -26,6 +26,7 @@ const FILES: [(&str, &str); 25] = [
     ("chart.js", include_str!("../../../gateway/web/chart.js")),
     ("faults.js", include_str!("page/faults.js")),
     ("tables.js", include_str!("page/tables.js")),
+    ("regions.js", include_str!("page/regions.js")),
     ("availability.js", include_str!("page/availability.js")),
     ("latency.js", include_str!("page/latency.js")),
     ("staleness.js", include_str!("page/staleness.js")),

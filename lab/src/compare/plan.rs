@@ -37,7 +37,7 @@ pub struct Plan {
 #[expect(missing_docs, reason = "the variants say what their fields are")]
 pub enum WhichCluster {
     /// A new cluster of local processes for each level, whose nodes take faults.
-    Own(ClusterSpec),
+    Own(Box<ClusterSpec>),
     /// A cluster that runs already, at these addresses. All levels use it, on keys of their own.
     Running { seeds: String },
 }

@@ -1,14 +1,15 @@
 //! One level: the cluster is started, worked on under the faults, mended, read for the last time; and its history is
 //! written.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quorate_checker::Limits;
-use quorate_checker::measure::Subject;
 use quorate_checker::measure::report::{Fault, Window};
-use quorate_client::{Client, ClientBuilder};
+use quorate_checker::measure::{Site, Subject};
+use quorate_client::{Client, ClientBuilder, Region};
 use quorate_protocol::version::sealed::ContextSeal;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, sleep_until};
@@ -23,8 +24,7 @@ use super::progress::{Phase, Progress};
 use super::schedule::Planned;
 use super::stage::{Made, Running, Stage};
 use crate::arrivals::{Arrivals, Times};
-use crate::cluster::Cluster;
-use crate::cluster::Sides;
+use crate::cluster::{CONNECT_MAX, Cluster, ClusterSpec, RegionSpec, Sides};
 use crate::history::nanos;
 use crate::level::Levels;
 use crate::workload::Writer;
@@ -77,7 +77,7 @@ pub(super) async fn on<T>(
     }
     match place {
         WhichCluster::Own(spec) => {
-            let mut cluster = Cluster::start(spec.clone()).await?;
+            let mut cluster = Cluster::start(ClusterSpec::clone(spec)).await?;
             let seeds = cluster.seeds();
             let setup = Setup::prepare(plan, level, Some(&mut cluster), &seeds).await?;
             let done = work(setup).await?;
@@ -97,6 +97,10 @@ pub(super) struct Setup<'a> {
     pub(super) observer: Client,
     /// A client beside each node.
     pub(super) beside: Vec<Client>,
+    /// The region of each of them.
+    homes: Vec<Option<Region>>,
+    /// The regions of a cluster of our own. The round trips of another are not known.
+    regions: Option<RegionSpec>,
     contexts: Contexts,
     cluster: String,
     replicas: u8,
@@ -123,6 +127,10 @@ impl<'a> Setup<'a> {
             .ok_or(CompareError::NoBucket)?;
         level.check(bucket.replicas)?;
         let is_running = own.is_none();
+        let regions = own.as_ref().map(|cluster| cluster.regions().clone());
+        let sides = own
+            .as_ref()
+            .map_or_else(|| Sides::new(topology.addresses.iter().cloned()), |cluster| cluster.sides().clone());
         let (stage, prefix) = match own {
             Some(cluster) => (Stage::own(cluster), String::new()),
             None => {
@@ -132,22 +140,47 @@ impl<'a> Setup<'a> {
             }
         };
         stage.permits(plan.schedule.iter().map(Planned::kind))?;
-        let sides = Sides::new(topology.addresses.iter().cloned());
-        let mut beside = Vec::new();
+        let (mut beside, mut homes) = (Vec::new(), Vec::new());
         for node in observer.nodes() {
-            beside.push(connected(Client::builder().deadline(plan.deadline).network(sides.network(node))).await?);
+            let home = observer.regions().of(node);
+            let client = Client::builder().deadline(plan.deadline).network(sides.network(node));
+            let client =
+                home.into_iter().fold(client, |client, region| client.region(region).connect_timeout(CONNECT_MAX));
+            beside.push(connected(client).await?);
+            homes.push(home);
         }
         let width = plan.keys.saturating_sub(1).to_string().len();
         let keys = (0..plan.keys).map(|key| format!("{prefix}k{key:0width$}")).collect();
         let contexts = Contexts { seal: ContextSeal::new(&topology.cluster, None), bucket: bucket.id };
         let (cluster, replicas) = (topology.cluster.clone(), bucket.replicas);
-        Ok(Self { stage, is_running, sides, beside, contexts, cluster, replicas, keys, observer })
+        Ok(Self { stage, is_running, sides, beside, homes, regions, contexts, cluster, replicas, keys, observer })
+    }
+
+    fn home(&self, process: u16) -> Option<Region> {
+        self.homes[usize::from(process) % self.homes.len()]
+    }
+
+    /// The regions with their clients, in the order of their first nodes.
+    fn sites(&self, plan: &Plan) -> Vec<Site> {
+        let mut seen = BTreeSet::new();
+        let names = Vec::from_iter(self.homes.iter().flatten().copied().filter(|region| seen.insert(*region)));
+        let site = |region: Region| Site {
+            name: region.to_string(),
+            copies: self.observer.regions().copies.get(&self.contexts.bucket).map_or(0, |copies| copies.of(region)),
+            clients: (0..plan.clients).filter(|process| self.home(*process) == Some(region)).map(u64::from).collect(),
+            round_trips: self
+                .regions
+                .iter()
+                .flat_map(|regions| names.iter().map(|to| nanos(regions.round_trip(region, *to))))
+                .collect(),
+        };
+        names.iter().copied().map(site).collect()
     }
 
     /// A client beside a node, in turn.
     fn worker(&self, process: u16, level: Levels) -> Worker {
         let bucket = self.beside[usize::from(process) % self.beside.len()].bucket(DEFAULT_BUCKET);
-        Worker::new(u64::from(process), bucket, level, &self.keys, self.contexts.clone())
+        Worker::new(u64::from(process), bucket, level.in_region(self.home(process)), &self.keys, self.contexts.clone())
     }
 
     /// The client that loads the keys and does the last reads. No partition cuts it off.
@@ -166,7 +199,7 @@ impl<'a> Setup<'a> {
     ) -> Result<Subject, CompareError> {
         let zero = Instant::now();
         progress.enter(Phase::Loading);
-        let (last, loading) = (level.for_last_reads(), level.for_loading(self.replicas));
+        let (last, loading) = (level.for_last_reads().into(), level.for_loading(self.replicas).base().into());
         let mut loader = self.loader(plan, Levels { read: last, write: loading, session: false });
         for key in 0..self.keys.len() {
             loader
@@ -212,6 +245,7 @@ impl<'a> Setup<'a> {
             window: Window { begin_ns: nanos(worked.begin - zero), end_ns: nanos(worked.begin + plan.window - zero) },
             replicas: self.replicas,
             faults: plan.schedule.iter().zip(worked.made).map(|(planned, made)| fault(planned, made, zero)).collect(),
+            regions: self.sites(plan),
             delays: worked.counted.delays(plan.seed),
             seed: plan.seed,
             messages: worked.counted.messages,

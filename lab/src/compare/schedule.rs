@@ -19,11 +19,12 @@ mod request;
 mod steady;
 mod target;
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
 use std::time::Duration;
 
-use quorate_ring::NodeId;
+use quorate_ring::{NodeId, Region};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
@@ -32,6 +33,29 @@ pub use target::{FaultKind, Target, UnknownKind};
 
 use steady::Turns;
 use target::short;
+
+use crate::cluster::RegionError;
+
+/// The nodes to which faults are done.
+#[derive(Clone, Copy, Debug)]
+pub struct Nodes<'a> {
+    /// All of them.
+    pub all: &'a [NodeId],
+    /// The regions of those that have one.
+    pub regions: &'a BTreeMap<NodeId, Region>,
+}
+
+impl<'a> Nodes<'a> {
+    /// Nodes without regions.
+    pub fn plain(all: &'a [NodeId]) -> Self {
+        Self { all, regions: const { &BTreeMap::new() } }
+    }
+
+    fn cut(self, region: Region) -> Target {
+        let (inside, outside) = self.all.iter().partition(|node| self.regions.get(node) == Some(&region));
+        Target::Cut { region, sides: vec![inside, outside] }
+    }
+}
 
 /// A fault with its times, which count from the window's begin.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,6 +95,10 @@ pub enum ScheduleError {
     UnknownNode { kind: FaultKind, node: NodeId, nodes: usize },
     #[error("faults need two nodes or more: another one has to notice; ask for more nodes, or for no faults")]
     TooFewNodes,
+    #[error("cut needs two regions or more, as with --regions eu,us")]
+    TooFewRegions,
+    #[error(transparent)]
+    Region(#[from] RegionError),
     #[error("{} cannot hold each of these faults once for long enough to be noticed; measure for at least {}, or ask \
         for fewer faults", short(*window), short(*window_min))]
     TooShort { window: Duration, window_min: Duration },
@@ -86,7 +114,7 @@ pub enum ScheduleError {
 fn shared(target: &Target) -> &'static str {
     match target {
         Target::Kill(_) | Target::Pause(_) | Target::Slow { .. } | Target::Skew { .. } => "use the same process",
-        Target::Partition(_) | Target::OneWay { .. } => "both decide which links are cut",
+        Target::Partition(_) | Target::OneWay { .. } | Target::Cut { .. } => "both decide which links are cut",
     }
 }
 
@@ -94,18 +122,24 @@ fn shared(target: &Target) -> &'static str {
 ///
 /// # Errors
 /// [`ScheduleError`] if the faults cannot be made to these nodes within the window.
-pub fn plan(faults: &Faults, nodes: &[NodeId], window: Duration, seed: u64) -> Result<Vec<Planned>, ScheduleError> {
+pub fn plan(faults: &Faults, nodes: Nodes<'_>, window: Duration, seed: u64) -> Result<Vec<Planned>, ScheduleError> {
     if faults.is_none() {
         return Ok(Vec::new());
     }
-    if nodes.len() < 2 {
+    if nodes.all.len() < 2 {
         return Err(ScheduleError::TooFewNodes);
     }
     for request in faults.iter() {
+        if request.wish.kind() == FaultKind::Cut && nodes.regions.values().min() == nodes.regions.values().max() {
+            return Err(ScheduleError::TooFewRegions);
+        }
+        if let Wish::Cut(region) = request.wish {
+            RegionError::check(region, nodes.regions)?;
+        }
         if let Wish::To(target) = &request.wish
-            && let Some(node) = target.nodes().into_iter().find(|node| !nodes.contains(node))
+            && let Some(node) = target.nodes().into_iter().find(|node| !nodes.all.contains(node))
         {
-            return Err(ScheduleError::UnknownNode { kind: target.kind(), node, nodes: nodes.len() });
+            return Err(ScheduleError::UnknownNode { kind: target.kind(), node, nodes: nodes.all.len() });
         }
     }
     let (timed, steady): (Vec<_>, Vec<_>) = faults.iter().partition(|request| request.times.is_some());
@@ -115,13 +149,13 @@ pub fn plan(faults: &Faults, nodes: &[NodeId], window: Duration, seed: u64) -> R
 /// Takes the times as they are.
 fn stated(
     requests: &[&FaultRequest],
-    nodes: &[NodeId],
+    nodes: Nodes<'_>,
     window: Duration,
     seed: u64,
 ) -> Result<Vec<Planned>, ScheduleError> {
     let mut random = StdRng::seed_from_u64(seed);
     let (named, open): (Vec<&FaultRequest>, Vec<&FaultRequest>) =
-        requests.iter().copied().partition(|request| matches!(request.wish, Wish::To(_)));
+        requests.iter().copied().partition(|request| !matches!(request.wish, Wish::Any(_)));
     let mut planned: Vec<Planned> = Vec::new();
     // Faults with a named target come first: the rest get other targets.
     for request in named.into_iter().chain(open) {
@@ -129,7 +163,7 @@ fn stated(
         let mut turns = Turns::new(nodes, &mut random);
         let mut next = || Planned { target: turns.target(&request.wish, &mut random), from, until };
         let mut drawn = next();
-        for _ in 1..nodes.len() {
+        for _ in 1..nodes.all.len() {
             if planned.iter().any(|other| other.prevents(&drawn)) {
                 drawn = next();
             }
@@ -165,11 +199,11 @@ mod tests {
     }
 
     fn planned(text: &str, seconds: u32, seed: u64) -> Vec<Planned> {
-        plan(&faults(text), &nodes(3), SECOND * seconds, seed).expect("it fits")
+        plan(&faults(text), Nodes::plain(&nodes(3)), SECOND * seconds, seed).expect("it fits")
     }
 
     fn refused(text: &str, count: u64, seconds: u32) -> String {
-        plan(&faults(text), &nodes(count), SECOND * seconds, 7).expect_err(text).to_string()
+        plan(&faults(text), Nodes::plain(&nodes(count)), SECOND * seconds, 7).expect_err(text).to_string()
     }
 
     /// Frozen: a changed schedule silently makes old seeds mean something else.
@@ -204,7 +238,7 @@ mod tests {
                 );
                 for pair in schedule.windows(2) {
                     let calm_ms = match pair[0].kind() {
-                        FaultKind::Pause | FaultKind::Partition | FaultKind::OneWay => 2_000,
+                        FaultKind::Pause | FaultKind::Partition | FaultKind::OneWay | FaultKind::Cut => 2_000,
                         FaultKind::Kill => 1_500,
                         FaultKind::Slow | FaultKind::Skew => 700,
                     };
@@ -231,10 +265,25 @@ mod tests {
             let killed: BTreeSet<NodeId> =
                 planned("kill", 10, seed).iter().flat_map(|planned| planned.target.nodes()).collect();
             assert_eq!(killed.len(), 3, "three kills, three nodes");
-            for planned in plan(&faults("partition"), &nodes(5), SECOND * 60, seed).expect("it fits") {
+            for planned in plan(&faults("partition"), Nodes::plain(&nodes(5)), SECOND * 60, seed).expect("it fits") {
                 let Target::Partition(sides) = &planned.target else { panic!("{planned}") };
                 assert!(matches!((sides[0].len(), sides[1].len()), (1, 4) | (2, 3)), "{planned}");
             }
+        }
+    }
+
+    #[test]
+    fn regions_are_cut_off_in_turn_and_for_longer_than_nodes() {
+        let regions: crate::cluster::RegionSpec = "eu,us,ap".parse().expect("regions");
+        for seed in 0..20 {
+            let nodes = Nodes { all: &nodes(7), regions: regions.nodes() };
+            let mut hit = BTreeSet::new();
+            for planned in plan(&faults("cut"), nodes, SECOND * 30, seed).expect("it fits") {
+                let Target::Cut { region, sides } = &planned.target else { panic!("{planned}") };
+                assert!(regions.members(*region).eq(sides[0].iter().copied()) && planned.target.nodes().len() == 7);
+                assert!(hit.insert(*region) && planned.until - planned.from > SECOND * 4, "{planned}");
+            }
+            assert_eq!(hit.len(), 3);
         }
     }
 

@@ -38,8 +38,7 @@ pub use error::StageError;
 pub use running::Running;
 
 use super::schedule::{FaultKind, Planned, Target};
-use crate::cluster::Sides;
-use crate::cluster::{Cluster, FaultState, InvalidFault, Life, Node};
+use crate::cluster::{Cluster, FaultState, InvalidFault, Life, Node, Sides};
 use act::Act;
 use view::View;
 
@@ -74,7 +73,7 @@ pub struct Stage<'a> {
 #[derive(Debug)]
 enum Ground<'a> {
     Own(&'a mut Cluster),
-    Running(Running),
+    Running(Box<Running>),
 }
 
 impl<'a> Stage<'a> {
@@ -85,7 +84,7 @@ impl<'a> Stage<'a> {
 
     /// A running cluster.
     pub fn running(running: Running) -> Self {
-        Self { ground: Ground::Running(running), loss: None }
+        Self { ground: Ground::Running(Box::new(running)), loss: None }
     }
 
     /// Whether faults of these kinds can be made here, to be asked before anything begins.
@@ -136,7 +135,7 @@ impl<'a> Stage<'a> {
             _ => {
                 self.change(target, |faults| match target {
                     Target::Kill(_) | Target::Pause(_) => Ok(()),
-                    Target::Partition(sides) => faults.partition(sides),
+                    Target::Partition(sides) | Target::Cut { sides, .. } => faults.partition(sides),
                     Target::OneWay { from, to } => faults.one_way(*from, *to),
                     Target::Slow { node, delay } => faults.slow(*node, *delay),
                     Target::Skew { node, skew_ms } => faults.skew(*node, *skew_ms),
@@ -154,7 +153,7 @@ impl<'a> Stage<'a> {
             _ => {
                 self.change(target, |faults| match target {
                     Target::Kill(_) | Target::Pause(_) => Ok(()),
-                    Target::Partition(_) | Target::OneWay { .. } => {
+                    Target::Partition(_) | Target::Cut { .. } | Target::OneWay { .. } => {
                         faults.mend_cuts();
                         Ok(())
                     }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
-use quorate_client::{Bucket, Change, Context, Error, Expect, Level, NodeId, OpId, Token, Write};
+use quorate_client::{Bucket, Change, Context, Error, Expect, Lease, Level, LockError, NodeId, OpId, Token, Write};
 
 use super::record::{Act, Operation, Pause};
 use crate::answer::{Answer, Ending, text};
@@ -58,8 +58,8 @@ pub(super) struct Step {
     /// Position in the record.
     pub(super) at: usize,
     pub(super) answer: Answer,
-    /// The context of a read.
-    context: Option<Context>,
+    /// The context of a read or a write.
+    pub(super) context: Option<Context>,
 }
 
 impl Actor {
@@ -115,7 +115,8 @@ impl Actor {
         let put = self.bucket.put(&self.key, value.to_owned()).level(level);
         let call = self.recorder.now();
         let written = read.and_then(|read| read.context.as_ref()).into_iter().fold(put, Write::context).await;
-        self.record(level, act, call, Answer::of(&written), written.err())
+        let context = written.as_ref().ok().map(|written| written.context().clone());
+        Step { context, ..self.record(level, act, call, Answer::of(&written), written.err()) }
     }
 
     /// Puts a value if nothing has changed since a read. Without a read, the key must be absent.
@@ -155,6 +156,17 @@ impl Actor {
         Ok(taken)
     }
 
+    /// Takes its key as a lock, without waiting for a holder.
+    pub(super) async fn try_lock(&self) -> (Step, Option<Lease>) {
+        let call = self.recorder.now();
+        let (ending, lease, error) = match self.bucket.lock(&self.key).wait_at_most(Duration::ZERO).await {
+            Ok(lease) => (Ending::Ok, Some(lease), None),
+            Err(LockError::Operation(error)) => (error.outcome().into(), None, Some(error)),
+            Err(_) => (Ending::Conflict, None, None),
+        };
+        (self.record(Level::Linearizable, Act::Lock, call, Answer::new(ending, Vec::new()), error), lease)
+    }
+
     /// Writes down something else that it does.
     pub(super) async fn other(&self, what: &'static str, doing: impl Future<Output = Answer>) -> Step {
         let call = self.recorder.now();
@@ -174,7 +186,7 @@ impl Actor {
         let operation = Operation {
             client: self.client,
             key: if bucket == "default" { self.key.clone() } else { format!("{bucket}/{}", self.key) },
-            level,
+            level: self.bucket.scoped(level),
             via: self.via,
             act,
             call,

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use quorate_client::{Level, NodeId};
+use quorate_client::{NodeId, ReplicaStatus, ScopedLevel};
 
 pub use crate::answer::{Answer, Ending};
 
@@ -13,7 +13,7 @@ pub use crate::answer::{Answer, Ending};
 #[derive(Clone, Debug)]
 pub struct Run {
     /// The level that the schedule was played at.
-    pub level: Level,
+    pub level: ScopedLevel,
     /// The clients, in the order in which they are drawn. An operation names its client by the position here.
     pub clients: Vec<String>,
     /// What they did, by call. Those that ended before [`Run::begin`] prepared the scene.
@@ -30,6 +30,21 @@ pub struct Run {
     pub end: Duration,
     /// What the story says of the run.
     pub claims: Vec<Claim>,
+    /// The stamps of writes, if the story is about them.
+    pub stamps: Vec<Stamps>,
+}
+
+/// Three ways to order one write among others.
+#[derive(Clone, Debug)]
+pub struct Stamps {
+    /// What was written.
+    pub value: String,
+    /// Its coordinator's wall clock, in milliseconds since 1970.
+    pub wall_ms: u64,
+    /// Its Lamport timestamp: a counter, and the coordinator to break ties.
+    pub lamport: (u64, NodeId),
+    /// The version vector that the store gave it, as text.
+    pub vector: String,
 }
 
 /// What one client asked, and what it was told.
@@ -40,7 +55,7 @@ pub struct Operation {
     /// As histories name it: `bucket/key`, or the key alone in the default bucket.
     pub key: String,
     /// The level that was asked for.
-    pub level: Level,
+    pub level: ScopedLevel,
     /// The only node that was asked, if one was named.
     pub via: Option<NodeId>,
     /// What it was to do.
@@ -91,7 +106,7 @@ pub struct Pause {
 /// A fault while it lasted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fault {
-    /// `kill`, `partition`, `one-way`, `slow`: as reports call it.
+    /// `kill`, `partition`, `cut`, `one-way`, `slow`, `skew`, `distance`.
     pub kind: &'static str,
     /// Whom it hits, for people: `n1>n2`, `n1 +700ms`.
     pub target: String,
@@ -134,6 +149,10 @@ pub enum Claim {
     Ends { at: usize, ending: Ending },
     /// The operation at this position is answered with these values, sorted.
     Shows { at: usize, values: Vec<String> },
+    /// The operation at this position is answered, after this time or later.
+    Waits { at: usize, least: Duration },
+    /// The operation at this position needs no replica but its coordinator.
+    Local { at: usize },
 }
 
 impl Run {
@@ -147,6 +166,15 @@ impl Run {
                 let mut shown = operation.answer.texts();
                 shown.sort_unstable();
                 operation.answer.ending == Ending::Ok && shown == *values
+            })),
+            Claim::Waits { at, least } => Some(self.operations.get(*at).is_some_and(|operation| {
+                operation.answer.ending == Ending::Ok && operation.end - operation.call >= *least
+            })),
+            Claim::Local { at } => Some(self.operations.get(*at).is_some_and(|Operation { answer, .. }| {
+                answer.needed == Some(1)
+                    && answer.replicas.iter().any(|report| {
+                        Some(report.node) == answer.coordinator && report.status == ReplicaStatus::Answered
+                    })
             })),
             Claim::Linearizable(_) | Claim::Stale(_) | Claim::LostUpdate(_) | Claim::Siblings(_) => None,
         }

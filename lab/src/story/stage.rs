@@ -14,8 +14,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_client::{Bucket, Client, Level, NodeId};
+use quorate_client::{Bucket, Client, Context, Level, NodeId, Scope, ScopedLevel};
+use quorate_protocol::BucketId;
 use quorate_protocol::replica::record::WriteMode;
+use quorate_protocol::version::sealed::ContextSeal;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -23,7 +25,7 @@ use super::StoryError;
 use super::actor::{Actor, Recorder};
 use super::record::{Claim, Copies, Fault, Run};
 use crate::answer::text;
-use crate::cluster::{BucketSpec, Cluster, ClusterSpec};
+use crate::cluster::{BucketSpec, Cluster, ClusterSpec, RegionSpec};
 
 pub(super) const N1: NodeId = NodeId(1);
 pub(super) const N2: NodeId = NodeId(2);
@@ -63,7 +65,7 @@ pub(super) struct Stage {
 }
 
 impl Stage {
-    pub(super) async fn build(binary: &Path, notice: Notice) -> Result<Self, StoryError> {
+    pub(super) async fn build(binary: &Path, notice: Notice, regions: RegionSpec) -> Result<Self, StoryError> {
         let (interval, silence) = match notice {
             Notice::Never => ("500ms", "5m"),
             Notice::Soon => ("100ms", "400ms"),
@@ -82,7 +84,7 @@ impl Stage {
             buckets: vec![locks],
             ..ClusterSpec::new(binary, 3)
         };
-        let cluster = Cluster::start(spec).await?;
+        let cluster = Cluster::start(spec.in_regions(regions)).await?;
         let client = Client::builder().seeds(&cluster.seeds()).deadline(DEADLINE).connect().await?;
         Ok(Self { cluster, client, recorder: Recorder::start(), faults: Vec::new(), watch: None, runs: 0 })
     }
@@ -141,6 +143,23 @@ impl Stage {
         Actor::enter(&self.recorder, name, self.bucket(), key, Some(via))
     }
 
+    /// A client in the region of a node. It asks that node alone, and its quorums have this scope.
+    pub(super) fn resident(&self, name: &str, key: &str, via: NodeId, scope: Scope) -> Actor {
+        let scope = self.cluster.regions().of(via).filter(|_| scope == Scope::Local).map_or(scope, Scope::Region);
+        Actor::enter(&self.recorder, name, self.bucket().scope(scope), key, Some(via))
+    }
+
+    /// What a node's own wall clock shows, in milliseconds since 1970.
+    pub(super) async fn wall_ms(&self, node: NodeId) -> Result<u64, StoryError> {
+        Ok(self.cluster.status(node).await?.wall_ms)
+    }
+
+    /// The version vector in a context of a key, as text.
+    pub(super) fn vector(&self, key: &str, context: &Context) -> Option<String> {
+        let opened = ContextSeal::new(self.cluster.id(), None).open(BucketId(0), key.as_bytes(), context.sealed());
+        opened.ok().map(|vector| vector.to_string())
+    }
+
     /// The moment at which the preparations are over. A drawing begins there, so a little is waited for what was
     /// before.
     pub(super) async fn curtain(&self) -> Duration {
@@ -172,6 +191,31 @@ impl Stage {
         let names: Vec<String> = others.iter().map(NodeId::to_string).collect();
         self.cluster.partition(&[BTreeSet::from([node]), others]).await?;
         self.began("partition", format!("{node}|{}", names.join(",")));
+        Ok(())
+    }
+
+    /// Cuts the region of a node off, and waits until all have noticed.
+    pub(super) async fn cut_off(&mut self, node: NodeId) -> Result<(), StoryError> {
+        let region = self.cluster.regions().of(node).expect("the story has regions");
+        self.cluster.change_faults(|faults| faults.cut_off(region)).await?;
+        self.began("cut", region.to_string());
+        self.until_noticed().await
+    }
+
+    /// Puts all regions a round trip apart.
+    pub(super) async fn spread(&mut self, round_trip: Duration) -> Result<(), StoryError> {
+        for ([a, b], _) in Vec::from_iter(self.cluster.regions().round_trips()) {
+            self.cluster.set_round_trip(&format!("{a}-{b}"), round_trip).await?;
+        }
+        self.ended(|fault| fault.kind == "distance");
+        self.began("distance", format!("{round_trip:?}"));
+        Ok(())
+    }
+
+    /// Sets a node's wall clock ahead.
+    pub(super) async fn skew(&mut self, node: NodeId, seconds: i64) -> Result<(), StoryError> {
+        self.cluster.skew(node, seconds * 1_000).await?;
+        self.began("skew", format!("{node} {seconds:+}s"));
         Ok(())
     }
 
@@ -255,12 +299,12 @@ impl Stage {
     }
 
     /// Ends the run: what was recorded, and what the story says of it.
-    pub(super) fn finish(&mut self, level: Level, begin: Duration, claims: Vec<Claim>) -> Run {
+    pub(super) fn finish(&mut self, level: impl Into<ScopedLevel>, begin: Duration, claims: Vec<Claim>) -> Run {
         let copies = self.watch.take().map(|watch| watch.copies()).unwrap_or_default();
         let end = self.recorder.now();
         let recorded = std::mem::take(&mut *self.recorder.recorded());
         Run {
-            level,
+            level: level.into(),
             clients: recorded.clients,
             operations: recorded.operations,
             pauses: recorded.pauses,
@@ -269,6 +313,7 @@ impl Stage {
             begin,
             end,
             claims,
+            stamps: Vec::new(),
         }
     }
 }

@@ -15,7 +15,7 @@ fn operation(client: usize, act: Act, span: (u64, u64), ending: Ending, values: 
     Operation {
         client,
         key: "x".to_owned(),
-        level: Level::One,
+        level: Level::One.into(),
         via: Some(NodeId(client as u64 + 1)),
         act,
         call: ms(span.0),
@@ -35,9 +35,10 @@ fn read(client: usize, value: &str, span: (u64, u64)) -> Operation {
 
 fn run(operations: Vec<Operation>) -> Run {
     Run {
-        level: Level::One,
+        level: Level::One.into(),
         clients: vec!["W".to_owned(), "R".to_owned()],
         operations,
+        stamps: Vec::new(),
         pauses: Vec::new(),
         faults: Vec::new(),
         copies: Vec::new(),

@@ -23,6 +23,14 @@ const SECTIONS = [
     costs,
   ],
   [
+    "regions",
+    "Regions",
+    "What each region got",
+    "Below each number is what round trips and cuts alone predict for the same operations. Latency is measured " +
+      "between faults; the rest over the whole run.",
+    regionTable,
+  ],
+  [
     "availability",
     "Availability",
     "Availability",
@@ -53,6 +61,11 @@ const SECTIONS = [
     (report) => new Timeline(report.levels).element,
   ],
 ];
+
+/** Those that the report has something for. */
+function sectionsOf({ levels }) {
+  return SECTIONS.filter(([id]) => id !== "regions" || levels.some((level) => level.regions?.length > 0));
+}
 
 /** The answer, in one sentence. */
 function headline({ levels, verdict }) {
@@ -107,12 +120,13 @@ function lede({ levels, ratios }) {
   );
 }
 
-function facts({ run, version }) {
+function facts({ run, version, levels }) {
   const faults = run.faults.map((fault) => `${fault.kind} ${fault.target}`);
   const entries = [
     ["Seed", run.seed],
     ["Per level", `${threeDigits(run.seconds)} s`],
     ["Nodes", run.nodes === run.replicas ? count(run.nodes) : `${run.nodes}, ${run.replicas} per key`],
+    ["Round trips", roundTrips(levels[0]?.regions ?? [])],
     ["Clients", count(run.clients)],
     ["Keys", count(run.keys)],
     ["Load", run.rate === null ? `${run.mix}, closed loop` : `${run.mix} at ${count(run.rate)}/s`],
@@ -147,8 +161,8 @@ function alarms({ levels }) {
     });
 }
 
-function bar() {
-  const links = SECTIONS.map(([id, name]) => html("a", { href: `#${id}` }, name));
+function bar(report) {
+  const links = sectionsOf(report).map(([id, name]) => html("a", { href: `#${id}` }, name));
   return html(
     "div",
     { class: "bar" },
@@ -202,7 +216,7 @@ function draw(report) {
   if (report.format !== FORMAT)
     throw new Error(`this page reads format ${FORMAT} of report.json, not ${report.format}`);
   document.title = `${headline(report)} quorate compare`;
-  const sections = SECTIONS.map(([id, , title, note, content]) =>
+  const sections = sectionsOf(report).map(([id, , title, note, content]) =>
     html(
       "section",
       { id, "aria-labelledby": `${id}-title` },
@@ -212,7 +226,7 @@ function draw(report) {
     ),
   );
   const main = html("main", { class: "sheet", id: "top" }, masthead(report), sections, histories(report));
-  document.getElementById("page").replaceChildren(bar(), main);
+  document.getElementById("page").replaceChildren(bar(report), main);
   drawPictures();
   document.getElementById(fragment())?.scrollIntoView();
   window.dispatchEvent(new HashChangeEvent("hashchange"));

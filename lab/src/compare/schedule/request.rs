@@ -8,6 +8,7 @@
 //! | `one-way:n1>n2` | what n1 sends to n2 is lost |
 //! | `slow:n3`, `slow:n3=200ms` | what n3 sends arrives 200 ms later, which is also the delay if none is named |
 //! | `skew:n2`, `skew:n2=-3s` | n2's clock is behind; 3 s ahead if nothing is named |
+//! | `cut`, `cut:us` | some region, or this one, is cut off from the others |
 //! | `none` | nothing, and stands alone |
 //!
 //! All faults of a list have times, or none has: a fault without times is made wherever there is room, and beside
@@ -20,7 +21,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use quorate_protocol::version::hlc::AHEAD_MS_MAX;
-use quorate_ring::{NodeId, NodeIdError};
+use quorate_ring::{NodeId, NodeIdError, Region};
 
 use super::target::{FaultKind, Target, UnknownKind, short};
 use crate::cluster::{FaultState, InvalidFault, read_signed_ms, read_time};
@@ -43,6 +44,8 @@ pub enum Wish {
     Any(FaultKind),
     /// To this one.
     To(Target),
+    /// To cut this region off, whichever nodes it has.
+    Cut(Region),
 }
 
 impl Wish {
@@ -51,6 +54,7 @@ impl Wish {
         match self {
             Self::Any(kind) => *kind,
             Self::To(target) => target.kind(),
+            Self::Cut(_) => FaultKind::Cut,
         }
     }
 }
@@ -69,6 +73,7 @@ impl fmt::Display for FaultRequest {
         match &self.wish {
             Wish::Any(kind) => kind.fmt(f)?,
             Wish::To(target) => write!(f, "{}:{}", target.kind(), target.spelling())?,
+            Wish::Cut(region) => write!(f, "cut:{region}")?,
         }
         match &self.times {
             Some(times) => write!(f, "@{}-{}", short(times.start), short(times.end)),
@@ -145,6 +150,7 @@ fn usage(kind: FaultKind) -> &'static str {
         FaultKind::OneWay => "'one-way:n1>n2', in quotes",
         FaultKind::Slow => "slow:n3=200ms",
         FaultKind::Skew => "skew:n2=+3s",
+        FaultKind::Cut => "cut:us",
     }
 }
 
@@ -182,7 +188,7 @@ impl FromStr for FaultRequest {
             None => (text, None),
         };
         let wish = match what.split_once(':') {
-            Some((kind, written)) => Wish::To(target(kind.parse()?, written)?),
+            Some((kind, written)) => wish(kind.parse()?, written)?,
             None => Wish::Any(what.parse()?),
         };
         Ok(Self { wish, times })
@@ -197,10 +203,11 @@ fn times(written: &str) -> Result<Range<Duration>, InvalidRequest> {
     if from < until { Ok(from..until) } else { Err(InvalidRequest::Backwards { from, until }) }
 }
 
-fn target(kind: FaultKind, written: &str) -> Result<Target, InvalidRequest> {
+fn wish(kind: FaultKind, written: &str) -> Result<Wish, InvalidRequest> {
     let unread = || InvalidRequest::Target { kind, text: written.to_owned() };
     let node = |text: &str| text.parse().map_err(|source| InvalidRequest::Node { kind, text: text.to_owned(), source });
-    Ok(match kind {
+    Ok(Wish::To(match kind {
+        FaultKind::Cut => return written.parse().map(Wish::Cut).map_err(|_no_name| unread()),
         FaultKind::Kill => Target::Kill(node(written)?),
         FaultKind::Pause => Target::Pause(node(written)?),
         FaultKind::Partition => {
@@ -232,7 +239,7 @@ fn target(kind: FaultKind, written: &str) -> Result<Target, InvalidRequest> {
             };
             skew(node(name)?, skew_ms)?
         }
-    })
+    }))
 }
 
 fn slow(node: NodeId, delay: Duration) -> Result<Target, InvalidRequest> {

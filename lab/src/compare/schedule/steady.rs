@@ -13,14 +13,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quorate_ring::NodeId;
+use quorate_ring::{NodeId, Region};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
 
 use super::request::{DELAY_USUAL, FaultRequest, SKEW_USUAL_MS, Wish};
 use super::target::{FaultKind, Target};
-use super::{Planned, ScheduleError};
+use super::{Nodes, Planned, ScheduleError};
 
 /// Calm before the first fault: there is something to compare with.
 const CALM_FIRST: Duration = Duration::from_millis(500);
@@ -28,21 +28,25 @@ const CALM_FIRST: Duration = Duration::from_millis(500);
 /// What is left over is given away in such pieces: times remain readable.
 const STEP: Duration = Duration::from_millis(50);
 
+/// With regions, a silence and the calm after it last so much longer. Many pairs of nodes must notice, and the failure
+/// detector waits longer for far ones.
+const LONGER_WITH_REGIONS_MS: u64 = 1_500;
+
 /// The least useful length of a fault. Silence is noticed after the heartbeat's time-out of 1.5 s at the next
 /// heartbeat, 0.5 s later at most; what follows from it has to show, too. All else shows at once, or with the next
 /// heartbeat.
-fn least(kind: FaultKind) -> Duration {
+fn least(kind: FaultKind, longer_ms: u64) -> Duration {
     Duration::from_millis(match kind {
-        FaultKind::Pause | FaultKind::Partition | FaultKind::OneWay => 2_800,
+        FaultKind::Pause | FaultKind::Partition | FaultKind::OneWay | FaultKind::Cut => 2_800 + longer_ms,
         FaultKind::Kill | FaultKind::Slow | FaultKind::Skew => 1_200,
     })
 }
 
 /// The least calm after a fault: one that was killed is back, and the nodes see each other again. A heartbeat that was
 /// lost in the last moment of a cut is given up after 1.5 s, and the next one follows within 0.5 s.
-fn calm_after(kind: FaultKind) -> Duration {
+fn calm_after(kind: FaultKind, longer_ms: u64) -> Duration {
     Duration::from_millis(match kind {
-        FaultKind::Pause | FaultKind::Partition | FaultKind::OneWay => 2_000,
+        FaultKind::Pause | FaultKind::Partition | FaultKind::OneWay | FaultKind::Cut => 2_000 + longer_ms,
         FaultKind::Kill => 1_500,
         FaultKind::Slow | FaultKind::Skew => 700,
     })
@@ -54,13 +58,15 @@ fn calm_after(kind: FaultKind) -> Duration {
 /// [`ScheduleError::TooShort`] if not even one round fits.
 pub(super) fn fill(
     requests: &[&FaultRequest],
-    nodes: &[NodeId],
+    nodes: Nodes<'_>,
     window: Duration,
     seed: u64,
 ) -> Result<Vec<Planned>, ScheduleError> {
     if requests.is_empty() {
         return Ok(Vec::new());
     }
+    let longer_ms = if nodes.regions.is_empty() { 0 } else { LONGER_WITH_REGIONS_MS };
+    let (least, calm_after) = (|kind| least(kind, longer_ms), |kind| calm_after(kind, longer_ms));
     let round: Duration =
         requests.iter().map(|request| request.wish.kind()).map(|kind| least(kind) + calm_after(kind)).sum();
     let room = window.saturating_sub(CALM_FIRST);
@@ -69,7 +75,7 @@ pub(super) fn fill(
         return Err(ScheduleError::TooShort { window, window_min: CALM_FIRST + round });
     }
     let mut random = StdRng::seed_from_u64(seed);
-    let mut turns: Vec<Turns> = requests.iter().map(|_| Turns::new(nodes, &mut random)).collect();
+    let mut turns: Vec<Turns<'_>> = requests.iter().map(|_| Turns::new(nodes, &mut random)).collect();
     let mut order: Vec<usize> = (0..requests.len()).collect();
     let count = rounds.saturating_mul(u32::try_from(requests.len()).unwrap_or(u32::MAX));
     let spare = (room - round * rounds) / count;
@@ -90,16 +96,17 @@ pub(super) fn fill(
 }
 
 /// Nodes in the order in which they are hit, over and over.
-pub(super) struct Turns {
+pub(super) struct Turns<'a> {
+    nodes: Nodes<'a>,
     order: Vec<NodeId>,
     next: usize,
 }
 
-impl Turns {
-    pub(super) fn new(nodes: &[NodeId], random: &mut StdRng) -> Self {
-        let mut order = nodes.to_vec();
+impl<'a> Turns<'a> {
+    pub(super) fn new(nodes: Nodes<'a>, random: &mut StdRng) -> Self {
+        let mut order = nodes.all.to_vec();
         order.shuffle(random);
-        Self { order, next: 0 }
+        Self { nodes, order, next: 0 }
     }
 
     fn node(&mut self) -> NodeId {
@@ -108,10 +115,25 @@ impl Turns {
         node
     }
 
+    /// Regions take turns in the order of their first nodes.
+    fn region(&mut self) -> Region {
+        let mut seen = BTreeSet::new();
+        let of_nodes = self.order.iter().filter_map(|node| self.nodes.regions.get(node).copied());
+        let regions = Vec::from_iter(of_nodes.filter(|region| seen.insert(*region)));
+        self.next += 1;
+        regions[self.next % regions.len()]
+    }
+
     /// What is asked for, done to those whose turn it is.
     pub(super) fn target(&mut self, wish: &Wish, random: &mut StdRng) -> Target {
         match wish {
             Wish::To(target) => target.clone(),
+            Wish::Cut(region) => self.nodes.cut(*region),
+            Wish::Any(FaultKind::Cut) => {
+                let region = self.region();
+                self.nodes.cut(region)
+            }
+
             Wish::Any(FaultKind::Kill) => Target::Kill(self.node()),
             Wish::Any(FaultKind::Pause) => Target::Pause(self.node()),
             Wish::Any(FaultKind::Partition) => Target::Partition(self.sides(random)),

@@ -5,7 +5,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-use quorate_ring::NodeId;
+use quorate_ring::{NodeId, Region};
 use serde::Serialize;
 
 /// A kind of fault.
@@ -24,11 +24,14 @@ pub enum FaultKind {
     Slow,
     /// A node's wall clock is wrong.
     Skew,
+    /// A partition between one region and all others.
+    Cut,
 }
 
 impl FaultKind {
     /// All of them.
-    pub const ALL: [Self; 6] = [Self::Kill, Self::Pause, Self::Partition, Self::OneWay, Self::Slow, Self::Skew];
+    pub const ALL: [Self; 7] =
+        [Self::Kill, Self::Pause, Self::Partition, Self::OneWay, Self::Slow, Self::Skew, Self::Cut];
 
     /// Whether it is done to a process by a signal, which needs the process to be ours.
     pub fn needs_process(self) -> bool {
@@ -44,7 +47,7 @@ impl fmt::Display for FaultKind {
 
 /// There is no fault of this name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("there is no fault {text:?}; write kill, pause, partition, one-way, slow or skew")]
+#[error("there is no fault {text:?}; write kill, pause, partition, one-way, slow, skew or cut")]
 pub struct UnknownKind {
     /// What was written.
     pub text: String,
@@ -74,6 +77,8 @@ pub enum Target {
     Slow { node: NodeId, delay: Duration },
     /// A wrong clock: so far ahead, or behind if negative.
     Skew { node: NodeId, skew_ms: i64 },
+    /// A region that is cut off. Its nodes are the first of the two sides.
+    Cut { region: Region, sides: Vec<BTreeSet<NodeId>> },
 }
 
 impl Target {
@@ -86,6 +91,7 @@ impl Target {
             Self::OneWay { .. } => FaultKind::OneWay,
             Self::Slow { .. } => FaultKind::Slow,
             Self::Skew { .. } => FaultKind::Skew,
+            Self::Cut { .. } => FaultKind::Cut,
         }
     }
 
@@ -95,14 +101,14 @@ impl Target {
             Self::Kill(node) | Self::Pause(node) | Self::Slow { node, .. } | Self::Skew { node, .. } => {
                 BTreeSet::from([*node])
             }
-            Self::Partition(sides) => sides.iter().flatten().copied().collect(),
+            Self::Partition(sides) | Self::Cut { sides, .. } => sides.iter().flatten().copied().collect(),
             Self::OneWay { from, to } => BTreeSet::from([*from, *to]),
         }
     }
 
     /// Whether both cannot last at the same time: they use one process, or both decide which links are cut.
     pub fn excludes(&self, other: &Self) -> bool {
-        let cuts = |target: &Self| matches!(target, Self::Partition(_) | Self::OneWay { .. });
+        let cuts = |target: &Self| matches!(target, Self::Partition(_) | Self::OneWay { .. } | Self::Cut { .. });
         match (cuts(self), cuts(other)) {
             (true, true) => true,
             (false, false) => self.nodes() == other.nodes(),
@@ -113,7 +119,7 @@ impl Target {
     /// As a request spells it: without commas and blanks.
     pub(super) fn spelling(&self) -> String {
         match self {
-            Self::Kill(_) | Self::Pause(_) | Self::OneWay { .. } => self.to_string(),
+            Self::Kill(_) | Self::Pause(_) | Self::OneWay { .. } | Self::Cut { .. } => self.to_string(),
             Self::Partition(_) => self.to_string().replace(',', "+"),
             Self::Slow { node, delay } => format!("{node}={}", short(*delay)),
             Self::Skew { node, skew_ms } => format!("{node}={}", Ahead(*skew_ms)),
@@ -126,6 +132,7 @@ impl fmt::Display for Target {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Kill(node) | Self::Pause(node) => node.fmt(f),
+            Self::Cut { region, .. } => region.fmt(f),
             Self::Partition(sides) => {
                 let names = |side: &BTreeSet<NodeId>| side.iter().map(NodeId::to_string).collect::<Vec<_>>().join(",");
                 f.write_str(&sides.iter().map(names).collect::<Vec<_>>().join("|"))

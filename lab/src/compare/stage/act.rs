@@ -94,11 +94,9 @@ impl Act {
     async fn begin(&mut self, stage: &mut Stage<'_>, view: &View, sides: &Sides) {
         let offset_before = match &self.target {
             Target::Skew { node, .. } => offset_at_last(stage, *node).await,
-            Target::Kill(_) | Target::Pause(_) | Target::Partition(_) | Target::OneWay { .. } | Target::Slow { .. } => {
-                None
-            }
+            _ => None,
         };
-        if let Target::Partition(groups) = &self.target {
+        if let Target::Partition(groups) | Target::Cut { sides: groups, .. } = &self.target {
             sides.separate(groups);
         }
         match stage.make(&self.target).await {
@@ -127,7 +125,7 @@ impl Act {
 
     async fn end(&mut self, stage: &mut Stage<'_>, sides: &Sides) {
         let undone = stage.undo(&self.target).await;
-        if matches!(self.target, Target::Partition(_)) {
+        if matches!(self.target, Target::Partition(_) | Target::Cut { .. }) {
             sides.join();
         }
         self.phase = Phase::Over;

@@ -8,7 +8,7 @@
 //!
 //! - kill, pause: another node counts it as down; the process was seen to be gone, or all its threads to stand still,
 //!   by whoever did it.
-//! - partition, one-way: all nodes that it parts, as far as they run, count each other as down.
+//! - partition, cut, one-way: all nodes that it parts, as far as they run, count each other as down.
 //! - slow: the round trip of a heartbeat from or to the node takes as long as the delay; or it counts as down, if no
 //!   heartbeat waits so long.
 //! - skew: the node says that its clock shows what the time here does not explain ([`clock`](super::clock)).
@@ -67,9 +67,9 @@ impl Evidence {
                 let by = self.counted_as_down(view, *node);
                 by.map(|by| format!("all threads of {node} stood still; {by} counted it as down after {after}"))
             }
-            Target::Partition(sides) => {
+            Target::Partition(sides) | Target::Cut { sides, .. } => {
                 let pairs = across(sides);
-                let names = self.target.to_string();
+                let names = Target::Partition(sides.clone());
                 self.all_apart(view, &pairs).then(|| format!("{names} counted each other as down after {after}"))
             }
             Target::OneWay { from, to } => {

@@ -1,0 +1,99 @@
+//! Latency, staleness and availability for the clients of each region, beside what the [`Model`] predicts for the same
+//! operations.
+
+use std::collections::BTreeMap;
+
+use super::numbers::percent;
+use super::report::{Fault, Region, RegionPrediction};
+use super::{Measured, Site, Subject, freshness, latency, outcomes};
+use crate::history::{KeyId, Nanos, Operation, Outcome};
+use crate::level::Access;
+use crate::prediction::regions::Model;
+
+pub(super) fn of(all: Measured<'_>, subject: &Subject) -> Vec<Region> {
+    let predictor = Predictor::new(all, subject);
+    let faults = Vec::from_iter(subject.faults.iter().filter_map(lasted));
+    let is_calm = |operation: &&Operation| {
+        let (due, end) = (Measured::due(operation), operation.end.unwrap_or(Nanos::MAX));
+        faults.iter().all(|fault| end < fault.start || fault.end <= due)
+    };
+    let region = |(here, site): (usize, &Site)| {
+        let measured = Measured { clients: Some(&site.clients), ..all };
+        Region {
+            name: site.name.clone(),
+            copies: site.copies,
+            clients: site.clients.iter().copied().collect(),
+            round_trips_ns: site.round_trips.clone(),
+            latency: latency::of(measured.operations().filter(is_calm)),
+            staleness: freshness::Reads::of(measured).staleness(),
+            operations: outcomes::operations(measured),
+            predicted: predictor.as_ref().and_then(|predictor| predictor.predict(measured, here)).unwrap_or_default(),
+        }
+    };
+    subject.regions.iter().enumerate().map(region).collect()
+}
+
+fn lasted(fault: &Fault) -> Option<std::ops::Range<Nanos>> {
+    Some(fault.begin_ns?..fault.end_ns.unwrap_or(Nanos::MAX))
+}
+
+struct Predictor<'a> {
+    model: Model<'a>,
+    subject: &'a Subject,
+    /// By key and acknowledgement: where and when each write was called.
+    writes: BTreeMap<(KeyId, Nanos), (usize, Nanos)>,
+}
+
+impl<'a> Predictor<'a> {
+    /// `None` without round trips, and for sessions: their reads go as far as they must.
+    fn new(all: Measured<'_>, subject: &'a Subject) -> Option<Self> {
+        let sites = &subject.regions;
+        if subject.level.session || sites.first()?.round_trips.is_empty() {
+            return None;
+        }
+        let cut = |fault: &Fault| Some((sites.iter().position(|site| site.name == fault.target)?, lasted(fault)?));
+        let cuts = subject.faults.iter().filter(|fault| fault.kind == "cut").filter_map(cut).collect();
+        let writes = answered(all, Access::Write).filter_map(|write| {
+            let from = sites.iter().position(|site| site.clients.contains(&write.process))?;
+            Some(((write.key, write.end?), (from, write.call)))
+        });
+        Some(Self { model: Model { sites, cuts }, subject, writes: writes.collect() })
+    }
+
+    /// `None` for a level that the model does not know.
+    fn predict(&self, measured: Measured<'_>, here: usize) -> Option<RegionPrediction> {
+        let latency = |access| self.model.latency(self.level(access), access, here);
+        Some(RegionPrediction {
+            read_ns: Some(latency(Access::Read)?),
+            write_ns: Some(latency(Access::Write)?),
+            stale_percent: share(answered(measured, Access::Read).map(|read| self.is_stale(read, here))),
+            ok_percent: share(measured.operations().map(|operation| self.asked(operation, here).is_some())),
+        })
+    }
+
+    fn level(&self, access: Access) -> &str {
+        if access == Access::Read { &self.subject.level.read } else { &self.subject.level.write }
+    }
+
+    fn asked(&self, operation: &Operation, here: usize) -> Option<Vec<usize>> {
+        let access = Access::of(operation);
+        self.model.asked(self.level(access), access, here, Some(operation.call))
+    }
+
+    /// Whether a read comes before the last acknowledged write of its key in every region that it asks.
+    fn is_stale(&self, read: &Operation, here: usize) -> bool {
+        let last = self.writes.range((read.key, 0)..(read.key, read.call)).next_back();
+        last.zip(self.asked(read, here)).is_some_and(|((_, (from, sent)), asked)| {
+            asked.into_iter().all(|to| self.model.arrival(here, to, read.call) < self.model.arrival(*from, to, *sent))
+        })
+    }
+}
+
+fn answered(measured: Measured<'_>, access: Access) -> impl Iterator<Item = &Operation> {
+    measured.operations().filter(move |operation| operation.outcome == Outcome::Ok && Access::of(operation) == access)
+}
+
+fn share(cases: impl Iterator<Item = bool>) -> Option<f64> {
+    let (count, total) = cases.fold((0, 0), |(count, total), is_so| (count + u64::from(is_so), total + 1));
+    percent(count, total)
+}

@@ -1,0 +1,74 @@
+//! What distance and cuts alone allow each level in each region.
+//!
+//! **Model.** A message takes half the round trip between its two regions, and no time within one. Nodes and disks take
+//! no time. An operation is coordinated in its client's region, and waits for the nearest replicas that meet its level:
+//! once, or twice for a linearizable write. A write goes to all regions at once; across a cut, when that has ended.
+//!
+//! **Not modelled.** Other faults, the time to notice a cut or its end, read repair, and proposers that compete.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use crate::history::Nanos;
+use crate::level::{Access, copies};
+
+/// One region of a run.
+#[derive(Clone, Debug)]
+pub struct Site {
+    /// Its name.
+    pub name: String,
+    /// Its copies of each key; 0 if the bucket names none.
+    pub copies: u8,
+    /// The processes of the history that ran there.
+    pub clients: BTreeSet<u64>,
+    /// To each region of the run, in their order, itself included. Empty if they are not known.
+    pub round_trips: Vec<Nanos>,
+}
+
+/// Regions whose round trips are known. Each is named by its position.
+pub(crate) struct Model<'a> {
+    pub(crate) sites: &'a [Site],
+    /// Which region was cut off when.
+    pub(crate) cuts: Vec<(usize, Range<Nanos>)>,
+}
+
+impl Model<'_> {
+    /// The regions that an operation waits for, nearest first; `None` if it cannot meet its level at that moment.
+    /// Without a moment, nothing is cut.
+    pub(crate) fn asked(&self, level: &str, access: Access, from: usize, at: Option<Nanos>) -> Option<Vec<usize>> {
+        let all = self.sites.iter().map(|site| site.copies).sum();
+        // A region answers as a whole or not at all, so a majority in it is as good as one copy, or all of them.
+        let mut missing = match level {
+            "any" | "local_quorum" => 1,
+            "each_quorum" => all,
+            _ => copies(level, access, all)?,
+        };
+        let is_reached = |to: &usize| at.is_none_or(|at| self.open_from(from, *to, at) == at);
+        let mut reached = Vec::from_iter((0..self.sites.len()).filter(is_reached));
+        reached.sort_by_key(|to| (self.sites[from].round_trips[*to], *to != from));
+        let last = reached.iter().position(|to| {
+            missing = missing.saturating_sub(self.sites[*to].copies);
+            missing == 0
+        })?;
+        reached.truncate(last + 1);
+        Some(reached)
+    }
+
+    /// How long an operation takes while nothing is cut.
+    pub(crate) fn latency(&self, level: &str, access: Access, from: usize) -> Option<Nanos> {
+        let farthest = self.asked(level, access, from, None)?.pop()?;
+        let rounds = if level == "linearizable" && access == Access::Write { 2 } else { 1 };
+        Some(rounds * self.sites[from].round_trips[farthest])
+    }
+
+    /// When a message arrives.
+    pub(crate) fn arrival(&self, from: usize, to: usize, sent: Nanos) -> Nanos {
+        self.open_from(from, to, sent).saturating_add(self.sites[from].round_trips[to] / 2)
+    }
+
+    /// The end of the cut that parts two regions at a moment; that moment if there is none.
+    fn open_from(&self, a: usize, b: usize, at: Nanos) -> Nanos {
+        let cut = self.cuts.iter().find(|(region, time)| (*region == a) != (*region == b) && time.contains(&at));
+        cut.map_or(at, |(_, time)| time.end)
+    }
+}
