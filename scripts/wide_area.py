@@ -40,7 +40,7 @@ class WideArea:
             self.route("", region)
 
     def spawn(self, command: str) -> int:
-        process = self.stack.enter_context(subprocess.Popen(command.split(), start_new_session=True))
+        process = self.stack.enter_context(subprocess.Popen(command.split(), process_group=0))
         self.stack.callback(os.killpg, process.pid, signal.SIGKILL)
         return process.pid
 

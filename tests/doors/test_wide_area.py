@@ -4,6 +4,7 @@ import contextlib
 import itertools
 import json
 import os
+import statistics
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -118,10 +119,19 @@ def test_requests_that_wait_for_a_far_region_leave_room_for_local_ones(tmp_path)
         shop.run(*"bucket set default --replicas eu=1,us=2".split())
         until_moved(shop)
         shop.http("PUT", "/v1/faults", json=[{"from": "n1", "to": it, "cut": True} for it in ("n2", "n3")])
-        for _ in range(12):
-            pool.submit(shop.run, "get", "far", "--level=quorum", "--via=n1", code=None)
-        eventually(lambda: shop.metric("quorate_overloaded_total") > 0)
-        for _ in range(5):
-            assert shop.http("PUT", "/v1/kv/default/near?level=local_quorum", data="value").ok
-        shop.kill(1)
-        shop.start(1, *OPTIONS)
+        stop, in_flight = threading.Event(), []
+
+        def read_from_afar():
+            while not stop.wait(0.05):
+                shop.http("GET", "/v1/kv/default/far?level=all")
+
+        try:
+            for _ in range(12):
+                pool.submit(read_from_afar)
+            eventually(lambda: shop.metric("quorate_overloaded_total") > 0)
+            for _ in range(9):
+                assert shop.http("PUT", "/v1/kv/default/near?level=local_quorum", data="value").ok
+                in_flight.append(shop.metric("quorate_requests_in_flight"))
+        finally:
+            stop.set()
+        assert statistics.median(in_flight) <= 6
