@@ -628,7 +628,8 @@ mod tests {
         assert_eq!(refused("put a b --context c1.eA --concurrent"), "--context and --concurrent exclude each other");
         assert_eq!(
             refused("get a --level two"),
-            "\"two\" is not a level; write any, one, quorum, all, linearizable or rXwY such as r2w1"
+            "\"two\" is not a level; write any, one, quorum, all, linearizable or rXwY such as r2w1; with regions also \
+             local_quorum or each_quorum"
         );
         assert!(refused("kill 2").starts_with("\"2\" is no node: a node id begins with `n`, as in `n1`"));
         assert_eq!(refused("slow n3 200"), "\"200\" is no time; write 200ms or 3s");
