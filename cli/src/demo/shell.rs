@@ -349,8 +349,8 @@ impl Shell {
         let level = target.level.or(self.level).map(ScopedLevel::base);
         let request = Request { operation, access, scope, bucket, key: &target.key, partitions };
         target.explain.then(|| match result {
-            Ok(receipt) => explain::answered_in(&regions, &request, receipt),
-            Err(error) => explain::failed_in(&regions, &request, level, error.outcome(), error.replicas()),
+            Ok(receipt) => explain::answered(&regions, &request, receipt),
+            Err(error) => explain::failed(&regions, &request, level, error.outcome(), error.replicas()),
         })
     }
 

@@ -177,8 +177,14 @@ impl Prepared {
         let scope = self.bucket.scoped(Level::Quorum).scope();
         let request = Request { operation, access, scope, bucket: self.bucket.name(), key: &self.key, partitions };
         match result {
-            Ok(receipt) => explain::answered(&request, receipt),
-            Err(error) => explain::failed(&request, error.operation().level, error.outcome(), error.replicas()),
+            Ok(receipt) => explain::answered(&self.client.regions(), &request, receipt),
+            Err(error) => explain::failed(
+                &self.client.regions(),
+                &request,
+                error.operation().level,
+                error.outcome(),
+                error.replicas(),
+            ),
         }
     }
 }

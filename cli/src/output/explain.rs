@@ -33,23 +33,8 @@ pub(crate) struct Request<'a> {
     pub(crate) partitions: Partitions,
 }
 
-/// As [`answered_in`], without regions.
-pub(crate) fn answered(request: &Request<'_>, receipt: &Receipt) -> String {
-    answered_in(&Regions::default(), request, receipt)
-}
-
-/// As [`failed_in`], without regions.
-pub(crate) fn failed(
-    request: &Request<'_>,
-    level: Option<Level>,
-    outcome: Outcome,
-    replicas: &[ReplicaReport],
-) -> String {
-    failed_in(&Regions::default(), request, level, outcome, replicas)
-}
-
 /// Explains a request that was answered.
-pub(crate) fn answered_in(regions: &Regions, request: &Request<'_>, receipt: &Receipt) -> String {
+pub(crate) fn answered(regions: &Regions, request: &Request<'_>, receipt: &Receipt) -> String {
     let Receipt { level, coordinator, epoch, replicas, micros, .. } = receipt;
     let level = ScopedLevel::new(*level, request.scope);
     let (home, coordinator) = (regions.of(*coordinator), named(regions, *coordinator));
@@ -69,7 +54,7 @@ pub(crate) fn answered_in(regions: &Regions, request: &Request<'_>, receipt: &Re
 }
 
 /// Explains a request that failed. Its error gives the reason.
-pub(crate) fn failed_in(
+pub(crate) fn failed(
     regions: &Regions,
     request: &Request<'_>,
     level: Option<Level>,
@@ -209,7 +194,7 @@ mod tests {
         let stale = ReplicaReport { stale: true, repaired: true, ..report(3, ReplicaStatus::Answered, 1_100) };
         let replicas = vec![stale, report(2, ReplicaStatus::Answered, 210), ReplicaReport::not_asked(NodeId(1))];
         let receipt = Receipt { versions: 2, ..receipt(Level::Quorum, replicas) };
-        insta::assert_snapshot!("quorum", answered_in(&Regions::default(), &request("get", Access::Read), &receipt));
+        insta::assert_snapshot!("quorum", answered(&Regions::default(), &request("get", Access::Read), &receipt));
     }
 
     #[test]
@@ -217,7 +202,7 @@ mod tests {
         let hinted = ReplicaReport { hinted: true, ..report(1, ReplicaStatus::Down, 0) };
         let replicas = vec![report(2, ReplicaStatus::Answered, 900), hinted, report(3, ReplicaStatus::Waiting, 0)];
         let receipt = Receipt { hint_only: false, needed: 1, ..receipt(Level::One, replicas) };
-        insta::assert_snapshot!("one", answered_in(&Regions::default(), &request("put", Access::Write), &receipt));
+        insta::assert_snapshot!("one", answered(&Regions::default(), &request("put", Access::Write), &receipt));
     }
 
     #[test]
@@ -227,7 +212,7 @@ mod tests {
             report(3, ReplicaStatus::TimedOut, 500_000),
             report(1, ReplicaStatus::Refused(Refusal::DiskFull), 1_500),
         ];
-        let text = failed_in(
+        let text = failed(
             &Regions::default(),
             &request("put", Access::Write),
             Some(Level::Quorum),
@@ -246,7 +231,7 @@ mod tests {
     #[test]
     fn a_linearizable_request_tells_how_it_was_decided() {
         let last = |access, receipt: &Receipt| {
-            let story = answered_in(&Regions::default(), &request("get", access), receipt);
+            let story = answered(&Regions::default(), &request("get", access), receipt);
             story.lines().rev().nth(1).map(|line| line.trim().to_owned()).unwrap_or_default()
         };
         let answered = vec![report(2, ReplicaStatus::Answered, 900), report(1, ReplicaStatus::Answered, 1_000)];
@@ -270,7 +255,7 @@ mod tests {
             report(3, ReplicaStatus::Answered, 41_000),
             report(1, ReplicaStatus::Waiting, 0),
         ];
-        let text = answered_in(&regions, &request("get", Access::Read), &receipt(Level::Quorum, replicas));
+        let text = answered(&regions, &request("get", Access::Read), &receipt(Level::Quorum, replicas));
         for end in [
             "n2 in eu coordinated",
             "n2 in eu answered",
@@ -285,7 +270,7 @@ mod tests {
     fn a_hint_is_not_called_a_replica() {
         let replicas = vec![ReplicaReport { hinted: true, ..report(1, ReplicaStatus::Down, 0) }];
         let receipt = Receipt { hint_only: true, ..receipt(Level::Any, replicas) };
-        let story = answered_in(&Regions::default(), &request("put", Access::Write), &receipt);
+        let story = answered(&Regions::default(), &request("put", Access::Write), &receipt);
         assert!(story.contains("no home replica holds the write yet: only a hint does"), "{story}");
     }
 }
