@@ -133,7 +133,7 @@ pub(crate) async fn run(job: Job, globals: &Globals) -> Result<Exit, CliError> {
     let all: Vec<NodeId> = client.topology().addresses.iter().map(|(node, _)| *node).collect();
     let mut synced = BTreeMap::new();
     let mut down: Vec<NodeId> = Vec::new();
-    let mut damaged = BTreeSet::new();
+    let (mut damaged, mut blocked) = (BTreeSet::new(), BTreeSet::new());
     let asked = join_all(all.iter().map(|node| job.ask(&client, *node))).await;
     if asked.iter().all(Result::is_err)
         && let Some(Err(error)) = asked.into_iter().next()
@@ -161,7 +161,16 @@ pub(crate) async fn run(job: Job, globals: &Globals) -> Result<Exit, CliError> {
                     synced.insert(node, took);
                 }
                 Ok(status) => {
-                    if job == Job::Sync {
+                    let is_cut_off =
+                        |peer: &&PeerStatus| !peer.up && all.contains(&peer.node) && !down.contains(&peer.node);
+                    if let Some(peer) = status.peers.iter().find(is_cut_off).filter(|_| job == Job::Sync) {
+                        // It syncs by itself as soon as it reaches the peer.
+                        if polled > POLL_EVERY && blocked.insert(node) {
+                            progress
+                                .display
+                                .note(format_args!("{node} waits for {}, which it does not reach", peer.node));
+                        }
+                    } else if job == Job::Sync {
                         // A sync that began right at the start may seem too old, and the next is not due soon.
                         let _unanswered = job.ask(&client, node).await;
                     }

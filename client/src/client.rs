@@ -480,7 +480,8 @@ impl Client {
         self.ask(Verb::Status, node, ask).await
     }
 
-    /// Asks a node to have members or buckets changed. Needs an operator client.
+    /// Asks a node to have members or buckets changed. Needs an operator client. With several regions the deadline is
+    /// at least 15 s: the change competes with the steps of a move, over long round trips.
     ///
     /// # Errors
     /// As [`Client::status_of`]. The answer may say no, too.
@@ -496,7 +497,11 @@ impl Client {
             }
             Ok(channel.calls.change_layout(call_context(left), request).await?.map(|reply| reply.layout))
         };
-        self.ask(Verb::Status, node, ask).await
+        let mut client = self.clone();
+        if self.regions().names().len() > 1 {
+            client.settings.deadline = self.settings.deadline.max(Duration::from_secs(15));
+        }
+        client.ask(Verb::Status, node, ask).await
     }
 
     /// Tells nodes what they need not remember for this client any more. They are told anyway, a moment after its last

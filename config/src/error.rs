@@ -153,7 +153,7 @@ pub enum Problem {
 pub struct Found {
     /// The kind: `text`, `integer`, `table` ..
     pub kind: &'static str,
-    /// The value as typed; `None` for lists, tables and secrets.
+    /// The value as typed; `None` for lists, secrets, and tables of more than integers.
     pub value: Option<String>,
 }
 
@@ -171,8 +171,15 @@ impl Found {
             Shape::Boolean(_) => "boolean",
             Shape::Date => "date",
             Shape::List(_) => return Self { kind: "list", value: None },
-            Shape::Table(_) => {
-                return Self { kind: "table", value: None };
+            Shape::Table(ref table) => {
+                // Any other table may hold a secret.
+                let is_counts =
+                    !table.is_empty() && table.values().all(|it| matches!(it.item.shape, Shape::Integer(_)));
+                let counts = Vec::from_iter(table.iter().map(|(name, it)| format!("{name} = {}", it.item.written)));
+                return Self {
+                    kind: "table",
+                    value: (shown && is_counts).then(|| format!("{{ {} }}", counts.join(", "))),
+                };
             }
         };
         let value = match &item.shape {

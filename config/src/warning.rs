@@ -47,6 +47,8 @@ pub enum Warning {
     },
     /// The regions are fragile.
     Regions(RegionWarning),
+    /// The level of a listener names a region that no node is in.
+    EmptyRegion(quorate_ring::Region),
 }
 
 impl Warning {
@@ -59,6 +61,7 @@ impl Warning {
             | Self::NotSynced { .. }
             | Self::PartlyZoned { .. }
             | Self::FewZones { .. }
+            | Self::EmptyRegion(_)
             | Self::Regions(_) => true,
         }
     }
@@ -75,6 +78,8 @@ impl Config {
         }
         warnings.extend(self.zone_warning());
         warnings.extend(self.regional_layout().iter().flat_map(|it| it.region_warnings()).map(Warning::Regions));
+        let named = self.redis.listeners.iter().chain(&self.http.listeners).filter_map(|it| it.level?.scope().region());
+        warnings.extend(named.filter(|region| !self.regions.names().contains(region)).map(Warning::EmptyRegion));
         warnings
     }
 
@@ -114,6 +119,7 @@ impl fmt::Display for Warning {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Regions(warning) => warning.fmt(f),
+            Self::EmptyRegion(region) => write!(f, "no node is in region {region}: local_quorum@{region} means quorum"),
             Self::NoSecret => f.write_str(
                 "there is no cluster.secret: contexts are guarded against accidents only, not against forgery; and \
                  whoever can connect can pass for a node that has not been met yet, or shut a known one out",

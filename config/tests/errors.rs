@@ -392,6 +392,7 @@ fn impossible_regions_are_refused_once() {
         (r#"bucket=[{ name = "b", replicas = { ue = 1 } }]"#, "region ue has 0 nodes"),
         ("cluster.replicas={ eu = 4, us = 4 }", "at most 7 in all"),
         ("cluster.replicas={ eu = 0 }", "1 copy or more"),
+        ("cluster.replicas={ eu = 2, us = 0 }", "{ eu = 2, us = 0 }"),
         ("cluster.replicas=eu=1,eu=1", "each region once"),
         ("node.region=us", "node.region is us, but [[cluster.node]] has n1 in region eu"),
         ("node.region=EU", "1 to 24 of a-z"),

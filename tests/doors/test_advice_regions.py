@@ -1,5 +1,10 @@
 """The cures of `docs/errors.md` for regions work."""
 
+import itertools
+import os
+import subprocess
+
+from conftest import eventually
 from nodes import Nodes
 
 
@@ -72,3 +77,38 @@ def test_a_restore_applies_regions_or_says_why_not(tmp_path):
         assert "bucket far keeps the replicas that it has here" in new.run("backup", "restore", "../place")
         for name, settings in ("near", ("eu=2", "local_quorum")), ("far", ("eu=3", "each_quorum")):
             assert (buckets(new)[name], new.run("get", "k", "--bucket", name, "--region=eu")) == (settings, name)
+
+
+def test_commands_say_what_a_region_risks(tmp_path):
+    with Nodes(tmp_path, tls=False, started=False) as shop:
+
+        def run(line, code=0):
+            return shop.run(*line.split(), code=code)
+
+        for node in range(1, 6):
+            shop.configure(node, range(1, 6))
+            shop.start(node, "--init", "--enable-faults", "--set=cluster.partitions=8")
+        shop.until_ready()
+        run("region add eu n1 n2 n3 --yes")
+        run("bucket set default --replicas eu=3")
+        assert "`local_quorum` in us, fail if one node dies" in run("region add us n4 --copies 1 --yes")
+        run("region add ap n5 --copies 1 --yes")
+        assert "`local_quorum` in ap, fail without n5" in run("node ok-to-stop n5")
+        assert "no node is in region ue" in run("bucket set default --level local_quorum@ue")
+        check = "config check --config n1.toml"
+        assert "no node is in region ue" in run(f"{check} --set redis.level=local_quorum@ue")
+
+        shop.stop(3)
+        assert "n3 does not answer" in run("node ok-to-stop n2", 6)
+        shop.start(3)
+        shop.until_ready()
+
+        shop.http("PUT", "/v1/faults", json=[{"from": "n5", "to": f"n{it}", "cut": True} for it in range(1, 5)])
+        eventually(lambda: "n5 runs, but is cut off from n1, n2, n3, n4" in run("status"))
+        command = [os.environ["QUORATE"], "sync"]
+        with subprocess.Popen(command, env=shop.environment(), stderr=subprocess.PIPE, text=True) as sync:
+            says_why = any("n1 waits for n5" in line for line in itertools.islice(sync.stderr, 20))
+            sync.kill()
+        assert says_why
+        shop.lose(5)
+        assert "writes at `local_quorum` that had not left ap" in run("region remove ap --lost --yes")

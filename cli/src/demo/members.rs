@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::time::Duration;
 
 use quorate_client::Client;
 use quorate_lab::cluster::{Life, Node};
@@ -18,8 +17,6 @@ use crate::output::Columns;
 
 /// Characters for what the node with the most partitions had and has.
 const BAR: usize = 40;
-/// Deadline of one change of the layout. It competes with the steps of a move, perhaps across regions.
-const CHANGE_MAX: Duration = Duration::from_secs(20);
 
 impl Shell {
     /// Lets a new node join, an old one leave, or both. Returns when all keys have moved. A new node needs no name, and
@@ -43,7 +40,7 @@ impl Shell {
             return Err(Failure::Apart { mending });
         }
         let comes = comes.map(|name| name.unwrap_or_else(|| self.cluster.free_name()));
-        let operator = Client::builder().seeds(&self.cluster.seeds()).operator().deadline(CHANGE_MAX).connect().await;
+        let operator = Client::builder().seeds(&self.cluster.seeds()).operator().connect().await;
         let operator = operator.map_err(|_no_answer| LayoutError::Untold)?;
         let (began, (_, before)) = (Instant::now(), layout::newest(&operator).await?);
         let join = comes.map(|node| MemberChange::Join {

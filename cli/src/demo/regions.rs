@@ -80,6 +80,10 @@ impl Shell {
         })
     }
 
+    pub(super) fn is_dead(&self, region: Region) -> bool {
+        self.members(region).into_iter().all(|id| matches!(self.life(id), Ok(Life::Dead)))
+    }
+
     fn members(&self, region: Region) -> Vec<NodeId> {
         self.cluster.regions().members(region).collect()
     }

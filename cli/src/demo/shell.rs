@@ -378,9 +378,14 @@ impl Shell {
         let back = nodes().filter_map(|node| match node.life() {
             Life::Running => None,
             Life::Paused => Some(format!("resume {}", node.id())),
-            Life::Dead => Some(format!("restart {}", node.id())),
+            Life::Dead => Some(match self.cluster.regions().of(node.id()).filter(|region| self.is_dead(*region)) {
+                Some(region) => format!("restart {region}"),
+                None => format!("restart {}", node.id()),
+            }),
         });
-        back.chain(nodes().any(is_cut).then(|| "heal".to_owned())).collect()
+        let mut commands = Vec::from_iter(back.chain(nodes().any(is_cut).then(|| "heal".to_owned())));
+        commands.dedup();
+        commands
     }
 
     fn set_level(&mut self, level: Option<ScopedLevel>) -> Reply {

@@ -184,6 +184,9 @@ pub(crate) async fn run(command: &BucketCommand, globals: &Globals) -> Result<Ex
         }
     };
     let shown = layout.buckets().values().filter(|bucket| only.is_none_or(|only| bucket.name == *only));
+    for bucket in shown.clone() {
+        crate::args::globals::note_empty_region(&client, layout.regions().level(bucket).scope().region());
+    }
     print_list(&layout, shown, globals.output)?;
     Ok(Exit::Ok)
 }

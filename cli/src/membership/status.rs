@@ -310,6 +310,13 @@ fn awaited(nodes: &[NodeAnswer<NodeFields>]) -> Vec<String> {
         let deleted = (deleted > 0).then(|| format!("records of deleted keys: {deleted}"));
         let kept: Vec<String> = hints.into_iter().chain(deleted).collect();
         let kept = if kept.is_empty() { "nothing".to_owned() } else { kept.join(", ") };
+        if nodes.iter().any(|it| it.node == down && it.up) {
+            let misses = |it: &&NodeAnswer<NodeFields>| {
+                it.answer.iter().flat_map(|it| &it.peers).any(|it| it.node == down && !it.up)
+            };
+            let from = Vec::from_iter(nodes.iter().filter(misses).map(|it| it.node.as_str())).join(", ");
+            return format!("{down} runs, but is cut off from {from}; kept for it: {kept}");
+        }
         format!("{down} is down; kept for it: {kept}. When it is back, it gets what else it lacks by comparing")
     };
     waiting.into_iter().map(line).collect()

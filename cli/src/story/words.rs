@@ -55,7 +55,8 @@ const DISTANCE: Words = Words {
 
 const REGION_CUT_OFF: Words = Words {
     scene: "n1 is in eu, n2 in us and n3 in ap, which is cut off. A in eu and B in ap add to one cart, and each \
-        asks for a free lock. When the link is back, C merges the carts at each_quorum, and B asks again.",
+        asks for a free lock. A releases it at once. When the link is back, C merges the carts at each_quorum, and \
+        B asks again.",
     moral: "A cart at local_quorum needs only its own region, so both sides went on. Neither write had seen the \
         other: the store kept both, and C merged them (a set or a hash merges by itself). Two holders of a lock \
         cannot be merged, so a lock needs a majority of all copies. eu and us had one; ap could not know that the \

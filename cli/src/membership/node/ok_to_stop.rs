@@ -1,4 +1,4 @@
-//! `quorate node ok-to-stop`: whether every partition keeps its majority without one member.
+//! `quorate node ok-to-stop`: whether every partition keeps its majority without one member, also in its region.
 
 use std::collections::BTreeSet;
 
@@ -8,10 +8,11 @@ use quorate_protocol::membership::layout::{Group, Layout, LayoutRefusal, MemberR
 use quorate_ring::NodeId;
 use serde::Serialize;
 
+use super::plan::without_local_majority;
 use crate::args::globals::Output;
 use crate::error::CliError;
 use crate::error::exit::Exit;
-use crate::membership::layout::{LayoutError, newest};
+use crate::membership::layout::{LayoutError, holds_keys, newest};
 use crate::output::{self, Count};
 
 #[derive(Serialize)]
@@ -38,7 +39,20 @@ pub(super) async fn run(client: &Client, node: NodeId, output: Output) -> Result
     let statuses = join_all(others.iter().map(|other| client.status_of(*other))).await;
     let statuses: Vec<Status> = statuses.into_iter().flatten().collect();
     let serves = |other| others.contains(&other) && trouble(other, &statuses).is_none();
-    let groups = layout.without_majority_if_stopped(node, serves);
+    let mut groups = layout.without_majority_if_stopped(node, serves);
+    let region = layout.regions().of(node).map(String::from).unwrap_or_default();
+    let mut is_needed_locally = false;
+    for (group, placed) in layout.iter().filter(|(group, it)| holds_keys(&layout, *group) && it.homes.contains(node)) {
+        let fails = |serves: &dyn Fn(NodeId) -> bool| {
+            without_local_majority([&placed.homes].into_iter(), serves).contains(&region)
+        };
+        // With fewer than three copies in the region, no later moment is better.
+        if fails(&|other| other != node) {
+            is_needed_locally = true;
+        } else if fails(&|other| serves(other) && !placed.refilling.contains(&other)) && !groups.contains(&group) {
+            groups.push(group);
+        }
+    }
     let replicas: BTreeSet<NodeId> = groups.iter().flat_map(|group| layout.of(*group).homes.iter()).collect();
     let reason = |other: &NodeId| {
         let refilling = layout.is_refilling(*other).then(|| "is still taking its copies from the others".to_owned());
@@ -56,6 +70,9 @@ pub(super) async fn run(client: &Client, node: NodeId, output: Output) -> Result
     match output {
         Output::Json => output::print_json(&fields)?,
         Output::Table | Output::Raw => output::print(fields.in_words())?,
+    }
+    if is_needed_locally {
+        output::note(format_args!("`each_quorum`, and `local_quorum` in {region}, fail without {node}"));
     }
     Ok(fields.exit)
 }

@@ -9,6 +9,7 @@ use quorate_client::{Client, Status};
 use quorate_protocol::membership::layout::{Layout, Loss, Membership, Site};
 use quorate_protocol::membership::rebalance::{MOVING_MAX, RECORD_BYTES_MIN};
 use quorate_protocol::quorum::tally::Needed;
+use quorate_protocol::{Options, Scope};
 use quorate_ring::{NodeId, PartitionId, PreferenceList};
 
 use crate::membership::layout::{holds_keys, ranges};
@@ -40,9 +41,11 @@ pub(super) async fn describe(client: &Client, now: &Layout, next: &Layout) -> St
     let answers = join_all(now.members().keys().map(|node| client.status_of(*node))).await;
     let serving: Vec<Status> = answers.into_iter().flatten().filter(|status| status.refusal.is_none()).collect();
     let is_new = |node: &NodeId| !now.members().contains_key(node);
-    // A node that joins will be up.
+    // A node that joins will be up. One that half of the nodes do not reach is not.
     let joining = next.members().keys().copied().filter(is_new);
-    let up: BTreeSet<NodeId> = serving.iter().map(|status| status.node).chain(joining).collect();
+    let misses = |node, by: &Status| by.peers.iter().any(|peer| peer.node == node && !peer.up);
+    let is_reached = |node: &NodeId| 2 * serving.iter().filter(|by| misses(*node, by)).count() < serving.len();
+    let up: BTreeSet<NodeId> = serving.iter().map(|status| status.node).filter(is_reached).chain(joining).collect();
     let mut lines = Vec::new();
     for (node, site) in next.members().iter().filter(|(node, site)| now.members().get(node) != Some(site)) {
         let Site { address, zone, weight, membership } = site;
@@ -57,6 +60,7 @@ pub(super) async fn describe(client: &Client, now: &Layout, next: &Layout) -> St
     }
     lines.extend(transfer(&routes, &serving, now));
     lines.extend(levels(&routes, &up, now.members().keys().copied().filter(|node| !up.contains(node))));
+    lines.extend(local_levels(&routes, &up));
     lines.join("\n")
 }
 
@@ -134,10 +138,39 @@ fn levels(routes: &[Route], up: &BTreeSet<NodeId>, down: impl Iterator<Item = No
         }
     };
     let then = match up.iter().map(|node| failing(Needed::majority, Some(*node))).max() {
+        None | Some(0) if routes.iter().any(|it| it.from.has_regions() || it.to.has_regions()) => {
+            "`quorum` and `linearizable` go on".to_owned()
+        }
         None | Some(0) => "every partition keeps its majority: only `all` fails".to_owned(),
         Some(most) => format!("up to {most} partitions lose their majority until it is back"),
     };
     [meanwhile, format!("if another node dies meanwhile, {then}")]
+}
+
+/// The regions in which some of these replicas have no majority.
+pub(super) fn without_local_majority<'a>(
+    lists: impl Iterator<Item = &'a PreferenceList>,
+    serves: impl Fn(NodeId) -> bool,
+) -> BTreeSet<String> {
+    let fails = |(list, region): &(&PreferenceList, _)| {
+        Needed::in_scope(Scope::Region(*region), list, Options::default()).is_ok_and(|it| !it.is_met(list, &serves))
+    };
+    let all = lists.flat_map(|list| list.regions().map(move |region| (list, region)));
+    all.filter(fails).map(|(_, region)| region.to_string()).collect()
+}
+
+/// Where the levels of regions fail meanwhile, and where if one more node dies.
+fn local_levels(routes: &[Route], up: &BTreeSet<NodeId>) -> Vec<String> {
+    let failing = |dies| {
+        without_local_majority(routes.iter().flat_map(|it| [it.from, it.to]), |it| up.contains(&it) && Some(it) != dies)
+    };
+    let now = failing(None);
+    let then = &BTreeSet::from_iter(up.iter().flat_map(|node| failing(Some(*node)))) - &now;
+    let line = |(regions, when): (BTreeSet<String>, &str)| {
+        let names = Vec::from_iter(regions).join(", ");
+        (!names.is_empty()).then(|| format!("`each_quorum`, and `local_quorum` in {names}, fail {when}"))
+    };
+    [(now, "meanwhile"), (then, "if one node dies there")].into_iter().filter_map(line).collect()
 }
 
 /// Describes the writes that only a lost node held. All that it held at its last anti-entropy sync is safe.
@@ -150,8 +183,15 @@ async fn loss(client: &Client, routes: &[Route<'_>], up: &BTreeSet<NodeId>, lost
     let ages: Option<Vec<&u64>> = routes.iter().filter(|route| route.from.contains(lost)).map(last).collect();
     let oldest = ages.and_then(|ages| ages.into_iter().max()).map(|ms| Duration::from_secs(ms.div_ceil(1_000)));
     let bound = oldest.map_or_else(String::new, |age| format!("; none is older than {}", format_duration(age)));
+    let held = routes.iter().map(|route| route.from).filter(|list| list.contains(lost));
+    let alone = client
+        .regions()
+        .of(lost)
+        .filter(|it| without_local_majority(held, |node| up.contains(&node)).contains(&it.to_string()));
+    let local = alone.map_or_else(String::new, |it| format!("writes at `local_quorum` that had not left {it}\n  "));
     format!(
-        "{lost} is given up for good. Nothing is lost that a majority has acknowledged. Lost, in unknown number:\n  \
+        "{lost} is given up for good. Nothing is lost that a majority of all replicas has acknowledged. \
+         Lost, in unknown number:\n  {local}\
          writes that no replica but {lost} had, as at `one`{bound}\n  \
          writes at `any` that were only hints at {lost}"
     )
