@@ -18,9 +18,11 @@ mod clients;
 mod console;
 mod failure;
 mod http;
+mod idempotency;
 mod pace;
 mod redis;
 mod region_links;
+mod session_token;
 
 use std::sync::Arc;
 use std::time::Duration;

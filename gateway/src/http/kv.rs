@@ -10,8 +10,8 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures::FutureExt;
 use quorate_client::{
-    Body, Bucket, Cas, Change, ClientId, Context, Expect, Get, Level, MediaType, OpId, Receipt, ReplicaStatus,
-    ScopedLevel, Sibling, Token, Write,
+    Body, Bucket, Cas, Change, Context, Expect, Get, MediaType, Receipt, ReplicaStatus, ScopedLevel, Sibling, Token,
+    Write,
 };
 use quorate_protocol::admission::users::UserName;
 use quorate_protocol::limits::VALUE_BYTES_MAX;
@@ -19,7 +19,9 @@ use utoipa::{IntoParams, IntoResponses, ToSchema};
 
 use super::json::{Item, Value};
 use super::problem::Problem;
-use super::request::{ApiRequest, Head, KeyPath, Named, parsed};
+use super::request::{ApiRequest, Head, InSession, KeyPath, Named, parsed};
+use crate::idempotency::{IdempotencyKey, fitting, judged};
+use crate::session_token::SessionToken;
 
 /// The content type if the writer gave none.
 const BYTES: &str = "application/octet-stream";
@@ -35,7 +37,7 @@ struct Raw(Vec<u8>);
 pub(super) struct WriteOptions {
     pub(super) expect: Option<Expect>,
     pub(super) context: Option<Context>,
-    pub(super) op: Option<OpId>,
+    pub(super) op: Option<IdempotencyKey>,
     pub(super) ttl: Option<Duration>,
 }
 
@@ -52,7 +54,7 @@ struct Conditions {
     #[param(rename = "Quorate-Context", nullable = false)]
     context: Option<String>,
     /// Makes a retry safe. Either the `operation` of a 504, or any unique text. A text makes the write linearizable,
-    /// and is remembered for 10 minutes, on a busy key for 10 seconds.
+    /// and is remembered for 10 minutes, on a busy key for 10 seconds. With a context, the write keeps its level.
     #[param(rename = "Idempotency-Key", nullable = false, min_length = 1)]
     idempotency_key: Option<String>,
 }
@@ -63,6 +65,7 @@ enum Answers {
     /// Done.
     #[response(status = 204, headers(
         ("Quorate-Context" = String, description = "For the write that replaces this one."),
+        ("Quorate-Session" = String, description = "If the request had one: for the next request."),
         ("ETag" = String, description = "At `linearizable`: the key's new token."),
     ))]
     Done,
@@ -82,9 +85,10 @@ pub(super) struct Done {
 }
 
 /// Read a key
-#[utoipa::path(get, path = "/v1/kv/{bucket}/{key}", tag = "Keys", params(KeyPath, Named), responses(
+#[utoipa::path(get, path = "/v1/kv/{bucket}/{key}", tag = "Keys", params(KeyPath, Named, InSession), responses(
     (status = 200, description = "The value, with its content type.", content_type = "*/*", headers(
         ("Quorate-Context" = String, description = "For the write that replaces this value."),
+        ("Quorate-Session" = String, description = "If the request had one: for the next request."),
         ("ETag" = String, description = "At `linearizable`: the token for `If-Match`."),
         ("Quorate-Ttl-Ms" = u64, description = "How long the value is still there, if it expires."),
         ("Server-Timing" = String, description = "Which replica took how long."),
@@ -101,6 +105,7 @@ pub(super) async fn get(request: ApiRequest) -> Result<Response, Problem> {
 pub(super) struct Reading {
     read: <Get as IntoFuture>::IntoFuture,
     bucket: Bucket,
+    session: Option<SessionToken>,
     wants_parts: bool,
     empty: HeaderMap,
 }
@@ -109,10 +114,11 @@ impl Reading {
     pub(super) fn of(request: ApiRequest) -> Result<Self, Problem> {
         request.head.takes(&[])?;
         let KeyPath { bucket, key } = request.head.key_path();
-        let bucket = request.bucket(&bucket)?;
+        let (bucket, session) = request.bucket_in_session(&bucket)?;
         Ok(Self {
             read: bucket.get(key).into_future(),
             bucket,
+            session,
             wants_parts: request.head.accepts("multipart/mixed"),
             empty: request.head.into_empty_headers(),
         })
@@ -128,6 +134,7 @@ impl Reading {
                 _ => (StatusCode::MULTIPLE_CHOICES, Json(Item::from(&read))).into_response(),
             };
             describe(response.headers_mut(), read.context(), read.token(), read.level(), read.receipt());
+            add_session(response.headers_mut(), self.session);
             Ok(response)
         })
     }
@@ -135,7 +142,7 @@ impl Reading {
 
 /// Write a key
 #[utoipa::path(put, path = "/v1/kv/{bucket}/{key}", tag = "Keys", responses(Answers),
-    params(KeyPath, Named, Conditions,
+    params(KeyPath, Named, InSession, Conditions,
         ("ttl" = Option<String>, Query, description = "The value expires after this time.", example = "30s")),
     request_body(content = Raw, content_type = "application/octet-stream",
         description = "The value. Any content type is taken, and stored with it."),
@@ -151,7 +158,7 @@ pub(super) async fn put(request: ApiRequest, body: axum::body::Body) -> Result<R
     delete,
     path = "/v1/kv/{bucket}/{key}",
     tag = "Keys",
-    params(KeyPath, Named, Conditions),
+    params(KeyPath, Named, InSession, Conditions),
     responses(Answers)
 )]
 pub(super) async fn delete(request: ApiRequest) -> Result<Response, Problem> {
@@ -164,11 +171,12 @@ async fn write(request: &ApiRequest, body: Body) -> Result<Response, Problem> {
         request.head.key_path(),
         WriteOptions::of(&request.head, &body, request.gateway().node.now_ms(), request.caller.principal.user_name())?,
     );
-    let bucket = request.bucket(&bucket)?;
+    let (bucket, session) = request.bucket_in_session(&bucket)?;
     let written = options.write(bucket.clone(), &key, body).await;
     let Done { context, token, receipt } = written.map_err(|problem| problem.through(&bucket))?;
     let mut response = StatusCode::NO_CONTENT.into_response();
     describe(response.headers_mut(), &context, token, bucket.scoped(receipt.level), &receipt);
+    add_session(response.headers_mut(), session);
     Ok(response)
 }
 
@@ -180,29 +188,33 @@ impl WriteOptions {
             context: head.header("quorate-context")?,
             idempotency_key: head.header("idempotency-key")?,
         };
+        let context = given.context.map(|context| parsed("Quorate-Context", context.as_bytes())).transpose()?;
+        let named = |key: String| {
+            IdempotencyKey::new(key.as_bytes(), (body, context.as_ref()), now_ms, user)
+                .ok_or_else(|| Problem::invalid("Idempotency-Key is empty"))
+        };
         Ok(Self {
             expect: expected(given.if_match, given.if_none_match)?,
-            context: given.context.map(|context| parsed("Quorate-Context", context.as_bytes())).transpose()?,
-            op: given.idempotency_key.map(|key| operation(&key, body, now_ms, user)).transpose()?,
+            op: given.idempotency_key.map(named).transpose()?,
+            context,
             ttl: ttl(head.query("ttl")?)?,
         })
     }
 
-    pub(super) async fn write(self, mut bucket: Bucket, key: &[u8], body: Body) -> Result<Done, Problem> {
-        let Self { expect, context, op, ttl } = self;
+    pub(super) async fn write(self, bucket: Bucket, key: &[u8], body: Body) -> Result<Done, Problem> {
+        let Self { expect, context, op: name, ttl } = self;
+        let (op, judged) = (name.map(|name| name.op), |error| judged(error, name));
         let Some(expect) = expect else {
-            if op.is_some_and(|op| !op.is_eventual()) {
-                bucket = bucket.level(Level::Linearizable);
-            }
-            let write = context.iter().fold(bucket.write(key, body), Write::context);
-            let done = ttl.into_iter().fold(op.into_iter().fold(write, Write::op_id), Write::ttl).await?;
+            let write = context.iter().fold(fitting(bucket, name).write(key, body), Write::context);
+            let done =
+                ttl.into_iter().fold(op.into_iter().fold(write, Write::op_id), Write::ttl).await.map_err(judged)?;
             return Ok(Done { context: done.context().clone(), token: done.token(), receipt: done.receipt().clone() });
         };
         if context.is_some() {
             return Err(Problem::invalid("a compare-and-set takes no context: it replaces all that is there"));
         }
         let cas = op.into_iter().fold(bucket.cas(key).expect(expect).write(body), Change::op_id);
-        let done = ttl.into_iter().fold(cas, Change::ttl).in_full().await?;
+        let done = ttl.into_iter().fold(cas, Change::ttl).in_full().await.map_err(judged)?;
         if let Cas::Conflict { current } = done.value {
             let mut problem = Problem::new(StatusCode::PRECONDITION_FAILED, "the key is not as expected");
             problem.0.current = current.values.map(|values| values.iter().map(Value::from).collect());
@@ -235,17 +247,10 @@ pub(super) fn media_type(given: Option<String>) -> Result<Option<MediaType>, Pro
     given.filter(|given| given != BYTES).map(MediaType::try_from).transpose().map_err(Problem::invalid)
 }
 
-/// The operation id for an idempotency key. A key that is no operation id is hashed into a client id, together with the
-/// value. So the same key with another value is another operation.
-fn operation(key: &str, body: &Body, now_ms: u64, user: Option<&UserName>) -> Result<OpId, Problem> {
-    if key.is_empty() {
-        return Err(Problem::invalid("Idempotency-Key is empty"));
+fn add_session(headers: &mut HeaderMap, session: Option<SessionToken>) {
+    if let Some(token) = session {
+        headers.insert("quorate-session", header(token));
     }
-    let digest = blake3::derive_key("quorate idempotency key v1", key.as_bytes());
-    let digest = body.value().map_or(digest, |value| blake3::keyed_hash(&digest, value).into());
-    let client = ClientId(u128::from_be_bytes(*digest.first_chunk().expect("a digest has 32 bytes")));
-    let client = user.map_or(client, |user| user.client(client));
-    Ok(key.parse().unwrap_or(OpId { client, lane: 0, seq: 1, issued_ms: now_ms }))
 }
 
 fn raw(sibling: &Sibling, empty: HeaderMap) -> Response {

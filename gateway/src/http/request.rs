@@ -23,6 +23,7 @@ use super::Gateway;
 use super::connection::TRANSFER_MAX;
 use super::login::Caller;
 use super::problem::Problem;
+use crate::session_token::SessionToken;
 
 /// The head of a request.
 pub(super) struct Head {
@@ -57,6 +58,15 @@ pub(super) struct Named {
     #[param(rename = "Quorate-Level", value_type = Option<String>, nullable = false)]
     #[param(pattern = "^(any|one|quorum|all|linearizable|r[1-7]w[1-7])$", example = "quorum")]
     level: Option<ScopedLevel>,
+}
+
+/// The session of a request.
+#[derive(IntoParams)]
+#[into_params(parameter_in = Header)]
+pub(super) struct InSession {
+    /// `new`, or this header of the last answer. A read then shows what the session has written or read, at any level.
+    #[param(rename = "Quorate-Session", value_type = Option<String>, nullable = false)]
+    token: Option<SessionToken>,
 }
 
 impl FromRequestParts<()> for ApiRequest {
@@ -116,6 +126,10 @@ impl Head {
         self.headers
     }
 
+    fn session(&self) -> Result<InSession, Problem> {
+        Ok(InSession { token: self.header("quorate-session")? })
+    }
+
     pub(super) fn named(&self) -> Result<Named, Problem> {
         Ok(Named { level: self.query("level")?.or(self.header("quorate-level")?) })
     }
@@ -140,10 +154,20 @@ impl ApiRequest {
         &self.caller.gateway
     }
 
-    /// A bucket at the level of this request.
+    /// A bucket at the level of this request, which cannot be part of a session.
     pub(super) fn bucket(&self, name: &str) -> Result<Bucket, Problem> {
+        let (bucket, None) = self.bucket_in_session(name)? else {
+            return Err(Problem::invalid("Quorate-Session is only for GET, PUT and DELETE of one key"));
+        };
+        Ok(bucket)
+    }
+
+    /// A bucket at the level of this request and in its session, with the token for the answer.
+    pub(super) fn bucket_in_session(&self, name: &str) -> Result<(Bucket, Option<SessionToken>), Problem> {
+        let InSession { token } = self.head.session()?;
         let level = self.head.named()?.level.or(self.caller.level);
-        Ok(level.into_iter().fold(self.caller.client.bucket(name), Bucket::at))
+        let bucket = level.into_iter().fold(self.caller.client.bucket(name), Bucket::at);
+        Ok((token.iter().fold(bucket, SessionToken::enter), token))
     }
 
     /// The gateway, if the caller may inject faults.
@@ -212,7 +236,7 @@ pub fn read_any_request(bytes: &[u8]) -> usize {
     head.headers.get("authorization").map(super::login::login);
     let parts = [
         !head.key_path().key.is_empty(),
-        head.named().is_ok(),
+        head.named().is_ok() && head.session().is_ok(),
         super::kv::WriteOptions::of(&head, &quorate_client::Body::Tombstone, 0, None).is_ok(),
     ];
     batch + parts.into_iter().filter(|is_good| *is_good).count()

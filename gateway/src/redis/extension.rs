@@ -2,12 +2,17 @@
 
 use std::fmt::Display;
 use std::str::FromStr;
+use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_client::{Body, Bucket, Cas, Context, Expect, Fate, ScopedLevel, Write};
+use quorate_client::{Body, Bucket, Cas, Change, Context, Expect, Fate, ScopedLevel, Write};
 
-use super::reply::{Answer, OK, Refusal, Reply, SYNTAX, option, shown};
+use super::reply::{Answer, OK, Refusal, Reply, SYNTAX, integer, option, shown};
 use super::session::Session;
+use crate::idempotency::{IdempotencyKey, fitting, judged};
+use crate::session_token::SessionToken;
+
+const OF_READS: &[&str] = &["level", "session"];
 
 pub(super) fn level(session: &mut Session, args: &[Bytes]) -> Answer {
     session.level = match args {
@@ -26,13 +31,17 @@ pub(super) fn level(session: &mut Session, args: &[Bytes]) -> Answer {
 }
 
 pub(super) async fn get(session: &mut Session, args: &[Bytes]) -> Answer {
-    let bucket = to_read(session, &args[1..])?;
-    Ok(Reply::value(session.keys.gateway.cell(bucket.name(), bucket.get(&args[0]).await?.siblings())?.value()?))
+    let options = Options::read(session, &args[1..], OF_READS)?;
+    let bucket = &options.bucket;
+    options.answer(Reply::value(
+        session.keys.gateway.cell(bucket.name(), bucket.get(&args[0]).await?.siblings())?.value()?,
+    ))
 }
 
 pub(super) async fn siblings(session: &mut Session, args: &[Bytes]) -> Answer {
-    let read = to_read(session, &args[1..])?.get(&args[0]).await?;
-    Ok(Reply::Map(vec![
+    let options = Options::read(session, &args[1..], OF_READS)?;
+    let read = options.bucket.get(&args[0]).await?;
+    options.answer(Reply::Map(vec![
         ("values", Reply::Array(read.values().cloned().map(Reply::Bulk).collect())),
         ("context", Reply::bulk(read.context())),
         ("token", read.token().map_or(Reply::Nil, Reply::bulk)),
@@ -40,9 +49,10 @@ pub(super) async fn siblings(session: &mut Session, args: &[Bytes]) -> Answer {
 }
 
 pub(super) async fn explain(session: &mut Session, args: &[Bytes]) -> Answer {
-    let read = to_read(session, &args[1..])?.get(&args[0]).await?;
+    let options = Options::read(session, &args[1..], OF_READS)?;
+    let read = options.bucket.get(&args[0]).await?;
     let receipt = read.receipt();
-    Ok(Reply::Map(vec![
+    options.answer(Reply::Map(vec![
         ("level", Reply::bulk(read.level())),
         ("coordinator", Reply::bulk(receipt.coordinator)),
         ("needed", Reply::count(receipt.needed)),
@@ -53,24 +63,36 @@ pub(super) async fn explain(session: &mut Session, args: &[Bytes]) -> Answer {
 }
 
 pub(super) async fn put(session: &mut Session, args: &[Bytes]) -> Answer {
-    write(session, &args[0], Body::Value(args[1].clone()), &args[2..]).await
+    let options = Options::read(session, &args[2..], &["level", "context", "ex", "px", "id", "session"])?;
+    write(session, &args[0], Body::Value(args[1].clone()), options).await
 }
 
 pub(super) async fn del(session: &mut Session, args: &[Bytes]) -> Answer {
-    write(session, &args[0], Body::Tombstone, &args[1..]).await
+    let options = Options::read(session, &args[1..], &["level", "context", "id", "session"])?;
+    write(session, &args[0], Body::Tombstone, options).await
 }
 
-async fn write(session: &Session, key: &Bytes, body: Body, args: &[Bytes]) -> Answer {
-    let (bucket, context) = options(session, args)?;
-    Ok(Reply::bulk(context.iter().fold(bucket.write(key, body), Write::context).await?.context()))
+async fn write(session: &Session, key: &Bytes, body: Body, options: Options<'_>) -> Answer {
+    let name = options.name(session, &body)?;
+    let write = options.context.iter().fold(fitting(options.bucket.clone(), name).write(key, body), Write::context);
+    let write = name.iter().map(|name| name.op).fold(options.ttl.into_iter().fold(write, Write::ttl), Write::op_id);
+    let written = write.await.map_err(|error| judged(error, name))?;
+    if written.token().is_some() {
+        session.keys.gateway.recent.note(key);
+    }
+    options.answer(Reply::bulk(written.context()))
 }
 
 pub(super) async fn cas(session: &mut Session, args: &[Bytes]) -> Answer {
     let expect = if option(&args[1]) == "absent" { Expect::Absent } else { Expect::Token(parsed(&shown(&args[1]))?) };
-    let cas = session.keys.bucket.cas(&args[0]).expect(expect).set(args[2].clone()).await?;
+    let (options, body) =
+        (Options::read(session, &args[3..], &["ex", "px", "id", "session"])?, Body::Value(args[2].clone()));
+    let name = options.name(session, &body)?;
+    let cas = options.ttl.into_iter().fold(options.bucket.cas(&args[0]).expect(expect).write(body), Change::ttl);
+    let cas = name.iter().map(|name| name.op).fold(cas, Change::op_id).await.map_err(|error| judged(error, name))?;
     session.keys.gateway.recent.note(&args[0]);
     match cas {
-        Cas::Applied { token } => Ok(Reply::bulk(token)),
+        Cas::Applied { token } => options.answer(Reply::bulk(token)),
         Cas::Conflict { current } => Err(format!("CONFLICT {} is the key's token; not applied", current.token).into()),
     }
 }
@@ -83,23 +105,56 @@ pub(super) async fn settle(session: &mut Session, args: &[Bytes]) -> Answer {
     }))
 }
 
-fn to_read(session: &Session, args: &[Bytes]) -> Result<Bucket, Refusal> {
-    let (bucket, None) = options(session, args)? else { return Err(SYNTAX) };
-    Ok(bucket)
+/// The options of a command, each a name and a value.
+struct Options<'a> {
+    /// At the level, and in the session.
+    bucket: Bucket,
+    context: Option<Context>,
+    ttl: Option<Duration>,
+    id: Option<&'a Bytes>,
+    token: Option<SessionToken>,
 }
 
-/// `LEVEL level` and `CONTEXT context`.
-fn options(session: &Session, args: &[Bytes]) -> Result<(Bucket, Option<Context>), Refusal> {
-    let (mut bucket, mut context) = (session.keys.bucket.clone(), None);
-    for pair in args.chunks(2) {
-        let [name, value] = pair else { return Err(SYNTAX) };
-        match option(name).as_str() {
-            "level" => bucket = bucket.at(parsed::<ScopedLevel>(&option(value))?),
-            "context" => context = Some(parsed(&String::from_utf8_lossy(value))?),
-            _ => return Err(SYNTAX),
+impl<'a> Options<'a> {
+    fn read(session: &Session, args: &'a [Bytes], allowed: &[&str]) -> Result<Self, Refusal> {
+        let mut options = Self { bucket: session.keys.bucket.clone(), context: None, ttl: None, id: None, token: None };
+        for pair in args.chunks(2) {
+            let [name, value] = pair else { return Err(SYNTAX) };
+            let count = || {
+                u64::try_from(integer(value)?)
+                    .ok()
+                    .filter(|count| *count > 0)
+                    .ok_or(Refusal::new("ERR invalid expire time"))
+            };
+            match option(name).as_str() {
+                name if !allowed.contains(&name) => return Err(SYNTAX),
+                "level" => options.bucket = options.bucket.at(parsed::<ScopedLevel>(&option(value))?),
+                "context" => options.context = Some(parsed(&String::from_utf8_lossy(value))?),
+                "ex" if options.ttl.is_none() => options.ttl = Some(Duration::from_secs(count()?)),
+                "px" if options.ttl.is_none() => options.ttl = Some(Duration::from_millis(count()?)),
+                "id" if options.id.is_none() => options.id = Some(value),
+                "session" if options.token.is_none() => options.token = Some(parsed(&String::from_utf8_lossy(value))?),
+                _ => return Err(SYNTAX),
+            }
         }
+        options.bucket = options.token.iter().fold(options.bucket, SessionToken::enter);
+        Ok(options)
     }
-    Ok((bucket, context))
+
+    fn name(&self, Session { keys, .. }: &Session, body: &Body) -> Result<Option<IdempotencyKey>, Refusal> {
+        let named = |id: &Bytes| {
+            IdempotencyKey::new(id, (body, self.context.as_ref()), keys.gateway.node.now_ms(), keys.user.as_ref())
+        };
+        self.id.map(|id| named(id).ok_or(Refusal::new("ERR the ID is empty"))).transpose()
+    }
+
+    /// In a session, the next token follows the reply.
+    fn answer(&self, reply: Reply) -> Answer {
+        Ok(match &self.token {
+            Some(token) => Reply::Array(vec![reply, Reply::bulk(token)]),
+            None => reply,
+        })
+    }
 }
 
 fn parsed<T: FromStr<Err: Display>>(text: &str) -> Result<T, Refusal> {

@@ -248,15 +248,19 @@ const CLUSTER: &[Command] = &[
 
 const QUORATE: &[Command] = &[
     same("quorate", -2, PARENT).but("What Redis has no command for."),
-    same("quorate|cas", 5, waits!(extension::cas))
-        .but("key token value: sets if the key has this token, or is ABSENT."),
-    same("quorate|del", -3, waits!(extension::del)).but("key [LEVEL l] [CONTEXT c]: deletes; tells the new context."),
-    same("quorate|explain", -3, waits!(extension::explain)).but("key [LEVEL l]: reads; tells what each replica did."),
-    same("quorate|get", -3, waits!(extension::get)).but("key [LEVEL l]: GET at a level of its own."),
+    same("quorate|cas", -5, waits!(extension::cas))
+        .but("key token value [EX s or PX ms] [ID i] [SESSION s]: sets if the key has this token, or is ABSENT."),
+    same("quorate|del", -3, waits!(extension::del))
+        .but("key [LEVEL l] [CONTEXT c] [ID i] [SESSION s]: deletes; tells the new context."),
+    same("quorate|explain", -3, waits!(extension::explain))
+        .but("key [LEVEL l] [SESSION s]: reads; tells what each replica did."),
+    same("quorate|get", -3, waits!(extension::get)).but("key [LEVEL l] [SESSION s]: GET at a level of its own."),
     same("quorate|level", -2, Run::Session(extension::level)).but("[level or DEFAULT]: the level of the connection."),
-    same("quorate|put", -4, waits!(extension::put)).but("key value [LEVEL l] [CONTEXT c]: tells the new context."),
+    same("quorate|put", -4, waits!(extension::put))
+        .but("key value [LEVEL l] [CONTEXT c] [EX s or PX ms] [ID i] [SESSION s]: tells the new context."),
     same("quorate|settle", 4, waits!(extension::settle)).but("key operation: what became of it after UNKNOWN."),
-    same("quorate|siblings", -3, waits!(extension::siblings)).but("key [LEVEL l]: all values, context and token."),
+    same("quorate|siblings", -3, waits!(extension::siblings))
+        .but("key [LEVEL l] [SESSION s]: all values, context and token."),
 ];
 
 /// Under the names that Redis gives its groups.

@@ -1,0 +1,53 @@
+//! Idempotency keys: a caller names a write, so that it can send it again at any node.
+
+use quorate_client::{Body, Bucket, ClientId, Context, Error, Level, OpId, Outcome, Reason};
+use quorate_protocol::admission::users::UserName;
+
+/// The name of a write.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct IdempotencyKey {
+    pub(crate) op: OpId,
+    /// The caller chose it, so this may be the first try. Otherwise it is from an unknown outcome.
+    is_text: bool,
+}
+
+impl IdempotencyKey {
+    /// Takes an operation id as it is. Any other text is hashed with the value and the context: with others, it names
+    /// another write. None if it is empty.
+    pub(crate) fn new(
+        key: &[u8],
+        (body, context): (&Body, Option<&Context>),
+        now_ms: u64,
+        user: Option<&UserName>,
+    ) -> Option<Self> {
+        if let Some(op) = str::from_utf8(key).ok().and_then(|key| key.parse().ok()) {
+            return Some(Self { op, is_text: false });
+        }
+        let digest = blake3::derive_key("quorate idempotency key v1", key);
+        let digest = body.value().map_or(digest, |value| blake3::keyed_hash(&digest, value).into());
+        let digest = context.map_or(digest, |context| blake3::keyed_hash(&digest, context.sealed().as_bytes()).into());
+        let client = ClientId(u128::from_be_bytes(*digest.first_chunk().expect("a digest has 32 bytes")));
+        let client = user.map_or(client, |user| user.client(client));
+        // Only an eventual write takes a context. Its retry must repeat the whole id, the time too.
+        let (lane, issued_ms) = if context.is_some() { (OpId::EVENTUAL, 0) } else { (0, now_ms) };
+        (!key.is_empty()).then_some(Self { op: OpId { client, lane, seq: 1, issued_ms }, is_text: true })
+    }
+}
+
+/// The bucket, at a level that fits the name of a write.
+pub(crate) fn fitting(bucket: Bucket, key: Option<IdempotencyKey>) -> Bucket {
+    if key.is_some_and(|key| !key.op.is_eventual()) { bucket.level(Level::Linearizable) } else { bucket }
+}
+
+/// Calls an invalid write *not applied*, unless an earlier answer has said otherwise: every try of it is invalid.
+pub(crate) fn judged(mut error: Error, key: Option<IdempotencyKey>) -> Error {
+    match &mut error {
+        _ if !key.is_some_and(|key| key.is_text) => {}
+        Error::Invalid { operation, .. } => operation.was_sent_before = false,
+        Error::Failed { operation, failure, outcome, .. } if failure.reason == Reason::InvalidContext => {
+            (operation.was_sent_before, failure.outcome, *outcome) = (false, Outcome::NotApplied, Outcome::NotApplied);
+        }
+        _ => {}
+    }
+    error
+}

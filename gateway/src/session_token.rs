@@ -1,0 +1,48 @@
+//! Session tokens: a [`Session`] as one word. The caller carries it from each answer to its next request, at any node.
+
+use std::fmt;
+use std::str::FromStr;
+
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
+use quorate_client::{Bucket, Session};
+
+/// Marks a token, and gives the version of its format.
+const PREFIX: &str = "s1.";
+
+/// Most keys of a token in a request. Proxies limit a header to a few kilobytes.
+const KEYS_MAX: usize = 32;
+
+/// `new`, or the text of a session in base64url.
+#[derive(Clone, Debug)]
+pub(crate) struct SessionToken(Session);
+
+impl SessionToken {
+    /// The bucket, with operations that belong to this session.
+    pub(crate) fn enter(bucket: Bucket, token: &Self) -> Bucket {
+        bucket.session(&token.0)
+    }
+}
+
+impl FromStr for SessionToken {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        if text.eq_ignore_ascii_case("new") {
+            return Ok(Self(Session::new()));
+        }
+        let invalid = "this is no session token: give new, or the token of the last answer";
+        let bytes = text.strip_prefix(PREFIX).and_then(|rest| BASE64_URL_SAFE_NO_PAD.decode(rest).ok());
+        let lines =
+            bytes.and_then(|bytes| String::from_utf8(bytes).ok()).filter(|it| it.ends_with('\n')).ok_or(invalid)?;
+        if lines.lines().count() > 1 + KEYS_MAX {
+            return Err(format!("the session token has more than {KEYS_MAX} keys: keep one token for each key"));
+        }
+        lines.parse().map(Self).map_err(|error| format!("{invalid} ({error})"))
+    }
+}
+
+impl fmt::Display for SessionToken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode(self.0.to_string()))
+    }
+}
