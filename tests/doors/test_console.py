@@ -311,3 +311,13 @@ def test_regions_are_drawn_and_have_their_levels(noisy_page, tmp_path):
         expect(page.locator("#lane-each_quorum-write-n1 .latest")).to_contain_text("refused")
         click(page, "Heal all links")
         expect(page.locator("#story")).to_contain_text("Nothing is broken.")
+
+
+def test_the_console_and_a_report_fit_a_phone(noisy_page, cluster, tmp_path):
+    cluster.cli(*"compare --levels one,quorum --faults none --seconds 1 --rate 50 --out".split(), tmp_path / "out")
+    noisy_page.set_viewport_size({"width": 390, "height": 800})
+    for address in cluster.url(), (tmp_path / "out/report.html").as_uri():
+        noisy_page.goto(address)
+        expect(noisy_page.locator("table").first).to_be_visible()
+        expect(noisy_page.locator(".bar nav a").last).to_be_in_viewport(ratio=1)
+        assert noisy_page.evaluate("document.documentElement.scrollWidth") <= 390, address

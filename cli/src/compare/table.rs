@@ -38,7 +38,12 @@ pub(super) fn of(report: &Report) -> String {
     for (question, answer) in ROWS {
         table.row(std::iter::once(question.to_owned()).chain(report.levels.iter().map(answer)));
     }
-    let sentences: Vec<String> = report.levels.iter().flat_map(sentences).collect();
+    let mut sentences: Vec<String> = report.levels.iter().flat_map(sentences).collect();
+    if report.levels.iter().any(|it| it.verdict == Grade::Undecided || it.linearizability.verdict == Overall::Undecided)
+    {
+        sentences
+            .push("undecided: the checker found no violation, but could not rule one out for every key".to_owned());
+    }
     let parts = [Some(table.to_string()), by_region(report), (!sentences.is_empty()).then(|| sentences.join("\n"))];
     Vec::from_iter(parts.into_iter().flatten()).join("\n\n")
 }

@@ -99,8 +99,8 @@ pub enum ScheduleError {
     TooFewRegions,
     #[error(transparent)]
     Region(#[from] RegionError),
-    #[error("{} cannot hold each of these faults once for long enough to be noticed; measure for at least {}, or ask \
-        for fewer faults", short(*window), short(*window_min))]
+    #[error("{} cannot hold each of these faults once for long enough to be noticed; give --seconds {} or more, or \
+        ask for fewer faults", short(*window), window_min.as_millis().div_ceil(1_000))]
     TooShort { window: Duration, window_min: Duration },
     #[error("{planned} ends after the measurement, which lasts {}; end it earlier, or measure for \
         longer", short(*window))]

@@ -51,7 +51,7 @@ function staleness(report) {
         { width: 34, height: 14, class: "chart", "aria-hidden": "true" },
         line(0, 7, 34, 7, { class: "predicted" }),
       ),
-      "predicted from the one-way delays between the nodes, no faults (PBS)",
+      "predicted from the one-way delays between the nodes, no faults (probabilistically bounded staleness)",
     ),
     floor > 0 && html("li", {}, html("strong", {}, `The axis begins at ${floor} %.`)),
   );

@@ -159,7 +159,7 @@ function linearizableCell(report, base, level) {
   });
   const bad = {
     violation: `on ${count(keys.violated)} of ${plural(keys.total, "key")}`,
-    undecided: `on ${count(keys.undecided)} of ${plural(keys.total, "key")}`,
+    undecided: `neither proved nor refuted on ${count(keys.undecided)} of ${plural(keys.total, "key")}`,
   }[verdict];
   return html("td", {}, word, html("small", {}, bad ?? plural(keys.total, "key")));
 }
