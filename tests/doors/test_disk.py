@@ -98,6 +98,8 @@ def test_a_key_that_the_full_replicas_have_refused_is_deleted(shop):
     eventually(lambda: full_nodes(shop) == 2)
     for key, level in ("a", "one"), ("b", "linearizable"), ("c", "one"), ("d", "one"):
         assert put(shop, key, level).ok == (level == "one")
+    # A linearizable delete sees a write at `one` only if its majority has n1.
+    shop.kill(3)
     with contextlib.closing(shop.redis()) as redis:
         answers = [redis("DEL", *keys) for keys in ("a", "b", "cd")]
         assert all(isinstance(answer, int) for answer in answers), answers

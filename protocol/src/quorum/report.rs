@@ -123,7 +123,8 @@ impl Reports {
     fn set_status(&mut self, node: NodeId, status: ReplicaStatus, now: Tick) {
         let micros = self.elapsed(now);
         self.change(node, |report| {
-            if report.status != ReplicaStatus::Answered {
+            // A full replica answers the first phase, and refuses the second. The refusal explains the failure.
+            if report.status != ReplicaStatus::Answered || status == ReplicaStatus::Refused(Refusal::DiskFull) {
                 report.status = status;
                 report.micros = micros;
             }
