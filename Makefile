@@ -10,7 +10,7 @@ SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := build
 .PHONY: build install deb planted report caught demo quick test test-rust test-doors test-long upgrade model check fix
-.PHONY: bench doc book help binary build-tests previous prepare prepare-lints
+.PHONY: bench doc book help binary wheel npm clients build-tests previous prepare prepare-lints
 
 export CARGO_TARGET_DIR := $(abspath $(or $(CARGO_TARGET_DIR),target))
 export PATH := $(PATH):$(HOME)/.cargo/bin
@@ -54,6 +54,13 @@ deb: prepare ## make a Debian package of that binary, and print its path; for a 
 	@fastest=$$(scripts/build-fastest $(LOCKED) $(QUIET)); \
 		scripts/build-deb "$$fastest" "$(CARGO_TARGET_DIR)/deb" </dev/null
 
+wheel: ## build the Python package, and print its path
+	@scripts/prepare --wheel </dev/null
+	@scripts/build-wheel $(LOCKED) $(QUIET) </dev/null
+
+npm: ## build the TypeScript package, and print its path
+	@scripts/build-npm </dev/null
+
 demo: binary ## run a real cluster with a prompt; ARGS='--nodes 5' and the like are passed on
 	@exec "$(BINARY)" demo $(ARGS)
 
@@ -66,7 +73,7 @@ test: test-doors ## run all tests but the upgrade and the long ones
 test-rust: prepare ## run the tests that are written in Rust
 	$(CARGO_TEST) --no-fail-fast </dev/null
 
-test-doors: binary ## test the Redis door, HTTP and the console with real clients; ARGS='-k http' goes to pytest
+test-doors: binary clients ## test the Redis door, HTTP and the console with real clients; ARGS='-k http' goes to pytest
 	@scripts/prepare --doors </dev/null
 	$(PYTEST) tests/doors --ignore tests/doors/test_upgrade.py $(ARGS) </dev/null
 
@@ -123,6 +130,9 @@ help: ## list the targets
 binary: prepare
 	@[[ -e "$(BINARY)" ]] || echo 'quorate: the first build takes some minutes' >&2
 	cargo build --release $(LOCKED) $(QUIET) </dev/null
+
+clients: prepare wheel
+	cargo build --release $(LOCKED) $(QUIET) --workspace --example driver --example cart </dev/null
 
 # .ci/run builds these two ahead, while tests run.
 build-tests: prepare

@@ -3,7 +3,7 @@
 //! ```text
 //!  7   quorate (binary)   tests
 //!  6   cli
-//!  5   gateway   lab
+//!  5   gateway   lab   python
 //!  4   server    client      sim
 //!  3   rpc       config
 //!  2   node      text
@@ -33,6 +33,7 @@ const LEVELS: &[(&str, u8)] = &[
     ("quorate-cli", 6),
     ("quorate-gateway", 5),
     ("quorate-lab", 5),
+    ("quorate-python", 5),
     ("quorate-server", 4),
     ("quorate-client", 4),
     ("quorate-sim", 4),

@@ -1,0 +1,192 @@
+"""Hashes, sets, sorted sets, lists and logs. An absent key is an empty one."""
+
+from collections.abc import Mapping
+from typing import Any, ClassVar, cast
+
+from . import _native
+from ._iterators import Items
+from ._modes import Handle, Key, Mode, Value, operation
+
+
+class _Typed(Handle[Mode]):
+    _kind: ClassVar[str]
+
+    def __init__(self, mode: type[Mode], bucket: _native.Bucket, key: Key) -> None:
+        self._mode, self._bucket, self._key = mode, bucket, key
+
+    def __repr__(self) -> str:
+        return f"{type(self).__name__}({self._key!r})"
+
+    async def _run(self, name: str, *arguments: object) -> Any:
+        return await self._mode.run(self._bucket.collection(self._key, f"{self._kind}.{name}", arguments))
+
+
+class _Collection(_Typed[Mode]):
+    @operation
+    async def len(self) -> int:
+        """The number of entries."""
+        return int(await self._run("len"))
+
+
+class Hash(_Collection[Mode]):
+    """Fields with values. Of concurrent values of one field, the newer is shown."""
+
+    _kind = "hash"
+
+    @operation
+    async def set(self, field: Value, value: Value) -> bool:
+        """Returns whether the field is new."""
+        return bool(await self._run("set_many", [(field, value)]))
+
+    @operation
+    async def set_many(self, fields: Mapping[str, Value] | Mapping[bytes, Value]) -> int:
+        """Sets all in one operation. Returns how many are new."""
+        return int(await self._run("set_many", list(fields.items())))
+
+    @operation
+    async def set_if_absent(self, field: Value, value: Value) -> bool:
+        """Returns whether it was set. Linearizable."""
+        return bool(await self._run("set_if_absent", field, value))
+
+    @operation
+    async def incr(self, field: Value, by: int = 1) -> int:
+        """Adds to the number in a field, and returns the sum."""
+        return int(await self._run("incr", field, by))
+
+    @operation
+    async def remove(self, field: Value) -> bool:
+        """Returns whether the field was there."""
+        return bool(await self._run("remove", field))
+
+    @operation
+    async def get(self, field: Value) -> bytes | None:
+        """The value of a field."""
+        return cast(bytes | None, await self._run("get", field))
+
+    @operation
+    async def all(self) -> dict[bytes, bytes]:
+        """All fields with their values."""
+        return dict(await self._run("all"))
+
+
+class Set(_Collection[Mode]):
+    """Members. An add wins over a concurrent removal."""
+
+    _kind = "set"
+
+    @operation
+    async def add(self, member: Value, *more: Value) -> int:
+        """Returns how many are new."""
+        return int(await self._run("add", [member, *more]))
+
+    @operation
+    async def remove(self, member: Value) -> bool:
+        """Returns whether the member was there."""
+        return bool(await self._run("remove", member))
+
+    @operation
+    async def pop(self) -> bytes | None:
+        """Takes out any member. Linearizable."""
+        return cast(bytes | None, await self._run("pop"))
+
+    @operation
+    async def contains(self, member: Value) -> bool:
+        """Whether it has the member."""
+        return bool(await self._run("contains", member))
+
+    @operation
+    async def members(self) -> set[bytes]:
+        """All members."""
+        return set(await self._run("members"))
+
+
+class SortedSet(_Collection[Mode]):
+    """Members in the order of their scores, the lowest first."""
+
+    _kind = "sorted_set"
+
+    @operation
+    async def add(self, member: Value, score: float) -> bool:
+        """Sets the score. Returns whether the member is new."""
+        return bool(await self._run("add", member, score))
+
+    @operation
+    async def incr(self, member: Value, by: float = 1) -> float:
+        """Adds to a score, and returns the sum."""
+        return float(await self._run("incr", member, by))
+
+    @operation
+    async def remove(self, member: Value) -> bool:
+        """Returns whether the member was there."""
+        return bool(await self._run("remove", member))
+
+    @operation
+    async def pop(self, *, highest: bool = False) -> tuple[bytes, float] | None:
+        """Takes out the member with the lowest score, or the highest. Linearizable."""
+        return cast(tuple[bytes, float] | None, await self._run("pop", not highest))
+
+    @operation
+    async def score(self, member: Value) -> float | None:
+        """The score of a member."""
+        return cast(float | None, await self._run("score", member))
+
+    @operation
+    async def range(self, first: int = 0, last: int = -1) -> list[tuple[bytes, float]]:
+        """The members of these ranks, both included, with their scores. The last has the rank -1."""
+        return list(await self._run("range", first, last))
+
+
+class List(_Collection[Mode]):
+    """Values in an order. For a queue, use `push(job)` and `pop(front=True)`."""
+
+    _kind = "list"
+
+    @operation
+    async def push(self, value: Value, *, front: bool = False) -> int:
+        """Adds a value at the back, or the front. Returns the new length."""
+        return int(await self._run("push", value, front))
+
+    @operation
+    async def pop(self, *, front: bool = False) -> bytes | None:
+        """Takes out the value at the back, or the front. Linearizable."""
+        return cast(bytes | None, await self._run("pop", front))
+
+    @operation
+    async def set(self, index: int, value: Value) -> None:
+        """Replaces the value at an index. Linearizable."""
+        await self._run("set", index, value)
+
+    @operation
+    async def trim(self, first: int, last: int) -> None:
+        """Keeps only what `range` would return."""
+        await self._run("trim", first, last)
+
+    @operation
+    async def range(self, first: int = 0, last: int = -1) -> list[bytes]:
+        """The values at these indexes, both included. The last has the index -1."""
+        return list(await self._run("range", first, last))
+
+
+class Log(_Typed[Mode]):
+    """Entries with positions that have no gaps."""
+
+    _kind = "log"
+
+    @operation
+    async def push(self, entry: Value, *more: Value) -> int:
+        """Appends entries. Returns the position of the first."""
+        return int(await self._run("push", [entry, *more]))
+
+    @operation
+    async def trim(self, before: int) -> None:
+        """Drops the entries before a position."""
+        await self._run("trim", before)
+
+    @operation
+    async def read(self, start: int = 0) -> list[tuple[int, bytes]]:
+        """Some entries from a position on, with their positions. Empty only at the end of the log."""
+        return list(await self._run("read", start))
+
+    def follow(self, start: int = 0) -> Items[Mode, tuple[int, bytes]]:
+        """All entries from a position on. At the end of the log it waits for more."""
+        return Items(self._mode, lambda: self._bucket.follow(self._key, start))

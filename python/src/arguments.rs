@@ -1,0 +1,158 @@
+//! Arguments from Python. A wrong one raises `TypeError` or `ValueError` before anything is sent.
+
+use std::convert::Infallible;
+use std::fmt::Display;
+use std::str::FromStr;
+use std::time::Duration;
+
+use pyo3::exceptions::{PyTypeError, PyValueError};
+use pyo3::prelude::*;
+use pyo3::types::{PyByteArray, PyBytes, PyInt, PyString};
+use quorate_client::{Bytes, Expect};
+
+use crate::process::PerProcess;
+
+/// A key or a value. Text goes in as UTF-8 and a whole number as decimal text; `bytes` come out.
+#[derive(Clone)]
+pub(crate) struct Data(pub(crate) Bytes);
+
+impl FromPyObject<'_, '_> for Data {
+    type Error = PyErr;
+
+    fn extract(object: Borrowed<'_, '_, PyAny>) -> PyResult<Self> {
+        if let Ok(text) = object.cast::<PyString>() {
+            Ok(Self(Bytes::copy_from_slice(text.to_str()?.as_bytes())))
+        } else if let Ok(bytes) = object.cast::<PyBytes>() {
+            Ok(Self(Bytes::copy_from_slice(bytes.as_bytes())))
+        } else if let Ok(bytes) = object.cast::<PyByteArray>() {
+            Ok(Self(bytes.to_vec().into()))
+        } else if object.is_exact_instance_of::<PyInt>() {
+            object.str()?.extract()
+        } else {
+            let found = object.get_type().name()?;
+            Err(PyTypeError::new_err(format!("expected str, bytes or int, not {found}: encode it, as with json.dumps")))
+        }
+    }
+}
+
+impl<'py> IntoPyObject<'py> for Data {
+    type Target = PyBytes;
+    type Output = Bound<'py, PyBytes>;
+    type Error = Infallible;
+
+    fn into_pyobject(self, py: Python<'py>) -> Result<Self::Output, Infallible> {
+        Ok(PyBytes::new(py, &self.0))
+    }
+}
+
+/// The bytes that a value is stored as.
+#[pyfunction]
+pub(crate) fn encoded(value: Data) -> Data {
+    value
+}
+
+/// Seconds, or a `timedelta`.
+#[derive(Clone, Copy)]
+pub(crate) struct Time(pub(crate) Duration);
+
+impl FromPyObject<'_, '_> for Time {
+    type Error = PyErr;
+
+    fn extract(object: Borrowed<'_, '_, PyAny>) -> PyResult<Self> {
+        let seconds = object.extract::<f64>().or_else(|_| object.call_method0("total_seconds")?.extract()).ok();
+        let wrong = || format!("{:?} is no time: pass seconds from 0 up, or a timedelta", *object);
+        let seconds = seconds.ok_or_else(|| PyTypeError::new_err(wrong()))?;
+        Duration::try_from_secs_f64(seconds).ok().map(Self).ok_or_else(|| PyValueError::new_err(wrong()))
+    }
+}
+
+/// A `str` that spells a level, a context, an id or the like.
+#[derive(Clone, Copy)]
+pub(crate) struct Parsed<T>(pub(crate) T);
+
+impl<T: FromStr<Err: Display>> FromPyObject<'_, '_> for Parsed<T> {
+    type Error = PyErr;
+
+    fn extract(object: Borrowed<'_, '_, PyAny>) -> PyResult<Self> {
+        let parsed = object.cast::<PyString>()?.to_str()?.parse::<T>();
+        parsed.map(Self).map_err(|error| PyValueError::new_err(error.to_string()))
+    }
+}
+
+/// A token, a value, or `None` for an absent key.
+pub(crate) struct Expected(pub(crate) Expect);
+
+impl FromPyObject<'_, '_> for Expected {
+    type Error = PyErr;
+
+    fn extract(object: Borrowed<'_, '_, PyAny>) -> PyResult<Self> {
+        Ok(Self(match object.cast::<Token>() {
+            Ok(token) => Expect::Token(token.get().0),
+            Err(_) => object.extract::<Option<Data>>()?.map_or(Expect::Absent, |value| Expect::Value(value.0)),
+        }))
+    }
+}
+
+/// Optional arguments of a builder.
+pub(crate) trait With: Sized {
+    fn with<T>(self, argument: Option<T>, set: impl FnOnce(Self, T) -> Self) -> Self {
+        match argument {
+            Some(argument) => set(self, argument),
+            None => self,
+        }
+    }
+}
+
+impl<T> With for T {}
+
+/// The version of a key. Tokens of one key compare: the later one is greater. `Token(str(token))` equals `token`.
+#[pyclass(frozen, eq, ord, hash, from_py_object, module = "quorate")]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Hash)]
+pub(crate) struct Token(pub(crate) quorate_client::Token);
+
+#[pymethods]
+impl Token {
+    #[new]
+    fn new(text: Parsed<quorate_client::Token>) -> Self {
+        Self(text.0)
+    }
+
+    fn __str__(&self) -> String {
+        self.0.to_string()
+    }
+
+    fn __repr__(&self) -> String {
+        format!("Token('{}')", self.0)
+    }
+
+    fn __getnewargs__(&self) -> (String,) {
+        (self.__str__(),)
+    }
+}
+
+/// What a program has seen of each key. `Session(str(session))` goes on with it, also in another process.
+#[pyclass(frozen, module = "quorate")]
+pub(crate) struct Session(PerProcess<quorate_client::Session>);
+
+impl Session {
+    pub(crate) fn shared(&self) -> PyResult<quorate_client::Session> {
+        self.0.get("session").cloned()
+    }
+}
+
+#[pymethods]
+impl Session {
+    #[new]
+    #[pyo3(signature = (text=None))]
+    fn new(text: Option<Parsed<quorate_client::Session>>) -> Self {
+        Self(PerProcess::new(text.map(|text| text.0).unwrap_or_default()))
+    }
+
+    fn __str__(&self) -> PyResult<String> {
+        Ok(self.shared()?.to_string())
+    }
+
+    fn __getnewargs__(&self) -> PyResult<(String,)> {
+        Ok((self.__str__()?,))
+    }
+}

@@ -1,0 +1,291 @@
+//! A bucket with its options, and the operations that begin there.
+
+use std::fmt::Display;
+use std::num::NonZeroU16;
+use std::sync::Arc;
+
+use futures::TryStreamExt;
+use futures::stream::try_unfold;
+use pyo3::exceptions::PyValueError;
+use pyo3::prelude::*;
+use pyo3::types::PyTuple;
+use quorate_client::{Body, Cas, Context, LogError, NodeId, OpId, Scan, ScopedLevel, TransactionId, Update};
+
+use crate::arguments::{Data, Expected, Parsed, Session, Time, Token, With};
+use crate::call::{Call, Value};
+use crate::collection::{self, each};
+use crate::connection::Connection;
+use crate::error::Failure;
+use crate::lease::Lease;
+use crate::process::PerProcess;
+use crate::results::{Committed, Item, Read, Written, was_applied};
+use crate::stream::Stream;
+use crate::transaction::{self, Change, Transaction};
+
+/// Most items of a scan that one wait takes.
+const SCANNED_AT_ONCE: usize = 256;
+
+/// The id of an earlier call that this one retries.
+type Retried<T = OpId> = Option<Parsed<T>>;
+/// A prefix, the key after which to begin, and a limit.
+type Range = (Data, Option<Data>, Option<u64>);
+
+#[pyclass(frozen, module = "quorate._native")]
+pub(crate) struct Bucket {
+    connection: Arc<Connection>,
+    name: Arc<str>,
+    level: Option<Parsed<ScopedLevel>>,
+    timeout: Time,
+    session: Option<Arc<PerProcess<quorate_client::Session>>>,
+    fence: Option<Token>,
+    via: Option<Parsed<NodeId>>,
+}
+
+impl Bucket {
+    /// A call that connects if it has to, and then does `work`.
+    pub(crate) fn call<T: Value, F: Future<Output = Result<T, Failure>> + Send>(
+        &self,
+        work: impl FnOnce(quorate_client::Bucket) -> F + Send + 'static,
+    ) -> PyResult<Call> {
+        self.retry(Retried::<OpId>::None, work)
+    }
+
+    fn retry<T: Value, F: Future<Output = Result<T, Failure>> + Send>(
+        &self,
+        op: Retried<impl Display + Copy + Send + 'static>,
+        work: impl FnOnce(quorate_client::Bucket) -> F + Send + 'static,
+    ) -> PyResult<Call> {
+        let session = self.session.as_ref().map(|session| session.get("session").cloned()).transpose()?;
+        let Self { level, timeout, fence, via, .. } = *self;
+        let (client, name, op) = (self.connection.client(), Arc::clone(&self.name), op.map(|op| op.0));
+        Ok(Call::new(async move {
+            let bucket = client.await.map_err(|failure| failure.of_unsent_retry(op))?.bucket(&name);
+            let bucket = bucket
+                .with(level, |it, level| it.at(level.0))
+                .deadline(timeout.0)
+                .with(session, |it, session| it.session(&session))
+                .with(fence, |it, fence| it.fence(fence.0))
+                .with(via, |it, via| it.via(via.0));
+            work(bucket).await.map_err(|failure| failure.of_retry(op))
+        }))
+    }
+
+    fn change<T: Value>(
+        &self,
+        op: Retried,
+        change: impl FnOnce(quorate_client::Bucket) -> quorate_client::Change<T> + Send + 'static,
+    ) -> PyResult<Call> {
+        self.retry(op, move |bucket| async move { Ok(change(bucket).with(op, |it, op| it.op_id(op.0)).await?) })
+    }
+
+    /// The nodes check no fence in a transaction.
+    fn unfenced(&self) -> PyResult<&Self> {
+        let refusal = "a transaction takes no fence: have it read or check the lock's key";
+        if self.fence.is_some() { Err(PyValueError::new_err(refusal)) } else { Ok(self) }
+    }
+}
+
+#[pymethods]
+impl Bucket {
+    #[new]
+    fn new(settings: &Bound<'_, PyAny>, timeout: Time) -> PyResult<Self> {
+        let (connection, name) = (Arc::new(Connection::new(settings)?), "default".into());
+        Ok(Self { connection, name, level: None, timeout, session: None, fence: None, via: None })
+    }
+
+    #[getter]
+    fn name(&self) -> &str {
+        &self.name
+    }
+
+    #[getter]
+    fn timeout(&self) -> f64 {
+        self.timeout.0.as_secs_f64()
+    }
+
+    #[pyo3(signature = (level=None, timeout=None, session=None, fence=None, via=None, name=None))]
+    fn using(
+        &self,
+        level: Option<Parsed<ScopedLevel>>,
+        timeout: Option<Time>,
+        session: Option<&Session>,
+        fence: Option<Token>,
+        via: Option<Parsed<NodeId>>,
+        name: Option<&str>,
+    ) -> PyResult<Self> {
+        let session = session.map(Session::shared).transpose()?.map(PerProcess::new).map(Arc::new);
+        Ok(Self {
+            connection: Arc::clone(&self.connection),
+            name: name.map_or_else(|| Arc::clone(&self.name), Arc::from),
+            level: level.or(self.level),
+            timeout: timeout.unwrap_or(self.timeout),
+            session: session.or_else(|| self.session.clone()),
+            fence: fence.or(self.fence),
+            via: via.or(self.via),
+        })
+    }
+
+    fn connect(&self) -> PyResult<Call> {
+        self.call(|_| async { Ok(()) })
+    }
+
+    fn close(&self) -> Call {
+        let client = self.connection.take();
+        Call::new(async {
+            if let Some(client) = client {
+                client.close().await;
+            }
+            Ok(())
+        })
+    }
+
+    fn read(&self, key: Data) -> PyResult<Call> {
+        self.call(|bucket| async move { Ok(Read(bucket.get(key.0).await?)) })
+    }
+
+    fn put(
+        &self,
+        key: Data,
+        value: Data,
+        context: Option<Parsed<Context>>,
+        ttl: Option<Time>,
+        op: Retried,
+    ) -> PyResult<Call> {
+        self.retry(op, move |bucket| write(bucket.put(key.0, value.0).with(ttl, |it, ttl| it.ttl(ttl.0)), context, op))
+    }
+
+    fn delete(&self, key: Data, context: Option<Parsed<Context>>, op: Retried) -> PyResult<Call> {
+        self.retry(op, move |bucket| write(bucket.delete(key.0), context, op))
+    }
+
+    fn read_many(&self, keys: Vec<Data>) -> PyResult<Call> {
+        self.call(|bucket| async move {
+            let reads = bucket.read_many(each(keys, |key| key.0)).await;
+            Ok(each(reads, |read| read.map(Read).map_err(Failure::from).map_or_else(Item::Failed, Item::Read)))
+        })
+    }
+
+    fn put_many(&self, pairs: Vec<(Data, Data)>) -> PyResult<Call> {
+        self.call(|bucket| async move {
+            let writes = bucket.write_many(each(pairs, |(key, value)| (key.0, value.0))).await;
+            Ok(each(writes, |it| it.map(Written).map_err(Failure::from).map_or_else(Item::Failed, Item::Written)))
+        })
+    }
+
+    fn cas(&self, key: Data, value: Option<Data>, expect: Expected, ttl: Option<Time>, op: Retried) -> PyResult<Call> {
+        self.retry(op, move |bucket| async move {
+            let cas = bucket.cas(key.0).expect(expect.0).write(value.map_or(Body::Tombstone, |it| Body::Value(it.0)));
+            Ok(match cas.with(ttl, |it, ttl| it.ttl(ttl.0)).with(op, |it, op| it.op_id(op.0)).await? {
+                Cas::Applied { token } => (true, Token(token), None),
+                Cas::Conflict { current } => (false, Token(current.token), current.values.map(|it| each(it, Data))),
+            })
+        })
+    }
+
+    fn incr(&self, key: Data, by: i64, op: Retried) -> PyResult<Call> {
+        self.change(op, move |bucket| bucket.incr(key.0, by))
+    }
+
+    fn append(&self, key: Data, tail: Data, op: Retried) -> PyResult<Call> {
+        self.change(op, move |bucket| bucket.append(key.0, tail.0))
+    }
+
+    fn set_if_greater(&self, key: Data, number: i64, op: Retried) -> PyResult<Call> {
+        self.change(op, move |bucket| bucket.set_if_greater(key.0, number))
+    }
+
+    fn expire(&self, key: Data, ttl: Time, op: Retried) -> PyResult<Call> {
+        self.change(op, move |bucket| bucket.expire(key.0, ttl.0))
+    }
+
+    fn persist(&self, key: Data, op: Retried) -> PyResult<Call> {
+        self.change(op, move |bucket| bucket.persist(key.0))
+    }
+
+    fn settle(&self, key: Data, op: Parsed<OpId>) -> PyResult<Call> {
+        self.retry(Some(op), move |bucket| async move { was_applied(bucket.outcome(key.0, op.0).settle().await?) })
+    }
+
+    fn collection(&self, key: Data, name: &str, arguments: &Bound<'_, PyTuple>) -> PyResult<Call> {
+        collection::call(self, key, name, arguments)
+    }
+
+    fn scan(&self, range: Range) -> PyResult<Call> {
+        self.call(|it| async move { Ok(Stream::new(within(it.scan(), range).stream().map_ok(Read), SCANNED_AT_ONCE)) })
+    }
+
+    fn keys(&self, range: Range) -> PyResult<Call> {
+        self.call(|it| async move { Ok(Stream::new(within(it.keys(), range).stream().map_ok(Data), SCANNED_AT_ONCE)) })
+    }
+
+    fn count(&self, prefix: Data) -> PyResult<Call> {
+        self.call(|bucket| async move { Ok(bucket.keys().prefix(prefix.0).count().await?) })
+    }
+
+    fn watch(&self, key: Data, is_prefix: bool, resume: Option<&Session>) -> PyResult<Call> {
+        let resume = resume.map(Session::shared).transpose()?;
+        self.call(move |bucket| async move {
+            let watch = if is_prefix { bucket.watch_prefix(key.0) } else { bucket.watch(key.0) };
+            let reads =
+                watch.with(resume, |it, session| it.session(&session)).stream().try_filter_map(|update| async {
+                    Ok(if let Update::Key(read) = update { Some(Read(read)) } else { None })
+                });
+            // The session counts an update as seen once it is taken from the watch.
+            Ok(Stream::new(reads, 1))
+        })
+    }
+
+    fn follow(&self, log: Data, start: u64) -> PyResult<Call> {
+        self.call(move |bucket| async move {
+            let entries = try_unfold(bucket.log(log.0).follow(start), |mut follow| async {
+                let entry = follow.next().await?;
+                Ok::<_, LogError>(Some(((entry.position, Data(entry.value)), follow)))
+            });
+            Ok(Stream::new(entries, 1))
+        })
+    }
+
+    fn lock(
+        &self,
+        name: Data,
+        ttl: Time,
+        wait: Option<Time>,
+        holder: Option<Data>,
+        permits: Option<NonZeroU16>,
+    ) -> PyResult<Call> {
+        self.call(move |bucket| async move {
+            let lock = bucket.lock(name.0).ttl(ttl.0).with(wait, |it, wait| it.wait_at_most(wait.0));
+            let lock = lock.with(holder, |it, holder| it.holder(holder.0)).with(permits, quorate_client::Lock::permits);
+            Ok(Lease::new(lock.await?))
+        })
+    }
+
+    fn begin(&self) -> PyResult<Call> {
+        self.unfenced()?.call(Transaction::begin)
+    }
+
+    fn commit(&self, changes: Vec<(String, Change)>, id: Retried<TransactionId>) -> PyResult<Call> {
+        self.unfenced()?.retry(id, move |bucket| async move {
+            Ok(Committed(transaction::commit(&bucket, changes).with(id, |it, id| it.retry(id.0)).await?))
+        })
+    }
+
+    fn settle_commit(&self, changes: Vec<(String, Change)>, id: Parsed<TransactionId>) -> PyResult<Call> {
+        self.retry(
+            Some(id),
+            move |it| async move { was_applied(transaction::commit(&it, changes).outcome(id.0).await?) },
+        )
+    }
+}
+
+async fn write(
+    write: quorate_client::Write,
+    context: Option<Parsed<Context>>,
+    op: Retried,
+) -> Result<Written, Failure> {
+    Ok(Written(write.with(context, |it, context| it.context(&context.0)).with(op, |it, op| it.op_id(op.0)).await?))
+}
+
+fn within<T: Send + 'static>(scan: Scan<T>, (prefix, after, limit): Range) -> Scan<T> {
+    scan.prefix(prefix.0).with(after, |it, after| it.after(after.0)).with(limit, Scan::limit)
+}

@@ -1,0 +1,77 @@
+//! Commands on hashes, sets, sorted sets, lists and logs, by the names of their methods.
+
+use pyo3::exceptions::PyValueError;
+use pyo3::prelude::*;
+use pyo3::types::PyTuple;
+use quorate_client::{Bytes, End};
+
+use crate::arguments::Data;
+use crate::bucket::Bucket;
+use crate::call::Call;
+
+/// Each row has a type of key, a method with its arguments, and what it returns.
+macro_rules! commands {
+    ($it:ident: $($kind:ident.$name:ident($($argument:ident: $type:ty),*) => $result:expr,)*) => {
+        pub(crate) fn call(bucket: &Bucket, key: Data, name: &str, arguments: &Bound<'_, PyTuple>) -> PyResult<Call> {
+            let mut next = (0..).map(|index| arguments.get_item(index));
+            match name {
+                $(concat!(stringify!($kind), ".", stringify!($name)) => {
+                    $(let $argument: $type = next.next().expect("the indexes have no end")?.extract()?;)*
+                    bucket.call(move |bucket| async move {
+                        let $it = bucket.$kind(key.0);
+                        Ok($result)
+                    })
+                })*
+                _ => Err(PyValueError::new_err(format!("there is no command {name}"))),
+            }
+        }
+    };
+}
+
+commands! { it:
+    hash.len() => it.len().await?,
+    hash.set_many(pairs: Vec<(Data, Data)>) => it.set_many(each(pairs, |(field, value)| (field.0, value.0))).await?,
+    hash.set_if_absent(field: Data, value: Data) => it.set_if_absent(field.0, value.0).await?,
+    hash.incr(field: Data, by: i64) => it.incr(field.0, by).await?,
+    hash.remove(field: Data) => it.remove(field.0).await?,
+    hash.get(field: Data) => it.get(field.0).await?.map(Data),
+    hash.all() => each(it.all().await?, |(field, value)| (Data(field), Data(value))),
+
+    set.len() => it.len().await?,
+    set.add(members: Vec<Data>) => it.add_many(each(members, |member| member.0)).await?,
+    set.remove(member: Data) => it.remove(member.0).await?,
+    set.pop() => it.pop().await?.map(Data),
+    set.contains(member: Data) => it.contains(member.0).await?,
+    set.members() => each(it.members().await?, Data),
+
+    sorted_set.len() => it.len().await?,
+    sorted_set.add(member: Data, score: f64) => it.add(member.0, score).await?,
+    sorted_set.incr(member: Data, by: f64) => it.incr(member.0, by).await?,
+    sorted_set.remove(member: Data) => it.remove(member.0).await?,
+    sorted_set.pop(is_front: bool) => it.pop(end(is_front)).await?.map(scored),
+    sorted_set.score(member: Data) => it.score(member.0).await?,
+    sorted_set.range(first: i64, last: i64) => each(it.range(first, last).await?, scored),
+
+    list.len() => it.len().await?,
+    list.push(value: Data, is_front: bool) => it.push(end(is_front), value.0).await?,
+    list.pop(is_front: bool) => it.pop(end(is_front)).await?.map(Data),
+    list.set(index: i64, value: Data) => it.set(index, value.0).await?,
+    list.trim(first: i64, last: i64) => it.trim(first, last).await?,
+    list.range(first: i64, last: i64) => each(it.range(first, last).await?, Data),
+
+    log.push(entries: Vec<Data>) => it.push_all(each(entries, |entry| entry.0)).await?,
+    log.trim(before: u64) => it.trim(before).await?,
+    log.read(start: u64) => each(it.read(start).await?, |entry| (entry.position, Data(entry.value))),
+}
+
+pub(crate) fn each<T, U>(items: impl IntoIterator<Item = T>, convert: impl Fn(T) -> U) -> Vec<U> {
+    items.into_iter().map(convert).collect()
+}
+
+fn end(is_front: bool) -> End {
+    if is_front { End::Front } else { End::Back }
+}
+
+fn scored((member, score): (Bytes, f64)) -> (Data, f64) {
+    (Data(member), score)
+}

@@ -1,0 +1,64 @@
+//! Scans, watches and logs, item by item.
+//!
+//! Waiting for an item and taking it are two steps, so a cancelled wait loses none.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use futures::StreamExt;
+use futures::stream::{AbortHandle, BoxStream, Fuse, abortable};
+use parking_lot::Mutex;
+use pyo3::prelude::*;
+
+use crate::call::{Answer, Call, Value, answer};
+use crate::error::Failure;
+use crate::process::PerProcess;
+
+#[pyclass(frozen, generic, module = "quorate._native")]
+pub(crate) struct Stream(PerProcess<Arc<Items>>);
+
+struct Items {
+    source: tokio::sync::Mutex<Fuse<BoxStream<'static, Vec<Answer>>>>,
+    end: AbortHandle,
+    ready: Mutex<VecDeque<Answer>>,
+}
+
+impl Stream {
+    /// Takes at most `at_once` items of the source in one wait.
+    pub(crate) fn new<T: Value, E: Into<Failure>>(
+        source: impl futures::Stream<Item = Result<T, E>> + Send + 'static,
+        at_once: usize,
+    ) -> Self {
+        let (source, end) = abortable(source);
+        let source = source.map(|item| answer(item.map_err(Into::into))).ready_chunks(at_once).boxed().fuse().into();
+        Self(PerProcess::new(Arc::new(Items { source, end, ready: Mutex::default() })))
+    }
+}
+
+#[pymethods]
+impl Stream {
+    /// Waits until an item is ready. False at the end.
+    fn fill(&self) -> PyResult<Call> {
+        let items = Arc::clone(self.0.get("iterator")?);
+        Ok(Call::new(async move {
+            let mut source = items.source.lock().await;
+            if !items.ready.lock().is_empty() {
+                return Ok(true);
+            }
+            Ok(source.next().await.map(|next| items.ready.lock().extend(next)).is_some())
+        }))
+    }
+
+    /// Ends the stream, also for a thread that waits for it.
+    fn close(&self) {
+        if let Some(items) = self.0.own() {
+            items.end.abort();
+        }
+    }
+
+    /// The next item, if one is ready.
+    fn take(&self, py: Python<'_>) -> PyResult<Option<Py<PyAny>>> {
+        let next = self.0.get("iterator")?.ready.lock().pop_front();
+        next.map(|answer| answer(py)).transpose()
+    }
+}

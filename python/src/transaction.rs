@@ -1,0 +1,194 @@
+//! Transactions. The Rust client runs the tries on its thread, and Python sends it the steps of each.
+
+use std::sync::Arc;
+
+use pyo3::exceptions::PyRuntimeError;
+use pyo3::prelude::*;
+use quorate_client::{Bucket, Bytes, Commit, Expect};
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::sync::{Mutex, oneshot};
+
+use crate::arguments::{Data, Expected, Time};
+use crate::call::Call;
+use crate::error::Failure;
+use crate::process::PerProcess;
+use crate::results::{Read, values};
+
+/// What a transaction does with one key.
+#[pyclass(frozen, from_py_object, module = "quorate._native")]
+#[derive(Clone)]
+pub(crate) struct Change(Bytes, Action);
+
+#[derive(Clone)]
+enum Action {
+    Check(Expect),
+    Get,
+    Put(Bytes, Option<Time>),
+    Delete,
+    Incr(i64),
+    Append(Bytes),
+    Push(Bytes),
+}
+
+#[pymethods]
+impl Change {
+    #[staticmethod]
+    fn check(key: Data, expect: Expected) -> Self {
+        Self(key.0, Action::Check(expect.0))
+    }
+
+    #[staticmethod]
+    fn get(key: Data) -> Self {
+        Self(key.0, Action::Get)
+    }
+
+    #[staticmethod]
+    fn put(key: Data, value: Data, ttl: Option<Time>) -> Self {
+        Self(key.0, Action::Put(value.0, ttl))
+    }
+
+    #[staticmethod]
+    fn delete(key: Data) -> Self {
+        Self(key.0, Action::Delete)
+    }
+
+    #[staticmethod]
+    fn incr(key: Data, by: i64) -> Self {
+        Self(key.0, Action::Incr(by))
+    }
+
+    #[staticmethod]
+    fn append(key: Data, tail: Data) -> Self {
+        Self(key.0, Action::Append(tail.0))
+    }
+
+    #[staticmethod]
+    fn push(log: Data, entry: Data) -> Self {
+        Self(log.0, Action::Push(entry.0))
+    }
+}
+
+/// A transaction in one request. Each change comes with the name of its bucket.
+pub(crate) fn commit(bucket: &Bucket, changes: Vec<(String, Change)>) -> Commit {
+    changes.into_iter().fold(bucket.commit(), |commit, (bucket, Change(key, action))| {
+        let commit = commit.bucket(&bucket);
+        match action {
+            Action::Check(expect) => commit.check(key, expect),
+            Action::Get => commit.get(key),
+            Action::Put(value, None) => commit.put(key, value),
+            Action::Put(value, Some(ttl)) => commit.put_for(key, value, ttl.0),
+            Action::Delete => commit.delete(key),
+            Action::Incr(by) => commit.incr(key, by),
+            Action::Append(tail) => commit.append(key, tail),
+            Action::Push(entry) => commit.push(key, entry),
+        }
+    })
+}
+
+type Reply<T> = oneshot::Sender<Result<T, Failure>>;
+
+enum Step {
+    Get(String, Bytes, Reply<Option<Data>>),
+    Read(String, Bytes, Reply<Read>),
+    Change(String, Change),
+    /// Whether to commit.
+    End(bool),
+}
+
+/// The next try, or `None` after the commit.
+type Next = Result<Option<UnboundedSender<Step>>, Failure>;
+type Tries = Arc<Mutex<UnboundedReceiver<Next>>>;
+
+/// One try. If it is dropped, the transaction ends without a commit.
+#[pyclass(frozen, module = "quorate._native")]
+pub(crate) struct Transaction(PerProcess<(UnboundedSender<Step>, Tries)>);
+
+impl Transaction {
+    pub(crate) async fn begin(bucket: Bucket) -> Result<Option<Self>, Failure> {
+        let (sender, tries) = unbounded_channel();
+        tokio::spawn(async move {
+            let each = sender.clone();
+            let ended = bucket.transaction(async move |transaction| serve(transaction, each.clone()).await).await;
+            let _python_may_have_left = sender.send(ended.map(|()| None));
+        });
+        Self::next(Arc::new(Mutex::new(tries))).await
+    }
+
+    async fn next(tries: Tries) -> Result<Option<Self>, Failure> {
+        let steps = tries.lock().await.recv().await.ok_or_else(Failure::panicked)??;
+        Ok(steps.map(|steps| Self(PerProcess::new((steps, tries)))))
+    }
+
+    fn send(&self, step: Step) -> PyResult<()> {
+        let sent = self.0.get("transaction")?.0.send(step).ok();
+        sent.ok_or_else(|| PyRuntimeError::new_err("the transaction has ended: use it only within its function"))
+    }
+
+    fn ask<T: crate::call::Value>(&self, step: impl FnOnce(Reply<T>) -> Step) -> PyResult<Call> {
+        let (reply, answer) = oneshot::channel();
+        self.send(step(reply))?;
+        Ok(Call::new(async { answer.await.ok().ok_or_else(abandoned)? }))
+    }
+}
+
+#[pymethods]
+impl Transaction {
+    fn get(&self, bucket: String, key: Data) -> PyResult<Call> {
+        self.ask(|reply| Step::Get(bucket, key.0, reply))
+    }
+
+    fn read(&self, bucket: String, key: Data) -> PyResult<Call> {
+        self.ask(|reply| Step::Read(bucket, key.0, reply))
+    }
+
+    fn change(&self, bucket: String, change: Change) -> PyResult<()> {
+        self.send(Step::Change(bucket, change))
+    }
+
+    /// Ends this try. The call returns the next one if a key has changed since it was read.
+    fn end(&self, commits: bool) -> PyResult<Call> {
+        self.send(Step::End(commits))?;
+        let next = Self::next(Arc::clone(&self.0.get("transaction")?.1));
+        Ok(Call::new(
+            async move { next.await.or_else(|it| if commits || it.is_conflict() { Err(it) } else { Ok(None) }) },
+        ))
+    }
+}
+
+fn abandoned() -> Failure {
+    Failure::new("NotApplied", "the transaction has ended")
+}
+
+/// Hands a try to Python, and runs its steps.
+async fn serve(transaction: &mut quorate_client::Transaction, tries: UnboundedSender<Next>) -> Result<(), Failure> {
+    let (sender, mut steps) = unbounded_channel();
+    drop(tries.send(Ok(Some(sender))));
+    loop {
+        match steps.recv().await {
+            Some(Step::Get(bucket, key, reply)) => drop(reply.send(get(transaction.bucket(&bucket), key).await)),
+            Some(Step::Read(bucket, key, reply)) => {
+                let read = transaction.bucket(&bucket).read(key).await;
+                drop(reply.send(read.cloned().map(Read).map_err(Failure::from)));
+            }
+            Some(Step::Change(bucket, Change(key, action))) => {
+                transaction.bucket(&bucket);
+                match action {
+                    Action::Put(value, None) => transaction.put(key, value),
+                    Action::Put(value, Some(ttl)) => transaction.put_for(key, value, ttl.0),
+                    Action::Delete => transaction.delete(key),
+                    Action::Incr(by) => transaction.incr(key, by),
+                    Action::Append(tail) => transaction.append(key, tail),
+                    Action::Push(entry) => transaction.push(key, entry),
+                    Action::Check(_) | Action::Get => unreachable!("only a commit has these"),
+                };
+            }
+            Some(Step::End(true)) => return Ok(()),
+            Some(Step::End(false)) | None => return Err(abandoned()),
+        }
+    }
+}
+
+async fn get(transaction: &mut quorate_client::Transaction, key: Bytes) -> Result<Option<Data>, Failure> {
+    values(&key, transaction.read(key.clone()).await?.siblings())?;
+    Ok(transaction.get(key).await?.map(Data))
+}

@@ -1,0 +1,83 @@
+"""The Python driver of the scenarios that all clients share. test_scenarios.py describes its JSON lines."""
+
+import json
+import sys
+from concurrent.futures import ThreadPoolExecutor
+
+import quorate
+
+session, client, watch = quorate.Session(), None, None
+
+
+def run(op, timeout_ms, key=None, value=None, level=None, context=None, ttl_ms=None, by=None, **more):
+    global client, watch
+    if op == "connect":
+        login = {name: more.get(name) for name in ("authority", "user", "password")}
+        client = quorate.Client(more["seeds"], connect_timeout=timeout_ms / 1000, **login).__enter__()
+        return None
+    kv = client.bucket(more.get("bucket", "default"))
+    kv = kv.using(level=level, timeout=timeout_ms / 1000, session=session if more.get("session") else None)
+    ttl = ttl_ms and ttl_ms / 1000
+    match op:
+        case "get":
+            read = kv.read(key)
+            token = read.token if read.level == "linearizable" else None
+            left = read.ttl and 1000 * read.ttl
+            return {"values": read.values, "context": read.context, "token": token, "ttl_ms": left}
+        case "put":
+            return kv.put(key, value, context=context, ttl=ttl).context
+        case "delete":
+            return kv.delete(key, context=context).context
+        case "merge":
+            return kv.update(key, bytes, merge=lambda values: b",".join(sorted(set(b",".join(values).split(b",")))))
+        case "cas":
+            cas = kv.cas(key, value, expect=quorate.Token(more["token"]) if "token" in more else None, ttl=ttl)
+            return {"applied": cas.applied, "token": cas.token}
+        case "incr":
+            return kv.incr(key, by, op_id=more.get("operation"))
+        case "count":
+            return sum(in_threads(more["tasks"], lambda: count(kv, key, more["times"])), [])
+        case "transfer":
+            return in_threads(more["tasks"], lambda: kv.transaction(lambda it: transfer(it, key, more["to"], by)))
+        case "watch":
+            watch = kv.watch_prefix(key)
+            return None
+        case "next":
+            read = next(watch)
+            return {"key": read.key, "values": read.values}
+    raise ValueError(op)
+
+
+def in_threads(threads, work):
+    with ThreadPoolExecutor(threads) as pool:
+        return list(pool.map(lambda _: work(), range(threads)))
+
+
+def count(kv, key, times):
+    sums, op_id = [], None
+    while len(sums) < times:
+        try:
+            sums.append(kv.incr(key, op_id=op_id))
+            op_id = None
+        except quorate.Error as error:
+            if not error.retryable:
+                raise
+            op_id = error.op_id if isinstance(error, quorate.OutcomeUnknown) else None
+    return sums
+
+
+def transfer(transaction, key, to, by):
+    left = int(transaction.get(key) or 0) - by
+    if left >= 0:
+        transaction.put(key, left).incr(to, by)
+    return left >= 0
+
+
+for line in sys.stdin.buffer:
+    try:
+        answer = {"ok": run(**json.loads(line))}
+    except quorate.NotApplied as error:
+        answer = {"error": "NotApplied", "message": error, "operation": None}
+    except quorate.OutcomeUnknown as error:
+        answer = {"error": "OutcomeUnknown", "message": error, "operation": error.op_id}
+    print(json.dumps(answer, default=lambda it: it.decode() if isinstance(it, bytes) else str(it)), flush=True)

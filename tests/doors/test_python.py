@@ -1,0 +1,340 @@
+"""The installed wheel against real nodes. test_scenarios.py has what all clients share."""
+
+import asyncio
+import contextlib
+import importlib
+import inspect
+import os
+import pickle
+import signal
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
+
+import pytest
+
+from conftest import eventually
+from nodes import Nodes
+from pages import ROOT, blocks, read
+from resp import PATIENCE
+from wheel import TARGET, installed_python, site_packages
+
+sys.path.append(site_packages())
+quorate, testing = map(importlib.import_module, ["quorate", "quorate.testing"])
+PATIENT = {"timeout": PATIENCE, "connect_timeout": PATIENCE, "hedging": False}
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with testing.Cluster() as running:
+        running.run("bucket", "create", "other")
+        yield running
+
+
+@pytest.fixture
+def kv(cluster):
+    with cluster.client(level="linearizable", **PATIENT) as client:
+        yield client
+
+
+def union(values):
+    return b",".join(sorted({item for value in values for item in value.split(b",")}))
+
+
+def make_siblings(kv, key):
+    context = kv.read(key, level="all").context
+    for value in "ab":
+        kv.put(key, value, context=context, level="all")
+
+
+def program(cluster, text, **options):
+    text = f"import asyncio, os, quorate\nkv = quorate.Client(**{PATIENT})\n{inspect.cleandoc(text)}"
+    environment = os.environ | {"QUORATE_CLUSTER": cluster.seeds}
+    return subprocess.Popen([installed_python(), "-uc", text], env=environment, text=True, **options)
+
+
+def test_values_expiry_and_functions(kv):
+    for value, stored in ("ä", "ä".encode()), (b"\0\xff", b"\0\xff"), (bytearray(b""), b""), (-7, b"-7"):
+        kv.put(b"\xffkey", value, ttl=timedelta(hours=1))
+        assert kv.get(b"\xffkey") == stored
+    assert 3000 < kv.read(b"\xffkey").ttl <= 3600
+    assert kv.persist(b"\xffkey") and kv.read(b"\xffkey").ttl is None
+    assert (kv.set_if_greater("n", 5), kv.set_if_greater("n", 3), kv.append("n", 0), kv.incr("n")) == (5, 5, 2, 51)
+    token = kv.read("n").token
+    assert pickle.loads(pickle.dumps(token)) == token < kv.cas("n", 1, expect=token).token
+    assert kv.cas("n", 2, expect=token).found == [b"1"]
+    assert kv.expire("n", 0.01)
+    eventually(lambda: kv.get("n") is None)
+
+
+@pytest.mark.parametrize(
+    ("call", "error", "says"),
+    [
+        (lambda kv: kv.put("bad", None), TypeError, "not NoneType"),
+        (lambda kv: kv.put("bad", True), TypeError, "not bool"),
+        (lambda kv: kv.put("bad", 1, ttl=-1), ValueError, "no time"),
+        (lambda kv: kv.put("bad", 1, ttl="5s"), TypeError, "no time"),
+        (lambda kv: kv.put("bad", 1, level="quorom"), ValueError, "quorum"),
+        (lambda kv: kv.put("bad", 1, context="x"), ValueError, "context"),
+        (lambda kv: kv.put("bad", bytes(2 << 20)), quorate.NotApplied, "not applied"),
+        (lambda kv: kv.cas("bad", 1, expect=kv.read("bad", level="one").token), ValueError, "linearizable"),
+        (lambda kv: kv.sorted_set("bad").add("a", float("nan")), quorate.NotApplied, "not applied"),
+        (lambda kv: kv.bucket("nowhere").get("bad"), quorate.NotApplied, "nowhere"),
+        (lambda kv: kv.read_many("bad"), TypeError, "list"),
+        (lambda kv: kv.using(fence=kv.read("bad").token).commit().put("bad", 1).send(), ValueError, "fence"),
+        (lambda kv: quorate.Client("no-port").get("bad"), quorate.ConnectError, "host:port"),
+        (lambda kv: list(quorate.AsyncClient("no-port").keys()), TypeError, "async for"),
+    ],
+)
+def test_bad_input_is_refused(kv, call, error, says):
+    with pytest.raises(error, match=says):
+        call(kv)
+    assert kv.get("bad") is None
+
+
+def test_siblings_are_raised_or_merged(kv):
+    make_siblings(kv, "cart")
+    with pytest.raises(quorate.Siblings) as raised:
+        kv.get("cart", level="all")
+    assert sorted(pickle.loads(pickle.dumps(raised.value)).values) == [b"a", b"b"]
+    assert kv.get("cart", merge=union) == b"a,b"
+    assert kv.update("cart", lambda cart: cart + b",c", merge=union, level="all") == kv.get("cart") == b"a,b,c"
+
+
+def test_batches_and_scans(kv):
+    kv = kv.using(level="quorum")
+    pairs = {b"many:%04d" % number: b"%d" % number for number in range(1500)}
+    assert len(kv.put_many(pairs)) == kv.count("many:") == 1500
+    for reads in kv.read_many(pairs), kv.scan("many:"):
+        assert [(read.key, read.values[0]) for read in reads] == list(pairs.items())
+    assert list(kv.keys("many:", after="many:0007", limit=2)) == [b"many:0008", b"many:0009"]
+    with pytest.raises(quorate.BatchError, match="1 of 2") as raised:
+        kv.put_many([("fine", 1), ("", 2)])
+    assert list(map(type, raised.value.results)) == [quorate.Written, quorate.NotApplied]
+
+
+def test_collections_and_logs(kv):
+    it = kv.hash("hash")
+    assert [it.set("a", 1), it.set_many({"a": 2, "b": 3}), it.set_if_absent("b", 4), it.incr("a")] == [1, 1, 0, 3]
+    assert [it.get("b"), it.remove("b"), it.all(), it.len()] == [b"3", True, {b"a": b"3"}, 1]
+    it = kv.set("set")
+    assert [it.add("a", "b"), it.remove("a"), it.contains("a"), it.members(), it.len()] == [2, 1, 0, {b"b"}, 1]
+    assert [it.pop(), it.pop()] == [b"b", None]
+    it = kv.sorted_set("scores")
+    assert [it.add("a", 1), it.add("b", 2), it.add("c", 0), it.incr("a", 1.5), it.score("b")] == [1, 1, 1, 2.5, 2]
+    assert [it.pop(highest=True), it.remove("c"), it.range(), it.len()] == [(b"a", 2.5), True, [(b"b", 2)], 1]
+    it = kv.list("list")
+    assert [it.push("b"), it.push("a", front=True), it.push("c"), it.set(1, "B")] == [1, 2, 3, None]
+    assert [it.trim(0, 1), it.range(), it.pop(front=True), it.len()] == [None, [b"a", b"B"], b"a", 1]
+    it = kv.log("log")
+    assert [it.push("a", "b"), it.trim(1), it.read(1), next(it.follow(1))] == [0, None, [(1, b"b")], (1, b"b")]
+    assert kv.read("hash").kind == "hash"
+    for wrong in lambda: kv.get("hash"), kv.set("hash").members, lambda: kv.transaction(lambda it: it.get("hash")):
+        with pytest.raises(quorate.NotApplied):
+            wrong()
+
+
+def test_threads_lose_no_update(kv):
+    lock = kv.lock("mutex")
+
+    def transfer(transaction):
+        transaction.put("from", int(transaction.get("from") or 0) - 1).bucket("other").incr("to")
+
+    def work(_):
+        kv.transaction(transfer)
+        kv.update("updated", lambda old: int(old or 0) + 1)
+        with lock:
+            kv.put("guarded", int(kv.get("guarded") or 0) + 1)
+
+    with ThreadPoolExecutor(4) as pool:
+        list(pool.map(work, range(20)))
+    assert kv.get("from") == b"-20"
+    assert kv.bucket("other").get("to") == kv.get("updated") == kv.get("guarded") == b"20"
+
+
+def test_a_transaction_that_raises_writes_nothing_and_runs_again_if_it_has_read_two_moments(kv):
+    tries = []
+
+    def decide(transaction):
+        tries.append(transaction.put("never", 1))
+        left = transaction.get("left")
+        if len(tries) == 1:
+            assert kv.commit().incr("left").incr("right").send().number("left") == 1
+        raise LookupError(left == transaction.get("right"))
+
+    with pytest.raises(LookupError, match="True"):
+        kv.transaction(decide)
+    with pytest.raises(RuntimeError, match="has ended"):
+        tries[1].put("never", 2)
+    with pytest.raises(quorate.Conflict):
+        kv.commit().check("left", None).put("never", 3).send()
+    assert kv.commit().get("never").get("left").send().values("never") == []
+
+
+def test_a_lost_lock_is_told_and_its_writes_are_fenced(kv):
+    with kv.lock("job", holder="me", ttl=PATIENCE), pytest.raises(quorate.LockTaken, match="me"):
+        kv.lock("job", wait=0).__enter__()
+    with pytest.raises(quorate.LockLost), kv.lock("job", ttl=1) as first:
+        kv.delete("job")
+        with kv.lock("job") as second:
+            kv.using(fence=second.token).put("report", 2)
+        with pytest.raises(quorate.Fenced):
+            kv.using(fence=first.token).put("report", 1)
+        eventually(lambda: first.left == 0)
+
+
+def test_a_watch_is_resumed_and_closed_from_another_thread(kv):
+    session = quorate.Session()
+    kv.put("watched:a", 1)
+    assert next(kv.watch_prefix("watched:", resume=session)).value == b"1"
+    kv.put("watched:b", 2)
+    watch = kv.watch_prefix("watched:", resume=pickle.loads(pickle.dumps(session)))
+    assert next(watch).key == b"watched:b"
+    with ThreadPoolExecutor() as pool:
+        rest = pool.submit(list, watch)
+        eventually(rest.running)
+        kv.get("meanwhile")
+        watch.close()
+        assert rest.result(PATIENCE) == []
+
+
+def test_asyncio_runs_side_by_side_in_several_loops_and_a_cancelled_wait_loses_nothing(cluster):
+    kv = cluster.async_client(**PATIENT)
+
+    async def double(transaction):
+        transaction.put("tasks", 2 * int(await transaction.get("tasks")))
+        return await transaction.get("tasks")
+
+    async def count():
+        assert sorted(await asyncio.gather(*(kv.incr("tasks") for _ in range(200)))) == list(range(1, 201))
+        async with kv.lock("turn"):
+            assert await kv.transaction(double) == b"400"
+        assert [key async for key in kv.keys("tasks")] == [b"tasks"]
+
+    async def follow():
+        await kv.log("events").push(*range(60))
+        entries, seen = kv.log("events").follow(), []
+        while len(seen) < 60:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(os.urandom(1)[0] % 2 * 0.01):
+                    seen.append((await anext(entries))[0])
+        assert seen == list(range(60))
+
+    # Playwright may have left a loop running in the main thread.
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(asyncio.run, [count(), follow()]))
+
+
+@pytest.mark.parametrize(
+    "wait",
+    ["list(kv.watch('still'))", "kv.lock('held').__enter__()", "asyncio.run(anything(quorate.AsyncClient()))"],
+)
+def test_ctrl_c_ends_a_wait(cluster, kv, wait):
+    text = f"""
+        import signal, threading
+        async def anything(kv):
+            return [read async for read in kv.watch("still")]
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+        try:
+            threading.Timer(0.3, print).start()  # runs only if the wait has released the GIL
+            {wait}
+        except KeyboardInterrupt:
+            print(kv.get("still"))
+    """
+    with kv.lock("held"), program(cluster, text, stdout=subprocess.PIPE) as process:
+        process.stdout.readline()
+        process.send_signal(signal.SIGINT)
+        assert (process.communicate(timeout=PATIENCE)[0], process.returncode) == ("None\n", 0)
+
+
+def test_forked_children_count_as_clients_of_their_own_and_leave_the_lock(cluster, kv):
+    text = """
+        in_session = kv.using(session=quorate.Session())
+        with kv.lock("parent", holder="parent"):
+            for _ in range(4):
+                if os.fork() == 0:
+                    for _ in range(25):
+                        kv.incr("forked")
+                    try:
+                        in_session.get("forked")
+                    except RuntimeError as error:
+                        raise SystemExit("before a fork" not in str(error))
+                    os._exit(1)
+                kv.incr("forked")
+            assert [os.wait()[1] for _ in range(4)] == [0] * 4
+            assert kv.get("parent") == b"parent"
+    """
+    with program(cluster, text) as process:
+        assert process.wait(PATIENCE) == 0
+    assert kv.get("forked") == b"104"
+
+
+def test_an_unknown_outcome_is_retried_or_settled_and_stays_unknown_without_a_connection():
+    with testing.Cluster() as cluster, cluster.client(level="linearizable", **PATIENT) as kv:
+        kv.using(via="n1").get("connected")
+        cluster.pause("n1")
+        hasty, ids = kv.using(via="n1", timeout=1), []
+        for send in lambda: hasty.incr("a"), lambda: hasty.incr("b"), hasty.commit().incr("c").incr("d").send:
+            with pytest.raises(quorate.OutcomeUnknown) as raised:
+                send()
+            ids.append(raised.value.op_id)
+        with pytest.raises(quorate.OutcomeUnknown) as raised:
+            quorate.Client("no-port").incr("a", op_id=ids[0])
+        assert kv.incr("a", op_id=raised.value.op_id) == 1
+        assert not kv.settle("b", ids[1]) and not kv.commit().get("c").get("d").settle(ids[2])
+        cluster.resume("n1")
+        assert [kv.get(key) for key in "abcd"] == [b"1", None, None, None]
+        with pytest.raises(testing.ClusterError, match="no n9"):
+            cluster.kill("n9")
+
+
+def test_tls_and_logins(tmp_path):
+    with Nodes(tmp_path) as shop:
+        shop.user("kim", "read:*")
+        token = shop.json("user", "token", "kim")["token"]
+
+        def client(**login):
+            return quorate.Client(f"{shop.host()}:7400", authority=shop.authority, **login, **PATIENT)
+
+        client(certificate=tmp_path / "tls/admin.pem").put("secret", 1)
+        for login in {"user": "kim", "password": "kim-password"}, {"token": token}:
+            assert client(**login).get("secret") == b"1"
+            with pytest.raises(quorate.Denied):
+                client(**login).put("secret", 2)
+        with pytest.raises(quorate.Denied):
+            client(user="kim", password="wrong").get("secret")
+
+
+def python_of(page):
+    return "\n".join(text for _, kind, text in blocks(read(page)) if kind == "python")
+
+
+@pytest.mark.parametrize("page", ["README.md", "python.md"])
+def test_the_python_of_a_page_runs(page, tmp_path):
+    """Under pytest, which finds the fixture by the wheel's entry point."""
+    with testing.Cluster() as cluster:
+        text = python_of(page).replace("127.0.0.1:7400,127.0.0.1:7401", cluster.seeds)
+        (tmp_path / "test_page.py").write_text(text + "\ndef test_cart(): assert kv.read('cart:7').values")
+        environment = os.environ | {"PYTHONPATH": site_packages(), "QUORATE_CLUSTER": cluster.seeds}
+        subprocess.run([sys.executable, "-m", "pytest", "-q"], cwd=tmp_path, env=environment, check=True)
+
+
+def test_mypy_knows_both_modes_and_the_stub_is_true(tmp_path):
+    subprocess.run([ROOT / "scripts/prepare", "--scripts"], check=True)
+    checks = """
+        from typing import assert_type
+        async def both(blocking: quorate.Client, waiting: quorate.AsyncClient) -> None:
+            assert_type(blocking.bucket("b").get("k"), bytes | None)
+            assert_type(await waiting.hash("k").all(), dict[bytes, bytes])
+            assert_type([key async for key in waiting.keys()], list[bytes])
+            assert_type(blocking.transaction(lambda it: it.read("k")), quorate.Read)
+            blocking.put("k", 1.5)  # type: ignore[arg-type]
+            waiting.put("k", 1)  # type: ignore[unused-coroutine]
+    """
+    (tmp_path / "page.py").write_text(f"{python_of('python.md')}\n{inspect.cleandoc(checks)}")
+    options = {"cwd": tmp_path, "env": os.environ | {"PYTHONPATH": site_packages()}, "check": True}
+    tools = TARGET / "lint/venv/bin"
+    subprocess.run([tools / "mypy", "--strict", "page.py", ROOT / "python/examples/cart.py"], **options)
+    (tmp_path / "allowed").write_text(".*__(all|class_getitem)__")
+    subprocess.run([tools / "stubtest", "--allowlist", "allowed", "quorate._native"], **options)
