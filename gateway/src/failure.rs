@@ -1,6 +1,6 @@
 //! Failure classes: programs tell them apart by the first word of a Redis error, or by an HTTP status.
 
-use quorate_client::{Error, Outcome, Reason};
+use quorate_client::{Error, Outcome, Reason, Verb};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
@@ -20,11 +20,16 @@ pub(crate) enum Kind {
     Denied,
 }
 
+/// Whether a failed operation may have changed something. A snapshot never has, even if it was sent before.
+pub(crate) fn may_be_applied(error: &Error) -> bool {
+    error.outcome() == Outcome::Unknown && error.operation().verb != Verb::Snapshot
+}
+
 impl Kind {
     pub(crate) fn of(error: &Error) -> Self {
         match (error, error.reason()) {
             (Error::Invalid { .. }, _) => Self::Invalid,
-            _ if error.outcome() == Outcome::Unknown => Self::Unknown,
+            _ if may_be_applied(error) => Self::Unknown,
             (_, Some(Reason::NotLoggedIn)) => Self::NotLoggedIn,
             (_, Some(reason)) if reason.is_denial() => Self::Denied,
             (Error::TooManyWrites { .. } | Error::TooManyWatches { .. }, _)

@@ -6,6 +6,7 @@
 //!   request: reads paths, queries and headers        json, problem: what answers look like
 //! ```
 
+mod client_id;
 mod cluster;
 mod command;
 mod connection;
@@ -74,7 +75,7 @@ struct Gateway {
     ),
     paths(
         kv::get, kv::put, kv::delete, many::scan, many::batch, transaction::commit, command::run,
-        watch::watch, ring::replicas, cluster::cluster,
+        client_id::new_client, watch::watch, ring::replicas, cluster::cluster,
         cluster::events, ring::ring, ring::repair, faults::list, faults::set, faults::heal, faults::pause,
         workload::run, cluster::metrics, cluster::healthz, cluster::readyz,
     ),
@@ -113,6 +114,7 @@ fn routes() -> Router {
         .route("/v1/batch", post(many::batch))
         .route("/v1/transaction", post(transaction::commit))
         .route("/v1/command", post(command::run))
+        .route("/v1/clients", post(client_id::new_client))
         .route("/v1/watch", get(watch::watch))
         .route("/v1/replicas/{bucket}/{*key}", get(ring::replicas))
         .route("/v1/cluster", get(cluster::cluster))

@@ -1,5 +1,7 @@
 //! Idempotency keys: a caller names a write, so that it can send it again at any node.
 
+use std::num::NonZeroU32;
+
 use quorate_client::{Body, Bucket, ClientId, Context, Error, Level, OpId, Outcome, Reason};
 use quorate_protocol::admission::users::UserName;
 
@@ -9,6 +11,8 @@ pub(crate) struct IdempotencyKey {
     pub(crate) op: OpId,
     /// The caller chose it, so this may be the first try. Otherwise it is from an unknown outcome.
     is_text: bool,
+    /// Which attempt this is, if the caller counts them.
+    attempt: Option<NonZeroU32>,
 }
 
 impl IdempotencyKey {
@@ -21,7 +25,7 @@ impl IdempotencyKey {
         user: Option<&UserName>,
     ) -> Option<Self> {
         if let Some(op) = str::from_utf8(key).ok().and_then(|key| key.parse().ok()) {
-            return Some(Self { op, is_text: false });
+            return Some(Self::of(op));
         }
         let digest = blake3::derive_key("quorate idempotency key v1", key);
         let digest = body.value().map_or(digest, |value| blake3::keyed_hash(&digest, value).into());
@@ -30,7 +34,32 @@ impl IdempotencyKey {
         let client = user.map_or(client, |user| user.client(client));
         // Only an eventual write takes a context. Its retry must repeat the whole id, the time too.
         let (lane, issued_ms) = if context.is_some() { (OpId::EVENTUAL, 0) } else { (0, now_ms) };
-        (!key.is_empty()).then_some(Self { op: OpId { client, lane, seq: 1, issued_ms }, is_text: true })
+        (!key.is_empty()).then_some(Self { op: OpId { client, lane, seq: 1, issued_ms }, is_text: true, attempt: None })
+    }
+
+    pub(crate) fn of(op: OpId) -> Self {
+        Self { op, is_text: false, attempt: None }
+    }
+
+    pub(crate) fn counted(self, attempt: Option<NonZeroU32>) -> Self {
+        Self { attempt, ..self }
+    }
+
+    fn is_first(self) -> bool {
+        self.attempt == Some(NonZeroU32::MIN)
+    }
+
+    /// Fits an id that the caller has made to the level of its put or delete. The caller may not know that level.
+    pub(crate) fn at(mut self, level: Level) -> Self {
+        if self.attempt.is_some() && !self.is_text && level != Level::Linearizable {
+            self.op.lane = OpId::EVENTUAL;
+        }
+        self
+    }
+
+    /// The id, if the write is sent as a retry. A first eventual write is not: it would replace nothing.
+    pub(crate) fn retried(self) -> Option<OpId> {
+        (!self.is_first() || !self.op.is_eventual()).then_some(self.op)
     }
 }
 
@@ -42,7 +71,7 @@ pub(crate) fn fitting(bucket: Bucket, key: Option<IdempotencyKey>) -> Bucket {
 /// Calls an invalid write *not applied*, unless an earlier answer has said otherwise: every try of it is invalid.
 pub(crate) fn judged(mut error: Error, key: Option<IdempotencyKey>) -> Error {
     match &mut error {
-        _ if !key.is_some_and(|key| key.is_text) => {}
+        _ if !key.is_some_and(|key| key.is_first() || (key.is_text && key.attempt.is_none())) => {}
         Error::Invalid { operation, .. } => operation.was_sent_before = false,
         Error::Failed { operation, failure, outcome, .. } if failure.reason == Reason::InvalidContext => {
             (operation.was_sent_before, failure.outcome, *outcome) = (false, Outcome::NotApplied, Outcome::NotApplied);

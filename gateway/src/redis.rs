@@ -51,6 +51,7 @@ use crate::cached::Cached;
 use crate::clients::Clients;
 use crate::pace::Pace;
 
+pub(crate) use call::call_as;
 pub use call::{CallError, Said, call, is_collection_command};
 pub use fuzz::run_any_commands;
 

@@ -346,4 +346,5 @@ def test_a_transaction_from_the_future_is_refused_before_a_key_hears_of_it(clust
     url, snapshot = f"{cluster.url()}/v1/transaction", {"operations": [{"op": "get", "key": "future"}]}
     *name, issued, digest = post(url, json=snapshot).json()["transaction"].split(".")
     ahead = {"Idempotency-Key": ".".join([*name, str(int(issued) + 600_000), digest])}
-    assert "ahead" in post(url, json=snapshot, headers=ahead).json()["detail"]
+    refused = post(url, json=snapshot, headers=ahead).json()
+    assert "ahead" in refused["detail"] and refused["outcome"] == "not_applied"

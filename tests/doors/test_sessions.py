@@ -3,6 +3,8 @@
 import pytest
 import requests
 
+from conftest import eventually
+
 
 @pytest.fixture
 def call(cluster, request):
@@ -82,3 +84,31 @@ def test_wrong_options_write_nothing(cluster):
         assert redis("QUORATE", "PUT", "wrong", "v", *options).startswith("-ERR"), options
     assert redis("QUORATE", "CAS", "wrong", "ABSENT", "v", "LEVEL", "one") == "-ERR syntax error"
     assert redis("GET", "wrong") is None
+
+
+def test_a_command_with_an_idempotency_key_is_applied_once(cluster):
+    def run(*words, node=1):
+        return requests.post(f"{cluster.url(node)}/v1/command", json=words, headers={"Idempotency-Key": "job"}).json()
+
+    assert [run("RPUSH", "jobs", "a", node=node)["result"] for node in (1, 2, 3)] == [1, 1, 1]
+    assert run("RPUSH", "jobs", "b")["result"] == 2
+    assert "takes no Idempotency-Key" in run("SET", "jobs", "c")["detail"]
+
+
+def test_an_own_operation_id_keeps_the_level_and_a_late_request_is_refused(cluster, call):
+    new = requests.post(f"{cluster.url()}/v1/clients").json()
+    for sequence, level in enumerate(["all", "linearizable"], 1):
+        own = f"{new['client']}.0.{sequence}.{new['now_ms'] + sequence}"
+        assert call("PUT", level, key=own, attempt="1", level=level).headers["Quorate-Level"] == level
+    assert call("PUT", "late", deadline=str(new["now_ms"])).status_code == 408
+    assert call("PUT", "wrong", attempt="0").status_code == 400
+    assert call("GET").text == "linearizable"
+
+
+def test_a_write_of_several_keys_is_unknown_only_if_one_may_be_written(cluster):
+    redis = cluster.connect()
+    assert redis("QUORATE", "LEVEL", "all") == "OK"
+    with cluster.fault("partition n1|n2|n3"):
+        eventually(lambda: not any(cluster.is_ready("quorum", node) for node in (1, 2, 3)))
+        assert redis("MSET", "none:a", 1, "none:b", 1).startswith("-UNAVAILABLE")
+    assert redis("MGET", "none:a", "none:b") == [None, None]

@@ -2,7 +2,9 @@
 
 use axum::Json;
 use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
+use quorate_client::Body;
 use quorate_protocol::bounded::at_most;
 use quorate_protocol::limits::{COMMAND_ENTRIES_MAX, VALUE_BYTES_MAX};
 use serde::{Deserialize, Serialize};
@@ -10,8 +12,9 @@ use utoipa::ToSchema;
 
 use super::json::one_of;
 use super::problem::Problem;
-use super::request::{ApiRequest, Named};
-use crate::redis::{CallError, Said, call};
+use super::request::{ApiRequest, Attempted, InSession, Named};
+use crate::idempotency::{IdempotencyKey, fitting, judged};
+use crate::redis::{CallError, Said, call_as};
 
 /// A name, a key, options, and entries of two words.
 const WORDS_MAX: usize = 2 * COMMAND_ENTRIES_MAX + 8;
@@ -46,38 +49,52 @@ pub(super) struct Answered {
 /// This is how hashes, sets, sorted sets and lists are read and changed. A command that cannot merge is linearizable at
 /// every level.
 #[utoipa::path(post, path = "/v1/command", tag = "Keys", request_body = Words,
-    params(Named, ("bucket" = Option<String>, Query, nullable = false, description = "`default` if absent.")),
+    params(Named, InSession, Attempted,
+        ("Idempotency-Key" = Option<String>, Header, nullable = false,
+            description = "A unique text, or an operation id: a count or a change of a collection is then linearizable \
+                           and applied once."),
+        ("bucket" = Option<String>, Query, nullable = false, description = "`default` if absent.")),
     responses((status = 200, description = "Its answer.", body = Answered),
         (status = 409, description = "The key holds another type. Nothing was applied.", body = Problem),
         (status = 504, description = "It may have been applied.", body = Problem)))]
-pub(super) async fn run(request: ApiRequest, body: axum::body::Body) -> Result<Json<Answered>, Problem> {
+pub(super) async fn run(request: ApiRequest, body: axum::body::Body) -> Result<Response, Problem> {
     let (Words(words), _held) = request.json(body, BYTES_MAX).await?;
     request.head.takes(&["bucket"])?;
-    if request.head.header::<String>("idempotency-key")?.is_some() {
-        return Err(Problem::invalid("a command takes no Idempotency-Key: sent again, it is applied again"));
-    }
     let bytes = |word| match word {
         Word::Text(text) => Ok(Bytes::from(text)),
         Word::Whole(number) => Ok(number.to_string().into()),
         Word::Fraction(number) => Ok(format!("{number:?}").into()),
         Word::Bytes { base64 } => one_of("word", None, Some(base64)),
     };
-    let words = words.into_iter().map(bytes).collect::<Result<_, _>>()?;
-    Ok(Json(Answered { result: call(&request.bucket(&request.bucket_name()?)?, words).await? }))
+    let words = words.into_iter().map(bytes).collect::<Result<Vec<_>, _>>()?;
+    let name = name(&request, &words)?;
+    let (bucket, session) = request.bucket_in_session(&request.bucket_name()?)?;
+    let result = call_as(&fitting(bucket, name), words, name).await.map_err(|error| problem(error, name))?;
+    Ok((session.map(|token| [("quorate-session", token.to_string())]), Json(Answered { result })).into_response())
 }
 
-impl From<CallError> for Problem {
-    fn from(error: CallError) -> Self {
-        match error {
-            CallError::Refused(text) if text.starts_with("ERR") => Self::invalid(text),
-            CallError::Refused(text) => Self::new(StatusCode::CONFLICT, text),
-            CallError::Failed(error) => {
-                let mut problem = Self::from(error);
-                if problem.0.operation.take().is_some() {
-                    problem.0.advice = Some("read the key to see what became of it: sent again, it is applied again");
-                }
-                problem
+/// The same text with other words names another command.
+fn name(request: &ApiRequest, words: &[Bytes]) -> Result<Option<IdempotencyKey>, Problem> {
+    let Some(key) = request.head.header::<String>("idempotency-key")? else { return Ok(None) };
+    let digests = Body::Value(words.iter().flat_map(|word| *blake3::hash(word).as_bytes()).collect());
+    let (now_ms, user) = (request.gateway().node.now_ms(), request.caller.principal.user_name());
+    let name = IdempotencyKey::new(key.as_bytes(), (&digests, None), now_ms, user)
+        .filter(|name| !name.op.is_eventual())
+        .ok_or_else(|| Problem::invalid("Idempotency-Key is empty, or names a write below linearizable"))?;
+    Ok(Some(name.counted(request.head.attempted()?.attempt)))
+}
+
+fn problem(error: CallError, name: Option<IdempotencyKey>) -> Problem {
+    match error {
+        CallError::Refused(text) if text.starts_with("ERR") => Problem::invalid(text),
+        CallError::Refused(text) => Problem::new(StatusCode::CONFLICT, text),
+        CallError::Failed(error) => {
+            let mut problem = Problem::from(judged(error, name));
+            if name.is_none() && problem.0.operation.take().is_some() {
+                problem.0.advice = Some("read the key to see what became of it: sent again, it is applied again");
+                problem.0.retryable = None;
             }
+            problem
         }
     }
 }

@@ -16,7 +16,7 @@ use super::problem::Problem;
 
 /// One of a key's values.
 #[derive(Debug, Default, Serialize, ToSchema)]
-pub(super) struct Value {
+pub(super) struct StoredValue {
     #[serde(skip_serializing_if = "Option::is_none")]
     value: Option<String>,
     /// In place of `value` if that is not text.
@@ -45,7 +45,7 @@ pub(super) struct Item {
     key_base64: Option<String>,
     /// Oldest first. Empty if the key has no value; several after concurrent writes.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) siblings: Option<Vec<Value>>,
+    pub(super) siblings: Option<Vec<StoredValue>>,
     /// A write with this context replaces these values.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) context: Option<String>,
@@ -57,14 +57,14 @@ pub(super) struct Item {
     pub(super) skipped: Option<u64>,
 }
 
-impl From<&Bytes> for Value {
+impl From<&Bytes> for StoredValue {
     fn from(bytes: &Bytes) -> Self {
         let (value, value_base64) = text_or_base64(bytes);
         Self { value, value_base64, ..Self::default() }
     }
 }
 
-impl From<&Sibling> for Value {
+impl From<&Sibling> for StoredValue {
     fn from(sibling: &Sibling) -> Self {
         Self {
             content_type: sibling.media_type.as_ref().map(|media_type| media_type.as_str().to_owned()),
@@ -76,7 +76,7 @@ impl From<&Sibling> for Value {
     }
 }
 
-impl Value {
+impl StoredValue {
     /// About how much memory it takes.
     pub(super) fn bytes(&self) -> usize {
         size_of::<Self>() + self.value.as_ref().or(self.value_base64.as_ref()).map_or(0, String::len)
@@ -93,14 +93,14 @@ impl Item {
     /// About how much memory it takes.
     pub(super) fn bytes(&self) -> usize {
         let texts = [&self.key, &self.key_base64, &self.context].into_iter().flatten().map(String::len);
-        size_of::<Self>() + texts.chain(self.siblings.iter().flatten().map(Value::bytes)).sum::<usize>()
+        size_of::<Self>() + texts.chain(self.siblings.iter().flatten().map(StoredValue::bytes)).sum::<usize>()
     }
 }
 
 impl From<&Read> for Item {
     fn from(read: &Read) -> Self {
         Self {
-            siblings: Some(read.siblings().iter().map(Value::from).collect()),
+            siblings: Some(read.siblings().iter().map(StoredValue::from).collect()),
             context: Some(read.context().to_string()),
             token: read.token().map(|token| token.to_string()),
             ..Self::named(read.key())

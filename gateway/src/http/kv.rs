@@ -17,9 +17,9 @@ use quorate_protocol::admission::users::UserName;
 use quorate_protocol::limits::VALUE_BYTES_MAX;
 use utoipa::{IntoParams, IntoResponses, ToSchema};
 
-use super::json::{Item, Value};
+use super::json::{Item, StoredValue};
 use super::problem::Problem;
-use super::request::{ApiRequest, Head, InSession, KeyPath, Named, parsed};
+use super::request::{ApiRequest, Attempted, Head, InSession, KeyPath, Named, parsed};
 use crate::idempotency::{IdempotencyKey, fitting, judged};
 use crate::session_token::SessionToken;
 
@@ -53,7 +53,7 @@ struct Conditions {
     /// Replace the values that the answer with this context has shown, and no others.
     #[param(rename = "Quorate-Context", nullable = false)]
     context: Option<String>,
-    /// Makes a retry safe. Either the `operation` of a 504, or any unique text. A text makes the write linearizable,
+    /// Makes a retry safe. Either an operation id, as of a 504, or any unique text. A text makes the write linearizable,
     /// and is remembered for 10 minutes, on a busy key for 10 seconds. With a context, the write keeps its level.
     #[param(rename = "Idempotency-Key", nullable = false, min_length = 1)]
     idempotency_key: Option<String>,
@@ -142,7 +142,7 @@ impl Reading {
 
 /// Write a key
 #[utoipa::path(put, path = "/v1/kv/{bucket}/{key}", tag = "Keys", responses(Answers),
-    params(KeyPath, Named, InSession, Conditions,
+    params(KeyPath, Named, InSession, Conditions, Attempted,
         ("ttl" = Option<String>, Query, description = "The value expires after this time.", example = "30s")),
     request_body(content = Raw, content_type = "application/octet-stream",
         description = "The value. Any content type is taken, and stored with it."),
@@ -158,7 +158,7 @@ pub(super) async fn put(request: ApiRequest, body: axum::body::Body) -> Result<R
     delete,
     path = "/v1/kv/{bucket}/{key}",
     tag = "Keys",
-    params(KeyPath, Named, InSession, Conditions),
+    params(KeyPath, Named, InSession, Conditions, Attempted),
     responses(Answers)
 )]
 pub(super) async fn delete(request: ApiRequest) -> Result<Response, Problem> {
@@ -167,11 +167,15 @@ pub(super) async fn delete(request: ApiRequest) -> Result<Response, Problem> {
 }
 
 async fn write(request: &ApiRequest, body: Body) -> Result<Response, Problem> {
-    let (KeyPath { bucket, key }, options) = (
+    let (KeyPath { bucket, key }, mut options) = (
         request.head.key_path(),
         WriteOptions::of(&request.head, &body, request.gateway().node.now_ms(), request.caller.principal.user_name())?,
     );
     let (bucket, session) = request.bucket_in_session(&bucket)?;
+    if let (Some(name), None) = (&mut options.op, &options.expect) {
+        let of_bucket = || request.gateway().properties(bucket.name()).map(|properties| properties.level);
+        *name = name.at(request.level()?.map_or_else(of_bucket, |level| Ok(level.base()))?);
+    }
     let written = options.write(bucket.clone(), &key, body).await;
     let Done { context, token, receipt } = written.map_err(|problem| problem.through(&bucket))?;
     let mut response = StatusCode::NO_CONTENT.into_response();
@@ -189,8 +193,10 @@ impl WriteOptions {
             idempotency_key: head.header("idempotency-key")?,
         };
         let context = given.context.map(|context| parsed("Quorate-Context", context.as_bytes())).transpose()?;
+        let attempt = head.attempted()?.attempt;
         let named = |key: String| {
             IdempotencyKey::new(key.as_bytes(), (body, context.as_ref()), now_ms, user)
+                .map(|name| name.counted(attempt))
                 .ok_or_else(|| Problem::invalid("Idempotency-Key is empty"))
         };
         Ok(Self {
@@ -203,9 +209,10 @@ impl WriteOptions {
 
     pub(super) async fn write(self, bucket: Bucket, key: &[u8], body: Body) -> Result<Done, Problem> {
         let Self { expect, context, op: name, ttl } = self;
-        let (op, judged) = (name.map(|name| name.op), |error| judged(error, name));
+        let (op, judged) = (name.and_then(IdempotencyKey::retried), |error| judged(error, name));
+        let bucket = fitting(bucket, name);
         let Some(expect) = expect else {
-            let write = context.iter().fold(fitting(bucket, name).write(key, body), Write::context);
+            let write = context.iter().fold(bucket.write(key, body), Write::context);
             let done =
                 ttl.into_iter().fold(op.into_iter().fold(write, Write::op_id), Write::ttl).await.map_err(judged)?;
             return Ok(Done { context: done.context().clone(), token: done.token(), receipt: done.receipt().clone() });
@@ -217,7 +224,7 @@ impl WriteOptions {
         let done = ttl.into_iter().fold(cas, Change::ttl).in_full().await.map_err(judged)?;
         if let Cas::Conflict { current } = done.value {
             let mut problem = Problem::new(StatusCode::PRECONDITION_FAILED, "the key is not as expected");
-            problem.0.current = current.values.map(|values| values.iter().map(Value::from).collect());
+            problem.0.current = current.values.map(|values| values.iter().map(StoredValue::from).collect());
             problem.0.token = Some(current.token.to_string());
             return Err(problem);
         }

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use tokio::task::yield_now;
 use utoipa::ToSchema;
 
-use super::json::{Item, Value, one_of};
+use super::json::{Item, StoredValue, one_of};
 use super::kv::{WriteOptions, expected, media_type, ttl};
 use super::problem::Problem;
 use super::request::{ApiRequest, Named, parsed};
@@ -230,7 +230,7 @@ impl Checked {
 impl Outcome {
     fn bytes(&self) -> usize {
         let current = self.problem.iter().flat_map(|problem| problem.0.current.iter().flatten());
-        self.item.bytes() + current.map(Value::bytes).sum::<usize>()
+        self.item.bytes() + current.map(StoredValue::bytes).sum::<usize>()
     }
 }
 

@@ -6,13 +6,13 @@ use axum::Json;
 use axum::http::StatusCode;
 use axum::http::header::{CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::response::{IntoResponse, Response};
-use quorate_client::{Bucket, Error, Level, Outcome, Reason};
+use quorate_client::{Bucket, Error, Level, Reason};
 use serde::Serialize;
 use utoipa::openapi::{Content, OpenApi, Ref, ResponseBuilder};
 use utoipa::{Modify, ToSchema};
 
-use super::json::Value;
-use crate::failure::Kind;
+use super::json::StoredValue;
+use crate::failure::{Kind, may_be_applied};
 
 const MEDIA_TYPE: &str = "application/problem+json";
 
@@ -34,6 +34,9 @@ pub(super) struct Fields {
     /// If the outcome is unknown: send the request again with this as `Idempotency-Key`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) operation: Option<String>,
+    /// True if it may succeed later, as after any 503. If it was not applied, give it a new `Idempotency-Key`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) retryable: Option<bool>,
     /// With 429: when to try again, in milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) retry_after_ms: Option<u64>,
@@ -48,7 +51,7 @@ pub(super) struct Fields {
     replicas: Option<Vec<String>>,
     /// With 412: what the key holds.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) current: Option<Vec<Value>>,
+    pub(super) current: Option<Vec<StoredValue>>,
     /// With 412: the key's token.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) token: Option<String>,
@@ -96,7 +99,9 @@ impl From<Error> for Problem {
         }
         fields.advice = error.advice();
         fields.retry_after_ms = error.retry_after().and_then(|wait| wait.as_millis().try_into().ok());
-        if error.outcome() == Outcome::Unknown {
+        let needs_new_id = matches!(error.reason(), Some(Reason::OpIdTooOld { .. })) && !may_be_applied(&error);
+        fields.retryable = (error.is_retryable() || needs_new_id).then_some(true);
+        if may_be_applied(&error) {
             (fields.outcome, fields.operation) = ("unknown", error.op().map(|op| op.to_string()));
             if error.is_retryable() {
                 fields.advice = Some(if error.op().is_some_and(|op| op.is_eventual()) {

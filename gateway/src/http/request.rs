@@ -3,8 +3,10 @@
 use std::borrow::Cow;
 use std::convert::Infallible;
 use std::fmt::Display;
+use std::num::NonZeroU32;
 use std::str::FromStr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::body::{Body, HttpBody};
 use axum::extract::FromRequestParts;
@@ -24,6 +26,9 @@ use super::connection::TRANSFER_MAX;
 use super::login::Caller;
 use super::problem::Problem;
 use crate::session_token::SessionToken;
+
+/// The longest time that `Quorate-Deadline` gives a request.
+const DEADLINE_MAX: Duration = Duration::from_secs(60);
 
 /// The head of a request.
 pub(super) struct Head {
@@ -56,7 +61,7 @@ pub(super) struct Named {
     /// `local_quorum` or `each_quorum`. `?level=` does the same. Without either, the level of the listener or of the
     /// bucket counts.
     #[param(rename = "Quorate-Level", value_type = Option<String>, nullable = false)]
-    #[param(pattern = "^(any|one|quorum|all|linearizable|r[1-7]w[1-7])$", example = "quorum")]
+    #[param(pattern = "^(any|one|(local_|each_)?quorum|all|linearizable|r[1-7]w[1-7])$", example = "quorum")]
     level: Option<ScopedLevel>,
 }
 
@@ -67,6 +72,19 @@ pub(super) struct InSession {
     /// `new`, or this header of the last answer. A read then shows what the session has written or read, at any level.
     #[param(rename = "Quorate-Session", value_type = Option<String>, nullable = false)]
     token: Option<SessionToken>,
+}
+
+/// What a client that fails over says of each attempt.
+#[derive(IntoParams)]
+#[into_params(parameter_in = Header)]
+pub(super) struct Attempted {
+    /// 1 if this `Idempotency-Key` was never sent before, else more. With it, an operation id leaves the level of a
+    /// `PUT` or `DELETE` as it is.
+    #[param(rename = "Quorate-Attempt", value_type = Option<u16>, nullable = false, minimum = 1)]
+    pub(super) attempt: Option<NonZeroU32>,
+    /// The node neither begins nor waits after this time of its clock, in milliseconds since 1970.
+    #[param(rename = "Quorate-Deadline", nullable = false)]
+    deadline_ms: Option<u64>,
 }
 
 impl FromRequestParts<()> for ApiRequest {
@@ -130,6 +148,10 @@ impl Head {
         Ok(InSession { token: self.header("quorate-session")? })
     }
 
+    pub(super) fn attempted(&self) -> Result<Attempted, Problem> {
+        Ok(Attempted { attempt: self.header("quorate-attempt")?, deadline_ms: self.header("quorate-deadline")? })
+    }
+
     pub(super) fn named(&self) -> Result<Named, Problem> {
         Ok(Named { level: self.query("level")?.or(self.header("quorate-level")?) })
     }
@@ -157,7 +179,7 @@ impl ApiRequest {
     /// A bucket at the level of this request, which cannot be part of a session.
     pub(super) fn bucket(&self, name: &str) -> Result<Bucket, Problem> {
         let (bucket, None) = self.bucket_in_session(name)? else {
-            return Err(Problem::invalid("Quorate-Session is only for GET, PUT and DELETE of one key"));
+            return Err(Problem::invalid("Quorate-Session is only for GET, PUT and DELETE of one key, and commands"));
         };
         Ok(bucket)
     }
@@ -165,9 +187,23 @@ impl ApiRequest {
     /// A bucket at the level of this request and in its session, with the token for the answer.
     pub(super) fn bucket_in_session(&self, name: &str) -> Result<(Bucket, Option<SessionToken>), Problem> {
         let InSession { token } = self.head.session()?;
-        let level = self.head.named()?.level.or(self.caller.level);
-        let bucket = level.into_iter().fold(self.caller.client.bucket(name), Bucket::at);
+        let bucket = self.level()?.into_iter().fold(self.caller.client.bucket(name), Bucket::at);
+        let bucket = self.time_left()?.into_iter().fold(bucket, Bucket::deadline);
         Ok((token.iter().fold(bucket, SessionToken::enter), token))
+    }
+
+    /// The level of the request, or else of its listener.
+    pub(super) fn level(&self) -> Result<Option<ScopedLevel>, Problem> {
+        Ok(self.head.named()?.level.or(self.caller.level))
+    }
+
+    /// Refuses a request that has waited in a stalled node: its client has gone on at another one.
+    fn time_left(&self) -> Result<Option<Duration>, Problem> {
+        let Some(deadline_ms) = self.head.attempted()?.deadline_ms else { return Ok(None) };
+        match deadline_ms.saturating_sub(self.gateway().node.now_ms()) {
+            0 => Err(Problem::new(StatusCode::REQUEST_TIMEOUT, "Quorate-Deadline has passed on this node's clock")),
+            left_ms => Ok(Some(Duration::from_millis(left_ms).min(DEADLINE_MAX))),
+        }
     }
 
     /// The gateway, if the caller may inject faults.

@@ -16,7 +16,7 @@ use utoipa::ToSchema;
 
 use super::Gateway;
 use super::cluster::names;
-use super::json::Value;
+use super::json::StoredValue;
 use super::problem::Problem;
 use super::request::{ApiRequest, KeyPath};
 use crate::cached::with_timeout;
@@ -124,7 +124,7 @@ pub(super) struct Replicas {
 struct Replica {
     node: String,
     /// What it holds, if it answers.
-    siblings: Option<Vec<Value>>,
+    siblings: Option<Vec<StoredValue>>,
     /// Why it does not.
     trouble: Option<String>,
 }
@@ -149,11 +149,11 @@ pub(super) async fn replicas(request: ApiRequest) -> Result<Json<Replicas>, Prob
     let ask = |node: NodeId| async move {
         let (siblings, trouble): (Option<Vec<_>>, _) =
             match with_timeout(client.copy_of(node, bucket.id, key.clone())).await {
-                Some(Ok(siblings)) => (Some(siblings.iter().map(Value::from).collect()), None),
+                Some(Ok(siblings)) => (Some(siblings.iter().map(StoredValue::from).collect()), None),
                 Some(Err(failure)) => (None, Some(failure.to_string())),
                 None => (None, Some("no answer".to_owned())),
             };
-        let held = visit.hold(siblings.iter().flatten().map(Value::bytes).sum());
+        let held = visit.hold(siblings.iter().flatten().map(StoredValue::bytes).sum());
         (Replica { node: node.to_string(), siblings, trouble }, held)
     };
     let replicas = join_all(nodes.into_iter().map(ask)).await.into_iter().map(|(replica, _held)| replica).collect();

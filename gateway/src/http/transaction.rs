@@ -1,18 +1,22 @@
 //! Transactions over HTTP: one request each.
 
+use std::collections::BTreeSet;
+
 use axum::Json;
 use axum::http::StatusCode;
 use bytes::Bytes;
-use quorate_client::{Body, Commit, Committed, Expect, TransactionError, TransactionId};
+use quorate_client::{Body, Commit, Committed, Expect, Inapplicable, OpId, TransactionError, TransactionId};
 use quorate_protocol::bounded::at_most;
 use quorate_protocol::limits::{TRANSACTION_KEYS_MAX, VALUE_BYTES_MAX};
+use quorate_protocol::transaction::votes::{KeyName, digest};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::json::{Item, Value, one_of};
+use super::json::{Item, StoredValue, one_of};
 use super::kv::{expected, media_type, ttl};
 use super::problem::Problem;
-use super::request::ApiRequest;
+use super::request::{ApiRequest, Attempted, parsed};
+use crate::idempotency::{IdempotencyKey, fitting, judged};
 
 /// Each key may be checked and changed.
 const OPERATIONS_MAX: usize = 2 * TRANSACTION_KEYS_MAX;
@@ -82,7 +86,8 @@ struct StepResult {
 /// Transactions and linearizable requests have one order that keeps to real time. A key is checked before it is
 /// changed. One that is read with `get` is neither. A transaction that changes nothing is a snapshot.
 #[utoipa::path(post, path = "/v1/transaction", tag = "Keys", request_body = Transaction,
-    params(("Idempotency-Key" = Option<String>, Header, description = "The `operation` of a 504: it is applied once."),
+    params(Attempted,
+        ("Idempotency-Key" = Option<String>, Header, description = "An operation id, as of a 504: it is applied once."),
         ("wait" = Option<bool>, Query, description = "`false` answers a round earlier, before weaker levels see it.")),
     responses((status = 200, description = "All of it was applied.", body = Applied),
         (status = 412, description = "A check did not hold. Nothing was applied.", body = Problem),
@@ -90,8 +95,10 @@ struct StepResult {
 pub(super) async fn commit(request: ApiRequest, body: axum::body::Body) -> Result<Json<Applied>, Problem> {
     let (Transaction { operations }, _held) = request.json(body, BYTES_MAX).await?;
     request.head.takes(&["wait"])?;
-    let retried: Option<TransactionId> = request.head.header("idempotency-key")?;
-    let mut commit = retried.into_iter().fold(request.bucket("default")?.commit(), Commit::retry);
+    let (given, attempt) = (request.head.header::<String>("idempotency-key")?, request.head.attempted()?.attempt);
+    let op = given.as_ref().and_then(|given| given.parse::<OpId>().ok()).filter(|op| !op.is_eventual());
+    let name = op.map(|op| IdempotencyKey::of(op).counted(attempt));
+    let mut commit = fitting(request.bucket("default")?, name).commit();
     if request.head.query("wait")?.unwrap_or(true) {
         commit = commit.until_written();
     }
@@ -102,13 +109,30 @@ pub(super) async fn commit(request: ApiRequest, body: axum::body::Body) -> Resul
         commit = step.added(commit.bucket(&bucket), &key)?;
         names.push((bucket, key));
     }
-    let committed = commit.await?;
-    let mut reported = std::collections::BTreeSet::new();
+    let retried = match name {
+        Some(name) => name.retried().map(|op| transaction_id(&request, op, &names)),
+        None => given.map(|given| parsed("Idempotency-Key", given.as_bytes())),
+    };
+    let committed =
+        retried.transpose()?.into_iter().fold(commit, Commit::retry).await.map_err(|error| match error {
+            TransactionError::Failed { error, id } => TransactionError::Failed { error: judged(error, name), id },
+            error => error,
+        })?;
+    let mut reported = BTreeSet::new();
     let result = |name @ (bucket, key): &(String, Bytes)| {
         // Return a key's values once, however many operations name it.
         result(&committed.clone().bucket(bucket), key, reported.insert(name.clone()))
     };
     Ok(Json(Applied { transaction: committed.id().to_string(), results: names.iter().map(result).collect() }))
+}
+
+/// Completes an operation id with the digest of the keys, in the order that a commit gives them.
+fn transaction_id(request: &ApiRequest, op: OpId, names: &[(String, Bytes)]) -> Result<TransactionId, Problem> {
+    let named = |(bucket, key): &(String, Bytes)| {
+        Ok(KeyName { bucket: request.gateway().properties(bucket)?.id, key: key.clone() })
+    };
+    let keys = BTreeSet::from_iter(names).into_iter().map(named).collect::<Result<Vec<_>, Problem>>()?;
+    Ok(format!("{op}.{:08x}", digest(&keys)).parse().expect("it has the five parts"))
 }
 
 impl Step {
@@ -146,7 +170,8 @@ impl Step {
 fn result(committed: &Committed, key: &Bytes, with_values: bool) -> StepResult {
     let mut item = Item::named(key);
     item.token = committed.token(key).map(|token| token.to_string());
-    item.siblings = committed.siblings(key).filter(|_| with_values).map(|all| all.iter().map(Value::from).collect());
+    item.siblings =
+        committed.siblings(key).filter(|_| with_values).map(|all| all.iter().map(StoredValue::from).collect());
     StepResult { item, number: committed.number(key) }
 }
 
@@ -155,10 +180,15 @@ impl From<TransactionError> for Problem {
         match error {
             TransactionError::Failed { error, id } => {
                 let mut problem = Self::from(error);
-                problem.0.operation = id.map(|id| id.to_string());
+                problem.0.operation = problem.0.operation.take().and(id).map(|id| id.to_string());
                 problem
             }
             TransactionError::Conflict { .. } => Self::new(StatusCode::PRECONDITION_FAILED, error),
+            TransactionError::Aborted | TransactionError::Inapplicable { why: Inapplicable::LogFull, .. } => {
+                let mut problem = Self::new(StatusCode::CONFLICT, error);
+                problem.0.retryable = Some(true);
+                problem
+            }
             error => Self::new(StatusCode::CONFLICT, error),
         }
     }

@@ -9,10 +9,11 @@ use serde::ser::{Serialize, SerializeMap, Serializer};
 use tokio::time::{Instant, sleep};
 
 use super::cell::Cell;
-use super::keys::{Does, OnKeys, counted, send};
+use super::keys::{Does, OnKeys, counted, send, send_as};
 use super::reply::{Answer, Refusal, Reply};
 use super::table::{self, Run};
 use super::updates::{CONTENDED, RETRY_TIMEOUT, write_back};
+use crate::idempotency::IdempotencyKey;
 
 /// What a command answers. In JSON, bytes that are no text are `{"base64": ..}`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,16 +57,31 @@ pub fn is_collection_command(name: &str) -> bool {
 /// # Errors
 /// [`CallError`].
 pub async fn call(bucket: &Bucket, words: Vec<Bytes>) -> Result<Said, CallError> {
+    call_as(bucket, words, None).await
+}
+
+/// The same under a name. Only a command that a node runs as one operation can have one.
+pub(crate) async fn call_as(
+    bucket: &Bucket,
+    words: Vec<Bytes>,
+    name: Option<IdempotencyKey>,
+) -> Result<Said, CallError> {
     const ONE_KEY: Refusal = Refusal::new("ERR only commands on one key run here, such as HSET cart:7 milk 1");
     let (command, args) = table::find(Some(words).filter(|words| !words.is_empty()).ok_or(ONE_KEY)?)?;
     let Run::Keys(on_keys) = command.run else { return Err(ONE_KEY.into()) };
     if on_keys.shape.split(&args).len() != 1 {
         return Err(ONE_KEY.into());
     }
-    Ok(run(bucket, on_keys, &args[0], &args[1..]).await??.into())
+    Ok(run(bucket, on_keys, &args[0], &args[1..], name).await??.into())
 }
 
-async fn run(bucket: &Bucket, OnKeys { step, does, .. }: OnKeys, key: &Bytes, args: &[Bytes]) -> Result<Answer, Error> {
+async fn run(
+    bucket: &Bucket,
+    OnKeys { step, does, .. }: OnKeys,
+    key: &Bytes,
+    args: &[Bytes],
+    name: Option<IdempotencyKey>,
+) -> Result<Answer, Error> {
     let cell = |siblings: &[Sibling]| {
         let now_ms = bucket.now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
         Cell::new(siblings.last().map_or(Body::Tombstone, Sibling::body), now_ms)
@@ -74,6 +90,9 @@ async fn run(bucket: &Bucket, OnKeys { step, does, .. }: OnKeys, key: &Bytes, ar
         Does::Read => None,
         Does::Edit(plan) => plan(args).ok(),
         Does::Add(sign) => counted(sign, args).ok(),
+        Does::Write | Does::Append | Does::Merge if name.is_some() => {
+            return Ok(Err(Refusal::new("ERR this command takes no Idempotency-Key: sent again, it is applied again")));
+        }
         Does::Write | Does::Append | Does::Merge => {
             let since = Instant::now();
             while since.elapsed() < RETRY_TIMEOUT {
@@ -92,7 +111,7 @@ async fn run(bucket: &Bucket, OnKeys { step, does, .. }: OnKeys, key: &Bytes, ar
         }
     };
     match edit {
-        Some(edit) => Ok(send(bucket, key, edit).await?.0),
+        Some(edit) => Ok(send_as(bucket, key, edit, name.and_then(IdempotencyKey::retried)).await?.0),
         None => Ok(step(&mut cell(bucket.get(key).await?.siblings()), args)),
     }
 }

@@ -2,13 +2,14 @@
 
 use std::borrow::Cow;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::iter;
 use quorate_client::{
-    Body, Bucket, BucketProperties, ClientId, Command, Counter, Error, Inapplicable, Level, Reason, ScopedLevel,
-    Sibling,
+    Body, Bucket, BucketProperties, ClientId, Command, Counter, Error, Inapplicable, Level, OpId, Reason, ScopedLevel,
+    Sibling, Write,
 };
 use quorate_protocol::ProtocolVersion;
 use quorate_protocol::admission::users::UserName;
@@ -125,11 +126,23 @@ impl Keys {
             parts.dedup_by_key(|part| &part[0]);
         }
         let run = |index: usize| self.run_held(command, parts[index]);
-        let mut answers = iter(0..parts.len()).map(run).buffered(AT_ONCE_MAX);
+        let has_failed = AtomicBool::new(false);
+        let begun = (0..parts.len()).map_while(|index| (!has_failed.load(Ordering::Relaxed)).then_some(index));
+        let mut answers = iter(begun).map(run).buffered(AT_ONCE_MAX);
         let (mut replies, mut held) = (Vec::new(), self.visit.hold(0));
         while let Some((answer, _held)) = answers.next().await {
-            let may_be_partial = command.does.writes() && parts.len() > 1;
-            let reply = answer.map_err(|refusal| if may_be_partial { refusal.of_one_key() } else { refusal })?;
+            let reply = match answer {
+                Err(refusal) if command.does.writes() && parts.len() > 1 => {
+                    // Begin no further key. Those that have begun decide whether anything was written.
+                    has_failed.store(true, Ordering::Relaxed);
+                    let mut may_be_partial = !replies.is_empty() || refusal.is_unknown();
+                    while !may_be_partial && let Some((answer, _held)) = answers.next().await {
+                        may_be_partial = answer.err().is_none_or(|other| other.is_unknown());
+                    }
+                    return Err(if may_be_partial { refusal.of_one_key() } else { refusal });
+                }
+                answer => answer?,
+            };
             if held.grow(reply.bytes()) > REPLY_BYTES_MAX {
                 return Err(TOO_LONG);
             }
@@ -245,9 +258,19 @@ pub(super) fn counted(sign: i64, args: &[Bytes]) -> Planned {
 }
 
 /// Has a node run a command. Returns its answer, and whether it has changed the key linearizably.
-pub(super) async fn send(bucket: &Bucket, key: &[u8], Edit(command, reply): Edit) -> Result<(Answer, bool), Error> {
+pub(super) async fn send(bucket: &Bucket, key: &[u8], edit: Edit) -> Result<(Answer, bool), Error> {
+    send_as(bucket, key, edit, None).await
+}
+
+/// The same, perhaps as the retry of an operation.
+pub(super) async fn send_as(
+    bucket: &Bucket,
+    key: &[u8],
+    Edit(command, reply): Edit,
+    retried: Option<OpId>,
+) -> Result<(Answer, bool), Error> {
     let is_plain = command.kind().is_none();
-    let error = match bucket.edit(key, command).await {
+    let error = match retried.into_iter().fold(bucket.edit(key, command), Write::op_id).await {
         Ok(written) => {
             return Ok((Ok(reply(written.result().cloned().unwrap_or_default())), written.token().is_some()));
         }

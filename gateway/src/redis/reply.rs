@@ -7,7 +7,7 @@ use quorate_client::{Error, Inapplicable, TransactionError};
 use quorate_protocol::paxos::state::number;
 
 use super::parser::WORD_BYTES;
-use crate::failure::Kind;
+use crate::failure::{Kind, may_be_applied};
 
 /// Most memory of one answer.
 pub(super) const REPLY_BYTES_MAX: usize = 32 << 20;
@@ -52,6 +52,10 @@ impl Refusal {
     /// The error of a write of several keys, if one key had this error.
     pub(super) fn of_one_key(self) -> Self {
         format!("UNKNOWN some keys may have been written; one failed: {}", self.0).into()
+    }
+
+    pub(super) fn is_unknown(&self) -> bool {
+        self.0.starts_with("UNKNOWN")
     }
 
     pub(super) fn arity(command: &str) -> Self {
@@ -104,8 +108,10 @@ impl From<Error> for Refusal {
 impl From<TransactionError> for Refusal {
     fn from(error: TransactionError) -> Self {
         match error {
-            TransactionError::Failed { error, id: Some(id) } => format!("UNKNOWN {id} {error}").into(),
-            TransactionError::Failed { error, id: None } => error.into(),
+            TransactionError::Failed { error, id: Some(id) } if may_be_applied(&error) => {
+                format!("UNKNOWN {id} {error}").into()
+            }
+            TransactionError::Failed { error, .. } => error.into(),
             error => format!("CONFLICT {error}").into(),
         }
     }

@@ -149,7 +149,13 @@ async fn run_batch(
         }
         yield_if_due(begun).await;
     }
-    let is_done = write_back(bucket, key, token, cell).await?;
+    let is_done = match write_back(bucket, key, token, cell).await.map_err(Refusal::from) {
+        // The updates behind this batch were not sent, so they stay in the queue.
+        Err(refusal) if refusal.is_unknown() => {
+            return Ok(Some(answers.iter().map(|_| Err(refusal.clone())).collect()));
+        }
+        written => written?,
+    };
     gateway.recent.note(key);
     Ok(is_done.then_some(answers))
 }

@@ -1,0 +1,31 @@
+//! Client ids: what a client library needs to make its own operation ids. The node keeps no state for it.
+
+use axum::Json;
+use quorate_client::ClientId;
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use super::problem::Problem;
+use super::request::ApiRequest;
+
+#[derive(Serialize, ToSchema)]
+pub(super) struct NewClient {
+    /// The first part of an operation id. Only this user may use it, at any node.
+    client: String,
+    /// This node's clock, in milliseconds since 1970.
+    now_ms: u64,
+}
+
+/// Get a client id
+///
+/// With it, a client makes operation ids for `Idempotency-Key`: `CLIENT.SLOT.SEQUENCE.TIME`. A slot is a number below
+/// 65535, and has one operation at a time. The sequence number grows with each operation of the client. The time, in
+/// milliseconds, grows with each operation of the slot. A slot is not used again after an unknown outcome.
+#[utoipa::path(post, path = "/v1/clients", tag = "Keys",
+    responses((status = 200, description = "A new id.", body = NewClient)))]
+pub(super) async fn new_client(request: ApiRequest) -> Result<Json<NewClient>, Problem> {
+    request.head.takes(&[])?;
+    let random = ClientId(rand::random());
+    let client = request.caller.principal.user_name().map_or(random, |user| user.client(random));
+    Ok(Json(NewClient { client: client.to_string(), now_ms: request.gateway().node.now_ms() }))
+}
