@@ -1,4 +1,4 @@
-// Checks the JSDoc types of one JavaScript file with TypeScript, strictly: node lint/check-types.cjs FILE
+// Checks the types of one TypeScript file, or JavaScript file with JSDoc, strictly: node lint/check-types.cjs FILE
 //
 // `tsc --checkJs` would also report the exempt files that this one uses, and refuses a file without an extension.
 const path = require("node:path");
@@ -26,7 +26,7 @@ const options = {
   moduleDetection: isForBrowser ? ts.ModuleDetectionKind.Auto : ts.ModuleDetectionKind.Force,
   types: isForBrowser ? [] : ["node"],
   typeRoots: [path.join(MODULES, "@types")],
-  paths: { "*": [path.join(MODULES, "*")] },
+  paths: { quorate: [path.join(ROOT, "typescript/src/index.ts")], "*": [path.join(MODULES, "*")] },
 };
 const host = ts.createCompilerHost(options);
 host.readFile = (/** @type {string} */ wanted) => ts.sys.readFile(wanted === name ? file : wanted);

@@ -53,7 +53,7 @@ struct Conditions {
     /// Replace the values that the answer with this context has shown, and no others.
     #[param(rename = "Quorate-Context", nullable = false)]
     context: Option<String>,
-    /// Makes a retry safe. Either an operation id, as of a 504, or any unique text. A text makes the write linearizable,
+    /// Makes a retry safe. An operation id, as of a 504, or any unique text. A text makes the write linearizable,
     /// and is remembered for 10 minutes, on a busy key for 10 seconds. With a context, the write keeps its level.
     #[param(rename = "Idempotency-Key", nullable = false, min_length = 1)]
     idempotency_key: Option<String>,

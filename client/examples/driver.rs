@@ -1,0 +1,158 @@
+//! The Rust driver of the scenarios that all clients share. `tests/doors/test_scenarios.py` describes its JSON lines.
+
+use std::collections::BTreeSet;
+use std::error::Error as StdError;
+use std::time::Duration;
+
+use futures::future::try_join_all;
+use quorate_client::{
+    Body, Bucket, Cas, Change, Client, ConnectError, Error, Expect, Items, Outcome, Read, Session, TransactionError,
+    Update, Write,
+};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+type Fallible<T> = Result<T, Box<dyn StdError>>;
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Request {
+    op: String,
+    seeds: String,
+    authority: Option<String>,
+    user: Option<String>,
+    password: String,
+    bucket: Option<String>,
+    level: Option<String>,
+    timeout_ms: u64,
+    session: bool,
+    key: String,
+    value: String,
+    context: Option<String>,
+    token: Option<String>,
+    ttl_ms: Option<u64>,
+    operation: Option<String>,
+    by: i64,
+    to: String,
+    times: usize,
+    tasks: usize,
+}
+
+#[derive(Default)]
+struct Driver {
+    client: Option<Client>,
+    session: Session,
+    watch: Option<Items<Update>>,
+}
+
+#[tokio::main]
+async fn main() -> Fallible<()> {
+    let mut driver = Driver::default();
+    for line in std::io::stdin().lines() {
+        match driver.run(serde_json::from_str(&line?)?).await {
+            Ok(result) => println!("{}", json!({ "ok": result })),
+            Err(error) => println!("{}", failure(&*error).ok_or(error)?),
+        }
+    }
+    Ok(())
+}
+
+impl Driver {
+    async fn run(&mut self, request: Request) -> Fallible<Value> {
+        if request.op == "connect" {
+            let builder = Client::builder().seeds(&request.seeds).connect_timeout(Duration::from_secs(10));
+            let builder = request.authority.iter().fold(builder, |builder, file| builder.authority(file));
+            let builder = request.user.iter().fold(builder, |builder, user| builder.password(user, &request.password));
+            self.client = Some(builder.connect().await?);
+            return Ok(Value::Null);
+        }
+        let kv = self.client.as_ref().ok_or("connect first")?.bucket(request.bucket.as_deref().unwrap_or("default"));
+        let kv = request.level.as_deref().map(str::parse).transpose()?.into_iter().fold(kv, Bucket::at);
+        let kv = kv.deadline(Duration::from_millis(request.timeout_ms));
+        let kv = if request.session { kv.session(&self.session) } else { kv };
+        let (key, ttl) = (&request.key, request.ttl_ms.map(Duration::from_millis));
+        Ok(match request.op.as_str() {
+            "get" => {
+                let read = kv.get(key).await?;
+                let (token, ttl_ms) = (read.token().map(|it| it.to_string()), read.ttl().map(|it| it.as_millis()));
+                let context = read.context().to_string();
+                json!({ "values": texts(&read), "context": context, "token": token, "ttl_ms": ttl_ms })
+            }
+            "put" | "delete" => {
+                let body = if request.op == "put" { Body::Value(request.value.into()) } else { Body::Tombstone };
+                let context = request.context.as_deref().map(str::parse).transpose()?;
+                let write = context.iter().fold(kv.write(key, body), Write::context);
+                json!(ttl.into_iter().fold(write, Write::ttl).await?.context().to_string())
+            }
+            "merge" => {
+                let read = kv.get(key).await?;
+                let merged = Vec::from_iter(BTreeSet::from_iter(texts(&read).join(",").split(','))).join(",");
+                kv.put(key, merged.clone()).context(read.context()).await?;
+                json!(merged)
+            }
+            "cas" => {
+                let expect =
+                    request.token.as_deref().map(str::parse).transpose()?.map_or(Expect::Absent, Expect::Token);
+                match ttl.into_iter().fold(kv.cas(key).expect(expect).set(request.value), Change::ttl).await? {
+                    Cas::Applied { token } => json!({ "applied": true, "token": token.to_string() }),
+                    Cas::Conflict { current } => json!({ "applied": false, "token": current.token.to_string() }),
+                }
+            }
+            "incr" => {
+                let op = request.operation.as_deref().map(str::parse).transpose()?;
+                json!(op.into_iter().fold(kv.incr(key, request.by), Change::op_id).await?)
+            }
+            "count" => json!(try_join_all((0..request.tasks).map(|_| count(&kv, &request))).await?.concat()),
+            "transfer" => json!(try_join_all((0..request.tasks).map(|_| transfer(&kv, &request))).await?),
+            "watch" => {
+                self.watch = Some(kv.watch_prefix(key).stream());
+                Value::Null
+            }
+            "next" => loop {
+                let update = self.watch.as_mut().ok_or("watch first")?.next().await.ok_or("the watch has ended")??;
+                if let Update::Key(read) = update {
+                    break json!({ "key": String::from_utf8_lossy(read.key()), "values": texts(&read) });
+                }
+            },
+            op => return Err(format!("there is no operation {op}").into()),
+        })
+    }
+}
+
+async fn count(kv: &Bucket, request: &Request) -> Result<Vec<i64>, Error> {
+    let (mut sums, mut unknown) = (Vec::new(), None);
+    while sums.len() < request.times {
+        match unknown.take().into_iter().fold(kv.incr(&request.key, 1), Change::op_id).await {
+            Ok(sum) => sums.push(sum),
+            Err(error) if error.is_retryable() => unknown = error.op().filter(|_| error.outcome() == Outcome::Unknown),
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(sums)
+}
+
+async fn transfer(kv: &Bucket, Request { key, to, by, .. }: &Request) -> Result<bool, TransactionError> {
+    kv.transaction(async |transaction| {
+        let left = transaction.number(key).await? - by;
+        if left >= 0 {
+            transaction.put(key, left.to_string()).incr(to, *by);
+        }
+        Ok(left >= 0)
+    })
+    .await
+}
+
+fn texts(read: &Read) -> Vec<String> {
+    read.values().map(|value| String::from_utf8_lossy(value).into_owned()).collect()
+}
+
+/// None if the error is not the client's.
+fn failure(error: &(dyn StdError + 'static)) -> Option<Value> {
+    let (outcome, op) = match (error.downcast_ref::<Error>(), error.downcast_ref::<TransactionError>()) {
+        (Some(error), _) => (error.outcome(), error.op()),
+        (_, Some(error)) => (error.outcome(), None),
+        _ => error.is::<ConnectError>().then_some((Outcome::NotApplied, None))?,
+    };
+    let class = if outcome == Outcome::Unknown { "OutcomeUnknown" } else { "NotApplied" };
+    Some(json!({ "error": class, "message": error.to_string(), "operation": op.map(|op| op.to_string()) }))
+}

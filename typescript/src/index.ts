@@ -1,0 +1,9 @@
+// The TypeScript client of a Quorate cluster, over HTTP.
+export type * as api from "./api.js";
+export { Bucket, Client, type ClientOptions } from "./client.js";
+export { Conflict, NotApplied, OutcomeUnknown, QuorateError, Siblings } from "./errors.js";
+export type { Cas, ChangeOptions, Keys, Level, Options, PutOptions, ValueOptions, Written } from "./keys.js";
+export type { Data, Read, Sibling } from "./read.js";
+export { Session } from "./session.js";
+export type { Transaction } from "./transaction.js";
+export type { WatchOptions } from "./watch.js";

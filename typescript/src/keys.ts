@@ -1,0 +1,163 @@
+// Operations on one key.
+import type { Answered, Words } from "./api.js";
+import { Conflict, NotApplied } from "./errors.js";
+import type { Answer, Fields } from "./nodes.js";
+import { type Data, Read, type Sibling, percentEncoded, readOf, siblingOf, toBase64, toBytes } from "./read.js";
+import type { Call, Retries } from "./retry.js";
+import type { Session } from "./session.js";
+
+const VALUE_BYTES_MAX = 1 << 20;
+
+/** A consistency level. `any` is for writes only. */
+export type Level =
+  | "any"
+  | "one"
+  | "quorum"
+  | "all"
+  | "linearizable"
+  | `r${number}w${number}`
+  | "local_quorum"
+  | `local_quorum@${string}`
+  | "each_quorum";
+
+export interface Options {
+  /** That of the listener or the bucket by default. */
+  level?: Level;
+  /** For all attempts together: 10,000 by default. */
+  timeoutMs?: number;
+}
+
+export interface ChangeOptions extends Pick<Options, "timeoutMs"> {
+  /** Of an `OutcomeUnknown`: this call retries that one, and must have the same arguments. */
+  operation?: string;
+}
+
+export interface ValueOptions {
+  /** The value expires after this time. */
+  ttlMs?: number;
+  contentType?: string;
+}
+
+export interface PutOptions extends Options, ChangeOptions, ValueOptions {
+  /** Replace the values that came with this context, and no others. */
+  context?: string;
+}
+
+export interface Written {
+  /** For the write that replaces this one. */
+  context: string;
+  /** At `linearizable`: the key's new version. */
+  token?: string;
+}
+
+/** The result of a compare-and-set, with the key's version. A retry may no longer know the `current` values. */
+export type Cas = { applied: true; token: string } | { applied: false; token: string; current?: Sibling[] };
+
+/** The keys of a bucket, one at a time. */
+export class Keys {
+  readonly #session?: Session;
+
+  constructor(
+    protected readonly retries: Retries,
+    readonly name: string,
+    protected readonly defaults: Options,
+    session?: Session,
+  ) {
+    this.#session = session;
+  }
+
+  async get(key: Data, options: Options = {}): Promise<Read> {
+    const answer = await this.#send(key, { kind: "read", path: this.#path(key) }, options);
+    if (answer.response.status === 300) return readOf(answer.json());
+    const [{ context, token }, ttl] = [written(answer), answer.header("quorate-ttl-ms")];
+    const expiresMs = ttl === undefined ? undefined : Date.now() + Number(ttl);
+    const only = { bytes: answer.body, contentType: answer.header("content-type"), expiresMs };
+    return new Read(toBytes(key), answer.response.ok ? [only] : [], context, token);
+  }
+
+  async put(key: Data, value: Data, options: PutOptions = {}): Promise<Written> {
+    return this.#write(key, toBytes(value), options);
+  }
+
+  delete(key: Data, options: Omit<PutOptions, keyof ValueOptions> = {}): Promise<Written> {
+    return this.#write(key, null, options);
+  }
+
+  /**
+   * Reads a key, and replaces the values that it has read by what `merge` makes of them. Returns the new value.
+   * At `linearizable` it uses `cas`, and throws `Conflict` if the key has changed meanwhile.
+   */
+  async merge<T extends Data>(
+    key: Data,
+    merge: (values: string[], read: Read) => T | Promise<T>,
+    options: Options & ValueOptions = {},
+  ): Promise<T> {
+    const read = await this.get(key, options);
+    const merged = await merge(read.values, read);
+    const condition = read.token ? { "if-match": read.token } : { "quorate-context": read.context };
+    await this.#write(key, toBytes(merged), options, condition);
+    return merged;
+  }
+
+  /** Compare-and-set: writes only if the key has this token, or with `null` no value. The value `null` deletes. */
+  async cas(
+    key: Data,
+    token: string | null,
+    value: Data | null,
+    options: ChangeOptions & ValueOptions = {},
+  ): Promise<Cas> {
+    if (token === undefined) throw new NotApplied("cas expects null or a token; only a linearizable read has one");
+    const condition = token === null ? { "if-none-match": "*" } : { "if-match": token };
+    try {
+      const done = await this.#write(key, value, { ...options, level: "linearizable" }, condition);
+      return { applied: true, token: done.token as string };
+    } catch (error) {
+      if (!(error instanceof Conflict && error.problem?.token)) throw error;
+      return { applied: false, token: error.problem.token, current: error.problem.current?.map(siblingOf) };
+    }
+  }
+
+  /** Adds to a counter, linearizably and once, and returns the sum. No value counts as 0. */
+  async incr(key: Data, by = 1, options: ChangeOptions = {}): Promise<number> {
+    const body = JSON.stringify(["INCRBY", { base64: toBase64(key) }, whole(by)] satisfies Words);
+    const path = `/v1/command?bucket=${percentEncoded(this.name)}`;
+    const answer = await this.#send(key, { kind: "change", method: "POST", path, body }, options);
+    return answer.json<Answered>().result as number;
+  }
+
+  async #write(key: Data, value: Data | null, options: PutOptions, condition?: Fields): Promise<Written> {
+    // A copy: the caller may change its bytes before a retry.
+    const body = value === null ? undefined : new Uint8Array(toBytes(value));
+    if (body && body.length > VALUE_BYTES_MAX) throw new NotApplied(`a value has at most ${VALUE_BYTES_MAX} bytes`);
+    const path = this.#path(key) + (options.ttlMs === undefined ? "" : `?ttl=${whole(options.ttlMs)}ms`);
+    const headers = { "content-type": options.contentType, "quorate-context": options.context, ...condition };
+    const kind = (options.level ?? this.defaults.level) === "linearizable" ? "change" : "write";
+    return written(await this.#send(key, { kind, method: body ? "PUT" : "DELETE", path, headers, body }, options));
+  }
+
+  #send(key: Data, call: Call, options: Options & ChangeOptions): Promise<Answer> {
+    const { level = this.defaults.level, timeoutMs = this.defaults.timeoutMs, operation } = options;
+    const send = (token?: string) => {
+      const headers = { ...call.headers, "quorate-level": level, "quorate-session": token };
+      return this.retries.send({ ...call, headers, timeoutMs, operation });
+    };
+    return this.#session?.run(`${this.name}/${percentEncoded(key)}`, send) ?? send();
+  }
+
+  #path(key: Data): string {
+    const parts = [this.name, key].map(percentEncoded);
+    if (parts.some((part) => /^\.{0,2}$/.test(part))) {
+      throw new NotApplied('a URL cannot name a key or bucket that is empty, "." or ".."');
+    }
+    return `/v1/kv/${parts.join("/")}`;
+  }
+}
+
+export function whole(number: number): number {
+  if (!Number.isSafeInteger(number)) throw new NotApplied(`${number} is not a whole number of at most 53 bits`);
+  return number;
+}
+
+function written(answer: Answer): Written {
+  return { context: answer.header("quorate-context") ?? "", token: answer.header("etag")?.match(/[\d.]+/)?.[0] };
+}

@@ -1,0 +1,133 @@
+// Nodes: their addresses, the login, which of them is asked now, and single HTTP exchanges.
+import type { NewClient, Problem } from "./api.js";
+import { Conflict, NotApplied } from "./errors.js";
+import { Greeting } from "./ids.js";
+import { toBase64, toText } from "./read.js";
+
+export interface ConnectOptions {
+  /** It is sent over https only. */
+  login?: { user: string; password: string } | { token: string };
+  /** Silence after which the next node is asked: 2,000 by default. Choose it above the slowest healthy answer. */
+  attemptTimeoutMs?: number;
+  /** In place of the global one, for example to send a client certificate. */
+  fetch?: (url: string, init: RequestInit) => Promise<Response>;
+}
+
+export type Fields = Record<string, string | undefined>;
+
+export interface Request {
+  method?: "PUT" | "POST" | "DELETE";
+  path: string;
+  headers?: Fields;
+  body?: Uint8Array | string;
+}
+
+/** A response with its whole body. */
+export class Answer {
+  constructor(
+    readonly response: Response,
+    readonly body: Uint8Array,
+  ) {}
+
+  static async of(response: Response): Promise<Answer> {
+    return new Answer(response, new Uint8Array(await response.arrayBuffer()));
+  }
+
+  header(name: string): string | undefined {
+    return this.response.headers.get(name) ?? undefined;
+  }
+
+  json<T>(): T {
+    return JSON.parse(toText(this.body)) as T;
+  }
+
+  /** Throws if it is an error. An absent key and siblings are none. */
+  checked(): this {
+    const { ok, status, url } = this.response;
+    if (ok || this.header("quorate-context")) return this;
+    if (this.header("content-type") === "application/problem+json") throw refusal(this.json());
+    throw new NotApplied(`${url} answered ${status}`, { retryable: status >= 500 });
+  }
+}
+
+export class Nodes {
+  readonly urls: string[];
+  readonly attemptTimeoutMs: number;
+  readonly #authorization?: string;
+  readonly #fetch: ConnectOptions["fetch"];
+  #current = 0;
+  #greeting?: Greeting;
+
+  constructor(urls: string | string[], { login, attemptTimeoutMs = 2_000, fetch }: ConnectOptions) {
+    this.urls = (typeof urls === "string" ? urls.split(",") : urls).map((url) => url.trim().replace(/\/+$/, ""));
+    if (this.urls.length === 0 || !this.urls.every((url) => /^https?:\/\/[^\s@?#]+$/.test(url) && new URL(url))) {
+      throw new NotApplied("give the HTTP addresses of one or more nodes, as in http://127.0.0.1:8400");
+    }
+    if (login && this.urls.some((url) => url.startsWith("http:"))) {
+      throw new NotApplied("a password or token is sent over https only");
+    }
+    this.#authorization =
+      login && ("token" in login ? `Bearer ${login.token}` : `Basic ${toBase64(`${login.user}:${login.password}`)}`);
+    this.attemptTimeoutMs = duration("attemptTimeoutMs", attemptTimeoutMs);
+    this.#fetch = fetch;
+  }
+
+  /** The node that gets all requests, until it fails. */
+  get current(): string {
+    return this.urls[this.#current] as string;
+  }
+
+  failed(url: string): void {
+    if (url !== this.current) return;
+    this.#current = (this.#current + 1) % this.urls.length;
+    this.#greeting = undefined;
+  }
+
+  async greeting(url: string, withinMs: number): Promise<Greeting> {
+    if (url === this.current && this.#greeting?.isFresh) return this.#greeting;
+    const answer = await this.exchange(url, { method: "POST", path: "/v1/clients" }, withinMs);
+    const greeting = new Greeting(answer.json<NewClient>());
+    if (url === this.current) this.#greeting = greeting;
+    return greeting;
+  }
+
+  async exchange(url: string, request: Request, withinMs: number): Promise<Answer> {
+    const abort = new AbortController();
+    const timer = setTimeout(() => abort.abort(new Error(`no answer within ${Math.round(withinMs)} ms`)), withinMs);
+    try {
+      return (await Answer.of(await this.open(url, request, abort.signal))).checked();
+    } finally {
+      clearTimeout(timer);
+    }
+  }
+
+  open(url: string, { method, path, headers, body }: Request, signal: AbortSignal): Promise<Response> {
+    const all = headersOf({ ...headers, authorization: this.#authorization });
+    return (this.#fetch ?? fetch)(url + path, { method, headers: all, body: body as BodyInit, signal });
+  }
+}
+
+/** Leaves out absent fields, and refuses those that `fetch` would not send. */
+export function headersOf(fields: Fields = {}): Record<string, string> {
+  const given = Object.entries(fields).filter((field): field is [string, string] => field[1] !== undefined);
+  const wrong = given.find(([, value]) => /[^ -~]/.test(value));
+  if (wrong) throw new NotApplied(`${wrong[0]} takes only printable ASCII`);
+  return Object.fromEntries(given);
+}
+
+export function duration(name: string, ms: number): number {
+  if (!(ms > 0 && ms <= 86_400_000)) throw new NotApplied(`${name} is above 0 and at most a day, not ${ms}`);
+  return ms;
+}
+
+export function refusal(problem: Problem): NotApplied {
+  const retryable = problem.retryable ?? [408, 429, 503].includes(problem.status);
+  return new (problem.status === 412 ? Conflict : NotApplied)(problem.detail, { problem, retryable });
+}
+
+/** What an exchange has thrown, as the error of a read. For a write, `retry.ts` decides the outcome. */
+export function failure(url: string, thrown: unknown): NotApplied {
+  if (thrown instanceof NotApplied) return thrown;
+  const cause = (thrown instanceof Error && thrown.cause) || thrown;
+  return new NotApplied(`${url}: ${cause instanceof Error ? cause.message : cause}`, { retryable: true, cause });
+}

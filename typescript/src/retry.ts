@@ -1,0 +1,124 @@
+// Retries and failover. An operation ends NotApplied only if no attempt can have had an effect.
+//
+// - Upon silence, a broken connection, or a failure that time may fix: back off, and ask the next node.
+// - Once an attempt may have been applied, all further ones have its operation id. Until then each gets a new one.
+// - A refusal says nothing about earlier attempts, unless the key has recorded it under that id.
+// - A write tells its node a deadline. An eventual one is sent again only after it: a copy that began later would
+//   replace newer writes.
+import { NotApplied, OutcomeUnknown } from "./errors.js";
+import { type OperationId, OperationIds } from "./ids.js";
+import { type Answer, type Nodes, type Request, duration, failure, headersOf } from "./nodes.js";
+
+export const TIMEOUT_MS = 10_000;
+
+/** The node's share of the time of an attempt. The rest is for its answer. */
+const NODE_SHARE = 0.8;
+
+/** An operation ends early after so many rounds in which every node was unavailable. */
+const ROUNDS_MAX = 3;
+
+/** A `write` may be eventual. A `change` is linearizable. */
+export type Kind = "read" | "write" | "change" | "commit";
+
+export interface Call extends Request {
+  kind: Kind;
+  timeoutMs?: number;
+  operation?: string;
+}
+
+export class Retries {
+  readonly #ids = { write: new OperationIds(), change: new OperationIds(), commit: new OperationIds() };
+
+  constructor(readonly nodes: Nodes) {}
+
+  async send(call: Call): Promise<Answer> {
+    const { nodes } = this;
+    const timeoutMs = duration("timeoutMs", call.timeoutMs ?? TIMEOUT_MS);
+    const end = performance.now() + timeoutMs;
+    const attempts = new Attempts(nodes, call, call.kind === "read" ? undefined : this.#ids[call.kind]);
+    for (let failures = 0, unavailable = 0; ; failures++) {
+      const [url, round] = [nodes.current, Math.floor(failures / nodes.urls.length)];
+      const result = await attempts.next(url, Math.min(nodes.attemptTimeoutMs * (round + 1), end - performance.now()));
+      if (!(result instanceof NotApplied)) return result;
+      const status = result.problem?.status;
+      if (!result.retryable || (status === 429 && !attempts.unknown)) throw attempts.error(result);
+      if (status !== 409 && status !== 429) nodes.failed(url);
+      unavailable = !attempts.unknown && (status === 503 || isUnsent(result)) ? unavailable + 1 : 0;
+      const pauseMs = result.problem?.retry_after_ms ?? backoffMs(failures);
+      // An attempt that the deadline cuts short would leave its outcome unknown.
+      const isLate = end - performance.now() - pauseMs < Math.min(nodes.attemptTimeoutMs, timeoutMs) / 2;
+      if (isLate || unavailable >= ROUNDS_MAX * nodes.urls.length) throw attempts.error(result);
+      await sleep(pauseMs);
+    }
+  }
+}
+
+/** The attempts of one operation. */
+class Attempts {
+  /** The id under which it may have been applied. */
+  unknown?: OperationId;
+
+  constructor(
+    private readonly nodes: Nodes,
+    private readonly call: Call,
+    private readonly ids?: OperationIds,
+  ) {
+    headersOf(call.headers);
+    if (!ids || call.operation === undefined) return;
+    if (!/^[0-9a-f]+(\.[0-9a-f]+){3,4}$/.test(call.operation)) {
+      throw new NotApplied(`"${call.operation}" is not the operation of an OutcomeUnknown`);
+    }
+    this.unknown = { text: call.operation };
+  }
+
+  next(url: string, withinMs: number): Promise<Answer | NotApplied> {
+    const answer = this.ids ? this.#write(url, withinMs, this.ids) : this.nodes.exchange(url, this.call, withinMs);
+    return answer.catch((thrown) => failure(url, thrown));
+  }
+
+  error(last: NotApplied): Error {
+    return this.unknown ? new OutcomeUnknown(this.unknown.text, last) : last;
+  }
+
+  async #write(url: string, withinMs: number, ids: OperationIds): Promise<Answer> {
+    const end = performance.now() + withinMs;
+    const greeting = await this.nodes.greeting(url, withinMs);
+    const [id, leftMs] = [this.unknown ?? ids.issue(greeting), end - performance.now()];
+    const headers = {
+      ...this.call.headers,
+      "idempotency-key": id.text,
+      "quorate-attempt": this.unknown ? "2" : "1",
+      "quorate-deadline": String(greeting.nowMs + Math.floor(leftMs * NODE_SHARE)),
+    };
+    try {
+      const answer = await this.nodes.exchange(url, { ...this.call, headers }, leftMs);
+      this.unknown = undefined;
+      return answer;
+    } catch (thrown) {
+      const error = failure(url, thrown);
+      const { problem } = error;
+      if (problem?.outcome === "not_applied") {
+        if (problem.status === 409 || problem.status === 412) this.unknown = undefined;
+      } else if (!isUnsent(error)) {
+        this.unknown = { ...id, text: problem?.operation ?? id.text };
+        if (!problem && this.call.kind === "write") await sleep(end - performance.now());
+      }
+      throw error;
+    } finally {
+      if (!this.unknown) id.release?.();
+    }
+  }
+}
+
+/** Whether there was no connection. Not every runtime tells. */
+function isUnsent({ cause }: NotApplied): boolean {
+  return cause instanceof Error && "code" in cause && (cause.code === "ECONNREFUSED" || cause.code === "ENOTFOUND");
+}
+
+export function backoffMs(failures: number): number {
+  return Math.random() * Math.min(10 * 2 ** failures, 300);
+}
+
+export function sleep(ms: number): Promise<void> {
+  return new Promise((resolve) => setTimeout(resolve, Math.max(ms, 0)));
+}

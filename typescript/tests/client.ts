@@ -1,0 +1,124 @@
+// The client with real nodes, behind a `fetch` that loses and refuses requests. tests/doors/test_typescript.py runs it.
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { Client, type ClientOptions, Conflict, NotApplied, OutcomeUnknown, Session, Siblings } from "quorate";
+
+const urls = process.env.QUORATE_HTTP ?? "";
+const patient = { timeoutMs: 60_000, attemptTimeoutMs: 20_000 };
+const kv = new Client(urls, patient);
+
+type Fault = (send: () => Promise<Response>) => Promise<Response>;
+
+/** A client whose first writes meet these faults, one each. */
+function faulty(faults: Fault[], options: ClientOptions = {}): Client {
+  const through = (url: string, init: RequestInit) => {
+    const fault = new Headers(init.headers).has("idempotency-key") && faults.shift();
+    return fault ? fault(() => fetch(url, { ...init, signal: null })) : fetch(url, init);
+  };
+  return new Client(urls, { ...patient, ...options, fetch: through });
+}
+
+const loseAnswer: Fault = (send) => send().then(() => Promise.reject(new Error("lost")));
+const badGateway: Fault = (send) => send().then(() => new Response("", { status: 503 }));
+
+function refuse(status: number): Fault {
+  const problem = JSON.stringify({ status, detail: "refused", outcome: "not_applied" });
+  return async () => new Response(problem, { status, headers: { "content-type": "application/problem+json" } });
+}
+
+test("a write whose answers are lost is applied once", async () => {
+  const lossy = () => faulty([loseAnswer, refuse(503), badGateway]);
+  assert.equal(await lossy().incr("once"), 1);
+  await lossy().transaction(async (tx) => tx.put("once", `${await tx.get("once")}0`).incr("a:once"));
+  assert.deepEqual([await kv.incr("once", 0), await kv.incr("a:once", 0)], [10, 1]);
+  assert.equal((await lossy().cas("once:cas", null, "first")).applied, true);
+  assert.equal((await lossy().cas("once:cas", null, "second")).applied, false);
+});
+
+test("a refusal after an attempt that may have applied leaves the outcome unknown", async () => {
+  await assert.rejects(faulty([refuse(401)]).incr("doubt"), NotApplied);
+  const error = await faulty([loseAnswer, refuse(401)]).incr("doubt").catch((error) => error);
+  assert(error instanceof OutcomeUnknown);
+  const { operation } = error;
+  await assert.rejects(faulty([refuse(403)]).incr("doubt", 1, { operation }), OutcomeUnknown);
+  assert.equal(await kv.incr("doubt", 1, { operation }), 1);
+});
+
+test("a late copy of a request changes nothing", async () => {
+  const late: (() => Promise<Response>)[] = [];
+  const delay: Fault = async (send) => {
+    late.push(send);
+    throw new Error("stalled");
+  };
+  const counter = faulty([delay]);
+  assert.deepEqual([await counter.incr("late"), await counter.incr("late")], [1, 2]);
+  await faulty([delay], { attemptTimeoutMs: 500 }).put("late:put", "old");
+  await kv.merge("late:put", () => "new", { level: "all" });
+  await Promise.all(late.map((send) => send()));
+  assert.deepEqual([await kv.incr("late", 0), (await kv.get("late:put")).value], [2, "new"]);
+});
+
+test("keys and values are any bytes", async () => {
+  const bytes = Uint8Array.from({ length: 256 }, (_, byte) => byte);
+  const { context } = await kv.get(bytes);
+  await kv.put(bytes, bytes, { context, contentType: "image/png" });
+  assert.deepEqual((await kv.get(bytes)).bytes, bytes);
+  await kv.put(bytes, "text", { context });
+  const both = await kv.get(bytes);
+  assert.deepEqual([both.keyBytes, both.siblings.find((it) => it.contentType === "image/png")?.bytes], [bytes, bytes]);
+  assert.throws(() => both.value, Siblings);
+});
+
+test("a transaction sees its own writes, and writes nothing if it throws", async () => {
+  const failed = kv.transaction(async (tx) => {
+    assert.equal(await tx.incr("own", 2).get("own"), "2");
+    assert.equal(await tx.delete("own").get("own"), undefined);
+    assert.equal(await tx.put("own", "5").incr("own").get("own"), "6");
+    throw new RangeError();
+  });
+  await assert.rejects(failed, RangeError);
+  await assert.rejects(kv.commit([{ op: "check", key: "own", value: "6" }]), Conflict);
+});
+
+test("a session takes many keys at once, and can be handed on", async () => {
+  const session = new Session();
+  await Promise.all(Array.from({ length: 40 }, (_, at) => kv.session(session).incr(`session:${at % 35}`)));
+  const next = new Session(JSON.parse(JSON.stringify(session)));
+  assert.equal(Object.keys(next.toJSON()).length, 35);
+  assert.equal((await kv.session(next).get("session:0", { level: "one" })).value, "2");
+});
+
+test("a watch leaves a silent node, and ends upon its signal", async () => {
+  const silent = (url: string, init: RequestInit) =>
+    url.startsWith(`${urls.split(",")[0]}/`)
+      ? new Promise<Response>((_, reject) => init.signal?.addEventListener("abort", reject))
+      : fetch(url, init);
+  await kv.cas("watched", null, "one\n\ntwo\u2028");
+  const [stop, seen] = [new AbortController(), [] as unknown[]];
+  const watcher = new Client(urls, { ...patient, attemptTimeoutMs: 300, fetch: silent });
+  const options = { signal: stop.signal, onUpToDate: () => setTimeout(() => stop.abort()) };
+  for await (const read of watcher.watch({ key: "watched" }, options)) seen.push(read.value);
+  assert.deepEqual(new Set(seen), new Set(["one\n\ntwo\u2028"]));
+});
+
+test("wrong arguments are refused", async () => {
+  for (const wrong of ["", [], urls.replaceAll("http://", "")]) assert.throws(() => new Client(wrong), /addresses/);
+  assert.throws(() => new Client(urls, { login: { token: "t" } }), /https only/);
+  const calls = [
+    () => kv.get(".."),
+    () => kv.get("wrong", { timeoutMs: NaN }),
+    () => kv.get("wrong", { level: "local_quorum@Not a region" }),
+    () => kv.put("wrong", null as never),
+    () => kv.put("wrong", new Uint8Array(2 << 20)),
+    () => kv.put("wrong", "v", { context: "a\nb" }),
+    () => kv.put("wrong", "v", { ttlMs: 0 }),
+    () => kv.cas("wrong", undefined as never, "v"),
+    () => kv.incr("wrong", 0.5),
+    () => kv.incr("wrong", 1, { operation: "mine" }),
+    () => kv.commit([{ op: "incr", key: "" }]),
+    () => kv.bucket("nowhere").get("wrong"),
+    () => kv.bucket("nowhere").watch({ prefix: "" }).next(),
+  ];
+  for (const call of calls) await assert.rejects(call, { name: "NotApplied", retryable: false }, String(call));
+  assert.equal((await kv.get("wrong")).value, undefined);
+});
