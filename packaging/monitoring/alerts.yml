@@ -61,6 +61,31 @@ groups:
             answers.
           description: >-
             Keep the logs of all nodes, and report the bug.
+      - alert: QuoratePromiseBroken
+        expr: >-
+          quorate_probe_rounds_total{verdict="violation"} > 0
+        for: 0m
+        labels:
+          severity: critical
+        annotations:
+          summary: >-
+            The probe, `quorate check --live`, got an answer that its level forbids. Other clients may get wrong ones
+            too.
+          description: >-
+            The log of the probe names a history: run `quorate check` on it. Unless something else wrote the probe's
+            keys, report the bug with that file and the logs of all nodes. Restart the probe to end the alert.
+      - alert: QuorateProbeJudgesNothing
+        expr: >-
+          sum without (verdict) (increase(quorate_probe_rounds_total{verdict=~"kept|violation"}[15m])) == 0 or
+          up{job="quorate-probe"} == 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            The probe is down, or has judged no round at one level for 15 minutes. A broken promise would go unseen.
+          description: >-
+            Start the probe, or read in its log why the level is not judged.
       - alert: QuorateDiskFillsUp
         expr: >-
           quorate_disk_room_bytes < 0.15 * quorate_disk_size_bytes or predict_linear(quorate_disk_room_bytes[1h], 4 *

@@ -22,6 +22,7 @@ WITH_A_DEMO = [
     "first-hour.md",
     "how-it-works.md",
     "http.md",
+    "live-check.md",
     "locks.md",
     "modelling.md",
     "performance.md",
@@ -63,6 +64,7 @@ INSTEAD = {
         "partition,kill,slow --seconds 20": "kill --seconds 4",
         "--out regions/": "--out regions/ --levels each_quorum --faults none --seconds 1 --keys 4",
     },
+    "live-check.md": {"--duration 1m": "--duration 1s"},
     "performance.md": {"--seconds 10": "--seconds 1"},
     "testing.md": {
         "--seeds 2000": "--seeds 5 --from 1",

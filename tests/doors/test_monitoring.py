@@ -13,6 +13,7 @@ import requests
 import yaml
 
 from conftest import eventually
+from probe import probing
 
 ROOT = Path(__file__).parents[2]
 # What Prometheus adds, and the words of its language that are not followed by a bracket.
@@ -26,7 +27,7 @@ def free_address():
 
 @pytest.fixture(scope="module")
 def metrics(tmp_path_factory):
-    """What one of two nodes with TLS answers to /metrics, after a write and a comparison."""
+    """What one of two nodes with TLS answers to /metrics, after a write and a comparison; then their probe."""
     folder, quorate = tmp_path_factory.mktemp("monitoring"), os.environ["QUORATE"]
     addresses = {node: (free_address(), free_address()) for node in ("n1", "n2")}
     members = "".join(
@@ -53,7 +54,9 @@ def metrics(tmp_path_factory):
                 text = requests.get(f"http://{addresses['n1'][1]}/metrics").text
                 return all(name in text for name in late) and text
 
-        return eventually(complete)
+        of_node = eventually(complete)
+        with probing(folder, "--certificate=tls/admin.pem", f"--cluster={addresses['n1'][0]}") as probe:
+            return of_node + probe.metrics()
 
 
 def unknown(query, metrics):
@@ -64,7 +67,7 @@ def unknown(query, metrics):
     known = OF_PROMETHEUS | {re.split("[{ ]", line)[0] for line in samples} | {label for label, _ in labels}
     words = set(re.findall(r"\b[a-z]\w*\b(?! ?\()", re.sub(r'".*?"|\[.*?\]', "", query)))
     matched = {(label, value) for label, text in re.findall(r'(\w+)=~?"(.*?)"', query) for value in text.split("|")}
-    return (words - known) | (matched - labels - {("job", "quorate")})
+    return (words - known) | (matched - labels - {("job", "quorate"), ("job", "quorate-probe")})
 
 
 def test_the_files_are_current(metrics, tmp_path):

@@ -126,7 +126,7 @@ impl Measures {
     }
 }
 
-fn time(t: Option<Nanos>) -> String {
+pub(super) fn time(t: Option<Nanos>) -> String {
     t.map_or_else(|| "-".to_owned(), |t| Micros(t / 1_000).to_string())
 }
 

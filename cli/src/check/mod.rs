@@ -11,6 +11,8 @@
 //!
 //! *With `--sample`* nothing is checked; a history is made (`sample.rs`).
 //!
+//! *With `--live`* the histories come from a running cluster (`live.rs`).
+//!
 //! *Upon a key*: one with linearizable operations alone is judged exactly, as a register; by search, where values are
 //! not unique. One that takes eventual writes too is judged by search as a multi-value register, without its eventual
 //! reads: they keep their own levels' promises. That works for short histories; the search ends at `--limit`, and the
@@ -39,6 +41,7 @@
 //! judge, are undecided: exit 8.
 
 mod input;
+mod live;
 mod measures;
 mod promises;
 mod sample;
@@ -56,6 +59,7 @@ use quorate_checker::{Limits, Overall, Report, Scope, check_with};
 use serde::Serialize;
 
 use self::input::Input;
+use self::live::Live;
 use self::measures::{Measures, MeasuresFields};
 use self::promises::{CheckFields, Findings};
 use self::sample::Sample;
@@ -66,7 +70,7 @@ use crate::error::exit::Exit;
 use crate::output::{self, Columns, Count};
 use crate::process;
 
-/// Checks a recorded history against what its levels promise.
+/// Checks a recorded history, or a running cluster, against what its levels promise.
 ///
 /// The file has one JSON object per line: operations with `process`, `op`, `key`, `value`, `call`, `return`, `outcome`;
 /// final states of replicas; a header. `bench --history` and the simulator write it, and anything else may. Operations
@@ -78,8 +82,8 @@ use crate::process;
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Check {
     /// The history.
-    #[arg(value_name = "FILE")]
-    file: PathBuf,
+    #[arg(value_name = "FILE", required_unless_present = "live")]
+    file: Option<PathBuf>,
 
     /// What the operations are held to.
     #[arg(long, value_enum, value_name = "PROMISE", default_value_t)]
@@ -122,6 +126,16 @@ pub(crate) struct Check {
     /// Plant one stale read in a sample.
     #[arg(long, requires = "sample", help_heading = "Samples")]
     stale: bool,
+
+    #[command(flatten)]
+    probe: Live,
+}
+
+impl Check {
+    /// The history's file. Empty with `--live`.
+    fn file(&self) -> &Path {
+        self.file.as_deref().unwrap_or(Path::new(""))
+    }
 }
 
 /// Which promise decides.
@@ -204,12 +218,15 @@ struct ReportFields<'a> {
 /// Exit 2 if the file cannot be read or is no history; [`CliError::Stdout`]. A broken promise is no error here: it is
 /// the result, and exit 9.
 pub(crate) fn run(command: &Check, globals: &Globals) -> Result<Exit, CliError> {
+    if command.probe.live {
+        return crate::with_runtime(live::run(command, globals));
+    }
     if let Some(operations) = command.sample {
-        sample::write(Sample { operations, keys: command.keys, stale: command.stale }, &command.file)?;
+        sample::write(Sample { operations, keys: command.keys, stale: command.stale }, command.file())?;
         return Ok(Exit::Ok);
     }
     let begin = Instant::now();
-    let (input, read) = timed(|| input::read(&command.file, command.size_max.map(|size| size.as_u64())));
+    let (input, read) = timed(|| input::read(command.file(), command.size_max.map(|size| size.as_u64())));
     let history = match input? {
         Input::Operations(history) => history,
         Input::Transactions(history) => return transactions::judge(&history, globals.output),
@@ -265,7 +282,7 @@ impl Examined {
             outcome: "ok",
             exit: verdict.exit(),
             verdict,
-            file: &command.file,
+            file: command.file(),
             held_to: command.hold_to,
             operations: history.operations.len(),
             keys: history.names.key_count(),
@@ -284,7 +301,7 @@ impl Examined {
         let mut sections = vec![format!(
             "{}: {operations} on {keys}\ncomputed: read {read:.2}s, linearizability {linearizability:.2}s, other \
              promises {promises:.2}s, measures {measures:.2}s; {wall:.2}s in all",
-            command.file.display()
+            command.file().display()
         )];
         if self.linearizability.operations() > 0 {
             sections.push(self.linearizability.explain(history).to_string());
