@@ -13,9 +13,11 @@
 //!   what was written before stays.
 
 mod cart;
+mod stores;
 mod table;
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::fs::File;
 use std::io::{self, BufReader};
 use std::path::{Path, PathBuf};
@@ -26,9 +28,10 @@ use clap::Args;
 use clap::builder::ArgPredicate::IsPresent;
 use quorate_checker::format;
 use quorate_checker::measure::report::{Grade, Level, PlannedFault, Report, Run};
-use quorate_checker::measure::{LevelName, Subject, measure, report};
+use quorate_checker::measure::{Subject, measure, report};
 use quorate_client::{Client, ConnectError};
 use quorate_lab::cluster::{ClusterError, ClusterSpec};
+use quorate_lab::compare::store::{self, InvalidStore, StoreError};
 use quorate_lab::compare::{
     CompareError, Faults, Nodes, Phase, Plan, Planned, Progress, ScheduleError, StageError, WhichCluster, page,
     plan as plan_faults, run as run_level,
@@ -47,6 +50,7 @@ use crate::error::exit::Exit;
 use crate::output::progress::Display;
 use crate::server::planted::Planted;
 use crate::{output, process};
+use stores::{Entry, StoreOptions, Stores};
 
 /// How often progress is looked at.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
@@ -75,22 +79,28 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(50);
 /// Written to the directory: report.html, which opens from disk; report.json; history-LEVEL.jsonl for each, as `quorate
 /// check` reads it.
 ///
+/// With --store, other stores get the same work and faults. Each is judged only by what it promises.
+///
 /// With --regions, the clients of each region are measured apart, beside a prediction from the round trips. The
 /// defaults are then: --levels one,local_quorum,quorum,each_quorum,linearizable --faults cut --seconds 30 --clients 70
 /// --keys 50 --rate 50 --timeout 2s.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Compare {
     /// The levels, in order: a level, or READ/WRITE such as one/quorum; `+session` behind either gives each client a
-    /// session.
-    #[arg(long, value_delimiter = ',', default_value = "one,quorum,linearizable", value_name = "LEVEL,..")]
+    /// session [default: one,quorum,linearizable].
+    #[arg(long, value_delimiter = ',', value_name = "LEVEL,..")]
     #[arg(default_value_if("regions", IsPresent, "one,local_quorum,quorum,each_quorum,linearizable"))]
-    levels: Vec<Levels>,
+    levels: Option<Vec<Levels>>,
+
+    #[command(flatten)]
+    stores: StoreOptions,
 
     /// The faults: any of kill, pause, partition, one-way, slow, skew, cut (of a region), over and over until the end;
-    /// at stated times as in kill:n2@5s-8s or cut:us@5s-15s; or none.
-    #[arg(long, default_value = "partition,kill,slow", value_name = "FAULT,..")]
+    /// at stated times as in kill:n2@5s-8s or cut:us@5s-15s; or none [default: partition,kill,slow; none if a --store
+    /// is already running].
+    #[arg(long, value_name = "FAULT,..")]
     #[arg(default_value_if("regions", IsPresent, "cut"))]
-    faults: Faults,
+    faults: Option<Faults>,
 
     /// Decides operations and faults [default: drawn, and printed].
     #[arg(long)]
@@ -147,7 +157,7 @@ pub(crate) struct Compare {
     rate: f64,
 
     /// Use the running cluster at these addresses, instead of clusters of its own. No process can be killed or paused
-    /// there; other faults need nodes that were started with --enable-faults. The keys begin with `compare:` and stay.
+    /// there; other faults need nodes that were started with --enable-faults. The keys begin with --prefix and stay.
     /// What writes replaced, and so lost updates, is judged in part only if the cluster has a secret.
     #[arg(long, value_name = "HOST:PORT,..", conflicts_with_all = ["regions", "latency"])]
     against: Option<String>,
@@ -168,7 +178,15 @@ enum Failure {
     #[error(transparent)]
     Schedule(#[from] ScheduleError),
     #[error("the level {level} is asked for twice")]
-    Twice { level: Levels },
+    Twice { level: String },
+    #[error(transparent)]
+    Store(#[from] InvalidStore),
+    #[error(
+        "--levels, --against and --set are for Quorate; add --store quorate, or name a mode as in --store etcd:MODE"
+    )]
+    WithoutQuorate,
+    #[error("the same faults need the same number of nodes, but {store} has {has} and another store has {nodes}")]
+    Unequal { store: String, has: usize, nodes: usize },
     #[error("a cluster of {nodes} nodes has no replica count")]
     Nodes { nodes: u16 },
     #[error(
@@ -179,7 +197,7 @@ enum Failure {
     #[error("cannot write {}", path.display())]
     Write { path: PathBuf, source: io::Error },
     #[error("at {level}")]
-    Level { level: Levels, source: Box<CompareError> },
+    Level { level: String, source: Box<CompareError> },
     #[error("{}", path.display())]
     Unreadable { path: PathBuf, source: format::ReadError },
 }
@@ -187,16 +205,22 @@ enum Failure {
 impl From<Failure> for CliError {
     fn from(error: Failure) -> Self {
         let exit = match &error {
-            Failure::Schedule(_) | Failure::Twice { .. } | Failure::Nodes { .. } | Failure::TooMany { .. } => {
-                Exit::Usage
-            }
+            Failure::Schedule(_)
+            | Failure::Store(_)
+            | Failure::WithoutQuorate
+            | Failure::Unequal { .. }
+            | Failure::Twice { .. }
+            | Failure::Nodes { .. }
+            | Failure::TooMany { .. } => Exit::Usage,
             Failure::Level { source, .. } => match **source {
                 CompareError::Level(_)
+                | CompareError::Store(StoreError::Invalid(_) | StoreError::NoBinary { .. })
                 | CompareError::Stage(StageError::NotOurProcess { .. })
                 | CompareError::Cluster(
                     ClusterError::NodeCount { .. } | ClusterError::UnknownNode { .. } | ClusterError::InvalidFault(_),
                 ) => Exit::Usage,
-                CompareError::Load { .. } => Exit::Unavailable,
+                CompareError::Load { .. }
+                | CompareError::Store(StoreError::Connect { .. } | StoreError::Write { .. }) => Exit::Unavailable,
                 _ => Exit::Failure,
             },
             Failure::Connect { .. } => Exit::Unavailable,
@@ -204,6 +228,15 @@ impl From<Failure> for CliError {
         };
         Self::new(exit, error)
     }
+}
+
+/// What `report.json` holds.
+#[derive(Serialize)]
+struct ReportFile<'a> {
+    #[serde(flatten)]
+    report: &'a Report,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    stores: Vec<serde_json::Value>,
 }
 
 /// What `--output json` prints at the end.
@@ -249,28 +282,32 @@ async fn compare(command: &Compare, globals: &Globals, stop: &CancellationToken)
     let started = SystemTime::now();
     let seed = command.seed.unwrap_or_else(rand::random);
     let place = command.place()?;
-    let found = Found::at(&place).await?;
-    for level in &command.levels {
+    let stores =
+        stop.run_until_cancelled(Stores::find(command)).await.ok_or_else(|| process::interrupted(COMPARISON))??;
+    let found = Found::at(&place, &stores).await?;
+    for level in command.levels() {
         level
             .check(found.replicas)
-            .map_err(|source| Failure::Level { level: *level, source: Box::new(source.into()) })?;
+            .map_err(|source| Failure::Level { level: level.to_string(), source: Box::new(source.into()) })?;
         level.check_regions(&found.regions).map_err(CliError::usage)?;
     }
     let nodes = Nodes { all: &found.nodes, regions: &found.regions };
     let deadline = if found.regions.is_empty() { DEADLINE } else { DEADLINE_WITH_REGIONS };
-    let plan = command.plan(seed, nodes, globals.timeout.unwrap_or(deadline))?;
+    let plan = command.plan(&stores, seed, nodes, globals.timeout.unwrap_or(deadline))?;
     std::fs::create_dir_all(&command.out).map_err(written(&command.out))?;
     if command.carts {
         return cart::compare(command, (&plan, &place), globals.output, stop).await;
     }
-    let (levels, seconds, faults) = (command.levels.len(), command.seconds, plan.schedule.len());
+    stores.announce(&plan.prefix);
+    let entries = stores.entries(command);
+    let (levels, seconds, faults) = (entries.len(), command.seconds, plan.schedule.len());
     output::note(format_args!(
         "seed {seed}: {levels} levels, {seconds} s each, {faults} faults; the report goes to {}",
         command.out.display()
     ));
     let (mut measured, mut failed) = (Vec::new(), None);
-    for level in &command.levels {
-        match measure_level(&plan, *level, &place, &command.out, stop).await {
+    for entry in entries {
+        match measure_level(&plan, entry, &place, &command.out, stop).await {
             Ok(one) => {
                 output::note(table::line(&one));
                 measured.push(one);
@@ -288,28 +325,26 @@ async fn compare(command: &Compare, globals: &Globals, stop: &CancellationToken)
     }
     let Some(error) = failed else {
         let report = command.report(&plan, &found, started, measured);
-        let page = write(&report, &command.out)?;
-        show(&report, seed, &page, globals.output)?;
+        let page = write(&report, &stores, &command.out)?;
+        show(&report, &stores, seed, &page, globals.output)?;
         return Ok(exit(report.verdict));
     };
     // What was measured before is not thrown away; and a broken promise is one, whatever failed later.
     let is_broken = measured.iter().any(|level: &Level| level.verdict == Grade::Violation);
     if !measured.is_empty() {
-        let page = write(&command.report(&plan, &found, started, measured), &command.out)?;
+        let page = write(&command.report(&plan, &found, started, measured), &stores, &command.out)?;
         output::note(format_args!("the levels before are reported in {}", page.display()));
     }
     Err(if is_broken { CliError::new(Exit::CheckFailed, error) } else { error })
 }
 
 impl Compare {
+    fn levels(&self) -> Vec<Levels> {
+        use quorate_protocol::Level::{Linearizable, One, Quorum};
+        self.levels.clone().unwrap_or_else(|| [One, Quorum, Linearizable].map(Levels::from).into())
+    }
+
     fn place(&self) -> Result<WhichCluster, CliError> {
-        let mut seen = Vec::new();
-        for level in &self.levels {
-            if seen.contains(level) {
-                return Err(Failure::Twice { level: *level }.into());
-            }
-            seen.push(*level);
-        }
         match &self.against {
             Some(seeds) => Ok(WhichCluster::Running { seeds: seeds.clone() }),
             None if self.nodes == 0 => Err(Failure::Nodes { nodes: self.nodes }.into()),
@@ -332,7 +367,7 @@ impl Compare {
         }
     }
 
-    fn plan(&self, seed: u64, nodes: Nodes<'_>, deadline: Duration) -> Result<Plan, Failure> {
+    fn plan(&self, stores: &Stores, seed: u64, nodes: Nodes<'_>, deadline: Duration) -> Result<Plan, Failure> {
         let window = Duration::from_secs(self.seconds);
         let operations = self.rate * window.as_secs_f64();
         if operations > OPERATIONS_MAX {
@@ -348,7 +383,10 @@ impl Compare {
             blind_updates: self.blind_updates,
             rate: self.rate,
             deadline,
-            schedule: plan_faults(&self.faults, nodes, window, seed)?,
+            schedule: plan_faults(&stores.faults(self, nodes.all.len())?, nodes, window, seed)?,
+            inserts: stores.has_others(),
+            prefix: self.stores.prefix.clone(),
+            fault_command: self.stores.fault_command.clone(),
         })
     }
 
@@ -381,7 +419,11 @@ struct Found {
 }
 
 impl Found {
-    async fn at(place: &WhichCluster) -> Result<Self, Failure> {
+    async fn at(place: &WhichCluster, stores: &Stores) -> Result<Self, Failure> {
+        if let Some(first) = stores.others().next().filter(|_| !stores.has_quorate()) {
+            let replicas = u8::try_from(first.nodes).expect("nodes are few");
+            return Ok(Self { nodes: (1..=replicas.into()).map(NodeId).collect(), regions: BTreeMap::new(), replicas });
+        }
         match place {
             WhichCluster::Own(spec) => Ok(Self {
                 nodes: (1..=u64::from(spec.nodes)).map(NodeId).collect(),
@@ -406,19 +448,24 @@ impl Found {
 /// Runs a level, showing how far it is, and has its history judged.
 async fn measure_level(
     plan: &Plan,
-    level: Levels,
+    entry: Entry<'_>,
     place: &WhichCluster,
     out: &Path,
     stop: &CancellationToken,
 ) -> Result<Level, Failure> {
-    let path = out.join(LevelName::from(level).history());
+    let path = out.join(entry.level().history());
     let progress = Arc::new(Progress::default());
-    let work = run_level(plan, level, place, &path, &progress, stop);
-    let subject = shown(work, plan, level, &progress)
+    let work = async {
+        match entry {
+            Entry::Level(level) | Entry::Quorate(level) => run_level(plan, level, place, &path, &progress, stop).await,
+            Entry::Other(store, mode) => store::run(plan, (store, mode), &path, &progress, stop).await,
+        }
+    };
+    let subject = shown(Box::pin(work), plan, entry, &progress)
         .await
-        .map_err(|source| Failure::Level { level, source: Box::new(source) })?;
+        .map_err(|source| Failure::Level { level: entry.to_string(), source: Box::new(source) })?;
     let judged = tokio::task::spawn_blocking(move || judge(path, &subject));
-    judged.await.expect("judging does not panic")
+    judged.await.expect("judging does not panic").map(|level| entry.label(level))
 }
 
 /// A fault of the schedule, as the report lists it.
@@ -436,11 +483,12 @@ fn judge(path: PathBuf, subject: &Subject) -> Result<Level, Failure> {
     let unreadable = |source| Failure::Unreadable { path: path.clone(), source };
     let file = File::open(&path).map_err(|source| unreadable(format::ReadError::Source { line: 1, source }))?;
     let history = format::read(BufReader::new(file)).map_err(unreadable)?;
-    Ok(measure(&history, subject))
+    let level = measure(&history, subject);
+    Ok(Level { lost_writes: stores::lost_writes(&history).unwrap_or(level.lost_writes), ..level })
 }
 
 /// Waits for a level, and shows how far it is.
-async fn shown<T>(work: impl Future<Output = T>, plan: &Plan, level: Levels, progress: &Progress) -> T {
+async fn shown<T>(work: impl Future<Output = T>, plan: &Plan, level: impl fmt::Display, progress: &Progress) -> T {
     let due = plan.rate * plan.window.as_secs_f64();
     #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a progress bar may be wrong by one")]
     let mut display = Display::new("operations", Some(due as u64));
@@ -475,15 +523,16 @@ fn phase(phase: Phase, plan: &Plan) -> String {
 }
 
 /// Writes the report in both forms, and returns where the page is.
-fn write(report: &Report, out: &Path) -> Result<PathBuf, Failure> {
-    let json = serde_json::to_string_pretty(report).expect("a report has text keys and plain values");
+fn write(report: &Report, stores: &Stores, out: &Path) -> Result<PathBuf, Failure> {
+    let json = serde_json::to_string_pretty(&ReportFile { report, stores: stores.described() })
+        .expect("a report has text keys and plain values");
     let (data, drawn) = (out.join("report.json"), out.join("report.html"));
     std::fs::write(&data, &json).map_err(written(&data))?;
     std::fs::write(&drawn, page::render(&json)).map_err(written(&drawn))?;
     Ok(drawn)
 }
 
-fn show(report: &Report, seed: u64, page: &Path, format: Output) -> Result<(), CliError> {
+fn show(report: &Report, stores: &Stores, seed: u64, page: &Path, format: Output) -> Result<(), CliError> {
     match format {
         Output::Json => {
             let levels = report.levels.iter().map(|level| LevelFields {
@@ -501,7 +550,8 @@ fn show(report: &Report, seed: u64, page: &Path, format: Output) -> Result<(), C
             })
         }
         Output::Table | Output::Raw => {
-            output::print(format_args!("{}\n\nthe whole report: {}", table::of(report), page.display()))
+            let table = if stores.has_others() { table::of_stores(report) } else { table::of(report) };
+            output::print(format_args!("{table}\n\nthe whole report: {}", page.display()))
         }
     }
 }

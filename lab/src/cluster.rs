@@ -65,13 +65,13 @@ pub use home::{Stranger, kept};
 pub use link::LinkError;
 pub use node::Node;
 pub use ports::Ports;
+pub(crate) use ports::Reservation;
 pub use process::Life;
 pub use regions::{RegionError, RegionSpec};
 pub use sides::Sides;
 pub use spec::{BucketSpec, ClusterSpec, Dir, Facts};
 
 use home::Home;
-use ports::Reservation;
 use process::{Launch, Process};
 
 /// Most nodes of a local cluster: each is a process with its own store and threads.

@@ -23,7 +23,8 @@
 //! | what a client does | `client.rs` |
 //! | what it noted, and the history that follows | `note.rs`, `covers.rs` |
 //! | what it cost, and how long messages travelled | `meters.rs` |
-//! | one level from start to end | `run.rs` |
+//! | one level from start to end | `trial.rs` |
+//! | on Quorate; on other stores | `run.rs`; `store.rs` |
 //! | other work: shopping carts | `cart.rs` |
 //! | the report as a page that opens from disk | `page.rs` |
 
@@ -39,6 +40,8 @@ mod progress;
 mod run;
 pub mod schedule;
 pub mod stage;
+pub mod store;
+mod trial;
 
 pub use error::CompareError;
 pub use plan::{Plan, WhichCluster};

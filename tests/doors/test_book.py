@@ -48,6 +48,8 @@ ALONE = [
 # Pages that another test types. (`tests/processes/demo.rs` types the prompts of README.md and try-it.md, and
 # `client/tests/client/readme.rs` has the Rust of README.md and rust.md.)
 ELSEWHERE = {
+    "adapters.md": "tests/doors/test_stores.py",
+    "stores.md": "tests/doors/test_stores.py",
     "applications.md": "tests/processes/applications.rs",
     "install.md": "tests/doors/test_package.py",
     "kubernetes.md": "tests/doors/test_helm.py",

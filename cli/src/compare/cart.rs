@@ -34,12 +34,12 @@ pub(super) async fn compare(
 ) -> Result<Exit, CliError> {
     output::note(format_args!("seed {}: {} s a level, {} faults", plan.seed, command.seconds, plan.schedule.len()));
     let mut levels = Vec::new();
-    for level in command.levels.iter().copied() {
+    for level in command.levels() {
         let progress = Arc::new(Progress::default());
         levels.push(match shown(run(plan, level, place, &progress, stop), plan, level, &progress).await {
             Ok(carts) => carts,
             Err(CompareError::Stopped) => return Err(process::interrupted(COMPARISON)),
-            Err(source) => return Err(Failure::Level { level, source: Box::new(source) }.into()),
+            Err(source) => return Err(Failure::Level { level: level.to_string(), source: Box::new(source) }.into()),
         });
     }
     let mut table = Columns::new(&["level", "cart", "done", "refused", "unknown", "lost", "back", "missed"]);

@@ -38,6 +38,40 @@ pub(super) fn of(report: &Report) -> String {
     for (question, answer) in ROWS {
         table.row(std::iter::once(question.to_owned()).chain(report.levels.iter().map(answer)));
     }
+    explained(&table, report)
+}
+
+/// The same for several stores. They are too many for columns, so each has a row.
+pub(super) fn of_stores(report: &Report) -> String {
+    let mut table = Columns::new(&[
+        "store",
+        "promise",
+        "verdict",
+        "linearizable",
+        "#stale reads",
+        "#lost writes",
+        "#answered",
+        "#p50",
+        "#p99",
+    ]);
+    for level in &report.levels {
+        let strongest = level.promise.promised.last().filter(|name| *name != "every-level");
+        table.row([
+            level.name.clone(),
+            strongest.map_or("durable", String::as_str).to_owned(),
+            promise(level.verdict).to_owned(),
+            linearizable(level).to_owned(),
+            share(&level.staleness.reads),
+            if level.lost_writes.judged == 0 { "-".to_owned() } else { level.lost_writes.count.to_string() },
+            percent(level.operations.all.ok_percent),
+            time(level.latency.all.p50_ns),
+            time(level.latency.all.p99_ns),
+        ]);
+    }
+    explained(&table, report)
+}
+
+fn explained(table: &Columns, report: &Report) -> String {
     let mut sentences: Vec<String> = report.levels.iter().flat_map(sentences).collect();
     if report.levels.iter().any(|it| it.verdict == Grade::Undecided || it.linearizability.verdict == Overall::Undecided)
     {

@@ -15,6 +15,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::run::{DEFAULT_BUCKET, Setup, on};
+use super::trial::Testbed;
 use super::{CompareError, Phase, Plan, Progress, WhichCluster};
 use crate::arrivals::{Arrivals, Times, Turns};
 use crate::level::Levels;

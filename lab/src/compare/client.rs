@@ -16,13 +16,12 @@ use quorate_client::{Bucket, Context, Error, Expect, Read, Session, Written};
 use quorate_protocol::version::sealed::ContextSeal;
 use quorate_protocol::{Access, BucketId, Context as Seen, Level};
 
+use super::error::CompareError;
 use super::note::Note;
-use super::progress::Progress;
+use super::trial::Actor;
 use crate::answer::{Answer, text};
-use crate::arrivals::Turns;
 use crate::history::Action;
 use crate::level::Levels;
-use crate::workload::{KeyNumber, Operation};
 
 /// Opens what answers say they have seen, if the cluster's secret is known.
 #[derive(Clone, Debug)]
@@ -63,7 +62,7 @@ struct Span {
 
 /// What a put replaces.
 #[derive(Clone, Copy)]
-pub(super) enum Put<'a> {
+enum Put<'a> {
     /// What its coordinator has seen.
     Blind,
     /// The same, though the client decided on it by what it had just read.
@@ -94,38 +93,6 @@ impl Worker {
         Self { blind_updates, ..self }
     }
 
-    /// Does the next of `operations` each time one is due. Begins none after `until`.
-    pub(super) async fn work(
-        mut self,
-        mut turns: Turns,
-        mut operations: impl Iterator<Item = (Operation, KeyNumber)>,
-        until: Instant,
-        progress: &Progress,
-    ) -> Vec<Note> {
-        while let Some(due) = turns.next().await {
-            let (operation, KeyNumber(key)) = operations.next().expect("operations are endless");
-            if Instant::now() >= until {
-                break;
-            }
-            let key = usize::try_from(key).expect("keys are few");
-            match operation {
-                Operation::Get => drop(self.read(key, Some(due)).await),
-                Operation::Put => drop(self.put(key, Some(due), Put::Blind).await),
-                Operation::Cas => self.update(key, due).await,
-                Operation::Modify => {
-                    drop(self.read(key, Some(due)).await);
-                    drop(self.put(key, None, Put::Blind).await);
-                }
-            }
-            progress.count();
-        }
-        self.notes
-    }
-
-    pub(super) fn into_notes(self) -> Vec<Note> {
-        self.notes
-    }
-
     fn key(&self, key: usize) -> Bytes {
         Bytes::copy_from_slice(self.keys[key].as_bytes())
     }
@@ -135,7 +102,7 @@ impl Worker {
         format!("c{}.{}", self.process, self.written)
     }
 
-    pub(super) async fn read(&mut self, key: usize, due: Option<Instant>) -> Option<Read> {
+    async fn read(&mut self, key: usize, due: Option<Instant>) -> Option<Read> {
         let called = Instant::now();
         let answer = self.bucket.get(self.key(key)).level(self.level.read.base()).scope(self.level.read.scope()).await;
         let span = Span { key, due, called, returned: Instant::now() };
@@ -146,7 +113,7 @@ impl Worker {
     }
 
     /// Puts a value.
-    pub(super) async fn put(&mut self, key: usize, due: Option<Instant>, how: Put<'_>) -> Result<(), Error> {
+    async fn put(&mut self, key: usize, due: Option<Instant>, how: Put<'_>) -> Result<(), Error> {
         let value = self.next_value();
         let put = self
             .bucket
@@ -175,26 +142,6 @@ impl Worker {
         answer.map(drop)
     }
 
-    async fn update(&mut self, key: usize, due: Instant) {
-        let Some(read) = self.read(key, Some(due)).await else { return };
-        // When its write would have been called, had its read been on time.
-        let due = self.notes.last().map(|read| due + read.returned.saturating_duration_since(read.called));
-        if self.level.write != Level::Linearizable {
-            let how = if self.blind_updates { Put::BlindUpdate } else { Put::After(&read) };
-            // It is noted, whatever became of it.
-            let _ = self.put(key, due, how).await;
-            return;
-        }
-        let expect = match (read.token(), read.siblings()) {
-            (Some(token), _) => Expect::Token(token),
-            (None, []) => Expect::Absent,
-            (None, [only]) => Expect::Value(only.value.clone()),
-            // Nothing can be expected of siblings without a token.
-            (None, [_, _, ..]) => return,
-        };
-        self.cas(key, due, &read, expect).await;
-    }
-
     async fn cas(&mut self, key: usize, due: Option<Instant>, read: &Read, expect: Expect) {
         let value = self.next_value();
         let by_token = matches!(expect, Expect::Token(_));
@@ -221,5 +168,39 @@ impl Worker {
             seen: None,
             sendings: 0,
         }
+    }
+}
+
+impl Actor for Worker {
+    async fn get(&mut self, key: usize, due: Option<Instant>) -> bool {
+        self.read(key, due).await.is_some()
+    }
+
+    async fn set(&mut self, key: usize, due: Option<Instant>) -> Result<(), CompareError> {
+        self.put(key, due, Put::Blind).await.map_err(|source| CompareError::Load { source: Box::new(source) })
+    }
+
+    async fn update(&mut self, key: usize, due: Instant) {
+        let Some(read) = self.read(key, Some(due)).await else { return };
+        // When its write would have been called, had its read been on time.
+        let due = self.notes.last().map(|read| due + read.returned.saturating_duration_since(read.called));
+        if self.level.write != Level::Linearizable {
+            let how = if self.blind_updates { Put::BlindUpdate } else { Put::After(&read) };
+            // It is noted, whatever became of it.
+            let _ = self.put(key, due, how).await;
+            return;
+        }
+        let expect = match (read.token(), read.siblings()) {
+            (Some(token), _) => Expect::Token(token),
+            (None, []) => Expect::Absent,
+            (None, [only]) => Expect::Value(only.value.clone()),
+            // Nothing can be expected of siblings without a token.
+            (None, [_, _, ..]) => return,
+        };
+        self.cas(key, due, &read, expect).await;
+    }
+
+    fn into_notes(self) -> Vec<Note> {
+        self.notes
     }
 }

@@ -7,6 +7,7 @@ use quorate_client::{ConnectError, Error};
 use quorate_protocol::InvalidLevel;
 
 use super::stage::StageError;
+use super::store::StoreError;
 use crate::cluster::ClusterError;
 
 /// There was nothing to measure. What clients could not do is never such an error.
@@ -19,6 +20,8 @@ pub enum CompareError {
     Cluster(#[from] ClusterError),
     #[error(transparent)]
     Stage(#[from] StageError),
+    #[error(transparent)]
+    Store(#[from] StoreError),
     /// Somebody asked it to stop; faults were mended as far as they could be.
     #[error("asked to stop")]
     Stopped,

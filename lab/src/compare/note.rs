@@ -32,7 +32,7 @@ pub(super) struct Note {
     pub(super) dots: Vec<(String, Dot)>,
     /// The versions that a put had seen, if known.
     pub(super) seen: Option<Context>,
-    /// How often an acknowledged put was sent; 0 for all other operations.
+    /// How often it was sent; 0 if that is not known.
     pub(super) sendings: u32,
 }
 
@@ -47,6 +47,9 @@ pub(super) struct Header {
     /// From then on, in nanoseconds, all was healed and repaired; absent if that was not reached.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) quiet: Option<u64>,
+    /// The same moment, in place of `quiet`, if the store may lose writes. No promise is judged by it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) settled: Option<u64>,
     /// Always `said`: every write that is an update is marked as one.
     pub(super) updates: &'static str,
     /// Positions of writes that were sent more than once, so that more than one sending may have been applied.
@@ -75,7 +78,9 @@ impl Note {
     /// How often a put was sent again, if it was. If its outcome is unknown: as often as a client can.
     fn retries(&self) -> Option<u32> {
         match (&self.action, self.answer.ending) {
-            (Action::Write { .. }, Ending::Unknown) => Some(AttemptOptions::default().sendings_max.saturating_sub(1)),
+            (Action::Write { .. }, Ending::Unknown) if self.sendings == 0 => {
+                Some(AttemptOptions::default().sendings_max.saturating_sub(1))
+            }
             _ => (self.sendings > 1).then(|| self.sendings - 1),
         }
     }
@@ -154,6 +159,7 @@ mod tests {
             cluster: "local".to_owned(),
             replicas: 3,
             quiet: Some(550),
+            settled: None,
             updates: "said",
             repeated: Vec::new(),
         };

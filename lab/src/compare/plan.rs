@@ -1,10 +1,16 @@
 //! What to compare: the work, the faults, and where.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::schedule::Planned;
 use crate::cluster::ClusterSpec;
-use crate::workload::{Distribution, Mix, Workload};
+use crate::workload::{Distribution, KeyNumber, Mix, Operation, Workload, Writer};
+
+/// With inserts, one blind write in so many is an insert.
+const INSERT_EVERY: u64 = 4;
+/// Most inserts of one level. Long runs make them rarer.
+const INSERTS_MAX: u64 = 20_000;
 
 /// One comparison: every level gets the same.
 #[derive(Clone, Debug)]
@@ -30,6 +36,13 @@ pub struct Plan {
     pub deadline: Duration,
     /// The faults, in order of their beginnings.
     pub schedule: Vec<Planned>,
+    /// Whether some blind writes go to new keys that nobody overwrites. Other stores do not say what a write replaced,
+    /// so on a shared key the next write hides a lost one.
+    pub inserts: bool,
+    /// All keys in a store that already runs begin with it.
+    pub prefix: String,
+    /// Makes and mends the faults of another store that already runs.
+    pub fault_command: Option<String>,
 }
 
 /// What the levels are compared on.
@@ -43,6 +56,34 @@ pub enum WhichCluster {
 }
 
 impl Plan {
+    /// A prefix for one level. The store may have been compared on before, with the same values.
+    pub(super) fn unused_prefix(&self) -> String {
+        format!("{}{:08x}:", self.prefix, rand::random::<u32>())
+    }
+
+    /// The shared keys, and then those for inserts.
+    pub(super) fn key_names(&self, prefix: &str) -> Arc<[String]> {
+        let width = self.keys.saturating_sub(1).to_string().len();
+        let new = (0..self.inserts_max()).map(|key| format!("{prefix}new{key}"));
+        (0..self.keys).map(|key| format!("{prefix}k{key:0width$}")).chain(new).collect()
+    }
+
+    /// The operations of one client, without end.
+    pub(super) fn operations(&self, process: u16) -> impl Iterator<Item = (Operation, KeyNumber)> + use<> {
+        let every = INSERT_EVERY.max((self.rate * self.window.as_secs_f64()) as u64 / INSERTS_MAX);
+        let mut new = (self.keys + u64::from(process)..self.keys + self.inserts_max()).step_by(self.clients.into());
+        let mut puts = 0_u64;
+        self.workload().operations(Writer(process)).map(move |(operation, key)| {
+            puts += u64::from(operation == Operation::Put);
+            let is_insert = operation == Operation::Put && puts.is_multiple_of(every);
+            (operation, if is_insert { new.next().map_or(key, KeyNumber) } else { key })
+        })
+    }
+
+    fn inserts_max(&self) -> u64 {
+        if self.inserts { INSERTS_MAX } else { 0 }
+    }
+
     /// What the clients do.
     pub(super) fn workload(&self) -> Workload {
         let Self { seed, keys, distribution, mix, .. } = *self;

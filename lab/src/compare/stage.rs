@@ -6,6 +6,7 @@
 //!
 //! **Who takes part.** Either a [`Cluster`] of our own processes, to which everything can be done, or a [`Running`]
 //! one, whose links and clocks can be broken if its nodes take faults. Clients follow a partition by their [`Sides`].
+//! Another store keeps the same schedule, with faults and evidence of its own ([`super::store`]).
 //!
 //! **Rules**
 //! - *Upon the time of a fault*: see how things are, then make it. If another one took so long that its time is over,
@@ -35,9 +36,11 @@ use quorate_ring::NodeId;
 use tokio::time::sleep_until;
 
 pub use error::StageError;
+pub(super) use evidence::{across, told};
 pub use running::Running;
 
 use super::schedule::{FaultKind, Planned, Target};
+use super::store::Deployment;
 use crate::cluster::{Cluster, FaultState, InvalidFault, Life, Node, Sides};
 use act::Act;
 use view::View;
@@ -74,6 +77,7 @@ pub struct Stage<'a> {
 enum Ground<'a> {
     Own(&'a mut Cluster),
     Running(Box<Running>),
+    Other(&'a mut Deployment),
 }
 
 impl<'a> Stage<'a> {
@@ -87,6 +91,11 @@ impl<'a> Stage<'a> {
         Self { ground: Ground::Running(Box::new(running)), loss: None }
     }
 
+    /// Another store. [`super::store::Store::permits`] says which faults it takes.
+    pub(super) fn other(store: &'a mut Deployment) -> Self {
+        Self { ground: Ground::Other(store), loss: None }
+    }
+
     /// Whether faults of these kinds can be made here, to be asked before anything begins.
     pub fn permits(&self, kinds: impl IntoIterator<Item = FaultKind>) -> Result<(), StageError> {
         kinds.into_iter().try_for_each(|kind| match &self.ground {
@@ -96,6 +105,7 @@ impl<'a> Stage<'a> {
             }
             Ground::Own(cluster) if kind.needs_process() || cluster.spec().enable_faults => Ok(()),
             Ground::Own(_) => Err(crate::cluster::ClusterError::FaultsDisabled.into()),
+            Ground::Other(_) => Ok(()),
         })
     }
 
@@ -123,6 +133,7 @@ impl<'a> Stage<'a> {
         match &mut self.ground {
             Ground::Own(cluster) => mend_own(cluster).await?,
             Ground::Running(running) => mend_running(running).await?,
+            Ground::Other(store) => store.mend().await?,
         }
         self.loss.take().map_or(Ok(()), Err)
     }
@@ -132,16 +143,8 @@ impl<'a> Stage<'a> {
         match (&mut self.ground, target) {
             (Ground::Own(cluster), Target::Kill(node)) => Ok(cluster.kill(*node).map(drop)?),
             (Ground::Own(cluster), Target::Pause(node)) => Ok(cluster.pause(*node).await?),
-            _ => {
-                self.change(target, |faults| match target {
-                    Target::Kill(_) | Target::Pause(_) => Ok(()),
-                    Target::Partition(sides) | Target::Cut { sides, .. } => faults.partition(sides),
-                    Target::OneWay { from, to } => faults.one_way(*from, *to),
-                    Target::Slow { node, delay } => faults.slow(*node, *delay),
-                    Target::Skew { node, skew_ms } => faults.skew(*node, *skew_ms),
-                })
-                .await
-            }
+            (Ground::Other(store), _) => store.make(target).await,
+            _ => self.change(target, |faults| target.add_to(faults)).await,
         }
     }
 
@@ -150,6 +153,7 @@ impl<'a> Stage<'a> {
         match (&mut self.ground, target) {
             (Ground::Own(cluster), Target::Kill(node)) => Ok(cluster.start_again(*node)?),
             (Ground::Own(cluster), Target::Pause(node)) => Ok(cluster.resume(*node).await?),
+            (Ground::Other(store), _) => store.undo(target).await,
             _ => {
                 self.change(target, |faults| match target {
                     Target::Kill(_) | Target::Pause(_) => Ok(()),
@@ -177,6 +181,7 @@ impl<'a> Stage<'a> {
                 Err(StageError::NotOurProcess { kind: target.kind() })
             }
             Ground::Running(running) => running.change(change).await,
+            Ground::Other(_) => unreachable!("another store makes its own faults"),
         }
     }
 
@@ -206,10 +211,11 @@ impl<'a> Stage<'a> {
         match &self.ground {
             Ground::Own(cluster) => cluster.id(),
             Ground::Running(running) => running.cluster(),
+            Ground::Other(_) => "",
         }
     }
 
-    /// The nodes that run, and where they listen.
+    /// The nodes of Quorate that run, and where they listen.
     fn addresses(&self) -> BTreeMap<NodeId, String> {
         match &self.ground {
             Ground::Own(cluster) => {
@@ -217,6 +223,7 @@ impl<'a> Stage<'a> {
                 running.map(|node| (node.id(), node.address().to_owned())).collect()
             }
             Ground::Running(running) => running.addresses().clone(),
+            Ground::Other(_) => BTreeMap::new(),
         }
     }
 }

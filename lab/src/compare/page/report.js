@@ -96,6 +96,9 @@ function lede({ levels, ratios }) {
     " at ",
     strong(level.name),
   ]);
+  const losses = levels
+    .filter((level) => level.lost_writes.count > 0)
+    .map((level, n) => [n > 0 && ", ", strong(count(level.lost_writes.count)), " at ", strong(level.name)]);
   const price = ratios.find((ratio) => ratio.level === "linearizable" && ratio.p50 !== null);
   return html(
     "p",
@@ -107,6 +110,7 @@ function lede({ levels, ratios }) {
       ". ",
     ],
     stale.length === 0 && fresh.length > 0 && "No read was stale at any level. ",
+    losses.length > 0 && ["Writes were lost after they were acknowledged or read: at least ", losses, ". "],
     price && [
       "At the median ",
       strong(price.level),
@@ -120,7 +124,12 @@ function lede({ levels, ratios }) {
   );
 }
 
-function facts({ run, version, levels }) {
+/** @param {{name: string, version: ?string, addresses: ?string[]}} store */
+function storeWords({ name, version, addresses }) {
+  return [name, version, addresses && `at ${addresses.join(", ")}`].filter(Boolean).join(" ");
+}
+
+function facts({ run, version, levels, stores }) {
   const faults = run.faults.map((fault) => `${fault.kind} ${fault.target}`);
   const entries = [
     ["Seed", run.seed],
@@ -131,6 +140,7 @@ function facts({ run, version, levels }) {
     ["Keys", count(run.keys)],
     ["Load", run.rate === null ? `${run.mix}, closed loop` : `${run.mix} at ${count(run.rate)}/s`],
     ["Faults", faults.length === 0 ? "none" : listed(faults)],
+    ["Stores", stores ? listed(stores.map(storeWords)) : null],
     ["Against", run.cluster],
     ["Started", run.started],
     ["Version", version],

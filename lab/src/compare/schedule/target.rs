@@ -8,6 +8,8 @@ use std::time::Duration;
 use quorate_ring::{NodeId, Region};
 use serde::Serialize;
 
+use crate::cluster::{FaultState, InvalidFault};
+
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 #[serde(rename_all = "kebab-case")]
@@ -113,6 +115,17 @@ impl Target {
             (true, true) => true,
             (false, false) => self.nodes() == other.nodes(),
             (true, false) | (false, true) => false,
+        }
+    }
+
+    /// Adds what it does to links and clocks.
+    pub(crate) fn add_to(&self, faults: &mut FaultState) -> Result<(), InvalidFault> {
+        match self {
+            Self::Kill(_) | Self::Pause(_) => Ok(()),
+            Self::Partition(sides) | Self::Cut { sides, .. } => faults.partition(sides),
+            Self::OneWay { from, to } => faults.one_way(*from, *to),
+            Self::Slow { node, delay } => faults.slow(*node, *delay),
+            Self::Skew { node, skew_ms } => faults.skew(*node, *skew_ms),
         }
     }
 

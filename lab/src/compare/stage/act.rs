@@ -12,7 +12,7 @@ use quorate_ring::NodeId;
 use super::clock::Offset;
 use super::evidence::{Evidence, told};
 use super::view::View;
-use super::{LOOK_EVERY, Made, Stage, StageError};
+use super::{Ground, LOOK_EVERY, Made, Stage, StageError};
 use crate::cluster::Sides;
 use crate::compare::schedule::{Planned, Target};
 
@@ -53,7 +53,7 @@ impl Act {
 
     /// When there is something to do next; never if it is over.
     pub(super) fn next(&self, now: Instant) -> Option<Instant> {
-        let shown = self.evidence.as_ref().is_none_or(|evidence| evidence.found().is_some());
+        let shown = self.evidence.is_none() || self.made.effect.is_some();
         match self.phase {
             Phase::Due => Some(self.from),
             Phase::Lasting if shown => Some(self.until),
@@ -77,7 +77,7 @@ impl Act {
                     self.end(stage, sides).await;
                 }
             }
-            Phase::Returning(node, since) => self.expect_back(node, since, view),
+            Phase::Returning(node, since) => self.expect_back(stage, node, since, view),
             Phase::Due | Phase::Over => {}
         }
     }
@@ -112,7 +112,9 @@ impl Act {
 
     async fn search(&mut self, stage: &Stage<'_>, view: &View) {
         let (Some(evidence), Some(begin)) = (&mut self.evidence, self.made.begin) else { return };
-        if evidence.found().is_none() {
+        if let Ground::Other(store) = &stage.ground {
+            self.made.effect = self.made.effect.take().or_else(|| store.effect(&self.target, begin));
+        } else if evidence.found().is_none() {
             evidence.look(view, view.at.saturating_duration_since(begin));
             if let Target::Skew { node, .. } = &self.target
                 && let Some(offset) = stage.offset(*node).await
@@ -137,11 +139,17 @@ impl Act {
     }
 
     /// Whether a process that was started again serves, in a new boot, and another node sees it.
-    fn expect_back(&mut self, node: NodeId, since: Instant, view: &View) {
+    fn expect_back(&mut self, stage: &Stage<'_>, node: NodeId, since: Instant, view: &View) {
         let before = self.evidence.as_ref().and_then(|evidence| evidence.boot_before(node));
         let is_new = view.boot(node).is_some_and(|boot| before.is_none_or(|before| boot > before));
         let elapsed = view.at.saturating_duration_since(since);
-        if is_new && view.observers(node).any(|observer| view.up(observer, node)) {
+        let is_back = match &stage.ground {
+            Ground::Other(store) => store.answers_since(node, since),
+            Ground::Own(_) | Ground::Running(_) => {
+                is_new && view.observers(node).any(|observer| view.up(observer, node))
+            }
+        };
+        if is_back {
             self.made.end = Some(view.at);
             if let Some(effect) = &mut self.made.effect {
                 effect.push_str(&format!("; it served again {} after it was started", told(elapsed)));

@@ -6,6 +6,7 @@ use quorate_ring::NodeId;
 
 use crate::cluster::{ClusterError, InvalidFault, LinkError};
 use crate::compare::schedule::{FaultKind, Target};
+use crate::compare::store::StoreError;
 
 /// Why a fault was not made or mended, or why faults cannot be made at all. The stage can be used on, and mended.
 #[derive(Debug, thiserror::Error)]
@@ -13,6 +14,8 @@ use crate::compare::schedule::{FaultKind, Target};
 pub enum StageError {
     #[error(transparent)]
     Cluster(#[from] ClusterError),
+    #[error(transparent)]
+    Store(#[from] StoreError),
     #[error(
         "{kind} is done to processes, and those of a running cluster are not ours; leave it out, or compare on a \
          cluster of its own"

@@ -125,13 +125,13 @@ impl Evidence {
 }
 
 /// All links between nodes of different sides, in both directions.
-fn across(sides: &[BTreeSet<NodeId>]) -> Vec<(NodeId, NodeId)> {
+pub(crate) fn across(sides: &[BTreeSet<NodeId>]) -> Vec<(NodeId, NodeId)> {
     let placed = || sides.iter().enumerate().flat_map(|(number, side)| side.iter().map(move |node| (number, *node)));
     placed().flat_map(|(side, a)| placed().filter(move |(other, _)| *other != side).map(move |(_, b)| (a, b))).collect()
 }
 
 /// A time as people say it: `640ms`, `1.6s`, `0.2ms`.
-pub(super) fn told(time: Duration) -> String {
+pub(crate) fn told(time: Duration) -> String {
     match time.as_millis() {
         0..10 => format!("{:.1}ms", time.as_secs_f64() * 1_000.0),
         10..1_000 => format!("{}ms", time.as_millis()),

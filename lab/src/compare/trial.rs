@@ -1,0 +1,254 @@
+//! One trial, the same for every store: load the keys, work under the faults, mend, read for the last time, and write
+//! the history.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use quorate_checker::Limits;
+use quorate_checker::measure::report::{Fault, Window};
+use quorate_checker::measure::{LevelName, Site, Subject};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, sleep_until};
+use tokio_util::sync::CancellationToken;
+
+use super::error::CompareError;
+use super::meters::{Counted, LOOK_EVERY, Meters};
+use super::note::{Header, Note, history};
+use super::plan::Plan;
+use super::progress::{Phase, Progress};
+use super::schedule::Planned;
+use super::stage::Made;
+use crate::arrivals::{Arrivals, Times, Turns};
+use crate::history::nanos;
+use crate::workload::{KeyNumber, Operation};
+
+/// Between the last write of the loading and the window: what was loaded is everywhere by then.
+const CALM_BEFORE: Duration = Duration::from_millis(300);
+/// Operations that were due and could not begin within this time after the window never do.
+const LATE_MAX: Duration = Duration::from_secs(10);
+/// A key that cannot be read at the end is tried so often.
+const LAST_READS_MAX: usize = 5;
+/// After so many such keys the others are not tried.
+const UNREAD_MAX: usize = 5;
+/// Search states per key, for checks of what a level does not promise. Fewer than `quorate check` allows: at weak
+/// levels many keys would use them all.
+const SEARCH_STATES_MAX: u64 = 200_000;
+
+/// A store that is ready for work at one level.
+pub(super) trait Testbed {
+    type Actor: Actor;
+
+    fn about(&self, plan: &Plan) -> About;
+    /// A client beside a node, in turn.
+    fn worker(&self, plan: &Plan, process: u16) -> Self::Actor;
+    /// The client that loads the keys and does the last reads.
+    fn loader(&self, plan: &Plan) -> Self::Actor;
+    /// The store's own counters, if it has any.
+    fn meters(&self) -> Option<Meters>;
+    /// Makes and mends the faults at their times after `begin`.
+    async fn play(&mut self, schedule: &[Planned], begin: Instant) -> Vec<Made>;
+    /// Our own processes go, and what was broken between them with them. Those of others are mended.
+    async fn stopped(&mut self) -> CompareError;
+    /// Mends everything, and waits until the nodes have caught up. Returns what kept it from that, such as a node that
+    /// ended by itself: what was seen is judged all the same.
+    async fn mend(&mut self) -> Option<String>;
+}
+
+/// A client that notes each operation, whatever becomes of it. A key is a position in [`About::keys`].
+pub(super) trait Actor: Send + 'static {
+    /// Reads. Returns whether that was answered.
+    fn get(&mut self, key: usize, due: Option<Instant>) -> impl Future<Output = bool> + Send;
+    /// Writes a new value blindly.
+    fn set(&mut self, key: usize, due: Option<Instant>) -> impl Future<Output = Result<(), CompareError>> + Send;
+    /// Reads, and replaces what it read.
+    fn update(&mut self, key: usize, due: Instant) -> impl Future<Output = ()> + Send;
+    fn into_notes(self) -> Vec<Note>;
+}
+
+/// What history and report say of a testbed.
+pub(super) struct About {
+    pub(super) level: LevelName,
+    pub(super) cluster: String,
+    pub(super) replicas: u8,
+    pub(super) regions: Vec<Site>,
+    pub(super) keys: Arc<[String]>,
+    /// Whether a lost write breaks its promise.
+    pub(super) is_durable: bool,
+}
+
+/// Writes the history to `file`, and returns what the checker needs beside it.
+pub(super) async fn run(
+    mut testbed: impl Testbed,
+    plan: &Plan,
+    file: &Path,
+    progress: &Arc<Progress>,
+    stop: &CancellationToken,
+) -> Result<Subject, CompareError> {
+    match stop.run_until_cancelled(record(&mut testbed, plan, file, progress)).await {
+        Some(done) => done,
+        None => {
+            progress.enter(Phase::Mending);
+            Err(testbed.stopped().await)
+        }
+    }
+}
+
+async fn record(
+    testbed: &mut impl Testbed,
+    plan: &Plan,
+    file: &Path,
+    progress: &Arc<Progress>,
+) -> Result<Subject, CompareError> {
+    let zero = Instant::now();
+    let About { level, cluster, replicas, regions, keys, is_durable } = testbed.about(plan);
+    progress.enter(Phase::Loading);
+    let (mut loader, loaded) = (testbed.loader(plan), 0..usize::try_from(plan.keys).expect("keys are few"));
+    for key in loaded.clone() {
+        loader.set(key, None).await?;
+    }
+    sleep(CALM_BEFORE).await;
+    let worked = work(testbed, plan, progress).await;
+    progress.enter(Phase::Mending);
+    let left_undone = testbed.mend().await;
+    let quiet = left_undone.is_none().then(|| nanos(zero.elapsed()));
+    let troubles = plan
+        .schedule
+        .iter()
+        .zip(&worked.made)
+        .filter_map(|(planned, made)| Some(format!("{planned}: {}", made.trouble.as_ref()?)));
+    let flaws = worked.flaws.into_iter().chain(troubles).chain(left_undone).collect::<Vec<_>>();
+    progress.enter(Phase::Reading);
+    let unread = read_all(&mut loader, loaded.chain(worked.notes.iter().map(|note| note.key)).collect()).await;
+    let unread = (unread > 0).then(|| format!("{unread} keys could not be read after all was mended"));
+    let header = Header {
+        seed: plan.seed,
+        levels: vec![level.to_string()],
+        faults: plan.schedule.iter().map(ToString::to_string).collect(),
+        cluster,
+        replicas,
+        quiet: quiet.filter(|_| is_durable),
+        settled: quiet.filter(|_| !is_durable),
+        updates: "said",
+        repeated: Vec::new(),
+    };
+    let notes: Vec<Note> = worked.notes.into_iter().chain(loader.into_notes()).collect();
+    let text = history(notes, &keys, zero, header);
+    std::fs::write(file, text).map_err(|source| CompareError::Write { path: PathBuf::from(file), source })?;
+    Ok(Subject {
+        level,
+        window: Window { begin_ns: nanos(worked.begin - zero), end_ns: nanos(worked.begin + plan.window - zero) },
+        replicas,
+        faults: plan.schedule.iter().zip(worked.made).map(|(planned, made)| fault(planned, made, zero)).collect(),
+        regions,
+        delays: worked.counted.delays(plan.seed),
+        seed: plan.seed,
+        messages: worked.counted.messages,
+        fsyncs: worked.counted.fsyncs,
+        // A run shows nothing if less than a tenth of its operations were answered.
+        ok_min: (worked.due / 10).max(1),
+        invalid: flaws.into_iter().chain(unread).collect(),
+        limits: Limits { states: SEARCH_STATES_MAX, ..Limits::default() },
+    })
+}
+
+/// What was done in the window.
+struct Worked {
+    begin: Instant,
+    notes: Vec<Note>,
+    made: Vec<Made>,
+    counted: Counted,
+    due: u64,
+    flaws: Vec<String>,
+}
+
+/// Lets all clients work while the faults are made and counters are read.
+async fn work(testbed: &mut impl Testbed, plan: &Plan, progress: &Arc<Progress>) -> Worked {
+    let mut meters = testbed.meters();
+    if let Some(meters) = &mut meters {
+        meters.begin().await;
+    }
+    let times = Times::draw(plan.window, plan.rate, plan.seed);
+    let begin = Instant::now();
+    let (end, until) = (begin + plan.window, begin + plan.window + LATE_MAX);
+    progress.enter(Phase::Running(begin));
+    let arrivals = Arrivals::start(begin, times, plan.clients);
+    let due = arrivals.total();
+    let mut tasks = JoinSet::new();
+    for (process, turns) in (0..plan.clients).zip(arrivals.turns()) {
+        let operations = plan.operations(process);
+        let worker = testbed.worker(plan, process);
+        let progress = Arc::clone(progress);
+        tasks.spawn(async move { take_turns(worker, turns, operations, until, &progress).await });
+    }
+    let metered = async {
+        let Some(mut meters) = meters else { return Counted::default() };
+        while let Some(left) = end.checked_duration_since(Instant::now()).filter(|left| !left.is_zero()) {
+            sleep(left.min(LOOK_EVERY)).await;
+            meters.look().await;
+        }
+        meters.counted()
+    };
+    let (made, notes, counted) = tokio::join!(testbed.play(&plan.schedule, begin), tasks.join_all(), metered);
+    sleep_until(end.into()).await;
+    let never = due.saturating_sub(progress.operations());
+    let flaws = (never > due / 100)
+        .then(|| format!("the cluster was slower than the rate: {never} of {due} operations never began"));
+    Worked {
+        begin,
+        notes: notes.into_iter().flatten().collect(),
+        made,
+        counted,
+        due,
+        flaws: flaws.into_iter().collect(),
+    }
+}
+
+/// Does the next of `operations` each time one is due. Begins none after `until`.
+async fn take_turns(
+    mut actor: impl Actor,
+    mut turns: Turns,
+    mut operations: impl Iterator<Item = (Operation, KeyNumber)>,
+    until: Instant,
+    progress: &Progress,
+) -> Vec<Note> {
+    while let Some(due) = turns.next().await {
+        let (operation, KeyNumber(key)) = operations.next().expect("operations are endless");
+        if Instant::now() >= until {
+            break;
+        }
+        let key = usize::try_from(key).expect("keys are few");
+        match operation {
+            Operation::Get => _ = actor.get(key, Some(due)).await,
+            Operation::Put => drop(actor.set(key, Some(due)).await),
+            Operation::Cas => actor.update(key, due).await,
+            Operation::Modify => {
+                _ = actor.get(key, Some(due)).await;
+                drop(actor.set(key, None).await);
+            }
+        }
+        progress.count();
+    }
+    actor.into_notes()
+}
+
+/// Reads these keys for the last time. Returns how many were not read.
+async fn read_all(reader: &mut impl Actor, keys: BTreeSet<usize>) -> usize {
+    let mut unread = 0;
+    for key in keys {
+        let mut is_read = false;
+        for _ in 0..LAST_READS_MAX {
+            is_read = is_read || (unread < UNREAD_MAX && reader.get(key, None).await);
+        }
+        unread += usize::from(!is_read);
+    }
+    unread
+}
+
+fn fault(planned: &Planned, made: Made, zero: Instant) -> Fault {
+    let Made { begin, end, took_effect, effect, .. } = made;
+    let [begin_ns, end_ns] = [begin, end].map(|at| at.map(|at| nanos(at - zero)));
+    let (kind, target) = (planned.kind().to_string(), planned.target.to_string());
+    Fault { kind, target, begin_ns, end_ns, took_effect, effect }
+}
