@@ -1,6 +1,6 @@
 //! Idempotency keys: a caller names a write, so that it can send it again at any node.
 
-use std::num::NonZeroU32;
+use std::num::NonZeroU16;
 
 use quorate_client::{Body, Bucket, ClientId, Context, Error, Level, OpId, Outcome, Reason};
 use quorate_protocol::admission::users::UserName;
@@ -12,7 +12,7 @@ pub(crate) struct IdempotencyKey {
     /// The caller chose it, so this may be the first try. Otherwise it is from an unknown outcome.
     is_text: bool,
     /// Which attempt this is, if the caller counts them.
-    attempt: Option<NonZeroU32>,
+    attempt: Option<NonZeroU16>,
 }
 
 impl IdempotencyKey {
@@ -41,12 +41,12 @@ impl IdempotencyKey {
         Self { op, is_text: false, attempt: None }
     }
 
-    pub(crate) fn counted(self, attempt: Option<NonZeroU32>) -> Self {
+    pub(crate) fn counted(self, attempt: Option<NonZeroU16>) -> Self {
         Self { attempt, ..self }
     }
 
     fn is_first(self) -> bool {
-        self.attempt == Some(NonZeroU32::MIN)
+        self.attempt == Some(NonZeroU16::MIN)
     }
 
     /// Fits an id that the caller has made to the level of its put or delete. The caller may not know that level.

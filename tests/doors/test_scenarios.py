@@ -34,7 +34,7 @@ from urllib.parse import quote
 import pytest
 import requests
 
-from conftest import demo, eventually
+from conftest import eventually
 from nodes import Nodes
 from pages import ROOT
 from resp import PATIENCE
@@ -245,26 +245,25 @@ def test_increments_count_exactly_while_nodes_are_killed_and_paused(everybody, c
         assert kv("incr", f"count:{client}", by=0) == INCREMENTS, client
 
 
-@pytest.fixture(scope="module")
-def unaware():
-    """Its nodes do not notice a partition, so they begin writes that they cannot finish."""
-    with demo("--set", "peer.heartbeat_timeout=60s") as running:
-        yield running
+def test_an_unknown_increment_is_retried_under_its_id_and_counts_once(kv, cluster, key):
+    def answered(**fields):
+        """After their pause, the nodes may take each other for dead for a moment."""
+        with contextlib.suppress(NotApplied, OutcomeUnknown):
+            return kv("incr", key, **fields)
 
-
-def test_an_unknown_increment_is_retried_under_its_id_and_counts_once(client, unaware, key):
     def unknown():
-        # After this write the node has a prepared ballot, and proposes the next one at once.
-        before = kv("incr", key, by=1)
-        with unaware.fault("partition n1|n2|n3"), pytest.raises((NotApplied, OutcomeUnknown)) as error:
-            kv("incr", key, by=10, timeout_ms=400)
+        before = eventually(lambda: answered(by=1))
+        with cluster.fault("pause n1", undo="resume n1"), contextlib.ExitStack() as paused:
+            for node in "n2", "n3":
+                cluster.prompt(f"pause {node}")
+                paused.callback(cluster.prompt, f"resume {node}")
+            with pytest.raises((NotApplied, OutcomeUnknown)) as error:
+                kv("incr", key, by=10, timeout_ms=300)
         return error.type is OutcomeUnknown and (before, error.value.args[1])
 
-    with driver(client) as kv:
-        kv("connect", **addresses(unaware))
-        before, operation = eventually(unknown)
-        assert kv("incr", key, by=10, operation=operation) == before + 10
-        assert kv("incr", key, by=0) == before + 10
+    before, operation = eventually(unknown)
+    assert eventually(lambda: answered(by=10, operation=operation)) == before + 10
+    assert eventually(lambda: answered(by=0)) == before + 10
 
 
 @pytest.fixture(scope="module")

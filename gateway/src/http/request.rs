@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::convert::Infallible;
 use std::fmt::Display;
-use std::num::NonZeroU32;
+use std::num::NonZeroU16;
 use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -81,10 +81,10 @@ pub(super) struct Attempted {
     /// 1 if this `Idempotency-Key` was never sent before, else more. With it, an operation id leaves the level of a
     /// `PUT` or `DELETE` as it is.
     #[param(rename = "Quorate-Attempt", value_type = Option<u16>, nullable = false, minimum = 1)]
-    pub(super) attempt: Option<NonZeroU32>,
+    pub(super) attempt: Option<NonZeroU16>,
     /// The node neither begins nor waits after this time of its clock, in milliseconds since 1970.
     #[param(rename = "Quorate-Deadline", nullable = false)]
-    deadline_ms: Option<u64>,
+    deadline_ms: Option<i64>,
 }
 
 impl FromRequestParts<()> for ApiRequest {
@@ -200,7 +200,7 @@ impl ApiRequest {
     /// Refuses a request that has waited in a stalled node: its client has gone on at another one.
     fn time_left(&self) -> Result<Option<Duration>, Problem> {
         let Some(deadline_ms) = self.head.attempted()?.deadline_ms else { return Ok(None) };
-        match deadline_ms.saturating_sub(self.gateway().node.now_ms()) {
+        match u64::try_from(deadline_ms).unwrap_or(0).saturating_sub(self.gateway().node.now_ms()) {
             0 => Err(Problem::new(StatusCode::REQUEST_TIMEOUT, "Quorate-Deadline has passed on this node's clock")),
             left_ms => Ok(Some(Duration::from_millis(left_ms).min(DEADLINE_MAX))),
         }
