@@ -385,6 +385,7 @@ impl Compare {
             deadline,
             schedule: plan_faults(&stores.faults(self, nodes.all.len())?, nodes, window, seed)?,
             inserts: stores.has_others(),
+            drops_late: stores.has_others(),
             prefix: self.stores.prefix.clone(),
             fault_command: self.stores.fault_command.clone(),
         })

@@ -8,6 +8,7 @@ import signal
 import socket
 import subprocess
 import sys
+import warnings
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -87,6 +88,7 @@ def trial(home, store, faults, shows, *options):
             check = [os.environ["QUORATE"], "check", home / level["history"]]
             assert subprocess.run(check, capture_output=True, check=False).returncode == code
             return code, level
+        warnings.warn(f"{store} runs again: {printed}", stacklevel=1)
     raise AssertionError(printed)
 
 
@@ -132,6 +134,11 @@ def test_strong_modes_are_never_stale(trials, mode):
     code, level = trials[mode].result()
     assert (code, stale(level), lost(level)) == (0, 0, 0)
     assert all(fault["effect"] for fault in level["faults"])
+
+
+def test_operations_behind_one_that_hangs_count_as_refused(trials):
+    _, level = trials["serializable"].result()
+    assert level["operations"]["read"]["refused"] > 0
 
 
 def test_a_store_that_promises_too_much_is_caught(trials):

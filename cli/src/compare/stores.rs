@@ -8,7 +8,7 @@ use clap::builder::NonEmptyStringValueParser;
 use quorate_checker::durability;
 use quorate_checker::history::History;
 use quorate_checker::measure::LevelName;
-use quorate_checker::measure::report::{Level, Rate};
+use quorate_checker::measure::report::{Level, Quantiles, Rate};
 use quorate_checker::promises::Facts;
 use quorate_lab::compare::Faults;
 use quorate_lab::compare::store::{Choice, Mode, Promise, SETTLED, Store};
@@ -146,6 +146,10 @@ impl Entry<'_> {
     /// Adds what the checker does not know: the store's name, and the words for its promise.
     pub(super) fn label(self, mut level: Level) -> Level {
         level.name = self.to_string();
+        // Keys with siblings have no gamma. The inserted keys alone would always make it zero.
+        if matches!(self, Self::Quorate(_)) && level.gamma.unmeasured > 0 && level.gamma.above_zero == 0 {
+            level.gamma.ns = Quantiles::default();
+        }
         if let Self::Other(_, mode) = self {
             let durable = (mode.promise > Promise::Durable).then_some(Promise::Durable);
             level.promise.promised = durable.into_iter().chain([mode.promise]).map(|it| it.name().to_owned()).collect();

@@ -19,7 +19,7 @@ use quorate_protocol::{Access, BucketId, Context as Seen, Level};
 use super::error::CompareError;
 use super::note::Note;
 use super::trial::Actor;
-use crate::answer::{Answer, text};
+use crate::answer::{Answer, Ending, text};
 use crate::history::Action;
 use crate::level::Levels;
 
@@ -198,6 +198,15 @@ impl Actor for Worker {
             (None, [_, _, ..]) => return,
         };
         self.cas(key, due, &read, expect).await;
+    }
+
+    fn give_up(&mut self, access: Access, key: usize, due: Instant) {
+        let action = match access {
+            Access::Read => Action::Read,
+            Access::Write => Action::Write { value: self.next_value(), shown: None },
+        };
+        let span = Span { key, due: Some(due), called: Instant::now(), returned: Instant::now() };
+        self.notes.push(self.note(span, action, Answer::new(Ending::NotApplied, Vec::new())));
     }
 
     fn into_notes(self) -> Vec<Note> {

@@ -39,6 +39,9 @@ pub struct Plan {
     /// Whether some blind writes go to new keys that nobody overwrites. Other stores do not say what a write replaced,
     /// so on a shared key the next write hides a lost one.
     pub inserts: bool,
+    /// Whether an operation is refused if its client cannot begin it within the deadline. Otherwise a store that hangs
+    /// during a fault answers the backlog afterwards, and looks more available than one that refuses at once.
+    pub drops_late: bool,
     /// All keys in a store that already runs begin with it.
     pub prefix: String,
     /// Makes and mends the faults of another store that already runs.

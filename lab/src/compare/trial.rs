@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use quorate_checker::Limits;
 use quorate_checker::measure::report::{Fault, Window};
 use quorate_checker::measure::{LevelName, Site, Subject};
+use quorate_protocol::Access;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
@@ -64,6 +65,8 @@ pub(super) trait Actor: Send + 'static {
     fn set(&mut self, key: usize, due: Option<Instant>) -> impl Future<Output = Result<(), CompareError>> + Send;
     /// Reads, and replaces what it read.
     fn update(&mut self, key: usize, due: Instant) -> impl Future<Output = ()> + Send;
+    /// Notes a read or write as refused, without sending it.
+    fn give_up(&mut self, access: Access, key: usize, due: Instant);
     fn into_notes(self) -> Vec<Note>;
 }
 
@@ -175,12 +178,13 @@ async fn work(testbed: &mut impl Testbed, plan: &Plan, progress: &Arc<Progress>)
     progress.enter(Phase::Running(begin));
     let arrivals = Arrivals::start(begin, times, plan.clients);
     let due = arrivals.total();
+    let late_max = if plan.drops_late { plan.deadline } else { Duration::MAX };
     let mut tasks = JoinSet::new();
     for (process, turns) in (0..plan.clients).zip(arrivals.turns()) {
         let operations = plan.operations(process);
         let worker = testbed.worker(plan, process);
         let progress = Arc::clone(progress);
-        tasks.spawn(async move { take_turns(worker, turns, operations, until, &progress).await });
+        tasks.spawn(async move { take_turns(worker, turns, operations, until, late_max, &progress).await });
     }
     let metered = async {
         let Some(mut meters) = meters else { return Counted::default() };
@@ -205,12 +209,13 @@ async fn work(testbed: &mut impl Testbed, plan: &Plan, progress: &Arc<Progress>)
     }
 }
 
-/// Does the next of `operations` each time one is due. Begins none after `until`.
+/// Does the next of `operations` each time one is due. Begins none after `until`, nor one later than `late_max`.
 async fn take_turns(
     mut actor: impl Actor,
     mut turns: Turns,
     mut operations: impl Iterator<Item = (Operation, KeyNumber)>,
     until: Instant,
+    late_max: Duration,
     progress: &Progress,
 ) -> Vec<Note> {
     while let Some(due) = turns.next().await {
@@ -219,7 +224,10 @@ async fn take_turns(
             break;
         }
         let key = usize::try_from(key).expect("keys are few");
+        let is_late = due.elapsed() > late_max;
         match operation {
+            Operation::Put if is_late => actor.give_up(Access::Write, key, due),
+            _ if is_late => actor.give_up(Access::Read, key, due),
             Operation::Get => _ = actor.get(key, Some(due)).await,
             Operation::Put => drop(actor.set(key, Some(due)).await),
             Operation::Cas => actor.update(key, due).await,

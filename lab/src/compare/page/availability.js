@@ -47,15 +47,18 @@ function availability(report) {
 }
 
 function availabilityChart(levels, width, unit) {
-  const left = unit * Math.max(9.2, Math.max(...levels.map((level) => level.name.length)) * 0.55 + 4.5);
+  const margin = unit * Math.max(9.2, Math.max(...levels.map((level) => level.name.length)) * 0.55 + 4.5);
+  // Where names would take much of the width, each gets a line above its strip.
+  const above = margin > width / 3 ? unit * 2 : 0;
+  const left = above ? unit * 3.5 : margin;
   const right = width - unit * 0.5;
   const strip = unit * 4.6;
-  const space = unit * 1.5;
+  const space = unit * 1.5 + above;
   const last = Math.max(...levels.map((level) => level.window.end_ns - level.window.begin_ns));
   const x = linear([0, last], [left, right]);
   const most = roundUp(Math.max(...levels.flatMap((level) => level.availability.buckets.map(perSecond)), 0));
   const labels = bandLabels(bandsOf(levels[0]), x, 0, unit * 0.85);
-  const head = labels.rows * unit * 1.1 + unit * 0.4;
+  const head = labels.rows * unit * 1.1 + unit * 0.4 + above;
   const bottom = head + levels.length * (strip + space) - space;
   const strips = levels.map((level, index) => {
     const top = head + index * (strip + space);
@@ -67,6 +70,7 @@ function availabilityChart(levels, width, unit) {
       left,
       right,
       unit,
+      above,
     });
   });
   const axis = axisBelow(x, {
@@ -85,16 +89,18 @@ function perSecond(bucket) {
   return ((bucket.ok + bucket.refused + bucket.unknown) * 1e9) / (bucket.end_ns - bucket.begin_ns);
 }
 
-function availabilityStrip(level, index, { x, y, top, strip, left, right, unit }) {
+function availabilityStrip(level, index, { x, y, top, strip, left, right, unit, above }) {
   const origin = level.window.begin_ns;
   const small = unit * 0.85;
   const bottom = top + strip;
   const columns = level.availability.buckets.map((bucket) => outcomeColumn(bucket, origin, markOf(index), x, y));
   const { ok_percent: ok } = level.operations.all;
   const names = [
-    shapeAt(markOf(index), unit * 0.45, top + unit * 0.75, unit * 0.38),
-    label(unit * 1.25, top + unit * 1.08, level.name, { class: "strong" }),
-    label(unit * 1.25, top + unit * 2.3, `${percent(ok)} answered`, { class: "aside" }),
+    shapeAt(markOf(index), unit * 0.45, top - above + unit * 0.75, unit * 0.38),
+    label(unit * 1.25, top - above + unit * 1.08, level.name, { class: "strong" }),
+    above
+      ? label(right, top - above + unit * 1.08, `${percent(ok)} answered`, { class: "aside", "text-anchor": "end" })
+      : label(unit * 1.25, top + unit * 2.3, `${percent(ok)} answered`, { class: "aside" }),
   ];
   const most = y.domain[1];
   const axis = axisLeft(y, {

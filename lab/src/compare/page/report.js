@@ -84,7 +84,7 @@ function headline({ levels, verdict }) {
 
 /** What else is worth knowing before the tables: who was stale, and what linearizability cost here. */
 function lede({ levels, ratios }) {
-  const strong = (text) => html("strong", {}, text);
+  const strong = (text) => html("strong", {}, text.replaceAll(" ", "\u00a0"));
   const names = (these) =>
     these.map((level, n) => [n === 0 ? "" : n === these.length - 1 ? " and " : ", ", strong(level.name)]);
   const judged = levels.filter((level) => level.staleness.reads.judged > 0);

@@ -149,7 +149,8 @@ function promiseCell(report, base, level) {
   const promised = level.promise.promised
     .filter((name) => name !== "every-level")
     .map((name) => name.replaceAll("-", " "));
-  return html("td", {}, chip, html("small", {}, promised.join(", ") || "only what every level does"));
+  const least = report.stores ? "durable" : "only what every level does";
+  return html("td", {}, chip, html("small", {}, promised.join(", ") || least));
 }
 
 function linearizableCell(report, base, level) {

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quorate_checker::measure::Subject;
+use quorate_protocol::Access;
 use tokio_util::sync::CancellationToken;
 
 use super::session::{Failure, Op, Reply, Route, Session};
@@ -131,12 +132,18 @@ impl Worker {
     async fn call(&mut self, op: Op<'_>, key: usize, due: Option<Instant>, update: bool) -> Result<Reply, CallError> {
         let called = Instant::now();
         let result = self.session.call(op, &self.keys[key], self.route).await;
-        let returned = Instant::now();
         let (ending, found) = match &result {
             Ok(Reply::Ok(found)) => (Ending::Ok, found.clone()),
             Ok(Reply::Conflict(found)) => (Ending::Conflict, found.clone()),
             Err(Failure { ending, .. }) => (*ending, None),
         };
+        let answer = Answer::new(ending, Vec::from_iter(found.map(Into::into)));
+        self.notes.push(Note { update, ..self.note(op, key, due, called, answer) });
+        result.map_err(|failure| failure.error)
+    }
+
+    /// The note of an operation that has just returned.
+    fn note(&self, op: Op<'_>, key: usize, due: Option<Instant>, called: Instant, answer: Answer) -> Note {
         let action = match op {
             Op::Read => Action::Read,
             Op::Write { value } => Action::Write { value: value.to_owned(), shown: None },
@@ -146,21 +153,20 @@ impl Worker {
                 by_token: false,
             },
         };
-        self.notes.push(Note {
+        Note {
             process: self.process,
             key,
             level: Arc::clone(&self.levels[usize::from(op != Op::Read)]),
             action,
-            update,
+            update: false,
             due,
             called,
-            returned,
-            answer: Answer::new(ending, Vec::from_iter(found.map(Into::into))),
+            returned: Instant::now(),
+            answer,
             dots: Vec::new(),
             seen: None,
             sendings: 1,
-        });
-        result.map_err(|failure| failure.error)
+        }
     }
 }
 
@@ -182,6 +188,12 @@ impl Actor for Worker {
         let op = if self.uses_cas { Op::Cas { expect: found.as_deref(), value } } else { Op::Write { value } };
         // It is noted, whatever became of it.
         let _ = self.call(op, key, Some(due + called.elapsed()), true).await;
+    }
+
+    fn give_up(&mut self, access: Access, key: usize, due: Instant) {
+        let value = (access == Access::Write).then(|| self.next_value());
+        let op = value.as_deref().map_or(Op::Read, |value| Op::Write { value });
+        self.notes.push(self.note(op, key, Some(due), Instant::now(), Answer::new(Ending::NotApplied, Vec::new())));
     }
 
     fn into_notes(self) -> Vec<Note> {
