@@ -80,11 +80,11 @@ pub(super) struct InSession {
 pub(super) struct Attempted {
     /// 1 if this `Idempotency-Key` was never sent before, else more. With it, an operation id leaves the level of a
     /// `PUT` or `DELETE` as it is.
-    #[param(rename = "Quorate-Attempt", value_type = Option<u16>, nullable = false, minimum = 1)]
+    #[param(rename = "Quorate-Attempt", value_type = Option<String>, nullable = false, pattern = "^[+]?[0-9]+$")]
     pub(super) attempt: Option<NonZeroU16>,
     /// The node neither begins nor waits after this time of its clock, in milliseconds since 1970.
-    #[param(rename = "Quorate-Deadline", nullable = false)]
-    deadline_ms: Option<i64>,
+    #[param(rename = "Quorate-Deadline", value_type = Option<String>, nullable = false, pattern = "^[+]?[0-9]+$")]
+    deadline_ms: Option<u64>,
 }
 
 impl FromRequestParts<()> for ApiRequest {
@@ -200,7 +200,7 @@ impl ApiRequest {
     /// Refuses a request that has waited in a stalled node: its client has gone on at another one.
     fn time_left(&self) -> Result<Option<Duration>, Problem> {
         let Some(deadline_ms) = self.head.attempted()?.deadline_ms else { return Ok(None) };
-        match u64::try_from(deadline_ms).unwrap_or(0).saturating_sub(self.gateway().node.now_ms()) {
+        match deadline_ms.saturating_sub(self.gateway().node.now_ms()) {
             0 => Err(Problem::new(StatusCode::REQUEST_TIMEOUT, "Quorate-Deadline has passed on this node's clock")),
             left_ms => Ok(Some(Duration::from_millis(left_ms).min(DEADLINE_MAX))),
         }
