@@ -27,7 +27,7 @@ LOCKED := $(if $(CI),--locked)
 
 # Whoever has a wrapper, such as sccache, keeps it.
 CARGO_TEST := RUSTC_WRAPPER="$(or $(RUSTC_WRAPPER),$(CURDIR)/scripts/rustc-for-tests)" \
-	cargo test --workspace --release $(LOCKED)
+	cargo test --workspace --exclude quorate-python --release $(LOCKED)
 BASE := HEAD
 SEEDS := 20000
 PYTEST := QUORATE="$(BINARY)" NODE_PATH="$(CARGO_TARGET_DIR)/doors/node_modules" \

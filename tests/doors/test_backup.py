@@ -65,6 +65,11 @@ def test_a_backup_under_load_brings_back_every_write_that_was_acknowledged_befor
             restored.run("check", "history.jsonl", code=code)
 
 
+def quotas(nodes):
+    """Without the bytes in use: a put that was sent twice shows as one value, but may be stored as two."""
+    return [{**bucket, "bytes": None} for bucket in nodes.json("quota", "list")["buckets"]]
+
+
 def test_a_restore_keeps_all_that_a_cluster_has(tmp_path):
     (new := tmp_path / "new").mkdir()
     with Nodes(tmp_path) as old:
@@ -89,8 +94,9 @@ def test_a_restore_keeps_all_that_a_cluster_has(tmp_path):
         with Nodes(new, name="shop-2") as restored:
             restored.run("backup", "restore", "../backups")
             assert dump(restored) == dump(old)
-            for what, field in ("bucket", "buckets"), ("user", "users"), ("quota", "buckets"):
+            for what, field in ("bucket", "buckets"), ("user", "users"):
                 assert restored.json(what, "list")[field] == old.json(what, "list")[field]
+            eventually(lambda: quotas(restored) == quotas(old))
             assert restored.run("get", "key:2", login={**login, "AUTHORITY": restored.authority}) == "changed"
             assert "context is not one" in restored.run("put", "key:2", "x", "--context", context, code=2)
             later = restored.json("put", "job", "yours", "--bucket", "locks")["token"]
