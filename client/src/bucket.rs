@@ -118,6 +118,14 @@ impl Bucket {
         self
     }
 
+    /// For gateways: the one write through this value has an id that their client has made, and is its first attempt.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn first_attempt(mut self, op: OpId) -> Self {
+        self.settings.new_op = Some(Arc::new(op));
+        self
+    }
+
     /// Has all writes through this value come with a fencing token, see [`Write::fence`]. All that it does is
     /// linearizable.
     #[must_use]

@@ -139,7 +139,8 @@ impl Client {
             updates: Session::new(),
             watches: Arc::new(Semaphore::new(WATCHES_MAX)),
         };
-        let settings = Settings { level, scope: Scope::Cluster, deadline, session: None, via, fence: None };
+        let settings =
+            Settings { level, scope: Scope::Cluster, deadline, session: None, via, fence: None, new_op: None };
         Self { inner: Arc::new(inner), default_bucket: Arc::from(DEFAULT_BUCKET), settings }
     }
 

@@ -41,6 +41,8 @@ pub(crate) struct Settings {
     pub(crate) via: Option<NodeId>,
     /// The fencing token that writes come with.
     pub(crate) fence: Option<Token>,
+    /// An id that the caller has made for its one write, and has never sent.
+    pub(crate) new_op: Option<Arc<OpId>>,
 }
 
 impl Settings {
@@ -121,10 +123,10 @@ impl Target {
         request: impl Fn(OpId, Attempt) -> R,
     ) -> Result<Mutated<R::Reply>, Error> {
         let partition = snapshot.ring.partitions().of_key(&self.key);
-        let mut after_ms = 0;
+        let (given, mut after_ms) = (self.sent_before.or(self.settings.new_op.as_deref().copied()), 0);
         loop {
-            let (name, attempt) = match self.sent_before {
-                Some(op) => (self.inner.named_before(op), Attempt(1)),
+            let (name, attempt) = match given {
+                Some(op) => (self.inner.named_before(op), Attempt(self.sent_before.is_some().into())),
                 None => match self.inner.issue(&self.key, self.level(info), after_ms) {
                     Ok(name) => (name, Attempt(0)),
                     Err(source) => {
@@ -138,9 +140,7 @@ impl Target {
             name.end(&driven);
             match driven.result {
                 Ok(reply) => return Ok(Mutated { op, reply, sendings: driven.sendings }),
-                Err(Ended { forgotten_until_ms: Some(until_ms), .. }) if self.sent_before.is_none() => {
-                    after_ms = until_ms
-                }
+                Err(Ended { forgotten_until_ms: Some(until_ms), .. }) if given.is_none() => after_ms = until_ms,
                 Err(ended) => return Err(ended.into_error(self.operation(verb, Some(info), Some(op)), budget)),
             }
         }

@@ -57,21 +57,22 @@ impl IdempotencyKey {
         self
     }
 
-    /// The id, if the write is sent as a retry. A first eventual write is not: it would replace nothing.
+    /// The id, if the write may have been sent before. [`fitting`] gives a first attempt its id.
     pub(crate) fn retried(self) -> Option<OpId> {
-        (!self.is_first() || !self.op.is_eventual()).then_some(self.op)
+        (!self.is_first()).then_some(self.op)
     }
 }
 
-/// The bucket, at a level that fits the name of a write.
+/// The bucket, at a level that fits the name of a write, and with the id of a first attempt.
 pub(crate) fn fitting(bucket: Bucket, key: Option<IdempotencyKey>) -> Bucket {
+    let bucket = key.iter().filter(|key| key.is_first()).map(|key| key.op).fold(bucket, Bucket::first_attempt);
     if key.is_some_and(|key| !key.op.is_eventual()) { bucket.level(Level::Linearizable) } else { bucket }
 }
 
 /// Calls an invalid write *not applied*, unless an earlier answer has said otherwise: every try of it is invalid.
 pub(crate) fn judged(mut error: Error, key: Option<IdempotencyKey>) -> Error {
     match &mut error {
-        _ if !key.is_some_and(|key| key.is_first() || (key.is_text && key.attempt.is_none())) => {}
+        _ if !key.is_some_and(|key| key.is_text && key.attempt.is_none()) => {}
         Error::Invalid { operation, .. } => operation.was_sent_before = false,
         Error::Failed { operation, failure, outcome, .. } if failure.reason == Reason::InvalidContext => {
             (operation.was_sent_before, failure.outcome, *outcome) = (false, Outcome::NotApplied, Outcome::NotApplied);

@@ -279,8 +279,11 @@ def test_a_login_has_its_rights_and_no_more(client, secured):
     with driver(client, NODE_EXTRA_CA_CERTS=secured.authority) as kv:
         kv("connect", **login, password="kim-password")
         assert kv("incr", f"kim:{client}", by=1) == 1
+        for op in "put", "cas", "incr":
+            with pytest.raises(NotApplied, match="kim"):
+                kv(op, "lee:1", "v", by=1)
         with pytest.raises(NotApplied, match="kim"):
-            kv("put", "lee:1", "v")
+            kv("transfer", f"kim:{client}", to="lee:1", by=1, tasks=1)
         with pytest.raises(NotApplied):
             kv("connect", **login, password="wrong")
             kv("get", f"kim:{client}")

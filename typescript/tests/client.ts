@@ -33,6 +33,8 @@ test("a write whose answers are lost is applied once", async () => {
   assert.deepEqual([await kv.incr("once", 0), await kv.incr("a:once", 0)], [10, 1]);
   assert.equal((await lossy().cas("once:cas", null, "first")).applied, true);
   assert.equal((await lossy().cas("once:cas", null, "second")).applied, false);
+  await faulty([loseAnswer], { attemptTimeoutMs: 500 }).put("once:put", "v");
+  assert.deepEqual((await kv.get("once:put")).values, ["v"]);
 });
 
 test("a refusal after an attempt that may have applied leaves the outcome unknown", async () => {

@@ -265,7 +265,7 @@ impl Commit {
             let sent = self.send(&request, verb, budget).await?;
             slot.is_known = !sent.as_ref().is_err_and(|ended| ended.outcome == Outcome::Unknown);
             let key = |index: usize| self.parts.keys().nth(index).map(|(_, key)| key.clone()).unwrap_or_default();
-            let may_reissue = self.sent_before.is_none() && budget.micros_left() > 0;
+            let may_reissue = slot.inner.is_some() && budget.micros_left() > 0;
             match sent {
                 Ok(CommitReply::Committed(replies)) => {
                     let keys = self.parts.keys().cloned().zip(replies).collect();
@@ -293,8 +293,8 @@ impl Commit {
     }
 
     fn slot(&self, verb: Verb, after_ms: u64) -> Result<SlotGuard<'_>, Error> {
-        if let Some(id) = self.sent_before {
-            return Ok(SlotGuard { op: id.op, inner: None, is_known: false });
+        if let Some(op) = self.sent_before.map(|id| id.op).or(self.bucket.settings.new_op.as_deref().copied()) {
+            return Ok(SlotGuard { op, inner: None, is_known: false });
         }
         let inner = &*self.bucket.inner;
         // Use few request slots, whatever the keys: each key remembers one operation per slot.
@@ -342,7 +342,7 @@ pub(crate) fn incremented(value: Option<&Bytes>, by: i64) -> Option<Bytes> {
 /// Holds the request slot of a running transaction.
 struct SlotGuard<'a> {
     op: OpId,
-    /// The client that owns the slot. `None` in a retry, which holds no slot.
+    /// The client that owns the slot. `None` if the caller has given the id.
     inner: Option<&'a Inner>,
     /// Whether the outcome is known. If not, the slot is retired, so that the keys remember the transaction.
     is_known: bool,

@@ -16,7 +16,7 @@ use super::json::{Item, StoredValue, one_of};
 use super::kv::{expected, media_type, ttl};
 use super::problem::Problem;
 use super::request::{ApiRequest, Attempted, parsed};
-use crate::idempotency::{IdempotencyKey, fitting, judged};
+use crate::idempotency::{IdempotencyKey, fitting};
 
 /// Each key may be checked and changed.
 const OPERATIONS_MAX: usize = 2 * TRANSACTION_KEYS_MAX;
@@ -113,11 +113,7 @@ pub(super) async fn commit(request: ApiRequest, body: axum::body::Body) -> Resul
         Some(name) => name.retried().map(|op| transaction_id(&request, op, &names)),
         None => given.map(|given| parsed("Idempotency-Key", given.as_bytes())),
     };
-    let committed =
-        retried.transpose()?.into_iter().fold(commit, Commit::retry).await.map_err(|error| match error {
-            TransactionError::Failed { error, id } => TransactionError::Failed { error: judged(error, name), id },
-            error => error,
-        })?;
+    let committed = retried.transpose()?.into_iter().fold(commit, Commit::retry).await?;
     let mut reported = BTreeSet::new();
     let result = |name @ (bucket, key): &(String, Bytes)| {
         // Return a key's values once, however many operations name it.
