@@ -112,7 +112,7 @@ report: binary ## compare three levels under faults, and check the report in a b
 		--out "$(CARGO_TARGET_DIR)/report" </dev/null
 	@scripts/check-report "$(CARGO_TARGET_DIR)/report/report.html" "$(CARGO_TARGET_DIR)/report/pictures" </dev/null
 
-caught: planted ## compare on nodes that read without repair: the linearizable level must be found broken
+caught: planted ## probe and compare nodes with planted bugs: both must find them
 	@scripts/catch-planted-bug "$(BINARY)-planted" "$(CARGO_TARGET_DIR)/caught" </dev/null
 
 doc: prepare ## build the API documentation, links checked

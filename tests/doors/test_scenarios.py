@@ -39,8 +39,9 @@ from nodes import Nodes
 from pages import ROOT
 from resp import PATIENCE
 from tarball import installed_package
+from wheel import installed_python
 
-CLIENTS = ["rust", "typescript"]
+CLIENTS = ["rust", "python", "typescript"]
 INCREMENTS, TASKS = int(os.environ.get("INCREMENTS", 400)), 4
 
 
@@ -58,8 +59,6 @@ def program(client, name):
         return [Path(os.environ["QUORATE"]).parent / "examples" / name]
     if client == "typescript":
         return ["node", installed_package() / f"{name}.js"]
-    from wheel import installed_python
-
     return [installed_python(), ROOT / ("python/examples" if name == "cart" else "tests/doors/drivers") / f"{name}.py"]
 
 
