@@ -55,6 +55,7 @@ pub struct ClientBuilder {
     connect_timeout: Duration,
     attempts: AttemptOptions,
     hedging: Option<bool>,
+    affinity: bool,
     network: Arc<dyn Network>,
     class: Class,
     authority: Option<PathBuf>,
@@ -73,6 +74,7 @@ impl Default for ClientBuilder {
             connect_timeout: Duration::from_millis(500),
             attempts: AttemptOptions::default(),
             hedging: None,
+            affinity: false,
             network: Arc::new(Tcp),
             class: Class::Client,
             authority: None,
@@ -170,6 +172,14 @@ impl ClientBuilder {
         self
     }
 
+    /// Whether reads keep to one coordinator for 10 ms at a time, where it is a replica. That is faster for a program
+    /// that reads one key after the other. By default each read draws one, which spreads a burst better.
+    #[must_use]
+    pub fn affinity(mut self, is_on: bool) -> Self {
+        self.affinity = is_on;
+        self
+    }
+
     /// Where nodes are reached, by default over this machine's TCP. For simulations.
     #[must_use]
     pub fn network(mut self, network: Arc<dyn Network>) -> Self {
@@ -249,6 +259,7 @@ impl ClientBuilder {
         let times = |options: AttemptOptions| (options.silence_micros, options.begin_micros);
         LinkSettings {
             hedges: self.hedging.unwrap_or(times(self.attempts) == times(AttemptOptions::default())),
+            affinity: self.affinity.then(rand::random),
             class: self.class,
             login: self.login.clone(),
             network,
@@ -293,7 +304,8 @@ impl ClientBuilder {
 
 /// Whether the text is a host and a port; the host may be a name or an IPv6 address in brackets.
 fn is_address(text: &str) -> bool {
-    text.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok())
+    text.rsplit_once(':')
+        .is_some_and(|(host, port)| !host.is_empty() && !host.contains('/') && port.parse::<u16>().is_ok())
 }
 
 #[cfg(test)]
@@ -303,7 +315,7 @@ mod tests {
     #[tokio::test]
     async fn seeds_that_are_no_addresses_are_refused_before_anything_is_sent() {
         assert!(matches!(Client::connect(" , ").await, Err(ConnectError::NoSeeds)));
-        for text in ["localhost", "localhost:", ":7400", "localhost:70000", "localhost:x"] {
+        for text in ["localhost", "localhost:", ":7400", "localhost:70000", "localhost:x", "http://localhost:7400"] {
             let refused = Client::connect(text).await.expect_err("refused");
             assert!(matches!(&refused, ConnectError::InvalidSeed { text: found } if found == text), "{refused}");
         }

@@ -12,6 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_protocol::api::failure::{Reason, Sized};
 use quorate_protocol::api::validate::{check_key, check_length, check_ttl};
+use quorate_protocol::client::retry::Nature;
 use quorate_protocol::{Access, Attempt, BucketProperties, Level, OpId, Scope, ScopedLevel};
 use quorate_ring::{NodeId, PartitionId};
 use quorate_rpc::kv::{KeyValueRequest, KeyValueResponse, ReadReply, ReadRequest};
@@ -268,6 +269,9 @@ impl Inner {
             if request.wants_ring_order() {
                 routing::in_ring_order(&replicas, others, |link| link.health.standing(now))
             } else {
+                let seed = self.link_settings.affinity.filter(|_| request.nature() == Nature::Read);
+                let nodes = replicas.iter().map(|link| link.node);
+                let draw = seed.map_or(draw, |seed| routing::with_affinity(draw, nodes, seed, now.0));
                 routing::order(&replicas, others, |link| link.health.standing(now), draw)
             }
         });

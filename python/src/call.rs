@@ -20,7 +20,8 @@ use pyo3::prelude::*;
 use tokio::task::AbortHandle;
 
 use crate::error::Failure;
-use crate::process::{PerProcess, runtime};
+use crate::process::PerProcess;
+use crate::runtime::Runtime;
 
 /// How often a waiting thread looks for Ctrl-C.
 const SIGNALS_EVERY: Duration = Duration::from_millis(50);
@@ -41,8 +42,10 @@ pub(crate) fn answer(result: Result<impl Value, Failure>) -> Answer {
 #[pyclass(frozen, generic, module = "quorate._native")]
 pub(crate) struct Call(PerProcess<Arc<Mutex<State>>>);
 
+type Work = BoxFuture<'static, Answer>;
+
 enum State {
-    New(BoxFuture<'static, Answer>),
+    New(Work),
     Running(Option<AbortHandle>),
     Answered(Answer),
     Over,
@@ -55,21 +58,24 @@ impl Call {
         Self(PerProcess::new(Arc::new(Mutex::new(State::New(work.boxed())))))
     }
 
-    fn spawn(&self, py: Python<'_>, wake: impl FnOnce() + Send + 'static) -> PyResult<()> {
-        let (state, runtime) = (self.0.get("call")?, runtime(py)?);
-        let State::New(work) = mem::replace(&mut *state.lock(), State::Running(None)) else {
-            return Err(PyRuntimeError::new_err("a call runs only once"));
-        };
+    fn begin(&self) -> PyResult<Work> {
+        match mem::replace(&mut *self.0.get("call")?.lock(), State::Running(None)) {
+            State::New(work) => Ok(work),
+            _ => Err(PyRuntimeError::new_err("a call runs only once")),
+        }
+    }
+
+    fn spawn(&self, runtime: Runtime, work: Work, wake: impl FnOnce() + Send + 'static) -> PyResult<()> {
+        let state = self.0.get("call")?;
         let shared = Arc::clone(state);
-        let task = runtime.spawn(async move {
-            let answer = work.await;
+        let task = runtime.spawn(work, move |answer| {
             if let state @ State::Running(_) = &mut *shared.lock() {
                 *state = State::Answered(answer);
             }
             wake();
         });
         if let State::Running(handle) = &mut *state.lock() {
-            *handle = Some(task.abort_handle());
+            *handle = Some(task);
         }
         Ok(())
     }
@@ -79,8 +85,14 @@ impl Call {
 impl Call {
     /// Runs it, and blocks this thread without the GIL. An exception from a signal handler cancels it.
     fn wait(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
+        let (runtime, mut work) = (Runtime::get(py)?, self.begin()?);
+        if runtime.is_alone
+            && let Some(answer) = py.detach(|| runtime.drive(&mut work, SIGNALS_EVERY))?
+        {
+            return answer(py);
+        }
         let waiter = thread::current();
-        self.spawn(py, move || waiter.unpark())?;
+        self.spawn(runtime, work, move || waiter.unpark())?;
         while matches!(*self.0.get("call")?.lock(), State::Running(_)) {
             py.check_signals().inspect_err(|_| self.cancel())?;
             py.detach(|| thread::park_timeout(SIGNALS_EVERY));
@@ -91,7 +103,7 @@ impl Call {
     /// Runs it. When it ends, `completions` gets `number`.
     fn start(&self, py: Python<'_>, completions: &Completions, number: u64) -> PyResult<()> {
         let queue = Arc::clone(completions.0.get("event loop")?);
-        self.spawn(py, move || queue.push(number))
+        self.spawn(Runtime::get(py)?, self.begin()?, move || queue.push(number))
     }
 
     /// Takes the result of a call that has ended.

@@ -27,6 +27,7 @@ impl Connection {
         let item = |name: &str| settings.get_item(name);
         let builder = Client::builder()
             .seeds(item("seeds")?.extract()?)
+            .affinity(true)
             .hedging(item("hedging")?.extract()?)
             .with(item("region")?.extract()?, |it, region: Parsed<Region>| it.region(region.0))
             .with(item("connect_timeout")?.extract()?, |it, time: Time| it.connect_timeout(time.0))

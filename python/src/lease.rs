@@ -1,4 +1,4 @@
-//! A lock that is held. The client's thread renews it, whatever Python does.
+//! A lock that is held. The background thread renews it, whatever Python does.
 
 use parking_lot::Mutex;
 use pyo3::prelude::*;

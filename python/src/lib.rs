@@ -12,6 +12,7 @@ mod error;
 mod lease;
 mod process;
 mod results;
+mod runtime;
 mod stream;
 mod transaction;
 

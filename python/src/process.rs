@@ -1,12 +1,9 @@
 //! What belongs to one process: a fork copies memory, but no thread.
 
-use std::future::pending;
-use std::{mem, process, thread};
+use std::{mem, process};
 
-use parking_lot::Mutex;
 use pyo3::exceptions::PyRuntimeError;
 use pyo3::prelude::*;
-use tokio::runtime::{Builder, Handle};
 
 /// A value that only the process that made it may use or drop. In a forked child its locks may be held for ever.
 pub(crate) struct PerProcess<T> {
@@ -41,21 +38,4 @@ impl<T> Drop for PerProcess<T> {
             mem::forget(self.value.take());
         }
     }
-}
-
-/// The thread on which all operations of this process run. It never takes the GIL.
-///
-/// No other thread may poll them: after a fork it would draw its parent's random numbers, and so its client id.
-/// The caller holds the GIL, so no fork finds the mutex locked.
-pub(crate) fn runtime(_: Python<'_>) -> PyResult<Handle> {
-    static RUNTIME: Mutex<Option<PerProcess<Handle>>> = Mutex::new(None);
-    let mut current = RUNTIME.lock();
-    if let Some(handle) = current.as_ref().and_then(PerProcess::own) {
-        return Ok(handle.clone());
-    }
-    let runtime = Builder::new_current_thread().enable_all().build()?;
-    let handle = runtime.handle().clone();
-    thread::Builder::new().name("quorate-client".to_owned()).spawn(move || runtime.block_on(pending::<()>()))?;
-    *current = Some(PerProcess::new(handle.clone()));
-    Ok(handle)
 }

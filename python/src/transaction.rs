@@ -1,4 +1,4 @@
-//! Transactions. The Rust client runs the tries on its thread, and Python sends it the steps of each.
+//! Transactions. The Rust client runs the tries in a task, and Python sends it the steps of each.
 
 use std::sync::Arc;
 

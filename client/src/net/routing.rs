@@ -15,6 +15,9 @@
 //!
 //! Sources: Mitzenmacher, *The Power of Two Choices in Randomized Load Balancing* (2001).
 
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+use quorate_ring::NodeId;
 use smallvec::SmallVec;
 
 /// Most candidates that are not replicas. They only forward, so a few are enough.
@@ -25,6 +28,9 @@ const CLEARLY_SLOWER: u64 = 2;
 
 /// One operation in so many ignores what is known of latencies.
 const EXPLORE_ONE_IN: u64 = 64;
+
+/// How long a client with affinity keeps its favourites.
+const AFFINITY_MICROS: u64 = 10_000;
 
 /// What is known of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,6 +76,16 @@ pub(crate) fn order<T: Copy>(
         answering.swap(0, 1);
     }
     ranked(answering, failing, others, standing)
+}
+
+/// Changes a draw so that it begins with the favourite of this moment, by rendezvous hashing.
+pub(crate) fn with_affinity(draw: u64, replicas: impl Iterator<Item = NodeId>, seed: u64, now_micros: u64) -> u64 {
+    let favourite = replicas.zip(0_u64..).max_by_key(|(node, _)| {
+        let mut hasher = DefaultHasher::new();
+        (seed, now_micros / AFFINITY_MICROS, node).hash(&mut hasher);
+        hasher.finish()
+    });
+    favourite.map_or(draw, |(_, index)| index << 32 | draw & 0xffff_ffff)
 }
 
 /// Orders the candidates of one linearizable operation.
@@ -122,6 +138,17 @@ mod tests {
             }
         }
         counts
+    }
+
+    #[test]
+    fn affinity_keeps_one_node_for_all_keys_and_then_moves_on() {
+        let first = |replicas: [u64; 3], now| {
+            let draw = with_affinity(rand::random(), replicas.into_iter().map(NodeId), 7, now);
+            order(&replicas, [], |_| Standing::Answers { micros: 0 }, draw)[0]
+        };
+        let moments = || (0..100).map(|period| period * AFFINITY_MICROS);
+        assert!(moments().all(|now| first([1, 2, 3], now) == first([3, 1, 2], now + AFFINITY_MICROS - 1)));
+        assert!((1..=3).all(|node| moments().any(|now| first([1, 2, 3], now) == node)));
     }
 
     #[test]

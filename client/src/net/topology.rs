@@ -37,6 +37,8 @@ pub(crate) struct LinkSettings {
     pub(crate) connect_timeout: Duration,
     /// Operations leave a stalled node early.
     pub(crate) hedges: bool,
+    /// The seed of this client's favourite coordinators, if its reads keep to them.
+    pub(crate) affinity: Option<u64>,
     pub(crate) clock: Clock,
     pub(crate) time: Arc<ClusterTime>,
     /// The node in this process, if there is one.
