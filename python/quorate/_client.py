@@ -226,7 +226,7 @@ class _Client(Handle[Mode]):
 
     @operation
     async def settle(self, key: Key, op_id: str) -> bool:
-        """Whether an operation was applied. If not, it never will be. Raises `OutcomeUnknown` if nobody can tell."""
+        """Whether an operation was applied to this key. If not, it never will be. May raise `OutcomeUnknown`."""
         return await self._mode.run(self._bucket.settle(key, op_id))
 
     @operation
@@ -351,4 +351,10 @@ class AsyncClient(_Client[Async]):
 
     async def transaction(self, decide: Callable[[AsyncTransaction], Awaitable[T]]) -> T:
         """As `Client.transaction`, with an async function."""
-        return await _transactions.run(AsyncTransaction, self._bucket, decide)
+
+        def run(transaction: AsyncTransaction) -> Awaitable[T]:
+            if not inspect.isawaitable(result := decide(transaction)):
+                raise TypeError("an AsyncClient needs a function with `async def`")
+            return result
+
+        return await _transactions.run(AsyncTransaction, self._bucket, run)

@@ -1,6 +1,7 @@
 """Transactions: in one request, or by a function that reads and writes."""
 
 import copy
+import time
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
 from typing import Self, TypeVar
@@ -8,6 +9,7 @@ from typing import Self, TypeVar
 from . import _native
 from ._modes import Async, Blocking, Handle, Key, Mode, T, Time, Value, operation
 from ._native import Change
+from .errors import NotApplied
 
 
 class _Writer(Handle[Mode], ABC):
@@ -113,6 +115,7 @@ async def run(kind: type[Try], bucket: _native.Bucket, decide: Callable[[Try], A
     """Runs `decide` for each try of the Rust client. Its exception counts only if its reads were consistent."""
     wait = Blocking.run if kind is Transaction else Async.run
     native = await wait(bucket.begin())
+    end = time.monotonic() + bucket.timeout
     while True:
         try:
             result = await decide(kind(native, bucket.name))
@@ -120,6 +123,8 @@ async def run(kind: type[Try], bucket: _native.Bucket, decide: Callable[[Try], A
             if (again := await wait(native.end(False))) is None:
                 raise
         else:
+            if time.monotonic() > end:
+                raise NotApplied(f"the transaction's function ran beyond the timeout of {bucket.timeout}s. not applied")
             if (again := await wait(native.end(True))) is None:
                 return result
         native = again

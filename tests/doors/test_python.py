@@ -9,6 +9,7 @@ import pickle
 import signal
 import subprocess
 import sys
+import time
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 
@@ -81,6 +82,11 @@ def test_values_expiry_and_functions(kv):
         (lambda kv: kv.cas("bad", 1, expect=kv.read("bad", level="one").token), ValueError, "linearizable"),
         (lambda kv: kv.sorted_set("bad").add("a", float("nan")), quorate.NotApplied, "not applied"),
         (lambda kv: kv.bucket("nowhere").get("bad"), quorate.NotApplied, "nowhere"),
+        (
+            lambda kv: kv.using(timeout=0.01).transaction(lambda it: it.put("bad", 1) and time.sleep(0.02)),
+            quorate.NotApplied,
+            "function ran beyond",
+        ),
         (lambda kv: kv.read_many("bad"), TypeError, "list"),
         (lambda kv: kv.using(fence=kv.read("bad").token).commit().put("bad", 1).send(), ValueError, "fence"),
         (lambda kv: quorate.Client("no-port").get("bad"), quorate.ConnectError, "host:port"),

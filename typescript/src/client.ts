@@ -23,6 +23,7 @@ export class Bucket extends Keys {
 
   /** Applies all steps or none, in one request. Throws `Conflict` if a check does not hold. */
   async commit(steps: Step[], options: ChangeOptions = {}): Promise<StepResult[]> {
+    if (steps.length === 0) return [];
     const operations = steps.map((step) => ({ ...step, bucket: step.bucket ?? this.name }));
     const answer = await this.retries.send({
       kind: steps.every(({ op }) => op === "get" || op === "check") ? "read" : "commit",

@@ -35,10 +35,12 @@ export class Retries {
     const { nodes } = this;
     const timeoutMs = duration("timeoutMs", call.timeoutMs ?? TIMEOUT_MS);
     const end = performance.now() + timeoutMs;
+    // One silent node leaves time for another.
+    const attemptMs = Math.min(nodes.attemptTimeoutMs, timeoutMs / Math.min(nodes.urls.length, 2));
     const attempts = new Attempts(nodes, call, call.kind === "read" ? undefined : this.#ids[call.kind]);
     for (let failures = 0, unavailable = 0; ; failures++) {
       const [url, round] = [nodes.current, Math.floor(failures / nodes.urls.length)];
-      const result = await attempts.next(url, Math.min(nodes.attemptTimeoutMs * (round + 1), end - performance.now()));
+      const result = await attempts.next(url, Math.min(attemptMs * (round + 1), end - performance.now()));
       if (!(result instanceof NotApplied)) return result;
       const status = result.problem?.status;
       if (!result.retryable || (status === 429 && !attempts.unknown)) throw attempts.error(result);
@@ -46,7 +48,7 @@ export class Retries {
       unavailable = !attempts.unknown && (status === 503 || isUnsent(result)) ? unavailable + 1 : 0;
       const pauseMs = result.problem?.retry_after_ms ?? backoffMs(failures);
       // An attempt that the deadline cuts short would leave its outcome unknown.
-      const isLate = end - performance.now() - pauseMs < Math.min(nodes.attemptTimeoutMs, timeoutMs) / 2;
+      const isLate = end - performance.now() - pauseMs < attemptMs / 2;
       if (isLate || unavailable >= ROUNDS_MAX * nodes.urls.length) throw attempts.error(result);
       await sleep(pauseMs);
     }

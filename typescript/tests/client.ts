@@ -37,6 +37,17 @@ test("a write whose answers are lost is applied once", async () => {
   assert.deepEqual((await kv.get("once:put")).values, ["v"]);
 });
 
+test("a silent node leaves time for the next one, whatever the two time-outs are", async () => {
+  let silent: string;
+  const through = (url: string, init: RequestInit) =>
+    url === (silent ??= url)
+      ? new Promise<Response>((_, reject) => init.signal?.addEventListener("abort", () => reject(init.signal?.reason)))
+      : fetch(url, init);
+  const alive = setInterval(() => {}, 100);
+  const read = new Client(urls, { ...patient, timeoutMs: 8_000, fetch: through }).get("silent");
+  assert.deepEqual((await read.finally(() => clearInterval(alive))).values, []);
+});
+
 test("a refusal after an attempt that may have applied leaves the outcome unknown", async () => {
   await assert.rejects(faulty([refuse(401)]).incr("doubt"), NotApplied);
   const error = await faulty([loseAnswer, refuse(401)]).incr("doubt").catch((error) => error);

@@ -155,7 +155,7 @@ impl LevelReport {
 
     fn undecided(&mut self, why: impl std::fmt::Display) {
         if !std::mem::replace(&mut self.is_undecided, true) {
-            output::note(format_args!("{} is not judged: {why}", self.level));
+            output::note(format_args!("a round at {} is not judged: {why}", self.level));
         }
         self.series.undecided.inc();
     }
