@@ -27,7 +27,7 @@ pub const SETTLED: &str = "settled";
 /// Runs one mode, and writes its history to `file`. Returns what the checker needs beside that history.
 ///
 /// # Errors
-/// As [`crate::compare::run`].
+/// As [`crate::compare::run()`].
 pub async fn run(
     plan: &Plan,
     (store, mode): (&Store, &Mode),
