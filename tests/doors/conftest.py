@@ -74,9 +74,9 @@ def demo(*options):
             process.terminate()
 
 
-def eventually(look):
+def eventually(look, within=PATIENCE):
     """Waits until `look` returns something true, and returns that."""
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + within
     while not (seen := look()):
         assert time.monotonic() < deadline, "it did not happen in time"
         time.sleep(0.05)

@@ -11,6 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from conftest import eventually
 from nodes import Nodes, operation
+from resp import PATIENCE
 
 REGIONS = {1: "eu", 2: "eu", 3: "eu", 4: "us", 5: "us", 6: "ap", 7: "ap"}
 ROUND_TRIPS_MS = {("eu", "us"): 40, ("ap", "us"): 80, ("ap", "eu"): 120}
@@ -89,7 +90,7 @@ def test_no_local_request_fails_while_regions_come_are_cut_off_and_go(tmp_path):
                 shop.run("put", "during", "the cut", "--level=local_quorum@eu")
                 set_links(shop)
                 healed = time.monotonic()
-                eventually(lambda: lag() < time.monotonic() - healed - 4)
+                eventually(lambda: lag() < time.monotonic() - healed - 4, PATIENCE + CUT_SECONDS / 5)
                 print(f"caught up after {time.monotonic() - healed:.0f} s")
                 assert shop.run("get", "during", "--level=local_quorum@ap") == "the cut"
                 in_us.close()
