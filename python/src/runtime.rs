@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use pyo3::prelude::*;
 use tokio::runtime::Builder;
 use tokio::sync::Notify;
-use tokio::task::AbortHandle;
+use tokio::task::{AbortHandle, yield_now};
 use tokio::time::timeout;
 
 use crate::process::PerProcess;
@@ -79,7 +79,12 @@ impl Runtime {
         }
         self.shared.is_driven_by_caller.store(true, Relaxed);
         self.shared.rest.notify_waiters();
-        Ok(self.shared.tokio.block_on(async { timeout(time, work).await.ok() }))
+        Ok(self.shared.tokio.block_on(async {
+            let result = timeout(time, work).await.ok();
+            // tokio defers wake-ups once a poll has used its budget, and drops them if `block_on` ends with that poll.
+            yield_now().await;
+            result
+        }))
     }
 
     /// Runs `work` in the background, and `then` once the call no longer counts as running.

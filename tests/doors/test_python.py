@@ -120,6 +120,12 @@ def test_batches_and_scans(kv):
     assert list(map(type, raised.value.results)) == [quorate.Written, quorate.NotApplied]
 
 
+def test_a_long_batch_loses_no_wake_up_when_it_moves_to_the_background_thread(kv):
+    keys = [f"absent:{number}" for number in range(6000)]
+    for _ in range(30):
+        assert len(kv.read_many(keys, level="quorum")) == len(keys)
+
+
 def test_collections_and_logs(kv):
     it = kv.hash("hash")
     assert [it.set("a", 1), it.set_many({"a": 2, "b": 3}), it.set_if_absent("b", 4), it.incr("a")] == [1, 1, 0, 3]
