@@ -6,6 +6,7 @@ import importlib
 import inspect
 import os
 import pickle
+import random
 import signal
 import subprocess
 import sys
@@ -120,10 +121,21 @@ def test_batches_and_scans(kv):
     assert list(map(type, raised.value.results)) == [quorate.Written, quorate.NotApplied]
 
 
-def test_a_long_batch_loses_no_wake_up_when_it_moves_to_the_background_thread(kv):
-    keys = [f"absent:{number}" for number in range(6000)]
-    for _ in range(30):
-        assert len(kv.read_many(keys, level="quorum")) == len(keys)
+def test_a_long_batch_loses_no_wake_up_when_it_moves_to_the_background_thread(cluster):
+    """It moves after 50 ms. A pause of the process makes many answers arrive at that very moment."""
+    text = f"""
+        import signal
+        for _ in range(100):
+            signal.alarm({PATIENCE})
+            assert len(kv.read_many(map(str, range(1500)))) == 1500
+    """
+    with program(cluster, text) as process:
+        while process.poll() is None:
+            time.sleep(random.uniform(0, 0.05))
+            process.send_signal(signal.SIGSTOP)
+            time.sleep(0.055)
+            process.send_signal(signal.SIGCONT)
+    assert process.returncode == 0
 
 
 def test_collections_and_logs(kv):
