@@ -123,6 +123,7 @@ pub fn print(key: &[u8], record: &KeyRecord) -> u64 {
     let stays = |(dot, version): (Dot, &Version)| version.body.expires_ms().is_none().then_some(dot);
     let live: SmallVec<[Dot; 4]> = versions.live().filter_map(stays).collect();
     let items = versions.item_dots().fold(0, |sum: u64, dot| sum.wrapping_add(dot.n));
+    let items = versions.roots().fold(items, |sum, root| sum.wrapping_add(root.id.0 as u64));
     let input = (key, record.paxos.accepted_at(), versions.known(), &live[..], items);
     let mut buffer = [0; TYPICAL_BYTES];
     let print = match postcard::to_slice(&input, &mut buffer) {

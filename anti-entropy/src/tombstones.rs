@@ -363,6 +363,7 @@ impl Purging {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use quorate_protocol::pages::Pager;
     use quorate_protocol::paxos::dedup::Recorded;
     use quorate_protocol::paxos::state::Authorship;
     use quorate_protocol::paxos::{Accepted, Change};
@@ -456,19 +457,24 @@ mod tests {
             record
         };
         let options = Options::default();
-        let put = PaxosState::default().apply(&Change::Write(Body::Value(Bytes::from_static(b"v"))), author(1)).0;
+        let put = PaxosState::default()
+            .apply(&Change::Write(Body::Value(Bytes::from_static(b"v"))), author(1), &Pager::none())
+            .0;
         let put = put.record(&op, Recorded::Settled, author(1)).expect("there is room");
-        let (later, deleted) = (1_001 + AGE_MS_MAX, put.apply(&Change::Write(Body::Tombstone), author(2)).0);
+        let (later, deleted) =
+            (1_001 + AGE_MS_MAX, put.apply(&Change::Write(Body::Tombstone), author(2), &Pager::none()).0);
         assert_eq!(to_end(&record(&put), later, options), None, "it has a value");
         assert_eq!(to_end(&record(&deleted), later - 1, options), None, "too early");
         let before_ms = to_end(&record(&deleted), later, options).expect("it can end");
-        let ended = record(&deleted.apply(&Change::End { before_ms }, author(3)).0);
+        let ended = record(&deleted.apply(&Change::End { before_ms }, author(3), &Pager::none()).0);
         assert_eq!(to_end(&ended, later, options), None, "it has ended");
 
         let mut purged = Purged::default();
         purged.add([&Purge::whole(ended.deleted(later, options).expect("nothing else is left"))]);
         assert!(purged.has_state(&put) && purged.has_state(&deleted));
-        let new = PaxosState::default().apply(&Change::Write(Body::Value(Bytes::from_static(b"w"))), author(10)).0;
+        let new = PaxosState::default()
+            .apply(&Change::Write(Body::Value(Bytes::from_static(b"w"))), author(10), &Pager::none())
+            .0;
         assert!(!purged.has_state(&new));
     }
 

@@ -18,6 +18,7 @@ use quorate_protocol::machine::Input;
 use quorate_protocol::membership::incarnation::Sighting;
 use quorate_protocol::membership::layout::{Group, Layout};
 use quorate_protocol::notes::Mark;
+use quorate_protocol::pages::{self, PageId};
 use quorate_protocol::paxos::operation::{Done, Ticket};
 use quorate_protocol::paxos::proposer::{PreparedBallot, Proposer};
 use quorate_protocol::replica::key::{StorageKey, StoredPart};
@@ -122,6 +123,30 @@ pub trait Disk {
     ) -> impl Future<Output = Result<Page<T>, Refusal>>;
     /// Reads the first durable records of a range, without the values that have expired by `now_ms`.
     fn read_range(&self, request: RangeRequest, now_ms: u64) -> impl Future<Output = Result<HeldPage, Refusal>>;
+    /// Reads those of a key's durable pages that it has and can read, until they reach `bytes_max`.
+    fn read_pages(
+        &self,
+        key: &StorageKey,
+        ids: Vec<PageId>,
+        bytes_max: usize,
+    ) -> impl Future<Output = Vec<(PageId, Bytes)>>;
+
+    /// The next ids of a key's durable pages, in order. Empty only if none follows.
+    fn list_pages(
+        &self,
+        key: &StorageKey,
+        after: Option<PageId>,
+        count_max: usize,
+    ) -> impl Future<Output = Result<Vec<PageId>, Refusal>>;
+
+    /// The next keys that have durable pages, or a durable [mark](PageWrite::mark), in an order of the disk's own.
+    fn paged_keys(
+        &self,
+        only_marked: bool,
+        after: Option<StorageKey>,
+        count_max: usize,
+    ) -> impl Future<Output = Vec<StorageKey>>;
+
     /// Frees the space of a wiped part in the background. It `held` so much, if it was counted.
     fn reclaim_space(&self, part: StoredPart, held: Option<KeyCounts>);
 
@@ -184,14 +209,18 @@ pub trait Tables {
     fn read_record(&mut self, key: &StorageKey) -> Result<Option<(KeyRecord, usize)>, Self::Error>;
     /// The same, if that needs no wait for the disk.
     fn read_cached(&mut self, key: &StorageKey) -> Result<Option<(KeyRecord, usize)>, NotCached>;
-    /// Queues a record, atomically with its changes to the index and the Merkle journal, and further `entries` of that
-    /// journal. Returns its size in bytes.
+    /// Reads a durable page of a key, if it has it and that needs no wait for the disk.
+    fn read_page(&mut self, key: &StorageKey, id: PageId) -> Option<Bytes>;
+
+    /// Queues a record, atomically with its pages, its changes to the index and the Merkle journal, and further
+    /// `entries` of that journal. Returns its size in bytes.
     fn write_record(
         &mut self,
         key: &StorageKey,
         record: &KeyRecord,
         difference: Option<Difference>,
         entries: Vec<u8>,
+        pages: PageWrite<'_>,
     ) -> Result<(WriteSeq, usize), Self::Error>;
     /// Queues any other write.
     fn write(&mut self, write: Write<'_>) -> Result<WriteSeq, Self::Error>;
@@ -208,7 +237,7 @@ pub enum Write<'a> {
     Position(NodeId, Sighting),
     /// These parts of the summary of purged tombstones, and its Paxos history.
     Purged(&'a Purged, &'a BTreeSet<PartId>),
-    /// All records of these parts are removed, atomically with their index and their stored trees.
+    /// All records of these parts are removed, atomically with their pages, marks, index and stored trees.
     Wipe(&'a [StoredPart]),
     /// Entries of the Merkle journal. A disk without an index keeps none.
     Tree(&'a [u8]),
@@ -218,6 +247,19 @@ pub enum Write<'a> {
     Scrub(ScrubCursor),
     /// How far a new replica has copied a part.
     Copy(StoredPart, &'a CopyCursor),
+    /// Pages of a key, without its record. A nearly full disk takes no new ones.
+    Pages(&'a StorageKey, PageWrite<'a>),
+}
+
+/// One atomic change of the pages of a key. Each key has its own pages, even if another has equal ones.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct PageWrite<'a> {
+    /// Pages to store. The disk may have some already.
+    pub put: &'a [Arc<pages::Page>],
+    /// Other pages, to delete.
+    pub delete: &'a [PageId],
+    /// Sets or clears the mark that the key may have pages that its record does not need.
+    pub mark: Option<bool>,
 }
 
 /// The stored progress of a bulk copy. The order of the fields is part of the disk format.
@@ -331,6 +373,8 @@ pub enum Event<'a, T> {
 
     /// Anti-entropy has pulled a record of this many bytes from a peer.
     Pulled(NodeId, PartitionId, u64),
+    /// Repair has pulled so many bytes of pages from a peer.
+    PagesPulled(NodeId, PartitionId, u64),
     /// This node has all that a peer held of these groups at that tick.
     Synced(NodeId, &'a [Group], Tick),
     /// This node has all that a peer holds of the groups that move.

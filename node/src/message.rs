@@ -14,6 +14,7 @@ use quorate_protocol::api::snapshot::SnapshotId;
 use quorate_protocol::bounded::at_most;
 use quorate_protocol::membership::incarnation::IncarnationId;
 use quorate_protocol::membership::layout::{BUCKETS_MAX, Group, Layout};
+use quorate_protocol::pages::{self, PageId};
 use quorate_protocol::paxos::{Accepted, Change, Past};
 use quorate_protocol::replica::key::StoredPart;
 use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest, Retired};
@@ -90,6 +91,27 @@ pub enum TaskRequest {
     Relay(Relay),
     /// Which of your writes may not have reached me?
     Backlog,
+    /// About the pages of this key's collection.
+    Pages(BucketId, Bytes, Box<PagesRequest>),
+}
+
+/// A request about the pages of one key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PagesRequest {
+    /// Send some of these pages.
+    Fetch {
+        /// Their ids.
+        #[serde(deserialize_with = "at_most::<_, _, { pages::MISSING_MAX }>")]
+        ids: Vec<PageId>,
+        /// Add pages below them that have writes beyond this context.
+        seen: Option<Context>,
+        /// Keep the pages of this version for a while, under this number.
+        pin: Option<(u64, Siblings)>,
+    },
+    /// Keep them no longer.
+    Unpin(u64),
+    /// The versions of the replicas differ too much: pull those of the others.
+    CatchUp,
 }
 
 impl TaskRequest {
@@ -110,7 +132,7 @@ impl TaskRequest {
             | Self::Propose(_)
             | Self::Finished(_) => ProtocolVersion::V18,
             Self::Release(_) | Self::PurgedPage(..) | Self::Copy(..) => ProtocolVersion::V19,
-            Self::Snapshot(..) | Self::Relay(_) | Self::Backlog => ProtocolVersion::V19,
+            Self::Snapshot(..) | Self::Relay(_) | Self::Backlog | Self::Pages(..) => ProtocolVersion::V19,
             Self::Store(layout) => layout.version(),
             Self::MarkDirectory(_) | Self::Stopping(_) | Self::Reached | Self::Prints(..) | Self::DiskLatency(_) => {
                 ProtocolVersion::V19
@@ -171,6 +193,8 @@ pub enum TaskResponse {
     Relayed(#[serde(deserialize_with = "at_most::<_, _, NODES_MAX>")] Vec<Relayed>),
     /// How old those writes are.
     Backlog(Backlog),
+    /// The pages that the node has, as far as they fit.
+    Pages(Vec<Arc<pages::Page>>),
 }
 
 impl TaskResponse {
@@ -187,6 +211,7 @@ impl TaskResponse {
     pub fn bytes(&self) -> usize {
         match self {
             Self::Replica(replies) => replies.iter().map(ReplicaReply::bytes).sum(),
+            Self::Pages(pages) => pages.iter().map(|page| page.bytes().len()).sum(),
             Self::Snapshot(response) => response.bytes(),
             Self::Relayed(relayed) => relayed.iter().map(Relayed::bytes).sum(),
             Self::Range(page) => page.keys.iter().map(HeldKey::bytes).sum(),

@@ -9,6 +9,7 @@
 //! Read in this order:
 //!
 //! - [`version`] and [`replica`]: what a key holds, and how one node changes it;
+//! - [`pages`]: the trees of large collections;
 //! - [`quorum`], [`paxos`] and [`transaction`]: eventual, linearizable and multi-key operations;
 //! - [`api`] and [`client`]: requests, failures and retries;
 //! - [`membership`] and [`admission`]: layouts and the identity of nodes; users and quotas;
@@ -26,6 +27,7 @@ pub mod machine;
 pub mod membership;
 pub mod notes;
 pub mod options;
+pub mod pages;
 pub mod paxos;
 pub mod quorum;
 pub mod replica;

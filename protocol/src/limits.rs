@@ -47,9 +47,27 @@ pub const TRANSACTION_NAMES_BYTES_MAX: usize = 32 * 1024;
 /// Most bytes of the values that a transaction reads.
 pub const TRANSACTION_READ_BYTES_MAX: usize = 4 * VALUE_BYTES_MAX;
 
-/// Most bytes of a collection: its names and values, and [`ENTRY_BYTES`](crate::api::collection::ENTRY_BYTES) for each
-/// entry. Every change writes all of it. As one value it is no longer than this.
+/// Most bytes of a collection as one value, and of any below cluster version 19: its names and values, and
+/// [`ENTRY_BYTES`](crate::api::collection::ENTRY_BYTES) for each entry.
 pub const COLLECTION_BYTES_MAX: usize = VALUE_BYTES_MAX;
+
+/// Most entries of a collection in pages. A garbage collection holds the ids of all its pages in memory.
+pub const PAGED_ENTRIES_MAX: u64 = 32_000_000;
+
+/// Most bytes of it.
+pub const PAGED_BYTES_MAX: u64 = 4 << 30;
+
+/// Most bytes of its counts that merge, with the notes of removed ones. A delete sends a note for each.
+pub const PAGED_COUNTS_BYTES_MAX: u64 = 2 << 20;
+
+/// Most bytes of the pages that one operation writes. They travel with its Paxos state.
+pub const PAGES_WRITTEN_BYTES_MAX: usize = 12 << 20;
+
+/// Most names that one query looks up.
+pub const QUERY_NAMES_MAX: usize = 65_536;
+
+/// Most queries and commands of one request.
+pub const STEPS_MAX: usize = 4_096;
 
 /// Most entries that the commands of one operation name.
 pub const COMMAND_ENTRIES_MAX: usize = 1_000;

@@ -22,6 +22,16 @@ marks! {
     SiblingCreated,
     /// A write was refused because the key has too many live versions.
     SiblingLimitReached,
+    /// A node fetched pages of a collection from a peer.
+    PagesFetched,
+    /// A replica that was behind with a collection has pulled it from a peer.
+    CaughtUp,
+    /// A replica copied more pages than a request may fetch.
+    TreeCopied,
+    /// A replica merged two versions of a collection in the background.
+    TreesJoined,
+    /// A sweep deleted pages.
+    PagesSwept,
     /// A replica was asked to store what it already held.
     RedundantReplicate,
     /// A replica refused a message of another ring epoch.

@@ -50,4 +50,6 @@ pub struct Awkward {
     pub remember_little: bool,
     /// A chunk of a log has three entries.
     pub short_chunks: bool,
+    /// A collection of two entries lies in pages, and every limit on them is tiny. All nodes must agree on this.
+    pub tiny_pages: bool,
 }

@@ -45,6 +45,7 @@ use crate::machine::MintRefusal;
 use crate::membership::protocol_version::ProtocolVersion;
 use crate::notes::{Mark, Notes};
 use crate::options::Options;
+use crate::pages::Pager;
 use crate::paxos;
 use crate::paxos::acceptor::BallotUsedTwice;
 use crate::paxos::message::{PaxosReply, PaxosRequest};
@@ -403,13 +404,14 @@ pub fn mint(
     mint: &Mint,
     options: Options,
     notes: &mut Notes,
+    pager: &Pager<'_>,
 ) -> Result<Minted, MintRefusal> {
     let changes_epoch = !options.has(Defect::DotFromContext);
     let own = next_own(record.own, fresh.map(|epoch| if changes_epoch { epoch } else { KeyEpoch(0) }));
     let dot = Dot { actor: Actor::Node { node, epoch: own.epoch }, n: own.n };
     let writer = Writer { options, ..Writer::new(dot, mint.hlc, mint.op) };
     if let Some(edit) = &mint.edit {
-        return mint_edit(record, own, edit, Writer { is_retry: edit.is_retry, ..writer });
+        return mint_edit(record, own, edit, Writer { is_retry: edit.is_retry, ..writer }, pager);
     }
     let spares_siblings = !options.has(Defect::BlindPutCoversUnseen);
     let seen = match &mint.seen {
@@ -432,9 +434,10 @@ pub fn mint(
         return Err(MintRefusal::TooManySiblings(TooManySiblings { siblings_max: mint.siblings_max, context }));
     }
     let covers_fields = !record.eventual.is_plain() && !options.has(Defect::DeleteDropsAhead);
+    let replaced = record.eventual.for_replacing(pager);
     let delta = match mint.seen {
-        Seen::Blind if covers_fields => record.eventual.replaced(&mint.body, writer),
-        _ => record.eventual.replacing(seen, &mint.body, writer).map_err(MintRefusal::Inapplicable)?,
+        Seen::Blind if covers_fields => replaced.replaced(&mint.body, writer),
+        _ => replaced.replacing(seen, &mint.body, writer).map_err(MintRefusal::Inapplicable)?,
     };
     if delta.context().len() > CONTEXT_LEN_MAX {
         return Err(MintRefusal::ContextTooLong);
@@ -456,9 +459,16 @@ pub fn mint(
     Ok(Minted { dot, context, live, delta, result: None, collection_bytes: record.eventual.collection_bytes() })
 }
 
-fn mint_edit(record: &mut KeyRecord, own: OwnDots, edit: &Edit, writer: Writer) -> Result<Minted, MintRefusal> {
-    let before = record.eventual.clone().merged(&edit.found);
-    let edited = before.edited(std::slice::from_ref(&edit.command), writer, edit.now_ms);
+fn mint_edit(
+    record: &mut KeyRecord,
+    own: OwnDots,
+    edit: &Edit,
+    writer: Writer,
+    pager: &Pager<'_>,
+) -> Result<Minted, MintRefusal> {
+    let mut before = record.eventual.clone().merged(&edit.found);
+    before.join_layers(pager);
+    let edited = before.edited(std::slice::from_ref(&edit.command), writer, edit.now_ms, pager);
     let edited = edited.map_err(MintRefusal::Inapplicable)?;
     let (dot, delta, bytes) = (writer.dot, edited.delta(writer), edited.after.bytes());
     let bytes_max = writer.options.state_bytes_max;
@@ -466,7 +476,8 @@ fn mint_edit(record: &mut KeyRecord, own: OwnDots, edit: &Edit, writer: Writer) 
         return Err(MintRefusal::TooLarge { bytes });
     }
     // Each field of a delta has a context. With long ones the whole key is shorter.
-    let delta = if delta.bytes() > bytes_max { edited.after.clone() } else { delta };
+    let mut delta = if delta.bytes() > bytes_max { edited.after.clone() } else { delta };
+    delta.carry_new(pager);
     (record.own, record.eventual) = (Some(own), edited.after);
     let (context, live) = (Context::empty().with(dot), record.eventual.live_count());
     Ok(Minted {

@@ -120,6 +120,7 @@ impl Server {
         Links::set(&server, &server.node.peers.all());
         server.spawn(|server| async move { coordinator::run_timers(&server.node).await });
         server.spawn(|server| async move { coordinator::run_deferred(&server.node).await });
+        server.spawn(|server| async move { quorate_node::repair::pages::run(&server.node).await });
         server.spawn(|server| async move { coordinator::relay::run(&server.node).await });
         server
     }

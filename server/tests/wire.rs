@@ -24,6 +24,7 @@ use quorate_protocol::membership::layout::{
     UpgradeBlocker,
 };
 use quorate_protocol::membership::protocol_version::Versions;
+use quorate_protocol::pages::Pager;
 use quorate_protocol::paxos::acceptor::Rejected;
 use quorate_protocol::paxos::dedup::Recorded;
 use quorate_protocol::paxos::message::{Promise, View};
@@ -143,7 +144,7 @@ fn collections(lines: &mut String) {
     let commands = [count.clone(), Command::put(Kind::Hash, vec![key(), "1".into()]), count, Command::Expire(Some(9))];
     let hash = (1..).zip(commands).fold(Siblings::empty(), |hash, (node, command)| {
         let dot = Dot { actor: Actor::Node { node: NodeId(node), epoch: KeyEpoch(1) }, n: 1 };
-        hash.edited(&[command], Writer::new(dot, Hlc(node), None), 0).expect("it applies").after
+        hash.edited(&[command], Writer::new(dot, Hlc(node), None), 0, &Pager::none()).expect("it applies").after
     });
     line(lines, "hash", &ReplicaReply::State { siblings: hash });
 }
@@ -165,7 +166,8 @@ fn token() -> Token {
 /// A state with a value, and with the operation that put it.
 fn proposal() -> Accepted {
     let author = Authorship { ballot: ballot(), hlc: Hlc(77), op: Some(op()) };
-    let (state, _) = PaxosState::default().apply(&Change::Write(Body::Value(Bytes::from_static(b"milk"))), author);
+    let (state, _) =
+        PaxosState::default().apply(&Change::Write(Body::Value(Bytes::from_static(b"milk"))), author, &Pager::none());
     let recorded = Recorded::Applied { token: state.token(), result: None };
     Accepted { ballot: ballot(), state: state.record(&op(), recorded, author).expect("room for one") }
 }

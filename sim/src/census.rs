@@ -336,6 +336,7 @@ fn diverge(lower: Ballot, earlier: &PaxosState, higher: Ballot, later: &PaxosSta
 
 #[cfg(test)]
 mod tests {
+    use quorate_protocol::pages::Pager;
     use quorate_protocol::paxos::dedup::{Lookup, Recorded};
     use quorate_protocol::paxos::state::{Authorship, Change, Effect, Function};
     use quorate_protocol::version::hlc::Hlc;
@@ -361,7 +362,8 @@ mod tests {
         let mut state = base.1.clone();
         for op in ops {
             let author = Authorship { ballot: ballot(counter), hlc: Hlc(1), op: Some(*op) };
-            let (next, effect) = state.begun(author.ballot).apply(&Change::Modify(Function::Increment(1)), author);
+            let (next, effect) =
+                state.begun(author.ballot).apply(&Change::Modify(Function::Increment(1)), author, &Pager::none());
             let Effect::Applied(result) = effect else { panic!("a number can be incremented: {effect:?}") };
             let (token, recorded) = (next.token(), Recorded::Applied { token: next.token(), result: result.clone() });
             growth.added.push((*op, Applied { token, result }));

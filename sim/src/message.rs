@@ -361,6 +361,7 @@ fn show_reply(reply: &ReplicaReply) -> String {
 fn show_question(question: &TaskRequest) -> String {
     match question {
         TaskRequest::Ping => "ping".to_owned(),
+        TaskRequest::Pages(_, key, _) => format!("pages of {}", Key::named(key)),
         TaskRequest::Replica(Calls(calls)) => list(calls, |call| {
             let why = if matches!(call.request, ReplicaRequest::Replicate { .. }) { "hint" } else { "pulled" };
             format!("{} {} {why}", Key::named(&call.key), call.request)
@@ -407,6 +408,7 @@ fn show_question(question: &TaskRequest) -> String {
 fn show_answer(answer: &TaskResponse) -> String {
     match answer {
         TaskResponse::Done => "done".to_owned(),
+        TaskResponse::Pages(pages) => format!("{} pages", pages.len()),
         TaskResponse::Refused(refusal) => refusal.to_string(),
         TaskResponse::Replica(replies) => list(replies, show_reply),
         TaskResponse::Range(page) => {

@@ -301,6 +301,7 @@ fn awkward(seed: u64, traffic: Traffic, random: &mut Random) -> Awkward {
         ask_all_at_once,
         repair_all_first,
         remember_little: Random::of(seed, "memory of keys").chance(250),
+        tiny_pages: false,
         short_chunks: traffic == Traffic::Log,
     }
 }

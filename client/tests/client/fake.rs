@@ -13,6 +13,7 @@ use quorate_protocol::api::failure::{Failure, Reason};
 use quorate_protocol::api::snapshot::{SnapshotId, SnapshotReply, SnapshotRequest};
 use quorate_protocol::client::watch::News;
 use quorate_protocol::membership::layout::Layout;
+use quorate_protocol::pages::Pager;
 use quorate_protocol::paxos::dedup::{Lookup, Recorded};
 use quorate_protocol::paxos::state::{Authorship, Effect};
 use quorate_protocol::paxos::{Ballot, Change, PaxosState, Token};
@@ -607,7 +608,7 @@ impl Store {
                 return Err(Failure { outcome: Outcome::Unknown, ..Failure::refused(reason) });
             }
             Lookup::New => {
-                let (next, effect) = state.begun(author.ballot).apply(change, author);
+                let (next, effect) = state.begun(author.ballot).apply(change, author, &Pager::none());
                 let (token, current) = (next.token(), next.values().collect());
                 let (recorded, told) = match effect {
                     Effect::Applied(result) => (Recorded::Applied { token, result }, None),

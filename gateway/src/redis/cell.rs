@@ -6,6 +6,7 @@
 use bytes::Bytes;
 use quorate_client::{Body, Collection, Command, Commit, Inapplicable, Kind};
 use quorate_protocol::api::validate::check_commands;
+use quorate_protocol::pages::Pager;
 use quorate_protocol::paxos::Ballot;
 use quorate_protocol::version::hlc::Hlc;
 use quorate_protocol::version::siblings::Writer;
@@ -121,7 +122,7 @@ impl Cell {
         }
         let writer = |n| Writer::new(Dot { actor: Actor::Chain(Ballot::ZERO), n }, Hlc(n), None);
         let before = Siblings::empty().replaced(&self.body, writer(1));
-        let edited = before.edited(std::slice::from_ref(&command), writer(2), 0)?;
+        let edited = before.edited(std::slice::from_ref(&command), writer(2), 0, &Pager::none())?;
         if edited.has_changed() {
             self.body = edited.after.visible().pop().map_or(Body::Tombstone, |(_, version)| version.into_owned().body);
             self.commands.iter_mut().for_each(|commands| commands.push(command.clone()));

@@ -103,7 +103,10 @@ impl CommitTracker {
     pub(crate) fn take_hint(&mut self) -> Option<(NodeId, Siblings)> {
         let versions = self.versions.as_ref().filter(|_| self.is_chosen)?;
         let at = self.lacking.iter().position(|(_, awaited)| *awaited == Awaited::Nothing)?;
-        Some((self.lacking.swap_remove(at).0, versions.clone()))
+        // A replica that was away needs more pages than those of the last round.
+        let mut versions = versions.clone();
+        versions.carry(Vec::new());
+        Some((self.lacking.swap_remove(at).0, versions))
     }
 
     /// Whether no replica is still owed a chosen state.

@@ -1,5 +1,6 @@
 //! Deferred requests: those of this node's coordinator to its own replica that wait for a
 //! [record](crate::replica::loading). To the operation that is a delayed message, so it asks other replicas meanwhile.
+//! Steps that have missed [pages](crate::replica::pages) wait here too.
 
 use std::sync::Mutex;
 
@@ -7,12 +8,14 @@ use futures::StreamExt;
 use futures::channel::mpsc;
 use quorate_protocol::Tick;
 use quorate_protocol::machine::Input;
-use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest};
+use quorate_protocol::replica::key::Key;
+use quorate_protocol::replica::{Mint, Refusal, ReplicaReply, ReplicaRequest};
 
-use super::deliver;
 use super::operation::{AfterSync, OperationId};
+use super::shards::{deliver, resume};
 use crate::env::Disk;
 use crate::replica::loading::Load;
+use crate::replica::pages::fetch::Fetcher;
 use crate::replica::{self, Served};
 use crate::task::{lock, wait};
 use crate::{Env, Node};
@@ -20,7 +23,24 @@ use crate::{Env, Node};
 /// Requests that wait for records, beyond which the coordinator adds none.
 const WAITING_MAX: usize = 65_536;
 
-type Waiting = (Load, ReplicaRequest, OperationId, Tick);
+type Waiting = (Work, OperationId, Tick);
+
+/// What an operation waits for.
+#[derive(Debug)]
+pub(super) enum Work {
+    /// A request to the local replica, perhaps after its record is loaded.
+    Request(Key, Option<Load>, ReplicaRequest),
+    /// The pages of a step. Each operation has at most a few of these.
+    Pages(Key, Box<Faulted>),
+}
+
+/// A step that has missed pages.
+#[derive(Debug)]
+pub(super) struct Faulted {
+    pub(super) fetcher: Fetcher,
+    /// The write that it was to give a dot. Without one, it is the step of a proposer.
+    pub(super) mint: Option<Mint>,
+}
 
 /// The queue to the task that serves them.
 #[derive(Debug)]
@@ -35,7 +55,8 @@ impl Default for Deferred {
 
 /// Defers a request, at most until a deadline. Returns the operation's input if it is refused.
 pub(super) fn defer(node: &Node<impl Env>, waiting: Waiting) -> Option<Input> {
-    let is_taken = node.loads.count() <= WAITING_MAX && node.deferred.0.unbounded_send(waiting).is_ok();
+    let is_taken = (node.loads.count() <= WAITING_MAX || matches!(waiting.0, Work::Pages(..)))
+        && node.deferred.0.unbounded_send(waiting).is_ok();
     (!is_taken).then(|| Input::Reply { from: node.me(), reply: ReplicaReply::Refused(Refusal::Overloaded) })
 }
 
@@ -45,12 +66,22 @@ pub async fn run_deferred(node: &Node<impl Env>) {
     queue.for_each_concurrent(None, |waiting| serve(node, waiting)).await;
 }
 
-async fn serve(node: &Node<impl Env>, (mut load, request, operation, deadline): Waiting) {
-    let Served { reply, after, .. } = match wait(node, load.wait(node), deadline).await {
-        true => replica::serve(node, &load.key, &request, false),
-        false => Served::refused(Refusal::Expired),
+async fn serve(node: &Node<impl Env>, (work, operation, deadline): Waiting) {
+    let (key, mut load, request) = match work {
+        Work::Request(key, load, request) => (key, load, request),
+        Work::Pages(key, mut faulted) => {
+            let fetched = Box::pin(faulted.fetcher.fetch_until(node, key.stored(), deadline)).await;
+            return resume(node, operation, *faulted, fetched);
+        }
     };
+    let is_loaded = if let Some(load) = &mut load { wait(node, load.wait(node), deadline).await } else { true };
+    let mut served =
+        if is_loaded { replica::serve(node, key.stored(), &request, false) } else { Served::refused(Refusal::Expired) };
     drop(load);
+    if served.lacks_pages {
+        served = Box::pin(replica::serve_fetching(node, (key.stored(), &request), false, deadline)).await;
+    }
+    let Served { reply, after, .. } = served;
     let synced = if let Some(seq) = after { node.disk.durable(seq).await } else { Ok(()) };
     if !super::effects::is_notice(&request) {
         deliver(node, operation, AfterSync::Reply(reply).input(node.me(), synced));

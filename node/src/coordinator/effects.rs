@@ -9,15 +9,16 @@ use futures::channel::oneshot;
 use quorate_anti_entropy::Hint;
 use quorate_protocol::api::failure::Failure;
 use quorate_protocol::machine::{Drawn, Effect, Input, Outbox, Timer};
+use quorate_protocol::pages::Pager;
 use quorate_protocol::paxos::PaxosRequest;
 use quorate_protocol::paxos::proposer::Proposer;
 use quorate_protocol::replica::record::Role;
-use quorate_protocol::replica::{ReplicaReply, ReplicaRequest};
+use quorate_protocol::replica::{Mint, ReplicaReply, ReplicaRequest};
 use quorate_protocol::{Defect, Siblings, Tick};
 use quorate_ring::NodeId;
 use smallvec::SmallVec;
 
-use super::deferred::defer;
+use super::deferred::{Faulted, Work, defer};
 use super::operation::{AfterSync, Kind, OperationId, Outgoing, Task};
 use super::shards::Forward;
 use crate::admission::in_flight::Permit;
@@ -27,6 +28,7 @@ use crate::env::{Disk, Event, Step};
 use crate::membership::{lag, stalls};
 use crate::message::ReplicaCall;
 use crate::replica::loading::Load;
+use crate::replica::pages::fetch::Fetcher;
 use crate::replica::write_queue::WriteSeq;
 use crate::replica::{self, Served, dots};
 use crate::task::lock;
@@ -83,31 +85,21 @@ impl<'a, E: Env> Effects<'a, E> {
                 if to == node.me()
                     && let Some(load) = Load::of(node, task.key.stored())
                 {
-                    ready.extend(defer(node, (load, request, task.id, self.deadline(task))));
+                    ready.extend(self.defer(task, Work::Request(task.key.clone(), Some(load), request)));
                 } else if to == node.me() {
-                    let Served { reply, after, .. } = replica::serve(node, task.key.stored(), &request, false);
-                    ready.extend(self.local_reply(task, reply, after));
+                    ready.extend(match replica::serve(node, task.key.stored(), &request, false) {
+                        Served { lacks_pages: true, .. } => {
+                            self.defer(task, Work::Request(task.key.clone(), None, request))
+                        }
+                        Served { reply, after, .. } => self.local_reply(task, reply, after),
+                    });
                 } else if node.is_up(to) {
                     self.send(task, to, request);
                 } else {
                     ready.push(Input::PeerDown(to));
                 }
             }
-            Effect::Mint { mint, role } => {
-                match dots::assign(node, &task.key, (role, task.level.base()), &mint, task.begin_by) {
-                    Ok((minted, after)) => {
-                        // A write that has read the key holds all of it, in several copies.
-                        task.held.bytes +=
-                            minted.delta.bytes() + mint.edit.as_ref().map_or(0, |edit| edit.found.bytes());
-                        // The reply of the local replica comes after the dot.
-                        ready.insert(0, Input::Minted(minted));
-                        if after.is_some() || role == Role::Home {
-                            ready.extend(self.local_reply(task, ReplicaReply::Stored, after));
-                        }
-                    }
-                    Err(refusal) => ready.push(Input::MintRefused(refusal)),
-                }
-            }
+            Effect::Mint { mint, role } => self.mint(task, ready, (mint, role), Fetcher::new(node)),
             Effect::KeepHint { target, delta, only_copy } => {
                 // Checked after the write: a node that leaves searches for hints after it has learnt that it does.
                 let is_leaving = || node.layout().is_going(node.me()) && !node.options().has(Defect::LeaverCountsHints);
@@ -126,6 +118,48 @@ impl<'a, E: Env> Effects<'a, E> {
             Effect::Finish(answer) => return Some(answer),
         }
         None
+    }
+
+    /// Gives a write its dot, now or once its pages are fetched.
+    pub(super) fn mint(
+        &self,
+        task: &mut Task<E::Trace>,
+        ready: &mut Ready,
+        (mint, role): (Mint, Role),
+        mut fetcher: Fetcher,
+    ) {
+        match dots::assign(self.node, &task.key, (role, task.level.base()), &mint, task.begin_by, &mut fetcher.set) {
+            Ok((minted, after)) => {
+                // A write that has read the key holds all of it, in several copies.
+                task.held.bytes += minted.delta.bytes() + mint.edit.as_ref().map_or(0, |edit| edit.found.bytes());
+                // The reply of the local replica comes after the dot.
+                ready.insert(0, Input::Minted(minted));
+                if after.is_some() || role == Role::Home {
+                    ready.extend(self.local_reply(task, ReplicaReply::Stored, after));
+                }
+            }
+            Err(_) if fetcher.set.fault.is_some() => self.await_pages(task, Faulted { fetcher, mint: Some(mint) }),
+            Err(refusal) => ready.push(Input::MintRefused(refusal)),
+        }
+    }
+
+    /// Takes a step of a proposer. If it misses pages, the proposer is resumed once they are fetched.
+    pub(super) fn with_pages(&self, task: &Task<E::Trace>, mut fetcher: Fetcher, step: impl FnOnce(&Pager<'_>)) {
+        if fetcher.attempt(self.node, task.key.stored(), step).is_none() {
+            self.await_pages(task, Faulted { fetcher, mint: None });
+        }
+    }
+
+    fn await_pages(&self, task: &Task<E::Trace>, mut faulted: Faulted) {
+        if faulted.mint.is_some() && lock(&self.node.storage.pages.garbage).is_copying(task.key.stored()) {
+            // Another replica takes the write sooner.
+            faulted.fetcher.bytes_left = 0;
+        }
+        self.defer(task, Work::Pages(task.key.clone(), Box::new(faulted)));
+    }
+
+    fn defer(&self, task: &Task<E::Trace>, work: Work) -> Option<Input> {
+        defer(self.node, (work, task.id, self.deadline(task)))
     }
 
     /// Takes a state machine's next effect, and reports its marks.

@@ -40,18 +40,22 @@ use std::collections::BTreeMap;
 
 use quorate_protocol::api::failure::{Failure, Outcome, Reason, Receipt};
 use quorate_protocol::client::hedging::HedgeBudget;
-use quorate_protocol::machine::{Effect, Input, Moved, Outbox, Timer};
+use quorate_protocol::machine::{Effect, Input, MintRefusal, Moved, Outbox, Timer};
+use quorate_protocol::pages::Pager;
 use quorate_protocol::paxos::operation::{Answer, Decision, Done, Operation as Proposal, Ticket};
 use quorate_protocol::paxos::proposer::{PreparedBallot, Proposer, ProposerPlan};
 use quorate_protocol::paxos::read::{Found, LinearizableRead};
+use quorate_protocol::paxos::state::Inapplicable;
 use quorate_protocol::quorum::read::{Read, ReadAnswer, is_behind_session};
 use quorate_protocol::quorum::tally::Needed;
 use quorate_protocol::quorum::undecided::UndecidedReplies;
 use quorate_protocol::quorum::write::{Write, WriteFailure, WriteFailureCause, Written};
 use quorate_protocol::replica::key::Key;
-use quorate_protocol::replica::{ReplicaReply, ReplicaRequest};
+use quorate_protocol::replica::record::Role;
+use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest};
 use quorate_protocol::{Context, Dot, Level, OpId, ScopedLevel, Siblings, Tick, paxos};
 
+use self::deferred::Faulted;
 pub use self::deferred::run_deferred;
 use self::effects::{Caller, Effects, Ready};
 use self::plan::{Plan, plan};
@@ -68,6 +72,7 @@ use crate::membership::placement::Location;
 use crate::membership::stalls;
 use crate::replica::Served;
 use crate::replica::loading::is_in_memory;
+use crate::replica::pages::fetch::Fetcher;
 use crate::task::lock;
 use crate::{Env, Node, replica};
 
@@ -246,6 +251,33 @@ impl<E: Env> Coordinator<E> {
         }
     }
 
+    /// Repeats a step that has missed pages.
+    fn repeat_step(
+        &mut self,
+        effects: &mut Effects<'_, E>,
+        number: u64,
+        Faulted { fetcher, mint }: Faulted,
+        fetched: Result<(), Refusal>,
+    ) {
+        self.out.clear();
+        let Some(mut operation) = self.operations.remove(&number) else { return };
+        let (Running { task, machine, .. }, node, mut ready) = (&mut *operation, effects.node, Ready::new());
+        if let Machine::Propose(proposer, ..) = machine {
+            let out = &mut self.out.propose;
+            effects.with_pages(task, fetcher, |pager| {
+                proposer.resume(node.now(), fetched.is_ok(), &node.confirmed(), out, pager)
+            });
+        } else if let Some(mint) = mint.filter(|_| fetched.is_ok() && task.location.partition.role == Role::Home) {
+            effects.mint(task, &mut ready, (mint, Role::Home), fetcher);
+        } else if fetched == Err(Refusal::TooLarge) {
+            ready.push(Input::MintRefused(MintRefusal::Inapplicable(Inapplicable::CollectionFull)));
+        } else {
+            ready.push(Input::MintRefused(MintRefusal::Store(Refusal::Overloaded)));
+        }
+        self.run_with(effects, operation, ready);
+        self.resume(effects);
+    }
+
     /// Follows a new layout. Operations on moved keys go on with the new replicas: reads restart, writes go to the
     /// replicas that lack them, and proposers propose again. Other operations only switch to ballots of the newest ring
     /// epoch: other nodes use those, and they outrank all earlier ones.
@@ -322,8 +354,12 @@ impl<E: Env> Coordinator<E> {
     }
 
     /// Lets an operation do all that it can do now.
-    fn run(&mut self, effects: &mut Effects<'_, E>, mut operation: Box<Running<E>>) {
-        let mut ready = Ready::new();
+    fn run(&mut self, effects: &mut Effects<'_, E>, operation: Box<Running<E>>) {
+        self.run_with(effects, operation, Ready::new());
+    }
+
+    /// The same with inputs that wait for it.
+    fn run_with(&mut self, effects: &mut Effects<'_, E>, mut operation: Box<Running<E>>, mut ready: Ready) {
         loop {
             self.carry_out(effects, &mut operation, &mut ready);
             if !ready.is_empty() {
@@ -619,7 +655,9 @@ impl<E: Env> Running<E> {
             Machine::Linearizable(read, _) => read.step(now, input, &mut out.linearizable),
             Machine::Propose(proposer, _, tracker) => {
                 tracker.on_input(&input);
-                proposer.step(now, input, &effects.node.confirmed(), &mut out.propose);
+                let step =
+                    |pager: &Pager<'_>| proposer.step(now, input, &effects.node.confirmed(), &mut out.propose, pager);
+                effects.with_pages(&self.task, Fetcher::unlimited(effects.node), step);
             }
         }
     }

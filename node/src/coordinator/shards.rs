@@ -18,6 +18,7 @@ use quorate_protocol::{Level, Tick};
 use quorate_ring::NodeId;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::deferred::Faulted;
 use super::effects::{Caller, Effects, Timers};
 use super::{Coordinator, Machine, relay};
 use crate::admission::in_flight::Permit;
@@ -144,6 +145,11 @@ pub fn deliver(node: &Node<impl Env>, to: OperationId, input: Input) {
         stalls::answered(node, from);
     }
     step(node, to.shard, |coordinator, effects| coordinator.deliver(effects, to.number, input));
+}
+
+/// Repeats a step that has missed pages, unless its operation has ended.
+pub(super) fn resume(node: &Node<impl Env>, id: OperationId, faulted: Faulted, fetched: Result<(), Refusal>) {
+    step(node, id.shard, |coordinator, effects| coordinator.repeat_step(effects, id.number, faulted, fetched));
 }
 
 /// Lets all operations go on by the current layout.

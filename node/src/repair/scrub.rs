@@ -1,7 +1,8 @@
 //! Scrub: reads all data again, to find a damaged file while the other replicas are intact.
 //!
 //! *Once a week, and when an operator asks*: clear the block cache and check the Merkle trees, a partition at a time.
-//! That reads the table files. Then check that the store would open again. The disk notes each damaged file it meets.
+//! That reads the table files. Sweep the pages of each large collection, which restores any that are lost. Then check
+//! that the store would open again. The disk notes each damaged file it meets.
 //! The schedule and the next part are stored, so a restart neither postpones a scrub nor repeats one.
 //!
 //! *Upon a damaged file*: rewrite each affected part that is still readable. Only the other parts must come from peers.
@@ -67,6 +68,7 @@ pub async fn run(node: &Node<impl Env>, stored: Option<ScrubCursor>) {
             }
             sync::count(node, part).await;
         }
+        super::pages::sweep::each_key(node, false).await;
         while !node.disk.check_files().await {
             node.env.sleep_until(node.now().after(RETRY_AFTER)).await;
         }

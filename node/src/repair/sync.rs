@@ -32,6 +32,7 @@ use crate::message::{Calls, KeysRequest, ReplicaCall, Taken, TaskRequest, TaskRe
 use crate::repair::sync::scope::{Fetched, Scope, SyncOutcome, SyncSession, offered};
 use crate::replica::index::{Search, list};
 use crate::replica::loading::load_all;
+use crate::replica::pages::fetch::Fetcher;
 use crate::replica::sum;
 use crate::replica::write_queue::WriteSeq;
 use crate::task::{Interrupted, Throttle, WRONG_ANSWER, ask, lock, notify, rest, rest_factor, wait, walk};
@@ -278,7 +279,7 @@ impl<E: Env> Puller<'_, E> {
             for (listed, versions) in page.entries {
                 throttle.next(node).await;
                 match versions {
-                    Some(siblings) => self.store(part, &listed, ReplicaReply::State { siblings }, asked)?,
+                    Some(siblings) => self.store(part, &listed, ReplicaReply::State { siblings }, asked).await?,
                     None => left.extend(self.if_differs(part, listed)),
                 }
             }
@@ -397,7 +398,7 @@ impl<E: Env> Puller<'_, E> {
             if reply == DID_NOT_FIT {
                 left.push_back(listed);
             } else {
-                self.store(part, &listed, reply, asked)?;
+                self.store(part, &listed, reply, asked).await?;
                 left.extend(listed.rest().and_then(|rest| self.if_differs(part, rest)));
             }
         }
@@ -427,7 +428,7 @@ impl<E: Env> Puller<'_, E> {
     }
 
     /// Stores the peer's record of a key. `asked` is this node's role in the part at the time of the request.
-    fn store(
+    async fn store(
         &mut self,
         part @ (bucket, partition): StoredPart,
         listed: &Listed,
@@ -436,12 +437,24 @@ impl<E: Env> Puller<'_, E> {
     ) -> Result<(), Refusal> {
         let (node, key) = (self.node, StorageKey::new(partition, bucket, &listed.key));
         let accepted = if listed.has_paxos_state { latest(node, &key)?.paxos.accepted_at() } else { Ballot::ZERO };
-        let _layout_stays = node.placement.map();
+        let layout_stays = node.placement.map();
         let fetched = Fetched { reply, accepted, asked, now: node.partition(part).ok_or(Refusal::Stranger)? };
         let bytes = fetched.reply.bytes() as u64;
         let Some(request) = self.session.take(&key, fetched) else { return Ok(()) };
         node.env.observe(Event::Mark(Mark::Pulled));
-        let served = replica::serve(node, &node.locate(bucket, &listed.key), &request, true);
+        let mut served =
+            replica::serve_with(node, &node.locate(bucket, &listed.key), &request, true, &mut Fetcher::new(node).set);
+        drop(layout_stays);
+        if served.lacks_pages {
+            match Box::pin(super::pages::pull(node, &key, (self.peer, asked.since), &request)).await {
+                Ok(pulled) => served = pulled,
+                Err(refusal) => {
+                    tracing::debug!(peer = %self.peer, %refusal, "a collection was not pulled");
+                    self.session.leave_out(part);
+                    return Ok(());
+                }
+            }
+        }
         if let ReplicaReply::Refused(refusal) = served.reply {
             return Err(refusal);
         }
@@ -454,7 +467,7 @@ impl<E: Env> Puller<'_, E> {
     }
 }
 
-fn latest(node: &Node<impl Env>, key: &StorageKey) -> Result<KeyRecord, Refusal> {
+pub(super) fn latest(node: &Node<impl Env>, key: &StorageKey) -> Result<KeyRecord, Refusal> {
     node.with_record(key, |records, store| records.latest(store, key))
 }
 

@@ -22,6 +22,7 @@ use crate::env::{Disk, Event, PageLimit};
 use crate::message::{PurgedKeys, PurgedMark, PurgedPage, RETIRED_MAX, TaskRequest, TaskResponse};
 use crate::replica::index::Search;
 use crate::replica::loading::load_all;
+use crate::replica::pages::fetch::Fetcher;
 use crate::replica::storage::Storage;
 use crate::replica::sum;
 use crate::replica::undecided::FINISH_MICROS;
@@ -321,7 +322,12 @@ pub(crate) async fn clean(node: &Node<impl Env>, leaves: &Leaves) -> Result<(), 
         let keys: Vec<_> = page.iter().map(|key| StorageKey::new(leaves.partition, leaves.bucket, key)).collect();
         load_all(node, keys.clone()).await;
         for key in keys {
-            node.with_record(&key, |records, store| records.drop_purged(store, &key, node.options()))?;
+            let (mut fetcher, options) = (Fetcher::unlimited(node), node.options());
+            while let Err(refusal) =
+                node.with_record_and_pages(&key, &mut fetcher.set, |it, store| it.drop_purged(store, &key, options))
+            {
+                Box::pin(fetcher.fetch(node, &key)).await.or(Err(refusal))?;
+            }
         }
     }
     Ok(())

@@ -3,6 +3,7 @@
 use quorate_anti_entropy::tombstones::Purged;
 use quorate_protocol::machine::MintRefusal;
 use quorate_protocol::notes::{Mark, Notes};
+use quorate_protocol::pages::WorkingSet;
 use quorate_protocol::replica::key::{Key, StorageKey};
 use quorate_protocol::replica::record::Role;
 use quorate_protocol::replica::{Edit, Mint, Minted, Refusal, Seen, mint, needs_fresh_epoch};
@@ -51,7 +52,7 @@ impl Minter {
     pub fn mint<S: RecordStore>(
         self,
         store: &mut S,
-        record: &mut KeyRecord,
+        (key, record): (&StorageKey, &mut KeyRecord),
         write: &Mint,
         is_late: impl FnOnce() -> bool,
         notes: &mut Notes,
@@ -68,14 +69,21 @@ impl Minter {
         } else {
             None
         };
+        let mut attempt = |store: &mut S, record: &mut KeyRecord, write: &Mint| {
+            // After a missing page the changed record means nothing.
+            let mut changed = record.clone();
+            let minted =
+                store.with_pages(key, |pager| mint(&mut changed, self.me, fresh, write, self.options, notes, pager));
+            minted.map_err(|error| MintRefusal::Store(error.into()))?.inspect(|_| *record = changed)
+        };
         let found = write.edit.as_ref().and_then(|edit| Some((edit, store.purged().left_of(&edit.found)?)));
         if let Some((edit, found)) = found {
             let write = Mint { edit: Some(Box::new(Edit { found, ..Edit::clone(edit) })), ..write.clone() };
-            return mint(record, self.me, fresh, &write, self.options, notes);
+            return attempt(store, record, &write);
         }
         let seen = without_purged(&store.purged(), record, &write.seen, self.options);
         let shorter = seen.map(|seen| Mint { seen: Seen::Context(seen), ..write.clone() });
-        mint(record, self.me, fresh, shorter.as_ref().unwrap_or(write), self.options, notes)
+        attempt(store, record, shorter.as_ref().unwrap_or(write))
     }
 }
 
@@ -107,7 +115,8 @@ impl Records {
             return self.mint_as_fallback(store, key, minter, write, is_late, notes).map(|minted| (minted, None));
         }
         let waits = stored_waits(minter.level.is_strict(), minter.syncs_weak, options);
-        let transition = |record: &mut KeyRecord, store: &mut S| minter.mint(store, record, write, is_late, notes);
+        let transition =
+            |record: &mut KeyRecord, store: &mut S| minter.mint(store, (key, record), write, is_late, notes);
         match self.change(store, key, Keeping::OnDisk, options, transition) {
             Ok((minted, after)) => Ok((minted?, after.filter(|_| waits))),
             Err(error) => Err(MintRefusal::Store(error.into())),
@@ -128,7 +137,7 @@ impl Records {
             if write.edit.is_some() && record.eventual.live_count() > 0 {
                 *record = KeyRecord::default();
             }
-            minter.mint(store, record, write, is_late, notes)
+            minter.mint(store, (key, record), write, is_late, notes)
         })?;
         notes.sometimes(Mark::FallbackMinted);
         Ok(minted)
@@ -142,6 +151,7 @@ pub(crate) fn assign(
     (role, level): (Role, Level),
     write: &Mint,
     begin_by: Option<Tick>,
+    set: &mut WorkingSet,
 ) -> Result<(Minted, Option<WriteSeq>), MintRefusal> {
     let crate::Settings { id: me, fallback_keys_max, options, .. } = node.settings;
     let (key, syncs_weak, mut notes) = (key.stored(), key.bucket().fsync_before_ack, Notes::default());
@@ -153,8 +163,9 @@ pub(crate) fn assign(
         return Err(MintRefusal::Store(Refusal::UnknownBucket));
     }
     node.env.observe(Event::Minting(key, role));
-    let minted =
-        node.with_record(key, |records, store| Ok(records.mint(store, key, minter, write, is_late, &mut notes)));
+    let minted = node.with_record_and_pages(key, set, |records, store| {
+        Ok(records.mint(store, key, minter, write, is_late, &mut notes))
+    });
     node.observe_marks(notes.take());
     minted.map_err(MintRefusal::Store)?.inspect(|(minted, _)| node.env.observe(Event::Minted(key, write, minted)))
 }

@@ -59,6 +59,7 @@ mod tests {
     use bytes::Bytes;
     use quorate_protocol::api::collection::{Collection, Kind};
     use quorate_protocol::notes::Notes;
+    use quorate_protocol::pages::Pager;
     use quorate_protocol::replica::{Mint, Minted, Seen, mint};
     use quorate_protocol::version::hlc::Hlc;
     use quorate_protocol::version::siblings::Writer;
@@ -81,7 +82,7 @@ mod tests {
         fallback
             .change(&key, 1, |record| {
                 let fresh = record.own.is_none().then_some(KeyEpoch(fresh));
-                mint(record, NodeId(9), fresh, &write, Options::default(), &mut Notes::default())
+                mint(record, NodeId(9), fresh, &write, Options::default(), &mut Notes::default(), &Pager::none())
             })
             .expect("below the limit")
     }

@@ -10,6 +10,7 @@ pub(crate) mod fallback;
 pub(crate) mod index;
 pub(crate) mod loading;
 pub mod metadata;
+pub mod pages;
 pub mod records;
 pub mod reserve;
 pub mod storage;
@@ -21,23 +22,73 @@ use quorate_anti_entropy::Part;
 use quorate_protocol::api::validate::check_key;
 use quorate_protocol::membership::register;
 use quorate_protocol::notes::Notes;
+use quorate_protocol::pages::{Shape, WorkingSet};
 use quorate_protocol::paxos::{Ballot, Past, PaxosReply, PaxosRequest, PaxosState};
 use quorate_protocol::replica::key::{StorageKey, StoredPart};
 use quorate_protocol::replica::record::PartitionRecord;
 use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest, apply};
-use quorate_protocol::{Actor, Defect, KeyRecord, Options, Siblings};
+use quorate_protocol::{Actor, Defect, KeyRecord, Options, ProtocolVersion, Siblings, Tick};
 
 use self::acknowledgement::waits;
 use crate::env::Event;
+use crate::replica::pages::fetch::Fetcher;
 use crate::replica::records::{Keeping, RecordStore, Records};
 use crate::replica::undecided::Left;
 use crate::replica::write_queue::WriteSeq;
+use crate::task::lock;
 use crate::{Env, Node};
 
 /// Serves one request, of this node's own coordinator or of a peer. A switch to a newer layout waits meanwhile.
 pub fn serve(node: &Node<impl Env>, key: &StorageKey, request: &ReplicaRequest, is_hint: bool) -> Served {
+    if delta_of_command(request).is_some() && node.storage.pages.is_far_behind(key, Shape::of(node.options())) {
+        return Served::refused(Refusal::Overloaded);
+    }
+    serve_with(node, key, request, is_hint, &mut WorkingSet::new(false, node.options()))
+}
+
+/// Serves a request that [lacked pages](Served::lacks_pages), and fetches them until a deadline.
+pub(crate) async fn serve_fetching(
+    node: &Node<impl Env>,
+    (key, request): (&StorageKey, &ReplicaRequest),
+    is_hint: bool,
+    deadline: Tick,
+) -> Served {
+    let (pages, is_state) = (&node.storage.pages, brought(request).is_some_and(Siblings::is_paged));
+    // The next states need these pages too, and may be served first.
+    brought(request).into_iter().flat_map(Siblings::carried).for_each(|page| pages.cache.insert(page));
+    let is_catching_up =
+        if is_hint { lock(&pages.behind).contains_key(key) } else { lock(&pages.garbage).is_copying(key) };
+    let mut fetcher = if is_catching_up { Fetcher::local(node) } else { Fetcher::new(node) };
+    loop {
+        let served = serve_with(node, key, request, is_hint, &mut fetcher.set);
+        if !served.lacks_pages {
+            return served;
+        }
+        if fetcher.fetch_until(node, key, deadline).await.is_err() {
+            // The pages of an old state may be gone everywhere. Catching up replaces its hint.
+            return Served::refused(if is_hint && is_state { Refusal::TooLarge } else { Refusal::Overloaded });
+        }
+    }
+}
+
+fn delta_of_command(request: &ReplicaRequest) -> Option<&Siblings> {
+    let ReplicaRequest::Replicate { delta, .. } = request else { return None };
+    (!delta.is_plain() && !delta.is_paged()).then_some(delta)
+}
+
+/// Makes one attempt to serve a request, with the pages of earlier ones.
+pub(crate) fn serve_with(
+    node: &Node<impl Env>,
+    key: &StorageKey,
+    request: &ReplicaRequest,
+    is_hint: bool,
+    set: &mut WorkingSet,
+) -> Served {
     if let Err(refusal) = node.serves().and(check_key(key.key()).or(Err(Refusal::Malformed))) {
         return Served::refused(refusal);
+    }
+    if !is_storable(request) {
+        return Served::refused(Refusal::Malformed);
     }
     if let Some(sent) = brought(request) {
         node.clock().follow(sent, node.moment());
@@ -50,8 +101,18 @@ pub fn serve(node: &Node<impl Env>, key: &StorageKey, request: &ReplicaRequest, 
     let terms = Terms { partition, syncs_weak: bucket.fsync_before_ack, is_hint, options: node.options() };
     let mut notes = Notes::default();
     node.env.observe(Event::Serving(key, request));
-    let served = node.with_record(key, |records, store| Ok(records.serve(store, key, request, &terms, &mut notes)));
-    let served = served.unwrap_or_else(Served::refused);
+    set.may_page = partition.version >= ProtocolVersion::V19;
+    let may_be_ahead = set.may_page && delta_of_command(request).is_some();
+    let served = node.with_record_and_pages(key, set, |records, store| {
+        let served = records.serve(store, key, request, &terms, &mut notes);
+        let view = may_be_ahead.then(|| records.latest(store, key).ok()).flatten().map(|record| record.eventual);
+        Ok((served, view.map_or(0, |view| view.known().bytes() - view.context().bytes())))
+    });
+    let (mut served, ahead_bytes) = served.unwrap_or_else(|refusal| (Served::refused(refusal), 0));
+    served.lacks_pages = set.fault.is_some() && matches!(served.reply, ReplicaReply::Refused(_));
+    if ahead_bytes > Shape::of(terms.options).context_bytes {
+        node.storage.pages.catch_up(key, ahead_bytes);
+    }
     node.observe_marks(notes.take());
     node.env.observe(Event::Served(key, request, &terms, &served.reply));
     if let Some(left) = served.left {
@@ -61,6 +122,11 @@ pub fn serve(node: &Node<impl Env>, key: &StorageKey, request: &ReplicaRequest, 
         node.client_load.note();
     }
     served
+}
+
+/// The state of a Paxos request must be one that can be stored.
+fn is_storable(request: &ReplicaRequest) -> bool {
+    matches!(request, ReplicaRequest::Replicate { .. }) || brought(request).is_none_or(Siblings::is_settled)
 }
 
 /// The Merkle hash of a part. None if its tree is not built.
@@ -98,6 +164,8 @@ pub struct Served {
     pub after: Option<WriteSeq>,
     /// What Paxos repair has left to finish. Set when a replica of the key serves a prepare, accept or learn.
     pub left: Option<Left>,
+    /// It was refused only because a page of its collection was not at hand.
+    pub lacks_pages: bool,
 }
 
 impl Served {
@@ -108,7 +176,7 @@ impl Served {
     }
 
     fn now(reply: ReplicaReply) -> Self {
-        Self { reply, after: None, left: None }
+        Self { reply, after: None, left: None, lacks_pages: false }
     }
 }
 
@@ -243,7 +311,7 @@ impl Records {
         };
         let ((reply, is_unfinished), after) = self.change(store, key, keeping, terms.options, transition)?;
         let paxos = if let ReplicaRequest::Paxos { request, .. } = request { Some(request) } else { None };
-        Ok(Served { reply, after, left: paxos.map(|paxos| Left::after(paxos, is_unfinished)) })
+        Ok(Served { reply, after, left: paxos.map(|paxos| Left::after(paxos, is_unfinished)), lacks_pages: false })
     }
 }
 

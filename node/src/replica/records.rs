@@ -24,11 +24,12 @@ use std::sync::Arc;
 
 use quorate_anti_entropy::Difference;
 use quorate_anti_entropy::tombstones::{Purged, Retired};
+use quorate_protocol::pages::{Pager, Shape};
 use quorate_protocol::paxos::volatile::Volatile;
 use quorate_protocol::paxos::{Accepted, Ballot, Past};
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::StorageKey;
-use quorate_protocol::{BucketId, Context, Defect, KeyEpoch, KeyRecord, Options};
+use quorate_protocol::{BucketId, Context, Defect, KeyEpoch, KeyRecord, Options, Siblings};
 use quorate_ring::PartitionId;
 
 use self::slots::{Held, Slots};
@@ -81,11 +82,17 @@ pub trait RecordStore {
     }
     /// Reads a key's record as of the last sync, and its size in bytes. An absent one is the default record.
     fn record(&mut self, key: &StorageKey) -> Result<(KeyRecord, usize), Self::Error>;
-    /// Queues a record for the disk, and returns its size in bytes. The Merkle tree changes by `difference`.
+    /// Works on the pages of a key. It fails if one is not at hand.
+    fn with_pages<T>(&mut self, _key: &StorageKey, work: impl FnOnce(&Pager<'_>) -> T) -> Result<T, Self::Error> {
+        Ok(work(&Pager::none()))
+    }
+
+    /// Queues the second record in place of the first, and returns its size in bytes. The Merkle tree changes by
+    /// `difference`.
     fn write(
         &mut self,
         key: &StorageKey,
-        record: &KeyRecord,
+        records: [&KeyRecord; 2],
         difference: Option<Difference>,
     ) -> Result<(WriteSeq, usize), Self::Error>;
     /// Reports a change that readers see without a write, for [`Watchers`](crate::replica::watchers::Watchers).
@@ -139,7 +146,11 @@ impl Records {
             let stored = slot.load(store)?;
             let mut record = stored.clone();
             held.apply(&mut record);
+            let view = record.eventual.clone();
             let result = transition(&mut record, store);
+            if record.is_paged() || record.eventual.may_need_pages(Shape::of(options)) {
+                store.with_pages(key, |pager| settle(&mut record, &view, pager))?;
+            }
             if record == *stored {
                 slot.held = None;
                 return Ok((result, pending));
@@ -155,7 +166,8 @@ impl Records {
                 }
             }
             store.admit_change(key, stored, &record)?;
-            let (seq, bytes) = store.write(key, &record, Difference::between(key.key(), stored, &record, options))?;
+            let (seq, bytes) =
+                store.write(key, [stored, &record], Difference::between(key.key(), stored, &record, options))?;
             notify(store, Some(seq));
             slot.queued(seq, record, bytes);
             Ok((result, Some(seq)))
@@ -398,6 +410,18 @@ impl Records {
         let (is_closed, has_space) = (self.is_closed, self.slots.held() < HELD_MAX);
         move |held| !is_closed && (has_space || held.is_some())
     }
+}
+
+/// Gives a record the form in which it is stored. An inline collection moves into pages only when its `view` changes.
+fn settle(record: &mut KeyRecord, view: &Siblings, pager: &Pager<'_>) {
+    if let Some(accepted) = record.paxos.accepted.as_mut().filter(|it| !it.state.siblings.carried().is_empty()) {
+        pager.offer(accepted.state.siblings.carried());
+        Arc::make_mut(accepted).state.siblings.carry(Vec::new());
+    }
+    if record.eventual != *view {
+        record.eventual.settle(pager);
+    }
+    record.eventual.carry(Vec::new());
 }
 
 /// Whether a replica checks versions and states against the purge summary.

@@ -1,5 +1,6 @@
 //! Disk reserve: which changes a replica refuses on a nearly full disk, so that deletes still fit.
 
+use quorate_protocol::api::collection::Outline;
 use quorate_protocol::membership::register;
 use quorate_protocol::replica::key::StorageKey;
 use quorate_protocol::transaction::votes::Stage;
@@ -41,5 +42,6 @@ fn record_bytes(record: &KeyRecord) -> usize {
 
 /// The bytes that a reader gets. Removal markers do not count; an empty value does.
 fn value_bytes(siblings: &Siblings) -> usize {
-    siblings.visible().iter().filter_map(|(_, version)| version.value()).map(|value| value.len() + 1).sum()
+    let plain = siblings.shown(true).into_iter().filter(|(_, version)| !Outline::is(version.body.media_type()));
+    plain.filter_map(|(_, version)| Some(version.value()?.len() + 1)).sum::<usize>() + siblings.entry_bytes()
 }

@@ -20,6 +20,7 @@ use quorate_anti_entropy::Difference;
 use quorate_anti_entropy::merkle::journal::Replay;
 use quorate_anti_entropy::tombstones::Purged;
 use quorate_protocol::membership::incarnation::{IncarnationId, Sighting};
+use quorate_protocol::pages::{Pager, WorkingSet};
 use quorate_protocol::paxos::Ballot;
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::{StorageKey, StoredPart};
@@ -32,12 +33,16 @@ pub use self::prefixes::{Prefixes, count_prefix};
 use self::trees::Trees;
 pub use self::trees::{Count, checkpoint, keep_checkpointing};
 use super::metadata::{Metadata, NodeRecord, Reserved};
+use super::pages::{Pages, has_outdated_state};
 use super::records::{Keeping, RecordStore, Records, Rest};
-use crate::env::{CopyCursor, Disk, Tables, Write};
+use crate::env::{CopyCursor, Disk, PageWrite, Tables, Write};
 use crate::replica::watchers::Watchers;
 use crate::replica::write_queue::WriteSeq;
 use crate::task::lock;
 use crate::{Env, Node};
+
+/// The page cache takes half as much as the records, but at most half of this.
+const PAGE_CACHE_BYTES_MAX: usize = 256 << 20;
 
 /// What a process reads from its disk at the start.
 #[derive(Debug)]
@@ -72,6 +77,8 @@ pub struct Storage {
     pub(crate) copies: Mutex<BTreeMap<StoredPart, CopyCursor>>,
     /// What is held under the prefixes that have a size quota.
     pub prefixes: Prefixes,
+    /// The pages of large collections.
+    pub(crate) pages: Pages,
     /// The incarnation of this process.
     pub(crate) incarnation: IncarnationId,
     /// The accepted incarnations of peers.
@@ -102,6 +109,7 @@ impl Storage {
             metadata: loaded.metadata.into(),
             copies: loaded.copies.into(),
             prefixes: Prefixes::new(loaded.journal.prefixes),
+            pages: Pages::new(cache_bytes.min(PAGE_CACHE_BYTES_MAX) / 2),
             incarnation: loaded.incarnation,
             peers: PeerIncarnations::new(loaded.peers),
             watchers: Watchers::new(loaded.incarnation, options),
@@ -126,7 +134,18 @@ impl Storage {
         key: &StorageKey,
         work: impl FnOnce(&mut Records, &mut Access<'_, D>) -> T,
     ) -> T {
-        work(&mut self.records(key), &mut Access { storage: self, disk })
+        self.with_record_and_pages((disk, &mut WorkingSet::new(false, self.options)), key, work)
+    }
+
+    /// The same with a working set, which has the fault if a page was not at hand.
+    fn with_record_and_pages<D: Tables, T>(
+        &self,
+        (disk, set): (&mut D, &mut WorkingSet),
+        key: &StorageKey,
+        work: impl FnOnce(&mut Records, &mut Access<'_, D>) -> T,
+    ) -> T {
+        set.fault = None;
+        work(&mut self.records(key), &mut Access { storage: self, disk, set })
     }
 
     /// Whether a request for this key would not wait for the disk.
@@ -146,6 +165,7 @@ impl Storage {
     /// Notes that the write `seq` of a record is durable.
     pub fn synced(&self, key: &StorageKey, seq: WriteSeq) {
         let is_shown = self.records(key).synced(key, seq, self.options);
+        self.pages.cache.synced(seq);
         if is_shown {
             self.watchers.changed(key);
         }
@@ -164,6 +184,7 @@ impl Storage {
             stripes.iter_mut().for_each(|records| records.forget(bucket, partition));
             lock(&self.trees).empty((bucket, partition));
             self.prefixes.wipe((bucket, partition));
+            lock(&self.pages.garbage).wipe((bucket, partition));
         }
         Ok(seq)
     }
@@ -224,7 +245,8 @@ impl Storage {
 #[derive(Debug)]
 pub struct Access<'a, D> {
     storage: &'a Storage,
-    disk: &'a mut D,
+    pub(super) disk: &'a mut D,
+    set: &'a mut WorkingSet,
 }
 
 impl<D: Tables> RecordStore for Access<'_, D> {
@@ -242,14 +264,34 @@ impl<D: Tables> RecordStore for Access<'_, D> {
         self.storage.read(key, || self.disk.read_record(key))
     }
 
+    fn with_pages<T>(&mut self, key: &StorageKey, work: impl FnOnce(&Pager<'_>) -> T) -> Result<T, D::Error> {
+        let result = self.set.fault.is_none().then(|| self.storage.pages.attempt((self.disk, self.set), key, work));
+        result.flatten().ok_or_else(|| Refusal::Overloaded.into())
+    }
+
     fn write(
         &mut self,
         key: &StorageKey,
-        record: &KeyRecord,
+        [before, record]: [&KeyRecord; 2],
         difference: Option<Difference>,
     ) -> Result<(WriteSeq, usize), D::Error> {
         let entries = difference.map(|it| self.storage.prefixes.entries(key, it.usage)).unwrap_or_default();
-        let written = self.disk.write_record(key, record, difference, entries)?;
+        let written = if before.is_paged() || record.is_paged() {
+            let pages = &self.storage.pages;
+            let (new, freed) =
+                pages.compare((self.disk, self.set), key, [before, record]).ok_or(Refusal::Overloaded)?;
+            let mut garbage = lock(&pages.garbage);
+            let write = |pages: PageWrite<'_>| self.disk.write_record(key, record, difference, entries, pages);
+            let written = garbage.write(key, (&new, freed, has_outdated_state(record)), write)?;
+            if !garbage.keys.is_empty() {
+                pages.collect_now.raise();
+            }
+            drop(garbage);
+            pages.cache.written(written.0, new);
+            written
+        } else {
+            self.disk.write_record(key, record, difference, entries, PageWrite::default())?
+        };
         if let Some(difference) = difference {
             lock(&self.storage.trees).change(key.part(), difference);
             self.storage.prefixes.change(key, difference.usage);
@@ -292,5 +334,15 @@ impl<E: Env<Disk = D>, D: Disk> Node<E> {
         work: impl FnOnce(&mut Records, &mut Access<'_, D::Tables<'_>>) -> Result<T, D::Error>,
     ) -> Result<T, Refusal> {
         self.disk.access(|disk| self.storage.with_record(disk, key, work))
+    }
+
+    /// The same with a working set, which has the fault if a page was not at hand.
+    pub(crate) fn with_record_and_pages<T>(
+        &self,
+        key: &StorageKey,
+        set: &mut WorkingSet,
+        work: impl FnOnce(&mut Records, &mut Access<'_, D::Tables<'_>>) -> Result<T, D::Error>,
+    ) -> Result<T, Refusal> {
+        self.disk.access(|disk| self.storage.with_record_and_pages((disk, set), key, work))
     }
 }

@@ -12,6 +12,7 @@
 
 pub mod guard;
 pub mod peer;
+mod query;
 mod read;
 pub(crate) mod relay;
 pub mod scan;
@@ -28,6 +29,7 @@ use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::Key;
 use quorate_protocol::{BucketId, BucketProperties, Context, Level, OpId, SealedContext, Tick};
 
+pub use self::query::query;
 pub use self::read::{copy, read, read_observed, scan};
 pub use self::transaction::{Checked, check_commit, commit, settle};
 pub use self::watch::watch;

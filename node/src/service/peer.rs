@@ -19,6 +19,7 @@ use crate::reconfiguration::{clear, layout, upgrade};
 use crate::repair::{sync, tombstones};
 use crate::replica::acknowledgement::until_durable;
 use crate::replica::loading::{Load, load_all};
+use crate::replica::pages::fetch::{self, FETCH_MICROS};
 use crate::replica::{Served, brought, disk_latency};
 use crate::snapshot::participant;
 use crate::task::{Throttle, wait};
@@ -77,6 +78,9 @@ pub async fn answer(node: &Node<impl Env>, from: NodeId, request: TaskRequest) -
         }
         TaskRequest::Snapshot(id, request) => participant::answer(node, id, request).await.map(TaskResponse::Snapshot),
         TaskRequest::Relay(request) => relay::serve(node, request).await.map(TaskResponse::Relayed),
+        TaskRequest::Pages(bucket, key, request) => {
+            Box::pin(fetch::answer(node, node.locate(bucket, &key), *request)).await
+        }
         TaskRequest::Backlog => Ok(TaskResponse::Backlog(lag::backlog(node, from).await)),
         TaskRequest::Stopping(incarnation) => {
             node.peers.get(from).inspect(|peer| _ = peer.update(|detector| detector.stopping(incarnation)));
@@ -92,9 +96,10 @@ pub async fn answer(node: &Node<impl Env>, from: NodeId, request: TaskRequest) -
 pub async fn replica(node: &Node<impl Env>, calls: &[ReplicaCall], is_background: bool) -> Vec<ReplicaReply> {
     let (began, mut bytes, mut waiting) = (node.now(), 0, Vec::new());
     let mut replies = vec![ReplicaReply::Refused(Refusal::Expired); calls.len()];
+    let mut faulted = Vec::new();
     let mut serve = |index: usize, key: &StorageKey, spent: u64| {
         let call = &calls[index];
-        let Served { reply, after, .. } = if spent >= call.micros_left {
+        let Served { reply, after, lacks_pages, .. } = if spent >= call.micros_left {
             Served::refused(Refusal::Expired)
         } else if bytes > ANSWER_BYTES_MAX && brought(&call.request).is_none() {
             Served::refused(Refusal::Overloaded)
@@ -102,6 +107,7 @@ pub async fn replica(node: &Node<impl Env>, calls: &[ReplicaCall], is_background
             replica::serve(node, key, &call.request, is_background)
         };
         bytes += reply.bytes();
+        faulted.extend(lacks_pages.then_some(index));
         replies[index] = reply;
         waiting.extend(after.map(|seq| (seq, index)));
         bytes > ANSWER_BYTES_MAX
@@ -131,11 +137,35 @@ pub async fn replica(node: &Node<impl Env>, calls: &[ReplicaCall], is_background
         let serve = |index, key: &StorageKey| _ = serve(index, key, node.now().since(began));
         Box::pin(wait(node, serve_loaded(node, loads, serve), until)).await;
     }
+    if !faulted.is_empty() {
+        for (index, Served { reply, after, .. }) in Box::pin(serve_faulted(node, calls, faulted, is_background)).await {
+            replies[index] = reply;
+            waiting.extend(after.map(|seq| (seq, index)));
+        }
+    }
     until_durable(node, &mut replies, waiting).await;
     if bytes > ANSWER_BYTES_MAX {
         keep_within(&mut replies, ANSWER_BYTES_MAX);
     }
     replies
+}
+
+/// Serves the requests that have lacked pages, in their order. The other replies of the message wait for them, so they
+/// get little time.
+async fn serve_faulted(
+    node: &Node<impl Env>,
+    calls: &[ReplicaCall],
+    faulted: Vec<usize>,
+    is_background: bool,
+) -> Vec<(usize, Served)> {
+    let (began, mut served) = (node.now(), Vec::new());
+    let micros_max = FETCH_MICROS + 4 * node.farthest(node.peer_ids());
+    for index in faulted {
+        let ReplicaCall { bucket, key, micros_left, request } = &calls[index];
+        let (key, deadline) = (node.locate(*bucket, key), began.after(micros_max.min(*micros_left)));
+        served.push((index, replica::serve_fetching(node, (&key, request), is_background, deadline).await));
+    }
+    served
 }
 
 /// Serves each request as soon as its record is in memory.

@@ -1,19 +1,22 @@
 //! Client reads: one key, the local copy of a key, or a page of keys.
 
 use bytes::Bytes;
-use quorate_protocol::api::failure::{Failure, Outcome, Reason};
+use quorate_protocol::api::failure::{Failure, Outcome, Reason, Receipt};
 use quorate_protocol::api::message::{
     Expiry, ReadReply, ReadRequest, ScanReply, ScanRequest, ScannedKey, ScannedValue, Sibling,
 };
 use quorate_protocol::limits::ANSWER_BYTES_MAX;
+use quorate_protocol::paxos::Token;
+use quorate_protocol::replica::key::Key;
 use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest};
-use quorate_protocol::{BucketId, Context, Level, ScopedLevel, Siblings};
+use quorate_protocol::{BucketId, Context, Level, ScopedLevel, Siblings, Tick};
 
 use super::{bucket, deadline, keyspace, locate, open};
 use crate::admission::in_flight::{admit, admit_level, reserve};
 use crate::coordinator::request::{Operation, Request, Response};
 use crate::env::{Ending, Event, Op};
 use crate::message::{RangeRequest, ReplicaCall};
+use crate::replica::pages::fetch::whole;
 use crate::service::peer;
 use crate::service::scan::page;
 use crate::service::scan::page::Found;
@@ -33,6 +36,26 @@ pub async fn read_observed(
     request: ReadRequest,
     observe: impl FnOnce(&Siblings),
 ) -> Result<ReadReply, Failure> {
+    let mut found = find(node, request).await?;
+    found.siblings = whole(node, found.key.stored(), found.siblings, found.deadline).await?;
+    observe(&found.siblings);
+    found.reply(node, false)
+}
+
+/// What a read has found, before any page is read.
+pub(super) struct Version {
+    pub(super) key: Key,
+    pub(super) siblings: Siblings,
+    pub(super) deadline: Tick,
+    level: ScopedLevel,
+    begun: Tick,
+    seen: Context,
+    token: Option<Token>,
+    receipt: Receipt,
+}
+
+/// Reads a key at its level.
+pub(super) async fn find(node: &Node<impl Env>, request: ReadRequest) -> Result<Version, Failure> {
     let (begun, permit) = (node.now(), admit(node)?);
     let key = locate(node, request.bucket, &request.key)?;
     let seen = request.seen.as_ref().map_or(Ok(Context::empty()), |sealed| open(node, &key, sealed))?;
@@ -50,14 +73,22 @@ pub async fn read_observed(
         Response::State { state, receipt } => (state.siblings.clone(), Some(state.token()), receipt),
         Response::Written(_) | Response::Decided(_) => unreachable!("a read finds something"),
     };
-    if siblings.bytes() > ANSWER_BYTES_MAX {
-        let reason = Reason::state_too_large(siblings.bytes(), ANSWER_BYTES_MAX);
-        return Err(Failure { reason, outcome: Outcome::NotApplied, replicas: receipt.replicas });
+    Ok(Version { key, siblings, deadline, level, begun, seen, token, receipt })
+}
+
+impl Version {
+    /// The reply. With `outlines`, it has no entries of collections.
+    pub(super) fn reply(self, node: &Node<impl Env>, outlines: bool) -> Result<ReadReply, Failure> {
+        let Self { key, siblings, level, begun, seen, token, receipt, .. } = self;
+        if siblings.bytes() > ANSWER_BYTES_MAX {
+            let reason = Reason::state_too_large(siblings.bytes(), ANSWER_BYTES_MAX);
+            return Err(Failure { reason, outcome: Outcome::NotApplied, replicas: receipt.replicas });
+        }
+        node.memory.large_requests.answered(&key, &siblings, begun);
+
+        let (context, unseen) = (key.seal(&node.settings.seal, siblings.context()), unseen(&siblings, &seen));
+        Ok(ReadReply { siblings: shown_as(node, level, &siblings, outlines), context, token, unseen, receipt })
     }
-    node.memory.large_requests.answered(&key, &siblings, begun);
-    observe(&siblings);
-    let (context, unseen) = (key.seal(&node.settings.seal, siblings.context()), unseen(&siblings, &seen));
-    Ok(ReadReply { siblings: shown(node, level, &siblings), context, token, unseen, receipt })
 }
 
 /// What this node's own replica holds of a key.
@@ -67,9 +98,12 @@ pub async fn read_observed(
 pub async fn copy(node: &Node<impl Env>, id: BucketId, key: Bytes) -> Result<Vec<Sibling>, Failure> {
     let _permit = admit(node)?;
     let bucket = keyspace(node, id)?;
+    let (stored, deadline) = (node.locate(bucket, &key), deadline(node, node.now(), u64::MAX));
     let call = ReplicaCall { bucket, key, request: ReplicaRequest::Read { strict: None }, micros_left: u64::MAX };
     match peer::replica(node, &[call], false).await.pop() {
-        Some(ReplicaReply::State { siblings }) => Ok(shown(node, Level::One.into(), &siblings)),
+        Some(ReplicaReply::State { siblings }) => {
+            Ok(shown(node, Level::One.into(), &whole(node, &stored, siblings, deadline).await?))
+        }
         Some(ReplicaReply::Refused(refusal)) => Err(refusal.into()),
         _ => unreachable!("a read is answered with a state"),
     }
@@ -119,7 +153,11 @@ fn unseen(siblings: &Siblings, had_seen: &Context) -> u64 {
 
 /// The values that a client is shown, oldest first.
 pub(super) fn shown(node: &Node<impl Env>, level: ScopedLevel, siblings: &Siblings) -> Vec<Sibling> {
-    let (versions, now_ms) = (siblings.visible().into_iter(), node.earliest_ms());
+    shown_as(node, level, siblings, false)
+}
+
+fn shown_as(node: &Node<impl Env>, level: ScopedLevel, siblings: &Siblings, outlines: bool) -> Vec<Sibling> {
+    let (versions, now_ms) = (siblings.shown(outlines).into_iter(), node.earliest_ms());
     let expiry = |at_ms: u64| Expiry { at_ms, left_ms: at_ms.saturating_sub(now_ms) };
     let shown: Vec<Sibling> = versions
         .filter_map(|(dot, version)| {

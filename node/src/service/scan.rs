@@ -8,13 +8,14 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use quorate_protocol::api::failure::{Failure, Reason, ReplicaStatus};
 use quorate_protocol::replica::Refusal;
-use quorate_protocol::{Context, Level, ScopedLevel, Tick};
+use quorate_protocol::{BucketId, Context, Level, ScopedLevel, Tick};
 use quorate_ring::NodeId;
 
 use crate::coordinator::request::{Operation, Request};
 use crate::env::Disk;
 use crate::message::{NoAnswer, RangeRequest, TaskRequest, TaskResponse};
 use crate::replica::disk_latency;
+use crate::replica::pages::fetch::whole;
 use crate::service::scan::page::{
     Found, HEDGE_FACTOR, HeldKey, HeldPage, KEYS_MAX, PAGE_BYTES, Scan, ScanEffect, ScanInput, ScanPage, ScanPlan,
     has_moved, may_list,
@@ -101,7 +102,7 @@ async fn attempt<M>(
         scan.step(node.now(), input, &mut effects);
         for effect in effects.drain(..) {
             match effect {
-                ScanEffect::Finish(answer) => return answer,
+                ScanEffect::Finish(answer) => return Ok(with_entries(node, request, answer?, deadline).await),
                 ScanEffect::Ask { .. } => memory.push(reserve(PAGE_BYTES)?),
                 ScanEffect::Read(_) | ScanEffect::SetTimer(..) => {}
             }
@@ -113,6 +114,27 @@ async fn attempt<M>(
             memory.push(reserve(page.keys.iter().map(HeldKey::bytes).sum::<usize>().saturating_sub(PAGE_BYTES))?);
         }
     }
+}
+
+/// Loads the collections of a page that lie in pages and fit into a value.
+async fn with_entries(node: &Node<impl Env>, request: &RangeRequest, mut page: ScanPage, deadline: Tick) -> ScanPage {
+    for (key, found) in &mut page.keys {
+        if let Some(paged) = found.as_ref().ok().filter(|found| found.siblings.is_paged()).cloned() {
+            *found = Box::pin(loaded(node, (request.bucket, key), paged, deadline)).await;
+        }
+    }
+    page.keys.retain(|(_, found)| !found.as_ref().is_ok_and(|found| !found.has_value));
+    page
+}
+
+async fn loaded(
+    node: &Node<impl Env>,
+    (bucket, key): (BucketId, &[u8]),
+    found: Found,
+    deadline: Tick,
+) -> Result<Found, Failure> {
+    let siblings = whole(node, &node.locate(bucket, key), found.siblings, deadline).await?;
+    Ok(Found { has_value: siblings.has_value(), siblings, state: found.state })
 }
 
 async fn carry_out(
@@ -131,6 +153,11 @@ async fn carry_out(
             let operation = Operation::Read { seen: Context::empty() };
             let read = Request { key: node.locate(request.bucket, &key), level, deadline, operation };
             let mut found = coordinator::run_own(node, read).await.map(Found::by);
+            if let Ok(unsettled) = found.clone()
+                && !unsettled.siblings.is_settled()
+            {
+                found = Box::pin(loaded(node, (request.bucket, &key), unsettled, deadline)).await;
+            }
             if let (Ok(found), false) = (&mut found, request.with_values) {
                 found.siblings = found.siblings.outline();
             }

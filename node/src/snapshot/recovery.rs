@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_protocol::api::snapshot::{KeyPage, SnapshotKey, Sums};
+use quorate_protocol::pages::Pager;
 use quorate_protocol::paxos::state::Authorship;
 use quorate_protocol::paxos::{Accepted, Change};
 use quorate_protocol::transaction::votes::{Stage, Transaction, Update, Vote};
@@ -59,7 +60,7 @@ impl Recovered {
                 Stage::Reads | Stage::Committed => continue,
             };
             let author = Authorship { ballot: accepted.ballot, hlc: vote.hlc, op: Some(vote.transaction.id) };
-            self.absorb(accepted.state.apply(&change, author).0.siblings);
+            self.absorb(accepted.state.apply(&change, author, &Pager::none()).0.siblings);
         }
     }
 

@@ -27,6 +27,7 @@ use quorate_protocol::api::failure::{Excess, Failure, Outcome, Reason};
 use quorate_protocol::api::message::Aborted;
 use quorate_protocol::api::outcome::{NotAppliedWhy, OutcomeReply, UnknownWhy};
 use quorate_protocol::limits::{TRANSACTION_KEYS_MAX, TRANSACTION_READ_BYTES_MAX, VALUE_BYTES_MAX};
+use quorate_protocol::pages::Pager;
 use quorate_protocol::paxos::operation::{Decision, Done};
 use quorate_protocol::paxos::{Change, Expect, PaxosState, Token};
 use quorate_protocol::replica::Refusal;
@@ -258,7 +259,7 @@ fn keys_at_once(registers: &impl Registers) -> usize {
 
 fn value_bytes(siblings: &Siblings) -> usize {
     siblings.live().filter_map(|(_, version)| version.value()).map(Bytes::len).sum::<usize>()
-        + siblings.collection_bytes()
+        + if siblings.is_paged() { 0 } else { siblings.collection_bytes() }
 }
 
 pub(crate) fn is_applied(decision: &Decision) -> bool {
@@ -350,7 +351,9 @@ async fn snapshot(
     let mut before = None;
     for _ in 0..OPTIMISTIC_READS_MAX {
         let found = read_all(registers, &transaction.keys).await?;
-        let is_broken = |(part, state): (&Part, &PaxosState)| part.expect.as_ref().is_some_and(|it| !state.meets(it));
+        let is_broken = |(part, state): (&Part, &PaxosState)| {
+            part.expect.as_ref().is_some_and(|it| !state.meets(it, &Pager::none()))
+        };
         if let Some(index) = parts.iter().zip(&found).position(is_broken) {
             return Ok(Some(Resolution::Aborted(Aborted::Conflict(index))));
         }

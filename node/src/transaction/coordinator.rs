@@ -23,6 +23,7 @@ use quorate_ring::{NodeId, PreferenceList};
 use crate::coordinator::request::{Operation, Request, Response};
 use crate::membership::stalls;
 use crate::message::{FINISHED_MAX, NoAnswer, Proposal, TaskRequest, TaskResponse};
+use crate::replica::pages::fetch::whole;
 use crate::task::lock;
 use crate::transaction::commit;
 use crate::transaction::commit::{Arbiter, Commit, KeyResponse, Registers, Resolution};
@@ -114,18 +115,26 @@ pub(crate) async fn propose(node: &Node<impl Env>, proposal: Proposal) -> Result
     let is_get = matches!(&change, Change::Vote(_, part) if part.is_get());
     let operation = match (id, change) {
         (_, Change::Identity) => {
-            return coordinator::run_own(node, Request::linearizable_read(key, deadline))
-                .await
-                .map(Response::into_state)
-                .map(KeyResponse::found);
+            let read = coordinator::run_own(node, Request::linearizable_read(key.clone(), deadline));
+            let mut state = read.await.map(Response::into_state)?;
+            state.siblings = whole(node, &key, state.siblings, deadline).await?;
+            return Ok(KeyResponse::found(state));
         }
         (Some(op), change) => Operation::Change { op, attempt: Attempt(0), change },
         (None, change) => Operation::Own(change),
     };
-    let done = coordinator::run_own(node, Request { key, level: Level::Linearizable.into(), deadline, operation })
-        .await?
-        .into_done();
-    Ok(KeyResponse::decided(done, is_get))
+    let done = coordinator::run_own(
+        node,
+        Request { key: key.clone(), level: Level::Linearizable.into(), deadline, operation },
+    )
+    .await?
+    .into_done();
+    let mut response = KeyResponse::decided(done, is_get);
+    if let Some(siblings) = response.siblings.take() {
+        // The vote stands, with or without the values.
+        response.siblings = whole(node, &key, siblings, deadline).await.ok();
+    }
+    Ok(response)
 }
 
 /// The keys of the cluster, as one node reaches them.

@@ -4,6 +4,7 @@ use quorate_protocol::api::failure::Failure;
 use quorate_protocol::ids::{Attempt, KeyEpoch, Tick};
 use quorate_protocol::machine::{Drawn, Effect, Input, Outbox, Timer};
 use quorate_protocol::notes::{Mark, Notes};
+use quorate_protocol::pages::Pager;
 use quorate_protocol::paxos::operation::{Answer as Sent, Decision, Done, Operation};
 use quorate_protocol::paxos::proposer::{Proposer, ProposerPlan};
 use quorate_protocol::paxos::read::{Found, LinearizableRead};
@@ -248,7 +249,7 @@ impl Move<'_> {
         }
         let mut proposer = self.world.nodes[me].proposer.as_deref().expect("it asked").clone();
         let mut out = Outbox::default();
-        proposer.step(now, input, &Confirmed::default(), &mut out);
+        proposer.step(now, input, &Confirmed::default(), &mut out, &Pager::none());
         self.carry_out(me, proposer, out);
     }
 
@@ -269,7 +270,7 @@ impl Move<'_> {
                     Effect::DrawBallot { seen } => {
                         self.world.nodes[me].rounds += 1;
                         let drawn = self.draw(me, seen);
-                        proposer.step(Tick(0), Input::Drawn(drawn), &Confirmed::default(), &mut out);
+                        proposer.step(Tick(0), Input::Drawn(drawn), &Confirmed::default(), &mut out, &Pager::none());
                     }
                     Effect::SetTimer { timer: Timer::Retry, .. } => self.world.nodes[me].must_wait = true,
                     Effect::SetTimer { .. } | Effect::KeepHint { .. } => {}
@@ -494,7 +495,8 @@ impl Move<'_> {
         let floor = if self.world.crashed { next } else { KeyEpoch(0) };
         let fresh = needs_fresh_epoch(&record, floor, options).then_some(next);
         let mut notes = Notes::default();
-        let minted = mint(&mut record, node(me), fresh, write, options, &mut notes).expect("few siblings");
+        let minted =
+            mint(&mut record, node(me), fresh, write, options, &mut notes, &Pager::none()).expect("few siblings");
         self.marks.extend(notes.take());
         self.world.changed(self.scenario, me, record);
         self.world.operations[at].dots = vec![minted.dot];

@@ -89,7 +89,7 @@ impl RecordStore for Disk<'_> {
     fn write(
         &mut self,
         _: &StorageKey,
-        record: &KeyRecord,
+        [_, record]: [&KeyRecord; 2],
         _: Option<Difference>,
     ) -> Result<(WriteSeq, usize), Refusal> {
         self.record = record.clone();

@@ -10,6 +10,7 @@
 use std::collections::BTreeMap;
 
 use quorate_protocol::notes::Notes;
+use quorate_protocol::pages::Pager;
 use quorate_protocol::replica::{Mint, Seen, mint};
 use quorate_protocol::version::hlc::Hlc;
 use quorate_protocol::{Body, ClientId, Context, KeyEpoch, KeyRecord, OpId, Options};
@@ -31,7 +32,8 @@ fn write(record: &mut KeyRecord, node: u64, client: u8, seen: Seen, body: Body) 
     let op = Some(OpId { client: ClientId(client.into()), lane: OpId::EVENTUAL, seq: 1, issued_ms: 1 });
     let write = Mint { seen, body, op, hlc: Hlc::at_ms(node), siblings_max: 2, may_count: false, edit: None };
     let fresh = record.own.is_none().then_some(KeyEpoch(1));
-    mint(record, NodeId(node), fresh, &write, Options::default(), &mut Notes::default()).expect("it has room");
+    mint(record, NodeId(node), fresh, &write, Options::default(), &mut Notes::default(), &Pager::none())
+        .expect("it has room");
     record.eventual.context().clone()
 }
 

@@ -25,6 +25,7 @@ use quorate_protocol::machine::{Input, Outbox};
 use quorate_protocol::membership::layout::Layout;
 use quorate_protocol::membership::rebalance::{Rebalancer, role};
 use quorate_protocol::notes::Notes;
+use quorate_protocol::pages::Pager;
 use quorate_protocol::paxos::dedup::AGE_MS_MAX;
 use quorate_protocol::paxos::operation::Ticket;
 use quorate_protocol::paxos::proposer::Proposer;
@@ -408,10 +409,9 @@ impl World {
         match origin {
             Origin::Proposer(at) => {
                 let confirmed = Confirmed::default();
-                self.nodes[at]
-                    .proposer
-                    .as_deref()
-                    .is_none_or(|machine| stays(machine, |m, out| m.step(Tick(0), input, &confirmed, out)))
+                self.nodes[at].proposer.as_deref().is_none_or(|machine| {
+                    stays(machine, |m, out| m.step(Tick(0), input, &confirmed, out, &Pager::none()))
+                })
             }
             Origin::Operation(at) => match &self.operations[at].machine {
                 Machine::None => true,

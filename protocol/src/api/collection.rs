@@ -1,17 +1,20 @@
 //! Collections: hashes, sets, sorted sets and lists, as clients see them.
 //!
-//! A client changes a collection by a [`Command`]. It reads one *whole*: as one value, whose media type names the
-//! [`Kind`]. Such a value can be written too. So scans, watches, transactions and backups need not know collections.
+//! A client changes a collection by a [`Command`]. It reads a part by a [`query`], or all as one value whose media type
+//! names the [`Kind`]. Such a value can be written too. One that would be too long is shown as an [`Outline`].
 //! How replicas store and merge them is in [`siblings`](crate::version::siblings).
 //!
 //! The value is a row of [netstrings](https://cr.yp.to/proto/netstrings.txt): `4:milk,1:2,` is a hash with one field.
 
 mod command;
+mod outline;
+pub mod query;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 pub use self::command::{Command, Counter, End, Only};
+pub use self::outline::Outline;
 use crate::api::media_type::MediaType;
 use crate::version::siblings::Body;
 

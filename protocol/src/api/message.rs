@@ -5,14 +5,15 @@ use bytes::Bytes;
 use quorate_ring::{NodeId, PartitionId};
 use serde::{Deserialize, Serialize};
 
-use crate::api::collection::{Collection, Command, Kind};
+use crate::api::collection::query::{Answer, Step};
+use crate::api::collection::{Collection, Command, Kind, Outline};
 use crate::api::failure::{Failure, Outcome, Reason, Receipt};
 pub use crate::api::outcome::{NotAppliedWhy, OutcomeReply, UnknownWhy};
 use crate::api::range::{Followed, Range};
 use crate::bounded::at_most;
 use crate::client::op_ids::CONFIRMATIONS_MAX;
 use crate::client::watch::Position;
-use crate::limits::{ANSWER_BYTES_MAX, CONTEXT_LEN_MAX, TRANSACTION_KEYS_MAX};
+use crate::limits::{ANSWER_BYTES_MAX, CONTEXT_LEN_MAX, STEPS_MAX, TRANSACTION_KEYS_MAX};
 use crate::membership::layout::LayoutRefusal;
 use crate::paxos::state::Inapplicable;
 use crate::paxos::{Change, Confirmation, Token};
@@ -60,6 +61,12 @@ impl Sibling {
         Collection::read(Kind::of(self.media_type.as_ref())?, &self.value)
     }
 
+    /// The kind and the size of the collection that it stands for, if that is too large for a value.
+    #[must_use]
+    pub fn outline(&self) -> Option<Outline> {
+        Outline::is(self.media_type.as_ref()).then(|| Outline::of(&self.body()))?
+    }
+
     /// What has to be written for a key to hold the same.
     #[must_use]
     pub fn body(&self) -> Body {
@@ -89,6 +96,41 @@ pub struct ReadReply {
     pub unseen: u64,
     /// What was reached.
     pub receipt: Receipt,
+}
+
+/// A read of parts of one key's collection.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct QueryRequest {
+    /// The key, and how it is read.
+    pub read: ReadRequest,
+    /// What to do with the version that the read finds.
+    #[serde(deserialize_with = "at_most::<_, _, STEPS_MAX>")]
+    pub steps: Vec<Step>,
+    /// Whether the client asks for the rest of an answer that is cut.
+    pub paging: Paging,
+}
+
+/// Whether the pages of a long answer come from one version of the key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum Paging {
+    /// There is only this request.
+    Once,
+    /// If an answer is cut, the node pins the version that it has read.
+    First,
+    /// Asks that node about the pinned version. It refuses as `Expired` if it has dropped the pin: after an answer that
+    /// is not cut, or half a minute without a request.
+    Next(u64),
+}
+
+/// A query's answer.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct QueryReply {
+    /// The key before the steps. A collection is shown as its outline, unless it is inline and there is no step.
+    pub read: ReadReply,
+    /// The answer to each step. It is `TooLong` if the earlier ones have filled the reply.
+    pub answers: Vec<Result<Answer, Inapplicable>>,
+    /// The number for [`Paging::Next`].
+    pub pin: Option<u64>,
 }
 
 /// What a write has seen.

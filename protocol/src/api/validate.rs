@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 
-use crate::api::collection::{Collection, Command, Kind};
+use crate::api::collection::{Collection, Command, Kind, Outline};
 use crate::api::failure::{Excess, Reason, Sized};
 use crate::ids::OpId;
 use crate::limits::{
@@ -127,7 +127,8 @@ pub fn check_commands(commands: &[Command]) -> Result<(), Reason> {
     if commands.len() > COMMANDS_MAX || commands.iter().map(Command::entries).sum::<usize>() > COMMAND_ENTRIES_MAX {
         return Err(Reason::Excess(Excess::CommandEntries));
     }
-    if commands.iter().flat_map(Command::values).map(Bytes::len).sum::<usize>() > COLLECTION_BYTES_MAX {
+    // A value of the largest size still needs a name.
+    if commands.iter().flat_map(Command::values).map(Bytes::len).sum::<usize>() > COLLECTION_BYTES_MAX + KEY_BYTES_MAX {
         return Err(Reason::Inapplicable { why: Inapplicable::CollectionFull });
     }
     if commands.iter().all(Command::is_well_formed) { Ok(()) } else { Err(Reason::NoCollection) }
@@ -138,6 +139,9 @@ pub fn check_commands(commands: &[Command]) -> Result<(), Reason> {
 /// # Errors
 /// It is none, or too large.
 pub fn check_body(body: &Body) -> Result<(), Reason> {
+    if Outline::is(body.media_type()) {
+        return Err(Reason::NoCollection);
+    }
     if Kind::of(body.media_type()).is_none() {
         return Ok(());
     }

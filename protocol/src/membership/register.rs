@@ -133,6 +133,7 @@ mod tests {
 
     use super::*;
     use crate::BootId;
+    use crate::pages::Pager;
     use crate::paxos::Ballot;
     use crate::paxos::state::Authorship;
     use crate::version::hlc::Hlc;
@@ -144,7 +145,7 @@ mod tests {
 
     fn written(held: &PaxosState, change: &Change) -> PaxosState {
         let ballot = Ballot { epoch: RingEpoch(1), counter: 1, node: NodeId(1), boot: BootId(1) };
-        held.apply(change, Authorship { ballot, hlc: Hlc(1), op: None }).0
+        held.apply(change, Authorship { ballot, hlc: Hlc(1), op: None }, &Pager::none()).0
     }
 
     #[test]

@@ -183,6 +183,7 @@ mod tests {
 
     use super::*;
     use crate::ids::BootId;
+    use crate::pages::Pager;
     use crate::paxos::state::{Authorship, Change};
     use crate::version::hlc::Hlc;
     use crate::version::siblings::Body;
@@ -193,8 +194,11 @@ mod tests {
 
     fn proposal(counter: u64, value: &'static str) -> Arc<Accepted> {
         let author = Authorship { ballot: ballot(counter), hlc: Hlc(1), op: None };
-        let (state, _) =
-            PaxosState::default().apply(&Change::Write(Body::Value(Bytes::from_static(value.as_bytes()))), author);
+        let (state, _) = PaxosState::default().apply(
+            &Change::Write(Body::Value(Bytes::from_static(value.as_bytes()))),
+            author,
+            &Pager::none(),
+        );
         Arc::new(Accepted { ballot: ballot(counter), state })
     }
 

@@ -12,6 +12,7 @@ use crate::api::failure::{Failure, Outcome, Reason, Receipt};
 use crate::defect::Defect;
 use crate::ids::{OpId, Tick};
 use crate::options::Options;
+use crate::pages::Pager;
 use crate::transaction::votes;
 use crate::transaction::votes::{RoundStatus, Transaction};
 use crate::version::context::Context;
@@ -157,7 +158,7 @@ impl Operation {
         let mut state = state.clone();
         state.votes.prune(confirmed);
         let step = (!self.waits(&state, RoundStatus::default(), options))
-            .then(|| self.evaluate(state, author, confirmed, options))?;
+            .then(|| self.evaluate(state, author, confirmed, options, &Pager::none()))?;
         Some((step.next, step.decision))
     }
 
@@ -173,11 +174,12 @@ impl Operation {
         author: Authorship,
         confirmed: &Confirmed,
         options: Options,
+        pager: &Pager<'_>,
     ) -> Step {
-        let Some(op) = &self.op else { return self.anonymous(state, author) };
+        let Some(op) = &self.op else { return self.anonymous(state, author, pager) };
         let nothing =
             |decision, next| Step { decision, next, context: Context::empty(), is_failure: false, is_found: false };
-        if let Some(decision) = votes::step(&mut state, (&self.change, op), author, options) {
+        if let Some(decision) = votes::step(&mut state, (&self.change, op), author, options, pager) {
             return nothing(decision, state);
         }
         let uses_table = self.change != Change::Settle || !options.has(Defect::SettledByLooking);
@@ -197,8 +199,8 @@ impl Operation {
         let checks_fence = fence_holds && !options.has(Defect::FenceIgnored);
         let change = if checks_fence { &self.change } else { self.change.without_fence() };
         // A recorded operation begins the register if necessary, even if it changes nothing.
-        let (mut next, effect) = state.begun(author.ballot).apply(change, author);
-        let (recorded, decision) = self.decide(&next, effect);
+        let (mut next, effect) = state.begun(author.ballot).apply(change, author, pager);
+        let (recorded, decision) = self.decide(&next, effect, pager);
         next.once = once;
         if uses_table && let Err(_full) = next.once.record(op, recorded, author.hlc.ms()) {
             return nothing(Decision::Crowded, PaxosState { once: next.once, ..state });
@@ -208,7 +210,7 @@ impl Operation {
     }
 
     /// The table entry and the answer for an effect.
-    fn decide(&self, next: &PaxosState, effect: Effect) -> (Recorded, Decision) {
+    fn decide(&self, next: &PaxosState, effect: Effect, pager: &Pager<'_>) -> (Recorded, Decision) {
         let token = next.token();
         match effect {
             _ if self.change == Change::Settle => (Recorded::Settled, Decision::Settled),
@@ -216,16 +218,16 @@ impl Operation {
                 (Recorded::Applied { token, result: result.clone() }, Decision::Applied { token, result })
             }
             Effect::CasFailed => {
-                let current = Some(next.values().collect());
+                let current = Some(next.whole_values(pager));
                 (Recorded::CasFailed { token }, Decision::Conflict { token, current, recorded: true })
             }
             Effect::Inapplicable(why) => (Recorded::Inapplicable(why), Decision::Inapplicable { why, recorded: true }),
         }
     }
 
-    fn anonymous(&self, state: PaxosState, author: Authorship) -> Step {
-        let (next, effect) = state.apply(&self.change, author);
-        let decision = self.decide(&next, effect).1.unrecorded();
+    fn anonymous(&self, state: PaxosState, author: Authorship, pager: &Pager<'_>) -> Step {
+        let (next, effect) = state.apply(&self.change, author, pager);
+        let decision = self.decide(&next, effect, pager).1.unrecorded();
         Step { decision, context: next.siblings.context().clone(), next, is_failure: false, is_found: false }
     }
 

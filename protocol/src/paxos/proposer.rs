@@ -40,6 +40,8 @@
 //!
 //! Sources: *CASPaxos* §2.2 and §3.1 (one-round-trip optimization); DDIA chapter 9; Jepsen's Aerospike 3.99 analysis.
 
+mod pages;
+mod promises;
 mod queue;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -51,7 +53,7 @@ use self::queue::Holders;
 pub use self::queue::RecoveryJob;
 use super::acceptor::{Accepted, Rejected};
 use super::backoff::{LEAD, backoff_micros, resend_micros, skips_wait};
-use super::ballot::{Ballot, highest, is_proof};
+use super::ballot::Ballot;
 use super::confirmed::Confirmed;
 use super::message::{PaxosReply, PaxosRequest, Promise};
 use super::operation::{Answer, Decision, Done, Operation, Step, Ticket};
@@ -63,6 +65,7 @@ use crate::ids::{OpId, Tick};
 use crate::machine::{Drawn, Effect, Input, Moved, Outbox, Timer};
 use crate::notes::Mark;
 use crate::options::Options;
+use crate::pages::Pager;
 use crate::quorum::level::Level;
 use crate::quorum::report::Reports;
 use crate::quorum::tally::{Needed, Nodes, Progress, Tally, shown_count};
@@ -270,12 +273,14 @@ impl Proposer {
     }
 
     /// Advances the round by one input. `confirmed` is what clients have confirmed to this node.
-    pub fn step(&mut self, now: Tick, input: Input, confirmed: &Confirmed, out: &mut Out) {
+    pub fn step(&mut self, now: Tick, input: Input, confirmed: &Confirmed, out: &mut Out, pager: &Pager<'_>) {
         match input {
-            Input::Drawn(drawn) => self.drawn(now, drawn, confirmed, out),
+            Input::Drawn(drawn) => self.drawn(now, drawn, confirmed, out, pager),
             Input::BallotRefused if self.phase == Phase::Drawing => self.give_up_all(&Reason::Overloaded, out),
             Input::Reply { from, reply: ReplicaReply::Paxos(reply) } => match *reply {
-                PaxosReply::Promised { ballot, promise } => self.promised(now, (from, ballot, promise), confirmed, out),
+                PaxosReply::Promised { ballot, promise } => {
+                    self.promised(now, (from, ballot, promise), confirmed, out, pager)
+                }
                 reply => self.replied(now, from, reply, out),
             },
             Input::Reply { reply: ReplicaReply::Refused(refusal), .. }
@@ -343,7 +348,7 @@ impl Proposer {
         tally
     }
 
-    fn drawn(&mut self, now: Tick, drawn: Drawn, confirmed: &Confirmed, out: &mut Out) {
+    fn drawn(&mut self, now: Tick, drawn: Drawn, confirmed: &Confirmed, out: &mut Out, pager: &Pager<'_>) {
         if self.phase != Phase::Drawing {
             return;
         }
@@ -359,18 +364,21 @@ impl Proposer {
         }
         if let Some((ballot, known)) = promised.zip(self.known.clone()) {
             let author = Authorship { ballot, hlc: drawn.hlc, op: None };
-            let fresh = known.state.expire(drawn.now_ms, ballot, self.plan.options);
+            let fresh = known.state.expire(drawn.now_ms, ballot, self.plan.options, pager);
             let (state, steps) =
-                self.evaluate(self.newest(&known.state, &fresh), (author, drawn.now_ms), confirmed, out);
-            if steps.is_empty() && state == known.state {
+                self.evaluate(self.newest(&known.state, &fresh), (author, drawn.now_ms), confirmed, out, pager);
+            if pager.has_failed() {
+                // The node fetches the pages during a first phase.
+            } else if steps.is_empty() && state == known.state {
                 self.promised_next = Some(ballot);
                 return self.conclude(now, steps, out);
+            } else {
+                out.sometimes(Mark::StickyRound);
+                let next = self.prepares_next(&state).then_some(drawn.ballot);
+                let proposal = Arc::new(Accepted { ballot, state });
+                let accepting = Accepting { proposal, next, sticky: true, tally, rejected: BTreeSet::new(), steps };
+                return self.accept(now, accepting, out);
             }
-            out.sometimes(Mark::StickyRound);
-            let next = self.prepares_next(&state).then_some(drawn.ballot);
-            let proposal = Arc::new(Accepted { ballot, state });
-            let accepting = Accepting { proposal, next, sticky: true, tally, rejected: BTreeSet::new(), steps };
-            return self.accept(now, accepting, out);
         }
         self.phase = Phase::Preparing { drawn, promises: Promises::new(), tally };
         let request = self.prepare(drawn.ballot);
@@ -451,113 +459,8 @@ impl Proposer {
         matches!(&self.phase, Phase::Accepting(accepting) if accepting.proposal.ballot == at)
     }
 
-    fn promised(
-        &mut self,
-        now: Tick,
-        (from, ballot, promise): (NodeId, Ballot, Promise),
-        confirmed: &Confirmed,
-        out: &mut Out,
-    ) {
-        let Phase::Preparing { drawn, promises, tally } = &mut self.phase else { return };
-        if drawn.ballot != ballot {
-            return;
-        }
-        self.reports.answered(from, now);
-        promises.insert(from, Box::new(promise));
-        tally.yes(from);
-        if tally.progress() == Progress::Met {
-            let (drawn, promises) = (*drawn, std::mem::take(promises));
-            self.propose(now, drawn, promises, confirmed, out);
-        }
-    }
-
-    /// A majority has promised: builds the next state from their promises.
-    fn propose(&mut self, now: Tick, drawn: Drawn, mut promises: Promises, confirmed: &Confirmed, out: &mut Out) {
-        let highest = highest(promises.values().map(|promise| promise.accepted), self.plan.options);
-        let holds = |node| promises.get(&node).is_some_and(|promise| promise.accepted == highest);
-        let is_held = is_proof(highest, self.plan.since, self.plan.options)
-            && Needed::majority(&self.plan.homes).is_met(&self.plan.homes, holds);
-        let decided = promises.values().any(|promise| promise.decided == highest);
-        let chosen = highest.is_zero() || decided || is_held;
-        self.versions = promises.values().map(|promise| promise.accepted).collect::<BTreeSet<_>>().len();
-        let eventual: Vec<_> = promises.values_mut().map(|promise| self.eventual_of(promise)).collect();
-        let Some(found) = self.base(&promises, highest) else { return self.back_off(now, out) };
-        let mut base = found.or_new_register(&eventual, drawn.ballot, chosen);
-        // With reserved dots it is a new state, which no answer may rest on before it is accepted.
-        let chosen = !base.reserve_lost_dots(highest, drawn.ballot) && chosen;
-        // A forgotten operation must not count as new. Raising the horizon alone needs no second phase.
-        base.once.may_lack(promises.values().map(|promise| promise.forgotten_ms).max().unwrap_or_default());
-        if !chosen {
-            out.sometimes(Mark::UndecidedAdopted);
-        }
-        let (author, options) = (Authorship { ballot: drawn.ballot, hlc: drawn.hlc, op: None }, self.plan.options);
-        let views = eventual.iter().flatten().filter(|view| self.absorbs(&base, view));
-        let merged = views.fold(base.clone(), |state, view| state.absorb(view, drawn.ballot));
-        let fresh = merged.expire(drawn.now_ms, drawn.ballot, options);
-        let (absorbed, is_behind) = self.newest(&base, &fresh);
-        let has_absorbed = *absorbed != base;
-        if has_absorbed {
-            out.sometimes(if base.siblings.has_expired(drawn.now_ms) { Mark::Expired } else { Mark::Absorbed });
-        }
-        let (state, steps) = self.evaluate((absorbed, is_behind), (author, drawn.now_ms), confirmed, out);
-        if steps.len() > 1 {
-            out.sometimes(Mark::RoundShared);
-        }
-        // An operation that joined after the promises is answered once a majority has accepted.
-        let is_joined = self.queue.iter().any(|waiting| waiting.rounds == 0 && self.takes(waiting))
-            && !self.plan.options.has(Defect::JoinedAnsweredEarly);
-        if chosen && state == base && !is_joined && (base == found || !self.refuses_for_ever(&steps)) {
-            out.sometimes(Mark::RoundSkippedAccept);
-            self.remember(Arc::new(Accepted { ballot: highest, state: found }));
-            return self.conclude(now, steps, out);
-        }
-        if let [(ticket, step)] = steps.as_slice()
-            && step.is_failure
-            && !is_joined
-            && (chosen || self.plan.options.has(Defect::UndecidedLeft))
-            && !has_absorbed
-            && self.queue.iter().any(|waiting| waiting.ticket == *ticket && !waiting.operation.tainted && !waiting.sent)
-        {
-            out.sometimes(Mark::CasFailureUnrecorded);
-            let decision = step.decision.clone().unrecorded().at(base.token());
-            let context = base.siblings.context().clone();
-            let step = Step { decision, next: base, context, is_failure: true, is_found: false };
-            let ticket = *ticket;
-            return self.conclude(now, vec![(ticket, step)], out);
-        }
-        let next = self.prepares_next(&state).then_some(drawn.next);
-        let proposal = Arc::new(Accepted { ballot: drawn.ballot, state });
-        let tally = self.tally(now);
-        self.accept(now, Accepting { proposal, next, sticky: false, tally, rejected: BTreeSet::new(), steps }, out);
-    }
-
-    /// The eventual view of the replica that promised. A promise omits the view if it equals the siblings of the
-    /// accepted state.
-    fn eventual_of(&self, promise: &mut Promise) -> Option<crate::version::siblings::Siblings> {
-        let same = || {
-            let state = promise.state.as_ref().or(self
-                .known
-                .as_ref()
-                .filter(|known| known.ballot == promise.accepted)
-                .map(|known| &known.state));
-            state.map(|state| state.siblings.clone())
-        };
-        promise.eventual.clone().or_else(same)
-    }
-
-    /// The state to extend; `None` if a replica left out one that this node does not have.
-    fn base(&self, promises: &Promises, highest: Ballot) -> Option<PaxosState> {
-        if highest.is_zero() {
-            return Some(PaxosState::default());
-        }
-        let is_highest = |ballot| ballot == highest || self.plan.options.has(Defect::HighestAcceptedIgnored);
-        let sent = promises.values().filter(|it| is_highest(it.accepted)).find_map(|it| it.state.as_ref());
-        let known = self.known.as_ref().filter(|known| known.ballot == highest).map(|known| &known.state);
-        sent.or(known).cloned()
-    }
-
     fn accept(&mut self, now: Tick, accepting: Accepting, out: &mut Out) {
-        let bytes = accepting.proposal.state.bytes();
+        let bytes = accepting.proposal.state.bytes() - accepting.proposal.state.siblings.carried_bytes();
         // The end of a transaction adds little but a copy of its result, which still fits into a message.
         let is_exempt = self.plan.options.has(Defect::StateSizeIgnored) || self.only_ends_transactions();
         if bytes > self.plan.options.state_bytes_max && !is_exempt {

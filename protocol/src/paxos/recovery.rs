@@ -72,6 +72,7 @@ mod tests {
 
     use super::*;
     use crate::Body;
+    use crate::pages::Pager;
     use crate::paxos::state::{Authorship, Change, Expect};
     use crate::paxos::testing::shown;
     use crate::version::hlc::Hlc;
@@ -81,7 +82,7 @@ mod tests {
         let [before, after] = [1, 1 << 30].map(|epoch| Ballot { epoch: RingEpoch(epoch), counter: 1, ..Ballot::ZERO });
         let set = |state: &PaxosState, token, value: &'static str, ballot| {
             let change = Change::Cas { expect: Expect::Token(token), body: Body::Value(value.into()) };
-            state.apply(&change, Authorship { ballot, hlc: Hlc(1), op: None }).0
+            state.apply(&change, Authorship { ballot, hlc: Hlc(1), op: None }, &Pager::none()).0
         };
         let stale = set(&PaxosState::default(), Default::default(), "old", before);
         let lost = (0..3).fold(stale.clone(), |it, _| set(&it, it.token(), "lost", before));

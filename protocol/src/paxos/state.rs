@@ -34,12 +34,13 @@ use serde::{Deserialize, Serialize};
 
 use super::ballot::Ballot;
 use super::dedup::{DedupTable, Recorded};
-use crate::api::collection::{Command, Kind};
+use crate::api::collection::{Command, Kind, Outline};
 use crate::bounded::at_most;
 use crate::defect::Defect;
 use crate::ids::OpId;
 use crate::limits::COMMANDS_MAX;
 use crate::options::Options;
+use crate::pages::Pager;
 use crate::transaction::log::LogChange;
 use crate::transaction::votes::{Part, Transaction, Update, Votes};
 use crate::version::context::{Actor, Dot};
@@ -198,8 +199,11 @@ pub enum Inapplicable {
     /// The key holds another type than the command is for.
     #[error("the key holds another type of value than the command is for")]
     WrongType,
-    /// The collection would be beyond its limit.
-    #[error("the collection would be larger than 1 MiB, counting 16 bytes more for each entry; spread it over keys")]
+    /// The command, or the collection after it, would be beyond a limit.
+    #[error(
+        "a command carries up to 1 MiB and rewrites up to 12 MiB; a collection holds 32 million entries and 4 GiB, \
+         or 1 MiB until an upgrade is finalised; send fewer entries at once, or spread them over keys"
+    )]
     CollectionFull,
     /// A sum or a count would be out of range.
     #[error("the sum would be out of range")]
@@ -216,7 +220,7 @@ pub enum Inapplicable {
     /// The context of a write has seen a part of a count.
     #[error("the key was counted since this context was read; read it again, or write without a context")]
     Counted,
-    /// A command below `linearizable` has met entries or counts that have expired.
+    /// A command below `linearizable` has met entries or counts that have expired, or too many counts that merge.
     #[error("the key has expired, as far as this node knows; send the command at linearizable")]
     Expired,
 }
@@ -275,6 +279,11 @@ impl PaxosState {
         self.siblings.visible().into_iter().filter_map(|(_, version)| version.value().cloned())
     }
 
+    /// The same with the entries of a paged collection, if they fit into a value.
+    pub(super) fn whole_values(&self, pager: &Pager<'_>) -> Vec<Bytes> {
+        self.siblings.whole(pager).visible().iter().filter_map(|(_, version)| version.value().cloned()).collect()
+    }
+
     /// Whether a replica's eventual view knows of a write that this state has not seen. A removal leaves nothing live.
     #[must_use]
     pub fn lacks(&self, eventual: &Siblings) -> bool {
@@ -293,20 +302,20 @@ impl PaxosState {
 
     /// Takes out the values that have expired. The next operation then finds none.
     #[must_use]
-    pub fn expire(&self, now_ms: u64, ballot: Ballot, options: Options) -> Cow<'_, Self> {
+    pub fn expire(&self, now_ms: u64, ballot: Ballot, options: Options, pager: &Pager<'_>) -> Cow<'_, Self> {
         if !self.siblings.has_expired(now_ms) || options.has(Defect::ExpiredKept) {
             return Cow::Borrowed(self);
         }
         let mut next = self.clone();
         next.grow(ballot);
-        next.siblings.expire_as(now_ms, Dot { actor: Actor::Chain(next.inc), n: next.seq });
+        next.siblings.expire_as(now_ms, Dot { actor: Actor::Chain(next.inc), n: next.seq }, pager);
         Cow::Owned(next)
     }
 
     /// Applies an operation. The caller has absorbed the eventual versions first.
     #[must_use]
-    pub fn apply(&self, change: &Change, author: Authorship) -> (Self, Effect) {
-        let write = |body: &Body| (self.with(body, author), Effect::Applied(None));
+    pub fn apply(&self, change: &Change, author: Authorship, pager: &Pager<'_>) -> (Self, Effect) {
+        let write = |body: &Body| (self.with(body, author, pager), Effect::Applied(None));
         match change {
             // The steps of a transaction have an operation id, and `votes` applies them.
             Change::Identity | Change::Settle | Change::Vote(..) | Change::Poll | Change::Outcome { .. } => {
@@ -314,16 +323,16 @@ impl PaxosState {
             }
             Change::End { before_ms } => (self.ended(*before_ms, author.ballot), Effect::Applied(None)),
             Change::Write(body) => write(body),
-            Change::Cas { expect, body } if self.meets(expect) => write(body),
+            Change::Cas { expect, body } if self.meets(expect, pager) => write(body),
             Change::Cas { .. } => (self.clone(), Effect::CasFailed),
             Change::Fenced { fence, .. } if self.fence.is_some_and(|greatest| *fence < greatest) => {
                 (self.clone(), Effect::Inapplicable(Inapplicable::LockLost))
             }
-            Change::Fenced { fence, change } => match self.apply(change, author) {
+            Change::Fenced { fence, change } => match self.apply(change, author, pager) {
                 (next, effect @ Effect::Applied(_)) => (Self { fence: Some(*fence), ..next }, effect),
                 unchanged => unchanged,
             },
-            Change::Modify(function) => match self.modified(function, author) {
+            Change::Modify(function) => match self.modified(function, author, pager) {
                 Ok((next, result)) => (next, Effect::Applied(result)),
                 Err(inapplicable) => (self.clone(), Effect::Inapplicable(inapplicable)),
             },
@@ -381,14 +390,14 @@ impl PaxosState {
 
     /// Whether what a compare-and-set expects holds.
     #[must_use]
-    pub fn meets(&self, expect: &Expect) -> bool {
+    pub fn meets(&self, expect: &Expect, pager: &Pager<'_>) -> bool {
         match expect {
             // Before the first change there is no version to know: a register may have begun meanwhile, to remember a
             // failure.
             Expect::Token(token) => *token == self.token() || (*token == Token::default() && self.seq == 0),
             Expect::Absent => self.values().next().is_none(),
             Expect::Value(value) => {
-                let mut values = self.values();
+                let mut values = self.whole_values(pager).into_iter();
                 values.next().as_ref() == Some(value) && values.next().is_none()
             }
         }
@@ -421,17 +430,22 @@ impl PaxosState {
     }
 
     /// One new version in place of all that is there.
-    fn with(&self, body: &Body, author: Authorship) -> Self {
+    fn with(&self, body: &Body, author: Authorship, pager: &Pager<'_>) -> Self {
         let base = self.past_lost_dots(author.ballot);
-        base.next(base.siblings.replaced(body, base.writer(author)), author)
+        base.next(base.siblings.for_replacing(pager).replaced(body, base.writer(author)), author)
     }
 
     /// The state after a function, and its result.
-    fn modified(&self, function: &Function, author: Authorship) -> Result<(Self, Option<Bytes>), Inapplicable> {
+    fn modified(
+        &self,
+        function: &Function,
+        author: Authorship,
+        pager: &Pager<'_>,
+    ) -> Result<(Self, Option<Bytes>), Inapplicable> {
         let edit = |commands: &[Command]| {
             let base = self.past_lost_dots(author.ballot);
             // What has expired was taken out before.
-            let edited = base.siblings.edited(commands, base.writer(author), 0)?;
+            let edited = base.siblings.edited(commands, base.writer(author), 0, pager)?;
             Ok((if edited.has_changed() { base.next(edited.after, author) } else { self.clone() }, Some(edited.result)))
         };
         if let Function::Edit(commands) = function {
@@ -439,14 +453,14 @@ impl PaxosState {
         }
         let versions = self.siblings.visible();
         let body = versions.last().map_or(&Body::Tombstone, |(_, version)| &version.body);
-        match (function, Kind::of(body.media_type())) {
+        match (function, Kind::of(body.media_type()).or_else(|| Some(Outline::of(body)?.kind))) {
             (Function::Expire(at_ms), Some(_)) => edit(&[Command::Expire(*at_ms)]),
             (_, Some(_)) => Err(Inapplicable::WrongType),
             _ if versions.len() > 1 => Err(Inapplicable::Siblings),
             _ => {
                 let made = self.compute(function, body)?;
                 let result = made.as_ref().unwrap_or(body).value().map(|value| function.result(value));
-                Ok((made.map_or_else(|| self.clone(), |body| self.with(&body, author)), result))
+                Ok((made.map_or_else(|| self.clone(), |body| self.with(&body, author, pager)), result))
             }
         }
     }
@@ -537,7 +551,7 @@ mod tests {
     }
 
     fn applied(state: &PaxosState, change: &Change, counter: u64) -> PaxosState {
-        let (next, effect) = state.apply(change, author(counter));
+        let (next, effect) = state.apply(change, author(counter), &Pager::none());
         assert!(matches!(effect, Effect::Applied(_)), "{effect:?}");
         next
     }
@@ -558,10 +572,10 @@ mod tests {
         let long = Bytes::from(format!("{}5", "0".repeat(10_000)));
         let state = applied(&PaxosState::default(), &Change::Write(Body::Value(long)), 1);
         for function in [Function::SetIfGreater(1), Function::Increment(1)] {
-            let (_, effect) = state.apply(&Change::Modify(function), author(2));
+            let (_, effect) = state.apply(&Change::Modify(function), author(2), &Pager::none());
             assert_eq!(effect, Effect::Inapplicable(Inapplicable::NotANumber));
         }
-        let (_, appended) = state.apply(&Change::Modify(Function::Append(bytes("1"))), author(2));
+        let (_, appended) = state.apply(&Change::Modify(Function::Append(bytes("1"))), author(2), &Pager::none());
         assert_eq!(appended, Effect::Applied(Some(bytes("10002"))));
     }
 
@@ -591,7 +605,7 @@ mod tests {
             assert!(state.bytes() < 2 * encoded + 200, "{encoded} bytes, said to be {}", state.bytes());
         };
         is_true(&state);
-        state = state.apply(&Change::Write(Body::Value(Bytes::from(vec![7; 300]))), author).0;
+        state = state.apply(&Change::Write(Body::Value(Bytes::from(vec![7; 300]))), author, &Pager::none()).0;
         is_true(&state);
         for n in 0..20 {
             let dot =
@@ -618,8 +632,11 @@ mod tests {
     fn what_has_expired_leaves_the_state_before_the_next_operation() {
         let options = Options::default();
         let put = applied(&PaxosState::default(), &expiring("a", 5), 1);
-        assert!(matches!(put.expire(4, author(4).ballot, options), Cow::Borrowed(_)), "it has a millisecond left");
-        let expired = put.expire(5, author(5).ballot, options).into_owned();
+        assert!(
+            matches!(put.expire(4, author(4).ballot, options, &Pager::none()), Cow::Borrowed(_)),
+            "it has a millisecond left"
+        );
+        let expired = put.expire(5, author(5).ballot, options, &Pager::none()).into_owned();
         assert!(shown(&expired).is_empty() && expired.token() > put.token());
         assert!(expired.siblings.context().includes(put.siblings.context()));
         let both = put.siblings.clone().merged(&expired.siblings);
@@ -637,14 +654,14 @@ mod tests {
         let second = applied(&applied(&PaxosState::default(), &put("a"), 1), &fenced(7, put("b")), 2);
         assert_eq!((shown(&second), second.fence), (vec![&b"b"[..]], Some(fence(7))));
         let lost = Effect::Inapplicable(Inapplicable::LockLost);
-        assert_eq!(second.apply(&fenced(6, put("late")), author(3)), (second.clone(), lost.clone()));
+        assert_eq!(second.apply(&fenced(6, put("late")), author(3), &Pager::none()), (second.clone(), lost.clone()));
         let again = applied(&second, &fenced(7, put("c")), 3);
         let failed = Change::Cas { expect: Expect::Absent, body: Body::Value(bytes("d")) };
-        assert_eq!(again.apply(&fenced(8, failed), author(4)), (again.clone(), Effect::CasFailed));
+        assert_eq!(again.apply(&fenced(8, failed), author(4), &Pager::none()), (again.clone(), Effect::CasFailed));
 
         let deleted = applied(&again, &fenced(7, Change::Write(Body::Tombstone)), 4);
         assert_eq!(applied(&deleted, &Change::End { before_ms: u64::MAX }, 5), deleted, "it is still to be remembered");
-        assert_eq!(deleted.apply(&fenced(6, put("late")), author(5)).1, lost);
+        assert_eq!(deleted.apply(&fenced(6, put("late")), author(5), &Pager::none()).1, lost);
         let forgotten = applied(&deleted, &Change::Write(Body::Tombstone), 5);
         assert_eq!(shown(&applied(&forgotten, &fenced(6, put("another lock")), 6)), [b"another lock"]);
     }
@@ -660,7 +677,8 @@ mod tests {
         let stays = modify(&later, Function::Expire(None), 4);
         assert_eq!((shown(&stays), expires(&stays)), (vec![&b"2"[..]], None));
         assert_eq!(modify(&stays, Function::Expire(None), 5), stays, "nothing to change");
-        let said = |state: &PaxosState| state.apply(&Change::Modify(Function::Expire(Some(9))), author(6)).1;
+        let said =
+            |state: &PaxosState| state.apply(&Change::Modify(Function::Expire(Some(9))), author(6), &Pager::none()).1;
         assert_eq!(said(&stays), Effect::Applied(Some(bytes("1"))));
         assert_eq!(said(&PaxosState::default()), Effect::Applied(None), "there is no value");
     }
@@ -678,7 +696,8 @@ mod tests {
     #[test]
     fn compare_and_set_by_token_by_value_and_by_absence() {
         let state = applied(&PaxosState::default(), &Change::Write(Body::Value(bytes("a"))), 1);
-        let cas = |expect| state.apply(&Change::Cas { expect, body: Body::Value(bytes("b")) }, author(2)).1;
+        let cas =
+            |expect| state.apply(&Change::Cas { expect, body: Body::Value(bytes("b")) }, author(2), &Pager::none()).1;
         assert_eq!(cas(Expect::Token(state.token())), Effect::Applied(None));
         assert_eq!(cas(Expect::Token(Token::default())), Effect::CasFailed);
         assert_eq!(cas(Expect::Value(bytes("a"))), Effect::Applied(None));
@@ -726,8 +745,8 @@ mod tests {
         assert!(first.lacks(&eventual(1, "e")));
         let both = first.absorb(&eventual(1, "e"), author(2).ballot);
         assert_eq!(shown(&both).len(), 2);
-        assert!(!both.lacks(&eventual(1, "e")) && !both.meets(&Expect::Token(first.token())));
-        assert!(!both.meets(&Expect::Value(bytes("a"))), "not the only one");
+        assert!(!both.lacks(&eventual(1, "e")) && !both.meets(&Expect::Token(first.token()), &Pager::none()));
+        assert!(!both.meets(&Expect::Value(bytes("a")), &Pager::none()), "not the only one");
         let resolved =
             applied(&both, &Change::Cas { expect: Expect::Token(both.token()), body: Body::Value(bytes("m")) }, 3);
         assert_eq!(shown(&resolved), vec![&b"m"[..]]);
@@ -774,12 +793,12 @@ mod tests {
     fn absorbing_nothing_new_changes_nothing() {
         let state = applied(&PaxosState::default(), &Change::Write(Body::Value(bytes("a"))), 1);
         assert_eq!(state.absorb(&Siblings::empty(), author(2).ballot), state);
-        assert_eq!(state.apply(&Change::Identity, author(2)).0, state);
+        assert_eq!(state.apply(&Change::Identity, author(2), &Pager::none()).0, state);
     }
 
     #[test]
     fn functions_compute_or_say_why_not() {
-        let modify = |state: &PaxosState, function| state.apply(&Change::Modify(function), author(9));
+        let modify = |state: &PaxosState, function| state.apply(&Change::Modify(function), author(9), &Pager::none());
         let (one, effect) = modify(&PaxosState::default(), Function::Increment(1));
         assert_eq!((shown(&one), effect), (vec![&b"1"[..]], Effect::Applied(Some(bytes("1")))));
         assert_eq!(shown(&modify(&one, Function::Increment(-3)).0), vec![&b"-2"[..]]);

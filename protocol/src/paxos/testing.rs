@@ -18,6 +18,7 @@ use crate::ids::{BootId, ClientId, KeyEpoch, OpId, Tick};
 use crate::machine::{Drawn, Effect, Input, Outbox, Timer};
 use crate::notes::{Mark, Notes};
 use crate::options::Options;
+use crate::pages::Pager;
 use crate::quorum::level::Level;
 use crate::quorum::read::ReadPlan;
 use crate::quorum::size::ReadQuorum;
@@ -159,7 +160,7 @@ impl Cluster {
                 Some(other) => panic!("a proposer does not ask for {other}"),
                 None => Self::next_timer(&mut timers, &mut now),
             };
-            proposer.step(now, input, &self.confirmed, &mut out);
+            proposer.step(now, input, &self.confirmed, &mut out, &Pager::none());
             queue.extend(out.drain());
         }
         self.marks.extend(out.marks());

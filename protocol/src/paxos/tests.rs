@@ -20,6 +20,7 @@ use crate::defect::Defect;
 use crate::ids::Tick;
 use crate::machine::{Effect, Input, Outbox, Timer};
 use crate::notes::Mark;
+use crate::pages::Pager;
 use crate::replica::ReplicaRequest;
 use crate::replica::record::WriteMode;
 
@@ -205,7 +206,13 @@ impl World {
 
     fn step_proposer(&mut self, me: u64, input: Input) {
         let mut out = Outbox::default();
-        self.proposers.get_mut(&me).expect("a node").step(Tick(0), input, &Confirmed::default(), &mut out);
+        self.proposers.get_mut(&me).expect("a node").step(
+            Tick(0),
+            input,
+            &Confirmed::default(),
+            &mut out,
+            &Pager::none(),
+        );
         self.carry_out(me, &mut out);
     }
 

@@ -69,11 +69,12 @@ impl Volatile {
     }
 
     /// The new state in memory after a `Learn` of `ballot` without a state. Nothing is added if the record on disk
-    /// already has this decision. `None` if that record last accepted another ballot, and must be examined.
+    /// already has this decision. `None` if that record last accepted another ballot, or the merge needs pages.
     #[must_use]
     pub fn learnt(self, stored: &KeyRecord, ballot: Ballot) -> Option<Self> {
         let decided = if stored.paxos.decided < ballot { self.decided.max(ballot) } else { self.decided };
-        (!ballot.is_zero() && stored.paxos.accepted_at() == ballot).then_some(Self { decided, ..self })
+        let accepted = stored.paxos.accepted.as_ref().filter(|it| !ballot.is_zero() && it.ballot == ballot)?;
+        stored.eventual.merges_at_once(&accepted.state.siblings).then_some(Self { decided, ..self })
     }
 }
 
@@ -142,6 +143,7 @@ mod tests {
     use super::*;
     use crate::notes::Notes;
     use crate::options::Options;
+    use crate::pages::Pager;
     use crate::paxos::state::{Authorship, Change, PaxosState};
     use crate::paxos::{Past, PaxosReply, PaxosRequest, replica};
     use crate::version::hlc::Hlc;
@@ -153,7 +155,8 @@ mod tests {
 
     fn accepted(counter: u64) -> KeyRecord {
         let author = Authorship { ballot: ballot(counter), hlc: Hlc(1), op: None };
-        let (state, _) = PaxosState::default().apply(&Change::Write(Body::Value(Bytes::from_static(b"a"))), author);
+        let (state, _) =
+            PaxosState::default().apply(&Change::Write(Body::Value(Bytes::from_static(b"a"))), author, &Pager::none());
         let mut record = KeyRecord::default();
         let proposal = Accepted { ballot: ballot(counter), state };
         record

@@ -12,6 +12,7 @@ use crate::ids::{Attempt, ClientId, KeyEpoch, OpId, Tick};
 use crate::machine::{Effect, Input, Outbox, Timer};
 use crate::notes::{Mark, Notes};
 use crate::options::Options;
+use crate::pages::Pager;
 use crate::paxos::Past;
 use crate::quorum::level::Level;
 use crate::quorum::size::{ReadQuorum, WriteQuorum};
@@ -92,7 +93,7 @@ impl Replicas {
             self.next_epoch += 1;
             KeyEpoch(self.next_epoch)
         });
-        match mint(record, me, fresh, write, self.options, &mut Notes::default()) {
+        match mint(record, me, fresh, write, self.options, &mut Notes::default(), &Pager::none()) {
             Ok(minted) if role == Role::Home => {
                 vec![Input::Minted(minted), Input::Reply { from: me, reply: crate::replica::ReplicaReply::Stored }]
             }

@@ -13,6 +13,7 @@ use crate::defect::Defect;
 use crate::ids::KeyEpoch;
 use crate::membership::protocol_version::ProtocolVersion;
 use crate::options::Options;
+use crate::pages::Root;
 use crate::paxos::{Accepted, Past, PaxosRecord, PaxosState};
 use crate::version::context::{Actor, Context, Dot};
 use crate::version::hlc::AHEAD_MS_MAX;
@@ -44,6 +45,17 @@ impl KeyRecord {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.own.is_none() && self.eventual.is_empty() && self.paxos == PaxosRecord::default()
+    }
+
+    /// The roots of the trees that it needs. The replica stores all their pages.
+    pub fn roots(&self) -> impl Iterator<Item = &Root> {
+        self.eventual.roots().chain(self.paxos.accepted.iter().flat_map(|accepted| accepted.state.siblings.roots()))
+    }
+
+    /// Whether it has a collection in pages.
+    #[must_use]
+    pub fn is_paged(&self) -> bool {
+        self.eventual.is_paged() || self.paxos.accepted.as_ref().is_some_and(|it| it.state.siblings.is_paged())
     }
 
     /// Whether the key was deleted, so that its record awaits a purge. Its Paxos register may not have ended yet.

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use quorate_ring::NodeId;
 
 use super::*;
+use crate::pages::Pager;
 use crate::paxos::{Ballot, Past};
 use crate::version::siblings::Version;
 
@@ -22,7 +23,7 @@ fn put(seen: Seen, value: &'static str) -> Mint {
 }
 
 fn minted(record: &mut KeyRecord, fresh: Option<u64>, write: &Mint) -> Minted {
-    mint(record, NodeId(1), fresh.map(KeyEpoch), write, Options::default(), &mut Notes::default())
+    mint(record, NodeId(1), fresh.map(KeyEpoch), write, Options::default(), &mut Notes::default(), &Pager::none())
         .expect("below the limit")
 }
 
@@ -41,9 +42,16 @@ fn a_concurrent_put_replaces_nothing_and_stops_at_the_limit() {
     minted(&mut record, None, &put(Seen::Nothing, "b"));
     assert_eq!(minted(&mut record, None, &put(Seen::Nothing, "c")).live, 3);
     let before = record.clone();
-    let refused =
-        mint(&mut record, NodeId(1), None, &put(Seen::Nothing, "d"), Options::default(), &mut Notes::default())
-            .expect_err("the fourth is refused");
+    let refused = mint(
+        &mut record,
+        NodeId(1),
+        None,
+        &put(Seen::Nothing, "d"),
+        Options::default(),
+        &mut Notes::default(),
+        &Pager::none(),
+    )
+    .expect_err("the fourth is refused");
     assert_eq!(record, before);
     let MintRefusal::TooManySiblings(refused) = refused else { panic!("refused for another reason") };
     assert_eq!(minted(&mut record, None, &put(Seen::Context(refused.context), "merged")).live, 1);
@@ -56,7 +64,7 @@ fn a_write_that_would_make_the_key_larger_than_an_answer_is_refused_and_one_that
         let (write, options) =
             (Mint { siblings_max: 128, ..put(seen, "value") }, Options { state_bytes_max: 600, ..Options::default() });
         let fresh = record.own.is_none().then_some(KeyEpoch(1));
-        mint(record, NodeId(1), fresh, &write, options, &mut Notes::default())
+        mint(record, NodeId(1), fresh, &write, options, &mut Notes::default(), &Pager::none())
     };
     let refused = (0..9).find_map(|_| write(&mut record, Seen::Nothing).err()).expect("nine do not fit");
     assert!(matches!(refused, MintRefusal::TooLarge { bytes: 601.. }), "{refused:?}");
@@ -144,6 +152,7 @@ fn written(node: u64, seen: &Siblings, body: Body) -> Siblings {
         &write,
         Options::default(),
         &mut Notes::default(),
+        &Pager::none(),
     );
     minted.expect("below the limit").delta
 }
@@ -161,7 +170,15 @@ fn a_context_that_grew_too_long_is_refused_until_its_client_reads_again() {
     assert_eq!(unread.len(), CONTEXT_LEN_MAX);
     let mut record = KeyRecord::default();
     let write = put(Seen::Context(unread.clone()), "a");
-    let refused = mint(&mut record, NodeId(1), Some(KeyEpoch(1)), &write, Options::default(), &mut Notes::default());
+    let refused = mint(
+        &mut record,
+        NodeId(1),
+        Some(KeyEpoch(1)),
+        &write,
+        Options::default(),
+        &mut Notes::default(),
+        &Pager::none(),
+    );
     assert_eq!((refused, &record), (Err(MintRefusal::ContextTooLong), &KeyRecord::default()));
     let read = unread.with(Dot { actor, n: 1 });
     assert_eq!(minted(&mut record, Some(1), &put(Seen::Context(read), "a")).context.len(), 2);
@@ -182,8 +199,16 @@ fn counting_again_in_the_same_epoch_is_the_bug_dot_from_context() {
     let options = broken(Defect::DotFromContext);
     let write_from_nothing = |epoch, text| {
         let mut record = KeyRecord::default();
-        mint(&mut record, NodeId(1), Some(KeyEpoch(epoch)), &put(Seen::Blind, text), options, &mut Notes::default())
-            .expect("below the limit")
+        mint(
+            &mut record,
+            NodeId(1),
+            Some(KeyEpoch(epoch)),
+            &put(Seen::Blind, text),
+            options,
+            &mut Notes::default(),
+            &Pager::none(),
+        )
+        .expect("below the limit")
     };
     let (first, second) = (write_from_nothing(1, "a"), write_from_nothing(2, "b"));
     assert_eq!(first.dot, second.dot);
@@ -215,6 +240,7 @@ fn a_sibling_is_replaced_with_the_bug_blind_put_covers_unseen() {
             &put(Seen::Nothing, "mine"),
             options,
             &mut Notes::default(),
+            &Pager::none(),
         );
         let blind = blind.expect("below the limit").delta;
         assert_eq!(early.clone().merged(&blind).live_count() == 2, kept);
@@ -233,6 +259,7 @@ fn an_unseen_sibling_is_in_the_context_with_the_bug_write_context_covers_unseen(
             &put(Seen::Nothing, "mine"),
             options,
             &mut Notes::default(),
+            &Pager::none(),
         );
         assert_eq!(mine.expect("below the limit").context.includes(theirs.context()), covered);
     }
@@ -256,7 +283,15 @@ fn where_counts_merge_a_write_needs_all_that_its_context_has_seen() {
     let (mut there, mut here) = (KeyRecord::default(), KeyRecord::default());
     let first = minted(&mut there, Some(1), &put(Seen::Blind, "1"));
     let write = Mint { may_count: true, ..put(Seen::Context(first.context), "2") };
-    let refused = mint(&mut here, NodeId(7), Some(KeyEpoch(2)), &write, Options::default(), &mut Notes::default());
+    let refused = mint(
+        &mut here,
+        NodeId(7),
+        Some(KeyEpoch(2)),
+        &write,
+        Options::default(),
+        &mut Notes::default(),
+        &Pager::none(),
+    );
     assert_eq!(refused, Err(MintRefusal::Behind));
     here.eventual = first.delta;
     assert_eq!(minted(&mut here, Some(2), &write).live, 1);

@@ -27,6 +27,7 @@ use crate::defect::Defect;
 use crate::ids::{BucketId, OpId};
 use crate::limits::TRANSACTION_KEYS_MAX;
 use crate::options::Options;
+use crate::pages::Pager;
 use crate::paxos::confirmed::Confirmed;
 use crate::paxos::dedup::{Lookup, Recorded};
 use crate::paxos::operation::{Decision, is_too_new, known};
@@ -120,10 +121,10 @@ impl Update {
         if let Self::Modify(function) = self { Some(function) } else { None }
     }
 
-    fn applied(&self, state: &PaxosState, author: Authorship) -> (PaxosState, Effect) {
+    fn applied(&self, state: &PaxosState, author: Authorship, pager: &Pager<'_>) -> (PaxosState, Effect) {
         match self {
-            Self::Write(body) => state.apply(&Change::Write(body.clone()), author),
-            Self::Modify(function) => state.apply(&Change::Modify(function.clone()), author),
+            Self::Write(body) => state.apply(&Change::Write(body.clone()), author, pager),
+            Self::Modify(function) => state.apply(&Change::Modify(function.clone()), author, pager),
         }
     }
 }
@@ -282,6 +283,7 @@ pub(crate) fn step(
     (change, id): (&Change, &OpId),
     author: Authorship,
     options: Options,
+    pager: &Pager<'_>,
 ) -> Option<Decision> {
     let author = Authorship { op: Some(*id), ..author };
     let votes_once = !matches!(change, Change::Vote(..)) || !options.has(Defect::RepeatedVoteJudged);
@@ -291,7 +293,7 @@ pub(crate) fn step(
         return Some(match change {
             Change::Outcome { is_committed } if vote.holds() => {
                 state.votes.0.remove(index);
-                end(state, &vote, *is_committed, author, options)
+                end(state, &vote, *is_committed, author, options, pager)
             }
             _ => vote.decision(),
         });
@@ -308,7 +310,7 @@ pub(crate) fn step(
         (_, Some(decision)) => decision,
         // The polling node has found a yes, so another key has checked the transaction's time.
         (Change::Vote(..) | Change::Outcome { .. }, None) if is_too_new(&state.once, id, author) => Decision::TooNew,
-        (Change::Vote(transaction, part), None) => vote(state, transaction, part, author, options),
+        (Change::Vote(transaction, part), None) => vote(state, transaction, part, author, options, pager),
         (_, None) => {
             let records_no = !options.has(Defect::NoNotRecorded);
             if records_no {
@@ -325,15 +327,16 @@ fn vote(
     part: &Part,
     author: Authorship,
     options: Options,
+    pager: &Pager<'_>,
 ) -> Decision {
     let is_compared = part.update.is_some() || !options.has(Defect::ReadKeyNotCompared);
-    let has_conflict = is_compared && part.expect.as_ref().is_some_and(|expect| !state.meets(expect));
+    let has_conflict = is_compared && part.expect.as_ref().is_some_and(|expect| !state.meets(expect, pager));
     if has_conflict && !options.has(Defect::VoteNotCompared) {
         remember(state, Recorded::CasFailed { token: state.token() }, author);
         return Decision::Conflict { token: state.token(), current: None, recorded: true };
     }
     *state = state.begun(author.ballot);
-    let (token, result) = match part.update.as_ref().map(|update| update.applied(state, author)) {
+    let (token, result) = match part.update.as_ref().map(|update| update.applied(state, author, pager)) {
         None => (state.token(), None),
         Some((next, Effect::Applied(result))) => (next.token(), result),
         Some((_, Effect::Inapplicable(why))) => {
@@ -346,7 +349,7 @@ fn vote(
     let vote = Vote { transaction: Arc::clone(transaction), hlc: author.hlc, token, result, stage };
     let awaits_other_keys = transaction.keys.len() != 1 && !options.has(Defect::UndecidedUpdateShown);
     if !awaits_other_keys {
-        return end(state, &vote, true, author, options);
+        return end(state, &vote, true, author, options, pager);
     }
     let decision = vote.decision();
     state.votes.0.push(Arc::new(vote));
@@ -354,14 +357,21 @@ fn vote(
 }
 
 /// The outcome, at a key that has voted yes and is held no more.
-fn end(state: &mut PaxosState, vote: &Vote, is_committed: bool, author: Authorship, options: Options) -> Decision {
+fn end(
+    state: &mut PaxosState,
+    vote: &Vote,
+    is_committed: bool,
+    author: Authorship,
+    options: Options,
+    pager: &Pager<'_>,
+) -> Decision {
     if !is_committed {
         remember(state, Recorded::Settled, author);
         return Decision::Settled;
     }
     if let Stage::Writes(update) = &vote.stage {
         // The key has not changed since the vote, so the update has the same result.
-        let (next, _) = update.applied(state, Authorship { hlc: vote.hlc, ..author });
+        let (next, _) = update.applied(state, Authorship { hlc: vote.hlc, ..author }, pager);
         let shows_update = !options.has(Defect::ContextLacksCommit);
         *state = PaxosState { siblings: if shows_update { next.siblings } else { state.siblings.clone() }, ..next };
     }

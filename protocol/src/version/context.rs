@@ -136,6 +136,25 @@ impl Context {
             && other.cloud.iter().all(|dot| self.covers(*dot))
     }
 
+    /// True when it has `first` and the following dots of its actor, up to the number `last`.
+    pub(crate) fn covers_all(&self, first: Dot, last: u64) -> bool {
+        let above = first.n.max(self.vector.at(first.actor) + 1);
+        (above..=last).all(|n| self.cloud.contains(&Dot { n, ..first }))
+    }
+
+    /// The dots that both sets have, as [spans](Self::spans).
+    pub(crate) fn common_spans<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = (Dot, u64)> {
+        let vector = self.vector.0.iter().map(|(&actor, n)| (Dot { actor, n: 1 }, other.vector.at(actor).min(*n)));
+        let ours = self.cloud.iter().filter(|dot| other.covers(**dot));
+        let theirs = other.cloud.iter().filter(|dot| dot.n <= self.vector.at(dot.actor));
+        vector.filter(|(_, last)| *last > 0).chain(ours.chain(theirs).map(|dot| (*dot, dot.n)))
+    }
+
+    /// True when the two sets have a dot in common.
+    pub(crate) fn meets(&self, other: &Self) -> bool {
+        self.common_spans(other).next().is_some()
+    }
+
     /// Adds one dot.
     pub fn insert(&mut self, dot: Dot) {
         assert!(dot.n > 0, "dots count from 1");

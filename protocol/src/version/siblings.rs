@@ -19,7 +19,8 @@
 //! Dots with a causal context and a cloud of exceptions carry the same meaning without that assumption.
 //!
 //! Hashes, sets, sorted sets, lists and counters lie beside the versions, under the same context: `crdt.rs` says how
-//! they merge, `edit.rs` how they change. A reader sees each as one more version.
+//! they merge, `edit.rs` how they change. A reader sees each as one more version. The entries of a large one lie in
+//! pages: see `paged.rs`.
 //!
 //! Two live versions with one operation id are one write, applied twice by a retry. They are *shown* as one
 //! ([`Siblings::visible`]) but stored as two: dropping one inside `merge` would break associativity.
@@ -29,6 +30,11 @@
 
 mod crdt;
 mod edit;
+mod encoding;
+mod forest;
+mod join;
+mod paged;
+mod read;
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -39,12 +45,15 @@ use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
 pub use self::crdt::{Known, Place};
-use self::crdt::{Places, collection};
+use self::crdt::{Places, Stamp, collection};
 pub use self::edit::{Edited, Writer};
-use crate::api::collection::Kind;
+pub use self::join::Join;
+use self::paged::Paged;
+use crate::api::collection::{Kind, Outline};
 use crate::api::media_type::MediaType;
 use crate::ids::OpId;
 use crate::limits::CONTEXT_LEN_MAX;
+use crate::pages::DotRole;
 use crate::version::context::{Actor, Context, DOT_BYTES, Dot};
 use crate::version::hlc::Hlc;
 use crate::version::sorted::SortedMap;
@@ -166,11 +175,14 @@ impl Version {
 pub struct Siblings(Arc<Content>);
 
 /// What a sibling set holds, possibly not yet validated.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Deserialize)]
+#[serde(from = "encoding::Decoded")]
 struct Content {
     known: Known,
     live: SortedMap<Dot, Version>,
     places: Places,
+    /// With it, `places` has no entries of collections.
+    paged: Option<Box<Paged>>,
 }
 
 /// A decoded set has a live version that its context does not cover.
@@ -199,7 +211,7 @@ impl Siblings {
     #[must_use]
     pub fn delta(context: Context, dot: Dot, version: Version) -> Self {
         let (known, live) = (context.with(dot).into(), SortedMap::of(dot, version));
-        Self(Arc::new(Content { known, live, places: Places::default() }))
+        Self(Arc::new(Content { known, live, ..Content::default() }))
     }
 
     /// All but the versions. Not to be merged: it says that they were replaced.
@@ -215,8 +227,13 @@ impl Siblings {
     }
 
     fn with_live(&self, live: impl IntoIterator<Item = (Dot, Version)>) -> Self {
-        let Content { known, places, .. } = &*self.0;
-        Self(Arc::new(Content { known: known.clone(), live: live.into_iter().collect(), places: places.clone() }))
+        let Content { known, places, paged, .. } = &*self.0;
+        Self(Arc::new(Content {
+            known: known.clone(),
+            live: live.into_iter().collect(),
+            places: places.clone(),
+            paged: paged.clone(),
+        }))
     }
 
     /// All dots ever merged in.
@@ -234,29 +251,48 @@ impl Siblings {
     /// Whether it has nothing but versions: no entry of a collection, no count, and no trace of either.
     #[must_use]
     pub fn is_plain(&self) -> bool {
-        self.0.places.is_empty() && self.0.known.ahead.is_empty()
+        self.0.places.is_empty() && self.0.known.ahead.is_empty() && self.0.paged.is_none()
     }
 
-    /// The dots of what it holds beside versions.
+    /// The dots of what it holds beside versions. Of entries in pages, only the first and the last of each actor.
     pub fn item_dots(&self) -> impl Iterator<Item = Dot> {
-        self.0.places.iter().map(|(_, (dot, _), _)| *dot)
+        self.0.places.iter().map(|(_, (dot, _), _)| *dot).chain(self.paged_dots(|_| true))
     }
 
-    /// The dots of its values, entries, counts and expiry dates: of everything except removals.
+    fn paged_dots(&self, has: fn(DotRole) -> bool) -> impl Iterator<Item = Dot> {
+        let ranges =
+            self.0.paged.as_ref().map_or(Vec::new(), |paged| paged.dot_ranges().filter(|it| has(it.role)).collect());
+        ranges.into_iter().flat_map(|it| [it.first, it.last].map(|n| Dot { actor: it.actor, n }))
+    }
+
+    /// The dots of its values, entries, counts and expiry dates: of everything except removals. Of entries in pages, as above.
     pub fn value_dots(&self) -> impl Iterator<Item = Dot> {
         let versions = self.live().filter(|(_, version)| version.value().is_some()).map(|(dot, _)| dot);
-        versions.chain(self.0.places.iter().filter_map(|(_, (dot, _), item)| item.hlc().map(|_| *dot)))
+        versions
+            .chain(self.0.places.iter().filter_map(|(_, (dot, _), item)| item.hlc().map(|_| *dot)))
+            .chain(self.paged_dots(|role| role == DotRole::Value))
     }
 
     /// The times of its versions, and of the newest entry and count.
     pub fn stamps(&self) -> impl Iterator<Item = Hlc> {
-        self.live().map(|(_, version)| version.hlc).chain(self.0.places.shown().map(|(_, (hlc, _))| hlc).max())
+        self.live().map(|(_, version)| version.hlc).chain(self.0.shown().map(|(_, (hlc, _))| hlc).max())
     }
 
     /// The size of its collection, with the notes of removed counts.
     #[must_use]
     pub fn collection_bytes(&self) -> usize {
-        self.0.places.size(|_| true)
+        self.0
+            .places
+            .size(|_| true)
+            .saturating_add(self.0.paged.as_ref().map_or(0, |paged| paged.collection_bytes() as usize))
+    }
+
+    /// The size of its entries. It is the same in both forms, but for those notes, which count only in pages.
+    #[must_use]
+    pub fn entry_bytes(&self) -> usize {
+        let inline = self.0.places.iter().filter(|(place, _, item)| place.kind().is_some() && item.hlc().is_some());
+        let paged = self.0.paged.as_ref().map_or(0, |paged| paged.collection_bytes() as usize);
+        inline.map(|(place, _, item)| place.size_with(b"") + item.text_bytes()).fold(paged, usize::saturating_add)
     }
 
     /// Live versions by dot, tombstones included.
@@ -279,7 +315,8 @@ impl Siblings {
             let media_type = version.body.media_type().map_or(0, |_| MediaType::BYTES_MAX + 2);
             VERSION_BYTES + version.value().map_or(0, Bytes::len) + media_type
         });
-        values.sum::<usize>() + self.0.known.bytes() + self.0.places.bytes() + 6
+        let paged = self.0.paged.as_ref().map_or(0, |paged| paged.bytes() + self.carried_bytes());
+        values.sum::<usize>() + paged + self.0.known.bytes() + self.0.places.bytes() + 6
     }
 
     /// The same dots and context without any value: what a writer needs to count on, not what a reader is shown.
@@ -287,7 +324,7 @@ impl Siblings {
     pub fn outline(&self) -> Self {
         let bare = |version: &Version| Version { body: Body::Tombstone, op: None, ..version.clone() };
         let live = self.live().map(|(dot, version)| (dot, bare(version))).collect();
-        Self(Arc::new(Content { known: self.0.known.clone(), live, places: Places::default() }))
+        Self(Arc::new(Content { known: self.0.known.clone(), live, ..Content::default() }))
     }
 
     /// The same context without the values under some dots.
@@ -296,6 +333,7 @@ impl Siblings {
         let stays = |(dot, version): &(Dot, &Version)| version.value().is_none() || !left_out(*dot);
         let mut left = self.with_live(self.live().filter(stays).map(|(dot, version)| (dot, version.clone())));
         Arc::make_mut(&mut left.0).places.retain(|_, (dot, _), item| item.hlc().is_none() || !left_out(*dot));
+        Arc::make_mut(&mut left.0).drop_paged(left_out);
         left
     }
 
@@ -304,13 +342,13 @@ impl Siblings {
     pub fn has_value_at(&self, now_ms: u64) -> bool {
         let has_expired = self.0.expired(now_ms);
         self.live().any(|(_, version)| version.value().is_some() && !version.has_expired(now_ms))
-            || self.0.places.shown().any(|(place, _)| !has_expired(place))
+            || self.0.shown().any(|(kind, _)| !has_expired(&Place::expiring_with(kind)))
     }
 
     /// Whether a value is live.
     #[must_use]
     pub fn has_value(&self) -> bool {
-        self.live().any(|(_, version)| version.value().is_some()) || self.0.places.shown().next().is_some()
+        self.live().any(|(_, version)| version.value().is_some()) || self.0.shown().next().is_some()
     }
 
     /// When the first of its values expires, in milliseconds since 1970.
@@ -326,11 +364,12 @@ impl Siblings {
     }
 
     /// Removes expired values as if a write had replaced them. A replica that merges this state drops them too, and
-    /// nothing that they had replaced comes back.
+    /// nothing that they had replaced comes back. A set that is not settled stays as it is.
     pub fn expire(&mut self, now_ms: u64) {
-        if self.has_expired(now_ms) {
+        if self.has_expired(now_ms) && self.is_settled() {
             let (has_expired, content) = (self.0.expired(now_ms), Arc::make_mut(&mut self.0));
             content.places.retain(|place, _, _| !has_expired(place));
+            content.paged.take_if(|_| has_expired(&Place::Expiry));
             content.live.retain(|_, version| !version.has_expired(now_ms));
         }
     }
@@ -379,14 +418,21 @@ impl Siblings {
 
     /// The values to show, in the order of their clocks: tombstones hidden, one version per operation (its lowest dot).
     /// Counts are added to the newest. A collection is one value, with the dot and time of its newest entry.
+    /// One in pages is its outline; [`Siblings::whole`] loads it.
     #[must_use]
     pub fn visible(&self) -> SmallVec<[(Dot, Cow<'_, Version>); 1]> {
+        self.shown(false)
+    }
+
+    /// The same. With `outlines`, an inline collection is its outline too.
+    #[must_use]
+    pub fn shown(&self, outlines: bool) -> SmallVec<[(Dot, Cow<'_, Version>); 1]> {
         let mut shown: SmallVec<[_; 1]> =
             self.0.versions().into_iter().map(|(dot, it)| (dot, Cow::Borrowed(it))).collect();
         let places = &self.0.places;
-        for (kind, mut stamp) in places.newest() {
+        for (kind, mut stamp) in self.0.newest() {
             let body = match kind {
-                Some(kind) => collection(kind, places.entries(kind)).body().expiring(self.0.collection_expires_ms()),
+                Some(kind) => self.0.collection(kind, outlines).expiring(self.0.collection_expires_ms()),
                 // The counter comes first, so `shown` holds only plain versions so far.
                 None => {
                     let newest = shown.pop().inspect(|(dot, version)| stamp = stamp.max((version.hlc, *dot)));
@@ -414,6 +460,9 @@ impl Siblings {
 
     /// Merges `other` in; returns true when that changed anything.
     pub fn merge(&mut self, other: &Self) -> bool {
+        if self.is_paged() || other.is_paged() {
+            return self != other && self.merge_paged(other);
+        }
         if Arc::ptr_eq(&self.0, &other.0) || self.0.contains(&other.0) {
             return false;
         }
@@ -436,8 +485,9 @@ impl Siblings {
     /// Whether every live dot is covered by the context: false only for a state that no honest replica can send.
     #[must_use]
     pub fn is_well_formed(&self) -> bool {
-        let Content { known, live, places } = &*self.0;
+        let Content { known, live, places, paged } = &*self.0;
         live.keys().all(|dot| dot.n > 0 && self.0.knows(dot))
+            && paged.as_ref().is_none_or(|it| it.is_well_formed() && places.0.keys().all(|it| it.kind().is_none()))
             && places.0.values().all(|items| !items.is_empty())
             && places.iter().all(|(place, (dot, _), _)| dot.n > 0 && known.covers(place, *dot))
     }
@@ -494,16 +544,47 @@ impl Content {
         versions
     }
 
+    /// Items that make up values, among them the newest of the counter and of each kind of collection.
+    fn shown(&self) -> impl Iterator<Item = (Option<Kind>, Stamp)> {
+        self.places.shown().chain(self.paged.as_ref().map_or(Vec::new(), |paged| paged.shown().collect()))
+    }
+
+    /// The newest item of the counter, and then that of each kind of collection.
+    fn newest(&self) -> Vec<(Option<Kind>, Stamp)> {
+        let mut newest: Vec<(Option<Kind>, Stamp)> = Vec::new();
+        for (kind, stamp) in self.shown() {
+            match newest.iter_mut().find(|(other, _)| *other == kind) {
+                Some((_, latest)) => *latest = stamp.max(*latest),
+                None => newest.push((kind, stamp)),
+            }
+        }
+        newest
+    }
+
+    /// A collection as one value.
+    fn collection(&self, kind: Kind, is_outline: bool) -> Body {
+        if is_outline && self.paged.is_none() {
+            let (entries, bytes) = (self.places.count(|it| it.kind() == Some(kind)), self.places.size(|_| true));
+            return Outline { kind, entries: entries as u64, bytes: bytes as u64, digest: self.known.seen.dots() }
+                .body();
+        }
+        let Some(paged) = &self.paged else { return collection(kind, self.places.entries(kind)).body() };
+        let root = paged.forests().flat_map(|forest| &forest.0).find(|root| root.tree == kind as u8);
+        let (entries, bytes, digest) =
+            root.map_or((0, 0, 0), |it| (it.summary.count, it.summary.bytes, it.id.0 as u64));
+        Outline { kind, entries, bytes, digest }.body()
+    }
+
     /// What the newest value is, if there is one: a collection of some kind, or plain.
     fn kind(&self) -> Option<Option<Kind>> {
         let plain = self.versions().pop().map(|(dot, version)| (None, (version.hlc, dot)));
-        self.places.newest().into_iter().chain(plain).max_by_key(|(_, stamp)| *stamp).map(|(kind, _)| kind)
+        self.shown().chain(plain).max_by_key(|(_, stamp)| *stamp).map(|(kind, _)| kind)
     }
 
     /// A date does not hold if the key was replaced after it was set, and has got entries since.
     fn collection_expires_ms(&self) -> Option<u64> {
         self.places.0.get(&Place::Expiry)?;
-        let is_followed = |hlc: &Hlc| self.places.shown().any(|(_, (written, _))| written >= *hlc);
+        let is_followed = |hlc: &Hlc| self.shown().any(|(_, (written, _))| written >= *hlc);
         self.places
             .expires_ms(self.live.values().map(|version| version.hlc).filter(is_followed).max().unwrap_or(Hlc(0)))
     }

@@ -15,6 +15,7 @@ use quorate_node::service::scan::page::HeldPage;
 use quorate_node::snapshot::message::{DiskAnswer, DiskCall};
 use quorate_protocol::api::snapshot::SnapshotId;
 use quorate_protocol::membership::layout::Layout;
+use quorate_protocol::pages::PageId;
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::{StorageKey, StoredPart};
 use quorate_protocol::{KeyRecord, ProtocolVersion};
@@ -116,6 +117,18 @@ impl Disk for SharedStore {
             tracing::warn!(%partition, %error, "records could not be counted: until they are, the node does not \
                 notice what it lacks of them");
         }
+    }
+
+    async fn read_pages(&self, _: &StorageKey, _: Vec<PageId>, _: usize) -> Vec<(PageId, bytes::Bytes)> {
+        Vec::new()
+    }
+
+    async fn list_pages(&self, _: &StorageKey, _: Option<PageId>, _: usize) -> Result<Vec<PageId>, Refusal> {
+        Ok(Vec::new())
+    }
+
+    async fn paged_keys(&self, _: bool, _: Option<StorageKey>, _: usize) -> Vec<StorageKey> {
+        Vec::new()
     }
 
     fn reclaim_space(&self, part: StoredPart, held: Option<KeyCounts>) {
@@ -234,12 +247,17 @@ impl Tables for &Shared {
         stored.map(|bytes| Ok((encoding::decode(&bytes).or(Err(NotCached))?, bytes.len()))).transpose()
     }
 
+    fn read_page(&mut self, _: &StorageKey, _: PageId) -> Option<bytes::Bytes> {
+        None
+    }
+
     fn write_record(
         &mut self,
         key: &StorageKey,
         record: &KeyRecord,
         difference: Option<Difference>,
         entries: Vec<u8>,
+        _: quorate_node::env::PageWrite<'_>,
     ) -> Result<(WriteSeq, usize), StoreError> {
         let value = (!record.is_empty()).then(|| encoding::encode(record));
         let bytes = value.as_ref().map_or(0, Vec::len);
@@ -271,6 +289,7 @@ impl Tables for &Shared {
             Write::Tree(entry) => Change::Tree(entry.to_vec()),
             Write::Checkpoint(from) => Change::Checkpoint(from),
             Write::Copy(part, cursor) => Change::Copy { part, value: encode(&(part, cursor)) },
+            Write::Pages(..) => return Err(Refusal::StoreFailed.into()),
             Write::Scrub(cursor) => Change::Scrub { value: encode(&cursor) },
             Write::Wipe(parts) => Change::Wipe { parts: parts.to_vec(), since: self.database.damages.names() },
         })

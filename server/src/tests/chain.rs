@@ -6,6 +6,7 @@ use bytes::Bytes;
 use quorate_node::repair::paxos;
 use quorate_node::service;
 use quorate_protocol::api::failure::{Failure, Outcome, Reason};
+use quorate_protocol::pages::Pager;
 use quorate_protocol::paxos::state::{Authorship, Expect, Function};
 use quorate_protocol::paxos::{Accepted, Ballot, Change, PaxosRequest, PaxosState};
 use quorate_protocol::replica::key::StorageKey;
@@ -272,7 +273,7 @@ async fn the_outcome_of_an_operation_can_be_asked_for_and_settled() {
 pub(super) async fn left_behind(nodes: &[&TestNode], key: &'static str, value: &'static str) -> Accepted {
     let ballot = Ballot { epoch: RingEpoch(1), counter: 1_000, node: N3, boot: BootId(9) };
     let author = Authorship { ballot, hlc: Hlc(1), op: None };
-    let (state, _) = PaxosState::default().apply(&Change::Write(Body::Value(bytes(value))), author);
+    let (state, _) = PaxosState::default().apply(&Change::Write(Body::Value(bytes(value))), author, &Pager::none());
     let proposal = Accepted { ballot, state };
     for node in nodes {
         let request = PaxosRequest::Accept { proposal: proposal.clone().into(), next: None, clean: false };

@@ -13,6 +13,7 @@ use quorate_node::service::scan::page::{Fill, HeldKey, HeldPage};
 use quorate_node::snapshot::message::{DiskAnswer, DiskCall};
 use quorate_protocol::api::snapshot::SnapshotId;
 use quorate_protocol::membership::layout::Layout;
+use quorate_protocol::pages::PageId;
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::{StorageKey, StoredPart};
 use quorate_protocol::{KeyRecord, ProtocolVersion};
@@ -112,6 +113,18 @@ impl Disk for Handle {
         }
         record.inspect(|record| count.add(key.stored().key(), record));
         self.with(|node, env| node.access(env, |storage, disk| storage.end_count(disk, count, true)));
+    }
+
+    async fn read_pages(&self, _: &StorageKey, _: Vec<PageId>, _: usize) -> Vec<(PageId, bytes::Bytes)> {
+        Vec::new()
+    }
+
+    async fn list_pages(&self, _: &StorageKey, _: Option<PageId>, _: usize) -> Result<Vec<PageId>, Refusal> {
+        Ok(Vec::new())
+    }
+
+    async fn paged_keys(&self, _: bool, _: Option<StorageKey>, _: usize) -> Vec<StorageKey> {
+        Vec::new()
     }
 
     fn reclaim_space(&self, _: StoredPart, _: Option<KeyCounts>) {}

@@ -7,6 +7,7 @@ use quorate_node::replica::reserve::refuses_change;
 use quorate_node::replica::storage::Storage;
 use quorate_node::replica::write_queue::WriteSeq;
 use quorate_protocol::KeyRecord;
+use quorate_protocol::pages::PageId;
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::StorageKey;
 
@@ -63,12 +64,17 @@ impl Tables for DiskHost<'_> {
         self.read_record(key).ok().filter(|_| !misses).ok_or(NotCached)
     }
 
+    fn read_page(&mut self, _: &StorageKey, _: PageId) -> Option<bytes::Bytes> {
+        None
+    }
+
     fn write_record(
         &mut self,
         key: &StorageKey,
         record: &KeyRecord,
         difference: Option<Difference>,
         entries: Vec<u8>,
+        _: quorate_node::env::PageWrite<'_>,
     ) -> Result<(WriteSeq, usize), Refusal> {
         let difference = difference.filter(|_| self.options.has_index).map(|it| Box::new((it, entries)));
         Ok((self.push(Change::Record(Key::of(key), Box::new(record.clone()), difference))?, self.record_bytes()))
@@ -88,6 +94,7 @@ impl Tables for DiskHost<'_> {
                 Change::Tree(WriteSeq(self.disk.queue().last().0 + 1), entry.to_vec())
             }
             Write::Checkpoint(seq) => Change::Checkpoint(seq),
+            Write::Pages(..) => return Err(Refusal::StoreFailed),
             Write::Scrub(cursor) => Change::Scrub(cursor),
             Write::Tree(_) => return Ok(self.disk.queue().last()),
             Write::Wipe(parts) => {

@@ -35,7 +35,9 @@ use quorate_ring::{NodeId, RingEpoch};
 use self::pace::{Speed, TokenBucket};
 use crate::env::{CopyCursor, Disk, Event, Page, PageLimit, Tables, Walk, Write};
 use crate::message::{Copied, TaskRequest, TaskResponse};
+use crate::repair::pages::pull;
 use crate::repair::tombstones::pull_purged;
+use crate::replica::Served;
 use crate::replica::loading::load_all;
 use crate::task::{Interrupted, WRONG_ANSWER, ask, lock};
 use crate::{Env, Node, replica};
@@ -192,7 +194,7 @@ impl Job {
         let TaskResponse::Copy(Page { mut entries, more }) = ask(node, self.source, request).await? else {
             return Err(WRONG_ANSWER);
         };
-        let cost = entries.iter().map(|record| RECORD_BYTES_MIN.max(record.bytes() as u64)).sum();
+        let cost = entries.iter().map(|record| RECORD_BYTES_MIN.max(with_pages(record) as u64)).sum();
         lock(&node.copier.tokens).correct(PAGE.bytes as u64, cost);
         // The key itself could keep its whole page in memory.
         self.cursor.after = entries.last().filter(|_| more).map(|last| Bytes::copy_from_slice(&last.key));
@@ -205,7 +207,13 @@ impl Job {
         while !entries.is_empty() {
             let some: Vec<_> = entries.drain(..YIELD_EVERY.min(entries.len())).collect();
             load_all(node, some.iter().map(|record| StorageKey::new(partition, bucket, &record.key)).collect()).await;
-            some.into_iter().try_for_each(|record| self.store(node, record))?;
+            for record in some {
+                let key = node.locate(bucket, &record.key);
+                for request in self.store(node, record)? {
+                    let _the_sync_finds_it =
+                        Box::pin(pull(node, &key, (self.source, self.cursor.since), &request)).await;
+                }
+            }
             node.env.yield_now().await;
         }
         lock(&node.copier.speed).add(held().saturating_sub(before), node.now());
@@ -213,19 +221,23 @@ impl Job {
         Ok(node.disk.durable(written).await?)
     }
 
-    fn store(&self, node: &Node<impl Env>, record: Copied) -> Result<(), Refusal> {
+    /// Returns the requests that lack pages.
+    fn store(&self, node: &Node<impl Env>, record: Copied) -> Result<Vec<ReplicaRequest>, Refusal> {
         let _layout_stays = node.placement.map();
         // This node may have left and come back since it asked, and the record may hold a value that was purged.
         let partition =
             node.partition(self.part).filter(|it| it.since == self.cursor.since).ok_or(Refusal::Stranger)?;
         let (key, bytes) = (node.locate(self.part.0, &record.key), record.bytes() as u64);
+        let mut left = Vec::new();
         for request in requests(record, partition.epoch) {
-            if let ReplicaReply::Refused(refusal) = replica::serve(node, &key, &request, true).reply {
-                return Err(refusal);
+            match replica::serve(node, &key, &request, true) {
+                Served { lacks_pages: true, .. } => left.push(request),
+                Served { reply: ReplicaReply::Refused(refusal), .. } => return Err(refusal),
+                _ => {}
             }
         }
         node.env.observe(Event::Pulled(self.source, self.part.1, bytes));
-        Ok(())
+        Ok(left)
     }
 }
 
@@ -267,18 +279,25 @@ fn is_copying(node: &Node<impl Env>, part: StoredPart) -> bool {
     !is_done && !node.copier.has_failed.load(Ordering::Relaxed) && !sources(node, &layout, placed).is_empty()
 }
 
+/// About how many bytes travel for a record, with the pages of its collection.
+fn with_pages(record: &Copied) -> usize {
+    let versions = record.versions.iter().chain(record.chosen.iter().map(|chosen| &chosen.state.siblings));
+    record.bytes() + versions.filter(|it| it.is_paged()).map(|it| 2 * it.collection_bytes()).max().unwrap_or(0)
+}
+
 /// What travels of a record, and how many bytes were read for it.
 fn offered(key: &[u8], KeyRecord { eventual, paxos, .. }: KeyRecord, options: Options) -> (Copied, usize) {
     let chosen = paxos.accepted.filter(|accepted| is_chosen(accepted.ballot, paxos.decided, options));
     let is_news = chosen.as_ref().map_or(!eventual.is_empty(), |chosen| chosen.state.siblings != eventual);
     let record = Copied { key: Bytes::copy_from_slice(key), chosen, versions: is_news.then_some(eventual) };
-    let bytes = record.bytes();
+    let bytes = with_pages(&record);
     (if bytes <= RECORD_BYTES_MAX { record } else { Copied { chosen: None, versions: None, ..record } }, bytes)
 }
 
 #[cfg(test)]
 mod tests {
     use quorate_protocol::Body;
+    use quorate_protocol::pages::Pager;
     use quorate_protocol::paxos::state::Authorship;
     use quorate_protocol::paxos::{Ballot, Change, PaxosState};
     use quorate_protocol::version::hlc::Hlc;
@@ -288,7 +307,8 @@ mod tests {
     #[test]
     fn a_state_travels_only_if_it_is_chosen_and_its_value_travels_once() {
         let (ballot, put) = (Ballot { counter: 1, ..Ballot::ZERO }, Change::Write(Body::Value("v".into())));
-        let (state, _) = PaxosState::default().apply(&put, Authorship { ballot, hlc: Hlc(1), op: None });
+        let (state, _) =
+            PaxosState::default().apply(&put, Authorship { ballot, hlc: Hlc(1), op: None }, &Pager::none());
         let (mut record, accepted) = (KeyRecord::default(), Arc::new(Accepted { ballot, state }));
         record.paxos.accepted = Some(Arc::clone(&accepted));
         let copied = |chosen| Copied { key: "k".into(), chosen, versions: None };

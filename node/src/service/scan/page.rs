@@ -89,7 +89,9 @@ impl HeldKey {
     /// Roughly how many bytes it takes.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        self.key.len() + self.siblings.bytes()
+        // The coordinator loads a paged collection if it fits into a value.
+        let paged = self.siblings.is_paged().then(|| self.siblings.collection_bytes().min(PAGE_BYTES));
+        self.key.len() + self.siblings.bytes() + paged.unwrap_or(0)
     }
 }
 

@@ -19,6 +19,7 @@ use super::{Out, Phase, Proposer, Waiting};
 use crate::defect::Defect;
 use crate::ids::{OpId, Tick};
 use crate::notes::Mark;
+use crate::pages::Pager;
 use crate::paxos::confirmed::Confirmed;
 use crate::paxos::dedup::YOUNG_MS;
 use crate::paxos::operation::{Decision, Operation, Step, Ticket};
@@ -27,6 +28,9 @@ use crate::replica::record::WriteMode;
 use crate::transaction::log::Tail;
 use crate::transaction::votes::{RoundStatus, Transaction, Votes};
 use crate::version::siblings::Siblings;
+
+/// A round takes no further operation once it has made so many bytes of pages.
+const ROUND_PAGES_BYTES_MAX: usize = 2 << 20;
 
 /// After a round that has answered so many callers, the next one waits for them.
 const GATHER_FROM: usize = 16;
@@ -153,16 +157,19 @@ impl Proposer {
         (author, now_ms): (Authorship, u64),
         confirmed: &Confirmed,
         out: &mut Out,
+        pager: &Pager<'_>,
     ) -> (PaxosState, Vec<(Ticket, Step)>) {
         let (mut state, options) = (base.clone(), self.plan.options);
         let pruned = state.once.make_room(author.hlc.ms(), confirmed, options);
         state.votes.prune(confirmed);
-        let pruned_table = state.once.clone();
+        let (pruned_table, made_before) = (state.once.clone(), pager.made_bytes());
         let mut steps = Vec::with_capacity(self.queue.len());
         let is_shared = self.queue.iter().filter(|waiting| self.takes(waiting)).count() > 1;
         let mut round = RoundStatus { is_behind, is_queued: false };
         for index in 0..self.queue.len() {
-            let takes_part = self.takes(&self.queue[index]);
+            // Later operations wait for the next round, so that its new pages fit into a message.
+            let has_room = pager.made_bytes() - made_before <= ROUND_PAGES_BYTES_MAX;
+            let takes_part = has_room && self.takes(&self.queue[index]);
             let waiting = &mut self.queue[index];
             let is_waiting_read = waiting.is_blocked && waiting.operation.change == Change::Identity;
             let checks_holders = !is_waiting_read || !options.has(Defect::ReadNotRepeated);
@@ -175,8 +182,13 @@ impl Proposer {
             // A register that is in use does not end. Its end would share a dot with a register that began in the same
             // round.
             let idle = (is_shared && ends).then(|| Operation { change: Change::Identity, ..waiting.operation.clone() });
-            let mut step = idle.as_ref().unwrap_or(&waiting.operation).evaluate(state, author, confirmed, options);
+            let mut step =
+                idle.as_ref().unwrap_or(&waiting.operation).evaluate(state, author, confirmed, options, pager);
             state = step.next.clone();
+            if matches!(waiting.operation.change, Change::Identity | Change::Vote(..)) {
+                // Its caller reads this state, which no replica may ever store.
+                step.next.siblings.carry_new(pager);
+            }
             round.is_behind |= waiting.ends_transaction() && state.siblings.has_expired(now_ms);
             // All operations share the round's table, to avoid copies.
             step.next.once = base.once.clone();
@@ -194,6 +206,13 @@ impl Proposer {
         }
         for (_, step) in &mut steps {
             step.next.once = state.once.clone();
+        }
+        if state.seq != base.seq {
+            state.siblings.settle(pager);
+        }
+        state.siblings.carry_new(pager);
+        if pager.has_failed() {
+            return (state, steps);
         }
         let is_old = |since_ms: u64| author.hlc.ms().abs_diff(since_ms) > YOUNG_MS;
         let old = state.votes.iter().filter(|vote| !vote.holds() && is_old(vote.hlc.ms()));

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::*;
 use crate::api::failure::ReplicaStatus;
 use crate::ids::OpId;
+use crate::pages::Pager;
 use crate::paxos::confirmed::Confirmation;
 use crate::paxos::dedup::{DedupTable, Lookup, Recorded};
 use crate::paxos::state::{Change, Expect, Function};
@@ -82,10 +83,16 @@ fn a_rejected_round_waits_for_a_silent_replica_only_as_long_as_its_patience() {
     let drawn = Drawn { now_ms: 0, ballot: at(1), next: at(2), hlc: crate::version::hlc::Hlc(1) };
     let reply = ReplicaReply::Paxos(Box::new(PaxosReply::Rejected(Rejected { ballot: at(1), limit: at(9) })));
     for input in [Input::Drawn(drawn), Input::Reply { from: NodeId(2), reply }, Input::Timer(Timer::Hedge)] {
-        proposer.step(Tick(0), input, &Confirmed::default(), &mut out);
+        proposer.step(Tick(0), input, &Confirmed::default(), &mut out, &Pager::none());
     }
     assert_eq!(proposer.preparing(), Some(at(1)));
-    proposer.step(Tick(500 + proposer.plan.rtt_micros), Input::Timer(Timer::Hedge), &Confirmed::default(), &mut out);
+    proposer.step(
+        Tick(500 + proposer.plan.rtt_micros),
+        Input::Timer(Timer::Hedge),
+        &Confirmed::default(),
+        &mut out,
+        &Pager::none(),
+    );
     assert_eq!((&proposer.phase, proposer.seen()), (&Phase::BackingOff, at(9)));
 }
 
@@ -123,7 +130,7 @@ fn after_many_callers_a_round_waits_until_they_are_back_but_not_for_long() {
     };
     let time_is_over = |mut proposer: Proposer| {
         let mut out = Out::default();
-        proposer.step(Tick(10_000), Input::Timer(Timer::Hedge), &Confirmed::default(), &mut out);
+        proposer.step(Tick(10_000), Input::Timer(Timer::Hedge), &Confirmed::default(), &mut out, &Pager::none());
         (begins(&mut out), proposer.is_idle())
     };
     assert_eq!(time_is_over(proposer.clone()), (false, true), "nobody has come back");
@@ -278,12 +285,18 @@ fn what_came_while_a_round_was_under_way_is_not_refused_with_it() {
     (1..=9).for_each(|n| cluster.write_eventually(2, n, "e"));
     let (mut proposer, mut out) = (cluster.proposer(1), Outbox::default());
     proposer.submit(Tick(0), Ticket(0), identity(), BTreeSet::new(), &mut out);
-    proposer.step(Tick(0), Input::Drawn(cluster.draw(NodeId(1), Ballot::ZERO)), &Confirmed::default(), &mut out);
+    proposer.step(
+        Tick(0),
+        Input::Drawn(cluster.draw(NodeId(1), Ballot::ZERO)),
+        &Confirmed::default(),
+        &mut out,
+        &Pager::none(),
+    );
     let prepares = out.drain();
     proposer.submit(Tick(0), Ticket(1), put(1, 1, "a"), BTreeSet::new(), &mut out);
     for effect in prepares {
         if let Effect::Send { to, request } = effect {
-            proposer.step(Tick(0), cluster.ask(to, &request), &Confirmed::default(), &mut out);
+            proposer.step(Tick(0), cluster.ask(to, &request), &Confirmed::default(), &mut out, &Pager::none());
         }
     }
     let is_refused = |effect: &Effect<Answer>| {
@@ -299,7 +312,7 @@ fn an_undecided_state_is_extended_if_the_majority_shows_it() {
     let chosen = cluster.run(1, put(1, 1, "a")).expect("a majority").state;
     let drawn = cluster.draw(NodeId(2), cluster.records[&NodeId(1)].paxos.promised);
     let author = Authorship { ballot: drawn.ballot, hlc: drawn.hlc, op: None };
-    let (state, _) = chosen.apply(&Change::Write(Body::Value(bytes("half"))), author);
+    let (state, _) = chosen.apply(&Change::Write(Body::Value(bytes("half"))), author, &Pager::none());
     let proposal = Accepted { ballot: drawn.ballot, state };
     cluster
         .record(1)
@@ -434,7 +447,7 @@ fn a_rival_that_goes_on_during_each_wait_does_not_starve_a_proposer() {
             }
             _ => continue,
         };
-        proposer.step(Tick(0), input, &Confirmed::default(), &mut out);
+        proposer.step(Tick(0), input, &Confirmed::default(), &mut out, &Pager::none());
         effects.extend(out.drain());
     }
 }
@@ -447,9 +460,15 @@ fn what_is_given_up_before_the_second_phase_is_not_applied_and_never_will_be() {
     let mut out = Outbox::default();
     proposer.submit(Tick(0), Ticket(0), put(1, 1, "a"), BTreeSet::new(), &mut out);
     let drawn = cluster.draw(NodeId(1), Ballot::ZERO);
-    proposer.step(Tick(0), Input::Drawn(drawn), &Confirmed::default(), &mut out);
+    proposer.step(Tick(0), Input::Drawn(drawn), &Confirmed::default(), &mut out, &Pager::none());
     let prepares: Vec<_> = out.drain();
-    proposer.step(crate::paxos::testing::DEADLINE, Input::Timer(Timer::Deadline), &Confirmed::default(), &mut out);
+    proposer.step(
+        crate::paxos::testing::DEADLINE,
+        Input::Timer(Timer::Deadline),
+        &Confirmed::default(),
+        &mut out,
+        &Pager::none(),
+    );
     let given_up = out.drain();
     assert!(
         matches!(&given_up[..], [Effect::Finish((Ticket(0), Err(Failure { outcome: Outcome::NotApplied, .. })))]),
@@ -458,7 +477,7 @@ fn what_is_given_up_before_the_second_phase_is_not_applied_and_never_will_be() {
     for effect in prepares {
         if let Effect::Send { to, request } = effect {
             let late = cluster.ask(to, &request);
-            proposer.step(crate::paxos::testing::DEADLINE, late, &Confirmed::default(), &mut out);
+            proposer.step(crate::paxos::testing::DEADLINE, late, &Confirmed::default(), &mut out, &Pager::none());
         }
     }
     assert!(out.drain().is_empty() && cluster.values(1).is_empty());
@@ -476,23 +495,23 @@ fn a_late_compare_and_set_is_not_answered_from_promises_older_than_itself() {
     let seen = cluster.record(1).paxos.promised;
     let drawn = cluster.draw(NodeId(1), seen);
     out.drain();
-    slow.step(Tick(0), Input::Drawn(drawn), &Confirmed::default(), &mut out);
+    slow.step(Tick(0), Input::Drawn(drawn), &Confirmed::default(), &mut out, &Pager::none());
     let mut prepares: BTreeMap<NodeId, ReplicaRequest> = out
         .drain()
         .into_iter()
         .filter_map(|effect| if let Effect::Send { to, request } = effect { Some((to, request)) } else { None })
         .collect();
     let here = cluster.ask(NodeId(1), &prepares.remove(&NodeId(1)).expect("sent"));
-    slow.step(Tick(0), here, &Confirmed::default(), &mut out);
+    slow.step(Tick(0), here, &Confirmed::default(), &mut out, &Pager::none());
     // Meanwhile another coordinator writes, by the other majority, and is answered.
     cluster.down.insert(NodeId(2));
     assert!(is_applied(&cluster.run(3, put(3, 1, "new"))));
     cluster.down.clear();
     // Only now the compare-and-set is called.
     slow.submit(Tick(5), Ticket(1), cas(4, 1, "new", "newer"), BTreeSet::new(), &mut out);
-    slow.step(Tick(10), Input::Timer(Timer::Deadline), &Confirmed::default(), &mut out);
+    slow.step(Tick(10), Input::Timer(Timer::Deadline), &Confirmed::default(), &mut out, &Pager::none());
     let late = cluster.ask(NodeId(2), &prepares.remove(&NodeId(2)).expect("sent"));
-    slow.step(Tick(20), late, &Confirmed::default(), &mut out);
+    slow.step(Tick(20), late, &Confirmed::default(), &mut out, &Pager::none());
     for effect in out.drain() {
         if let Effect::Finish((Ticket(1), answer)) = effect {
             panic!("answered from what was there before it was called: {:?}", answer.map(|done| done.decision));
@@ -607,7 +626,7 @@ fn a_large_state_is_sent_again_later_than_a_small_one() {
                 Some(_) => continue,
                 None => Cluster::next_timer(&mut timers, &mut now),
             };
-            proposer.step(now, input, &cluster.confirmed, &mut out);
+            proposer.step(now, input, &cluster.confirmed, &mut out, &Pager::none());
         }
         now
     });

@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::*;
 use crate::options::Options;
+use crate::pages::Pager;
 use crate::paxos::state::{Authorship, Change};
 use crate::paxos::testing::{Cluster, change, put, shown};
 use crate::version::siblings::Body;
@@ -22,8 +23,10 @@ fn accept_at(cluster: &mut Cluster, node: u64, value: &'static str) -> Accepted 
         .unwrap_or_default();
     let drawn = cluster.draw(NodeId(3), cluster.records[&NodeId(node)].paxos.promised);
     let author = Authorship { ballot: drawn.ballot, hlc: drawn.hlc, op: None };
-    let proposal =
-        Accepted { ballot: drawn.ballot, state: base.apply(&Change::Write(Body::Value(bytes(value))), author).0 };
+    let proposal = Accepted {
+        ballot: drawn.ballot,
+        state: base.apply(&Change::Write(Body::Value(bytes(value))), author, &Pager::none()).0,
+    };
     cluster
         .record(node)
         .paxos
@@ -113,7 +116,7 @@ fn what_is_missing_is_judged_against_the_newest_state_not_the_repliers_own() {
         let absorbed = PaxosState::default().absorb(&cluster.records[&NodeId(1)].eventual, drawn.ballot);
         let lost = Accepted {
             ballot: drawn.ballot,
-            state: absorbed.apply(&Change::Write(Body::Value(bytes("lost"))), author).0,
+            state: absorbed.apply(&Change::Write(Body::Value(bytes("lost"))), author, &Pager::none()).0,
         };
         cluster
             .record(1)

@@ -60,6 +60,11 @@ impl Place {
         }
     }
 
+    /// The field that decides when a collection expires, or the counter.
+    pub(super) fn expiring_with(kind: Option<Kind>) -> Self {
+        if kind.is_some() { Self::Expiry } else { Self::Value }
+    }
+
     pub(super) fn kind(&self) -> Option<Kind> {
         match self {
             Self::Field(_) => Some(Kind::Hash),
@@ -70,8 +75,13 @@ impl Place {
         }
     }
 
-    fn name(&self) -> Option<&Bytes> {
+    pub(super) fn name(&self) -> Option<&Bytes> {
         if let Self::Field(name) | Self::Member(name) | Self::Scored(name) = self { Some(name) } else { None }
+    }
+
+    /// The size of the entry with this text, as the limit of a collection counts it.
+    pub(super) fn size_with(&self, text: &[u8]) -> usize {
+        self.name().map_or(0, Bytes::len) + text.len() + ENTRY_BYTES
     }
 
     /// Most bytes that it takes on disk and wire, with the length of what follows.
@@ -172,7 +182,7 @@ impl Item {
         if let Self::Put { hlc, .. } | Self::Count { hlc, .. } = self { Some(*hlc) } else { None }
     }
 
-    fn text_bytes(&self) -> usize {
+    pub(super) fn text_bytes(&self) -> usize {
         if let Self::Put { text, .. } = self { text.len() } else { SUM_BYTES }
     }
 }
@@ -207,10 +217,28 @@ impl Places {
         self.0.iter().flat_map(|(place, items)| items.iter().map(move |(slot, item)| (place, slot, item)))
     }
 
-    /// The items that make up values.
-    pub(super) fn shown(&self) -> impl Iterator<Item = (&Place, Stamp)> {
+    /// The entries of collections, or all other fields.
+    pub(super) fn only(&self, entries: bool) -> Self {
+        let kept = self.0.iter().filter(|(place, _)| place.kind().is_some() == entries);
+        Self(kept.map(|(place, items)| (place.clone(), items.clone())).collect())
+    }
+
+    /// How many of some fields show a text.
+    pub(super) fn count(&self, counts: impl Fn(&Place) -> bool) -> usize {
+        self.0.iter().filter(|(place, items)| counts(place) && items.values().any(|it| it.hlc().is_some())).count()
+    }
+
+    /// The number and the bytes of the entries, as pages count them.
+    pub(super) fn entries_size(&self) -> (u64, u64) {
+        let items = self.iter().filter(|(place, ..)| place.kind().is_some());
+        let bytes: usize = items.map(|(place, _, item)| place.size_with(b"") + item.text_bytes()).sum();
+        (self.count(|place| place.kind().is_some()) as u64, bytes as u64)
+    }
+
+    /// The items that make up values, each with the kind of its collection.
+    pub(super) fn shown(&self) -> impl Iterator<Item = (Option<Kind>, Stamp)> {
         let items = self.iter().filter(|(place, ..)| **place != Place::Expiry);
-        items.filter_map(|(place, (dot, _), item)| Some((place, (item.hlc()?, *dot))))
+        items.filter_map(|(place, (dot, _), item)| Some((place.kind(), (item.hlc()?, *dot))))
     }
 
     pub(super) fn insert(&mut self, place: &Place, slot: Slot, item: Item) {
@@ -277,18 +305,6 @@ impl Places {
         dates.map(date).reduce(|one, other| Some(one?.max(other?)))?
     }
 
-    /// The newest item of the counter, and that of each kind of collection.
-    pub(super) fn newest(&self) -> Vec<(Option<Kind>, Stamp)> {
-        let mut newest: Vec<(Option<Kind>, Stamp)> = Vec::new();
-        for (place, stamp) in self.shown() {
-            match newest.last_mut() {
-                Some((kind, latest)) if *kind == place.kind() => *latest = stamp.max(*latest),
-                _ => newest.push((place.kind(), stamp)),
-            }
-        }
-        newest
-    }
-
     /// The text that a field shows. For the plain value, pass its newest version.
     pub(super) fn text(&self, place: &Place, version: Option<&Bytes>) -> Option<Bytes> {
         self.0.get(place).map_or(version.cloned(), |items| text(place, items, version))
@@ -300,9 +316,9 @@ impl Places {
         let mut entries: Vec<_> =
             places.filter_map(|(place, items)| Some((place, text(place, items, None)?))).collect();
         if kind == Kind::SortedSet {
-            // Bits in the order of `f64::total_cmp`. Equal scores stay in the order of their members.
+            // Equal scores stay in the order of their members.
             let bits = |text: &Bytes| score(text).unwrap_or_default().to_bits().cast_signed();
-            entries.sort_by_cached_key(|(_, text)| bits(text) ^ ((bits(text) >> 63) & i64::MAX));
+            entries.sort_by_cached_key(|(_, text)| score_order(bits(text)));
         }
         entries
     }
@@ -315,7 +331,32 @@ pub(super) fn collection(kind: Kind, entries: Vec<(&Place, Bytes)>) -> Collectio
     Collection { kind, words: words.flatten().collect() }
 }
 
-fn text(place: &Place, items: &Items, version: Option<&Bytes>) -> Option<Bytes> {
+/// Turns the bits of a score into a number with the order of `f64::total_cmp`, and back.
+pub(super) fn score_order(bits: i64) -> i64 {
+    bits ^ ((bits >> 63) & i64::MAX)
+}
+
+/// The items of one field after a merge.
+pub(super) fn merged_items(
+    place: &Place,
+    (mut ours, known): (Items, &Known),
+    (theirs, known_there): (&Items, &Known),
+) -> Items {
+    ours.retain(|slot, _| theirs.get(slot).is_some() || !known_there.covers(place, slot.0));
+    for (slot, item) in theirs.iter().filter(|((dot, _), _)| !known.covers(place, *dot)) {
+        ours.insert(*slot, item.clone());
+    }
+    ours
+}
+
+/// The notes of removed counts whose owners have no count in the field any more, each with its owner.
+pub(super) fn spent_notes(items: &Items) -> impl Iterator<Item = (Slot, Actor)> {
+    let counts = |owner| items.iter().any(|((dot, _), item)| dot.actor == owner && matches!(item, Item::Count { .. }));
+    items.keys().filter_map(move |slot| Some((*slot, slot.1.filter(|owner| !counts(*owner))?)))
+}
+
+/// The text that a field with these items shows.
+pub(super) fn text(place: &Place, items: &Items, version: Option<&Bytes>) -> Option<Bytes> {
     let (mut newest, mut counted) = (None, None);
     for ((dot, _), item) in items.iter() {
         match item {

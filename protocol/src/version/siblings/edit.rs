@@ -13,25 +13,29 @@
 //! - An operation first removes what has expired. Only Paxos does so with entries and counts: a single node may have
 //!   missed a later date. A collection without entries has no expiry.
 
-use std::collections::BTreeSet;
+mod entries;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::crdt::{Item, Items, Known, Place, Places, Slot, collection};
+use super::crdt::{Item, Items, Known, Place, Places, Slot, collection, spent_notes};
 use super::{Body, Content, Siblings, Version};
 use crate::api::collection::{Collection, Command, Counter, End, Kind, Only, score, score_text, span};
 use crate::defect::Defect;
 use crate::ids::OpId;
-use crate::limits::{COLLECTION_BYTES_MAX, COMMAND_ENTRIES_MAX, COUNT_MAX};
+use crate::limits::{COMMAND_ENTRIES_MAX, COUNT_MAX, PAGED_COUNTS_BYTES_MAX};
 use crate::options::Options;
+use crate::pages::Pager;
 use crate::paxos::state::{Inapplicable, number};
 use crate::version::context::{Actor, Context, Dot};
 use crate::version::hlc::Hlc;
 use crate::version::sorted::SortedMap;
 
 /// A replica that has missed an operation keeps the field contexts of later deltas until it has caught up. To keep them
-/// small, every 64th delta is the whole state, and so is each whose contexts exceed `AHEAD_BYTES_MAX`.
+/// small, every 64th delta is the whole state, and so is each whose contexts exceed `AHEAD_BYTES_MAX`. A replica of
+/// a paged collection catches up by itself instead.
 const WHOLE_EVERY: u64 = 64;
 const AHEAD_BYTES_MAX: usize = 4_096;
 
@@ -71,6 +75,8 @@ pub struct Edited {
     pub result: Bytes,
     /// The fields that they have changed; none if it may be all.
     touched: Option<BTreeSet<Place>>,
+    /// The items of those fields, if the key is in pages.
+    stored: Option<BTreeMap<Place, Items>>,
 }
 
 impl Edited {
@@ -82,8 +88,11 @@ impl Edited {
 
     /// What the other replicas merge.
     pub(crate) fn delta(&self, Writer { dot, options, .. }: Writer) -> Siblings {
-        let touched = self.touched.as_ref().filter(|touched| touched.len() <= COMMAND_ENTRIES_MAX);
-        let Some(touched) = touched.filter(|_| !dot.n.is_multiple_of(WHOLE_EVERY)) else { return self.after.clone() };
+        let is_paged = self.stored.is_some();
+        let is_partial = |fields: usize| fields <= COMMAND_ENTRIES_MAX && !dot.n.is_multiple_of(WHOLE_EVERY);
+        let Some(touched) = self.touched.as_ref().filter(|touched| is_paged || is_partial(touched.len())) else {
+            return self.after.clone();
+        };
         let (after, mut delta) = (&*self.after.0, Content::default());
         let spares_untouched = !options.has(Defect::DeltaCoversAllPlaces);
         let separates_fields = !options.has(Defect::DeltaHasOneContext);
@@ -93,7 +102,8 @@ impl Edited {
             delta.known.seen.insert(dot);
         }
         for place in touched {
-            let items = after.places.0.get(place);
+            let stored = || self.stored.as_ref()?.get(place).filter(|items| !items.is_empty());
+            let items = after.places.0.get(place).or_else(stored);
             if covers_empty_fields || items.is_some() || *place == Place::Value {
                 let known = if separates_fields { after.known.at(place) } else { after.known.anywhere() };
                 delta.known.ahead.insert(place.clone(), known);
@@ -104,31 +114,36 @@ impl Edited {
             delta.live = after.live.clone();
         }
         delta.known.normalize();
-        if delta.known.bytes() > AHEAD_BYTES_MAX { self.after.clone() } else { Siblings(Arc::new(delta)) }
+        if delta.known.bytes() > AHEAD_BYTES_MAX && !is_paged { self.after.clone() } else { Siblings(Arc::new(delta)) }
     }
 }
 
 impl Siblings {
-    /// Applies commands, all or none, as of `now_ms`.
+    /// Applies commands to a settled set, all or none, as of `now_ms`.
     ///
     /// # Errors
     /// One does not apply to what is there, or the collection would be too large.
-    pub fn edited(&self, commands: &[Command], writer: Writer, now_ms: u64) -> Result<Edited, Inapplicable> {
-        let mut editor = Editor::new(Content::clone(&self.0), writer);
+    pub fn edited(
+        &self,
+        commands: &[Command],
+        writer: Writer,
+        now_ms: u64,
+        pager: &Pager<'_>,
+    ) -> Result<Edited, Inapplicable> {
+        pager.offer(self.carried());
+        let (mut editor, made_before) = (Editor::new(Content::clone(&self.0), writer, pager), pager.made_bytes());
         let has_expired = self.has_expired(now_ms);
         if has_expired {
             let is_over = self.0.expired(now_ms);
             let may_remove = writer.is_paxos() || commands == [Command::Delete];
-            if !may_remove && self.0.places.shown().any(|(place, _)| is_over(place)) {
+            if !may_remove && self.0.shown().any(|(kind, _)| is_over(&Place::expiring_with(kind))) {
                 return Err(Inapplicable::Expired);
             }
             editor.expire(now_ms);
         }
         editor.drop_own_gone();
         let result = commands.iter().try_fold(Bytes::new(), |_, command| editor.run(command))?;
-        let size = |content: &Content| content.places.size(|item| item.hlc().is_some());
-        let after = size(&editor.content);
-        if after > COLLECTION_BYTES_MAX && after > size(&self.0) {
+        if editor.is_too_large(&self.0, pager.made_bytes() - made_before) {
             return Err(Inapplicable::CollectionFull);
         }
         if !(writer.options.has(Defect::RemovalWithoutDot) && matches!(commands, [Command::Remove { .. }])) {
@@ -136,12 +151,16 @@ impl Siblings {
         }
         // A trim also covers entries that were removed before, whose fields this replica no longer knows.
         let touches_all = has_expired || (matches!(commands, [Command::Trim(..)]) && !writer.is_paxos());
-        Ok(Edited { after: Self(Arc::new(editor.content)), result, touched: (!touches_all).then_some(editor.touched) })
+        let touched = (!touches_all && !editor.touches_all).then_some(editor.touched);
+        let mut after = Self(Arc::new(editor.content));
+        after.join_layers(pager);
+        Ok(Edited { stored: after.is_paged().then_some(editor.stored), after, result, touched })
     }
 
-    /// The key after a put or delete that has seen all of this. That is its delta too.
+    /// The key after a put or delete that has seen all of this. That is its delta too. The set must be inline.
     #[must_use]
     pub fn replaced(&self, body: &Body, writer: Writer) -> Self {
+        assert!(!self.is_paged(), "the counts in pages need their notes");
         replaced(self.0.known.clone(), self.0.places.clone(), body, writer)
     }
 
@@ -163,8 +182,9 @@ impl Siblings {
     }
 
     /// Removes what has expired, as the operation with this dot.
-    pub(crate) fn expire_as(&mut self, now_ms: u64, dot: Dot) {
-        let mut editor = Editor::new(Content::clone(&self.0), Writer::new(dot, Hlc(0), None));
+    pub(crate) fn expire_as(&mut self, now_ms: u64, dot: Dot, pager: &Pager<'_>) {
+        pager.offer(self.carried());
+        let mut editor = Editor::new(Content::clone(&self.0), Writer::new(dot, Hlc(0), None), pager);
         editor.expire(now_ms);
         self.0 = Arc::new(editor.content);
     }
@@ -174,7 +194,8 @@ fn replaced(known: Known, places: Places, body: &Body, writer: Writer) -> Siblin
     let Writer { dot, hlc, op, options, .. } = writer;
     let notes_counts = !options.has(Defect::DeleteDropsGone);
     let places = if notes_counts { places } else { Places::default() };
-    let mut editor = Editor::new(Content { known, live: SortedMap::default(), places }, writer);
+    let pager = Pager::none();
+    let mut editor = Editor::new(Content { known, places, ..Content::default() }, writer, &pager);
     editor.erase_all(|_| true);
     editor.drop_own_gone();
     // A collection leaves a tombstone beside its entries, by which a retry finds its first attempt.
@@ -191,15 +212,23 @@ fn decimal(number: impl ToString) -> Bytes {
     number.to_string().into()
 }
 
-struct Editor {
+struct Editor<'a> {
     content: Content,
     writer: Writer,
     touched: BTreeSet<Place>,
+    /// It has removed paged entries without reading them.
+    touches_all: bool,
+    pager: &'a Pager<'a>,
+    /// The paged fields that this command works on, as they were before it.
+    loaded: BTreeMap<Place, Items>,
+    /// The paged fields that commands have worked on, as they are now.
+    stored: BTreeMap<Place, Items>,
 }
 
-impl Editor {
-    fn new(content: Content, writer: Writer) -> Self {
-        Self { content, writer, touched: BTreeSet::new() }
+impl<'a> Editor<'a> {
+    fn new(content: Content, writer: Writer, pager: &'a Pager<'a>) -> Self {
+        let (touched, loaded, stored) = Default::default();
+        Self { content, writer, touched, touches_all: false, pager, loaded, stored }
     }
 
     fn has(&self, defect: Defect) -> bool {
@@ -225,17 +254,15 @@ impl Editor {
             Command::Add(counter, by) => self.add(counter, *by)?,
             Command::AddScore { member, by, only } => self.add_score(member, score(by).unwrap_or_default(), *only)?,
             Command::Push(end, values) => self.push(*end, values),
-            Command::Pop { kind, end, count, seed } => self.pop(*kind, *end, *count, *seed),
+            Command::Pop { kind, end, count, seed } => self.pop(*kind, *end, *count, *seed)?,
             Command::Trim(first, last) => {
-                let mut places = self.list();
-                places.drain(span(*first, *last, places.len()));
-                places.iter().for_each(|place| self.erase(place));
+                self.trim(span(*first, *last, self.len(Kind::List)));
                 Bytes::new()
             }
             Command::Set(index, value) => {
-                let places = Some(self.list()).filter(|list| !list.is_empty()).ok_or(Inapplicable::NoSuchKey)?;
-                let place = places[span(*index, *index, places.len())].first().ok_or(Inapplicable::NoSuchIndex)?;
-                self.put(place, value.clone());
+                let len = Some(self.len(Kind::List)).filter(|len| *len > 0).ok_or(Inapplicable::NoSuchKey)?;
+                let found = self.range(Kind::List, span(*index, *index, len), End::Front).pop();
+                self.put(&found.ok_or(Inapplicable::NoSuchIndex)?.0, value.clone());
                 Bytes::new()
             }
             Command::Expire(at_ms) => {
@@ -255,16 +282,14 @@ impl Editor {
                 if *command == Command::Take { taken.value() } else { decimal(u8::from(found.is_some())) }
             }
         };
+        self.store();
         self.drop_lone_expiry();
         Ok(result)
     }
 
-    fn text(&self, place: &Place) -> Option<Bytes> {
+    fn text(&mut self, place: &Place) -> Option<Bytes> {
+        self.load(place);
         self.content.places.text(place, (*place == Place::Value).then(|| self.newest().value()).flatten())
-    }
-
-    fn list(&self) -> Vec<Place> {
-        self.content.places.0.keys().filter(|place| place.kind() == Some(Kind::List)).cloned().collect()
     }
 
     /// Puts a whole collection into a key that has no entries.
@@ -343,9 +368,8 @@ impl Editor {
     }
 
     fn push(&mut self, end: End, values: &[Bytes]) -> Bytes {
-        let places = self.list();
-        let (last, step) = if end == End::Front { (places.first(), -1) } else { (places.last(), 1) };
-        let mut rank = if let Some(Place::Entry(rank, _)) = last { *rank } else { 0 };
+        let (len, step) = (self.len(Kind::List), if end == End::Front { -1 } else { 1 });
+        let mut rank = if let Some(Place::Entry(rank, _)) = self.end_of_list(end) { rank } else { 0 };
         // The same for every attempt of an operation.
         let name = postcard::to_stdvec(&self.writer.op.ok_or(self.writer.dot)).expect("numbers can be encoded");
         let id = u64::from_le_bytes(*blake3::hash(&name).as_bytes().first_chunk().expect("a digest has 32 bytes"));
@@ -353,26 +377,17 @@ impl Editor {
             rank = rank.saturating_add(step);
             self.put(&Place::Entry(rank, id), value.clone());
         }
-        decimal(places.len() + values.len())
+        decimal(len + values.len())
     }
 
-    fn pop(&mut self, kind: Kind, end: End, count: u64, mut seed: u64) -> Bytes {
-        let mut entries = self.content.places.entries(kind);
-        let count = entries.len().min(usize::try_from(count).unwrap_or(usize::MAX));
-        if end == End::Back {
-            entries.reverse();
+    fn pop(&mut self, kind: Kind, end: End, count: u64, seed: u64) -> EditResult {
+        let count = self.len(kind).min(usize::try_from(count).unwrap_or(usize::MAX));
+        let entries = if kind == Kind::Set { self.draw(count, end, seed) } else { self.range(kind, 0..count, end) };
+        if entries.len() < count {
+            return Err(Inapplicable::TooLong);
         }
-        for taken in (0..count).filter(|_| kind == Kind::Set) {
-            // The generator of Knuth's MMIX.
-            seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-            let drawn = taken + (seed >> 33) as usize % (entries.len() - taken);
-            entries.swap(taken, drawn);
-        }
-        entries.truncate(count);
-        let places: Vec<Place> = entries.iter().map(|(place, _)| (*place).clone()).collect();
-        let taken = collection(kind, entries).value();
-        places.iter().for_each(|place| self.erase(place));
-        taken
+        entries.iter().for_each(|(place, _)| self.erase(place));
+        Ok(collection(kind, entries.iter().map(|(place, text)| (place, text.clone())).collect()).value())
     }
 
     /// Whether there was something to remove.
@@ -393,6 +408,7 @@ impl Editor {
 
     /// Removes what is in a field.
     fn erase(&mut self, place: &Place) {
+        self.load(place);
         self.touched.insert(place.clone());
         let Writer { dot, hlc, is_retry, options, .. } = self.writer;
         let spares_newer = is_retry && !options.has(Defect::RetryReplacesField);
@@ -415,12 +431,16 @@ impl Editor {
     }
 
     fn erase_all(&mut self, goes: impl Fn(&Place) -> bool) {
+        if goes(&Place::Expiry) {
+            self.drop_pages();
+        }
         let places: Vec<Place> = self.content.places.0.keys().filter(|place| goes(place)).cloned().collect();
         places.iter().for_each(|place| self.erase(place));
     }
 
     /// Adds to this node's own count.
     fn count(&mut self, place: &Place, by: i64) -> Result<(), Inapplicable> {
+        self.load(place);
         let Writer { dot, hlc, .. } = self.writer;
         let is_own = |actor| actor == dot.actor || (self.has(Defect::CountGoesOnAfterCrash) && self.is_my_node(actor));
         let own =
@@ -428,6 +448,10 @@ impl Editor {
                 Item::Count { from, total, .. } if is_own(slot.0.actor) => Some((Some(*slot), from, total)),
                 _ => None,
             });
+        if own.is_none() && self.content.forest().is_some_and(|it| it.counts_bytes() >= PAGED_COUNTS_BYTES_MAX) {
+            // Upon this answer every client sends the command at `linearizable`, where it leaves no count.
+            return Err(Inapplicable::Expired);
+        }
         let notes_start = !self.has(Defect::GoneCountsAgainstNewCount);
         let (last, from, total) = own.unwrap_or((None, if notes_start { dot.n } else { 1 }, 0));
         let total = total.checked_add(by).filter(|total| total.unsigned_abs() <= COUNT_MAX);
@@ -442,28 +466,30 @@ impl Editor {
         matches!((actor, self.writer.dot.actor), (Actor::Node { node, .. }, Actor::Node { node: me, .. }) if node == me)
     }
 
+    fn owns_notes_of(&self, owner: Actor) -> bool {
+        owner == self.writer.dot.actor
+            || self.has(Defect::GoneDroppedByAnybody)
+            || (self.has(Defect::GoneDroppedAfterCrash) && self.is_my_node(owner))
+    }
+
     /// Drops the notes about this node's counts where it has none any more. Only it knows that none is under way.
     fn drop_own_gone(&mut self) {
-        let is_own = |owner: Actor| {
-            owner == self.writer.dot.actor
-                || self.has(Defect::GoneDroppedByAnybody)
-                || (self.has(Defect::GoneDroppedAfterCrash) && self.is_my_node(owner))
-        };
-        let places = &self.content.places;
-        let counts = |place, owner| {
-            places.0[place].iter().any(|((dot, _), item)| dot.actor == owner && matches!(item, Item::Count { .. }))
-        };
-        let is_spent = |(place, (_, of), _): &(_, &Slot, _)| of.is_some_and(|of| is_own(of) && !counts(*place, of));
-        let spent: Vec<_> = places.iter().filter(is_spent).map(|(place, slot, _)| (place.clone(), *slot)).collect();
+        let paged = self.content.forest().map(|forest| forest.spent(|owner| self.owns_notes_of(owner), self.pager));
+        paged.iter().flatten().for_each(|place| self.load(place));
+        let mut spent = Vec::new();
+        for (place, items) in &self.content.places.0 {
+            let own = spent_notes(items).filter(|(_, owner)| self.owns_notes_of(*owner));
+            spent.extend(own.map(|(slot, _)| (place.clone(), slot)));
+        }
         for (place, spent) in spent {
             self.content.places.retain_at(&place, |slot, _| *slot != spent);
             self.touched.insert(place);
         }
+        self.store();
     }
 
     fn drop_lone_expiry(&mut self) {
-        let places = &self.content.places;
-        if places.0.contains_key(&Place::Expiry) && places.shown().all(|(place, _)| place.kind().is_none()) {
+        if self.content.places.0.contains_key(&Place::Expiry) && self.content.shown().all(|(kind, _)| kind.is_none()) {
             self.erase(&Place::Expiry);
         }
     }

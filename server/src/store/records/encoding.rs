@@ -140,6 +140,7 @@ fn whole<'b, T: Deserialize<'b>>(body: &'b [u8]) -> Result<T, RecordError> {
 mod tests {
     use bytes::Bytes;
     use proptest::prelude::*;
+    use quorate_protocol::pages::Pager;
     use quorate_protocol::paxos::state::Authorship;
     use quorate_protocol::paxos::{Accepted, Ballot, Change, Expect, PaxosState};
     use quorate_protocol::version::hlc::Hlc;
@@ -188,7 +189,7 @@ mod tests {
     fn changed(state: &PaxosState, counter: u64, change: &Change) -> Accepted {
         let op = OpId { client: ClientId(0x0102), lane: 1, seq: counter, issued_ms: 1_000 + counter };
         let author = Authorship { ballot: ballot(counter), hlc: Hlc::at_ms(counter), op: Some(op) };
-        let (next, _) = state.begun(author.ballot).apply(change, author);
+        let (next, _) = state.begun(author.ballot).apply(change, author, &Pager::none());
         let recorded = quorate_protocol::paxos::dedup::Recorded::Applied {
             token: next.token(),
             result: Some(Bytes::from_static(b"7")),

@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
+use quorate_protocol::pages::Pager;
 use quorate_protocol::paxos::state::Authorship;
 use quorate_protocol::paxos::volatile::Volatile;
 use quorate_protocol::paxos::{Accepted, Ballot, Change, PaxosRecord, PaxosState};
@@ -57,7 +58,7 @@ fn a_kill_loses_no_promise_and_no_accepted_state() {
         let author = Authorship { ballot: ballot(counter), hlc: Hlc(1), op: None };
         Accepted {
             ballot: ballot(counter),
-            state: PaxosState::default().apply(&Change::Write(Body::Value(value.into())), author).0,
+            state: PaxosState::default().apply(&Change::Write(Body::Value(value.into())), author, &Pager::none()).0,
         }
     };
     let place = TestStore::new();
@@ -139,7 +140,7 @@ fn what_was_learnt_is_held_once_until_it_is_written_and_not_again() {
     let place = TestStore::new();
     let store = place.init();
     let author = Authorship { ballot: ballot(5), hlc: Hlc(1), op: None };
-    let (state, _) = PaxosState::default().apply(&Change::Write(Body::Value("a".into())), author);
+    let (state, _) = PaxosState::default().apply(&Change::Write(Body::Value("a".into())), author, &Pager::none());
     let accept = |record: &mut KeyRecord| record.paxos.accepted = Some(Accepted { ballot: ballot(5), state }.into());
     let ((), commit) = store.update(&key("k"), Durability::Synced, accept).expect("open");
     let learn =

@@ -11,6 +11,7 @@ use quorate_anti_entropy::Hint;
 use quorate_anti_entropy::tombstones::{Purge, Purged};
 use quorate_protocol::api::collection::{Command, Counter, End, Kind, Only};
 use quorate_protocol::membership::incarnation::Run;
+use quorate_protocol::pages::Pager;
 use quorate_protocol::paxos::dedup::Recorded;
 use quorate_protocol::paxos::state::{Authorship, Inapplicable};
 use quorate_protocol::paxos::{Accepted, Ballot, Function, Past, PaxosRecord, PaxosState, Token};
@@ -42,7 +43,7 @@ fn written(body: Body) -> Siblings {
 fn edited(commands: &[Command]) -> Siblings {
     commands.iter().zip(1..).fold(Siblings::empty(), |before, (command, node)| {
         let writer = Writer::new(dot(node, 1), Hlc(77 + node), None);
-        before.edited(std::slice::from_ref(command), writer, 0).expect("it applies").after
+        before.edited(std::slice::from_ref(command), writer, 0, &Pager::none()).expect("it applies").after
     })
 }
 

@@ -4,6 +4,7 @@ use quorate_anti_entropy::tombstones::{Purge, Retired};
 use quorate_node::repair::tombstones::remove;
 use quorate_node::replica::{Served, Terms};
 use quorate_protocol::notes::Notes;
+use quorate_protocol::pages::Pager;
 use quorate_protocol::paxos::acceptor::Rejected;
 use quorate_protocol::paxos::dedup::Recorded;
 use quorate_protocol::paxos::state::Authorship;
@@ -104,9 +105,9 @@ fn what_was_done_in_a_purged_chain_is_remembered_after_a_crash() {
     let ballot = |counter| Ballot { epoch: RingEpoch(1), counter, node: NodeId(1), boot: BootId(1) };
     let author = |counter| Authorship { ballot: ballot(counter), hlc: Hlc(1), op: None };
     let op = OpId { client: ClientId(1), lane: 0, seq: 1, issued_ms: 700 };
-    let deleted = PaxosState::default().apply(&Change::Write(Body::Tombstone), author(1)).0;
+    let deleted = PaxosState::default().apply(&Change::Write(Body::Tombstone), author(1), &Pager::none()).0;
     let deleted = deleted.record(&op, Recorded::Settled, author(1)).expect("there is room");
-    let ended = deleted.apply(&Change::End { before_ms: 701 }, author(3)).0;
+    let ended = deleted.apply(&Change::End { before_ms: 701 }, author(3), &Pager::none()).0;
     let hold = |store: &Store, state: &PaxosState| {
         let chosen = Accepted { ballot: ballot(3), state: state.clone() };
         let learn = |record: &mut KeyRecord| record.paxos.learn(&chosen, &mut record.eventual).expect("one state");

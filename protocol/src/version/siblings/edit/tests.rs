@@ -5,6 +5,8 @@ use quorate_ring::NodeId;
 
 use super::*;
 use crate::ids::KeyEpoch;
+use crate::limits::COLLECTION_BYTES_MAX;
+use crate::pages::Pager;
 use crate::paxos::state::{Authorship, Change, Effect, Function};
 use crate::paxos::{Ballot, PaxosState};
 
@@ -48,7 +50,7 @@ impl Cluster {
 
     /// Returns the delta.
     fn run_as(&mut self, node: usize, command: Command, writer: Writer) -> Result<Siblings, Inapplicable> {
-        let edited = self.held[node].edited(&[command], writer, self.now_ms)?;
+        let edited = self.held[node].edited(&[command], writer, self.now_ms, &Pager::none())?;
         let delta = edited.delta(writer);
         assert_eq!(self.held[node].clone().merged(&delta), edited.after, "a delta does what its command did");
         self.held[node] = edited.after;
@@ -153,7 +155,7 @@ fn a_linearizable_sum_and_a_count_beside_it_are_both_kept() {
     let ballot = Ballot { counter: 1, ..Ballot::ZERO };
     let author = Authorship { ballot, hlc: Hlc::at_ms(9), op: None };
     let state = PaxosState::default().absorb(&cluster.held[0], ballot);
-    let (state, effect) = state.apply(&Change::Modify(Function::Edit(vec![add(1)])), author);
+    let (state, effect) = state.apply(&Change::Modify(Function::Edit(vec![add(1)])), author, &Pager::none());
     assert_eq!(effect, Effect::Applied(Some("6".into())));
     cluster.run(0, add(2));
     assert!(state.lacks(&cluster.held[0]));

@@ -1,0 +1,142 @@
+//! The pages of large collections on one replica. [`quorate_protocol::pages`] has the trees.
+//!
+//! **Promise.** The disk has every page that a record needs. So a replica that acknowledges a root holds its entries.
+//!
+//! **Rules.**
+//! - *Upon a change of a record*: write the pages that only the new record needs, and delete those that only the old
+//!   one needed, in the record's batch. [`garbage`] says when a deletion waits.
+//! - *Upon a page that is not at hand*: change nothing, [fetch] it, and serve the request as if it had just arrived.
+//! - *Upon more pages than a request may fetch*: refuse it, and catch up in the background.
+
+mod cache;
+pub(crate) mod fetch;
+pub(crate) mod garbage;
+pub(crate) mod pins;
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+use quorate_protocol::KeyRecord;
+use quorate_protocol::pages::{Fault, Page, PageId, Pager, Shape, Trees, WorkingSet};
+use quorate_protocol::replica::key::StorageKey;
+
+use self::cache::Cache;
+use self::garbage::{Freed, Garbage};
+use crate::env::Tables;
+use crate::task::{Signal, lock};
+
+/// Most bytes of the pages that are written with one record.
+const WRITTEN_BYTES_MAX: usize = 32 << 20;
+
+/// Most keys that wait to catch up. Anti-entropy finds any others.
+const BEHIND_MAX: usize = 1_024;
+
+/// What a replica keeps in memory of its pages.
+#[derive(Debug)]
+pub struct Pages {
+    pub(crate) cache: Cache,
+    pub(crate) garbage: Mutex<Garbage>,
+    /// There is something new in `garbage`.
+    pub(crate) collect_now: Signal,
+    /// The keys that have to catch up.
+    pub(crate) behind: Mutex<BTreeMap<StorageKey, Behind>>,
+    pub(crate) catch_up_now: Signal,
+}
+
+/// A key that has to catch up.
+#[derive(Debug, Default)]
+pub(crate) struct Behind {
+    /// It was found behind since its last catch-up began.
+    pub(crate) is_due: bool,
+    pub(crate) is_running: bool,
+    /// The size of the contexts of single fields, which deltas leave until the writes before them arrive.
+    pub(crate) ahead_bytes: usize,
+}
+
+impl Pages {
+    pub(super) fn new(cache_bytes: usize) -> Self {
+        let (garbage, collect_now, behind, catch_up_now) = Default::default();
+        Self { cache: Cache::new(cache_bytes), garbage, collect_now, behind, catch_up_now }
+    }
+
+    /// A page that needs no wait.
+    pub(crate) fn read(&self, disk: &mut impl Tables, key: &StorageKey, id: PageId) -> Option<Arc<Page>> {
+        self.cache.get(id).or_else(|| checked(id, disk.read_page(key, id)?).inspect(|page| self.cache.insert(page)))
+    }
+
+    /// Makes one attempt with the pages that need no wait.
+    pub(super) fn attempt<T>(
+        &self,
+        (disk, set): (&mut impl Tables, &mut WorkingSet),
+        key: &StorageKey,
+        work: impl FnOnce(&Pager<'_>) -> T,
+    ) -> Option<T> {
+        let disk = RefCell::new(disk);
+        set.run(&|id| self.read(*disk.borrow_mut(), key, id), work)
+    }
+
+    /// The pages that a change of a record needs, and those that it frees. None after a fault.
+    pub(super) fn compare(
+        &self,
+        (disk, set): (&mut impl Tables, &mut WorkingSet),
+        key: &StorageKey,
+        [before, after]: [&KeyRecord; 2],
+    ) -> Option<(Vec<Arc<Page>>, Freed)> {
+        let (copied, shape) = (lock(&self.garbage).copied_roots(key), Shape::of(set.options));
+        let [bytes_before, bytes_after] = [before, after].map(paged_bytes);
+        let new = self.attempt((disk, set), key, |pager| {
+            if copied.is_empty() && bytes_after > bytes_before + WRITTEN_BYTES_MAX / 2 {
+                pager.fail(Fault::Diverged);
+            }
+            Trees::new(before.roots().chain(&copied), pager).lacked(after.roots(), WRITTEN_BYTES_MAX)
+        })?;
+        // A delete must not take longer for a larger collection.
+        let (lost, lost_max) = (bytes_before.saturating_sub(bytes_after), 3 * shape.answer_bytes);
+        let bytes_max = shape.fetch_bytes + 2 * new.iter().map(|page| page.memory()).sum::<usize>();
+        let search = |pager: &Pager<'_>| Trees::new(after.roots(), pager).lacked(before.roots(), bytes_max);
+        let old = (copied.is_empty() && lost <= lost_max).then(|| self.attempt((disk, set), key, search)).flatten();
+        let freed = match (old, set.fault.take()) {
+            (Some(pages), _) => Freed::Pages(pages.iter().map(|page| page.id()).collect()),
+            (None, Some(Fault::Diverged)) => Freed::Bytes(lost + bytes_max),
+            (None, _) => Freed::Bytes(lost + new.iter().map(|page| page.bytes().len()).sum::<usize>()),
+        };
+        Some((new, freed))
+    }
+
+    /// Has a key catch up with its other replicas.
+    pub(crate) fn catch_up(&self, key: &StorageKey, ahead_bytes: usize) {
+        let mut behind = lock(&self.behind);
+        if behind.len() < BEHIND_MAX || behind.contains_key(key) {
+            let noted = behind.entry(key.clone()).or_default();
+            (noted.is_due, noted.ahead_bytes) = (true, noted.ahead_bytes.max(ahead_bytes));
+            self.catch_up_now.raise();
+        }
+    }
+
+    /// Whether further deltas would only enlarge the key's record, until it has caught up.
+    pub(super) fn is_far_behind(&self, key: &StorageKey, shape: &Shape) -> bool {
+        let ahead = lock(&self.behind).get(key).map_or(0, |behind| behind.ahead_bytes) / shape.context_bytes;
+        ahead > 64 || (ahead > 0 && lock(&self.garbage).is_copying(key))
+    }
+}
+
+/// The page that stored bytes are, unless they are damaged.
+fn checked(id: PageId, stored: bytes::Bytes) -> Option<Arc<Page>> {
+    Page::try_from(stored).ok().filter(|page| page.id() == id).map(Arc::new)
+}
+
+/// The size of the larger collection in a record.
+pub(crate) fn paged_bytes(record: &KeyRecord) -> usize {
+    let accepted = record.paxos.accepted.as_ref().map_or(0, |it| it.state.siblings.collection_bytes());
+    record.eventual.collection_bytes().max(accepted)
+}
+
+/// Whether eventual writes have removed most of what the record's Paxos state still needs.
+pub(crate) fn has_outdated_state(record: &KeyRecord) -> bool {
+    record.paxos.accepted.as_ref().map(|it| &it.state.siblings).is_some_and(|state| {
+        state.is_paged()
+            && state.collection_bytes() > 2 * record.eventual.collection_bytes()
+            && !state.known().includes(record.eventual.known())
+    })
+}

@@ -1,0 +1,155 @@
+//! Garbage: the stored pages that no record needs, and that a write has not deleted at once.
+//!
+//! **Rules.**
+//! - *Upon pages freed while the key is pinned or swept*: defer their deletion. One that is written again is not free.
+//! - *Upon pages freed during a copy*, or too many to list: they are *leaked*. A sweep finds them.
+//! - *Upon the first garbage of a key*: mark the key on the disk, in the same batch. A start sweeps the marked keys.
+//!
+//! A key's entry changes only under the key's lock, so the disk's queue has the order of these decisions.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use quorate_protocol::pages::{Page, PageId, Root};
+use quorate_protocol::replica::Refusal;
+use quorate_protocol::replica::key::{StorageKey, StoredPart};
+use quorate_protocol::{KeyRecord, Siblings, Tick};
+
+use super::pins::Pins;
+use crate::env::{Disk, PageWrite, Tables, Write};
+use crate::replica::write_queue::WriteSeq;
+use crate::task::lock;
+use crate::{Env, Node};
+
+/// Most deferred pages of a key.
+const DEFERRED_MAX: usize = 1 << 17;
+
+/// What a page of unknown size counts as.
+const PAGE_BYTES: usize = 1_024;
+
+/// What a change of a record frees.
+#[derive(Debug)]
+pub(crate) enum Freed {
+    Pages(Vec<PageId>),
+    /// Unknown pages of about this size.
+    Bytes(usize),
+}
+
+/// The garbage of all keys, and what keeps it.
+#[derive(Debug, Default)]
+pub(crate) struct Garbage {
+    pub(crate) keys: BTreeMap<StorageKey, KeyGarbage>,
+    pub(crate) pins: Pins,
+    /// The number of the last copy or sweep.
+    pub(crate) last_job: u64,
+}
+
+/// The garbage of one key.
+#[derive(Debug, Default)]
+pub(crate) struct KeyGarbage {
+    is_marked: bool,
+    pub(crate) deferred: BTreeSet<PageId>,
+    /// About how many bytes are leaked, if any page may be.
+    pub(crate) leaked: Option<usize>,
+    /// When to sweep at the latest.
+    pub(crate) sweep_at: Option<Tick>,
+    /// The running sweep, and the pages that were written since it began.
+    pub(crate) sweep: Option<(u64, BTreeSet<PageId>)>,
+    pub(crate) copies: Option<Copies>,
+}
+
+/// Trees that are stored ahead of a record that needs them.
+#[derive(Debug, Default)]
+pub(crate) struct Copies {
+    /// The running copy.
+    pub(crate) job: Option<u64>,
+    /// The trees whose pages are all stored.
+    pub(crate) roots: Vec<Root>,
+    /// See [`WorkingSet::merged`](quorate_protocol::pages::WorkingSet::merged).
+    pub(crate) merged: Option<(Siblings, Siblings)>,
+    /// How long they stay after the copy.
+    pub(crate) until: Option<Tick>,
+}
+
+impl KeyGarbage {
+    /// Leaves so many bytes, and all deferred pages, to a sweep.
+    pub(crate) fn leak(&mut self, bytes: usize) {
+        *self.leaked.get_or_insert(0) += bytes + std::mem::take(&mut self.deferred).len() * PAGE_BYTES;
+    }
+}
+
+impl Garbage {
+    pub(crate) fn copies(&self, key: &StorageKey) -> Option<&Copies> {
+        self.keys.get(key)?.copies.as_ref()
+    }
+
+    pub(super) fn copied_roots(&self, key: &StorageKey) -> Vec<Root> {
+        self.copies(key).map_or(Vec::new(), |copies| copies.roots.clone())
+    }
+
+    pub(crate) fn is_copying(&self, key: &StorageKey) -> bool {
+        self.copies(key).is_some_and(|copies| copies.job.is_some())
+    }
+
+    /// Whether no page of a key may be deleted now.
+    pub(crate) fn keeps(&self, key: &StorageKey) -> bool {
+        let has_job = self.keys.get(key).is_some_and(|it| it.sweep.is_some() || it.copies.is_some());
+        has_job || self.pins.of(key).next().is_some()
+    }
+
+    /// Has `write` store new pages, and delete freed ones if it may. With `is_noted`, the key is marked in any case.
+    pub(crate) fn write<T, E>(
+        &mut self,
+        key: &StorageKey,
+        (put, freed, is_noted): (&[Arc<Page>], Freed, bool),
+        write: impl FnOnce(PageWrite<'_>) -> Result<T, E>,
+    ) -> Result<T, E> {
+        let (delete, left) = match freed {
+            Freed::Pages(ids) if ids.is_empty() || !self.keeps(key) => (ids, None),
+            left => (Vec::new(), Some(left)),
+        };
+        let marks = (left.is_some() || is_noted) && !self.keys.get(key).is_some_and(|it| it.is_marked);
+        let written = write(PageWrite { put, delete: &delete, mark: marks.then_some(true) })?;
+        if marks {
+            self.keys.entry(key.clone()).or_default().is_marked = true;
+        }
+        let Some(garbage) = self.keys.get_mut(key) else { return Ok(written) };
+        for page in put {
+            garbage.deferred.remove(&page.id());
+            garbage.sweep.iter_mut().for_each(|(_, written)| _ = written.insert(page.id()));
+        }
+        match left {
+            None => {}
+            // A copied tree may need such a page again without writing it.
+            Some(Freed::Pages(ids)) if garbage.copies.is_some() || garbage.deferred.len() > DEFERRED_MAX => {
+                garbage.leak(ids.len() * PAGE_BYTES);
+            }
+            Some(Freed::Pages(ids)) => garbage.deferred.extend(ids),
+            Some(Freed::Bytes(bytes)) => garbage.leak(bytes),
+        }
+        Ok(written)
+    }
+
+    /// Forgets the keys of a part that the disk drops. That ends their copies and sweeps.
+    pub(crate) fn wipe(&mut self, part: StoredPart) {
+        self.keys.retain(|key, _| key.part() != part);
+    }
+}
+
+/// Queues a write of one key's pages.
+pub(crate) type Writer<'a> = &'a mut dyn FnMut(PageWrite<'_>) -> Result<WriteSeq, Refusal>;
+
+/// Works on the garbage under a key's lock, with its latest record.
+pub(crate) fn with_garbage<T>(
+    node: &Node<impl Env>,
+    key: &StorageKey,
+    work: impl FnOnce(&mut Garbage, &KeyRecord, Writer<'_>) -> Result<T, Refusal>,
+) -> Result<T, Refusal> {
+    node.disk.access(|disk| {
+        node.storage.with_record(disk, key, |records, store| {
+            let record = records.latest(store, key)?;
+            let mut write = |pages: PageWrite<'_>| store.disk.write(Write::Pages(key, pages)).map_err(Into::into);
+            Ok(work(&mut lock(&node.storage.pages.garbage), &record, &mut write))
+        })
+    })?
+}

@@ -1,0 +1,269 @@
+//! Pager: supplies pages to pure code, which cannot wait for a disk or a peer.
+//!
+//! **Promise.** No result that lacks a page leaves [`WorkingSet::run`]. The work goes on past a missing page, to find
+//! the others that it needs. Its caller fetches them all into the working set, and runs it again.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::page::{Page, PageId};
+use crate::limits::VALUE_BYTES_MAX;
+use crate::options::Options;
+use crate::version::siblings::Siblings;
+
+/// Most pages that one fault names.
+pub const MISSING_MAX: usize = 4_096;
+
+/// Most memory of a working set.
+pub const WORKING_SET_BYTES_MAX: usize = 128 << 20;
+
+/// The sizes of collections in pages. The first four are part of the data format: replicas must build equal trees.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Shape {
+    /// Most entries of a collection that lies inline, in its key's record.
+    pub inline_entries: u64,
+    /// Most bytes of it.
+    pub inline_bytes: u64,
+    /// The mean size of a leaf.
+    pub leaf_bytes: u64,
+    /// The mean number of children of any other page.
+    pub fan_out: u64,
+    /// Most rows that a request compares to merge two versions. More are left to the background.
+    pub join_rows: usize,
+    /// Most bytes of pages that a request fetches from peers.
+    pub fetch_bytes: usize,
+    /// The pages or rows that background work handles in one step.
+    pub batch: usize,
+    /// The bytes of entries after which an answer is cut.
+    pub answer_bytes: usize,
+    /// The size of a key's contexts from which a replica catches up at once.
+    pub context_bytes: usize,
+}
+
+impl Shape {
+    const USUAL: Self = Self {
+        inline_entries: 128,
+        inline_bytes: 16 << 10,
+        leaf_bytes: 512,
+        fan_out: 8,
+        join_rows: 100_000,
+        fetch_bytes: 8 << 20,
+        batch: 512,
+        answer_bytes: VALUE_BYTES_MAX,
+        context_bytes: 8 << 10,
+    };
+
+    const TINY: Self = Self {
+        inline_entries: 1,
+        leaf_bytes: 64,
+        fan_out: 2,
+        join_rows: 12,
+        fetch_bytes: 1_500,
+        batch: 3,
+        answer_bytes: 64,
+        context_bytes: 400,
+        ..Self::USUAL
+    };
+
+    /// The sizes under these options.
+    #[must_use]
+    pub fn of(options: Options) -> &'static Self {
+        if options.awkward.tiny_pages { &Self::TINY } else { &Self::USUAL }
+    }
+}
+
+/// Why work on pages has no result.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Fault {
+    /// It needs these pages, and perhaps more.
+    Missing(BTreeSet<PageId>),
+    /// Two versions differ in too many rows.
+    Diverged,
+    /// It needs more pages than a working set holds.
+    TooLarge,
+    /// A page does not hold what its tree needs.
+    Malformed,
+}
+
+/// The pages of one piece of work. They stay from one attempt to the next, whatever caches do.
+#[derive(Debug, Default)]
+pub struct WorkingSet {
+    read: BTreeMap<PageId, Arc<Page>>,
+    read_bytes: usize,
+    made: BTreeMap<PageId, Arc<Page>>,
+    /// A page that was made twice counts twice. So what an edit adds does not depend on earlier ones.
+    made_bytes: usize,
+    /// Why the last attempt has failed.
+    pub fault: Option<Fault>,
+    /// Whether the cluster version allows pages.
+    pub may_page: bool,
+    /// How to behave.
+    pub options: Options,
+    /// A Paxos state, and its merge with a view that was too different for a request.
+    pub merged: Option<(Siblings, Siblings)>,
+}
+
+impl WorkingSet {
+    /// One without pages.
+    #[must_use]
+    pub fn new(may_page: bool, options: Options) -> Self {
+        Self { may_page, options, ..Self::default() }
+    }
+
+    /// Adds a page.
+    pub fn insert(&mut self, page: Arc<Page>) {
+        let memory = page.memory();
+        self.read_bytes += if self.read.insert(page.id(), page).is_none() { memory } else { 0 };
+    }
+
+    /// The memory of its pages.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.read_bytes + self.made_bytes
+    }
+
+    /// Whether it takes no further page.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        self.bytes() > WORKING_SET_BYTES_MAX
+    }
+
+    /// Makes one attempt. `source` has the pages that need no wait. None after a [fault](Self::fault).
+    pub fn run<T>(
+        &mut self,
+        source: &dyn Fn(PageId) -> Option<Arc<Page>>,
+        work: impl FnOnce(&Pager<'_>) -> T,
+    ) -> Option<T> {
+        self.fault = None;
+        let pager = Pager { source, set: RefCell::new(std::mem::take(self)), misses: Cell::new(0) };
+        let result = work(&pager);
+        *self = pager.set.into_inner();
+        if self.fault.is_some() {
+            (self.made, self.made_bytes) = (BTreeMap::new(), 0);
+        }
+        self.fault.is_none().then_some(result)
+    }
+}
+
+/// The pages of one attempt.
+pub struct Pager<'a> {
+    source: &'a dyn Fn(PageId) -> Option<Arc<Page>>,
+    set: RefCell<WorkingSet>,
+    misses: Cell<usize>,
+}
+
+impl Pager<'_> {
+    /// For work on inline collections, within their limit. It panics if a page is needed.
+    #[must_use]
+    pub fn none() -> Self {
+        Self {
+            source: &|_| unreachable!("an inline collection has no pages"),
+            set: RefCell::default(),
+            misses: Cell::new(0),
+        }
+    }
+
+    /// A page. Without it, the attempt has failed.
+    pub fn get(&self, id: PageId) -> Option<Arc<Page>> {
+        let page = self.find(id);
+        self.misses.set(self.misses.get() + usize::from(page.is_none()));
+        page
+    }
+
+    /// How often a page was missing. If that grows during a lookup, its answer means nothing.
+    pub(crate) fn misses(&self) -> usize {
+        self.misses.get()
+    }
+
+    fn find(&self, id: PageId) -> Option<Arc<Page>> {
+        let set = &mut *self.set.borrow_mut();
+        if set.is_full() {
+            set.fault = Some(Fault::TooLarge);
+            return None;
+        }
+        if let Some(page) = set.made.get(&id).or_else(|| set.read.get(&id)) {
+            return Some(Arc::clone(page));
+        }
+        match &set.fault {
+            Some(Fault::Missing(ids)) if ids.len() < MISSING_MAX && !ids.contains(&id) => {}
+            Some(_) => return None,
+            None => {}
+        }
+        let page = (self.source)(id).inspect(|page| set.insert(Arc::clone(page)));
+        if page.is_none()
+            && let Fault::Missing(ids) = set.fault.get_or_insert(Fault::Missing(BTreeSet::new()))
+        {
+            ids.insert(id);
+        }
+        page
+    }
+
+    /// Fails the attempt, unless it has failed already.
+    pub fn fail(&self, fault: Fault) {
+        self.set.borrow_mut().fault.get_or_insert(fault);
+    }
+
+    /// Whether the attempt has failed. Nothing that was computed may be used then.
+    #[must_use]
+    pub fn has_failed(&self) -> bool {
+        self.set.borrow().fault.is_some()
+    }
+
+    /// Forgets a fault of this kind, to go on in another way. False if there was none.
+    pub(crate) fn recover(&self, from: &Fault) -> bool {
+        self.set.borrow_mut().fault.take_if(|fault| fault == from).is_some()
+    }
+
+    /// What was decoded from a page.
+    pub(crate) fn decoded<T>(&self, decoded: Option<T>) -> Option<T> {
+        if decoded.is_none() {
+            self.fail(Fault::Malformed);
+        }
+        decoded
+    }
+
+    /// Adds pages that came with a message.
+    pub fn offer(&self, pages: &[Arc<Page>]) {
+        pages.iter().for_each(|page| self.set.borrow_mut().insert(Arc::clone(page)));
+    }
+
+    pub(super) fn add_made(&self, page: Arc<Page>) {
+        let mut set = self.set.borrow_mut();
+        set.made_bytes += page.memory();
+        set.made.insert(page.id(), page);
+    }
+
+    /// The pages that this work has made, as far as these roots need them.
+    pub fn made_under(&self, roots: impl IntoIterator<Item = PageId>) -> Vec<Arc<Page>> {
+        let (set, mut left, mut pages) = (self.set.borrow(), Vec::from_iter(roots), Vec::new());
+        while let Some(id) = left.pop() {
+            pages.extend(set.made.get(&id).inspect(|page| left.extend(page.children())).cloned());
+        }
+        pages
+    }
+
+    pub(crate) fn made_bytes(&self) -> usize {
+        self.set.borrow().made_bytes
+    }
+
+    pub(crate) fn merged(&self) -> Option<(Siblings, Siblings)> {
+        self.set.borrow().merged.clone()
+    }
+
+    pub(crate) fn may_page(&self) -> bool {
+        self.set.borrow().may_page
+    }
+
+    /// How to behave.
+    #[must_use]
+    pub fn options(&self) -> Options {
+        self.set.borrow().options
+    }
+
+    /// The sizes in force.
+    #[must_use]
+    pub fn shape(&self) -> &'static Shape {
+        Shape::of(self.options())
+    }
+}

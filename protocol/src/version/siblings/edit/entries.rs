@@ -1,0 +1,130 @@
+//! The editor's access to entries. Of a paged collection it loads the fields that a command names, changes them as
+//! inline ones, and stores them afterwards. So both forms follow the same rules.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use super::Editor;
+use crate::api::collection::{End, Kind};
+use crate::limits::{COLLECTION_BYTES_MAX, PAGED_BYTES_MAX, PAGED_ENTRIES_MAX, PAGES_WRITTEN_BYTES_MAX};
+use crate::pages::Trees;
+use crate::version::siblings::Content;
+use crate::version::siblings::crdt::Place;
+use crate::version::siblings::paged::{Form, Paged};
+
+impl Editor<'_> {
+    /// Makes sure that a field is among the inline ones.
+    pub(super) fn load(&mut self, place: &Place) {
+        let Some(forest) = self.content.forest() else { return };
+        if place.kind().is_some() && !self.loaded.contains_key(place) {
+            let items = forest.reader(self.pager)(place);
+            self.content.places.0.extend((!items.is_empty()).then(|| (place.clone(), items.clone())));
+            self.loaded.insert(place.clone(), items);
+        }
+    }
+
+    /// Moves the loaded fields back into the pages.
+    pub(super) fn store(&mut self) {
+        let Content { places, paged: Some(paged), .. } = &mut self.content else { return };
+        let Form::Settled(forest) = &mut paged.form else { return };
+        let fields = std::mem::take(&mut self.loaded).into_iter().map(|(place, before)| {
+            let after = places.0.remove(&place).unwrap_or_default();
+            self.stored.insert(place.clone(), after.clone());
+            (place, before, after)
+        });
+        forest.replace(fields, self.pager);
+    }
+
+    /// Drops all pages. Their counts become inline fields, because removing them leaves notes.
+    pub(super) fn drop_pages(&mut self) {
+        self.store();
+        if let Some(mut counts) = self.content.forest().map(|forest| forest.counts(self.pager)) {
+            self.content.places.0.append(&mut counts.0);
+            (self.content.paged, self.touches_all) = (None, true);
+        }
+    }
+
+    pub(super) fn len(&self, kind: Kind) -> usize {
+        match self.content.forest() {
+            Some(forest) => forest.tree(kind, self.pager).count() as usize,
+            None => self.content.places.count(|place| place.kind() == Some(kind)),
+        }
+    }
+
+    /// The entries of some ranks, counted from an end. Paged ones are cut where they exceed a value.
+    pub(super) fn range(&self, kind: Kind, ranks: Range<usize>, from: End) -> Vec<(Place, Bytes)> {
+        if let Some(forest) = self.content.forest() {
+            let ranks = (ranks.start as u64..ranks.end as u64, from);
+            return forest.range((kind, kind == Kind::SortedSet), ranks, COLLECTION_BYTES_MAX + 1, self.pager);
+        }
+        let mut entries = self.content.places.entries(kind);
+        if from == End::Back {
+            entries.reverse();
+        }
+        entries.into_iter().take(ranks.end).skip(ranks.start).map(|(place, text)| (place.clone(), text)).collect()
+    }
+
+    /// The first or last entry of the list.
+    pub(super) fn end_of_list(&self, end: End) -> Option<Place> {
+        let mut inline = self.content.places.0.keys().filter(|place| place.kind() == Some(Kind::List)).cloned();
+        match end {
+            _ if self.content.paged.is_some() => self.range(Kind::List, 0..1, end).pop().map(|(place, _)| place),
+            End::Front => inline.next(),
+            End::Back => inline.next_back(),
+        }
+    }
+
+    /// Draws distinct members of the set, by a Fisher-Yates shuffle of their ranks. They are cut as in a range.
+    pub(super) fn draw(&self, count: usize, from: End, mut seed: u64) -> Vec<(Place, Bytes)> {
+        let (len, mut moved, mut drawn, mut bytes) = (self.len(Kind::Set), BTreeMap::new(), Vec::new(), 0);
+        let inline = self.content.paged.is_none().then(|| self.range(Kind::Set, 0..len, from));
+        for taken in 0..count {
+            // The generator of Knuth's MMIX.
+            seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            let index = taken + (seed >> 33) as usize % (len - taken);
+            let rank = moved.insert(index, moved.get(&taken).copied().unwrap_or(taken)).unwrap_or(index);
+            let member = match &inline {
+                Some(all) => all.get(rank).cloned(),
+                None if bytes > COLLECTION_BYTES_MAX => break,
+                None => self.range(Kind::Set, rank..rank + 1, from).pop(),
+            };
+            bytes += member.as_ref().map_or(&Place::Value, |(place, _)| place).size_with(b"");
+            drawn.extend(member);
+        }
+        drawn
+    }
+
+    /// Keeps these ranks of the list.
+    pub(super) fn trim(&mut self, kept: Range<usize>) {
+        let len = self.len(Kind::List);
+        match self.content.forest().cloned() {
+            _ if kept.len() == len => {}
+            Some(mut forest) => {
+                forest.trim(&(kept.start as u64..kept.end as u64), self.pager);
+                (self.content.paged, self.touches_all) = (Paged::of(Form::Settled(forest)), true);
+            }
+            None => {
+                let mut entries = self.range(Kind::List, 0..len, End::Front);
+                entries.drain(kept);
+                entries.iter().for_each(|(place, _)| self.erase(place));
+            }
+        }
+    }
+
+    /// Whether the edit is beyond a limit. It has made `made_bytes` of pages, some of which it has replaced again.
+    pub(super) fn is_too_large(&self, before: &Content, made_bytes: usize) -> bool {
+        let Some((before, after)) = before.forest().zip(self.content.forest()) else {
+            let size = |content: &Content| content.places.size(|item| item.hlc().is_some());
+            let is_limited = !self.pager.may_page() && before.paged.is_none();
+            return is_limited && size(&self.content) > COLLECTION_BYTES_MAX && size(&self.content) > size(before);
+        };
+        let new_pages = || Trees::new(&before.0, self.pager).lacked(&after.0, usize::MAX);
+        let written = || new_pages().iter().map(|page| page.bytes().len()).sum::<usize>();
+        let (old, new) = (before.size(), after.size());
+        new.0 > PAGED_ENTRIES_MAX.max(old.0)
+            || new.1 > PAGED_BYTES_MAX.max(old.1)
+            || (made_bytes > PAGES_WRITTEN_BYTES_MAX && written() > PAGES_WRITTEN_BYTES_MAX)
+    }
+}

@@ -1,0 +1,67 @@
+//! The encoding of a sibling set. Paged entries follow the fields as one more of them, so a set without any has the
+//! bytes of protocol 18 and data format 12.
+
+use bytes::Bytes;
+use serde::ser::SerializeSeq;
+use serde::{Deserialize, Serialize, Serializer};
+
+use super::crdt::{Items, Known, Place};
+use super::paged::Paged;
+use super::{Content, Version};
+use crate::version::context::Dot;
+use crate::version::sorted::SortedMap;
+
+/// The index of [`Field::Paged`].
+const PAGED: u8 = 6;
+
+#[derive(Deserialize)]
+pub(super) struct Decoded(Known, SortedMap<Dot, Version>, Vec<Field>);
+
+/// Each [`Place`], in its order and with its items.
+#[derive(Deserialize)]
+enum Field {
+    Value(Items),
+    OfHash(Bytes, Items),
+    Member(Bytes, Items),
+    Scored(Bytes, Items),
+    Entry(i64, u64, Items),
+    Expiry(Items),
+    Paged(Box<Paged>),
+}
+
+impl From<Decoded> for Content {
+    fn from(Decoded(known, live, fields): Decoded) -> Self {
+        let mut paged = None;
+        let places = fields.into_iter().filter_map(|field| match field {
+            Field::Value(items) => Some((Place::Value, items)),
+            Field::OfHash(name, items) => Some((Place::Field(name), items)),
+            Field::Member(name, items) => Some((Place::Member(name), items)),
+            Field::Scored(name, items) => Some((Place::Scored(name), items)),
+            Field::Entry(rank, id, items) => Some((Place::Entry(rank, id), items)),
+            Field::Expiry(items) => Some((Place::Expiry, items)),
+            Field::Paged(entries) => {
+                paged = Some(entries);
+                None
+            }
+        });
+        Self { known, live, places: super::Places(places.collect()), paged }
+    }
+}
+
+struct Fields<'a>(&'a Content);
+
+impl Serialize for Content {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        (&self.known, &self.live, Fields(self)).serialize(serializer)
+    }
+}
+
+impl Serialize for Fields<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Content { places, paged, .. } = self.0;
+        let mut fields = serializer.serialize_seq(Some(places.0.len() + usize::from(paged.is_some())))?;
+        places.0.iter().try_for_each(|field| fields.serialize_element(&field))?;
+        paged.iter().try_for_each(|paged| fields.serialize_element(&(PAGED, paged)))?;
+        fields.end()
+    }
+}

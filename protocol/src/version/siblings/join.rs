@@ -1,0 +1,149 @@
+//! Join: merges the entries of two versions of a key by the rule of [`crdt`](super::crdt), and reads only the subtrees
+//! that can matter.
+//!
+//! **Rules.** The result is one version, the *base*, with changes at three kinds of fields.
+//! - Fields that are ahead in either version.
+//! - *Additions*: those of the other version, but not in subtrees whose dots the base has all seen.
+//! - *Removals*: those of the base, but only in subtrees with a dot that both have seen.
+//!
+//! Subtrees that both versions share are skipped. So a delta costs its fields, and a delete the adds that it missed.
+
+use super::Siblings;
+use super::crdt::{Items, Known, Place, merged_items};
+use super::forest::{Forest, Replaced, row};
+use super::paged::Layer;
+use crate::api::collection::Kind;
+use crate::pages::{Fault, Link, Pager, Root, Summary};
+use crate::version::context::Dot;
+
+/// The passes over trees: additions and removals for each kind.
+const PASSES: usize = 2 * Kind::ALL.len();
+
+/// A merge that can be done in steps.
+#[derive(Clone, Debug)]
+pub struct Join {
+    /// The base, and the other version.
+    sides: [(Known, Forest); 2],
+    /// Spans that have all dots which both have seen.
+    common: Vec<(Dot, u64)>,
+    merged: Forest,
+    pass: usize,
+    /// The last row of this pass so far.
+    after: Option<Vec<u8>>,
+}
+
+impl Join {
+    /// Begins to merge two settled versions.
+    #[must_use]
+    pub fn begin(one: &Siblings, other: &Siblings, pager: &Pager<'_>) -> Self {
+        let [one, other] = [one, other].map(|it| {
+            pager.offer(it.carried());
+            it.0.layers().swap_remove(0)
+        });
+        Self::new(base_first(&one, &other), pager)
+    }
+
+    fn new(layers: [&Layer; 2], pager: &Pager<'_>) -> Self {
+        let sides = layers.map(|layer| (layer.known.clone(), layer.forest(pager)));
+        let mut join = Self { merged: sides[0].1.clone(), common: common(layers), sides, pass: 0, after: None };
+        let [base, other] = layers.map(|layer| &layer.known.ahead);
+        // Only a version that is no delta can have seen what the base has in such a field.
+        let seen_elsewhere = |place: &&Place| !other.contains_key(place) && base[place].meets(&layers[1].known.seen);
+        join.merge_fields(other.keys().chain(base.keys().filter(seen_elsewhere)).cloned(), pager);
+        join
+    }
+
+    /// The trees that later steps read.
+    pub fn roots(&self) -> impl Iterator<Item = &Root> {
+        self.sides.iter().flat_map(|(_, forest)| &forest.0).chain(&self.merged.0)
+    }
+
+    /// Compares about so many rows. True if the merge is complete.
+    pub fn step(&mut self, mut rows_left: usize, pager: &Pager<'_>) -> bool {
+        while self.pass < PASSES {
+            let (fields, last) = self.search(&mut rows_left, pager);
+            self.merge_fields(fields.into_iter(), pager);
+            self.after = last;
+            if self.after.is_some() {
+                return false;
+            }
+            self.pass += 1;
+        }
+        true
+    }
+
+    /// The result, given the merge of the two versions.
+    #[must_use]
+    pub fn finish(self, merged: &Siblings) -> Siblings {
+        merged.with_forest(self.merged)
+    }
+
+    /// The next fields of this pass that may change, and the last row if more follow.
+    fn search(&self, rows_left: &mut usize, pager: &Pager<'_>) -> (Vec<Place>, Option<Vec<u8>>) {
+        let (kind, adds) = (Kind::ALL[self.pass / 2], self.pass.is_multiple_of(2));
+        let [(_, walked), (known, compared)] = [adds, !adds].map(|side| &self.sides[usize::from(side)]);
+        let [walked, compared] = [walked, compared].map(|forest| forest.tree(kind, pager));
+        let matters =
+            |rows: &Summary| if adds { !rows.is_covered_by(&known.seen) } else { rows.may_have(&self.common) };
+        let (mut fields, mut last) = (Vec::new(), None);
+        if walked.summary().is_some_and(matters) {
+            let enters = |link: Link<'_>| {
+                let misses = pager.misses();
+                matters(&link.summary(pager)) && !compared.shares(link) && pager.misses() == misses
+            };
+            walked.walk(self.after.as_deref(), &enters, &mut |key, value| {
+                if compared.get(key, |theirs| theirs == value) != Some(true)
+                    && let Some((place, items)) = pager.decoded(row(kind as u8, key, value))
+                    && !self.sides[1].0.ahead.contains_key(&place)
+                    && items.keys().any(|(dot, _)| known.covers(&place, *dot) != adds)
+                {
+                    fields.push(place);
+                }
+                // A large row counts as several.
+                *rows_left = rows_left.saturating_sub(1 + value.len() / 512);
+                last = (*rows_left == 0).then(|| key.to_vec());
+                last.is_none()
+            });
+        }
+        (fields, last)
+    }
+
+    fn merge_fields(&mut self, places: impl Iterator<Item = Place>, pager: &Pager<'_>) {
+        let fields: Vec<Replaced> = {
+            let [(ours, base), (theirs, other)] = &self.sides;
+            let [base, other, so_far] = [base, other, &self.merged].map(|forest| forest.reader(pager));
+            let merged = |place: &Place| -> Items { merged_items(place, (base(place), ours), (&other(place), theirs)) };
+            places.map(|place| (place.clone(), so_far(&place), merged(&place))).collect()
+        };
+        self.merged.replace(fields, pager);
+    }
+}
+
+/// Merges two versions at once, unless they differ too much.
+pub(super) fn join(one: &Layer, other: &Layer, pager: &Pager<'_>) -> Forest {
+    let [base, other] = base_first(one, other);
+    // What a message or a record holds inline is bounded, and so never too much.
+    let inline_rows = [base, other].map(|it| it.inline.0.len() + it.inline.bytes() / 512);
+    for layers in [[base, other], [other, base]] {
+        let mut join = Join::new(layers, pager);
+        if join.step(pager.shape().join_rows + inline_rows[0] + inline_rows[1], pager) || pager.has_failed() {
+            return join.merged;
+        }
+    }
+    pager.fail(Fault::Diverged);
+    Forest::default()
+}
+
+/// The version that is probably nearer to the result: one that has replaced the key, or else knows more.
+fn base_first<'a>(one: &'a Layer, other: &'a Layer) -> [&'a Layer; 2] {
+    let is_related = !common([one, other]).is_empty();
+    let weight = |it: &Layer, beside: &Layer| {
+        let has_replaced = it.versions.iter().any(|dot| !beside.known.covers(&Place::Value, *dot));
+        (is_related.then(|| (has_replaced, it.known.seen.dots())), it.size())
+    };
+    if weight(one, other) >= weight(other, one) { [one, other] } else { [other, one] }
+}
+
+fn common([one, other]: [&Layer; 2]) -> Vec<(Dot, u64)> {
+    one.known.seen.common_spans(&other.known.seen).collect()
+}

@@ -1,0 +1,329 @@
+//! Paged collections: a sibling set whose entries lie in a [forest](super::forest), and which holds only the roots.
+//!
+//! **Promise.** Such a set is a value like any other: replicas compare, merge, propose and store it by the same rules.
+//!
+//! **Rules.**
+//! - *Upon merging* with a version that has seen strictly more: take its entries. Every removal has a dot, so it has
+//!   all of them.
+//! - *Upon any other merge*: keep both versions as *layers*. That reads no page, and so cannot fail or wait.
+//! - *Upon settling*: [join](super::join) the layers. Then the entries lie inline if they are few, and otherwise in
+//!   pages. So equal entries have one form. A node settles a set before it stores, edits or shows it.
+//!
+//! The sizes and times of a set that is not settled are upper bounds.
+
+use std::hash::{Hash, Hasher};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::crdt::{Known, Places, Stamp};
+use super::forest::Forest;
+use super::join::join;
+use super::{Content, Siblings};
+use crate::api::collection::Kind;
+use crate::limits::COLLECTION_BYTES_MAX;
+use crate::pages::{DotRange, DotRole, Page, PageId, Pager, Root, Shape};
+use crate::version::context::{Context, DOT_BYTES, Dot};
+
+/// The entries of a sibling set that has none inline.
+#[derive(Clone, Debug, Eq, Serialize, Deserialize)]
+pub(super) struct Paged {
+    pub(super) form: Form,
+    /// New pages that travel with it, so that the receiver need not fetch them. They are no part of its value.
+    carried: Vec<Arc<Page>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(super) enum Form {
+    Settled(Forest),
+    /// The merge of these layers, without the values whose dots are in the context.
+    Layers(Vec<Layer>, Context),
+}
+
+/// The entries of one settled version, inline or in pages.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(super) struct Layer {
+    pub(super) known: Known,
+    /// The dots of its plain versions.
+    pub(super) versions: Vec<Dot>,
+    pub(super) inline: Places,
+    pub(super) paged: Forest,
+}
+
+impl PartialEq for Paged {
+    fn eq(&self, other: &Self) -> bool {
+        self.form == other.form
+    }
+}
+
+impl Hash for Paged {
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        self.form.hash(hasher);
+    }
+}
+
+impl Layer {
+    pub(super) fn forest(&self, pager: &Pager<'_>) -> Forest {
+        if self.inline.is_empty() { self.paged.clone() } else { Forest::of(&self.inline, pager) }
+    }
+
+    /// Its entries and its bytes.
+    pub(super) fn size(&self) -> (u64, u64) {
+        self.paged.size().max(self.inline.entries_size())
+    }
+
+    /// Whether merging `other` in leaves its entries as they are.
+    fn contains(&self, other: &Self) -> bool {
+        // A replica that has not written a record since its upgrade holds the same entries inline.
+        let is_same = || (self.paged == other.paged || other.paged.0.is_empty()) && self.size() == other.size();
+        self.known.includes(&other.known) && (self.known != other.known || is_same())
+    }
+}
+
+impl Paged {
+    pub(super) fn of(form: Form) -> Option<Box<Self>> {
+        Some(Box::new(Self { form, carried: Vec::new() }))
+    }
+
+    fn layers(&self) -> &[Layer] {
+        if let Form::Layers(layers, _) = &self.form { layers } else { &[] }
+    }
+
+    pub(super) fn forest(&self) -> Option<&Forest> {
+        if let Form::Settled(forest) = &self.form { Some(forest) } else { None }
+    }
+
+    pub(super) fn forests(&self) -> impl Iterator<Item = &Forest> {
+        self.forest().into_iter().chain(self.layers().iter().map(|layer| &layer.paged))
+    }
+
+    /// Some items that readers see, among them the newest of each kind.
+    pub(super) fn shown(&self) -> impl Iterator<Item = (Option<Kind>, Stamp)> {
+        let newest = self.forests().flat_map(Forest::kinds).filter_map(|(kind, it)| Some((Some(kind), it.newest?)));
+        newest.chain(self.layers().iter().flat_map(|layer| layer.inline.shown()))
+    }
+
+    pub(super) fn dot_ranges(&self) -> impl Iterator<Item = DotRange> {
+        let inline = self.layers().iter().flat_map(|layer| layer.inline.iter()).map(|(_, (dot, _), item)| {
+            let role = if item.hlc().is_some() { DotRole::Value } else { DotRole::Removal };
+            DotRange { role, actor: dot.actor, first: dot.n, last: dot.n }
+        });
+        self.forests().flat_map(Forest::dot_ranges).copied().chain(inline)
+    }
+
+    pub(super) fn collection_bytes(&self) -> u64 {
+        let sizes = self.forest().map(Forest::size).into_iter().chain(self.layers().iter().map(Layer::size));
+        sizes.map(|(_, bytes)| bytes).fold(0, u64::saturating_add)
+    }
+
+    /// Most bytes that it takes on disk and wire, without the pages that it carries.
+    pub(super) fn bytes(&self) -> usize {
+        let roots = self.forests().flat_map(|it| &it.0).map(|root| PageId::BYTES + root.summary.encoded_bytes());
+        let layers =
+            self.layers().iter().map(|it| it.known.bytes() + it.inline.bytes() + it.versions.len() * DOT_BYTES);
+        roots.chain(layers).sum::<usize>() + self.dropped().bytes()
+    }
+
+    fn dropped(&self) -> Context {
+        if let Form::Layers(_, dropped) = &self.form { dropped.clone() } else { Context::empty() }
+    }
+
+    pub(super) fn is_well_formed(&self) -> bool {
+        let is_range = |it: DotRange| 0 < it.first && it.first <= it.last;
+        self.forests().next().is_some() && self.dot_ranges().all(is_range)
+    }
+}
+
+impl Content {
+    pub(super) fn forest(&self) -> Option<&Forest> {
+        self.paged.as_ref().map(|paged| paged.forest().expect("the caller has settled it"))
+    }
+
+    pub(super) fn layers(&self) -> Vec<Layer> {
+        let paged = match self.paged.as_ref().map(|paged| &paged.form) {
+            Some(Form::Layers(layers, _)) => return layers.clone(),
+            Some(Form::Settled(forest)) => forest.clone(),
+            None => Forest::default(),
+        };
+        let (known, versions) = (self.known.clone(), self.live.keys().copied().collect());
+        vec![Layer { known, versions, inline: self.places.only(true), paged }]
+    }
+
+    /// All but the entries.
+    fn head(&self) -> Self {
+        Self { known: self.known.clone(), live: self.live.clone(), places: self.places.only(false), paged: None }
+    }
+
+    /// Takes out the paged values under some dots. If it takes an actor's dot, it must take the earlier ones.
+    pub(super) fn drop_paged(&mut self, left_out: impl Fn(Dot) -> bool) {
+        let Some(paged) = &self.paged else { return };
+        let (mut dropped, carried) = (paged.dropped(), paged.carried.clone());
+        for DotRange { actor, first, last, .. } in paged.dot_ranges().filter(|it| it.role == DotRole::Value) {
+            let gone = (first..=last).map(|n| Dot { actor, n }).take_while(|dot| left_out(*dot)).last();
+            gone.inspect(|dot| dropped.insert_up_to(*dot));
+        }
+        self.paged = Some(Box::new(Paged { form: Form::Layers(self.layers(), dropped), carried }));
+    }
+}
+
+impl Siblings {
+    /// Whether its entries lie in pages.
+    #[must_use]
+    pub fn is_paged(&self) -> bool {
+        self.0.paged.is_some()
+    }
+
+    /// False for a merge whose entries are not joined yet.
+    #[must_use]
+    pub fn is_settled(&self) -> bool {
+        self.0.paged.as_ref().is_none_or(|paged| paged.forest().is_some())
+    }
+
+    /// Whether a merge with `other` needs no pages.
+    #[must_use]
+    pub fn merges_at_once(&self, other: &Self) -> bool {
+        !(self.is_paged() || other.is_paged()) || self.clone().merged(other).is_settled()
+    }
+
+    /// The roots of all trees that it needs.
+    pub fn roots(&self) -> impl Iterator<Item = &Root> {
+        self.0.paged.iter().flat_map(|paged| paged.forests()).flat_map(|forest| &forest.0)
+    }
+
+    /// The pages that travel with it.
+    #[must_use]
+    pub fn carried(&self) -> &[Arc<Page>] {
+        self.0.paged.as_ref().map_or(&[], |paged| &paged.carried)
+    }
+
+    /// Their bytes on the wire.
+    #[must_use]
+    pub fn carried_bytes(&self) -> usize {
+        self.carried().iter().map(|page| page.bytes().len() + 5).sum()
+    }
+
+    /// Lets these pages travel with it, and no others.
+    pub fn carry(&mut self, pages: Vec<Arc<Page>>) {
+        if self.carried() != pages
+            && let Some(paged) = &mut Arc::make_mut(&mut self.0).paged
+        {
+            paged.carried = pages;
+        }
+    }
+
+    /// Lets its pages travel with it that this work has made.
+    pub fn carry_new(&mut self, pager: &Pager<'_>) {
+        if self.is_paged() {
+            self.carry(pager.made_under(self.roots().map(|root| root.id)));
+        }
+    }
+
+    /// [`Siblings::merge`] if either is paged.
+    pub(super) fn merge_paged(&mut self, other: &Self) -> bool {
+        let (mut merged, mut layers) = (self.0.head(), self.0.layers());
+        merged.merge(&other.0.head());
+        let mut has_changed = merged != self.0.head();
+        for layer in other.0.layers() {
+            if !layers.iter().any(|known| known.contains(&layer)) {
+                layers.retain(|known| !layer.contains(known));
+                has_changed |= !layers.is_empty();
+                layers.push(layer);
+            }
+        }
+        let both = || self.0.paged.iter().chain(&other.0.paged);
+        let dropped = both().fold(Context::empty(), |all, paged| all.merged(&paged.dropped()));
+        match layers.len() == 1 && dropped.is_empty() {
+            true if layers[0].paged.0.is_empty() => merged.places.0.append(&mut layers[0].inline.0),
+            true => merged.paged = Paged::of(Form::Settled(layers.swap_remove(0).paged)),
+            false => merged.paged = Paged::of(Form::Layers(layers, dropped)),
+        }
+        if merged != *self.0 {
+            let carried = both().flat_map(|paged| paged.carried.iter().cloned()).collect();
+            self.0 = Arc::new(merged);
+            self.carry(carried);
+        }
+        has_changed
+    }
+
+    /// Whether [`Siblings::settle`] may have anything to do.
+    #[must_use]
+    pub fn may_need_pages(&self, shape: &Shape) -> bool {
+        self.is_paged() || !(self.0.places.is_empty() || is_small(self.0.places.entries_size(), shape))
+    }
+
+    /// Joins its layers, and gives its entries the form that their size calls for.
+    pub fn settle(&mut self, pager: &Pager<'_>) {
+        if self.is_paged() {
+            self.join_layers(pager);
+        } else if pager.may_page() && self.may_need_pages(pager.shape()) {
+            *self = self.with_forest(Forest::of(&self.0.places, pager));
+        }
+    }
+
+    /// The same, but inline entries stay inline.
+    pub fn join_layers(&mut self, pager: &Pager<'_>) {
+        let Some(paged) = &self.0.paged else { return };
+        pager.offer(&paged.carried);
+        if paged.forest().is_none() {
+            let mut layers = paged.layers().to_vec();
+            if let Some((state, merged)) = pager.merged()
+                && state.0.layers()[..] == layers[..1]
+                && self.known().includes(merged.known())
+            {
+                layers.splice(..1, merged.0.layers());
+            }
+            let dropped = Some(paged.dropped()).filter(|dropped| !dropped.is_empty());
+            layers.extend(dropped.map(|dropped| Layer { known: dropped.into(), ..Layer::default() }));
+            let joined = layers.into_iter().reduce(|mut all, next| {
+                (all.paged, all.inline) = (join(&all, &next, pager), Places::default());
+                all.known.merge(&next.known);
+                all.versions.extend(next.versions);
+                all
+            });
+            *self = self.with_forest(joined.unwrap_or_default().forest(pager));
+        }
+        if let Some(forest) = self.0.forest().filter(|forest| is_small(forest.size(), pager.shape())) {
+            *self = self.with_entries(forest.entries(pager));
+        }
+    }
+
+    /// The set as a reader of whole values needs it: settled, and inline if its entries fit into a value.
+    #[must_use]
+    pub fn whole(&self, pager: &Pager<'_>) -> Self {
+        let mut settled = self.clone();
+        settled.join_layers(pager);
+        let fits = |forest: &&Forest| forest.size().1 <= COLLECTION_BYTES_MAX as u64 + forest.counts_bytes();
+        settled.0.forest().filter(fits).map(|forest| settled.with_entries(forest.entries(pager))).unwrap_or(settled)
+    }
+
+    /// The set with all entries inline, however many they are.
+    #[must_use]
+    pub fn inline(&self, pager: &Pager<'_>) -> Self {
+        let whole = self.whole(pager);
+        whole.0.forest().map(|forest| whole.with_entries(forest.entries(pager))).unwrap_or(whole)
+    }
+
+    /// What a put or delete needs of a settled set: of paged entries, only the counts.
+    #[must_use]
+    pub(crate) fn for_replacing(&self, pager: &Pager<'_>) -> Self {
+        pager.offer(self.carried());
+        self.0.forest().map_or_else(|| self.clone(), |forest| self.with_entries(forest.counts(pager)))
+    }
+
+    pub(super) fn with_forest(&self, forest: Forest) -> Self {
+        Self(Arc::new(Content { paged: Paged::of(Form::Settled(forest)), ..self.0.head() }))
+    }
+
+    fn with_entries(&self, mut entries: Places) -> Self {
+        let mut content = self.0.head();
+        content.places.0.append(&mut entries.0);
+        Self(Arc::new(content))
+    }
+}
+
+fn is_small((count, bytes): (u64, u64), shape: &Shape) -> bool {
+    count <= shape.inline_entries && bytes <= shape.inline_bytes
+}
+
+#[cfg(test)]
+mod tests;

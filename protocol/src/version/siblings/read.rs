@@ -1,0 +1,141 @@
+//! Reading a part of a collection, in either form.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use super::crdt::{Items, Known, Place, collection, merged_items, text};
+use super::forest::{Forest, key_of, name_key, row, score_key, score_prefix};
+use super::{Siblings, Writer};
+use crate::api::collection::query::{Answer, Found, Index, Query, Step};
+use crate::api::collection::{Collection, End, Kind};
+use crate::limits::COMMAND_ENTRIES_MAX;
+use crate::pages::Pager;
+use crate::paxos::Ballot;
+use crate::paxos::state::Inapplicable;
+use crate::version::context::{Actor, Dot};
+use crate::version::hlc::Hlc;
+
+/// One collection of a forest.
+struct Paged<'a>(&'a Forest, Kind, &'a Pager<'a>);
+
+impl Paged<'_> {
+    fn text(&self, name: &Bytes) -> Option<(Place, Bytes)> {
+        let place = Place::named(self.1, name.clone());
+        text(&place, &self.0.reader(self.2)(&place), None).map(|text| (place, text))
+    }
+
+    fn words(&self, entries: &[(Place, Bytes)]) -> Vec<Bytes> {
+        collection(self.1, entries.iter().map(|(place, text)| (place, text.clone())).collect()).words
+    }
+}
+
+impl Index for Paged<'_> {
+    fn len(&self) -> u64 {
+        self.0.tree(self.1, self.2).count()
+    }
+
+    fn entry(&self, name: &Bytes) -> Vec<Bytes> {
+        self.words(self.text(name).as_slice())
+    }
+
+    fn rank_of(&self, member: &Bytes) -> Option<u64> {
+        self.text(member).map(|(place, score)| self.0.scores(self.2).rank(&score_key(&place, &score)))
+    }
+
+    fn below_name(&self, name: &Bytes, or_equal: bool) -> u64 {
+        let mut key = name_key(name);
+        key.extend(or_equal.then_some(0));
+        self.0.tree(self.1, self.2).rank(&key)
+    }
+
+    fn below_score(&self, score: f64, or_equal: bool) -> u64 {
+        self.0.scores(self.2).rank(&(score_prefix(score) + u64::from(or_equal)).to_be_bytes())
+    }
+
+    fn range(&self, by_name: bool, ranks: Range<u64>, from: End, bytes: usize) -> Vec<Bytes> {
+        self.words(&self.0.range((self.1, self.1 == Kind::SortedSet && !by_name), (ranks, from), bytes, self.2))
+    }
+}
+
+impl Siblings {
+    /// Answers a query about a settled set. A paged collection cuts its answer after `bytes`.
+    ///
+    /// # Errors
+    /// The key holds another type.
+    pub fn query(&self, query: &Query, bytes: usize, pager: &Pager<'_>) -> Result<Found, Inapplicable> {
+        if self.0.kind().is_some_and(|kind| kind != Some(query.kind)) {
+            return Err(Inapplicable::WrongType);
+        }
+        pager.offer(self.carried());
+        Ok(match self.0.forest() {
+            Some(forest) => query.answer(&Paged(forest, query.kind, pager), bytes),
+            None => query.of(&collection(query.kind, self.0.places.entries(query.kind))),
+        })
+    }
+
+    /// Takes steps on a copy of a settled set. All answers together are cut after `bytes`.
+    #[must_use]
+    pub fn try_out(&self, steps: &[Step], mut bytes: usize, pager: &Pager<'_>) -> Vec<Result<Answer, Inapplicable>> {
+        let mut copy = self.clone();
+        let mut take = |step: &Step| {
+            let answer = match step {
+                _ if bytes == 0 => return Err(Inapplicable::TooLong),
+                Step::Query(query) => Answer::Found(copy.query(query, bytes, pager)?),
+                Step::Command(command) => {
+                    // No register begins at this ballot, so its dots are new.
+                    let actor = Actor::Chain(Ballot::ZERO);
+                    let dot = Dot { actor, n: copy.context().highest(actor) + 1 };
+                    let hlc = Hlc(copy.stamps().max().map_or(0, |newest| newest.0).saturating_add(1));
+                    let edited = copy.edited(std::slice::from_ref(command), Writer::new(dot, hlc, None), 0, pager)?;
+                    let has_changed = edited.has_changed();
+                    copy = edited.after;
+                    Answer::Edited { result: edited.result, has_changed }
+                }
+            };
+            bytes = bytes.saturating_sub(answer.bytes());
+            Ok(answer)
+        };
+        steps.iter().map(&mut take).collect()
+    }
+
+    /// The next entries of a kind, by name or in the order of a list, and the position behind which more may follow.
+    /// One command can put them. The set need not be settled, and its layers may differ in any number of rows.
+    #[must_use]
+    pub fn piece(&self, kind: Kind, after: Option<&[u8]>, pager: &Pager<'_>) -> (Collection, Option<Bytes>) {
+        pager.offer(self.carried());
+        let (mut known, mut layers) = (Known::default(), Vec::new());
+        for layer in self.0.layers() {
+            layers.push((layer.forest(pager), known.clone(), layer.known.clone()));
+            known.merge(&layer.known);
+        }
+        let (bytes_max, mut places, mut ends) = (pager.shape().answer_bytes, BTreeSet::new(), Vec::new());
+        for (forest, ..) in &layers {
+            let (mut count, mut bytes) = (0, 0);
+            forest.tree(kind, pager).walk(after, &|_| true, &mut |key, value| {
+                places.extend(pager.decoded(row(kind as u8, key, value)).map(|(place, _)| (key_of(&place), place)));
+                (count, bytes) = (count + 1, bytes + key.len() + value.len());
+                let goes_on = count < COMMAND_ENTRIES_MAX && bytes < bytes_max;
+                ends.extend((!goes_on).then(|| key.to_vec()));
+                goes_on
+            });
+        }
+        let readers: Vec<_> =
+            layers.iter().map(|(forest, before, known)| (forest.reader(pager), before, known)).collect();
+        let (end, mut entries, mut bytes, mut last) = (ends.iter().min(), Vec::new(), 0, None::<&Vec<u8>>);
+        for (key, place) in places.iter().take_while(|(key, _)| end.is_none_or(|end| key <= end)) {
+            let items = readers.iter().fold(Items::default(), |items, (read, before, known)| {
+                merged_items(place, (items, before), (&read(place), known))
+            });
+            let Some(text) = text(place, &items, None) else { continue };
+            bytes += place.size_with(&text);
+            if last.is_some() && (bytes > bytes_max || entries.len() == COMMAND_ENTRIES_MAX) {
+                return (collection(kind, entries), last.cloned().map(Bytes::from));
+            }
+            entries.push((place, text));
+            last = Some(key);
+        }
+        (collection(kind, entries), end.cloned().map(Bytes::from))
+    }
+}
