@@ -11,7 +11,7 @@
 //! Two images are kept, one with the synced changes and one with all of them. Replies show the first, transitions start
 //! from the second.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -20,11 +20,12 @@ use quorate_anti_entropy::merkle::journal::Replay;
 use quorate_anti_entropy::merkle::{Tree, journal};
 use quorate_anti_entropy::tombstones::Purged;
 use quorate_anti_entropy::{Difference, Hint, HintLoad, MerkleTrees};
-use quorate_node::env::{CopyCursor, ScrubCursor};
+use quorate_node::env::{CopyCursor, PageWrite, ScrubCursor};
 use quorate_node::replica::write_queue::{Full, Queue, Subject, WriteSeq};
 use quorate_protocol::membership::generation::Generation;
 use quorate_protocol::membership::incarnation::{Incarnations, Position, Sighting};
 use quorate_protocol::membership::layout::Layout;
+use quorate_protocol::pages::{Page, PageId};
 use quorate_protocol::replica::key::StoredPart;
 use quorate_protocol::{BootId, KeyRecord, Options, ProtocolVersion};
 use quorate_ring::NodeId;
@@ -54,6 +55,9 @@ pub(crate) struct NodeRecord {
 pub(crate) struct Image {
     pub(crate) node: NodeRecord,
     pub(crate) records: BTreeMap<Key, KeyRecord>,
+    pub(crate) pages: BTreeMap<(Key, PageId), Arc<Page>>,
+    /// The keys that may have pages which their records do not need.
+    pub(crate) marked: BTreeSet<Key>,
     pub(crate) hints: BTreeMap<(NodeId, u64), Hint>,
     pub(crate) purged: Purged,
     pub(crate) copies: BTreeMap<StoredPart, CopyCursor>,
@@ -66,7 +70,8 @@ pub(crate) struct Image {
 /// One atomic change.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Change {
-    Record(Key, Box<KeyRecord>, Option<Box<(Difference, Vec<u8>)>>),
+    Record(Key, Box<KeyRecord>, Option<Box<(Difference, Vec<u8>)>>, PageChange),
+    Pages(Key, PageChange),
     Tree(WriteSeq, Vec<u8>),
     Checkpoint(WriteSeq),
     Hint(NodeId, u64, Hint),
@@ -81,6 +86,20 @@ pub(crate) enum Change {
     Scrub(ScrubCursor),
 }
 
+/// A queued [`PageWrite`].
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct PageChange {
+    put: Vec<Arc<Page>>,
+    delete: Vec<PageId>,
+    mark: Option<bool>,
+}
+
+impl From<PageWrite<'_>> for PageChange {
+    fn from(PageWrite { put, delete, mark }: PageWrite<'_>) -> Self {
+        Self { put: put.to_vec(), delete: delete.to_vec(), mark }
+    }
+}
+
 impl Change {
     pub(crate) fn subject(&self) -> Subject {
         if matches!(self, Self::Peer(..)) { Subject::Peer } else { Subject::Own }
@@ -92,7 +111,9 @@ impl Image {
         match change {
             Change::Tree(seq, entry) => _ = self.journal.insert((self.node.own.boot, *seq), entry.clone()),
             Change::Checkpoint(seq) => self.journal.retain(|at, _| *at >= (self.node.own.boot, *seq)),
-            Change::Record(key, record, difference) => {
+            Change::Pages(key, pages) => self.change_pages(*key, pages),
+            Change::Record(key, record, difference, pages) => {
+                self.change_pages(*key, pages);
                 if let Some((difference, entries)) = difference.as_deref() {
                     self.change_index(*key, difference.summaries);
                     if let Some(last) = self.journal.values_mut().next_back() {
@@ -114,6 +135,8 @@ impl Image {
                 for key in keys {
                     let part = key.stored().part();
                     self.records.remove(key);
+                    self.pages.retain(|(of, _), _| of != key);
+                    self.marked.remove(key);
                     self.index.retain(|entry, _| !index::of_part(part).iter().any(|span| span.contains(entry)));
                     self.journal.values_mut().rev().take(1).for_each(|last| journal::add_wipe(last, part));
                 }
@@ -122,6 +145,17 @@ impl Image {
             Change::Scrub(cursor) => self.scrub = Some(*cursor),
             Change::Purged(purged) => self.purged.clone_from(purged),
         }
+    }
+
+    fn change_pages(&mut self, key: Key, PageChange { put, delete, mark }: &PageChange) {
+        self.pages.extend(put.iter().map(|page| ((key, page.id()), Arc::clone(page))));
+        delete.iter().for_each(|id| _ = self.pages.remove(&(key, *id)));
+        mark.inspect(|is_set| _ = if *is_set { self.marked.insert(key) } else { self.marked.remove(&key) });
+    }
+
+    /// The ids of a key's pages, in order.
+    pub(crate) fn page_ids(&self, key: Key) -> impl Iterator<Item = PageId> {
+        self.pages.range((key, PageId(0))..=(key, PageId(u128::MAX))).map(|((_, id), _)| *id)
     }
 
     fn change_index(&mut self, key: Key, summaries: [Summary; 2]) {
@@ -344,7 +378,7 @@ mod tests {
 
     fn write(disk: &mut Disk<u32>, keys: std::ops::Range<u8>) {
         for key in keys {
-            disk.write(Change::Record(Key(key), Box::default(), None));
+            disk.write(Change::Record(Key(key), Box::default(), None, PageChange::default()));
         }
     }
 

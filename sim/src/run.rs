@@ -510,7 +510,7 @@ mod tests {
     use quorate_ring::RingEpoch;
 
     use super::*;
-    use crate::disk::Change;
+    use crate::disk::{Change, PageChange};
     use crate::options::Limits;
 
     fn ballot(counter: u64) -> Ballot {
@@ -536,6 +536,7 @@ mod tests {
                 Key(0),
                 Box::new(record),
                 None,
+                PageChange::default(),
             ));
         }
         decided(&world).iter().map(|violation| violation.kind).collect()

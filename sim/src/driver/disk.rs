@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures::channel::oneshot;
 use quorate_anti_entropy::index::{Entry, Span};
 use quorate_anti_entropy::merkle::KeyCounts;
@@ -29,6 +30,12 @@ use crate::message::Key;
 impl Handle {
     fn last_write(&self) -> WriteSeq {
         self.with(|node, _| node.disk.queue().last())
+    }
+
+    /// Shorter than for a record: tiny trees are high, and a request reads their levels one after another.
+    async fn wait_for_pages(&self) {
+        let micros = self.with(|_, env| env.random.between(0, env.options.node.read_micros_max / 10));
+        self.sleep_until(self.now().after(micros)).await;
     }
 
     fn write(&self, change: impl FnOnce(&mut Node) -> Change) -> Result<(), Refusal> {
@@ -115,16 +122,32 @@ impl Disk for Handle {
         self.with(|node, env| node.access(env, |storage, disk| storage.end_count(disk, count, true)));
     }
 
-    async fn read_pages(&self, _: &StorageKey, _: Vec<PageId>, _: usize) -> Vec<(PageId, bytes::Bytes)> {
-        Vec::new()
+    async fn read_pages(&self, key: &StorageKey, ids: Vec<PageId>, _: usize) -> Vec<(PageId, Bytes)> {
+        self.wait_for_pages().await;
+        self.with(|node, env| {
+            let read = |id| Some((id, node.disk.durable().pages.get(&(Key::of(key), id))?.bytes().clone()));
+            // No run has enough pages to reach the real limit.
+            ids.into_iter().filter_map(read).take(env.random.pick(&[2, usize::MAX, usize::MAX])).collect()
+        })
     }
 
-    async fn list_pages(&self, _: &StorageKey, _: Option<PageId>, _: usize) -> Result<Vec<PageId>, Refusal> {
-        Ok(Vec::new())
+    async fn list_pages(
+        &self,
+        key: &StorageKey,
+        after: Option<PageId>,
+        count_max: usize,
+    ) -> Result<Vec<PageId>, Refusal> {
+        self.fetch(key).await;
+        let follows = |id: &PageId| Some(*id) > after;
+        Ok(self.with(|node, _| node.disk.durable().page_ids(Key::of(key)).filter(follows).take(count_max).collect()))
     }
 
-    async fn paged_keys(&self, _: bool, _: Option<StorageKey>, _: usize) -> Vec<StorageKey> {
-        Vec::new()
+    async fn paged_keys(&self, only_marked: bool, after: Option<StorageKey>, count_max: usize) -> Vec<StorageKey> {
+        self.with(|node, _| {
+            let (image, after) = (node.disk.durable(), after.as_ref().map(Key::of));
+            let keys = if only_marked { image.marked.clone() } else { image.pages.keys().map(|it| it.0).collect() };
+            keys.into_iter().filter(|key| Some(*key) > after).take(count_max).map(|key| key.stored()).collect()
+        })
     }
 
     fn reclaim_space(&self, _: StoredPart, _: Option<KeyCounts>) {}

@@ -50,7 +50,7 @@ impl Node {
         self.process.snapshots.synced();
         for (seq, change) in self.disk.take_settled() {
             match change {
-                Change::Record(key, record, _) => {
+                Change::Record(key, record, ..) => {
                     // Its own coordinator can find the state chosen before the reply has left, if one ever does.
                     if record.paxos.accepted_at() > record.paxos.decided {
                         env.actions.push(Action::Chain(key, Sight::Voted(record.paxos.accepted_at())));
@@ -62,6 +62,7 @@ impl Node {
                 Change::Hint(target, ..) => self.process.peers[&target].peer.handoff_now.raise(),
                 Change::HintGone(..)
                 | Change::Peer(..)
+                | Change::Pages(..)
                 | Change::Purged(_)
                 | Change::Copy(..)
                 | Change::Scrub(_)

@@ -1,7 +1,8 @@
 //! The [`Tables`] of a simulated disk.
 
+use bytes::Bytes;
 use quorate_anti_entropy::Difference;
-use quorate_node::env::{NotCached, Tables, Write};
+use quorate_node::env::{NotCached, PageWrite, Tables, Write};
 use quorate_node::replica::records::Rest;
 use quorate_node::replica::reserve::refuses_change;
 use quorate_node::replica::storage::Storage;
@@ -64,8 +65,9 @@ impl Tables for DiskHost<'_> {
         self.read_record(key).ok().filter(|_| !misses).ok_or(NotCached)
     }
 
-    fn read_page(&mut self, _: &StorageKey, _: PageId) -> Option<bytes::Bytes> {
-        None
+    fn read_page(&mut self, key: &StorageKey, id: PageId) -> Option<Bytes> {
+        let misses = self.options.read_micros_max > 0 && self.random.chance(MISS_PERMILLE);
+        self.disk.durable().pages.get(&(Key::of(key), id)).filter(|_| !misses).map(|page| page.bytes().clone())
     }
 
     fn write_record(
@@ -74,10 +76,11 @@ impl Tables for DiskHost<'_> {
         record: &KeyRecord,
         difference: Option<Difference>,
         entries: Vec<u8>,
-        _: quorate_node::env::PageWrite<'_>,
+        pages: PageWrite<'_>,
     ) -> Result<(WriteSeq, usize), Refusal> {
         let difference = difference.filter(|_| self.options.has_index).map(|it| Box::new((it, entries)));
-        Ok((self.push(Change::Record(Key::of(key), Box::new(record.clone()), difference))?, self.record_bytes()))
+        let change = Change::Record(Key::of(key), Box::new(record.clone()), difference, pages.into());
+        Ok((self.push(change)?, self.record_bytes()))
     }
 
     fn write(&mut self, write: Write<'_>) -> Result<WriteSeq, Refusal> {
@@ -94,7 +97,10 @@ impl Tables for DiskHost<'_> {
                 Change::Tree(WriteSeq(self.disk.queue().last().0 + 1), entry.to_vec())
             }
             Write::Checkpoint(seq) => Change::Checkpoint(seq),
-            Write::Pages(..) => return Err(Refusal::StoreFailed),
+            Write::Pages(_, pages) if self.disk.is_at_reserve && !pages.put.is_empty() => {
+                return Err(Refusal::DiskFull);
+            }
+            Write::Pages(key, pages) => Change::Pages(Key::of(key), pages.into()),
             Write::Scrub(cursor) => Change::Scrub(cursor),
             Write::Tree(_) => return Ok(self.disk.queue().last()),
             Write::Wipe(parts) => {
