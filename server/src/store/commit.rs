@@ -48,6 +48,7 @@ use super::engine::database::NotOpened;
 use super::engine::stall::NoSpace;
 use super::engine::{self, Engine, stall};
 use super::error::StoreError;
+use super::records::pages;
 use super::repair::hints::Hints;
 use super::repair::{hints, index};
 
@@ -71,6 +72,10 @@ pub struct Counters {
     pub writes: u64,
     /// Bytes of keys and values in them, with a small allowance for each write.
     pub bytes: u64,
+    /// Pages of large collections that they stored.
+    pub pages_written: u64,
+    /// Pages that they deleted.
+    pub pages_deleted: u64,
 }
 
 #[derive(Default)]
@@ -78,6 +83,8 @@ pub(super) struct Tally {
     fsyncs: AtomicU64,
     writes: AtomicU64,
     bytes: AtomicU64,
+    pages_written: AtomicU64,
+    pages_deleted: AtomicU64,
 }
 
 impl Tally {
@@ -88,6 +95,10 @@ impl Tally {
         self.fsyncs.fetch_add(1, Ordering::Relaxed);
         self.writes.fetch_add(batch.writes.len() as u64, Ordering::Relaxed);
         self.bytes.fetch_add(batch.size_bytes as u64, Ordering::Relaxed);
+        for (_, pages) in batch.writes.iter().filter_map(|(_, write)| write.change.pages()) {
+            self.pages_written.fetch_add(pages.put.len() as u64, Ordering::Relaxed);
+            self.pages_deleted.fetch_add(pages.delete.len() as u64, Ordering::Relaxed);
+        }
     }
 
     pub(super) fn read(&self) -> Counters {
@@ -95,6 +106,8 @@ impl Tally {
             fsyncs: self.fsyncs.load(Ordering::Relaxed),
             writes: self.writes.load(Ordering::Relaxed),
             bytes: self.bytes.load(Ordering::Relaxed),
+            pages_written: self.pages_written.load(Ordering::Relaxed),
+            pages_deleted: self.pages_deleted.load(Ordering::Relaxed),
         }
     }
 }
@@ -172,8 +185,13 @@ impl Drop for AbortOnPanic {
 pub(super) fn commit(shared: &Shared, batch: Batch) -> bool {
     let _no_freeze = shared.commit_gate.lock();
     shared.reserve.before_write(&shared.database, batch.size_bytes as u64);
+    let swept = pages::swept_bytes(shared, &batch);
     match write(shared, &batch) {
         Ok(()) => {
+            for (part, bytes) in swept {
+                shared.garbage.note(part, bytes);
+                shared.reserve.note_garbage(bytes);
+            }
             shared.tally.note(&batch);
             shared.database.note_metadata(batch.writes.iter().filter_map(|(_, write)| write.change.own()));
             note_position(shared, &batch);
@@ -254,6 +272,9 @@ fn write_once(shared @ Shared { database, .. }: &Shared, batch: &Batch) -> Resul
     if batch.writes.iter().any(|(_, write)| matches!(write.change, Change::FillIndex)) {
         database.create_index(engine)?;
     }
+    if batch.writes.iter().any(|(_, write)| write.change.pages().is_some()) {
+        database.create_pages(engine)?;
+    }
     while !engine.try_write(changes(shared, engine, batch))? {
         if !engine.is_stopped() {
             // RocksDB only throttles writes. Let it choose the delay.
@@ -286,7 +307,7 @@ fn changes(shared @ Shared { database, .. }: &Shared, engine: &Engine, batch: &B
                 changes.delete_range(&first[..], &end);
             }),
             // These are done before or after.
-            Change::FilesGone { .. } | Change::Reopen | Change::Rewrite(_) => {}
+            Change::FilesGone { .. } | Change::Reopen | Change::Rewrite(_) | Change::Pages { .. } => {}
             Change::Tree(_) | Change::Checkpoint(_) | Change::FillIndex | Change::ClearIndex => {}
             Change::Node { .. }
             | Change::Peer { .. }
@@ -299,6 +320,7 @@ fn changes(shared @ Shared { database, .. }: &Shared, engine: &Engine, batch: &B
             }
         }
     }
+    pages::add_batch(engine, batch, &mut changes);
     index::add_batch(shared, engine, batch, &mut changes);
     changes
 }
@@ -336,6 +358,7 @@ fn after_sync(shared: &Shared, seq: WriteSeq, write: &Write) {
             there.into_iter().for_each(|there| shared.hints.recount(*last, &there));
         }
         Change::Hint { .. }
+        | Change::Pages { .. }
         | Change::Tree(_)
         | Change::Checkpoint(_)
         | Change::FillIndex

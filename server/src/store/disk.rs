@@ -8,7 +8,7 @@ use bytes::Bytes;
 use quorate_anti_entropy::index::{Entry, Span};
 use quorate_anti_entropy::merkle::KeyCounts;
 use quorate_anti_entropy::{Difference, Found, Hint, HintLoad, MerkleTrees};
-use quorate_node::env::{Disk, NotCached, Page, Tables, Walk, Write};
+use quorate_node::env::{Disk, NotCached, Page, PageWrite, Tables, Walk, Write};
 use quorate_node::message::RangeRequest;
 use quorate_node::replica::write_queue::WriteSeq;
 use quorate_node::service::scan::page::HeldPage;
@@ -24,7 +24,7 @@ use serde::Serialize;
 
 use super::commit::garbage::RECORD_BYTES;
 use super::commit::queue::Change;
-use super::records::encoding;
+use super::records::{encoding, pages};
 use super::repair::index;
 use super::{Durability, Shared, Store, StoreError};
 use crate::store::membership::metadata::NodeRecord;
@@ -61,6 +61,20 @@ impl Store {
         let store = Arc::clone(self);
         tokio::task::spawn_blocking(move || work(&store)).await.unwrap_or(Err(StoreError::Closed))
     }
+
+    /// The same for a short read. A disk in memory does it in place.
+    async fn point_read<T: Send + 'static>(
+        self: &Arc<Self>,
+        read: impl FnOnce(&Self) -> Result<T, StoreError> + Send + 'static,
+    ) -> Result<T, StoreError> {
+        let permit = Arc::clone(&self.point_reads).acquire_owned().await;
+        let read = move |store: &Self| {
+            // Held until the read ends, even if the caller has left.
+            let _permit = permit;
+            read(store)
+        };
+        if self.commits_in_place { read(self) } else { self.blocking(read).await }
+    }
 }
 
 impl Disk for SharedStore {
@@ -76,13 +90,9 @@ impl Disk for SharedStore {
     }
 
     async fn fetch(&self, key: &StorageKey) {
-        let (key, permit) = (key.clone(), Arc::clone(&self.point_reads).acquire_owned().await);
-        let read = move |store: &Store| {
-            // Held until the read ends, even if the caller has left.
-            let _permit = permit;
-            Ok(store.shared.database.open()?.record(key.as_bytes()).map(drop)?)
-        };
-        let _the_next_read_tells = if self.commits_in_place { read(self) } else { self.blocking(read).await };
+        let key = key.clone();
+        let read = move |store: &Store| Ok(store.shared.database.open()?.record(key.as_bytes()).map(drop)?);
+        let _the_next_read_tells = self.point_read(read).await;
     }
 
     async fn read_index(&self, part: StoredPart, spans: Vec<Span>, count_max: usize) -> Option<Vec<Entry>> {
@@ -119,16 +129,27 @@ impl Disk for SharedStore {
         }
     }
 
-    async fn read_pages(&self, _: &StorageKey, _: Vec<PageId>, _: usize) -> Vec<(PageId, bytes::Bytes)> {
-        Vec::new()
+    async fn read_pages(&self, key: &StorageKey, ids: Vec<PageId>, bytes_max: usize) -> Vec<(PageId, Bytes)> {
+        let key = key.clone();
+        self.point_read(move |store| Ok(pages::read_many(&store.shared, &key, &ids, bytes_max)))
+            .await
+            .unwrap_or_default()
     }
 
-    async fn list_pages(&self, _: &StorageKey, _: Option<PageId>, _: usize) -> Result<Vec<PageId>, Refusal> {
-        Ok(Vec::new())
+    async fn list_pages(
+        &self,
+        key: &StorageKey,
+        after: Option<PageId>,
+        count_max: usize,
+    ) -> Result<Vec<PageId>, Refusal> {
+        let key = key.clone();
+        Ok(self.point_read(move |store| pages::list(&store.shared.database, &key, after, count_max)).await?)
     }
 
-    async fn paged_keys(&self, _: bool, _: Option<StorageKey>, _: usize) -> Vec<StorageKey> {
-        Vec::new()
+    async fn paged_keys(&self, only_marked: bool, after: Option<StorageKey>, count_max: usize) -> Vec<StorageKey> {
+        let list = move |store: &Store| pages::keys(&store.shared.database, only_marked, after.as_ref(), count_max);
+        // The next scrub sweeps the keys that are missed.
+        self.point_read(list).await.unwrap_or_default()
     }
 
     fn reclaim_space(&self, part: StoredPart, held: Option<KeyCounts>) {
@@ -247,8 +268,8 @@ impl Tables for &Shared {
         stored.map(|bytes| Ok((encoding::decode(&bytes).or(Err(NotCached))?, bytes.len()))).transpose()
     }
 
-    fn read_page(&mut self, _: &StorageKey, _: PageId) -> Option<bytes::Bytes> {
-        None
+    fn read_page(&mut self, key: &StorageKey, id: PageId) -> Option<Bytes> {
+        pages::read_in_place(self, key, id)
     }
 
     fn write_record(
@@ -257,12 +278,12 @@ impl Tables for &Shared {
         record: &KeyRecord,
         difference: Option<Difference>,
         entries: Vec<u8>,
-        _: quorate_node::env::PageWrite<'_>,
+        pages: PageWrite<'_>,
     ) -> Result<(WriteSeq, usize), StoreError> {
         let value = (!record.is_empty()).then(|| encoding::encode(record));
         let bytes = value.as_ref().map_or(0, Vec::len);
-        let (seq, _commit) =
-            self.queue.push(Change::Record { key: key.clone(), value, difference, entries }, Durability::Buffered)?;
+        let change = Change::Record { key: key.clone(), value, difference, entries, pages: pages.into() };
+        let (seq, _commit) = self.queue.push(change, Durability::Buffered)?;
         Ok((seq, bytes))
     }
 
@@ -289,7 +310,10 @@ impl Tables for &Shared {
             Write::Tree(entry) => Change::Tree(entry.to_vec()),
             Write::Checkpoint(from) => Change::Checkpoint(from),
             Write::Copy(part, cursor) => Change::Copy { part, value: encode(&(part, cursor)) },
-            Write::Pages(..) => return Err(Refusal::StoreFailed.into()),
+            Write::Pages(_, pages) if !pages.put.is_empty() && self.reserve.is_reached() => {
+                return Err(StoreError::DiskFull);
+            }
+            Write::Pages(key, pages) => Change::Pages { key: key.clone(), pages: pages.into() },
             Write::Scrub(cursor) => Change::Scrub { value: encode(&cursor) },
             Write::Wipe(parts) => Change::Wipe { parts: parts.to_vec(), since: self.database.damages.names() },
         })

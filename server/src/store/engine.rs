@@ -4,9 +4,10 @@
 //! **Promise.** What a synced write put there is there after any crash, or opening fails; and no read shows a write
 //! whose sync has not returned.
 //!
-//! Four tables (column families): `default` holds the records, so that the hot path needs no handle; `meta` the node
+//! Five tables (column families): `default` holds the records, so that the hot path needs no handle; `meta` the node
 //! record, what is remembered of peers, and which deleted keys are purged; `hints` what is kept for other nodes.
-//! `index` is added when the directory gets format 13, see [`super::repair::index`].
+//! `index` is added when the directory gets format 13, see [`super::repair::index`]. `pages` is added
+//! with the first large collection, see [`super::records::pages`].
 //!
 //! **Why these options.**
 //! - *Recovery mode*: the default stops at the first bad log record and opens successfully, so a flipped bit would
@@ -71,10 +72,11 @@ pub(super) const INCARNATION_PREFIX: &[u8] = b"run";
 const META: &str = "meta";
 const HINTS: &str = "hints";
 const INDEX: &str = "index";
+const PAGES: &str = "pages";
 const RECORDS: &str = rocksdb::DEFAULT_COLUMN_FAMILY_NAME;
 
 /// All tables, in the order in which they are made: RocksDB numbers them so.
-const TABLES: [&str; 4] = [RECORDS, META, HINTS, INDEX];
+const TABLES: [&str; 5] = [RECORDS, META, HINTS, INDEX, PAGES];
 
 /// The share of a memtable for its Bloom filter, some thirty bits for each small record. Without it, every write of a
 /// key that is not in the memtable searches the memtable first.
@@ -83,6 +85,8 @@ const MEMTABLE_BLOOM: f64 = 0.02;
 /// Bytes of a table block before compression. A few dozen small records: little index, and lz4 finds something to
 /// compress.
 const BLOCK_BYTES: usize = 8 << 10;
+/// Neighbouring pages are unrelated, so a read of one should bring few others.
+const PAGE_BLOCK_BYTES: usize = 4 << 10;
 /// A false positive in about a hundred lookups of absent keys.
 const BLOOM_BITS_PER_KEY: f64 = 10.0;
 /// Entries per slot of a block's hash index; it spares point reads most of the search within the block.
@@ -212,9 +216,9 @@ pub(super) fn file_name(file: &LiveFile) -> &str {
     file.name.trim_start_matches('/')
 }
 
-/// Whether a table file holds records.
+/// Whether a table file holds records, or their pages.
 pub(super) fn is_of_records(file: &LiveFile) -> bool {
-    file.column_family_name == RECORDS
+    file.column_family_name == RECORDS || file.column_family_name == PAGES
 }
 
 /// Whether a table file holds node metadata.
@@ -324,8 +328,9 @@ impl Engine {
     ) -> Result<Self, rocksdb::Error> {
         let blocks = Cache::new_lru_cache(options.block_cache_bytes);
         // If the tables cannot be listed, opening says why.
-        let has_index = DB::list_cf(settings, path).is_ok_and(|tables| tables.iter().any(|name| name == INDEX));
-        let tables = TABLES.into_iter().filter(|name| has_index || *name != INDEX);
+        let listed = DB::list_cf(settings, path).unwrap_or_default();
+        let tables =
+            TABLES.into_iter().filter(|name| ![INDEX, PAGES].contains(name) || listed.iter().any(|it| it == name));
         let db = open(
             tables.map(|name| ColumnFamilyDescriptor::new(name, table_settings(name, &blocks, options))).collect(),
         )?;
@@ -386,9 +391,34 @@ impl Engine {
 
     /// Adds that table. An earlier release cannot open the database any more.
     pub(super) fn create_index(&self, options: &StoreOptions, compacts: bool) -> Result<(), rocksdb::Error> {
-        let mut table = table_settings(INDEX, &self.blocks, options);
+        self.create_table(INDEX, options, compacts)
+    }
+
+    /// The table of pages, if the database has it.
+    pub(super) fn pages(&self) -> Option<Table<'_>> {
+        self.db.cf_handle(PAGES)
+    }
+
+    /// Adds that table.
+    pub(super) fn create_pages(&self, options: &StoreOptions, compacts: bool) -> Result<(), rocksdb::Error> {
+        self.create_table(PAGES, options, compacts)
+    }
+
+    fn create_table(&self, name: &str, options: &StoreOptions, compacts: bool) -> Result<(), rocksdb::Error> {
+        let mut table = table_settings(name, &self.blocks, options);
         table.set_disable_auto_compactions(!compacts);
-        self.db.create_cf(INDEX, &table)
+        self.db.create_cf(name, &table)
+    }
+
+    /// A row of the table of pages.
+    pub(super) fn page(&self, row: &[u8]) -> Result<Option<Bytes>, rocksdb::Error> {
+        let Some(table) = self.pages() else { return Ok(None) };
+        Ok(self.db.get_cf_opt(&table, row, &self.reads)?.map(Bytes::from))
+    }
+
+    /// The same, if the memtables or the block cache have it.
+    pub(super) fn cached_page(&self, row: &[u8]) -> Option<Bytes> {
+        self.db.get_cf_opt(&self.pages()?, row, &self.cached_reads).ok()?.map(Bytes::from)
     }
 
     /// An entry of a table.
@@ -573,7 +603,7 @@ impl Engine {
         let mut options = rocksdb::CompactOptions::default();
         options.set_bottommost_level_compaction(rocksdb::BottommostLevelCompaction::Force);
         self.db.compact_range_opt(None::<&[u8]>, None::<&[u8]>, &options);
-        for table in [self.meta(), self.hints()] {
+        for table in [self.meta(), self.hints()].into_iter().chain(self.pages()) {
             self.db.compact_range_cf_opt(&table, None::<&[u8]>, None::<&[u8]>, &options);
         }
         Ok(())
@@ -641,7 +671,7 @@ fn settings(options: &StoreOptions) -> Options {
 fn table_settings(name: &str, cache: &Cache, options: &StoreOptions) -> Options {
     let mut blocks = BlockBasedOptions::default();
     blocks.set_block_cache(cache);
-    blocks.set_block_size(BLOCK_BYTES);
+    blocks.set_block_size(if name == PAGES { PAGE_BLOCK_BYTES } else { BLOCK_BYTES });
     // The index is read by ranges only.
     let has_point_reads = name != INDEX;
     if has_point_reads {
@@ -659,12 +689,19 @@ fn table_settings(name: &str, cache: &Cache, options: &StoreOptions) -> Options 
         .get_options_from_string(format!("memtable_insert_with_hint_prefix_extractor=capped:{PREFIX_BYTES}"))
         .expect("the linked RocksDB knows the option");
     table.set_block_based_table_factory(&blocks);
-    table.set_compression_type(DBCompressionType::Lz4);
     table.set_write_buffer_size(options.memtable_bytes);
     table.set_memtable_prefix_bloom_ratio(if has_point_reads { MEMTABLE_BLOOM } else { 0.0 });
     table.set_memtable_whole_key_filtering(true);
     table.set_level_compaction_dynamic_level_bytes(true);
-    table.add_compact_on_deletion_collector_factory(DELETED_WINDOW, DELETED_WINDOW / 2, DELETED_SHARE);
+    if name == PAGES {
+        // Most pages are deleted soon. So every new file is full of deletions, and spans whole collections: to compact
+        // it at once would rewrite them at each flush. Deletions do not slow point reads.
+        table.set_compression_type(DBCompressionType::None);
+        table.set_bottommost_compression_type(DBCompressionType::Lz4);
+    } else {
+        table.set_compression_type(DBCompressionType::Lz4);
+        table.add_compact_on_deletion_collector_factory(DELETED_WINDOW, DELETED_WINDOW / 2, DELETED_SHARE);
+    }
     table.set_target_file_size_base(options.table_bytes);
     if let Some(reserve) = options.reserve_bytes_max {
         table.set_max_bytes_for_level_base(LEVEL_BYTES.min(reserve / 8));

@@ -95,7 +95,7 @@ use self::commit::{garbage, queue, reserve, upkeep};
 use self::directory::{identity, witness};
 use self::engine::{database, memory};
 use self::membership::{incarnations, metadata, peers};
-use self::records::{range, scan};
+use self::records::{pages, range, scan};
 use self::repair::{copy, hints, index, tombstones};
 use crate::metrics::times;
 use crate::wire::RangeRequest;
@@ -170,6 +170,8 @@ pub(crate) struct Shared {
     garbage: garbage::Garbage,
     /// A disk in memory has none.
     witness: Mutex<Option<witness::Witness>>,
+    /// A disk in memory has none.
+    page_delay: Option<pages::ReadDelay>,
     /// The node's state, to which commits are reported.
     storage: Arc<Storage>,
     nonce: Nonce,
@@ -303,12 +305,12 @@ impl Store {
             layout,
             last: last.own.clone(),
         };
-        let position = AtomicU64::new(at.0);
         let witness = path.as_deref().map(|path| witness::Witness::begin(path, record.boot, at));
         let witness =
             witness.transpose().map_err(|error| directory::failed(directory, "write in", directory, error))?;
         let shared = Arc::new(Shared {
             garbage: garbage::Garbage::load(path.as_deref(), options),
+            page_delay: path.is_some().then(pages::ReadDelay::default),
             reserve: reserve::Reserve::new(path, options),
             witness: Mutex::new(witness),
             database,
@@ -321,7 +323,7 @@ impl Store {
             rules: options.rules,
             tally: commit::Tally::default(),
             boot: record.boot,
-            position,
+            position: AtomicU64::new(at.0),
             durations: times::histogram(),
         });
         let store = Self {

@@ -30,6 +30,7 @@ use tokio::task::coop::consume_budget;
 
 use crate::store::error::StoreError;
 use crate::store::options::StoreOptions;
+use crate::store::records::pages::PageChange;
 use crate::store::repair::{copy, rewrite, tombstones};
 use crate::store::{StoredPart, engine};
 
@@ -131,7 +132,15 @@ pub struct Pending {
 #[derive(Clone, Debug)]
 pub(crate) enum Change {
     /// A key's record is replaced, or removed. The `entries` go into the Merkle journal with it.
-    Record { key: StorageKey, value: Option<Vec<u8>>, difference: Option<Difference>, entries: Vec<u8> },
+    Record {
+        key: StorageKey,
+        value: Option<Vec<u8>>,
+        difference: Option<Difference>,
+        entries: Vec<u8>,
+        pages: PageChange,
+    },
+    /// Pages of a key change without its record.
+    Pages { key: StorageKey, pages: PageChange },
     /// An entry of the Merkle journal.
     Tree(Vec<u8>),
     /// The entries of that journal before this write are removed.
@@ -172,6 +181,12 @@ impl Change {
         if matches!(self, Self::Peer { .. }) { Subject::Peer } else { Subject::Own }
     }
 
+    /// What it changes of a key's pages, if anything.
+    pub(crate) fn pages(&self) -> Option<(&StorageKey, &PageChange)> {
+        let (Self::Record { key, pages, .. } | Self::Pages { key, pages }) = self else { return None };
+        (!pages.is_empty()).then_some((key, pages))
+    }
+
     /// Its key and value in the table `meta`, if it changes node metadata.
     pub(crate) fn own(&self) -> Option<(Vec<u8>, &Bytes)> {
         match self {
@@ -185,6 +200,7 @@ impl Change {
                 value,
             )),
             Self::Record { .. }
+            | Self::Pages { .. }
             | Self::Tree(_)
             | Self::Checkpoint(_)
             | Self::FillIndex
@@ -202,7 +218,10 @@ impl Change {
         let payload = match self {
             Self::Tree(entry) => entry.len(),
             Self::Checkpoint(_) | Self::FillIndex | Self::ClearIndex => 0,
-            Self::Record { key, value, .. } => key.as_bytes().len() + value.as_ref().map_or(0, Vec::len),
+            Self::Record { key, value, pages, .. } => {
+                key.as_bytes().len() + value.as_ref().map_or(0, Vec::len) + pages.size_bytes(key)
+            }
+            Self::Pages { key, pages } => key.as_bytes().len() + pages.size_bytes(key),
             Self::Hint { value, .. }
             | Self::Node { value, .. }
             | Self::Peer { value, .. }

@@ -94,7 +94,7 @@ impl Reserve {
         Self { kept: database.zip(options.reserve_bytes_max), bytes_min, ..Self::default() }
     }
 
-    pub(super) fn is_reached(&self) -> bool {
+    pub(crate) fn is_reached(&self) -> bool {
         self.is_reached.load(Ordering::Relaxed)
     }
 
@@ -104,7 +104,11 @@ impl Reserve {
         if is_reached && refuses_change(key, before, after) {
             return Err(StoreError::DiskFull);
         }
-        let freed = before.eventual.bytes().saturating_sub(after.eventual.bytes());
+        let bytes = |record: &KeyRecord| match &record.eventual {
+            paged if paged.is_paged() => paged.bytes() + paged.collection_bytes(),
+            inline => inline.bytes(),
+        };
+        let freed = bytes(before).saturating_sub(bytes(after));
         if freed > 0 || is_reached {
             self.note_garbage(freed.max(1) as u64);
         }

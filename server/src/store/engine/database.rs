@@ -175,6 +175,16 @@ impl Database {
         if engine.index().is_some() { Ok(()) } else { engine.create_index(&self.options, self.compacts()) }
     }
 
+    /// Adds the table of pages, unless it is there.
+    pub(crate) fn create_pages(&self, engine: &Engine) -> Result<(), rocksdb::Error> {
+        if engine.pages().is_some() {
+            return Ok(());
+        }
+        // The repair of a manifest relies on the order of the tables.
+        self.path.iter().try_for_each(|_| self.create_index(engine))?;
+        engine.create_pages(&self.options, self.compacts())
+    }
+
     /// Keeps so many zeros ahead of the log, where that makes syncs faster.
     pub(crate) fn preallocate(&self, bytes: u64) {
         // While the database is open, no other thread checks or replays the logs.
