@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use futures::stream::{StreamExt, iter};
 use quorate_protocol::api::collection::Command;
+use quorate_protocol::api::collection::query::{Query, Step};
 use quorate_protocol::{Body, Level, OpId, Scope, ScopedLevel};
 use quorate_ring::NodeId;
 
@@ -16,6 +17,7 @@ use crate::kv::batch;
 use crate::kv::change::{Change, Compare};
 use crate::kv::fate::AskFate;
 use crate::kv::get::{Get, Read};
+use crate::kv::query::{Ask, Entries};
 use crate::kv::scan::Scan;
 use crate::kv::token::Token;
 use crate::kv::value::IntoBytes;
@@ -137,6 +139,18 @@ impl Bucket {
     /// Reads a key.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Get {
         Get::new(self.target(key))
+    }
+
+    /// For gateways: reads a key, and takes steps on a copy of it.
+    #[doc(hidden)]
+    pub fn query(&self, key: impl AsRef<[u8]>, steps: Vec<Step>) -> Ask {
+        Ask { target: self.target(key), steps }
+    }
+
+    /// For gateways: the whole answer to a query, in pages of one version.
+    #[doc(hidden)]
+    pub fn entries(&self, key: impl AsRef<[u8]>, query: Query) -> Entries {
+        Entries::new(self.target(key), query)
     }
 
     /// Writes a key. Without a context it replaces what the coordinating replica has seen.

@@ -287,6 +287,12 @@ pub enum Error {
         /// What was asked.
         operation: Box<Operation>,
     },
+    /// A long read of a collection cannot go on: its node has restarted, or was not asked for half a minute.
+    #[error("{operation}: the node no longer keeps the version of the collection that was being read; read it again")]
+    VersionGone {
+        /// What was asked.
+        operation: Box<Operation>,
+    },
 }
 
 /// A node that could not be reached, and why.
@@ -317,6 +323,7 @@ impl Error {
             | Self::TooManyWrites { operation, .. }
             | Self::TooManyWatches { operation }
             | Self::Unreadable { operation, .. }
+            | Self::VersionGone { operation }
             | Self::UnknownNode { operation } => operation,
         }
     }
@@ -332,6 +339,7 @@ impl Error {
             | Self::SessionFull { .. }
             | Self::TooManyWrites { .. }
             | Self::TooManyWatches { .. }
+            | Self::VersionGone { .. }
             | Self::UnknownNode { .. } => self.operation().outcome_unsent(),
         }
     }
@@ -341,7 +349,11 @@ impl Error {
     pub fn is_retryable(&self) -> bool {
         match self {
             Self::Failed { failure, .. } => failure.reason.is_retryable(),
-            Self::Unreachable { .. } | Self::TimedOut { .. } | Self::Lost { .. } | Self::TooManyWrites { .. } => true,
+            Self::Unreachable { .. }
+            | Self::TimedOut { .. }
+            | Self::Lost { .. }
+            | Self::VersionGone { .. }
+            | Self::TooManyWrites { .. } => true,
             Self::Invalid { .. }
             | Self::SessionFull { .. }
             | Self::TooManyWatches { .. }

@@ -58,6 +58,8 @@ pub use kv::context::{Context, ContextTextError};
 pub use kv::fate::{AskFate, Fate};
 pub use kv::get::{Conflict, Get, Read};
 pub use kv::key_text::KeyText;
+#[doc(hidden)]
+pub use kv::query::{Answered, Ask, Entries};
 pub use kv::scan::{Items, Scan};
 pub use kv::token::{Token, TokenTextError};
 pub use kv::value::IntoBytes;
@@ -66,7 +68,7 @@ pub use kv::write::{Write, Written};
 pub use net::link::LinkError;
 pub use net::topology::InvalidTopology;
 pub use operation::clock::DEADLINE_MAX;
-pub use quorate_protocol::api::collection::{Collection, Command, Counter, End, Kind, Only};
+pub use quorate_protocol::api::collection::{Collection, Command, Counter, End, Kind, Only, Outline};
 pub use quorate_protocol::api::failure::{Outcome, Reason, Receipt, ReplicaReport, ReplicaStatus};
 pub use quorate_protocol::client::retry::AttemptOptions;
 pub use quorate_protocol::paxos::state::Inapplicable;

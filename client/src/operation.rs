@@ -15,7 +15,6 @@ use quorate_protocol::api::validate::{check_key, check_length, check_ttl};
 use quorate_protocol::client::retry::Nature;
 use quorate_protocol::{Access, Attempt, BucketProperties, Level, OpId, Scope, ScopedLevel};
 use quorate_ring::{NodeId, PartitionId};
-use quorate_rpc::kv::{KeyValueRequest, KeyValueResponse, ReadReply, ReadRequest};
 use tokio::time::timeout_at;
 
 use crate::client::Inner;
@@ -24,7 +23,7 @@ use crate::kv::token::Token;
 use crate::net::routing;
 use crate::net::topology::Snapshot;
 use crate::operation::clock::Budget;
-use crate::operation::driver::{Driven, Ended, Request, drive};
+use crate::operation::driver::{Driven, Ended, KeyRead, Request, drive};
 use crate::session::{Full, Session, Turn};
 
 /// The bucket that every cluster has.
@@ -207,23 +206,23 @@ pub(crate) fn check_level(level: Option<Level>, access: Access, info: &BucketPro
 impl Inner {
     /// Fast path for a read that the node in this process coordinates. That node answers by the deadline, and a read
     /// has no effect, so it needs no timers and no record of attempts. On `None`, the caller sends it as usual.
-    pub(crate) async fn read_here(
+    pub(crate) async fn read_here<R: KeyRead>(
         self: &Arc<Self>,
-        request: &ReadRequest,
+        request: &R,
         via: Option<NodeId>,
         snapshot: &Snapshot,
         budget: Budget,
-    ) -> Option<Result<ReadReply, Ended>> {
+    ) -> Option<Result<R::Reply, Ended>> {
         let node = self.link_settings.local.as_ref().filter(|node| Some(node.id()) == via)?;
         let request = request.sent_as(Attempt(0), None, budget.micros_left());
-        match node.call(KeyValueRequest::Read { request }).await {
-            Ok(KeyValueResponse::Read(Ok(reply))) => {
-                if reply.receipt.epoch > snapshot.ring.epoch() {
+        match R::answer(node.call(request.message()).await.ok()?)? {
+            Ok(reply) => {
+                if R::receipt(&reply).is_some_and(|receipt| receipt.epoch > snapshot.ring.epoch()) {
                     self.refresh_soon();
                 }
                 Some(Ok(reply))
             }
-            Ok(KeyValueResponse::Read(Err(failure))) if budget.micros_left() == 0 => Some(Err(Ended {
+            Err(failure) if budget.micros_left() == 0 => Some(Err(Ended {
                 outcome: failure.outcome,
                 failure: Some((node.id(), failure)),
                 unreached: Vec::new(),
@@ -231,7 +230,7 @@ impl Inner {
                 timed_out: true,
                 forgotten_until_ms: None,
             })),
-            _ => None,
+            Err(_) => None,
         }
     }
 

@@ -370,6 +370,8 @@ pub trait KeyValue {
     async fn regions() -> Regions;
     /// How many milliseconds the node is behind each other region. Since version 19.
     async fn lag() -> BTreeMap<Region, u64>;
+    /// Reads parts of a collection. Since version 19.
+    async fn query(request: QueryRequest) -> Result<QueryReply, Failure>;
 }
 
 /// Refuses a call whose answer has no place for a [`Failure`]. The reason goes into the text: tarpc writes the kind of

@@ -102,7 +102,7 @@ pub struct Read {
 }
 
 impl Read {
-    fn new(key: Bytes, scope: Scope, reply: ReadReply) -> Self {
+    pub(crate) fn new(key: Bytes, scope: Scope, reply: ReadReply) -> Self {
         let token = reply.token.map(Token::from);
         let ReadReply { siblings, context, unseen, receipt, .. } = reply;
         Self { key, siblings, context: context.into(), token, unseen, scope, receipt }

@@ -92,6 +92,24 @@ pub(crate) trait Request: Clone + Send + Sync {
     }
 }
 
+/// A read of one key. The node in this process takes it without the driver.
+pub(crate) trait KeyRead: Request {
+    fn message(self) -> KeyValueRequest;
+
+    /// None if the response is that of another call.
+    fn answer(response: KeyValueResponse) -> Option<Result<Self::Reply, Failure>>;
+}
+
+impl KeyRead for ReadRequest {
+    fn message(self) -> KeyValueRequest {
+        KeyValueRequest::Read { request: self }
+    }
+
+    fn answer(response: KeyValueResponse) -> Option<Result<ReadReply, Failure>> {
+        if let KeyValueResponse::Read(answer) = response { Some(answer) } else { None }
+    }
+}
+
 impl Request for ReadRequest {
     type Reply = ReadReply;
 
@@ -109,10 +127,7 @@ impl Request for ReadRequest {
 
     fn call(mut self, channel: &Channel, left: Duration) -> impl Future<Output = CallResult<ReadReply>> + Send {
         channel.adapt(&mut self.level);
-        channel.direct.send(left, KeyValueRequest::Read { request: self }).map(|answer| match answer? {
-            KeyValueResponse::Read(answer) => Ok(answer),
-            _ => Err(RpcError::Shutdown),
-        })
+        channel.direct.send(left, self.message()).map(|answer| Self::answer(answer?).ok_or(RpcError::Shutdown))
     }
 
     fn may_hedge(&self, level: Level) -> bool {

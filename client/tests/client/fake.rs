@@ -27,9 +27,9 @@ use quorate_ring::{Member, Partitions, RingEpoch, RingSpec};
 use quorate_rpc::hello::{self, HelloRefusal, HelloReply, Welcome};
 use quorate_rpc::kv::{
     ChangeReply, ChangeRequest, Changed, CommitReply, CommitRequest, ConfirmRequest, Expiry, KeyValue, LayoutRequest,
-    NewsRequest, NotAppliedWhy, NotChanged, OutcomeReply, OutcomeRequest, PartitionStatus, ReadReply, ReadRequest,
-    ScanReply, ScanRequest, ScannedKey, ScannedValue, SettleRequest, UnknownWhy, WriteContext, WriteReply,
-    WriteRequest, Writes,
+    NewsRequest, NotAppliedWhy, NotChanged, OutcomeReply, OutcomeRequest, PartitionStatus, QueryReply, QueryRequest,
+    ReadReply, ReadRequest, ScanReply, ScanRequest, ScannedKey, ScannedValue, SettleRequest, UnknownWhy, WriteContext,
+    WriteReply, WriteRequest, Writes,
 };
 use quorate_rpc::transport;
 use tarpc::context;
@@ -364,6 +364,10 @@ impl KeyValue for Server {
 
     async fn regions(self, _: tarpc::context::Context) -> quorate_protocol::membership::layout::Regions {
         Default::default()
+    }
+
+    async fn query(self, _: context::Context, _: QueryRequest) -> Result<QueryReply, Failure> {
+        unreachable!("queries are tested with real nodes")
     }
 
     async fn lag(self, _: tarpc::context::Context) -> std::collections::BTreeMap<quorate_ring::Region, u64> {

@@ -10,8 +10,8 @@ use quorate_protocol::admission::users::{Principal, Right};
 use quorate_protocol::api::collection::{Command, Counter};
 use quorate_protocol::api::failure::Reason;
 use quorate_protocol::api::message::{
-    ChangeRequest, CommitRequest, KeyPart, OutcomeRequest, ReadRequest, SettleRequest, Sibling, WriteContext,
-    WriteRequest,
+    ChangeRequest, CommitRequest, KeyPart, OutcomeRequest, Paging, QueryRequest, ReadRequest, SettleRequest, Sibling,
+    WriteContext, WriteRequest,
 };
 use quorate_protocol::api::range::Followed;
 use quorate_protocol::membership::layout::{Layout, LayoutChange};
@@ -125,6 +125,13 @@ impl<'a> Need<'a> {
     #[must_use]
     pub fn read(bucket: BucketId, key: &'a Bytes) -> Self {
         Self::Keys(Keys::read(bucket, key))
+    }
+
+    /// Of a query. Its commands change nothing. The release of a pin is free.
+    #[must_use]
+    pub fn query(QueryRequest { read, steps, paging }: &'a QueryRequest) -> Self {
+        let is_release = steps.is_empty() && matches!(paging, Paging::Next(_));
+        Self::Keys(Keys { is_metered: !is_release, ..Keys::read(read.bucket, &read.key) })
     }
 
     /// Of a watch.
@@ -355,7 +362,8 @@ impl<E: Env> Guard<'_, E> {
             WriteContext::Blind => true,
             WriteContext::Concurrent => false,
         };
-        let freed = found.siblings.iter().filter(is_replaced).map(|it| it.value.len()).reduce(usize::saturating_add);
+        let size = |it: &Sibling| it.outline().map_or(it.value.len(), |outline| outline.bytes as usize);
+        let freed = found.siblings.iter().filter(is_replaced).map(size).reduce(usize::saturating_add);
         let adds_key = found.siblings.is_empty() || keys.value.is_some_and(|value| value.is_pushed);
         quota.takes(payer, held, (adds_key, freed.is_none_or(|freed| bytes > freed)))
     }

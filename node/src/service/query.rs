@@ -62,7 +62,8 @@ async fn next(node: &Node<impl Env>, request: QueryRequest, number: u64) -> Resu
     fetcher.pin = Some((number, version.clone()));
     let work = |pager: &Pager<'_>| answers(&version, &request.steps, pager);
     let answers = fetcher.run_until(node, (key.stored(), deadline), work).await?;
-    if !is_cut(&answers) {
+    // The last page does not release the pin: a quota may withhold it, and the client then asks again.
+    if request.steps.is_empty() {
         pins::unpin(node, key.stored(), number);
     }
     Ok(QueryReply { read, pin: is_cut(&answers).then_some(number), answers })

@@ -117,8 +117,8 @@ pub enum Paging {
     Once,
     /// If an answer is cut, the node pins the version that it has read.
     First,
-    /// Asks that node about the pinned version. It refuses as `Expired` if it has dropped the pin: after an answer that
-    /// is not cut, or half a minute without a request.
+    /// Asks that node about the pinned version. It refuses as `Expired` if it has dropped the pin: after a request
+    /// without steps, or half a minute without a request.
     Next(u64),
 }
 

@@ -14,6 +14,7 @@ type Answer = Result<Response, ServerError>;
 fn need(request: &Call) -> Need<'_> {
     match request {
         Call::Read { request } => Need::read(request.bucket, &request.key),
+        Call::Query { request } => Need::query(request),
         Call::Scan { request } => Need::read(request.bucket, &request.range.prefix),
         Call::Copy { bucket, key } => Need::read(*bucket, key),
         Call::News { request } => Need::follow(&request.followed),
@@ -53,7 +54,9 @@ impl KvService {
         let leaving = match (&followed, &answer) {
             (Some(followed), _) => Leaving::News(followed),
             (_, Response::Scan(Ok(page))) => Leaving::Read(answer.bytes(), page.keys.len()),
-            (_, Response::Read(Ok(_)) | Response::Copy(Ok(_))) => Leaving::Read(answer.bytes(), 0),
+            (_, Response::Read(Ok(_)) | Response::Query(Ok(_)) | Response::Copy(Ok(_))) => {
+                Leaving::Read(answer.bytes(), 0)
+            }
             _ => Leaving::Other(answer.bytes()),
         };
         let Err(reason) = guard().release(&payers, leaving).await else { return Ok(answer) };
@@ -82,6 +85,7 @@ impl KvService {
 fn withheld(answer: Response) -> fn(Failure) -> Response {
     match answer {
         Response::Scan(_page) => |failure| Response::Scan(Err(failure)),
+        Response::Query(_) => |failure| Response::Query(Err(failure)),
         Response::Copy(_) => |failure| Response::Copy(Err(failure)),
         Response::News(_) => |failure| Response::News(Err(failure)),
         _ => |failure| Response::Read(Err(failure)),
@@ -99,6 +103,7 @@ fn refusal(request: &Call, reason: Reason) -> Answer {
         Call::Outcome { .. } => Response::Outcome(Err(failure)),
         Call::Commit { request } => Response::Commit(Err(failure.of(request.attempt))),
         Call::Settle { .. } => Response::Settle(Err(failure)),
+        Call::Query { .. } => Response::Query(Err(failure)),
         Call::Scan { .. } => Response::Scan(Err(failure)),
         Call::News { .. } => Response::News(Err(failure)),
         Call::Copy { .. } => Response::Copy(Err(failure)),

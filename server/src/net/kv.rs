@@ -26,8 +26,8 @@ use quorate_ring::NodeId;
 use quorate_rpc::kv::{
     Act, ChangeReply, ChangeRequest, CommitReply, CommitRequest, ConfirmRequest, KeyValue, KeyValueRequest,
     KeyValueResponse, LayoutReply, LayoutRequest, MoveProgress, NewsRequest, NotChanged, OutcomeReply, OutcomeRequest,
-    PartitionStatus, ReadReply, ReadRequest, ScanReply, ScanRequest, ScopedDoors, SettleRequest, Sibling, Status,
-    TimeBounds, Topology, WriteReply, WriteRequest, Writes,
+    PartitionStatus, QueryReply, QueryRequest, ReadReply, ReadRequest, ScanReply, ScanRequest, ScopedDoors,
+    SettleRequest, Sibling, Status, TimeBounds, Topology, WriteReply, WriteRequest, Writes,
 };
 use quorate_rpc::tarpc::context::Context;
 use quorate_rpc::tarpc::server::Serve;
@@ -63,6 +63,9 @@ impl KvService {
         match (self.serving(), message) {
             (Ok(node), KeyValueRequest::Read { request }) => {
                 service::read(node, request).map(|answer| Ok(KeyValueResponse::Read(answer))).boxed()
+            }
+            (Ok(node), KeyValueRequest::Query { request }) => {
+                service::query(node, request).map(|answer| Ok(KeyValueResponse::Query(answer))).boxed()
             }
             (Ok(node), KeyValueRequest::Write { request }) => {
                 service::write(node, request).map(|answer| Ok(KeyValueResponse::Write(answer))).boxed()
@@ -105,6 +108,10 @@ impl KvService {
 impl KeyValue for KvService {
     async fn read(self, _: Context, request: ReadRequest) -> Result<ReadReply, Failure> {
         Box::pin(service::read(self.serving()?, request)).await
+    }
+
+    async fn query(self, _: Context, request: QueryRequest) -> Result<QueryReply, Failure> {
+        Box::pin(service::query(self.serving()?, request)).await
     }
 
     async fn write(self, _: Context, request: WriteRequest) -> Result<WriteReply, Failure> {

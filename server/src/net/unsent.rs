@@ -14,10 +14,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_node::admission::memory::SMALL_BYTES;
 use quorate_protocol::SealedContext;
+use quorate_protocol::api::collection::query::Answer;
 use quorate_protocol::api::failure::{Failure, Reason};
 use quorate_protocol::replica::{Refusal, ReplicaReply};
 use quorate_rpc::admin::AdminResponse;
-use quorate_rpc::kv::{ChangeReply, Changed, CommitReply, KeyValueResponse, ScannedKey, WriteReply};
+use quorate_rpc::kv::{ChangeReply, Changed, CommitReply, KeyValueResponse, ReadReply, ScannedKey, WriteReply};
 use serde::{Serialize, Serializer};
 
 use crate::admission::connections::{ConnectionSlot, Unread};
@@ -34,6 +35,11 @@ pub(crate) trait Weighed {
 /// The bytes of an answer's context and session.
 fn context_bytes(context: &SealedContext, session: Option<&SealedContext>) -> usize {
     context.as_bytes().len() + session.map_or(0, |session| session.as_bytes().len())
+}
+
+/// The bytes of the answer to a read.
+fn read(reply: &ReadReply) -> usize {
+    context_bytes(&reply.context, None) + reply.siblings.iter().map(|sibling| sibling.value.len()).sum::<usize>()
 }
 
 /// The bytes of the contexts in the answer to a write.
@@ -60,9 +66,9 @@ impl Weighed for KeyValueResponse {
         match self {
             Self::Partitions(partitions) => size_of_val(&partitions[..]),
             Self::MoveProgress(progress) => progress.held.len() * size_of::<[u64; 3]>(),
-            Self::Read(Ok(reply)) => {
-                context_bytes(&reply.context, None)
-                    + reply.siblings.iter().map(|sibling| sibling.value.len()).sum::<usize>()
+            Self::Read(Ok(reply)) => read(reply),
+            Self::Query(Ok(reply)) => {
+                read(&reply.read) + reply.answers.iter().flatten().map(Answer::bytes).sum::<usize>()
             }
             Self::Write(answer) => written(answer),
             Self::WriteMany(Ok(answers)) => answers.iter().map(|answer| SMALL_BYTES + written(answer)).sum(),
@@ -82,6 +88,7 @@ impl Weighed for KeyValueResponse {
             Self::Copy(Ok(siblings)) => siblings.iter().map(|sibling| sibling.value.len()).sum(),
             Self::Audit(Ok(acts)) => acts.iter().map(|act| SMALL_BYTES + act.what.len()).sum(),
             Self::Read(Err(_))
+            | Self::Query(Err(_))
             | Self::Audit(Err(_))
             | Self::Usage(_)
             | Self::Copy(Err(_))
@@ -111,6 +118,7 @@ impl Weighed for KeyValueResponse {
     fn refuse(&mut self) {
         match self {
             Self::Read(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
+            Self::Query(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
             Self::Scan(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
             Self::Snapshot(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
             Self::Metrics(text) => text.clear(),

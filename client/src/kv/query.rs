@@ -1,0 +1,256 @@
+//! Collection queries: reads that cost what they touch.
+//!
+//! **Rules.**
+//! - *Upon a query*: route, retry and hedge it as a read.
+//! - *Upon an answer that is cut*: ask the same node for the rest. It has pinned the version that it read.
+//! - *Upon dropping the pages*: release the pin. If that request is lost, the pin expires.
+//! - *Upon a node of protocol 18*: read the whole key, and answer here. Its cluster has no larger collections.
+
+use std::future::IntoFuture;
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use quorate_protocol::api::collection::query::{Answer, Found, Query, Select, Step};
+use quorate_protocol::api::failure::{Excess, Failure, Reason, Receipt};
+use quorate_protocol::api::validate::check_commands;
+use quorate_protocol::client::retry::Nature;
+use quorate_protocol::limits::{QUERY_NAMES_MAX, STEPS_MAX};
+use quorate_protocol::pages::Pager;
+use quorate_protocol::paxos::state::Inapplicable;
+use quorate_protocol::replica::Refusal;
+use quorate_protocol::version::siblings::Writer;
+use quorate_protocol::{Access, Attempt, Level, ProtocolVersion, Scope, ScopedLevel, Siblings};
+use quorate_ring::NodeId;
+use quorate_rpc::kv::{KeyValueRequest, KeyValueResponse, Paging, QueryReply, QueryRequest, ReadReply, ReadRequest};
+use tarpc::client::RpcError;
+
+use crate::error::{Error, Verb};
+use crate::kv::get::Read;
+use crate::net::link::Channel;
+use crate::operation::driver::{CallResult, KeyRead, Request};
+use crate::operation::{Settings, Target};
+use crate::session::Session;
+
+/// Steps on one version of a key, to be sent by `.await`.
+#[derive(Clone, Debug)]
+#[must_use = "a query is sent by `.await`"]
+pub struct Ask {
+    pub(crate) target: Target,
+    pub(crate) steps: Vec<Step>,
+}
+
+/// What the steps have found.
+#[derive(Clone, Debug)]
+pub struct Answered {
+    /// The key before the steps. A collection may be shown as its outline.
+    pub read: Read,
+    /// The answer to each step.
+    pub answers: Vec<Result<Answer, Inapplicable>>,
+}
+
+impl Ask {
+    /// The level, instead of the client's or the bucket's.
+    pub fn level(mut self, level: Level) -> Self {
+        self.target.settings.level = Some(level);
+        self
+    }
+
+    /// Among which replicas `quorum` needs its majority.
+    pub fn scope(mut self, scope: Scope) -> Self {
+        self.target.settings.scope = scope;
+        self
+    }
+
+    /// The total deadline, instead of the client's.
+    pub fn deadline(mut self, deadline: Duration) -> Self {
+        self.target.settings.deadline = deadline;
+        self
+    }
+
+    /// Covers what the session has seen, and adds to it.
+    pub fn session(mut self, session: &Session) -> Self {
+        self.target.settings.session = Some(session.clone());
+        self
+    }
+}
+
+impl IntoFuture for Ask {
+    type Output = Result<Answered, Error>;
+    type IntoFuture = BoxFuture<'static, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        async move { Ok(self.target.ask(self.steps, Paging::Once).await?.0) }.boxed()
+    }
+}
+
+/// The answer to a query, in pages of one version of the key. Each page has the whole deadline.
+#[derive(Debug)]
+pub struct Entries {
+    target: Target,
+    /// The query for the next page.
+    rest: Option<Query>,
+    /// The number of the pin. `target` then names its node.
+    pin: Option<u64>,
+    read: Option<Read>,
+}
+
+impl Entries {
+    pub(crate) fn new(target: Target, query: Query) -> Self {
+        Self { target, rest: Some(query), pin: None, read: None }
+    }
+
+    /// The next page. There is at least one, and none after an error.
+    pub async fn next(&mut self) -> Option<Result<Found, Error>> {
+        let page = self.page(self.rest.clone()?).await;
+        let rest = page.as_ref().ok().and_then(|found| found.rest);
+        self.rest = self.rest.take().zip(rest).map(|(query, (skip, count))| Query { skip, count, ..query });
+        Some(page)
+    }
+
+    /// The version that is read, once the first page has come.
+    pub fn read(&self) -> Option<&Read> {
+        self.read.as_ref()
+    }
+
+    async fn page(&mut self, query: Query) -> Result<Found, Error> {
+        let paging = self.pin.map_or(Paging::First, Paging::Next);
+        let (answered, pin) = self.target.ask(vec![Step::Query(query)], paging).await?;
+        if let Some((node, number)) = pin {
+            self.target.settings = Settings { via: Some(node), session: None, ..self.target.settings.clone() };
+            self.pin = Some(number);
+        }
+        let (read, found) = self.target.found(answered)?;
+        self.read = Some(read);
+        Ok(found)
+    }
+}
+
+impl Drop for Entries {
+    fn drop(&mut self) {
+        if let Some(number) = self.pin
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            let target = self.target.clone();
+            runtime.spawn(async move { drop(target.ask(Vec::new(), Paging::Next(number)).await) });
+        }
+    }
+}
+
+impl Target {
+    /// Sends steps. Also returns the pin, if the node keeps one.
+    pub(crate) async fn ask(
+        &self,
+        steps: Vec<Step>,
+        paging: Paging,
+    ) -> Result<(Answered, Option<(NodeId, u64)>), Error> {
+        check_steps(&steps).map_err(|reason| self.invalid(Verb::Get, None, reason))?;
+        let (budget, via) = (self.inner.clock.budget(self.settings.deadline), self.settings.via);
+        let (snapshot, info) = self.prepare(Verb::Get, Access::Read, budget).await?;
+        let guard = self.turn(Verb::Get, &info, budget).await?;
+        let (level, seen) = (self.level_sent(&info), guard.as_ref().and_then(|guard| guard.seen()));
+        let read = ReadRequest { bucket: info.id, key: self.key.clone(), level, seen, micros_left: 0 };
+        let request = QueryRequest { read, steps, paging };
+        let (result, node) = match self.inner.read_here(&request, via, &snapshot, budget).await {
+            Some(result) => (result, via),
+            None => {
+                let partition = snapshot.ring.partitions().of_key(&self.key);
+                let driven = Box::pin(self.inner.send(&request, (&snapshot, &info), partition, via, budget)).await;
+                (driven.result, driven.answered_by)
+            }
+        };
+        let operation = || self.operation(Verb::Get, Some(&info), None);
+        let reply = result.map_err(|ended| ended.into_error(operation(), budget))?;
+        let QueryReply { read, answers, pin } = reply.ok_or_else(|| Error::VersionGone { operation: operation() })?;
+        if let Some(guard) = guard {
+            guard.remember(read.context.clone(), !read.siblings.is_empty());
+        }
+        let read = Read::new(self.key.clone(), level.map_or(Scope::Cluster, ScopedLevel::scope), read);
+        Ok((Answered { read, answers }, node.zip(pin)))
+    }
+
+    /// The answer to a single query.
+    pub(crate) fn found(&self, Answered { read, mut answers }: Answered) -> Result<(Read, Found), Error> {
+        match answers.pop() {
+            Some(Ok(Answer::Found(found))) => Ok((read, found)),
+            Some(Err(why)) => Err(self.invalid(Verb::Get, None, Reason::Inapplicable { why })),
+            _ => Err(Error::Unreadable {
+                operation: self.operation(Verb::Get, None, None),
+                coordinator: read.receipt().coordinator,
+            }),
+        }
+    }
+}
+
+/// Refuses what a node would refuse, or could not decode.
+fn check_steps(steps: &[Step]) -> Result<(), Reason> {
+    let too_many = Err(Reason::Excess(Excess::CommandEntries));
+    if steps.len() > STEPS_MAX {
+        return too_many;
+    }
+    steps.iter().try_for_each(|step| match step {
+        Step::Command(command) => check_commands(std::slice::from_ref(command)),
+        Step::Query(Query { select: Select::Named(names), .. }) if names.len() > QUERY_NAMES_MAX => too_many.clone(),
+        Step::Query(query) => query.is_well_formed().then_some(()).ok_or(Reason::NoCollection),
+    })
+}
+
+/// Answers from the whole value of a key.
+fn answer_here(read: ReadReply, steps: &[Step]) -> QueryReply {
+    let version = read.siblings.last().map_or_else(Siblings::empty, |newest| {
+        Siblings::empty().replaced(&newest.body(), Writer::new(newest.dot, newest.hlc, None))
+    });
+    QueryReply { read, answers: version.try_out(steps, usize::MAX, &Pager::none()), pin: None }
+}
+
+impl Request for QueryRequest {
+    /// None if the pin is gone. That is an answer, because no retry helps.
+    type Reply = Option<QueryReply>;
+
+    fn level(&self) -> Option<ScopedLevel> {
+        self.read.level
+    }
+
+    fn nature(&self) -> Nature {
+        Nature::Read
+    }
+
+    fn sent_as(&self, attempt: Attempt, begin_by: Option<u64>, micros_left: u64) -> Self {
+        Self { read: self.read.sent_as(attempt, begin_by, micros_left), steps: self.steps.clone(), paging: self.paging }
+    }
+
+    async fn call(self, channel: &Channel, left: Duration) -> CallResult<Self::Reply> {
+        if channel.version < ProtocolVersion::V19 {
+            return Ok(self.read.call(channel, left).await?.map(|read| Some(answer_here(read, &self.steps))));
+        }
+        let is_pinned = matches!(self.paging, Paging::Next(_));
+        match Self::answer(channel.direct.send(left, self.message()).await?).ok_or(RpcError::Shutdown)? {
+            Err(failure) if is_pinned && failure.reason == (Reason::Refused { refusal: Refusal::Expired }) => {
+                Ok(Ok(None))
+            }
+            answer => Ok(answer),
+        }
+    }
+
+    fn may_hedge(&self, level: Level) -> bool {
+        self.read.may_hedge(level)
+    }
+
+    fn receipt(reply: &Self::Reply) -> Option<&Receipt> {
+        reply.as_ref().map(|reply| &reply.read.receipt)
+    }
+
+    fn wants_ring_order(&self) -> bool {
+        self.read.wants_ring_order()
+    }
+}
+
+impl KeyRead for QueryRequest {
+    fn message(self) -> KeyValueRequest {
+        KeyValueRequest::Query { request: self }
+    }
+
+    fn answer(response: KeyValueResponse) -> Option<Result<Self::Reply, Failure>> {
+        if let KeyValueResponse::Query(answer) = response { Some(answer.map(Some)) } else { None }
+    }
+}
