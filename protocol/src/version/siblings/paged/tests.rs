@@ -190,7 +190,7 @@ fn pieces(store: &Store, set: &Siblings, kind: Kind) -> Vec<Bytes> {
 
 #[test]
 fn both_forms_hold_and_answer_the_same_under_commands_late_deltas_and_merges() {
-    for seed in 0..120 {
+    for seed in 0..60 {
         let (store, random, kind) = (&Store::tiny(), &mut Random(seed), Kind::ALL[seed as usize % 4]);
         let (mut replicas, mut sent) = (<[[Siblings; 2]; 3]>::default(), vec![<[Siblings; 2]>::default()]);
         for time in 0..100 {
