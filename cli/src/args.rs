@@ -25,8 +25,9 @@ use crate::compare::Compare;
 use crate::demo::Demo;
 use crate::error::exit::Exit;
 use crate::kv::{
-    CallCommand, CasCommand, CountCommand, Del, ExpireCommand, Get, IncrCommand, Keys, LockCommand, LogCommand, Mget,
-    Mput, OutcomeCommand, PersistCommand, Put, Scan, Siblings, SnapshotCommand, TtlCommand, TxnCommand, WatchCommand,
+    CallCommand, CasCommand, CountCommand, Del, EntriesCommand, ExpireCommand, Get, IncrCommand, Keys, LockCommand,
+    LogCommand, Mget, Mput, OutcomeCommand, PersistCommand, Put, Scan, Siblings, SnapshotCommand, TtlCommand,
+    TxnCommand, WatchCommand,
 };
 use crate::membership::bucket::BucketCommand;
 use crate::membership::node::NodeCommand;
@@ -74,6 +75,7 @@ pub(crate) enum Command {
     Persist(PersistCommand),
     Ttl(TtlCommand),
     Call(CallCommand),
+    Entries(EntriesCommand),
     Siblings(Siblings),
     Outcome(OutcomeCommand),
     Txn(TxnCommand),

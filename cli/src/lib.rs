@@ -96,6 +96,7 @@ fn run(command: Command, globals: &Globals) -> Result<ExitCode, CliError> {
         Command::Txn(command) => with_runtime(kv::txn(command, globals)),
         Command::Snapshot(command) => with_runtime(kv::snapshot(command, globals)),
         Command::Log(command) => with_runtime(kv::log(command, globals)),
+        Command::Entries(command) => with_runtime(kv::entries(&command, globals)),
         Command::Scan(command) => with_runtime(kv::scan(&command, globals)),
         Command::Keys(command) => with_runtime(kv::keys(&command, globals)),
         Command::Count(command) => with_runtime(kv::count(&command, globals)),

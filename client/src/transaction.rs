@@ -60,7 +60,7 @@ impl Transaction {
     /// The value of a key, with what this transaction has done to it so far.
     ///
     /// # Errors
-    /// It could not be read, or has siblings.
+    /// It could not be read, has siblings, or holds a collection that is too large for a value.
     pub async fn get(&mut self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>, TransactionError> {
         let name = self.commit.name(key);
         let function = match self.commit.parts.get(&name).and_then(|(part, _)| part.update.clone()) {
@@ -68,7 +68,11 @@ impl Transaction {
             Some(Update::Modify(function)) => Some(function),
             None => None,
         };
-        let value = self.read(&name.1).await?.single()?;
+        let read = self.read(&name.1).await?;
+        let value = read.single()?;
+        if read.outline().is_some() {
+            return Err(TransactionError::Inapplicable { key: name.1, why: Inapplicable::WrongType });
+        }
         match function {
             None => Ok(value),
             Some(Function::Increment(by)) => {

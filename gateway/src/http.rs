@@ -10,6 +10,7 @@ mod client_id;
 mod cluster;
 mod command;
 mod connection;
+mod entries;
 mod faults;
 mod json;
 mod kv;
@@ -43,6 +44,7 @@ use crate::pace::Pace;
 use crate::{Bound, console};
 use problem::{Everywhere, Problem};
 
+pub(crate) use json::text_or_base64;
 pub use request::read_any_request;
 
 const WHEN_FULL: &str =
@@ -74,7 +76,7 @@ struct Gateway {
                        A cluster with TLS wants HTTP Basic, a bearer token or a client certificate."
     ),
     paths(
-        kv::get, kv::put, kv::delete, many::scan, many::batch, transaction::commit, command::run,
+        kv::get, kv::put, kv::delete, many::scan, many::batch, transaction::commit, command::run, entries::entries,
         client_id::new_client, watch::watch, ring::replicas, cluster::cluster,
         cluster::events, ring::ring, ring::repair, faults::list, faults::set, faults::heal, faults::pause,
         workload::run, cluster::metrics, cluster::healthz, cluster::readyz,
@@ -114,6 +116,7 @@ fn routes() -> Router {
         .route("/v1/batch", post(many::batch))
         .route("/v1/transaction", post(transaction::commit))
         .route("/v1/command", post(command::run))
+        .route("/v1/entries/{bucket}/{*key}", get(entries::entries))
         .route("/v1/clients", post(client_id::new_client))
         .route("/v1/watch", get(watch::watch))
         .route("/v1/replicas/{bucket}/{*key}", get(ring::replicas))

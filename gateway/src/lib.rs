@@ -20,6 +20,7 @@ mod failure;
 mod http;
 mod idempotency;
 mod pace;
+pub mod paging;
 mod redis;
 mod region_links;
 mod session_token;

@@ -1,5 +1,6 @@
 """Hashes, sets, sorted sets, lists and logs. An absent key is an empty one."""
 
+import math
 from collections.abc import Mapping
 from typing import Any, ClassVar, cast
 
@@ -26,6 +27,9 @@ class _Collection(_Typed[Mode]):
     async def len(self) -> int:
         """The number of entries."""
         return int(await self._run("len"))
+
+    def _scan(self) -> Items[Mode, Any]:
+        return Items(self._mode, lambda: self._bucket.collection(self._key, f"{self._kind}.stream", ()))
 
 
 class Hash(_Collection[Mode]):
@@ -68,6 +72,10 @@ class Hash(_Collection[Mode]):
         """All fields with their values."""
         return dict(await self._run("all"))
 
+    def scan(self) -> Items[Mode, tuple[bytes, bytes]]:
+        """The fields in their order, with their values. It is no snapshot: one that is there all along comes once."""
+        return self._scan()
+
 
 class Set(_Collection[Mode]):
     """Members. An add wins over a concurrent removal."""
@@ -99,6 +107,10 @@ class Set(_Collection[Mode]):
         """All members."""
         return set(await self._run("members"))
 
+    def scan(self) -> Items[Mode, bytes]:
+        """The members in their order. It is no snapshot: one that is there all along comes once."""
+        return self._scan()
+
 
 class SortedSet(_Collection[Mode]):
     """Members in the order of their scores, the lowest first."""
@@ -108,7 +120,12 @@ class SortedSet(_Collection[Mode]):
     @operation
     async def add(self, member: Value, score: float) -> bool:
         """Sets the score. Returns whether the member is new."""
-        return bool(await self._run("add", member, score))
+        return bool(await self._run("add_many", [(member, score)]))
+
+    @operation
+    async def add_many(self, scores: Mapping[str, float] | Mapping[bytes, float]) -> int:
+        """Sets all in one operation. Returns how many are new."""
+        return int(await self._run("add_many", list(scores.items())))
 
     @operation
     async def incr(self, member: Value, by: float = 1) -> float:
@@ -135,6 +152,22 @@ class SortedSet(_Collection[Mode]):
         """The members of these ranks, both included, with their scores. The last has the rank -1."""
         return list(await self._run("range", first, last))
 
+    @operation
+    async def rank(self, member: Value, *, highest: bool = False) -> int | None:
+        """The rank of a member. The lowest score has 0, or the highest."""
+        return cast(int | None, await self._run("rank", member, not highest))
+
+    @operation
+    async def range_by_score(
+        self, low: float = -math.inf, high: float = math.inf, *, limit: int | None = None, highest: bool = False
+    ) -> list[tuple[bytes, float]]:
+        """The members with these scores, both included. The lowest comes first, or the highest."""
+        return list(await self._run("range_by_score", low, high, limit, not highest))
+
+    def scan(self) -> Items[Mode, tuple[bytes, float]]:
+        """The members by name, with their scores. It is no snapshot: one that is there all along comes once."""
+        return self._scan()
+
 
 class List(_Collection[Mode]):
     """Values in an order. For a queue, use `push(job)` and `pop(front=True)`."""
@@ -142,9 +175,9 @@ class List(_Collection[Mode]):
     _kind = "list"
 
     @operation
-    async def push(self, value: Value, *, front: bool = False) -> int:
-        """Adds a value at the back, or the front. Returns the new length."""
-        return int(await self._run("push", value, front))
+    async def push(self, value: Value, *more: Value, front: bool = False) -> int:
+        """Adds values at the back, or the front, one after the other. Returns the new length."""
+        return int(await self._run("push", [value, *more], front))
 
     @operation
     async def pop(self, *, front: bool = False) -> bytes | None:
@@ -165,6 +198,10 @@ class List(_Collection[Mode]):
     async def range(self, first: int = 0, last: int = -1) -> list[bytes]:
         """The values at these indexes, both included. The last has the index -1."""
         return list(await self._run("range", first, last))
+
+    def scan(self) -> Items[Mode, bytes]:
+        """The values of one version, first to last. It fails if the node that keeps that version is lost."""
+        return self._scan()
 
 
 class Log(_Typed[Mode]):

@@ -1,4 +1,4 @@
-"""The iterator of scans, watches and logs."""
+"""The iterator of scans, watches, collections and logs."""
 
 from collections.abc import Callable
 from typing import Generic

@@ -22,8 +22,8 @@ use crate::results::{Committed, Item, Read, Written, was_applied};
 use crate::stream::Stream;
 use crate::transaction::{self, Change, Transaction};
 
-/// Most items of a scan that one wait takes.
-const SCANNED_AT_ONCE: usize = 256;
+/// Most items of a scan or a collection that one wait takes.
+pub(crate) const SCANNED_AT_ONCE: usize = 256;
 
 /// The id of an earlier call that this one retries.
 type Retried<T = OpId> = Option<Parsed<T>>;

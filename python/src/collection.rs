@@ -1,13 +1,15 @@
 //! Commands on hashes, sets, sorted sets, lists and logs, by the names of their methods.
 
+use futures::TryStreamExt;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::PyTuple;
 use quorate_client::{Bytes, End};
 
 use crate::arguments::Data;
-use crate::bucket::Bucket;
+use crate::bucket::{Bucket, SCANNED_AT_ONCE};
 use crate::call::Call;
+use crate::stream::Stream;
 
 /// Each row has a type of key, a method with its arguments, and what it returns.
 macro_rules! commands {
@@ -35,7 +37,8 @@ commands! { it:
     hash.incr(field: Data, by: i64) => it.incr(field.0, by).await?,
     hash.remove(field: Data) => it.remove(field.0).await?,
     hash.get(field: Data) => it.get(field.0).await?.map(Data),
-    hash.all() => each(it.all().await?, |(field, value)| (Data(field), Data(value))),
+    hash.all() => each(it.all().await?, pair),
+    hash.stream() => Stream::new(it.stream().map_ok(pair), SCANNED_AT_ONCE),
 
     set.len() => it.len().await?,
     set.add(members: Vec<Data>) => it.add_many(each(members, |member| member.0)).await?,
@@ -43,21 +46,27 @@ commands! { it:
     set.pop() => it.pop().await?.map(Data),
     set.contains(member: Data) => it.contains(member.0).await?,
     set.members() => each(it.members().await?, Data),
+    set.stream() => Stream::new(it.stream().map_ok(Data), SCANNED_AT_ONCE),
 
     sorted_set.len() => it.len().await?,
-    sorted_set.add(member: Data, score: f64) => it.add(member.0, score).await?,
+    sorted_set.add_many(pairs: Vec<(Data, f64)>) => it.add_many(each(pairs, |(name, score)| (name.0, score))).await?,
     sorted_set.incr(member: Data, by: f64) => it.incr(member.0, by).await?,
     sorted_set.remove(member: Data) => it.remove(member.0).await?,
     sorted_set.pop(is_front: bool) => it.pop(end(is_front)).await?.map(scored),
     sorted_set.score(member: Data) => it.score(member.0).await?,
     sorted_set.range(first: i64, last: i64) => each(it.range(first, last).await?, scored),
+    sorted_set.rank(member: Data, is_front: bool) => it.rank(end(is_front), member.0).await?,
+    sorted_set.range_by_score(low: f64, high: f64, limit: Option<usize>, is_front: bool) =>
+        each(it.range_by_score(end(is_front), low..=high, limit.unwrap_or(usize::MAX)).await?, scored),
+    sorted_set.stream() => Stream::new(it.stream().map_ok(scored), SCANNED_AT_ONCE),
 
     list.len() => it.len().await?,
-    list.push(value: Data, is_front: bool) => it.push(end(is_front), value.0).await?,
+    list.push(values: Vec<Data>, is_front: bool) => it.push_many(end(is_front), each(values, |value| value.0)).await?,
     list.pop(is_front: bool) => it.pop(end(is_front)).await?.map(Data),
     list.set(index: i64, value: Data) => it.set(index, value.0).await?,
     list.trim(first: i64, last: i64) => it.trim(first, last).await?,
     list.range(first: i64, last: i64) => each(it.range(first, last).await?, Data),
+    list.stream() => Stream::new(it.stream().map_ok(Data), SCANNED_AT_ONCE),
 
     log.push(entries: Vec<Data>) => it.push_all(each(entries, |entry| entry.0)).await?,
     log.trim(before: u64) => it.trim(before).await?,
@@ -70,6 +79,10 @@ pub(crate) fn each<T, U>(items: impl IntoIterator<Item = T>, convert: impl Fn(T)
 
 fn end(is_front: bool) -> End {
     if is_front { End::Front } else { End::Back }
+}
+
+fn pair((field, value): (Bytes, Bytes)) -> (Data, Data) {
+    (Data(field), Data(value))
 }
 
 fn scored((member, score): (Bytes, f64)) -> (Data, f64) {

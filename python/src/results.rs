@@ -26,7 +26,8 @@ pub(crate) fn was_applied(fate: Fate) -> Result<bool, Failure> {
 
 /// What a key holds, by the name of the client's method for it.
 fn kind(siblings: &[Sibling]) -> &'static str {
-    match siblings.iter().rev().find_map(|sibling| Kind::of(sibling.media_type.as_ref())) {
+    let of = |sibling: &Sibling| Kind::of(sibling.media_type.as_ref()).or_else(|| Some(sibling.outline()?.kind));
+    match siblings.iter().rev().find_map(of) {
         None => "value",
         Some(Kind::Hash) => "hash",
         Some(Kind::Set) => "set",

@@ -491,6 +491,8 @@ fn the_bytes_of_version_19_are_frozen() {
     regions(lines, &finalized);
     snapshots(lines);
     wide_area(lines);
+    pages(lines);
+    queries(lines);
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/wire-19.txt");
     if std::env::var_os("QUORATE_WRITE_GOLDEN").is_some() {
         std::fs::write(path, &lines).expect("the golden file can be written");
@@ -542,6 +544,55 @@ fn wide_area(lines: &mut String) {
         "lag",
         &(KeyValueRequest::Lag {}, KeyValueResponse::Lag([("eu".parse().expect("a name"), 300)].into())),
     );
+}
+
+fn pages(lines: &mut String) {
+    use quorate_node::message::PagesRequest;
+    use quorate_protocol::pages::WorkingSet;
+    use quorate_protocol::{Awkward, Options};
+
+    let options = Options { awkward: Awkward { tiny_pages: true, ..Awkward::default() }, ..Options::default() };
+    let paged = |node| {
+        let dot = Dot { actor: Actor::Node { node: NodeId(node), epoch: KeyEpoch(1) }, n: 1 };
+        let put = [Command::put(Kind::SortedSet, (0..12).map(|n| n.to_string().into()).collect())];
+        let work = |pager: &Pager<'_>| {
+            let edited = Siblings::empty().edited(&put, Writer::new(dot, Hlc(node), None), 0, pager);
+            let mut set = edited.expect("it applies").after;
+            set.settle(pager);
+            set.carry_new(pager);
+            set
+        };
+        WorkingSet::new(true, options).run(&|_| None, &work).expect("it reads no page")
+    };
+    let (mut set, mut layers) = (paged(1), paged(1).merged(&paged(2)));
+    let page = set.carried()[0].clone();
+    line(lines, "paged sorted set", &set);
+    set.carry(Vec::new());
+    layers.carry(Vec::new());
+    line(lines, "paged layers", &layers);
+    let fetch = PagesRequest::Fetch { ids: vec![page.id()], seen: Some(set.context().clone()), pin: Some((300, set)) };
+    let requests = [fetch, PagesRequest::Unpin(300), PagesRequest::CatchUp];
+    line(lines, "pages", &requests.map(|request| TaskRequest::Pages(BucketId(1), key(), request.into())));
+    line(lines, "pages reply", &TaskResponse::Pages(vec![page]));
+}
+
+fn queries(lines: &mut String) {
+    use std::ops::Bound::{Excluded, Included, Unbounded};
+
+    use quorate_protocol::api::collection::query::{Answer, Found, Query, Select, Step};
+    use quorate_rpc::kv::{Paging, QueryReply, QueryRequest};
+
+    let read = ReadRequest { bucket: BucketId(1), key: key(), level: None, seen: None, micros_left: 300 };
+    let steps = vec![Step::Query(Query { skip: 7, ..Query::all(Kind::List) }), Step::Command(Command::Trim(1, 2))];
+    line(lines, "query", &KeyValueRequest::Query { request: QueryRequest { read, steps, paging: Paging::Next(9) } });
+    line(lines, "paging", &[Paging::Once, Paging::First]);
+    let (scores, names) = (Select::Scores(Included("1".into()), Unbounded), Select::Names(Unbounded, Excluded(key())));
+    line(lines, "selections", &[Select::Named(vec![key()]), scores, names, Select::Member(key()), Select::Cursor(300)]);
+    let found = Answer::Found(Found { len: 300, ranks: 2..7, words: vec![key()], rest: Some((1, 4)) });
+    let answers = vec![Ok(found), Ok(Answer::Edited { result: key(), has_changed: true }), Err(Inapplicable::TooLong)];
+    let context = SealedContext::from_bytes(key());
+    let read = ReadReply { siblings: Vec::new(), context, token: None, unseen: 0, receipt: receipt() };
+    line(lines, "query reply", &KeyValueResponse::Query(Ok(QueryReply { read, answers, pin: Some(9) })));
 }
 
 fn moves(lines: &mut String, finalized: &Layout) {

@@ -185,6 +185,15 @@ def test_resolving_replaces_only_the_siblings_that_were_shown(page, cluster):
     expect(held).to_have_text(["both"])
 
 
+def test_a_large_collection_is_shown_by_its_outline(page, cluster):
+    for length in 1, 2:
+        assert cluster.connect()("RPUSH", "jobs", "x" * 600_000) == length
+    click(page, "Keys", "link")
+    page.get_by_label("Key or prefix").fill("jobs")
+    click(page, "Open this key")
+    expect(page.locator("#copy-n1 pre")).to_contain_text("list of 2 entries, 1.")
+
+
 def test_hostile_keys_and_values_stay_text(page, cluster):
     put(cluster, f"{HOSTILE}/../?#%+{'w' * 900}".encode() + b"\xff", f"{HOSTILE}\u202e{'w' * 50_000}".encode())
     click(page, "Keys", "link")

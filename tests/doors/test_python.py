@@ -159,6 +159,32 @@ def test_collections_and_logs(kv):
             wrong()
 
 
+def test_large_collections_are_iterated(kv, cluster):
+    names = [b"%03d" % n for n in range(200)]
+    fields, scores = {name: name * 2500 for name in names}, {name: -int(name) for name in names}
+    for half in names[:100], names[100:]:
+        assert kv.hash("many:hash").set_many({name: fields[name] for name in half}) == 100
+        kv.list("many:list").push(*map(fields.get, half))
+    board = kv.sorted_set("many:scores")
+    assert board.add_many(scores) == kv.set("many:set").add(*names) == 200
+    assert dict(kv.hash("many:hash").scan()) == kv.hash("many:hash").all() == fields
+    assert (list(kv.set("many:set").scan()), list(board.scan())) == (names, list(scores.items()))
+    assert [board.rank("001"), board.rank("001", highest=True), board.rank("nobody")] == [198, 1, None]
+    assert board.range_by_score(-2, -1) == [(b"002", -2), (b"001", -1)]
+    assert board.range_by_score(limit=1, highest=True) == [(b"000", 0)]
+    assert kv.read("many:list").kind == "list"
+    for wrong in lambda: kv.get("many:hash"), lambda: next(kv.set("many:hash").scan()):
+        with pytest.raises(quorate.NotApplied):
+            wrong()
+
+    async def values():
+        async with quorate.AsyncClient(cluster.seeds, **PATIENT) as client:
+            return [value async for value in client.list("many:list").scan()]
+
+    with ThreadPoolExecutor() as pool:
+        assert pool.submit(asyncio.run, values()).result() == list(fields.values())
+
+
 def test_threads_lose_no_update(kv):
     lock = kv.lock("mutex")
 

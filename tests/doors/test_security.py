@@ -242,7 +242,7 @@ def test_rights_hold_through_every_door(shop):
         *("get kim:1", "get lee:1 --bucket hidden", "ttl kim:1", "scan", "keys --prefix lee", "count", "dump"),
         *("watch kim:1 --once", "watch --prefix k --once", "put all:1 x", "del all:1", "incr all:1", "persist all:1"),
         *("expire all:1 1s", "cas all:2 --expect absent --set x", "lock all:2 -- true", "mget lee:1 kim:1"),
-        *("snapshot lee:1 kim:1", "log push all:4 x", "log read kim:1", "log trim all:4 --before 1"),
+        *("snapshot lee:1 kim:1", "log push all:4 x", "log read kim:1", "log trim all:4 --before 1", "entries kim:1"),
     ]:
         with counted_anywhere(shop):
             said = shop.run(*command.split(), login=login, code=10)
@@ -262,7 +262,7 @@ def test_rights_hold_through_every_door(shop):
     for method, path in [
         *(("GET", "kv/default/kim:1"), ("GET", "kv/hidden/lee:1"), ("GET", "kv/default"), ("GET", "watch?prefix=k")),
         *(("GET", "replicas/default/kim:1"), ("PUT", "kv/default/all:1"), ("DELETE", "kv/default/all:1")),
-        ("GET", "faults"),
+        *(("GET", "faults"), ("GET", "entries/default/kim:1")),
     ]:
         refused = shop.http(method, f"/v1/{path}", "lee", timeout=PATIENCE)
         assert refused.status_code == 403 and "lacks the right" in refused.text, path

@@ -2,6 +2,8 @@
 import type { Item, StoredValue } from "./api.js";
 import { NotApplied, Siblings } from "./errors.js";
 
+const OUTLINE = "application/vnd.quorate.outline+json";
+
 /** Bytes, or a text that is stored as UTF-8. */
 export type Data = string | Uint8Array;
 
@@ -31,18 +33,23 @@ export class Read {
 
   /** All values, as text. */
   get values(): string[] {
-    return this.siblings.map(({ bytes }) => toText(bytes));
+    return this.siblings.map((sibling) => toText(this.#data(sibling)));
   }
 
   /** The only value. Throws `Siblings` if there are several. */
   get bytes(): Uint8Array | undefined {
     if (this.siblings.length > 1) throw new Siblings(`"${this.key}" has ${this.siblings.length} values: merge them`);
-    return this.siblings[0]?.bytes;
+    return this.siblings[0] && this.#data(this.siblings[0]);
   }
 
   /** The only value, as text. Throws `Siblings` if there are several. */
   get value(): string | undefined {
     return this.bytes && toText(this.bytes);
+  }
+
+  #data({ bytes, contentType }: Sibling): Uint8Array {
+    if (contentType === OUTLINE) throw new NotApplied(`"${this.key}" is a large collection: read it with /v1/entries`);
+    return bytes;
   }
 }
 

@@ -135,3 +135,12 @@ test("wrong arguments are refused", async () => {
   for (const call of calls) await assert.rejects(call, { name: "NotApplied", retryable: false }, String(call));
   assert.equal((await kv.get("wrong")).value, undefined);
 });
+
+test("the outline of a large collection is no value", async () => {
+  const body = JSON.stringify(["RPUSH", "outlined", "x".repeat(600_000)]);
+  const push = async () => (await fetch(`${urls.split(",")[0]}/v1/command`, { method: "POST", body })).json();
+  assert.deepEqual([await push(), await push()], [{ result: 1 }, { result: 2 }]);
+  const read = await kv.get("outlined");
+  assert.throws(() => read.value, NotApplied);
+  assert.throws(() => read.values, NotApplied);
+});

@@ -13,7 +13,7 @@ use quorate_protocol::api::failure::{Micros, Reason};
 use quorate_protocol::{Access, Level, Outcome, Scope, ScopedLevel};
 use quorate_ring::NodeId;
 
-use crate::kv::{Found, Wanted, expires_in, left, value_line};
+use crate::kv::{Found, Wanted, expires_in, left, readable, value_line};
 use crate::output::Count;
 use crate::output::retry::{can_be_settled, quoted};
 use crate::output::text::OneLine;
@@ -97,7 +97,7 @@ pub(super) fn siblings(read: &Read) -> String {
 fn sibling(sibling: &Sibling) -> String {
     let written = humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(sibling.hlc.ms()));
     let expires = sibling.expiry.map(|expiry| format!("    {}", expires_in(Duration::from_millis(expiry.left_ms))));
-    format!("  {}    {}    written {written}{}", OneLine(&sibling.value), sibling.dot, expires.unwrap_or_default())
+    format!("  {}    {}    written {written}{}", OneLine(&readable(sibling)), sibling.dot, expires.unwrap_or_default())
 }
 
 /// What a write left behind; `done` is its participle.

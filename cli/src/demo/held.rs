@@ -8,6 +8,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use crate::kv::readable;
 use crate::output::Count;
 use crate::output::text::OneLine;
 
@@ -84,7 +85,7 @@ impl Held {
 
 /// What a followed key holds now.
 fn line(read: &Read) -> String {
-    let values: Vec<String> = read.values().map(|value| OneLine(value).to_string()).collect();
+    let values: Vec<String> = read.siblings().iter().map(|it| OneLine(&readable(it)).to_string()).collect();
     let holds = if values.is_empty() { "has no value".to_owned() } else { format!("is {}", values.join(" and ")) };
     let skipped = read.unseen().saturating_sub(1);
     let skipped = if skipped > 0 { format!(", after {} in between", Count(skipped, "change")) } else { String::new() };

@@ -76,7 +76,7 @@ pub(crate) async fn mget(command: &Mget, globals: &Globals) -> Result<Exit, CliE
         match globals.output {
             Output::Json => lines.json(&ReadFields::new(bucket.name(), &read))?,
             _ if exit == Exit::NotFound => output::note(format_args!("{} has no value", KeyText(read.key()))),
-            Output::Table | Output::Raw => read.values().try_for_each(|value| lines.text(&[read.key(), value]))?,
+            Output::Table | Output::Raw => lines.values(&read)?,
         }
         Ok(exit)
     })

@@ -74,7 +74,7 @@ pub(crate) fn said_lines(said: &Said) -> Vec<String> {
 /// A value for people. A collection is told by its kind and its entries.
 pub(crate) fn value_line(sibling: &Sibling) -> String {
     let Some(collection @ Collection { kind, .. }) = sibling.collection() else {
-        return OneLine(&sibling.value).to_string();
+        return OneLine(&super::readable(sibling)).to_string();
     };
     let entry = |words: &[Bytes]| words.iter().map(|word| OneLine(word).to_string()).collect::<Vec<_>>().join(": ");
     format!("{} {{{}}}", kind.name(), collection.entries().map(entry).collect::<Vec<_>>().join(", "))

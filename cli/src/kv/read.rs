@@ -45,7 +45,7 @@ pub(crate) async fn get(command: &Get, globals: &Globals) -> Result<Exit, CliErr
     let printed = match globals.output {
         Output::Json => print_json(&prepared, &read),
         Output::Raw => print_single(&read),
-        Output::Table if read.siblings().iter().any(|sibling| sibling.collection().is_some()) => {
+        Output::Table if read.outline().is_some() || read.siblings().iter().any(|it| it.collection().is_some()) => {
             read.siblings().iter().map(super::value_line).try_for_each(output::print)
         }
         Output::Table => output::print_values(read.values()),
@@ -101,9 +101,14 @@ fn print_json(prepared: &Prepared, read: &Read) -> Result<(), CliError> {
     output::print_json(&ReadFields::new(prepared.bucket.name(), read))
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error("the collection is too large for one value; `quorate entries` prints it")]
+struct TooLarge;
+
 /// Prints the value as it is. Of several, which nobody could tell apart, none.
 fn print_single(read: &Read) -> Result<(), CliError> {
     match read.siblings() {
+        [only] if only.outline().is_some() => Err(CliError::failure(TooLarge)),
         [only] => output::print_bytes(&only.value),
         [] | [_, _, ..] => Ok(()),
     }
@@ -151,7 +156,7 @@ fn table(read: &Read) -> Columns {
             moment(sibling.hlc.ms()),
             sibling.op.map(|op| op.to_string()).unwrap_or_default(),
             sibling.expiry.map(|expiry| moment(expiry.at_ms)).unwrap_or_default(),
-            OneLine(&sibling.value).to_string(),
+            OneLine(&super::readable(sibling)).to_string(),
         ]);
     }
     columns

@@ -150,7 +150,7 @@ pub(crate) async fn scan(command: &Scan, globals: &Globals) -> Result<Exit, CliE
     let found = wanted.of(bucket.scan()).stream();
     let line = |read: &Read, lines: &mut Lines| match globals.output {
         Output::Json => lines.json(&ScanFields::new(read)),
-        Output::Table | Output::Raw => read.values().try_for_each(|value| lines.text(&[read.key(), value])),
+        Output::Table | Output::Raw => lines.values(read),
     };
     print(found, &wanted, globals.output, Read::key, line).await
 }
@@ -213,6 +213,11 @@ impl Lines {
             if self.to_terminal { write!(self.out, "{}", Shown(field))? } else { self.out.write_all(field)? }
         }
         self.out.write_all(b"\n")
+    }
+
+    /// Prints a line for each value of a key.
+    pub(super) fn values(&mut self, read: &Read) -> io::Result<()> {
+        read.siblings().iter().try_for_each(|sibling| self.text(&[read.key(), &super::readable(sibling)]))
     }
 
     pub(super) fn json(&mut self, object: &impl Serialize) -> io::Result<()> {

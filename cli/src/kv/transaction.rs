@@ -295,7 +295,7 @@ impl fmt::Display for Answers {
                 (Some(number), _) => number.to_string(),
                 (_, Some([])) => "(no value)".to_owned(),
                 (_, Some(siblings)) => {
-                    siblings.iter().map(|it| OneLine(&it.value).to_string()).collect::<Vec<_>>().join(" + ")
+                    siblings.iter().map(|it| OneLine(&super::readable(it)).to_string()).collect::<Vec<_>>().join(" + ")
                 }
                 (None, None) => "ok".to_owned(),
             };

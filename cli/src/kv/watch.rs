@@ -136,7 +136,7 @@ fn print(read: &Read, lines: &mut Lines, output: Output) -> Result<(), CliError>
     let printed = match output {
         Output::Json => lines.json(&WatchFields::new(read)),
         Output::Table | Output::Raw if read.siblings().is_empty() => lines.text(&[read.key()]),
-        Output::Table | Output::Raw => read.values().try_for_each(|value| lines.text(&[read.key(), value])),
+        Output::Table | Output::Raw => lines.values(read),
     };
     printed.and_then(|()| lines.flush()).map_err(|source| CliError::Stdout { source })?;
     if output == Output::Table && read.unseen() > 1 {

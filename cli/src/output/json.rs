@@ -129,6 +129,16 @@ pub(crate) struct SiblingFields {
     operation_id: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     expires_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    outline: Option<OutlineFields>,
+}
+
+/// A collection that is too large for a value.
+#[derive(Debug, Serialize)]
+struct OutlineFields {
+    r#type: &'static str,
+    entries: u64,
+    bytes: u64,
 }
 
 /// A key, under one of two field names.
@@ -306,6 +316,11 @@ impl From<&Sibling> for SiblingFields {
             written_ms: sibling.hlc.ms(),
             operation_id: sibling.op.map(|op| op.to_string()),
             expires_ms: sibling.expiry.map(|expiry| expiry.at_ms),
+            outline: sibling.outline().map(|it| OutlineFields {
+                r#type: it.kind.name(),
+                entries: it.entries,
+                bytes: it.bytes,
+            }),
         }
     }
 }

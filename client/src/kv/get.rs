@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use quorate_protocol::api::collection::Outline;
 use quorate_protocol::api::failure::Receipt;
 use quorate_protocol::{Access, Level, Scope, ScopedLevel, SealedContext};
 use quorate_rpc::kv::{ReadReply, ReadRequest, ScannedValue, Sibling};
@@ -121,6 +122,7 @@ impl Read {
     }
 
     /// The value, or `None` if the key is absent or deleted. A collection is one value, see [`Sibling::collection`].
+    /// Above 1 MiB that value is only its [outline](Self::outline).
     ///
     /// # Errors
     /// [`Conflict`] when concurrent writes left several values: merge them, and put the result with this read's
@@ -133,6 +135,12 @@ impl Read {
                 Err(Conflict { key: self.key.clone(), siblings: siblings.to_vec(), context: self.context.clone() })
             }
         }
+    }
+
+    /// The kind and the size of the key's collection, if that is too large for a value. The value in its place is then
+    /// this outline as JSON, without any entry.
+    pub fn outline(&self) -> Option<Outline> {
+        self.siblings.iter().rev().find_map(Sibling::outline)
     }
 
     /// The current values with their origin, oldest first: none if the key is absent or deleted, several after

@@ -24,6 +24,7 @@ use quorate_protocol::{Access, Attempt, Level, ProtocolVersion, Scope, ScopedLev
 use quorate_ring::NodeId;
 use quorate_rpc::kv::{KeyValueRequest, KeyValueResponse, Paging, QueryReply, QueryRequest, ReadReply, ReadRequest};
 use tarpc::client::RpcError;
+use tokio::task::AbortHandle;
 
 use crate::error::{Error, Verb};
 use crate::kv::get::Read;
@@ -31,6 +32,9 @@ use crate::net::link::Channel;
 use crate::operation::driver::{CallResult, KeyRead, Request};
 use crate::operation::{Settings, Target};
 use crate::session::Session;
+
+/// How often a pin is renewed for a slow reader. A node drops it after 30 seconds.
+const RENEWAL: Duration = Duration::from_secs(8);
 
 /// Steps on one version of a key, to be sent by `.await`.
 #[derive(Clone, Debug)]
@@ -93,11 +97,12 @@ pub struct Entries {
     /// The number of the pin. `target` then names its node.
     pin: Option<u64>,
     read: Option<Read>,
+    renewing: Option<AbortHandle>,
 }
 
 impl Entries {
     pub(crate) fn new(target: Target, query: Query) -> Self {
-        Self { target, rest: Some(query), pin: None, read: None }
+        Self { target, rest: Some(query), pin: None, read: None, renewing: None }
     }
 
     /// The next page. There is at least one, and none after an error.
@@ -111,6 +116,21 @@ impl Entries {
     /// The version that is read, once the first page has come.
     pub fn read(&self) -> Option<&Read> {
         self.read.as_ref()
+    }
+
+    /// Renews the pin, if there is one, until this is dropped.
+    pub(crate) fn keep_pinned(&mut self) {
+        let (Some(number), Some(rest), None) = (self.pin, &self.rest, &self.renewing) else { return };
+        let (target, count) = (self.target.clone(), Step::Query(Query::all(rest.kind).counting()));
+        let renewing = tokio::spawn(async move {
+            loop {
+                tokio::time::sleep(RENEWAL).await;
+                if let Err(Error::VersionGone { .. }) = target.ask(vec![count.clone()], Paging::Next(number)).await {
+                    return;
+                }
+            }
+        });
+        self.renewing = Some(renewing.abort_handle());
     }
 
     async fn page(&mut self, query: Query) -> Result<Found, Error> {
@@ -128,6 +148,7 @@ impl Entries {
 
 impl Drop for Entries {
     fn drop(&mut self) {
+        self.renewing.iter().for_each(AbortHandle::abort);
         if let Some(number) = self.pin
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {

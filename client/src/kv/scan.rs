@@ -218,7 +218,7 @@ impl<T: Send + 'static> Scan<T> {
     }
 }
 
-/// The items of a scan or a watch, one by one. It is also a [`Stream`].
+/// The items of a scan, a watch or a collection, one by one. It is also a [`Stream`].
 #[must_use = "nothing happens until it is polled"]
 pub struct Items<T>(BoxStream<'static, Result<T, Error>>);
 

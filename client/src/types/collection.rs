@@ -3,20 +3,30 @@
 //! **Promise.** At `linearizable` they behave as on one server. Below it, concurrent changes merge and leave no
 //! siblings, and a change returns what its coordinator knew. There the client does not retry a removal, a push or an
 //! increment that may have been applied: it reports the outcome as unknown.
+//!
+//! A read costs what it returns, and shows one version. Iteration holds about 1 MiB at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::{Bound, RangeBounds};
 
 use bytes::Bytes;
-use quorate_protocol::api::collection::{Collection, Command, Counter, End, Kind, Only, score, score_text, span};
-use quorate_protocol::api::failure::Reason;
-use quorate_protocol::paxos::state::{Inapplicable, number};
+use futures::stream::{self, Stream, StreamExt, TryStreamExt};
+use quorate_protocol::api::collection::query::{Found, Query, Select, Step};
+use quorate_protocol::api::collection::{Collection, Command, Counter, End, Kind, Only, score, score_text};
+use quorate_protocol::limits::VALUE_BYTES_MAX;
+use quorate_protocol::paxos::state::number;
 use quorate_protocol::{Level, Scope};
+use quorate_rpc::kv::Paging;
 
 use crate::error::{Error, Verb};
-use crate::kv::get::Get;
+use crate::kv::query::Entries;
+use crate::kv::scan::Items;
 use crate::kv::value::IntoBytes;
 use crate::kv::write::Write;
 use crate::operation::Target;
+
+/// Most entries that an iteration by name asks for at a time.
+const PAGE_ENTRIES: u64 = 4_096;
 
 /// Fields with values. Of a field that was set on two sides of a partition, the newer value is shown.
 ///
@@ -65,16 +75,12 @@ macro_rules! collections {
             /// # Errors
             /// As for every read and write; also if the key holds another type.
             pub async fn len(&self) -> Result<usize, Error> {
-                Ok(self.read().await?.entries().len())
+                Ok(self.0.find(Query::all(Kind::$kind).counting()).await?.len as usize)
             }
 
             /// Whether it has no entries.
             pub async fn is_empty(&self) -> Result<bool, Error> {
                 Ok(self.len().await? == 0)
-            }
-
-            async fn read(&self) -> Result<Collection, Error> {
-                self.0.collection(Kind::$kind).await
             }
         }
     )*};
@@ -116,12 +122,18 @@ impl Hash {
 
     /// The value of a field.
     pub async fn get(&self, field: impl AsRef<[u8]>) -> Result<Option<Bytes>, Error> {
-        Ok(self.read().await?.find(field.as_ref()).map(|entry| entry[1].clone()))
+        Ok(self.0.entry(Kind::Hash, field.as_ref()).await?.pop())
     }
 
     /// All fields with their values.
     pub async fn all(&self) -> Result<BTreeMap<Bytes, Bytes>, Error> {
-        Ok(self.read().await?.entries().map(|entry| (entry[0].clone(), entry[1].clone())).collect())
+        self.0.of_one_version(Query::all(Kind::Hash), pair).try_collect().await
+    }
+
+    /// The fields in their order, with their values. It is no snapshot, and goes on if a node is lost. A field that is
+    /// there all along comes once. An error ends it.
+    pub fn stream(&self) -> Items<(Bytes, Bytes)> {
+        self.0.by_name(Kind::Hash, pair)
     }
 }
 
@@ -148,19 +160,30 @@ impl Set {
 
     /// Whether it has a member.
     pub async fn contains(&self, member: impl AsRef<[u8]>) -> Result<bool, Error> {
-        Ok(self.read().await?.find(member.as_ref()).is_some())
+        Ok(!self.0.entry(Kind::Set, member.as_ref()).await?.is_empty())
     }
 
     /// All members.
     pub async fn members(&self) -> Result<BTreeSet<Bytes>, Error> {
-        Ok(self.read().await?.words.into_iter().collect())
+        self.0.of_one_version(Query::all(Kind::Set), single).try_collect().await
+    }
+
+    /// The members in their order, as [`Hash::stream`] gives fields.
+    pub fn stream(&self) -> Items<Bytes> {
+        self.0.by_name(Kind::Set, single)
     }
 }
 
 impl SortedSet {
     /// Adds a member, or gives it another score. Gives whether it is new.
     pub async fn add(&self, member: impl IntoBytes, score: f64) -> Result<bool, Error> {
-        Ok(self.0.count(Command::put(Kind::SortedSet, vec![member.into_bytes(), score_text(score)])).await? > 0)
+        Ok(self.add_many([(member, score)]).await? > 0)
+    }
+
+    /// Sets the scores of several members in one operation. Gives how many are new.
+    pub async fn add_many(&self, members: impl IntoIterator<Item = (impl IntoBytes, f64)>) -> Result<i64, Error> {
+        let words = members.into_iter().flat_map(|(member, score)| [member.into_bytes(), score_text(score)]).collect();
+        self.0.count(Command::put(Kind::SortedSet, words)).await
     }
 
     /// Adds to a score, and gives the sum. Linearizable, unless the number is whole and the bucket has
@@ -181,25 +204,48 @@ impl SortedSet {
 
     /// The score of a member.
     pub async fn score(&self, member: impl AsRef<[u8]>) -> Result<Option<f64>, Error> {
-        Ok(self.read().await?.find(member.as_ref()).map(|entry| scored(entry).1))
+        Ok(self.0.entry(Kind::SortedSet, member.as_ref()).await?.pop().and_then(|text| score(&text)))
+    }
+
+    /// How many members stand between this one and an end. The lowest score is at the front.
+    pub async fn rank(&self, from: End, member: impl AsRef<[u8]>) -> Result<Option<u64>, Error> {
+        let query = Query { from, ..Query::new(Kind::SortedSet, Select::Member(sought(member.as_ref()))) };
+        Ok(self.0.find(query.counting()).await?.ranks.next())
     }
 
     /// The members of these ranks, both included, the lowest score first. The last has the rank -1.
     pub async fn range(&self, first: i64, last: i64) -> Result<Vec<(Bytes, f64)>, Error> {
-        let all = self.read().await?;
-        let ranks = span(first, last, all.entries().len());
-        Ok(all.entries().take(ranks.end).skip(ranks.start).map(scored).collect())
+        self.0.of_one_version(Query::new(Kind::SortedSet, Select::Ranks(first, last)), scored).try_collect().await
     }
-}
 
-fn scored(entry: &[Bytes]) -> (Bytes, f64) {
-    (entry[0].clone(), score(&entry[1]).expect("a sorted set that was read has scores"))
+    /// At most `limit` members with these scores, beginning at one end. The best ten are `(End::Back, .., 10)`.
+    pub async fn range_by_score(
+        &self,
+        from: End,
+        scores: impl RangeBounds<f64>,
+        limit: usize,
+    ) -> Result<Vec<(Bytes, f64)>, Error> {
+        let [low, high] = [scores.start_bound(), scores.end_bound()].map(|bound| bound.cloned().map(score_text));
+        let query = Query { from, count: limit as u64, ..Query::new(Kind::SortedSet, Select::Scores(low, high)) };
+        self.0.of_one_version(query, scored).try_collect().await
+    }
+
+    /// The members with their scores, as [`Hash::stream`] gives fields: by name, so a new score does not move one.
+    pub fn stream(&self) -> Items<(Bytes, f64)> {
+        self.0.by_name(Kind::SortedSet, scored)
+    }
 }
 
 impl List {
     /// Adds a value at one end. Gives the new length.
     pub async fn push(&self, end: End, value: impl IntoBytes) -> Result<i64, Error> {
-        self.0.count(Command::Push(end, vec![value.into_bytes()])).await
+        self.push_many(end, [value]).await
+    }
+
+    /// Adds values at one end, one after the other, in one operation. Gives the new length.
+    pub async fn push_many(&self, end: End, values: impl IntoIterator<Item = impl IntoBytes>) -> Result<i64, Error> {
+        let values = values.into_iter().map(IntoBytes::into_bytes).collect();
+        self.0.count(Command::Push(end, values)).await
     }
 
     /// Takes out the value at one end. Linearizable.
@@ -219,17 +265,50 @@ impl List {
 
     /// The values at these indexes, both included. The last has the index -1.
     pub async fn range(&self, first: i64, last: i64) -> Result<Vec<Bytes>, Error> {
-        let values = self.read().await?.words;
-        Ok(values[span(first, last, values.len())].to_vec())
+        self.0.of_one_version(Query::new(Kind::List, Select::Ranks(first, last)), single).try_collect().await
+    }
+
+    /// The values of one version, first to last. One node keeps that version until the stream is dropped. If that
+    /// node is lost, the stream ends with an error.
+    pub fn stream(&self) -> Items<Bytes> {
+        self.0.of_one_version(Query::all(Kind::List), single)
     }
 }
 
 impl Target {
-    async fn collection(&self, kind: Kind) -> Result<Collection, Error> {
-        let read = Get::new(self.clone()).await?;
-        let Some(newest) = read.siblings().last() else { return Ok(Collection { kind, words: Vec::new() }) };
-        let wrong_type = || self.invalid(Verb::Get, None, Reason::Inapplicable { why: Inapplicable::WrongType });
-        newest.collection().filter(|found| found.kind == kind).ok_or_else(wrong_type)
+    /// The first page of an answer.
+    async fn find(&self, query: Query) -> Result<Found, Error> {
+        let (answered, _) = Box::pin(self.ask(vec![Step::Query(query)], Paging::Once)).await?;
+        Ok(self.found(answered)?.1)
+    }
+
+    /// The words of an entry; none if it is absent.
+    async fn entry(&self, kind: Kind, name: &[u8]) -> Result<Vec<Bytes>, Error> {
+        Ok(self.find(Query::new(kind, Select::Named(vec![sought(name)]))).await?.words)
+    }
+
+    fn of_one_version<T: Send + 'static>(&self, query: Query, item: fn(&[Bytes]) -> T) -> Items<T> {
+        let kind = query.kind;
+        let pages = stream::try_unfold(Entries::new(self.clone(), query), |mut entries| async move {
+            let page = entries.next().await.transpose()?;
+            entries.keep_pinned();
+            Ok(page.map(|page| (page, entries)))
+        });
+        items(pages, kind, item)
+    }
+
+    /// Each page is a read of its own, of the names behind the last one.
+    fn by_name<T: Send + 'static>(&self, kind: Kind, item: fn(&[Bytes]) -> T) -> Items<T> {
+        let pages = stream::try_unfold(Some((self.clone(), Bound::Unbounded)), move |rest| async move {
+            let Some((target, after)) = rest else { return Ok(None) };
+            let query = Query { count: PAGE_ENTRIES, ..Query::new(kind, Select::Names(after, Bound::Unbounded)) };
+            let page = target.find(query).await?;
+            let mut entries = page.words.chunks_exact(kind.width());
+            let has_more = page.ranks.start + (entries.len() as u64) < page.ranks.end;
+            let rest = entries.next_back().filter(|_| has_more).map(|last| (target, Bound::Excluded(single(last))));
+            Ok(Some((page, rest)))
+        });
+        items(pages, kind, item)
     }
 
     async fn edit<T>(&self, command: Command, read: impl FnOnce(&Bytes) -> Option<T>) -> Result<T, Error> {
@@ -252,4 +331,30 @@ impl Target {
         self.edit(Command::Pop { kind, end, count: 1, seed: rand::random() }, |taken| Collection::read(kind, taken))
             .await
     }
+}
+
+fn items<T: Send + 'static>(
+    pages: impl Stream<Item = Result<Found, Error>> + Send + 'static,
+    kind: Kind,
+    item: fn(&[Bytes]) -> T,
+) -> Items<T> {
+    let of_page = move |page: Found| page.words.chunks_exact(kind.width()).map(item).collect::<Vec<_>>();
+    Items::new(pages.map_ok(move |page| stream::iter(of_page(page)).map(Ok)).try_flatten().boxed())
+}
+
+/// A name to look up. One that no entry can have is cut, so that it fits into a request and is still too long.
+fn sought(name: &[u8]) -> Bytes {
+    Bytes::copy_from_slice(&name[..name.len().min(2 * VALUE_BYTES_MAX)])
+}
+
+fn single(entry: &[Bytes]) -> Bytes {
+    entry[0].clone()
+}
+
+fn pair(entry: &[Bytes]) -> (Bytes, Bytes) {
+    (entry[0].clone(), entry[1].clone())
+}
+
+fn scored(entry: &[Bytes]) -> (Bytes, f64) {
+    (entry[0].clone(), score(&entry[1]).unwrap_or(f64::NAN))
 }

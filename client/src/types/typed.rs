@@ -11,6 +11,7 @@
 //! seen. Two concurrent updates leave two siblings, which the next one merges. Choose a resolver that loses nothing
 //! then: a union, a maximum, or a sum of separate parts; not "the later one".
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::marker::PhantomData;
 use std::sync::Arc;
@@ -19,7 +20,7 @@ use bytes::Bytes;
 use quorate_protocol::api::failure::Reason;
 use quorate_protocol::{Level, Outcome};
 use serde::Serialize;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use tokio::time::{Instant, timeout_at};
 
 use crate::bucket::Bucket;
@@ -235,7 +236,11 @@ impl<T: Serialize + DeserializeOwned> JsonBucket<T> {
             Some(value) => expecting.set(encode(key, value)?),
             None => expecting.delete(),
         };
-        Ok(change.in_full().await?)
+        let mut compared = change.in_full().await?;
+        if let Cas::Conflict { current } = &mut compared.value {
+            current.values.take_if(|values| values.iter().any(|value| may_be_outline(value)));
+        }
+        Ok(compared)
     }
 
     /// Reads, merges, changes and writes with the context of the read; at `linearizable`, sets the result if nothing
@@ -326,6 +331,10 @@ impl<T: Serialize + DeserializeOwned> JsonBucket<T> {
     }
 
     fn resolve(&self, read: &Read) -> Result<Option<T>, TypedError> {
+        if let Some(outline) = read.outline() {
+            let source = serde::de::Error::custom(format_args!("it is a {}", outline.kind.name()));
+            return Err(TypedError::Decode { key: read.key().clone(), source });
+        }
         let decode = |value: &Bytes| decode(read.key(), value);
         match (read.single(), &self.resolver) {
             (Ok(value), _) => value.as_ref().map(decode).transpose(),
@@ -345,6 +354,13 @@ fn encode<T: Serialize>(key: &[u8], value: &T) -> Result<Bytes, TypedError> {
 
 fn decode<T: DeserializeOwned>(key: &[u8], value: &Bytes) -> Result<T, TypedError> {
     serde_json::from_slice(value).map_err(|source| TypedError::Decode { key: Bytes::copy_from_slice(key), source })
+}
+
+/// A conflict has values without their media types. Only a read can tell whether such a one is data.
+fn may_be_outline(value: &[u8]) -> bool {
+    let fields = || serde_json::from_slice::<BTreeMap<&str, IgnoredAny>>(value);
+    value.starts_with(br#"{"type":"#)
+        && fields().is_ok_and(|it| it.into_keys().eq(["bytes", "digest", "entries", "type"]))
 }
 
 /// Whether the write certainly did nothing, and others have written since its read.

@@ -108,7 +108,7 @@ impl From<&Read> for Item {
     }
 }
 
-fn text_or_base64(bytes: &[u8]) -> (Option<String>, Option<String>) {
+pub(crate) fn text_or_base64(bytes: &[u8]) -> (Option<String>, Option<String>) {
     match std::str::from_utf8(bytes) {
         // JSON takes six bytes for a control character.
         Ok(text) if bytes.iter().all(|byte| *byte >= b' ' || byte.is_ascii_whitespace()) => {

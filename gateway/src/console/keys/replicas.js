@@ -92,16 +92,25 @@ function replica({ node, siblings, trouble }, dots) {
   );
 }
 
+/**
+ * In words, a collection that is too large for a value.
+ * @param {{ type: string, entries: number, bytes: number }} outline
+ */
+function outlineText({ type, entries, bytes }) {
+  return `${type} of ${entries} ${entries === 1 ? "entry" : "entries"}, ${size(bytes)}`;
+}
+
 function valueCard(sibling, control) {
   const { dot, content_type, written_ms, expires_ms } = sibling;
   const bytes = bytesOf(sibling, "value");
+  const outline = content_type === "application/vnd.quorate.outline+json" && outlineText(JSON.parse(sibling.value));
   const time = (word, ms) => ms && `${word} ${new Date(ms).toLocaleString()}`;
   const facts = (...all) => html("small", {}, all.filter(Boolean).join(" · "));
   return html("div", { class: "card" },
-    html("pre", { class: "value", tabindex: 0 }, readable(bytes, VALUE_BYTES_SHOWN_MAX)),
-    facts(size(bytes.length), content_type, `dot ${dot}`),
+    html("pre", { class: "value", tabindex: 0 }, outline || readable(bytes, VALUE_BYTES_SHOWN_MAX)),
+    facts(...(outline ? ["read it with quorate entries"] : [size(bytes.length), content_type]), `dot ${dot}`),
     facts(time("written", written_ms), time("expires", expires_ms)),
-    control,
+    outline ? undefined : control,
   );
 }
 
