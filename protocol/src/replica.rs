@@ -415,8 +415,11 @@ pub fn mint(
     }
     let spares_siblings = !options.has(Defect::BlindPutCoversUnseen);
     let seen = match &mint.seen {
-        // A replica must have a count to record how much of it a write removes.
-        Seen::Context(context) if mint.may_count && !record.eventual.context().includes(context) => {
+        // A replica must have a count to record how much of it a write removes. And one with pages must have
+        // each removal whose dot it takes.
+        Seen::Context(context)
+            if (mint.may_count || record.eventual.is_paged()) && !record.eventual.context().includes(context) =>
+        {
             return Err(MintRefusal::Behind);
         }
         Seen::Context(context) => context.clone(),
@@ -442,7 +445,12 @@ pub fn mint(
     if delta.context().len() > CONTEXT_LEN_MAX {
         return Err(MintRefusal::ContextTooLong);
     }
-    let merged = record.eventual.clone().merged(&delta);
+    let is_partial = record.eventual.is_paged() && matches!(mint.seen, Seen::Context(_));
+    let mut merged = record.eventual.clone().merged(&delta);
+    if is_partial {
+        merged.join_layers(pager);
+        merged.carry_new(pager);
+    }
     let bytes = merged.bytes();
     // A write that does not enlarge the key is allowed even above the limit.
     if bytes > options.state_bytes_max && bytes > record.eventual.bytes() {
@@ -456,6 +464,8 @@ pub fn mint(
     record.eventual = merged;
     let covered = if options.has(Defect::WriteContextCoversUnseen) { &record.eventual } else { &delta };
     let (context, live) = (covered.context().clone(), record.eventual.live_count());
+    // The context may have the dot of a removal, and not the dots that it has removed.
+    let delta = if is_partial { record.eventual.clone() } else { delta };
     Ok(Minted { dot, context, live, delta, result: None, collection_bytes: record.eventual.collection_bytes() })
 }
 

@@ -4,8 +4,9 @@ use std::fmt;
 
 use bytes::Bytes;
 use quorate_protocol::api::message::{
-    ChangeReply, ChangeRequest, Changed, CommitReply, CommitRequest, KeyPart, OutcomeReply, OutcomeRequest, ReadReply,
-    ReadRequest, ScanReply, ScanRequest, SettleRequest, Sibling, WriteContext, WriteReply, WriteRequest,
+    ChangeReply, ChangeRequest, Changed, CommitReply, CommitRequest, KeyPart, OutcomeReply, OutcomeRequest, QueryReply,
+    QueryRequest, ReadReply, ReadRequest, ScanReply, ScanRequest, SettleRequest, Sibling, WriteContext, WriteReply,
+    WriteRequest,
 };
 use quorate_protocol::api::snapshot::{SnapshotId, SnapshotReply, SnapshotRequest};
 use quorate_protocol::client::retry::Sending;
@@ -37,6 +38,7 @@ pub(crate) enum Caller {
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Request {
     Read(ReadRequest),
+    Query(QueryRequest),
     Write(WriteRequest),
     Change(ChangeRequest),
     Outcome(OutcomeRequest),
@@ -50,6 +52,7 @@ pub(crate) enum Request {
 pub(crate) enum Reply {
     /// With what it was made of, for judges.
     Read(ReadReply, Siblings),
+    Query(QueryReply),
     Write(WriteReply),
     Change(ChangeReply),
     Outcome(OutcomeReply),
@@ -117,6 +120,7 @@ impl Request {
     pub(crate) fn key(&self) -> Option<Key> {
         match self {
             Self::Read(ReadRequest { key, .. })
+            | Self::Query(QueryRequest { read: ReadRequest { key, .. }, .. })
             | Self::Write(WriteRequest { key, .. })
             | Self::Change(ChangeRequest { key, .. })
             | Self::Outcome(OutcomeRequest { key, .. }) => Some(Key::named(key)),
@@ -155,6 +159,7 @@ impl fmt::Display for Request {
         }
         match self {
             Self::Read(read) => write!(f, "get {key} at {}", at(&read.level)),
+            Self::Query(it) => write!(f, "query {key} at {}, {:?}", at(&it.read.level), it.paging),
             Self::Write(WriteRequest { edit: Some(edit), level, attempt, .. }) => {
                 write!(f, "{:?} {key} at {}{}", edit.command, at(level), Retry(*attempt))
             }
@@ -209,6 +214,7 @@ impl fmt::Display for Reply {
             | Self::Outcome(OutcomeReply::Applied { token: Some(token), result }) => {
                 Shown(&Decision::Applied { token, result }).fmt(f)
             }
+            Self::Query(it) => write!(f, "answers {:?} {}", it.answers, opened(&it.read.context)),
             Self::Write(written) => write!(f, "written {}", opened(&written.context)),
             Self::Change(ChangeReply { changed: Changed::Conflict { current, recorded }, token, .. }) => {
                 Shown(&Decision::Conflict { token, current, recorded }).fmt(f)

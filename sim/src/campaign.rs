@@ -18,6 +18,10 @@ pub const ENOUGH_SEEDS: u64 = 2_000;
 /// taken by a script.
 pub const RARE: [Mark; 4] = [Mark::AcceptDirty, Mark::StateTooLarge, Mark::Expired, Mark::ChainReadExpired];
 
+/// Branches that only the workload `types` reaches.
+pub const OF_PAGES: [Mark; 5] =
+    [Mark::PagesFetched, Mark::CaughtUp, Mark::TreeCopied, Mark::TreesJoined, Mark::PagesSwept];
+
 /// How often what happened, in one run or in many.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tally {
@@ -84,7 +88,8 @@ impl Campaign {
 
     /// Branches that no run took, although random runs can.
     pub fn missing_marks(&self) -> Vec<Mark> {
-        Mark::ALL.iter().copied().filter(|mark| !self.tally.marks.contains_key(mark) && !RARE.contains(mark)).collect()
+        let usual = Mark::ALL.iter().copied().filter(|mark| !RARE.contains(mark) && !OF_PAGES.contains(mark));
+        usual.filter(|mark| !self.tally.marks.contains_key(mark)).collect()
     }
 
     /// Kinds of fault that took effect in no run.

@@ -226,6 +226,21 @@ impl Census {
         Some(&chain.proposals[chain.added_at.get(op)?].state)
     }
 
+    /// The chosen states and those that they were made of, each with the first dot of its round.
+    pub(crate) fn rounds(&self, key: Key) -> Vec<(Dot, &PaxosState)> {
+        let Some(Chain { proposals, .. }) = self.chains.get(&key) else { return Vec::new() };
+        let (mut bases, mut rounds) = (BTreeSet::new(), Vec::new());
+        for (ballot, Proposal { state, growth, is_chosen, .. }) in proposals.iter().rev() {
+            if *is_chosen || bases.contains(ballot) {
+                bases.insert(growth.base);
+                let seq =
+                    proposals.get(&growth.base).filter(|it| it.state.inc == state.inc).map_or(0, |it| it.state.seq);
+                rounds.extend((seq < state.seq).then_some((Dot { actor: Actor::Chain(state.inc), n: seq + 1 }, state)));
+            }
+        }
+        rounds
+    }
+
     /// States that were chosen.
     pub(crate) fn chosen_count(&self) -> u64 {
         self.chains.values().flat_map(|chain| chain.proposals.values()).filter(|proposal| proposal.is_chosen).count()

@@ -11,6 +11,8 @@
 //! Two images are kept, one with the synced changes and one with all of them. Replies show the first, transitions start
 //! from the second.
 
+mod pages;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;

@@ -32,13 +32,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
 
+use bytes::Bytes;
 use futures::channel::oneshot;
 use quorate_anti_entropy::MerkleTrees;
 use quorate_node::membership::clock::Moment;
 use quorate_node::membership::lag;
 use quorate_node::message::{NoAnswer, TaskRequest, TaskResponse};
 use quorate_node::reconfiguration::layout;
-use quorate_node::repair::{hints, paxos, sync};
+use quorate_node::repair::{hints, pages, paxos, sync};
 use quorate_node::replica::metadata::{Blocks, Metadata};
 use quorate_node::replica::storage::{Loaded, Storage};
 use quorate_node::replica::write_queue::WriteSeq;
@@ -71,6 +72,7 @@ use crate::call::Call;
 use crate::census::Sight;
 use crate::clock::Monotonic;
 use crate::disk::{Change, Disk, NodeRecord};
+use crate::judge::Violation;
 use crate::message::{Address, Identity, Key, Message, Payload, Sender, Ticket};
 use crate::options::Options;
 use crate::random::Random;
@@ -118,6 +120,8 @@ pub(crate) enum Action {
     Layout(Arc<Layout>),
     /// A peer has sent a message that this node's binary does not know.
     TooNew(NodeId),
+    /// Its disk breaks an invariant.
+    Broken(Violation),
 }
 
 /// What a node wants to be woken for.
@@ -158,6 +162,8 @@ pub(crate) struct MintRecord {
     pub(crate) hlc: Hlc,
     /// It is a command that may have been applied before.
     pub(crate) is_retry: bool,
+    /// The result of its command.
+    pub(crate) result: Option<Bytes>,
 }
 
 /// What a node acts with at one moment.
@@ -322,7 +328,7 @@ impl Node {
             layout: Arc::clone(&last.layout),
             last: &last.own,
             epoch_floor,
-            storage: Arc::new(Storage::new(loaded, (1, 0), 0, env.options.core)),
+            storage: Arc::new(Storage::new(loaded, (1, env.options.cache_bytes()), 0, env.options.core)),
             secret: [0; 32],
             identity: self.vouching(env, &last),
         };
@@ -347,8 +353,14 @@ impl Node {
         if options.node.has_journal {
             self.spawn(async |node| storage::keep_checkpointing(node, JOURNAL_MIN).await);
         }
-        if options.node.read_micros_max > 0 {
+        let has_pages = options.core.awkward.tiny_pages || options.traffic.has_long_collections(options.seed);
+        if has_pages {
+            self.spawn(async |node| pages::run(node).await);
+        }
+        if options.node.read_micros_max > 0 || has_pages {
             self.spawn(async |node| coordinator::run_deferred(node).await);
+        }
+        if options.node.read_micros_max > 0 {
             self.spawn(async |node| disk_latency::run(node).await);
         }
         if options.has_regions() {

@@ -31,7 +31,13 @@ pub struct Violation {
 
 /// Kinds of violation that a history alone does not show: what was wrong was not an answer, nor what a replica held, or
 /// values must be read as sets and counters to see it.
-const BEYOND_HISTORY: [&str; 50] = [
+const BEYOND_HISTORY: [&str; 56] = [
+    "page-missing",
+    "pages-leaked",
+    "pages-wrong",
+    "query-wrong",
+    "list-out-of-order",
+    "expiry-wrong",
     "local-write-exposed",
     "stored-outside-regions",
     "backup-torn",

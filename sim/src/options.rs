@@ -186,7 +186,8 @@ impl Options {
         let mut faults = faults(seed, replicas, &limits.without);
         let has_moves = traffic.has_moves(seed);
         let has_ring = has_regions
-            || matches!(traffic, Traffic::Upgrade | Traffic::Recovery)
+            || traffic.has_upgrade(seed)
+            || traffic == Traffic::Recovery
             || (has_moves && Random::of(seed, "has ring").chance(RING_PERMILLE));
         // Each key has a partition, and a ring has a power of two of them.
         let keys_max = if has_ring { 1 << keys_max.min(keys.len()).ilog2() } else { keys_max };
@@ -194,16 +195,16 @@ impl Options {
             // There are layouts of which nodes have truly not heard.
             faults.remove(&FaultKind::EpochLag);
         }
-        if matches!(traffic, Traffic::Upgrade | Traffic::Recovery | Traffic::Clock) {
+        if traffic.has_upgrade(seed) || matches!(traffic, Traffic::Recovery | Traffic::Clock) {
             // The first two lose disks by plans of their own. The last needs all three clocks.
             faults.retain(|kind| !matches!(kind, FaultKind::FlippedBits | FaultKind::DiskLoss | FaultKind::OldCopy));
         }
-        if traffic == Traffic::Expiry {
+        if traffic == Traffic::Expiry || traffic.expires_collections(seed) {
             // Nobody can say when a value expires on a clock that jumps by seconds.
             faults.remove(&FaultKind::ClockJump);
         }
-        if traffic == Traffic::Clock {
-            // The run sets its clocks wrong by itself.
+        if traffic == Traffic::Clock || traffic.expires_collections(seed) {
+            // The first sets its clocks wrong by itself.
             faults.remove(&FaultKind::Skew);
         }
         if traffic.only_counts(seed) {
@@ -256,7 +257,7 @@ impl Options {
     /// How the cluster of the run begins.
     pub(crate) fn beginning(&self) -> Beginning {
         if self.traffic != Traffic::Upgrade {
-            return Beginning::Newest;
+            return if self.traffic.has_upgrade(self.seed) { Beginning::Old } else { Beginning::Newest };
         }
         self.random_of("beginning", 0).pick(&[Beginning::Old, Beginning::Old, Beginning::Newest, Beginning::Empty])
     }
@@ -265,6 +266,11 @@ impl Options {
     pub(crate) fn has_restarts(&self) -> bool {
         let restarting = [FaultKind::Crash, FaultKind::Blackout, FaultKind::Restart, FaultKind::DiskFull];
         restarting.iter().any(|kind| self.faults.contains(kind))
+    }
+
+    /// The memory of a node for its caches.
+    pub(crate) fn cache_bytes(&self) -> usize {
+        if self.core.awkward.tiny_pages { self.random_of("cache", 0).pick(&[0, 32 << 10, 4 << 20]) } else { 0 }
     }
 
     /// Whether clients let values expire.
@@ -301,7 +307,7 @@ fn awkward(seed: u64, traffic: Traffic, random: &mut Random) -> Awkward {
         ask_all_at_once,
         repair_all_first,
         remember_little: Random::of(seed, "memory of keys").chance(250),
-        tiny_pages: false,
+        tiny_pages: traffic.has_long_collections(seed) && Random::of(seed, "tiny pages").chance(900),
         short_chunks: traffic == Traffic::Log,
     }
 }

@@ -38,6 +38,9 @@ const FINISH_MICROS: u64 = 12_000_000;
 /// is undecided in between.
 const HEAL_MICROS: u64 = 80 * HEARTBEAT_MICROS;
 
+/// Time within which pins end and the last garbage is swept, in microseconds.
+const SWEEP_MICROS: u64 = 120_000_000;
+
 /// How often an operation may fail in a healthy cluster before that counts as broken.
 const TRIES: u32 = 6;
 
@@ -99,7 +102,7 @@ fn play(world: &mut World, violations: &mut Vec<Violation>, facts: &mut Facts) {
     chaos(world);
     world.heal();
     world.run_until(world.now.after(SETTLE_MICROS));
-    if world.options.traffic == Traffic::Upgrade {
+    if world.options.traffic.has_upgrade(world.options.seed) {
         violations.extend(world.complete_upgrade());
     }
     violations.extend(moved(world));
@@ -111,6 +114,7 @@ fn play(world: &mut World, violations: &mut Vec<Violation>, facts: &mut Facts) {
         }
         violations.extend(world.judge_tellers(keys(world).all(|key| has_majority(world, key))));
         violations.extend(healed(world));
+        violations.extend(swept(world));
         world.tally.chosen = world.census.chosen_count();
         return;
     }
@@ -163,7 +167,7 @@ fn chaos(world: &mut World) {
     if world.options.has_moves {
         world.plan_moves(begin, chaos_micros);
     }
-    if world.options.traffic == Traffic::Upgrade {
+    if world.options.traffic.has_upgrade(world.options.seed) {
         world.plan_upgrade(begin, chaos_micros);
     }
     if world.options.has_regions() {
@@ -416,6 +420,22 @@ fn healed(world: &mut World) -> Option<Violation> {
     let wrong = left.find(|node| !node.has_true_trees(&world.options))?;
     let words = format!("the hash trees of {} are not those of what it holds", wrong.id);
     Some(Violation::new("tree-wrong", words))
+}
+
+/// In the end no disk has a page that no record needs.
+fn swept(world: &mut World) -> Option<Violation> {
+    let end = world.now.after(SWEEP_MICROS);
+    loop {
+        let away = world.away();
+        let nodes = world.nodes.values().filter(|node| !away.contains(&node.id));
+        let mut marked = nodes.flat_map(|node| node.disk.current().marked.iter().map(|key| (node.id, *key)));
+        let (node, key) = marked.find(|(_, key)| has_majority(world, *key))?;
+        drop(marked);
+        if world.now >= end {
+            return Some(Violation::new("pages-leaked", format!("{node} has not swept the pages of {key}")));
+        }
+        world.run_until(world.now.after(HEARTBEAT_MICROS));
+    }
 }
 
 /// A replica that keeps its record of a deleted key although all could remove theirs, and has until `end` to do so.

@@ -468,6 +468,11 @@ impl World {
                     let words = format!("{from} sends {node} a message that its binary does not know");
                     self.census.violations.push(Violation::new("version-too-new", words));
                 }
+                Action::Broken(violation) if self.census.violations.is_empty() => {
+                    self.trace.say(self.now, format_args!("{node} breaks {violation}"));
+                    self.census.violations.push(violation);
+                }
+                Action::Broken(_) => {}
                 Action::Chain(key, sight) => self.witness(node, key, sight),
                 Action::Mark(mark) => {
                     self.trace.say(self.now, format_args!("{node} marks {mark}"));

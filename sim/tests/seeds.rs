@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::thread;
 
 use quorate_protocol::Defect;
-use quorate_sim::campaign::Campaign;
+use quorate_sim::campaign::{Campaign, OF_PAGES};
 use quorate_sim::options::{Limits, Options, Traffic};
 use quorate_sim::run::{Report, simulate};
 use quorate_sim::shrink::shrink;
@@ -152,6 +152,10 @@ fn the_last_state_of_every_key_is_told() {
 #[test]
 fn collections_and_counters_merge_as_their_operations_say() {
     hold(Traffic::Types, SEEDS);
+    for mark in OF_PAGES {
+        let event = format!("marks {mark}");
+        assert!(some_run_has(Traffic::Types, |line| line.contains(&event)), "no run {event}");
+    }
 }
 
 /// No value is shown after its time, and none comes back.

@@ -17,9 +17,9 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use quorate_protocol::KeyRecord;
 use quorate_protocol::pages::{Fault, Page, PageId, Pager, Shape, Trees, WorkingSet};
 use quorate_protocol::replica::key::StorageKey;
+use quorate_protocol::{Defect, KeyRecord, Options};
 
 use self::cache::Cache;
 use self::garbage::{Freed, Garbage};
@@ -55,8 +55,9 @@ pub(crate) struct Behind {
 }
 
 impl Pages {
-    pub(super) fn new(cache_bytes: usize) -> Self {
-        let (garbage, collect_now, behind, catch_up_now) = Default::default();
+    pub(super) fn new(cache_bytes: usize, options: Options) -> Self {
+        let garbage = Mutex::new(Garbage { options, ..Garbage::default() });
+        let (collect_now, behind, catch_up_now) = Default::default();
         Self { cache: Cache::new(cache_bytes), garbage, collect_now, behind, catch_up_now }
     }
 
@@ -89,12 +90,15 @@ impl Pages {
             if copied.is_empty() && bytes_after > bytes_before + WRITTEN_BYTES_MAX / 2 {
                 pager.fail(Fault::Diverged);
             }
-            Trees::new(before.roots().chain(&copied), pager).lacked(after.roots(), WRITTEN_BYTES_MAX)
+            let new = Trees::new(before.roots().chain(&copied), pager).lacked(after.roots(), WRITTEN_BYTES_MAX);
+            let stores_fetched = !pager.options().has(Defect::FetchedPagesNotStored);
+            if stores_fetched { new } else { pager.made_under(after.roots().map(|root| root.id)) }
         })?;
         // A delete must not take longer for a larger collection.
         let (lost, lost_max) = (bytes_before.saturating_sub(bytes_after), 3 * shape.answer_bytes);
         let bytes_max = shape.fetch_bytes + 2 * new.iter().map(|page| page.memory()).sum::<usize>();
-        let search = |pager: &Pager<'_>| Trees::new(after.roots(), pager).lacked(before.roots(), bytes_max);
+        let kept = if set.options.has(Defect::SharedPageFreed) { after.eventual.roots().count() } else { usize::MAX };
+        let search = |pager: &Pager<'_>| Trees::new(after.roots().take(kept), pager).lacked(before.roots(), bytes_max);
         let old = (copied.is_empty() && lost <= lost_max).then(|| self.attempt((disk, set), key, search)).flatten();
         let freed = match (old, set.fault.take()) {
             (Some(pages), _) => Freed::Pages(pages.iter().map(|page| page.id()).collect()),

@@ -109,7 +109,7 @@ impl Storage {
             metadata: loaded.metadata.into(),
             copies: loaded.copies.into(),
             prefixes: Prefixes::new(loaded.journal.prefixes),
-            pages: Pages::new(cache_bytes.min(PAGE_CACHE_BYTES_MAX) / 2),
+            pages: Pages::new(cache_bytes.min(PAGE_CACHE_BYTES_MAX) / 2, options),
             incarnation: loaded.incarnation,
             peers: PeerIncarnations::new(loaded.peers),
             watchers: Watchers::new(loaded.incarnation, options),

@@ -80,7 +80,7 @@ impl Basis {
         if *ballot > self.ballot {
             (self.ballot, self.accepted) = (*ballot, BTreeMap::new());
         }
-        if *ballot == self.ballot {
+        if *ballot == self.ballot && !proposer.awaits_pages() {
             self.accepted.insert(*from, promise.accepted);
         }
     }

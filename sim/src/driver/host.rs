@@ -7,10 +7,10 @@ use quorate_node::replica::records::Rest;
 use quorate_node::replica::reserve::refuses_change;
 use quorate_node::replica::storage::Storage;
 use quorate_node::replica::write_queue::WriteSeq;
-use quorate_protocol::KeyRecord;
 use quorate_protocol::pages::PageId;
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::StorageKey;
+use quorate_protocol::{KeyRecord, Options, Siblings};
 
 use super::{Action, Env, Node, Waiter};
 use crate::disk::{Change, Disk, NodeRecord};
@@ -25,6 +25,7 @@ pub(crate) struct DiskHost<'a> {
     disk: &'a mut Disk<Waiter>,
     actions: &'a mut Vec<Action>,
     options: &'a NodeOptions,
+    core: Options,
     random: &'a mut Random,
     /// A sync is to be scheduled.
     must_sync: bool,
@@ -36,11 +37,25 @@ impl DiskHost<'_> {
         if self.options.read_micros_max > 0 { usize::MAX } else { 0 }
     }
 
+    fn paged_versions(&self, key: Key) -> Vec<Siblings> {
+        let Some(record) = self.disk.current().records.get(&key) else { return Vec::new() };
+        let accepted = record.paxos.accepted.iter().map(|it| &it.state.siblings);
+        accepted.chain([&record.eventual]).filter(|it| it.is_paged()).cloned().collect()
+    }
+
     fn push(&mut self, change: Change) -> Result<WriteSeq, Refusal> {
         self.disk.queue().takes(change.subject()).then_some(()).ok_or(Refusal::DiskFull)?;
         // A handshake syncs at once, if it can.
         let is_synced_now = matches!(change, Change::Peer(..)) && !self.disk.is_full;
+        let key = if let Change::Record(key, ..) | Change::Pages(key, _) = change { Some(key) } else { None };
+        let before = key.map(|key| (key, self.paged_versions(key)));
         self.must_sync |= self.disk.write(change) && self.disk.takes_writes() && !is_synced_now;
+        if let Some((key, before)) = before {
+            let (image, after) = (self.disk.current(), self.paged_versions(key));
+            let wrong =
+                after.iter().filter(|it| !before.contains(it)).find_map(|it| image.check_trees(key, it, self.core));
+            self.actions.extend(image.check_pages(key).or(wrong).map(Action::Broken));
+        }
         Ok(self.disk.queue().last())
     }
 }
@@ -140,6 +155,7 @@ impl Node {
             disk: &mut self.disk,
             actions: env.actions,
             options: &env.options.node,
+            core: env.options.core,
             random: env.random,
             must_sync: false,
         };

@@ -10,7 +10,7 @@ use quorate_protocol::notes::{Mark, Notes};
 use quorate_protocol::paxos::{PaxosReply, PaxosRequest};
 use quorate_protocol::replica::record::Role;
 use quorate_protocol::replica::{Mint, Minted, Refusal, ReplicaReply, ReplicaRequest, Seen, apply};
-use quorate_protocol::{Actor, KeyRecord};
+use quorate_protocol::{Actor, KeyRecord, Siblings};
 
 use super::chain::Basis;
 use super::executor::Handle;
@@ -95,7 +95,9 @@ impl Node {
         {
             let mut long = before.clone();
             apply(&mut long, &terms.partition, request, terms.options, &mut Notes::default());
-            assert_eq!(after, long, "the short way of a Learn leads where the long one does");
+            // A merge that needs pages has no short way.
+            let is_short = long.eventual.is_settled() && long.eventual.is_paged() == after.eventual.is_paged();
+            assert!(after == long || !is_short, "the short way of a Learn leads where the long one does");
         }
         if *reply == ReplicaReply::Refused(Refusal::BallotUsedTwice) {
             env.actions.push(Action::Chain(key, Sight::BallotTwice));
@@ -103,11 +105,21 @@ impl Node {
         if after != before {
             note_change(env, key, &before, &after);
         }
+        if after.eventual != before.eventual {
+            self.observe_view(env, key, &after.eventual);
+        }
+    }
+
+    fn observe_view(&self, env: &mut Env<'_>, key: Key, view: &Siblings) {
+        if env.options.traffic == Traffic::Types && key != Key::REGISTER {
+            let held = self.disk.current().with_pages(key, env.options.core, |pager| view.inline(pager));
+            env.actions.extend(held.map(|held| Action::Holds(key, held)));
+        }
     }
 
     fn observe_minted(&mut self, env: &mut Env<'_>, key: Key, write: &Mint, minted: &Minted) {
         let before = self.process.record_before.take().map(|record| record.eventual);
-        let covers = minted.delta.context().clone();
+        let (covers, is_stored) = (minted.delta.context().clone(), before.is_some());
         let past = match (before, &write.seen, &write.edit) {
             (Some(before), _, Some(edit)) => before.merged(&edit.found),
             (Some(before), Seen::Blind, None) => before,
@@ -122,7 +134,12 @@ impl Node {
             past: past.known().clone(),
             hlc: write.hlc,
             is_retry: write.edit.as_ref().is_some_and(|edit| edit.is_retry),
+            result: minted.result.clone(),
         }));
+        if is_stored {
+            let view = self.latest(env, key).eventual;
+            self.observe_view(env, key, &view);
+        }
     }
 }
 
@@ -142,9 +159,6 @@ fn note_change(env: &mut Env<'_>, key: Key, before: &KeyRecord, after: &KeyRecor
     let (from, to) = (ChainPosition::of(&before.paxos), ChainPosition::of(&after.paxos));
     if from != to {
         env.actions.push(Action::Chain(key, Sight::Moved { before: from, after: to }));
-    }
-    if env.options.traffic == Traffic::Types && key != Key::REGISTER && before.eventual != after.eventual {
-        env.actions.push(Action::Holds(key, after.eventual.clone()));
     }
     let known: Vec<_> = before.eventual.live().map(|(dot, _)| dot).collect();
     let is_new = |dot| matches!(dot, quorate_protocol::Dot { actor: Actor::Chain(_), .. }) && !known.contains(&dot);

@@ -43,6 +43,7 @@ impl Node {
                 Request::Change(request) => {
                     node.env.leaving(service::change(node, request).await, ChangeReply::shed).map(Reply::Change)
                 }
+                Request::Query(request) => Box::pin(service::query(node, request)).await.map(Reply::Query),
                 Request::Outcome(request) => Box::pin(service::outcome(node, request)).await.map(Reply::Outcome),
                 Request::Scan(request) => Box::pin(service::scan(node, request)).await.map(Reply::Scan),
                 Request::Settle(request) => Box::pin(service::settle(node, request)).await.map(Reply::Outcome),

@@ -20,7 +20,7 @@ const DISAGREE_NANOS: Nanos = 4 * EXPIRY_OFF_MS.unsigned_abs() * 1_000_000;
 
 /// How late a value can expire. A node that knows only one other clock goes by the earlier of the two, and a delayed
 /// message shows it an old time.
-const LATE_NANOS: Nanos = 10_000_000_000;
+pub(crate) const LATE_NANOS: Nanos = 10_000_000_000;
 
 /// The process of the first delete; each has its own, as none of them ends.
 const FIRST_PROCESS: u64 = 1_000;

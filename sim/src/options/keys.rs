@@ -111,6 +111,22 @@ impl Traffic {
         self == Self::Types && Random::of(seed, "only counts").chance(300)
     }
 
+    /// Whether collections have many entries, expire, and are trimmed and queried.
+    pub(crate) fn has_long_collections(self, seed: u64) -> bool {
+        self == Self::Types && !self.only_counts(seed) && Random::of(seed, "long collections").chance(850)
+    }
+
+    /// Whether they expire. All clocks are right then.
+    pub(crate) fn expires_collections(self, seed: u64) -> bool {
+        self.has_long_collections(seed) && Random::of(seed, "collections expire").chance(300)
+    }
+
+    /// Whether the operator upgrades the cluster.
+    pub(crate) fn has_upgrade(self, seed: u64) -> bool {
+        let has_old_records = || self.has_long_collections(seed) && Random::of(seed, "old records").chance(350);
+        self == Self::Upgrade || (has_old_records() && self.has_moves(seed))
+    }
+
     /// Whether [tellers](crate::teller) do the work, in place of the usual clients.
     pub(crate) fn has_tellers(self) -> bool {
         matches!(self, Self::Transactions | Self::Log | Self::Types)
@@ -141,7 +157,7 @@ impl Traffic {
         if (Defect::LogCutBeforeCopied..=Defect::OffsetNotCompared).contains(&bug) {
             return Some(Self::Log);
         }
-        if (Defect::RemovalWithoutDot..=Defect::RetryReplacesField).contains(&bug) {
+        if (Defect::RemovalWithoutDot..=Defect::PagedCountsDropped).contains(&bug) {
             return Some(Self::Types);
         }
         if matches!(bug, Defect::BatchForgetsSending | Defect::BatchRenamesWrite) {

@@ -1,23 +1,33 @@
 //! What tellers do with collections and counters. Each key keeps its type, and has few places, so that changes meet.
 
 mod judge;
+mod query;
+
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 use quorate_checker::history::Outcome as Ended;
 use quorate_protocol::api::collection::{Command, Counter, End, Kind};
 use quorate_protocol::api::message::{Edit, WriteContext, WriteRequest};
-use quorate_protocol::{Body, Context, Dot, Level, OpId, Outcome, Siblings, Tick};
+use quorate_protocol::paxos::Function;
+use quorate_protocol::transaction::votes::{Part, Update};
+use quorate_protocol::{Body, Context, Dot, Level, OpId, Siblings, Tick};
 use quorate_ring::NodeId;
 
+use self::query::Queried;
+use super::accounts::ended;
 use super::{Teller, Wish};
 use crate::call::{Reply, Request};
-use crate::driver::MintRecord;
+use crate::driver::{MintRecord, WALL_BEGIN_MS};
 use crate::message::Key;
 use crate::random::Random;
 
 /// How often the last look may fail in a healthy cluster.
 const TRIES: usize = 6;
+
+/// Most names of a long collection.
+const NAMES: u64 = 30;
 
 /// What is asked for.
 #[derive(Clone, Debug)]
@@ -37,6 +47,8 @@ struct Asked {
     ended: Ended,
     /// The dot under which it was acknowledged, below `linearizable`.
     dot: Option<Dot>,
+    /// The upgrade may not have been finalised. Until then a quorum may miss a linearizable write.
+    may_be_old: bool,
 }
 
 /// Who has seen a key.
@@ -62,6 +74,7 @@ struct Sighting {
 pub(crate) struct Typed {
     asked: Vec<Asked>,
     sightings: Vec<Sighting>,
+    queried: Vec<Queried>,
     pub(crate) minted: Vec<MintRecord>,
     /// When which deleted keys lost a record.
     pub(crate) purged: Vec<(Tick, Context)>,
@@ -85,7 +98,9 @@ impl Teller {
         let mut of_key = self.options.random_of("type", key.0.into());
         let kinds =
             [None, None, Some(Kind::Hash), Some(Kind::Hash), Some(Kind::Set), Some(Kind::SortedSet), Some(Kind::List)];
-        let (kind, levels) = (of_key.pick(&kinds), &self.options.keys[usize::from(key.0)].levels);
+        let is_long = self.options.traffic.has_long_collections(self.options.seed);
+        let kind = if is_long { Some(of_key.pick(&Kind::ALL)) } else { of_key.pick(&kinds) };
+        let levels = &self.options.keys[usize::from(key.0)].levels;
         let (weak, linearizable) = (of_key.pick(&[0, 500, 1_000]), of_key.pick(&[0, 100, 400]));
         let (kind, weak, linearizable) = match self.options.traffic.only_counts(self.options.seed) {
             true => (None, 1_000, 0),
@@ -103,10 +118,24 @@ impl Teller {
             self.look(key, level, Seer::Read(level, self.now())).await;
             return;
         }
+        let long = kind.filter(|_| is_long);
+        if let Some(kind) = long
+            && self.draw(|random| random.chance(120))
+        {
+            return self.query(key, kind, level(&levels.reads)).await;
+        }
         // No other teller writes this number, and no sum of counts comes near it.
         let (teller, count) = (u64::from(self.number), self.books.borrow().left);
-        let value = Bytes::from(((u64::from(count) * 10 + teller) * 1_000_000).to_string());
-        let does = self.draw(|random| drawn(random, kind, value));
+        let value = (u64::from(count) * 10 + teller) * 1_000_000;
+        let expires = self.options.traffic.expires_collections(self.options.seed) && kind != Some(Kind::List);
+        let (now_ms, names) = (WALL_BEGIN_MS + self.now().0 / 1_000, of_key.pick(&[4, 12, NAMES]));
+        let does = self.draw(|random| match long {
+            Some(_) if expires && random.chance(150) => {
+                Does::Command(Command::Expire(random.chance(800).then(|| now_ms + random.below(1_500))))
+            }
+            Some(kind) if random.chance(600) => Does::Command(drawn_long(random, kind, names, value)),
+            _ => drawn(random, kind, value.to_string().into()),
+        });
         let merges = !matches!(&does, Does::Command(command) if !command.merges());
         self.change(key, if merges { level(&levels.writes) } else { Level::Linearizable }, does).await;
     }
@@ -126,13 +155,19 @@ impl Teller {
                 Request::Write(WriteRequest { edit: Some(Box::new(edit)), ..write(attempt, Body::Tombstone) })
             }
         };
-        let (ended, dot) = match self.send(Some(op), request).await {
-            Ok(Reply::Write(written)) => (Ended::Ok, written.dot),
-            Ok(reply) => unreachable!("{reply:?} answers no write"),
-            Err(Outcome::NotApplied) => (Ended::Fail, None),
-            Err(Outcome::Unknown) => (Ended::Unknown, None),
+        let (traffic, seed) = (self.options.traffic, self.options.seed);
+        let may_commit = level == Level::Linearizable && traffic.has_long_collections(seed);
+        let ending = match &does {
+            Does::Command(command) if may_commit && self.draw(|random| random.chance(200)) => {
+                let update = Update::Modify(Function::Edit(vec![command.clone()]));
+                let part = |other| (other, Part { expect: None, update: (other == key).then(|| update.clone()) });
+                self.commit(op, &Vec::from_iter(Key::of_clients(&self.options).map(part))).await
+            }
+            _ => self.send(Some(op), request).await,
         };
-        self.books.borrow_mut().types.asked.push(Asked { key, op, level, does, time: (call, self.now()), ended, dot });
+        let dot = if let Ok(Reply::Write(written)) = &ending { written.dot } else { None };
+        let (time, ended, may_be_old) = ((call, self.now()), ended(&ending), traffic.has_upgrade(seed));
+        self.books.borrow_mut().types.asked.push(Asked { key, op, level, does, time, ended, dot, may_be_old });
     }
 
     async fn look(&self, key: Key, level: Level, by: Seer) -> bool {
@@ -151,6 +186,37 @@ impl Teller {
             }
             self.books.borrow_mut().types.unread.push(key);
         }
+    }
+}
+
+/// The latest time that a node may go by at a tick, in milliseconds since 1970. Clocks drift a little.
+fn latest_ms(at: Tick) -> u64 {
+    WALL_BEGIN_MS + at.0 / 1_000 + 50
+}
+
+/// One of the first names.
+fn name(random: &mut Random, names: u64) -> Bytes {
+    format!("m{}", random.below(names)).into()
+}
+
+/// A change of several entries.
+fn drawn_long(random: &mut Random, kind: Kind, names: u64, value: u64) -> Command {
+    let (count, end) = (random.between(1, names / 5 + 1), random.pick(&[End::Front, End::Back]));
+    let names = BTreeSet::from_iter((0..count).map(|_| name(random, names))).into_iter();
+    let values = (value..).map(|value| Bytes::from(value.to_string()));
+    match (kind, random.below(100)) {
+        (Kind::List, 0..25) => {
+            // Each removes something. The judge could not tell one that does not from the change before it.
+            let (first, last) = random.pick(&[(1, -1), (0, -2), (2, -3), (1, 6), (-9, -2)]);
+            Command::Trim(first, last)
+        }
+        (Kind::List, 25..30) => Command::Pop { kind, end, count, seed: 0 },
+        (Kind::List, _) => Command::Push(end, values.take(count.min(4) as usize).collect()),
+        (Kind::Set | Kind::SortedSet, 0..5) => Command::Pop { kind, end, count, seed: value },
+        (Kind::Hash, 0..15) => Command::Add(Counter::Field("n".into()), random.between(1, 999).cast_signed()),
+        (_, 0..35) => Command::Remove { kind, names: names.collect() },
+        (Kind::Set, _) => Command::put(kind, names.collect()),
+        _ => Command::put(kind, names.zip(values).flat_map(<[Bytes; 2]>::from).collect()),
     }
 }
 

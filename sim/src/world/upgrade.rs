@@ -19,6 +19,7 @@ use super::{Event, World};
 use crate::driver::{HEARTBEAT_MICROS, Node, State};
 use crate::fault::{Episode, Fault, FaultKind, Strike};
 use crate::judge::Violation;
+use crate::options::Traffic;
 use crate::random::Random;
 
 /// Most things that the operator does during the chaos.
@@ -69,6 +70,7 @@ impl World {
         match (random.below(10), old.map(|node| node.id)) {
             (0..3, Some(old)) => self.restart(old, ProtocolVersion::NEWEST, episode, &mut random),
             (3, _) => self.restart(node, ProtocolVersion::OLDEST, episode, &mut random),
+            _ if self.options.traffic != Traffic::Upgrade => self.finalize(node),
             (4, _)
                 if self.state(node) == State::Outside
                     && !self.layout().is_former_member(node)

@@ -14,13 +14,13 @@ use quorate_protocol::notes::Mark;
 use quorate_protocol::pages::{Page, PageId, Shape};
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::StorageKey;
-use quorate_protocol::{KeyRecord, Siblings};
+use quorate_protocol::{Defect, KeyRecord, Siblings};
 
 use super::latest;
 use crate::coordinator::request::Request;
 use crate::env::{Disk, Event, PageWrite};
 use crate::replica::pages::fetch::{Fetcher, held};
-use crate::replica::pages::garbage::with_garbage;
+use crate::replica::pages::garbage::{KeyGarbage, with_garbage};
 use crate::replica::pages::{has_outdated_state, paged_bytes};
 use crate::task::lock;
 use crate::{Env, Node, coordinator};
@@ -41,7 +41,7 @@ const KEYS: usize = 64;
 pub(super) async fn run(node: &Node<impl Env>) {
     let pages = &node.storage.pages;
     // First, because a mark may go only after the garbage of the last process.
-    if !node.disk.paged_keys(true, None, 1).await.is_empty() {
+    if !node.disk.paged_keys(true, None, 1).await.is_empty() && !node.options().has(Defect::MarksNotSwept) {
         node.env.sleep_until(node.now().after(AFTER_START)).await;
         each_key(node, true).await;
     }
@@ -83,7 +83,7 @@ async fn collect(node: &Node<impl Env>, key: &StorageKey) -> Result<(), Refusal>
     let is_due = with_garbage(node, key, |garbage, record, _| {
         let Some(of_key) = garbage.keys.get_mut(key) else { return Ok(false) };
         of_key.copies.take_if(|copies| copies.job.is_none() && copies.until < Some(now));
-        let Some(leaked) = of_key.leaked.filter(|_| of_key.copies.is_none()) else { return Ok(false) };
+        let Some(leaked) = of_key.leaked.filter(|_| !awaits_copy(node, of_key)) else { return Ok(false) };
         let at = *of_key.sweep_at.get_or_insert(now.after(timing.compare_every.saturating_mul(INTERVALS_MAX)));
         let pinned = garbage.pins.of(key).map(Siblings::collection_bytes).max();
         Ok(at <= now || 2 * leaked >= paged_bytes(record).max(4 * pinned.unwrap_or(0)))
@@ -112,13 +112,18 @@ async fn collect(node: &Node<impl Env>, key: &StorageKey) -> Result<(), Refusal>
     }
 }
 
+/// No record needs a copied tree yet, so a sweep would delete it.
+fn awaits_copy(node: &Node<impl Env>, garbage: &KeyGarbage) -> bool {
+    garbage.copies.is_some() && !node.options().has(Defect::SweptDuringCopy)
+}
+
 async fn sweep(node: &Node<impl Env>, key: &StorageKey) -> Result<(), Refusal> {
     node.storage.pages.collect_now.raise();
     let (job, record, pinned, leaked) = with_garbage(node, key, |garbage, record, _| {
         garbage.last_job += 1;
         let of_key = garbage.keys.entry(key.clone()).or_default();
         of_key.leak(0);
-        if of_key.sweep.is_some() || of_key.copies.is_some() {
+        if of_key.sweep.is_some() || awaits_copy(node, of_key) {
             return Err(Refusal::Overloaded);
         }
         (of_key.sweep, of_key.sweep_at) = (Some((garbage.last_job, BTreeSet::new())), None);
@@ -210,7 +215,8 @@ impl<E: Env> Sweep<'_, E> {
         let written = with_garbage(self.node, self.key, |garbage, _, write| {
             let sweep = garbage.keys.get(self.key).and_then(|it| it.sweep.as_ref());
             let (_, written) = sweep.filter(|(job, _)| *job == self.job).ok_or(Refusal::Overloaded)?;
-            let delete = Vec::from_iter(unused.iter().copied().filter(|id| !written.contains(id)));
+            let spares_new = !self.node.options().has(Defect::SweepTakesNewPages);
+            let delete = Vec::from_iter(unused.iter().copied().filter(|id| !(spares_new && written.contains(id))));
             write(PageWrite { put, delete: &delete, mark: None })
         });
         self.node.disk.durable(written?).await

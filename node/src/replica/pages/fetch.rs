@@ -13,7 +13,7 @@ use quorate_protocol::notes::Mark;
 use quorate_protocol::pages::{Fault, Page, PageId, Pager, Shape, WorkingSet};
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::StorageKey;
-use quorate_protocol::{Context, ProtocolVersion, Siblings, Tick};
+use quorate_protocol::{Context, Defect, ProtocolVersion, Siblings, Tick};
 use quorate_ring::NodeId;
 
 use super::{checked, pins};
@@ -100,7 +100,9 @@ impl Fetcher {
         work: impl Fn(&Pager<'_>) -> T,
     ) -> Result<T, Refusal> {
         loop {
-            if let Some(result) = self.attempt(node, key, &work) {
+            let mut result = None;
+            let is_whole = self.attempt(node, key, |pager| result = Some(work(pager))).is_some();
+            if let Some(result) = result.filter(|_| is_whole || node.options().has(Defect::MissingPageIgnored)) {
                 return Ok(result);
             }
             Box::pin(self.fetch_until(node, key, deadline)).await?;

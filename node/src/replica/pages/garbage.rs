@@ -13,7 +13,7 @@ use std::sync::Arc;
 use quorate_protocol::pages::{Page, PageId, Root};
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::{StorageKey, StoredPart};
-use quorate_protocol::{KeyRecord, Siblings, Tick};
+use quorate_protocol::{Defect, KeyRecord, Options, Siblings, Tick};
 
 use super::pins::Pins;
 use crate::env::{Disk, PageWrite, Tables, Write};
@@ -42,6 +42,7 @@ pub(crate) struct Garbage {
     pub(crate) pins: Pins,
     /// The number of the last copy or sweep.
     pub(crate) last_job: u64,
+    pub(super) options: Options,
 }
 
 /// The garbage of one key.
@@ -109,13 +110,16 @@ impl Garbage {
             left => (Vec::new(), Some(left)),
         };
         let marks = (left.is_some() || is_noted) && !self.keys.get(key).is_some_and(|it| it.is_marked);
-        let written = write(PageWrite { put, delete: &delete, mark: marks.then_some(true) })?;
+        let mark = (marks && !self.options.has(Defect::GarbageNotMarked)).then_some(true);
+        let written = write(PageWrite { put, delete: &delete, mark })?;
         if marks {
             self.keys.entry(key.clone()).or_default().is_marked = true;
         }
         let Some(garbage) = self.keys.get_mut(key) else { return Ok(written) };
         for page in put {
-            garbage.deferred.remove(&page.id());
+            if !self.options.has(Defect::RewrittenPageFreed) {
+                garbage.deferred.remove(&page.id());
+            }
             garbage.sweep.iter_mut().for_each(|(_, written)| _ = written.insert(page.id()));
         }
         match left {

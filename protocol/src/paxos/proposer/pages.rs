@@ -22,6 +22,12 @@ impl Proposer {
         }
     }
 
+    /// Whether it has its promises, and takes no further one.
+    #[must_use]
+    pub fn awaits_pages(&self) -> bool {
+        matches!(&self.phase, Phase::Preparing { tally, .. } if tally.progress() == Progress::Met)
+    }
+
     pub(super) fn await_pages(&mut self, kept: Promises) {
         if let Phase::Preparing { promises, .. } = &mut self.phase {
             *promises = kept;

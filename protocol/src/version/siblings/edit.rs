@@ -135,7 +135,8 @@ impl Siblings {
         let has_expired = self.has_expired(now_ms);
         if has_expired {
             let is_over = self.0.expired(now_ms);
-            let may_remove = writer.is_paxos() || commands == [Command::Delete];
+            let needs_paxos = !writer.options.has(Defect::ExpiredByOneNode);
+            let may_remove = writer.is_paxos() || !needs_paxos || commands == [Command::Delete];
             if !may_remove && self.0.shown().any(|(kind, _)| is_over(&Place::expiring_with(kind))) {
                 return Err(Inapplicable::Expired);
             }
@@ -150,7 +151,8 @@ impl Siblings {
             editor.content.known.insert(writer.dot);
         }
         // A trim also covers entries that were removed before, whose fields this replica no longer knows.
-        let touches_all = has_expired || (matches!(commands, [Command::Trim(..)]) && !writer.is_paxos());
+        let covers_removed = !writer.is_paxos() && !writer.options.has(Defect::TrimCoversHeldOnly);
+        let touches_all = has_expired || (matches!(commands, [Command::Trim(..)]) && covers_removed);
         let touched = (!touches_all && !editor.touches_all).then_some(editor.touched);
         let mut after = Self(Arc::new(editor.content));
         after.join_layers(pager);
@@ -369,7 +371,8 @@ impl<'a> Editor<'a> {
 
     fn push(&mut self, end: End, values: &[Bytes]) -> Bytes {
         let (len, step) = (self.len(Kind::List), if end == End::Front { -1 } else { 1 });
-        let mut rank = if let Some(Place::Entry(rank, _)) = self.end_of_list(end) { rank } else { 0 };
+        let last = self.end_of_list(end).filter(|_| !self.has(Defect::PushRankedByLength));
+        let mut rank = if let Some(Place::Entry(rank, _)) = last { rank } else { step * len as i64 };
         // The same for every attempt of an operation.
         let name = postcard::to_stdvec(&self.writer.op.ok_or(self.writer.dot)).expect("numbers can be encoded");
         let id = u64::from_le_bytes(*blake3::hash(&name).as_bytes().first_chunk().expect("a digest has 32 bytes"));
@@ -381,6 +384,7 @@ impl<'a> Editor<'a> {
     }
 
     fn pop(&mut self, kind: Kind, end: End, count: u64, seed: u64) -> EditResult {
+        let end = if self.pager.options().has(Defect::PopIgnoresEnd) { End::Front } else { end };
         let count = self.len(kind).min(usize::try_from(count).unwrap_or(usize::MAX));
         let entries = if kind == Kind::Set { self.draw(count, end, seed) } else { self.range(kind, 0..count, end) };
         if entries.len() < count {
@@ -431,7 +435,7 @@ impl<'a> Editor<'a> {
     }
 
     fn erase_all(&mut self, goes: impl Fn(&Place) -> bool) {
-        if goes(&Place::Expiry) {
+        if goes(&Place::Expiry) && !self.pager.options().has(Defect::ExpiredPagesKept) {
             self.drop_pages();
         }
         let places: Vec<Place> = self.content.places.0.keys().filter(|place| goes(place)).cloned().collect();

@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::crdt::{Item, Items, Place, Places, score_order, spent_notes, text};
 use crate::api::collection::{ENTRY_BYTES, End, Kind, score, score_text};
+use crate::defect::Defect;
 use crate::pages::{Change, DotRange, DotRole, Link, Pager, Root, Summary, SummaryOf, Tree};
 use crate::version::context::{Actor, Dot};
 
@@ -161,7 +162,8 @@ impl Forest {
                 && let [old, new] = [&before, &after].map(score)
                 && old != new
             {
-                old.into_iter().for_each(|key| change(SCORES, key, None));
+                let drops_old = new.is_none() || !pager.options().has(Defect::ScoreIndexStale);
+                old.into_iter().filter(|_| drops_old).for_each(|key| change(SCORES, key, None));
                 new.into_iter().for_each(|key| change(SCORES, key, Some(value_of(&place, true, &Items::default()))));
             }
             let [old, new] = [before, after].map(|mut items| {

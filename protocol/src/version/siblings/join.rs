@@ -13,6 +13,7 @@ use super::crdt::{Items, Known, Place, merged_items};
 use super::forest::{Forest, Replaced, row};
 use super::paged::Layer;
 use crate::api::collection::Kind;
+use crate::defect::Defect;
 use crate::pages::{Fault, Link, Pager, Root, Summary};
 use crate::version::context::Dot;
 
@@ -49,7 +50,9 @@ impl Join {
         let [base, other] = layers.map(|layer| &layer.known.ahead);
         // Only a version that is no delta can have seen what the base has in such a field.
         let seen_elsewhere = |place: &&Place| !other.contains_key(place) && base[place].meets(&layers[1].known.seen);
-        join.merge_fields(other.keys().chain(base.keys().filter(seen_elsewhere)).cloned(), pager);
+        if !pager.options().has(Defect::JoinSkipsAhead) {
+            join.merge_fields(other.keys().chain(base.keys().filter(seen_elsewhere)).cloned(), pager);
+        }
         join
     }
 
@@ -86,7 +89,8 @@ impl Join {
         let matters =
             |rows: &Summary| if adds { !rows.is_covered_by(&known.seen) } else { rows.may_have(&self.common) };
         let (mut fields, mut last) = (Vec::new(), None);
-        if walked.summary().is_some_and(matters) {
+        let is_skipped = pager.options().has(if adds { Defect::JoinSkipsAdditions } else { Defect::JoinSkipsRemovals });
+        if walked.summary().is_some_and(matters) && !is_skipped {
             let enters = |link: Link<'_>| {
                 let misses = pager.misses();
                 matters(&link.summary(pager)) && !compared.shares(link) && pager.misses() == misses

@@ -4,7 +4,8 @@
 //!
 //! **Rules.**
 //! - *Upon merging* with a version that has seen strictly more: take its entries. Every removal has a dot, so it has
-//!   all of them.
+//!   all of them. Only a client's context can bring a dot without its removal. So a put with one sends the whole
+//!   state, and the merge checks the dot ranges of both versions.
 //! - *Upon any other merge*: keep both versions as *layers*. That reads no page, and so cannot fail or wait.
 //! - *Upon settling*: [join](super::join) the layers. Then the entries lie inline if they are few, and otherwise in
 //!   pages. So equal entries have one form. A node settles a set before it stores, edits or shows it.
@@ -21,6 +22,7 @@ use super::forest::Forest;
 use super::join::join;
 use super::{Content, Siblings};
 use crate::api::collection::Kind;
+use crate::defect::Defect;
 use crate::limits::COLLECTION_BYTES_MAX;
 use crate::pages::{DotRange, DotRole, Page, PageId, Pager, Root, Shape};
 use crate::version::context::{Context, DOT_BYTES, Dot};
@@ -76,7 +78,25 @@ impl Layer {
     fn contains(&self, other: &Self) -> bool {
         // A replica that has not written a record since its upgrade holds the same entries inline.
         let is_same = || (self.paged == other.paged || other.paged.0.is_empty()) && self.size() == other.size();
-        self.known.includes(&other.known) && (self.known != other.known || is_same())
+        self.known.includes(&other.known) && (self.known != other.known || is_same()) && !other.has_removed_of(self)
+    }
+
+    /// True if it has seen a value of `other`, and the dot ranges show that it holds it no more.
+    fn has_removed_of(&self, other: &Self) -> bool {
+        let values = |it: &DotRange| it.role == DotRole::Value;
+        let may_hold =
+            |dot: Dot| self.dot_ranges().any(|it| it.actor == dot.actor && (it.first..=it.last).contains(&dot.n));
+        let mut ends =
+            other.dot_ranges().filter(values).flat_map(|it| [it.first, it.last].map(|n| Dot { actor: it.actor, n }));
+        ends.any(|dot| self.known.seen.covers(dot) && !may_hold(dot))
+    }
+
+    fn dot_ranges(&self) -> impl Iterator<Item = DotRange> {
+        let inline = self.inline.iter().map(|(_, (dot, _), item)| {
+            let role = if item.hlc().is_some() { DotRole::Value } else { DotRole::Removal };
+            DotRange { role, actor: dot.actor, first: dot.n, last: dot.n }
+        });
+        self.paged.dot_ranges().copied().chain(inline)
     }
 }
 
@@ -104,11 +124,8 @@ impl Paged {
     }
 
     pub(super) fn dot_ranges(&self) -> impl Iterator<Item = DotRange> {
-        let inline = self.layers().iter().flat_map(|layer| layer.inline.iter()).map(|(_, (dot, _), item)| {
-            let role = if item.hlc().is_some() { DotRole::Value } else { DotRole::Removal };
-            DotRange { role, actor: dot.actor, first: dot.n, last: dot.n }
-        });
-        self.forests().flat_map(Forest::dot_ranges).copied().chain(inline)
+        let settled = self.forest().into_iter().flat_map(Forest::dot_ranges).copied();
+        settled.chain(self.layers().iter().flat_map(Layer::dot_ranges))
     }
 
     pub(super) fn collection_bytes(&self) -> u64 {
@@ -253,9 +270,10 @@ impl Siblings {
 
     /// Joins its layers, and gives its entries the form that their size calls for.
     pub fn settle(&mut self, pager: &Pager<'_>) {
+        let may_page = pager.may_page() || pager.options().has(Defect::PagedBeforeFinalize);
         if self.is_paged() {
             self.join_layers(pager);
-        } else if pager.may_page() && self.may_need_pages(pager.shape()) {
+        } else if may_page && self.may_need_pages(pager.shape()) {
             *self = self.with_forest(Forest::of(&self.0.places, pager));
         }
     }
@@ -266,6 +284,8 @@ impl Siblings {
         pager.offer(&paged.carried);
         if paged.forest().is_none() {
             let mut layers = paged.layers().to_vec();
+            let joins_trees = !pager.options().has(Defect::ConcurrentTreeDropped);
+            layers.dedup_by(|one, other| !(joins_trees || one.paged.0.is_empty() || other.paged.0.is_empty()));
             if let Some((state, merged)) = pager.merged()
                 && state.0.layers()[..] == layers[..1]
                 && self.known().includes(merged.known())
@@ -307,7 +327,9 @@ impl Siblings {
     #[must_use]
     pub(crate) fn for_replacing(&self, pager: &Pager<'_>) -> Self {
         pager.offer(self.carried());
-        self.0.forest().map_or_else(|| self.clone(), |forest| self.with_entries(forest.counts(pager)))
+        let reads_counts = !pager.options().has(Defect::PagedCountsDropped);
+        let counts = |forest: &Forest| if reads_counts { forest.counts(pager) } else { Places::default() };
+        self.0.forest().map_or_else(|| self.clone(), |forest| self.with_entries(counts(forest)))
     }
 
     pub(super) fn with_forest(&self, forest: Forest) -> Self {

@@ -4,6 +4,9 @@
 //! Whoever knows of some operations must show at each place what none of them has replaced. A read must know of all
 //! that its level promises, whatever its context says. So must a command.
 
+mod expiry;
+mod list;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
@@ -28,8 +31,10 @@ struct Applied<'a> {
     /// Not known of a linearizable one.
     hlc: Option<Hlc>,
     is_retry: bool,
-    /// What a linearizable one has told.
+    /// What it has told.
     result: Option<&'a Bytes>,
+    /// The entries that a trim has to remove.
+    trimmed: Vec<Bytes>,
 }
 
 /// What an operation does at one place. All texts are numbers; that of a member is 0.
@@ -92,16 +97,22 @@ impl Applied<'_> {
                     Counter::Field(name) => Place::Field(name.clone()),
                     Counter::Score(name) => Place::Scored(name.clone()),
                 };
-                vec![(place, self.result.map_or(Effect::Adds(*by), |sum| Effect::Puts(number(sum))))]
+                let sum = self.result.filter(|_| self.hlc.is_none());
+                vec![(place, sum.map_or(Effect::Adds(*by), |sum| Effect::Puts(number(sum))))]
             }
+            Command::Trim(..) => {
+                entries(Kind::List, &self.trimmed).map(|(place, _)| (place, Effect::Removes)).collect()
+            }
+            Command::Expire(_) => Vec::new(),
             other => unreachable!("no teller asks for {other:?}"),
         }
     }
 
     /// Whether whatever begins at this time and level has to know of it.
     fn is_promised(&self, level: Level, begun: Tick) -> bool {
-        let Asked { level: own, time, .. } = *self.asked;
-        let is_met = own.is_strict() && level.is_strict();
+        let Asked { level: own, time, may_be_old, .. } = *self.asked;
+        let may_miss = may_be_old && own == Level::Linearizable && level != own;
+        let is_met = own.is_strict() && level.is_strict() && !may_miss;
         is_met && self.is_acknowledged() && time.1 < begun
     }
 
@@ -173,7 +184,7 @@ impl Typed {
     pub(crate) fn judge(&self, census: &Census, is_whole: bool, keeps_all: bool) -> Vec<Violation> {
         let mut violations = Vec::new();
         for key in self.asked.iter().map(|asked| asked.key).collect::<BTreeSet<Key>>() {
-            let mut all = Vec::new();
+            let (expiry, mut all) = (self.expiry(key), Vec::new());
             for asked in self.asked.iter().filter(|asked| asked.key == key) {
                 let applied = self.applied(asked, census);
                 let is_once = matches!(&asked.does, Does::Command(command) if !command.is_repeatable());
@@ -183,10 +194,17 @@ impl Typed {
                 }
                 all.extend(applied);
             }
-            let (steps, mut sightings) = (steps(&all), self.sightings.iter().filter(|seen| seen.key == key));
-            let wrong = sightings.find_map(|sighting| self.wrong(sighting, &steps, keeps_all));
+            let sightings = Vec::from_iter(self.sightings.iter().filter(|seen| seen.key == key));
+            let out_of_order = list::judge(&mut all, &sightings);
+            expiry::add_deletes(&mut all, &expiry, census, &sightings);
+            let steps = steps(&all);
+            let wrong = sightings.iter().find_map(|sighting| self.wrong(sighting, (&all, &steps), keeps_all));
             violations.extend(wrong.map(|words| Violation::new("collection-wrong", words)));
+            violations.extend(out_of_order.map(|words| Violation::new("list-out-of-order", words)));
+            let wrong = sightings.iter().find_map(|sighting| expiry::wrong_date(&all, sighting));
+            violations.extend(wrong.map(|words| Violation::new("expiry-wrong", words)));
         }
+        violations.extend(self.judge_queries());
         for key in self.unread.iter().filter(|_| is_whole) {
             let words = format!("{key} could not be read in {TRIES} tries although nothing is wrong any more");
             violations.push(Violation::new("liveness", words));
@@ -202,7 +220,8 @@ impl Typed {
             past: &it.past,
             hlc: Some(it.hlc),
             is_retry: it.is_retry,
-            result: None,
+            result: it.result.as_ref(),
+            trimmed: Vec::new(),
         });
         let chosen = census.contained(asked.key, &asked.op).zip(census.state_with(asked.key, &asked.op));
         // One that has changed nothing has the version of the one before it, if there is any.
@@ -215,13 +234,19 @@ impl Typed {
                 hlc: None,
                 is_retry: false,
                 result: applied.result.as_ref(),
+                trimmed: Vec::new(),
             }
         });
         minted.chain(chosen).collect()
     }
 
     /// What is wrong with what somebody has seen.
-    fn wrong(&self, sighting: &Sighting, steps: &BTreeMap<Place, Vec<Step<'_>>>, keeps_all: bool) -> Option<String> {
+    fn wrong(
+        &self,
+        sighting: &Sighting,
+        (all, steps): (&[Applied<'_>], &BTreeMap<Place, Vec<Step<'_>>>),
+        keeps_all: bool,
+    ) -> Option<String> {
         let Sighting { key, by, at, held } = sighting;
         let purged = || self.purged.iter().filter(|(when, _)| when <= at).map(|(_, deleted)| deleted);
         if matches!(by, Seer::Audit) && held.value_dots().any(|dot| purged().any(|deleted| deleted.covers(dot))) {
@@ -240,6 +265,13 @@ impl Typed {
             Seer::Audit => applied.is_promised(Level::Linearizable, *at),
         };
         let mut shown = shown(held);
+        let hides_expired = matches!(by, Seer::Read(level, _) if *level != Level::Linearizable);
+        if hides_expired
+            && shown.is_empty()
+            && expiry::may_be_over(all, |dot| held.known().covers(&Place::Expiry, dot), *at)
+        {
+            return None;
+        }
         let who = match by {
             Seer::Replica(node) => node.to_string(),
             Seer::Read(level, _) => format!("a read at {level}"),

@@ -1,0 +1,95 @@
+//! The expiry of collections: which date holds, and that entries go by it and not before.
+//!
+//! Only Paxos removes an expired collection. Such a round enters the log as a delete.
+
+use quorate_checker::history::Outcome as Ended;
+use quorate_protocol::api::collection::Command;
+use quorate_protocol::version::siblings::Place;
+use quorate_protocol::{Body, Dot, Level, Siblings, Tick};
+
+use super::Applied;
+use crate::census::Census;
+use crate::driver::WALL_BEGIN_MS;
+use crate::judge::expiry::LATE_NANOS;
+use crate::message::Key;
+use crate::teller::types::{Asked, Does, Seer, Sighting, Typed, latest_ms};
+
+const NEVER: u64 = u64::MAX;
+
+impl Typed {
+    /// The delete that stands for an expiry. Nobody has asked for it, so nothing is promised of it.
+    pub(super) fn expiry(&self, key: Key) -> Asked {
+        let does = Does::Write(Body::Tombstone);
+        Asked { key, level: Level::One, does, ended: Ended::Unknown, ..self.asked[0] }
+    }
+}
+
+impl Applied<'_> {
+    /// The date that it has set, if it has found a collection.
+    fn date(&self) -> Option<u64> {
+        let Does::Command(Command::Expire(at_ms)) = self.asked.does else { return None };
+        (self.result? == "1").then_some(at_ms.unwrap_or(NEVER))
+    }
+}
+
+/// The dates that may hold for whoever knows of some operations.
+fn dates(all: &[Applied<'_>], knows: impl Fn(Dot) -> bool) -> Vec<u64> {
+    let (mut dates, mut earliest) = (vec![NEVER], None);
+    for (set, date) in all.iter().filter_map(|it| Some((it, it.date()?))).filter(|(it, _)| knows(it.dot)) {
+        let (mut is_replaced, mut is_sure) = (false, true);
+        for other in all.iter().filter(|other| knows(other.dot)) {
+            let (follows, deletes) =
+                (other.replaces(set, &Place::Expiry).is_some(), matches!(other.asked.does, Does::Write(_)));
+            is_replaced |= follows && (deletes || other.date().is_some());
+            // A command drops the date if it finds or leaves no entry. A delete with a later stamp outdates it.
+            let is_earlier = other.hlc.zip(set.hlc).is_some_and(|(other, set)| other <= set)
+                || (set.hlc.is_none() && other.hlc.is_none());
+            is_sure &= !follows && (!deletes || is_earlier);
+        }
+        dates.extend((!is_replaced).then_some(date));
+        earliest = earliest.max(is_sure.then_some(date));
+    }
+    dates.into_iter().skip(usize::from(earliest.is_some())).filter(|date| Some(*date) >= earliest).collect()
+}
+
+/// Whether the collection may have expired at a tick.
+pub(super) fn may_be_over(all: &[Applied<'_>], knows: impl Fn(Dot) -> bool, at: Tick) -> bool {
+    dates(all, knows).into_iter().any(|date| date <= latest_ms(at))
+}
+
+/// Adds a delete for each round that has removed all earlier entries, if it had the right to.
+pub(super) fn add_deletes<'a>(
+    all: &mut Vec<Applied<'a>>,
+    asked: &'a Asked,
+    census: &'a Census,
+    sightings: &[&Sighting],
+) {
+    for (dot, state) in census.rounds(asked.key).into_iter().rev() {
+        let (past, is_new) = (state.siblings.known(), |it: Dot| it.actor == dot.actor && it.n >= dot.n);
+        let is_old = |it: Dot| past.covers(&Place::Expiry, it) && !is_new(it);
+        let is_emptied =
+            |held: &Siblings| !held.value_dots().any(|it| state.siblings.context().covers(it) && !is_new(it));
+        let mut later = sightings.iter().filter(|it| it.held.context().covers(dot)).peekable();
+        if state.siblings.value_dots().all(is_new)
+            && later.peek().is_some_and(|first| may_be_over(all, is_old, first.at))
+            && later.all(|it| is_emptied(&it.held))
+        {
+            all.push(Applied { asked, dot, past, hlc: None, is_retry: false, result: None, trimmed: Vec::new() });
+        }
+    }
+}
+
+/// What is wrong with the date that somebody has seen.
+pub(super) fn wrong_date(all: &[Applied<'_>], Sighting { key, by, held, at }: &Sighting) -> Option<String> {
+    let shown = held.has_value().then(|| held.expires_ms().unwrap_or(NEVER))?;
+    let begun = match by {
+        Seer::Replica(_) => Tick(0),
+        Seer::Read(_, begun) => *begun,
+        Seer::Audit => *at,
+    };
+    if shown < WALL_BEGIN_MS + begun.0 / 1_000 - LATE_NANOS / 1_000_000 {
+        return Some(format!("{key} is read at {} ms, long after it has expired", begun.0 / 1_000));
+    }
+    let dates = dates(all, |dot| held.known().covers(&Place::Expiry, dot));
+    (!dates.contains(&shown)).then(|| format!("{key} {} expires at {shown}, not at one of {dates:?}", held.context()))
+}
