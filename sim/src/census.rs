@@ -233,9 +233,12 @@ impl Census {
         for (ballot, Proposal { state, growth, is_chosen, .. }) in proposals.iter().rev() {
             if *is_chosen || bases.contains(ballot) {
                 bases.insert(growth.base);
-                let seq =
-                    proposals.get(&growth.base).filter(|it| it.state.inc == state.inc).map_or(0, |it| it.state.seq);
-                rounds.extend((seq < state.seq).then_some((Dot { actor: Actor::Chain(state.inc), n: seq + 1 }, state)));
+                let base = proposals.get(&growth.base).map(|it| &it.state).filter(|it| !it.is_initial());
+                // The round may have begun or ended the register.
+                let base = base.filter(|base| state.is_initial() || base.inc == state.inc);
+                let (inc, seq) = base.map_or((*ballot, 0), |base| (base.inc, base.seq));
+                let dot = Dot { actor: Actor::Chain(inc), n: seq + 1 };
+                rounds.extend(state.siblings.context().covers(dot).then_some((dot, state)));
             }
         }
         rounds

@@ -11,6 +11,7 @@ mod copy;
 pub mod sweep;
 
 use std::pin::pin;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::StreamExt;
@@ -23,6 +24,7 @@ use quorate_protocol::paxos::message::{PaxosReply, PaxosRequest, View};
 use quorate_protocol::replica::key::StorageKey;
 use quorate_protocol::replica::record::PartitionRecord;
 use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest};
+use quorate_protocol::version::siblings::Joined;
 use quorate_ring::{NodeId, RingEpoch};
 
 use self::copy::Copy;
@@ -155,7 +157,7 @@ async fn prepare_round(
     if trial.await.is_err() {
         let copy = Copy::begin(node, key).await?;
         copy.tree(state, source, pins::number(node)).await?;
-        copy.keep(state, copy.merge_with_view(state).await?)?;
+        copy.keep(copy.merge_with_view(state).await?)?;
     }
     Ok(())
 }
@@ -172,7 +174,7 @@ pub(crate) async fn pull(
     // A small collection has arrived before the peer's cache has forgotten it.
     let is_large = version.collection_bytes() > Shape::of(node.options()).answer_bytes;
     let (number, mut is_pinned) = (pins::number(node), is_large);
-    let source = Source { peer, since, pin: is_large.then(|| (number, version.clone())) };
+    let mut source = Source { peer, since, joined: None, pin: is_large.then(|| (number, version.clone())) };
     let mut served = source.serve(node, key, request).await;
     if matches!(served, Ok(None)) {
         (served, is_pinned) = (Box::pin(source.copy_and_serve(node, key, (request, version), number)).await, true);
@@ -188,6 +190,8 @@ struct Source {
     peer: NodeId,
     since: RingEpoch,
     pin: Option<(u64, Siblings)>,
+    /// The last join of its copy.
+    joined: Option<Arc<Joined>>,
 }
 
 impl Source {
@@ -200,6 +204,7 @@ impl Source {
     ) -> Result<Option<Served>, Refusal> {
         let mut fetcher = Fetcher::new(node);
         (fetcher.source, fetcher.pin) = (Some(self.peer), self.pin.clone());
+        fetcher.set.merged = self.joined.clone();
         loop {
             let served = {
                 let _layout_stays = node.placement.map();
@@ -221,7 +226,7 @@ impl Source {
     }
 
     async fn copy_and_serve(
-        &self,
+        &mut self,
         node: &Node<impl Env>,
         key: &StorageKey,
         (request, version): (&ReplicaRequest, &Siblings),
@@ -235,7 +240,9 @@ impl Source {
         copy.tree(version, Some(self.peer), pin).await?;
         let mut merged = version.clone();
         for _ in 0..MERGES_MAX {
-            merged = copy.merge_with_view(&merged).await?;
+            let joined = copy.merge_with_view(&merged).await?;
+            merged = joined.result.clone();
+            self.joined = Some(Arc::new(Joined { version: merged.clone(), ..joined }));
             let replicate = ReplicaRequest::Replicate { strict: None, delta: merged.clone() };
             if let Some(served) = self.serve(node, key, &replicate).await? {
                 let is_all = matches!(request, ReplicaRequest::Replicate { .. });

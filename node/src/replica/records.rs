@@ -333,6 +333,11 @@ impl Records {
         })
     }
 
+    /// A key's record as it was written last, without its volatile state.
+    pub(crate) fn written<S: RecordStore>(&mut self, store: &mut S, key: &StorageKey) -> Result<KeyRecord, S::Error> {
+        self.slots.update(key, |slot| slot.load(store).cloned())
+    }
+
     /// The Paxos state that a key accepted last, durable or not.
     ///
     /// # Errors

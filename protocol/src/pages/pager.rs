@@ -10,7 +10,7 @@ use std::sync::Arc;
 use super::page::{Page, PageId};
 use crate::limits::VALUE_BYTES_MAX;
 use crate::options::Options;
-use crate::version::siblings::Siblings;
+use crate::version::siblings::Joined;
 
 /// Most pages that one fault names.
 pub const MISSING_MAX: usize = 4_096;
@@ -100,8 +100,8 @@ pub struct WorkingSet {
     pub may_page: bool,
     /// How to behave.
     pub options: Options,
-    /// A Paxos state, and its merge with a view that was too different for a request.
-    pub merged: Option<(Siblings, Siblings)>,
+    /// A merge that was too large for a request, and was made in the background.
+    pub merged: Option<Arc<Joined>>,
 }
 
 impl WorkingSet {
@@ -247,7 +247,7 @@ impl Pager<'_> {
         self.set.borrow().made_bytes
     }
 
-    pub(crate) fn merged(&self) -> Option<(Siblings, Siblings)> {
+    pub(crate) fn merged(&self) -> Option<Arc<Joined>> {
         self.set.borrow().merged.clone()
     }
 

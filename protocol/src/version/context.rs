@@ -150,6 +150,12 @@ impl Context {
         vector.filter(|(_, last)| *last > 0).chain(ours.chain(theirs).map(|dot| (*dot, dot.n)))
     }
 
+    /// A span without the dots that the vector has. None if it has all.
+    pub(crate) fn rest_of(&self, (first, last): (Dot, u64)) -> Option<(Dot, u64)> {
+        let n = first.n.max(self.vector.at(first.actor) + 1);
+        (!self.covers_all(first, last)).then_some((Dot { n, ..first }, last))
+    }
+
     /// True when the two sets have a dot in common.
     pub(crate) fn meets(&self, other: &Self) -> bool {
         self.common_spans(other).next().is_some()

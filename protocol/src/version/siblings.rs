@@ -47,7 +47,7 @@ use smallvec::SmallVec;
 pub use self::crdt::{Known, Place};
 use self::crdt::{Places, Stamp, collection};
 pub use self::edit::{Edited, Writer};
-pub use self::join::Join;
+pub use self::join::{Join, Joined};
 use self::paged::Paged;
 use crate::api::collection::{Kind, Outline};
 use crate::api::media_type::MediaType;

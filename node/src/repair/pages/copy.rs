@@ -15,7 +15,7 @@ use quorate_protocol::notes::Mark;
 use quorate_protocol::pages::{Page, Pager, Shape, Trees};
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::StorageKey;
-use quorate_protocol::version::siblings::Join;
+use quorate_protocol::version::siblings::{Join, Joined};
 use quorate_ring::NodeId;
 
 use super::{PAUSE, latest};
@@ -92,12 +92,12 @@ impl<'a, E: Env> Copy<'a, E> {
     }
 
     /// Merges a stored version with the replica's view, and stores the result.
-    pub(super) async fn merge_with_view(&self, version: &Siblings) -> Result<Siblings, Refusal> {
+    pub(super) async fn merge_with_view(&self, version: &Siblings) -> Result<Joined, Refusal> {
         let Self { node, key, .. } = *self;
         let view = latest(node, key)?.eventual;
         let (merged, mut join) = (version.clone().merged(&view), None::<Join>);
         if merged.is_settled() {
-            return Ok(merged);
+            return Ok(Joined { version: version.clone(), view, result: merged });
         }
         loop {
             let step = |pager: &Pager<'_>| {
@@ -110,16 +110,16 @@ impl<'a, E: Env> Copy<'a, E> {
             if is_done {
                 let merged = next.finish(&merged);
                 node.env.observe(Event::Mark(Mark::TreesJoined));
-                return self.note_stored(&merged).map(|()| merged);
+                return self.note_stored(&merged).map(|()| Joined { version: version.clone(), view, result: merged });
             }
             join = Some(next);
         }
     }
 
     /// Keeps the stored trees for a while after the copy, with the merge of a Paxos state and the view.
-    pub(super) fn keep(&self, state: &Siblings, merged: Siblings) -> Result<(), Refusal> {
+    pub(super) fn keep(&self, joined: Joined) -> Result<(), Refusal> {
         let until = self.node.now().after(KEPT);
-        self.change(|copies| (copies.merged, copies.until) = (Some((state.clone(), merged)), Some(until)))
+        self.change(|copies| (copies.merged, copies.until) = (Some(Arc::new(joined)), Some(until)))
     }
 
     fn note_stored(&self, version: &Siblings) -> Result<(), Refusal> {

@@ -13,7 +13,8 @@ use std::sync::Arc;
 use quorate_protocol::pages::{Page, PageId, Root};
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::{StorageKey, StoredPart};
-use quorate_protocol::{Defect, KeyRecord, Options, Siblings, Tick};
+use quorate_protocol::version::siblings::Joined;
+use quorate_protocol::{Defect, KeyRecord, Options, Tick};
 
 use super::pins::Pins;
 use crate::env::{Disk, PageWrite, Tables, Write};
@@ -67,7 +68,7 @@ pub(crate) struct Copies {
     /// The trees whose pages are all stored.
     pub(crate) roots: Vec<Root>,
     /// See [`WorkingSet::merged`](quorate_protocol::pages::WorkingSet::merged).
-    pub(crate) merged: Option<(Siblings, Siblings)>,
+    pub(crate) merged: Option<Arc<Joined>>,
     /// How long they stay after the copy.
     pub(crate) until: Option<Tick>,
 }
@@ -143,7 +144,8 @@ impl Garbage {
 /// Queues a write of one key's pages.
 pub(crate) type Writer<'a> = &'a mut dyn FnMut(PageWrite<'_>) -> Result<WriteSeq, Refusal>;
 
-/// Works on the garbage under a key's lock, with its latest record.
+/// Works on the garbage under a key's lock, with its written record. A crash brings back the view in that one, which
+/// volatile state may have replaced.
 pub(crate) fn with_garbage<T>(
     node: &Node<impl Env>,
     key: &StorageKey,
@@ -151,7 +153,7 @@ pub(crate) fn with_garbage<T>(
 ) -> Result<T, Refusal> {
     node.disk.access(|disk| {
         node.storage.with_record(disk, key, |records, store| {
-            let record = records.latest(store, key)?;
+            let record = records.written(store, key)?;
             let mut write = |pages: PageWrite<'_>| store.disk.write(Write::Pages(key, pages)).map_err(Into::into);
             Ok(work(&mut lock(&node.storage.pages.garbage), &record, &mut write))
         })

@@ -182,9 +182,14 @@ impl Proposer {
             // A register that is in use does not end. Its end would share a dot with a register that began in the same
             // round.
             let idle = (is_shared && ends).then(|| Operation { change: Change::Identity, ..waiting.operation.clone() });
+            let seq = state.seq;
             let mut step =
                 idle.as_ref().unwrap_or(&waiting.operation).evaluate(state, author, confirmed, options, pager);
             state = step.next.clone();
+            if state.seq != seq {
+                // At once, so that a vote finds the form that its outcome will find.
+                state.siblings.settle(pager);
+            }
             if matches!(waiting.operation.change, Change::Identity | Change::Vote(..)) {
                 // Its caller reads this state, which no replica may ever store.
                 step.next.siblings.carry_new(pager);
@@ -206,9 +211,6 @@ impl Proposer {
         }
         for (_, step) in &mut steps {
             step.next.once = state.once.clone();
-        }
-        if state.seq != base.seq {
-            state.siblings.settle(pager);
         }
         state.siblings.carry_new(pager);
         if pager.has_failed() {

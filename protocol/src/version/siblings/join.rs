@@ -7,6 +7,9 @@
 //! - *Removals*: those of the base, but only in subtrees with a dot that both have seen.
 //!
 //! Subtrees that both versions share are skipped. So a delta costs its fields, and a delete the adds that it missed.
+//!
+//! Writes go on during a long join. To merge them into its result, the removals are searched among the differences
+//! between the view that it had and the newer one: a three-way merge.
 
 use super::Siblings;
 use super::crdt::{Items, Known, Place, merged_items};
@@ -17,16 +20,29 @@ use crate::defect::Defect;
 use crate::pages::{Fault, Link, Pager, Root, Summary};
 use crate::version::context::Dot;
 
-/// The passes over trees: additions and removals for each kind.
-const PASSES: usize = 2 * Kind::ALL.len();
+/// The passes over trees: additions, removals, and removals since the ancestor, for each kind.
+const PASSES: usize = 3 * Kind::ALL.len();
+
+/// A finished join.
+#[derive(Debug)]
+pub struct Joined {
+    /// The version that the result can stand in for.
+    pub version: Siblings,
+    /// The replica's view when the join began.
+    pub view: Siblings,
+    /// Their merge.
+    pub result: Siblings,
+}
 
 /// A merge that can be done in steps.
 #[derive(Clone, Debug)]
 pub struct Join {
     /// The base, and the other version.
     sides: [(Known, Forest); 2],
-    /// Spans that have all dots which both have seen.
+    /// Spans that have all dots which both have seen, and the ancestor has not.
     common: Vec<(Dot, u64)>,
+    /// A version that was merged into the base, or none.
+    ancestor: Forest,
     merged: Forest,
     pass: usize,
     /// The last row of this pass so far.
@@ -46,7 +62,8 @@ impl Join {
 
     fn new(layers: [&Layer; 2], pager: &Pager<'_>) -> Self {
         let sides = layers.map(|layer| (layer.known.clone(), layer.forest(pager)));
-        let mut join = Self { merged: sides[0].1.clone(), common: common(layers), sides, pass: 0, after: None };
+        let (merged, ancestor) = (sides[0].1.clone(), Forest::default());
+        let mut join = Self { merged, ancestor, common: common(layers), sides, pass: 0, after: None };
         let [base, other] = layers.map(|layer| &layer.known.ahead);
         // Only a version that is no delta can have seen what the base has in such a field.
         let seen_elsewhere = |place: &&Place| !other.contains_key(place) && base[place].meets(&layers[1].known.seen);
@@ -83,11 +100,14 @@ impl Join {
 
     /// The next fields of this pass that may change, and the last row if more follow.
     fn search(&self, rows_left: &mut usize, pager: &Pager<'_>) -> (Vec<Place>, Option<Vec<u8>>) {
-        let (kind, adds) = (Kind::ALL[self.pass / 2], self.pass.is_multiple_of(2));
+        let (kind, adds) = (Kind::ALL[self.pass / 3], self.pass.is_multiple_of(3));
         let [(_, walked), (known, compared)] = [adds, !adds].map(|side| &self.sides[usize::from(side)]);
+        let is_ancestor = self.pass % 3 == 2;
+        let walked = if is_ancestor { &self.ancestor } else { walked };
         let [walked, compared] = [walked, compared].map(|forest| forest.tree(kind, pager));
-        let matters =
-            |rows: &Summary| if adds { !rows.is_covered_by(&known.seen) } else { rows.may_have(&self.common) };
+        let matters = |rows: &Summary| {
+            if adds { !rows.is_covered_by(&known.seen) } else { is_ancestor || rows.may_have(&self.common) }
+        };
         let (mut fields, mut last) = (Vec::new(), None);
         let is_skipped = pager.options().has(if adds { Defect::JoinSkipsAdditions } else { Defect::JoinSkipsRemovals });
         if walked.summary().is_some_and(matters) && !is_skipped {
@@ -136,6 +156,17 @@ pub(super) fn join(one: &Layer, other: &Layer, pager: &Pager<'_>) -> Forest {
     }
     pager.fail(Fault::Diverged);
     Forest::default()
+}
+
+/// The same for a base into which `ancestor` was merged. It costs what `other` differs from that.
+pub(super) fn join_since(base: &Layer, ancestor: &Layer, other: &Layer, pager: &Pager<'_>) -> Forest {
+    let mut since = Join { ancestor: ancestor.forest(pager), ..Join::new([base, other], pager) };
+    since.common = since.common.into_iter().filter_map(|span| ancestor.known.seen.rest_of(span)).collect();
+    if since.step(pager.shape().join_rows, pager) || pager.has_failed() {
+        since.merged
+    } else {
+        join(base, other, pager)
+    }
 }
 
 /// The version that is probably nearer to the result: one that has replaced the key, or else knows more.

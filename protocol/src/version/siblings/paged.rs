@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use super::crdt::{Known, Places, Stamp};
 use super::forest::Forest;
-use super::join::join;
+use super::join::{join, join_since};
 use super::{Content, Siblings};
 use crate::api::collection::Kind;
 use crate::defect::Defect;
@@ -286,16 +286,24 @@ impl Siblings {
             let mut layers = paged.layers().to_vec();
             let joins_trees = !pager.options().has(Defect::ConcurrentTreeDropped);
             layers.dedup_by(|one, other| !(joins_trees || one.paged.0.is_empty() || other.paged.0.is_empty()));
-            if let Some((state, merged)) = pager.merged()
-                && state.0.layers()[..] == layers[..1]
-                && self.known().includes(merged.known())
+            let mut ancestor = None;
+            if let Some(joined) = pager.merged().filter(|it| self.known().includes(it.result.known()))
+                && let [version, view, result] =
+                    [&joined.version, &joined.view, &joined.result].map(|it| it.0.layers().remove(0))
+                && layers.contains(&version)
             {
-                layers.splice(..1, merged.0.layers());
+                layers.retain(|layer| !result.contains(layer));
+                layers.insert(0, result);
+                ancestor = Some(view);
             }
             let dropped = Some(paged.dropped()).filter(|dropped| !dropped.is_empty());
             layers.extend(dropped.map(|dropped| Layer { known: dropped.into(), ..Layer::default() }));
             let joined = layers.into_iter().reduce(|mut all, next| {
-                (all.paged, all.inline) = (join(&all, &next, pager), Places::default());
+                all.paged = match &ancestor {
+                    Some(ancestor) => join_since(&all, ancestor, &next, pager),
+                    None => join(&all, &next, pager),
+                };
+                all.inline = Places::default();
                 all.known.merge(&next.known);
                 all.versions.extend(next.versions);
                 all

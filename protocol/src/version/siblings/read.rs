@@ -91,6 +91,7 @@ impl Siblings {
                     let edited = copy.edited(std::slice::from_ref(command), Writer::new(dot, hlc, None), 0, pager)?;
                     let has_changed = edited.has_changed();
                     copy = edited.after;
+                    copy.settle(pager);
                     Answer::Edited { result: edited.result, has_changed }
                 }
             };

@@ -12,9 +12,10 @@ use crate::api::collection::query::{Query, Select, cursor};
 use crate::api::collection::{Command, Counter, End, Outline};
 use crate::pages::{Fault, Trees, WorkingSet};
 use crate::paxos::state::Inapplicable;
+use crate::replica::{Mint, Seen, mint};
 use crate::version::hlc::Hlc;
-use crate::version::siblings::{Join, Writer};
-use crate::{Actor, Awkward, Body, KeyEpoch, Options};
+use crate::version::siblings::{Join, Joined, Writer};
+use crate::{Actor, Awkward, Body, KeyEpoch, KeyRecord, Options};
 
 /// Pages of which none is ever at hand, so that all work goes through faults.
 #[derive(Default)]
@@ -276,4 +277,51 @@ fn purged_values_leave_the_pages() {
     let left = store.merged(&Siblings::empty(), &set.without_values_of(|dot| dot == old.dot));
     assert_eq!(pieces(&store, &left, Kind::Set), members(5..9).values());
     assert_eq!(store.merged(&set, &left), left);
+}
+
+fn changed(store: &Store, set: &Siblings, node: u64, command: &Command) -> Siblings {
+    let mut next = set.clone();
+    store.edit(&mut next, command, writer(set, node, 1)).expect("it applies");
+    next
+}
+
+fn removal(numbers: std::ops::Range<u32>) -> Command {
+    Command::Remove { kind: Kind::Set, names: members(numbers).values().to_vec() }
+}
+
+/// A replica that had missed the removal took its dot from the context, and then counted as the newer one.
+#[test]
+fn a_put_with_the_context_of_a_removal_brings_nothing_back() {
+    let store = Store::tiny();
+    let stale = changed(&store, &Siblings::empty(), 1, &members(0..5));
+    let (fresh, seen) = (changed(&store, &stale, 1, &removal(0..1)), Context::empty().with(writer(&stale, 1, 1).dot));
+    let (seen, body) = (Seen::Context(seen), Body::Tombstone);
+    let write = Mint { seen, body, op: None, hlc: Hlc(2), siblings_max: 8, may_count: false, edit: None };
+    let put = |view: &Siblings| {
+        store.run(|pager| {
+            let mut record = KeyRecord { eventual: view.clone(), ..KeyRecord::default() };
+            mint(&mut record, NodeId(2), Some(KeyEpoch(1)), &write, store.options, &mut Default::default(), pager)
+        })
+    };
+    assert!(put(&stale).is_err());
+    let merged = store.merged(&fresh, &store.merged(&stale, &put(&fresh).expect("it applies").delta));
+    assert_eq!(pieces(&store, &merged, Kind::Set), members(1..5).values());
+}
+
+/// A replica that was written during each long join never stored the result.
+#[test]
+fn writes_during_a_long_join_merge_with_its_result_at_once() {
+    let store = Store::tiny();
+    let common = changed(&store, &Siblings::empty(), 1, &members(100..300));
+    let spread = |node| {
+        Command::put(Kind::Set, members(100..300).values().iter().map(|it| [it, &[node][..]].concat().into()).collect())
+    };
+    let [view, other] = [1, 2].map(|node| changed(&store, &common, node.into(), &spread(node)));
+    let (result, newer) = (store.merged(&view, &other), changed(&store, &view, 1, &removal(200..201)));
+    let (mut merged, expected) = (newer.clone().merged(&result), store.merged(&newer, &result));
+    assert_eq!(store.settled(&merged), None);
+    let mut set = WorkingSet::new(true, store.options);
+    set.merged = Some(Arc::new(Joined { version: result.clone(), view, result }));
+    set.run(&|id| store.pages.borrow().get(&id).cloned(), |pager| merged.settle(pager)).expect("few rows differ");
+    assert_eq!(merged, expected);
 }
