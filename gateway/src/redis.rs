@@ -7,6 +7,7 @@
 //! ```text
 //!   parser --> connection --> table --+--> strings, collections, sorted, expiry: what becomes of a key's `cell`
 //!                  ^                  |        `keys` runs that as a read, a `shared` write, or one of the `updates`
+//!                  |                  |        of a large collection: `reads`, `entry_scan`, or a `trial` at a node
 //!   reply ---------+                  +--> session, transaction, scan, cluster, about, extension
 //! ```
 //!
@@ -15,9 +16,11 @@
 mod about;
 mod call;
 mod cell;
+mod changes;
 mod cluster;
 mod collections;
 mod connection;
+mod entry_scan;
 mod expiry;
 mod extension;
 mod float;
@@ -26,6 +29,7 @@ mod glob;
 mod keys;
 mod output;
 mod parser;
+mod reads;
 mod recent;
 mod redirect;
 mod reply;
@@ -36,6 +40,7 @@ mod sorted;
 mod strings;
 mod table;
 mod transaction;
+mod trial;
 mod updates;
 
 use std::sync::Arc;
@@ -68,7 +73,9 @@ struct Gateway {
     updates: updates::Updates,
     shared: shared::Shared,
     recent: recent::Recent,
-    cursors: scan::Cursors,
+    cursors: scan::Cursors<u64>,
+    /// By bucket, key and cursor.
+    entry_cursors: scan::Cursors<(String, blake3::Hash, u64)>,
     /// The addresses of all nodes that answer.
     addresses: Cached<Vec<(NodeId, ScopedDoors)>>,
     members: redirect::Members,
@@ -88,6 +95,7 @@ pub(crate) fn serve(node: &Running, clients: &Arc<Clients>, listeners: Vec<Bound
         shared: Default::default(),
         recent: Default::default(),
         cursors: Default::default(),
+        entry_cursors: Default::default(),
         addresses: Cached::default(),
         members: Default::default(),
         partitions: node.layout().partitions(),

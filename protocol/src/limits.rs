@@ -70,6 +70,9 @@ pub const QUERY_NAMES_MAX: usize = 65_536;
 pub const STEPS_MAX: usize = 4_096;
 
 /// Most entries that the commands of one operation name.
+pub const OPERATION_ENTRIES_MAX: usize = 10_000;
+
+/// Most entries that one command names.
 pub const COMMAND_ENTRIES_MAX: usize = 1_000;
 
 /// Most commands of one operation. Each may look at the whole collection.

@@ -59,7 +59,7 @@ def compare(real_redis, port, steps, protocol=2, is_pipelined=True):
     steps = [step for step in steps if is_redis7 or step.mark != "redis7:"]
     both = [list(answers(address, steps, protocol, is_pipelined)) for address in (real_redis, port)]
     differences = [
-        f"{' ; '.join(step.text for step in steps[max(place - 3, 0):place + 1])}\n"
+        f"{' ; '.join(step.text[:200] for step in steps[max(place - 3, 0):place + 1])}\n"
         f"    expected {step.ours or theirs[0][:200]}\n    answered {ours[0][:200]}"
         for place, (step, theirs, ours) in enumerate(zip(steps, *both, strict=True))
         if not agree(step, theirs, ours)
@@ -145,7 +145,7 @@ def random_commands(rng):
         yield "MGET a b c d"
 
 
-def random_collections(rng):
+def random_collections(rng, rounds=150):
     def command(key):
         name, other = rng.choices(["a", "b", "c", "d", '""', r'"\xff"'], k=2)
         score = rng.choice(["0", "1", "-3", "2.5", "0.1", "1e17", "inf", "-inf", "x", 2**63 - 1])
@@ -165,10 +165,51 @@ def random_collections(rng):
         }
         return rng.choice(by_type[key if rng.random() < 0.85 else rng.choice(list(by_type))]).replace(" k", f" {key}")
 
-    for _ in range(150):
+    for _ in range(rounds):
         yield from (command(rng.choice("hszl")) for _ in range(16))
         yield from ["MULTI", *(command(key) for key in rng.choices(rng.sample("hszl", 2), k=4)), "EXEC"]
         yield from ["HGETALL h", "SMEMBERS s", "ZRANGE z 0 -1 WITHSCORES", "LRANGE l 0 -1", f"DEL {rng.choice('hszl')}"]
+
+
+def filled(count, width):
+    """Makes a collection of each kind. Its second half has entries of this width."""
+    yield "DEL h s z l"
+    for numbers in range(0, count, 2), range(1, count, 2):
+        names = [(n % 11 - 5, f"n{n}".ljust(width * (n >= count // 2), "x")) for n in numbers]
+        yield "HSET h " + " ".join(f"{name[:5]} {name}" for _, name in names)
+        yield "ZADD z " + " ".join(f"{score} {name}" for score, name in names)
+        yield from (command + " ".join(name for _, name in names) for command in ("SADD s ", "RPUSH l "))
+
+
+def random_large_collections(rng):
+    """Around the 128 entries from which they lie in pages, few entries in pages, and above 1 MiB."""
+    for size in [(127, 1), (129, 1), (2, 17_000)] * 6 + [(300, 8_000)]:
+        yield from filled(*size)
+        yield from random_collections(rng, 3)
+
+
+def long_transactions(rng):
+    def transaction(*commands):
+        return ["MULTI", *commands, "EXEC"]
+
+    def ranked(n):
+        return rng.choice([f"ZADD z {n} ", "ZINCRBY z 0.5 ", "ZINCRBY z 2 ", "ZREM z ", "ZRANK z "]) + f"m{n % 40}"
+
+    for size in (200, 1), (300, 8_000):
+        yield from filled(*size)
+        yield from transaction(*(f"ZADD z {n} m{n}" for n in range(1_000)), "EXPIREAT z 9000000000")
+        yield from transaction(*(f"HSET h f{n} 1 g{n} 2" for n in range(1_000)), "SET other 1")
+        yield from transaction(*map(ranked, range(200)), *(f"ZADD z GT 20 m{n}" for n in range(80)), "ZPOPMAX z 3")
+        yield from transaction(*(f"HINCRBYFLOAT h f{n % 2} 0.5" for n in range(100)), "HINCRBY h f0 1")
+        yield from transaction(*(f"RPUSH l {n}" for n in range(100)), *["LPOP l"] * 70, "LRANGE l -3 -1")
+        yield from ["WATCH h", "other: HSET h f0 0", *transaction("HDEL h f0"), "HINCRBYFLOAT h f0 1.5"]
+        yield from ["ZRANGE z 0 -1 WITHSCORES", "ZREMRANGEBYRANK z 5 1100", "ZREVRANGE z 0 -1", "EXPIRETIME z"]
+        yield from ["HGETALL h", "HKEYS h", "HVALS h", "SMEMBERS s", "LRANGE l 1 -2", "SCAN 0 COUNT 1000 TYPE hash"]
+        yield from transaction("DEL s", *(f"SADD s {n}" for n in range(300)), "EXPIREAT s 9000000000")
+        yield from transaction("EXPIREAT l 9000000000", "LTRIM l 1 0", "TYPE l", *(f"LPUSH l {n}" for n in range(200)))
+        # These do not fit into one operation, so the list is written as a whole.
+        yield from transaction(*["RPUSH l a", "LTRIM l 1 -1"] * 40)
+        yield from ["SMEMBERS s", "EXPIRETIME s", "LRANGE l 0 -1", "TTL l", "GET h", "SET h 1 XX", "GET h"]
 
 
 def random_floats(rng):
@@ -195,3 +236,11 @@ def test_random_commands_are_answered_as_by_redis(cluster, real_redis, commands,
     print(f"SEED={SEED}")
     rng = random.Random(f"{SEED} {door}")
     compare(real_redis, cluster.port(door), [Step(text) for text in commands(rng)], rng.choice([2, 3]))
+
+
+@pytest.mark.parametrize("door, protocol", [("redis", 2), ("redis_linearizable", 3)])
+@pytest.mark.parametrize("commands", [random_large_collections, long_transactions])
+def test_large_collections_answer_as_in_redis(cluster, real_redis, commands, door, protocol):
+    print(f"SEED={SEED}")
+    steps = [Step(text) for text in commands(random.Random(f"{SEED} {door}"))]
+    compare(real_redis, cluster.port(door), steps, protocol)

@@ -105,14 +105,14 @@ def test_a_removal_at_quorum_finds_the_add_before_it_through_any_node(cluster):
             assert (adds("SADD", "seen", member), removes("SREM", "seen", member), adds("SCARD", "seen")) == (1, 1, 0)
 
 
-def test_a_full_collection_refuses_more_and_stays_as_it_is(cluster):
+def test_a_collection_grows_beyond_a_value_but_a_command_does_not(cluster):
     for level in "quorum", "linearizable":
         redis, value = connect(cluster, 1, level), "v" * 1_000
         assert redis("HSET", level, *(word for n in range(1_000) for word in (n, value))) == 1_000
-        assert redis("HSET", level, "small", 1, "large", value * 30).startswith("-ERR the collection would be larger")
+        assert redis("HSET", level, "a", value * 600, "b", value * 600).startswith("-ERR a command carries")
         assert "at most 1000 entries" in redis("HDEL", level, *range(1_001))
-        assert (redis("HLEN", level), redis("HDEL", level, *range(30))) == (1_000, 30)
-        assert redis("HSET", level, "large", value * 30) == 1
+        assert redis("HSET", level, "large", value * 100) == 1
+        assert (redis("HLEN", level), redis("HDEL", level, *range(30))) == (1_001, 30)
     assert cluster.metric("quorate_large_collections_total") >= 4
 
 

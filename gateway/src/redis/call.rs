@@ -4,14 +4,16 @@ use std::time::UNIX_EPOCH;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
-use quorate_client::{Body, Bucket, Error, Level, Sibling};
+use quorate_client::{Bucket, Error, Level};
 use serde::ser::{Serialize, SerializeMap, Serializer};
 use tokio::time::{Instant, sleep};
 
-use super::cell::Cell;
+use super::cell::{Cell, Step};
+use super::entry_scan::Scan;
 use super::keys::{Does, OnKeys, counted, send, send_as};
-use super::reply::{Answer, Refusal, Reply};
+use super::reply::{Refusal, Reply};
 use super::table::{self, Run};
+use super::trial::{Version, newest};
 use super::updates::{CONTENDED, RETRY_TIMEOUT, write_back};
 use crate::idempotency::IdempotencyKey;
 
@@ -45,6 +47,15 @@ impl From<Refusal> for CallError {
     }
 }
 
+impl From<CallError> for Refusal {
+    fn from(error: CallError) -> Self {
+        match error {
+            CallError::Refused(text) => text.into(),
+            CallError::Failed(error) => error.into(),
+        }
+    }
+}
+
 /// Whether a word names a command of hashes, sets, sorted sets or lists.
 #[must_use]
 pub fn is_collection_command(name: &str) -> bool {
@@ -72,7 +83,7 @@ pub(crate) async fn call_as(
     if on_keys.shape.split(&args).len() != 1 {
         return Err(ONE_KEY.into());
     }
-    Ok(run(bucket, on_keys, &args[0], &args[1..], name).await??.into())
+    Ok(run(bucket, on_keys, &args[0], &args[1..], name).await?.into())
 }
 
 async fn run(
@@ -81,39 +92,51 @@ async fn run(
     key: &Bytes,
     args: &[Bytes],
     name: Option<IdempotencyKey>,
-) -> Result<Answer, Error> {
-    let cell = |siblings: &[Sibling]| {
-        let now_ms = bucket.now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
-        Cell::new(siblings.last().map_or(Body::Tombstone, Sibling::body), now_ms)
-    };
+) -> Result<Reply, CallError> {
     let edit = match does {
-        Does::Read => None,
+        Does::Read | Does::Peek => None,
+        Does::Query(plan) => return Box::pin(plan(args)?.begin(bucket, key)).await?.whole(args, drop).await,
+        Does::Scan(kind) => return Scan::new(kind, args)?.send(bucket, key, None).await.map(|((reply, _), _)| reply),
         Does::Edit(plan) => plan(args).ok(),
         Does::Add(sign) => counted(sign, args).ok(),
         Does::Write | Does::Append | Does::Merge if name.is_some() => {
-            return Ok(Err(Refusal::new("ERR this command takes no Idempotency-Key: sent again, it is applied again")));
+            let refusal = Refusal::new("ERR this command takes no Idempotency-Key: sent again, it is applied again");
+            return Err(refusal.into());
         }
-        Does::Write | Does::Append | Does::Merge => {
-            let since = Instant::now();
-            while since.elapsed() < RETRY_TIMEOUT {
-                let (begun, read) = (Instant::now(), bucket.get(key).level(Level::Linearizable).await?);
-                let mut cell = cell(read.siblings());
-                let (answer, by_node) = (step(&mut cell, args), cell.by_node.take());
-                if write_back(bucket, key, read.token().expect("a linearizable read has a token"), cell).await? {
-                    return Ok(answer);
-                }
-                if let Some(edit) = by_node {
-                    return Ok(send(&bucket.clone().level(Level::Linearizable), key, edit).await?.0);
-                }
-                sleep(begun.elapsed().mul_f64(rand::random())).await;
-            }
-            return Ok(Err(CONTENDED));
-        }
+        Does::Write | Does::Append | Does::Merge => return Box::pin(update(bucket, step, key, args)).await,
     };
-    match edit {
-        Some(edit) => Ok(send_as(bucket, key, edit, name.and_then(IdempotencyKey::retried)).await?.0),
-        None => Ok(step(&mut cell(bucket.get(key).await?.siblings()), args)),
+    if let Some(edit) = edit {
+        return Ok(send_as(bucket, key, edit, name.and_then(IdempotencyKey::retried)).await?.0?);
     }
+    let read = bucket.query(key, Vec::new()).await?.read;
+    Ok(step(&mut Cell::new(newest(read.siblings()), now_ms(bucket)), args)?)
+}
+
+async fn update(bucket: &Bucket, step: Step, key: &Bytes, args: &[Bytes]) -> Result<Reply, CallError> {
+    let since = Instant::now();
+    while since.elapsed() < RETRY_TIMEOUT {
+        let (begun, mut version) = (Instant::now(), Version::read(bucket, key, true).await?);
+        let (answer, mut cell) = loop {
+            let mut cell = version.cell(now_ms(bucket));
+            let answer = step(&mut cell, args);
+            if version.confirms(bucket, key, &cell).await? {
+                break (answer, cell);
+            }
+        };
+        let by_node = cell.by_node.take();
+        if write_back(bucket, key, version.token, cell).await? {
+            return Ok(answer?);
+        }
+        if let Some(edit) = by_node {
+            return Ok(send(&bucket.clone().level(Level::Linearizable), key, edit).await?.0?);
+        }
+        sleep(begun.elapsed().mul_f64(rand::random())).await;
+    }
+    Err(CONTENDED.into())
+}
+
+fn now_ms(bucket: &Bucket) -> u64 {
+    bucket.now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
 }
 
 impl From<Reply> for Said {

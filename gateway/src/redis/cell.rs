@@ -2,20 +2,33 @@
 //!
 //! Each command is written once, as a pure function of a [`Cell`]. The cell records whether the function read it and
 //! whether it wrote it. That decides which request the command needs.
+//!
+//! Of a paged collection it holds only the kind and the expiry, and asks its [`Trial`] for the rest.
 
 use bytes::Bytes;
-use quorate_client::{Body, Collection, Command, Commit, Inapplicable, Kind};
-use quorate_protocol::api::validate::check_commands;
+use quorate_client::{Body, Collection, Command, Commit, Inapplicable, Kind, Outline};
+use quorate_protocol::api::collection::query::{self, Found, Query};
 use quorate_protocol::pages::Pager;
 use quorate_protocol::paxos::Ballot;
 use quorate_protocol::version::hlc::Hlc;
 use quorate_protocol::version::siblings::Writer;
 use quorate_protocol::{Actor, Dot, Siblings};
 
-use super::reply::{Answer, Refusal, Reply};
+use super::changes::{Changes, TOO_MUCH, pieces};
+use super::reply::{Answer, Refusal, Reply, integer};
+use super::trial::{Trial, found};
 
 /// Most bytes of a collection that one cell's edits may process. They block the thread meanwhile.
 const WORK_BYTES_MAX: usize = 32 << 20;
+
+/// After so much work, or so many copied bytes, a cell leaves its collection to the trial.
+const WORK_BYTES_BEFORE_TRIAL: usize = 512 << 10;
+const COPIED_BYTES_BEFORE_TRIAL: usize = 16 << 20;
+
+const READS_TOO_MUCH: Refusal = Refusal::new(
+    "ERR a transaction reads at most 4 MiB of a large collection, and pops 1 MiB at once; not applied: read outside \
+     MULTI, page with HSCAN, SSCAN or ZSCAN, or ask for less at a time",
+);
 
 /// The cost of one entry, counted in bytes.
 const ENTRY_WORK_BYTES: usize = 256;
@@ -31,7 +44,14 @@ pub(super) struct Edit(pub(super) Command, pub(super) fn(Bytes) -> Reply);
 pub(super) struct Cell {
     body: Body,
     /// The commands that have changed it. None if something else has.
-    commands: Option<Vec<Command>>,
+    changes: Option<Changes>,
+    /// The body lacks the entries of its collection.
+    is_paged: bool,
+    pub(super) trial: Option<Box<Trial>>,
+    /// The first limit that a command has exceeded. Then nothing may be written.
+    excess: Option<Refusal>,
+    /// The bytes that its queries and its changes of a string have processed.
+    pub(super) copied: usize,
     /// The bytes that its edits have processed.
     pub(super) work: usize,
     /// An edit that a node can run instead of the last step, whatever the key holds.
@@ -44,9 +64,14 @@ pub(super) struct Cell {
 
 impl Cell {
     pub(super) fn new(body: Body, now_ms: u64) -> Self {
+        let outline = Outline::of(&body);
         Self {
-            body,
-            commands: Some(Vec::new()),
+            body: outline.map(|it| without_entries(it.kind, &body)).unwrap_or(body),
+            changes: Some(Changes::default()),
+            is_paged: outline.is_some(),
+            trial: None,
+            excess: None,
+            copied: 0,
             work: 0,
             by_node: None,
             now_ms: signed(now_ms),
@@ -74,12 +99,29 @@ impl Cell {
         if self.kind().is_some() { Err(Inapplicable::WrongType.into()) } else { Ok(self.body.value().cloned()) }
     }
 
-    /// Its collection, which is empty if there is nothing.
-    pub(super) fn collection(&mut self, kind: Kind) -> Result<Collection, Refusal> {
-        if !self.exists() {
-            return Ok(Collection { kind, words: Vec::new() });
+    pub(super) fn is_paged(&self) -> bool {
+        self.is_paged
+    }
+
+    /// Whether it has a collection of this kind. Another type is an error.
+    pub(super) fn holds(&mut self, kind: Kind) -> Result<bool, Refusal> {
+        if self.exists() && self.kind() != Some(kind) { Err(Inapplicable::WrongType.into()) } else { Ok(self.exists()) }
+    }
+
+    pub(super) fn query(&mut self, query: Query) -> Result<Found, Refusal> {
+        let found = self.query_some(query)?;
+        if found.rest.is_some() { Err(self.exceed(READS_TOO_MUCH)) } else { Ok(found) }
+    }
+
+    /// The same, but the answer may be cut.
+    pub(super) fn query_some(&mut self, query: Query) -> Result<Found, Refusal> {
+        let is_costly = self.holds(query.kind)? && self.copied > COPIED_BYTES_BEFORE_TRIAL;
+        if self.is_paged || (is_costly && self.trial.is_some()) {
+            let tried = self.trial.get_or_insert_default().take(query::Step::Query(query));
+            return found(tried).map_err(|why| self.refusal(why));
         }
-        Collection::of(&self.body).filter(|found| found.kind == kind).ok_or(Inapplicable::WrongType.into())
+        self.copied += self.bytes();
+        Ok(query.of(&Collection::of(&self.body).unwrap_or(Collection { kind: query.kind, words: Vec::new() })))
     }
 
     pub(super) fn expires_ms(&mut self) -> Option<i64> {
@@ -93,14 +135,16 @@ impl Cell {
 
     /// Replaces the value and keeps its expiry.
     pub(super) fn modify(&mut self, value: impl Into<Bytes>) {
-        (self.body, self.commands, self.was_written) = (self.read().holding(value.into()), None, true);
+        (self.body, self.changes, self.was_written) = (self.read().holding(value.into()), None, true);
+        self.copied += self.bytes();
     }
 
     pub(super) fn expire(&mut self, at_ms: Option<i64>) {
-        let (body, commands) = (self.read().clone(), self.commands.take());
+        let (body, changes, is_paged) = (self.read().clone(), self.changes.take(), self.is_paged);
         self.write_until(&body, at_ms);
         if self.kind().is_some() {
-            self.commands = commands.map(|earlier| [earlier, vec![Command::Expire(self.body.expires_ms())]].concat());
+            (self.changes, self.is_paged) = (changes, is_paged);
+            self.log(Command::Expire(self.body.expires_ms()), Bytes::new());
         }
     }
 
@@ -114,38 +158,130 @@ impl Cell {
     }
 
     /// Does what a node does at `linearizable`.
-    pub(super) fn edit(&mut self, Edit(command, reply): Edit) -> Answer {
-        let entries = Collection::of(self.read()).map_or(0, |found| found.entries().len());
-        self.work += self.bytes() + entries * ENTRY_WORK_BYTES + 1;
+    pub(super) fn edit(&mut self, Edit(mut command, reply): Edit) -> Answer {
+        let kind = command.kind().expect("steps edit only collections");
+        self.holds(kind)?;
+        if let (Command::Pop { seed, .. }, Some(trial)) = (&mut command, &mut self.trial) {
+            *seed = trial.next_seed();
+        }
+        let brought: usize = command.values().iter().map(Bytes::len).sum();
+        let is_costly = self.work + self.bytes() + brought > WORK_BYTES_BEFORE_TRIAL;
+        if !(self.is_paged || (is_costly && self.trial.is_some())) {
+            return self.edit_in_memory(command).map(reply);
+        }
+        let is_sum = matches!(command, Command::Put { .. } | Command::Remove { .. });
+        let results: Result<Vec<_>, _> = pieces(command).into_iter().map(|it| self.edit_in_trial(kind, it)).collect();
+        Ok(reply(match is_sum {
+            true => results?.iter().flat_map(|count| integer(count)).sum::<i64>().to_string().into(),
+            false => results?.pop().unwrap_or_default(),
+        }))
+    }
+
+    /// Applies a put or removal that is known to change the collection and to leave an entry. That needs no trial.
+    pub(super) fn apply(&mut self, command: Command) -> Result<(), Refusal> {
+        if !self.is_paged {
+            return self.edit(Edit(command, Reply::Bulk)).map(drop);
+        }
+        self.defer(&command);
+        self.log(command, Bytes::new());
+        Ok(())
+    }
+
+    fn edit_in_memory(&mut self, command: Command) -> Result<Bytes, Refusal> {
+        let entries = || Collection::of(&self.body).map_or(0, |found| found.entries().len());
+        if self.work <= WORK_BYTES_MAX {
+            self.work += self.bytes() + entries() * ENTRY_WORK_BYTES + 1;
+        }
         if self.work > WORK_BYTES_MAX {
-            return Err(Refusal::new("ERR too many changes of a large collection in one transaction"));
+            return Err(self.exceed(Refusal::new("ERR too many changes of a large collection in one transaction")));
         }
         let writer = |n| Writer::new(Dot { actor: Actor::Chain(Ballot::ZERO), n }, Hlc(n), None);
         let before = Siblings::empty().replaced(&self.body, writer(1));
-        let edited = before.edited(std::slice::from_ref(&command), writer(2), 0, &Pager::none())?;
+        let edited = before.edited(std::slice::from_ref(&command), writer(2), 0, &Pager::none());
+        let edited = edited.map_err(|why| self.refusal(why))?;
         if edited.has_changed() {
-            self.body = edited.after.visible().pop().map_or(Body::Tombstone, |(_, version)| version.into_owned().body);
-            self.commands.iter_mut().for_each(|commands| commands.push(command.clone()));
-            self.was_written = true;
+            self.defer(&command);
+            self.log(command, edited.result.clone());
+            match edited.after.visible().pop() {
+                Some((_, version)) => self.body = version.into_owned().body,
+                None => self.note_empty(),
+            }
         }
-        Ok(reply(edited.result))
+        Ok(edited.result)
+    }
+
+    fn edit_in_trial(&mut self, kind: Kind, command: Command) -> Result<Bytes, Refusal> {
+        let tried = self.trial.get_or_insert_default().take(query::Step::Command(command.clone()));
+        let query::Answer::Edited { result, has_changed } = tried.map_err(|why| self.refusal(why))? else {
+            return Err(Inapplicable::WrongType.into());
+        };
+        if has_changed {
+            let removes = matches!(command, Command::Remove { .. } | Command::Pop { .. } | Command::Trim(..));
+            let may_be_empty = removes || !self.exists();
+            (self.body, self.is_paged) = (without_entries(kind, &self.body), true);
+            self.log(command, result.clone());
+            if may_be_empty && self.query(Query::all(kind).counting())?.len == 0 {
+                self.note_empty();
+            }
+        }
+        Ok(result)
+    }
+
+    fn defer(&mut self, command: &Command) {
+        if let Some(trial) = &mut self.trial {
+            trial.deferred.extend(pieces(command.clone()));
+        }
+    }
+
+    fn log(&mut self, command: Command, result: Bytes) {
+        self.changes.as_mut().expect("only commands change a collection").push(command, result);
+        self.was_written = true;
+    }
+
+    fn note_empty(&mut self) {
+        (self.body, self.is_paged) = (Body::Tombstone, false);
+        self.changes.iter_mut().for_each(Changes::note_empty);
+    }
+
+    fn refusal(&mut self, why: Inapplicable) -> Refusal {
+        match why {
+            Inapplicable::TooLong => self.exceed(READS_TOO_MUCH),
+            Inapplicable::CollectionFull => self.exceed(why.into()),
+            _ => why.into(),
+        }
+    }
+
+    /// Notes that a command is beyond a limit.
+    pub(super) fn exceed(&mut self, excess: Refusal) -> Refusal {
+        self.excess.get_or_insert(excess).clone()
+    }
+
+    /// Why the cell cannot be written, if that is so.
+    pub(super) fn excess(&self) -> Option<Refusal> {
+        self.excess.clone().or_else(|| (self.is_paged && self.commands().is_none()).then_some(TOO_MUCH))
+    }
+
+    /// About how many commands and queries it has noted.
+    pub(super) fn steps(&self) -> usize {
+        self.changes.as_ref().map_or(0, Changes::len).max(self.trial.as_ref().map_or(0, |trial| trial.steps.len()))
     }
 
     /// The commands that have changed the cell, if they fit into one operation. Unlike a write of the whole body, they
     /// preserve concurrent eventual changes.
-    pub(super) fn commands(&self) -> Option<&[Command]> {
-        self.commands.as_deref().filter(|commands| check_commands(commands).is_ok())
+    pub(super) fn commands(&self) -> Option<Vec<Command>> {
+        self.changes.as_ref().filter(|changes| self.is_paged || !changes.begins_with_delete())?.commands()
     }
 
     /// Adds the cell's changes to a transaction.
     pub(super) fn write(self, commit: Commit, key: &[u8]) -> Commit {
         match self.commands() {
-            Some(commands) => commands.iter().fold(commit, |commit, command| commit.edit(key, command.clone())),
-            None => commit.write(key, self.body),
+            Some(commands) => commands.into_iter().fold(commit, |commit, command| commit.edit(key, command)),
+            None => commit.write(key, self.into_body()),
         }
     }
 
     pub(super) fn into_body(self) -> Body {
+        assert!(!self.is_paged, "only commands write a paged collection");
         self.body
     }
 
@@ -157,8 +293,16 @@ impl Cell {
     fn write_until(&mut self, body: &Body, at_ms: Option<i64>) {
         let is_over = at_ms.is_some_and(|at_ms| at_ms <= self.now_ms);
         self.body = if is_over { Body::Tombstone } else { body.expiring(at_ms.map(i64::unsigned_abs)) };
-        (self.commands, self.was_written) = (None, true);
+        (self.changes, self.is_paged, self.was_written) = (None, false, true);
+        if self.body.value().is_none() {
+            self.changes = Some(Changes::deleted());
+            self.defer(&Command::Delete);
+        }
     }
+}
+
+fn without_entries(kind: Kind, body: &Body) -> Body {
+    Collection { kind, words: Vec::new() }.body().expiring(body.expires_ms())
 }
 
 fn signed(ms: u64) -> i64 {

@@ -4,14 +4,13 @@ use std::collections::HashMap;
 
 use bytes::Bytes;
 use quorate_client::{Collection, Command, Counter, End, Inapplicable, Kind, Only};
-use quorate_protocol::api::collection::span;
+use quorate_protocol::api::collection::query::{Found, Query, Select};
+use quorate_protocol::limits::QUERY_NAMES_MAX;
 
 use super::cell::{Cell, Edit};
-use super::reply::{Answer, OK, REPLY_BYTES_MAX, Refusal, Reply, SYNTAX, TOO_LONG, integer, option};
-use super::{float, glob, sorted};
-
-/// The limit on a pattern's length times the size of the collection that it filters.
-const MATCH_WORK_MAX: usize = 32 << 20;
+use super::float;
+use super::reads::{Asked, Read, Shown};
+use super::reply::{Answer, OK, REPLY_BYTES_MAX, Refusal, Reply, SYNTAX, TOO_LONG, integer};
 
 pub(super) type Planned = Result<Edit, Refusal>;
 
@@ -20,7 +19,7 @@ pub(super) fn number(result: Bytes) -> Reply {
     integer(&result).map_or(Reply::Bulk(result), Reply::Integer)
 }
 
-fn bulks(words: impl IntoIterator<Item = Bytes>) -> Vec<Reply> {
+pub(super) fn bulks(words: impl IntoIterator<Item = Bytes>) -> Vec<Reply> {
     words.into_iter().map(Reply::Bulk).collect()
 }
 
@@ -29,19 +28,29 @@ pub(super) fn popped(kind: Kind, result: &Bytes) -> Vec<Bytes> {
     Collection::read(kind, result).map(|taken| taken.words).unwrap_or_default()
 }
 
-pub(super) fn len(cell: &mut Cell, kind: Kind) -> Answer {
-    Ok(Reply::count(cell.collection(kind)?.entries().len()))
+pub(super) fn len(kind: Kind) -> Asked {
+    Ok(Read(Query::all(kind).counting(), Shown::With(|found, _| Ok(Reply::count(found.len)))))
 }
 
-/// Builds a reply from the entry with this name.
-pub(super) fn one(cell: &mut Cell, kind: Kind, name: &[u8], reply: fn(Option<&[Bytes]>) -> Reply) -> Answer {
-    Ok(reply(cell.collection(kind)?.find(name)))
+/// Reads the entries with these names.
+pub(super) fn by_name(kind: Kind, names: &[Bytes], reply: fn(Found, &[Bytes]) -> Answer) -> Asked {
+    let query =
+        if names.len() > QUERY_NAMES_MAX { Query::all(kind) } else { Query::new(kind, Select::Named(names.to_vec())) };
+    Ok(Read(query, Shown::With(reply)))
+}
+
+pub(super) fn all(kind: Kind, list: fn(Vec<Bytes>) -> Reply) -> Asked {
+    Ok(Read(Query::all(kind), Shown::Entries(list)))
+}
+
+/// Builds a reply from the entry that was found for one name.
+pub(super) fn one(found: &Found, kind: Kind, _: &[Bytes], reply: fn(Option<&[Bytes]>) -> Reply) -> Answer {
+    Ok(reply(found.words.get(..kind.width())))
 }
 
 /// The same for each of several names.
-pub(super) fn each(cell: &mut Cell, kind: Kind, names: &[Bytes], reply: fn(Option<&[Bytes]>) -> Reply) -> Answer {
-    let all = cell.collection(kind)?;
-    let by_name: HashMap<&Bytes, &[Bytes]> = all.entries().map(|entry| (&entry[0], entry)).collect();
+pub(super) fn each(found: &Found, kind: Kind, names: &[Bytes], reply: fn(Option<&[Bytes]>) -> Reply) -> Answer {
+    let by_name: HashMap<_, _> = found.words.chunks(kind.width()).map(|entry| (&entry[0], entry)).collect();
     let replies = Reply::Array(names.iter().map(|name| reply(by_name.get(name).copied())).collect());
     if replies.bytes() > REPLY_BYTES_MAX { Err(TOO_LONG) } else { Ok(replies) }
 }
@@ -62,28 +71,6 @@ pub(super) fn remove(kind: Kind, names: &[Bytes]) -> Planned {
     Ok(Edit(Command::Remove { kind, names: names.to_vec() }, number))
 }
 
-/// `HSCAN`, `SSCAN` and `ZSCAN`. All is one page, as Redis does with a small collection.
-pub(super) fn scan(cell: &mut Cell, kind: Kind, args: &[Bytes]) -> Answer {
-    super::scan::cursor(&args[0])?;
-    let (all, mut pattern) = (cell.collection(kind)?, None);
-    for pair in args[1..].chunks(2).filter(|_| !all.words.is_empty()) {
-        match (option(&pair[0]).as_str(), pair) {
-            ("match", [_, given]) => pattern = Some(given),
-            ("count", [_, count]) if integer(count)? > 0 => {}
-            _ => return Err(SYNTAX),
-        }
-    }
-    if pattern.is_some_and(|pattern| pattern.len() * all.bytes() > MATCH_WORK_MAX) {
-        return Err(Refusal::new("ERR the pattern is too long for so large a collection"));
-    }
-    let found = all.entries().filter(|entry| pattern.is_none_or(|pattern| glob::matches(pattern, &entry[0])));
-    let words = |entry: &[Bytes]| match kind {
-        Kind::SortedSet => vec![entry[0].clone(), float::printed(sorted::score_of(entry)).into()],
-        _ => entry.to_vec(),
-    };
-    Ok(Reply::Array(vec![Reply::bulk(0), Reply::Array(bulks(found.flat_map(words)))]))
-}
-
 pub(super) fn hset(args: &[Bytes], name: &str, reply: fn(Bytes) -> Reply) -> Planned {
     if args.len() % 2 == 1 {
         return Err(Refusal::arity(name));
@@ -102,27 +89,20 @@ pub(super) fn hincrby(args: &[Bytes]) -> Planned {
 
 pub(super) fn hincrbyfloat(cell: &mut Cell, args: &[Bytes]) -> Answer {
     float::sum(b"0", &args[1])?;
-    let old = cell.collection(Kind::Hash)?.find(&args[0]).map_or(Bytes::from("0"), |entry| entry[1].clone());
+    let found = cell.query(Query::new(Kind::Hash, Select::Named(args[..1].to_vec())))?;
+    let old = found.words.get(1).cloned().unwrap_or(Bytes::from("0"));
     float::sum(&old, b"0").or(Err(Refusal::new("ERR hash value is not a float")))?;
     let sum = Bytes::from(float::sum(&old, &args[1])?);
-    cell.edit(hset(&[args[0].clone(), sum.clone()], "", number)?).map(|_| Reply::Bulk(sum))
+    cell.apply(Command::put(Kind::Hash, vec![args[0].clone(), sum.clone()])).map(|()| Reply::Bulk(sum))
 }
 
-pub(super) fn hgetall(cell: &mut Cell, _: &[Bytes]) -> Answer {
-    Ok(Reply::Fields(bulks(cell.collection(Kind::Hash)?.words)))
-}
-
-/// The fields of a hash, or its values.
-pub(super) fn column(cell: &mut Cell, column: usize) -> Answer {
-    Ok(Reply::Array(bulks(cell.collection(Kind::Hash)?.words.into_iter().skip(column).step_by(2))))
+/// The first or the second word of each entry.
+pub(super) fn column<const INDEX: usize>(words: Vec<Bytes>) -> Reply {
+    Reply::Array(bulks(words.into_iter().skip(INDEX).step_by(2)))
 }
 
 pub(super) fn sadd(args: &[Bytes]) -> Planned {
     Ok(Edit(Command::put(Kind::Set, args.to_vec()), number))
-}
-
-pub(super) fn smembers(cell: &mut Cell, _: &[Bytes]) -> Answer {
-    Ok(Reply::Set(bulks(cell.collection(Kind::Set)?.words)))
 }
 
 /// Pops as many as the only argument says, or one.
@@ -165,19 +145,22 @@ pub(super) fn list_pop_step(cell: &mut Cell, end: End, args: &[Bytes]) -> Answer
     if args != ["0"] {
         return cell.edit(list_pop(end, args)?);
     }
-    Ok(if cell.collection(Kind::List)?.words.is_empty() { Reply::NilArray } else { Reply::Array(Vec::new()) })
+    Ok(if cell.holds(Kind::List)? { Reply::Array(Vec::new()) } else { Reply::NilArray })
 }
 
-pub(super) fn lrange(cell: &mut Cell, args: &[Bytes]) -> Answer {
-    let (first, last) = (integer(&args[0])?, integer(&args[1])?);
-    let mut values = cell.collection(Kind::List)?.words;
-    Ok(Reply::Array(bulks(values.drain(span(first, last, values.len())))))
+pub(super) fn lrange(args: &[Bytes]) -> Asked {
+    let query = Query::new(Kind::List, Select::Ranks(integer(&args[0])?, integer(&args[1])?));
+    Ok(Read(query, Shown::Entries(|values| Reply::Array(bulks(values)))))
 }
 
-pub(super) fn lindex(cell: &mut Cell, args: &[Bytes]) -> Answer {
-    let values = cell.collection(Kind::List)?.words;
-    let index = if values.is_empty() { 0 } else { integer(&args[0])? };
-    Ok(Reply::value(values[span(index, index, values.len())].first().cloned()))
+/// Redis checks the key before the index.
+pub(super) fn lindex(args: &[Bytes]) -> Asked {
+    let index = integer(&args[0]).unwrap_or(0);
+    let shown = Shown::With(|mut found, args| match found.len {
+        0 => Ok(Reply::Nil),
+        _ => integer(&args[0]).map(|_| Reply::value(found.words.pop())),
+    });
+    Ok(Read(Query::new(Kind::List, Select::Ranks(index, index)), shown))
 }
 
 pub(super) fn ltrim(args: &[Bytes]) -> Planned {
@@ -190,7 +173,7 @@ pub(super) fn lset(args: &[Bytes]) -> Planned {
 
 /// Redis checks the key before the index.
 pub(super) fn lset_step(cell: &mut Cell, args: &[Bytes]) -> Answer {
-    if cell.collection(Kind::List)?.words.is_empty() {
+    if !cell.holds(Kind::List)? {
         return Err(Inapplicable::NoSuchKey.into());
     }
     cell.edit(lset(args)?)

@@ -25,9 +25,10 @@ use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::keys::{OnKeys, Shape};
+use super::keys::{Done, OnKeys, Shape};
 use super::output::Output;
 use super::parser::{Parsed, Parser, WORD_BYTES};
+use super::reads::Rest;
 use super::reply::{Answer, Refusal, Reply};
 use super::session::Session;
 use super::table::{self, Run};
@@ -54,7 +55,7 @@ struct Connection {
     parser: Parser,
     input: BytesMut,
     output: Output,
-    running: FuturesOrdered<BoxFuture<'static, (Answer, Unread)>>,
+    running: FuturesOrdered<BoxFuture<'static, Done>>,
     running_keys: Vec<Bytes>,
     /// The deadline for the rest of a partly received command.
     due: Option<Instant>,
@@ -71,9 +72,7 @@ pub(super) async fn serve(mut stream: Stream, session: Session) -> io::Result<()
 }
 
 async fn close(mut stream: Stream, mut output: Output) -> io::Result<()> {
-    while !output.next().is_empty() {
-        output.advance(stream.write(output.next()).await?);
-    }
+    poll_fn(|cx| output.poll_write(cx, Pin::new(&mut stream))).await?;
     stream.shutdown().await?;
     // Bytes left unread would reset the connection, and the client might not see the last answer.
     tokio::io::copy(&mut stream, &mut tokio::io::sink()).await.map(drop)
@@ -96,11 +95,7 @@ impl Connection {
         mut stream: Pin<&mut Stream>,
         was_full: bool,
     ) -> Poll<io::Result<()>> {
-        while !self.output.next().is_empty()
-            && let Poll::Ready(written) = stream.as_mut().poll_write(cx, self.output.next())
-        {
-            self.output.advance(written?);
-        }
+        let _may_go_on_later = self.output.poll_write(cx, stream.as_mut())?;
         // TLS may buffer what was written.
         let _may_go_on_later = stream.as_mut().poll_flush(cx)?;
         if self.input.len() < READ_BYTES && self.input.try_reclaim(4 * READ_BYTES) {
@@ -196,8 +191,8 @@ impl Connection {
         }
         if self.running.is_empty() && self.input.is_empty() {
             // There is nothing to run beside it.
-            let (answer, _held) = self.session.keys.run_held(command, &args).await;
-            return self.answer(answer);
+            let done = self.session.keys.run_held(command, &args).await;
+            return self.send(done.answer, done.rest);
         }
         let (keys, key) = (Arc::clone(&self.session.keys), args[0].clone());
         let mut run = Box::pin(async move {
@@ -206,9 +201,9 @@ impl Connection {
         });
         // A read from the local replica may finish at the first poll.
         if self.running.is_empty()
-            && let Poll::Ready((answer, _held)) = poll!(&mut run)
+            && let Poll::Ready(done) = poll!(&mut run)
         {
-            return self.answer(answer);
+            return self.send(done.answer, done.rest);
         }
         self.running.push_back(run);
         self.running_keys.push(key);
@@ -217,15 +212,19 @@ impl Connection {
     /// Waits for all commands that run.
     async fn finish(&mut self) {
         while self.running_keys.pop().is_some()
-            && let Some((answer, _held)) = self.running.next().await
+            && let Some(done) = self.running.next().await
         {
-            self.answer(answer);
+            self.send(done.answer, done.rest);
         }
     }
 
     fn answer(&mut self, answer: Answer) {
+        self.send(answer, None);
+    }
+
+    fn send(&mut self, answer: Answer, rest: Option<Rest>) {
         let before = self.output.bytes();
-        self.output.push(&answer.unwrap_or_else(Reply::Error), self.session.is_resp3);
+        self.output.push(&answer.unwrap_or_else(Reply::Error), rest, self.session.is_resp3);
         if self.output.bytes() != before {
             self.count_memory();
         }

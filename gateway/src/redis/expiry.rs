@@ -58,8 +58,9 @@ pub(super) fn expire(cell: &mut Cell, args: &[Bytes], unit: Unit, command: &str)
         return Err(Refusal::new("ERR GT and LT options at the same time are not compatible"));
     }
     let at_ms = unit.at_ms(cell, integer(&args[0])?).ok_or_else(|| invalid(command))?;
-    if given == [false; 4] && at_ms > cell.now_ms {
-        cell.by_node = Some(Edit(Command::Expire(Some(at_ms.unsigned_abs())), number));
+    if given == [false; 4] {
+        let command = if at_ms > cell.now_ms { Command::Expire(Some(at_ms.unsigned_abs())) } else { Command::Delete };
+        cell.by_node = Some(Edit(command, number));
     }
     let stays = match cell.expires_ms() {
         Some(old_ms) => nx || (gt && at_ms <= old_ms) || (lt && at_ms >= old_ms),

@@ -8,21 +8,23 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::iter;
 use quorate_client::{
-    Body, Bucket, BucketProperties, ClientId, Command, Counter, Error, Inapplicable, Level, OpId, Reason, ScopedLevel,
-    Sibling, Write,
+    Body, Bucket, BucketProperties, ClientId, Command, Counter, Error, Inapplicable, Kind, Level, OpId, Reason,
+    ScopedLevel, Sibling, Write,
 };
 use quorate_protocol::ProtocolVersion;
 use quorate_protocol::admission::users::UserName;
 use quorate_protocol::api::bucket::Counts;
 use quorate_protocol::replica::record::WriteMode;
-use quorate_server::{ConnectionSlot, Reservation};
+use quorate_server::{ConnectionSlot, Reservation, Unread};
 
 use super::Gateway;
 use super::cell::{Cell, Edit, Step};
 use super::collections::{Planned, number};
+use super::reads::{Asked, Rest};
 use super::reply::{Answer, NO_INTEGER, OK, REPLY_BYTES_MAX, Refusal, Reply, TOO_LONG, integer};
 use super::shared::Blind;
 use super::strings::amount;
+use super::trial::newest;
 
 /// Keys of one command that are worked on at a time.
 const AT_ONCE_MAX: usize = 32;
@@ -38,6 +40,11 @@ pub(super) struct OnKeys {
 #[derive(Clone, Copy)]
 pub(super) enum Does {
     Read,
+    /// Reads a key of any type, but no entries.
+    Peek,
+    /// Reads entries, or counts them.
+    Query(fn(&[Bytes]) -> Asked),
+    Scan(Kind),
     Write,
     /// Adds its argument times this. Nodes can do that in one request.
     Add(i64),
@@ -51,7 +58,7 @@ pub(super) enum Does {
 
 impl Does {
     pub(super) fn writes(self) -> bool {
-        !matches!(self, Self::Read)
+        !matches!(self, Self::Read | Self::Peek | Self::Query(_) | Self::Scan(_))
     }
 }
 
@@ -101,6 +108,13 @@ impl OnKeys {
     }
 }
 
+/// The answer to a command on one key.
+pub(super) struct Done {
+    pub(super) answer: Answer,
+    pub(super) rest: Option<Rest>,
+    _held: Unread,
+}
+
 /// A connection's current bucket, level and login.
 pub(super) struct Keys {
     pub(super) gateway: Arc<Gateway>,
@@ -130,13 +144,13 @@ impl Keys {
         let begun = (0..parts.len()).map_while(|index| (!has_failed.load(Ordering::Relaxed)).then_some(index));
         let mut answers = iter(begun).map(run).buffered(AT_ONCE_MAX);
         let (mut replies, mut held) = (Vec::new(), self.visit.hold(0));
-        while let Some((answer, _held)) = answers.next().await {
+        while let Some(Done { answer, .. }) = answers.next().await {
             let reply = match answer {
                 Err(refusal) if command.does.writes() && parts.len() > 1 => {
                     // Begin no further key. Those that have begun decide whether anything was written.
                     has_failed.store(true, Ordering::Relaxed);
                     let mut may_be_partial = !replies.is_empty() || refusal.is_unknown();
-                    while !may_be_partial && let Some((answer, _held)) = answers.next().await {
+                    while !may_be_partial && let Some(Done { answer, .. }) = answers.next().await {
                         may_be_partial = answer.err().is_none_or(|other| other.is_unknown());
                     }
                     return Err(if may_be_partial { refusal.of_one_key() } else { refusal });
@@ -152,11 +166,12 @@ impl Keys {
     }
 
     /// Runs a command on one key. Its answer counts as the connection's memory while it waits for earlier ones.
-    pub(super) async fn run_held(&self, command: OnKeys, args: &[Bytes]) -> (Answer, quorate_server::Unread) {
-        let answer = self.run(command, &args[0], &args[1..]).await;
+    pub(super) async fn run_held(&self, command: OnKeys, args: &[Bytes]) -> Done {
+        let mut rest = None;
+        let answer = self.run(command, &args[0], &args[1..], &mut rest).await;
         let answer = answer.map_err(|refusal| self.bucket.scoped(Level::Quorum).scope().named_in(&refusal).into());
         let held = self.visit.hold(answer.as_ref().map_or(0, Reply::bytes));
-        (answer, held)
+        Done { answer, rest, _held: held }
     }
 
     /// The bucket, at the level for reading `key` now, or all keys if None. See [`super::recent`].
@@ -169,11 +184,20 @@ impl Keys {
         if is_raised { Cow::Owned(self.bucket.clone().level(Level::Linearizable)) } else { Cow::Borrowed(&self.bucket) }
     }
 
-    async fn run(&self, OnKeys { step, does, .. }: OnKeys, key: &Bytes, args: &[Bytes]) -> Answer {
+    async fn run(
+        &self,
+        OnKeys { step, does, .. }: OnKeys,
+        key: &Bytes,
+        args: &[Bytes],
+        rest: &mut Option<Rest>,
+    ) -> Answer {
         let by_node = match does {
             Does::Read => return self.read(step, key, args).await,
+            Does::Peek => return self.peek(step, key, args).await,
+            Does::Query(plan) => return Box::pin(self.query(plan(args), key, args, rest)).await,
+            Does::Scan(kind) => return Box::pin(self.scan_entries(kind, key, args)).await,
             Does::Edit(plan) => {
-                let Ok(edit) = plan(args) else { return Box::pin(self.read(step, key, args)).await };
+                let Ok(edit) = plan(args) else { return self.peek(step, key, args).await };
                 return Box::pin(self.edit(key, edit)).await;
             }
             Does::Merge => Box::pin(self.merge(step, key, args)).await?,
@@ -214,6 +238,21 @@ impl Keys {
         step(&mut self.gateway.cell(self.bucket.name(), read.siblings())?, args)
     }
 
+    async fn peek(&self, step: Step, key: &Bytes, args: &[Bytes]) -> Answer {
+        let read = self.bucket_for(Some(key)).query(key, Vec::new()).await?.read;
+        step(&mut self.gateway.cell(self.bucket.name(), read.siblings())?, args)
+    }
+
+    /// Sets `rest` if the reply is only the first page.
+    async fn query(&self, asked: Asked, key: &Bytes, args: &[Bytes], rest: &mut Option<Rest>) -> Answer {
+        let begun = asked?.begin(&self.bucket_for(Some(key)), key).await?;
+        self.gateway.check_siblings(self.bucket.name(), begun.siblings())?;
+        let mut held = Vec::new();
+        let (reply, more) = begun.streamed(args, |bytes| held.push(self.visit.hold(bytes))).await?;
+        *rest = more;
+        Ok(reply)
+    }
+
     async fn edit(&self, key: &Bytes, edit: Edit) -> Answer {
         let (answer, is_linearizable) = send(&self.bucket_for(Some(key)), key, edit).await?;
         if is_linearizable {
@@ -235,14 +274,15 @@ impl Keys {
             )
         });
         let Some((level, true)) = rules.filter(|(level, _)| !level.is_strict()) else { return Ok(None) };
-        let read = self.bucket.get(key).level(if level == Level::Any { Level::One } else { level }).await?;
+        let level = if level == Level::Any { Level::One } else { level };
+        let read = self.bucket.query(key, Vec::new()).level(level).await?.read;
         let mut cell = self.gateway.cell(self.bucket.name(), read.siblings())?;
         let is_count = self.merges_counts() && cell.value().is_ok_and(|it| it.is_some_and(|it| integer(&it).is_ok()));
         let is_collection = cell.kind().is_some();
         let reply = step(&mut cell, args)?;
         drop(read);
         let _reservation = self.gateway.reserve_memory(cell.bytes() + reply.bytes())?;
-        match (cell.exists(), cell.commands()) {
+        match (cell.exists(), cell.commands().as_deref()) {
             (_, Some([])) if is_collection => {}
             (_, Some([command])) => _ = self.bucket.edit(key, command.clone()).await?,
             (false, _) if is_collection || is_count => _ = self.bucket.delete(key).await?,
@@ -303,16 +343,23 @@ impl Gateway {
 
     /// What a read found, as one value.
     pub(super) fn cell(&self, bucket: &str, siblings: &[Sibling]) -> Result<Cell, Refusal> {
-        let body = match siblings {
-            [_, _, ..] if self.rule(bucket, |rules| rules.show_newest) == Some(false) => {
-                return Err(Refusal::new(
-                    "CONFLICT the key has several values: QUORATE SIBLINGS shows them, QUORATE PUT with that context \
-                     replaces them",
-                ));
-            }
-            [.., newest] => newest.body(),
-            [] => Body::Tombstone,
-        };
-        Ok(Cell::new(body, self.node.now_ms()))
+        self.check_siblings(bucket, siblings.len())?;
+        Ok(Cell::new(newest(siblings), self.node.now_ms()))
+    }
+
+    /// Refuses a key with several values, unless its bucket shows the newest.
+    pub(super) fn check_siblings(&self, bucket: &str, siblings: usize) -> Result<(), Refusal> {
+        if siblings > 1 && self.rule(bucket, |rules| rules.show_newest) == Some(false) {
+            return Err(Refusal::new(
+                "CONFLICT the key has several values: QUORATE SIBLINGS shows them, QUORATE PUT with that context \
+                 replaces them",
+            ));
+        }
+        Ok(())
+    }
+
+    /// Whether the cluster keeps large collections in pages.
+    pub(super) fn has_pages(&self) -> bool {
+        self.node.layout().version() >= ProtocolVersion::V19
     }
 }

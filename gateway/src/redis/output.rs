@@ -1,9 +1,18 @@
 //! Output buffer: unsent replies, in chunks that are freed as the client reads them.
+//!
+//! The next page of a long reply is read when all before it is sent. Later replies wait behind it, so a client may
+//! write a whole pipeline before it reads.
 
 use std::collections::VecDeque;
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, BytesMut};
+use futures::StreamExt;
+use tokio::io::AsyncWrite;
 
+use super::reads::Rest;
 use super::reply::Reply;
 
 /// A chunk of this size takes no further reply.
@@ -11,18 +20,30 @@ const PIECE_BYTES: usize = 32 << 10;
 
 #[derive(Default)]
 pub(super) struct Output {
-    /// Each with the memory that it takes.
-    full: VecDeque<(BytesMut, usize)>,
+    full: VecDeque<Piece>,
     full_bytes: usize,
     last: BytesMut,
 }
 
+enum Piece {
+    /// With the memory that it takes.
+    Encoded(BytesMut, usize),
+    Unread {
+        rest: Rest,
+        is_resp3: bool,
+    },
+}
+
 impl Output {
-    pub(super) fn push(&mut self, reply: &Reply, is_resp3: bool) {
-        reply.encode(is_resp3, &mut self.last);
-        if self.last.len() >= PIECE_BYTES {
+    pub(super) fn push(&mut self, reply: &Reply, rest: Option<Rest>, is_resp3: bool) {
+        match &rest {
+            Some(rest) => reply.encode_list(rest.items, is_resp3, &mut self.last),
+            None => reply.encode(is_resp3, &mut self.last),
+        }
+        if self.last.len() >= PIECE_BYTES || rest.is_some() {
             let bytes = self.last.capacity();
-            self.full.push_back((std::mem::take(&mut self.last), bytes));
+            self.full.push_back(Piece::Encoded(std::mem::take(&mut self.last), bytes));
+            self.full.extend(rest.map(|rest| Piece::Unread { rest, is_resp3 }));
             self.full_bytes += bytes;
         }
     }
@@ -32,20 +53,56 @@ impl Output {
         self.full_bytes + self.last.capacity()
     }
 
-    /// What is to be written next; empty if nothing waits.
-    pub(super) fn next(&self) -> &[u8] {
-        self.full.front().map_or(&self.last, |(piece, _)| piece)
-    }
-
-    /// Drops the first `written` bytes of [`Self::next`].
-    pub(super) fn advance(&mut self, written: usize) {
-        match self.full.front_mut() {
-            None => self.last.advance(written),
-            Some((piece, _)) if written < piece.len() => piece.advance(written),
-            Some((_, bytes)) => {
-                self.full_bytes -= *bytes;
-                self.full.pop_front();
+    /// Writes until nothing waits. RESP has no error within a list, so the connection must end if a page fails.
+    pub(super) fn poll_write(
+        &mut self,
+        cx: &mut Context<'_>,
+        mut to: Pin<&mut impl AsyncWrite>,
+    ) -> Poll<io::Result<()>> {
+        loop {
+            match self.full.front_mut() {
+                None if self.last.is_empty() => return Poll::Ready(Ok(())),
+                None => self.last.advance(ready!(to.as_mut().poll_write(cx, &self.last))?),
+                Some(Piece::Encoded(piece, bytes)) if piece.is_empty() => {
+                    self.full_bytes -= *bytes;
+                    self.full.pop_front();
+                }
+                Some(Piece::Encoded(piece, _)) => piece.advance(ready!(to.as_mut().poll_write(cx, piece))?),
+                Some(Piece::Unread { rest, .. }) if rest.items == 0 => drop(self.full.pop_front()),
+                Some(Piece::Unread { rest, is_resp3 }) => {
+                    let page = ready!(rest.pages.poll_next_unpin(cx)).ok_or(io::ErrorKind::UnexpectedEof)?;
+                    let (page, mut piece) = (page.map_err(io::Error::other)?, BytesMut::new());
+                    rest.items = rest.items.checked_sub(page.items().len()).ok_or(io::ErrorKind::InvalidData)?;
+                    page.encode_items(*is_resp3, &mut piece);
+                    let bytes = piece.capacity();
+                    self.full.push_front(Piece::Encoded(piece, bytes));
+                    self.full_bytes += bytes;
+                    // Other tasks run between two pages, also if the client reads fast.
+                    cx.waker().wake_by_ref();
+                    return Poll::Pending;
+                }
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::poll_fn;
+
+    use futures::stream::iter;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn no_reply_follows_a_list_that_has_lost_a_page() {
+        let page = |number| Reply::Array(vec![Reply::Integer(number)]);
+        for (items, expected) in [(1, "*2\r\n:1\r\n:2\r\n:3\r\n"), (2, "*3\r\n:1\r\n:2\r\n")] {
+            let (mut output, mut sent) = (Output::default(), Vec::new());
+            output.push(&page(1), Some(Rest { items, pages: iter([Ok(page(2))]).boxed() }), false);
+            output.push(&Reply::Integer(3), None, false);
+            let ended = poll_fn(|cx| output.poll_write(cx, Pin::new(&mut sent))).await;
+            assert_eq!((ended.is_ok(), &sent[..]), (items == 1, expected.as_bytes()));
         }
     }
 }

@@ -85,6 +85,7 @@ impl From<Inapplicable> for Refusal {
             Inapplicable::NoScore => "ERR resulting score is not a number (NaN)",
             Inapplicable::NoSuchKey => "ERR no such key",
             Inapplicable::NoSuchIndex => "ERR index out of range",
+            Inapplicable::TooLong => "ERR a command pops at most 1 MiB; not applied: pop fewer entries at a time",
             why => return format!("ERR {why}").into(),
         })
     }
@@ -112,6 +113,7 @@ impl From<TransactionError> for Refusal {
                 format!("UNKNOWN {id} {error}").into()
             }
             TransactionError::Failed { error, .. } => error.into(),
+            TransactionError::Inapplicable { why, .. } => why.into(),
             error => format!("CONFLICT {error}").into(),
         }
     }
@@ -156,18 +158,7 @@ impl Reply {
             Self::NilArray => head(b'*', -1, out),
             Self::Double(text) if is_resp3 => line(b',', text, out),
             Self::Double(text) => counted(b'$', text.as_bytes(), out),
-            Self::Fields(items) if is_resp3 => {
-                head(b'%', items.len() / 2, out);
-                items.iter().for_each(|item| item.encode(is_resp3, out));
-            }
-            Self::Pairs(items) if is_resp3 => {
-                head(b'*', items.len() / 2, out);
-                items.chunks(2).for_each(|pair| Self::Array(pair.to_vec()).encode(is_resp3, out));
-            }
-            Self::Array(items) | Self::Set(items) | Self::Fields(items) | Self::Pairs(items) => {
-                head(if is_resp3 && matches!(self, Self::Set(_)) { b'~' } else { b'*' }, items.len(), out);
-                items.iter().for_each(|item| item.encode(is_resp3, out));
-            }
+            Self::Array(_) | Self::Set(_) | Self::Fields(_) | Self::Pairs(_) => self.encode_list(0, is_resp3, out),
             Self::Map(pairs) => {
                 let (mark, count) = if is_resp3 { (b'%', pairs.len()) } else { (b'*', 2 * pairs.len()) };
                 head(mark, count, out);
@@ -176,6 +167,35 @@ impl Reply {
                     value.encode(is_resp3, out);
                 }
             }
+        }
+    }
+
+    /// The items of a list of any form.
+    pub(super) fn items(&self) -> &[Self] {
+        match self {
+            Self::Array(items) | Self::Set(items) | Self::Fields(items) | Self::Pairs(items) => items,
+            _ => &[],
+        }
+    }
+
+    /// Encodes a list, of which `more` items follow.
+    pub(super) fn encode_list(&self, more: usize, is_resp3: bool, out: &mut BytesMut) {
+        let count = self.items().len() + more;
+        match self {
+            Self::Fields(_) if is_resp3 => head(b'%', count / 2, out),
+            Self::Pairs(_) if is_resp3 => head(b'*', count / 2, out),
+            Self::Set(_) if is_resp3 => head(b'~', count, out),
+            _ => head(b'*', count, out),
+        }
+        self.encode_items(is_resp3, out);
+    }
+
+    pub(super) fn encode_items(&self, is_resp3: bool, out: &mut BytesMut) {
+        for (index, item) in self.items().iter().enumerate() {
+            if is_resp3 && index % 2 == 0 && matches!(self, Self::Pairs(_)) {
+                head(b'*', 2, out);
+            }
+            item.encode(is_resp3, out);
         }
     }
 }

@@ -9,6 +9,7 @@
 //! from there. Each such call reads all keys of the partition; for a partition of a usual size one call is enough.
 
 use std::collections::{BTreeMap, HashMap};
+use std::hash::Hash;
 
 use bytes::Bytes;
 use futures::TryStreamExt;
@@ -19,10 +20,12 @@ use quorate_protocol::limits::KEY_BYTES_MAX;
 use quorate_ring::{PartitionId, SLOTS};
 use tokio::time::Instant;
 
+use super::cell::Cell;
 use super::glob;
 use super::keys::Keys;
 use super::reply::{Answer, REPLY_BYTES_MAX, Refusal, Reply, SYNTAX, TOO_LONG, integer, option};
 use super::session::Session;
+use super::trial::newest;
 use crate::pace::yield_if_due;
 
 /// Most keys that one call takes from one partition.
@@ -45,24 +48,35 @@ const CURSOR_MAX: u64 = 1 << 53;
 /// The high bits of a cursor are a hash if they are below this, and otherwise stand for a remembered key.
 const HASHES: u64 = 1 << u16::BITS;
 
-/// The last key under each cursor: the newer ones, and the older ones.
-#[derive(Default)]
-pub(super) struct Cursors(Mutex<[HashMap<u64, Bytes>; 2]>);
+/// The key or name under each cursor: the newer ones, and the older ones.
+pub(super) struct Cursors<C>(Mutex<[HashMap<C, Bytes>; 2]>);
 
-impl Cursors {
-    fn remember(&self, partition: u16, last: Bytes) -> u64 {
-        let cursor =
-            rand::random_range(HASHES..CURSOR_MAX / u64::from(SLOTS)) * u64::from(SLOTS) + u64::from(partition);
+impl<C> Default for Cursors<C> {
+    fn default() -> Self {
+        Self(Mutex::default())
+    }
+}
+
+impl<C: Eq + Hash> Cursors<C> {
+    pub(super) fn insert(&self, cursor: C, name: &[u8]) {
         let [newer, older] = &mut *self.0.lock();
         if newer.len() == CURSORS_KEPT {
             *older = std::mem::take(newer);
         }
-        newer.insert(cursor, Bytes::copy_from_slice(&last));
-        cursor
+        newer.insert(cursor, Bytes::copy_from_slice(name));
     }
 
-    fn last_key(&self, cursor: u64) -> Option<Bytes> {
-        self.0.lock().iter().find_map(|cursors| cursors.get(&cursor).cloned())
+    pub(super) fn name(&self, cursor: &C) -> Option<Bytes> {
+        self.0.lock().iter().find_map(|cursors| cursors.get(cursor).cloned())
+    }
+}
+
+impl Cursors<u64> {
+    fn remember(&self, partition: u16, last: Bytes) -> u64 {
+        let cursor =
+            rand::random_range(HASHES..CURSOR_MAX / u64::from(SLOTS)) * u64::from(SLOTS) + u64::from(partition);
+        self.insert(cursor, &last);
+        cursor
     }
 }
 
@@ -89,9 +103,9 @@ pub(super) async fn scan(session: &mut Session, args: &[Bytes]) -> Answer {
         let mut is_wanted = glob::matches(pattern, &key);
         yield_if_due(begun).await;
         if let Some(wanted) = wanted.as_ref().filter(|_| is_wanted) {
-            let read = session.keys.bucket_for(Some(&key)).get(&key).await?;
-            let kind = read.siblings().last().map(|newest| Kind::of(newest.media_type.as_ref()));
-            is_wanted = kind.is_some_and(|kind| kind.map_or("string", Kind::name) == wanted);
+            let read = session.keys.bucket_for(Some(&key)).query(&key, Vec::new()).await?.read;
+            let mut cell = Cell::new(newest(read.siblings()), 0);
+            is_wanted = cell.exists() && cell.kind().map_or("string", Kind::name) == wanted;
         }
         found.extend(is_wanted.then_some(Reply::Bulk(key)));
     }
@@ -101,7 +115,7 @@ pub(super) async fn scan(session: &mut Session, args: &[Bytes]) -> Answer {
 impl Keys {
     /// About `count` keys from the cursor on, and the next cursor.
     async fn page(&self, cursor: u64, prefix: &[u8], count: usize) -> Result<(u64, Vec<Bytes>), Refusal> {
-        let mut after = self.gateway.cursors.last_key(cursor);
+        let mut after = self.gateway.cursors.name(&cursor);
         let is_forgotten = after.is_none() && cursor >= SLOTS.into();
         let (all, first) = (self.gateway.client.ring().partitions(), (cursor % u64::from(SLOTS)) as u16);
         let mut partitions = match all.of_prefix(prefix) {

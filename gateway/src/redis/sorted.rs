@@ -1,14 +1,18 @@
 //! Sorted set commands.
 
-use std::cmp::Ordering;
+use std::ops::Bound;
 
 use bytes::Bytes;
-use quorate_client::{Collection, Command, End, Kind, Only};
-use quorate_protocol::api::collection::{score, score_text, span};
+use quorate_client::{Command, End, Kind, Only};
+use quorate_protocol::api::collection::query::{Query, Select};
+use quorate_protocol::api::collection::{score, score_text};
+use quorate_protocol::limits::OPERATION_ENTRIES_MAX;
 
 use super::cell::{Cell, Edit};
-use super::collections::{Planned, number, pop, popped, remove};
+use super::changes::TOO_MUCH;
+use super::collections::{Planned, column, number, pop, popped};
 use super::float;
+use super::reads::{Asked, Read, Shown};
 use super::reply::{Answer, Refusal, Reply, SYNTAX, integer, option};
 
 pub(super) fn score_of(entry: &[Bytes]) -> f64 {
@@ -63,11 +67,9 @@ pub(super) fn zpop(end: End, args: &[Bytes]) -> Planned {
     Ok(Edit(command, if args.is_empty() { |it| Reply::Array(taken(&it)) } else { |it| Reply::Pairs(taken(&it)) }))
 }
 
-pub(super) fn zrank(cell: &mut Cell, member: &[u8], from: End) -> Answer {
-    let all = cell.collection(Kind::SortedSet)?;
-    let rank = all.entries().position(|entry| entry[0] == member);
-    Ok(rank
-        .map_or(Reply::Nil, |rank| Reply::count(if from == End::Back { all.entries().len() - 1 - rank } else { rank })))
+pub(super) fn zrank(member: &Bytes, from: End) -> Asked {
+    let query = Query { from, ..Query::new(Kind::SortedSet, Select::Member(member.clone())).counting() };
+    Ok(Read(query, Shown::With(|mut found, _| Ok(found.ranks.next().map_or(Reply::Nil, Reply::count)))))
 }
 
 /// What the ends of a range are.
@@ -78,58 +80,34 @@ pub(super) enum By {
     Member,
 }
 
-/// Tells whether an entry is below, at or above one end of a range.
-type Compare = Box<dyn Fn(&[Bytes]) -> Ordering>;
-
-enum Range {
-    Ranks(i64, i64),
-    Between([Compare; 2]),
+fn range(by: By, min: &Bytes, max: &Bytes) -> Result<Query, Refusal> {
+    let select = match by {
+        By::Rank => Select::Ranks(integer(min)?, integer(max)?),
+        By::Score => Select::Scores(score_bound(min)?, score_bound(max)?),
+        By::Member => {
+            let names = Select::Names(name_bound(min)?, name_bound(max)?);
+            if min == "+" || max == "-" { Select::Ranks(1, 0) } else { names }
+        }
+    };
+    Ok(Query::new(Kind::SortedSet, select))
 }
 
-impl Range {
-    fn read(by: By, min: &Bytes, max: &Bytes) -> Result<Self, Refusal> {
-        if by == By::Rank {
-            return Ok(Self::Ranks(integer(min)?, integer(max)?));
-        }
-        let ends = Self::end(by, min, Ordering::Less).zip(Self::end(by, max, Ordering::Greater));
-        ends.map(|(min, max)| Self::Between([min, max])).ok_or(Refusal::new(match by {
-            By::Score => "ERR min or max is not a float",
-            _ => "ERR min or max not valid string range item",
-        }))
-    }
+fn score_bound(word: &[u8]) -> Result<Bound<Bytes>, Refusal> {
+    let text = |word| score(word).map(score_text).ok_or(Refusal::new("ERR min or max is not a float"));
+    if let [b'(', rest @ ..] = word { text(rest).map(Bound::Excluded) } else { text(word).map(Bound::Included) }
+}
 
-    /// An entry exactly at an exclusive bound counts as `outside`.
-    fn end(by: By, word: &Bytes, outside: Ordering) -> Option<Compare> {
-        let at_end = if word.starts_with(b"(") { outside } else { Ordering::Equal };
-        Some(match (by, &word[..]) {
-            (By::Score, text) => {
-                let end = score(text.strip_prefix(b"(").unwrap_or(text))?;
-                Box::new(move |entry| score_of(entry).total_cmp(&end).then(at_end))
-            }
-            (_, b"-") => Box::new(|_| Ordering::Greater),
-            (_, b"+") => Box::new(|_| Ordering::Less),
-            (_, [b'(' | b'[', ..]) => {
-                let end = word.slice(1..);
-                Box::new(move |entry| entry[0].cmp(&end).then(at_end))
-            }
-            _ => return None,
-        })
-    }
-
-    fn of<'a>(&self, all: &'a Collection, from: End) -> Vec<&'a [Bytes]> {
-        let mut entries: Vec<_> = all.entries().collect();
-        if from == End::Back {
-            entries.reverse();
-        }
-        match self {
-            Self::Ranks(first, last) => entries[span(*first, *last, entries.len())].to_vec(),
-            Self::Between([min, max]) => entries.into_iter().filter(|it| min(it).is_ge() && max(it).is_le()).collect(),
-        }
+fn name_bound(word: &Bytes) -> Result<Bound<Bytes>, Refusal> {
+    match &word[..] {
+        b"-" | b"+" => Ok(Bound::Unbounded),
+        [b'(', ..] => Ok(Bound::Excluded(word.slice(1..))),
+        [b'[', ..] => Ok(Bound::Included(word.slice(1..))),
+        _ => Err(Refusal::new("ERR min or max not valid string range item")),
     }
 }
 
 /// `ZRANGE`, or one of the older commands whose names say what `ZRANGE` has options for.
-pub(super) fn zrange(cell: &mut Cell, args: &[Bytes], named: Option<(By, End)>) -> Answer {
+pub(super) fn zrange(args: &[Bytes], named: Option<(By, End)>) -> Asked {
     let ((mut by, mut from), mut options) = (named.unzip(), &args[2..]);
     let (mut wants_scores, mut skipped, mut count) = (false, 0, -1);
     while let [name, rest @ ..] = options {
@@ -154,26 +132,28 @@ pub(super) fn zrange(cell: &mut Cell, args: &[Bytes], named: Option<(By, End)>) 
         return Err(Refusal::new("ERR syntax error, WITHSCORES not supported in combination with BYLEX"));
     }
     let min = usize::from(from == End::Back && by != By::Rank);
-    let (range, all) = (Range::read(by, &args[min], &args[1 - min])?, cell.collection(Kind::SortedSet)?);
-    let [skipped, count] =
-        [if by == By::Rank { 0 } else { skipped }, count].map(|n| n.try_into().unwrap_or(usize::MAX));
-    let entries = range.of(&all, from).into_iter().skip(skipped).take(count);
-    Ok(match wants_scores {
-        true => Reply::Pairs(with_scores(entries)),
-        false => Reply::Array(entries.map(|entry| Reply::Bulk(entry[0].clone())).collect()),
-    })
+    let [skip, count] = [if by == By::Rank { 0 } else { skipped }, count].map(|n| n.try_into().unwrap_or(u64::MAX));
+    let query = Query { from, skip, count, ..range(by, &args[min], &args[1 - min])? };
+    let pairs = |words: Vec<Bytes>| Reply::Pairs(with_scores(words.chunks(2)));
+    Ok(Read(query, Shown::Entries(if wants_scores { pairs } else { column::<0> })))
 }
 
-fn members(cell: &mut Cell, by: By, args: &[Bytes]) -> Result<Vec<Bytes>, Refusal> {
-    let range = Range::read(by, &args[0], &args[1])?;
-    Ok(range.of(&cell.collection(Kind::SortedSet)?, End::Front).into_iter().map(|entry| entry[0].clone()).collect())
-}
-
-pub(super) fn zcount(cell: &mut Cell, args: &[Bytes]) -> Answer {
-    Ok(Reply::count(members(cell, By::Score, args)?.len()))
+pub(super) fn zcount(args: &[Bytes]) -> Asked {
+    let query = range(By::Score, &args[0], &args[1])?.counting();
+    Ok(Read(query, Shown::With(|found, _| Ok(Reply::count(found.ranks.end - found.ranks.start)))))
 }
 
 pub(super) fn zremrange(cell: &mut Cell, by: By, args: &[Bytes]) -> Answer {
-    let members = members(cell, by, args)?;
-    cell.edit(remove(Kind::SortedSet, &members)?)
+    let count = if cell.is_paged() { OPERATION_ENTRIES_MAX as u64 } else { u64::MAX };
+    let found = cell.query_some(Query { count, ..range(by, &args[0], &args[1])? })?;
+    let names: Vec<_> = found.words.into_iter().step_by(2).collect();
+    let count = found.ranks.end - found.ranks.start;
+    if count == found.len && cell.is_paged() {
+        cell.delete();
+    } else if count > names.len() as u64 {
+        return Err(cell.exceed(TOO_MUCH));
+    } else if count > 0 {
+        cell.apply(Command::Remove { kind: Kind::SortedSet, names })?;
+    }
+    Ok(Reply::count(count))
 }

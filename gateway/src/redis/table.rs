@@ -11,9 +11,13 @@ use quorate_client::Kind::{Hash, List, Set, SortedSet};
 use smallvec::SmallVec;
 
 use super::cell::Step;
-use super::collections::{self, each, is_there, len, list_pop, list_pop_step, one, remove, value_of};
+use super::collections::{
+    self, bulks, by_name, column, each, is_there, len, list_pop, list_pop_step, one, remove, value_of,
+};
+use super::entry_scan::Scan;
 use super::expiry::{EX, EXAT, PX, PXAT, expire, persist, ttl};
 use super::keys::{Does, OnKeys, Shape};
+use super::reads::Asked;
 use super::reply::{Answer, OK, Refusal, Reply, SYNTAX, option, shown};
 use super::session::Session;
 use super::sorted::{self, By, zrange};
@@ -56,6 +60,10 @@ const fn reads(step: Step) -> Run {
     keys(Does::Read, Shape::One, step)
 }
 
+const fn peeks(step: Step) -> Run {
+    keys(Does::Peek, Shape::One, step)
+}
+
 const fn writes(step: Step) -> Run {
     keys(Does::Write, Shape::One, step)
 }
@@ -74,6 +82,27 @@ macro_rules! edits {
     };
 }
 
+/// A read of a collection, made of its arguments.
+macro_rules! queries {
+    (|$args:tt| $plan:expr) => {{
+        const PLAN: fn(&[Bytes]) -> Asked = |$args| $plan;
+        keys(Does::Query(PLAN), Shape::One, |cell, args| PLAN(args)?.of(cell, args))
+    }};
+}
+
+/// A read of the entries that its arguments name.
+macro_rules! looks_up {
+    ($how:ident, $kind:ident, $reply:path) => {
+        queries!(|args| by_name($kind, args, |found, names| $how(&found, $kind, names, $reply)))
+    };
+}
+
+macro_rules! scans {
+    ($kind:ident) => {
+        keys(Does::Scan($kind), Shape::One, |cell, args| Scan::new($kind, args)?.of(cell))
+    };
+}
+
 const fn adds<const SIGN: i64>() -> Run {
     keys(Does::Add(SIGN), Shape::One, strings::add::<SIGN>)
 }
@@ -83,7 +112,7 @@ const PARENT: Run = Run::Plain(|_| Err(SYNTAX));
 const NOTHING: Run = Run::Plain(|_| Ok(OK));
 
 const KEY_BY_KEY: &str = "Key by key. Atomic within MULTI.";
-const FEW_KEYS: &str = "A transaction has at most 128 keys, of any slots, and 256 commands.";
+const FEW_KEYS: &str = "A transaction has at most 128 keys, of any slots, and 2,000 commands.";
 const ALL_KEYS: &str = "Every node answers for the whole cluster. Above 10,000 keys the answer is an estimate.";
 const RING: &str = "Tells the ring. Every node that answers is a master.";
 const ANY_NODE: &str = "Does nothing: any node serves any key.";
@@ -114,64 +143,64 @@ const STRING: &[Command] = &[
 ];
 
 const BY_NAME: &str = "In the order of the names, for which Redis promises none.";
-const ONE_PAGE: &str = "Returns all in one page.";
+const PAGES: &str = "A page has at most 4,096 entries.";
 
 const HASH: &[Command] = &[
     same("hdel", -3, edits!(|args| remove(Hash, args))),
-    same("hexists", 3, reads(|cell, args| one(cell, Hash, &args[0], is_there))),
-    same("hget", 3, reads(|cell, args| one(cell, Hash, &args[0], value_of))),
-    same("hgetall", 2, reads(collections::hgetall)).but(BY_NAME),
+    same("hexists", 3, looks_up!(one, Hash, is_there)),
+    same("hget", 3, looks_up!(one, Hash, value_of)),
+    same("hgetall", 2, queries!(|_| collections::all(Hash, |words| Reply::Fields(bulks(words))))).but(BY_NAME),
     same("hincrby", 4, edits!(|args| collections::hincrby(args))),
     same("hincrbyfloat", 4, writes(collections::hincrbyfloat)).but("Takes decimal numbers up to 1e308 only."),
-    same("hkeys", 2, reads(|cell, _| collections::column(cell, 0))).but(BY_NAME),
-    same("hlen", 2, reads(|cell, _| len(cell, Hash))),
-    same("hmget", -3, reads(|cell, args| each(cell, Hash, args, value_of))),
+    same("hkeys", 2, queries!(|_| collections::all(Hash, column::<0>))).but(BY_NAME),
+    same("hlen", 2, queries!(|_| len(Hash))),
+    same("hmget", -3, looks_up!(each, Hash, value_of)),
     same("hmset", -4, edits!(|args| collections::hset(args, "hmset", |_| OK))),
-    same("hscan", -3, reads(|cell, args| collections::scan(cell, Hash, args))).but(ONE_PAGE),
+    same("hscan", -3, scans!(Hash)).but(PAGES),
     same("hset", -4, edits!(|args| collections::hset(args, "hset", collections::number))),
     same("hsetnx", 4, edits!(|args| collections::hsetnx(args))),
-    same("hstrlen", 3, reads(|cell, args| one(cell, Hash, &args[0], collections::length_of))),
-    same("hvals", 2, reads(|cell, _| collections::column(cell, 1))).but(BY_NAME),
+    same("hstrlen", 3, looks_up!(one, Hash, collections::length_of)),
+    same("hvals", 2, queries!(|_| collections::all(Hash, column::<1>))).but(BY_NAME),
 ];
 
 const SET: &[Command] = &[
     same("sadd", -3, edits!(|args| collections::sadd(args))),
-    same("scard", 2, reads(|cell, _| len(cell, Set))),
-    same("sismember", 3, reads(|cell, args| one(cell, Set, &args[0], is_there))),
-    same("smembers", 2, reads(collections::smembers)).but(BY_NAME),
-    same("smismember", -3, reads(|cell, args| each(cell, Set, args, is_there))),
+    same("scard", 2, queries!(|_| len(Set))),
+    same("sismember", 3, looks_up!(one, Set, is_there)),
+    same("smembers", 2, queries!(|_| collections::all(Set, |words| Reply::Set(bulks(words))))).but(BY_NAME),
+    same("smismember", -3, looks_up!(each, Set, is_there)),
     same("spop", -2, edits!(|args| collections::spop(args))),
     same("srem", -3, edits!(|args| remove(Set, args))),
-    same("sscan", -3, reads(|cell, args| collections::scan(cell, Set, args))).but(ONE_PAGE),
+    same("sscan", -3, scans!(Set)).but(PAGES),
 ];
 
 const SORTED_SET: &[Command] = &[
     same("zadd", -4, edits!(|args| sorted::zadd(args, false))).but("Scores are decimal. Minus zero is zero."),
-    same("zcard", 2, reads(|cell, _| len(cell, SortedSet))),
-    same("zcount", 4, reads(sorted::zcount)),
+    same("zcard", 2, queries!(|_| len(SortedSet))),
+    same("zcount", 4, queries!(|args| sorted::zcount(args))),
     same("zincrby", 4, edits!(|args| sorted::zadd(args, true))),
-    same("zmscore", -3, reads(|cell, args| each(cell, SortedSet, args, sorted::score_reply))),
+    same("zmscore", -3, looks_up!(each, SortedSet, sorted::score_reply)),
     same("zpopmax", -2, edits!(|args| sorted::zpop(Back, args))),
     same("zpopmin", -2, edits!(|args| sorted::zpop(Front, args))),
-    same("zrange", -4, reads(|cell, args| zrange(cell, args, None))),
-    same("zrangebyscore", -4, reads(|cell, args| zrange(cell, args, Some((By::Score, Front))))),
-    same("zrank", 3, reads(|cell, args| sorted::zrank(cell, &args[0], Front))),
+    same("zrange", -4, queries!(|args| zrange(args, None))),
+    same("zrangebyscore", -4, queries!(|args| zrange(args, Some((By::Score, Front))))),
+    same("zrank", 3, queries!(|args| sorted::zrank(&args[0], Front))),
     same("zrem", -3, edits!(|args| remove(SortedSet, args))),
     same("zremrangebyrank", 4, writes(|cell, args| sorted::zremrange(cell, By::Rank, args))),
     same("zremrangebyscore", 4, writes(|cell, args| sorted::zremrange(cell, By::Score, args))),
-    same("zrevrange", -4, reads(|cell, args| zrange(cell, args, Some((By::Rank, Back))))),
-    same("zrevrangebyscore", -4, reads(|cell, args| zrange(cell, args, Some((By::Score, Back))))),
-    same("zrevrank", 3, reads(|cell, args| sorted::zrank(cell, &args[0], Back))),
-    same("zscan", -3, reads(|cell, args| collections::scan(cell, SortedSet, args))).but(ONE_PAGE),
-    same("zscore", 3, reads(|cell, args| one(cell, SortedSet, &args[0], sorted::score_reply))),
+    same("zrevrange", -4, queries!(|args| zrange(args, Some((By::Rank, Back))))),
+    same("zrevrangebyscore", -4, queries!(|args| zrange(args, Some((By::Score, Back))))),
+    same("zrevrank", 3, queries!(|args| sorted::zrank(&args[0], Back))),
+    same("zscan", -3, scans!(SortedSet)).but(PAGES),
+    same("zscore", 3, looks_up!(one, SortedSet, sorted::score_reply)),
 ];
 
 const LIST: &[Command] = &[
-    same("lindex", 3, reads(collections::lindex)),
-    same("llen", 2, reads(|cell, _| len(cell, List))),
+    same("lindex", 3, queries!(|args| collections::lindex(args))),
+    same("llen", 2, queries!(|_| len(List))),
     same("lpop", -2, edits!(|args| list_pop(Front, args), |cell, args| list_pop_step(cell, Front, args))),
     same("lpush", -3, edits!(|args| collections::push(Front, args))),
-    same("lrange", 4, reads(collections::lrange)),
+    same("lrange", 4, queries!(|args| collections::lrange(args))),
     same("lset", 4, edits!(|args| collections::lset(args), collections::lset_step)),
     same("ltrim", 4, edits!(|args| collections::ltrim(args))),
     same("rpop", -2, edits!(|args| list_pop(Back, args), |cell, args| list_pop_step(cell, Back, args))),
@@ -180,20 +209,20 @@ const LIST: &[Command] = &[
 
 const GENERIC: &[Command] = &[
     same("del", -2, keys(Does::Merge, Shape::Sum, strings::del)).but(KEY_BY_KEY),
-    same("exists", -2, keys(Does::Read, Shape::Sum, strings::exists)).but(KEY_BY_KEY),
+    same("exists", -2, keys(Does::Peek, Shape::Sum, strings::exists)).but(KEY_BY_KEY),
     same("expire", -3, merges(|cell, args| expire(cell, args, EX, "expire"))),
     same("expireat", -3, merges(|cell, args| expire(cell, args, EXAT, "expireat"))),
-    same("expiretime", 2, reads(|cell, _| ttl(cell, EXAT))),
+    same("expiretime", 2, peeks(|cell, _| ttl(cell, EXAT))),
     same("keys", 2, waits!(scan::keys)).but("Every node answers for the whole cluster. It is no snapshot."),
     same("persist", 2, merges(persist)),
     same("pexpire", -3, merges(|cell, args| expire(cell, args, PX, "pexpire"))),
     same("pexpireat", -3, merges(|cell, args| expire(cell, args, PXAT, "pexpireat"))),
-    same("pexpiretime", 2, reads(|cell, _| ttl(cell, PXAT))),
-    same("pttl", 2, reads(|cell, _| ttl(cell, PX))),
+    same("pexpiretime", 2, peeks(|cell, _| ttl(cell, PXAT))),
+    same("pttl", 2, peeks(|cell, _| ttl(cell, PX))),
     same("scan", -2, waits!(scan::scan)).but("Every node answers for the whole cluster."),
-    same("touch", -2, keys(Does::Read, Shape::Sum, strings::exists)).but(KEY_BY_KEY),
-    same("ttl", 2, reads(|cell, _| ttl(cell, EX))),
-    same("type", 2, reads(strings::type_of)),
+    same("touch", -2, keys(Does::Peek, Shape::Sum, strings::exists)).but(KEY_BY_KEY),
+    same("ttl", 2, peeks(|cell, _| ttl(cell, EX))),
+    same("type", 2, peeks(strings::type_of)),
     same("unlink", -2, keys(Does::Merge, Shape::Sum, strings::del)).but(KEY_BY_KEY),
 ];
 

@@ -10,9 +10,11 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_client::{Commit, Level, Token, TransactionError};
+use futures::future::try_join_all;
+use quorate_client::{Commit, Token, TransactionError};
 use quorate_protocol::api::failure::Excess;
 use quorate_protocol::limits::TRANSACTION_KEYS_MAX;
+use quorate_server::Reservation;
 use tokio::time::{Instant, sleep};
 
 use super::cell::Cell;
@@ -21,11 +23,17 @@ use super::parser::{COMMAND_BYTES_MAX, WORD_BYTES};
 use super::reply::{Answer, OK, REPLY_BYTES_MAX, Refusal, Reply, TOO_LONG};
 use super::session::Session;
 use super::table::{Command, Run};
+use super::trial::Version;
 use super::updates::{CONTENDED, RETRY_TIMEOUT};
 use crate::pace::yield_if_due;
 
-/// Most commands of a transaction. Each may copy the largest value, and nothing else runs on that thread meanwhile.
-const COMMANDS_MAX: usize = 256;
+/// Most commands of a transaction. Each may take two steps of a [trial](super::trial).
+const COMMANDS_MAX: usize = 2_000;
+
+/// Most bytes that they copy. Nothing else runs on that thread meanwhile.
+const COPIED_BYTES_MAX: usize = 256 << 20;
+
+const ADVICE: &str = "to send more commands together, use a pipeline without MULTI";
 
 /// The number of a bucket, and a key.
 type Name = (usize, Bytes);
@@ -67,7 +75,7 @@ impl Transaction {
         let bytes = self.bytes + args.iter().map(|word| word.len() + WORD_BYTES).sum::<usize>();
         let queued = self.queued.get_or_insert_default();
         if queued.len() == COMMANDS_MAX || bytes > COMMAND_BYTES_MAX {
-            return Err(format!("ERR a transaction has at most {COMMANDS_MAX} commands and 16 MiB").into());
+            return Err(format!("ERR a transaction has at most {COMMANDS_MAX} commands and 16 MiB; {ADVICE}").into());
         }
         queued.push((command, args));
         self.bytes = bytes;
@@ -79,8 +87,7 @@ impl Transaction {
         let name = (db, key.clone());
         if !self.keys.contains_key(&name) {
             if self.keys.len() == TRANSACTION_KEYS_MAX {
-                let advice = "to send more commands together, use a pipeline without MULTI";
-                return Err(format!("ERR a transaction has at most {TRANSACTION_KEYS_MAX} keys; {advice}").into());
+                return Err(format!("ERR a transaction has at most {TRANSACTION_KEYS_MAX} keys; {ADVICE}").into());
             }
             self.bytes += key.len();
         }
@@ -104,7 +111,7 @@ pub(super) async fn watch(session: &mut Session, keys: &[Bytes]) -> Answer {
     for key in keys {
         let version = watched.name(session.db, key)?;
         if version.is_none() {
-            *version = session.keys.bucket.get(key).level(Level::Linearizable).await?.token();
+            *version = Some(Version::read(&session.keys.bucket, key, false).await?.token);
         }
     }
     *transaction = Transaction { is_spoiled: was_spoiled, ..watched };
@@ -187,26 +194,29 @@ impl Keys {
         let bucket = |db: usize| self.gateway.node.config().redis.buckets[db].as_str();
         let get = |commit: Commit, (db, key): &Name| commit.bucket(bucket(*db)).get(key);
         let mut found = keys.keys().fold(self.bucket.commit(), get).await?;
-        let (mut cells, mut commit) = (BTreeMap::new(), self.bucket.commit().until_written());
-        for (name @ (db, key), watched) in keys {
+        let mut versions = Vec::new();
+        for (db, key) in keys.keys() {
             found = found.bucket(bucket(*db));
             let (token, siblings) = found.token(key).zip(found.siblings(key)).expect("a snapshot has all its keys");
-            if watched.is_some_and(|watched| watched != token) {
-                return Ok(Some(Reply::NilArray));
-            }
-            cells.insert(name.clone(), self.gateway.cell(bucket(*db), siblings)?);
-            commit = commit.bucket(bucket(*db)).check(key, token);
+            versions.push(Version::new(token, siblings, self.gateway.has_pages()));
         }
-        let begun = Instant::now();
-        let reply = apply(queued, db, &mut cells)?;
         drop(found);
+        let snapshot: Vec<_> = versions.iter().map(|version| version.token).collect();
+        let Some((reply, mut cells, _reservation)) = self.confirmed(keys, &mut versions, db, queued).await? else {
+            return Ok(Some(Reply::NilArray));
+        };
         cells.retain(|_, cell| cell.was_written);
-        let _reservation =
-            self.gateway.reserve_memory(reply.bytes() + cells.values().map(Cell::bytes).sum::<usize>())?;
-        yield_if_due(begun).await;
-        if cells.is_empty() {
-            return Ok(Some(reply));
+        // A trial may have found a later version than the snapshot.
+        let moved: Vec<_> = (0..keys.len()).filter(|index| versions[*index].token != snapshot[*index]).collect();
+        let mut checks: Vec<_> = keys.keys().zip(versions.into_iter().map(|version| version.token)).collect();
+        match moved[..] {
+            [] if cells.is_empty() => return Ok(Some(reply)),
+            // All was read at the moment of that trial, if the other keys are still as in the snapshot.
+            [only] if cells.is_empty() && checks.len() > 1 => _ = checks.remove(only),
+            _ => {}
         }
+        let check = |commit: Commit, ((db, key), token): (&Name, Token)| commit.bucket(bucket(*db)).check(key, token);
+        let commit = checks.into_iter().fold(self.bucket.commit().until_written(), check);
         let write = |commit: Commit, ((db, key), cell): (Name, Cell)| cell.write(commit.bucket(bucket(db)), &key);
         match cells.into_iter().fold(commit, write).await {
             Ok(_) => keys.keys().for_each(|(_, key)| self.gateway.recent.note(key)),
@@ -215,11 +225,44 @@ impl Keys {
         }
         Ok(Some(reply))
     }
+
+    /// Runs the commands until each version confirms its cell. None if a watched key has changed.
+    async fn confirmed(
+        &self,
+        keys: &BTreeMap<Name, Option<Token>>,
+        versions: &mut [Version],
+        db: usize,
+        queued: &Queued,
+    ) -> Result<Option<(Reply, BTreeMap<Name, Cell>, Reservation)>, Refusal> {
+        let now_ms = self.gateway.node.now_ms();
+        loop {
+            let (begun, mut cells) = (Instant::now(), BTreeMap::new());
+            for ((name, watched), version) in keys.iter().zip(&*versions) {
+                if watched.is_some_and(|watched| watched != version.token) {
+                    return Ok(None);
+                }
+                self.gateway
+                    .check_siblings(self.gateway.node.config().redis.buckets[name.0].as_str(), version.siblings)?;
+                cells.insert(name.clone(), version.cell(now_ms));
+            }
+            let reply = apply(queued, db, &mut cells)?;
+            let written: usize = cells.values().filter(|cell| cell.was_written).map(Cell::bytes).sum();
+            let reservation = self.gateway.reserve_memory(reply.bytes() + written)?;
+            yield_if_due(begun).await;
+            // Keys of other buckets are only watched, so they need no request.
+            let asked =
+                versions.iter_mut().zip(&cells).map(|(it, ((_, key), cell))| it.confirms(&self.bucket, key, cell));
+            if !try_join_all(asked.collect::<Vec<_>>()).await?.contains(&false) {
+                return Ok(Some((reply, cells, reservation)));
+            }
+        }
+    }
 }
 
 /// Runs the queued commands. After an error the caller must discard the cells.
 fn apply(queued: &Queued, db: usize, cells: &mut BTreeMap<Name, Cell>) -> Answer {
     let (mut replies, mut bytes) = (Vec::new(), 0);
+    cells.values_mut().for_each(|cell| cell.copied = 0);
     for (command, args) in queued {
         let answer = match command.run {
             Run::Keys(on_keys) => on_keys.apply(args, |key, args| {
@@ -237,6 +280,9 @@ fn apply(queued: &Queued, db: usize, cells: &mut BTreeMap<Name, Cell>) -> Answer
         // No node would take them.
         if cells.values().map(Cell::bytes).sum::<usize>() > COMMAND_BYTES_MAX {
             return Err(format!("ERR {}; not applied", Excess::Values).into());
+        }
+        if cells.values().map(|cell| cell.copied).sum::<usize>() > COPIED_BYTES_MAX {
+            return Err(format!("ERR a transaction copies at most 256 MiB; not applied: {ADVICE}").into());
         }
         replies.push(reply);
     }

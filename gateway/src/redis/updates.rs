@@ -9,6 +9,7 @@
 //! - *Upon a conflict*: nothing was applied. Updates that a node can run itself go to the node, because no
 //!   compare-and-set succeeds on a heavily contended key. The others back off and retry until [`RETRY_TIMEOUT`].
 //! - *Upon a read that full disks refuse*: the same, if a node can run an update. A read may have to copy the value.
+//! - *Upon a batch beyond a limit*: its first update runs alone. So only an update that is too large is refused.
 //! - *Upon any other failure*: all updates of the batch fail. None is retried, because the outcome may be unknown.
 
 use std::collections::HashMap;
@@ -28,9 +29,12 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
 use super::Gateway;
+use super::call::CallError;
 use super::cell::{Cell, Edit};
 use super::keys::{Keys, send};
 use super::reply::{Answer, Refusal, Reply};
+use super::trial::Version;
+use crate::failure::Kind;
 use crate::pace::yield_if_due;
 
 /// How long an update is retried after conflicts.
@@ -126,33 +130,46 @@ async fn run_batch(
     key: &Bytes,
     updates: &[Update],
 ) -> Result<Option<Vec<Answer>>, Refusal> {
+    match try_batch(gateway, bucket, key, updates).await {
+        Err(CallError::Refused(_)) if updates.len() > 1 => {
+            Box::pin(run_batch(gateway, bucket, key, &updates[..1])).await
+        }
+        Err(CallError::Refused(text)) => Ok(Some(vec![Err(text.into())])),
+        answers => Ok(answers?),
+    }
+}
+
+async fn try_batch(
+    gateway: &Gateway,
+    bucket: &Bucket,
+    key: &Bytes,
+    mut updates: &[Update],
+) -> Result<Option<Vec<Answer>>, CallError> {
     let is_full = |error: &Error| error.replicas().iter().any(|it| it.status == ReplicaStatus::Refused(DiskFull));
-    let read = match bucket.get(key).await {
+    let mut version = match Version::read(bucket, key, gateway.has_pages()).await {
         Err(error) if is_full(&error) && updates.iter().any(|update| update.by_node.is_some()) => return Ok(None),
         read => read?,
     };
-    let token = read.token().expect("a linearizable read has a token");
-    let (mut cell, mut answers, mut bytes) = (gateway.cell(bucket.name(), read.siblings())?, Vec::new(), 0);
-    drop(read);
-    let mut reservation = Reservation::default();
-    for update in updates {
-        let begun = Instant::now();
-        let is_overtaken = update.watched.is_some_and(|watched| watched != token || cell.was_written);
-        let answer = if is_overtaken { Ok(Reply::NilArray) } else { (update.change)(&mut cell) };
-        bytes += answer.as_ref().map_or(0, Reply::bytes);
-        answers.push(answer);
-        drop(reservation);
-        reservation = gateway.reserve_memory(cell.bytes() + bytes)?;
-        // Stop while the next update still fits into the limits of one operation.
-        if bytes + cell.work > BATCH_BYTES_MAX || cell.commands().is_some_and(|it| it.len() >= COMMANDS_MAX / 4) {
-            break;
+    let now_ms = gateway.node.now_ms();
+    let (cell, answers, _reservation) = loop {
+        gateway.check_siblings(bucket.name(), version.siblings)?;
+        let mut cell = version.cell(now_ms);
+        // A compare-and-set that fails would load the entries.
+        if cell.is_paged() && updates[0].by_node.is_some() {
+            return Ok(None);
         }
-        yield_if_due(begun).await;
-    }
-    let is_done = match write_back(bucket, key, token, cell).await.map_err(Refusal::from) {
+        let (answers, reservation) = apply(gateway, updates, version.token, &mut cell).await?;
+        if version.confirms(bucket, key, &cell).await? {
+            break (cell, answers, reservation);
+        }
+        updates = &updates[..answers.len()];
+    };
+    let token = version.token;
+    drop(version);
+    let is_done = match write_back(bucket, key, token, cell).await {
         // The updates behind this batch were not sent, so they stay in the queue.
-        Err(refusal) if refusal.is_unknown() => {
-            return Ok(Some(answers.iter().map(|_| Err(refusal.clone())).collect()));
+        Err(CallError::Failed(error)) if Kind::of(&error) == Kind::Unknown => {
+            return Ok(Some(vec![Err(error.into()); answers.len()]));
         }
         written => written?,
     };
@@ -160,8 +177,33 @@ async fn run_batch(
     Ok(is_done.then_some(answers))
 }
 
+/// Applies the first updates to a cell.
+async fn apply(
+    gateway: &Gateway,
+    updates: &[Update],
+    token: Token,
+    cell: &mut Cell,
+) -> Result<(Vec<Answer>, Reservation), Refusal> {
+    let (mut answers, mut bytes, mut reservation) = (Vec::new(), 0, Reservation::default());
+    for update in updates {
+        let begun = Instant::now();
+        let is_overtaken = update.watched.is_some_and(|watched| watched != token || cell.was_written);
+        let answer = if is_overtaken { Ok(Reply::NilArray) } else { (update.change)(cell) };
+        bytes += answer.as_ref().map_or(0, Reply::bytes);
+        answers.push(answer);
+        drop(reservation);
+        reservation = gateway.reserve_memory(cell.bytes() + bytes)?;
+        // Stop while the next update still fits into the limits of one operation.
+        if bytes + cell.work > BATCH_BYTES_MAX || cell.steps() >= COMMANDS_MAX / 4 {
+            break;
+        }
+        yield_if_due(begun).await;
+    }
+    Ok((answers, reservation))
+}
+
 /// Writes the cell's changes to the key. False if the key no longer has the token.
-pub(super) async fn write_back(bucket: &Bucket, key: &[u8], token: Token, cell: Cell) -> Result<bool, Error> {
+pub(super) async fn write_back(bucket: &Bucket, key: &[u8], token: Token, cell: Cell) -> Result<bool, CallError> {
     if !cell.was_written {
         return Ok(true);
     }
@@ -171,7 +213,8 @@ pub(super) async fn write_back(bucket: &Bucket, key: &[u8], token: Token, cell: 
     match cell.write(bucket.commit().check(key, token), key).await {
         Ok(_) => Ok(true),
         // The error has the operation id, which also resolves a single-key transaction.
-        Err(TransactionError::Failed { error, .. }) => Err(error),
+        Err(TransactionError::Failed { error, .. }) => Err(error.into()),
+        Err(TransactionError::Inapplicable { why, .. }) => Err(Refusal::from(why).into()),
         Err(_conflict) => Ok(false),
     }
 }

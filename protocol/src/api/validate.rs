@@ -9,8 +9,8 @@ use crate::api::collection::{Collection, Command, Kind, Outline};
 use crate::api::failure::{Excess, Reason, Sized};
 use crate::ids::OpId;
 use crate::limits::{
-    COLLECTION_BYTES_MAX, COMMAND_ENTRIES_MAX, COMMANDS_MAX, KEY_BYTES_MAX, TRANSACTION_KEYS_MAX,
-    TRANSACTION_NAMES_BYTES_MAX, TTL_MS_MAX, VALUE_BYTES_MAX,
+    COLLECTION_BYTES_MAX, COMMAND_ENTRIES_MAX, COMMANDS_MAX, KEY_BYTES_MAX, OPERATION_ENTRIES_MAX,
+    TRANSACTION_KEYS_MAX, TRANSACTION_NAMES_BYTES_MAX, TTL_MS_MAX, VALUE_BYTES_MAX,
 };
 use crate::paxos::Function;
 use crate::paxos::operation::ISSUED_AHEAD_MS_MAX;
@@ -76,7 +76,11 @@ pub fn check_transaction(keys: &[KeyName], parts: &[Part]) -> Result<(), Reason>
     if !(1..=TRANSACTION_KEYS_MAX).contains(&keys.len()) || names > TRANSACTION_NAMES_BYTES_MAX {
         return Err(Reason::Excess(Excess::Keys));
     }
-    if values > VALUE_BYTES_MAX {
+    // An entry of the largest size still needs a name.
+    let edits = parts.iter().filter_map(|part| part.update.as_ref()?.function());
+    let edited: usize =
+        edits.filter(|it| matches!(it, Function::Edit(_))).flat_map(Function::values).map(Bytes::len).sum();
+    if values > VALUE_BYTES_MAX + edited.min(KEY_BYTES_MAX) {
         return Err(Reason::Excess(Excess::Values));
     }
     for (index, (name, part)) in keys.iter().zip(parts).enumerate() {
@@ -124,7 +128,11 @@ pub fn check_function(key: &[u8], function: &Function) -> Result<(), Reason> {
 /// # Errors
 /// They are beyond a limit, or make no sense.
 pub fn check_commands(commands: &[Command]) -> Result<(), Reason> {
-    if commands.len() > COMMANDS_MAX || commands.iter().map(Command::entries).sum::<usize>() > COMMAND_ENTRIES_MAX {
+    let entries = || commands.iter().map(Command::entries);
+    if commands.len() > COMMANDS_MAX
+        || entries().any(|entries| entries > COMMAND_ENTRIES_MAX)
+        || entries().sum::<usize>() > OPERATION_ENTRIES_MAX
+    {
         return Err(Reason::Excess(Excess::CommandEntries));
     }
     // A value of the largest size still needs a name.

@@ -11,17 +11,19 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Collection, Command, ENTRY_BYTES, End, Kind, score, span};
 use crate::bounded::at_most;
-use crate::limits::QUERY_NAMES_MAX;
+use crate::limits::{PAGED_ENTRIES_MAX, QUERY_NAMES_MAX};
 
-/// A cursor has 53 bits, so that JavaScript can hold it: a rank in blocks, and so many bits of a name's hash.
-const CURSOR_HASH_BITS: u32 = 35;
-const CURSOR_BLOCK: u64 = 256;
+/// A cursor has 53 bits, so that JavaScript can hold it: a position, and so many bits of a name's hash.
+const CURSOR_HASH_BITS: u32 = 33;
 
-/// How many ranks before and behind its block the entry of a cursor is searched, at the first and the second try.
-const CURSOR_MARGINS: [u64; 2] = [0, 8_192];
+/// The first positions are ranks, so that large entries are found without their neighbours. Later ones are blocks.
+const CURSOR_RANKS: u64 = 1 << 19;
+const CURSOR_BLOCK: u64 = 64;
 
-/// Most bytes of the entries that one try reads.
-const CURSOR_SEARCH_BYTES: usize = 4 << 20;
+const _: () = assert!(CURSOR_RANKS + PAGED_ENTRIES_MAX / CURSOR_BLOCK < 1 << (53 - CURSOR_HASH_BITS));
+
+/// Each try to find the entry of a cursor: how many ranks before and behind its position, and most bytes of them.
+const CURSOR_SEARCHES: [(u64, usize); 3] = [(0, usize::MAX), (128, 4 << 20), (8_192, 4 << 20)];
 
 /// A read of some entries of a collection.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -105,7 +107,8 @@ impl Answer {
 /// A number, never 0, by which any node finds the entry with this name, whose rank by name is `rank` now.
 #[must_use]
 pub fn cursor(rank: u64, name: &[u8]) -> u64 {
-    (rank / CURSOR_BLOCK) << CURSOR_HASH_BITS | (xxh3_64(name) >> (u64::BITS - CURSOR_HASH_BITS)).max(1)
+    let position = if rank < CURSOR_RANKS { rank } else { CURSOR_RANKS + rank / CURSOR_BLOCK };
+    position << CURSOR_HASH_BITS | (xxh3_64(name) >> (u64::BITS - CURSOR_HASH_BITS)).max(1)
 }
 
 /// What a query needs of a collection.
@@ -205,11 +208,14 @@ impl Query {
     }
 
     fn find_cursor(&self, index: &impl Index, wanted: u64) -> Option<u64> {
-        let block = (wanted >> CURSOR_HASH_BITS) * CURSOR_BLOCK;
-        CURSOR_MARGINS.into_iter().filter(|_| wanted != 0).find_map(|margin| {
-            let end = index.len().min(block + CURSOR_BLOCK + margin);
+        let (block, ranks) = match wanted >> CURSOR_HASH_BITS {
+            rank @ ..CURSOR_RANKS => (rank, 1),
+            position => (((position - CURSOR_RANKS) * CURSOR_BLOCK).max(CURSOR_RANKS), CURSOR_BLOCK),
+        };
+        CURSOR_SEARCHES.into_iter().filter(|_| wanted != 0).find_map(|(margin, bytes)| {
+            let end = index.len().min(block + ranks + margin);
             let start = block.saturating_sub(margin).min(end);
-            let words = index.range(true, start..end, End::Front, CURSOR_SEARCH_BYTES);
+            let words = index.range(true, start..end, End::Front, bytes);
             let found = words.iter().step_by(self.kind.width()).position(|name| cursor(block, name) == wanted);
             found.map(|offset| start + offset as u64)
         })

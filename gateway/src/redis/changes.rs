@@ -1,0 +1,129 @@
+//! Write coalescing: turns the commands that have changed a collection into the few that one operation may have.
+//!
+//! The operation checks the token of the version on which they ran. So only their net effect matters.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use quorate_client::{Command, Counter, Kind, Only};
+use quorate_protocol::api::validate::check_commands;
+use quorate_protocol::limits::COMMAND_ENTRIES_MAX;
+
+use super::collections::popped;
+use super::reply::Refusal;
+
+pub(super) const TOO_MUCH: Refusal = Refusal::new(
+    "ERR one command or transaction changes at most 10000 entries and 1 MiB of a large collection, in at \
+     most 64 runs of like commands; not applied: change less at a time, or use a pipeline without MULTI",
+);
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Changes {
+    /// Each command with its result.
+    log: Vec<(Command, Bytes)>,
+    /// After how many of them the key was last empty.
+    emptied_after: Option<usize>,
+}
+
+impl Changes {
+    pub(super) fn deleted() -> Self {
+        Self { log: vec![(Command::Delete, Bytes::new())], emptied_after: Some(1) }
+    }
+
+    pub(super) fn begins_with_delete(&self) -> bool {
+        matches!(self.log.first(), Some((Command::Delete, _)))
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.log.len()
+    }
+
+    pub(super) fn push(&mut self, command: Command, result: Bytes) {
+        self.log.push((command, result));
+    }
+
+    pub(super) fn note_empty(&mut self) {
+        self.emptied_after = Some(self.log.len());
+    }
+
+    /// Commands with the same effect, if they fit into one operation.
+    pub(super) fn commands(&self) -> Option<Vec<Command>> {
+        let fitted = |commands: Vec<Command>| {
+            Some(commands.into_iter().flat_map(pieces).collect::<Vec<_>>()).filter(|all| check_commands(all).is_ok())
+        };
+        fitted(self.log.iter().map(|(command, _)| command.clone()).collect()).or_else(|| fitted(self.coalesced()))
+    }
+
+    fn coalesced(&self) -> Vec<Command> {
+        let log = &self.log[self.emptied_after.unwrap_or(0)..];
+        let kind = log.iter().find_map(|(command, _)| command.kind()).unwrap_or(Kind::List);
+        let mut commands = Vec::from_iter(self.emptied_after.map(|_| Command::Delete));
+        let (mut entries, mut expiry) = (BTreeMap::new(), None);
+        for (command, result) in log {
+            if let Command::Expire(_) = command {
+                expiry = Some(command.clone());
+            } else if let Some(effect) = effect(command, result) {
+                entries.extend(effect);
+            } else {
+                commands.extend(written(kind, std::mem::take(&mut entries)));
+                append(&mut commands, command);
+            }
+        }
+        commands.into_iter().chain(written(kind, entries)).chain(expiry).collect()
+    }
+}
+
+/// The words of some entries by their names. A removed one has none.
+type Entries = BTreeMap<Bytes, Vec<Bytes>>;
+
+/// What a command has made of the entries that it changed, if its result tells that.
+fn effect(command: &Command, result: &Bytes) -> Option<Entries> {
+    Some(match command {
+        Command::Put { kind, words, only, .. } if *only == Only::default() => {
+            words.chunks(kind.width()).map(|entry| (entry[0].clone(), entry.to_vec())).collect()
+        }
+        Command::Remove { names, .. } => names.iter().map(|name| (name.clone(), Vec::new())).collect(),
+        Command::AddScore { .. } if result.is_empty() => Entries::new(),
+        Command::Add(Counter::Field(name) | Counter::Score(name), _) | Command::AddScore { member: name, .. } => {
+            [(name.clone(), vec![name.clone(), result.clone()])].into()
+        }
+        Command::Pop { kind, .. } if *kind != Kind::List => {
+            popped(*kind, result).into_iter().step_by(kind.width()).map(|name| (name, Vec::new())).collect()
+        }
+        _ => return None,
+    })
+}
+
+/// The put comes first: a collection that is empty in between loses its expiry.
+fn written(kind: Kind, entries: Entries) -> impl Iterator<Item = Command> {
+    let names = entries.iter().filter(|(_, words)| words.is_empty()).map(|(name, _)| name.clone()).collect();
+    let both = [Command::put(kind, entries.into_values().flatten().collect()), Command::Remove { kind, names }];
+    both.into_iter().filter(|command| !command.values().is_empty())
+}
+
+/// Adds a command, if possible as a part of the last one.
+fn append(commands: &mut Vec<Command>, next: &Command) {
+    match (commands.last_mut(), next) {
+        (Some(Command::Put { words, only, .. }), Command::Put { words: more, only: same, .. }) if only == same => {
+            words.extend_from_slice(more);
+        }
+        (Some(Command::Push(end, values)), Command::Push(same, more)) if end == same => values.extend_from_slice(more),
+        (Some(Command::Pop { end, count, .. }), Command::Pop { end: same, count: more, .. }) if end == same => {
+            *count = count.saturating_add(*more);
+        }
+        _ => commands.push(next.clone()),
+    }
+}
+
+/// Splits a command that names more entries than one may.
+pub(super) fn pieces(command: Command) -> Vec<Command> {
+    let chunks = |width: usize| command.values().chunks(width * COMMAND_ENTRIES_MAX).map(<[Bytes]>::to_vec);
+    match command {
+        Command::Put { kind, only, counts_changed, .. } => {
+            chunks(kind.width()).map(|words| Command::Put { kind, words, only, counts_changed }).collect()
+        }
+        Command::Remove { kind, .. } => chunks(1).map(|names| Command::Remove { kind, names }).collect(),
+        Command::Push(end, _) => chunks(1).map(|values| Command::Push(end, values)).collect(),
+        _ => vec![command],
+    }
+}

@@ -1,0 +1,180 @@
+//! Speculative execution: commands that read and write a collection whose entries the gateway does not have.
+//!
+//! **Promise.** The replies and changes of a confirmed run are those of one version of the key. The write checks that
+//! version's token.
+//!
+//! **Rules.**
+//! - *Upon a query or command in a run*: note it as a step, and guess its answer.
+//! - *After a run that has guessed*: a node tries all its steps on a copy of the key. Then run again with its answers.
+//!   That confirms the run, unless a step depends on an earlier answer, as in `HINCRBYFLOAT`.
+//! - *Upon a run beyond a limit*: if the collection fits into a value, run on all of it in memory. Otherwise refuse.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_client::{Body, Bucket, Command, Error, Inapplicable, Kind, Level, Read, Sibling, Token};
+use quorate_protocol::api::collection::query::{Answer, Found, Query, Select, Step};
+use quorate_protocol::api::validate::check_commands;
+use quorate_protocol::limits::STEPS_MAX;
+
+use super::call::CallError;
+use super::cell::Cell;
+use super::changes::TOO_MUCH;
+use super::reply::Refusal;
+
+/// Most requests for the steps of one run.
+const ROUNDS_MAX: usize = 32;
+
+const TOO_DEPENDENT: Refusal = Refusal::new(
+    "ERR too many commands of this transaction depend on each other, as ZREMRANGEBYRANK does on the one before it; not \
+     applied: send fewer at a time, or use a pipeline without MULTI",
+);
+
+type Tried = Result<Answer, Inapplicable>;
+
+/// The steps of one run.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Trial {
+    /// The steps that a node has tried, and the answers that this run has not used yet.
+    tried: Arc<[Step]>,
+    answers: HashMap<Step, VecDeque<Tried>>,
+    pub(super) steps: Vec<Step>,
+    /// Commands that need no answer. They become steps only if another step follows.
+    pub(super) deferred: Vec<Command>,
+    has_guessed: bool,
+    /// Every run must draw the same members.
+    seed: u64,
+}
+
+impl Trial {
+    pub(super) fn next_seed(&mut self) -> u64 {
+        self.seed = self.seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        self.seed
+    }
+
+    pub(super) fn take(&mut self, step: Step) -> Tried {
+        for command in std::mem::take(&mut self.deferred) {
+            drop(self.take(Step::Command(command)));
+        }
+        self.has_guessed |= self.tried.get(self.steps.len()) != Some(&step);
+        let known = self.answers.get_mut(&step).and_then(VecDeque::pop_front);
+        let written = if self.has_guessed { self.written_field(&step) } else { None };
+        let answer = written.or(known).unwrap_or(Ok(match step {
+            Step::Query(_) => Answer::Found(Found { len: 1, ..Found::default() }),
+            Step::Command(_) => Answer::Edited { result: Bytes::new(), has_changed: true },
+        }));
+        self.steps.push(step);
+        answer
+    }
+
+    /// The guess for a field that this run has written. Without it, each `HINCRBYFLOAT` of a field takes a round.
+    fn written_field(&self, step: &Step) -> Option<Tried> {
+        let Step::Query(Query { kind: Kind::Hash, select: Select::Named(names), .. }) = step else { return None };
+        self.steps.iter().rev().find_map(|earlier| match earlier {
+            Step::Command(Command::Put { kind: Kind::Hash, words, .. }) if words.len() == 2 && words[..1] == *names => {
+                Some(Ok(Answer::Found(Found { words: words.clone(), ..Found::default() })))
+            }
+            _ => None,
+        })
+    }
+
+    fn fits_a_request(&self) -> bool {
+        let commands = self.steps.iter().filter_map(|step| if let Step::Command(it) = step { Some(it) } else { None });
+        self.steps.len() <= STEPS_MAX && commands.map(std::slice::from_ref).all(|it| check_commands(it).is_ok())
+    }
+}
+
+/// The version of a key on which commands run. It is that of the latest request.
+pub(super) struct Version {
+    pub(super) token: Token,
+    /// How many values it has.
+    pub(super) siblings: usize,
+    body: Body,
+    /// None if all runs in memory.
+    trial: Option<Box<Trial>>,
+    rounds: usize,
+    /// Why a trial was given up.
+    excess: Option<Refusal>,
+}
+
+impl Version {
+    pub(super) fn new(token: Token, siblings: &[Sibling], has_pages: bool) -> Self {
+        let trial = has_pages.then(|| Box::new(Trial { seed: rand::random(), ..Trial::default() }));
+        Self { token, siblings: siblings.len(), body: newest(siblings), trial, rounds: 0, excess: None }
+    }
+
+    pub(super) async fn read(bucket: &Bucket, key: &[u8], has_pages: bool) -> Result<Self, Error> {
+        let read = bucket.query(key, Vec::new()).level(Level::Linearizable).await?.read;
+        Ok(Self::new(token(&read), read.siblings(), has_pages))
+    }
+
+    /// The cell for the next run.
+    pub(super) fn cell(&self, now_ms: u64) -> Cell {
+        let mut cell = Cell::new(self.body.clone(), now_ms);
+        cell.trial.clone_from(&self.trial);
+        cell
+    }
+
+    /// Whether the run that has left this cell holds. If not, the caller runs again.
+    pub(super) async fn confirms(&mut self, bucket: &Bucket, key: &[u8], cell: &Cell) -> Result<bool, CallError> {
+        let excess = match cell.trial.as_ref().filter(|trial| trial.has_guessed) {
+            Some(_) if self.rounds == ROUNDS_MAX => Some(TOO_DEPENDENT),
+            Some(trial) if !trial.fits_a_request() => Some(TOO_MUCH),
+            Some(trial) => {
+                Box::pin(self.try_out(bucket, key, &trial.steps)).await?;
+                return Ok(false);
+            }
+            None => cell.excess(),
+        };
+        let Some(excess) = excess else { return Ok(true) };
+        let excess = self.excess.get_or_insert(excess).clone();
+        if self.trial.take().is_some() {
+            self.move_to(&bucket.get(key).level(Level::Linearizable).await?);
+            if !self.cell(0).is_paged() {
+                return Ok(false);
+            }
+        }
+        Err(excess.into())
+    }
+
+    async fn try_out(&mut self, bucket: &Bucket, key: &[u8], steps: &[Step]) -> Result<(), Error> {
+        let (read, answers) = send(&bucket.clone().level(Level::Linearizable), key, steps.to_vec()).await?;
+        if token(&read) != self.token {
+            self.move_to(&read);
+        }
+        let trial = self.trial.get_or_insert_default();
+        (trial.tried, trial.answers) = (steps.into(), HashMap::new());
+        for (step, answer) in steps.iter().zip(answers) {
+            trial.answers.entry(step.clone()).or_default().push_back(answer);
+        }
+        self.rounds += 1;
+        Ok(())
+    }
+
+    fn move_to(&mut self, read: &Read) {
+        (self.token, self.siblings, self.body) = (token(read), read.siblings().len(), newest(read.siblings()));
+    }
+}
+
+/// Has a node take steps, which may read as much as a transaction.
+pub(super) async fn send(bucket: &Bucket, key: &[u8], mut steps: Vec<Step>) -> Result<(Read, Vec<Tried>), Error> {
+    // A single step is cut earlier, perhaps after one entry.
+    if let [Step::Query(only)] = &steps[..] {
+        steps.push(Step::Query(Query::all(only.kind).counting()));
+    }
+    bucket.query(key, steps).await.map(|answered| (answered.read, answered.answers))
+}
+
+/// The answer to a step that is a query.
+pub(super) fn found(tried: Tried) -> Result<Found, Inapplicable> {
+    if let Answer::Found(found) = tried? { Ok(found) } else { Err(Inapplicable::WrongType) }
+}
+
+pub(super) fn newest(siblings: &[Sibling]) -> Body {
+    siblings.last().map_or(Body::Tombstone, Sibling::body)
+}
+
+fn token(read: &Read) -> Token {
+    read.token().expect("a linearizable read has a token")
+}

@@ -1,0 +1,101 @@
+"""Redis commands on large collections: streamed answers, scans and the limits of transactions."""
+
+import itertools
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+import requests
+
+from conftest import demo, eventually
+from resp import PATIENCE, encode
+
+MIB = 1 << 20
+
+
+def transaction(redis, commands):
+    redis.send(b"".join(encode(*words) for words in [["MULTI"], *commands, ["EXEC"]]))
+    return [redis.read()[1] for _ in range(len(commands) + 2)][-1]
+
+
+def test_a_long_answer_is_streamed_from_one_version_and_refused_where_it_cannot_be():
+    with demo("--nodes", "1") as cluster:
+        redis, reader, value = cluster.connect(), cluster.connect(), "v" * MIB
+        fields = [f"{number:02}" for number in range(36)]
+        assert transaction(redis, [["HSET", "h", fields[0], value]]) == [1]
+        for field in fields[1:]:
+            eventually(lambda field=field: redis("HSET", "h", field, value) in (0, 1))
+
+        def call(*words):
+            return requests.post(f"{cluster.url()}/v1/command", json=words, timeout=PATIENCE)
+
+        assert "page with HSCAN" in call("HGETALL", "h").text
+        assert "page with HSCAN" in transaction(redis, [["HSET", "h", "new", 1], ["HGETALL", "h"]])
+        assert redis("HMGET", "h", "01", "new", "02") == [value, None, value]
+        cursor, pages = "0", 0
+        while (cursor := call("HSCAN", "h", cursor, "MATCH", "none").json()["result"][0]) != "0":
+            assert (pages := pages + 1) < len(fields)
+
+        reader.send(encode("HGETALL", "h") + encode("DEL", "h") + encode("HLEN", "h"))
+        eventually(lambda: redis("EXISTS", "h") == 0)
+        assert cluster.metric("quorate_connection_bytes") < 8 * MIB
+        words, *later = (reader.read()[1] for _ in range(3))
+        assert (words[::2], words.count(value), later) == (fields, len(fields), [1, 0])
+
+
+@pytest.mark.parametrize("nodes", [[1], [1, 2, 3]])
+@pytest.mark.parametrize("removes", ["nothing", "its page", "the next entry"])
+def test_a_scan_returns_every_entry_that_stays(cluster, nodes, removes):
+    key, members = f"{nodes} {removes}", [f"{number:03}" for number in range(600)]
+    assert cluster.connect()("SADD", key, *members) == len(members)
+    cursor, found, removed = "0", [], []
+    for calls, redis in enumerate(itertools.cycle([cluster.connect(node=node) for node in nodes])):
+        cursor, page = redis("SSCAN", key, cursor, "COUNT", 50)
+        found += page
+        if cursor == "0":
+            break
+        assert len(page) == 50 and int(cursor) < 2**53 and calls < 30
+        if removes == "its page":
+            redis("SREM", key, *page)
+        elif removes == "the next entry" and calls == 3:
+            removed = [members[len(found)]]
+            redis("SREM", key, *removed)
+    may_repeat = removed and len(nodes) > 1
+    assert (sorted(set(found)) if may_repeat else found) == [it for it in members if it not in removed]
+
+
+def test_a_change_beyond_a_limit_is_refused_as_a_whole(cluster):
+    redis = cluster.connect()
+    for start in range(0, 11_000, 1_000):
+        assert redis("ZADD", "z", *(word for n in range(start, start + 1_000) for word in (n, f"{n:090}"))) == 1_000
+    assert "at most 10000 entries" in redis("ZREMRANGEBYRANK", "z", 0, 10_000)
+    assert "not applied" in transaction(redis, [["SET", "other", 1], ["ZREMRANGEBYRANK", "z", 0, 10_000]])
+    assert "depend on each other" in transaction(redis, [["ZREMRANGEBYRANK", "z", 0, 0]] * 70)
+    assert "pop fewer" in redis("ZPOPMIN", "z", 10_999)
+    assert (redis("ZCARD", "z"), redis("EXISTS", "other")) == (11_000, 0)
+    assert (redis("ZREMRANGEBYSCORE", "z", "-inf", "inf"), redis("EXISTS", "z")) == (11_000, 0)
+
+
+def test_a_transaction_removes_the_members_that_it_has_drawn(cluster):
+    redis, members = cluster.connect(), [str(number) for number in range(300)]
+    redis("SADD", "drawn", *members)
+    drawn = transaction(redis, [["SPOP", "drawn"]] * 100) + transaction(redis, [["SPOP", "drawn"]] * 3)
+    assert sorted(drawn + redis("SMEMBERS", "drawn")) == sorted(members)
+
+
+def test_a_key_that_is_written_all_the_time_can_be_read_in_a_transaction_and_deleted(cluster):
+    def write(node):
+        writer = cluster.connect(node=node)
+        while not done.is_set():
+            writer("RPUSH", "busy", *["v" * 1_000] * 10)
+
+    redis, done = cluster.connect(), threading.Event()
+    with ThreadPoolExecutor() as pool:
+        writers = [pool.submit(write, node) for node in (2, 3)]
+        try:
+            eventually(lambda: redis("LLEN", "busy") > 1_100)
+            assert transaction(redis, [["LINDEX", "busy", 0], ["GET", "quiet"]]) == ["v" * 1_000, None]
+            assert (redis("EXPIRE", "busy", 1_000), redis("DEL", "busy")) == (1, 1)
+        finally:
+            done.set()
+    assert [writer.result() for writer in writers] == [None, None]
