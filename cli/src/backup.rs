@@ -13,6 +13,7 @@
 //! writes. See `docs/design/backups.md`.
 
 mod archive;
+mod collections;
 mod create;
 mod extract;
 mod index;
@@ -118,7 +119,7 @@ enum BackupError {
         "{file} is {what}: this backup cannot be restored; `quorate backup create --full` makes one that needs no other"
     )]
     Damaged { file: String, what: &'static str },
-    #[error("{file} has backup format {found}, and this version reads format {}", archive::FORMAT)]
+    #[error("{file} has backup format {found}, and this version reads formats up to {}", archive::FORMAT)]
     OtherFormat { file: String, found: u32 },
     #[error("somebody else has made backup {0} meanwhile; this one is given up")]
     Overtaken(u32),

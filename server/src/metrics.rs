@@ -7,6 +7,7 @@ mod disk;
 pub(crate) mod events;
 mod labels;
 pub(crate) mod lag;
+mod pages;
 pub(crate) mod progress;
 mod read_repair;
 mod repair;
@@ -65,6 +66,7 @@ pub(crate) struct Metrics {
     properties: Vec<(&'static str, Gauge<u64, AtomicU64>)>,
     damaged_files: Gauge,
     disk: disk::Disk,
+    pages: pages::Pages,
     fsyncs: Counter,
     commits: Counter,
     commit_durations: Histogram,
@@ -137,6 +139,7 @@ impl Metrics {
             properties: PROPERTIES.iter().map(|property| (property.name, Gauge::default())).collect(),
             damaged_files: Gauge::default(),
             disk: disk::Disk::default(),
+            pages: pages::Pages::default(),
             fsyncs: Counter::default(),
             commits: Counter::default(),
             commit_durations,
@@ -269,6 +272,7 @@ impl Metrics {
         r.register("requests_in_flight", "Client requests being worked on", self.in_flight.clone());
         r.register("damaged_files", "Damaged table files that are not replaced yet", self.damaged_files.clone());
         self.disk.register(r);
+        self.pages.register(r);
         r.register("fsyncs", "Synced group commits since the start", self.fsyncs.clone());
         r.register("commits", "Records and hints committed since the start", self.commits.clone());
         r.register(
@@ -441,6 +445,7 @@ impl Metrics {
         let counters = store.counters();
         self.damaged_files.set(i64::try_from(store.damaged_files().len()).unwrap_or(i64::MAX));
         self.disk.refresh(store);
+        self.pages.refresh(counters);
         self.fsyncs.inner().store(counters.fsyncs, Ordering::Relaxed);
         self.commits.inner().store(counters.writes, Ordering::Relaxed);
         self.ring_epoch.set(epoch);

@@ -198,18 +198,3 @@ def test_a_backup_is_restored_after_each_refusal(tmp_path):
         old.do("backup create ../backups --full")
         third.do("backup restore ../backups")
         second.buckets, third.buckets = ["default"], old.buckets
-
-
-def test_a_collection_that_is_too_large_to_restore_is_split_in_the_old_cluster(tmp_path, cluster):
-    value = "x" * 600_000
-    with cluster.fault("partition n1|n2,n3"):
-        for node in 1, 2:
-            redis = cluster.connect(node=node)
-            assert (redis("QUORATE", "LEVEL", "one"), redis("HSET", "both", node, value)) == ("OK", 1)
-    assert (redis("QUORATE", "LEVEL", "all"), redis("HLEN", "both")) == ("OK", 2)
-    cluster.cli("backup", "create", tmp_path / "backups")
-    with Shop(tmp_path, size=1, filled=False) as new:
-        new.refuses("backup restore backups", "all is restored but these collections")
-        assert (redis("HSET", "half", 2, redis("HGET", "both", 2)), redis("HDEL", "both", 2)) == (1, 1)
-        new.do("load -", stdin=cluster.cli("dump", "--format", "jsonl"))
-        assert new.redis()("HGET", "both", 1) == new.redis()("HGET", "half", 2) == value

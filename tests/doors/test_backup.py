@@ -154,7 +154,7 @@ def test_damage_is_found_and_nothing_is_built_on_it(tmp_path):
         assert "no such backup" in nodes.run("backup", "verify", "backups", "--backup", "4", code=2)
 
 
-def test_a_collection_that_is_too_large_does_not_stop_a_restore(tmp_path):
+def test_a_collection_that_both_sides_of_a_partition_have_filled_is_restored(tmp_path):
     with demo() as old:
         with old.fault("partition n1|n2,n3"):
             for node in 1, 2:
@@ -164,5 +164,5 @@ def test_a_collection_that_is_too_large_does_not_stop_a_restore(tmp_path):
         old.cli("call", "SADD", "small", "a")
         old.cli("backup", "create", tmp_path / "backups")
     with Nodes(tmp_path) as restored:
-        assert "size limit: default/both" in restored.run("backup", "restore", "backups", code=9)
-        assert (restored.run("call", "SCARD", "small"), restored.run("call", "EXISTS", "both")) == ("1\n", "0\n")
+        restored.run("backup", "restore", "backups")
+        assert (restored.run("call", "SCARD", "small"), restored.run("call", "HLEN", "both")) == ("1\n", "2\n")

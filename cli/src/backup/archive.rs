@@ -25,7 +25,10 @@ use super::layers::{Entry, Sum};
 use super::place::Place;
 
 /// Raised by every change of these files that an earlier version would misread.
-pub(crate) const FORMAT: u32 = 1;
+pub(crate) const FORMAT: u32 = 2;
+
+/// The format of a backup without [large collections](super::collections).
+const FORMAT_MIN: u32 = 1;
 
 /// A new backup checks about so many bytes of the earlier files that it needs, chosen at random.
 const SAMPLE_BYTES: u64 = 8 << 20;
@@ -67,6 +70,9 @@ pub(super) struct Manifest {
 pub(super) struct Layer {
     pub(super) backup: u32,
     pub(super) pages: Vec<Page>,
+    /// The pages of large collections, to which its records refer.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) collections: Vec<Page>,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -102,6 +108,12 @@ impl Manifest {
         self.index.iter().flat_map(|index| &index.packs)
     }
 
+    /// With the lowest format that has all it uses, so that earlier releases restore it if they can.
+    pub(super) fn in_lowest_format(self) -> Self {
+        let has_collections = self.layers.iter().any(|layer| !layer.collections.is_empty());
+        Self { format: if has_collections { FORMAT } else { FORMAT_MIN }, ..self }
+    }
+
     fn encoded(&self) -> Bytes {
         let json = serde_json::to_string(self).expect("its keys are texts");
         format!("{json}\n\"{}\"\n", hash(json.as_bytes())).into()
@@ -122,11 +134,13 @@ impl Layer {
     /// Only the pages that may have records of a bucket.
     pub(super) fn of_bucket(&self, bucket: BucketId) -> Self {
         let may_have = |page: &&Page| page.buckets.is_none_or(|(first, last)| (first..=last).contains(&bucket));
-        Self { backup: self.backup, pages: self.pages.iter().filter(may_have).cloned().collect() }
+        let [pages, collections] =
+            [&self.pages, &self.collections].map(|all| all.iter().filter(may_have).cloned().collect());
+        Self { backup: self.backup, pages, collections }
     }
 
     pub(super) fn bytes(&self) -> u64 {
-        self.pages.iter().map(|page| page.bytes).sum()
+        self.pages.iter().chain(&self.collections).map(|page| page.bytes).sum()
     }
 }
 
@@ -213,7 +227,7 @@ impl Archive {
         let (json, _) =
             parts.filter(|(json, sum)| hash(json.as_bytes()) == sum.trim_matches('"')).ok_or_else(damaged)?;
         let AnyFormat { format } = serde_json::from_str(json).ok().ok_or_else(damaged)?;
-        if format != FORMAT {
+        if !(FORMAT_MIN..=FORMAT).contains(&format) {
             return Err(BackupError::OtherFormat { file, found: format });
         }
         serde_json::from_str(json).ok().filter(|manifest: &Manifest| !manifest.layers.is_empty()).ok_or_else(damaged)
@@ -269,12 +283,12 @@ impl Archive {
             Pack(&'a Pack),
         }
         let mut files: Vec<_> = manifest.packs().map(|pack| (pack.backup, pack.bytes, File::Pack(pack))).collect();
-        for Layer { backup, pages } in manifest.layers.iter().filter(|layer| !layer.pages.is_empty()) {
+        for Layer { backup, pages, collections } in manifest.layers.iter().filter(|layer| !layer.pages.is_empty()) {
             let listed = BTreeSet::from_iter(self.0.list_in(&format!("{backup:06}")).await?);
-            for page in pages.iter().filter(|page| !listed.contains(&page.hash)) {
+            for page in pages.iter().chain(collections).filter(|page| !listed.contains(&page.hash)) {
                 self.page(*backup, page).await?;
             }
-            files.extend(pages.iter().map(|page| (*backup, page.bytes, File::Page(page))));
+            files.extend(pages.iter().chain(collections).map(|page| (*backup, page.bytes, File::Page(page))));
         }
         files.shuffle(&mut rand::rng());
         let mut sampled = 0;

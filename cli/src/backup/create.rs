@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use bytesize::ByteSize;
 use clap::Args;
-use quorate_client::Client;
+use futures::TryStreamExt;
+use quorate_client::{Client, Outline, Reason};
 use quorate_protocol::api::snapshot::HOLD_MICROS_MAX;
 use quorate_protocol::membership::layout::{Layout, Regions};
 use quorate_protocol::{Level, ProtocolVersion};
@@ -67,7 +68,14 @@ pub(super) async fn run(archive: &Archive, how: &How, globals: &Globals) -> Resu
     let base = before.filter(|before| before.partitions == layout.partitions() && is_worth_keeping(&before.layers));
     let number = last.unwrap_or(0) + 1;
     let manifest = if layout.version() < ProtocolVersion::V19 {
-        by_scan(archive, &client, empty(&client, &layout, number), base, how.level).await?
+        let Some(scanned) = by_scan(archive, &client, empty(&client, &layout, number), base, how.level).await? else {
+            if newest(&operator(globals).await?).await?.1.version() < ProtocolVersion::V19 {
+                return Err(CliError::usage(Reason::NoCollection));
+            }
+            output::note("the cluster has left version 18 meanwhile: the backup begins again");
+            return Box::pin(run(archive, how, globals)).await;
+        };
+        scanned
     } else {
         let draft = archive.draft(number).await?.filter(|draft| !how.full || draft.needs().is_empty());
         let made = by_snapshots(archive, (&client, node), number, draft.into_iter().chain(base).collect(), how).await;
@@ -79,7 +87,7 @@ pub(super) async fn run(archive: &Archive, how: &How, globals: &Globals) -> Resu
             Interrupted::Archive(error) => error.into(),
         })?
     };
-    archive.add(&manifest).await?;
+    archive.add(&manifest.in_lowest_format()).await?;
     archive.remove_draft(number).await;
     Ok(archive.manifest(number).await?)
 }
@@ -103,24 +111,27 @@ fn empty(client: &Client, layout: &Layout, number: u32) -> Manifest {
     }
 }
 
+/// None if the scan has met the outline of a large collection.
 async fn by_scan(
     archive: &Archive,
     client: &Client,
     empty: Manifest,
     base: Option<Manifest>,
     level: Level,
-) -> Result<Manifest, CliError> {
+) -> Result<Option<Manifest>, CliError> {
     output::note(
         "the cluster is at version 18: this backup reads all keys, at no set rate, and is not of one instant; it may \
          hold part of a transaction or of a log. Backups after `quorate upgrade finalize` do not",
     );
     let (mut layers, now) =
         (base.map(|it| it.layers).unwrap_or_default(), scan::all(client, &empty.buckets, b"", level));
+    let mut has_outline = false;
+    let now = now.inspect_ok(|entry| has_outline |= entry.values.iter().any(|value| Outline::of(value).is_some()));
     let (layer, sum) = layers::write(archive, empty.number, Reader::new(archive, &layers), now).await?;
     layers.push(layer);
     let manifest = Manifest { sum, layers, fetched_keys: sum.keys, ..empty };
     layers::verify(archive, &manifest).await?;
-    Ok(manifest)
+    Ok((!has_outline).then_some(manifest))
 }
 
 /// Builds on the first of `bases` that is of this cluster.

@@ -12,10 +12,10 @@ use quorate_protocol::membership::layout::{BucketSpec, LayoutChange};
 use quorate_protocol::{Body, BucketName, BucketProperties, Level};
 use quorate_rpc::proof::PeerKey;
 
-use super::BackupError;
 use super::archive::{Archive, Layer, Manifest};
 use super::layers::{Entry, Reader};
 use super::restore::{self, BATCH_RECORDS, PATIENCE};
+use super::{BackupError, collections};
 use crate::args::globals::{Globals, connect, operator};
 use crate::error::CliError;
 use crate::membership::layout::{self, newest};
@@ -65,6 +65,7 @@ pub(super) async fn run(
     while let Some(entry) = reader.next().await? {
         if let Some(key) = renamed(&entry) {
             check_key(&key).map_err(CliError::usage)?;
+            collections::verify(archive, &entry).await?;
             count += 1;
         }
     }
@@ -92,7 +93,8 @@ pub(super) async fn run(
     let (id, targets) = (target.id, [target]);
     let pick = |entry: Entry| Some(Entry { name: (id, entry.name.1, renamed(&entry)?), ..entry });
     let (written, left_out) =
-        restore::write(&client, (Reader::new(archive, &layers), count), pick, &targets, again).await?;
+        restore::write(&client, (Reader::new(archive, &layers), count), pick, &targets, (again, layout.version()))
+            .await?;
     if existing.is_none() {
         let created = BucketProperties { siblings_max: source.siblings_max, ..targets[0].clone() };
         change(LayoutChange::SetBucket(created)).await?;

@@ -11,8 +11,8 @@ use quorate_protocol::{Body, BucketId};
 use quorate_ring::PartitionId;
 use serde::{Deserialize, Serialize};
 
-use super::BackupError;
 use super::archive::{Archive, Layer, Manifest, Page, manifest_file};
+use super::{BackupError, collections};
 use crate::error::CliError;
 use crate::output::progress::Display;
 
@@ -55,7 +55,7 @@ impl Sum {
 
 /// Reads the keys that some layers hold together.
 pub(super) struct Reader {
-    archive: Archive,
+    pub(super) archive: Archive,
     layers: Vec<Unread>,
 }
 
@@ -67,7 +67,7 @@ struct Unread {
 
 impl Reader {
     pub(super) fn new(archive: &Archive, layers: &[Layer]) -> Self {
-        let unread = |Layer { backup, pages }: &Layer| Unread {
+        let unread = |Layer { backup, pages, .. }: &Layer| Unread {
             backup: *backup,
             pages: pages.clone().into(),
             entries: VecDeque::new(),
@@ -121,7 +121,12 @@ pub(super) struct Writer {
 
 impl Writer {
     pub(super) fn new(archive: &Archive, backup: u32) -> Self {
-        Self { archive: archive.clone(), layer: Layer { backup, pages: Vec::new() }, page: Vec::new(), bytes: 0 }
+        Self {
+            archive: archive.clone(),
+            layer: Layer { backup, pages: Vec::new(), collections: Vec::new() },
+            page: Vec::new(),
+            bytes: 0,
+        }
     }
 
     /// Adds the next record in their order.
@@ -130,6 +135,11 @@ impl Writer {
         self.bytes += size_of::<Entry>() + entry.name.2.len() + values;
         self.page.push(entry);
         if self.bytes >= PAGE_BYTES { self.end_page().await } else { Ok(()) }
+    }
+
+    /// Lists pages to which the next record refers.
+    pub(super) fn refer_to(&mut self, pages: Vec<Page>) {
+        self.layer.collections.extend(pages);
     }
 
     /// Stores all records so far.
@@ -180,6 +190,7 @@ pub(super) async fn verify(archive: &Archive, manifest: &Manifest) -> Result<(),
     let (mut reader, mut sum) = (Reader::new(archive, &manifest.layers), Sum::default());
     let mut display = Display::new("keys checked", Some(manifest.sum.keys));
     while let Some(entry) = reader.next().await? {
+        collections::verify(archive, &entry).await?;
         sum.add(&entry);
         display.at(sum.keys, "");
     }

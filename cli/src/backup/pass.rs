@@ -13,11 +13,11 @@ use quorate_protocol::api::snapshot::{KeyPage, QUERY_LEN_MAX, Selection, Snapsho
 use quorate_protocol::replica::key::StoredPart;
 use tokio::time::Instant;
 
-use super::BackupError;
 use super::archive::{Archive, Manifest};
 use super::index::{self, Indexed, Subtree, sum_of};
 use super::layers::{self, Entry, Sum};
 use super::snapshot::Snapshot;
+use super::{BackupError, collections};
 use crate::output::progress::Display;
 
 /// Parts that are compared at a time.
@@ -174,7 +174,7 @@ impl Pass<'_> {
         Ok(())
     }
 
-    async fn delete_up_to(&mut self, changes: &mut Changes, end: Option<&Bytes>) -> Result<(), BackupError> {
+    async fn delete_up_to(&mut self, changes: &mut Changes, end: Option<&Bytes>) -> Result<(), Interrupted> {
         while let Some(first) = changes.keys.first_entry().filter(|first| end.is_none_or(|end| first.key() <= end)) {
             let (key, leaf) = first.remove_entry();
             // An absent key has the fingerprint 0.
@@ -183,9 +183,11 @@ impl Pass<'_> {
         Ok(())
     }
 
-    async fn store(&mut self, changes: &mut Changes, found: SnapshotKey<Vec<Body>>) -> Result<(), BackupError> {
+    async fn store(&mut self, changes: &mut Changes, found: SnapshotKey<Vec<Body>>) -> Result<(), Interrupted> {
         let SnapshotKey { key, leaf, print, content: values } = found;
-        let (entry, mut sum) = (Entry { name: (changes.part.0, changes.part.1, key.clone()), values }, Sum::default());
+        let mut entry = Entry { name: (changes.part.0, changes.part.1, key.clone()), values };
+        let pages = collections::save((self.archive, self.manifest.number), self.snapshot, &mut entry).await?;
+        let mut sum = Sum::default();
         sum.add(&entry);
         let keys = changes.subtree.leaves.entry(leaf).or_default();
         let before = if print == Some(0) { keys.remove(&key) } else { keys.insert(key, Indexed { print, sum }) };
@@ -193,6 +195,7 @@ impl Pass<'_> {
         // A sum does not show the order of siblings.
         if before != sum || entry.values.len() > 1 {
             self.manifest.sum.replace(before, sum);
+            self.layer.refer_to(pages);
             self.layer.push(entry).await?;
         }
         Ok(())

@@ -5,7 +5,7 @@
 //! 3. Make the buckets, write all values, and read them back.
 //! 4. Only then add quotas and users: no application gets in before.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -26,7 +26,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::archive::{Archive, Manifest};
 use super::layers::{self, Entry, Reader, Sum};
-use super::{BackupError, scan};
+use super::{BackupError, collections, scan};
 use crate::args::globals::{Globals, connect, operator};
 use crate::bulk::Record;
 use crate::bulk::put::{Putter, has_expired};
@@ -47,6 +47,15 @@ const BATCHES_MAX: usize = 4;
 
 /// For how long a write that fails is tried again.
 pub(super) const PATIENCE: Duration = Duration::from_secs(60);
+
+/// What a restore has written.
+#[derive(Default)]
+pub(super) struct Written {
+    /// Of the values that do not expire.
+    sum: Sum,
+    /// The keys with large collections. They are not in the sum, and were read back already.
+    large: BTreeSet<(BucketId, Bytes)>,
+}
 
 pub(super) async fn run(
     archive: &Archive,
@@ -75,7 +84,7 @@ pub(super) async fn run(
     }
     client.refresh().await;
     let source = (Reader::new(archive, &manifest.layers), manifest.sum.keys);
-    let (written, left_out) = write(&client, source, Some, &opened, again).await?;
+    let (written, left_out) = write(&client, source, Some, &opened, (again, layout.version())).await?;
     read_back(&client, &opened, b"", written).await?;
     for bucket in buckets {
         change(LayoutChange::SetBucket(bucket.properties)).await?;
@@ -140,31 +149,33 @@ pub(super) async fn read_back(
     client: &Client,
     buckets: &[BucketProperties],
     prefix: &[u8],
-    written: Sum,
+    written: Written,
 ) -> Result<(), CliError> {
     let (mut found, mut scanned) = (Sum::default(), scan::all(client, buckets, prefix, Level::Quorum));
     while let Some(entry) = scanned.try_next().await? {
-        found.add(&lasting(entry));
+        if !written.large.contains(&(entry.name.0, entry.name.2.clone())) {
+            found.add(&lasting(entry));
+        }
     }
-    if found == written { Ok(()) } else { Err(BackupError::Differs.into()) }
+    if found == written.sum { Ok(()) } else { Err(BackupError::Differs.into()) }
 }
 
-/// Writes the records that `pick` returns, which are `keys` many. Returns the sum of the values that do not expire, and
-/// the keys of collections that are too large.
+/// Writes the records that `pick` returns, which are `keys` many. Also returns the keys of collections that are too
+/// large for the cluster's version.
 pub(super) async fn write(
     client: &Client,
     (mut reader, keys): (Reader, u64),
     pick: impl Fn(Entry) -> Option<Entry>,
     buckets: &[BucketProperties],
-    again: bool,
-) -> Result<(Sum, Vec<String>), CliError> {
+    (again, version): (bool, ProtocolVersion),
+) -> Result<(Written, Vec<String>), CliError> {
     let putter = |bucket: &BucketProperties| {
         let level = Some(ScopedLevel::new(level_of(bucket), scope_of(client, bucket)));
         let (client, name) = (client.clone(), Arc::from(bucket.name.as_str()));
         (bucket.id, Putter { client, bucket: name, level, give_up_after: PATIENCE, stop: CancellationToken::new() })
     };
     let putters: BTreeMap<BucketId, Putter> = buckets.iter().map(putter).collect();
-    let (mut sum, mut batches, mut count, mut left_out) = (Sum::default(), JoinSet::new(), 0, Vec::new());
+    let (mut written, mut batches, mut count, mut left_out) = (Written::default(), JoinSet::new(), 0, Vec::new());
     let (mut display, mut next) = (Display::new("keys restored", Some(keys)), reader.find_map(&pick).await?);
     while let Some(bucket) = next.as_ref().map(|entry| entry.name.0) {
         let (mut records, mut bytes) = (Vec::new(), 0);
@@ -172,16 +183,20 @@ pub(super) async fn write(
             next.take_if(|it| it.name.0 == bucket && records.len() < BATCH_RECORDS && bytes < BATCH_BYTES)
         {
             next = reader.find_map(&pick).await?;
-            // Both sides of a partition have filled it.
+            if version >= ProtocolVersion::V19 && entry.values.iter().any(collections::is_large) {
+                collections::restore(&reader.archive, &putters[&bucket], &entry).await?;
+                count += u64::from(written.large.insert((bucket, entry.name.2)));
+                continue;
+            }
             if entry.values.extract_if(.., |value| check_body(value).is_err()).count() > 0 {
                 left_out.push(format!("{}/{}", putters[&bucket].bucket, entry.name.2.escape_ascii()));
                 if entry.values.is_empty() {
                     continue;
                 }
             }
-            sum.add(&lasting(entry.clone()));
+            written.sum.add(&lasting(entry.clone()));
             bytes += entry.values.iter().filter_map(Body::value).map(Bytes::len).sum::<usize>();
-            records.push(Record { bucket: None, key: entry.name.2, values: entry.values });
+            records.push(Record { bucket: None, key: entry.name.2, values: entry.values, piece: None });
         }
         count += records.len() as u64;
         let putter = putters[&bucket].clone();
@@ -204,7 +219,7 @@ pub(super) async fn write(
         display.at(count, "");
     }
     display.end();
-    Ok((sum, left_out))
+    Ok((written, left_out))
 }
 
 /// Writes a record into a bucket that refuses blind writes.

@@ -11,6 +11,8 @@
 //! characters that could command it escaped; what is to be loaded again goes into a file or a pipe.
 //!
 //! - *Upon a key that cannot be read*: go on, count it.
+//! - *Upon a collection that is too large for a value*: print it after the other keys of its bucket, in
+//!   [pieces](super::pieces) of one version.
 //! - *Upon a partition whose keys cannot be listed*: go on, count it; how many keys that leaves out nobody knows. After
 //!   [`UNLISTED_IN_A_ROW_MAX`] of them without a record in between, give up: the cluster is not there.
 //! - *Upon a record that TSV has no way to write* (different siblings, bytes that are not UTF-8, another bucket than
@@ -19,13 +21,16 @@
 
 use std::io::{self, BufWriter, IsTerminal, Write};
 
+use bytes::Bytes;
 use clap::Args;
 use futures::stream::{self, Stream, StreamExt};
-use quorate_client::{Client, Error, Read, Sibling, Verb};
+use quorate_client::{Bucket, Client, Error, Read, Sibling, Verb};
 use quorate_protocol::api::bucket::BucketName;
+use quorate_protocol::api::collection::query::Query;
 use quorate_protocol::{Body, BucketProperties, Level, ScopedLevel};
 use serde::Serialize;
 
+use super::pieces::{Piece, large_kind, split};
 use super::{Format, Record, jsonl, tsv};
 use crate::args::globals::{Globals, Output, connect};
 use crate::args::level;
@@ -141,8 +146,20 @@ pub(crate) async fn run(command: Dump, globals: &Globals) -> Result<Exit, CliErr
     let mut display = (!to_terminal).then(|| Display::new("records", None));
     let mut tally = Tally::default();
     for bucket in buckets {
-        let reads = scan(&command, &client, &bucket);
-        dump(&bucket, reads, &mut printer, &mut tally, &mut display).await?;
+        let source = at_level(&command, &client, &bucket);
+        for key in dump(&bucket, scan(&command, &client, &source), &mut printer, &mut tally, &mut display).await? {
+            let mut print = |values, piece| {
+                let record = Record { bucket: Some(bucket.clone()), key: key.clone(), values, piece };
+                tally.read(printer.print(record)?);
+                display.iter_mut().for_each(|display| display.at(tally.printed, &tally.remark()));
+                Ok(())
+            };
+            match dump_large(&source, &key, &mut print).await {
+                Ok(()) => {}
+                Err(Unfinished::Read(error)) => tally.failed(error),
+                Err(Unfinished::Stdout(source)) => return Err(CliError::Stdout { source }),
+            }
+        }
     }
     printer.out.flush().map_err(|source| CliError::Stdout { source })?;
     if let Some(display) = display {
@@ -152,31 +169,42 @@ pub(crate) async fn run(command: Dump, globals: &Globals) -> Result<Exit, CliErr
     Ok(tally.exit())
 }
 
-/// Partition by partition: those that can be read are printed although others cannot.
-fn scan(command: &Dump, client: &Client, bucket: &str) -> impl Stream<Item = Result<Read, Error>> + Unpin + use<> {
+fn at_level(command: &Dump, client: &Client, bucket: &str) -> Bucket {
     let is_linearizable = |info: &BucketProperties| info.name.as_str() == bucket && info.level == Level::Linearizable;
     let default =
         if client.topology().buckets.iter().any(is_linearizable) { Level::Linearizable } else { Level::Quorum };
-    let scan = client.bucket(bucket).at(command.level.unwrap_or(default.into())).scan();
+    client.bucket(bucket).at(command.level.unwrap_or(default.into()))
+}
+
+/// Partition by partition: those that can be read are printed although others cannot.
+fn scan(command: &Dump, client: &Client, bucket: &Bucket) -> impl Stream<Item = Result<Read, Error>> + Unpin + use<> {
     let partitions = client.topology().ring.partitions.iter();
-    let scans: Vec<_> = partitions.map(|partition| scan.clone().partition(partition).stream()).collect();
+    let scans: Vec<_> = partitions.map(|partition| bucket.scan().partition(partition).stream()).collect();
     stream::iter(scans).flatten_unordered(usize::from(command.concurrency))
 }
 
+/// Returns the keys of large collections, which are not printed yet.
 async fn dump<W: Write>(
     bucket: &str,
     mut reads: impl Stream<Item = Result<Read, Error>> + Unpin,
     printer: &mut Printer<W>,
     tally: &mut Tally,
     display: &mut Option<Display>,
-) -> Result<(), CliError> {
+) -> Result<Vec<Bytes>, CliError> {
+    let mut large = Vec::new();
     while !tally.gave_up()
         && let Some(read) = reads.next().await
     {
         match read {
+            Ok(read)
+                if printer.format == Format::Jsonl
+                    && read.siblings().iter().any(|it| large_kind(&it.body()).is_some()) =>
+            {
+                large.push(Bytes::copy_from_slice(read.key()))
+            }
             Ok(read) => {
                 let values = read.siblings().iter().map(Sibling::body).collect();
-                let record = Record { bucket: Some(bucket.to_owned()), key: read.key().clone(), values };
+                let record = Record { bucket: Some(bucket.to_owned()), key: read.key().clone(), values, piece: None };
                 let left_out = printer.print(record).map_err(|source| CliError::Stdout { source })?;
                 tally.read(left_out);
             }
@@ -186,7 +214,39 @@ async fn dump<W: Write>(
             display.at(tally.printed, &tally.remark());
         }
     }
-    Ok(())
+    Ok(large)
+}
+
+/// Why a large collection is not printed whole.
+#[derive(Debug, thiserror::Error)]
+enum Unfinished {
+    #[error(transparent)]
+    Read(#[from] Error),
+    #[error(transparent)]
+    Stdout(#[from] io::Error),
+}
+
+async fn dump_large(
+    bucket: &Bucket,
+    key: &[u8],
+    print: &mut impl FnMut(Vec<Body>, Option<Piece>) -> io::Result<()>,
+) -> Result<(), Unfinished> {
+    let mut values: Vec<Body> = bucket.get(key).await?.siblings().iter().map(Sibling::body).collect();
+    let kinds = Vec::from_iter(values.iter().rev().filter_map(large_kind));
+    values.retain(|value| large_kind(value).is_none());
+    // The newest first. The query of a collection fails if a newer sibling of another type hides it.
+    for kind in kinds {
+        let (mut pages, mut offset) = (bucket.entries(key, Query::all(kind)), 0);
+        while let Some(found) = pages.next().await.transpose()? {
+            let expires_ms = pages.read().and_then(|read| read.siblings().last()?.body().expires_ms());
+            for piece in split(kind, &found.words) {
+                values.push(piece.body().expiring(expires_ms));
+                print(std::mem::take(&mut values), Some(Piece { offset, total: found.len }))?;
+                offset += piece.entries().len() as u64;
+            }
+        }
+    }
+    if values.is_empty() { Ok(()) } else { Ok(print(values, None)?) }
 }
 
 impl<W: Write> Printer<W> {
@@ -334,8 +394,6 @@ fn report(tally: &Tally, output: Output) {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
-
     use super::*;
 
     fn printer(format: Format) -> Printer<Vec<u8>> {
@@ -346,6 +404,7 @@ mod tests {
         Record {
             bucket: Some(bucket.to_owned()),
             key: Bytes::from_static(key),
+            piece: None,
             values: values.iter().map(|value| Body::Value(Bytes::from_static(value))).collect(),
         }
     }

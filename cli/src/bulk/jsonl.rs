@@ -9,11 +9,14 @@
 //! milliseconds since 1970. Unknown fields are refused.
 //!
 //! A record with one value may have the fields of its sibling in place of `siblings`: `{"key":"a","value":"1"}`.
+//!
+//! A large collection takes several lines, each with `"piece":{"offset":1000,"total":5000}`.
 
 use std::fmt;
 
 use bytes::Bytes;
 use quorate_protocol::api::bucket::BucketName;
+use quorate_protocol::api::collection::{Collection, Outline};
 use quorate_protocol::{Body, MediaType};
 use quorate_text::{Lookalike, shortened};
 use serde::de::{Error, SeqAccess, Visitor};
@@ -21,6 +24,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use super::Record;
 use super::cursor::ROW_BYTES_MAX;
+use super::pieces::Piece;
 use crate::output::text::{InvalidInput, from_base64, text_or_base64};
 
 /// The most siblings of a line. Replicas that merge can give a key more than its bucket lets a client write.
@@ -74,6 +78,12 @@ pub(crate) enum JsonlError {
     Base64(#[from] InvalidInput),
     #[error("siblings is empty: a record has at least one value")]
     NoSiblings,
+    #[error("a piece is a collection with entries between its offset and its total; only the first has siblings")]
+    Piece,
+    #[error("the piece before this one is missing; keep all lines of a collection, in the order of the dump")]
+    Order,
+    #[error("this is the outline of a collection, without its entries; dump the key with this version of quorate")]
+    Outline,
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -85,6 +95,8 @@ struct Line {
     key: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     key_base64: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    piece: Option<Piece>,
     #[serde(deserialize_with = "bounded")]
     siblings: Option<Vec<Sibling>>,
     // Not a flattened `Sibling`: serde would first hold all unknown fields in memory.
@@ -119,7 +131,14 @@ pub(crate) fn encode(record: &Record, line: &mut String) {
         Sibling { value, value_base64, expires_ms: body.expires_ms(), content_type: body.media_type().cloned() }
     };
     let siblings = record.values.iter().map(sibling).collect();
-    let object = Line { bucket: record.bucket.clone(), key, key_base64, siblings: Some(siblings), ..Line::default() };
+    let object = Line {
+        bucket: record.bucket.clone(),
+        key,
+        key_base64,
+        piece: record.piece,
+        siblings: Some(siblings),
+        ..Line::default()
+    };
     line.push_str(&serde_json::to_string(&object).expect("texts always serialise"));
     line.push('\n');
 }
@@ -136,7 +155,7 @@ pub(crate) fn decode(line: &str) -> Result<Record, JsonlError> {
     let wrong = |error: serde_json::Error| {
         Mistake::of(line).filter(|_| !error.is_data()).map_or(JsonlError::Json { error }, JsonlError::Mistake)
     };
-    let Line { bucket, key, key_base64, siblings, value, value_base64, expires_ms, content_type } =
+    let Line { bucket, key, key_base64, piece, siblings, value, value_base64, expires_ms, content_type } =
         serde_json::from_str(line).map_err(wrong)?;
     if let Some(name) = bucket.as_ref().filter(|name| name.parse::<BucketName>().is_err()) {
         return Err(JsonlError::Bucket { name: name.clone() });
@@ -154,7 +173,20 @@ pub(crate) fn decode(line: &str) -> Result<Record, JsonlError> {
     if values.is_empty() {
         return Err(JsonlError::NoSiblings);
     }
-    Ok(Record { bucket, key, values })
+    if values.iter().any(|value| Outline::is(value.media_type())) {
+        return Err(JsonlError::Outline);
+    }
+    if let Some(Piece { offset, total }) = piece
+        && (!(1..=total.saturating_sub(offset)).contains(&entries(&values)) || (offset > 0 && values.len() > 1))
+    {
+        return Err(JsonlError::Piece);
+    }
+    Ok(Record { bucket, key, values, piece })
+}
+
+/// The number of entries of the last value.
+pub(super) fn entries(values: &[Body]) -> u64 {
+    values.last().and_then(Collection::of).map_or(0, |piece| piece.entries().len() as u64)
 }
 
 /// Serde holds a text several times over when it quotes it in an error.
@@ -217,6 +249,7 @@ mod tests {
         let record = Record {
             bucket: Some("default".to_owned()),
             key: "cart:7".into(),
+            piece: None,
             values: vec![
                 Body::Value("milk".into()),
                 Body::Expiring { value: Bytes::from_static(&[0xff]), at_ms: 1_700_000_000_000 },
@@ -249,7 +282,7 @@ mod tests {
         #[test]
         fn what_is_written_is_read_back(key in vec(any::<u8>(), 1..20), values in vec(vec(any::<u8>(), 0..20), 1..4)) {
             let values = values.into_iter().map(|value| Body::Value(Bytes::from(value))).collect();
-            let record = Record { bucket: None, key: key.into(), values };
+            let record = Record { bucket: None, key: key.into(), values, piece: None };
             let mut line = String::new();
             encode(&record, &mut line);
             prop_assert_eq!(line.matches('\n').count(), 1);

@@ -394,7 +394,7 @@ fn report(
     let Summary { tally, records, resume, broken } = summary;
     let resume_line = resume.and_then(|place| source.line_behind(place.bytes).ok());
     let exit = tally.exit();
-    let worst = tally.worst.as_ref().map(|failed| failed.error.to_string());
+    let worst = tally.worst.as_ref().map(Failed::to_string);
     let error = broken.as_ref().map(ToString::to_string).or(worst);
     let summary = tally.summary(*records, took);
     let told = |printed: Result<(), CliError>| printed.inspect_err(|_unprinted| output::note(&summary));

@@ -7,7 +7,7 @@
 //! |---|---|---|
 //! | TSV | [`tsv`] | keys and values that are UTF-8, one value per key, one bucket |
 //! | CSV | [`csv`] | rows with named columns, to be loaded only |
-//! | JSON lines | [`jsonl`] | any bytes, siblings, bucket names, when values expire |
+//! | JSON lines | [`jsonl`] | any bytes, siblings, bucket names, when values expire, collections in [`pieces`] |
 
 use std::path::Path;
 
@@ -22,6 +22,7 @@ pub(crate) mod dump;
 pub(crate) mod jsonl;
 pub(crate) mod lanes;
 pub(crate) mod load;
+pub(crate) mod pieces;
 pub(crate) mod put;
 pub(crate) mod resume;
 pub(crate) mod source;
@@ -49,6 +50,8 @@ pub(crate) struct Record {
     pub(crate) key: Bytes,
     /// The values, at least one; several are siblings. Each may expire.
     pub(crate) values: Vec<Body>,
+    /// If the last value is only a piece of a collection.
+    pub(crate) piece: Option<pieces::Piece>,
 }
 
 impl Format {

@@ -6,19 +6,21 @@
 //! - *Upon a value that has expired since it was dumped*: it is not put.
 //! - *Upon a record with siblings*: the first value replaces what is there, the others are put beside it.
 
+use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use futures::FutureExt;
 use futures::future::join_all;
-use quorate_client::{Bucket, Client, Error, OpId, Reason};
+use quorate_client::{Bucket, Client, Error, OpId, Reason, Write, Written};
 use quorate_protocol::{Body, Outcome, ScopedLevel};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::Record;
+use super::pieces::MISPLACED;
 use crate::error::exit::Exit;
-use crate::error::exit_of;
+use crate::error::{CliError, exit_of};
 
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
@@ -43,7 +45,7 @@ pub(crate) struct Putter {
 pub(crate) struct Retries(pub u32);
 
 /// A record that could not be stored.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(crate) struct Failed {
     /// What is known of all attempts together; the error speaks of the last.
     pub(crate) outcome: Outcome,
@@ -97,34 +99,54 @@ impl Putter {
         // What has expired would replace what the key holds by nothing.
         let is_there = |body: &&Body| !has_expired(body, now);
         for (place, body) in record.values.iter().filter(is_there).enumerate() {
-            retries.0 += self.put(&bucket, (&record.key, body, place > 0), Instant::now(), None).await?.0;
+            let value = (&record.key[..], body, place > 0);
+            retries.0 += match record.piece {
+                Some(piece) => Box::pin(self.store_piece(&bucket, value, piece.offset)).await?.0,
+                None => self.put(&bucket, value, Instant::now(), None).await?.0,
+            };
         }
         Ok(retries)
     }
 
     /// Puts one value. `failed` is what became of its first attempt, if that was made in a batch.
-    async fn put(
+    pub(super) async fn put(
         &self,
         bucket: &Bucket,
         (key, body, beside): (&[u8], &Body, bool),
         began: Instant,
-        mut failed: Option<Error>,
+        failed: Option<Error>,
     ) -> Result<Retries, Failed> {
+        let put = bucket.write(key, body.clone());
+        Ok(self.write(if beside { put.concurrent() } else { put }, began, failed).await?.1)
+    }
+
+    pub(super) async fn write(
+        &self,
+        write: Write,
+        began: Instant,
+        failed: Option<Error>,
+    ) -> Result<(Written, Retries), Failed> {
+        self.repeat(|unknown| unknown.into_iter().fold(write.clone(), Write::op_id).into_future(), began, failed).await
+    }
+
+    /// Repeats a call. It gets the operation id of an earlier attempt whose outcome is unknown.
+    pub(super) async fn repeat<T, F: Future<Output = Result<T, Error>>>(
+        &self,
+        call: impl Fn(Option<OpId>) -> F,
+        began: Instant,
+        mut failed: Option<Error>,
+    ) -> Result<(T, Retries), Failed> {
         let mut retries = Retries::default();
         let mut unknown: Option<OpId> = None;
         loop {
-            let mut put = bucket.write(key, body.clone());
-            if beside {
-                put = put.concurrent();
-            }
-            if let Some(op) = unknown {
-                put = put.op_id(op);
-            }
             let result = match failed.take() {
                 Some(error) => Err(error),
-                None => put.await,
+                None => call(unknown).await,
             };
-            let Err(error) = result else { return Ok(retries) };
+            let error = match result {
+                Ok(answer) => return Ok((answer, retries)),
+                Err(error) => error,
+            };
             if error.outcome() == Outcome::Unknown {
                 unknown = unknown.or(error.op());
             }
@@ -153,6 +175,22 @@ fn moment(body: &Body) -> Option<SystemTime> {
 /// Doubles with every retry.
 fn backoff(retries: Retries) -> Duration {
     BACKOFF_MIN.saturating_mul(1 << retries.0.min(16)).min(BACKOFF_MAX)
+}
+
+impl fmt::Display for Failed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.error.reason() != Some(&MISPLACED) {
+            return self.error.fmt(f);
+        }
+        let operation = self.error.operation();
+        write!(f, "{operation}: the list does not end with the piece before; write it anew while no client changes it")
+    }
+}
+
+impl From<Failed> for CliError {
+    fn from(failed: Failed) -> Self {
+        Self::new(failed.exit(), failed)
+    }
 }
 
 impl Failed {

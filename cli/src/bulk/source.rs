@@ -217,7 +217,7 @@ impl Records {
             }
         };
         checked_key(record.key.clone())?;
-        for value in record.values.iter().filter_map(Body::value) {
+        for value in record.values.iter().rev().skip(record.piece.iter().len()).filter_map(Body::value) {
             checked_value(value.clone())?;
         }
         self.count += 1;
@@ -241,7 +241,7 @@ fn pair(key: &str, value: &str, room: &mut BytesMut) -> Record {
         room.extend_from_slice(text.as_bytes());
         room.split().freeze()
     };
-    Record { bucket: None, key: keep(key), values: vec![Body::Value(keep(value))] }
+    Record { bucket: None, key: keep(key), values: vec![Body::Value(keep(value))], piece: None }
 }
 
 /// The file's name with `.progress` behind it.

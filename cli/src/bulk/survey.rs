@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, HashSet};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use bytes::Bytes;
 use quorate_protocol::Body;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -10,6 +11,8 @@ use super::Record;
 use super::csv::Columns;
 use super::cursor::LINE_BYTES_MAX;
 use super::detect::{Dialect, FileOptions, Shape};
+use super::jsonl::{self, JsonlError};
+use super::pieces::Piece;
 use super::source::{FileOffset, Placed, Source, SourceError};
 use super::tsv::TsvError;
 
@@ -31,6 +34,8 @@ pub(super) struct Survey {
     first_expiry: Option<(u64, u64)>,
     /// When the last record expires. `u64::MAX` stands for never.
     last_expiry_ms: u64,
+    /// The collections that lack pieces so far: the next offset, and the byte at which the last piece begins.
+    unfinished: BTreeMap<(Option<String>, Bytes), (u64, u64)>,
 }
 
 /// Why a record may not be what its author meant.
@@ -52,6 +57,8 @@ enum Doubt {
     Space,
     #[error("the row replaces an earlier one with the same key; --key-column chooses another column")]
     Twice,
+    #[error("the rest of this collection is missing; it is stored in part")]
+    Unfinished,
 }
 
 impl Survey {
@@ -78,6 +85,9 @@ impl Survey {
             if let Some(doubt) = doubt {
                 doubts.entry(doubt).or_insert((records.cursor.begun, 0)).1 += 1;
             }
+            survey
+                .follow(&record, records.cursor.begun)
+                .map_err(|error| source.wrong(records.cursor.begun, error.into()))?;
             survey.end = end;
             let expiry_ms = record.values.iter().map(|body| body.expires_ms().unwrap_or(u64::MAX)).max().unwrap_or(0);
             survey.first_expiry = survey.first_expiry.into_iter().chain([(expiry_ms, records.cursor.begun)]).min();
@@ -87,6 +97,7 @@ impl Survey {
                 None => survey.has_record_without_bucket = true,
             }
         }
+        survey.unfinished.values().for_each(|(_, begun)| doubts.entry(Doubt::Unfinished).or_insert((*begun, 0)).1 += 1);
         let path = source.path.clone();
         if survey.end.lines == 0 && source.scan(0, |cursor| Ok(cursor.line(LINE_BYTES_MAX)?.is_some()))? {
             return Err(SourceError::NoRecords { path });
@@ -96,6 +107,15 @@ impl Survey {
             survey.warnings.push(format!("{}:{}{more}: {doubt}", path.display(), source.line_behind(bytes)?));
         }
         Ok(survey)
+    }
+
+    /// Checks that a piece follows the one before it.
+    fn follow(&mut self, record: &Record, begun: u64) -> Result<(), JsonlError> {
+        let Some(Piece { offset, total }) = record.piece else { return Ok(()) };
+        let (name, end) = ((record.bucket.clone(), record.key.clone()), offset + jsonl::entries(&record.values));
+        let expected = self.unfinished.remove(&name).map_or(0, |(next, _)| next);
+        self.unfinished.extend((end < total).then_some((name, (end, begun))));
+        if offset == 0 || offset == expected { Ok(()) } else { Err(JsonlError::Order) }
     }
 
     /// Warns if a record has expired by `now`, the cluster's time.

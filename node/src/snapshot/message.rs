@@ -5,14 +5,20 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_anti_entropy::merkle::{leaf, print};
 use quorate_protocol::api::snapshot::{KeyPage, QUERY_LEN_MAX, Query, Selection, SnapshotKey, Sums};
+use quorate_protocol::pages::{Page, PageId};
 use quorate_protocol::paxos::Accepted;
-use quorate_protocol::replica::key::StoredPart;
+use quorate_protocol::replica::key::{StorageKey, StoredPart};
 use quorate_protocol::{KeyRecord, Siblings};
 use quorate_ring::RingEpoch;
 use serde::{Deserialize, Serialize};
 
+use crate::replica::pages::paged_bytes;
+
 /// Most bytes of a page that has several keys.
 const PAGE_BYTES: usize = 1 << 20;
+
+/// Bytes after which a disk adds no further page of a collection to its answer.
+pub const PAGES_BYTES: usize = 2 << 20;
 
 /// A node's tick at a freeze. It tells its snapshot from one that a repeated request takes later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,6 +55,8 @@ pub enum Response {
     Sums(Sums),
     /// Its records.
     Page(KeyPage<Stored>),
+    /// Some of the pages of a collection that were asked for.
+    Pages(Vec<Arc<Page>>),
 }
 
 /// A node's snapshot.
@@ -80,6 +88,8 @@ pub enum DiskCall {
     Thaw,
     /// Reads a page from the snapshot.
     Read(StoredPart, Selection),
+    /// Reads those of a key's pages that the snapshot has, up to [`PAGES_BYTES`].
+    Pages(StorageKey, Vec<PageId>),
     /// Drops the snapshot, and thaws.
     Release,
 }
@@ -93,6 +103,8 @@ pub enum DiskAnswer {
     Frozen(u64),
     /// The page.
     Page(KeyPage<Stored>),
+    /// The pages of a collection.
+    Pages(Vec<Arc<Page>>),
 }
 
 /// A page that a disk fills.
@@ -105,7 +117,11 @@ pub struct PageBuilder {
 impl Response {
     /// Roughly how many bytes it takes, if it can be large.
     pub(crate) fn bytes(&self) -> usize {
-        if let Self::Page(page) = self { page.bytes(Stored::bytes) } else { 0 }
+        match self {
+            Self::Page(page) => page.bytes(Stored::bytes),
+            Self::Pages(pages) => pages.iter().map(|page| page.bytes().len()).sum(),
+            Self::Done | Self::Frozen(_) | Self::Sums(_) => 0,
+        }
     }
 }
 
@@ -118,6 +134,8 @@ impl Stored {
 impl PageBuilder {
     /// Adds the next record. False if the page ends before it.
     pub fn record(&mut self, key: &[u8], record: KeyRecord) -> bool {
+        // The coordinator adds the entries.
+        self.bytes += record.roots().next().map_or(0, |_| paged_bytes(&record).min(PAGE_BYTES));
         let (print, accepted) = (print(key, &record), record.paxos.accepted);
         let eventual =
             Some(record.eventual).filter(|it| accepted.as_ref().is_none_or(|last| last.state.siblings != *it));

@@ -17,6 +17,7 @@
 //!
 //! [`participant`] is the replica's side. `docs/design/backups.md` has the reasons.
 
+mod collections;
 pub mod message;
 pub mod participant;
 mod recovery;
@@ -40,6 +41,7 @@ use quorate_protocol::transaction::votes::Transaction;
 use quorate_protocol::{Body, Defect, Level, ProtocolVersion, Tick};
 use quorate_ring::{NodeId, PreferenceList};
 
+use self::collections::Reader;
 use self::message::{Frozen, FrozenAt, Request, Response};
 use self::participant::{LEASE_MICROS, Local, SNAPSHOTS_MAX};
 use self::recovery::Recovered;
@@ -83,6 +85,7 @@ pub async fn serve(node: &Node<impl Env>, id: SnapshotId, request: SnapshotReque
         SnapshotRequest::Read(part, Query::Page(selection)) => {
             renewed(node, id).await?.values(node, part, selection).await.map(SnapshotReply::Page)
         }
+        SnapshotRequest::Read(_, Query::Pages(..)) => Err(Refusal::Malformed.into()),
         SnapshotRequest::End => {
             let ended = lock(&node.snapshots.coordinated).remove(&id);
             let nodes = ended.map(|(_, cut)| cut.nodes.keys().copied().collect());
@@ -241,6 +244,10 @@ impl Cut {
         part: StoredPart,
         selection: Selection,
     ) -> Result<KeyPage<Vec<Body>>, Failure> {
+        let (selection, pieces) = match selection {
+            Selection::Pieces { key, kind, after } => (Selection::Keys(vec![key]), Some((kind, after))),
+            keys => (keys, None),
+        };
         let page = self.page(node, part, selection).await?;
         let mut keys = Vec::with_capacity(page.keys.len());
         for SnapshotKey { key, leaf, mut print, content: mut recovered } in page.keys {
@@ -249,10 +256,17 @@ impl Cut {
                 // The values depend on other keys, so the next snapshot may have other values for the same record.
                 print = None;
                 if self.is_committed(node, &transaction).await? {
-                    recovered.commit();
+                    let mut reader = Reader::new(node, self, part, &key);
+                    recovered =
+                        reader.run(|pager| recovered.clone().committed(pager)).await?.ok_or(Refusal::TooLarge)?;
                 }
             }
-            keys.push(SnapshotKey { key, leaf, print, content: recovered.values(self.at_ms) });
+            let (reader, versions) = (Reader::new(node, self, part, &key), recovered.versions());
+            let content = match pieces {
+                Some((kind, after)) => return reader.pieces(&versions, kind, after).await,
+                None => reader.values(versions).await?,
+            };
+            keys.push(SnapshotKey { key, leaf, print, content });
         }
         Ok(KeyPage { keys, more: page.more })
     }

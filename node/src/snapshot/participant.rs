@@ -13,7 +13,7 @@ use quorate_anti_entropy::merkle::LEAVES;
 use quorate_anti_entropy::{MerkleTrees, Part};
 use quorate_protocol::api::snapshot::{HOLD_MICROS_MAX, Query, Selection, SnapshotId, Sums};
 use quorate_protocol::replica::Refusal;
-use quorate_protocol::replica::key::StoredPart;
+use quorate_protocol::replica::key::{StorageKey, StoredPart};
 use quorate_protocol::replica::record::Role;
 use quorate_protocol::{Defect, Tick};
 use quorate_ring::RingEpoch;
@@ -153,7 +153,7 @@ async fn read(
     query: Query,
 ) -> Result<Response, Refusal> {
     let (began, trees) = (node.now(), node.snapshots.with(id, at, |local| Arc::clone(&local.trees))?);
-    let selection = match query {
+    let call = match query {
         Query::Sums(known) => {
             let sums = sums(&trees.0, &trees.1, part, known);
             // Leaves are of no use while the repair index cannot list their keys.
@@ -161,15 +161,17 @@ async fn read(
             let is_useful = sums == Sums::Unchanged || node.disk.snapshot(id, probe).await.is_ok();
             return Ok(Response::Sums(if is_useful { sums } else { Sums::Unknown }));
         }
-        Query::Page(selection) => selection,
+        Query::Page(selection) => DiskCall::Read(part, selection),
+        Query::Pages(key, ids) => DiskCall::Pages(StorageKey::new(part.1, part.0, &key), ids),
     };
-    let DiskAnswer::Page(page) = node.disk.snapshot(id, DiskCall::Read(part, selection)).await? else {
-        unreachable!("a disk answers a read with a page");
+    let response = match node.disk.snapshot(id, call).await? {
+        DiskAnswer::Page(page) => Response::Page(page),
+        DiskAnswer::Pages(pages) => Response::Pages(pages),
+        DiskAnswer::Done | DiskAnswer::Frozen(_) => unreachable!("a disk answers a read with data"),
     };
     if node.snapshots.with(id, at, |local| local.dropped.contains(&part))? || node.partition(part).is_none() {
         return Err(Refusal::Stranger);
     }
-    let response = Response::Page(page);
     if response.bytes() >= RESTS_FROM_BYTES {
         rest(node, node.now().since(began)).await;
     }

@@ -6,17 +6,17 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use quorate_protocol::Siblings;
 use quorate_protocol::api::snapshot::{KeyPage, SnapshotKey, Sums};
 use quorate_protocol::pages::Pager;
 use quorate_protocol::paxos::state::Authorship;
 use quorate_protocol::paxos::{Accepted, Change};
 use quorate_protocol::transaction::votes::{Stage, Transaction, Update, Vote};
-use quorate_protocol::{Body, Siblings};
 
 use super::message::Stored;
 
 /// One key, merged from its replicas.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Recovered {
     versions: Option<Siblings>,
     highest: Option<Arc<Accepted>>,
@@ -51,8 +51,8 @@ impl Recovered {
     }
 
     /// Applies the update of that transaction.
-    pub(super) fn commit(&mut self) {
-        let Some(accepted) = self.highest.clone() else { return };
+    pub(super) fn committed(mut self, pager: &Pager<'_>) -> Self {
+        let Some(accepted) = self.highest.clone() else { return self };
         for vote in accepted.state.votes.iter() {
             let change = match &vote.stage {
                 Stage::Writes(Update::Write(body)) => Change::Write(body.clone()),
@@ -60,18 +60,19 @@ impl Recovered {
                 Stage::Reads | Stage::Committed => continue,
             };
             let author = Authorship { ballot: accepted.ballot, hlc: vote.hlc, op: Some(vote.transaction.id) };
-            self.absorb(accepted.state.apply(&change, author, &Pager::none()).0.siblings);
+            let mut changed = accepted.state.apply(&change, author, pager).0.siblings;
+            changed.carry_new(pager);
+            self.absorb(changed);
         }
+        self
     }
 
-    /// The values that a read would show.
-    pub(super) fn values(mut self, now_ms: u64) -> Vec<Body> {
+    /// All its versions. They may not be settled.
+    pub(super) fn versions(mut self) -> Siblings {
         if let Some(accepted) = self.highest.take() {
             self.absorb(accepted.state.siblings.clone());
         }
-        let Some(mut versions) = self.versions else { return Vec::new() };
-        versions.expire(now_ms);
-        versions.visible().into_iter().map(|(_, version)| version.body.clone()).collect()
+        self.versions.unwrap_or_else(Siblings::empty)
     }
 }
 

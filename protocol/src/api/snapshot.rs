@@ -7,8 +7,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::api::collection::Kind;
 use crate::bounded::at_most;
 use crate::membership::layout::Layout;
+use crate::pages::PageId;
 use crate::replica::key::StoredPart;
 use crate::{Body, Level};
 
@@ -45,6 +47,8 @@ pub enum Query {
     Sums(Option<u64>),
     /// A page of keys.
     Page(Selection),
+    /// Some [pages](crate::pages) of a key's collection. Only the coordinator asks for these.
+    Pages(Bytes, #[serde(deserialize_with = "at_most::<_, _, QUERY_LEN_MAX>")] Vec<PageId>),
 }
 
 /// Which keys a page has.
@@ -62,6 +66,15 @@ pub enum Selection {
         /// Of the first leaf, only the keys above this one.
         after: Option<Bytes>,
     },
+    /// In place of keys, the positions in one collection at which its next pieces end. Each has its piece as a value.
+    Pieces {
+        /// The key that was shown with an outline.
+        key: Bytes,
+        /// The kind of that outline.
+        kind: Kind,
+        /// The last position so far.
+        after: Option<Bytes>,
+    },
 }
 
 /// The answer to a [`SnapshotRequest`].
@@ -77,7 +90,7 @@ pub enum SnapshotReply {
     },
     /// The leaves.
     Sums(Sums),
-    /// Keys with their values, oldest first. A deleted key has none.
+    /// Keys with their values, oldest first. A deleted key has none. A large collection is an outline.
     Page(KeyPage<Vec<Body>>),
     /// The snapshot is released.
     Ended,

@@ -36,6 +36,9 @@ impl Observer for TokioEnv {
             Event::Mark(Mark::RoundContended) => _ = metrics.lin_contention.inc(),
             Event::Mark(Mark::Absorbed) => _ = metrics.lin_absorptions.inc(),
             Event::Mark(Mark::StickyRound) => _ = metrics.lin_sticky.inc(),
+            Event::Mark(Mark::PagesFetched) => _ = metrics.pages.fetches.inc(),
+            Event::Mark(Mark::CaughtUp) => _ = metrics.pages.catch_ups.inc(),
+            Event::Mark(Mark::TreeCopied) => _ = metrics.pages.copies.inc(),
             Event::Answered(op, level, begun, ending) => {
                 metrics.answered(op, level, ending, Duration::from_micros(self.clock.tick().since(begun)));
             }
@@ -91,11 +94,12 @@ fn observe_background(server: &Server, event: Event<'_, Trace>) {
         Event::LayoutApplied(_) => healing.placed(&node.placement.map(), node.now()),
         Event::LayoutAnnounced => server.layout_changed.send_replace(()),
         Event::PeerStopping(peer) => _ = links.peer(peer).inspect(|link| link.stopping()),
-        Event::Pulled(peer, partition, bytes) => {
-            healing.pulled(partition, bytes);
-            metrics.keys_pulled.inc();
+        Event::Pulled(peer, partition, bytes) | Event::PagesPulled(peer, partition, bytes) => {
+            let keys = u64::from(matches!(event, Event::Pulled(..)));
+            healing.pulled(partition, keys, bytes);
+            metrics.keys_pulled.inc_by(keys);
             if let Some(link) = links.peer(peer) {
-                link.pulled.0.fetch_add(1, Ordering::Relaxed);
+                link.pulled.0.fetch_add(keys, Ordering::Relaxed);
                 link.pulled.1.fetch_add(bytes, Ordering::Relaxed);
             }
         }

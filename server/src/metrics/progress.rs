@@ -53,10 +53,10 @@ impl Healing {
     }
 
     /// Counts a record that anti-entropy has pulled.
-    pub(crate) fn pulled(&self, partition: PartitionId, bytes: u64) {
+    pub(crate) fn pulled(&self, partition: PartitionId, keys: u64, bytes: u64) {
         let mut pulled = self.pulled.lock();
         let sums = pulled.entry(partition).or_default();
-        *sums = (sums.0 + 1, sums.1 + bytes);
+        *sums = (sums.0 + keys, sums.1 + bytes);
     }
 
     /// Notes a complete sync of some groups with a peer.

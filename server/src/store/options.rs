@@ -11,7 +11,7 @@ use quorate_protocol::membership::layout::Layout;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoreOptions {
     /// Bytes of decompressed blocks, indexes and filters kept in memory. Choose what is left after the memtables; point
-    /// reads that miss it decompress one block. It also sizes the cache of decoded records.
+    /// reads that miss it decompress one block. It also sizes the caches of decoded records and pages.
     pub block_cache_bytes: usize,
     /// Bytes of one memtable. Larger ones make fewer, larger files and a longer replay after a crash. All tables are
     /// flushed when one has so much, or all together twice as much.

@@ -12,18 +12,21 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_anti_entropy::index;
-use quorate_node::snapshot::message::{DiskAnswer, DiskCall, PageBuilder};
+use quorate_node::snapshot::message::{DiskAnswer, DiskCall, PAGES_BYTES, PageBuilder};
 use quorate_protocol::api::snapshot::{Selection, SnapshotId};
+use quorate_protocol::pages::{Page, PageId};
 use quorate_protocol::replica::Refusal;
-use quorate_protocol::replica::key::{PREFIX_BYTES, StoredPart, after_prefix, prefix};
+use quorate_protocol::replica::key::{PREFIX_BYTES, StorageKey, StoredPart, after_prefix, prefix};
 use rocksdb::Snapshot;
 use tokio::sync::oneshot;
 
 use super::Shared;
 use super::engine::database::Database;
 use super::engine::{Engine, bounded};
+use super::records::pages::Rows;
 use super::repair::index::complete;
 
 /// How often an idle snapshot checks whether the database waits for it.
@@ -51,7 +54,7 @@ impl Snapshots {
         match call {
             DiskCall::Freeze => self.start(Arc::clone(shared), id)?,
             DiskCall::Release => return self.jobs.lock().remove(&id).map(|_| DiskAnswer::Done).ok_or(Refusal::Expired),
-            DiskCall::Thaw | DiskCall::Read(..) => {}
+            DiskCall::Thaw | DiskCall::Read(..) | DiskCall::Pages(..) => {}
         }
         let (answer, answered) = oneshot::channel();
         self.jobs.lock().get(&id).and_then(|jobs| jobs.send((call, answer)).ok()).ok_or(Refusal::Expired)?;
@@ -92,7 +95,10 @@ fn serve(shared: &Shared, jobs: &Receiver<Job>) {
         let answer_is_unwanted = answer.is_closed();
         let _the_caller_may_have_left = answer.send(match call {
             DiskCall::Freeze => Ok(DiskAnswer::Frozen((shared.nonce.0 >> 64) as u64)),
-            DiskCall::Read(..) if answer_is_unwanted => continue,
+            DiskCall::Read(..) | DiskCall::Pages(..) if answer_is_unwanted => continue,
+            DiskCall::Pages(key, ids) => {
+                Ok(DiskAnswer::Pages(read_pages(&shared.database, &engine, &snapshot, &key, ids)))
+            }
             DiskCall::Read(part, selection) => read(&shared.database, &engine, &snapshot, part, selection),
             DiskCall::Thaw | DiskCall::Release => {
                 frozen = None;
@@ -100,6 +106,24 @@ fn serve(shared: &Shared, jobs: &Receiver<Job>) {
             }
         });
     }
+}
+
+/// A page that cannot be read is left to the other replicas.
+fn read_pages(
+    database: &Database,
+    engine: &Engine,
+    snapshot: &Snapshot<'_>,
+    key: &StorageKey,
+    ids: Vec<PageId>,
+) -> Vec<Arc<Page>> {
+    let (table, mut rows, mut bytes) = (engine.pages(), Rows::of(key), 0);
+    let read = |id| {
+        let table = table.as_ref().filter(|_| bytes < PAGES_BYTES)?;
+        let stored = snapshot.get_cf(table, rows.row(id)).map_err(|error| database.failed(engine, error)).ok()??;
+        bytes += stored.len();
+        Page::try_from(Bytes::from(stored)).ok().map(Arc::new)
+    };
+    ids.into_iter().filter_map(read).collect()
 }
 
 fn read(
@@ -124,6 +148,7 @@ fn read(
             }
             walk.status().map_err(failed)?;
         }
+        Selection::Pieces { .. } => return Err(Refusal::Malformed),
         Selection::Keys(keys) => {
             for key in keys {
                 let stored = [&prefix[..], &key].concat();

@@ -2,6 +2,7 @@
 //! instant.
 //!
 //! Without a log, each operation appends a unique word to some keys. So a snapshot shows which operations it has.
+//! With tiny pages the keys are lists, and are read in pieces too.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -9,6 +10,7 @@ use std::future::ready;
 
 use bytes::Bytes;
 use quorate_checker::history::Outcome as Ended;
+use quorate_protocol::api::collection::{Command, End, Kind, Outline};
 use quorate_protocol::api::snapshot::{Query, Selection, SnapshotId, SnapshotReply, SnapshotRequest, Sums};
 use quorate_protocol::paxos::Function;
 use quorate_protocol::transaction::log::{self, Unreadable};
@@ -55,7 +57,12 @@ impl Teller {
         self.draw(|random| random.shuffle(&mut keys));
         keys.truncate(self.draw(|random| random.pick(&[1, 1, 2, 2, 3])));
         let (call, word) = (self.now(), format!("<{}>", text(&self.value())));
-        let part = Part { expect: None, update: Some(Update::Modify(Function::Append(word.clone().into()))) };
+        let function = if self.options.core.awkward.tiny_pages {
+            Function::Edit(vec![Command::Push(End::Back, vec![word.clone().into()])])
+        } else {
+            Function::Append(word.clone().into())
+        };
+        let part = Part { expect: None, update: Some(Update::Modify(function)) };
         let parts: Vec<_> = keys.iter().map(|key| (*key, part.clone())).collect();
         let ended = accounts::ended(&self.commit(self.name(), &parts).await);
         self.books.borrow_mut().backups.appends.push(Append { word, keys, time: (call, self.now()), ended });
@@ -107,7 +114,15 @@ impl Teller {
             let page = self.read_part(id, key, Query::Page(Selection::After(None))).await?;
             let SnapshotReply::Page(mut page) = page else { unreachable!("{page:?} is no page") };
             let (print, bodies) = page.keys.pop().map(|it| (it.print, it.content)).unwrap_or_default();
-            let values: Vec<Bytes> = bodies.iter().filter_map(Body::value).cloned().collect();
+            let values: Vec<Bytes> = match &bodies[..] {
+                [list]
+                    if Outline::is(list.media_type())
+                        || (Kind::of(list.media_type()).is_some() && id.0.is_multiple_of(2)) =>
+                {
+                    vec![self.read_list(id, key).await?]
+                }
+                _ => bodies.iter().filter_map(Body::value).cloned().collect(),
+            };
             // A part has one key, so the sum of its leaf is the fingerprint that a later backup compares.
             let sum = match self.read_part(id, key, Query::Sums(None)).await? {
                 SnapshotReply::Sums(Sums::Leaves(leaves)) => leaves.first().and_then(|(_, sum)| *sum),
@@ -123,6 +138,18 @@ impl Teller {
             all.insert(key, values);
         }
         Some(all)
+    }
+
+    /// The value of a list, from its pieces.
+    async fn read_list(&self, id: SnapshotId, key: Key) -> Option<Bytes> {
+        let (mut value, mut next) = (Vec::new(), Some(None));
+        while let Some(after) = next {
+            let pieces = Selection::Pieces { key: key.name(), kind: Kind::List, after };
+            let SnapshotReply::Page(page) = self.read_part(id, key, Query::Page(pieces)).await? else { return None };
+            next = page.keys.last().filter(|_| page.more).map(|last| Some(last.key.clone()));
+            value.extend(page.keys.iter().flat_map(|piece| &piece.content).filter_map(Body::value).flatten());
+        }
+        Some(value.into())
     }
 
     /// The log can be read to its end, and the consumer's position fits it and the effects.

@@ -5,7 +5,7 @@
 //! and snapshots stay whole. Neither would hold if the files of a wiped part were deleted directly.
 //!
 //! **Rules.**
-//! - *Upon a write that frees bytes, or a wipe*: add them to the part's garbage.
+//! - *Upon a write that frees bytes, a sweep of pages, or a wipe*: add them to the part's garbage.
 //! - *Upon [`QUIET`] without new garbage, or [`WAIT_MAX`] with it*: take the parts of which a quarter is garbage. Join
 //!   those that share table files, and compact each range that is worth it. Hints count as one range.
 //! - The counts are estimates. A file keeps large ones over a restart; without it, space only comes back later.
@@ -21,6 +21,7 @@ use parking_lot::Mutex;
 use quorate_anti_entropy::index;
 use quorate_protocol::replica::key::{StoredPart, after_prefix, prefix};
 
+use crate::store::engine::{Engine, Table};
 use crate::store::{Shared, StoreError, StoreOptions};
 
 const QUIET: Duration = Duration::from_secs(2);
@@ -136,10 +137,16 @@ fn plan(Shared { garbage, storage, database, .. }: &Shared) -> Result<Vec<Vec<Du
     let engine = database.open()?;
     // This frees the logs too.
     engine.flush()?;
-    let size = |range: &[Due]| engine.bytes_between(&engine.records(), &keys(range));
+    let size = |range: &[Due]| tables(&engine).map(|table| engine.bytes_between(&table, &keys(range))).sum::<u64>();
     let (due, empty): (Vec<_>, Vec<_>) = due.into_iter().partition(|it| size(&[*it]) > 0);
     forget(garbage, &empty);
-    Ok(ranges(&due, (garbage.table_bytes, engine.table_bytes(&engine.records())), size))
+    let all_bytes = tables(&engine).map(|table| engine.table_bytes(&table)).sum();
+    Ok(ranges(&due, (garbage.table_bytes, all_bytes), size))
+}
+
+/// The tables in which a part is one range.
+fn tables(engine: &Engine) -> impl Iterator<Item = Table<'_>> {
+    [engine.records()].into_iter().chain(engine.pages())
 }
 
 /// The ranges that are worth a compaction. `size` gives the bytes on disk from the first to the last of some parts.
@@ -173,7 +180,7 @@ fn ends(range: &[Due]) -> [StoredPart; 2] {
 
 fn compact(Shared { garbage, database, .. }: &Shared, range: &[Due]) -> Result<(), StoreError> {
     let engine = database.open()?;
-    engine.compact_between(&engine.records(), &keys(range))?;
+    tables(&engine).try_for_each(|table| engine.compact_between(&table, &keys(range)))?;
     if let Some(table) = engine.index() {
         let [first, last] = ends(range).map(index::of_part);
         for span in first.into_iter().zip(last).map(|(first, last)| first.start..last.end) {

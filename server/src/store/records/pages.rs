@@ -66,7 +66,7 @@ impl PageChange {
     }
 }
 
-fn mark_row(key: &StorageKey) -> Vec<u8> {
+pub(crate) fn mark_row(key: &StorageKey) -> Vec<u8> {
     [&key.as_bytes()[..PREFIX_BYTES], &[MARK], key.key()].concat()
 }
 

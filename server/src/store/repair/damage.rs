@@ -1,7 +1,8 @@
 //! Damage repair: how the store tracks and removes damaged table files.
 //!
 //! A part is one bucket in one partition. The store rewrites those parts of a damaged file that it can still read
-//! ([`super::rewrite`]). It wipes the others, and the node rebuilds them from other replicas.
+//! ([`super::rewrite`]). It wipes the others, and the node rebuilds them from other replicas. A file of pages
+//! counts as a file of records.
 //!
 //! **Rules.**
 //! - *Upon wiping a part*: one range deletion hides all its records. Nothing is read. Its scans may still fail until

@@ -43,6 +43,11 @@ impl Store {
                 let summaries = [Summary::default(), Summary::of(key, &record)];
                 changes(stored, summaries, |key, value| missing += hash(key, value.unwrap_or_default()));
                 Ok(())
+            })?;
+            // Records without their pages are of no use: the part is refilled alike.
+            engine.pages().map_or(Ok(()), |table| {
+                let pages = snapshot.raw_iterator_cf_opt(&table, bounded(after_prefix(&first)));
+                self.read_all(&engine, (pages, &first), rest, |_, _| Ok(()))
             })
         });
         if counted.as_ref().err().is_none_or(|error| error.refusal() == Refusal::Damaged) {

@@ -23,6 +23,8 @@ const PAGE_BYTES: usize = 256 << 10;
 #[derive(Debug)]
 pub(crate) struct Page {
     part: StoredPart,
+    /// Its rows are those of the table `pages`, and no records.
+    is_of_collections: bool,
     from: Vec<u8>,
     /// Once it is written: where the next one begins, if there is one. Or why it could not be read.
     next: Mutex<Result<Option<Vec<u8>>, StoreError>>,
@@ -36,38 +38,54 @@ impl Page {
 
     fn read(&self, changes: &mut WriteBatch, database: &Database) -> Result<Option<Vec<u8>>, StoreError> {
         let engine = database.open_part(self.part)?;
+        let Some(table) = (if self.is_of_collections { engine.pages() } else { Some(engine.records()) }) else {
+            return Ok(None);
+        };
         let end = after_prefix(&prefix(self.part.1, self.part.0)).expect("a prefix has room for more partitions");
-        let (mut walk, mut records, mut bytes) = (engine.records_between(&self.from, Some(end.clone())), Vec::new(), 0);
+        let (mut walk, mut records, mut bytes) =
+            (engine.entries_between(&table, &self.from, Some(end.clone())), Vec::new(), 0);
         while let Some((key, value)) = walk.item().filter(|_| bytes < PAGE_BYTES) {
-            database.decode(key, value)?;
+            if !self.is_of_collections {
+                database.decode(key, value)?;
+            }
             bytes += key.len() + value.len();
             records.push((key.to_vec(), value.to_vec()));
             walk.next();
         }
         walk.status().map_err(|error| database.failed(&engine, error))?;
         let next = walk.key().map(<[u8]>::to_vec);
-        changes.delete_range(&self.from, next.as_ref().unwrap_or(&end));
-        records.into_iter().for_each(|(key, value)| changes.put(key, value));
+        changes.delete_range_cf(&table, &self.from, next.as_ref().unwrap_or(&end));
+        records.into_iter().for_each(|(key, value)| changes.put_cf(&table, key, value));
         Ok(next)
     }
 }
 
 impl Store {
-    /// Rewrites all records of a part. Afterwards the damaged files that were known before do not concern it any more.
-    /// Waits for the disk: not for threads that run async tasks.
+    /// Rewrites all records of a part, and their pages. Afterwards the damaged files that were known before do not
+    /// concern it any more. Waits for the disk: not for threads that run async tasks.
     ///
     /// # Errors
     /// A record cannot be read, or the store takes no writes. The part's content is unchanged.
     pub fn rewrite(&self, part: StoredPart) -> Result<(), StoreError> {
-        let (since, mut next) = (self.damaged_files(), Some(prefix(part.1, part.0).to_vec()));
+        let since = self.damaged_files();
+        self.rewrite_table(part, false)?;
+        let has_pages = self.shared.database.open()?.pages().is_some();
+        if has_pages {
+            self.rewrite_table(part, true)?;
+        }
+        self.shared.database.damages.not_needed_for(&[part], &since);
+        Ok(())
+    }
+
+    fn rewrite_table(&self, part: StoredPart, is_of_collections: bool) -> Result<(), StoreError> {
+        let mut next = Some(prefix(part.1, part.0).to_vec());
         while let Some(from) = next {
-            let page = Arc::new(Page { part, from, next: Mutex::new(Err(StoreError::Closed)) });
+            let page = Arc::new(Page { part, is_of_collections, from, next: Mutex::new(Err(StoreError::Closed)) });
             let (_, written) =
                 self.queued(self.shared.queue.push(Change::Rewrite(Arc::clone(&page)), Durability::Synced))?;
             written.wait()?;
             next = page.next.lock().clone()?;
         }
-        self.shared.database.damages.not_needed_for(&[part], &since);
         Ok(())
     }
 }

@@ -1,7 +1,7 @@
 //! The stored forms of format 12 are on disks, so their bytes never change.
 //!
 //! Whoever needs other bytes adds a format, and keeps reading `golden/format-12.txt`. Plain records, the node record
-//! and the identity are frozen beside their code.
+//! and the identity are frozen beside their code. `golden/format-13.txt` has what that format adds.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use quorate_anti_entropy::Hint;
 use quorate_anti_entropy::tombstones::{Purge, Purged};
 use quorate_protocol::api::collection::{Command, Counter, End, Kind, Only};
 use quorate_protocol::membership::incarnation::Run;
-use quorate_protocol::pages::Pager;
+use quorate_protocol::pages::{PageId, Pager, WorkingSet};
 use quorate_protocol::paxos::dedup::Recorded;
 use quorate_protocol::paxos::state::{Authorship, Inapplicable};
 use quorate_protocol::paxos::{Accepted, Ballot, Function, Past, PaxosRecord, PaxosState, Token};
@@ -24,7 +24,7 @@ use serde::de::DeserializeOwned;
 
 use super::*;
 use crate::store::engine;
-use crate::store::records::encoding;
+use crate::store::records::{encoding, pages};
 use crate::store::repair::{hints, tombstones};
 
 const BALLOT: Ballot = Ballot { epoch: RingEpoch(1), counter: 300, node: NodeId(2), boot: BootId(3) };
@@ -127,9 +127,37 @@ fn the_bytes_of_format_12_are_frozen() {
         ("start", plain(&Run { id: IncarnationId(300), began_at: Position(5) })),
         ("past of purged chains", plain(&Past { promised: BALLOT, forgotten_ms: 900 })),
     ];
-    let line = |(name, bytes): (&str, Vec<u8>)| {
-        format!("{name}: {}\n", bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>())
-    };
     let text: String = records.chain(others).chain(purged_parts()).map(line).collect();
     assert!(text == include_str!("golden/format-12.txt"), "the bytes have changed to:\n{text}");
+}
+
+/// A record names its roots by their hashes. So it freezes all pages, and where they end.
+#[test]
+fn the_bytes_of_paged_collections_are_frozen() {
+    let key = StorageKey::new(PartitionId(258), BucketId(7), b"k");
+    let mut text = line(("key of a page", pages::Rows::of(&key).row(PageId(300)).to_vec()));
+    text += &line(("key of a mark", pages::mark_row(&key)));
+    for kind in Kind::ALL {
+        let words = (0..300).map(|it| Bytes::from(it.to_string())).collect();
+        let command = if kind == Kind::List { Command::Push(End::Back, words) } else { Command::put(kind, words) };
+        let mut record = KeyRecord { eventual: edited(&[command]), ..KeyRecord::default() };
+        let made = WorkingSet::new(true, Options::default()).run(&|_| None, |pager| {
+            record.eventual.settle(pager);
+            pager.made_under(record.roots().map(|root| root.id))
+        });
+        let smallest = made.into_iter().flatten().min_by_key(|page| (page.bytes().len(), page.id())).expect("paged");
+        let bytes = encoding::encode(&record);
+        assert_eq!(encoding::decode(&bytes), Ok(record));
+        text += &line((&format!("record, {}", kind.name()), bytes));
+        text += &line((&format!("page, {}", kind.name()), smallest.bytes().to_vec()));
+    }
+    let golden = concat!(env!("CARGO_MANIFEST_DIR"), "/src/store/tests/golden/format-13.txt");
+    if std::env::var_os("QUORATE_WRITE_GOLDEN").is_some() {
+        fs::write(golden, &text).expect("writable");
+    }
+    assert!(text == fs::read_to_string(golden).expect("readable"), "the bytes have changed to:\n{text}");
+}
+
+fn line((name, bytes): (&str, Vec<u8>)) -> String {
+    format!("{name}: {}\n", bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>())
 }

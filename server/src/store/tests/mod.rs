@@ -11,6 +11,7 @@ mod hints;
 mod index;
 mod memory;
 mod node_record;
+mod pages;
 mod purged;
 mod scan;
 mod space;
