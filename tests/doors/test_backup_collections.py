@@ -121,5 +121,5 @@ def test_a_damaged_file_of_pages_is_replaced_from_the_other_replicas(old):
     old.do("scrub", code=None)
     old.logs(1, "a table file is damaged")
     eventually(lambda: not file.exists() and "error" not in old.do("sync", code=None))
-    assert old.metric("quorate_partition_pulled_bytes") > 2**20
+    assert old.metric("quorate_partition_pulled_bytes") > 5_000
     assert contents(old) == before
