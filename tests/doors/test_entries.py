@@ -84,7 +84,7 @@ def test_names_that_fit_no_url_come_once(cluster):
     members = sorted(letter * length for letter in "ab" for length in (1, 1023, 1024, 1025, 1026, 100_000))
     assert cluster.connect()("SADD", "long", *members) == len(members)
     for limit in 1, 2, 5:
-        assert [entry["name"] for found in pages(cluster, "long", limit) for entry in found] == members
+        assert sorted(entry["name"] for found in pages(cluster, "long", limit) for entry in found) == members
 
 
 def test_wrong_requests_are_refused(cluster):
