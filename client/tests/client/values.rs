@@ -223,7 +223,7 @@ fn a_program_without_async_does_the_same() {
 
 #[tokio::test]
 async fn a_query_to_a_node_of_protocol_18_is_answered_from_the_whole_value() -> Result<(), Error> {
-    let cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start(3).await;
     cluster.speak(ProtocolVersion::V18);
     let bucket = cluster.client().await.bucket("default");
     let board = bucket.sorted_set("k");
