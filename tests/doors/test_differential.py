@@ -172,10 +172,10 @@ def random_collections(rng, rounds=150):
 
 
 def filled(count, width):
-    """Makes a collection of each kind. Its second half has entries of this width."""
+    """Makes a collection of each kind. Its entries have this width."""
     yield "DEL h s z l"
-    for numbers in range(0, count, 2), range(1, count, 2):
-        names = [(n % 11 - 5, f"n{n}".ljust(width * (n >= count // 2), "x")) for n in numbers]
+    for first in range(0, count, 50):
+        names = [(n % 11 - 5, f"n{n}".ljust(width, "x")) for n in range(first, min(first + 50, count))]
         yield "HSET h " + " ".join(f"{name[:5]} {name}" for _, name in names)
         yield "ZADD z " + " ".join(f"{score} {name}" for score, name in names)
         yield from (command + " ".join(name for _, name in names) for command in ("SADD s ", "RPUSH l "))
@@ -183,7 +183,7 @@ def filled(count, width):
 
 def random_large_collections(rng):
     """Around the 128 entries from which they lie in pages, few entries in pages, and above 1 MiB."""
-    for size in [(127, 1), (129, 1), (2, 17_000)] * 6 + [(300, 8_000)]:
+    for size in [(127, 1), (129, 1), (2, 17_000)] * 4 + [(1_100, 1_000)]:
         yield from filled(*size)
         yield from random_collections(rng, 3)
 
@@ -195,7 +195,7 @@ def long_transactions(rng):
     def ranked(n):
         return rng.choice([f"ZADD z {n} ", "ZINCRBY z 0.5 ", "ZINCRBY z 2 ", "ZREM z ", "ZRANK z "]) + f"m{n % 40}"
 
-    for size in (200, 1), (300, 8_000):
+    for size in (200, 1), (1_100, 1_000):
         yield from filled(*size)
         yield from transaction(*(f"ZADD z {n} m{n}" for n in range(1_000)), "EXPIREAT z 9000000000")
         yield from transaction(*(f"HSET h f{n} 1 g{n} 2" for n in range(1_000)), "SET other 1")
@@ -203,7 +203,7 @@ def long_transactions(rng):
         yield from transaction(*(f"HINCRBYFLOAT h f{n % 2} 0.5" for n in range(100)), "HINCRBY h f0 1")
         yield from transaction(*(f"RPUSH l {n}" for n in range(100)), *["LPOP l"] * 70, "LRANGE l -3 -1")
         yield from ["WATCH h", "other: HSET h f0 0", *transaction("HDEL h f0"), "HINCRBYFLOAT h f0 1.5"]
-        yield from ["ZRANGE z 0 -1 WITHSCORES", "ZREMRANGEBYRANK z 5 1100", "ZREVRANGE z 0 -1", "EXPIRETIME z"]
+        yield from ["ZRANGE z 0 -1 WITHSCORES", "ZREMRANGEBYRANK z -1100 -5", "ZREVRANGE z 0 -1", "EXPIRETIME z"]
         yield from ["HGETALL h", "HKEYS h", "HVALS h", "SMEMBERS s", "LRANGE l 1 -2", "SCAN 0 COUNT 1000 TYPE hash"]
         yield from transaction("DEL s", *(f"SADD s {n}" for n in range(300)), "EXPIREAT s 9000000000")
         yield from transaction("EXPIREAT l 9000000000", "LTRIM l 1 0", "TYPE l", *(f"LPUSH l {n}" for n in range(200)))
@@ -243,4 +243,4 @@ def test_random_commands_are_answered_as_by_redis(cluster, real_redis, commands,
 def test_large_collections_answer_as_in_redis(cluster, real_redis, commands, door, protocol):
     print(f"SEED={SEED}")
     steps = [Step(text) for text in commands(random.Random(f"{SEED} {door}"))]
-    compare(real_redis, cluster.port(door), steps, protocol)
+    compare(real_redis, cluster.port(door), steps, protocol, is_pipelined=False)

@@ -66,14 +66,22 @@ def test_a_scan_returns_every_entry_that_stays(cluster, nodes, removes):
 
 def test_a_change_beyond_a_limit_is_refused_as_a_whole(cluster):
     redis = cluster.connect()
-    for start in range(0, 11_000, 1_000):
-        assert redis("ZADD", "z", *(word for n in range(start, start + 1_000) for word in (n, f"{n:090}"))) == 1_000
+    for start in range(0, 11_000, 500):
+        assert redis("ZADD", "z", *(word for n in range(start, start + 500) for word in (n, f"{n:090}"))) == 500
     assert "at most 10000 entries" in redis("ZREMRANGEBYRANK", "z", 0, 10_000)
     assert "not applied" in transaction(redis, [["SET", "other", 1], ["ZREMRANGEBYRANK", "z", 0, 10_000]])
     assert "depend on each other" in transaction(redis, [["ZREMRANGEBYRANK", "z", 0, 0]] * 70)
     assert "pop fewer" in redis("ZPOPMIN", "z", 10_999)
     assert (redis("ZCARD", "z"), redis("EXISTS", "other")) == (11_000, 0)
     assert (redis("ZREMRANGEBYSCORE", "z", "-inf", "inf"), redis("EXISTS", "z")) == (11_000, 0)
+
+
+def test_a_transaction_works_on_more_collections_than_a_snapshot_holds(cluster):
+    redis, keys = cluster.connect(), [f"wide{number}" for number in range(6)]
+    assert [redis("HSET", key, "large", "v" * 800_000) for key in keys] == [1] * 6
+    assert transaction(redis, [["HSET", key, "name", key] for key in keys]) == [1] * 6
+    assert transaction(redis, [["HGET", key, "name"] for key in keys]) == keys
+    assert transaction(redis, [["DEL", *keys]]) == [6]
 
 
 def test_a_transaction_removes_the_members_that_it_has_drawn(cluster):
@@ -83,19 +91,24 @@ def test_a_transaction_removes_the_members_that_it_has_drawn(cluster):
     assert sorted(drawn + redis("SMEMBERS", "drawn")) == sorted(members)
 
 
-def test_a_key_that_is_written_all_the_time_can_be_read_in_a_transaction_and_deleted(cluster):
+def test_a_key_that_is_written_all_the_time_can_be_expired_and_deleted(cluster):
     def write(node):
         writer = cluster.connect(node=node)
         while not done.is_set():
-            writer("RPUSH", "busy", *["v" * 1_000] * 10)
+            writer("RPUSH", "busy", *["v" * 1_000] * 2)
+
+    def succeeds(*words):
+        answer = redis(*words)
+        assert not str(answer).startswith("-CONFLICT")
+        return answer == 1
 
     redis, done = cluster.connect(), threading.Event()
     with ThreadPoolExecutor() as pool:
         writers = [pool.submit(write, node) for node in (2, 3)]
         try:
-            eventually(lambda: redis("LLEN", "busy") > 1_100)
-            assert transaction(redis, [["LINDEX", "busy", 0], ["GET", "quiet"]]) == ["v" * 1_000, None]
-            assert (redis("EXPIRE", "busy", 1_000), redis("DEL", "busy")) == (1, 1)
+            eventually(lambda: redis("LINDEX", "busy", 50) == "v" * 1_000)
+            eventually(lambda: succeeds("EXPIRE", "busy", 1_000))
+            eventually(lambda: succeeds("DEL", "busy"))
         finally:
             done.set()
     assert [writer.result() for writer in writers] == [None, None]

@@ -27,7 +27,7 @@ use super::strings::amount;
 use super::trial::newest;
 
 /// Keys of one command that are worked on at a time.
-const AT_ONCE_MAX: usize = 32;
+pub(super) const AT_ONCE_MAX: usize = 32;
 
 /// A command that does the same to each of its keys.
 #[derive(Clone, Copy)]

@@ -4,21 +4,25 @@
 //! that is one linearizable update. Several keys are read as a snapshot, and a transaction writes them if none has
 //! changed. If an unwatched key has changed, the gateway starts over.
 //!
+//! A snapshot loads collections of up to 1 MiB. So the keys are read one by one if a command edits a collection, or if
+//! the snapshot is too large. A check of their tokens then shows that all versions held at one moment.
+//!
 //! While a key is watched, the connection works at `linearizable`. A read at a lower level could be older than the
 //! version that is watched, and `EXEC` would then write what was computed from an old value.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use futures::future::try_join_all;
-use quorate_client::{Commit, Token, TransactionError};
+use futures::stream::iter;
+use futures::{StreamExt, TryStreamExt};
+use quorate_client::{Commit, Error, Reason, Token, TransactionError};
 use quorate_protocol::api::failure::Excess;
-use quorate_protocol::limits::TRANSACTION_KEYS_MAX;
+use quorate_protocol::limits::{TRANSACTION_KEYS_MAX, TRANSACTION_READ_BYTES_MAX};
 use quorate_server::Reservation;
 use tokio::time::{Instant, sleep};
 
 use super::cell::Cell;
-use super::keys::Keys;
+use super::keys::{AT_ONCE_MAX, Does, Keys, OnKeys};
 use super::parser::{COMMAND_BYTES_MAX, WORD_BYTES};
 use super::reply::{Answer, OK, REPLY_BYTES_MAX, Refusal, Reply, TOO_LONG};
 use super::session::Session;
@@ -192,28 +196,30 @@ impl Keys {
         queued: &Queued,
     ) -> Result<Option<Reply>, Refusal> {
         let bucket = |db: usize| self.gateway.node.config().redis.buckets[db].as_str();
-        let get = |commit: Commit, (db, key): &Name| commit.bucket(bucket(*db)).get(key);
-        let mut found = keys.keys().fold(self.bucket.commit(), get).await?;
-        let mut versions = Vec::new();
-        for (db, key) in keys.keys() {
-            found = found.bucket(bucket(*db));
-            let (token, siblings) = found.token(key).zip(found.siblings(key)).expect("a snapshot has all its keys");
-            versions.push(Version::new(token, siblings, self.gateway.has_pages()));
-        }
-        drop(found);
-        let snapshot: Vec<_> = versions.iter().map(|version| version.token).collect();
+        let snapshot = self.snapshot(keys, db, queued).await?;
+        let tokens: Vec<_> = snapshot.iter().flatten().map(|version| version.token).collect();
+        let mut versions = match snapshot {
+            Some(versions) => versions,
+            None => self.read_each(keys.keys().collect()).await?,
+        };
         let Some((reply, mut cells, _reservation)) = self.confirmed(keys, &mut versions, db, queued).await? else {
             return Ok(Some(Reply::NilArray));
         };
         cells.retain(|_, cell| cell.was_written);
         // A trial may have found a later version than the snapshot.
-        let moved: Vec<_> = (0..keys.len()).filter(|index| versions[*index].token != snapshot[*index]).collect();
+        let moved: Vec<_> =
+            (0..keys.len()).filter(|index| tokens.get(*index) != Some(&versions[*index].token)).collect();
         let mut checks: Vec<_> = keys.keys().zip(versions.into_iter().map(|version| version.token)).collect();
         match moved[..] {
             [] if cells.is_empty() => return Ok(Some(reply)),
             // All was read at the moment of that trial, if the other keys are still as in the snapshot.
             [only] if cells.is_empty() && checks.len() > 1 => _ = checks.remove(only),
             _ => {}
+        }
+        if cells.is_empty() && keys.keys().all(|name| name.0 == db) {
+            // A transaction that only checks would load the keys, as a snapshot does.
+            let again = self.read_each(checks.iter().map(|(name, _)| *name).collect()).await?;
+            return Ok(again.iter().zip(checks).all(|(version, (_, token))| version.token == token).then_some(reply));
         }
         let check = |commit: Commit, ((db, key), token): (&Name, Token)| commit.bucket(bucket(*db)).check(key, token);
         let commit = checks.into_iter().fold(self.bucket.commit().until_written(), check);
@@ -224,6 +230,46 @@ impl Keys {
             Err(error) => return Err(error.into()),
         }
         Ok(Some(reply))
+    }
+
+    /// None if the keys are to be read one by one.
+    async fn snapshot(
+        &self,
+        keys: &BTreeMap<Name, Option<Token>>,
+        db: usize,
+        queued: &Queued,
+    ) -> Result<Option<Vec<Version>>, Refusal> {
+        let bucket = |db: usize| self.gateway.node.config().redis.buckets[db].as_str();
+        let may_read_each = self.gateway.has_pages() && keys.keys().all(|name| name.0 == db);
+        let edits = |run: Run| matches!(run, Run::Keys(OnKeys { does: Does::Edit(_), .. }));
+        if may_read_each && queued.iter().any(|(command, _)| edits(command.run)) {
+            return Ok(None);
+        }
+        let get = |commit: Commit, (db, key): &Name| commit.bucket(bucket(*db)).get(key);
+        let is_too_large = |error: &Error| error.reason() == Some(&Reason::Excess(Excess::Read));
+        let mut found = match keys.keys().fold(self.bucket.commit(), get).await {
+            Err(TransactionError::Failed { error, .. }) if may_read_each && is_too_large(&error) => return Ok(None),
+            found => found?,
+        };
+        let mut versions = Vec::new();
+        for (db, key) in keys.keys() {
+            found = found.bucket(bucket(*db));
+            let (token, siblings) = found.token(key).zip(found.siblings(key)).expect("a snapshot has all its keys");
+            versions.push(Version::new(token, siblings, self.gateway.has_pages()));
+        }
+        Ok(Some(versions))
+    }
+
+    async fn read_each(&self, keys: Vec<&Name>) -> Result<Vec<Version>, Refusal> {
+        let reads: Vec<_> = keys.into_iter().map(|(_, key)| Version::read(&self.bucket, key, true)).collect();
+        let (mut reads, mut versions, mut held) = (iter(reads).buffered(AT_ONCE_MAX), Vec::new(), self.visit.hold(0));
+        while let Some(version) = reads.try_next().await? {
+            if held.grow(version.bytes()) > TRANSACTION_READ_BYTES_MAX {
+                return Err(format!("ERR {}; not applied", Excess::Read).into());
+            }
+            versions.push(version);
+        }
+        Ok(versions)
     }
 
     /// Runs the commands until each version confirms its cell. None if a watched key has changed.
@@ -249,13 +295,26 @@ impl Keys {
             let written: usize = cells.values().filter(|cell| cell.was_written).map(Cell::bytes).sum();
             let reservation = self.gateway.reserve_memory(reply.bytes() + written)?;
             yield_if_due(begun).await;
-            // Keys of other buckets are only watched, so they need no request.
-            let asked =
-                versions.iter_mut().zip(&cells).map(|(it, ((_, key), cell))| it.confirms(&self.bucket, key, cell));
-            if !try_join_all(asked.collect::<Vec<_>>()).await?.contains(&false) {
+            if self.confirm_all(versions, &cells).await? {
                 return Ok(Some((reply, cells, reservation)));
             }
         }
+    }
+
+    /// Keys of other buckets are only watched, so they need no request.
+    async fn confirm_all(&self, versions: &mut [Version], cells: &BTreeMap<Name, Cell>) -> Result<bool, Refusal> {
+        let mut asked = Vec::new();
+        for (version, ((_, key), cell)) in versions.iter_mut().zip(cells) {
+            asked.push(async move { version.confirms(&self.bucket, key, cell).await.map(|it| (it, version.bytes())) });
+        }
+        let (mut asked, mut all_hold, mut held) = (iter(asked).buffer_unordered(AT_ONCE_MAX), true, self.visit.hold(0));
+        while let Some((holds, bytes)) = asked.try_next().await? {
+            if held.grow(bytes) > REPLY_BYTES_MAX {
+                return Err(TOO_LONG);
+            }
+            all_hold &= holds;
+        }
+        Ok(all_hold)
     }
 }
 

@@ -109,6 +109,12 @@ impl Version {
         Ok(Self::new(token(&read), read.siblings(), has_pages))
     }
 
+    /// About how much memory it takes.
+    pub(super) fn bytes(&self) -> usize {
+        let answers = self.trial.iter().flat_map(|trial| trial.answers.values().flatten().flatten());
+        self.body.value().map_or(0, Bytes::len) + answers.map(Answer::bytes).sum::<usize>()
+    }
+
     /// The cell for the next run.
     pub(super) fn cell(&self, now_ms: u64) -> Cell {
         let mut cell = Cell::new(self.body.clone(), now_ms);
