@@ -37,6 +37,7 @@
 //! - finding a damaged file, and when a node gives up what it held: the run chooses a replica that begins anew;
 //! - filling the index, which the store does: here a disk only says at times that its index is incomplete;
 //! - a slow disk for what peers say that they hold: it is durable at once, together with all written before;
+//! - of collections: pages of the real size, damaged pages, the expiry of lists, and puts with a client's context;
 //! - a time to live that counts from the request: it comes as a moment;
 //! - the limits of sizes, but for that of a key's state, which scripts lower; and how queues and memory fill up.
 //!   The fault `overload` makes them full: requests are refused, and operations under way find no memory.

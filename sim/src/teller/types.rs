@@ -102,8 +102,13 @@ impl Teller {
         let kind = if is_long { Some(of_key.pick(&Kind::ALL)) } else { of_key.pick(&kinds) };
         let levels = &self.options.keys[usize::from(key.0)].levels;
         let (weak, linearizable) = (of_key.pick(&[0, 500, 1_000]), of_key.pick(&[0, 100, 400]));
+        let expires = self.options.traffic.expires_collections(self.options.seed) && kind != Some(Kind::List);
+        // Counts in pages race with deletes there.
+        let counts = is_long && !expires && kind == Some(Kind::Hash) && of_key.chance(500);
         let (kind, weak, linearizable) = match self.options.traffic.only_counts(self.options.seed) {
             true => (None, 1_000, 0),
+            false if counts => (kind, 1_000, 0),
+            false if expires => (kind, weak, linearizable.max(100)),
             false => (kind, weak, linearizable),
         };
         let level = |levels: &[Level]| {
@@ -127,12 +132,13 @@ impl Teller {
         // No other teller writes this number, and no sum of counts comes near it.
         let (teller, count) = (u64::from(self.number), self.books.borrow().left);
         let value = (u64::from(count) * 10 + teller) * 1_000_000;
-        let expires = self.options.traffic.expires_collections(self.options.seed) && kind != Some(Kind::List);
         let (now_ms, names) = (WALL_BEGIN_MS + self.now().0 / 1_000, of_key.pick(&[4, 12, NAMES]));
         let does = self.draw(|random| match long {
             Some(_) if expires && random.chance(150) => {
                 Does::Command(Command::Expire(random.chance(800).then(|| now_ms + random.below(1_500))))
             }
+            Some(_) if counts && random.chance(150) => Does::Write(Body::Tombstone),
+            Some(_) if counts && random.chance(500) => Does::Command(Command::Add(Counter::Field("n".into()), 1)),
             Some(kind) if random.chance(600) => Does::Command(drawn_long(random, kind, names, value)),
             _ => drawn(random, kind, value.to_string().into()),
         });

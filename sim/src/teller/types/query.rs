@@ -34,6 +34,8 @@ impl Teller {
 
     async fn all_pages(&self, key: Key, level: Level, query: Query) -> Option<Queried> {
         let (first, mut found) = self.page(key, level, &query, Paging::First).await?;
+        // Some clients give up, and leave their pin behind.
+        self.draw(|random| random.chance(850)).then_some(())?;
         self.desk.borrow_mut().via = Some(first.read.receipt.coordinator);
         while let Some((skip, count)) = found.rest {
             let paging = Paging::Next(first.pin.expect("an answer that is cut has a pin"));

@@ -32,8 +32,8 @@ impl Applied<'_> {
     }
 }
 
-/// The dates that may hold for whoever knows of some operations.
-fn dates(all: &[Applied<'_>], knows: impl Fn(Dot) -> bool) -> Vec<u64> {
+/// The dates that may hold for whoever knows of some operations, and that some of them `had_entry` all along.
+fn dates(all: &[Applied<'_>], knows: impl Fn(Dot) -> bool, had_entry: impl Fn(&Applied<'_>) -> bool) -> Vec<u64> {
     let (mut dates, mut earliest) = (vec![NEVER], None);
     for (set, date) in all.iter().filter_map(|it| Some((it, it.date()?))).filter(|(it, _)| knows(it.dot)) {
         let (mut is_replaced, mut is_sure) = (false, true);
@@ -44,7 +44,7 @@ fn dates(all: &[Applied<'_>], knows: impl Fn(Dot) -> bool) -> Vec<u64> {
             // A command drops the date if it finds or leaves no entry. A delete with a later stamp outdates it.
             let is_earlier = other.hlc.zip(set.hlc).is_some_and(|(other, set)| other <= set)
                 || (set.hlc.is_none() && other.hlc.is_none());
-            is_sure &= !follows && (!deletes || is_earlier);
+            is_sure = is_sure && !is_replaced && (!deletes || is_earlier) && (!follows || had_entry(other));
         }
         dates.extend((!is_replaced).then_some(date));
         earliest = earliest.max(is_sure.then_some(date));
@@ -54,7 +54,7 @@ fn dates(all: &[Applied<'_>], knows: impl Fn(Dot) -> bool) -> Vec<u64> {
 
 /// Whether the collection may have expired at a tick.
 pub(super) fn may_be_over(all: &[Applied<'_>], knows: impl Fn(Dot) -> bool, at: Tick) -> bool {
-    dates(all, knows).into_iter().any(|date| date <= latest_ms(at))
+    dates(all, knows, |_| false).into_iter().any(|date| date <= latest_ms(at))
 }
 
 /// Adds a delete for each round that has removed all earlier entries, if it had the right to.
@@ -90,6 +90,11 @@ pub(super) fn wrong_date(all: &[Applied<'_>], Sighting { key, by, held, at }: &S
     if shown < WALL_BEGIN_MS + begun.0 / 1_000 - LATE_NANOS / 1_000_000 {
         return Some(format!("{key} is read at {} ms, long after it has expired", begun.0 / 1_000));
     }
-    let dates = dates(all, |dot| held.known().covers(&Place::Expiry, dot));
+    let is_put = |it: &&Applied<'_>| matches!(it.asked.does, Does::Command(Command::Put { .. }));
+    let had_entry = |other: &Applied<'_>| {
+        let mut seen = all.iter().filter(is_put).filter(|put| other.replaces(put, &Place::Value).is_some());
+        held.known().includes(other.past) && seen.any(|put| held.value_dots().any(|dot| dot == put.dot))
+    };
+    let dates = dates(all, |dot| held.known().covers(&Place::Expiry, dot), had_entry);
     (!dates.contains(&shown)).then(|| format!("{key} {} expires at {shown}, not at one of {dates:?}", held.context()))
 }
