@@ -15,8 +15,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::Attempt;
 use crate::limits::{
-    COMMAND_ENTRIES_MAX, COMMANDS_MAX, TRANSACTION_KEYS_MAX, TRANSACTION_NAMES_BYTES_MAX, TRANSACTION_READ_BYTES_MAX,
-    VALUE_BYTES_MAX,
+    COMMAND_ENTRIES_MAX, COMMANDS_MAX, OPERATION_ENTRIES_MAX, TRANSACTION_KEYS_MAX, TRANSACTION_NAMES_BYTES_MAX,
+    TRANSACTION_READ_BYTES_MAX, VALUE_BYTES_MAX,
 };
 use crate::paxos::state::Inapplicable;
 use crate::quorum::level::{InvalidLevel, Level};
@@ -378,7 +378,10 @@ pub enum Excess {
     #[error("the name of a log has at most {} bytes", log::NAME_BYTES_MAX)]
     LogName,
     /// It names too many entries of a collection.
-    #[error("one operation has at most {COMMANDS_MAX} commands and names at most {COMMAND_ENTRIES_MAX} entries")]
+    #[error(
+        "one operation has at most {COMMANDS_MAX} commands and names at most {OPERATION_ENTRIES_MAX} entries, \
+         {COMMAND_ENTRIES_MAX} in each command"
+    )]
     CommandEntries,
 }
 

@@ -105,6 +105,8 @@ impl Teller {
         let expires = self.options.traffic.expires_collections(self.options.seed) && kind != Some(Kind::List);
         // Counts in pages race with deletes there.
         let counts = is_long && !expires && kind == Some(Kind::Hash) && of_key.chance(500);
+        // The same pages of the score index come and go there.
+        let repeats = !expires && kind == Some(Kind::SortedSet) && of_key.chance(400);
         let (kind, weak, linearizable) = match self.options.traffic.only_counts(self.options.seed) {
             true => (None, 1_000, 0),
             false if counts => (kind, 1_000, 0),
@@ -139,6 +141,7 @@ impl Teller {
             }
             Some(_) if counts && random.chance(150) => Does::Write(Body::Tombstone),
             Some(_) if counts && random.chance(500) => Does::Command(Command::Add(Counter::Field("n".into()), 1)),
+            Some(kind) if repeats => Does::Command(drawn_long(random, kind, 7, 0)),
             Some(kind) if random.chance(600) => Does::Command(drawn_long(random, kind, names, value)),
             _ => drawn(random, kind, value.to_string().into()),
         });

@@ -151,9 +151,9 @@ impl Siblings {
             editor.content.known.insert(writer.dot);
         }
         // A trim also covers entries that were removed before, whose fields this replica no longer knows.
-        let covers_removed = !writer.is_paxos() && !writer.options.has(Defect::TrimCoversHeldOnly);
-        let touches_all = has_expired || (matches!(commands, [Command::Trim(..)]) && covers_removed);
-        let touched = (!touches_all && !editor.touches_all).then_some(editor.touched);
+        let is_trim = matches!(commands, [Command::Trim(..)]) && !writer.is_paxos();
+        let touches_all = if is_trim { !writer.options.has(Defect::TrimCoversHeldOnly) } else { editor.touches_all };
+        let touched = (!touches_all && !has_expired).then_some(editor.touched);
         let mut after = Self(Arc::new(editor.content));
         after.join_layers(pager);
         Ok(Edited { stored: after.is_paged().then_some(editor.stored), after, result, touched })

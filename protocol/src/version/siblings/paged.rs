@@ -81,13 +81,16 @@ impl Layer {
         self.known.includes(&other.known) && (self.known != other.known || is_same()) && !other.has_removed_of(self)
     }
 
-    /// True if it has seen a value of `other`, and the dot ranges show that it holds it no more.
+    /// True if it has seen a value in the pages of `other`, and the dot ranges show that it holds it no more.
     fn has_removed_of(&self, other: &Self) -> bool {
-        let values = |it: &DotRange| it.role == DotRole::Value;
+        let values = |it: &&DotRange| it.role == DotRole::Value;
         let may_hold =
             |dot: Dot| self.dot_ranges().any(|it| it.actor == dot.actor && (it.first..=it.last).contains(&dot.n));
-        let mut ends =
-            other.dot_ranges().filter(values).flat_map(|it| [it.first, it.last].map(|n| Dot { actor: it.actor, n }));
+        let mut ends = other
+            .paged
+            .dot_ranges()
+            .filter(values)
+            .flat_map(|it| [it.first, it.last].map(|n| Dot { actor: it.actor, n }));
         ends.any(|dot| self.known.seen.covers(dot) && !may_hold(dot))
     }
 
