@@ -180,7 +180,8 @@ impl Options {
         let has_regions = traffic == Traffic::Regions;
         let (nodes, replicas) = if has_regions { (random.pick(&[6, 7, 8]), 3) } else { (nodes, replicas) };
         let traffic = traffic.of_keys(seed);
-        let awkward = awkward(seed, traffic, &mut random);
+        let mut awkward = awkward(seed, traffic, &mut random);
+        awkward.tiny_pages |= limits.traffic == Some(Traffic::Backup) && seed.is_multiple_of(3);
         let keys = keys::draw(seed, traffic, replicas);
         let keys_max = usize::from(limits.keys.unwrap_or(u8::MAX)).max(1);
         let mut faults = faults(seed, replicas, &limits.without);
