@@ -1,8 +1,8 @@
 //! Repair of collections in pages: a replica that is behind catches up, and garbage is collected.
 //!
 //! **Rules of catching up.**
-//! - *Upon a request that was refused for its pages*, and *upon deltas that are far ahead*: read the key from each other
-//!   replica, and [`pull`] what it shows. That is read repair, with the time to copy a whole tree.
+//! - *Upon a request that was refused for its pages*, and *upon deltas that are far ahead*: read the key from each
+//!   other replica, and [`pull`] what it shows. That is read repair, with the time to copy a whole tree.
 //! - *Upon an undecided Paxos state that a request cannot merge with the view*: merge the two here, and keep the result
 //!   for the next rounds. The record does not change.
 //! - A node that is no replica of the key asks the replicas to catch up.

@@ -265,7 +265,8 @@ impl Siblings {
         ranges.into_iter().flat_map(|it| [it.first, it.last].map(|n| Dot { actor: it.actor, n }))
     }
 
-    /// The dots of its values, entries, counts and expiry dates: of everything except removals. Of entries in pages, as above.
+    /// The dots of its values, entries, counts and expiry dates: of everything except removals. Of entries in
+    /// pages, as above.
     pub fn value_dots(&self) -> impl Iterator<Item = Dot> {
         let versions = self.live().filter(|(_, version)| version.value().is_some()).map(|(dot, _)| dot);
         versions
