@@ -15,6 +15,9 @@ UNKNOWN, VALUES = "tests/doors/test_unknown.py", "client/tests/client/values.rs"
 IN_PART = "tests/doors/test_backup_instant.py::test_a_bucket_or_prefix_is_restored_into_the_running_cluster"
 # Rows that another test provokes and cures.
 ELSEWHERE = {
+    "the node no longer keeps the version": (
+        "tests/processes/collections.rs::a_list_is_streamed_from_one_version_and_read_again_if_that_is_gone"
+    ),
     "exit 1": f"{PLACES}::test_a_refusal_is_not_waited_out",
     "exit 7": "tests/doors/test_advice_clients.py::test_a_write_without_an_answer_is_repeated_under_its_id",
     "-UNKNOWN": f"{UNKNOWN}::test_settle_says_what_became_of_an_unknown_write",

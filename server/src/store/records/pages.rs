@@ -12,7 +12,7 @@
 //! - *Upon several changes of a page in one batch*: write the last. Most pages of a hot key never reach the log.
 //! - *Upon a read under a lock*: read in place while reads are fast, else only from the block cache ([`ReadDelay`]).
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
@@ -109,29 +109,28 @@ fn part_end((bucket, partition): StoredPart) -> Vec<u8> {
 /// Adds what a batch changes in the table, if there is one.
 pub(crate) fn add_batch(engine: &Engine, batch: &Batch, changes: &mut WriteBatch) {
     let Some(table) = engine.pages() else { return };
-    let mut last = HashMap::new();
-    for (seq, write) in &batch.writes {
-        if let Some((key, pages)) = write.change.pages() {
-            last.extend(pages.rows().map(|(id, _)| (id, (key, seq))));
-        }
-    }
-    for (seq, write) in &batch.writes {
+    let mut last = BTreeMap::<&StorageKey, BTreeMap<_, _>>::new();
+    for (_, write) in &batch.writes {
         if let Change::Wipe { parts, .. } = &write.change {
             parts.iter().for_each(|it| changes.delete_range_cf(&table, &prefix(it.1, it.0)[..], &part_end(*it)));
+            last.retain(|key, _| !parts.contains(&key.part()));
         }
         let Some((key, pages)) = write.change.pages() else { continue };
-        let mut rows = Rows::of(key);
-        for (id, page) in pages.rows() {
-            match (last[&id], page) {
-                ((same, later), _) if later > seq && same == key => {}
-                (_, Some(page)) => changes.put_cf(&table, rows.row(id), page),
-                (_, None) => changes.delete_cf(&table, rows.row(id)),
-            }
-        }
+        last.entry(key).or_default().extend(pages.rows());
         match pages.mark {
             Some(true) => changes.put_cf(&table, mark_row(key), []),
             Some(false) => changes.delete_cf(&table, mark_row(key)),
             None => {}
+        }
+    }
+    // In their order, because an insert into the memtable searches from the one before.
+    for (key, pages) in last {
+        let mut rows = Rows::of(key);
+        for (id, page) in pages {
+            match page {
+                Some(page) => changes.put_cf(&table, rows.row(id), page),
+                None => changes.delete_cf(&table, rows.row(id)),
+            }
         }
     }
 }
