@@ -562,7 +562,7 @@ fn pages(lines: &mut String) {
             set.carry_new(pager);
             set
         };
-        WorkingSet::new(true, options).run(&|_| None, &work).expect("it reads no page")
+        WorkingSet::new(true, options).run(&|_| None, work).expect("it reads no page")
     };
     let (mut set, mut layers) = (paged(1), paged(1).merged(&paged(2)));
     let page = set.carried()[0].clone();
