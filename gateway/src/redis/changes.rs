@@ -13,8 +13,8 @@ use super::collections::popped;
 use super::reply::Refusal;
 
 pub(super) const TOO_MUCH: Refusal = Refusal::new(
-    "ERR one command or transaction changes at most 10000 entries and 1 MiB of a large collection, in at \
-     most 64 runs of like commands; not applied: change less at a time, or use a pipeline without MULTI",
+    "ERR at most 10000 entries and 1 MiB of a large collection change at once; not applied: remove a \
+     longer range in steps. A MULTI also has at most 64 runs of like commands: use a pipeline without it",
 );
 
 #[derive(Clone, Debug, Default)]

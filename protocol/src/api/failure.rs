@@ -379,8 +379,8 @@ pub enum Excess {
     LogName,
     /// It names too many entries of a collection.
     #[error(
-        "one operation has at most {COMMANDS_MAX} commands and names at most {OPERATION_ENTRIES_MAX} entries, \
-         {COMMAND_ENTRIES_MAX} in each command"
+        "a command names at most {COMMAND_ENTRIES_MAX} entries, and one operation has at most {COMMANDS_MAX} commands \
+         and {OPERATION_ENTRIES_MAX} entries"
     )]
     CommandEntries,
 }

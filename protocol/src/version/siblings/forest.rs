@@ -175,8 +175,14 @@ impl Forest {
                 change(COUNTS, key, (!new.is_empty()).then(|| value_of(&place, true, &new)));
             }
         }
-        for (tree, mut changes) in changes.into_iter().filter(|_| !pager.has_failed()) {
+        for (tree, mut changes) in changes {
             changes.sort_unstable();
+            if pager.has_failed() {
+                // Only names the pages that it lacks. Otherwise each command of many would take an attempt of its own.
+                let tree = Tree::of(&self.0, tree, pager);
+                changes.iter().for_each(|(key, _)| _ = tree.get(key, |_| ()));
+                continue;
+            }
             let root = Tree::of(&self.0, tree, pager).changed(&changes, SUMMARY_OF);
             self.set_root(tree, root);
         }

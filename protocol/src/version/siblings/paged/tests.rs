@@ -8,7 +8,7 @@ use bytes::Bytes;
 use quorate_ring::NodeId;
 
 use super::*;
-use crate::api::collection::query::{Query, Select, cursor};
+use crate::api::collection::query::{Query, Select, Step, cursor};
 use crate::api::collection::{Command, Counter, End, Outline};
 use crate::pages::{Fault, Trees, WorkingSet};
 use crate::paxos::state::Inapplicable;
@@ -256,6 +256,18 @@ fn work_on_a_large_set_reads_a_few_paths() {
 
     let pop = Command::Pop { kind: Kind::Set, end: End::Front, count: u64::MAX, seed: 0 };
     assert_eq!(edit(&mut large, 1, pop), Err(Inapplicable::TooLong));
+}
+
+#[test]
+fn many_commands_miss_their_pages_together() {
+    let (store, mut set, attempts) = (Store::default(), Siblings::empty(), Cell::new(0));
+    let entry = |name: u32, score: u32| [name, score].map(|it| Bytes::from(it.to_string()));
+    let fill = Command::put(Kind::SortedSet, (0..20_000).flat_map(|n| entry(n, n)).collect());
+    store.edit(&mut set, &fill, writer(&Siblings::empty(), 1, 1)).expect("it applies");
+    let add = |n: u32| Step::Command(Command::put(Kind::SortedSet, entry(20_000 + n, 199 * n).into()));
+    let steps = Vec::from_iter((0..100).map(add));
+    store.run(|pager| (attempts.set(attempts.get() + 1), set.try_out(&steps, usize::MAX, pager)));
+    assert!(attempts.get() < 30, "{attempts:?}");
 }
 
 #[test]
