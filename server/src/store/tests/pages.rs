@@ -91,6 +91,7 @@ fn a_write_beyond_all_buffers_is_stored_and_its_space_comes_back_after_a_sweep()
     let deadline = Instant::now() + Duration::from_secs(60);
     while bytes() > 1 << 20 {
         assert!(Instant::now() < deadline, "{} bytes stay", bytes());
+        // waits for: the compaction of the deleted pages
         thread::sleep(Duration::from_millis(20));
     }
     assert_eq!(listed(&store, &key("a")), ids(&all[..1]));

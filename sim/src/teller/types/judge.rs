@@ -195,13 +195,15 @@ impl Typed {
                 all.extend(applied);
             }
             let sightings = Vec::from_iter(self.sightings.iter().filter(|seen| seen.key == key));
-            let out_of_order = list::judge(&mut all, &sightings);
+            let out_of_order = list::judge(&mut all, &sightings, |dot, at| self.is_purged(dot, at));
             expiry::add_deletes(&mut all, &expiry, census, &sightings);
             let steps = steps(&all);
             let wrong = sightings.iter().find_map(|sighting| self.wrong(sighting, (&all, &steps), keeps_all));
             violations.extend(wrong.map(|words| Violation::new("collection-wrong", words)));
             violations.extend(out_of_order.map(|words| Violation::new("list-out-of-order", words)));
-            let wrong = sightings.iter().find_map(|sighting| expiry::wrong_date(&all, sighting));
+            let wrong = sightings
+                .iter()
+                .find_map(|sighting| expiry::wrong_date(&all, sighting, |dot| self.is_purged(dot, sighting.at)));
             violations.extend(wrong.map(|words| Violation::new("expiry-wrong", words)));
         }
         violations.extend(self.judge_queries());
@@ -210,6 +212,11 @@ impl Typed {
             violations.push(Violation::new("liveness", words));
         }
         violations
+    }
+
+    /// Whether a replica has purged an operation by some time, with the one that has replaced it.
+    fn is_purged(&self, dot: Dot, at: Tick) -> bool {
+        self.purged.iter().any(|(when, deleted)| *when <= at && deleted.covers(dot))
     }
 
     fn applied<'a>(&'a self, asked: &'a Asked, census: &'a Census) -> Vec<Applied<'a>> {

@@ -80,7 +80,11 @@ pub(super) fn add_deletes<'a>(
 }
 
 /// What is wrong with the date that somebody has seen.
-pub(super) fn wrong_date(all: &[Applied<'_>], Sighting { key, by, held, at }: &Sighting) -> Option<String> {
+pub(super) fn wrong_date(
+    all: &[Applied<'_>],
+    Sighting { key, by, held, at }: &Sighting,
+    is_purged: impl Fn(Dot) -> bool,
+) -> Option<String> {
     let shown = held.has_value().then(|| held.expires_ms().unwrap_or(NEVER))?;
     let begun = match by {
         Seer::Replica(_) => Tick(0),
@@ -95,6 +99,8 @@ pub(super) fn wrong_date(all: &[Applied<'_>], Sighting { key, by, held, at }: &S
         let mut seen = all.iter().filter(is_put).filter(|put| other.replaces(put, &Place::Value).is_some());
         held.known().includes(other.past) && seen.any(|put| held.value_dots().any(|dot| dot == put.dot))
     };
-    let dates = dates(all, |dot| held.known().covers(&Place::Expiry, dot), had_entry);
+    // A purge removes the date of an expired collection, and may leave its dot.
+    let knows = |dot| held.known().covers(&Place::Expiry, dot);
+    let dates = [dates(all, knows, had_entry), dates(all, |dot| knows(dot) && !is_purged(dot), had_entry)].concat();
     (!dates.contains(&shown)).then(|| format!("{key} {} expires at {shown}, not at one of {dates:?}", held.context()))
 }

@@ -6,11 +6,11 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_protocol::Siblings;
 use quorate_protocol::api::collection::{Collection, Command, End, Kind, span};
 use quorate_protocol::pages::Pager;
 use quorate_protocol::version::hlc::Hlc;
 use quorate_protocol::version::siblings::{Place, Writer};
+use quorate_protocol::{Dot, Siblings, Tick};
 
 use super::Applied;
 use crate::call::ShortId;
@@ -25,9 +25,19 @@ struct Entry {
 }
 
 /// Tells each trim what it removes. Returns the first pop or sighting that is out of order.
-pub(super) fn judge(all: &mut [Applied<'_>], sightings: &[&Sighting]) -> Option<String> {
+pub(super) fn judge(
+    all: &mut [Applied<'_>],
+    sightings: &[&Sighting],
+    is_purged: impl Fn(Dot, Tick) -> bool,
+) -> Option<String> {
     let ties = Some(ties(all)).filter(|ties| !ties.is_empty())?;
-    let sees = |it: &Applied<'_>| Vec::from_iter(all.iter().map(|other| it.replaces(other, &Place::Value).is_some()));
+    let has_seen = |it: &Applied<'_>, other: &Applied<'_>| {
+        // The delta of a fallback does not say that it remembers its own earlier pushes.
+        let is_own = other.dot.actor == it.dot.actor && other.dot.n < it.dot.n;
+        let is_forgotten = is_purged(other.dot, it.asked.time.1) && !it.past.covers(&Place::Value, other.dot);
+        is_own || (it.replaces(other, &Place::Value).is_some() && !is_forgotten)
+    };
+    let sees = |it: &Applied<'_>| Vec::from_iter(all.iter().map(|other| has_seen(it, other)));
     let sees = Vec::from_iter(all.iter().map(sees));
     let (mut left, mut entries, mut wrong) = (Vec::from_iter(0..all.len()), BTreeMap::<Bytes, Entry>::new(), None);
     while let Some(next) = left.iter().position(|it| left.iter().all(|other| !sees[*it][*other])) {
