@@ -33,7 +33,8 @@ pub(super) fn judge(
     let ties = Some(ties(all)).filter(|ties| !ties.is_empty())?;
     let has_seen = |it: &Applied<'_>, other: &Applied<'_>| {
         // The delta of a fallback does not say that it remembers its own earlier pushes.
-        let is_own = other.dot.actor == it.dot.actor && other.dot.n < it.dot.n;
+        let is_own =
+            matches!(it.asked.does, Does::Command(_)) && other.dot.actor == it.dot.actor && other.dot.n < it.dot.n;
         let is_forgotten = is_purged(other.dot, it.asked.time.1) && !it.past.covers(&Place::Value, other.dot);
         is_own || (it.replaces(other, &Place::Value).is_some() && !is_forgotten)
     };
