@@ -196,7 +196,17 @@ impl Purged {
         } else if self.has_all(versions.context()) {
             Some(Siblings::empty())
         } else {
-            self.has_value_of(versions).then(|| versions.without_values_of(|dot| self.covers(dot)))
+            let paged = versions.paged_values_in(|actor| {
+                let (part, bit) = PartId::of(actor);
+                self.epochs
+                    .get(&part)
+                    .into_iter()
+                    .flatten()
+                    .filter(move |(_, it)| it.contains(bit))
+                    .map(|(span, _)| *span)
+            });
+            let has_purged = !paged.is_empty() || self.has_value_of(versions);
+            has_purged.then(|| versions.without_values_of(|dot| self.covers(dot), &paged))
         }
     }
 

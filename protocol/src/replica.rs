@@ -318,6 +318,21 @@ pub enum Seen {
     Blind,
     /// Nothing, on purpose: every other version stays as a sibling.
     Nothing,
+    /// A context that may have the dot of a removal from a collection, without the dots that were removed. A replica
+    /// must not take the one without the others. So the coordinator must have seen it all, and sends its whole state.
+    Partial(Context),
+}
+
+impl Seen {
+    /// Whether the context that the client of such a write gets is [partial](Seen::Partial).
+    pub(crate) fn leaves_partial(&self, delta: &Siblings, context: &Context) -> bool {
+        let lacks_replaced = || context.dots() + (delta.concurrent_with(context) as u64) < delta.context().dots();
+        match self {
+            Self::Partial(_) => true,
+            Self::Blind => delta.known().is_ahead() || lacks_replaced(),
+            Self::Context(_) | Self::Nothing => false,
+        }
+    }
 }
 
 /// A write that still lacks its dot.
@@ -376,6 +391,8 @@ pub struct TooManySiblings {
     pub siblings_max: usize,
     /// What a write must have seen to replace all that is there.
     pub context: Context,
+    /// See [`Seen::Partial`].
+    pub is_partial: bool,
 }
 
 /// True when [`mint`] will need a fresh key epoch for this record.
@@ -414,15 +431,15 @@ pub fn mint(
         return mint_edit(record, own, edit, Writer { is_retry: edit.is_retry, ..writer }, pager);
     }
     let spares_siblings = !options.has(Defect::BlindPutCoversUnseen);
+    let is_partial = matches!(mint.seen, Seen::Partial(_));
     let seen = match &mint.seen {
-        // A replica must have a count to record how much of it a write removes. And one with pages must have
-        // each removal whose dot it takes.
-        Seen::Context(context)
-            if (mint.may_count || record.eventual.is_paged()) && !record.eventual.context().includes(context) =>
-        {
-            return Err(MintRefusal::Behind);
+        Seen::Context(context) | Seen::Partial(context) => {
+            // A replica must have a count to record how much of it a write removes.
+            if (mint.may_count || is_partial) && !record.eventual.context().includes(context) {
+                return Err(MintRefusal::Behind);
+            }
+            context.clone()
         }
-        Seen::Context(context) => context.clone(),
         Seen::Nothing if spares_siblings => Context::empty(),
         Seen::Blind | Seen::Nothing => record.eventual.context().clone(),
     };
@@ -433,8 +450,12 @@ pub fn mint(
     let beside = beside.concurrent_with(&seen);
     if beside + 1 > mint.siblings_max {
         notes.sometimes(Mark::SiblingLimitReached);
-        let context = record.eventual.context().clone();
-        return Err(MintRefusal::TooManySiblings(TooManySiblings { siblings_max: mint.siblings_max, context }));
+        let (context, is_partial) = (record.eventual.context().clone(), record.eventual.known().is_ahead());
+        return Err(MintRefusal::TooManySiblings(TooManySiblings {
+            siblings_max: mint.siblings_max,
+            context,
+            is_partial,
+        }));
     }
     let covers_fields = !record.eventual.is_plain() && !options.has(Defect::DeleteDropsAhead);
     let replaced = record.eventual.for_replacing(pager);
@@ -445,7 +466,7 @@ pub fn mint(
     if delta.context().len() > CONTEXT_LEN_MAX {
         return Err(MintRefusal::ContextTooLong);
     }
-    let is_partial = record.eventual.is_paged() && matches!(mint.seen, Seen::Context(_));
+
     let mut merged = record.eventual.clone().merged(&delta);
     if is_partial {
         merged.join_layers(pager);
@@ -464,7 +485,6 @@ pub fn mint(
     record.eventual = merged;
     let covered = if options.has(Defect::WriteContextCoversUnseen) { &record.eventual } else { &delta };
     let (context, live) = (covered.context().clone(), record.eventual.live_count());
-    // The context may have the dot of a removal, and not the dots that it has removed.
     let delta = if is_partial { record.eventual.clone() } else { delta };
     Ok(Minted { dot, context, live, delta, result: None, collection_bytes: record.eventual.collection_bytes() })
 }

@@ -588,6 +588,7 @@ fn queries(lines: &mut String) {
     line(lines, "paging", &[Paging::Once, Paging::First]);
     let (scores, names) = (Select::Scores(Included("1".into()), Unbounded), Select::Names(Unbounded, Excluded(key())));
     line(lines, "selections", &[Select::Named(vec![key()]), scores, names, Select::Member(key()), Select::Cursor(300)]);
+    line(lines, "lexical", &Select::Lexical(Unbounded, Excluded(key())));
     let found = Answer::Found(Found { len: 300, ranks: 2..7, words: vec![key()], rest: Some((1, 4)) });
     let answers = vec![Ok(found), Ok(Answer::Edited { result: key(), has_changed: true }), Err(Inapplicable::TooLong)];
     let context = SealedContext::from_bytes(key());
@@ -643,6 +644,9 @@ fn snapshots(lines: &mut String) {
     line(lines, "frozen", &TaskResponse::Snapshot(Response::Frozen(Frozen { at, directory: 300, parts: vec![part] })));
     let stored = Response::Page(page(Stored { eventual: Some(delta()), accepted: None }));
     line(lines, "snapshot responses", &[Response::Done, Response::Sums(Sums::Unknown), stored]);
+    let pieces = Selection::Pieces { key: "k".into(), kind: quorate_protocol::api::collection::Kind::Set, after: None };
+    line(lines, "snapshot of pages", &[Query::Page(pieces), Query::Pages("k".into(), vec![[7; 16].into()])]);
+    line(lines, "snapshot pages", &Response::Pages(Vec::new()));
 }
 
 fn compare(lines: &str, golden: &str) {

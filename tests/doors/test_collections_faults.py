@@ -1,6 +1,7 @@
 """Large collections while nodes are killed, replaced and cut off. `PLAYERS=1000000` gives the full size."""
 
 import collections
+import contextlib
 import itertools
 import os
 import random
@@ -10,6 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from conftest import demo, eventually
 from nodes import Nodes
+from regional import cut_off, regional
 from resp import PATIENCE
 
 PLAYERS = int(os.environ.get("PLAYERS", 50_000))
@@ -58,7 +60,7 @@ class Game:
         call = Caller(nodes, "quorum")
         for start in range(0, PLAYERS, 1_000):
             call.surely("ZADD", "board", *(it for n in range(start, start + 1_000) for it in (n, f"p{n}")))
-        self.jobs = itertools.count()
+        self.jobs, self.pauses = itertools.count(), collections.Counter()
         for _ in range(PLAYERS // 10_000):
             self.produce(call, 1_000)
 
@@ -87,15 +89,26 @@ class Game:
     def consume(self, call):
         self.popped.append(call("LPOP", "queue"))
 
+    def ping(self, _):
+        """Notes how long a node has kept a client waiting that needs no key."""
+        with contextlib.suppress(OSError, AssertionError):
+            node = random.choice(list(self.nodes.processes))
+            with contextlib.closing(self.nodes.redis(node=node)) as redis:
+                redis("PING")  # The node may still be starting.
+                for _ in range(5):
+                    self.is_over.wait(0.01)
+                    began, _ = time.monotonic(), redis("PING")
+                    self.pauses[node] = max(self.pauses[node], round(time.monotonic() - began, 2))
+
     def goes_on(self):
         before = self.steps.copy()
         eventually(lambda: all(self.steps[it] > before[it] + 30 for it in ("add", "put", "produce", "consume")))
 
 
 def test_a_leaderboard_and_a_queue_stay_right_while_nodes_are_killed_and_one_is_replaced(tmp_path):
-    with Nodes(tmp_path, tls=False) as nodes, ThreadPoolExecutor(11) as pool:
+    with Nodes(tmp_path, tls=False) as nodes, ThreadPoolExecutor(12) as pool:
         game = Game(nodes)
-        steps = [game.add, game.put, game.produce, *[game.consume] * 8]
+        steps = [game.ping, game.add, game.put, game.produce, *[game.consume] * 8]
         running = [pool.submit(game.repeat, step, "quorum") for step in steps]
         try:
             for node in 1, 2:
@@ -127,6 +140,7 @@ def test_a_leaderboard_and_a_queue_stay_right_while_nodes_are_killed_and_one_is_
         lost, unknown = len(game.pushed - set(jobs)), game.popped.count(UNKNOWN)
         assert lost <= unknown
         print(f"{dict(game.steps)}; {unknown} pops were unknown, and took {lost} jobs")
+        print(f"longest PING of each node in seconds: {dict(game.pauses)}")
 
 
 def test_both_sides_of_a_partition_are_kept_and_a_delete_spares_what_it_has_not_seen():
@@ -147,3 +161,26 @@ def test_both_sides_of_a_partition_are_kept_and_a_delete_spares_what_it_has_not_
         expected = members(n for n in range(20_001) if n % 20 or n in (0, 20_000))
         eventually(lambda: all(redis("SMEMBERS", "deleted") == ["late"] for redis in sides))
         eventually(lambda: all(redis("SMEMBERS", "merged") == expected for redis in sides))
+
+
+def test_regions_write_a_large_collection_while_they_are_cut_off_from_each_other(tmp_path):
+    def add(redis, numbers):
+        eventually(lambda: isinstance(redis("SADD", "set", *(f"{n:0200}" for n in numbers)), int))
+
+    def everywhere(count):
+        eventually(lambda: all(redis("SCARD", "set") == count for redis in (eu, us, without_copy)))
+
+    with regional(tmp_path) as nodes:
+        eu, us, without_copy = (nodes.redis(node=node) for node in (1, 3, 4))
+        assert without_copy("QUORATE", "LEVEL", "linearizable") == "OK"
+        for start in range(0, 10_000, 1_000):
+            add(eu, range(start, start + 1_000))
+        everywhere(10_000)
+        cut_off(nodes, 3)
+        add(eu, range(10_000, 11_000))
+        add(us, range(11_000, 12_000))
+        add(without_copy, [12_000])
+        assert us("SREM", "set", "0" * 200) == 1 and us("SCARD", "set") == 10_999
+        assert nodes.http("DELETE", "/v1/faults").ok
+        everywhere(12_000)
+        assert all(list(map(int, it("SMEMBERS", "set"))) == list(range(1, 12_001)) for it in (eu, us, without_copy))

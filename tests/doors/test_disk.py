@@ -104,3 +104,16 @@ def test_a_key_that_the_full_replicas_have_refused_is_deleted(shop):
         answers = [redis("DEL", *keys) for keys in ("a", "b", "cd")]
         assert all(isinstance(answer, int) for answer in answers), answers
         assert redis("MGET", *"abcd") == [None] * 4
+
+
+def test_a_collection_that_has_filled_the_disks_is_read_and_removed(shop):
+    with contextlib.closing(shop.redis()) as redis:
+        pushed = []
+        while not full_nodes(shop):
+            values = [os.urandom(2_000).hex() for _ in range(64)]
+            pushed += values if isinstance(redis("RPUSH", "list", *values), int) else []
+            assert len(pushed) < 50_000
+        eventually(lambda: redis("LRANGE", "list", 0, 63) == pushed[:64])
+        eventually(lambda: redis("DEL", "list") in (0, 1))
+        eventually(lambda: all(shop.metric("quorate_disk_room_bytes", node) > 12 << 20 for node in ALL))
+        eventually(lambda: put(shop, "again").ok)

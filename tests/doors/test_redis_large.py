@@ -112,3 +112,11 @@ def test_a_key_that_is_written_all_the_time_can_be_expired_and_deleted(cluster):
         finally:
             done.set()
     assert [writer.result() for writer in writers] == [None, None]
+
+
+@pytest.mark.parametrize("count", [5, 300])
+def test_a_range_by_name_comes_in_the_order_of_scores_where_they_differ(cluster, count):
+    redis, key = cluster.connect(), f"lexical {count}"
+    assert redis("ZADD", key, *(word for n in range(count) for word in (-n, f"{n:03}"))) == count
+    assert redis("ZRANGE", key, "(000", "[003", "BYLEX") == ["003", "002", "001"]
+    assert redis("ZRANGE", key, "[003", "-", "BYLEX", "REV", "LIMIT", 1, 2) == ["001", "002"]

@@ -129,6 +129,11 @@ def test_nodes_are_upgraded_and_go_back_and_are_finalised_while_clients_work(tmp
             assert nodes.run("get", "old", "--level", "local_quorum@us") == nodes.run("get", "old", binary=OLD)
             assert "later" in nodes.run("bucket", "list", binary=OLD)
 
+        # An old client reads a collection only as one value.
+        redis = nodes.redis("app")
+        assert [redis("RPUSH", "large", "v" * 800_000) for _ in range(3)][-1] == 3
+        assert nodes.run("get", "large", "--output", "raw", binary=OLD).count("v" * 800_000) == 3
+
         nodes.stop(3)
         nodes.start(3, binary=OLD)
         assert nodes.ended(3) != 0 and "was written in format 13" in nodes.log(3)

@@ -37,8 +37,12 @@ pub(crate) struct EntriesCommand {
     cursor: Option<Cursor>,
 
     /// Print so many entries at most.
-    #[arg(long, value_name = "COUNT")]
+    #[arg(long, value_name = "COUNT", value_parser = count)]
     limit: Option<NonZeroU64>,
+}
+
+fn count(text: &str) -> Result<NonZeroU64, &'static str> {
+    text.parse().or(Err("give a whole number from 1 on"))
 }
 
 /// Runs `entries`.

@@ -85,7 +85,7 @@ fn range(by: By, min: &Bytes, max: &Bytes) -> Result<Query, Refusal> {
         By::Rank => Select::Ranks(integer(min)?, integer(max)?),
         By::Score => Select::Scores(score_bound(min)?, score_bound(max)?),
         By::Member => {
-            let names = Select::Names(name_bound(min)?, name_bound(max)?);
+            let names = Select::Lexical(name_bound(min)?, name_bound(max)?);
             if min == "+" || max == "-" { Select::Ranks(1, 0) } else { names }
         }
     };

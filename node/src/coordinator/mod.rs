@@ -745,7 +745,7 @@ fn write_failed<E: Env>(
         WriteFailureCause::Reason(reason) => reason,
         WriteFailureCause::TooManySiblings(refused) => Reason::TooManySiblings {
             siblings_max: u32::try_from(refused.siblings_max).unwrap_or(u32::MAX),
-            context: key.seal(&effects.node.settings.seal, &refused.context),
+            context: key.seal(&effects.node.settings.seal, &refused.context, refused.is_partial),
         },
     };
     Failure { reason, outcome, replicas }

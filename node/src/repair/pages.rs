@@ -79,7 +79,7 @@ async fn next_due(node: &Node<impl Env>) -> StorageKey {
 async fn catch_up_and_pause(node: &Node<impl Env>, key: StorageKey) {
     let pages = &node.storage.pages;
     catch_up(node, &key).await;
-    lock(&pages.behind).entry(key.clone()).or_default().ahead_bytes = 0;
+    lock(&pages.behind).entry(key.clone()).and_modify(|it| (it.ahead_bytes, it.is_pausing) = (0, true));
     node.env.sleep_until(node.now().after(PAUSE)).await;
     let noted = lock(&pages.behind).remove(&key);
     noted.filter(|noted| noted.is_due).inspect(|noted| pages.catch_up(&key, noted.ahead_bytes));

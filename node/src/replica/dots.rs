@@ -82,7 +82,8 @@ impl Minter {
             return attempt(store, record, &write);
         }
         let seen = without_purged(&store.purged(), record, &write.seen, self.options);
-        let shorter = seen.map(|seen| Mint { seen: Seen::Context(seen), ..write.clone() });
+        let seen = seen.map(if matches!(write.seen, Seen::Partial(_)) { Seen::Partial } else { Seen::Context });
+        let shorter = seen.map(|seen| Mint { seen, ..write.clone() });
         attempt(store, record, shorter.as_ref().unwrap_or(write))
     }
 }
@@ -90,7 +91,7 @@ impl Minter {
 /// A client's context without the purged actors that have no version in the record. None if it has no such actor.
 /// Otherwise a client that reuses the context of its last write would collect ever more of them.
 fn without_purged(purged: &Purged, record: &KeyRecord, seen: &Seen, options: Options) -> Option<Context> {
-    let Seen::Context(seen) = seen else { return None };
+    let (Seen::Context(seen) | Seen::Partial(seen)) = seen else { return None };
     let is_purged = |actor| purged.has_all_of(actor, seen) || options.has(Defect::MergeDropsActor);
     let is_gone = |actor| is_purged(actor) && record.eventual.live().all(|(dot, _)| dot.actor != actor);
     seen.each_actor().any(is_gone).then(|| seen.without_actors(is_gone))

@@ -22,7 +22,7 @@ use quorate_anti_entropy::Part;
 use quorate_protocol::api::validate::check_key;
 use quorate_protocol::membership::register;
 use quorate_protocol::notes::Notes;
-use quorate_protocol::pages::{Shape, WorkingSet};
+use quorate_protocol::pages::{Fault, Shape, WorkingSet};
 use quorate_protocol::paxos::{Ballot, Past, PaxosReply, PaxosRequest, PaxosState};
 use quorate_protocol::replica::key::{StorageKey, StoredPart};
 use quorate_protocol::replica::record::PartitionRecord;
@@ -43,7 +43,9 @@ pub fn serve(node: &Node<impl Env>, key: &StorageKey, request: &ReplicaRequest, 
     if delta_of_command(request).is_some() && node.storage.pages.is_far_behind(key, Shape::of(node.options())) {
         return Served::refused(Refusal::Overloaded);
     }
-    serve_with(node, key, request, is_hint, &mut WorkingSet::new(false, node.options()))
+    let mut set = WorkingSet::new(false, node.options());
+    set.fails_fast = brought(request).is_some_and(Siblings::is_paged) && node.storage.pages.is_catching_up(key);
+    serve_with(node, key, request, is_hint, &mut set)
 }
 
 /// Serves a request that [lacked pages](Served::lacks_pages), and fetches them until a deadline.
@@ -60,9 +62,14 @@ pub(crate) async fn serve_fetching(
         if is_hint { lock(&pages.behind).contains_key(key) } else { lock(&pages.garbage).is_copying(key) };
     let mut fetcher = if is_catching_up { Fetcher::local(node) } else { Fetcher::new(node) };
     loop {
+        fetcher.set.fails_fast = is_state && pages.is_catching_up(key);
         let served = serve_with(node, key, request, is_hint, &mut fetcher.set);
         if !served.lacks_pages {
             return served;
+        }
+        // This asks for no further catch-up. So the first request after this one has the whole limits again.
+        if fetcher.set.fails_fast && fetcher.set.fault == Some(Fault::Diverged) {
+            return Served::refused(Refusal::Overloaded);
         }
         if fetcher.fetch_until(node, key, deadline).await.is_err() {
             // The pages of an old state may be gone everywhere. Catching up replaces its hint.

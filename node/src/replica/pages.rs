@@ -6,7 +6,8 @@
 //! - *Upon a change of a record*: write the pages that only the new record needs, and delete those that only the old
 //!   one needed, in the record's batch. [`garbage`] says when a deletion waits.
 //! - *Upon a page that is not at hand*: change nothing, [fetch] it, and serve the request as if it had just arrived.
-//! - *Upon more pages than a request may fetch*: refuse it, and catch up in the background.
+//! - *Upon more pages than a request may fetch*: refuse it, and catch up in the background. Meanwhile requests
+//!   give up early: each would otherwise read megabytes under the lock, and a few dozen would silence the node.
 
 mod cache;
 pub(crate) mod fetch;
@@ -29,6 +30,9 @@ use crate::task::{Signal, lock};
 /// Most bytes of the pages that are written with one record.
 const WRITTEN_BYTES_MAX: usize = 32 << 20;
 
+/// Most of them that the request has neither brought, nor made, nor fetched. It reads them under the lock of the key.
+const READ_BYTES_MAX: usize = 8 << 20;
+
 /// Most keys that wait to catch up. Anti-entropy finds any others.
 const BEHIND_MAX: usize = 1_024;
 
@@ -50,6 +54,8 @@ pub(crate) struct Behind {
     /// It was found behind since its last catch-up began.
     pub(crate) is_due: bool,
     pub(crate) is_running: bool,
+    /// Its catch-up has ended, and the next one may not begin yet.
+    pub(crate) is_pausing: bool,
     /// The size of the contexts of single fields, which deltas leave until the writes before them arrive.
     pub(crate) ahead_bytes: usize,
 }
@@ -86,11 +92,13 @@ impl Pages {
     ) -> Option<(Vec<Arc<Page>>, Freed)> {
         let (copied, shape) = (lock(&self.garbage).copied_roots(key), Shape::of(set.options));
         let [bytes_before, bytes_after] = [before, after].map(paged_bytes);
+        let at_hand = set.bytes();
         let new = self.attempt((disk, set), key, |pager| {
             if copied.is_empty() && bytes_after > bytes_before + WRITTEN_BYTES_MAX / 2 {
                 pager.fail(Fault::Diverged);
             }
-            let new = Trees::new(before.roots().chain(&copied), pager).lacked(after.roots(), WRITTEN_BYTES_MAX);
+            let bytes_max = WRITTEN_BYTES_MAX.min(at_hand + pager.share_of(READ_BYTES_MAX));
+            let new = Trees::new(before.roots().chain(&copied), pager).lacked(after.roots(), bytes_max);
             let stores_fetched = !pager.options().has(Defect::FetchedPagesNotStored);
             if stores_fetched { new } else { pager.made_under(after.roots().map(|root| root.id)) }
         })?;
@@ -101,7 +109,9 @@ impl Pages {
         let search = |pager: &Pager<'_>| Trees::new(after.roots().take(kept), pager).lacked(before.roots(), bytes_max);
         let old = (copied.is_empty() && lost <= lost_max).then(|| self.attempt((disk, set), key, search)).flatten();
         let freed = match (old, set.fault.take()) {
-            (Some(pages), _) => Freed::Pages(pages.iter().map(|page| page.id()).collect()),
+            (Some(pages), _) => {
+                Freed::Pages(pages.iter().inspect(|page| self.cache.free(page)).map(|page| page.id()).collect())
+            }
             (None, Some(Fault::Diverged)) => Freed::Bytes(lost + bytes_max),
             (None, _) => Freed::Bytes(lost + new.iter().map(|page| page.bytes().len()).sum::<usize>()),
         };
@@ -116,6 +126,12 @@ impl Pages {
             (noted.is_due, noted.ahead_bytes) = (true, noted.ahead_bytes.max(ahead_bytes));
             self.catch_up_now.raise();
         }
+    }
+
+    /// Whether a key is being read from its other replicas, or copied.
+    pub(super) fn is_catching_up(&self, key: &StorageKey) -> bool {
+        let is_reading = lock(&self.behind).get(key).is_some_and(|it| it.is_running && !it.is_pausing);
+        is_reading || lock(&self.garbage).is_copying(key)
     }
 
     /// Whether further deltas would only enlarge the key's record, until it has caught up.

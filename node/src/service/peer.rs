@@ -29,6 +29,9 @@ use crate::{Env, Node, replica};
 /// Replica requests that the node serves for clients before it yields to other tasks.
 const YIELD_EVERY: usize = 128;
 
+/// The same as a time, for collections: a request about one may cost as much as thousands of others.
+const YIELD_MICROS: u64 = 2_000;
+
 /// Learns the layout in a peer's message. This must come before any other use of the message.
 ///
 /// The caller must run this to its end, see [`layout::learn`].
@@ -116,7 +119,12 @@ pub async fn replica(node: &Node<impl Env>, calls: &[ReplicaCall], is_background
         load_all(node, calls.iter().map(|call| node.locate(call.bucket, &call.key)).collect()).await;
     }
     let (mut spent, mut throttle, mut loads, mut is_full) = (0, Throttle::new(node.now()), Vec::new(), false);
+    let mut yielded = began;
     for (index, call) in calls.iter().enumerate() {
+        if brought(&call.request).is_some_and(|it| !it.is_plain()) && node.now().since(yielded) > YIELD_MICROS {
+            node.env.yield_now().await;
+            (yielded, spent) = (node.now(), node.now().since(began));
+        }
         if is_background {
             throttle.next(node).await;
             spent = node.now().since(began);
@@ -163,6 +171,7 @@ async fn serve_faulted(
     for index in faulted {
         let ReplicaCall { bucket, key, micros_left, request } = &calls[index];
         let (key, deadline) = (node.locate(*bucket, key), began.after(micros_max.min(*micros_left)));
+        node.env.yield_now().await;
         served.push((index, replica::serve_fetching(node, (&key, request), is_background, deadline).await));
     }
     served

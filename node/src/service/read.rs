@@ -16,11 +16,14 @@ use crate::admission::in_flight::{admit, admit_level, reserve};
 use crate::coordinator::request::{Operation, Request, Response};
 use crate::env::{Ending, Event, Op};
 use crate::message::{RangeRequest, ReplicaCall};
-use crate::replica::pages::fetch::whole;
+use crate::replica::pages::fetch::{whole, whole_within};
 use crate::service::peer;
 use crate::service::scan::page;
 use crate::service::scan::page::Found;
 use crate::{Env, Node, coordinator};
+
+/// More than a collection could have in protocol 18, if each of seven replicas filled it apart from the others.
+const OLD_CLIENT_BYTES_MAX: usize = 8 << 20;
 
 /// Reads one key.
 pub fn read(node: &Node<impl Env>, request: ReadRequest) -> impl Future<Output = Result<ReadReply, Failure>> {
@@ -39,6 +42,20 @@ pub async fn read_observed(
     let mut found = find(node, request).await?;
     found.siblings = whole(node, found.key.stored(), found.siblings, found.deadline).await?;
     observe(&found.siblings);
+    found.reply(node, false)
+}
+
+/// Like [`read`], for a client of protocol 18. That knows no outlines, and reads a collection only as one value.
+///
+/// # Errors
+/// As for [`read_observed`], or the entries do not fit into an answer.
+pub async fn read_without_outline(node: &Node<impl Env>, request: ReadRequest) -> Result<ReadReply, Failure> {
+    let mut found = find(node, request).await?;
+    found.siblings =
+        whole_within(node, found.key.stored(), found.siblings, found.deadline, OLD_CLIENT_BYTES_MAX).await?;
+    if found.siblings.is_paged() {
+        return Err(Reason::state_too_large(found.siblings.collection_bytes(), OLD_CLIENT_BYTES_MAX).into());
+    }
     found.reply(node, false)
 }
 
@@ -86,7 +103,8 @@ impl Version {
         }
         node.memory.large_requests.answered(&key, &siblings, begun);
 
-        let (context, unseen) = (key.seal(&node.settings.seal, siblings.context()), unseen(&siblings, &seen));
+        let context = key.seal(&node.settings.seal, siblings.context(), siblings.known().is_ahead());
+        let unseen = unseen(&siblings, &seen);
         Ok(ReadReply { siblings: shown_as(node, level, &siblings, outlines), context, token, unseen, receipt })
     }
 }
@@ -137,7 +155,9 @@ pub async fn scan(node: &Node<impl Env>, request: ScanRequest) -> Result<ScanRep
     node.env.observe(Event::Scanned(level, page.keys.len()));
     let value = |key: &Bytes, Found { siblings, state, .. }| ScannedValue {
         siblings: if with_values { shown(node, level, &siblings) } else { Vec::new() },
-        context: with_values.then(|| node.settings.seal.seal_in((bucket.id, keyspace), key, siblings.context())),
+        context: with_values.then(|| {
+            node.settings.seal.seal_in((bucket.id, keyspace), key, siblings.context(), siblings.known().is_ahead())
+        }),
         token: state,
     };
     let keys = page.keys.into_iter().map(|(key, found)| ScannedKey { found: found.map(|it| value(&key, it)), key });

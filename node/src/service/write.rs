@@ -247,6 +247,7 @@ fn check_write<E: Env>(node: &Node<E>, request: &WriteRequest) -> Result<Checked
         let permit = admit_confirming(node, op, request.confirmed)?;
         let (key, begin_by) = (locate(node, request.bucket, &request.key)?, request.begin_by.map(Tick));
         let seen = match &request.context {
+            WriteContext::Seen(sealed) if sealed.is_partial() => Seen::Partial(open(node, &key, sealed)?),
             WriteContext::Seen(sealed) => Seen::Context(open(node, &key, sealed)?),
             WriteContext::Blind => Seen::Blind,
             WriteContext::Concurrent => Seen::Nothing,
@@ -317,7 +318,7 @@ fn check<E: Env>(
 impl Pending {
     fn written(&mut self, node: &Node<impl Env>, response: Response) -> Answer {
         if let Response::Written(written) = response {
-            let (context, session) = self.seal(node, &written.context);
+            let (context, session) = self.seal(node, &written.context, written.is_partial);
             let (dot, result, receipt) = (Some(written.dot), written.result, written.receipt);
             return Ok(WriteReply { dot, context, session, result, token: None, receipt });
         }
@@ -344,17 +345,22 @@ impl Pending {
         if is_repeated && !node.options().has(Defect::RepeatedAnswerNotInSession) {
             self.session.get_or_insert_default().merge(done.state.siblings.context());
         }
-        let (context, session) = self.seal(node, &done.context);
+        let (context, session) = self.seal(node, &done.context, done.state.siblings.known().is_ahead());
         Ok(ChangeReply { changed, token, context, session, receipt: done.receipt })
     }
 
     /// Seals the context of the reply, and the session's context merged with it.
-    fn seal(&mut self, node: &Node<impl Env>, context: &Context) -> (SealedContext, Option<SealedContext>) {
+    fn seal(
+        &mut self,
+        node: &Node<impl Env>,
+        context: &Context,
+        is_partial: bool,
+    ) -> (SealedContext, Option<SealedContext>) {
         let session = self.session.as_mut().map(|seen| {
             seen.merge(context);
-            self.key.seal(&node.settings.seal, seen)
+            self.key.seal(&node.settings.seal, seen, false)
         });
-        (self.key.seal(&node.settings.seal, context), session)
+        (self.key.seal(&node.settings.seal, context, is_partial), session)
     }
 
     fn ended(&self, node: &Node<impl Env>, ending: Ending<'_>) {

@@ -31,6 +31,8 @@ pub struct Shape {
     pub fan_out: u64,
     /// Most rows that a request compares to merge two versions. More are left to the background.
     pub join_rows: usize,
+    /// How many further rows one counts as if it changes: its path is written.
+    pub change_rows: usize,
     /// Most bytes of pages that a request fetches from peers.
     pub fetch_bytes: usize,
     /// The pages or rows that background work handles in one step.
@@ -48,6 +50,7 @@ impl Shape {
         leaf_bytes: 512,
         fan_out: 8,
         join_rows: 100_000,
+        change_rows: 8,
         fetch_bytes: 8 << 20,
         batch: 512,
         answer_bytes: VALUE_BYTES_MAX,
@@ -59,6 +62,7 @@ impl Shape {
         leaf_bytes: 64,
         fan_out: 2,
         join_rows: 12,
+        change_rows: 0,
         fetch_bytes: 1_500,
         batch: 3,
         answer_bytes: 64,
@@ -98,6 +102,8 @@ pub struct WorkingSet {
     pub fault: Option<Fault>,
     /// Whether the cluster version allows pages.
     pub may_page: bool,
+    /// The key is catching up, so work on it is likely to be in vain. It gives up early.
+    pub fails_fast: bool,
     /// How to behave.
     pub options: Options,
     /// A merge that was too large for a request, and was made in the background.
@@ -253,6 +259,12 @@ impl Pager<'_> {
 
     pub(crate) fn may_page(&self) -> bool {
         self.set.borrow().may_page
+    }
+
+    /// How much of a limit on effort this attempt may use.
+    #[must_use]
+    pub fn share_of(&self, limit: usize) -> usize {
+        if self.set.borrow().fails_fast { limit / 32 } else { limit }
     }
 
     /// How to behave.

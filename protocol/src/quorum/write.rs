@@ -93,6 +93,8 @@ pub struct Written {
     pub dot: Dot,
     /// What the write had seen, and its own dot.
     pub context: Context,
+    /// See [`Seen::Partial`].
+    pub is_partial: bool,
     /// The result of its command.
     pub result: Option<Bytes>,
     /// Which replicas took part, and how.
@@ -390,7 +392,7 @@ impl Write {
         out.sometimes(Mark::RetryFound);
         self.dot = Some(dot);
         let context = match &self.plan.mint.seen {
-            Seen::Context(context) => context.clone().with(dot),
+            Seen::Context(context) | Seen::Partial(context) => context.clone().with(dot),
             Seen::Nothing => Context::empty().with(dot),
             Seen::Blind => repair.merged.context_of(dot),
         };
@@ -646,7 +648,8 @@ impl Write {
             rounds: 0,
         };
         let dot = self.dot.expect("only what has a dot is spread");
-        out.push(Effect::Finish(Ok(Written { dot, context, result: self.result.take(), receipt })));
+        let is_partial = self.delta().is_some_and(|delta| self.plan.mint.seen.leaves_partial(delta, &context));
+        out.push(Effect::Finish(Ok(Written { dot, context, is_partial, result: self.result.take(), receipt })));
     }
 
     fn fail(&mut self, cause: WriteFailureCause, outcome: Outcome, out: &mut Out) {

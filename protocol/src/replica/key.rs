@@ -134,8 +134,8 @@ impl Key {
 
     /// A context of it, as clients are given it.
     #[must_use]
-    pub fn seal(&self, seal: &ContextSeal, context: &Context) -> SealedContext {
-        seal.seal_in((self.0.bucket.id, self.0.stored.bucket()), &self.0.name, context)
+    pub fn seal(&self, seal: &ContextSeal, context: &Context, is_partial: bool) -> SealedContext {
+        seal.seal_in((self.0.bucket.id, self.0.stored.bucket()), &self.0.name, context, is_partial)
     }
 }
 

@@ -229,7 +229,15 @@ impl Context {
         if other.includes(self) {
             return Self::empty();
         }
-        let mut union = self.clone().merged(other);
+        // `other` may have thousands of exceptions, so it is not copied.
+        let mut union = self.clone();
+        for actor in self.actors() {
+            let mut n = self.vector.at(actor).max(other.vector.at(actor));
+            while [self, other].iter().any(|it| it.cloud.contains(&Dot { actor, n: n + 1 })) {
+                n += 1;
+            }
+            union.insert_up_to(Dot { actor, n });
+        }
         union.vector.0.retain(|actor, n| *n > other.vector.at(*actor));
         union.cloud.retain(|dot| !other.covers(*dot));
         union

@@ -13,6 +13,7 @@
 //! cluster's secret; a cluster without one derives it from its name, which guards against accidents only.
 //!
 //! If the bucket's keyspace differs from its number, four bytes with the keyspace follow the context, under the tag.
+//! One more byte marks a [partial](SealedContext::is_partial) context.
 
 use std::fmt;
 
@@ -23,6 +24,7 @@ use crate::ids::BucketId;
 use crate::version::context::Context;
 
 const VERSION: u8 = 1;
+const PARTIAL: u8 = 0xff;
 const TAG_BYTES: usize = 16;
 const HEADER_BYTES: usize = 1 + TAG_BYTES;
 const KEY_DOMAIN: &str = "quorate 2026 context seal";
@@ -49,6 +51,14 @@ impl SealedContext {
     #[must_use]
     pub fn peek(&self) -> Option<Context> {
         postcard::from_bytes(self.0.get(HEADER_BYTES..)?).ok()
+    }
+
+    /// Whether it may have the dot of a removal from a collection, without the dots that were removed. Unchecked too.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_partial(&self) -> bool {
+        let rest = || Some(postcard::take_from_bytes::<Context>(self.0.get(HEADER_BYTES..)?).ok()?.1);
+        self.0.ends_with(&[PARTIAL]) && rest().is_some_and(|rest| rest.len() % 2 == 1)
     }
 }
 
@@ -90,12 +100,18 @@ impl ContextSeal {
     /// Seals what an answer about `key` has seen.
     #[must_use]
     pub fn seal(&self, bucket: BucketId, key: &[u8], context: &Context) -> SealedContext {
-        self.seal_in((bucket, bucket), key, context)
+        self.seal_in((bucket, bucket), key, context, false)
     }
 
     /// The same in a bucket that may have been cleared.
     #[must_use]
-    pub fn seal_in(&self, (bucket, keyspace): (BucketId, BucketId), key: &[u8], context: &Context) -> SealedContext {
+    pub fn seal_in(
+        &self,
+        (bucket, keyspace): (BucketId, BucketId),
+        key: &[u8],
+        context: &Context,
+        is_partial: bool,
+    ) -> SealedContext {
         let mut bytes = Vec::with_capacity(HEADER_BYTES + context.bytes());
         bytes.resize(HEADER_BYTES, 0);
         bytes[0] = VERSION;
@@ -103,6 +119,7 @@ impl ContextSeal {
         if keyspace != bucket {
             bytes.extend(keyspace.0.to_be_bytes());
         }
+        bytes.extend(is_partial.then_some(PARTIAL));
         let tag = self.tag(bucket, key, &bytes[HEADER_BYTES..]);
         bytes[1..HEADER_BYTES].copy_from_slice(&tag);
         SealedContext(bytes.into())

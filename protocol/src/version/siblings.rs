@@ -328,13 +328,13 @@ impl Siblings {
         Self(Arc::new(Content { known: self.0.known.clone(), live, ..Content::default() }))
     }
 
-    /// The same context without the values under some dots.
+    /// The same context without the values under some dots. Those of values in pages are `paged`.
     #[must_use]
-    pub fn without_values_of(&self, left_out: impl Fn(Dot) -> bool) -> Self {
+    pub fn without_values_of(&self, left_out: impl Fn(Dot) -> bool, paged: &Context) -> Self {
         let stays = |(dot, version): &(Dot, &Version)| version.value().is_none() || !left_out(*dot);
         let mut left = self.with_live(self.live().filter(stays).map(|(dot, version)| (dot, version.clone())));
         Arc::make_mut(&mut left.0).places.retain(|_, (dot, _), item| item.hlc().is_none() || !left_out(*dot));
-        Arc::make_mut(&mut left.0).drop_paged(left_out);
+        Arc::make_mut(&mut left.0).drop_paged(paged);
         left
     }
 

@@ -102,7 +102,7 @@ impl<'a, E: Env> Copy<'a, E> {
         loop {
             let step = |pager: &Pager<'_>| {
                 let mut join = join.clone().unwrap_or_else(|| Join::begin(version, &view, pager));
-                let is_done = join.step(4 * pager.shape().batch, pager);
+                let is_done = join.step((4 + 2 * pager.shape().change_rows) * pager.shape().batch, pager);
                 (pager.made_under(join.roots().map(|root| root.id)), join, is_done)
             };
             let (made, next, is_done) = Fetcher::unlimited(node).run(node, key, step).await?;

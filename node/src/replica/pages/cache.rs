@@ -1,7 +1,8 @@
 //! Page cache: recently used pages of all keys, and those whose write is not durable yet.
 //!
-//! It has two generations. A page that is used enters the young one, and a full young one replaces the old. So a page
-//! that a write has just deleted stays for a while, for the reads and peers that still use the version before.
+//! It has two generations. A page that is used enters the young one, and a full young one replaces the old. Pages that
+//! writes have freed stay for a while, for the reads and peers that still use a version before. They have generations
+//! of their own, so that they do not push out the others.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,7 +13,7 @@ use quorate_protocol::pages::{Page, PageId};
 use crate::replica::write_queue::WriteSeq;
 use crate::task::lock;
 
-/// Bytes for one lock. Ending a generation frees half as much at once.
+/// Bytes for one lock. Ending a generation frees a third as much at once.
 const SHARD_BYTES: usize = 4 << 20;
 
 #[derive(Debug)]
@@ -26,6 +27,12 @@ pub(crate) struct Cache {
 
 #[derive(Debug, Default)]
 struct Shard {
+    live: Generations,
+    freed: Generations,
+}
+
+#[derive(Debug, Default)]
+struct Generations {
     young: BTreeMap<PageId, Arc<Page>>,
     young_bytes: usize,
     old: BTreeMap<PageId, Arc<Page>>,
@@ -35,7 +42,7 @@ impl Cache {
     pub(super) fn new(bytes: usize) -> Self {
         let count = bytes.div_ceil(SHARD_BYTES).max(1);
         let (shards, (pending, has_pending)) = ((0..count).map(|_| Mutex::default()).collect(), Default::default());
-        Self { shards, generation_bytes: bytes / count / 2, pending, has_pending }
+        Self { shards, generation_bytes: bytes / count / 3, pending, has_pending }
     }
 
     fn shard(&self, id: PageId) -> &Mutex<Shard> {
@@ -44,12 +51,15 @@ impl Cache {
 
     pub(crate) fn get(&self, id: PageId) -> Option<Arc<Page>> {
         let mut shard = lock(self.shard(id));
-        if let Some(page) = shard.young.get(&id) {
+        if let Some(page) = shard.live.young.get(&id) {
             return Some(Arc::clone(page));
         }
-        if let Some(page) = shard.old.remove(&id) {
-            shard.insert(&page, self.generation_bytes);
+        if let Some(page) = shard.live.old.remove(&id) {
+            shard.live.insert(&page, self.generation_bytes);
             return Some(page);
+        }
+        if let Some(page) = shard.freed.young.get(&id).or_else(|| shard.freed.old.get(&id)) {
+            return Some(Arc::clone(page));
         }
         drop(shard);
         let find = |pages: &[Arc<Page>]| Some(Arc::clone(&pages[pages.binary_search_by_key(&id, |it| it.id()).ok()?]));
@@ -57,7 +67,14 @@ impl Cache {
     }
 
     pub(crate) fn insert(&self, page: &Arc<Page>) {
-        lock(self.shard(page.id())).insert(page, self.generation_bytes);
+        lock(self.shard(page.id())).live.insert(page, self.generation_bytes);
+    }
+
+    /// Notes that a record needs a page no more.
+    pub(super) fn free(&self, page: &Arc<Page>) {
+        let Shard { live, freed } = &mut *lock(self.shard(page.id()));
+        live.young_bytes -= live.young.remove(&page.id()).map_or(0, |page| page.memory());
+        freed.insert(page, self.generation_bytes / 2);
     }
 
     /// Keeps the pages of a write at least until it is durable.
@@ -81,7 +98,7 @@ impl Cache {
     }
 }
 
-impl Shard {
+impl Generations {
     fn insert(&mut self, page: &Arc<Page>, generation_bytes: usize) {
         if self.young_bytes >= generation_bytes {
             (self.old, self.young_bytes) = (std::mem::take(&mut self.young), 0);

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use quorate_protocol::limits::COLLECTION_BYTES_MAX;
 use quorate_protocol::notes::Mark;
 use quorate_protocol::pages::{Fault, Page, PageId, Pager, Shape, WorkingSet};
 use quorate_protocol::replica::Refusal;
@@ -166,7 +167,9 @@ impl Fetcher {
             || node.with_record(key, |records, store| Ok(records.latest(store, key)?.eventual.context().clone()));
         let (seen, pin) = (self.prefetches.then(|| seen().ok()).flatten(), self.pin.clone());
         let request = about(key, PagesRequest::Fetch { ids: ids.iter().copied().collect(), seen, pin });
-        let micros = if self.source.is_some() { node.settings.timing.answer_within } else { FETCH_MICROS };
+        // A client's read has a deadline of its own, and no other request waits for it.
+        let micros =
+            if self.source.is_some() || self.pin.is_some() { node.settings.timing.answer_within } else { FETCH_MICROS };
         let ask = |peer| node.env.ask(peer, request.clone(), micros + 2 * node.peers.distance(peer));
         let peers = self.source.map_or_else(|| other_replicas(node, key), |source| vec![source]);
         let mut asked: FuturesUnordered<_> = peers.into_iter().map(ask).collect();
@@ -266,17 +269,31 @@ async fn with_new_children(
 }
 
 /// A version as a reader of whole values needs it, see [`Siblings::whole`].
-pub(crate) async fn whole(
+pub(crate) fn whole(
     node: &Node<impl Env>,
     key: &StorageKey,
     version: Siblings,
     deadline: Tick,
+) -> impl Future<Output = Result<Siblings, Refusal>> {
+    whole_within(node, key, version, deadline, COLLECTION_BYTES_MAX)
+}
+
+/// The same for a reader that takes so many bytes.
+pub(crate) async fn whole_within(
+    node: &Node<impl Env>,
+    key: &StorageKey,
+    version: Siblings,
+    deadline: Tick,
+    bytes_max: usize,
 ) -> Result<Siblings, Refusal> {
     if !version.is_paged() {
         return Ok(version);
     }
     let mut fetcher = Box::new(Fetcher { prefetches: true, ..Fetcher::unlimited(node) });
-    Box::pin(fetcher.run_until(node, (key, deadline), |pager| settled(node, &version, pager).whole(pager))).await
+    Box::pin(
+        fetcher.run_until(node, (key, deadline), |pager| settled(node, &version, pager).whole_within(bytes_max, pager)),
+    )
+    .await
 }
 
 /// Settles what a read has found. The read could not tell whether an unsettled collection has expired.

@@ -3,7 +3,7 @@
 //! A query is answered by one function, from a whole [`Collection`] and from pages alike.
 
 use std::cell::OnceCell;
-use std::ops::{Bound, Range};
+use std::ops::{Bound, Range, RangeBounds};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -55,6 +55,8 @@ pub enum Select {
     Member(Bytes),
     /// The fields or members from a [`cursor`] on, ranked by name. All of them if its entry is not found any more.
     Cursor(u64),
+    /// As `Names`, of a sorted set. But if that fits into a value, the members come by score.
+    Lexical(Bound<Bytes>, Bound<Bytes>),
 }
 
 /// The answer to a query.
@@ -114,6 +116,7 @@ pub fn cursor(rank: u64, name: &[u8]) -> u64 {
 /// What a query needs of a collection.
 pub(crate) trait Index {
     fn len(&self) -> u64;
+    fn fits_value(&self) -> bool;
     /// The words of an entry; none if it is absent.
     fn entry(&self, name: &Bytes) -> Vec<Bytes>;
     /// A member's rank by score.
@@ -159,19 +162,29 @@ impl Query {
         match &self.select {
             Select::Ranks(..) => true,
             Select::Scores(low, high) => self.kind == Kind::SortedSet && is_score(low) && is_score(high),
-            Select::Member(_) => self.kind == Kind::SortedSet,
+            Select::Member(_) | Select::Lexical(..) => self.kind == Kind::SortedSet,
             Select::Named(_) | Select::Names(..) | Select::Cursor(_) => self.kind != Kind::List,
         }
     }
 
     pub(crate) fn answer(&self, index: &impl Index, bytes: usize) -> Found {
+        if let Select::Lexical(low, high) = &self.select
+            && index.fits_value()
+            && !has_one_score(index)
+        {
+            let names = (low.clone(), high.clone());
+            let all = index.range(false, 0..index.len(), End::Front, usize::MAX);
+            let ranked = all.chunks(2).filter(|entry| names.contains(&entry[0])).collect();
+            let query = Self { select: Select::Ranks(0, -1), ..*self };
+            return Found { len: index.len(), ..query.answer(&Whole { ranked, by_name: OnceCell::new() }, bytes) };
+        }
         let (len, ranks) = (index.len(), self.ranks(index));
         let start = ranks.end.min(ranks.start.saturating_add(self.skip));
         let wanted = start..ranks.end.min(start.saturating_add(self.count));
         let (words, read) = if let Select::Named(names) = &self.select {
             named(index, &names[wanted.start as usize..wanted.end as usize], bytes)
         } else {
-            let by_name = matches!(self.select, Select::Names(..) | Select::Cursor(_));
+            let by_name = matches!(self.select, Select::Names(..) | Select::Lexical(..) | Select::Cursor(_));
             let words = index.range(by_name, wanted.clone(), self.from, bytes);
             let read = (words.len() / self.kind.width()) as u64;
             (words, read)
@@ -199,7 +212,9 @@ impl Query {
             Select::Scores(low, high) => {
                 between(low, high, &|text, or_equal| index.below_score(score(text).unwrap_or_default(), or_equal))
             }
-            Select::Names(low, high) => between(low, high, &|name, or_equal| index.below_name(name, or_equal)),
+            Select::Names(low, high) | Select::Lexical(low, high) => {
+                between(low, high, &|name, or_equal| index.below_name(name, or_equal))
+            }
             Select::Member(member) => index.rank_of(member).map_or(0..0, |rank| rank..rank + 1),
             Select::Cursor(cursor) => self.find_cursor(index, *cursor).unwrap_or(0)..len,
         };
@@ -220,6 +235,11 @@ impl Query {
             found.map(|offset| start + offset as u64)
         })
     }
+}
+
+fn has_one_score(index: &impl Index) -> bool {
+    let [lowest, highest] = [End::Front, End::Back].map(|end| index.range(false, 0..index.len().min(1), end, 1).pop());
+    lowest == highest
 }
 
 /// The words of the first names, until they reach `bytes`, and how many names that were.
@@ -253,6 +273,10 @@ impl<'a> Whole<'a> {
 impl Index for Whole<'_> {
     fn len(&self) -> u64 {
         self.ranked.len() as u64
+    }
+
+    fn fits_value(&self) -> bool {
+        true
     }
 
     fn entry(&self, name: &Bytes) -> Vec<Bytes> {

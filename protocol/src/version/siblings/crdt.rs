@@ -115,7 +115,16 @@ impl Known {
     /// Whether `other` knows of nothing that is new here.
     #[must_use]
     pub fn includes(&self, other: &Self) -> bool {
-        self.seen.includes(&other.seen) && other.ahead.iter().all(|(place, ahead)| self.at(place).includes(ahead))
+        let knows = |(place, ahead)| {
+            self.ahead.get(place).unwrap_or(&self.seen).includes(ahead) || self.at(place).includes(ahead)
+        };
+        self.seen.includes(&other.seen) && other.ahead.iter().all(knows)
+    }
+
+    /// Whether a field has seen more than the key.
+    #[must_use]
+    pub fn is_ahead(&self) -> bool {
+        !self.ahead.is_empty()
     }
 
     /// The union of the contexts of all fields.

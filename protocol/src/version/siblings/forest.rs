@@ -7,7 +7,7 @@
 //! | 5: counts | the kind, and the name | the field's counts, and its notes of removed ones |
 //!
 //! The last two are derived from the others. A name of more than [`NAME_BYTES`] is cut in the key and followed by its
-//! hash, because links repeat keys. The value then has the whole name.
+//! hash, because links repeat keys. The value then has the whole name. Reads sort a *run* of names that are cut alike.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -18,14 +18,17 @@ use serde::{Deserialize, Serialize};
 use super::crdt::{Item, Items, Place, Places, score_order, spent_notes, text};
 use crate::api::collection::{ENTRY_BYTES, End, Kind, score, score_text};
 use crate::defect::Defect;
+use crate::limits::COLLECTION_BYTES_MAX;
 use crate::pages::{Change, DotRange, DotRole, Link, Pager, Root, Summary, SummaryOf, Tree};
 use crate::version::context::{Actor, Dot};
 
 const SCORES: u8 = 4;
 const COUNTS: u8 = 5;
 
-/// The bytes of a name that decide its order.
+/// The bytes of a name that its key has.
 const NAME_BYTES: usize = 1_024;
+
+const HASH_BYTES: usize = 16;
 
 const SIGN: u64 = 1 << 63;
 
@@ -39,9 +42,9 @@ type Value<'a, I> = (bool, Option<&'a [u8]>, I);
 /// A field, with its items before and after a change.
 pub(super) type Replaced = (Place, Items, Items);
 
-pub(super) fn name_key(name: &[u8]) -> Vec<u8> {
+fn name_key(name: &[u8]) -> Vec<u8> {
     match name.split_at_checked(NAME_BYTES) {
-        Some((start, [_, ..])) => [start, &blake3::hash(name).as_bytes()[..16]].concat(),
+        Some((start, [_, ..])) => [start, &blake3::hash(name).as_bytes()[..HASH_BYTES]].concat(),
         _ => name.to_vec(),
     }
 }
@@ -58,8 +61,17 @@ pub(super) fn score_prefix(score: f64) -> u64 {
     score_order(score.to_bits().cast_signed()).cast_unsigned() ^ SIGN
 }
 
-pub(super) fn score_key(member: &Place, score_text: &[u8]) -> Vec<u8> {
+fn score_key(member: &Place, score_text: &[u8]) -> Vec<u8> {
     [&score_prefix(score(score_text).unwrap_or_default()).to_be_bytes()[..], &key_of(member)].concat()
+}
+
+/// The tree and the key of an entry.
+fn position((kind, by_score): (Kind, bool), (place, text): &(Place, Bytes)) -> (u8, Vec<u8>) {
+    if by_score { (SCORES, score_key(place, text)) } else { (kind as u8, key_of(place)) }
+}
+
+fn is_cut(place: &Place) -> bool {
+    place.name().is_some_and(|name| name.len() > NAME_BYTES)
 }
 
 fn value_of(place: &Place, is_shown: bool, items: &Items) -> Vec<u8> {
@@ -135,6 +147,11 @@ impl Forest {
         self.kinds().flat_map(|(_, summary)| &summary.dots)
     }
 
+    /// Whether its entries have at most so many bytes.
+    pub(super) fn fits(&self, bytes_max: usize) -> bool {
+        self.size().1 <= bytes_max as u64 + self.counts_bytes()
+    }
+
     pub(super) fn counts_bytes(&self) -> u64 {
         self.0.iter().find(|root| root.tree == COUNTS).map_or(0, |root| root.summary.bytes)
     }
@@ -202,6 +219,52 @@ impl Forest {
 
     /// The entries of some ranks with their texts, until they reach `bytes`. Only a sorted set can be read `by_score`.
     pub(super) fn range(
+        &self,
+        order: (Kind, bool),
+        (ranks, from): (Range<u64>, End),
+        bytes: usize,
+        pager: &Pager<'_>,
+    ) -> Vec<(Place, Bytes)> {
+        let (mut entries, len) =
+            (self.stored_range(order, (ranks.clone(), from), bytes, pager), self.tree(order.0, pager).count());
+        let (mut run, mut sorted) = (0..0, Vec::new());
+        for (rank, entry) in ranks.zip(&mut entries).filter(|(_, (place, _))| is_cut(place)) {
+            let rank = if from == End::Front { rank } else { len - 1 - rank };
+            if !run.contains(&rank) {
+                (run, sorted) = self.run(order, entry, pager);
+            }
+            sorted.get(rank.wrapping_sub(run.start) as usize).inspect(|it| entry.clone_from(it));
+        }
+        entries
+    }
+
+    /// How many entries lie below one, which need not exist. Its text matters only by score.
+    pub(super) fn rank(&self, order: (Kind, bool), entry: &(Place, Bytes), or_equal: bool, pager: &Pager<'_>) -> u64 {
+        if is_cut(&entry.0)
+            && let (run, sorted) = self.run(order, entry, pager)
+            && !sorted.is_empty()
+        {
+            return run.start + sorted.partition_point(|(it, _)| *it < entry.0 || (or_equal && *it == entry.0)) as u64;
+        }
+        let (tree, mut key) = position(order, entry);
+        key.extend(or_equal.then_some(0));
+        Tree::of(&self.0, tree, pager).rank(&key)
+    }
+
+    /// The ranks of the entries whose names are cut like this one, and those entries by name if they fit into a value.
+    fn run(&self, order: (Kind, bool), entry: &(Place, Bytes), pager: &Pager<'_>) -> (Range<u64>, Vec<(Place, Bytes)>) {
+        let (tree, key) = position(order, entry);
+        let rank = |end: &[u8]| Tree::of(&self.0, tree, pager).rank(&[&key[..key.len() - HASH_BYTES], end].concat());
+        let ranks = rank(&[0])..rank(&[u8::MAX; HASH_BYTES + 1]);
+        let len = ranks.end.saturating_sub(ranks.start) as usize;
+        let bytes = if len <= COLLECTION_BYTES_MAX / NAME_BYTES { COLLECTION_BYTES_MAX } else { 0 };
+        let mut entries = self.stored_range(order, (ranks.clone(), End::Front), bytes, pager);
+        entries.sort_unstable();
+        (ranks, if entries.len() == len { entries } else { Vec::new() })
+    }
+
+    /// A range in the order of the keys.
+    fn stored_range(
         &self,
         (kind, by_score): (Kind, bool),
         (ranks, from): (Range<u64>, End),

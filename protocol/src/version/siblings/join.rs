@@ -11,6 +11,8 @@
 //! Writes go on during a long join. To merge them into its result, the removals are searched among the differences
 //! between the view that it had and the newer one: a three-way merge.
 
+use std::collections::BTreeSet;
+
 use super::Siblings;
 use super::crdt::{Items, Known, Place, merged_items};
 use super::forest::{Forest, Replaced, row};
@@ -92,6 +94,18 @@ impl Join {
         true
     }
 
+    /// Completes the merge if that compares at most so many rows. It builds no page before it knows that.
+    fn complete(&mut self, mut rows_left: usize, pager: &Pager<'_>) -> bool {
+        let mut fields = BTreeSet::new();
+        while self.pass < PASSES {
+            let (found, None) = self.search(&mut rows_left, pager) else { return false };
+            fields.extend(found);
+            self.pass += 1;
+        }
+        self.merge_fields(fields.into_iter(), pager);
+        true
+    }
+
     /// The result, given the merge of the two versions.
     #[must_use]
     pub fn finish(self, merged: &Siblings) -> Siblings {
@@ -122,6 +136,7 @@ impl Join {
                     && items.keys().any(|(dot, _)| known.covers(&place, *dot) != adds)
                 {
                     fields.push(place);
+                    *rows_left = rows_left.saturating_sub(pager.shape().change_rows);
                 }
                 // A large row counts as several.
                 *rows_left = rows_left.saturating_sub(1 + value.len() / 512);
@@ -147,10 +162,13 @@ impl Join {
 pub(super) fn join(one: &Layer, other: &Layer, pager: &Pager<'_>) -> Forest {
     let [base, other] = base_first(one, other);
     // What a message or a record holds inline is bounded, and so never too much.
-    let inline_rows = [base, other].map(|it| it.inline.0.len() + it.inline.bytes() / 512);
+    let inline_rows =
+        [base, other].map(|it| it.inline.0.len() * (1 + pager.shape().change_rows) + it.inline.bytes() / 512);
     for layers in [[base, other], [other, base]] {
         let mut join = Join::new(layers, pager);
-        if join.step(pager.shape().join_rows + inline_rows[0] + inline_rows[1], pager) || pager.has_failed() {
+        if join.complete(pager.share_of(pager.shape().join_rows) + inline_rows[0] + inline_rows[1], pager)
+            || pager.has_failed()
+        {
             return join.merged;
         }
     }
@@ -162,7 +180,7 @@ pub(super) fn join(one: &Layer, other: &Layer, pager: &Pager<'_>) -> Forest {
 pub(super) fn join_since(base: &Layer, ancestor: &Layer, other: &Layer, pager: &Pager<'_>) -> Forest {
     let mut since = Join { ancestor: ancestor.forest(pager), ..Join::new([base, other], pager) };
     since.common = since.common.into_iter().filter_map(|span| ancestor.known.seen.rest_of(span)).collect();
-    if since.step(pager.shape().join_rows, pager) || pager.has_failed() {
+    if since.complete(pager.shape().join_rows, pager) || pager.has_failed() {
         since.merged
     } else {
         join(base, other, pager)

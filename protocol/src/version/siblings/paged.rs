@@ -4,8 +4,8 @@
 //!
 //! **Rules.**
 //! - *Upon merging* with a version that has seen strictly more: take its entries. Every removal has a dot, so it has
-//!   all of them. Only a client's context can bring a dot without its removal. So a put with one sends the whole
-//!   state, and the merge checks the dot ranges of both versions.
+//!   all of them. A put with a [partial](crate::replica::Seen::Partial) context keeps that true. Purges take
+//!   no dot, so the merge also checks the dot ranges of both versions.
 //! - *Upon any other merge*: keep both versions as *layers*. That reads no page, and so cannot fail or wait.
 //! - *Upon settling*: [join](super::join) the layers. Then the entries lie inline if they are few, and otherwise in
 //!   pages. So equal entries have one form. A node settles a set before it stores, edits or shows it.
@@ -25,7 +25,7 @@ use crate::api::collection::Kind;
 use crate::defect::Defect;
 use crate::limits::COLLECTION_BYTES_MAX;
 use crate::pages::{DotRange, DotRole, Page, PageId, Pager, Root, Shape};
-use crate::version::context::{Context, DOT_BYTES, Dot};
+use crate::version::context::{Actor, Context, DOT_BYTES, Dot};
 
 /// The entries of a sibling set that has none inline.
 #[derive(Clone, Debug, Eq, Serialize, Deserialize)]
@@ -174,14 +174,10 @@ impl Content {
         Self { known: self.known.clone(), live: self.live.clone(), places: self.places.only(false), paged: None }
     }
 
-    /// Takes out the paged values under some dots. If it takes an actor's dot, it must take the earlier ones.
-    pub(super) fn drop_paged(&mut self, left_out: impl Fn(Dot) -> bool) {
+    /// Takes out the paged values under some dots.
+    pub(super) fn drop_paged(&mut self, dots: &Context) {
         let Some(paged) = &self.paged else { return };
-        let (mut dropped, carried) = (paged.dropped(), paged.carried.clone());
-        for DotRange { actor, first, last, .. } in paged.dot_ranges().filter(|it| it.role == DotRole::Value) {
-            let gone = (first..=last).map(|n| Dot { actor, n }).take_while(|dot| left_out(*dot)).last();
-            gone.inspect(|dot| dropped.insert_up_to(*dot));
-        }
+        let (dropped, carried) = (paged.dropped().merged(dots), paged.carried.clone());
         self.paged = Some(Box::new(Paged { form: Form::Layers(self.layers(), dropped), carried }));
     }
 }
@@ -203,6 +199,21 @@ impl Siblings {
     #[must_use]
     pub fn merges_at_once(&self, other: &Self) -> bool {
         !(self.is_paged() || other.is_paged()) || self.clone().merged(other).is_settled()
+    }
+
+    /// Those dots that paged values may have, among the first and last numbers that `spans` gives for each actor.
+    pub fn paged_values_in<I: Iterator<Item = (u64, u64)>>(&self, spans: impl Fn(Actor) -> I) -> Context {
+        let mut dots = Context::empty();
+        for held in self.0.paged.iter().flat_map(|it| it.dot_ranges()).filter(|it| it.role == DotRole::Value) {
+            let dot = |n| Dot { actor: held.actor, n };
+            for (first, last) in spans(held.actor).filter(|(_, last)| *last >= held.first) {
+                match first {
+                    ..=1 => dots.insert_up_to(dot(last.min(held.last))),
+                    _ => (first.max(held.first)..=last.min(held.last)).for_each(|n| dots.insert(dot(n))),
+                }
+            }
+        }
+        dots
     }
 
     /// The roots of all trees that it needs.
@@ -321,9 +332,15 @@ impl Siblings {
     /// The set as a reader of whole values needs it: settled, and inline if its entries fit into a value.
     #[must_use]
     pub fn whole(&self, pager: &Pager<'_>) -> Self {
+        self.whole_within(COLLECTION_BYTES_MAX, pager)
+    }
+
+    /// The same for a reader that takes so many bytes.
+    #[must_use]
+    pub fn whole_within(&self, bytes_max: usize, pager: &Pager<'_>) -> Self {
         let mut settled = self.clone();
         settled.join_layers(pager);
-        let fits = |forest: &&Forest| forest.size().1 <= COLLECTION_BYTES_MAX as u64 + forest.counts_bytes();
+        let fits = |forest: &&Forest| forest.fits(bytes_max);
         settled.0.forest().filter(fits).map(|forest| settled.with_entries(forest.entries(pager))).unwrap_or(settled)
     }
 

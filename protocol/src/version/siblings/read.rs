@@ -6,11 +6,11 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::crdt::{Items, Known, Place, collection, merged_items, text};
-use super::forest::{Forest, key_of, name_key, row, score_key, score_prefix};
+use super::forest::{Forest, key_of, row, score_prefix};
 use super::{Siblings, Writer};
 use crate::api::collection::query::{Answer, Found, Index, Query, Step};
 use crate::api::collection::{Collection, End, Kind};
-use crate::limits::COMMAND_ENTRIES_MAX;
+use crate::limits::{COLLECTION_BYTES_MAX, COMMAND_ENTRIES_MAX};
 use crate::pages::Pager;
 use crate::paxos::Ballot;
 use crate::paxos::state::Inapplicable;
@@ -36,18 +36,20 @@ impl Index for Paged<'_> {
         self.0.tree(self.1, self.2).count()
     }
 
+    fn fits_value(&self) -> bool {
+        self.0.fits(COLLECTION_BYTES_MAX)
+    }
+
     fn entry(&self, name: &Bytes) -> Vec<Bytes> {
         self.words(self.text(name).as_slice())
     }
 
     fn rank_of(&self, member: &Bytes) -> Option<u64> {
-        self.text(member).map(|(place, score)| self.0.scores(self.2).rank(&score_key(&place, &score)))
+        self.text(member).map(|entry| self.0.rank((self.1, true), &entry, false, self.2))
     }
 
     fn below_name(&self, name: &Bytes, or_equal: bool) -> u64 {
-        let mut key = name_key(name);
-        key.extend(or_equal.then_some(0));
-        self.0.tree(self.1, self.2).rank(&key)
+        self.0.rank((self.1, false), &(Place::named(self.1, name.clone()), Bytes::new()), or_equal, self.2)
     }
 
     fn below_score(&self, score: f64, or_equal: bool) -> u64 {

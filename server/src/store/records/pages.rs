@@ -9,7 +9,8 @@
 //!
 //! **Rules.**
 //! - *Upon the first page*: create the table. Until the cluster is finalised there is none.
-//! - *Upon several changes of a page in one batch*: write the last. Most pages of a hot key never reach the log.
+//! - *Upon several changes of a page in one batch*: write the last, or none if it came and went with a record. Most
+//!   pages of a hot key never reach the log. Should the disk have such a page as garbage, the scrub finds it.
 //! - *Upon a read under a lock*: read in place while reads are fast, else only from the block cache ([`ReadDelay`]).
 
 use std::collections::BTreeMap;
@@ -116,7 +117,11 @@ pub(crate) fn add_batch(engine: &Engine, batch: &Batch, changes: &mut WriteBatch
             last.retain(|key, _| !parts.contains(&key.part()));
         }
         let Some((key, pages)) = write.change.pages() else { continue };
-        last.entry(key).or_default().extend(pages.rows());
+        let of_key = last.entry(key).or_default();
+        for (id, page) in pages.rows() {
+            let is_new = page.is_some() && !matches!(write.change, Change::Pages { .. });
+            of_key.entry(id).or_insert((is_new, None)).1 = page;
+        }
         match pages.mark {
             Some(true) => changes.put_cf(&table, mark_row(key), []),
             Some(false) => changes.delete_cf(&table, mark_row(key)),
@@ -126,9 +131,10 @@ pub(crate) fn add_batch(engine: &Engine, batch: &Batch, changes: &mut WriteBatch
     // In their order, because an insert into the memtable searches from the one before.
     for (key, pages) in last {
         let mut rows = Rows::of(key);
-        for (id, page) in pages {
+        for (id, (is_new, page)) in pages {
             match page {
                 Some(page) => changes.put_cf(&table, rows.row(id), page),
+                None if is_new => {}
                 None => changes.delete_cf(&table, rows.row(id)),
             }
         }

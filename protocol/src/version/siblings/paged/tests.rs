@@ -12,7 +12,7 @@ use crate::api::collection::query::{Query, Select, Step, cursor};
 use crate::api::collection::{Command, Counter, End, Outline};
 use crate::pages::{Fault, Trees, WorkingSet};
 use crate::paxos::state::Inapplicable;
-use crate::replica::{Mint, Seen, mint};
+use crate::replica::{Edit, Mint, Minted, Seen, mint};
 use crate::version::hlc::Hlc;
 use crate::version::siblings::{Join, Joined, Writer};
 use crate::{Actor, Awkward, Body, KeyEpoch, KeyRecord, Options};
@@ -113,7 +113,9 @@ impl Random {
     }
 
     fn word(&mut self) -> Bytes {
-        (self.below(30).cast_signed() - 5).to_string().into()
+        let number = self.below(30).cast_signed() - 5;
+        // Names that are cut alike, and are numbers all the same.
+        if number > 20 { format!("{number:01100}") } else { number.to_string() }.into()
     }
 
     fn words(&mut self, width: usize) -> Vec<Bytes> {
@@ -143,10 +145,11 @@ impl Random {
     }
 
     fn query(&mut self, kind: Kind) -> Query {
-        let select = match (kind, self.below(6)) {
+        let select = match (kind, self.below(7)) {
             (Kind::List, _) | (_, 0) => Select::Ranks(self.index(), self.index()),
             (Kind::SortedSet, 1) => Select::Scores(self.bound(), self.bound()),
             (Kind::SortedSet, 2) => Select::Member(self.word()),
+            (Kind::SortedSet, 6) => Select::Lexical(self.bound(), self.bound()),
             (_, 3) => Select::Names(self.bound(), self.bound()),
             (_, 4) => Select::Cursor(cursor(0, &self.word())),
             _ => Select::Named(self.words(1)),
@@ -218,7 +221,9 @@ fn both_forms_hold_and_answer_the_same_under_commands_late_deltas_and_merges() {
                     let found = store.edit(paged, &command, writer);
                     assert_eq!(found.clone().map(|it| it.0), expected.clone().map(|it| it.result), "{command:?}");
                     if let (Ok((_, delta)), Ok(edited)) = (found, expected) {
-                        sent.push([delta, edited.delta(writer)]);
+                        // With long names an inline collection is sent whole.
+                        let twin = edited.delta(writer);
+                        sent.push([if twin == edited.after { paged.clone() } else { delta }, twin]);
                         *inline = edited.after;
                     }
                 }
@@ -271,24 +276,25 @@ fn many_commands_miss_their_pages_together() {
 }
 
 #[test]
-fn long_names_with_one_beginning_stay_apart() {
+fn long_names_with_one_beginning_keep_their_order() {
     let (store, mut set) = (Store::default(), Siblings::empty());
     let names = Vec::from_iter((0..40).map(|n| Bytes::from(format!("{n:2000}"))));
     let put = Command::put(Kind::SortedSet, names.iter().flat_map(|name| [name.clone(), "1".into()]).collect());
     store.edit(&mut set, &put, writer(&Siblings::empty(), 1, 1)).expect("it applies");
     let found = store.run(|pager| set.query(&Query::all(Kind::SortedSet), usize::MAX, pager)).expect("it applies");
-    assert!(set.is_paged() && BTreeSet::from_iter(found.words.iter().step_by(2)).into_iter().eq(&names));
+    assert!(set.is_paged() && found.words.iter().step_by(2).eq(&names));
 }
 
 #[test]
 fn purged_values_leave_the_pages() {
-    let (store, mut set) = (Store::tiny(), Siblings::empty());
-    let [old, new] = [1, 2].map(|node| writer(&set, node, node));
-    store.edit(&mut set, &members(0..5), old).expect("it applies");
-    store.edit(&mut set, &members(5..9), new).expect("it applies");
-    let left = store.merged(&Siblings::empty(), &set.without_values_of(|dot| dot == old.dot));
-    assert_eq!(pieces(&store, &left, Kind::Set), members(5..9).values());
-    assert_eq!(store.merged(&set, &left), left);
+    let store = Store::tiny();
+    let set = (0..4).fold(Siblings::empty(), |set, n| changed(&store, &set, 1, &members(n..n + 1)));
+    for (purged, kept) in [((1, 2), [2, 3]), ((2, 3), [0, 3]), ((3, u64::MAX), [0, 1])] {
+        let purged = set.paged_values_in(|_| [purged].into_iter());
+        let left = store.merged(&Siblings::empty(), &set.without_values_of(|_| false, &purged));
+        assert_eq!(pieces(&store, &left, Kind::Set), kept.map(|n| format!("member:{n:05}")));
+        assert_eq!(store.merged(&set, &left), left);
+    }
 }
 
 fn changed(store: &Store, set: &Siblings, node: u64, command: &Command) -> Siblings {
@@ -301,23 +307,52 @@ fn removal(numbers: std::ops::Range<u32>) -> Command {
     Command::Remove { kind: Kind::Set, names: members(numbers).values().to_vec() }
 }
 
-/// A replica that had missed the removal took its dot from the context, and then counted as the newer one.
+/// Commands, and deletes with the contexts of earlier writes and reads, while messages are lost. Each merge in pages
+/// is compared with the merge of the same entries inline. Returns whether all agree.
+fn merges_agree(seed: u64, marks_partial: bool) -> bool {
+    let (store, random) = (&Store::tiny(), &mut Random(seed));
+    let inline = |set: &Siblings| store.run(|pager| set.whole(pager));
+    let token =
+        |context, is_partial| if is_partial && marks_partial { Seen::Partial(context) } else { Seen::Context(context) };
+    let (mut records, mut sent, mut tokens) = (<[KeyRecord; 3]>::default(), vec![Siblings::empty()], vec![Seen::Blind]);
+    (0..60).all(|time| {
+        let (node, choice, n) = (random.below(3), random.below(12), random.below(6) as u32);
+        let (record, other) = (&mut records[node as usize], &sent[(sent.len() - 1).saturating_sub(n as usize / 2)]);
+        let view = record.eventual.clone();
+        if choice < 5 {
+            record.eventual = store.merged(&view, other);
+            return inline(&record.eventual) == inline(&view).merged(&inline(other));
+        } else if choice < 7 {
+            tokens.extend(view.known().is_ahead().then(|| token(view.context().clone(), true)));
+            sent.push(view);
+            return true;
+        }
+        let command = if choice == 7 { members(n..n + 4) } else { removal(n..n + 1) };
+        let edit = (choice < 10).then(|| Box::new(Edit { command, is_retry: false, now_ms: 0, found: view }));
+        let seen = tokens[if edit.is_some() { 0 } else { (tokens.len() - 1).saturating_sub(n as usize / 2) }].clone();
+        let write =
+            Mint { seen, body: Body::Tombstone, op: None, hlc: Hlc(time), siblings_max: 99, may_count: false, edit };
+        let (after, minted) = store.run(|pager| {
+            let (mut after, fresh) = (record.clone(), record.own.is_none().then_some(KeyEpoch(1)));
+            let minted = mint(&mut after, NodeId(node), fresh, &write, store.options, &mut Default::default(), pager);
+            after.eventual.settle(pager);
+            store.keep(after.eventual.roots(), pager);
+            (after, minted)
+        });
+        if let Ok(Minted { context, delta, .. }) = minted {
+            tokens.push(token(context.clone(), write.seen.leaves_partial(&delta, &context)));
+            sent.push(delta);
+        }
+        *record = after;
+        true
+    })
+}
+
+/// A replica that had missed a removal took its dot from a context, and then counted as the newer one.
 #[test]
 fn a_put_with_the_context_of_a_removal_brings_nothing_back() {
-    let store = Store::tiny();
-    let stale = changed(&store, &Siblings::empty(), 1, &members(0..5));
-    let (fresh, seen) = (changed(&store, &stale, 1, &removal(0..1)), Context::empty().with(writer(&stale, 1, 1).dot));
-    let (seen, body) = (Seen::Context(seen), Body::Tombstone);
-    let write = Mint { seen, body, op: None, hlc: Hlc(2), siblings_max: 8, may_count: false, edit: None };
-    let put = |view: &Siblings| {
-        store.run(|pager| {
-            let mut record = KeyRecord { eventual: view.clone(), ..KeyRecord::default() };
-            mint(&mut record, NodeId(2), Some(KeyEpoch(1)), &write, store.options, &mut Default::default(), pager)
-        })
-    };
-    assert!(put(&stale).is_err());
-    let merged = store.merged(&fresh, &store.merged(&stale, &put(&fresh).expect("it applies").delta));
-    assert_eq!(pieces(&store, &merged, Kind::Set), members(1..5).values());
+    assert_eq!((0..500).find(|seed| !merges_agree(*seed, true)), None);
+    assert!((0..500).any(|seed| !merges_agree(seed, false)), "the mark is needed");
 }
 
 /// A replica that was written during each long join never stored the result.
