@@ -8,40 +8,59 @@
 //!   parser --> connection --> table --+--> strings, collections, sorted, expiry: what becomes of a key's `cell`
 //!                  ^                  |        `keys` runs that as a read, a `shared` write, or one of the `updates`
 //!                  |                  |        of a large collection: `reads`, `entry_scan`, or a `trial` at a node
-//!   reply ---------+                  +--> session, transaction, scan, cluster, about, extension
+//!                  |                  +--> transaction, scripts, commands `across` keys: functions of a `workspace`
+//!                  |                  |        `group_commit` queues and commits them; `locks` orders the queues
+//!   reply ---------+                  +--> session, scan, cluster, about, extension
 //! ```
 //!
 //! Sources: the Redis protocol specification and command reference. `tests/doors/` compares with a real server.
 
 mod about;
+mod across;
+mod algebra;
+mod blocking;
 mod call;
 mod cell;
 mod changes;
+mod channels;
 mod cluster;
 mod collections;
 mod connection;
+mod connections;
+mod draft;
 mod entry_scan;
 mod expiry;
 mod extension;
 mod float;
+mod flush;
 mod fuzz;
 mod glob;
+mod group_commit;
 mod keys;
+mod lists;
+mod locks;
+mod moves;
 mod output;
 mod parser;
+mod peers;
+mod pops;
+mod random;
 mod reads;
 mod recent;
 mod redirect;
 mod reply;
 mod scan;
+mod scripts;
 mod session;
 mod shared;
 mod sorted;
+mod streams;
 mod strings;
 mod table;
 mod transaction;
 mod trial;
 mod updates;
+mod workspace;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicI64;
@@ -71,6 +90,12 @@ struct Gateway {
     clients: Arc<Clients>,
     pace: Arc<Pace>,
     updates: updates::Updates,
+    queues: group_commit::Queues,
+    locks: locks::Locks,
+    connections: connections::Connections,
+    waiters: blocking::Waiters,
+    channels: channels::Channels,
+    scripts: scripts::Scripts,
     shared: shared::Shared,
     recent: recent::Recent,
     cursors: scan::Cursors<u64>,
@@ -81,7 +106,7 @@ struct Gateway {
     members: redirect::Members,
     partitions: Partitions,
     /// How many connections there have been.
-    connections: AtomicI64,
+    last_connection: AtomicI64,
 }
 
 /// Serves in the background until the node stops.
@@ -92,6 +117,12 @@ pub(crate) fn serve(node: &Running, clients: &Arc<Clients>, listeners: Vec<Bound
         clients: Arc::clone(clients),
         pace: Arc::default(),
         updates: Default::default(),
+        queues: Default::default(),
+        locks: Default::default(),
+        connections: Default::default(),
+        waiters: Default::default(),
+        channels: Default::default(),
+        scripts: Default::default(),
         shared: Default::default(),
         recent: Default::default(),
         cursors: Default::default(),
@@ -99,8 +130,9 @@ pub(crate) fn serve(node: &Running, clients: &Arc<Clients>, listeners: Vec<Bound
         addresses: Cached::default(),
         members: Default::default(),
         partitions: node.layout().partitions(),
-        connections: AtomicI64::new(0),
+        last_connection: AtomicI64::new(0),
     });
+    node.set_inbox(Arc::<Gateway>::downgrade(&gateway));
     if !listeners.is_empty() {
         let gateway = Arc::clone(&gateway);
         tokio::spawn(async move { gateway.node.until_stopped(gateway.watch_members()).await });

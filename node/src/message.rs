@@ -93,6 +93,8 @@ pub enum TaskRequest {
     Backlog,
     /// About the pages of this key's collection.
     Pages(BucketId, Bytes, Box<PagesRequest>),
+    /// A message for the peer's gateway. The store does not read it.
+    Gateway(Bytes),
 }
 
 /// A request about the pages of one key.
@@ -114,6 +116,12 @@ pub enum PagesRequest {
     CatchUp,
 }
 
+/// A gateway in the node's process.
+pub trait GatewayInbox: Send + Sync {
+    /// Answers a [`TaskRequest::Gateway`], without waiting.
+    fn receive(&self, from: NodeId, message: &[u8]) -> Bytes;
+}
+
 impl TaskRequest {
     /// The first protocol version that has it. No connection of an earlier one may carry it.
     #[must_use]
@@ -131,7 +139,7 @@ impl TaskRequest {
             | Self::Usage(_)
             | Self::Propose(_)
             | Self::Finished(_) => ProtocolVersion::V18,
-            Self::Release(_) | Self::PurgedPage(..) | Self::Copy(..) => ProtocolVersion::V19,
+            Self::Release(_) | Self::PurgedPage(..) | Self::Copy(..) | Self::Gateway(_) => ProtocolVersion::V19,
             Self::Snapshot(..) | Self::Relay(_) | Self::Backlog | Self::Pages(..) => ProtocolVersion::V19,
             Self::Store(layout) => layout.version(),
             Self::MarkDirectory(_) | Self::Stopping(_) | Self::Reached | Self::Prints(..) | Self::DiskLatency(_) => {
@@ -195,6 +203,8 @@ pub enum TaskResponse {
     Backlog(Backlog),
     /// The pages that the node has, as far as they fit.
     Pages(Vec<Arc<pages::Page>>),
+    /// The answer of the peer's gateway. Empty if it has none.
+    Gateway(Bytes),
 }
 
 impl TaskResponse {
@@ -213,6 +223,7 @@ impl TaskResponse {
             Self::Replica(replies) => replies.iter().map(ReplicaReply::bytes).sum(),
             Self::Pages(pages) => pages.iter().map(|page| page.bytes().len()).sum(),
             Self::Snapshot(response) => response.bytes(),
+            Self::Gateway(answer) => answer.len(),
             Self::Relayed(relayed) => relayed.iter().map(Relayed::bytes).sum(),
             Self::Range(page) => page.keys.iter().map(HeldKey::bytes).sum(),
             Self::Keys(page) => {

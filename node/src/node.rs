@@ -80,6 +80,8 @@ pub struct Node<E: Env> {
     /// What users and buckets with a size quota hold, as of the last count.
     pub(crate) usage: Mutex<quota::Counts>,
     pub(crate) client_load: ClientLoad,
+    /// Takes the messages of other gateways.
+    pub gateway: std::sync::OnceLock<std::sync::Weak<dyn crate::message::GatewayInbox>>,
 
     /// The operations that this node coordinates.
     pub shards: Shards<E>,
@@ -228,6 +230,7 @@ impl<E: Env> Node<E> {
             meters: Mutex::default(),
             usage: Mutex::default(),
             client_load: ClientLoad::default(),
+            gateway: Default::default(),
             shards: Shards::new(settings.shards),
             ballots: boot.last.ballots(id, options).into(),
             confirmed: RwLock::default(),

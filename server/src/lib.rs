@@ -31,5 +31,7 @@ pub use admission::login::open_tls;
 pub use membership::join::{JoinError, joining};
 pub use net::http::METRICS_MEDIA_TYPE;
 pub use quorate_node::admission::memory::Reservation;
+pub use quorate_node::message::GatewayInbox;
+pub use quorate_node::service::Draft;
 pub use running::{GatewayConnection, Running};
 pub use server::{ServeError, ServeOptions, Surroundings, serve_in, start};

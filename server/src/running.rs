@@ -3,20 +3,28 @@
 use std::fmt;
 use std::io::Write;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
+use bytes::Bytes;
 use futures::future::BoxFuture;
 use quorate_config::Config;
 use quorate_node::admission::connections::CallerKind;
 use quorate_node::admission::memory::Reservation;
 use quorate_node::admission::quota;
+use quorate_node::env::Network as _;
+use quorate_node::message::{GatewayInbox, TaskRequest, TaskResponse};
+use quorate_node::service::Draft;
 use quorate_node::service::guard::NodeCall;
 use quorate_protocol::admission::users::Principal;
-use quorate_protocol::api::failure::Reason;
+use quorate_protocol::api::collection::query::{Answer, Step};
+use quorate_protocol::api::failure::{Failure, Reason};
 use quorate_protocol::membership::layout::{Layout, Regions};
+use quorate_protocol::paxos::state::Inapplicable;
+use quorate_protocol::replica::Refusal;
 use quorate_protocol::{BucketProperties, ProtocolVersion};
 use quorate_ring::{NodeId, Region};
-use quorate_rpc::kv::{KeyValueRequest, KeyValueResponse, Local, TimeBounds, Topology};
+use quorate_rpc::kv::{KeyValueRequest, KeyValueResponse, Local, ReadRequest, TimeBounds, Topology};
 use quorate_rpc::login::{Login, LoginRefusal};
 use quorate_rpc::net::{Network, Stream};
 use quorate_rpc::tarpc::ServerError;
@@ -106,6 +114,42 @@ impl Running {
     /// About how many keys a bucket has, for one question to each node. The caller checks rights.
     pub fn estimate_keys<'a>(&'a self, bucket: &'a str) -> BoxFuture<'a, Option<u64>> {
         Box::pin(async move { quota::estimate_keys(&self.0.server.node, bucket.parse().ok()?).await })
+    }
+
+    /// Reads a key into a draft. The caller checks rights.
+    pub fn draft(&self, request: ReadRequest) -> BoxFuture<'_, Result<Draft, Failure>> {
+        Box::pin(Draft::read(&self.0.server.node, request))
+    }
+
+    /// See [`Draft::take`].
+    pub fn take_step<'a>(
+        &'a self,
+        draft: &'a mut Draft,
+        step: &'a Step,
+    ) -> BoxFuture<'a, Result<Result<Answer, Inapplicable>, Refusal>> {
+        Box::pin(draft.take(&self.0.server.node, step))
+    }
+
+    /// Passes the messages of other gateways to this one.
+    pub fn set_inbox(&self, inbox: Weak<dyn GatewayInbox>) {
+        self.0.server.node.gateway.get_or_init(|| inbox);
+    }
+
+    /// The other members that are up, and take messages for their gateways.
+    pub fn gateway_peers(&self) -> Vec<NodeId> {
+        let mut peers = self.layout().others(self.id());
+        peers.retain(|peer| self.0.server.node.version_with(*peer) >= Some(ProtocolVersion::V19));
+        peers.into_iter().collect()
+    }
+
+    /// Sends a message to the gateway of such a peer, at most once. None if it has not answered in time.
+    pub fn ask_gateway(&self, peer: NodeId, message: Bytes, within: Duration) -> BoxFuture<'_, Option<Bytes>> {
+        Box::pin(async move {
+            let node = &self.0.server.node;
+            node.version_with(peer).filter(|version| *version >= ProtocolVersion::V19)?;
+            let response = node.env.ask(peer, TaskRequest::Gateway(message), within.as_micros() as u64).await;
+            if let Ok(TaskResponse::Gateway(answer)) = response { Some(answer) } else { None }
+        })
     }
 
     /// Whether a member is up. This node always is.

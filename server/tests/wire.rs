@@ -538,6 +538,7 @@ fn wide_area(lines: &mut String) {
         "relayed",
         &TaskResponse::Relayed(vec![Relayed { replica, incarnation, replies: vec![ReplicaReply::Stored] }]),
     );
+    line(lines, "gateway", &(TaskRequest::Gateway("a".into()), TaskResponse::Gateway("b".into())));
     line(lines, "backlog", &TaskResponse::Backlog(Backlog { oldest_micros: 7, complete_micros: 300 }));
     line(
         lines,

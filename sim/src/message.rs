@@ -378,6 +378,7 @@ fn show_question(question: &TaskRequest) -> String {
                 relay.origin.0
             )
         }
+        TaskRequest::Gateway(_) => "gateway?".to_owned(),
         TaskRequest::Backlog => "backlog?".to_owned(),
         TaskRequest::Sums(_) => "compares".to_owned(),
         TaskRequest::Keys(..) => "keys?".to_owned(),
@@ -426,6 +427,7 @@ fn show_answer(answer: &TaskResponse) -> String {
         TaskResponse::Reached(members) => format!("reaches {}", list(members, NodeId::to_string)),
         TaskResponse::Copy(page) => format!("copy with {} records", page.entries.len()),
         TaskResponse::Relayed(all) => list(all, |it| format!("{}: {}", it.replica, list(&it.replies, show_reply))),
+        TaskResponse::Gateway(_) => "gateway".to_owned(),
         TaskResponse::Backlog(_) => "backlog".to_owned(),
         TaskResponse::Usage(_) => "usage".to_owned(),
         TaskResponse::Sums(_) => "sums".to_owned(),

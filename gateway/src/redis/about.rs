@@ -54,8 +54,7 @@ pub(super) fn config(session: &mut Session, args: &[Bytes]) -> Answer {
     Ok(Reply::Map(settings))
 }
 
-pub(super) fn time(session: &mut Session, _: &[Bytes]) -> Answer {
-    let ms = session.keys.gateway.node.now_ms();
+pub(super) fn time(ms: u64) -> Answer {
     Ok(Reply::Array(vec![Reply::bulk(ms / 1_000), Reply::bulk(ms % 1_000 * 1_000)]))
 }
 
@@ -65,6 +64,16 @@ pub(super) fn command_count(_: &[Bytes]) -> Answer {
 
 pub(super) fn command_info(args: &[Bytes]) -> Answer {
     Ok(Reply::Array(asked(args)?.into_iter().map(|command| command.map_or(Reply::Nil, described)).collect()))
+}
+
+pub(super) fn command_keys(words: &[Bytes]) -> Answer {
+    table::named(&words[0]).ok_or(Refusal::new("ERR Invalid command specified"))?;
+    let (command, args) =
+        table::find(words.to_vec()).or(Err(Refusal::new("ERR Invalid number of arguments specified for command")))?;
+    match command.keys(&args) {
+        keys if keys.is_empty() && !command.is_script() => Err(Refusal::new("ERR The command has no key arguments")),
+        keys => Ok(Reply::Array(keys.into_iter().cloned().map(Reply::Bulk).collect())),
+    }
 }
 
 pub(super) fn command_docs(args: &[Bytes]) -> Answer {
@@ -96,11 +105,13 @@ fn described(command: &'static Command) -> Reply {
             };
             (Some(if does.writes() { "write" } else { "readonly" }), positions)
         }
+        Run::Across(across) => (Some(if across.writes { "write" } else { "readonly" }), across.keys.positions().0),
         _ if command.name == "watch" => (None, [1, -1, 1]),
         Run::Waits(_) if command.name.starts_with("quorate|") => (None, [2, 2, 1]),
         _ => (None, [0; 3]),
     };
-    let flags = Reply::Set(flag.into_iter().map(Reply::Status).collect());
+    let is_movable = matches!(command.run, Run::Across(across) if across.keys.positions().1);
+    let flags = Reply::Set(flag.into_iter().chain(is_movable.then_some("movablekeys")).map(Reply::Status).collect());
     let mut fields = vec![Reply::bulk(command.name), Reply::count(command.arity), flags];
     fields.extend(positions.map(Reply::Integer));
     // Categories, tips and key specifications.

@@ -13,7 +13,7 @@ use super::entry_scan::Scan;
 use super::keys::{Does, OnKeys, counted, send, send_as};
 use super::reply::{Refusal, Reply};
 use super::table::{self, Run};
-use super::trial::{Version, newest};
+use super::trial::{Version, newest, peek};
 use super::updates::{CONTENDED, RETRY_TIMEOUT, write_back};
 use crate::idempotency::IdempotencyKey;
 
@@ -99,17 +99,18 @@ async fn run(
         Does::Scan(kind) => return Scan::new(kind, args)?.send(bucket, key, None).await.map(|((reply, _), _)| reply),
         Does::Edit(plan) => plan(args).ok(),
         Does::Add(sign) => counted(sign, args).ok(),
-        Does::Write | Does::Append | Does::Merge if name.is_some() => {
+        Does::Write | Does::Append | Does::Merge | Does::Rewrite if name.is_some() => {
             let refusal = Refusal::new("ERR this command takes no Idempotency-Key: sent again, it is applied again");
             return Err(refusal.into());
         }
-        Does::Write | Does::Append | Does::Merge => return Box::pin(update(bucket, step, key, args)).await,
+        Does::Write | Does::Append | Does::Merge | Does::Search | Does::Rewrite => {
+            return Box::pin(update(bucket, step, key, args)).await;
+        }
     };
     if let Some(edit) = edit {
         return Ok(send_as(bucket, key, edit, name.and_then(IdempotencyKey::retried)).await?.0?);
     }
-    let read = bucket.query(key, Vec::new()).await?.read;
-    Ok(step(&mut Cell::new(newest(read.siblings()), now_ms(bucket)), args)?)
+    peek(bucket, key, |siblings| Ok(Cell::new(newest(siblings), now_ms(bucket))), |cell| step(cell, args)).await
 }
 
 async fn update(bucket: &Bucket, step: Step, key: &Bytes, args: &[Bytes]) -> Result<Reply, CallError> {
@@ -152,7 +153,7 @@ impl From<Reply> for Said {
             Reply::Fields(items) | Reply::Pairs(items) => {
                 Self::List(items.chunks(2).map(|it| list(it.to_vec())).collect())
             }
-            Reply::Error(_) | Reply::Map(_) => unreachable!("no command on a key answers so"),
+            _ => unreachable!("no command on a key answers so"),
         }
     }
 }

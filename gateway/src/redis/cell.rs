@@ -6,8 +6,9 @@
 //! Of a paged collection it holds only the kind and the expiry, and asks its [`Trial`] for the rest.
 
 use bytes::Bytes;
-use quorate_client::{Body, Collection, Command, Commit, Inapplicable, Kind, Outline};
+use quorate_client::{Body, Collection, Command, Commit, End, Inapplicable, Kind, Outline};
 use quorate_protocol::api::collection::query::{self, Found, Query};
+use quorate_protocol::limits::{COLLECTION_BYTES_MAX, KEY_BYTES_MAX};
 use quorate_protocol::pages::Pager;
 use quorate_protocol::paxos::Ballot;
 use quorate_protocol::version::hlc::Hlc;
@@ -15,7 +16,8 @@ use quorate_protocol::version::siblings::Writer;
 use quorate_protocol::{Actor, Dot, Siblings};
 
 use super::changes::{Changes, TOO_MUCH, pieces};
-use super::reply::{Answer, Refusal, Reply, integer};
+use super::parser::WORD_BYTES;
+use super::reply::{Answer, REPLY_BYTES_MAX, Refusal, Reply, TOO_LONG, integer};
 use super::trial::{Trial, found};
 
 /// Most bytes of a collection that one cell's edits may process. They block the thread meanwhile.
@@ -49,7 +51,9 @@ pub(super) struct Cell {
     is_paged: bool,
     pub(super) trial: Option<Box<Trial>>,
     /// The first limit that a command has exceeded. Then nothing may be written.
-    excess: Option<Refusal>,
+    pub(super) exceeded: Option<Refusal>,
+    /// The memory of its commands.
+    pub(super) logged: usize,
     /// The bytes that its queries and its changes of a string have processed.
     pub(super) copied: usize,
     /// The bytes that its edits have processed.
@@ -70,7 +74,8 @@ impl Cell {
             changes: Some(Changes::default()),
             is_paged: outline.is_some(),
             trial: None,
-            excess: None,
+            exceeded: None,
+            logged: 0,
             copied: 0,
             work: 0,
             by_node: None,
@@ -122,6 +127,77 @@ impl Cell {
         }
         self.copied += self.bytes();
         Ok(query.of(&Collection::of(&self.body).unwrap_or(Collection { kind: query.kind, words: Vec::new() })))
+    }
+
+    /// The words of all entries that a query selects, in as many steps as that takes.
+    pub(super) fn words(&mut self, mut query: Query) -> Result<Vec<Bytes>, Refusal> {
+        let (mut words, mut bytes) = (Vec::new(), 0);
+        loop {
+            let found = self.query_some(query.clone())?;
+            bytes += found.words.iter().map(|word| word.len() + WORD_BYTES / 2).sum::<usize>();
+            words.extend(found.words);
+            match found.rest {
+                None => return Ok(words),
+                Some(_) if bytes > REPLY_BYTES_MAX => return Err(self.exceed(TOO_LONG)),
+                Some(rest) => (query.skip, query.count) = rest,
+            }
+        }
+    }
+
+    pub(super) fn len(&mut self, kind: Kind) -> Result<u64, Refusal> {
+        Ok(self.query(Query::all(kind).counting())?.len)
+    }
+
+    /// The same in every run of a trial.
+    pub(super) fn random(&mut self) -> u64 {
+        self.trial.as_mut().map_or_else(rand::random, |trial| trial.next_seed())
+    }
+
+    /// All that it holds, as one value. A larger collection is beyond a limit.
+    pub(super) fn whole(&mut self) -> Result<Body, Refusal> {
+        let Some(kind) = self.kind().filter(|_| self.is_paged) else { return Ok(self.body.clone()) };
+        let whole = Collection { kind, words: self.query_some(Query::all(kind))?.words };
+        if whole.bytes() > COLLECTION_BYTES_MAX {
+            return Err(self.exceed(TOO_MUCH));
+        }
+        Ok(whole.body().expiring(self.body.expires_ms()))
+    }
+
+    /// Replaces all that it holds.
+    pub(super) fn replace(&mut self, body: &Body) -> Result<(), Refusal> {
+        let expires_ms = body.expires_ms().map(signed);
+        match Collection::of(body) {
+            Some(collection) => {
+                self.fill(collection)?;
+                expires_ms.inspect(|_| self.expire(expires_ms));
+            }
+            None => self.write_until(body, expires_ms),
+        }
+        Ok(())
+    }
+
+    /// The same with a collection that does not expire, and may be empty.
+    pub(super) fn fill(&mut self, whole: Collection) -> Result<(), Refusal> {
+        if whole.bytes() > COLLECTION_BYTES_MAX + KEY_BYTES_MAX {
+            return Err(self.exceed(TOO_MUCH));
+        }
+        self.delete();
+        let command = match whole {
+            Collection { words, .. } if words.is_empty() => return Ok(()),
+            Collection { kind: Kind::List, words } => Command::Push(End::Back, words),
+            Collection { kind, words } => Command::put(kind, words),
+        };
+        self.edit(Edit(command, Reply::Bulk)).map(drop)
+    }
+
+    /// If its commands do not fit into one operation, takes its entries from the trial, to write them as one value.
+    pub(super) fn fit(&mut self) {
+        if self.is_paged
+            && self.commands().is_none()
+            && let Ok(body) = self.whole()
+        {
+            (self.body, self.changes, self.is_paged) = (body, None, false);
+        }
     }
 
     pub(super) fn expires_ms(&mut self) -> Option<i64> {
@@ -220,7 +296,7 @@ impl Cell {
             let may_be_empty = removes || !self.exists();
             (self.body, self.is_paged) = (without_entries(kind, &self.body), true);
             self.log(command, result.clone());
-            if may_be_empty && self.query(Query::all(kind).counting())?.len == 0 {
+            if may_be_empty && self.len(kind)? == 0 {
                 self.note_empty();
             }
         }
@@ -234,6 +310,7 @@ impl Cell {
     }
 
     fn log(&mut self, command: Command, result: Bytes) {
+        self.logged += command.values().iter().chain([&result]).map(|it| it.len() + WORD_BYTES).sum::<usize>();
         self.changes.as_mut().expect("only commands change a collection").push(command, result);
         self.was_written = true;
     }
@@ -253,12 +330,12 @@ impl Cell {
 
     /// Notes that a command is beyond a limit.
     pub(super) fn exceed(&mut self, excess: Refusal) -> Refusal {
-        self.excess.get_or_insert(excess).clone()
+        self.exceeded.get_or_insert(excess).clone()
     }
 
     /// Why the cell cannot be written, if that is so.
     pub(super) fn excess(&self) -> Option<Refusal> {
-        self.excess.clone().or_else(|| (self.is_paged && self.commands().is_none()).then_some(TOO_MUCH))
+        self.exceeded.clone().or_else(|| (self.is_paged && self.commands().is_none()).then_some(TOO_MUCH))
     }
 
     /// About how many commands and queries it has noted.
@@ -269,7 +346,10 @@ impl Cell {
     /// The commands that have changed the cell, if they fit into one operation. Unlike a write of the whole body, they
     /// preserve concurrent eventual changes.
     pub(super) fn commands(&self) -> Option<Vec<Command>> {
-        self.changes.as_ref().filter(|changes| self.is_paged || !changes.begins_with_delete())?.commands()
+        let changes = self.changes.as_ref().filter(|changes| self.is_paged || !changes.begins_with_delete())?;
+        // A cluster without pages knows no removal from a list.
+        let is_known = |it: &Command| self.trial.is_some() || !matches!(it, Command::Remove { kind: Kind::List, .. });
+        changes.commands().filter(|commands| commands.iter().all(is_known))
     }
 
     /// Adds the cell's changes to a transaction.

@@ -82,7 +82,9 @@ fn effect(command: &Command, result: &Bytes) -> Option<Entries> {
         Command::Put { kind, words, only, .. } if *only == Only::default() => {
             words.chunks(kind.width()).map(|entry| (entry[0].clone(), entry.to_vec())).collect()
         }
-        Command::Remove { names, .. } => names.iter().map(|name| (name.clone(), Vec::new())).collect(),
+        Command::Remove { kind, names } if *kind != Kind::List => {
+            names.iter().map(|name| (name.clone(), Vec::new())).collect()
+        }
         Command::AddScore { .. } if result.is_empty() => Entries::new(),
         Command::Add(Counter::Field(name) | Counter::Score(name), _) | Command::AddScore { member: name, .. } => {
             [(name.clone(), vec![name.clone(), result.clone()])].into()
@@ -115,7 +117,7 @@ fn append(commands: &mut Vec<Command>, next: &Command) {
     }
 }
 
-/// Splits a command that names more entries than one may.
+/// Splits a command that names more entries than one may. The indexes of a list must descend.
 pub(super) fn pieces(command: Command) -> Vec<Command> {
     let chunks = |width: usize| command.values().chunks(width * COMMAND_ENTRIES_MAX).map(<[Bytes]>::to_vec);
     match command {

@@ -2,7 +2,8 @@
 //!
 //! **Rules.**
 //! - *Upon a command on one key*: begin it beside those that run, unless one of them has the same key. So a pipeline
-//!   shares syncs, and a command begins when the one before it on its key is answered.
+//!   shares syncs, and a command begins when the one before it on its key is answered. At `linearizable` it runs alone,
+//!   so that no client sees a later write before an earlier one.
 //! - *Upon any other command*: wait for all that run, then run it alone.
 //! - *Upon a client that sends and does not read*, as many do with a pipeline: go on until [`UNSENT_BYTES_MAX`] wait.
 //! - All buffers count as the connection's memory. The node closes the connection when memory gets scarce.
@@ -160,6 +161,8 @@ impl Connection {
         }
         if let (Run::Keys(_), Some(key)) = (&command.run, args.first()) {
             self.session.route(key)?;
+        } else if let Some(key) = command.keys(&args).first() {
+            self.session.route(key)?;
         }
         let bytes = args.iter().map(|word| word.len() + WORD_BYTES).sum::<usize>();
         let held = self.session.keys.visit.hold(RUNNING_BYTES + bytes);
@@ -177,6 +180,7 @@ impl Connection {
         self.finish().await;
         let answer = match command.run {
             Run::Keys(on_keys) => self.session.keys.run_many(on_keys, &args).boxed().await,
+            Run::Across(_) => self.session.keys.run_across(command, args).boxed().await,
             Run::Plain(run) => run(&args),
             Run::Session(run) => run(&mut self.session, &args),
             Run::Waits(run) => run(&mut self.session, &args).await,
@@ -189,8 +193,7 @@ impl Connection {
         if self.running.len() == RUNNING_MAX || self.running_keys.contains(&args[0]) {
             self.finish().await;
         }
-        if self.running.is_empty() && self.input.is_empty() {
-            // There is nothing to run beside it.
+        if self.running.is_empty() && (self.input.is_empty() || self.session.keys.is_linearizable()) {
             let done = self.session.keys.run_held(command, &args).await;
             return self.send(done.answer, done.rest);
         }

@@ -8,8 +8,9 @@ use super::glob;
 use super::parser::{Malformed, Parsed, Parser};
 use super::reply::Reply;
 use super::table::{self, Run};
+use super::workspace::Workspace;
 
-/// Reads commands from the bytes and runs them on one key in memory. Returns how many there were.
+/// Reads commands from the bytes and runs them in memory, also all on one key. Returns how many there were.
 ///
 /// # Panics
 /// Upon a bug: if the commands depend on the pieces in which the bytes arrive, or one that fails has written.
@@ -18,17 +19,21 @@ pub fn run_any_commands(bytes: &[u8]) -> usize {
     let whole = parse(bytes, usize::MAX);
     assert_eq!(whole, parse(bytes, 1 + bytes.len() % 7));
     let (mut cell, mut count) = (Cell::new(Body::Tombstone, 1_700_000_000_000), 0);
+    let mut space = Workspace::default();
     for parsed in whole {
         let Ok(Parsed::Command(words)) = parsed else { continue };
         let Ok((command, args)) = table::find(words) else { continue };
         if let [pattern, text, ..] = &args[..] {
             assert!(!glob::matches(pattern, text) || text.starts_with(glob::prefix(pattern)));
         }
+        if !command.is_script() && space.run(command, &args).is_err() && space.check().is_err() {
+            space = Workspace::default();
+        }
         cell.was_written = false;
         let answer = match command.run {
             Run::Keys(on_keys) => on_keys.apply(&args, |_, args| (on_keys.step)(&mut cell, args)),
             Run::Plain(plain) => plain(&args),
-            Run::Session(_) | Run::Waits(_) => continue,
+            _ => continue,
         };
         assert!(answer.is_ok() || !cell.was_written);
         answer.unwrap_or_else(Reply::Error).encode(count % 2 == 0, &mut BytesMut::new());

@@ -8,23 +8,28 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::iter;
 use quorate_client::{
-    Body, Bucket, BucketProperties, ClientId, Command, Counter, Error, Inapplicable, Kind, Level, OpId, Reason,
+    Body, Bucket, BucketProperties, Client, ClientId, Command, Counter, Error, Inapplicable, Kind, Level, OpId, Reason,
     ScopedLevel, Sibling, Write,
 };
 use quorate_protocol::ProtocolVersion;
 use quorate_protocol::admission::users::UserName;
 use quorate_protocol::api::bucket::Counts;
+use quorate_protocol::api::failure::Excess;
+use quorate_protocol::api::validate::check_commands;
+use quorate_protocol::limits::TRANSACTION_KEYS_MAX;
+use quorate_protocol::replica::Refusal::DiskFull;
 use quorate_protocol::replica::record::WriteMode;
 use quorate_server::{ConnectionSlot, Reservation, Unread};
 
-use super::Gateway;
 use super::cell::{Cell, Edit, Step};
 use super::collections::{Planned, number};
 use super::reads::{Asked, Rest};
 use super::reply::{Answer, NO_INTEGER, OK, REPLY_BYTES_MAX, Refusal, Reply, TOO_LONG, integer};
 use super::shared::Blind;
 use super::strings::amount;
-use super::trial::newest;
+use super::trial::{newest, peek};
+use super::updates::CONTENDED;
+use super::{Gateway, locks};
 
 /// Keys of one command that are worked on at a time.
 pub(super) const AT_ONCE_MAX: usize = 32;
@@ -54,11 +59,15 @@ pub(super) enum Does {
     Edit(fn(&[Bytes]) -> Planned),
     /// Writes. At a weak level, an eventual read suffices if the key holds a collection or a merging counter.
     Merge,
+    /// Reads entries in steps that depend on each other. That is a transaction.
+    Search,
+    /// The same, and changes them.
+    Rewrite,
 }
 
 impl Does {
     pub(super) fn writes(self) -> bool {
-        !matches!(self, Self::Read | Self::Peek | Self::Query(_) | Self::Scan(_))
+        !matches!(self, Self::Read | Self::Peek | Self::Query(_) | Self::Scan(_) | Self::Search)
     }
 }
 
@@ -85,7 +94,7 @@ impl Shape {
         })
     }
 
-    fn check(self, args: &[Bytes]) -> Result<(), Refusal> {
+    pub(super) fn check(self, args: &[Bytes]) -> Result<(), Refusal> {
         if self == Self::Pairs && args.len() % 2 == 1 { Err(Refusal::arity("mset")) } else { Ok(()) }
     }
 
@@ -100,6 +109,12 @@ impl Shape {
 }
 
 impl OnKeys {
+    /// Whether it replaces a key with these arguments, whatever the key holds.
+    pub(super) fn is_blind(self, args: &[Bytes], now_ms: u64) -> bool {
+        let mut cell = Cell::new(Body::Tombstone, now_ms);
+        matches!(self.does, Does::Write) && (self.step)(&mut cell, args).is_ok() && cell.was_written && !cell.was_read
+    }
+
     /// Applies a command, by doing `step` to each key with its arguments.
     pub(super) fn apply(self, args: &[Bytes], mut step: impl FnMut(&Bytes, &[Bytes]) -> Answer) -> Answer {
         self.shape.check(args)?;
@@ -122,6 +137,9 @@ pub(super) struct Keys {
     pub(super) level: Option<ScopedLevel>,
     /// The client behind `bucket`. Each login has its own.
     pub(super) client: ClientId,
+    pub(super) login: Client,
+    /// The index of the bucket in `redis.buckets`.
+    pub(super) db: usize,
     pub(super) user: Option<UserName>,
     /// At that level.
     pub(super) bucket: Bucket,
@@ -129,9 +147,35 @@ pub(super) struct Keys {
 }
 
 impl Keys {
-    /// Runs a command with several keys. Each of them is a request of its own.
-    pub(super) async fn run_many(&self, command: OnKeys, args: &[Bytes]) -> Answer {
+    pub(super) fn is_linearizable(&self) -> bool {
+        self.level.map(ScopedLevel::base).or_else(|| self.gateway.rule(self.bucket.name(), |rules| rules.level))
+            == Some(Level::Linearizable)
+    }
+
+    /// One of `redis.buckets`, with the same rights.
+    pub(super) fn bucket_in(&self, db: usize) -> Cow<'_, Bucket> {
+        if db == self.db {
+            Cow::Borrowed(&self.bucket)
+        } else {
+            Cow::Owned(self.login.bucket(self.gateway.bucket_name(db)))
+        }
+    }
+
+    /// Runs a command with several keys. At `linearizable` that is a transaction, within the limits of one.
+    pub(super) async fn run_many(self: &Arc<Self>, command: OnKeys, args: &[Bytes]) -> Answer {
         command.shape.check(args)?;
+        if (2..=TRANSACTION_KEYS_MAX).contains(&command.shape.split(args).len()) && self.is_linearizable() {
+            // A full disk takes a delete, but no vote.
+            let is_full = |it: &Refusal| command.shape == Shape::Sum && it.to_string().contains(&DiskFull.to_string());
+            match self.run_atomically(command, args.to_vec()).await {
+                Err(refusal) if refusal.is_invalid() || is_full(&refusal) => {}
+                answer => return answer,
+            }
+        }
+        self.run_key_by_key(command, args).await
+    }
+
+    async fn run_key_by_key(self: &Arc<Self>, command: OnKeys, args: &[Bytes]) -> Answer {
         let mut parts: Vec<&[Bytes]> = command.shape.split(args).collect();
         if command.does.writes() {
             // Of a key that is named twice, the last counts.
@@ -166,7 +210,7 @@ impl Keys {
     }
 
     /// Runs a command on one key. Its answer counts as the connection's memory while it waits for earlier ones.
-    pub(super) async fn run_held(&self, command: OnKeys, args: &[Bytes]) -> Done {
+    pub(super) async fn run_held(self: &Arc<Self>, command: OnKeys, args: &[Bytes]) -> Done {
         let mut rest = None;
         let answer = self.run(command, &args[0], &args[1..], &mut rest).await;
         let answer = answer.map_err(|refusal| self.bucket.scoped(Level::Quorum).scope().named_in(&refusal).into());
@@ -185,19 +229,27 @@ impl Keys {
     }
 
     async fn run(
-        &self,
-        OnKeys { step, does, .. }: OnKeys,
+        self: &Arc<Self>,
+        command @ OnKeys { step, does, .. }: OnKeys,
         key: &Bytes,
         args: &[Bytes],
         rest: &mut Option<Rest>,
     ) -> Answer {
+        let atomically = || Box::pin(self.run_atomically(command, [std::slice::from_ref(key), args].concat()));
+        if does.writes() && !matches!(does, Does::Rewrite) && self.gateway.locks.may_have_any() {
+            Box::pin(self.gateway.locks.pass(locks::hash(self.bucket.name(), key))).await;
+        }
         let by_node = match does {
+            Does::Search | Does::Rewrite => return atomically().await,
             Does::Read => return self.read(step, key, args).await,
             Does::Peek => return self.peek(step, key, args).await,
             Does::Query(plan) => return Box::pin(self.query(plan(args), key, args, rest)).await,
             Does::Scan(kind) => return Box::pin(self.scan_entries(kind, key, args)).await,
             Does::Edit(plan) => {
                 let Ok(edit) = plan(args) else { return self.peek(step, key, args).await };
+                if check_commands(std::slice::from_ref(&edit.0)) == Err(Reason::Excess(Excess::CommandEntries)) {
+                    return atomically().await;
+                }
                 return Box::pin(self.edit(key, edit)).await;
             }
             Does::Merge => Box::pin(self.merge(step, key, args)).await?,
@@ -230,7 +282,8 @@ impl Keys {
             step(&mut trial, args).ok().and(trial.by_node)
         };
         let args = args.to_vec();
-        Box::pin(self.update(key, None, Box::new(move |cell| step(cell, &args)), by_node)).await
+        let answer = Box::pin(self.update(key, Box::new(move |cell| step(cell, &args)), by_node)).await;
+        if answer == Err(CONTENDED) { atomically().await } else { answer }
     }
 
     async fn read(&self, step: Step, key: &Bytes, args: &[Bytes]) -> Answer {
@@ -239,8 +292,8 @@ impl Keys {
     }
 
     async fn peek(&self, step: Step, key: &Bytes, args: &[Bytes]) -> Answer {
-        let read = self.bucket_for(Some(key)).query(key, Vec::new()).await?.read;
-        step(&mut self.gateway.cell(self.bucket.name(), read.siblings())?, args)
+        let cell = |siblings: &[Sibling]| self.gateway.cell(self.bucket.name(), siblings);
+        Ok(peek(&self.bucket_for(Some(key)), key, cell, |cell| step(cell, args)).await?)
     }
 
     /// Sets `rest` if the reply is only the first page.
@@ -329,6 +382,10 @@ pub(super) fn is_inapplicable(error: &Error) -> bool {
 }
 
 impl Gateway {
+    pub(super) fn bucket_name(&self, db: usize) -> &str {
+        self.node.config().redis.buckets[db].as_str()
+    }
+
     /// A property of a bucket. None if there is no such bucket.
     pub(super) fn rule<T>(&self, bucket: &str, rule: impl FnOnce(&BucketProperties) -> T) -> Option<T> {
         self.node.layout().buckets().values().find(|rules| rules.name.as_str() == bucket).map(rule)

@@ -38,6 +38,14 @@ pub(super) enum Reply {
     Fields(Vec<Reply>),
     /// Alternating members and scores. In RESP3 a list of pairs.
     Pairs(Vec<Reply>),
+    /// Alternating names and values. In RESP2 a list of pairs, and in RESP3 a map.
+    Named(Vec<Reply>),
+    /// In RESP3 a message that no command has asked for.
+    Push(Vec<Reply>),
+    /// A status that a script has made.
+    Line(String),
+    Boolean(bool),
+    BigNumber(String),
 }
 
 /// An error as the client reads it: a word in capitals, and a sentence.
@@ -56,6 +64,11 @@ impl Refusal {
 
     pub(super) fn is_unknown(&self) -> bool {
         self.0.starts_with("UNKNOWN")
+    }
+
+    /// Whether no node would take it, now or later.
+    pub(super) fn is_invalid(&self) -> bool {
+        self.0.starts_with("ERR")
     }
 
     pub(super) fn arity(command: &str) -> Self {
@@ -136,11 +149,11 @@ impl Reply {
     pub(super) fn bytes(&self) -> usize {
         let content = match self {
             Self::Bulk(bytes) => bytes.len(),
-            Self::Array(items) | Self::Set(items) | Self::Fields(items) | Self::Pairs(items) => {
-                items.iter().map(Self::bytes).sum()
-            }
+            Self::Line(text) | Self::Text(text) | Self::BigNumber(text) => text.len(),
+            Self::Error(Refusal(text)) => text.len(),
+
             Self::Map(pairs) => pairs.iter().map(|(_, value)| value.bytes()).sum(),
-            _ => 0,
+            _ => self.items().iter().map(Self::bytes).sum(),
         };
         WORD_BYTES / 2 + content
     }
@@ -158,7 +171,14 @@ impl Reply {
             Self::NilArray => head(b'*', -1, out),
             Self::Double(text) if is_resp3 => line(b',', text, out),
             Self::Double(text) => counted(b'$', text.as_bytes(), out),
-            Self::Array(_) | Self::Set(_) | Self::Fields(_) | Self::Pairs(_) => self.encode_list(0, is_resp3, out),
+            Self::Array(_) | Self::Set(_) | Self::Fields(_) | Self::Pairs(_) | Self::Named(_) | Self::Push(_) => {
+                self.encode_list(0, is_resp3, out)
+            }
+            Self::Line(text) => line(b'+', text, out),
+            Self::Boolean(holds) if is_resp3 => line(b'#', if *holds { "t" } else { "f" }, out),
+            Self::Boolean(holds) => head(b':', u8::from(*holds), out),
+            Self::BigNumber(text) if is_resp3 => line(b'(', text, out),
+            Self::BigNumber(text) => counted(b'$', text.as_bytes(), out),
             Self::Map(pairs) => {
                 let (mark, count) = if is_resp3 { (b'%', pairs.len()) } else { (b'*', 2 * pairs.len()) };
                 head(mark, count, out);
@@ -174,6 +194,7 @@ impl Reply {
     pub(super) fn items(&self) -> &[Self] {
         match self {
             Self::Array(items) | Self::Set(items) | Self::Fields(items) | Self::Pairs(items) => items,
+            Self::Named(items) | Self::Push(items) => items,
             _ => &[],
         }
     }
@@ -182,7 +203,9 @@ impl Reply {
     pub(super) fn encode_list(&self, more: usize, is_resp3: bool, out: &mut BytesMut) {
         let count = self.items().len() + more;
         match self {
-            Self::Fields(_) if is_resp3 => head(b'%', count / 2, out),
+            Self::Fields(_) | Self::Named(_) if is_resp3 => head(b'%', count / 2, out),
+            Self::Named(_) => head(b'*', count / 2, out),
+            Self::Push(_) if is_resp3 => head(b'>', count, out),
             Self::Pairs(_) if is_resp3 => head(b'*', count / 2, out),
             Self::Set(_) if is_resp3 => head(b'~', count, out),
             _ => head(b'*', count, out),
@@ -192,7 +215,7 @@ impl Reply {
 
     pub(super) fn encode_items(&self, is_resp3: bool, out: &mut BytesMut) {
         for (index, item) in self.items().iter().enumerate() {
-            if is_resp3 && index % 2 == 0 && matches!(self, Self::Pairs(_)) {
+            if index % 2 == 0 && matches!((self, is_resp3), (Self::Pairs(_), true) | (Self::Named(_), false)) {
                 head(b'*', 2, out);
             }
             item.encode(is_resp3, out);
@@ -220,6 +243,11 @@ fn counted(mark: u8, bytes: &[u8], out: &mut BytesMut) {
 /// An argument or a value that has to be an integer.
 pub(super) fn integer(word: &[u8]) -> Result<i64, Refusal> {
     number(word).or(Err(NO_INTEGER))
+}
+
+/// An argument that has to be an integer from `least` on.
+pub(super) fn at_least(least: u64, word: &[u8], error: &'static str) -> Result<u64, Refusal> {
+    number(word).ok().and_then(|it| u64::try_from(it).ok()).filter(|it| *it >= least).ok_or(Refusal::new(error))
 }
 
 /// The beginning of an argument, for an error.

@@ -60,7 +60,7 @@ impl Session {
             routing: Routing::default(),
             is_resp3: false,
             is_over: false,
-            id: gateway.connections.fetch_add(1, Ordering::Relaxed) + 1,
+            id: gateway.last_connection.fetch_add(1, Ordering::Relaxed) + 1,
             name: None,
         }
     }
@@ -103,6 +103,8 @@ fn keys(
         gateway: Arc::clone(gateway),
         level,
         client: client.id(),
+        login: client,
+        db,
         user: principal.user_name().cloned(),
         bucket,
         visit,

@@ -6,7 +6,6 @@ use bytes::Bytes;
 use quorate_client::{Command, End, Kind, Only};
 use quorate_protocol::api::collection::query::{Query, Select};
 use quorate_protocol::api::collection::{score, score_text};
-use quorate_protocol::limits::OPERATION_ENTRIES_MAX;
 
 use super::cell::{Cell, Edit};
 use super::changes::TOO_MUCH;
@@ -23,7 +22,7 @@ pub(super) fn score_reply(entry: Option<&[Bytes]>) -> Reply {
     entry.map_or(Reply::Nil, |entry| Reply::Double(float::printed(score_of(entry))))
 }
 
-fn with_scores<'a>(entries: impl IntoIterator<Item = &'a [Bytes]>) -> Vec<Reply> {
+pub(super) fn with_scores<'a>(entries: impl IntoIterator<Item = &'a [Bytes]>) -> Vec<Reply> {
     entries.into_iter().flat_map(|entry| [Reply::Bulk(entry[0].clone()), score_reply(Some(entry))]).collect()
 }
 
@@ -138,14 +137,13 @@ pub(super) fn zrange(args: &[Bytes], named: Option<(By, End)>) -> Asked {
     Ok(Read(query, Shown::Entries(if wants_scores { pairs } else { column::<0> })))
 }
 
-pub(super) fn zcount(args: &[Bytes]) -> Asked {
-    let query = range(By::Score, &args[0], &args[1])?.counting();
+pub(super) fn zcount(by: By, args: &[Bytes]) -> Asked {
+    let query = range(by, &args[0], &args[1])?.counting();
     Ok(Read(query, Shown::With(|found, _| Ok(Reply::count(found.ranks.end - found.ranks.start)))))
 }
 
 pub(super) fn zremrange(cell: &mut Cell, by: By, args: &[Bytes]) -> Answer {
-    let count = if cell.is_paged() { OPERATION_ENTRIES_MAX as u64 } else { u64::MAX };
-    let found = cell.query_some(Query { count, ..range(by, &args[0], &args[1])? })?;
+    let found = cell.query_some(range(by, &args[0], &args[1])?)?;
     let names: Vec<_> = found.words.into_iter().step_by(2).collect();
     let count = found.ranks.end - found.ranks.start;
     if count == found.len && cell.is_paged() {

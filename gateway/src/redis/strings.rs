@@ -7,8 +7,8 @@ use quorate_protocol::limits::VALUE_BYTES_MAX;
 use super::cell::{Cell, Edit};
 use super::collections::{first_popped, number};
 use super::expiry::Unit;
-use super::float;
 use super::reply::{Answer, OK, Refusal, Reply, SYNTAX, integer, option};
+use super::{float, streams};
 
 /// The options of `SET` and `GETEX`.
 #[derive(Default)]
@@ -125,6 +125,9 @@ pub(super) fn exists(cell: &mut Cell, _: &[Bytes]) -> Answer {
 }
 
 pub(super) fn type_of(cell: &mut Cell, _: &[Bytes]) -> Answer {
+    if streams::is_stream(cell) {
+        return Ok(Reply::Status("stream"));
+    }
     Ok(Reply::Status(if cell.exists() { cell.kind().map_or("string", Kind::name) } else { "none" }))
 }
 

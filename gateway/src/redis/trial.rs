@@ -13,29 +13,31 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_client::{Body, Bucket, Command, Error, Inapplicable, Kind, Level, Read, Sibling, Token};
-use quorate_protocol::api::collection::query::{Answer, Found, Query, Select, Step};
+use parking_lot::Mutex;
+use quorate_client::{Body, Bucket, Command, Error, Inapplicable, Level, Read, Sibling, Token};
+use quorate_protocol::api::collection::query::{Answer, Found, Query, Step};
 use quorate_protocol::api::validate::check_commands;
 use quorate_protocol::limits::STEPS_MAX;
 
 use super::call::CallError;
 use super::cell::Cell;
 use super::changes::TOO_MUCH;
-use super::reply::Refusal;
+use super::draft::Draft;
+use super::reply::{Refusal, Reply};
 
 /// Most requests for the steps of one run.
 const ROUNDS_MAX: usize = 32;
 
-const TOO_DEPENDENT: Refusal = Refusal::new(
-    "ERR too many commands of this transaction depend on each other, as ZREMRANGEBYRANK does on the one before it; not \
-     applied: send fewer at a time, or use a pipeline without MULTI",
-);
+const TOO_DEPENDENT: Refusal =
+    Refusal::new("ERR the command takes too many steps here; not applied: send it with a Redis client");
 
-type Tried = Result<Answer, Inapplicable>;
+pub(super) type Tried = Result<Answer, Inapplicable>;
 
 /// The steps of one run.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Trial {
+    /// With it, every step is taken at once, and nothing is guessed.
+    pub(super) draft: Option<Arc<Mutex<Draft>>>,
     /// The steps that a node has tried, and the answers that this run has not used yet.
     tried: Arc<[Step]>,
     answers: HashMap<Step, VecDeque<Tried>>,
@@ -48,6 +50,17 @@ pub(super) struct Trial {
 }
 
 impl Trial {
+    pub(super) fn on(draft: Draft) -> Box<Self> {
+        Box::new(Self { draft: Some(Arc::new(Mutex::new(draft))), seed: rand::random(), ..Self::default() })
+    }
+
+    fn learn(&mut self, steps: &[Step], answers: Vec<Tried>) {
+        (self.tried, self.answers) = (steps.into(), HashMap::new());
+        for (step, answer) in steps.iter().zip(answers) {
+            self.answers.entry(step.clone()).or_default().push_back(answer);
+        }
+    }
+
     pub(super) fn next_seed(&mut self) -> u64 {
         self.seed = self.seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
         self.seed
@@ -57,26 +70,17 @@ impl Trial {
         for command in std::mem::take(&mut self.deferred) {
             drop(self.take(Step::Command(command)));
         }
+        if let Some(draft) = &self.draft {
+            return draft.lock().take(&step);
+        }
         self.has_guessed |= self.tried.get(self.steps.len()) != Some(&step);
         let known = self.answers.get_mut(&step).and_then(VecDeque::pop_front);
-        let written = if self.has_guessed { self.written_field(&step) } else { None };
-        let answer = written.or(known).unwrap_or(Ok(match step {
+        let answer = known.unwrap_or(Ok(match step {
             Step::Query(_) => Answer::Found(Found { len: 1, ..Found::default() }),
             Step::Command(_) => Answer::Edited { result: Bytes::new(), has_changed: true },
         }));
         self.steps.push(step);
         answer
-    }
-
-    /// The guess for a field that this run has written. Without it, each `HINCRBYFLOAT` of a field takes a round.
-    fn written_field(&self, step: &Step) -> Option<Tried> {
-        let Step::Query(Query { kind: Kind::Hash, select: Select::Named(names), .. }) = step else { return None };
-        self.steps.iter().rev().find_map(|earlier| match earlier {
-            Step::Command(Command::Put { kind: Kind::Hash, words, .. }) if words.len() == 2 && words[..1] == *names => {
-                Some(Ok(Answer::Found(Found { words: words.clone(), ..Found::default() })))
-            }
-            _ => None,
-        })
     }
 
     fn fits_a_request(&self) -> bool {
@@ -107,12 +111,6 @@ impl Version {
     pub(super) async fn read(bucket: &Bucket, key: &[u8], has_pages: bool) -> Result<Self, Error> {
         let read = bucket.query(key, Vec::new()).level(Level::Linearizable).await?.read;
         Ok(Self::new(token(&read), read.siblings(), has_pages))
-    }
-
-    /// About how much memory it takes.
-    pub(super) fn bytes(&self) -> usize {
-        let answers = self.trial.iter().flat_map(|trial| trial.answers.values().flatten().flatten());
-        self.body.value().map_or(0, Bytes::len) + answers.map(Answer::bytes).sum::<usize>()
     }
 
     /// The cell for the next run.
@@ -149,11 +147,7 @@ impl Version {
         if token(&read) != self.token {
             self.move_to(&read);
         }
-        let trial = self.trial.get_or_insert_default();
-        (trial.tried, trial.answers) = (steps.into(), HashMap::new());
-        for (step, answer) in steps.iter().zip(answers) {
-            trial.answers.entry(step.clone()).or_default().push_back(answer);
-        }
+        self.trial.get_or_insert_default().learn(steps, answers);
         self.rounds += 1;
         Ok(())
     }
@@ -161,6 +155,23 @@ impl Version {
     fn move_to(&mut self, read: &Read) {
         (self.token, self.siblings, self.body) = (token(read), read.siblings().len(), newest(read.siblings()));
     }
+}
+
+/// Runs a command that reads a key, and at most entries that depend on no others. `cell` takes what a read has found.
+pub(super) async fn peek(
+    bucket: &Bucket,
+    key: &[u8],
+    cell: impl Fn(&[Sibling]) -> Result<Cell, Refusal>,
+    run: impl Fn(&mut Cell) -> Result<Reply, Refusal>,
+) -> Result<Reply, CallError> {
+    let read = bucket.query(key, Vec::new()).await?.read;
+    let mut first = cell(read.siblings())?;
+    let answer = run(&mut first);
+    let Some(trial) = first.trial else { return Ok(answer?) };
+    let (read, answers) = Box::pin(send(bucket, key, trial.steps.clone())).await?;
+    let mut second = cell(read.siblings())?;
+    second.trial.get_or_insert_default().learn(&trial.steps, answers);
+    Ok(run(&mut second)?)
 }
 
 /// Has a node take steps, which may read as much as a transaction.

@@ -7,7 +7,7 @@
 //! - *A batch* takes all waiting updates: read at `linearizable`, apply them one after the other, compare-and-set with
 //!   the token of the read. If none has changed anything, the read alone answers them.
 //! - *Upon a conflict*: nothing was applied. Updates that a node can run itself go to the node, because no
-//!   compare-and-set succeeds on a heavily contended key. The others back off and retry until [`RETRY_TIMEOUT`].
+//!   compare-and-set succeeds on a heavily contended key. The others become [transactions](super::group_commit).
 //! - *Upon a read that full disks refuse*: the same, if a node can run an update. A read may have to copy the value.
 //! - *Upon a batch beyond a limit*: its first update runs alone. So only an update that is too large is refused.
 //! - *Upon any other failure*: all updates of the batch fail. None is retried, because the outcome may be unknown.
@@ -26,7 +26,7 @@ use quorate_protocol::limits::COMMANDS_MAX;
 use quorate_protocol::replica::Refusal::DiskFull;
 use quorate_server::Reservation;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::Gateway;
 use super::call::CallError;
@@ -40,6 +40,8 @@ use crate::pace::yield_if_due;
 /// How long an update is retried after conflicts.
 pub(super) const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) const CONTENDED: Refusal = Refusal::new("CONFLICT others kept changing the key; not applied");
+
+pub(super) const SHUTTING_DOWN: Refusal = Refusal::new("UNKNOWN the node is shutting down");
 
 /// A batch takes no further update once its replies and edits exceed this size.
 const BATCH_BYTES_MAX: usize = 1 << 20;
@@ -55,23 +57,16 @@ pub(super) type Updates = Mutex<HashMap<QueueKey, Vec<Update>>>;
 
 pub(super) struct Update {
     change: Change,
-    /// If set, the update runs only if the key still has this version.
-    watched: Option<Token>,
+
     by_node: Option<Edit>,
-    since: Instant,
+
     answer: oneshot::Sender<Answer>,
 }
 
 impl Keys {
-    pub(super) async fn update(
-        &self,
-        key: &Bytes,
-        watched: Option<Token>,
-        change: Change,
-        by_node: Option<Edit>,
-    ) -> Answer {
+    pub(super) async fn update(&self, key: &Bytes, change: Change, by_node: Option<Edit>) -> Answer {
         let (answer, answered) = oneshot::channel();
-        let update = Update { change, watched, by_node, since: Instant::now(), answer };
+        let update = Update { change, by_node, answer };
         match self.gateway.updates.lock().entry((self.bucket.name().to_owned(), key.clone(), self.client)) {
             Entry::Occupied(mut queue) => queue.get_mut().push(update),
             Entry::Vacant(entry) => {
@@ -83,7 +78,7 @@ impl Keys {
                 entry.insert(vec![update]);
             }
         }
-        answered.await.unwrap_or(Err(Refusal::new("UNKNOWN the node is shutting down")))
+        answered.await.unwrap_or(Err(SHUTTING_DOWN))
     }
 }
 
@@ -91,7 +86,6 @@ impl Keys {
 async fn work(gateway: Arc<Gateway>, bucket: Bucket, name: QueueKey) {
     let (bucket, mut updates) = (bucket.level(Level::Linearizable), Vec::new());
     while refill(&gateway.updates, &name, &mut updates) {
-        let begun = Instant::now();
         match run_batch(&gateway, &bucket, &name.1, &updates).await {
             Ok(Some(answers)) => {
                 updates.drain(..answers.len()).zip(answers).for_each(|(update, answer)| update.end(answer));
@@ -103,9 +97,7 @@ async fn work(gateway: Arc<Gateway>, bucket: Bucket, name: QueueKey) {
                     update.end(sent.map_err(Refusal::from).and_then(|(answer, _)| answer));
                 });
                 join_all(by_node.collect::<Vec<_>>()).await;
-                let late = updates.extract_if(.., |update| update.since.elapsed() > RETRY_TIMEOUT);
-                late.for_each(|update| update.end(Err(CONTENDED)));
-                sleep(begun.elapsed().mul_f64(rand::random())).await;
+                updates.drain(..).for_each(|update| update.end(Err(CONTENDED)));
             }
             Err(refusal) => updates.drain(..).for_each(|update| update.end(Err(refusal.clone()))),
         }
@@ -158,7 +150,7 @@ async fn try_batch(
         if cell.is_paged() && updates[0].by_node.is_some() {
             return Ok(None);
         }
-        let (answers, reservation) = apply(gateway, updates, version.token, &mut cell).await?;
+        let (answers, reservation) = apply(gateway, updates, &mut cell).await?;
         if version.confirms(bucket, key, &cell).await? {
             break (cell, answers, reservation);
         }
@@ -178,17 +170,11 @@ async fn try_batch(
 }
 
 /// Applies the first updates to a cell.
-async fn apply(
-    gateway: &Gateway,
-    updates: &[Update],
-    token: Token,
-    cell: &mut Cell,
-) -> Result<(Vec<Answer>, Reservation), Refusal> {
+async fn apply(gateway: &Gateway, updates: &[Update], cell: &mut Cell) -> Result<(Vec<Answer>, Reservation), Refusal> {
     let (mut answers, mut bytes, mut reservation) = (Vec::new(), 0, Reservation::default());
     for update in updates {
         let begun = Instant::now();
-        let is_overtaken = update.watched.is_some_and(|watched| watched != token || cell.was_written);
-        let answer = if is_overtaken { Ok(Reply::NilArray) } else { (update.change)(cell) };
+        let answer = (update.change)(cell);
         bytes += answer.as_ref().map_or(0, Reply::bytes);
         answers.push(answer);
         drop(reservation);

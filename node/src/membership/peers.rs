@@ -177,7 +177,7 @@ impl<E: Env> Node<E> {
     }
 
     /// The newest protocol version that this node and another both speak, if that one is up.
-    pub(crate) fn version_with(&self, node: NodeId) -> Option<ProtocolVersion> {
+    pub fn version_with(&self, node: NodeId) -> Option<ProtocolVersion> {
         let own = self.settings.binary;
         if node == self.me() {
             return Some(own);

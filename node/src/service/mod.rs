@@ -10,6 +10,7 @@
 //!
 //! These functions run in their caller's task. [`peer`] serves the requests of other nodes.
 
+mod draft;
 pub mod guard;
 pub mod peer;
 mod query;
@@ -29,6 +30,7 @@ use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::Key;
 use quorate_protocol::{BucketId, BucketProperties, Context, Level, OpId, SealedContext, Tick};
 
+pub use self::draft::Draft;
 pub use self::query::query;
 pub use self::read::{copy, read, read_observed, read_without_outline, scan};
 pub use self::transaction::{Checked, check_commit, commit, settle};

@@ -1,6 +1,6 @@
 //! Peer requests: serves other nodes. The environment first passes the sender's layout to [`hear`].
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -83,6 +83,10 @@ pub async fn answer(node: &Node<impl Env>, from: NodeId, request: TaskRequest) -
         TaskRequest::Relay(request) => relay::serve(node, request).await.map(TaskResponse::Relayed),
         TaskRequest::Pages(bucket, key, request) => {
             Box::pin(fetch::answer(node, node.locate(bucket, &key), *request)).await
+        }
+        TaskRequest::Gateway(message) => {
+            let gateway = node.gateway.get().and_then(Weak::upgrade);
+            Ok(TaskResponse::Gateway(gateway.map(|it| it.receive(from, &message)).unwrap_or_default()))
         }
         TaskRequest::Backlog => Ok(TaskResponse::Backlog(lag::backlog(node, from).await)),
         TaskRequest::Stopping(incarnation) => {

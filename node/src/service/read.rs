@@ -67,7 +67,7 @@ pub(super) struct Version {
     level: ScopedLevel,
     begun: Tick,
     seen: Context,
-    token: Option<Token>,
+    pub(super) token: Option<Token>,
     receipt: Receipt,
 }
 

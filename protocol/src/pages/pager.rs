@@ -98,6 +98,9 @@ pub struct WorkingSet {
     made: BTreeMap<PageId, Arc<Page>>,
     /// A page that was made twice counts twice. So what an edit adds does not depend on earlier ones.
     made_bytes: usize,
+    /// What earlier pieces of work have made, and no disk has.
+    kept: BTreeMap<PageId, Arc<Page>>,
+    kept_bytes: usize,
     /// Why the last attempt has failed.
     pub fault: Option<Fault>,
     /// Whether the cluster version allows pages.
@@ -126,7 +129,14 @@ impl WorkingSet {
     /// The memory of its pages.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        self.read_bytes + self.made_bytes
+        self.read_bytes + self.made_bytes + self.kept_bytes
+    }
+
+    /// Prepares for further work on the result: keeps the pages that were made, and forgets those that were read.
+    pub fn keep_made(&mut self) {
+        self.kept.extend(std::mem::take(&mut self.made));
+        self.kept_bytes += std::mem::take(&mut self.made_bytes);
+        (self.read, self.read_bytes) = (BTreeMap::new(), 0);
     }
 
     /// Whether it takes no further page.
@@ -188,7 +198,7 @@ impl Pager<'_> {
             set.fault = Some(Fault::TooLarge);
             return None;
         }
-        if let Some(page) = set.made.get(&id).or_else(|| set.read.get(&id)) {
+        if let Some(page) = set.made.get(&id).or_else(|| set.read.get(&id)).or_else(|| set.kept.get(&id)) {
             return Some(Arc::clone(page));
         }
         match &set.fault {

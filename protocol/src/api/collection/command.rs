@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::{Kind, score, score_text};
 use crate::bounded::at_most;
 use crate::limits::COMMAND_ENTRIES_MAX;
+use crate::paxos::state::number;
 
 const WORDS_MAX: usize = 2 * COMMAND_ENTRIES_MAX;
 
@@ -24,7 +25,8 @@ pub enum Command {
         /// Whether those count as new whose value changes.
         counts_changed: bool,
     },
-    /// Removes fields or members. Returns how many were there.
+    /// Removes fields or members. Returns how many were there. Of a list, from cluster version 19 on, it removes the
+    /// entries at these decimal indexes.
     Remove {
         /// From what.
         kind: Kind,
@@ -131,7 +133,8 @@ impl Command {
     pub fn merges(&self) -> bool {
         match self {
             Self::Put { only, .. } => *only == Only::default(),
-            Self::Remove { .. } | Self::Add(..) | Self::Push(..) | Self::Trim(..) | Self::Expire(_) => true,
+            Self::Remove { kind, .. } => *kind != Kind::List,
+            Self::Add(..) | Self::Push(..) | Self::Trim(..) | Self::Expire(_) => true,
             Self::AddScore { .. } | Self::Pop { .. } | Self::Set(..) | Self::Delete | Self::Take => false,
         }
     }
@@ -185,7 +188,8 @@ impl Command {
     /// False only for one that no honest client sends.
     pub(crate) fn is_well_formed(&self) -> bool {
         match self {
-            Self::Put { kind: Kind::List, .. } | Self::Remove { kind: Kind::List, .. } => false,
+            Self::Put { kind: Kind::List, .. } => false,
+            Self::Remove { kind: Kind::List, names } => names.iter().all(|index| number(index).is_ok()),
             Self::Put { kind, words, .. } => kind.takes(words),
             Self::AddScore { by, .. } => by.len() <= 32 && score(by).is_some(),
             _ => true,

@@ -250,6 +250,7 @@ impl<'a> Editor<'a> {
         self.drop_lone_expiry();
         let result = match command {
             Command::Put { kind, words, only, counts_changed } => self.put_all(*kind, words, *only, *counts_changed),
+            Command::Remove { kind: Kind::List, names } => decimal(self.remove_at(names)),
             Command::Remove { kind, names } => {
                 decimal(names.iter().filter(|name| self.remove(&Place::named(*kind, (*name).clone()))).count())
             }

@@ -82,25 +82,31 @@ impl Siblings {
     pub fn try_out(&self, steps: &[Step], mut bytes: usize, pager: &Pager<'_>) -> Vec<Result<Answer, Inapplicable>> {
         let mut copy = self.clone();
         let mut take = |step: &Step| {
-            let answer = match step {
-                _ if bytes == 0 => return Err(Inapplicable::TooLong),
-                Step::Query(query) => Answer::Found(copy.query(query, bytes, pager)?),
-                Step::Command(command) => {
-                    // No register begins at this ballot, so its dots are new.
-                    let actor = Actor::Chain(Ballot::ZERO);
-                    let dot = Dot { actor, n: copy.context().highest(actor) + 1 };
-                    let hlc = Hlc(copy.stamps().max().map_or(0, |newest| newest.0).saturating_add(1));
-                    let edited = copy.edited(std::slice::from_ref(command), Writer::new(dot, hlc, None), 0, pager)?;
-                    let has_changed = edited.has_changed();
-                    copy = edited.after;
-                    copy.settle(pager);
-                    Answer::Edited { result: edited.result, has_changed }
-                }
-            };
+            let answer = if bytes == 0 { Err(Inapplicable::TooLong) } else { copy.take(step, bytes, pager) }?;
             bytes = bytes.saturating_sub(answer.bytes());
             Ok(answer)
         };
         steps.iter().map(&mut take).collect()
+    }
+
+    /// Takes one such step. The set is then no version of its key any more.
+    ///
+    /// # Errors
+    /// The step does not apply.
+    pub fn take(&mut self, step: &Step, bytes: usize, pager: &Pager<'_>) -> Result<Answer, Inapplicable> {
+        let command = match step {
+            Step::Query(query) => return self.query(query, bytes, pager).map(Answer::Found),
+            Step::Command(command) => std::slice::from_ref(command),
+        };
+        // No register begins at this ballot, so its dots are new.
+        let actor = Actor::Chain(Ballot::ZERO);
+        let dot = Dot { actor, n: self.context().highest(actor) + 1 };
+        let hlc = Hlc(self.stamps().max().map_or(0, |newest| newest.0).saturating_add(1));
+        let edited = self.edited(command, Writer::new(dot, hlc, None), 0, pager)?;
+        let has_changed = edited.has_changed();
+        *self = edited.after;
+        self.settle(pager);
+        Ok(Answer::Edited { result: edited.result, has_changed })
     }
 
     /// The next entries of a kind, by name or in the order of a list, and the position behind which more may follow.

@@ -7,9 +7,10 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::Editor;
-use crate::api::collection::{End, Kind};
+use crate::api::collection::{End, Kind, span};
 use crate::limits::{COLLECTION_BYTES_MAX, PAGED_BYTES_MAX, PAGED_ENTRIES_MAX, PAGES_WRITTEN_BYTES_MAX};
 use crate::pages::Trees;
+use crate::paxos::state::number;
 use crate::version::siblings::Content;
 use crate::version::siblings::crdt::Place;
 use crate::version::siblings::paged::{Form, Paged};
@@ -94,6 +95,20 @@ impl Editor<'_> {
             drawn.extend(member);
         }
         drawn
+    }
+
+    /// Removes the entries that lie at these indexes of the list now. Returns how many there were.
+    pub(super) fn remove_at(&mut self, indexes: &[Bytes]) -> usize {
+        let len = self.len(Kind::List);
+        let inline = self.content.paged.is_none().then(|| self.range(Kind::List, 0..len, End::Front));
+        let entry = |rank: usize| match &inline {
+            Some(all) => all.get(rank).cloned(),
+            None => self.range(Kind::List, rank..rank + 1, End::Front).pop(),
+        };
+        let ranks = indexes.iter().flat_map(|index| number(index)).flat_map(|index| span(index, index, len));
+        let entries: BTreeMap<_, _> = ranks.filter_map(entry).collect();
+        entries.keys().for_each(|place| self.erase(place));
+        entries.len()
     }
 
     /// Keeps these ranks of the list.

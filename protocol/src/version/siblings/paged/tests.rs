@@ -136,7 +136,7 @@ impl Random {
             (_, 1..3) => Command::Pop { kind, end: self.end(), count: self.below(5), seed: self.0 },
             (Kind::List, 3..5) => Command::Trim(self.below(4).cast_signed(), self.index()),
             (Kind::List, 5..8) => Command::Set(self.index(), self.word()),
-            (Kind::List, _) => Command::Push(self.end(), self.words(1)),
+            (Kind::List, 10..) => Command::Push(self.end(), self.words(1)),
             (Kind::Hash, 3..8) => Command::Add(Counter::Field(self.word()), self.index()),
             (Kind::SortedSet, 3..8) => Command::Add(Counter::Score(self.word()), self.index()),
             (_, 8..12) => Command::Remove { kind, names: self.words(1) },

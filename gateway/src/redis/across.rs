@@ -1,0 +1,115 @@
+//! Commands across keys: each is a function of a [workspace](super::workspace), and so atomic at every level.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::group_commit::Job;
+use super::keys::{Keys, OnKeys};
+use super::reply::{Answer, Refusal, integer, option};
+use super::table::{Command, Run};
+use super::workspace::{Name, Workspace};
+
+/// What a command does in a workspace, given all its arguments.
+pub(super) type Within = fn(&mut Workspace, &[Bytes]) -> Answer;
+
+/// How long a command waits while its answer is nil. Zero is for ever, and None not at all.
+pub(super) type Timeout = fn(&[Bytes]) -> Result<Option<Duration>, Refusal>;
+
+#[derive(Clone, Copy)]
+pub(super) struct Across {
+    /// It never waits: that is how a blocking command runs within `MULTI` or a script.
+    pub(super) run: Within,
+    pub(super) keys: KeySpec,
+    pub(super) writes: bool,
+    pub(super) timeout: Option<Timeout>,
+}
+
+/// Which arguments are keys.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum KeySpec {
+    All,
+    AllButLast,
+    FirstTwo,
+    EveryOther,
+    /// As many as the argument at this index says, behind it.
+    Counted(usize),
+    /// The first, and then counted ones.
+    FirstAndCounted,
+    /// Half of those behind `STREAMS`.
+    Streams,
+}
+
+impl KeySpec {
+    /// Of arguments that are wrong, any of them.
+    pub(super) fn of(self, args: &[Bytes]) -> Vec<&Bytes> {
+        match self {
+            Self::All => args.iter().collect(),
+            Self::AllButLast => args[..args.len() - 1].iter().collect(),
+            Self::FirstTwo => args[..2].iter().collect(),
+            Self::EveryOther => args.iter().step_by(2).collect(),
+            Self::Counted(at) => {
+                let count = integer(&args[at]).ok().and_then(|count| usize::try_from(count).ok());
+                args[at + 1..].iter().take(count.unwrap_or(0)).collect()
+            }
+            Self::FirstAndCounted => args[..1].iter().chain(Self::Counted(1).of(args)).collect(),
+            Self::Streams => {
+                let rest = args.iter().position(|word| option(word) == "streams").map_or(&[][..], |at| &args[at + 1..]);
+                rest[..rest.len() / 2].iter().collect()
+            }
+        }
+    }
+
+    /// The first and the last key and the step, as `COMMAND INFO` tells them; and whether those are not all.
+    pub(super) fn positions(self) -> ([i64; 3], bool) {
+        match self {
+            Self::All => ([1, -1, 1], false),
+            Self::AllButLast => ([1, -2, 1], false),
+            Self::FirstTwo => ([1, 2, 1], false),
+            Self::EveryOther => ([1, -1, 2], false),
+            Self::FirstAndCounted => ([1, 1, 1], true),
+            Self::Counted(_) | Self::Streams => ([0; 3], true),
+        }
+    }
+}
+
+impl Command {
+    /// The keys that its arguments name.
+    pub(super) fn keys<'a>(&self, args: &'a [Bytes]) -> Vec<&'a Bytes> {
+        match self.run {
+            Run::Keys(on_keys) => on_keys.shape.split(args).map(|part| &part[0]).collect(),
+            Run::Across(across) => across.keys.of(args),
+            _ => Vec::new(),
+        }
+    }
+}
+
+impl Keys {
+    /// Runs a command once, as a transaction.
+    pub(super) async fn run_across(self: &Arc<Self>, command: &'static Command, args: Vec<Bytes>) -> Answer {
+        let (names, has_script) = (self.declared(command, &args), command.is_script());
+        self.transact(Job { run: Box::new(move |space| space.run(command, &args)), names, has_script }).await
+    }
+
+    /// The same for a command that could also run key by key.
+    pub(super) async fn run_atomically(self: &Arc<Self>, command: OnKeys, args: Vec<Bytes>) -> Answer {
+        let names = self.declared_by(command, &args);
+        self.transact(Job { run: Box::new(move |space| space.run_on_keys(command, &args)), names, has_script: false })
+            .await
+    }
+
+    /// See [`Job::names`].
+    pub(super) fn declared(&self, command: &Command, args: &[Bytes]) -> Vec<(Name, bool)> {
+        match command.run {
+            Run::Keys(on_keys) => self.declared_by(on_keys, args),
+            _ => command.keys(args).into_iter().map(|key| ((self.db, key.clone()), true)).collect(),
+        }
+    }
+
+    fn declared_by(&self, command: OnKeys, args: &[Bytes]) -> Vec<(Name, bool)> {
+        let (now_ms, is_valid) = (self.gateway.node.now_ms(), command.shape.check(args).is_ok());
+        let declared = |part: &[Bytes]| ((self.db, part[0].clone()), is_valid && !command.is_blind(&part[1..], now_ms));
+        command.shape.split(args).map(declared).collect()
+    }
+}

@@ -1,0 +1,4 @@
+//! blocking
+
+#[derive(Default)]
+pub(super) struct Waiters {}

@@ -1,0 +1,4 @@
+//! channels
+
+#[derive(Default)]
+pub(super) struct Channels {}

@@ -1,0 +1,4 @@
+//! connections
+
+#[derive(Default)]
+pub(super) struct Connections {}

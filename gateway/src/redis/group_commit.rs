@@ -1,0 +1,250 @@
+//! Group commit: transactions that share keys wait in one queue, and commit together.
+//!
+//! **Promise.** Each is strictly serializable, and applied at most once.
+//!
+//! **Rules.**
+//! - *Upon a transaction*: it joins a queue of its login that has one of its declared keys, or else begins one.
+//! - *A group* runs the first transactions of a queue, one after the other, in one [workspace](super::workspace).
+//! - *Upon a conflict*: nothing was applied. Take an [advisory lock](super::locks) on the group's keys, and run again.
+//! - *Upon a refusal*: halve the group. So only a transaction that is refused by itself gets the error.
+//! - *Upon any other failure*: the whole group fails. It is not run again, because the outcome may be unknown.
+//! - A transaction whose caller has left before the commit is not applied.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use quorate_client::ClientId;
+use quorate_protocol::limits::TRANSACTION_KEYS_MAX;
+use tokio::sync::{Semaphore, oneshot};
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep};
+
+use super::keys::Keys;
+use super::locks::{self, Lock};
+use super::reply::{Answer, Refusal, Reply};
+use super::updates::{CONTENDED, RETRY_TIMEOUT, SHUTTING_DOWN};
+use super::workspace::{Abort, Name, Workspace};
+
+/// A group takes no further transaction once it has so many, so many keys or bytes, or has run so long.
+const GROUP_MAX: usize = 256;
+const GROUP_KEYS: usize = 96;
+const GROUP_BYTES: usize = 1 << 20;
+const GROUP_TIME: Duration = Duration::from_millis(200);
+
+/// A group is given up only after so many conflicts, however long they take.
+const CONFLICTS_MIN: usize = 8;
+
+/// The threads for groups without scripts, and for those with any.
+const THREADS: [usize; 2] = [32, 16];
+
+/// A transaction, as a function. It may be called several times.
+pub(super) struct Job {
+    pub(super) run: Box<dyn Fn(&mut Workspace) -> Answer + Send + Sync>,
+    /// The keys that it declares, each with whether it may read it.
+    pub(super) names: Vec<(Name, bool)>,
+    pub(super) has_script: bool,
+}
+
+struct Queued {
+    job: Arc<Job>,
+    answer: oneshot::Sender<Answer>,
+}
+
+pub(super) struct Queues {
+    state: Mutex<State>,
+    threads: [Semaphore; 2],
+}
+
+/// A login, its bucket, and a key.
+type Route = (ClientId, usize, Name);
+
+#[derive(Default)]
+struct State {
+    routes: HashMap<Route, u64>,
+    /// The new transactions of each queue, and the routes to it. One task works on each queue.
+    queues: HashMap<u64, (Vec<Queued>, Vec<Route>)>,
+    last: u64,
+}
+
+impl Default for Queues {
+    fn default() -> Self {
+        Self { state: Mutex::default(), threads: THREADS.map(Semaphore::new) }
+    }
+}
+
+impl Keys {
+    /// Runs a transaction. If the future is dropped before the commit begins, nothing is applied.
+    pub(super) async fn transact(self: &Arc<Self>, job: Job) -> Answer {
+        let (answer, answered) = oneshot::channel();
+        {
+            let State { routes, queues, last } = &mut *self.gateway.queues.state.lock();
+            let mut own: Vec<Route> = job.names.iter().map(|(name, _)| (self.client, self.db, name.clone())).collect();
+            let id = own.iter().find_map(|route| routes.get(route).copied()).unwrap_or_else(|| {
+                *last += 1;
+                tokio::spawn(work(Arc::clone(self), *last));
+                *last
+            });
+            own.retain(|route| !routes.contains_key(route) && routes.insert(route.clone(), id).is_none());
+            let (new, its_routes) = queues.entry(id).or_default();
+            its_routes.extend(own);
+            new.push(Queued { job: Arc::new(job), answer });
+        }
+        answered.await.unwrap_or(Err(SHUTTING_DOWN))
+    }
+}
+
+impl Queues {
+    /// Adds the new transactions of a queue, and drops the routes that none needs. False if the queue has ended.
+    fn refill(&self, id: u64, waiting: &mut Vec<Queued>) -> bool {
+        let State { routes, queues, .. } = &mut *self.state.lock();
+        let (new, its_routes) = queues.get_mut(&id).expect("only its task removes a queue");
+        waiting.append(new);
+        waiting.retain(|it| !it.answer.is_closed());
+        let needed: BTreeSet<_> = waiting.iter().flat_map(|it| &it.job.names).map(|(name, _)| name).collect();
+        its_routes.extract_if(.., |(.., name)| !needed.contains(&*name)).for_each(|route| _ = routes.remove(&route));
+        if waiting.is_empty() {
+            queues.remove(&id);
+        }
+        !waiting.is_empty()
+    }
+}
+
+/// The attempts at the head of a queue.
+#[derive(Default)]
+struct Attempts {
+    lock: Option<Lock>,
+    conflicts: usize,
+    first_conflict: Option<Instant>,
+    /// The keys of the last run, and whether it has written.
+    used: Vec<Name>,
+    has_written: bool,
+}
+
+/// Works until the queue is empty.
+async fn work(caller: Arc<Keys>, id: u64) {
+    let (mut waiting, mut size, mut attempts) = (Vec::new(), GROUP_MAX, Attempts::default());
+    while caller.gateway.queues.refill(id, &mut waiting) {
+        if attempts.take_turn(&caller, group(&waiting, size)).await && !caller.gateway.queues.refill(id, &mut waiting) {
+            return;
+        }
+        let begun = Instant::now();
+        let (count, result) = attempts.run(&caller, group(&waiting, size)).await;
+        let answers = match result {
+            Ok(answers) => answers,
+            Err(Abort::Conflict) if attempts.may_retry() => {
+                // Writers that use no gateway take no lock.
+                if attempts.conflicts > 2 {
+                    size = count.div_ceil(2);
+                    sleep(begun.elapsed().mul_f64(rand::random()).min(RETRY_TIMEOUT / 20)).await;
+                }
+                continue;
+            }
+            Err(Abort::Conflict) => vec![Err(CONTENDED); count],
+            Err(Abort::Refused(_)) if count > 1 => {
+                size = count / 2;
+                continue;
+            }
+            Err(Abort::Stopped(refusal)) => {
+                waiting[..count].rotate_right(1);
+                vec![Err(refusal)]
+            }
+            Err(Abort::Refused(refusal) | Abort::Failed(refusal)) => vec![Err(refusal); count],
+        };
+        (attempts, size) = (Attempts::default(), GROUP_MAX.min(size + 1 + size / 4));
+        waiting.drain(..answers.len()).zip(answers).for_each(|(queued, answer)| _ = queued.answer.send(answer));
+    }
+}
+
+/// The transactions that run next.
+fn group(waiting: &[Queued], size: usize) -> &[Queued] {
+    let mut names = BTreeSet::new();
+    let fitting = waiting.iter().take(size).take_while(|&it| {
+        names.extend(it.job.names.iter().map(|(name, _)| name));
+        names.len() <= GROUP_KEYS
+    });
+    &waiting[..fitting.count().max(1)]
+}
+
+impl Attempts {
+    fn may_retry(&mut self) -> bool {
+        self.conflicts += 1;
+        self.first_conflict.get_or_insert_with(Instant::now).elapsed() < RETRY_TIMEOUT || self.conflicts < CONFLICTS_MIN
+    }
+
+    /// Locks the keys of a group if they are contended. Returns whether it has.
+    async fn take_turn(&mut self, Keys { gateway, .. }: &Keys, group: &[Queued]) -> bool {
+        if self.conflicts == 0 && !gateway.locks.may_have_any() {
+            return false;
+        }
+        let names: BTreeSet<_> =
+            group.iter().flat_map(|it| &it.job.names).map(|(name, _)| name).chain(&self.used).collect();
+        let keys: Vec<_> = names.into_iter().map(|(db, key)| locks::hash(gateway.bucket_name(*db), key)).collect();
+        let is_contended = self.conflicts > 0 || gateway.locks.has(&keys);
+        if is_contended {
+            self.lock.get_or_insert_with(|| Lock::new(gateway)).take(&keys).await;
+        }
+        is_contended
+    }
+
+    /// Runs the first transactions of a group, at least one, and commits them. Also returns how many it has run.
+    async fn run(&mut self, caller: &Arc<Keys>, group: &[Queued]) -> (usize, Result<Vec<Answer>, Abort>) {
+        let jobs: Vec<_> = group.iter().map(|it| Arc::clone(&it.job)).collect();
+        let (mut space, answers) = match self.execute(caller, jobs).await {
+            Ok(executed) => executed,
+            Err(abort) => return (group.len(), Err(abort)),
+        };
+        (self.used, self.has_written) = (space.names().cloned().collect(), space.has_written());
+        let committed = match space.aborted() {
+            Some(abort) => Err(abort),
+            None if group[..answers.len()].iter().any(|it| it.answer.is_closed()) => Err(Abort::Conflict),
+            None => space.commit().await,
+        };
+        (answers.len(), committed.map(|()| answers))
+    }
+
+    async fn execute(&self, caller: &Arc<Keys>, jobs: Vec<Arc<Job>>) -> Result<(Workspace, Vec<Answer>), Abort> {
+        let read: BTreeSet<_> = jobs
+            .iter()
+            .flat_map(|job| &job.names)
+            .filter_map(|(name, reads)| reads.then_some(name))
+            .chain(&self.used)
+            .cloned()
+            .collect();
+        let (mut space, read) = (Workspace::new(caller), read.into_iter().take(TRANSACTION_KEYS_MAX).collect());
+        if self.conflicts > 1 && !self.has_written {
+            space.read_snapshot(read).await?;
+        } else {
+            space.read_ahead(read).await?;
+        }
+        let threads = &caller.gateway.queues.threads[usize::from(jobs.iter().any(|job| job.has_script))];
+        let _thread = threads.acquire().await;
+        space.now_ms = caller.gateway.node.now_ms();
+        let executed = spawn_blocking(move || {
+            let answers = run_all(&mut space, &jobs);
+            (space, answers)
+        });
+        executed.await.or(Err(Refusal::new("ERR the node could not run the transaction; not applied").into()))
+    }
+}
+
+fn run_all(space: &mut Workspace, jobs: &[Arc<Job>]) -> Vec<Answer> {
+    let (begun, db, mut answers) = (Instant::now(), space.db, Vec::new());
+    for job in jobs {
+        space.db = db;
+        let answer = space.checked(&job.run);
+        let held = space.hold(answer.as_ref().map_or(0, Reply::bytes));
+        answers.push(answer);
+        if held.and(space.check()).is_err() {
+            return answers;
+        }
+        if space.names().len() > GROUP_KEYS || space.bytes() > GROUP_BYTES || begun.elapsed() > GROUP_TIME {
+            break;
+        }
+    }
+    if let Err(abort) = space.prepare() {
+        space.abort(abort);
+    }
+    answers
+}

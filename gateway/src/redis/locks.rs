@@ -1,0 +1,171 @@
+//! Advisory locks: transactions that conflict take turns, across the gateways of all nodes.
+//!
+//! They serve progress only. A commit checks its keys in any case, so a lost or late message costs at most a retry.
+//!
+//! **Rules**, after Lamport's bakery algorithm.
+//! - *Upon a conflict, or a lock on one of its keys*: a transaction draws a ticket above all that its gateway knows,
+//!   and tells all gateways its keys. It runs when no lower ticket has any of them.
+//! - *Upon any other write of a locked key*: wait for the tickets that are known then.
+//! - A lock ends unless its gateway renews it. Nobody waits longer than [`WAIT_MAX`].
+
+use std::collections::{BTreeMap, HashSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use quorate_client::NodeId;
+use quorate_rpc::kv::Local;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::Gateway;
+use super::peers::Message;
+
+const LEASE: Duration = Duration::from_millis(900);
+const WAIT_MAX: Duration = Duration::from_secs(2);
+
+/// A number in the queue, and a random one that breaks ties.
+pub(super) type Ticket = (u64, u64);
+
+/// The locks that a gateway knows of.
+#[derive(Default)]
+pub(super) struct Locks {
+    known: Mutex<BTreeMap<Ticket, Known>>,
+    has_any: AtomicBool,
+}
+
+struct Known {
+    keys: HashSet<u64>,
+    until: Instant,
+    /// Waiters see it dropped.
+    ended: watch::Sender<()>,
+}
+
+/// A lock of this gateway. Dropping it unlocks.
+pub(super) struct Lock {
+    gateway: Arc<Gateway>,
+    ticket: Ticket,
+    keys: watch::Sender<Vec<u64>>,
+}
+
+/// The same on every node.
+pub(super) fn hash(bucket: &str, key: &[u8]) -> u64 {
+    let digest = blake3::Hasher::new().update(bucket.as_bytes()).update(&[0]).update(key).finalize();
+    u64::from_be_bytes(*digest.as_bytes().first_chunk().expect("a digest has 32 bytes"))
+}
+
+impl Locks {
+    pub(super) fn note(&self, ticket: Ticket, keys: Vec<u64>) {
+        let (mut known, until) = (self.known.lock(), Instant::now() + LEASE);
+        let lock =
+            known.entry(ticket).or_insert_with(|| Known { keys: HashSet::new(), until, ended: watch::Sender::new(()) });
+        lock.keys.extend(keys);
+        lock.until = until;
+        self.has_any.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn forget(&self, ticket: Ticket) {
+        self.known.lock().remove(&ticket);
+    }
+
+    /// False is certain, and cheap.
+    pub(super) fn may_have_any(&self) -> bool {
+        self.has_any.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn has(&self, keys: &[u64]) -> bool {
+        self.last_before(self.next(), keys).is_some()
+    }
+
+    /// Waits for the locks that there are on a key now.
+    pub(super) async fn pass(&self, key: u64) {
+        self.wait(self.next(), &[key]).await;
+    }
+
+    fn next(&self) -> Ticket {
+        (self.known.lock().last_key_value().map_or(0, |((last, _), _)| last.saturating_add(1)), 0)
+    }
+
+    fn last_before(&self, ticket: Ticket, keys: &[u64]) -> Option<(Instant, watch::Receiver<()>)> {
+        let (mut known, now) = (self.known.lock(), Instant::now());
+        known.retain(|_, lock| now < lock.until);
+        self.has_any.store(!known.is_empty(), Ordering::Relaxed);
+        let (_, lock) = known.range(..ticket).rfind(|(_, lock)| keys.iter().any(|key| lock.keys.contains(key)))?;
+        Some((lock.until, lock.ended.subscribe()))
+    }
+
+    async fn wait(&self, ticket: Ticket, keys: &[u64]) {
+        let latest = Instant::now() + WAIT_MAX;
+        while let Some((until, mut ended)) = self.last_before(ticket, keys).filter(|_| Instant::now() < latest) {
+            let _looks_again = timeout_at(until.min(latest), ended.changed()).await;
+        }
+    }
+}
+
+impl Lock {
+    /// Draws a ticket.
+    pub(super) fn new(gateway: &Arc<Gateway>) -> Self {
+        let (ticket, keys) = ((gateway.locks.next().0, rand::random()), watch::Sender::new(Vec::new()));
+        for node in gateway.node.gateway_peers().into_iter().chain([gateway.node.id()]) {
+            tokio::spawn(renew(Arc::clone(gateway), node, ticket, keys.subscribe()));
+        }
+        Self { gateway: Arc::clone(gateway), ticket, keys }
+    }
+
+    /// Waits for its turn at these keys.
+    pub(super) async fn take(&self, keys: &[u64]) {
+        self.gateway.locks.note(self.ticket, keys.to_vec());
+        self.keys.send_replace(keys.to_vec());
+        self.gateway.locks.wait(self.ticket, keys).await;
+    }
+}
+
+impl Drop for Lock {
+    fn drop(&mut self) {
+        self.gateway.locks.forget(self.ticket);
+    }
+}
+
+/// Keeps one gateway informed. One message at a time, so that the last one unlocks.
+async fn renew(gateway: Arc<Gateway>, node: NodeId, ticket: Ticket, mut keys: watch::Receiver<Vec<u64>>) {
+    let is_here = node == gateway.node.id();
+    while !matches!(timeout(LEASE / 3, keys.changed()).await, Ok(Err(_))) {
+        let keys = keys.borrow_and_update().clone();
+        if is_here {
+            gateway.locks.note(ticket, keys);
+        } else {
+            gateway.ask(node, &Message::Lock(ticket, keys)).await;
+        }
+    }
+    if is_here {
+        gateway.locks.forget(ticket);
+    } else {
+        gateway.ask(node, &Message::Unlock(ticket)).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use futures::poll;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_write_waits_for_earlier_tickets_only_and_no_longer_than_their_lease() {
+        let locks = Locks::default();
+        locks.note((4, 9), vec![1, 2]);
+        assert!(locks.has(&[2, 3]) && !locks.has(&[3]));
+        let mut write = pin!(locks.pass(1));
+        assert!(poll!(&mut write).is_pending());
+        locks.note((5, 7), vec![1]);
+        locks.forget((4, 9));
+        assert!(poll!(&mut write).is_ready());
+
+        let began = Instant::now();
+        locks.pass(1).await;
+        assert!((LEASE..WAIT_MAX).contains(&began.elapsed()) && !locks.may_have_any());
+    }
+}

@@ -1,0 +1,101 @@
+//! Commands that move or copy between two keys, and `MSETNX`.
+
+use std::slice::from_ref;
+
+use bytes::Bytes;
+use quorate_client::Kind::{List, Set};
+use quorate_client::{End, Inapplicable};
+use quorate_protocol::api::collection::query::{Query, Select};
+
+use super::collections::{list_pop, push, remove, sadd};
+use super::pops::{end, timeout};
+use super::reply::{Answer, OK, Refusal, Reply, SYNTAX, integer, option};
+use super::workspace::Workspace;
+
+/// `LMOVE` and `BLMOVE`.
+pub(super) fn lmove(space: &mut Workspace, args: &[Bytes]) -> Answer {
+    move_entry(space, args, [end(List, &args[2])?, end(List, &args[3])?], args.get(4))
+}
+
+/// `RPOPLPUSH` and `BRPOPLPUSH`.
+pub(super) fn rpoplpush(space: &mut Workspace, args: &[Bytes]) -> Answer {
+    move_entry(space, args, [End::Back, End::Front], args.get(2))
+}
+
+fn move_entry(space: &mut Workspace, keys: &[Bytes], [from, to]: [End; 2], seconds: Option<&Bytes>) -> Answer {
+    seconds.map(|word| timeout(word)).transpose()?;
+    let values = space.cell(&keys[0])?.query(Query { from, count: 1, ..Query::all(List) })?.words;
+    if values.is_empty() {
+        return Ok(Reply::Nil);
+    }
+    // The push comes first: it may meet another type, and a list that is empty in between loses its expiry.
+    space.cell(&keys[1])?.edit(push(to, &values)?)?;
+    space.cell(&keys[0])?.edit(list_pop(from, &[])?)
+}
+
+pub(super) fn smove(space: &mut Workspace, args: &[Bytes]) -> Answer {
+    let (source, target, member) = (&args[0], &args[1], from_ref(&args[2]));
+    let found = space.cell(source)?.query(Query::new(Set, Select::Named(member.to_vec())))?;
+    if found.len > 0 {
+        space.cell(target)?.holds(Set)?;
+    }
+    if !found.words.is_empty() && source != target {
+        space.cell(source)?.edit(remove(Set, member)?)?;
+        space.cell(target)?.edit(sadd(member)?)?;
+    }
+    Ok(Reply::count(found.words.len()))
+}
+
+/// `RENAME`, and `RENAMENX` if it may not replace.
+pub(super) fn rename(space: &mut Workspace, args: &[Bytes], may_replace: bool) -> Answer {
+    if !space.cell(&args[0])?.exists() {
+        return Err(Inapplicable::NoSuchKey.into());
+    }
+    let moves = args[0] != args[1] && (may_replace || !space.cell(&args[1])?.exists());
+    if moves {
+        let body = space.cell(&args[0])?.whole()?;
+        space.cell(&args[1])?.replace(&body)?;
+        space.cell(&args[0])?.delete();
+    }
+    Ok(if may_replace { OK } else { Reply::count(moves) })
+}
+
+pub(super) fn copy(space: &mut Workspace, args: &[Bytes]) -> Answer {
+    let (mut target, mut may_replace, mut options) = ((space.db, args[1].clone()), false, args[2..].iter());
+    while let Some(name) = options.next() {
+        match option(name).as_str() {
+            "replace" => may_replace = true,
+            "db" => target.0 = database(space, options.next().ok_or(SYNTAX)?)?,
+            _ => return Err(SYNTAX),
+        }
+    }
+    if target == (space.db, args[0].clone()) {
+        return Err(Refusal::new("ERR source and destination objects are the same"));
+    }
+    let copies = space.cell(&args[0])?.exists() && (may_replace || !space.cell_in(target.clone())?.exists());
+    if copies {
+        let body = space.cell(&args[0])?.whole()?;
+        space.cell_in(target)?.replace(&body)?;
+    }
+    Ok(Reply::count(copies))
+}
+
+fn database(space: &Workspace, word: &[u8]) -> Result<usize, Refusal> {
+    let count = space.caller()?.gateway.node.config().redis.buckets.len();
+    usize::try_from(integer(word)?).ok().filter(|db| *db < count).ok_or(Refusal::new("ERR DB index is out of range"))
+}
+
+pub(super) fn msetnx(space: &mut Workspace, args: &[Bytes]) -> Answer {
+    if args.len() % 2 == 1 {
+        return Err(Refusal::arity("msetnx"));
+    }
+    for key in args.iter().step_by(2) {
+        if space.cell(key)?.exists() {
+            return Ok(Reply::Integer(0));
+        }
+    }
+    for pair in args.chunks(2) {
+        space.cell(&pair[0])?.set(pair[1].clone(), None);
+    }
+    Ok(Reply::Integer(1))
+}

@@ -1,0 +1,4 @@
+//! scripts
+
+#[derive(Default)]
+pub(super) struct Scripts {}

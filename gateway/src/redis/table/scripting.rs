@@ -1,0 +1,5 @@
+//! The commands of scripts.
+
+use super::Command;
+
+pub(super) const SCRIPTING: &[Command] = &[];

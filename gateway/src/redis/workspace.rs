@@ -1,0 +1,322 @@
+//! Workspace: the private copies of the keys that a transaction uses, as in optimistic concurrency control.
+//!
+//! **Promise.** Its commit applies all its writes at one moment at which all its reads held, or none.
+//!
+//! **Rules.**
+//! - *Upon the first use of a key*: read it at `linearizable`, unless the command replaces it unseen.
+//! - *Upon a limit, or a read that fails*: the run is [aborted](Abort). Every further command fails.
+//! - *Upon the commit*: check the token of each key that was used, and write the changed ones.
+//!
+//! Commands run on a thread that may block. So a script can name a key at any time.
+
+mod commit;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::future::BoxFuture;
+use futures::stream::iter;
+use quorate_client::{Commit, Error, Level, Sibling, Token};
+use quorate_protocol::api::failure::Excess;
+use quorate_protocol::limits::TRANSACTION_KEYS_MAX;
+use quorate_server::Reservation;
+use tokio::runtime::Handle;
+
+use super::Gateway;
+use super::cell::Cell;
+use super::draft::Draft;
+use super::keys::{AT_ONCE_MAX, Keys, OnKeys};
+use super::reply::{Answer, REPLY_BYTES_MAX, Refusal};
+use super::table::{Command, Run};
+use super::trial::{Trial, newest};
+use crate::failure::Kind;
+
+/// Most bytes that the commands of a transaction copy.
+const COPIED_BYTES_MAX: usize = 256 << 20;
+
+/// Memory is reserved in steps of this size.
+const RESERVED_BYTES: usize = 64 << 10;
+
+pub(super) const ADVICE: &str = "to send more commands together, use a pipeline without MULTI";
+
+const HOLDS_TOO_MUCH: Refusal =
+    Refusal::new("ERR a transaction holds at most 32 MiB of values; not applied: use fewer keys at a time");
+
+/// The number of a bucket, and a key.
+pub(super) type Name = (usize, Bytes);
+
+/// Why a run has no result.
+#[derive(Clone, Debug)]
+pub(super) enum Abort {
+    /// A key has changed since it was read.
+    Conflict,
+    /// Not applied. The transactions that shared the run may succeed apart.
+    Refused(Refusal),
+    /// Not applied, because of the running transaction alone. That is not run again.
+    Stopped(Refusal),
+    /// The cluster has not served it.
+    Failed(Refusal),
+}
+
+impl From<Refusal> for Abort {
+    fn from(refusal: Refusal) -> Self {
+        Self::Refused(refusal)
+    }
+}
+
+impl From<Error> for Abort {
+    fn from(error: Error) -> Self {
+        Self::of(&error)(error.into())
+    }
+}
+
+impl Abort {
+    fn of(error: &Error) -> fn(Refusal) -> Self {
+        if matches!(Kind::of(error), Kind::Invalid | Kind::Denied | Kind::Conflict) {
+            Self::Refused
+        } else {
+            Self::Failed
+        }
+    }
+
+    fn refusal(&self) -> Refusal {
+        match self {
+            Self::Conflict => super::updates::CONTENDED,
+            Self::Refused(refusal) | Self::Stopped(refusal) | Self::Failed(refusal) => refusal.clone(),
+        }
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Workspace {
+    /// The caller. Without one, as in fuzzing, every key is absent at first.
+    caller: Option<Arc<Keys>>,
+    /// The bucket of the commands.
+    pub(super) db: usize,
+    /// The time of all commands, in milliseconds since 1970.
+    pub(super) now_ms: u64,
+    /// What is done after the commit, in this order, and before the answer.
+    pub(super) after_commit: Vec<BoxFuture<'static, ()>>,
+    /// Keys that were read ahead, and are not used yet.
+    unused: BTreeMap<Name, Result<Copy, Abort>>,
+    copies: BTreeMap<Name, Copy>,
+    /// All keys were read at one moment.
+    is_snapshot: bool,
+    /// The keys of the running command.
+    touched: Vec<Name>,
+    /// The memory of its cells and replies.
+    bytes: usize,
+    reserved: Vec<Reservation>,
+    copied: usize,
+    abort: Option<Abort>,
+}
+
+struct Copy {
+    cell: Cell,
+    /// None if the key was replaced unseen.
+    token: Option<Token>,
+    /// The most memory and the copied bytes of the cell that the workspace has counted.
+    counted: (usize, usize),
+}
+
+impl Workspace {
+    pub(super) fn new(caller: &Arc<Keys>) -> Self {
+        Self {
+            caller: Some(Arc::clone(caller)),
+            db: caller.db,
+            now_ms: caller.gateway.node.now_ms(),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn caller(&self) -> Result<Arc<Keys>, Refusal> {
+        self.caller.clone().ok_or(Refusal::new("ERR this command needs a node"))
+    }
+
+    /// Runs a command. If it fails it has changed nothing, or the run is aborted.
+    pub(super) fn run(&mut self, command: &Command, args: &[Bytes]) -> Answer {
+        self.checked(|space| match (command.within, command.run) {
+            (Some(run), _) => run(space, args),
+            (_, Run::Keys(on_keys)) => space.run_on_keys(on_keys, args),
+            (_, Run::Across(across)) => (across.run)(space, args),
+            (_, Run::Plain(run)) => run(args),
+            _ => Err(Refusal::new("ERR Command not allowed inside a transaction")),
+        })
+    }
+
+    pub(super) fn run_on_keys(&mut self, command: OnKeys, args: &[Bytes]) -> Answer {
+        command.apply(args, |key, args| {
+            let name = (self.db, key.clone());
+            if !self.copies.contains_key(&name) && command.is_blind(args, self.now_ms) {
+                self.unused.insert(name.clone(), Ok(copy(self.caller.as_deref(), &name, None, &[])));
+            }
+            (command.step)(self.cell_in(name)?, args)
+        })
+    }
+
+    /// Does work on cells, and checks the limits afterwards.
+    pub(super) fn checked(&mut self, work: impl FnOnce(&mut Self) -> Answer) -> Answer {
+        let answer = self.check().and_then(|()| work(self));
+        if let Err(abort) = self.count_touched() {
+            self.abort(abort);
+        }
+        self.check().and(answer)
+    }
+
+    /// Fails if the run is aborted. A script must then end, also within `pcall`.
+    pub(super) fn check(&self) -> Result<(), Refusal> {
+        self.abort.as_ref().map_or(Ok(()), |abort| Err(abort.refusal()))
+    }
+
+    /// Lets nothing of this run be applied. Returns the error of the first reason.
+    pub(super) fn abort(&mut self, abort: impl Into<Abort>) -> Refusal {
+        self.abort.get_or_insert(abort.into()).refusal()
+    }
+
+    pub(super) fn aborted(&self) -> Option<Abort> {
+        self.abort.clone()
+    }
+
+    pub(super) fn cell(&mut self, key: &Bytes) -> Result<&mut Cell, Refusal> {
+        self.cell_in((self.db, key.clone()))
+    }
+
+    pub(super) fn cell_in(&mut self, name: Name) -> Result<&mut Cell, Refusal> {
+        if !self.copies.contains_key(&name) {
+            let mut copy = self.load(&name).map_err(|abort| self.abort(abort))?;
+            copy.cell.now_ms = self.now_ms.cast_signed();
+            self.copies.insert(name.clone(), copy);
+        }
+        self.touched.push(name.clone());
+        Ok(&mut self.copies.get_mut(&name).expect("it is loaded").cell)
+    }
+
+    /// Whether a watched key still has this version.
+    pub(super) fn is_unchanged(&mut self, name: &Name, token: Token) -> Result<bool, Refusal> {
+        Ok(!self.cell_in(name.clone())?.was_written && self.copies[name].token == Some(token))
+    }
+
+    /// The keys that were used.
+    pub(super) fn names(&self) -> impl ExactSizeIterator<Item = &Name> {
+        self.copies.keys()
+    }
+
+    pub(super) fn has_written(&self) -> bool {
+        self.copies.values().any(|copy| copy.cell.was_written)
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Reserves memory until the workspace is dropped.
+    pub(super) fn hold(&mut self, bytes: usize) -> Result<(), Refusal> {
+        let steps = (self.bytes + bytes) / RESERVED_BYTES - self.bytes / RESERVED_BYTES;
+        self.bytes += bytes;
+        if let Some(caller) = self.caller.as_ref().filter(|_| steps > 0) {
+            let reserved = caller.gateway.reserve_memory(steps * RESERVED_BYTES).map_err(|it| self.abort(it))?;
+            self.reserved.push(reserved);
+        }
+        Ok(())
+    }
+
+    /// Reads keys side by side, before they are used.
+    pub(super) async fn read_ahead(&mut self, names: Vec<Name>) -> Result<(), Abort> {
+        let caller = &self.caller()?;
+        let mut reads =
+            iter(names).map(|name| async move { (read(caller, &name).await, name) }).buffer_unordered(AT_ONCE_MAX);
+        while let Some((copy, name)) = reads.next().await {
+            if let Err(failed @ Abort::Failed(_)) = copy {
+                return Err(failed);
+            }
+            self.hold_value(copy.as_ref().map_or(0, |copy| copy.cell.bytes()))?;
+            self.unused.insert(name, copy);
+        }
+        Ok(())
+    }
+
+    /// The same, if possible as a snapshot. That holds up all writers if need be, also those that use no gateway.
+    pub(super) async fn read_snapshot(&mut self, names: Vec<Name>) -> Result<(), Abort> {
+        let caller = self.caller()?;
+        let get = |commit: Commit, (db, key): &Name| commit.bucket(caller.gateway.bucket_name(*db)).get(key);
+        let Ok(mut found) = names.iter().fold(caller.bucket.commit(), get).await else {
+            return self.read_ahead(names).await;
+        };
+        for name in names {
+            found = found.bucket(caller.gateway.bucket_name(name.0));
+            let copy =
+                checked_copy(&caller, &name, found.token(&name.1), found.siblings(&name.1).ok_or(Abort::Conflict)?);
+            self.hold_value(copy.as_ref().map_or(0, |copy| copy.cell.bytes()))?;
+            self.unused.insert(name, copy);
+        }
+        self.is_snapshot = true;
+        Ok(())
+    }
+
+    fn load(&mut self, name: &Name) -> Result<Copy, Abort> {
+        if self.copies.len() == TRANSACTION_KEYS_MAX {
+            return Err(Refusal::from(format!("ERR {}; not applied", Excess::Keys)).into());
+        }
+        if let Some(copy) = self.unused.remove(name) {
+            return copy;
+        }
+        let Some(caller) = &self.caller else { return Ok(copy(None, name, None, &[])) };
+        let copy = caller.gateway.block_on(read(caller, name))??;
+        self.is_snapshot = false;
+        self.hold_value(copy.cell.bytes())?;
+        Ok(copy)
+    }
+
+    fn hold_value(&mut self, bytes: usize) -> Result<(), Refusal> {
+        if bytes > 0 && self.bytes + bytes > REPLY_BYTES_MAX { Err(HOLDS_TOO_MUCH) } else { self.hold(bytes) }
+    }
+
+    fn count_touched(&mut self) -> Result<(), Abort> {
+        while let Some(Copy { cell, counted, .. }) = self.touched.pop().and_then(|name| self.copies.get_mut(&name)) {
+            check_cell(cell)?;
+            let grown = (cell.bytes() + cell.logged).saturating_sub(counted.0);
+            self.copied += cell.copied - counted.1;
+            *counted = (counted.0 + grown, cell.copied);
+            self.hold_value(grown)?;
+        }
+        if self.copied > COPIED_BYTES_MAX {
+            return Err(
+                Refusal::from(format!("ERR a transaction copies at most 256 MiB; not applied: {ADVICE}")).into()
+            );
+        }
+        Ok(())
+    }
+}
+
+fn check_cell(cell: &Cell) -> Result<(), Abort> {
+    let failure = cell.trial.as_ref().and_then(|trial| trial.draft.as_ref()?.lock().failure.clone());
+    failure.or_else(|| cell.exceeded.clone().map(Abort::Refused)).map_or(Ok(()), Err)
+}
+
+async fn read(caller: &Keys, name: &Name) -> Result<Copy, Abort> {
+    let read = caller.bucket_in(name.0).query(&name.1, Vec::new()).level(Level::Linearizable).await?.read;
+    checked_copy(caller, name, read.token(), read.siblings())
+}
+
+fn checked_copy(caller: &Keys, name: &Name, token: Option<Token>, siblings: &[Sibling]) -> Result<Copy, Abort> {
+    caller.gateway.check_siblings(caller.gateway.bucket_name(name.0), siblings.len())?;
+    Ok(copy(Some(caller), name, token, siblings))
+}
+
+fn copy(caller: Option<&Keys>, name: &Name, token: Option<Token>, siblings: &[Sibling]) -> Copy {
+    let mut cell = Cell::new(newest(siblings), 0);
+    let gateway = caller.map(|caller| &caller.gateway).filter(|gateway| gateway.has_pages());
+    cell.trial = gateway.map(|gateway| Trial::on(Draft::new(gateway, name.clone(), token)));
+    Copy { counted: (cell.bytes(), 0), cell, token }
+}
+
+impl Gateway {
+    /// Waits on the thread of a workspace.
+    pub(super) fn block_on<T>(&self, work: impl Future<Output = T>) -> Result<T, Abort> {
+        let mut result = None;
+        Handle::current().block_on(self.node.until_stopped(async { result = Some(work.await) }));
+        result.ok_or(Abort::Failed(Refusal::new("UNAVAILABLE the node is shutting down; not applied")))
+    }
+}
