@@ -12,6 +12,7 @@ from resp import PATIENCE, Connection, encode
 from script import Step, sections
 
 SECTIONS = sections()
+UNORDERED = b"KEYS HKEYS HVALS SMEMBERS SINTER SUNION SDIFF".split()
 SEED = int(os.environ.get("SEED", 1))
 
 # Redis adds floats with the `long double` of its processor. Quorate adds as on x86, everywhere.
@@ -47,7 +48,7 @@ def agree(step, theirs, ours):
         return sorted(zip(their_value[::2], their_value[1::2])) == sorted(zip(our_value[::2], our_value[1::2]))
     if name == b"HGETALL" and their_bytes[:1] == our_bytes[:1] == b"%":
         return their_value == our_value
-    if name in (b"KEYS", b"HKEYS", b"HVALS", b"SMEMBERS") and their_bytes[:1] == our_bytes[:1] in b"*~":
+    if name in UNORDERED and their_bytes[:1] == our_bytes[:1] in b"*~":
         return sorted(their_value) == sorted(our_value)
     if name == b"SCAN" and their_bytes[:12] == our_bytes[:12] == b"*2\r\n$1\r\n0\r\n*":
         return sorted(their_value[1]) == sorted(our_value[1])
@@ -145,7 +146,7 @@ def random_commands(rng):
         yield "MGET a b c d"
 
 
-def random_collections(rng, rounds=150):
+def random_collections(rng, rounds=150, moves=True):
     def command(key):
         name, other = rng.choices(["a", "b", "c", "d", '""', r'"\xff"'], k=2)
         score = rng.choice(["0", "1", "-3", "2.5", "0.1", "1e17", "inf", "-inf", "x", 2**63 - 1])
@@ -163,6 +164,12 @@ def random_collections(rng, rounds=150):
                   f"LSET k {first} {name}", f"LTRIM k {first} {last}", f"LRANGE k {first} {last}", f"LINDEX k {last}"],
             "any": ["TYPE k", "DEL k", "EXPIREAT k 9000000000", "PERSIST k", "EXPIRETIME k", "SET k 1", "INCR k"],
         }
+        end, way = rng.choice(["LEFT", "RIGHT"]), rng.choice(["UNION", "INTER", "DIFF"])
+        by_type["s"] += [f"SMOVE k t {name}", f"S{way}STORE t t k", "SINTERCARD 2 k t"] * moves
+        by_type["z"] += [f"Z{way}STORE y 2 k s", f"Z{way} 2 y k WITHSCORES", f"ZRANGESTORE y k {first} {last}"] * moves
+        by_type["l"] += [f"LREM k {first} {name}", f"LINSERT k AFTER {name} {other}", f"LMOVE k l {end} LEFT",
+                         f"LPOS k {name} RANK {first} COUNT 2", f"LREM k {first} n{rng.randrange(130)}"] * moves
+        by_type["any"] += ["COPY k c REPLACE", "RENAME c k"] * moves
         return rng.choice(by_type[key if rng.random() < 0.85 else rng.choice(list(by_type))]).replace(" k", f" {key}")
 
     for _ in range(rounds):
@@ -185,7 +192,7 @@ def random_large_collections(rng):
     """Around the 128 entries from which they lie in pages, few entries in pages, and above 1 MiB."""
     for size in [(127, 1), (129, 1), (2, 17_000)] * 4 + [(1_100, 1_000)]:
         yield from filled(*size)
-        yield from random_collections(rng, 3)
+        yield from random_collections(rng, 3, moves=size[0] < 1_000)
 
 
 def long_transactions(rng):
@@ -202,11 +209,16 @@ def long_transactions(rng):
         yield from transaction(*map(ranked, range(200)), *(f"ZADD z GT 20 m{n}" for n in range(80)), "ZPOPMAX z 3")
         yield from transaction(*(f"HINCRBYFLOAT h f{n % 2} 0.5" for n in range(100)), "HINCRBY h f0 1")
         yield from transaction(*(f"RPUSH l {n}" for n in range(100)), *["LPOP l"] * 70, "LRANGE l -3 -1")
+        middle = "n150".ljust(size[1], "x")
+        yield from [f"LINSERT l BEFORE {middle} new", f"LREM l -1 {middle}", "LPOS l new", "ZINTERCARD 2 z s"]
         yield from ["WATCH h", "other: HSET h f0 0", *transaction("HDEL h f0"), "HINCRBYFLOAT h f0 1.5"]
         yield from ["ZRANGE z 0 -1 WITHSCORES", "ZREMRANGEBYRANK z -1100 -5", "ZREVRANGE z 0 -1", "EXPIRETIME z"]
         yield from ["HGETALL h", "HKEYS h", "HVALS h", "SMEMBERS s", "LRANGE l 1 -2", "SCAN 0 COUNT 1000 TYPE hash"]
         yield from transaction("DEL s", *(f"SADD s {n}" for n in range(300)), "EXPIREAT s 9000000000")
         yield from transaction("EXPIREAT l 9000000000", "LTRIM l 1 0", "TYPE l", *(f"LPUSH l {n}" for n in range(200)))
+        yield from transaction(*(f"XADD x{size[0]} MAXLEN 250 {n + 1} n {n}" for n in range(300)))
+        yield from [f"TYPE x{size[0]}", f"XTRIM x{size[0]} MINID 99", f"XREVRANGE x{size[0]} + 200"]
+        yield from ["SADD many " + " ".join(map(str, range(12_000))), "SINTER s many", "DEL many"]
         # These do not fit into one operation, so the list is written as a whole.
         yield from transaction(*["RPUSH l a", "LTRIM l 1 -1"] * 40)
         yield from ["SMEMBERS s", "EXPIRETIME s", "LRANGE l 0 -1", "TTL l", "GET h", "SET h 1 XX", "GET h"]

@@ -14,6 +14,7 @@ SAME = "The same as in Redis."
 # Of these groups, the page also lists what Quorate lacks.
 TYPES = {"string": "Strings", "hash": "Hashes", "set": "Sets", "sorted-set": "Sorted sets", "list": "Lists"}
 COMPLETE = {**TYPES, "generic": "Keys", "connection": "Connection", "transactions": "Transactions"}
+COMPLETE |= {"stream": "Streams", "scripting": "Scripts", "pubsub": "Channels"}
 HEADINGS = {**COMPLETE, "server": "Server", "cluster": "Cluster", "quorate": "Quorate's own"}
 
 

@@ -68,12 +68,13 @@ def test_a_change_beyond_a_limit_is_refused_as_a_whole(cluster):
     redis = cluster.connect()
     for start in range(0, 11_000, 500):
         assert redis("ZADD", "z", *(word for n in range(start, start + 500) for word in (n, f"{n:090}"))) == 500
-    assert "at most 10000 entries" in redis("ZREMRANGEBYRANK", "z", 0, 10_000)
-    assert "not applied" in transaction(redis, [["SET", "other", 1], ["ZREMRANGEBYRANK", "z", 0, 10_000]])
-    assert "depend on each other" in transaction(redis, [["ZREMRANGEBYRANK", "z", 0, 0]] * 70)
+    assert "at most 10000 entries" in redis("RENAME", "z", "other")
+    assert "not applied" in transaction(redis, [["SET", "other", 1], ["ZUNIONSTORE", "z", 1, "z"]])
+    assert "not applied" in redis("ZADD", "z", *(word for n in range(10_001) for word in (n, n)))
     assert "pop fewer" in redis("ZPOPMIN", "z", 10_999)
     assert (redis("ZCARD", "z"), redis("EXISTS", "other")) == (11_000, 0)
-    assert (redis("ZREMRANGEBYSCORE", "z", "-inf", "inf"), redis("EXISTS", "z")) == (11_000, 0)
+    assert transaction(redis, [["ZREMRANGEBYRANK", "z", 0, 0]] * 70) == [1] * 70
+    assert (redis("ZREMRANGEBYSCORE", "z", "-inf", "inf"), redis("EXISTS", "z")) == (10_930, 0)
 
 
 def test_a_transaction_works_on_more_collections_than_a_snapshot_holds(cluster):
@@ -120,3 +121,21 @@ def test_a_range_by_name_comes_in_the_order_of_scores_where_they_differ(cluster,
     assert redis("ZADD", key, *(word for n in range(count) for word in (-n, f"{n:03}"))) == count
     assert redis("ZRANGE", key, "(000", "[003", "BYLEX") == ["003", "002", "001"]
     assert redis("ZRANGE", key, "[003", "-", "BYLEX", "REV", "LIMIT", 1, 2) == ["001", "002"]
+
+
+def test_a_long_transaction_runs_at_a_node_that_is_no_replica():
+    with demo("--nodes", "4") as cluster:
+        redis = cluster.connect()
+        for start in range(0, 12_000, 500):
+            assert redis("ZADD", "z", *(word for n in range(start, start + 500) for word in (n, f"{n:0100}"))) == 500
+        for node in 1, 2, 3, 4:
+            adds = [["ZADD", "z", "CH", 12_000 - n, f"{n:0100}"] for n in range(node, 12_000, 20)]
+            assert transaction(cluster.connect(node=node), adds) == [1] * 600
+
+
+def test_random_entries_are_distinct_unless_they_may_repeat(cluster):
+    redis, members = cluster.connect(), set(map(str, range(300)))
+    redis("SADD", "random", *members)
+    few, many, repeated = (redis("SRANDMEMBER", "random", count) for count in (20, 200, -20_000))
+    assert (len(members & set(few)), len(members & set(many)), len(repeated)) == (20, 200, 20_000)
+    assert set(repeated) == members and few != redis("SRANDMEMBER", "random", 20)

@@ -196,7 +196,8 @@ pub(super) const SORTED_SET: &[Command] = &[
     same("zpopmax", -2, edits!(|args| sorted::zpop(Back, args))),
     same("zpopmin", -2, edits!(|args| sorted::zpop(Front, args))),
     same("zrandmember", -2, searches(|cell, args| random::entries(cell, SortedSet, args))),
-    same("zrange", -4, queries!(|args| zrange(args, None))),
+    same("zrange", -4, queries!(|args| zrange(args, None)))
+        .but("Where scores differ, the order of BYLEX depends on the size."),
     same("zrangebylex", -4, queries!(|args| zrange(args, Some((By::Member, Front))))),
     same("zrangebyscore", -4, queries!(|args| zrange(args, Some((By::Score, Front))))),
     same("zrangestore", -5, across(FirstTwo, true, algebra::zrangestore)).but(STORES),
