@@ -36,7 +36,7 @@ use quorate_server::{Running, ServeError};
 use tokio::net::TcpListener;
 
 pub use http::read_any_request;
-pub use redis::{CallError, Said, call, is_collection_command, run_any_commands};
+pub use redis::{CallError, Said, call, import, is_collection_command, run_any_commands};
 pub use region_links::{RegionLink, region_links};
 
 /// Pause after a connection could not be accepted, as when descriptors have run out.

@@ -36,6 +36,7 @@ mod flush;
 mod fuzz;
 mod glob;
 mod group_commit;
+pub mod import;
 mod keys;
 mod lists;
 mod locks;
@@ -69,6 +70,7 @@ use quorate_client::{Client, NodeId};
 use quorate_ring::Partitions;
 use quorate_rpc::kv::{Local, ScopedDoors};
 use quorate_server::{GatewayConnection, Running};
+use tokio::time::Instant;
 
 use crate::Bound;
 use crate::cached::Cached;
@@ -105,6 +107,7 @@ struct Gateway {
     addresses: Cached<Vec<(NodeId, ScopedDoors)>>,
     members: redirect::Members,
     partitions: Partitions,
+    started: Instant,
     /// How many connections there have been.
     last_connection: AtomicI64,
 }
@@ -130,6 +133,7 @@ pub(crate) fn serve(node: &Running, clients: &Arc<Clients>, listeners: Vec<Bound
         addresses: Cached::default(),
         members: Default::default(),
         partitions: node.layout().partitions(),
+        started: Instant::now(),
         last_connection: AtomicI64::new(0),
     });
     node.set_inbox(Arc::<Gateway>::downgrade(&gateway));

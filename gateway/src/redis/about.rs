@@ -1,14 +1,15 @@
-//! Server introspection: `INFO`, `CONFIG GET`, `COMMAND`. Clients send these when they connect.
+//! Server introspection: `INFO`, `CONFIG GET`, `COMMAND`, `TIME` and `WAIT`.
 
 use bytes::Bytes;
+use quorate_protocol::Scope;
 use quorate_protocol::limits::VALUE_BYTES_MAX;
+use quorate_protocol::quorum::level::{Access, majority};
 use quorate_rpc::kv::Local;
 
-use super::glob;
-use super::keys::{OnKeys, Shape};
-use super::reply::{Answer, Refusal, Reply, option};
-use super::session::Session;
+use super::keys::{Keys, OnKeys, Shape};
+use super::reply::{Answer, Refusal, Reply, at_least, integer, option};
 use super::table::{self, Command, Run};
+use super::{Gateway, glob};
 
 /// The Redis version that we imitate. Clients choose their commands by it.
 pub(super) const REDIS_VERSION: &str = "7.0.0";
@@ -16,16 +17,21 @@ pub(super) const REDIS_VERSION: &str = "7.0.0";
 /// Most names or patterns in one command.
 const NAMES_MAX: usize = 256;
 
-pub(super) fn info(session: &mut Session, args: &[Bytes]) -> Answer {
+pub(super) fn info(gateway: &Gateway, args: &[Bytes]) -> Answer {
+    let uptime = gateway.started.elapsed().as_secs();
     let server = format!(
         "redis_version:{REDIS_VERSION}\r\nredis_mode:standalone\r\nserver_name:quorate\r\nquorate_version:{}\r\n\
-         quorate_node:{}\r\nprocess_id:{}",
+         quorate_node:{}\r\nprocess_id:{}\r\nuptime_in_seconds:{uptime}\r\nuptime_in_days:{}",
         env!("CARGO_PKG_VERSION"),
-        session.keys.gateway.node.id(),
+        gateway.node.id(),
         std::process::id(),
+        uptime / (24 * 60 * 60),
     );
+    let clients = format!("maxclients:{}", gateway.node.config().node.connections_max);
     let sections = [
         ("Server", server.as_str()),
+        ("Clients", &clients),
+        ("Memory", &(resident_memory() + "maxmemory:0\r\nmaxmemory_policy:noeviction")),
         ("Persistence", "loading:0"),
         ("Replication", "role:master\r\nconnected_slaves:0"),
         ("Cluster", "cluster_enabled:1"),
@@ -37,8 +43,37 @@ pub(super) fn info(session: &mut Session, args: &[Bytes]) -> Answer {
     Ok(Reply::Text(sections.map(|(name, lines)| format!("# {name}\r\n{lines}\r\n")).collect::<Vec<_>>().join("\r\n")))
 }
 
-pub(super) fn config(session: &mut Session, args: &[Bytes]) -> Answer {
-    let config = session.keys.gateway.node.config();
+/// The lines about the memory of this process. There are none where the system does not tell it.
+fn resident_memory() -> String {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let lines = |(name, label)| {
+        let kib: u64 = status.split_once(label)?.1.split_whitespace().next()?.parse().ok()?;
+        Some(format!("{name}:{}\r\n{name}_human:{:.2}M\r\n", kib << 10, kib as f64 / 1024.0))
+    };
+    let fields = [("used_memory", "VmRSS:"), ("used_memory_rss", "VmRSS:"), ("used_memory_peak", "VmHWM:")];
+    fields.into_iter().filter_map(lines).collect()
+}
+
+/// Redis does not count its master, so one replica is left out. A linearizable command waits only for a majority, also
+/// on a connection at `all`.
+pub(super) fn wait(caller: &Keys, args: &[Bytes]) -> Answer {
+    integer(&args[0])?;
+    integer(&args[1]).or(Err(Refusal::new("ERR timeout is not an integer or out of range")))?;
+    at_least(0, &args[1], "ERR timeout is negative")?;
+    let layout = caller.gateway.node.layout();
+    let copies = caller.gateway.rule(caller.bucket.name(), |bucket| {
+        let level = caller.level.unwrap_or_else(|| layout.regions().level(bucket));
+        // A quorum of a region is at least that of the smallest.
+        let by_region = layout.regions().copies.get(&bucket.id).filter(|_| level.scope() != Scope::Cluster);
+        let replicas = by_region.and_then(|copies| copies.iter().map(|(_, count)| count).min());
+        let replicas = replicas.unwrap_or(bucket.replicas);
+        level.base().needed(Access::Write, replicas).unwrap_or(0).min(majority(replicas))
+    });
+    Ok(Reply::count(copies.unwrap_or(0).saturating_sub(1)))
+}
+
+pub(super) fn config(gateway: &Gateway, args: &[Bytes]) -> Answer {
+    let config = gateway.node.config();
     let mut settings = vec![
         ("save", Reply::bulk("")),
         ("appendonly", Reply::bulk("yes")),
@@ -106,6 +141,7 @@ fn described(command: &'static Command) -> Reply {
             (Some(if does.writes() { "write" } else { "readonly" }), positions)
         }
         Run::Across(across) => (Some(if across.writes { "write" } else { "readonly" }), across.keys.positions().0),
+        _ if command.name.starts_with("flush") => (Some("write"), [0; 3]),
         _ if command.name == "watch" => (None, [1, -1, 1]),
         Run::Waits(_) if command.name.starts_with("quorate|") => (None, [2, 2, 1]),
         _ => (None, [0; 3]),

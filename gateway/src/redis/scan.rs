@@ -7,15 +7,20 @@
 //! name the partition. Under the whole number the node remembers the last key. A node that does not know the number
 //! begins that partition again, in the order of the keys' hashes. A hash fits into the cursor, so every node can go on
 //! from there. Each such call reads all keys of the partition; for a partition of a usual size one call is enough.
+//!
+//! **Caveat.** A transaction sees its own writes, but its commit does not check what it has listed. So it may meet
+//! phantoms: keys that others create or delete meanwhile.
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::Hash;
+use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::TryStreamExt;
-use futures::future::try_join_all;
+use futures::future::{ready, try_join_all};
+use futures::stream::iter;
+use futures::{StreamExt, TryStreamExt};
 use parking_lot::Mutex;
-use quorate_client::Kind;
+use quorate_client::{Level, Sibling};
 use quorate_protocol::limits::KEY_BYTES_MAX;
 use quorate_ring::{PartitionId, SLOTS};
 use tokio::time::Instant;
@@ -25,7 +30,9 @@ use super::glob;
 use super::keys::Keys;
 use super::reply::{Answer, REPLY_BYTES_MAX, Refusal, Reply, SYNTAX, TOO_LONG, integer, option};
 use super::session::Session;
-use super::trial::newest;
+use super::strings::type_of;
+use super::trial::{newest, peek};
+use super::workspace::{Abort, Workspace};
 use crate::pace::yield_if_due;
 
 /// Most keys that one call takes from one partition.
@@ -84,35 +91,150 @@ pub(super) fn cursor(word: &[u8]) -> Result<u64, Refusal> {
     std::str::from_utf8(word).ok().and_then(|cursor| cursor.parse().ok()).ok_or(Refusal::new("ERR invalid cursor"))
 }
 
+/// The keys of its bucket that a transaction has written, each with the answer of `TYPE`, or None if it is deleted.
+type Written = BTreeMap<Bytes, Option<Reply>>;
+
 pub(super) async fn scan(session: &mut Session, args: &[Bytes]) -> Answer {
-    let cursor = cursor(&args[0])?;
-    let (mut pattern, mut count, mut wanted) = (&b"*"[..], 10, None);
-    for pair in args[1..].chunks(2) {
-        let [name, value] = pair else { return Err(SYNTAX) };
-        match option(name).as_str() {
-            "match" => pattern = checked(value)?,
-            "count" => count = usize::try_from(integer(value)?).ok().filter(|count| *count > 0).ok_or(SYNTAX)?,
-            "type" => wanted = Some(option(value)),
-            _ => return Err(SYNTAX),
+    session.keys.scan(args, &Written::new()).await
+}
+
+pub(super) async fn keys(session: &mut Session, args: &[Bytes]) -> Answer {
+    session.keys.matching(&args[0], &Written::new()).await
+}
+
+pub(super) async fn dbsize(session: &mut Session, _: &[Bytes]) -> Answer {
+    session.keys.count().await.map(Reply::count)
+}
+
+pub(super) fn scan_within(space: &mut Workspace, args: &[Bytes]) -> Answer {
+    let written = written(space)?;
+    space.list(async |caller| caller.scan(args, &written).await)
+}
+
+pub(super) fn keys_within(space: &mut Workspace, args: &[Bytes]) -> Answer {
+    let written = written(space)?;
+    space.list(async |caller| caller.matching(&args[0], &written).await)
+}
+
+pub(super) fn dbsize_within(space: &mut Workspace, _: &[Bytes]) -> Answer {
+    let written = written(space)?;
+    space.list(async |caller| {
+        let stored = written.len() - caller.absent(written.keys().cloned().collect()).await?.len();
+        let others = caller.count().await?.saturating_sub(stored as u64);
+        Ok(Reply::count(others + written.values().flatten().count() as u64))
+    })
+}
+
+fn written(space: &mut Workspace) -> Result<Written, Refusal> {
+    let mut written = Written::new();
+    for (_, key) in Vec::from_iter(space.names().filter(|(db, _)| *db == space.db).cloned()) {
+        let cell = space.cell(&key)?;
+        if cell.was_written {
+            written.insert(key, cell.exists().then(|| type_of(cell, &[])).transpose()?);
         }
     }
-    let (next, keys) = session.keys.page(cursor, glob::prefix(pattern), count.min(COUNT_MAX)).await?;
-    let mut found = Vec::new();
-    for key in keys {
-        let begun = Instant::now();
-        let mut is_wanted = glob::matches(pattern, &key);
-        yield_if_due(begun).await;
-        if let Some(wanted) = wanted.as_ref().filter(|_| is_wanted) {
-            let read = session.keys.bucket_for(Some(&key)).query(&key, Vec::new()).await?.read;
-            let mut cell = Cell::new(newest(read.siblings()), 0);
-            is_wanted = cell.exists() && cell.kind().map_or("string", Kind::name) == wanted;
-        }
-        found.extend(is_wanted.then_some(Reply::Bulk(key)));
+    Ok(written)
+}
+
+impl Workspace {
+    /// Reads the store outside the transaction. If the cluster does not serve that, nothing is applied.
+    pub(super) fn list<T>(&mut self, read: impl AsyncFnOnce(&Keys) -> Result<T, Refusal>) -> Result<T, Refusal> {
+        let caller = self.caller()?.at_quorum_in(self.db);
+        let result = caller.gateway.block_on(read(&caller)).map_err(|abort| self.abort(abort))?;
+        result.map_err(|refusal| if refusal.is_invalid() { refusal } else { self.abort(Abort::Stopped(refusal)) })
     }
-    Ok(Reply::Array(vec![Reply::bulk(next), Reply::Array(found)]))
 }
 
 impl Keys {
+    /// The same caller in any bucket. A scan at `quorum` finds the same keys as a linearizable one, and costs less.
+    pub(super) fn at_quorum_in(&self, db: usize) -> Self {
+        Self {
+            gateway: Arc::clone(&self.gateway),
+            level: Some(Level::Quorum.into()),
+            client: self.client,
+            login: self.login.clone(),
+            db,
+            user: self.user.clone(),
+            bucket: self.bucket_in(db).into_owned().at(Level::Quorum.into()),
+            visit: Arc::clone(&self.visit),
+        }
+    }
+
+    async fn scan(&self, args: &[Bytes], written: &Written) -> Answer {
+        let cursor = cursor(&args[0])?;
+        let (mut pattern, mut count, mut wanted) = (&b"*"[..], 10, None);
+        for pair in args[1..].chunks(2) {
+            let [name, value] = pair else { return Err(SYNTAX) };
+            match option(name).as_str() {
+                "match" => pattern = checked(value)?,
+                "count" => count = usize::try_from(integer(value)?).ok().filter(|count| *count > 0).ok_or(SYNTAX)?,
+                "type" => wanted = Some(option(value)),
+                _ => return Err(SYNTAX),
+            }
+        }
+        let (next, mut keys) = self.page(cursor, glob::prefix(pattern), count.min(COUNT_MAX)).await?;
+        if cursor == 0 {
+            keys.extend(self.absent(existing(written)).await?);
+        }
+        let mut found = Vec::new();
+        for key in keys {
+            let begun = Instant::now();
+            let mut is_wanted = glob::matches(pattern, &key) && written.get(&key) != Some(&None);
+            yield_if_due(begun).await;
+            if let Some(wanted) = wanted.as_ref().filter(|_| is_wanted) {
+                let cell = |siblings: &[Sibling]| Ok(Cell::new(newest(siblings), 0));
+                let its_type = match written.get(&key) {
+                    Some(Some(its_type)) => its_type.clone(),
+                    _ => peek(&self.bucket_for(Some(&key)), &key, cell, |cell| type_of(cell, &[])).await?,
+                };
+                is_wanted = matches!(its_type, Reply::Status(name) if name == wanted);
+            }
+            found.extend(is_wanted.then_some(Reply::Bulk(key)));
+        }
+        Ok(Reply::Array(vec![Reply::bulk(next), Reply::Array(found)]))
+    }
+
+    async fn matching(&self, pattern: &[u8], written: &Written) -> Answer {
+        let stored = self.bucket_for(None).keys().prefix(glob::prefix(checked(pattern)?)).stream();
+        let mut keys =
+            stored.try_filter(|key| ready(!written.contains_key(key))).chain(iter(existing(written)).map(Ok));
+        let (mut found, mut held) = (Vec::new(), self.visit.hold(0));
+        while let Some(key) = keys.try_next().await? {
+            let begun = Instant::now();
+            if glob::matches(pattern, &key) {
+                let key = Reply::Bulk(key);
+                if held.grow(key.bytes()) > REPLY_BYTES_MAX {
+                    return Err(TOO_LONG);
+                }
+                found.push(key);
+            }
+            yield_if_due(begun).await;
+        }
+        Ok(Reply::Array(found))
+    }
+
+    async fn count(&self) -> Result<u64, Refusal> {
+        let bucket = self.bucket_for(None);
+        // This scan also checks that the caller may read the whole bucket.
+        let first = bucket.keys().limit(FIRST_KEYS).count().await?;
+        if first < FIRST_KEYS {
+            return Ok(first);
+        }
+        Ok(match self.gateway.node.estimate_keys(bucket.name()).await {
+            Some(estimate) if estimate > EXACT_KEYS_MAX => estimate,
+            _ => bucket.keys().count().await?,
+        })
+    }
+
+    /// Those of the keys that have no value in the store.
+    async fn absent(&self, keys: Vec<Bytes>) -> Result<Vec<Bytes>, Refusal> {
+        let reads = iter(keys).map(|key| async move {
+            let read = self.bucket_for(Some(&key)).query(&key, Vec::new()).await?.read;
+            Ok(read.siblings().is_empty().then_some(key))
+        });
+        reads.buffered(AT_ONCE_MAX).try_filter_map(|key| ready(Ok(key))).try_collect().await
+    }
+
     /// About `count` keys from the cursor on, and the next cursor.
     async fn page(&self, cursor: u64, prefix: &[u8], count: usize) -> Result<(u64, Vec<Bytes>), Refusal> {
         let mut after = self.gateway.cursors.name(&cursor);
@@ -184,35 +306,8 @@ impl Keys {
     }
 }
 
-pub(super) async fn keys(session: &mut Session, args: &[Bytes]) -> Answer {
-    let pattern = checked(&args[0])?;
-    let mut keys = session.keys.bucket_for(None).keys().prefix(glob::prefix(pattern)).stream();
-    let (mut found, mut held) = (Vec::new(), session.keys.visit.hold(0));
-    while let Some(key) = keys.try_next().await? {
-        let begun = Instant::now();
-        if glob::matches(pattern, &key) {
-            let key = Reply::Bulk(key);
-            if held.grow(key.bytes()) > REPLY_BYTES_MAX {
-                return Err(TOO_LONG);
-            }
-            found.push(key);
-        }
-        yield_if_due(begun).await;
-    }
-    Ok(Reply::Array(found))
-}
-
-pub(super) async fn dbsize(session: &mut Session, _: &[Bytes]) -> Answer {
-    let bucket = session.keys.bucket_for(None);
-    // This scan also checks that the caller may read the whole bucket.
-    let first = bucket.keys().limit(FIRST_KEYS).count().await?;
-    if first < FIRST_KEYS {
-        return Ok(Reply::count(first));
-    }
-    Ok(Reply::count(match session.keys.gateway.node.estimate_keys(bucket.name()).await {
-        Some(estimate) if estimate > EXACT_KEYS_MAX => estimate,
-        _ => bucket.keys().count().await?,
-    }))
+fn existing(written: &Written) -> Vec<Bytes> {
+    written.iter().filter(|(_, its_type)| its_type.is_some()).map(|(key, _)| key.clone()).collect()
 }
 
 fn checked(pattern: &[u8]) -> Result<&[u8], Refusal> {

@@ -83,6 +83,19 @@ fn open(cell: &mut Cell) -> Result<Option<(Id, u64)>, Refusal> {
     Ok(Some((last, found.len - 1)))
 }
 
+/// The field and value that make a hash a stream with this last id. None if that is no id.
+#[must_use]
+pub fn stream_head(last_id: &[u8]) -> Option<[Bytes; 2]> {
+    Some([LAST_ID, Id::parse(last_id, 0).ok()?.field()])
+}
+
+/// The field and value that hold an entry, and the next id if there is one. None if `id` is no id.
+#[must_use]
+pub fn stream_entry(id: &[u8], words: Vec<Bytes>) -> Option<([Bytes; 2], Option<Bytes>)> {
+    let id = Id::parse(id, 0).ok()?;
+    Some(([id.field(), Collection { kind: List, words }.value()], id.0.checked_add(1).map(|next| Id(next).field())))
+}
+
 pub(super) fn is_stream(cell: &mut Cell) -> bool {
     matches!(open(cell), Ok(Some(_)))
 }

@@ -259,7 +259,9 @@ pub(super) const GENERIC: &[Command] = &[
     same("expire", -3, merges(|cell, args| expire(cell, args, EX, "expire"))),
     same("expireat", -3, merges(|cell, args| expire(cell, args, EXAT, "expireat"))),
     same("expiretime", 2, peeks(|cell, _| ttl(cell, EXAT))),
-    same("keys", 2, waits!(scan::keys)).but("Every node answers for the whole cluster. It is no snapshot."),
+    same("keys", 2, waits!(scan::keys))
+        .within(scan::keys_within)
+        .but("Every node answers for the whole cluster. It is no snapshot, even within MULTI or a script."),
     same("persist", 2, merges(persist)),
     same("pexpire", -3, merges(|cell, args| expire(cell, args, PX, "pexpire"))),
     same("pexpireat", -3, merges(|cell, args| expire(cell, args, PXAT, "pexpireat"))),
@@ -267,7 +269,7 @@ pub(super) const GENERIC: &[Command] = &[
     same("pttl", 2, peeks(|cell, _| ttl(cell, PX))),
     same("rename", 3, across(FirstTwo, true, |space, args| moves::rename(space, args, true))).but(STORES),
     same("renamenx", 3, across(FirstTwo, true, |space, args| moves::rename(space, args, false))).but(STORES),
-    same("scan", -2, waits!(scan::scan)).but("Every node answers for the whole cluster."),
+    same("scan", -2, waits!(scan::scan)).within(scan::scan_within).but("Every node answers for the whole cluster."),
     same("touch", -2, keys(Does::Peek, Shape::Sum, strings::exists)).but(KEY_BY_KEY),
     same("ttl", 2, peeks(|cell, _| ttl(cell, EX))),
     same("type", 2, peeks(strings::type_of)),

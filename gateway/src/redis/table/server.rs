@@ -1,9 +1,11 @@
 //! The commands about the server and the cluster, and Quorate's own.
 
 use super::{Command, NOTHING, PARENT, Run, same};
-use crate::redis::{about, cluster, extension, scan};
+use crate::redis::{about, cluster, extension, flush, scan};
 
 const ALL_KEYS: &str = "Every node answers for the whole cluster. Above 10,000 keys the answer is an estimate.";
+const FLUSH: &str = "Lists the keys and deletes them, also with ASYNC; a key that is created meanwhile may stay. The \
+    deletes are atomic only at linearizable, within the limits of a transaction, and if they meet no CONFLICT.";
 const RING: &str = "Tells the ring. Every node that answers is a master.";
 const ANY_NODE: &str = "Does nothing: any node serves any key.";
 const OUR_COMMANDS: &str = "Tells the commands that Quorate has.";
@@ -15,12 +17,23 @@ pub(super) const SERVER: &[Command] = &[
     same("command|getkeys", -3, Run::Plain(about::command_keys)),
     same("command|info", -2, Run::Plain(about::command_info)).but(OUR_COMMANDS),
     same("config", -2, PARENT).but("Has only GET."),
-    same("config|get", -3, Run::Session(about::config)).but("Knows the few settings that clients ask for."),
-    same("dbsize", 1, waits!(scan::dbsize)).but(ALL_KEYS),
-    same("info", -1, Run::Session(about::info)).but("Has the few fields that clients ask for."),
+    same("config|get", -3, Run::Session(|session, args| about::config(&session.keys.gateway, args)))
+        .within(|space, args| about::config(&space.caller()?.gateway, args))
+        .but("Knows the few settings that clients ask for."),
+    same("dbsize", 1, waits!(scan::dbsize)).within(scan::dbsize_within).but(ALL_KEYS),
+    same("flushall", -1, waits!(flush::flushall))
+        .within(flush::flushall_within)
+        .but("FLUSHDB for all of redis.buckets."),
+    same("flushdb", -1, waits!(flush::flushdb)).within(flush::flushdb_within).but(FLUSH),
+    same("info", -1, Run::Session(|session, args| about::info(&session.keys.gateway, args)))
+        .within(|space, args| about::info(&space.caller()?.gateway, args))
+        .but("Has the few fields that clients ask for. Clients and memory are those of this node."),
     same("time", 1, Run::Session(|session, _| about::time(session.keys.gateway.node.now_ms())))
         .within(|space, _| about::time(space.now_ms))
         .but("Counts whole milliseconds."),
+    same("wait", 3, Run::Session(|session, args| about::wait(&session.keys, args)))
+        .within(|space, args| about::wait(&*space.caller()?, args))
+        .but("Never waits. Tells how many replicas, less one, have any write acknowledged at the connection's level."),
 ];
 
 pub(super) const CLUSTER: &[Command] = &[

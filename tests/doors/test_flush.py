@@ -1,0 +1,91 @@
+"""Redis commands on a whole database or server: flushes, listings within a transaction, `WAIT` and `INFO`."""
+
+import pytest
+
+from conftest import eventually
+from nodes import Nodes
+
+
+@pytest.fixture(scope="module")
+def shop(tmp_path_factory):
+    with Nodes(tmp_path_factory.mktemp("flush"), started=False) as nodes:
+        for node in 1, 2, 3:
+            buckets = 'redis.buckets=["default","carts","missing"]'
+            nodes.start(node, "--init", "--set", buckets, "--set", "cluster.partitions=16")
+        nodes.until_ready()
+        nodes.run("bucket", "create", "carts", "--blind-writes", "false", "--level", "linearizable")
+        nodes.user("kim", "write:default", "write:carts")
+        nodes.user("lee", "write:default")
+        nodes.user("reader", "read:default")
+        eventually(lambda: nodes.redis()("AUTH", "reader", "reader-password") == "OK")
+        yield nodes
+
+
+@pytest.fixture
+def redis(shop):
+    redis = shop.redis("kim")
+    assert redis("FLUSHALL") == "OK"
+    return redis
+
+
+def execute(redis, *lines):
+    assert redis("MULTI") == "OK"
+    assert [redis(*line.split()) for line in lines] == ["QUEUED"] * len(lines)
+    return redis("EXEC")
+
+
+@pytest.mark.parametrize("level", ["quorum", "linearizable"])
+def test_a_flush_deletes_one_database_or_all_with_the_rights_of_its_caller(shop, redis, level):
+    carts, lee, reader = shop.redis("kim"), shop.redis("lee"), shop.redis("reader")
+    assert [it("QUORATE", "LEVEL", level) for it in (redis, lee, reader)] == ["OK"] * 3
+    assert [carts("SELECT", 1), carts("INCR", "c"), redis("INCR", "a"), redis("SADD", "s", "m")] == ["OK", 1, 1, 1]
+    assert reader("FLUSHDB").startswith("-NOPERM") and lee("FLUSHALL").startswith("-NOPERM")
+    assert redis("FLUSHDB", "now") == redis("FLUSHALL", "SYNC", "ASYNC") == "-ERR syntax error"
+    assert redis("DBSIZE") == 2
+    assert [lee("FLUSHDB", "async"), redis("DBSIZE"), carts("DBSIZE")] == ["OK", 0, 1]
+    assert [redis("INCR", "a"), redis("FLUSHALL"), redis("DBSIZE"), carts("DBSIZE")] == [1, "OK", 0, 0]
+
+
+def test_more_keys_than_a_transaction_takes_are_flushed_only_outside_one(shop, redis):
+    shop.run("load", "-", stdin="".join(f"k{number}\tv\n" for number in range(2100)))
+    assert "flush outside MULTI" in execute(redis, "SET new 1", "FLUSHDB")
+    assert redis("DBSIZE") == 2100
+    assert [redis("QUORATE", "LEVEL", "linearizable"), redis("FLUSHDB"), redis("DBSIZE")] == ["OK", "OK", 0]
+
+
+def test_a_transaction_lists_and_flushes_its_own_writes(redis):
+    assert redis("MSET", "gone", 1, "changed", 1, "same", 1) == "OK"
+    writes = "DEL gone", "SET changed 2", "SADD new m"
+    *_, keys, scan, sets, size = execute(redis, *writes, "KEYS *", "SCAN 0", "SCAN 0 TYPE set", "DBSIZE")
+    assert sorted(keys) == sorted(scan[1]) == ["changed", "new", "same"]
+    assert (sets, size) == (["0", ["new"]], 3)
+    assert execute(redis, "SET before 1", "FLUSHDB", "SET after 1", "DBSIZE") == ["OK", "OK", "OK", 1]
+    assert redis("KEYS", "*") == ["after"]
+
+
+def test_scan_tells_streams_from_hashes(redis):
+    assert [redis("XADD", "stream", "1-1", "f", "v"), redis("HSET", "hash", "f", "v")] == ["1-1", 1]
+    for kind in "stream", "hash":
+        assert redis("SCAN", 0, "TYPE", kind) == ["0", [kind]]
+
+
+def test_wait_tells_only_what_the_level_promises(redis):
+    for level, replicas in {"one": 0, "quorum": 1, "all": 1, "linearizable": 1}.items():
+        assert [redis("QUORATE", "LEVEL", level), redis("WAIT", 2, 0)] == ["OK", replicas]
+    assert redis("WAIT", 1, -1) == "-ERR timeout is negative"
+
+
+def test_info_has_what_job_queues_read(redis):
+    text, config = execute(redis, "INFO", "CONFIG GET maxmemory-policy")
+    info = dict(line.split(":") for line in text.splitlines() if ":" in line)
+    assert info["maxmemory_policy"] == config[1] == "noeviction"
+    assert info["uptime_in_days"] == "0"
+    assert 1 << 20 < int(info["used_memory"]) <= int(info["used_memory_peak"])
+
+
+def test_a_flush_needs_only_a_majority(shop, redis):
+    assert redis("MSET", "a", 1, "b", 2) == "OK"
+    shop.kill(3)
+    assert [redis("FLUSHDB"), redis("DBSIZE")] == ["OK", 0]
+    shop.kill(2)
+    assert redis("FLUSHDB").startswith("-UNAVAILABLE")
