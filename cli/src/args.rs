@@ -24,6 +24,7 @@ use crate::check::Check;
 use crate::compare::Compare;
 use crate::demo::Demo;
 use crate::error::exit::Exit;
+use crate::import::Import;
 use crate::kv::{
     CallCommand, CasCommand, CountCommand, Del, EntriesCommand, ExpireCommand, Get, IncrCommand, Keys, LockCommand,
     LogCommand, Mget, Mput, OutcomeCommand, PersistCommand, Put, Scan, Siblings, SnapshotCommand, TtlCommand,
@@ -88,6 +89,7 @@ pub(crate) enum Command {
     Lock(LockCommand),
     Load(Load),
     Dump(Dump),
+    Import(Import),
     Status(StatusCommand),
     #[command(visible_alias = "repair")]
     Sync(SyncCommand),

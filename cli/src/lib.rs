@@ -10,6 +10,7 @@
 //! - `process.rs`: this process's executable, signals and CPU time.
 //! - `kv/`: commands on keys, including scans, watches, locks, transactions and logs.
 //! - `bulk/`: `load` and `dump`.
+//! - `import/`: `import`, from Redis.
 //! - `admission/`: `cert`, `user`, `quota` and `audit`.
 //! - `membership/`: `node`, `region`, `bucket`, `ring`, `status` and `upgrade`.
 //! - `repair.rs`: `sync` and `scrub`.
@@ -44,6 +45,7 @@ mod check;
 mod compare;
 mod demo;
 mod error;
+mod import;
 mod kv;
 mod membership;
 mod output;
@@ -103,6 +105,7 @@ fn run(command: Command, globals: &Globals) -> Result<ExitCode, CliError> {
         Command::Watch(command) => with_runtime(kv::watch(&command, globals)),
         Command::Load(command) => with_runtime(bulk::load::run(command, globals)),
         Command::Dump(command) => with_runtime(bulk::dump::run(command, globals)),
+        Command::Import(command) => with_runtime(import::run(command, globals)),
         Command::Status(command) => with_runtime(status::run(&command, globals)),
         Command::Sync(_) => with_runtime(repair::run(repair::Job::Sync, globals)),
         Command::Scrub(_) => with_runtime(repair::run(repair::Job::Scrub, globals)),

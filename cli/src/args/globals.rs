@@ -153,14 +153,15 @@ fn region(text: &str) -> Result<RegionOrEmpty, InvalidRegion> {
     (!text.is_empty()).then(|| text.parse()).transpose()
 }
 
-fn timeout(text: &str) -> Result<Duration, InvalidTimeout> {
+/// Reads a duration above zero.
+pub(crate) fn timeout(text: &str) -> Result<Duration, InvalidTimeout> {
     let duration = humantime::parse_duration(text).map_err(|source| InvalidTimeout::Unreadable { source })?;
     if duration.is_zero() { Err(InvalidTimeout::Zero) } else { Ok(duration) }
 }
 
 /// The text is not a valid time-out.
 #[derive(Clone, Debug, thiserror::Error)]
-enum InvalidTimeout {
+pub(crate) enum InvalidTimeout {
     #[error("not a duration such as 300ms or 5s")]
     Unreadable { source: humantime::DurationError },
     #[error("a timeout of nothing leaves no time to answer")]

@@ -120,7 +120,7 @@ impl Putter {
         Ok(self.write(if beside { put.concurrent() } else { put }, began, failed).await?.1)
     }
 
-    pub(super) async fn write(
+    pub(crate) async fn write(
         &self,
         write: Write,
         began: Instant,
@@ -130,7 +130,7 @@ impl Putter {
     }
 
     /// Repeats a call. It gets the operation id of an earlier attempt whose outcome is unknown.
-    pub(super) async fn repeat<T, F: Future<Output = Result<T, Error>>>(
+    pub(crate) async fn repeat<T, F: Future<Output = Result<T, Error>>>(
         &self,
         call: impl Fn(Option<OpId>) -> F,
         began: Instant,

@@ -1,0 +1,183 @@
+//! `quorate import`: copies a database of a running Redis server into a bucket.
+//!
+//! **Promise.** It only reads the source. It ends with 0 only if it has read every key on both sides after the copy,
+//! and found them equal.
+//!
+//! It makes three passes: it copies the source's keys, verifies them, and asks the source for each key of the bucket.
+//! In each, one thread lists the keys, and workers with a [`source`] connection each take one [`key`] at a time.
+//! It keeps no state: a further run finds what is missing by comparing.
+//!
+//! **Caveat.** The copy is no snapshot. A change behind the verification is not noticed.
+
+mod key;
+mod report;
+mod source;
+mod survey;
+mod target;
+
+use std::path::PathBuf;
+use std::sync::OnceLock;
+use std::sync::mpsc::sync_channel;
+use std::time::Duration;
+
+use bytes::Bytes;
+use clap::{Args, ValueEnum};
+use futures::TryStreamExt;
+use quorate_protocol::{BucketName, Level, Outcome};
+use tokio::runtime::Handle;
+use tokio_util::sync::CancellationToken;
+use xxhash_rust::xxh3::xxh3_64;
+
+use self::key::Problem;
+use self::report::Report;
+use self::source::{Server, Source};
+use self::survey::Survey;
+use self::target::Target;
+use crate::args::globals::{Globals, connect};
+use crate::bulk::put::Putter;
+use crate::error::CliError;
+use crate::error::exit::Exit;
+
+/// Most keys that wait for one worker.
+const QUEUE_MAX: usize = 1_024;
+
+/// Copies a database of a running Redis or Valkey into a bucket, with types and expiry, and verifies the copy.
+///
+/// It only reads the source. Stop the source's writers first, or run it again with --existing mirror once they have
+/// stopped. Ends with 1 if it names something that it cannot take, and with 9 if the bucket differs from the source.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct Import {
+    /// `redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE]`, or `rediss://` for TLS. The login may also be in
+    /// `QUORATE_SOURCE_USER` and `QUORATE_SOURCE_PASSWORD`.
+    #[arg(value_name = "URL")]
+    source: String,
+
+    /// The bucket to copy into.
+    #[arg(long, value_name = "BUCKET", default_value_t = BucketName::default_bucket())]
+    bucket: BucketName,
+
+    /// What becomes of the keys that the bucket holds.
+    #[arg(long, value_enum, default_value = "refuse")]
+    existing: Existing,
+
+    /// The authorities of a source with TLS, as PEM [default: those of the system].
+    #[arg(long, value_name = "FILE")]
+    source_authority: Option<PathBuf>,
+
+    /// How many keys are copied at a time. Each takes a connection to the source.
+    #[arg(long, value_name = "COUNT", default_value_t = 24, value_parser = clap::value_parser!(u16).range(1..=256))]
+    concurrency: u16,
+
+    /// How long the source may be silent, and how long a request to the cluster is tried again.
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = crate::args::globals::timeout)]
+    give_up_after: Duration,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Existing {
+    /// The bucket must be empty.
+    Refuse,
+    /// They stay as they are.
+    Keep,
+    /// Those that differ from the source's are replaced. The others stay.
+    Replace,
+    /// As replace, and those that the source lacks are deleted.
+    Mirror,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum Refused {
+    #[error(
+        "the bucket {0} is not empty; nothing was copied. Choose another --bucket, or say what becomes of its keys: \
+         --existing keep, replace or mirror. `--existing replace` goes on with an import that was stopped"
+    )]
+    NotEmpty(BucketName),
+    #[error("the source is empty, so --existing mirror would delete all keys; `quorate bucket clear` does that")]
+    MirrorOfNothing,
+    #[error("--existing mirror would delete the keys of the source's other shards; use --existing replace")]
+    MirrorOfShard,
+    #[error("the source is a Quorate node; copy from it with `quorate dump` and `quorate load`")]
+    Quorate,
+    #[error("the source is a replica that has lost its master, so its keys may be stale; name the master")]
+    StaleReplica,
+}
+
+/// Runs `import`.
+pub(crate) async fn run(command: Import, globals: &Globals) -> Result<Exit, CliError> {
+    let server = Server::new(&command)?;
+    let mut source = Source::new(&server);
+    let survey = Survey::of(&mut source)?;
+    let client = connect(globals, Some(Outcome::NotApplied)).await?;
+    let bucket = client.bucket(command.bucket.as_str()).at(Level::Quorum.into());
+    let holds_keys = bucket.keys().limit(1).count().await? > 0;
+    match command.existing {
+        Existing::Refuse if holds_keys => return Err(CliError::usage(Refused::NotEmpty(command.bucket))),
+        Existing::Mirror if holds_keys && survey.keys == 0 => return Err(CliError::usage(Refused::MirrorOfNothing)),
+        Existing::Mirror if survey.has_other_shards => return Err(CliError::usage(Refused::MirrorOfShard)),
+        _ => {}
+    }
+    survey::note_clock(&mut source, bucket.now())?;
+    let putter = Putter {
+        client: client.clone(),
+        bucket: command.bucket.as_str().into(),
+        level: None,
+        give_up_after: command.give_up_after,
+        stop: CancellationToken::new(),
+    };
+    let report = Report::new(server.to_string(), command.bucket.to_string());
+    survey.not_taken.iter().for_each(|(reason, text)| report.name(None, reason, text));
+    let target = Target { putter, bucket, existing: command.existing, runtime: Handle::current(), survey, report };
+    let ended = tokio::task::block_in_place(|| passes(&target, &mut source, command.concurrency));
+    client.close().await;
+    target.report.print(ended.err(), globals.output)
+}
+
+fn passes(target: &Target, source: &mut Source<'_>, concurrency: u16) -> Result<(), CliError> {
+    let mut workers: Vec<_> = (0..concurrency).map(|_| Source::new(source.server)).collect();
+    for (what, work) in [("keys copied", Target::copy as Work), ("keys verified", Target::verify)] {
+        target.report.begin(what, Some(target.survey.keys));
+        let mut cursor = Some(Bytes::from("0"));
+        pass(target, &mut workers, work, &mut || Ok(source.next_keys(&mut cursor)?))?;
+    }
+    target.report.begin("keys of the bucket checked", None);
+    let mut keys = target.bucket.keys().stream();
+    let mut next = || Ok(target.runtime.block_on(keys.try_next())?.map(|key| vec![key]));
+    pass(target, &mut workers, Target::check_origin, &mut next)
+}
+
+type Work = fn(&Target, &mut Source<'_>, &[u8]) -> Result<(), Problem>;
+
+/// Does the work on all keys, or until the first failure.
+fn pass(
+    target: &Target,
+    workers: &mut [Source<'_>],
+    work: Work,
+    next: &mut dyn FnMut() -> Result<Option<Vec<Bytes>>, CliError>,
+) -> Result<(), CliError> {
+    let failure = OnceLock::new();
+    std::thread::scope(|scope| {
+        let (mut queues, failure) = (Vec::new(), &failure);
+        for source in workers {
+            let (queue, keys) = sync_channel::<Bytes>(QUEUE_MAX);
+            queues.push(queue);
+            scope.spawn(move || {
+                let _runtime = target.runtime.enter();
+                for key in keys.iter().take_while(|_| failure.get().is_none()) {
+                    if let Err(error) = target.report.finish_key(&key, work(target, source, &key)) {
+                        let _first_counts = failure.set(error);
+                    }
+                }
+            });
+        }
+        while failure.get().is_none()
+            && let Some(keys) = next()?
+        {
+            // `SCAN` may repeat a key, and two workers must not write it at once.
+            for key in keys {
+                let _has_failed = queues[xxh3_64(&key) as usize % queues.len()].send(key);
+            }
+        }
+        Ok::<_, CliError>(())
+    })?;
+    failure.into_inner().map_or(Ok(()), Err)
+}

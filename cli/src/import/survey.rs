@@ -1,0 +1,96 @@
+//! Survey of the source: what it can tell, and what it holds beside the keys of one database.
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use quorate_gateway::import::Value;
+
+use super::Refused;
+use super::source::{Source, SourceError, field, list, text};
+use crate::error::CliError;
+use crate::output::{self, Count};
+
+/// A greater difference of the clocks gets a note.
+const SKEW_SECONDS_MAX: u64 = 5;
+
+pub(super) struct Survey {
+    /// Those of the database, at the start.
+    pub(super) keys: u64,
+    pub(super) has_other_shards: bool,
+    /// Whether it has `PEXPIRETIME`, as from Redis 7.0 on.
+    pub(super) tells_expiry: bool,
+    pub(super) has_field_expiry: bool,
+    /// Each with a word for programs, and a text.
+    pub(super) not_taken: Vec<(&'static str, String)>,
+}
+
+impl Survey {
+    pub(super) fn of(source: &mut Source<'_>) -> Result<Self, CliError> {
+        let [info, functions, nodes, expiry, field_expiry] = source.pipeline([
+            &[b"INFO"],
+            &[b"FUNCTION", b"LIST"],
+            &[b"CLUSTER", b"NODES"],
+            &[b"PEXPIRETIME", b"key"],
+            &[b"HPTTL", b"key", b"FIELDS", b"1", b"field"],
+        ])?;
+        let info = text(info).map_err(SourceError::from)?;
+        if field(&info, "server_name") == Some("quorate") {
+            return Err(CliError::usage(Refused::Quorate));
+        } else if field(&info, "master_link_status") == Some("down") {
+            return Err(CliError::usage(Refused::StaleReplica));
+        }
+        let (mut keys, mut not_taken) = (0, Vec::new());
+        if field(&info, "cluster_enabled") == Some("1") {
+            let advice = |at| ("shard", format!("the shard at {at}; import it with --existing replace"));
+            not_taken.extend(other_shards(&text(nodes).map_err(SourceError::from)?).into_iter().map(advice));
+        }
+        let (has_other_shards, chosen) = (!not_taken.is_empty(), source.server.url.database);
+        for (number, count) in info.lines().filter_map(database) {
+            let other = format!("database {number} with {}", Count(count, "key"));
+            if number == chosen.unwrap_or(0) {
+                keys = count;
+            } else if chosen.is_some() {
+                output::note(format_args!("the source also has {other}"));
+            } else {
+                not_taken.push(("database", format!("{other}; import it with /{number} and another --bucket")));
+            }
+        }
+        if list(functions).is_ok_and(|libraries| !libraries.is_empty()) {
+            not_taken.push(("functions", "the source's functions; Quorate runs scripts, but has no FCALL".to_owned()));
+        }
+        let knows = |reply| !matches!(reply, Value::Error(text) if text.starts_with("ERR"));
+        Ok(Self {
+            keys,
+            has_other_shards,
+            tells_expiry: knows(expiry),
+            has_field_expiry: knows(field_expiry),
+            not_taken,
+        })
+    }
+}
+
+/// Warns if keys will expire sooner or later than at the source.
+pub(super) fn note_clock(source: &mut Source<'_>, now: SystemTime) -> Result<(), SourceError> {
+    let time = list(source.ask(&[b"TIME"])?).unwrap_or_default();
+    let theirs = time.into_iter().next().and_then(|seconds| text(seconds).ok()?.parse().ok());
+    let skew = theirs.map_or(0, |it| now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs().abs_diff(it));
+    if skew > SKEW_SECONDS_MAX {
+        output::note(format_args!("the clocks of source and cluster differ by {skew} s, and so may the life of a key"));
+    }
+    Ok(())
+}
+
+/// Reads `db3:keys=7,..`.
+fn database(line: &str) -> Option<(u32, u64)> {
+    let (number, rest) = line.strip_prefix("db")?.split_once(":keys=")?;
+    number.parse().ok().zip(rest.split(',').next()?.parse().ok())
+}
+
+/// From `CLUSTER NODES`: the addresses of the nodes with slots, but for the source and its master.
+fn other_shards(nodes: &str) -> Vec<&str> {
+    let own = nodes.lines().find(|line| line.contains("myself")).unwrap_or_default();
+    let address = |line| match str::split(line, ' ').collect::<Vec<_>>()[..] {
+        [id, address, _, _, _, _, _, _, _slots, ..] if !own.split(' ').any(|it| it == id) => address.split('@').next(),
+        _ => None,
+    };
+    nodes.lines().filter_map(address).collect()
+}
