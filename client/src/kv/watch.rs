@@ -23,6 +23,7 @@
 //! long polling: a node holds a request until a key changes. A [`Session`] remembers what the watch has reported. A
 //! program that saves its session, and resumes with it days later, gets exactly what has changed.
 
+mod changes;
 mod host;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -143,6 +144,13 @@ impl Watch {
         Items::new(unfold(Some(RunningWatch::begin(self)), next).boxed())
     }
 
+    fn permit(&self) -> Result<OwnedSemaphorePermit, Error> {
+        let Bucket { inner, name, settings } = &self.bucket;
+        Arc::clone(&inner.watches).try_acquire_owned().map_err(|_full| Error::TooManyWatches {
+            operation: Box::new(operation(Verb::Watch, self.subject(), name, settings.level)),
+        })
+    }
+
     fn subject(&self) -> Subject {
         if self.is_key { Subject::Key(self.name.clone()) } else { Subject::Keys(self.name.clone()) }
     }
@@ -212,10 +220,7 @@ enum Event {
 
 impl RunningWatch {
     fn begin(watch: Watch) -> Result<Self, Error> {
-        let Bucket { inner, name, settings } = &watch.bucket;
-        let permit = Arc::clone(&inner.watches).try_acquire_owned().map_err(|_full| Error::TooManyWatches {
-            operation: Box::new(operation(Verb::Watch, watch.subject(), name, settings.level)),
-        })?;
+        let (permit, name) = (watch.permit()?, &watch.bucket.name);
         let session = watch.session.clone().unwrap_or_default().copied(name);
         let is_followed = |key: &Bytes| if watch.is_key { *key == watch.name } else { key.starts_with(&watch.name) };
         let machine = Machine::of(session.keys(name).into_iter().filter(|(key, _)| is_followed(key)));

@@ -4,6 +4,8 @@
 //! - *Upon a command on one key*: begin it beside those that run, unless one of them has the same key. So a pipeline
 //!   shares syncs, and a command begins when the one before it on its key is answered. At `linearizable` it runs alone,
 //!   so that no client sees a later write before an earlier one.
+//! - *Upon `PUBLISH`*: wait for the commands on keys, but not for earlier messages. Those keep their order anyway.
+//! - *Upon a blocking command*: go on writing, and go on reading to see whether the client leaves.
 //! - *Upon any other command*: wait for all that run, then run it alone.
 //! - *Upon a client that sends and does not read*, as many do with a pipeline: go on until [`UNSENT_BYTES_MAX`] wait.
 //! - All buffers count as the connection's memory. The node closes the connection when memory gets scarce.
@@ -26,13 +28,15 @@ use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, timeout, timeout_at};
 
+use super::blocking;
+use super::channels::{self, Kind, NO_REPLY};
 use super::keys::{Done, OnKeys, Shape};
 use super::output::Output;
 use super::parser::{Parsed, Parser, WORD_BYTES};
 use super::reads::Rest;
 use super::reply::{Answer, Refusal, Reply};
 use super::session::Session;
-use super::table::{self, Run};
+use super::table::{self, Command, Run};
 
 /// Commands of one connection that run at a time.
 const RUNNING_MAX: usize = 64;
@@ -46,6 +50,12 @@ const UNSENT_BYTES_MAX: usize = 32 << 20;
 /// The size of one read. A buffer that is much larger than needed is freed.
 const READ_BYTES: usize = 16 << 10;
 
+/// The size of a read until one has filled it, and while a command blocks. Thousands of connections may only wait.
+const SHORT_READ_BYTES: usize = 512;
+
+/// Most input behind a blocking command. A client that sends more loses its connection.
+const UNREAD_BYTES_MAX: usize = 32 << 20;
+
 /// How long a command may take to arrive, and the last answers to leave.
 const TRANSFER_MAX: Duration = Duration::from_secs(30);
 
@@ -58,17 +68,31 @@ struct Connection {
     output: Output,
     running: FuturesOrdered<BoxFuture<'static, Done>>,
     running_keys: Vec<Bytes>,
+    /// The answers to `PUBLISH` that are due. There are none while commands on keys run.
+    published: Vec<(BoxFuture<'static, Answer>, Unread)>,
+    read_bytes: usize,
     /// The deadline for the rest of a partly received command.
     due: Option<Instant>,
 }
 
 pub(super) async fn serve(mut stream: Stream, session: Session) -> io::Result<()> {
-    let (parser, input, output, running, running_keys, due) = Default::default();
-    let mut connection = Connection { session, parser, input, output, running, running_keys, due };
+    let (parser, input, output, running, running_keys, published, due) = Default::default();
+    let mut connection = Connection {
+        session,
+        parser,
+        input,
+        output,
+        running,
+        running_keys,
+        published,
+        read_bytes: SHORT_READ_BYTES,
+        due,
+    };
     while !connection.session.is_over {
         connection.transfer(&mut stream).await?;
-        connection.work().await;
+        connection.work(&mut stream).await;
     }
+    connection.session.subscriber = None;
     timeout(TRANSFER_MAX, close(stream, connection.output)).await?
 }
 
@@ -96,19 +120,39 @@ impl Connection {
         mut stream: Pin<&mut Stream>,
         was_full: bool,
     ) -> Poll<io::Result<()>> {
-        let _may_go_on_later = self.output.poll_write(cx, stream.as_mut())?;
+        let is_sent = self.output.poll_write(cx, stream.as_mut())?.is_ready();
+        if let Some(subscriber) = &self.session.subscriber {
+            subscriber.register(cx.waker())?;
+            self.output.shrink();
+            if is_sent && self.take_pushes(READ_BYTES) {
+                let _may_go_on_later = self.output.poll_write(cx, stream.as_mut())?;
+                cx.waker().wake_by_ref();
+            }
+        }
         // TLS may buffer what was written.
         let _may_go_on_later = stream.as_mut().poll_flush(cx)?;
-        if self.input.len() < READ_BYTES && self.input.try_reclaim(4 * READ_BYTES) {
+        if self.input.len() < self.read_bytes && self.input.try_reclaim(4 * self.read_bytes) {
             self.input = BytesMut::from(&self.input[..]);
         }
-        self.input.reserve(READ_BYTES);
+        self.input.reserve(self.read_bytes);
         self.count_memory();
         if was_full {
             return if self.has_space() { Poll::Ready(Ok(())) } else { Poll::Pending };
         }
-        self.session.is_over = ready!(pin!(stream.read_buf(&mut self.input)).poll(cx))? == 0;
+        let bytes = ready!(pin!(stream.read_buf(&mut self.input)).poll(cx))?;
+        self.session.is_over = bytes == 0;
+        if bytes >= self.read_bytes {
+            self.read_bytes = READ_BYTES;
+        }
         Poll::Ready(Ok(()))
+    }
+
+    /// Moves about so many bytes from the subscriber's mailbox to the output. Returns whether there were any.
+    fn take_pushes(&mut self, bytes: usize) -> bool {
+        let Some(subscriber) = &self.session.subscriber else { return false };
+        let pushes = subscriber.take(bytes);
+        pushes.iter().for_each(|push| self.output.push(push, None, self.session.is_resp3));
+        !pushes.is_empty()
     }
 
     fn has_space(&self) -> bool {
@@ -121,7 +165,7 @@ impl Connection {
     }
 
     /// Answers all commands that have arrived.
-    async fn work(&mut self) {
+    async fn work(&mut self, stream: &mut Stream) {
         let (mut busy, mut was_anonymous) = (None, false);
         while self.has_space() && !self.session.is_over {
             let Some(parsed) = self.parser.next(&mut self.input).transpose() else { break };
@@ -134,7 +178,7 @@ impl Connection {
             self.due = None;
             self.session.is_over = parsed.is_err();
             let begun = match parsed {
-                Ok(Parsed::Command(words)) => self.begin(words, is_logged_in).await,
+                Ok(Parsed::Command(words)) => self.begin(stream, words, is_logged_in).await,
                 Ok(Parsed::TooLarge) => Err(TOO_LARGE),
                 Err(malformed) => Err(format!("ERR Protocol error: {malformed}").into()),
             };
@@ -154,10 +198,18 @@ impl Connection {
     }
 
     /// Starts a command. An error means that it was refused before it started.
-    async fn begin(&mut self, words: Vec<Bytes>, is_logged_in: bool) -> Result<(), Refusal> {
+    async fn begin(&mut self, stream: &mut Stream, words: Vec<Bytes>, is_logged_in: bool) -> Result<(), Refusal> {
         let (command, args) = table::find(words)?;
         if !is_logged_in && !command.needs_no_login() {
             return Err(Box::pin(self.session.not_logged_in()).await);
+        }
+        self.session.listed.details.lock().last_command = Some((command.name, Instant::now()));
+        if self.session.only_listens()
+            && !command.name.ends_with("subscribe")
+            && !matches!(command.name, "quit" | "reset")
+        {
+            self.answer(answer_listener(command, &args));
+            return Ok(());
         }
         if let (Run::Keys(_), Some(key)) = (&command.run, args.first()) {
             self.session.route(key)?;
@@ -177,10 +229,27 @@ impl Connection {
             self.begin_beside(on_keys, args, held).await;
             return Ok(());
         }
+        if let "publish" | "spublish" = command.name {
+            if !self.running.is_empty() || self.published.len() == RUNNING_MAX {
+                self.finish().await;
+            }
+            let kind = if command.name == "publish" { Kind::Channel } else { Kind::Shard };
+            self.published.push((channels::publish(&self.session.keys, kind, &args), held));
+            return Ok(());
+        }
         self.finish().await;
         let answer = match command.run {
             Run::Keys(on_keys) => self.session.keys.run_many(on_keys, &args).boxed().await,
-            Run::Across(_) => self.session.keys.run_across(command, args).boxed().await,
+            // If its time-out is wrong, the command itself tells which error comes first.
+            Run::Across(across) => match across.timeout.and_then(|timeout| timeout(&args).ok()?) {
+                Some(timeout) => {
+                    drop(held);
+                    let _held = self.session.keys.visit.hold(2 * bytes);
+                    let caller = (Arc::clone(&self.session.keys), Arc::clone(&self.session.listed));
+                    self.block(stream, blocking::run(caller, command, args, timeout).boxed()).await
+                }
+                None => self.session.keys.run_across(command, args).boxed().await,
+            },
             Run::Plain(run) => run(&args),
             Run::Session(run) => run(&mut self.session, &args),
             Run::Waits(run) => run(&mut self.session, &args).await,
@@ -189,8 +258,25 @@ impl Connection {
         Ok(())
     }
 
+    /// Waits for a blocking command. If the client leaves, drops the command and ends the session.
+    async fn block(&mut self, stream: &mut Stream, mut run: BoxFuture<'static, Answer>) -> Answer {
+        self.read_bytes = SHORT_READ_BYTES;
+        poll_fn(|cx| {
+            while let Poll::Ready(read) = self.poll_transfer(cx, Pin::new(stream), false) {
+                self.session.is_over |= read.is_err() || self.input.len() > UNREAD_BYTES_MAX;
+                if self.session.is_over {
+                    return Poll::Ready(Ok(NO_REPLY));
+                }
+            }
+            self.output.shrink();
+            self.count_memory();
+            run.poll_unpin(cx)
+        })
+        .await
+    }
+
     async fn begin_beside(&mut self, command: OnKeys, args: Vec<Bytes>, held: Unread) {
-        if self.running.len() == RUNNING_MAX || self.running_keys.contains(&args[0]) {
+        if self.running.len() == RUNNING_MAX || self.running_keys.contains(&args[0]) || !self.published.is_empty() {
             self.finish().await;
         }
         if self.running.is_empty() && (self.input.is_empty() || self.session.keys.is_linearizable()) {
@@ -214,6 +300,9 @@ impl Connection {
 
     /// Waits for all commands that run.
     async fn finish(&mut self) {
+        for (published, _held) in std::mem::take(&mut self.published) {
+            self.answer(published.await);
+        }
         while self.running_keys.pop().is_some()
             && let Some(done) = self.running.next().await
         {
@@ -227,9 +316,25 @@ impl Connection {
 
     fn send(&mut self, answer: Answer, rest: Option<Rest>) {
         let before = self.output.bytes();
-        self.output.push(&answer.unwrap_or_else(Reply::Error), rest, self.session.is_resp3);
+        self.take_pushes(usize::MAX);
+        if answer != Ok(NO_REPLY) {
+            self.output.push(&answer.unwrap_or_else(Reply::Error), rest, self.session.is_resp3);
+        }
         if self.output.bytes() != before {
             self.count_memory();
         }
+    }
+}
+
+/// The answer in RESP2's subscribed mode, to a command that does not change that mode.
+fn answer_listener(command: &Command, args: &[Bytes]) -> Answer {
+    match (command.name, args) {
+        ("ping", [] | [_]) => Ok(Reply::Array(vec![Reply::bulk("pong"), Reply::Bulk(args.concat().into())])),
+        ("ping", _) => Err(Refusal::arity("ping")),
+        (name, _) => Err(format!(
+            "ERR Can't execute '{name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in \
+             this context"
+        )
+        .into()),
     }
 }

@@ -48,6 +48,13 @@ impl Output {
         }
     }
 
+    /// Frees the buffer if all is sent.
+    pub(super) fn shrink(&mut self) {
+        if self.last.is_empty() {
+            self.last = BytesMut::new();
+        }
+    }
+
     /// The memory that it takes.
     pub(super) fn bytes(&self) -> usize {
         self.full_bytes + self.last.capacity()

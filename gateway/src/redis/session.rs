@@ -1,16 +1,18 @@
 //! Redis session: the state of a connection, and the commands that change it.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use quorate_client::{Level, ScopedLevel};
-use quorate_protocol::admission::users::{Principal, UserName};
+use quorate_client::{Level, Reason, ScopedLevel};
+use quorate_protocol::BucketName;
+use quorate_protocol::admission::users::{Principal, Right};
 use quorate_rpc::login::{Login, LoginRefusal};
 use quorate_server::ConnectionSlot;
 
 use super::Gateway;
 use super::about::REDIS_VERSION;
+use super::channels::Subscriber;
+use super::connections::{Details, Listed};
 use super::keys::Keys;
 use super::redirect::Routing;
 use super::reply::{Answer, OK, Refusal, Reply, SYNTAX, integer, option, shown};
@@ -36,9 +38,10 @@ pub(super) struct Session {
     /// The principal of the client's certificate.
     shown: Principal,
     /// The logged-in principal; at first that of the certificate.
-    principal: Principal,
-    id: i64,
-    name: Option<Bytes>,
+    pub(super) principal: Principal,
+    pub(super) listed: Arc<Listed>,
+    /// None before its first command about subscriptions.
+    pub(super) subscriber: Option<Subscriber>,
 }
 
 impl Session {
@@ -49,6 +52,8 @@ impl Session {
         shown: Principal,
     ) -> Self {
         let principal = if gateway.node.knows(&shown) { shown.clone() } else { Principal::Nobody };
+        let listed = Listed::new(gateway, visit.caller());
+        listed.details.lock().user = principal.user_name().cloned();
         Self {
             keys: keys(gateway, (&principal, 0), level, visit),
             shown,
@@ -60,8 +65,8 @@ impl Session {
             routing: Routing::default(),
             is_resp3: false,
             is_over: false,
-            id: gateway.last_connection.fetch_add(1, Ordering::Relaxed) + 1,
-            name: None,
+            listed,
+            subscriber: None,
         }
     }
 
@@ -69,6 +74,13 @@ impl Session {
     pub(super) fn renew_keys(&mut self) {
         let level = self.transaction.is_watching().then_some(Level::Linearizable.into()).or(self.level);
         self.keys = keys(&self.keys.gateway, (&self.principal, self.db), level, Arc::clone(&self.keys.visit));
+        let mut details = self.listed.details.lock();
+        (details.db, details.user) = (self.db, self.keys.user.clone());
+    }
+
+    /// Whether it is in RESP2's subscribed mode, where a client could not tell most replies from messages.
+    pub(super) fn only_listens(&self) -> bool {
+        !self.is_resp3 && self.subscriber.as_ref().is_some_and(Subscriber::is_subscribed)
     }
 
     /// Whether the connection has a login that is still valid.
@@ -90,6 +102,13 @@ impl Session {
     }
 }
 
+impl Gateway {
+    /// Checks a right over what the store does not hold: channels and connections.
+    pub(super) fn allows(&self, who: &Principal, need: (Right, Option<&BucketName>, &[u8])) -> Result<(), Reason> {
+        if *who == Principal::Anybody { Ok(()) } else { who.may(&self.node.layout(), self.node.now_ms() / 1_000, need) }
+    }
+}
+
 fn keys(
     gateway: &Arc<Gateway>,
     (principal, db): (&Principal, usize),
@@ -97,6 +116,7 @@ fn keys(
     visit: Arc<ConnectionSlot>,
 ) -> Arc<Keys> {
     let client = gateway.clients.of(principal);
+    gateway.note_login(client.id(), principal);
     let bucket = client.bucket(gateway.node.config().redis.buckets[db].as_str());
     let bucket = level.into_iter().fold(bucket, quorate_client::Bucket::at);
     Arc::new(Keys {
@@ -172,11 +192,12 @@ pub(super) async fn hello(session: &mut Session, args: &[Bytes]) -> Answer {
         return Err(session.not_logged_in().await);
     }
     session.is_resp3 = is_resp3;
+    session.listed.details.lock().is_resp3 = is_resp3;
     Ok(Reply::Map(vec![
         ("server", Reply::bulk("quorate")),
         ("version", Reply::bulk(REDIS_VERSION)),
         ("proto", Reply::count(session.protocol())),
-        ("id", Reply::Integer(session.id)),
+        ("id", Reply::Integer(session.listed.id)),
         ("mode", Reply::bulk("standalone")),
         ("role", Reply::bulk("master")),
         ("modules", Reply::Array(Vec::new())),
@@ -203,36 +224,48 @@ pub(super) fn reset(session: &mut Session, _: &[Bytes]) -> Answer {
         Arc::clone(&session.keys.visit),
         session.shown.clone(),
     );
-    *session = Session { id: session.id, ..new };
+    *session = Session { listed: Arc::clone(&session.listed), ..new };
+    let mut details = session.listed.details.lock();
+    let (old, user) = (std::mem::take(&mut *details), session.keys.user.clone());
+    *details = Details { name: String::new(), user, db: 0, is_resp3: false, subscriptions: [0; 3], ..old };
     Ok(Reply::Status("RESET"))
 }
 
 pub(super) fn set_name(session: &mut Session, args: &[Bytes]) -> Answer {
-    if !args[0].iter().all(u8::is_ascii_graphic) {
-        return Err(Refusal::new("ERR Client names cannot contain spaces, newlines or special characters."));
-    }
-    if args[0].len() > NAME_BYTES_MAX {
-        return Err(format!("ERR a client name has at most {NAME_BYTES_MAX} bytes").into());
-    }
-    session.name = Some(args[0].clone()).filter(|name| !name.is_empty());
+    session.listed.details.lock().name = checked_name("Client names", &args[0])?;
     Ok(OK)
 }
 
+pub(super) fn set_info(session: &mut Session, args: &[Bytes]) -> Answer {
+    let mut details = session.listed.details.lock();
+    let field = match option(&args[0]).as_str() {
+        "lib-name" => &mut details.library,
+        "lib-ver" => &mut details.library_version,
+        _ => return Err(format!("ERR Unrecognized option '{}'", shown(&args[0])).into()),
+    };
+    *field = checked_name(&shown(&args[0]), &args[1])?;
+    Ok(OK)
+}
+
+fn checked_name(what: &str, name: &[u8]) -> Result<String, Refusal> {
+    if !name.iter().all(u8::is_ascii_graphic) {
+        return Err(format!("ERR {what} cannot contain spaces, newlines or special characters.").into());
+    }
+    if name.len() > NAME_BYTES_MAX {
+        return Err(format!("ERR a client name has at most {NAME_BYTES_MAX} bytes").into());
+    }
+    Ok(String::from_utf8_lossy(name).into_owned())
+}
+
 pub(super) fn name(session: &mut Session, _: &[Bytes]) -> Answer {
-    Ok(Reply::value(session.name.clone()))
+    let name = &session.listed.details.lock().name;
+    Ok(if name.is_empty() { Reply::Nil } else { Reply::bulk(name) })
 }
 
 pub(super) fn id(session: &mut Session, _: &[Bytes]) -> Answer {
-    Ok(Reply::Integer(session.id))
+    Ok(Reply::Integer(session.listed.id))
 }
 
 pub(super) fn info(session: &mut Session, _: &[Bytes]) -> Answer {
-    let name = String::from_utf8_lossy(session.name.as_deref().unwrap_or_default());
-    Ok(Reply::Text(format!(
-        "id={} name={name} db={} user={} resp={}\n",
-        session.id,
-        session.db,
-        session.principal.user_name().map_or("default", UserName::as_str),
-        session.protocol()
-    )))
+    Ok(Reply::Text(session.listed.line()))
 }

@@ -1,8 +1,10 @@
 //! The commands about a connection.
 
-use super::{Command, NOTHING, PARENT, Run, same};
+use super::{Command, PARENT, Run, same};
+use crate::redis::channels::Kind::{Channel, Pattern, Shard};
+use crate::redis::channels::{self, publish, publish_within, subscribe, unsubscribe};
 use crate::redis::reply::{OK, Reply};
-use crate::redis::{session, transaction};
+use crate::redis::{connections, session, transaction};
 
 const FEW_KEYS: &str = "A transaction has at most 1,024 keys, of any slots, and 10,000 commands.";
 
@@ -12,7 +14,9 @@ pub(super) const CONNECTION: &[Command] = &[
     same("client|getname", 2, Run::Session(session::name)),
     same("client|id", 2, Run::Session(session::id)),
     same("client|info", 2, Run::Session(session::info)).but("Has fewer fields."),
-    same("client|setinfo", 4, NOTHING).but("Is accepted, as by Redis 7.2, and not remembered."),
+    same("client|list", -2, waits!(connections::list))
+        .but("Has fewer fields, and the connections of all nodes. Only an admin sees those of other users."),
+    same("client|setinfo", 4, Run::Session(session::set_info)).but("As in Redis 7.2."),
     same("client|setname", 3, Run::Session(session::set_name)),
     same("echo", 2, Run::Plain(|args| Ok(Reply::Bulk(args[0].clone())))),
     same("hello", -1, waits!(session::hello)).but("The server is called quorate."),
@@ -30,4 +34,21 @@ pub(super) const TRANSACTIONS: &[Command] = &[
     same("watch", -2, waits!(transaction::watch)).but(FEW_KEYS),
 ];
 
-pub(super) const PUBSUB: &[Command] = &[];
+pub(super) const PUBSUB: &[Command] = &[
+    same("psubscribe", -2, Run::Session(|session, args| subscribe(session, Pattern, args))),
+    same("publish", 3, Run::Waits(|session, args| publish(&session.keys, Channel, args)))
+        .within(|space, args| publish_within(space, Channel, args)),
+    same("pubsub", -2, PARENT).but("Answers for all nodes."),
+    same("pubsub|channels", -2, Run::Waits(|session, args| Box::pin(channels::list(session, Channel, args)))),
+    same("pubsub|numpat", 2, waits!(channels::count_patterns)),
+    same("pubsub|numsub", -2, Run::Waits(|it, args| Box::pin(channels::count_subscribers(it, Channel, args)))),
+    same("pubsub|shardchannels", -2, Run::Waits(|session, args| Box::pin(channels::list(session, Shard, args)))),
+    same("pubsub|shardnumsub", -2, Run::Waits(|it, args| Box::pin(channels::count_subscribers(it, Shard, args)))),
+    same("punsubscribe", -1, Run::Session(|session, args| unsubscribe(session, Pattern, args))),
+    same("spublish", 3, Run::Waits(|session, args| publish(&session.keys, Shard, args)))
+        .within(|space, args| publish_within(space, Shard, args)),
+    same("ssubscribe", -2, Run::Session(|session, args| subscribe(session, Shard, args))),
+    same("subscribe", -2, Run::Session(|session, args| subscribe(session, Channel, args))),
+    same("sunsubscribe", -1, Run::Session(|session, args| unsubscribe(session, Shard, args))),
+    same("unsubscribe", -1, Run::Session(|session, args| unsubscribe(session, Channel, args))),
+];
