@@ -19,12 +19,14 @@ use quorate_node::service::guard::NodeCall;
 use quorate_protocol::admission::users::Principal;
 use quorate_protocol::api::collection::query::{Answer, Step};
 use quorate_protocol::api::failure::{Failure, Reason};
-use quorate_protocol::membership::layout::{Layout, Regions};
+use quorate_protocol::membership::layout::{BucketSpec, Layout, Regions};
 use quorate_protocol::paxos::state::Inapplicable;
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::{BucketProperties, ProtocolVersion};
 use quorate_ring::{NodeId, Region};
-use quorate_rpc::kv::{KeyValueRequest, KeyValueResponse, Local, ReadRequest, TimeBounds, Topology};
+use quorate_rpc::kv::{
+    KeyValueRequest, KeyValueResponse, LayoutRequest, Local, NotChanged, ReadRequest, TimeBounds, Topology,
+};
 use quorate_rpc::login::{Login, LoginRefusal};
 use quorate_rpc::net::{Network, Stream};
 use quorate_rpc::tarpc::ServerError;
@@ -36,7 +38,7 @@ use tokio::time::timeout;
 
 use crate::admission::audit::Asker;
 use crate::admission::connections::ConnectionSlot;
-use crate::membership::layout::topology;
+use crate::membership::layout::{change, topology};
 use crate::net::KvService;
 use crate::net::accept::{ACCEPT_PAUSE, HELLO_TIMEOUT, take_permit};
 use crate::node::Server;
@@ -169,6 +171,19 @@ impl Running {
             self.0.server.metrics.overloaded.inc();
         }
         room
+    }
+
+    /// Makes a share of the memory for requests, as large as that of a peer. The result reserves bytes within it.
+    pub fn memory_share(&self) -> impl Fn(usize) -> Option<Reservation> + use<> {
+        let share = self.0.server.node.memory.for_one_peer();
+        move |bytes| share.take(bytes)
+    }
+
+    /// Creates a bucket with the rights of the node.
+    pub fn create_bucket(&self, bucket: BucketSpec) -> BoxFuture<'_, Result<Arc<Layout>, NotChanged>> {
+        let (KvService { server, asker, version, .. }, layout) = (&self.0, self.layout());
+        let request = LayoutRequest::new(bucket.change(&layout, true), layout.epoch(), server.peer_key.as_ref());
+        Box::pin(change(server, (Arc::clone(asker), *version), request))
     }
 
     /// Whether it was started with `--enable-faults`.

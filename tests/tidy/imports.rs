@@ -6,7 +6,7 @@
 //!  5   gateway   lab   python
 //!  4   server    client      sim
 //!  3   rpc       config
-//!  2   node      text
+//!  2   node      text        lua
 //!  1   anti-entropy
 //!  0   ring  <-  protocol                 checker
 //! ```
@@ -41,6 +41,7 @@ const LEVELS: &[(&str, u8)] = &[
     ("quorate-config", 3),
     ("quorate-node", 2),
     ("quorate-text", 2),
+    ("quorate-lua", 2),
     ("quorate-anti-entropy", 1),
     ("quorate-protocol", 0),
     ("quorate-ring", 0),

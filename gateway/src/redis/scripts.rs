@@ -1,4 +1,179 @@
-//! scripts
+//! Scripts: `EVAL` and `SCRIPT`.
+//!
+//! **Promise.** A script is a function of a [workspace](super::workspace), and so one transaction with its caller's
+//! rights. If it raises an error, its earlier writes are applied, as in Redis. If it is stopped, none is.
+//!
+//! **Rules.**
+//! - *Upon `SCRIPT LOAD`*: answer once the [`store`] has the text.
+//! - *Upon `EVAL` of a new text*: put it into the [`cache`], and store it in the background.
+//! - *Upon `EVALSHA`*: look into the cache, and then into the store.
+//! - *Upon `SCRIPT FLUSH`*: empty the store, and the cache of each node that answers.
 
-#[derive(Default)]
-pub(super) struct Scripts {}
+mod cache;
+mod host;
+mod limits;
+mod store;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use quorate_lua::{Call, InvalidScript, Sandbox, Script};
+use tokio::sync::Semaphore;
+use tokio::task::spawn_blocking;
+
+use super::Gateway;
+use super::keys::Keys;
+use super::reply::{Answer, OK, Refusal, Reply, integer, option};
+use super::updates::SHUTTING_DOWN;
+use super::workspace::{Abort, Workspace};
+use cache::{Cache, Known};
+
+/// Most sandboxes that wait for a script.
+const IDLE_MAX: usize = 16;
+
+/// Most threads that compile for `SCRIPT LOAD`.
+const COMPILERS: usize = 2;
+
+const NO_SCRIPT: Refusal = Refusal::new("NOSCRIPT No matching script. Please use EVAL.");
+
+pub(super) struct Scripts {
+    cache: Mutex<Cache>,
+    store: store::Store,
+    running: limits::Running,
+    idle: Mutex<Vec<Sandbox>>,
+    compilers: Arc<Semaphore>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Access {
+    Read,
+    Write,
+}
+
+impl Default for Scripts {
+    fn default() -> Self {
+        let (cache, store, running, idle) = Default::default();
+        Self { cache, store, running, idle, compilers: Arc::new(Semaphore::new(COMPILERS)) }
+    }
+}
+
+impl Scripts {
+    /// Empties the cache.
+    pub(super) fn forget(&self) {
+        *self.cache.lock() = Cache::default();
+    }
+
+    /// Lends a sandbox that has compiled the script. It blocks the thread.
+    fn with_sandbox(&self, script: &Script, work: impl FnOnce(&mut Sandbox) -> Answer) -> Answer {
+        let idle = self.idle.lock().pop();
+        let mut sandbox = idle.unwrap_or_default();
+        let answer = sandbox.compile(script).map_err(Refusal::from).and_then(|()| work(&mut sandbox));
+        let (recycled, mut idle) = (sandbox.recycled(), self.idle.lock());
+        if idle.len() < IDLE_MAX {
+            idle.extend(recycled);
+        }
+        answer
+    }
+}
+
+impl From<InvalidScript> for Refusal {
+    fn from(why: InvalidScript) -> Self {
+        format!("ERR {why}").into()
+    }
+}
+
+pub(super) fn eval(space: &mut Workspace, args: &[Bytes], access: Access) -> Answer {
+    let lists = keys_and_arguments(args)?;
+    run(space, Known::new(Script::new(&args[0])?, false), lists, access)
+}
+
+pub(super) fn evalsha(space: &mut Workspace, args: &[Bytes], access: Access) -> Answer {
+    let (sha, lists, caller) = (digest(&args[0]).ok_or(NO_SCRIPT)?, keys_and_arguments(args)?, space.caller()?);
+    let found = caller.gateway.block_on(find(&caller.gateway, &sha)).and_then(|found| found.map_err(Abort::Stopped));
+    let known = found.map_err(|abort| space.abort(abort))?.ok_or(NO_SCRIPT)?;
+    run(space, known, lists, access)
+}
+
+pub(super) async fn load(Keys { gateway, .. }: &Keys, args: &[Bytes]) -> Answer {
+    let known = Known::new(Script::new(&args[0])?, true);
+    let compiler = Arc::clone(&gateway.scripts.compilers).acquire_owned().await;
+    let shared = (Arc::clone(gateway), Arc::clone(&known), compiler);
+    let compiled = spawn_blocking(move || {
+        let (gateway, known, _compiler) = shared;
+        gateway.scripts.with_sandbox(&known.script, |_| Ok(OK))
+    });
+    compiled.await.or(Err(SHUTTING_DOWN))??;
+    store::keep(gateway, &known.script).await?;
+    Ok(Reply::bulk(gateway.scripts.cache.lock().insert(&known).script.sha()))
+}
+
+pub(super) async fn exists(Keys { gateway, .. }: &Keys, args: &[Bytes]) -> Answer {
+    let mut replies = Vec::new();
+    for word in args {
+        let found = if let Some(sha) = digest(word) { find(gateway, &sha).await? } else { None };
+        replies.push(Reply::count(found.is_some()));
+    }
+    Ok(Reply::Array(replies))
+}
+
+/// It takes the right that `FLUSHDB` takes.
+pub(super) async fn flush(Keys { gateway, user, db, .. }: &Keys, args: &[Bytes]) -> Answer {
+    if args.len() > 1 || args.iter().any(|mode| !matches!(option(mode).as_str(), "sync" | "async")) {
+        return Err(Refusal::new("ERR SCRIPT FLUSH only support SYNC|ASYNC option"));
+    }
+    let (layout, bucket) = (gateway.node.layout(), &gateway.node.config().redis.buckets[*db]);
+    let may = |name| layout.access().users.get(name).is_some_and(|user| user.writable(bucket) == [b""]);
+    if !user.as_ref().is_none_or(may) {
+        return Err(format!("NOPERM SCRIPT FLUSH needs the right to write all keys of the bucket {bucket}").into());
+    }
+    store::clear(gateway).await?;
+    gateway.scripts.forget();
+    Ok(OK)
+}
+
+pub(super) async fn kill(caller: &Keys, _: &[Bytes]) -> Answer {
+    limits::kill(caller).then_some(OK).ok_or(Refusal::new("NOTBUSY No scripts in execution right now."))
+}
+
+fn run(space: &mut Workspace, known: Arc<Known>, (keys, args): (&[Bytes], &[Bytes]), access: Access) -> Answer {
+    let (caller, script, db) = (space.caller()?, &known.script, space.db);
+    let scripts = &caller.gateway.scripts;
+    scripts.with_sandbox(script, |sandbox| {
+        let cached = scripts.cache.lock().insert(&known);
+        store::keep_in_background(&caller.gateway, cached);
+        let access = match (script.declares_writes(), access) {
+            (Some(true), Access::Read) => {
+                return Err(Refusal::new("ERR Can not execute a script with write flag using *_ro command."));
+            }
+            (Some(false), _) => Access::Read,
+            _ => access,
+        };
+        let limits = &limits::Limits::begin(&caller);
+        let call = Call { keys, args, seed: rand::random(), monitor: limits.monitor() };
+        let result = sandbox.run(script, call, &mut host::Commands { space, access, limits });
+        space.db = db;
+        match result.map(host::to_client) {
+            Ok(Reply::Error(refusal)) => Err(refusal),
+            Ok(reply) => Ok(reply),
+            Err(stop) => Err(space.abort(Abort::Stopped(limits.explain(stop)))),
+        }
+    })
+}
+
+async fn find(gateway: &Gateway, sha: &str) -> Result<Option<Arc<Known>>, Refusal> {
+    if let Some(known) = gateway.scripts.cache.lock().find(sha) {
+        return Ok(Some(known));
+    }
+    let stored = Box::pin(store::find(gateway, sha)).await?;
+    Ok(stored.map(|script| gateway.scripts.cache.lock().insert(&Known::new(script, true))))
+}
+
+fn digest(word: &[u8]) -> Option<String> {
+    (word.len() == 40 && word.iter().all(u8::is_ascii_hexdigit)).then(|| option(word))
+}
+
+fn keys_and_arguments(args: &[Bytes]) -> Result<(&[Bytes], &[Bytes]), Refusal> {
+    let count = usize::try_from(integer(&args[1])?).or(Err(Refusal::new("ERR Number of keys can't be negative")))?;
+    args[2..].split_at_checked(count).ok_or(Refusal::new("ERR Number of keys can't be greater than number of args"))
+}

@@ -1,0 +1,81 @@
+//! What stops a running script: its time, the memory of the node, and `SCRIPT KILL`.
+
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use quorate_lua::{Monitor, Stop};
+use quorate_server::Reservation;
+
+use crate::redis::keys::Keys;
+use crate::redis::reply::Refusal;
+
+const TIME_MAX: Duration = Duration::from_secs(5);
+
+/// Memory is reserved in steps of this size. The first is free, so that large scripts cannot shut out small ones.
+const RESERVED_BYTES: usize = 2 << 20;
+
+const TOO_SLOW: Refusal = Refusal::new("ERR a script runs for at most 5 s; not applied");
+const KILLED: Refusal = Refusal::new("ERR Script killed by user with SCRIPT KILL; not applied");
+const NO_MEMORY: Refusal = Refusal::new("OVERLOADED running scripts use all the memory that they may; not applied");
+
+type Reserve = Box<dyn Fn(usize) -> Option<Reservation> + Send + Sync>;
+
+/// The scripts that run on a node.
+#[derive(Default)]
+pub(super) struct Running {
+    all: Mutex<Vec<Weak<Limits>>>,
+    memory: OnceLock<Reserve>,
+}
+
+/// Of one run.
+pub(super) struct Limits {
+    caller: Arc<Keys>,
+    deadline: Mutex<Instant>,
+    stopped: OnceLock<Refusal>,
+}
+
+impl Limits {
+    pub(super) fn begin(caller: &Arc<Keys>) -> Arc<Self> {
+        let deadline = Mutex::new(Instant::now() + TIME_MAX);
+        let limits = Arc::new(Self { caller: Arc::clone(caller), deadline, stopped: OnceLock::new() });
+        let mut all = caller.gateway.scripts.running.all.lock();
+        all.retain(|other| other.strong_count() > 0);
+        all.push(Arc::downgrade(&limits));
+        limits
+    }
+
+    pub(super) fn monitor(self: &Arc<Self>) -> Monitor {
+        let (limits, mut reserved) = (Arc::clone(self), Vec::new());
+        Box::new(move |bytes| {
+            if let Err(why) = limits.check(bytes, &mut reserved) {
+                limits.stopped.get_or_init(|| why);
+            }
+            limits.stopped.get().is_none()
+        })
+    }
+
+    pub(super) fn extend(&self, by: Duration) {
+        *self.deadline.lock() += by;
+    }
+
+    pub(super) fn explain(&self, stop: Stop) -> Refusal {
+        self.stopped.get().cloned().unwrap_or_else(|| format!("ERR {stop}; not applied").into())
+    }
+
+    fn check(&self, bytes: usize, reserved: &mut Vec<Reservation>) -> Result<(), Refusal> {
+        let gateway = &self.caller.gateway;
+        while reserved.len() < bytes / RESERVED_BYTES {
+            let reserve = gateway.scripts.running.memory.get_or_init(|| Box::new(gateway.node.memory_share()));
+            reserved.push(reserve(RESERVED_BYTES).ok_or(NO_MEMORY)?);
+        }
+        if Instant::now() < *self.deadline.lock() { Ok(()) } else { Err(TOO_SLOW) }
+    }
+}
+
+/// Stops the scripts of the caller's user. Returns whether there were any.
+pub(super) fn kill(caller: &Keys) -> bool {
+    let all = caller.gateway.scripts.running.all.lock();
+    let own = all.iter().filter_map(Weak::upgrade).filter(|limits| limits.caller.user == caller.user);
+    own.filter(|limits| limits.stopped.set(KILLED).is_ok()).count() > 0
+}
