@@ -263,6 +263,22 @@ def test_a_wrong_value_is_named(values, error, shell):
     assert done.returncode != 0 and error in done.stderr
 
 
+def test_a_new_release_serves_redis_at_linearizable_and_an_upgrade_changes_no_level(shell, plane):
+    def levels(command):
+        return set(re.findall(r'^ +level = "(.*)"$', shell(command), re.M))
+
+    shell("kubectl create namespace levels")
+    release = f"quorate {CHART} --namespace levels --set image=quorate,nodeSelector.machine=none"
+    upgrade = f"helm upgrade {release} --dry-run=server"
+    assert "Redis clients work at linearizable" in shell(f"helm install {release}")
+    assert levels("helm get manifest quorate --namespace levels") == levels(upgrade) == {"linearizable"}
+    assert levels(f"{upgrade} --set config.redis.level=one") == {"one"}
+    # As an older chart has left it.
+    shell("kubectl annotate configmap quorate --namespace levels quorate/default-redis-level-")
+    assert levels(upgrade) == levels(f"helm template {release}") == set()
+    shell("helm uninstall quorate --namespace levels")
+
+
 def test_the_first_start_founds_one_closed_cluster_in_three_zones(shop):
     assert shop.shell("kubectl exec quorate-2 -- quorate get greeting --cluster quorate.shop.svc:7400") == "hello"
     assert shop.shell.run("kubectl exec quorate-2 -- env -u QUORATE_CERTIFICATE quorate get greeting").returncode != 0

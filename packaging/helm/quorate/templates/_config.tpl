@@ -7,6 +7,27 @@
 {{- end }}
 {{- end -}}
 
+{{/*
+The level of Redis clients unless config.redis.level is set; empty for that of each bucket. A new release gets
+linearizable, and its ConfigMap remembers that. An older one must not change. `helm template` cannot tell them apart: it
+sees no cluster, not even an empty list.
+*/}}
+{{- define "quorate.defaultRedisLevel" -}}
+{{- if not (hasKey . "defaultRedisLevel") -}}
+  {{- $before := lookup "v1" "ConfigMap" .Release.Namespace (include "quorate.name" .) -}}
+  {{- $level := dig "metadata" "annotations" "quorate/default-redis-level" "" $before -}}
+  {{- if and .Release.IsInstall (not $before) (lookup "v1" "ConfigMap" .Release.Namespace "") -}}
+    {{- $level = "linearizable" -}}
+  {{- end -}}
+  {{- $_ := set . "defaultRedisLevel" $level -}}
+{{- end -}}
+{{- .defaultRedisLevel -}}
+{{- end -}}
+
+{{- define "quorate.redisLevel" -}}
+{{- ((.Values.config).redis).level | default (include "quorate.defaultRedisLevel" .) -}}
+{{- end -}}
+
 {{/* All but the nodes, from (list $ ID). From two nodes on, it does not depend on how many there are. */}}
 {{- define "quorate.settings" -}}
 {{- $ := first . -}}
@@ -22,6 +43,9 @@
   "http" (dict "address" "0.0.0.0:8400" "hosts" (concat $hosts (dig "http" "hosts" list $config)))
 -}}
 {{- $_ := merge $ours.node (dict "listen" "0.0.0.0:7400" "metrics_address" "0.0.0.0:9400") -}}
+{{- with include "quorate.redisLevel" $ -}}
+{{- $_ := set $ours.redis "level" . -}}
+{{- end -}}
 {{- /* Without a limit, a node would plan with half of the whole machine. */ -}}
 {{- if not (or (dig "node" "memory" "" $config) (($.Values.resources).limits).memory) -}}
 {{- $_ := set $ours.node "memory" "1536 MiB" -}}

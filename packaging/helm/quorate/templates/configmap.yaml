@@ -3,6 +3,10 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   {{- include "quorate.metadata" (list . "") | nindent 2 }}
+  {{- with include "quorate.defaultRedisLevel" . }}
+  annotations:
+    quorate/default-redis-level: {{ . }}
+  {{- end }}
 data:
   {{- $members := include "quorate.members" . }}
   {{- range until (int .Values.nodes) }}
