@@ -17,7 +17,7 @@ def shop(tmp_path_factory):
         nodes.user("kim", "write:default", "write:carts")
         nodes.user("lee", "write:default")
         nodes.user("reader", "read:default")
-        eventually(lambda: nodes.redis()("AUTH", "reader", "reader-password") == "OK")
+        eventually(lambda: all(nodes.redis(node=it)("AUTH", "reader", "reader-password") == "OK" for it in (1, 2, 3)))
         yield nodes
 
 
@@ -79,7 +79,7 @@ def test_info_has_what_job_queues_read(redis):
     text, config = execute(redis, "INFO", "CONFIG GET maxmemory-policy")
     info = dict(line.split(":") for line in text.splitlines() if ":" in line)
     assert info["maxmemory_policy"] == config[1] == "noeviction"
-    assert info["uptime_in_days"] == "0"
+    assert info["uptime_in_days"] == info["blocked_clients"] == "0" and int(info["connected_clients"]) >= 1
     assert 1 << 20 < int(info["used_memory"]) <= int(info["used_memory_peak"])
 
 

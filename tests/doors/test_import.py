@@ -72,8 +72,10 @@ def bulk(text):
 
 
 def run(redis, script):
-    for line in script.split(";"):
-        assert not str(redis(*line.split())).startswith("-"), line
+    lines = script.split(";")
+    redis.send(b"".join(encode(*line.split()) for line in lines))
+    for line in lines:
+        assert not redis.read()[0].startswith(b"-"), line
 
 
 def contents(redis):

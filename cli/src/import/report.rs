@@ -136,7 +136,8 @@ impl Report {
             // Other codes would say that nothing was applied.
             Some(error) if error.exit() == Exit::Denied && created + replaced + deleted == 0 => return Err(error),
             Some(error) => {
-                (Exit::Failure, Some(format!("{error}. The copy is incomplete: go on with --existing replace")))
+                let advice = "--existing replace goes on with it, and overwrites the keys that differ";
+                (Exit::Failure, Some(format!("{error}. The import is incomplete: {advice}")))
             }
             None if *different > 0 => {
                 let advice = "Stop the writers of both, and run it again with --existing replace or mirror";

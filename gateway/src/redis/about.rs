@@ -27,7 +27,11 @@ pub(super) fn info(gateway: &Gateway, args: &[Bytes]) -> Answer {
         std::process::id(),
         uptime / (24 * 60 * 60),
     );
-    let clients = format!("maxclients:{}", gateway.node.config().node.connections_max);
+    let (connected, blocked) = gateway.connections.counts();
+    let clients = format!(
+        "connected_clients:{connected}\r\nblocked_clients:{blocked}\r\nmaxclients:{}",
+        gateway.node.config().node.connections_max
+    );
     let sections = [
         ("Server", server.as_str()),
         ("Clients", &clients),

@@ -100,7 +100,6 @@ impl Drop for Listed {
 
 impl Connections {
     /// How many this node has, and how many of them wait in a blocking command.
-    #[expect(dead_code, reason = "it is for INFO")]
     pub(super) fn counts(&self) -> (usize, usize) {
         let all = self.all();
         (all.len(), all.iter().filter(|listed| listed.details.lock().is_blocked).count())

@@ -6,6 +6,8 @@
 //! `quorate bucket clear` takes the same time for any number of keys. But it changes the layout, which only an
 //! administrator may do, and which a test suite should not do before each test.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use quorate_client::Level;
@@ -14,9 +16,10 @@ use quorate_protocol::replica::Refusal::DiskFull;
 use tokio::sync::SetOnce;
 
 use super::group_commit::Job;
-use super::keys::{AT_ONCE_MAX, Keys};
+use super::keys::{AT_ONCE_MAX, Does, Keys, OnKeys, Shape};
 use super::reply::{Answer, OK, Refusal, SYNTAX, option};
 use super::session::Session;
+use super::strings::del;
 use super::workspace::{Name, Workspace};
 
 pub(super) async fn flushdb(session: &mut Session, args: &[Bytes]) -> Answer {
@@ -103,16 +106,10 @@ fn delete(space: &mut Workspace, names: &[Name]) -> Answer {
 async fn delete_key_by_key(caller: &Keys, dbs: &[usize]) -> Answer {
     let (failure, mut may_be_partial) = (SetOnce::new(), false);
     for &db in dbs {
-        let caller = &caller.at_quorum_in(db);
+        let caller = &Arc::new(caller.at_quorum_in(db));
         // After a failure no delete begins. Those that have begun decide whether anything was written.
         let keys = caller.bucket_for(None).keys().stream().take_until(Box::pin(failure.wait()));
-        let deletes = keys.map(|key| async move {
-            let key = key?;
-            caller.bucket.delete(&key).level(Level::Linearizable).await?;
-            caller.gateway.recent.note(&key);
-            Ok(())
-        });
-        let mut deletes = deletes.buffer_unordered(AT_ONCE_MAX);
+        let mut deletes = keys.map(|key| async move { delete_key(caller, key?).await }).buffer_unordered(AT_ONCE_MAX);
         while let Some(deleted) = deletes.next().await {
             may_be_partial |= deleted.as_ref().err().is_none_or(Refusal::is_unknown);
             if let Err(refusal) = deleted {
@@ -121,4 +118,13 @@ async fn delete_key_by_key(caller: &Keys, dbs: &[usize]) -> Answer {
         }
     }
     failure.into_inner().map_or(Ok(OK), |refusal| Err(if may_be_partial { refusal.of_one_key() } else { refusal }))
+}
+
+async fn delete_key(caller: &Arc<Keys>, key: Bytes) -> Answer {
+    if caller.gateway.rule(caller.bucket.name(), |rules| rules.blind_writes) == Some(false) {
+        return caller.run_held(OnKeys { step: del, does: Does::Merge, shape: Shape::One }, &[key]).await.answer;
+    }
+    caller.bucket.delete(&key).level(Level::Linearizable).await?;
+    caller.gateway.recent.note(&key);
+    Ok(OK)
 }
