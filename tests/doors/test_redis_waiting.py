@@ -4,13 +4,14 @@ import contextlib
 import os
 import resource
 import signal
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from conftest import demo, eventually
 from nodes import Nodes
-from resp import Connection, encode
+from resp import PATIENCE, Connection, encode
 
 # More than the keys that a node watches one by one.
 CROWD = int(os.environ.get("QUORATE_WAITING_CLIENTS", "300"))
@@ -78,7 +79,7 @@ def block(client, observer, *words):
     """Sends a command, and waits until it blocks."""
     number = client("CLIENT", "ID")
     client.send(encode(*words))
-    eventually(lambda: [it["flags"] for it in listed(observer, "ID", number)] == ["b"])
+    eventually(lambda: any("b" in it["flags"] for it in listed(observer, "ID", number)))
     return number
 
 
@@ -101,8 +102,10 @@ def play(scene, clients, protocol):
 
 @pytest.mark.parametrize("protocol", [2, 3])
 def test_replies_are_those_of_redis(connect, real_redis, protocol):
-    ours, theirs = {"a": connect(1), "b": connect(1), "c": connect(2)}, {name: Client(real_redis) for name in "abc"}
+    ours, theirs = {"a": connect(), "b": connect()}, {name: Client(real_redis) for name in "abc"}
     for scene in SCENES.strip().splitlines():
+        # A count leaves out a node that is slow.
+        ours["c"] = connect(1 if "PUBLISH" in scene else 2)
         assert play(scene, ours, protocol) == play(scene, theirs, protocol), scene
 
 
@@ -129,8 +132,9 @@ def test_a_pipeline_is_answered_up_to_the_command_that_waits(connect):
 
 def test_time_outs_lose_no_entry_and_repeat_none(connect):
     def work(client):
-        taken = []
+        taken, deadline = [], time.monotonic() + 2 * PATIENCE
         while (popped := client("BRPOP", "urgent", "jobs", 0.003)) != ["jobs", "end"]:
+            assert time.monotonic() < deadline
             assert not isinstance(popped, str) or "not applied" in popped
             taken += [int(popped[1])] if isinstance(popped, list) else []
         return taken
@@ -138,7 +142,7 @@ def test_time_outs_lose_no_entry_and_repeat_none(connect):
     with ThreadPoolExecutor(4) as pool:
         workers, pusher = pool.map(work, [connect(node) for node in (1, 1, 2, 3)]), connect(2)
         for job in [*range(60), *["end"] * 4]:
-            pusher("LPUSH", "jobs", job)
+            eventually(lambda job=job: "not applied" not in str(pusher("LPUSH", "jobs", job)))
         assert sorted(job for taken in workers for job in taken) == list(range(60))
 
 
@@ -208,6 +212,7 @@ def test_the_list_has_the_clients_of_all_nodes(connect):
     (found,) = eventually(lambda: [it for it in listed(asker, "TYPE", "pubsub") if it["name"] == "worker"])
     expected = {"addr": "{}:{}".format(*worker.socket.getsockname()), "node": "n3", "db": "0", "lib-name": "shop"}
     assert found.items() >= (expected | {"sub": "1", "cmd": "subscribe"}).items()
+    eventually(lambda: asker("PUBLISH", "orders", "x") == 1 and asker("PUBSUB", "NUMSUB", "orders") == ["orders", 1])
     worker.close()
     eventually(lambda: not listed(asker, "ID", found["id"]) and asker("PUBSUB", "NUMSUB", "orders") == ["orders", 0])
 

@@ -102,6 +102,10 @@ impl Subscriber {
             pushes.bytes -= push.bytes();
             taken.push(push);
         }
+        if !taken.is_empty() {
+            // When memory is scarce, the node first evicts those that have been quiet for long.
+            drop(self.mailbox.visit.asks());
+        }
         if pushes.queued.is_empty() {
             pushes.queued.shrink_to_fit();
         }
