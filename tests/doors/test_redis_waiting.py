@@ -39,6 +39,8 @@ a SSUBSCRIBE k ; a SUBSCRIBE l ; b PSUBSCRIBE * ; c SPUBLISH k 1 ; a ; c SPUBLIS
 c PUBSUB SHARDNUMSUB k l ; a SUNSUBSCRIBE ; a SUNSUBSCRIBE
 a SUBSCRIBE k ; c MULTI ; c SET k 1 ; c PUBLISH k 1 ; c PUBLISH k 2 ; c EXEC ; c PUBLISH k 3 ; a ; a ; a
 a SUBSCRIBE k ; c WATCH k ; b SET k 1 ; c MULTI ; c PUBLISH k 1 ; c EXEC ; c PUBLISH k 2 ; a
+a SUBSCRIBE k ; c EVAL return(redis.call('PUBLISH','k',redis.call('INCR','l'))) 0 ; a
+a BLPOP k 0 & ; c EVAL return(redis.call('RPUSH','k',1)) 0 ; a
 a SUBSCRIBE ; a PUBLISH k ; a PUBSUB ; a PUBSUB NUMSUB ; a PUBSUB NUMPAT x ; a PUBSUB CHANNELS x y ; a PUNSUBSCRIBE
 a CLIENT LIST x ; a CLIENT LIST TYPE x ; a CLIENT LIST TYPE master ; a CLIENT LIST ID ; a CLIENT LIST ID x
 """

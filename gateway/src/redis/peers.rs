@@ -37,6 +37,8 @@ pub(super) enum Message {
     Subscribers(Principal, Kind, Vec<Bytes>),
     /// Asks for the lines of `CLIENT LIST`.
     Connections(Principal, Filter),
+    /// Empties the cache of scripts.
+    FlushScripts,
 }
 
 impl Message {
@@ -65,6 +67,7 @@ impl GatewayInbox for Gateway {
                 return encode(&Vec::from_iter(names.iter().map(|name| self.subscribers(&asker, kind, name))));
             }
             Ok(Message::Connections(asker, filter)) => return encode(&self.connection_lines(&asker, &filter)),
+            Ok(Message::FlushScripts) => self.scripts.forget(),
             Err(_) => {}
         }
         Bytes::new()
