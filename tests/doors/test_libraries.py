@@ -12,7 +12,6 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 from pathlib import Path
 
-import celery
 import limits
 import pytest
 import redis
@@ -56,7 +55,7 @@ def worker(url, *command):
 
 def run(url, *command):
     """Runs a program that asserts by itself."""
-    said = subprocess.check_output(command, cwd=PROGRAMS, env=environment(url), text=True, timeout=2 * PATIENCE)
+    said = subprocess.check_output(command, cwd=PROGRAMS, env=environment(url), text=True, timeout=4 * PATIENCE)
     assert said.endswith("done\n")
 
 
@@ -115,19 +114,8 @@ def test_limits_admits_exactly_its_limit(urls, strategy):
 
 def test_celery_runs_tasks_and_returns_results(urls):
     command = sys.executable, "-m", "celery", "--app=celery_tasks", "worker", "--concurrency=2", "--hostname=w@here"
-    with worker(urls[0], *command), celery.Celery(broker=urls[1], backend=urls[2]) as app:
-
-        def task(name, *args):
-            return app.signature(f"celery_tasks.{name}", args)
-
-        assert task("add", 4, 4).delay().get(PATIENCE) == 8
-        assert task("add", 1, 2).apply_async(countdown=0.2).get(PATIENCE) == 3
-        assert task("fail_once").delay().get(PATIENCE) == 1
-        assert (task("add", 1, 2) | task("add", 4)).delay().get(PATIENCE) == 7
-        assert celery.chord(task("add", it, it) for it in range(5))(task("total")).get(PATIENCE) == 20
-        with pytest.raises(TypeError):
-            task("add", 1, "a").delay().get(PATIENCE)
-        assert app.control.ping(["w@here"], timeout=PATIENCE) == [{"w@here": {"ok": "pong"}}]
+    with worker(urls[0], *command):
+        run(urls[1], sys.executable, "celery_client.py")
         eventually(lambda: not connect(urls[1]).exists("celery", "unacked", "unacked_index"))
 
 
