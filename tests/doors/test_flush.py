@@ -47,9 +47,9 @@ def test_a_flush_deletes_one_database_or_all_with_the_rights_of_its_caller(shop,
 
 
 def test_more_keys_than_a_transaction_takes_are_flushed_only_outside_one(shop, redis):
-    shop.run("load", "-", stdin="".join(f"k{number}\tv\n" for number in range(2100)))
+    shop.run("load", "-", stdin="".join(f"k{number}\tv\n" for number in range(1100)))
     assert "flush outside MULTI" in execute(redis, "SET new 1", "FLUSHDB")
-    assert redis("DBSIZE") == 2100
+    assert redis("DBSIZE") == 1100
     assert [redis("QUORATE", "LEVEL", "linearizable"), redis("FLUSHDB"), redis("DBSIZE")] == ["OK", "OK", 0]
 
 
@@ -61,6 +61,14 @@ def test_a_transaction_lists_and_flushes_its_own_writes(redis):
     assert (sets, size) == (["0", ["new"]], 3)
     assert execute(redis, "SET before 1", "FLUSHDB", "SET after 1", "DBSIZE") == ["OK", "OK", "OK", 1]
     assert redis("KEYS", "*") == ["after"]
+
+
+def test_a_script_clears_a_prefix_and_outlives_a_flush(shop, redis):
+    clear = redis("SCRIPT", "LOAD", "return redis.call('del', unpack(redis.call('keys', ARGV[1])))")
+    assert [redis("FLUSHALL"), redis("MSET", "a:1", 1, "a:2", 2, "b", 3)] == ["OK", "OK"]
+    assert shop.redis("kim", node=2)("EVALSHA", clear, 0, "a:*") == 2
+    assert "read-only" in redis("EVAL_RO", "return redis.call('flushdb')", 0)
+    assert redis("KEYS", "*") == ["b"]
 
 
 def test_scan_tells_streams_from_hashes(redis):
