@@ -108,6 +108,10 @@ pub(crate) fn caught(lua: &Lua, error: Value) -> Result<Value> {
             },
         },
         Value::String(text) if text == "not enough memory" => Err(Run::of(lua).stop(Stop::Memory)),
+        // A panic also ends so: mlua raises it again in each call of the error handler.
+        Value::String(text) if text == "C stack overflow" || text == "error in error handling" => {
+            Err(Run::of(lua).stop(Stop::Stack))
+        }
         Value::String(text) if text.as_bytes().starts_with(b"@environment:") => {
             placed(lua, text.to_string_lossy().split_once(' ').unwrap_or_default().1).into_lua(lua)
         }

@@ -27,6 +27,7 @@ WITH_A_DEMO = [
     "modelling.md",
     "performance.md",
     "ranges.md",
+    "redis-scripts.md",
     "redis.md",
     "testing.md",
     "transactions.md",
