@@ -32,7 +32,7 @@ impl Host for NoHost {
     fn log(&mut self, _: u8, _: &str) {}
 }
 
-/// Reads the bytes as JSON, as MessagePack and as a script; and their first line as a format and a pattern for the rest.
+/// Reads the bytes as JSON, MessagePack and a script; and their first line as a format and a pattern for the rest.
 ///
 /// # Panics
 /// Upon a bug.

@@ -42,7 +42,7 @@ class Connection:
             items = [self.read() for _ in range(int(text) * (2 if mark == "%" else 1))]
             raw, values = line + b"".join(raw for raw, _ in items), [value for _, value in items]
             return raw, dict(zip(values[::2], values[1::2])) if mark == "%" else values
-        return line, int(text) if mark == ":" else {"+": "", ",": "", "-": "-"}[mark] + text
+        return line, int(text) if mark == ":" else {"+": "", ",": "", "(": "", "#": "", "-": "-"}[mark] + text
 
     def resp3(self):
         assert self("HELLO", 3)["proto"] == 3

@@ -146,7 +146,8 @@ def test_a_script_that_grows_without_end_is_not_applied(cluster, text):
         (r"cmsgpack.unpack(('\160'):rep(1e5))", "too many return values"),
         ("string.find(('a'):rep(1e5), ('a?'):rep(1e5))", "pattern too complex"),
         ("local function f() string.gsub('a', 'a', f) end f()", "stack"),
-        ("local t = {} t.t = t local function f() if not pcall(f) then cjson.encode(t) end end f()", "nesting"),
+        ("local t = {} t.t = t local function f(n) assert(n < 180 or cjson.encode(t)) "
+         "assert(pcall(f, n + 1)) end f(1)", "nesting"),
         ("local function f() coroutine.wrap(f)() end f()", "stack"),
         ("unpack({}, -2^31, 2^31 - 1)", "too many results"),
         ("table.insert({}, -2^31, 1)", "out of bounds"),

@@ -49,8 +49,7 @@ def test_scripts_outlast_a_restart_and_have_the_rights_of_their_caller(tmp_path)
             assert kim("EVAL", "redis.call('incr', 'kim:a') redis.pcall(unpack(ARGV))", 0, *words).startswith("-NOPERM")
         assert kim("EVALSHA", sha(CALL), 0, "mget", "kim:a", "all:a") == ["1", None]
         assert kim("SCRIPT", "FLUSH").startswith("-NOPERM")
-        assert admin("SCRIPT", "FLUSH") == "OK"
-        eventually(lambda: kim("SCRIPT", "EXISTS", sha(CALL), sha("return 7")) == [0, 0])
+        eventually(lambda: admin("SCRIPT", "FLUSH") == "OK" and kim("SCRIPT", "EXISTS", sha(CALL)) == [0])
 
 
 def test_contended_scripts_make_progress_through_all_nodes(cluster):

@@ -24,6 +24,7 @@ use tokio::task::spawn_blocking;
 
 use super::Gateway;
 use super::keys::Keys;
+use super::peers::Message;
 use super::reply::{Answer, OK, Refusal, Reply, integer, option};
 use super::updates::SHUTTING_DOWN;
 use super::workspace::{Abort, Workspace};
@@ -128,7 +129,7 @@ pub(super) async fn flush(Keys { gateway, user, db, .. }: &Keys, args: &[Bytes])
         return Err(format!("NOPERM SCRIPT FLUSH needs the right to write all keys of the bucket {bucket}").into());
     }
     store::clear(gateway).await?;
-    gateway.scripts.forget();
+    gateway.ask_all::<()>(&Message::FlushScripts).await?;
     Ok(OK)
 }
 
