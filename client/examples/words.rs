@@ -10,7 +10,7 @@ use std::error::Error;
 
 use quorate_client::{Client, Entry, Transaction};
 
-/// Entries of one transaction. Their different words are its keys, of which it has 128 at most.
+/// Entries of one transaction. Their different words are its keys, of which it has 1,024 at most.
 const BATCH: usize = 4;
 
 #[tokio::main]

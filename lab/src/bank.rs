@@ -10,13 +10,15 @@ use parking_lot::Mutex;
 use quorate_checker::history::Outcome;
 use quorate_checker::transactions::{Access, Transaction};
 use quorate_client::{Bucket, Client, Commit, Committed, Level, NodeId, Token, TransactionError};
-use quorate_protocol::limits::TRANSACTION_KEYS_MAX;
 use quorate_protocol::paxos;
 use rand::seq::IndexedRandom;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::cluster::{Cluster, ClusterError};
+
+/// Most accounts of one transaction. A sum of more would hold up the transfers.
+const ACCOUNTS_AT_ONCE: usize = 128;
 
 /// What each account begins with.
 pub const BALANCE: i64 = 100;
@@ -83,7 +85,7 @@ fn number(value: &[u8]) -> Option<i64> {
 pub async fn run(bucket: Bucket, plan: Plan, opened: impl FnOnce()) -> Result<Report, TransactionError> {
     let teller = Teller { process: 0, bucket, plan, begin: Instant::now(), report: Arc::default() };
     let all: Vec<String> = (0..plan.accounts).map(account).collect();
-    for some in all.chunks(TRANSACTION_KEYS_MAX) {
+    for some in all.chunks(ACCOUNTS_AT_ONCE) {
         let commit = some.iter().fold(teller.bucket.commit(), |commit, key| commit.put(key, BALANCE.to_string()));
         let written = |done: &Committed| some.iter().map(|key| access(key, done.token(key), Some(BALANCE))).collect();
         teller.record(commit, some, |done| (Vec::new(), written(done))).await?;
@@ -93,7 +95,7 @@ pub async fn run(bucket: Bucket, plan: Plan, opened: impl FnOnce()) -> Result<Re
     for process in 1..=u64::from(plan.clients) {
         clients.spawn(Teller { process, ..teller.clone() }.transfer_for_ever());
     }
-    if all.len() <= TRANSACTION_KEYS_MAX {
+    if all.len() <= ACCOUNTS_AT_ONCE {
         clients.spawn(teller.clone().sum_for_ever(all));
     }
     sleep(plan.duration).await;

@@ -95,6 +95,8 @@ pub enum TaskRequest {
     Pages(BucketId, Bytes, Box<PagesRequest>),
     /// A message for the peer's gateway. The store does not read it.
     Gateway(Bytes),
+    /// Do you commit or recover this transaction now?
+    Runs(OpId),
 }
 
 /// A request about the pages of one key.
@@ -140,7 +142,9 @@ impl TaskRequest {
             | Self::Propose(_)
             | Self::Finished(_) => ProtocolVersion::V18,
             Self::Release(_) | Self::PurgedPage(..) | Self::Copy(..) | Self::Gateway(_) => ProtocolVersion::V19,
-            Self::Snapshot(..) | Self::Relay(_) | Self::Backlog | Self::Pages(..) => ProtocolVersion::V19,
+            Self::Snapshot(..) | Self::Relay(_) | Self::Backlog | Self::Pages(..) | Self::Runs(_) => {
+                ProtocolVersion::V19
+            }
             Self::Store(layout) => layout.version(),
             Self::MarkDirectory(_) | Self::Stopping(_) | Self::Reached | Self::Prints(..) | Self::DiskLatency(_) => {
                 ProtocolVersion::V19
@@ -205,6 +209,8 @@ pub enum TaskResponse {
     Pages(Vec<Arc<pages::Page>>),
     /// The answer of the peer's gateway. Empty if it has none.
     Gateway(Bytes),
+    /// Whether the node commits or recovers the transaction now.
+    Runs(bool),
 }
 
 impl TaskResponse {
@@ -242,10 +248,8 @@ impl TaskResponse {
                 rest.bytes() + page.iter().filter_map(|(_, version)| version.value().map(Bytes::len)).sum::<usize>()
             }
             Self::Usage(held) => held.values().map(|parts| parts.len() * size_of::<(StoredPart, Usage)>()).sum(),
-            Self::Proposed(response) => {
-                response.iter().flat_map(|response| &response.siblings).map(Siblings::bytes).sum()
-            }
-            Self::Done | Self::Refused(_) | Self::Retire(_) | Self::Reached(_) | Self::Backlog(_) => 0,
+            Self::Proposed(response) => response.iter().map(KeyResponse::bytes).sum(),
+            Self::Done | Self::Refused(_) | Self::Retire(_) | Self::Reached(_) | Self::Backlog(_) | Self::Runs(_) => 0,
         }
     }
 }

@@ -7,5 +7,6 @@ pub mod media_type;
 pub mod message;
 pub mod outcome;
 pub mod range;
+pub mod since;
 pub mod snapshot;
 pub mod validate;

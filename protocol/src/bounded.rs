@@ -10,26 +10,34 @@ use serde::{Deserialize, Deserializer};
 pub fn at_most<'de, D: Deserializer<'de>, T: Deserialize<'de>, const MAX: usize>(
     deserializer: D,
 ) -> Result<Vec<T>, D::Error> {
-    deserializer.deserialize_seq(AtMost::<T, MAX>(PhantomData))
+    at_most_while::<_, _, MAX>(deserializer, |_| true)
 }
 
-struct AtMost<T, const MAX: usize>(PhantomData<fn() -> T>);
+/// The same, and it is refused at the first item for which there is no room.
+pub(crate) fn at_most_while<'de, D: Deserializer<'de>, T: Deserialize<'de>, const MAX: usize>(
+    deserializer: D,
+    has_room: impl FnMut(&T) -> bool,
+) -> Result<Vec<T>, D::Error> {
+    deserializer.deserialize_seq(AtMost::<T, _, MAX>(has_room, PhantomData))
+}
 
-impl<'de, T: Deserialize<'de>, const MAX: usize> Visitor<'de> for AtMost<T, MAX> {
+struct AtMost<T, F, const MAX: usize>(F, PhantomData<fn() -> T>);
+
+impl<'de, T: Deserialize<'de>, F: FnMut(&T) -> bool, const MAX: usize> Visitor<'de> for AtMost<T, F, MAX> {
     type Value = Vec<T>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "a list of at most {MAX}")
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Self::Value, A::Error> {
+    fn visit_seq<A: SeqAccess<'de>>(mut self, mut items: A) -> Result<Self::Value, A::Error> {
         let announced = items.size_hint().unwrap_or(0);
         if announced > MAX {
             return Err(A::Error::invalid_length(announced, &self));
         }
         let mut list = Vec::with_capacity(announced);
         while let Some(item) = items.next_element()? {
-            if list.len() == MAX {
+            if list.len() == MAX || !self.0(&item) {
                 return Err(A::Error::invalid_length(MAX + 1, &self));
             }
             list.push(item);

@@ -39,10 +39,23 @@ const _: () = assert!(
 );
 
 /// Most keys of a transaction. Each keeps the names of all until the outcome.
-pub const TRANSACTION_KEYS_MAX: usize = 128;
+pub const TRANSACTION_KEYS_MAX: usize = 1_024;
 
 /// Most bytes of these names together.
-pub const TRANSACTION_NAMES_BYTES_MAX: usize = 32 * 1024;
+pub const TRANSACTION_NAMES_BYTES_MAX: usize = 128 * 1024;
+
+/// Most keys of a transaction below cluster version 19.
+pub const V18_TRANSACTION_KEYS_MAX: usize = 128;
+
+/// Most bytes of their names.
+pub const V18_TRANSACTION_NAMES_BYTES_MAX: usize = 32 * 1024;
+
+/// Most bytes of the values that a transaction brings. One key gets at most [`VALUE_BYTES_MAX`] of them, and below
+/// cluster version 19 so do all together.
+pub const TRANSACTION_VALUES_BYTES_MAX: usize = 16 * VALUE_BYTES_MAX;
+
+/// Most of these values, with the names of entries. Even an empty one takes memory. Protocol 18 allows as many.
+pub const TRANSACTION_WORDS_MAX: usize = V18_TRANSACTION_KEYS_MAX * (2 * OPERATION_ENTRIES_MAX + 1);
 
 /// Most bytes of the values that a transaction reads.
 pub const TRANSACTION_READ_BYTES_MAX: usize = 4 * VALUE_BYTES_MAX;

@@ -1,4 +1,5 @@
 //! Transactions at one key: [`votes`] is the participant of the atomic commit, and [`log`] is the replicated log.
 
+pub mod key_names;
 pub mod log;
 pub mod votes;

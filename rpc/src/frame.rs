@@ -64,6 +64,14 @@ impl<W: Watch> Watch for Arc<W> {
 pub(crate) struct Limits {
     pub(crate) received_max: usize,
     pub(crate) sent_max: usize,
+    /// Whether a longer frame may be received, by its length and what has arrived of it.
+    pub(crate) is_exempt: fn(usize, &[u8]) -> bool,
+}
+
+impl Limits {
+    pub(crate) const fn both(bytes_max: usize) -> Self {
+        Self { received_max: bytes_max, sent_max: bytes_max, is_exempt: |_, _| false }
+    }
 }
 
 /// A connection cut into frames.
@@ -95,7 +103,7 @@ impl<S, W: Watch> Frames<S, W> {
             return Ok(None);
         };
         let bytes = u32::from_be_bytes(*length) as usize;
-        if bytes > self.limits.received_max {
+        if bytes > self.limits.received_max && !(self.limits.is_exempt)(bytes, &self.received[LENGTH_BYTES..]) {
             return Err(CodecError::TooLong { bytes, bytes_max: self.limits.received_max });
         }
         let missing = (LENGTH_BYTES + bytes).saturating_sub(self.received.len());
@@ -219,7 +227,7 @@ mod tests {
 
     use super::*;
 
-    const LIMITS: Limits = Limits { received_max: 1 << 20, sent_max: 1 << 20 };
+    const LIMITS: Limits = Limits::both(1 << 20);
 
     /// Notes what it is told.
     #[derive(Clone, Default)]
@@ -280,7 +288,7 @@ mod tests {
     #[tokio::test]
     async fn each_direction_has_its_own_limit_and_a_cut_frame_is_an_error() {
         let (near, mut far) = duplex(1_000);
-        let mut frames = Frames::new(near, Limits { received_max: 100, sent_max: 200 }, ());
+        let mut frames = Frames::new(near, Limits { received_max: 100, ..Limits::both(200) }, ());
         assert!(frames.send(Bytes::from(vec![0; 201])).await.is_err());
         assert!(frames.unsent.is_empty(), "nothing of it is sent");
         frames.send(Bytes::from(vec![0; 101])).await.expect("short enough to send");

@@ -3,8 +3,11 @@
 use std::io;
 use std::time::Duration;
 
-use quorate_protocol::limits::{FRAME_BYTES_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use quorate_protocol::limits::{
+    FRAME_BYTES_MAX, KEY_BYTES_MAX, TRANSACTION_VALUES_BYTES_MAX, TRANSACTION_WORDS_MAX, VALUE_BYTES_MAX,
+};
 use socket2::{SockRef, TcpKeepalive};
+use tarpc::{ClientMessage, Request};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
@@ -21,6 +24,12 @@ const _: () = assert!(
     CLIENT_FRAME_BYTES_MAX >= 2 * (VALUE_BYTES_MAX + KEY_BYTES_MAX),
     "every valid write fits, and some that are too large"
 );
+
+/// Longest transaction, in bytes: its values, their lengths, and room for its keys and commands.
+const COMMIT_FRAME_BYTES_MAX: usize = TRANSACTION_VALUES_BYTES_MAX + TRANSACTION_WORDS_MAX + CLIENT_FRAME_BYTES_MAX;
+
+/// The number of [`KeyValue::commit`](crate::kv::KeyValue::commit) on the wire.
+const COMMIT_METHOD: u32 = 21;
 
 /// Messages over a stream of bytes: receives `In`, sends `Out`, observed by `W`.
 pub type Transport<In, Out, S = Stream, W = ()> =
@@ -56,16 +65,27 @@ pub fn framed<In, Out, S: AsyncRead + AsyncWrite>(stream: S) -> Transport<In, Ou
 
 /// The same, for somebody who watches the connection.
 pub fn framed_under<In, Out, S: AsyncRead + AsyncWrite, W: Watch>(stream: S, watch: W) -> Transport<In, Out, S, W> {
-    over(Frames::new(stream, Limits { received_max: FRAME_BYTES_MAX, sent_max: FRAME_BYTES_MAX }, watch))
+    over(Frames::new(stream, Limits::both(FRAME_BYTES_MAX), watch))
 }
 
-/// A node's side of a client's connection: requests above [`CLIENT_FRAME_BYTES_MAX`] end it, answers may have
-/// [`FRAME_BYTES_MAX`].
+/// A node's side of a client's connection: requests above [`CLIENT_FRAME_BYTES_MAX`] end it, except transactions.
+/// Answers may have [`FRAME_BYTES_MAX`].
 pub fn framed_for_client<In, Out, S: AsyncRead + AsyncWrite, W: Watch>(
     stream: S,
     watch: W,
 ) -> Transport<In, Out, S, W> {
-    over(Frames::new(stream, Limits { received_max: CLIENT_FRAME_BYTES_MAX, sent_max: FRAME_BYTES_MAX }, watch))
+    let limits = Limits { received_max: CLIENT_FRAME_BYTES_MAX, sent_max: FRAME_BYTES_MAX, is_exempt: may_be_commit };
+    over(Frames::new(stream, limits, watch))
+}
+
+/// Only a transaction may be longer. For other calls, the frame's length is what bounds their memory once decoded.
+fn may_be_commit(bytes: usize, arrived: &[u8]) -> bool {
+    let is_commit = || match postcard::from_bytes::<ClientMessage<u32>>(arrived) {
+        Ok(message) => matches!(message, ClientMessage::Request(Request { message: COMMIT_METHOD, .. })),
+        Err(error) => error == postcard::Error::DeserializeUnexpectedEnd,
+    };
+    // An impossible deadline makes tarpc panic, as in the codec.
+    bytes <= COMMIT_FRAME_BYTES_MAX && std::panic::catch_unwind(is_commit).unwrap_or(false)
 }
 
 fn over<In, Out, S, W>(frames: Frames<S, W>) -> Transport<In, Out, S, W> {

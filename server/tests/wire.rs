@@ -539,6 +539,7 @@ fn wide_area(lines: &mut String) {
         &TaskResponse::Relayed(vec![Relayed { replica, incarnation, replies: vec![ReplicaReply::Stored] }]),
     );
     line(lines, "gateway", &(TaskRequest::Gateway("a".into()), TaskResponse::Gateway("b".into())));
+    line(lines, "runs", &(TaskRequest::Runs(op()), TaskResponse::Runs(true)));
     line(lines, "backlog", &TaskResponse::Backlog(Backlog { oldest_micros: 7, complete_micros: 300 }));
     line(
         lines,

@@ -379,6 +379,7 @@ fn show_question(question: &TaskRequest) -> String {
             )
         }
         TaskRequest::Gateway(_) => "gateway?".to_owned(),
+        TaskRequest::Runs(_) => "do you run the transaction?".to_owned(),
         TaskRequest::Backlog => "backlog?".to_owned(),
         TaskRequest::Sums(_) => "compares".to_owned(),
         TaskRequest::Keys(..) => "keys?".to_owned(),
@@ -428,6 +429,7 @@ fn show_answer(answer: &TaskResponse) -> String {
         TaskResponse::Copy(page) => format!("copy with {} records", page.entries.len()),
         TaskResponse::Relayed(all) => list(all, |it| format!("{}: {}", it.replica, list(&it.replies, show_reply))),
         TaskResponse::Gateway(_) => "gateway".to_owned(),
+        TaskResponse::Runs(runs) => format!("runs it: {runs}"),
         TaskResponse::Backlog(_) => "backlog".to_owned(),
         TaskResponse::Usage(_) => "usage".to_owned(),
         TaskResponse::Sums(_) => "sums".to_owned(),

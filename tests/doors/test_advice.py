@@ -30,7 +30,7 @@ REQUESTS = {
     ),
     "is no lock: its value does not expire": "!lock key:1 -- true; lock job -- true",
     "is not as the transaction expects it": "!txn 'check key:1 absent' 'del key:1'; get key:1",
-    "a transaction has 1 to": "!txn " + " ".join(f"'del key:{it}'" for it in range(999)) + "; txn 'del t'",
+    "a transaction has 1 to": "!txn " + " ".join(f"'del key:{it}'" for it in range(1_025)) + "; txn 'del t'",
     "the name of a log has at most": f"!log push {'l' * 1024} a; log push log a",
     "the key holds no log": "!log push key:1 a; log push log a",
     "is no address; write host:port": "!get key:1 --cluster 127.0.0.1:port; get key:1",

@@ -23,6 +23,7 @@ NEW, OLD = os.environ["QUORATE"], os.environ.get("QUORATE_PREVIOUS")
 pytestmark = pytest.mark.skipif(not OLD, reason="`make upgrade` names the binary of the last release")
 
 MIXES = {"quorum": "50r50w", "linearizable": "40r40w20c"}
+LARGE_TRANSACTION = ["txn", "--timeout", "30s", *(f"put many:{key} 1" for key in range(129))]
 
 
 def bench(nodes, login, stop):
@@ -113,11 +114,13 @@ def test_nodes_are_upgraded_and_go_back_and_are_finalised_while_clients_work(tmp
                 restart_all(nodes, binary, turn, login)
                 assert versions(nodes) == (18, {(protocol, 12)})
                 nodes.run("put", "scoped", turn, "--level", "local_quorum", "--region", "eu")
+                assert "is finalised" in " ".join(nodes.run(*LARGE_TRANSACTION, code=2).split())
             assert "regions only after" in nodes.run("region", "add", "eu", "n1", "--yes", code=2)
             with counting(nodes.redis("app"), "hits:finalize"):
                 nodes.run("upgrade", "finalize")
             assert versions(nodes) == (19, {(19, 13)})
             nodes.run("upgrade", "finalize")
+            nodes.run(*LARGE_TRANSACTION)
             # An operator's old command line reads the layout, and changes it.
             nodes.run("bucket", "create", "later", binary=OLD)
             assert "later" in nodes.run("bucket", "list", binary=OLD)

@@ -27,7 +27,7 @@ async fn the_command_line_applies_all_steps_or_none() {
     cluster.cli(&["txn", "check a value:5", "put a 3", "incr b 1"]).await.exits(4).says("\"a\" is not as");
     cluster.cli_with(&["txn"], b"incr b\n\n# no number\nincr text\n").await.exits(4).says("not a number");
     cluster.cli(&["txn", "put a 3", "check a value:3"]).await.exits(2).says("checks a key once");
-    cluster.cli_with(&["txn"], b"").await.exits(2).says("1 to 128 keys");
+    cluster.cli_with(&["txn"], b"").await.exits(2).says("1 to 1024 keys");
     let both = cluster.cli(&["snapshot", "a", "b", "none", "--output", "json"]).await.exits(0).json();
     let values = [0, 1, 2].map(|at| both["keys"][at]["siblings"][0]["value"].as_str());
     assert_eq!(values, [Some("4"), Some("1"), None]);

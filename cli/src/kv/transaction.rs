@@ -64,7 +64,7 @@ pub(crate) struct TxnCommand {
 /// Reads several keys as of one moment.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct SnapshotCommand {
-    /// The keys: at most 128.
+    /// The keys: at most 1,024.
     #[arg(value_name = "KEY", required = true)]
     keys: Vec<String>,
 
@@ -113,7 +113,7 @@ struct WrongStep {
     error: StepError,
 }
 
-/// Steps on standard input: the values that a transaction may bring, and as much again.
+/// Steps on standard input: the largest value, and as much again.
 const STEPS_BYTES_MAX: usize = 2 * VALUE_BYTES_MAX;
 
 impl FromStr for Step {

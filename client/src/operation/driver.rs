@@ -18,14 +18,16 @@ use std::time::Duration;
 use futures::FutureExt;
 use parking_lot::Mutex;
 use quorate_protocol::api::failure::{Failure, Outcome, Reason, Receipt};
+use quorate_protocol::api::since;
 use quorate_protocol::client::hedging::{Verdict, gains_from_hedge};
 use quorate_protocol::client::op_ids::RequestSlots;
 use quorate_protocol::client::retry::{
-    Attempts, ClientEffect, ClientInput, ClientTimer, GaveUp, Leftover, Nature, Sending, Trouble,
+    AttemptOptions, Attempts, ClientEffect, ClientInput, ClientTimer, GaveUp, Leftover, Nature, Sending, Trouble,
 };
+use quorate_protocol::limits::VALUE_BYTES_MAX;
 use quorate_protocol::notes::Notes;
 use quorate_protocol::replica::Refusal;
-use quorate_protocol::{Attempt, Level, ScopedLevel, Tick};
+use quorate_protocol::{Attempt, Level, ProtocolVersion, ScopedLevel, Tick};
 use quorate_ring::NodeId;
 use quorate_rpc::kv::{
     ChangeReply, ChangeRequest, Changed, CommitReply, CommitRequest, KeyValueRequest, KeyValueResponse, OutcomeReply,
@@ -39,6 +41,9 @@ use crate::client::Inner;
 use crate::error::Unreached;
 use crate::net::link::{Channel, Link, LinkError, call_context};
 use crate::operation::clock::{Budget, micros};
+
+/// So many keys of a transaction get one attempt time-out.
+const KEYS_PER_TIMEOUT: usize = 128;
 
 /// The coordinator's reply or failure, unless the call itself failed.
 pub(crate) type CallResult<R> = Result<Result<R, Failure>, RpcError>;
@@ -60,6 +65,16 @@ pub(crate) trait Request: Clone + Send + Sync {
     fn call(self, channel: &Channel, left: Duration) -> impl Future<Output = CallResult<Self::Reply>> + Send;
 
     fn receipt(reply: &Self::Reply) -> Option<&Receipt>;
+
+    /// Refuses it if a node of this version could not read or apply it.
+    fn check_version(&self, _: ProtocolVersion) -> Result<(), Reason> {
+        Ok(())
+    }
+
+    /// How many attempt time-outs a healthy coordinator may need. A second one would only double the work.
+    fn timeouts(&self) -> usize {
+        1
+    }
 
     /// Its level, unless that is the bucket's.
     fn level(&self) -> Option<ScopedLevel> {
@@ -146,6 +161,10 @@ impl Request for ReadRequest {
 impl Request for WriteRequest {
     type Reply = WriteReply;
 
+    fn check_version(&self, version: ProtocolVersion) -> Result<(), Reason> {
+        self.edit.iter().try_for_each(|edit| since::check_commands(version, std::slice::from_ref(&edit.command)))
+    }
+
     fn level(&self) -> Option<ScopedLevel> {
         self.level
     }
@@ -203,6 +222,10 @@ impl Request for WriteRequest {
 
 impl Request for ChangeRequest {
     type Reply = ChangeReply;
+
+    fn check_version(&self, version: ProtocolVersion) -> Result<(), Reason> {
+        since::check_commands(version, self.change.commands())
+    }
 
     fn nature(&self) -> Nature {
         Nature::Change
@@ -277,6 +300,15 @@ impl Request for OutcomeRequest {
 impl Request for CommitRequest {
     type Reply = CommitReply;
 
+    fn check_version(&self, version: ProtocolVersion) -> Result<(), Reason> {
+        since::check_transaction(version, self.parts.iter().map(|it| &it.key), self.parts.iter().map(|it| &it.part))
+    }
+
+    fn timeouts(&self) -> usize {
+        let bytes: usize = self.parts.iter().flat_map(|it| it.part.values()).map(|value| value.len()).sum();
+        self.parts.len().div_ceil(KEYS_PER_TIMEOUT) + bytes / (2 * VALUE_BYTES_MAX)
+    }
+
     fn nature(&self) -> Nature {
         if self.parts.iter().all(|part| part.part.update.is_none()) { Nature::Read } else { Nature::Change }
     }
@@ -294,7 +326,7 @@ impl Request for CommitRequest {
     }
 
     fn may_hedge(&self, _: Level) -> bool {
-        true
+        self.timeouts() == 1
     }
 
     fn receipt(_: &CommitReply) -> Option<&Receipt> {
@@ -308,6 +340,14 @@ impl Request for CommitRequest {
 
 impl Request for SettleRequest {
     type Reply = OutcomeReply;
+
+    fn check_version(&self, version: ProtocolVersion) -> Result<(), Reason> {
+        since::check_transaction(version, self.keys.iter(), std::iter::empty())
+    }
+
+    fn timeouts(&self) -> usize {
+        self.keys.len().div_ceil(KEYS_PER_TIMEOUT)
+    }
 
     fn nature(&self) -> Nature {
         Nature::Change
@@ -403,8 +443,9 @@ pub(crate) async fn drive<R: Request>(
     seed: u64,
 ) -> Driven<R::Reply> {
     let nodes = candidates.iter().map(|link| link.node).collect();
-    let mut machine =
-        Attempts::new(inner.options, nodes, request.nature(), request.first_attempt(), budget.deadline, seed);
+    let silence_micros = inner.options.silence_micros.saturating_mul(request.timeouts() as u64);
+    let options = AttemptOptions { silence_micros, ..inner.options };
+    let mut machine = Attempts::new(options, nodes, request.nature(), request.first_attempt(), budget.deadline, seed);
     // A write that must connect first would miss a short start deadline.
     let is_ready = || request.nature() != Nature::Write || candidates[0].live().is_some();
     let is_hedged = inner.link_settings.hedges && candidates.len() > 1 && request.may_hedge(bucket_level) && is_ready();
@@ -498,6 +539,9 @@ async fn send<R: Request>(
             Err(_elapsed) => return SendResult::TooLate,
         },
     };
+    if let Err(reason) = request.check_version(channel.version) {
+        return SendResult::Failure(Failure::refused(reason).of(attempt));
+    }
     let begin_by = match begin_by {
         Some(tick) => match channel.tick_at(tick, budget.time_left()).await {
             Ok(tick) => Some(tick),

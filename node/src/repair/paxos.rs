@@ -72,7 +72,7 @@ async fn finish(node: &Node<impl Env>, key: StorageKey) -> Result<(), Failure> {
     let votes =
         coordinator::run_own(node, Request::linearizable_read(key.clone(), deadline())).await?.into_state().votes;
     if !votes.is_empty() {
-        futures::future::join_all(votes.iter().map(|vote| recovery::settle(node, &vote.transaction))).await;
+        futures::future::join_all(votes.iter().map(|vote| recovery::resolve(node, vote))).await;
         coordinator::run_own(node, Request::own(key, deadline(), Change::Identity)).await?;
     }
     Ok(())

@@ -88,6 +88,7 @@ pub async fn answer(node: &Node<impl Env>, from: NodeId, request: TaskRequest) -
             let gateway = node.gateway.get().and_then(Weak::upgrade);
             Ok(TaskResponse::Gateway(gateway.map(|it| it.receive(from, &message)).unwrap_or_default()))
         }
+        TaskRequest::Runs(id) => Ok(TaskResponse::Runs(node.transactions.running.has(id))),
         TaskRequest::Backlog => Ok(TaskResponse::Backlog(lag::backlog(node, from).await)),
         TaskRequest::Stopping(incarnation) => {
             node.peers.get(from).inspect(|peer| _ = peer.update(|detector| detector.stopping(incarnation)));

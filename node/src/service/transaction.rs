@@ -18,7 +18,7 @@ use crate::admission::large_requests;
 use crate::admission::memory::PROPOSER_BYTES;
 use crate::coordinator::request::WritePolicy;
 use crate::env::{Ending, Event, Op};
-use crate::transaction::commit::{Commit, KeyAnswer, Resolution};
+use crate::transaction::commit::{Commit, FAR_KEYS_AT_ONCE, KeyAnswer, Resolution};
 use crate::transaction::coordinator;
 use crate::{Env, Node};
 
@@ -66,9 +66,11 @@ pub fn check_commit<E: Env>(node: &Node<E>, request: CommitRequest) -> Result<Ch
         let names: usize = keys.iter().map(|name| name.key.len()).sum();
         let values: usize = parts.iter().flat_map(Part::values).map(Bytes::len).sum();
         // Each key's vote lists all keys.
-        let further = keys.len() * (names + PROPOSER_BYTES) + TRANSACTION_READ_BYTES_MAX.min(reads * READ_BYTES);
+        let further = keys.len().min(FAR_KEYS_AT_ONCE) * (names + PROPOSER_BYTES)
+            + TRANSACTION_READ_BYTES_MAX.min(reads * READ_BYTES);
         let work_bytes = values + keys.len() * (names + KEY_BYTES);
         let _permit = permit.with_memory(node, names + values + size_of_val(&parts[..]))?;
+        let keys = keys.into_iter().collect();
         let commit = Commit { transaction: Arc::new(Transaction { id, since_ms, keys }), parts, attempt };
         let deadline = deadline(node, begun, micros_left);
         Ok(Checked { commit, begun, deadline, until_written, work_bytes, further_bytes: further, _permit })

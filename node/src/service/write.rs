@@ -9,6 +9,7 @@ use quorate_protocol::api::message::{
     ChangeReply, ChangeRequest, Changed, Edit, OutcomeReply, OutcomeRequest, WriteContext, WriteReply, WriteRequest,
 };
 use quorate_protocol::api::outcome::UnknownWhy;
+use quorate_protocol::api::since;
 use quorate_protocol::client::hedging::gains_from_hedge;
 use quorate_protocol::paxos::operation::{Decision, Done};
 use quorate_protocol::paxos::{Change, Confirmation};
@@ -306,8 +307,9 @@ fn check<E: Env>(
     };
     let operation = operation.admit(level.base(), extras, WritePolicy::of(key.bucket()), || node.latest_ms());
     let operation = operation.map_err(|reason| refused(reason.into()))?;
-    if let Operation::Change { op, .. } = operation {
-        check_horizon(node, key.bucket().id, op, 0).map_err(refused)?;
+    if let Operation::Change { op, change, .. } = &operation {
+        check_horizon(node, key.bucket().id, *op, 0).map_err(refused)?;
+        since::check_commands(node.layout().version(), change.commands()).map_err(|reason| refused(reason.into()))?;
     }
     admit_level(node, level).map_err(refused)?;
     let permit = permit.with_memory(node, operation.values().map(|value| value.len()).sum()).map_err(refused)?;

@@ -38,7 +38,7 @@ use quorate_protocol::quorum::tally::{Needed, shown_count};
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::StoredPart;
 use quorate_protocol::transaction::votes::Transaction;
-use quorate_protocol::{Body, Defect, Level, ProtocolVersion, Tick};
+use quorate_protocol::{Body, Defect, Level, OpId, ProtocolVersion, Tick};
 use quorate_ring::{NodeId, PreferenceList};
 
 use self::collections::Reader;
@@ -47,6 +47,7 @@ use self::participant::{LEASE_MICROS, Local, SNAPSHOTS_MAX};
 use self::recovery::Recovered;
 use crate::message::{NoAnswer, TaskRequest, TaskResponse};
 use crate::task::{Signal, lock, wait};
+use crate::transaction::commit::is_long;
 use crate::{Env, Node};
 
 /// The snapshots of one process.
@@ -69,6 +70,8 @@ struct Cut {
     readers: BTreeMap<StoredPart, Vec<NodeId>>,
     /// The time by which values count as expired.
     at_ms: u64,
+    /// Whether each long transaction that holds keys in it is committed. Otherwise each key would read all others.
+    outcomes: Mutex<BTreeMap<OpId, bool>>,
 }
 
 /// Serves a client's call.
@@ -145,7 +148,9 @@ async fn begin(
     if let Some(idlest) = idlest.filter(|_| coordinated.len() >= SNAPSHOTS_MAX) {
         coordinated.remove(&idlest);
     }
-    coordinated.entry(id).or_insert((node.now(), Arc::new(Cut { id, nodes, readers, at_ms })));
+    coordinated
+        .entry(id)
+        .or_insert((node.now(), Arc::new(Cut { id, nodes, readers, at_ms, outcomes: Mutex::default() })));
     Ok(SnapshotReply::Begun { layout: Arc::clone(&layout), directories })
 }
 
@@ -271,10 +276,19 @@ impl Cut {
         Ok(KeyPage { keys, more: page.more })
     }
 
-    /// Whether all keys of a transaction have voted yes in this snapshot. None drops its yes while another is held.
     async fn is_committed(&self, node: &Node<impl Env>, transaction: &Transaction) -> Result<bool, Failure> {
+        if let Some(known) = lock(&self.outcomes).get(&transaction.id) {
+            return Ok(*known);
+        }
+        let is_committed = self.have_all_voted(node, transaction).await?;
+        lock(&self.outcomes).extend(is_long(transaction).then_some((transaction.id, is_committed)));
+        Ok(is_committed)
+    }
+
+    /// Whether all keys of a transaction have voted yes in this snapshot. None drops its yes while another is held.
+    async fn have_all_voted(&self, node: &Node<impl Env>, transaction: &Transaction) -> Result<bool, Failure> {
         let mut all_yes = true;
-        for name in &transaction.keys {
+        for name in transaction.keys.to_vec() {
             let part = node.locate(name.bucket, &name.key).part();
             let page = if self.readers.contains_key(&part) {
                 self.page(node, part, Selection::Keys(vec![name.key.clone()])).await?

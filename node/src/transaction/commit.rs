@@ -26,7 +26,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use quorate_protocol::api::failure::{Excess, Failure, Outcome, Reason};
 use quorate_protocol::api::message::Aborted;
 use quorate_protocol::api::outcome::{NotAppliedWhy, OutcomeReply, UnknownWhy};
-use quorate_protocol::limits::{TRANSACTION_KEYS_MAX, TRANSACTION_READ_BYTES_MAX, VALUE_BYTES_MAX};
+use quorate_protocol::limits::{TRANSACTION_READ_BYTES_MAX, TRANSACTION_VALUES_BYTES_MAX, VALUE_BYTES_MAX};
 use quorate_protocol::pages::Pager;
 use quorate_protocol::paxos::operation::{Decision, Done};
 use quorate_protocol::paxos::{Change, Expect, PaxosState, Token};
@@ -44,6 +44,12 @@ const OPTIMISTIC_MS: u64 = 200;
 /// Keys that are asked at a time. Each may have a megabyte to read or to write.
 const KEYS_AT_ONCE: usize = 32;
 
+/// The same if rounds may wait for another region.
+pub(crate) const FAR_KEYS_AT_ONCE: usize = 128;
+
+/// A result of a function up to this length, such as a number, is never dropped.
+const SHORT_RESULT_BYTES: usize = 1 << 10;
+
 /// The Paxos registers of all keys.
 pub trait Registers {
     /// Planted bugs, and unusual but legal behaviour.
@@ -59,7 +65,7 @@ pub trait Registers {
     fn is_full(&self, _: &KeyName) -> bool {
         false
     }
-    /// Whether rounds may wait for another region. All keys are then asked at once.
+    /// Whether rounds may wait for another region. More keys are then asked at once.
     fn is_far(&self) -> bool {
         false
     }
@@ -108,6 +114,15 @@ impl KeyResponse {
         Self { decision, siblings, was_sent: sent }
     }
 
+    /// Roughly how many bytes it takes, if it is large.
+    pub(crate) fn bytes(&self) -> usize {
+        let names = match &self.decision {
+            Decision::Voted { to, .. } if is_long(to) => to.keys.bytes(),
+            _ => 0,
+        };
+        names + self.siblings.as_ref().map_or(0, Siblings::bytes)
+    }
+
     fn answer(self) -> Option<KeyAnswer> {
         let (Decision::Voted { token, result, .. } | Decision::Applied { token, result }) = self.decision else {
             return None;
@@ -141,7 +156,7 @@ pub enum Resolution {
 pub struct KeyAnswer {
     /// The key's version right after it.
     pub token: Token,
-    /// What its function returned.
+    /// What its function returned, unless that is long and those of other keys have filled the answer.
     pub result: Option<Bytes>,
     /// The versions, if they were asked for. A retry has none. Nor has a writer, if they have just grown too large.
     pub siblings: Option<Siblings>,
@@ -160,14 +175,25 @@ impl Tally {
         let asked: Vec<_> = keys.iter().enumerate().map(ask).collect();
         let mut asked = stream::iter(asked).buffer_unordered(keys_at_once(registers));
         let mut tally = Self(vec![None; keys.len()]);
-        let mut bytes = 0;
+        let (mut bytes, mut result_bytes) = (0, 0);
         while let Some((index, mut response)) = asked.next().await {
-            if let Ok(KeyResponse { siblings, .. }) = &mut response {
+            if let Ok(KeyResponse { siblings, decision, .. }) = &mut response {
                 bytes += siblings.as_ref().map_or(0, value_bytes);
                 siblings.take_if(|_| bytes > TRANSACTION_READ_BYTES_MAX);
+                if let Decision::Voted { result, .. } | Decision::Applied { result, .. } = decision {
+                    result_bytes += result.as_ref().map_or(0, Bytes::len);
+                    result.take_if(|it| result_bytes > TRANSACTION_VALUES_BYTES_MAX && it.len() > SHORT_RESULT_BYTES);
+                }
+                // Each response from another node has its own copy of all names. Keep one.
+                if let Decision::Voted { to, .. } = decision
+                    && let Some(first) = tally.holder().filter(|first| *first == to)
+                {
+                    *to = Arc::clone(first);
+                }
             }
+            let is_no = response.as_ref().is_ok_and(|it| aborted_by(index, &it.decision).is_some());
             tally.0[index] = Some(response);
-            if tally.aborted().is_some() {
+            if is_no {
                 break;
             }
         }
@@ -177,7 +203,7 @@ impl Tally {
     /// Has the transaction's [`Arbiter`] record the outcome, if there is one. Unless it agrees with the votes, its
     /// response alone counts.
     async fn arbitrated(self, registers: &impl Registers, id: OpId, keys: &[KeyName]) -> Self {
-        let is_other = self.holder().is_some_and(|holder| holder.keys != keys);
+        let is_other = self.holder().is_some_and(|holder| holder.keys.to_vec() != keys);
         let counted = self.outcome().filter(|_| !is_other);
         let Some((counted, Arbiter { key, may_commit })) = counted.zip(registers.arbiter(keys)) else { return self };
         let response = registers.change(key, Some(id), Change::Outcome { is_committed: counted && may_commit }).await;
@@ -216,12 +242,7 @@ impl Tally {
     }
 
     fn aborted(&self) -> Option<Aborted> {
-        self.decisions().find_map(|(index, decision)| match decision {
-            Decision::Conflict { .. } => Some(Aborted::Conflict(index)),
-            Decision::Inapplicable { why, .. } => Some(Aborted::Inapplicable(index, *why)),
-            Decision::Settled => Some(Aborted::Settled),
-            _ => None,
-        })
+        self.decisions().find_map(|(index, decision)| aborted_by(index, decision))
     }
 
     /// Whether the keys must commit or abort, if that is known.
@@ -253,8 +274,22 @@ impl Tally {
     }
 }
 
+fn aborted_by(index: usize, decision: &Decision) -> Option<Aborted> {
+    match decision {
+        Decision::Conflict { .. } => Some(Aborted::Conflict(index)),
+        Decision::Inapplicable { why, .. } => Some(Aborted::Inapplicable(index, *why)),
+        Decision::Settled => Some(Aborted::Settled),
+        _ => None,
+    }
+}
+
+/// Whether the keys of a transaction may take several rounds to vote.
+pub(crate) fn is_long(transaction: &Transaction) -> bool {
+    transaction.keys.count() > KEYS_AT_ONCE
+}
+
 fn keys_at_once(registers: &impl Registers) -> usize {
-    if registers.is_far() { TRANSACTION_KEYS_MAX } else { KEYS_AT_ONCE }
+    if registers.is_far() { FAR_KEYS_AT_ONCE } else { KEYS_AT_ONCE }
 }
 
 fn value_bytes(siblings: &Siblings) -> usize {
@@ -294,6 +329,7 @@ impl Rest {
 /// Commits a transaction, or finds out what became of it.
 pub async fn commit(registers: &impl Registers, commit: &Commit) -> (Result<Resolution, Failure>, Rest) {
     let Commit { transaction, parts, attempt } = commit;
+    let keys = transaction.keys.to_vec();
     let (options, only_reads) = (registers.options(), parts.iter().all(|part| part.update.is_none()));
     // After 200 ms of retries the optimistic read has already failed. Lock the keys at once.
     let is_contended = parts.len() > 1 && transaction.id.issued_ms.saturating_sub(transaction.since_ms) > OPTIMISTIC_MS;
@@ -306,17 +342,17 @@ pub async fn commit(registers: &impl Registers, commit: &Commit) -> (Result<Reso
     // Once all keys have voted, it is too late to refuse it for reading too much.
     let gets = || parts.iter().enumerate().filter(|(_, part)| part.is_get()).map(|(index, _)| index);
     if !only_reads && !attempt.is_retry() && gets().count() > TRANSACTION_READ_BYTES_MAX / VALUE_BYTES_MAX {
-        let keys: Vec<_> = gets().map(|index| transaction.keys[index].clone()).collect();
+        let keys: Vec<_> = gets().map(|index| keys[index].clone()).collect();
         if let Err(failure) = read_all(registers, &keys).await {
             return (Err(Failure { outcome: Outcome::NotApplied, ..failure }), Rest::NOTHING);
         }
     }
     let vote = |index: usize| Change::Vote(Arc::clone(transaction), parts[index].clone());
-    let tally = Tally::of(registers, transaction.id, &transaction.keys, vote).await;
+    let tally = Tally::of(registers, transaction.id, &keys, vote).await;
     if tally.has(|decision| matches!(decision, Decision::Voted { to, .. } if to.keys != transaction.keys)) {
         return (Err(Failure { outcome: Outcome::Unknown, ..Failure::refused(Reason::OtherKeys) }), Rest::NOTHING);
     }
-    let tally = if only_reads { tally } else { tally.arbitrated(registers, transaction.id, &transaction.keys).await };
+    let tally = if only_reads { tally } else { tally.arbitrated(registers, transaction.id, &keys).await };
     // A read-only transaction leaves no votes behind.
     let outcome = if only_reads && tally.is_committed() { Some(false) } else { tally.outcome() };
     // A key that has forgotten the transaction may have committed it.
@@ -336,7 +372,7 @@ pub async fn commit(registers: &impl Registers, commit: &Commit) -> (Result<Reso
         None => Err(tally.failure().of(*attempt)),
     };
     let is_unheard = outcome.is_none() && matches!(&resolution, Err(failure) if failure.outcome == Outcome::NotApplied);
-    let is_over = transaction.keys.len() == 1 || (is_unheard && !only_reads);
+    let is_over = keys.len() == 1 || (is_unheard && !only_reads);
     (resolution, Rest((!is_over).then(|| (Arc::clone(transaction), outcome))))
 }
 
@@ -350,7 +386,7 @@ async fn snapshot(
     let is_enough = parts.len() == 1 || parts.iter().all(|part| named(part).is_some());
     let mut before = None;
     for _ in 0..OPTIMISTIC_READS_MAX {
-        let found = read_all(registers, &transaction.keys).await?;
+        let found = read_all(registers, &transaction.keys.to_vec()).await?;
         let is_broken = |(part, state): (&Part, &PaxosState)| {
             part.expect.as_ref().is_some_and(|it| !state.meets(it, &Pager::none()))
         };
@@ -402,16 +438,17 @@ pub(crate) async fn read(registers: &impl Registers, key: &KeyName) -> Result<Pa
 /// the outcome.
 pub async fn settle(registers: &impl Registers, transaction: &Transaction) -> bool {
     let follows_votes = !registers.options().has(Defect::AbortedByTimeout);
-    let Transaction { id, keys, .. } = transaction;
-    let tally = Tally::of(registers, *id, keys, |_| Change::Poll).await.arbitrated(registers, *id, keys).await;
+    let (id, keys) = (transaction.id, &transaction.keys.to_vec());
+    let tally = Tally::of(registers, id, keys, |_| Change::Poll).await.arbitrated(registers, id, keys).await;
     let Some(is_committed) = tally.outcome() else { return false };
     send_outcome(registers, transaction, is_committed && follows_votes).await
 }
 
 async fn send_outcome(registers: &impl Registers, transaction: &Transaction, is_committed: bool) -> bool {
+    let all = transaction.keys.to_vec();
     let send = |key| registers.change(key, Some(transaction.id), Change::Outcome { is_committed });
     let mut all_know = true;
-    for keys in transaction.keys.chunks(keys_at_once(registers)) {
+    for keys in all.chunks(keys_at_once(registers)) {
         all_know &= join_all(keys.iter().map(send)).await.iter().all(Result::is_ok);
     }
     if all_know {
@@ -429,7 +466,7 @@ pub async fn outcome(registers: &impl Registers, id: OpId, keys: &[KeyName]) -> 
     let tally = if tally.holder().is_some() { tally.arbitrated(registers, id, keys).await } else { tally };
     match tally.holder() {
         // Keys outside the transaction always vote no, which proves nothing.
-        Some(holder) if holder.keys != keys => return Err(Failure::refused(Reason::OtherKeys)),
+        Some(holder) if holder.keys.to_vec() != keys => return Err(Failure::refused(Reason::OtherKeys)),
         Some(holder) => Rest(Some((Arc::clone(holder), tally.outcome()))).finish(registers).await,
         None => {}
     }

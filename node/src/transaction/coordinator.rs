@@ -11,6 +11,7 @@ use futures::future::{maybe_done, select};
 use quorate_protocol::admission::quota::{Payer, Quota};
 use quorate_protocol::admission::users::{Grant, User};
 use quorate_protocol::api::failure::{Failure, Outcome, Reason};
+use quorate_protocol::api::since;
 use quorate_protocol::api::validate::{check_issued, check_transaction};
 use quorate_protocol::paxos::Change;
 use quorate_protocol::paxos::operation::Decision;
@@ -41,9 +42,12 @@ const RETRY_AFTER_MAX: u64 = 320_000;
 /// Checks a client's transaction.
 ///
 /// # Errors
-/// It is beyond a limit, or the time in its id is far ahead of the clock.
+/// It is beyond a limit, needs a later cluster version, or the time in its id is far ahead of the clock.
 pub fn check(node: &Node<impl Env>, id: OpId, keys: &[KeyName], parts: &[Part]) -> Result<(), Failure> {
-    check_transaction(keys, parts).and(check_issued(&id, node.latest_ms())).map_err(Failure::refused)
+    check_transaction(keys, parts)
+        .and(since::check_transaction(node.layout().version(), keys.iter(), parts.iter()))
+        .and(check_issued(&id, node.latest_ms()))
+        .map_err(Failure::refused)
 }
 
 /// Commits a transaction that has passed [`check`]. The client gets its `answer` before the keys have the outcome,
@@ -56,9 +60,10 @@ pub async fn commit(
     answer: impl FnOnce(Result<Resolution, Failure>),
 ) {
     // A key that cannot vote would keep the others locked until it can.
-    if let Some(reason) = commit.transaction.keys.iter().find_map(|key| out_of_reach(node, key)) {
+    if let Some(reason) = commit.transaction.keys.iter().find_map(|key| out_of_reach(node, &key)) {
         return answer(Err(Failure::refused(reason).of(commit.attempt)));
     }
+    let _running = commit::is_long(&commit.transaction).then(|| node.transactions.running.enter(commit.transaction.id));
     let (resolution, rest) = commit::commit(&Cluster { node, deadline: Some(deadline) }, commit).await;
     let cluster = Cluster::own(node);
     let mut rest = pin!(maybe_done(rest.finish(&cluster)));
@@ -251,7 +256,7 @@ impl<E: Env> Registers for Cluster<'_, E> {
     fn finished(&self, transaction: &Transaction) {
         let (node, shared) = (self.node, &self.node.transactions);
         node.finished(&[transaction.id]);
-        let replicas: BTreeSet<NodeId> = transaction.keys.iter().map(|key| first_replica(node, key)).collect();
+        let replicas: BTreeSet<NodeId> = transaction.keys.iter().map(|key| first_replica(node, &key)).collect();
         for replica in replicas.into_iter().filter(|replica| *replica != node.me()) {
             let mut finished = shared.finished();
             let ids = finished.entry(replica).or_default();

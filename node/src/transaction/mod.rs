@@ -4,3 +4,4 @@ pub mod commit;
 pub mod coordinator;
 pub mod log_compaction;
 pub mod recovery;
+mod running;

@@ -11,11 +11,12 @@ use futures::stream::FuturesUnordered;
 use quorate_protocol::OpId;
 use quorate_protocol::paxos::proposer::RecoveryJob;
 use quorate_protocol::replica::key::StorageKey;
-use quorate_protocol::transaction::votes::{KeyName, Transaction};
+use quorate_protocol::transaction::votes::{KeyName, Transaction, Vote};
 use quorate_ring::NodeId;
 
 use super::coordinator::Cluster;
 use super::log_compaction::compact_log;
+use super::running::{self, Running};
 use crate::env::Event;
 use crate::message::TaskRequest;
 use crate::task::{Signal, note_within};
@@ -29,6 +30,9 @@ const JOBS_AT_ONCE: usize = 256;
 /// How long the node collects finished transactions before it notifies peers, in microseconds.
 const NOTIFY_AFTER: u64 = 10_000;
 
+/// Pause before recovery asks again about a transaction that is running, in microseconds.
+const ASK_AGAIN_AFTER: u64 = 100_000;
+
 /// What the transactions of one process share.
 #[derive(Debug, Default)]
 pub struct Transactions {
@@ -38,12 +42,15 @@ pub struct Transactions {
     finished: Mutex<BTreeMap<NodeId, Vec<OpId>>>,
     pub(super) has_finished: Signal,
     pub(super) forwarded: AtomicUsize,
+    pub(crate) running: Running,
 }
 
 /// What a recovery job is about.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Subject {
     Transaction(OpId),
+    /// A long transaction, which is left alone while it runs. That job must not displace one that wounds it.
+    Abandoned(OpId),
     Log(KeyName),
 }
 
@@ -64,7 +71,8 @@ impl Transactions {
     /// Queues a job that a key's proposer has found, unless it is a duplicate or the queue is full.
     pub fn add(&self, key: &StorageKey, job: RecoveryJob) {
         let subject = match &job {
-            RecoveryJob::Settle(transaction) => Subject::Transaction(transaction.id),
+            RecoveryJob::Settle(transaction) if commit::is_long(transaction) => Subject::Abandoned(transaction.id),
+            RecoveryJob::Settle(transaction) | RecoveryJob::Wound(transaction) => Subject::Transaction(transaction.id),
             RecoveryJob::CompactLog => Subject::Log(KeyName { bucket: key.bucket(), key: key.key().to_vec().into() }),
         };
         let mut jobs = self.jobs();
@@ -115,15 +123,33 @@ pub async fn run(node: &Node<impl Env>) {
 
 async fn run_job(node: &Node<impl Env>, subject: Subject, job: RecoveryJob) {
     match (&subject, job) {
-        (_, RecoveryJob::Settle(transaction)) => settle(node, &transaction).await,
+        (_, RecoveryJob::Settle(transaction)) => settle_if_abandoned(node, &transaction).await,
+        (_, RecoveryJob::Wound(transaction)) => settle(node, &transaction).await,
         (Subject::Log(name), _) => while compact_log(&Cluster::own(node), name).await == Ok(true) {},
-        (Subject::Transaction(_), RecoveryJob::CompactLog) => unreachable!("a log has a key"),
+        (_, RecoveryJob::CompactLog) => unreachable!("a log has a key"),
     }
     node.transactions.jobs().open.remove(&subject);
 }
 
 /// Resolves a transaction that has left a vote behind.
-pub(crate) async fn settle(node: &Node<impl Env>, transaction: &Transaction) {
+pub(crate) async fn resolve(node: &Node<impl Env>, vote: &Vote) {
+    // Otherwise each of its keys would poll all the others.
+    let is_over = commit::is_long(&vote.transaction) && node.confirmed().is_finished(&vote.transaction.id);
+    if vote.holds() || !is_over {
+        settle_if_abandoned(node, &vote.transaction).await;
+    }
+}
+
+async fn settle_if_abandoned(node: &Node<impl Env>, transaction: &Transaction) {
+    if commit::is_long(transaction) && running::is_anywhere(node, transaction.id).await {
+        node.env.sleep_until(node.now().after(ASK_AGAIN_AFTER)).await;
+    } else {
+        settle(node, transaction).await;
+    }
+}
+
+async fn settle(node: &Node<impl Env>, transaction: &Transaction) {
+    let _running = commit::is_long(transaction).then(|| node.transactions.running.enter(transaction.id));
     node.env.observe(Event::Resolving);
     commit::settle(&Cluster::own(node), transaction).await;
 }

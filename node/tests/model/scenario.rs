@@ -170,7 +170,8 @@ pub(crate) fn change(what: Do) -> Change {
         Do::Increment => Change::Modify(Function::Increment(1)),
         Do::End => Change::End { before_ms: ENDED_BEFORE_MS },
         Do::Vote(value) => {
-            let keys = ["here", "elsewhere"].map(|key| KeyName { bucket: BucketId(0), key: key.into() }).to_vec();
+            let keys =
+                ["here", "elsewhere"].map(|key| KeyName { bucket: BucketId(0), key: key.into() }).into_iter().collect();
             let part = Part { expect: None, update: Some(Update::Write(body(value))) };
             Change::Vote(Transaction { id: op_id(0, 0), since_ms: 0, keys }.into(), part)
         }

@@ -161,15 +161,21 @@ async fn run(scenario: &Scenario, place: usize, registers: &Replay<'_>) {
         Job::Retry(which) => send(registers, &commit(scenario, which, Attempt(1))).await,
         Job::LateVote(which, part) => {
             let Commit { transaction, parts, .. } = of(which);
-            alone(transaction.keys[part].key[0], Some(transaction.id), Change::Vote(transaction, parts[part].clone()))
-                .await;
+            alone(
+                transaction.keys.to_vec()[part].key[0],
+                Some(transaction.id),
+                Change::Vote(transaction, parts[part].clone()),
+            )
+            .await;
         }
         Job::Settle(which) => _ = commit::settle(registers, &of(which).transaction).await,
-        Job::Ask(which) => tell(match commit::outcome(registers, id(which), &of(which).transaction.keys).await {
-            Ok(OutcomeReply::Applied { .. }) => Told::Outcome(true),
-            Ok(OutcomeReply::NotApplied(_)) => Told::Outcome(false),
-            Ok(OutcomeReply::Unknown(_)) | Err(_) => Told::Nothing,
-        }),
+        Job::Ask(which) => {
+            tell(match commit::outcome(registers, id(which), &of(which).transaction.keys.to_vec()).await {
+                Ok(OutcomeReply::Applied { .. }) => Told::Outcome(true),
+                Ok(OutcomeReply::NotApplied(_)) => Told::Outcome(false),
+                Ok(OutcomeReply::Unknown(_)) | Err(_) => Told::Nothing,
+            })
+        }
         Job::Get(key) => {
             tell(Told::Numbers(alone(key, None, Change::Identity).await.siblings.iter().map(number_of).collect()))
         }
@@ -178,7 +184,8 @@ async fn run(scenario: &Scenario, place: usize, registers: &Replay<'_>) {
             _ => Told::Nothing,
         }),
         Job::Snapshot => {
-            let transaction = Arc::new(Transaction { id: id(100 + place), since_ms: 1, keys: vec![name(0), name(1)] });
+            let transaction =
+                Arc::new(Transaction { id: id(100 + place), since_ms: 1, keys: (0..2).map(name).collect() });
             send(registers, &Commit { transaction, parts: vec![Part::default(); 2], attempt: Attempt(0) }).await;
         }
         Job::Tidy => {

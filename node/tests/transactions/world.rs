@@ -217,7 +217,7 @@ impl Model for Scenario {
                     let vote = Change::Vote(Arc::clone(&sent.transaction), sent.parts[at].clone());
                     let change =
                         if matches!(before, Before::Vote(..)) { vote } else { Change::Outcome { is_committed: true } };
-                    (sent.transaction.keys[at].clone(), Some(id(which)), change)
+                    (sent.transaction.keys.to_vec()[at].clone(), Some(id(which)), change)
                 }
                 Before::Push(count) => {
                     let push = LogChange::Push((0..count).map(|entry| Bytes::from(vec![entry])).collect());

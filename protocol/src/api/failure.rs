@@ -16,7 +16,8 @@ use serde::{Deserialize, Serialize};
 use crate::ids::Attempt;
 use crate::limits::{
     COMMAND_ENTRIES_MAX, COMMANDS_MAX, OPERATION_ENTRIES_MAX, TRANSACTION_KEYS_MAX, TRANSACTION_NAMES_BYTES_MAX,
-    TRANSACTION_READ_BYTES_MAX, VALUE_BYTES_MAX,
+    TRANSACTION_READ_BYTES_MAX, TRANSACTION_VALUES_BYTES_MAX, TRANSACTION_WORDS_MAX, V18_TRANSACTION_KEYS_MAX,
+    V18_TRANSACTION_NAMES_BYTES_MAX, VALUE_BYTES_MAX,
 };
 use crate::paxos::state::Inapplicable;
 use crate::quorum::level::{InvalidLevel, Level};
@@ -346,7 +347,10 @@ pub enum Reason {
     #[error(transparent)]
     Excess(Excess),
     /// What is to be a collection, or entries of one, is malformed.
-    #[error("these are not the entries of such a collection: a word is missing or malformed, or a score is no number")]
+    #[error(
+        "these are not the entries of such a collection: a word is missing or malformed, or a score is no number \
+         (a list takes no removal until an upgrade from 0.1.0 is finalised)"
+    )]
     NoCollection,
     /// A command below `linearizable` has to see all that came before, or is sent again and would be applied twice.
     #[error("below linearizable this command cannot be run, or not be sent again")]
@@ -358,15 +362,22 @@ pub enum Reason {
 pub enum Excess {
     /// It has no key, or too many.
     #[error(
-        "a transaction has 1 to {TRANSACTION_KEYS_MAX} keys, of at most {} KiB together",
-        TRANSACTION_NAMES_BYTES_MAX >> 10
+        "a transaction has 1 to {TRANSACTION_KEYS_MAX} keys, of at most {} KiB together \
+         ({V18_TRANSACTION_KEYS_MAX} keys and {} KiB until an upgrade from 0.1.0 is finalised)",
+        TRANSACTION_NAMES_BYTES_MAX >> 10,
+        V18_TRANSACTION_NAMES_BYTES_MAX >> 10
     )]
     Keys,
     /// It names a key twice.
     #[error("a transaction checks a key once and changes it once, and either gets it or does that")]
     KeyTwice,
     /// It brings too many bytes.
-    #[error("a transaction brings at most {} MiB of values", VALUE_BYTES_MAX >> 20)]
+    #[error(
+        "a transaction brings at most {} MiB in {TRANSACTION_WORDS_MAX} values, and {} MiB for one key \
+         (for all keys until an upgrade from 0.1.0 is finalised)",
+        TRANSACTION_VALUES_BYTES_MAX >> 20,
+        VALUE_BYTES_MAX >> 20
+    )]
     Values,
     /// It finds too many bytes.
     #[error("a transaction reads at most {} MiB of values", TRANSACTION_READ_BYTES_MAX >> 20)]

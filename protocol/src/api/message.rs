@@ -3,17 +3,17 @@
 
 use bytes::Bytes;
 use quorate_ring::{NodeId, PartitionId};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::api::collection::query::{Answer, Step};
 use crate::api::collection::{Collection, Command, Kind, Outline};
 use crate::api::failure::{Failure, Outcome, Reason, Receipt};
 pub use crate::api::outcome::{NotAppliedWhy, OutcomeReply, UnknownWhy};
 use crate::api::range::{Followed, Range};
-use crate::bounded::at_most;
+use crate::bounded::{at_most, at_most_while};
 use crate::client::op_ids::CONFIRMATIONS_MAX;
 use crate::client::watch::Position;
-use crate::limits::{ANSWER_BYTES_MAX, CONTEXT_LEN_MAX, STEPS_MAX, TRANSACTION_KEYS_MAX};
+use crate::limits::{ANSWER_BYTES_MAX, CONTEXT_LEN_MAX, STEPS_MAX, TRANSACTION_KEYS_MAX, TRANSACTION_WORDS_MAX};
 use crate::membership::layout::LayoutRefusal;
 use crate::paxos::state::Inapplicable;
 use crate::paxos::{Change, Confirmation, Token};
@@ -382,12 +382,20 @@ pub struct CommitRequest {
     /// When it was first tried, under any id, in milliseconds since 1970.
     pub since_ms: u64,
     /// Its keys, the same in every attempt and in the same order.
-    #[serde(deserialize_with = "at_most::<_, _, TRANSACTION_KEYS_MAX>")]
+    #[serde(deserialize_with = "bounded_parts")]
     pub parts: Vec<KeyPart>,
     /// Whether the answer waits until the keys have the outcome. Only eventual operations can tell.
     pub until_written: bool,
     /// Microseconds until the client stops waiting.
     pub micros_left: u64,
+}
+
+fn bounded_parts<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<KeyPart>, D::Error> {
+    let mut words = 0;
+    at_most_while::<_, _, TRANSACTION_KEYS_MAX>(deserializer, |KeyPart { part, .. }: &KeyPart| {
+        words += part.values().count();
+        words <= TRANSACTION_WORDS_MAX
+    })
 }
 
 /// What a transaction does to one key.

@@ -3,6 +3,9 @@
 //! A client checks before it sends, so that its caller need not wait for the refusal. A node checks again, because it
 //! trusts no client. Both give the same reason.
 
+use std::collections::BTreeSet;
+use std::iter::once;
+
 use bytes::Bytes;
 
 use crate::api::collection::{Collection, Command, Kind, Outline};
@@ -10,7 +13,8 @@ use crate::api::failure::{Excess, Reason, Sized};
 use crate::ids::OpId;
 use crate::limits::{
     COLLECTION_BYTES_MAX, COMMAND_ENTRIES_MAX, COMMANDS_MAX, KEY_BYTES_MAX, OPERATION_ENTRIES_MAX,
-    TRANSACTION_KEYS_MAX, TRANSACTION_NAMES_BYTES_MAX, TTL_MS_MAX, VALUE_BYTES_MAX,
+    TRANSACTION_KEYS_MAX, TRANSACTION_NAMES_BYTES_MAX, TRANSACTION_VALUES_BYTES_MAX, TRANSACTION_WORDS_MAX, TTL_MS_MAX,
+    VALUE_BYTES_MAX,
 };
 use crate::paxos::Function;
 use crate::paxos::operation::ISSUED_AHEAD_MS_MAX;
@@ -76,16 +80,15 @@ pub fn check_transaction(keys: &[KeyName], parts: &[Part]) -> Result<(), Reason>
     if !(1..=TRANSACTION_KEYS_MAX).contains(&keys.len()) || names > TRANSACTION_NAMES_BYTES_MAX {
         return Err(Reason::Excess(Excess::Keys));
     }
-    // An entry of the largest size still needs a name.
-    let edits = parts.iter().filter_map(|part| part.update.as_ref()?.function());
-    let edited: usize =
-        edits.filter(|it| matches!(it, Function::Edit(_))).flat_map(Function::values).map(Bytes::len).sum();
-    if values > VALUE_BYTES_MAX + edited.min(KEY_BYTES_MAX) {
+    let words = parts.iter().flat_map(Part::values).count();
+    let each_fits = parts.iter().all(|part| fit_one_value(once(part)));
+    if values > TRANSACTION_VALUES_BYTES_MAX || words > TRANSACTION_WORDS_MAX || !each_fits {
         return Err(Reason::Excess(Excess::Values));
     }
-    for (index, (name, part)) in keys.iter().zip(parts).enumerate() {
+    let mut seen = BTreeSet::new();
+    for (name, part) in keys.iter().zip(parts) {
         check_key(&name.key)?;
-        if keys[..index].contains(name) {
+        if !seen.insert(name) {
             return Err(Reason::Excess(Excess::KeyTwice));
         }
         match &part.update {
@@ -95,6 +98,12 @@ pub fn check_transaction(keys: &[KeyName], parts: &[Part]) -> Result<(), Reason>
         }
     }
     Ok(())
+}
+
+/// Whether these parts together bring no more than the largest value. An entry of that size still needs a name.
+pub(super) fn fit_one_value<'a>(parts: impl Iterator<Item = &'a Part> + Clone) -> bool {
+    let edited: usize = parts.clone().flat_map(Part::commands).flat_map(Command::values).map(Bytes::len).sum();
+    parts.flat_map(Part::values).map(Bytes::len).sum::<usize>() <= VALUE_BYTES_MAX + edited.min(KEY_BYTES_MAX)
 }
 
 /// Refuses a transaction id that is far ahead of the clock. A key allows more if its horizon is ahead. But a

@@ -73,7 +73,9 @@ impl Confirmed {
         self.finished[0].insert(transaction);
     }
 
-    pub(crate) fn is_finished(&self, transaction: &OpId) -> bool {
+    /// Whether all keys of a transaction are known to have its outcome.
+    #[must_use]
+    pub fn is_finished(&self, transaction: &OpId) -> bool {
         self.finished.iter().any(|finished| finished.contains(transaction))
     }
 

@@ -161,6 +161,12 @@ impl Change {
         let expected = if let Some(Expect::Value(value)) = expect { Some(value) } else { None };
         expected.into_iter().chain(body.and_then(Body::value)).chain(function.into_iter().flat_map(Function::values))
     }
+
+    /// Its commands, if it edits a collection outside a transaction.
+    #[must_use]
+    pub fn commands(&self) -> &[Command] {
+        if let Self::Modify(Function::Edit(commands)) = self.without_fence() { commands } else { &[] }
+    }
 }
 
 /// The result of an operation.

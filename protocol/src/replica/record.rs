@@ -91,11 +91,12 @@ impl KeyRecord {
             || (state.votes.has_writer() && !options.has(Defect::QuorumMissesCommit))
     }
 
-    /// Whether the key is held, or is deleted and keeps its record only for votes.
+    /// Whether the key is held, has the vote of a large transaction, or is deleted and keeps its record only for votes.
     #[must_use]
     pub fn has_open_votes(&self) -> bool {
         let is_open = |state: &PaxosState| {
-            state.votes.is_held() || (!state.votes.is_empty() && !state.siblings.has_value_at(u64::MAX))
+            state.votes.iter().any(|vote| vote.holds() || vote.transaction.is_large())
+                || (!state.votes.is_empty() && !state.siblings.has_value_at(u64::MAX))
         };
         self.paxos.accepted.as_ref().is_some_and(|accepted| is_open(&accepted.state))
     }

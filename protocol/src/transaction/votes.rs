@@ -22,10 +22,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::key_names::KeyNames;
+use crate::api::collection::Command;
 use crate::bounded::at_most;
 use crate::defect::Defect;
 use crate::ids::{BucketId, OpId};
-use crate::limits::TRANSACTION_KEYS_MAX;
+use crate::limits::V18_TRANSACTION_KEYS_MAX;
 use crate::options::Options;
 use crate::pages::Pager;
 use crate::paxos::confirmed::Confirmed;
@@ -56,8 +58,7 @@ pub struct Transaction {
     /// When it was first tried, in milliseconds since 1970. An older one goes first.
     pub since_ms: u64,
     /// All its keys.
-    #[serde(deserialize_with = "at_most::<_, _, TRANSACTION_KEYS_MAX>")]
-    pub keys: Vec<KeyName>,
+    pub keys: KeyNames,
 }
 
 /// A short number that tells one list of keys from another.
@@ -68,6 +69,12 @@ pub fn digest(keys: &[KeyName]) -> u32 {
 }
 
 impl Transaction {
+    /// Whether its votes are too large to stay until the next change of their keys. None of protocol 18 is.
+    #[must_use]
+    pub fn is_large(&self) -> bool {
+        self.keys.count() > V18_TRANSACTION_KEYS_MAX
+    }
+
     /// Whether it goes before another one.
     #[must_use]
     pub fn is_older(&self, than: &Self) -> bool {
@@ -98,6 +105,10 @@ impl Part {
     #[must_use]
     pub fn is_get(&self) -> bool {
         *self == Self::default()
+    }
+
+    pub(crate) fn commands(&self) -> &[Command] {
+        if let Some(Update::Modify(Function::Edit(commands))) = &self.update { commands } else { &[] }
     }
 
     /// The values that it carries.
@@ -173,10 +184,9 @@ impl Vote {
     fn bytes(&self) -> usize {
         /// An id, two times, a token and the length of a result.
         const VOTE_BYTES: usize = 160;
-        let keys = self.transaction.keys.iter().map(|name| name.key.len() + 8);
         let update = if let Stage::Writes(update) = &self.stage { Some(update) } else { None };
         let values = update.into_iter().flat_map(Update::values).chain(&self.result);
-        VOTE_BYTES + keys.chain(values.map(|value| value.len() + 8)).sum::<usize>()
+        VOTE_BYTES + self.transaction.keys.bytes() + values.map(|value| value.len() + 8).sum::<usize>()
     }
 }
 
@@ -347,7 +357,7 @@ fn vote(
     };
     let stage = part.update.clone().map_or(Stage::Reads, Stage::Writes);
     let vote = Vote { transaction: Arc::clone(transaction), hlc: author.hlc, token, result, stage };
-    let awaits_other_keys = transaction.keys.len() != 1 && !options.has(Defect::UndecidedUpdateShown);
+    let awaits_other_keys = transaction.keys.count() != 1 && !options.has(Defect::UndecidedUpdateShown);
     if !awaits_other_keys {
         return end(state, &vote, true, author, options, pager);
     }
@@ -379,7 +389,7 @@ fn end(
     let marks_applied = !options.has(Defect::OutcomeWrittenTwice);
     let committed = if marks_applied { Vote { stage: Stage::Committed, ..vote.clone() } } else { vote.clone() };
     let decision = committed.decision();
-    if vote.transaction.keys.len() > 1 && !options.has(Defect::CommitForgottenEarly) {
+    if vote.transaction.keys.count() > 1 && !options.has(Defect::CommitForgottenEarly) {
         state.votes.0.push(Arc::new(committed));
     }
     decision

@@ -2,10 +2,10 @@
 
 use futures::channel::oneshot;
 use quorate_node::message::{NoAnswer, ReplicaCall};
-use quorate_node::service::peer;
+use quorate_node::service::{Draft, peer};
 use quorate_node::{service, snapshot};
 use quorate_protocol::api::failure::Failure;
-use quorate_protocol::api::message::{ChangeReply, CommitReply, WriteReply};
+use quorate_protocol::api::message::{ChangeReply, CommitReply, Paging, QueryReply, QueryRequest, WriteReply};
 use quorate_protocol::replica::ReplicaRequest;
 use quorate_protocol::{Siblings, Tick};
 use quorate_ring::NodeId;
@@ -43,7 +43,7 @@ impl Node {
                 Request::Change(request) => {
                     node.env.leaving(service::change(node, request).await, ChangeReply::shed).map(Reply::Change)
                 }
-                Request::Query(request) => Box::pin(service::query(node, request)).await.map(Reply::Query),
+                Request::Query(request) => Box::pin(query(node, request)).await.map(Reply::Query),
                 Request::Outcome(request) => Box::pin(service::outcome(node, request)).await.map(Reply::Outcome),
                 Request::Scan(request) => Box::pin(service::scan(node, request)).await.map(Reply::Scan),
                 Request::Settle(request) => Box::pin(service::settle(node, request)).await.map(Reply::Outcome),
@@ -97,4 +97,22 @@ impl Handle {
         }
         answer
     }
+}
+
+/// A [`Draft`] gives the answers of some linearizable queries, if it has read the same version.
+async fn query(
+    node: &quorate_node::Node<impl quorate_node::Env>,
+    request: QueryRequest,
+) -> Result<QueryReply, Failure> {
+    let mut reply = service::query(node, request.clone()).await?;
+    if request.paging == Paging::First
+        && reply.read.token.is_some_and(|token| token.seq % 2 == 1)
+        && let Ok(mut draft) = Draft::read(node, request.read).await
+        && draft.token == reply.read.token
+    {
+        for (step, answer) in request.steps.iter().zip(&mut reply.answers) {
+            *answer = draft.take(node, step).await?;
+        }
+    }
+    Ok(reply)
 }

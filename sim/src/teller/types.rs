@@ -214,7 +214,12 @@ fn drawn_long(random: &mut Random, kind: Kind, names: u64, value: u64) -> Comman
     let names = BTreeSet::from_iter((0..count).map(|_| name(random, names))).into_iter();
     let values = (value..).map(|value| Bytes::from(value.to_string()));
     match (kind, random.below(100)) {
-        (Kind::List, 0..25) => {
+        (Kind::List, 18..25) => {
+            // Each names an end, so it removes something, as the trims do.
+            let indexes = random.pick(&[["0", "2"], ["-1", "1"], ["5", "0"], ["-3", "-1"], ["0", "-1"]]);
+            Command::Remove { kind, names: indexes.map(Bytes::from).into() }
+        }
+        (Kind::List, 0..18) => {
             // Each removes something. The judge could not tell one that does not from the change before it.
             let (first, last) = random.pick(&[(1, -1), (0, -2), (2, -3), (1, 6), (-9, -2)]);
             Command::Trim(first, last)

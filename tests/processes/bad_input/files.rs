@@ -104,9 +104,9 @@ async fn input_beyond_a_limit_gets_a_short_refusal() {
         (&format!("seq -f 'a%g = 1' 500 | {configuration}"), "more errors are not shown"),
         ("q get a --session /dev/zero", "limit of 1 MiB"),
         ("q get a --authority /dev/zero", "limit of 64 KiB"),
-        ("seq -f 'put k%g 1' 100000 | q txn", "1 to 128 keys"),
+        ("seq -f 'put k%g 1' 100000 | q txn", "1 to 1024 keys"),
         ("yes 'push log 1' | head -150000 | q txn", "entries"),
-        ("q snapshot $(seq 50000)", "1 to 128 keys"),
+        ("q snapshot $(seq 50000)", "1 to 1024 keys"),
     ] {
         refused(&cluster, script).await.says(limit);
     }

@@ -60,6 +60,8 @@ const REREAD_AFTER_ROUNDS: u64 = 8;
 pub enum RecoveryJob {
     /// Poll the keys of a transaction, and tell them the outcome.
     Settle(Arc<Transaction>),
+    /// The same even if its coordinator is at work: an older transaction waits for it, perhaps in a deadlock.
+    Wound(Arc<Transaction>),
     /// Copy or delete chunks of the log whose tail this key is.
     CompactLog,
 }
@@ -273,13 +275,15 @@ impl Proposer {
             let since = blocking_since.iter().find(|(id, _)| *id == holder.id).map(|(_, since)| *since);
             blocking_since.extend(since.is_none().then_some((holder.id, now)));
             let is_older = |waiting: &Waiting| waiting.transaction().is_some_and(|it| it.is_older(holder));
-            let timeout = match self.queue.iter().any(is_older) {
+            let wounds = self.queue.iter().any(is_older);
+            let timeout = match wounds {
                 true => TIMEOUT_ROUNDS_OF_OLDER * round,
                 false => TIMEOUT_MICROS_MIN.max(TIMEOUT_ROUNDS * round),
             };
             let due = since.unwrap_or(now).after(timeout_max.min(timeout));
             if due <= now {
-                recovery_jobs.push(RecoveryJob::Settle(Arc::clone(holder)));
+                let job = if wounds { RecoveryJob::Wound } else { RecoveryJob::Settle };
+                recovery_jobs.push(job(Arc::clone(holder)));
             } else {
                 wake = wake.min(due);
             }

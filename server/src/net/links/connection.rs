@@ -243,7 +243,14 @@ pub(crate) async fn ask(
     let main = link.connection().ok_or(NoAnswer::Unreachable)?;
     let is_short =
         matches!(request, TaskRequest::Ping | TaskRequest::Taken(_) | TaskRequest::Store(_) | TaskRequest::Usage(_));
-    let is_of_clients = matches!(request, TaskRequest::Range(_) | TaskRequest::Propose(_) | TaskRequest::Finished(_));
+    let is_of_clients = matches!(
+        request,
+        TaskRequest::Range(_)
+            | TaskRequest::Propose(_)
+            | TaskRequest::Finished(_)
+            | TaskRequest::Runs(_)
+            | TaskRequest::Gateway(_)
+    );
     let is_of_members = matches!(
         request,
         TaskRequest::MarkDirectory(_) | TaskRequest::Stopping(_) | TaskRequest::Reached | TaskRequest::DiskLatency(_)

@@ -72,7 +72,7 @@ fn eventual_records() -> Vec<(&'static str, KeyRecord)> {
 
 /// Accepted and not decided, with a fencing token, each kind of answer, and each stage of a vote.
 fn undecided_record() -> KeyRecord {
-    let keys = vec![KeyName { bucket: BucketId(7), key: "k".into() }];
+    let keys = [KeyName { bucket: BucketId(7), key: "k".into() }].into_iter().collect();
     let transaction = Arc::new(Transaction { id: OP, since_ms: 900, keys });
     let vote = |stage| Vote { transaction: Arc::clone(&transaction), hlc: Hlc(78), token: TOKEN, result: None, stage };
     let writes = [Update::Write(Body::Tombstone), Update::Modify(Function::Increment(-1))].map(Stage::Writes);

@@ -83,6 +83,9 @@ impl Applied<'_> {
         match command {
             Command::Put { kind, words, .. } => puts(*kind, words),
             Command::Push(_, values) => puts(Kind::List, values),
+            Command::Trim(..) | Command::Remove { kind: Kind::List, .. } => {
+                entries(Kind::List, &self.trimmed).map(|(place, _)| (place, Effect::Removes)).collect()
+            }
             Command::Remove { kind, names } => {
                 names.iter().map(|name| (Place::named(*kind, name.clone()), Effect::Removes)).collect()
             }
@@ -99,9 +102,6 @@ impl Applied<'_> {
                 };
                 let sum = self.result.filter(|_| self.hlc.is_none());
                 vec![(place, sum.map_or(Effect::Adds(*by), |sum| Effect::Puts(number(sum))))]
-            }
-            Command::Trim(..) => {
-                entries(Kind::List, &self.trimmed).map(|(place, _)| (place, Effect::Removes)).collect()
             }
             Command::Expire(_) => Vec::new(),
             other => unreachable!("no teller asks for {other:?}"),

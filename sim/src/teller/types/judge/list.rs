@@ -12,7 +12,7 @@ use quorate_protocol::version::hlc::Hlc;
 use quorate_protocol::version::siblings::{Place, Writer};
 use quorate_protocol::{Dot, Siblings, Tick};
 
-use super::Applied;
+use super::{Applied, number};
 use crate::call::ShortId;
 use crate::teller::types::{Does, Sighting};
 
@@ -24,7 +24,7 @@ struct Entry {
     removed_by: Vec<usize>,
 }
 
-/// Tells each trim what it removes. Returns the first pop or sighting that is out of order.
+/// Tells each trim and removal what it removes. Returns the first pop or sighting that is out of order.
 pub(super) fn judge(
     all: &mut [Applied<'_>],
     sightings: &[&Sighting],
@@ -72,8 +72,8 @@ pub(super) fn judge(
                 }
                 taken
             }
-            Does::Command(Command::Trim(first, last)) => {
-                let kept = &list[span(*first, *last, list.len())];
+            Does::Command(command @ (Command::Trim(..) | Command::Remove { .. })) => {
+                let kept = kept_by(command, &list);
                 all[index].trimmed = known.into_iter().filter(|value| !kept.contains(value)).collect();
                 all[index].trimmed.clone()
             }
@@ -87,6 +87,15 @@ pub(super) fn judge(
         let Sighting { key, held, .. } = sightings.iter().find(|it| !is_sorted(&it.held))?;
         Some(format!("{key} {} is shown as {:?}", held.context(), values(held)))
     })
+}
+
+/// What a trim, or a removal by index, leaves of a list.
+fn kept_by(command: &Command, list: &[Bytes]) -> Vec<Bytes> {
+    if let Command::Trim(first, last) = command {
+        return list[span(*first, *last, list.len())].to_vec();
+    }
+    let is_named = |rank: i64| command.values().iter().any(|it| [rank, rank - list.len() as i64].contains(&number(it)));
+    list.iter().zip(0..).filter(|(_, rank)| !is_named(*rank)).map(|(value, _)| value.clone()).collect()
 }
 
 impl Applied<'_> {

@@ -1,0 +1,62 @@
+//! Running transactions: the long ones that this node commits or recovers now.
+//!
+//! A poll aborts a transaction whose keys have not all voted. With many keys that takes seconds, so a time-out cannot
+//! tell it from one whose coordinator has died. Recovery therefore asks the nodes first. This only ensures progress:
+//! any node may poll at any time.
+
+use std::sync::Mutex;
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use quorate_protocol::OpId;
+
+use crate::message::{TaskRequest, TaskResponse};
+use crate::task::{lock, note_within};
+use crate::{Env, Node};
+
+/// One id for each request or recovery job. Their limits bound it.
+#[derive(Debug, Default)]
+pub(crate) struct Running(Mutex<Vec<OpId>>);
+
+/// Counts a transaction as running, until this is dropped.
+pub(super) struct Entry<'a>(&'a Running, OpId);
+
+impl Running {
+    pub(crate) fn has(&self, id: OpId) -> bool {
+        lock(&self.0).contains(&id)
+    }
+
+    pub(super) fn enter(&self, id: OpId) -> Entry<'_> {
+        lock(&self.0).push(id);
+        Entry(self, id)
+    }
+}
+
+impl Drop for Entry<'_> {
+    fn drop(&mut self) {
+        let mut ids = lock(&self.0.0);
+        let index = ids.iter().position(|id| *id == self.1).expect("it was entered");
+        ids.swap_remove(index);
+    }
+}
+
+/// Whether this node runs a transaction, or a peer says in time that it does.
+pub(super) async fn is_anywhere(node: &Node<impl Env>, id: OpId) -> bool {
+    let (here, request) = (&node.transactions.running, TaskRequest::Runs(id));
+    if here.has(id) {
+        return true;
+    }
+    let mut answers = FuturesUnordered::new();
+    for peer in node.layout().others(node.me()) {
+        if node.version_with(peer) >= Some(request.since()) {
+            answers.push(node.env.ask(peer, request.clone(), note_within(node, peer)));
+        }
+    }
+    while let Some(answer) = answers.next().await {
+        if matches!(answer, Ok(TaskResponse::Runs(true))) {
+            return true;
+        }
+    }
+    // Another of its keys may have begun the recovery meanwhile.
+    here.has(id)
+}
