@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, Weak};
 
 use quorate_anti_entropy::{HandoffOptions, HintLimits};
 use quorate_protocol::admission::quota::Meters;
@@ -30,6 +30,7 @@ use crate::membership::lag::Lags;
 use crate::membership::peers::Peers;
 use crate::membership::placement::{Overrides, Placement};
 use crate::membership::readiness::Readiness;
+use crate::message::GatewayInbox;
 use crate::message::PurgedMark;
 use crate::repair::scrub::Scrub;
 use crate::repair::sync::copy::Copier;
@@ -81,7 +82,7 @@ pub struct Node<E: Env> {
     pub(crate) usage: Mutex<quota::Counts>,
     pub(crate) client_load: ClientLoad,
     /// Takes the messages of other gateways.
-    pub gateway: std::sync::OnceLock<std::sync::Weak<dyn crate::message::GatewayInbox>>,
+    pub gateway: Mutex<Option<Weak<dyn GatewayInbox>>>,
 
     /// The operations that this node coordinates.
     pub shards: Shards<E>,
@@ -230,7 +231,7 @@ impl<E: Env> Node<E> {
             meters: Mutex::default(),
             usage: Mutex::default(),
             client_load: ClientLoad::default(),
-            gateway: Default::default(),
+            gateway: Mutex::default(),
             shards: Shards::new(settings.shards),
             ballots: boot.last.ballots(id, options).into(),
             confirmed: RwLock::default(),

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::io::Write;
 use std::pin::pin;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, PoisonError, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -134,7 +134,7 @@ impl Running {
 
     /// Passes the messages of other gateways to this one.
     pub fn set_inbox(&self, inbox: Weak<dyn GatewayInbox>) {
-        self.0.server.node.gateway.get_or_init(|| inbox);
+        *self.0.server.node.gateway.lock().unwrap_or_else(PoisonError::into_inner) = Some(inbox);
     }
 
     /// The other members that are up, and take messages for their gateways.

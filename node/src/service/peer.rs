@@ -22,7 +22,7 @@ use crate::replica::loading::{Load, load_all};
 use crate::replica::pages::fetch::{self, FETCH_MICROS};
 use crate::replica::{Served, brought, disk_latency};
 use crate::snapshot::participant;
-use crate::task::{Throttle, wait};
+use crate::task::{Throttle, lock, wait};
 use crate::transaction::coordinator;
 use crate::{Env, Node, replica};
 
@@ -85,7 +85,7 @@ pub async fn answer(node: &Node<impl Env>, from: NodeId, request: TaskRequest) -
             Box::pin(fetch::answer(node, node.locate(bucket, &key), *request)).await
         }
         TaskRequest::Gateway(message) => {
-            let gateway = node.gateway.get().and_then(Weak::upgrade);
+            let gateway = lock(&node.gateway).as_ref().and_then(Weak::upgrade);
             Ok(TaskResponse::Gateway(gateway.map(|it| it.receive(from, &message)).unwrap_or_default()))
         }
         TaskRequest::Runs(id) => Ok(TaskResponse::Runs(node.transactions.running.has(id))),
