@@ -182,7 +182,7 @@ def test_what_is_too_large_is_refused_and_the_connection_goes_on(redis):
         assert redis(*words).startswith("-ERR ")
     assert redis("STRLEN", key) == MIB
     redis("MULTI")
-    assert [redis("PING")[:4] for _ in range(2_001)] == ["QUEU"] * 2_000 + ["-ERR"]
+    assert [redis("PING")[:4] for _ in range(10_001)] == ["QUEU"] * 10_000 + ["-ERR"]
     assert redis("EXEC").startswith("-EXECABORT ")
 
 

@@ -66,10 +66,12 @@ def test_an_mset_is_seen_whole(together):
     assert all(a == b for a, b in seen)
 
 
-def test_the_writes_of_a_pipeline_are_seen_in_their_order(together):
+@pytest.mark.parametrize("put", [["SET"], ["EVAL", "redis.call('set', KEYS[1], ARGV[1])", 1]])
+def test_the_writes_of_a_pipeline_are_seen_in_their_order(together, put):
     def write(redis, number):
-        pipeline(redis, *(["SET", key, number] for key in "pqrt"))
+        pipeline(redis, *([*put, key, number] for key in "pqrt"))
 
+    together(lambda redis: redis("DEL", *"pqrt"))
     seen = while_written(together, write, lambda redis: pipeline(redis, *(["GET", key] for key in "trqp")))
     assert all(values == sorted(values) for values in seen)
 

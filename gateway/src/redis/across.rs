@@ -86,10 +86,14 @@ impl Command {
 }
 
 impl Keys {
-    /// Runs a command once, as a transaction.
-    pub(super) async fn run_across(self: &Arc<Self>, command: &'static Command, args: Vec<Bytes>) -> Answer {
+    /// Queues a command at once, as a transaction.
+    pub(super) fn run_across(
+        self: &Arc<Self>,
+        command: &'static Command,
+        args: Vec<Bytes>,
+    ) -> impl Future<Output = Answer> + use<> {
         let (names, has_script) = (self.declared(command, &args), command.is_script());
-        self.transact(Job { run: Box::new(move |space| space.run(command, &args)), names, has_script }).await
+        self.transact(Job { run: Box::new(move |space| space.run(command, &args)), names, has_script })
     }
 
     /// The same for a command that could also run key by key.

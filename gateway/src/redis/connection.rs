@@ -5,6 +5,7 @@
 //!   shares syncs, and a command begins when the one before it on its key is answered. At `linearizable` it runs alone,
 //!   so that no client sees a later write before an earlier one.
 //! - *Upon `PUBLISH`*: wait for the commands on keys, but not for earlier messages. Those keep their order anyway.
+//! - *Upon a script or a command across keys*: likewise. Those of a pipeline share a commit.
 //! - *Upon a blocking command*: go on writing, and go on reading to see whether the client leaves.
 //! - *Upon any other command*: wait for all that run, then run it alone.
 //! - *Upon a client that sends and does not read*, as many do with a pipeline: go on until [`UNSENT_BYTES_MAX`] wait.
@@ -26,8 +27,9 @@ use quorate_rpc::net::Stream;
 use quorate_server::Unread;
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::task::coop::consume_budget;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+use super::across::Across;
 use super::blocking;
 use super::channels::{self, Kind, NO_REPLY};
 use super::keys::{Done, OnKeys, Shape};
@@ -59,6 +61,9 @@ const UNREAD_BYTES_MAX: usize = 32 << 20;
 /// How long a command may take to arrive, and the last answers to leave.
 const TRANSFER_MAX: Duration = Duration::from_secs(30);
 
+/// How long commands wait for a node that has just started to reach its peers. Few libraries retry an error.
+const START_MAX: Duration = Duration::from_secs(2);
+
 const TOO_LARGE: Refusal = Refusal::new("ERR an argument has at most 1 MiB, and a command at most 16 MiB");
 
 struct Connection {
@@ -68,15 +73,20 @@ struct Connection {
     output: Output,
     running: FuturesOrdered<BoxFuture<'static, Done>>,
     running_keys: Vec<Bytes>,
-    /// The answers to `PUBLISH` that are due. There are none while commands on keys run.
-    published: Vec<(BoxFuture<'static, Answer>, Unread)>,
+    /// The answers that are due, all to `PUBLISH` or all to transactions. There are none while commands on keys run.
+    queued: Vec<(BoxFuture<'static, Answer>, Unread)>,
+    are_messages: bool,
     read_bytes: usize,
     /// The deadline for the rest of a partly received command.
     due: Option<Instant>,
 }
 
 pub(super) async fn serve(mut stream: Stream, session: Session) -> io::Result<()> {
-    let (parser, input, output, running, running_keys, published, due) = Default::default();
+    let gateway = &session.keys.gateway;
+    while gateway.started.elapsed() < START_MAX && gateway.is_cut_off() {
+        sleep(START_MAX / 100).await;
+    }
+    let (parser, input, output, running, running_keys, queued, due) = Default::default();
     let mut connection = Connection {
         session,
         parser,
@@ -84,7 +94,8 @@ pub(super) async fn serve(mut stream: Stream, session: Session) -> io::Result<()
         output,
         running,
         running_keys,
-        published,
+        queued,
+        are_messages: false,
         read_bytes: SHORT_READ_BYTES,
         due,
     };
@@ -230,11 +241,14 @@ impl Connection {
             return Ok(());
         }
         if let "publish" | "spublish" = command.name {
-            if !self.running.is_empty() || self.published.len() == RUNNING_MAX {
-                self.finish().await;
-            }
+            self.before_queueing(true).await;
             let kind = if command.name == "publish" { Kind::Channel } else { Kind::Shard };
-            self.published.push((channels::publish(&self.session.keys, kind, &args), held));
+            self.queued.push((channels::publish(&self.session.keys, kind, &args), held));
+            return Ok(());
+        }
+        if let Run::Across(Across { timeout: None, .. }) = command.run {
+            self.before_queueing(false).await;
+            self.queued.push((self.session.keys.run_across(command, args).boxed(), held));
             return Ok(());
         }
         self.finish().await;
@@ -275,8 +289,16 @@ impl Connection {
         .await
     }
 
+    /// Waits for all commands that a further message, or transaction, could overtake.
+    async fn before_queueing(&mut self, is_message: bool) {
+        if !self.running.is_empty() || self.queued.len() == RUNNING_MAX || self.are_messages != is_message {
+            self.finish().await;
+        }
+        self.are_messages = is_message;
+    }
+
     async fn begin_beside(&mut self, command: OnKeys, args: Vec<Bytes>, held: Unread) {
-        if self.running.len() == RUNNING_MAX || self.running_keys.contains(&args[0]) || !self.published.is_empty() {
+        if self.running.len() == RUNNING_MAX || self.running_keys.contains(&args[0]) || !self.queued.is_empty() {
             self.finish().await;
         }
         if self.running.is_empty() && (self.input.is_empty() || self.session.keys.is_linearizable()) {
@@ -300,8 +322,8 @@ impl Connection {
 
     /// Waits for all commands that run.
     async fn finish(&mut self) {
-        for (published, _held) in std::mem::take(&mut self.published) {
-            self.answer(published.await);
+        for (queued, _held) in std::mem::take(&mut self.queued) {
+            self.answer(queued.await);
         }
         while self.running_keys.pop().is_some()
             && let Some(done) = self.running.next().await

@@ -4,6 +4,7 @@
 //!
 //! **Rules.**
 //! - *Upon a transaction*: it joins a queue of its login that has one of its declared keys, or else begins one.
+//!   But it follows an unanswered one of its connection into that queue, so that a pipeline keeps its order.
 //! - *A group* runs the first transactions of a queue, one after the other, in one [workspace](super::workspace).
 //! - *Upon a conflict*: nothing was applied. Take an [advisory lock](super::locks) on the group's keys, and run again.
 //! - *Upon a refusal*: halve the group. So only a transaction that is refused by itself gets the error.
@@ -48,6 +49,8 @@ pub(super) struct Job {
 }
 
 struct Queued {
+    /// See [`Keys::queue`].
+    _queue: Arc<u64>,
     job: Arc<Job>,
     answer: oneshot::Sender<Answer>,
 }
@@ -63,6 +66,7 @@ type Route = (ClientId, usize, Name);
 #[derive(Default)]
 struct State {
     routes: HashMap<Route, u64>,
+
     /// The new transactions of each queue, and the routes to it. One task works on each queue.
     queues: HashMap<u64, (Vec<Queued>, Vec<Route>)>,
     last: u64,
@@ -75,23 +79,30 @@ impl Default for Queues {
 }
 
 impl Keys {
-    /// Runs a transaction. If the future is dropped before the commit begins, nothing is applied.
-    pub(super) async fn transact(self: &Arc<Self>, job: Job) -> Answer {
+    /// Queues a transaction at once. If the future is dropped before the commit begins, nothing is applied.
+    pub(super) fn transact(self: &Arc<Self>, job: Job) -> impl Future<Output = Answer> + use<> {
         let (answer, answered) = oneshot::channel();
+        let mut place = self.queue.lock();
         {
             let State { routes, queues, last } = &mut *self.gateway.queues.state.lock();
             let mut own: Vec<Route> = job.names.iter().map(|(name, _)| (self.client, self.db, name.clone())).collect();
-            let id = own.iter().find_map(|route| routes.get(route).copied()).unwrap_or_else(|| {
-                *last += 1;
-                tokio::spawn(work(Arc::clone(self), *last));
-                *last
-            });
+            let earlier = place.upgrade();
+            let id =
+                earlier.as_deref().or_else(|| own.iter().find_map(|route| routes.get(route))).copied().unwrap_or_else(
+                    || {
+                        *last += 1;
+                        tokio::spawn(work(Arc::clone(self), *last));
+                        *last
+                    },
+                );
             own.retain(|route| !routes.contains_key(route) && routes.insert(route.clone(), id).is_none());
             let (new, its_routes) = queues.entry(id).or_default();
             its_routes.extend(own);
-            new.push(Queued { job: Arc::new(job), answer });
+            let queue = earlier.unwrap_or_else(|| Arc::new(id));
+            *place = Arc::downgrade(&queue);
+            new.push(Queued { _queue: queue, job: Arc::new(job), answer });
         }
-        answered.await.unwrap_or(Err(SHUTTING_DOWN))
+        async { answered.await.unwrap_or(Err(SHUTTING_DOWN)) }
     }
 }
 
@@ -153,7 +164,7 @@ async fn work(caller: Arc<Keys>, id: u64) {
             Err(Abort::Refused(refusal) | Abort::Failed(refusal)) => vec![Err(refusal); count],
         };
         (attempts, size) = (Attempts::default(), GROUP_MAX.min(size + 1 + size / 4));
-        waiting.drain(..answers.len()).zip(answers).for_each(|(queued, answer)| _ = queued.answer.send(answer));
+        waiting.drain(..answers.len()).map(|it| it.answer).zip(answers).for_each(|(to, answer)| _ = to.send(answer));
     }
 }
 

@@ -1,12 +1,13 @@
 //! Key commands: each runs as a read, as a write, or linearizably if it is both.
 
 use std::borrow::Cow;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::iter;
+use parking_lot::Mutex;
 use quorate_client::{
     Body, Bucket, BucketProperties, Client, ClientId, Command, Counter, Error, Inapplicable, Kind, Level, OpId, Reason,
     ScopedLevel, Sibling, Write,
@@ -138,6 +139,8 @@ pub(super) struct Keys {
     /// The client behind `bucket`. Each login has its own.
     pub(super) client: ClientId,
     pub(super) login: Client,
+    /// The [queue](super::group_commit) that has its unanswered transactions, if it has any.
+    pub(super) queue: Mutex<Weak<u64>>,
     /// The index of the bucket in `redis.buckets`.
     pub(super) db: usize,
     pub(super) user: Option<UserName>,

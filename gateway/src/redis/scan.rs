@@ -149,6 +149,7 @@ impl Keys {
     /// The same caller in any bucket. A scan at `quorum` finds the same keys as a linearizable one, and costs less.
     pub(super) fn at_quorum_in(&self, db: usize) -> Self {
         Self {
+            queue: Default::default(),
             gateway: Arc::clone(&self.gateway),
             level: Some(Level::Quorum.into()),
             client: self.client,

@@ -124,6 +124,7 @@ fn keys(
         level,
         client: client.id(),
         login: client,
+        queue: Default::default(),
         db,
         user: principal.user_name().cloned(),
         bucket,
