@@ -25,6 +25,7 @@ REDIS = {
     "-ERR": f"{ADMIN}; !GET; GET key:1",
     "-EXECABORT": f"{ADMIN}; MULTI; DEL key:1; ?SET e; !EXEC; MULTI; SET e 1; EXEC",
     "-NOPROTO": f"{ADMIN}; !HELLO 4; HELLO 3; HELLO 2",
+    "-NOSCRIPT": f"{ADMIN}; !EVALSHA 930269f31393d0be681588b6ab08dccee7d6bb67 0; EVAL return(1) 0",
     "-WRONGPASS": f"!AUTH root misspelt; {ADMIN}",
     "-NOAUTH": f"!GET key:1; {ADMIN}; GET key:1",
 }

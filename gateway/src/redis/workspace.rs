@@ -18,11 +18,12 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::iter;
-use quorate_client::{Commit, Error, Level, Sibling, Token};
+use quorate_client::{Answered, Commit, Error, Level, Reason, Sibling, Token};
 use quorate_protocol::api::failure::Excess;
 use quorate_protocol::limits::TRANSACTION_KEYS_MAX;
 use quorate_server::Reservation;
 use tokio::runtime::Handle;
+use tokio::time::Instant;
 
 use super::Gateway;
 use super::cell::Cell;
@@ -31,6 +32,7 @@ use super::keys::{AT_ONCE_MAX, Keys, OnKeys};
 use super::reply::{Answer, REPLY_BYTES_MAX, Refusal};
 use super::table::{Command, Run};
 use super::trial::{Trial, newest};
+use super::updates::{CONTENDED, RETRY_TIMEOUT};
 use crate::failure::Kind;
 
 /// Most bytes that the commands of a transaction copy.
@@ -83,7 +85,7 @@ impl Abort {
 
     fn refusal(&self) -> Refusal {
         match self {
-            Self::Conflict => super::updates::CONTENDED,
+            Self::Conflict => CONTENDED,
             Self::Refused(refusal) | Self::Stopped(refusal) | Self::Failed(refusal) => refusal.clone(),
         }
     }
@@ -241,7 +243,7 @@ impl Workspace {
     pub(super) async fn read_snapshot(&mut self, names: Vec<Name>) -> Result<(), Abort> {
         let caller = self.caller()?;
         let get = |commit: Commit, (db, key): &Name| commit.bucket(caller.gateway.bucket_name(*db)).get(key);
-        let Ok(mut found) = names.iter().fold(caller.bucket.commit(), get).await else {
+        let Ok(mut found) = names.iter().fold(caller.bucket.commit().deadline(RETRY_TIMEOUT), get).await else {
             return self.read_ahead(names).await;
         };
         for name in names {
@@ -296,8 +298,17 @@ fn check_cell(cell: &Cell) -> Result<(), Abort> {
 }
 
 async fn read(caller: &Keys, name: &Name) -> Result<Copy, Abort> {
-    let read = caller.bucket_in(name.0).query(&name.1, Vec::new()).level(Level::Linearizable).await?.read;
-    checked_copy(caller, name, read.token(), read.siblings())
+    let begun = Instant::now();
+    loop {
+        match caller.bucket_in(name.0).query(&name.1, Vec::new()).level(Level::Linearizable).await {
+            Ok(Answered { read, .. }) => return checked_copy(caller, name, read.token(), read.siblings()),
+            // A long transaction may hold the key, or one whose coordinator has died.
+            Err(error)
+                if matches!(error.reason(), Some(Reason::Held | Reason::TimedOut { .. }))
+                    && begun.elapsed() < RETRY_TIMEOUT => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
 }
 
 fn checked_copy(caller: &Keys, name: &Name, token: Option<Token>, siblings: &[Sibling]) -> Result<Copy, Abort> {
