@@ -202,6 +202,11 @@ def long_transactions(rng):
     def ranked(n):
         return rng.choice([f"ZADD z {n} ", "ZINCRBY z 0.5 ", "ZINCRBY z 2 ", "ZREM z ", "ZRANK z "]) + f"m{n % 40}"
 
+    def queued(n):
+        old, index = f"n{rng.randrange(200)}".ljust(size[1], "x"), rng.randint(-9, 9)
+        return rng.choice([f"LPUSH l {n % 9} b", f"RPUSH l {n % 9} c", "LPOP l", "RPOP l 2", "RPOPLPUSH l l",
+                           "LTRIM l 1 -2", f"LREM l 1 {old}", f"LREM l 0 {n % 9}", f"LSET l {index} {n}"])
+
     for size in (200, 1), (1_100, 1_000):
         yield from filled(*size)
         yield from transaction(*(f"ZADD z {n} m{n}" for n in range(1_000)), "EXPIREAT z 9000000000")
@@ -211,6 +216,7 @@ def long_transactions(rng):
         yield from transaction(*(f"RPUSH l {n}" for n in range(100)), *["LPOP l"] * 70, "LRANGE l -3 -1")
         middle = "n150".ljust(size[1], "x")
         yield from [f"LINSERT l BEFORE {middle} new", f"LREM l -1 {middle}", "LPOS l new", "ZINTERCARD 2 z s"]
+        yield from [*transaction(*map(queued, range(120))), "LRANGE l 0 -1"]
         yield from ["WATCH h", "other: HSET h f0 0", *transaction("HDEL h f0"), "HINCRBYFLOAT h f0 1.5"]
         yield from ["ZRANGE z 0 -1 WITHSCORES", "ZREMRANGEBYRANK z -1100 -5", "ZREVRANGE z 0 -1", "EXPIRETIME z"]
         yield from ["HGETALL h", "HKEYS h", "HVALS h", "SMEMBERS s", "LRANGE l 1 -2", "SCAN 0 COUNT 1000 TYPE hash"]
@@ -219,8 +225,9 @@ def long_transactions(rng):
         yield from transaction(*(f"XADD x{size[0]} MAXLEN 250 {n + 1} n {n}" for n in range(300)))
         yield from [f"TYPE x{size[0]}", f"XTRIM x{size[0]} MINID 99", f"XREVRANGE x{size[0]} + 200"]
         yield from ["SADD many " + " ".join(map(str, range(12_000))), "SINTER s many", "DEL many"]
+        yield from transaction(*(it for n in range(220) for it in (f"RPUSH l {n}", "LTRIM l 1 -1")))
         # These do not fit into one operation, so the list is written as a whole.
-        yield from transaction(*["RPUSH l a", "LTRIM l 1 -1"] * 40)
+        yield from transaction(*(f"LSET l {n} a" for n in range(70)))
         yield from ["SMEMBERS s", "EXPIRETIME s", "LRANGE l 0 -1", "TTL l", "GET h", "SET h 1 XX", "GET h"]
 
 

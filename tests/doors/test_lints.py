@@ -14,6 +14,8 @@ BAD = {
     "shell-script": ("#!/bin/sh\nrm $1\n", "ShellCheck"),
     "unused.js": ("const unused = 1;\n", "ESLint"),
     "node-script": (f"#!/usr/bin/env node\n{UNTYPED_JAVASCRIPT}", "TypeScript"),
+    "unused.lua": ("local unused = 1\n", "Luacheck"),
+    "unused.rb": ("unused = 1\n", "RuboCop"),
     "any.ts": ("export const one: any = 1;\n", "ESLint"),
     "untyped.ts": (UNTYPED_JAVASCRIPT, "TypeScript"),
     "tests/unused.py": ("import os\n", "Ruff"),
@@ -40,7 +42,7 @@ def test_each_bad_file_is_refused_by_its_tool(tmp_path):
     refusals = re.findall(r"^quorate: (\w+) refuses (.*)", linted.stderr, re.M)
     assert refusals == [(tool, str(tmp_path / name)) for name, (_, tool) in BAD.items()], linted.stdout
     # A tool that cannot start refuses too, but names no finding.
-    for finding in "F401", "no-untyped-def", "SC2086", "no-unused-vars", "no-explicit-any", "TS7006":
+    for finding in "F401", "no-untyped-def", "SC2086", "no-unused-vars", "no-explicit-any", "TS7006", "W211", "Useless":
         assert finding in linted.stdout, linted.stderr
     assert linted.returncode == 1
 

@@ -5,7 +5,8 @@ import re
 from pathlib import Path
 
 from resp import Connection
-from script import sections
+from script import Step, sections
+from test_redis_waiting import SCENES
 
 DOCS = Path(__file__).parents[2] / "docs"
 MARK = "<!-- The rest is generated: REWRITE=1 make test-doors ARGS='-k pages' -->\n"
@@ -53,6 +54,7 @@ def test_the_tables_of_commands_are_current(cluster, real_redis):
 
 def test_each_command_that_is_called_the_same_is_in_the_script(cluster):
     steps = [step for steps in sections().values() for step in steps if not step.ours]
+    steps += map(Step, re.findall(r"\b[abc] ([A-Z][^;\n]*)", SCENES))
     compared = {b" ".join(step.words[:length]).upper() for step in steps for length in (1, 2)}
     same = {name.encode() for name, docs in commands(cluster.port()).items() if docs["summary"] == SAME}
     assert same and not same - compared

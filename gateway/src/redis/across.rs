@@ -113,7 +113,8 @@ impl Keys {
 
     fn declared_by(&self, command: OnKeys, args: &[Bytes]) -> Vec<(Name, bool)> {
         let (now_ms, is_valid) = (self.gateway.node.now_ms(), command.shape.check(args).is_ok());
-        let declared = |part: &[Bytes]| ((self.db, part[0].clone()), is_valid && !command.is_blind(&part[1..], now_ms));
+        let is_blind = |args: &[Bytes]| command.is_blind(args, now_ms) && self.takes_blind_writes();
+        let declared = |part: &[Bytes]| ((self.db, part[0].clone()), is_valid && !is_blind(&part[1..]));
         command.shape.split(args).map(declared).collect()
     }
 }

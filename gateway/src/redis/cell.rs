@@ -69,9 +69,13 @@ pub(super) struct Cell {
 impl Cell {
     pub(super) fn new(body: Body, now_ms: u64) -> Self {
         let outline = Outline::of(&body);
+        let inline_list =
+            || Kind::of(body.media_type()).filter(|it| *it == Kind::List).and_then(|_| Collection::of(&body));
+        let list_len =
+            outline.map_or_else(|| inline_list().map_or(0, |list| list.words.len()), |it| it.entries as usize);
         Self {
             body: outline.map(|it| without_entries(it.kind, &body)).unwrap_or(body),
-            changes: Some(Changes::default()),
+            changes: Some(Changes::new(list_len)),
             is_paged: outline.is_some(),
             trial: None,
             exceeded: None,

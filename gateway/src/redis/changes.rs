@@ -2,6 +2,8 @@
 //!
 //! The operation checks the token of the version on which they ran. So only their net effect matters.
 
+mod list;
+
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -9,12 +11,13 @@ use quorate_client::{Command, Counter, Kind, Only};
 use quorate_protocol::api::validate::check_commands;
 use quorate_protocol::limits::COMMAND_ENTRIES_MAX;
 
+use self::list::ListDiff;
 use super::collections::popped;
 use super::reply::Refusal;
 
 pub(super) const TOO_MUCH: Refusal = Refusal::new(
-    "ERR at most 10000 entries and 1 MiB of a large collection change at once; not applied: remove a \
-     longer range in steps. A MULTI also has at most 64 runs of like commands: use a pipeline without it",
+    "ERR a command, script or EXEC writes at most 10000 entries and 1 MiB of a large collection, with at most 60 \
+     LSETs or runs of conditional puts; not applied: change, copy or remove it in smaller steps",
 );
 
 #[derive(Clone, Debug, Default)]
@@ -23,11 +26,17 @@ pub(super) struct Changes {
     log: Vec<(Command, Bytes)>,
     /// After how many of them the key was last empty.
     emptied_after: Option<usize>,
+    /// The entries before them, if the key held a list.
+    list_len: usize,
 }
 
 impl Changes {
+    pub(super) fn new(list_len: usize) -> Self {
+        Self { list_len, ..Self::default() }
+    }
+
     pub(super) fn deleted() -> Self {
-        Self { log: vec![(Command::Delete, Bytes::new())], emptied_after: Some(1) }
+        Self { log: vec![(Command::Delete, Bytes::new())], emptied_after: Some(1), list_len: 0 }
     }
 
     pub(super) fn begins_with_delete(&self) -> bool {
@@ -59,15 +68,21 @@ impl Changes {
         let kind = log.iter().find_map(|(command, _)| command.kind()).unwrap_or(Kind::List);
         let mut commands = Vec::from_iter(self.emptied_after.map(|_| Command::Delete));
         let (mut entries, mut expiry) = (BTreeMap::new(), None);
+        let mut list = ListDiff::new(if self.emptied_after.is_some() { 0 } else { self.list_len });
         for (command, result) in log {
             if let Command::Expire(_) = command {
                 expiry = Some(command.clone());
+            } else if kind == Kind::List {
+                list.apply(command);
             } else if let Some(effect) = effect(command, result) {
                 entries.extend(effect);
             } else {
                 commands.extend(written(kind, std::mem::take(&mut entries)));
                 append(&mut commands, command);
             }
+        }
+        if log.iter().any(|(command, _)| command.kind() == Some(Kind::List)) {
+            commands.extend(list.commands());
         }
         commands.into_iter().chain(written(kind, entries)).chain(expiry).collect()
     }
@@ -82,14 +97,12 @@ fn effect(command: &Command, result: &Bytes) -> Option<Entries> {
         Command::Put { kind, words, only, .. } if *only == Only::default() => {
             words.chunks(kind.width()).map(|entry| (entry[0].clone(), entry.to_vec())).collect()
         }
-        Command::Remove { kind, names } if *kind != Kind::List => {
-            names.iter().map(|name| (name.clone(), Vec::new())).collect()
-        }
+        Command::Remove { names, .. } => names.iter().map(|name| (name.clone(), Vec::new())).collect(),
         Command::AddScore { .. } if result.is_empty() => Entries::new(),
         Command::Add(Counter::Field(name) | Counter::Score(name), _) | Command::AddScore { member: name, .. } => {
             [(name.clone(), vec![name.clone(), result.clone()])].into()
         }
-        Command::Pop { kind, .. } if *kind != Kind::List => {
+        Command::Pop { kind, .. } => {
             popped(*kind, result).into_iter().step_by(kind.width()).map(|name| (name, Vec::new())).collect()
         }
         _ => return None,
@@ -108,10 +121,6 @@ fn append(commands: &mut Vec<Command>, next: &Command) {
     match (commands.last_mut(), next) {
         (Some(Command::Put { words, only, .. }), Command::Put { words: more, only: same, .. }) if only == same => {
             words.extend_from_slice(more);
-        }
-        (Some(Command::Push(end, values)), Command::Push(same, more)) if end == same => values.extend_from_slice(more),
-        (Some(Command::Pop { end, count, .. }), Command::Pop { end: same, count: more, .. }) if end == same => {
-            *count = count.saturating_add(*more);
         }
         _ => commands.push(next.clone()),
     }

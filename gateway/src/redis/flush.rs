@@ -121,7 +121,7 @@ async fn delete_key_by_key(caller: &Keys, dbs: &[usize]) -> Answer {
 }
 
 async fn delete_key(caller: &Arc<Keys>, key: Bytes) -> Answer {
-    if caller.gateway.rule(caller.bucket.name(), |rules| rules.blind_writes) == Some(false) {
+    if !caller.takes_blind_writes() {
         return caller.run_held(OnKeys { step: del, does: Does::Merge, shape: Shape::One }, &[key]).await.answer;
     }
     caller.bucket.delete(&key).level(Level::Linearizable).await?;

@@ -155,6 +155,10 @@ impl Keys {
             == Some(Level::Linearizable)
     }
 
+    pub(super) fn takes_blind_writes(&self) -> bool {
+        self.gateway.rule(self.bucket.name(), |rules| rules.blind_writes) != Some(false)
+    }
+
     /// One of `redis.buckets`, with the same rights.
     pub(super) fn bucket_in(&self, db: usize) -> Cow<'_, Bucket> {
         if db == self.db {
@@ -167,7 +171,11 @@ impl Keys {
     /// Runs a command with several keys. At `linearizable` that is a transaction, within the limits of one.
     pub(super) async fn run_many(self: &Arc<Self>, command: OnKeys, args: &[Bytes]) -> Answer {
         command.shape.check(args)?;
-        if (2..=TRANSACTION_KEYS_MAX).contains(&command.shape.split(args).len()) && self.is_linearizable() {
+        let is_allowed = || command.shape != Shape::Pairs || self.takes_blind_writes();
+        if (2..=TRANSACTION_KEYS_MAX).contains(&command.shape.split(args).len())
+            && self.is_linearizable()
+            && is_allowed()
+        {
             // A full disk takes a delete, but no vote.
             let is_full = |it: &Refusal| command.shape == Shape::Sum && it.to_string().contains(&DiskFull.to_string());
             match self.run_atomically(command, args.to_vec()).await {

@@ -151,7 +151,10 @@ impl Workspace {
     pub(super) fn run_on_keys(&mut self, command: OnKeys, args: &[Bytes]) -> Answer {
         command.apply(args, |key, args| {
             let name = (self.db, key.clone());
-            if !self.copies.contains_key(&name) && command.is_blind(args, self.now_ms) {
+            if !self.copies.contains_key(&name)
+                && command.is_blind(args, self.now_ms)
+                && self.caller.as_deref().is_none_or(Keys::takes_blind_writes)
+            {
                 self.unused.insert(name.clone(), Ok(copy(self.caller.as_deref(), &name, None, &[])));
             }
             (command.step)(self.cell_in(name)?, args)
