@@ -84,7 +84,7 @@ CURE_ONLY = {
     ),
 }
 # Rows that advise nothing, or only to report a bug.
-NO_ADVICE = {"exit 0", "exit 3", "exit 9", "HTTP 404", "found the request malformed"}
+NO_ADVICE = {"exit 0", "exit 3", "exit 9", "HTTP 404", "-NOTBUSY", "found the request malformed"}
 LISTED = {*ELSEWHERE, *CURE_ONLY, *NO_ADVICE}
 
 

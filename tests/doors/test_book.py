@@ -53,6 +53,7 @@ ELSEWHERE = {
     "stores.md": "tests/doors/test_stores.py",
     "applications.md": "tests/processes/applications.rs",
     "install.md": "tests/doors/test_package.py",
+    "redis-import.md": "tests/doors/test_import.py",
     "kubernetes.md": "tests/doors/test_helm.py",
 }
 

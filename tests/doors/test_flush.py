@@ -91,14 +91,14 @@ def test_info_has_what_job_queues_read(redis):
     assert 1 << 20 < int(info["used_memory"]) <= int(info["used_memory_peak"])
 
 
+def test_a_transaction_sets_keys_in_a_bucket_that_refuses_blind_writes(redis):
+    assert redis("SELECT", 1) == "OK" and redis("MSET", "a", 1, "b", 1).startswith("-ERR")
+    assert [redis(*it.split()) for it in ("MULTI", "SET a 2", "SET b 2", "EXEC")][-1] == ["OK", "OK"]
+
+
 def test_a_flush_needs_only_a_majority(shop, redis):
     assert redis("MSET", "a", 1, "b", 2) == "OK"
     shop.kill(3)
     assert [redis("FLUSHDB"), redis("DBSIZE")] == ["OK", 0]
     shop.kill(2)
     assert redis("FLUSHDB").startswith("-UNAVAILABLE")
-
-
-def test_a_transaction_sets_keys_in_a_bucket_that_refuses_blind_writes(redis):
-    assert redis("SELECT", 1) == "OK" and redis("MSET", "a", 1, "b", 1).startswith("-ERR")
-    assert [redis(*it.split()) for it in ("MULTI", "SET a 2", "SET b 2", "EXEC")][-1] == ["OK", "OK"]

@@ -1,6 +1,7 @@
 """`quorate import` copies a real Redis server. A proxy adds what that cannot do, and changes it at chosen moments."""
 
 import contextlib
+import os
 import shutil
 import socketserver
 import subprocess
@@ -8,6 +9,7 @@ import threading
 
 import pytest
 
+import pages
 from conftest import eventually
 from nodes import Nodes
 from resp import Connection, encode
@@ -198,3 +200,15 @@ def test_a_wrong_source_gets_a_clear_error_without_its_password(shop, source):
         said = shop.run("import", url, code=code)
         assert error in said and "secret" not in said, said
     assert shop.redis()("DBSIZE") == 0
+
+
+def test_the_commands_of_the_page_copy_two_databases(shop, source):
+    shop.run("bucket", "create", "carts")
+    run(source, "SET a 1; SELECT 2; SET b 2")
+    for user in "default", "kim":
+        assert source("ACL", "SETUSER", user, "on", ">that of Redis", "~*", "+@all") == "OK"
+    [text] = (text for _, kind, text in pages.blocks(pages.read("redis-import.md")) if kind == "sh")
+    text = text.replace("example/2", "example:6380/2 --source-authority tls/authority.pem")
+    text = text.replace("cache.example", source.host).replace("quorate ", f"{os.environ['QUORATE']} --timeout 20s ")
+    subprocess.run(["sh", "-ec", text], cwd=shop.home, env=shop.environment(), check=True)
+    assert (shop.redis()("GET", "a"), shop.http("GET", "/v1/kv/carts/b").text) == ("1", "2")

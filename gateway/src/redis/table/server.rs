@@ -23,7 +23,7 @@ pub(super) const SERVER: &[Command] = &[
     same("dbsize", 1, waits!(scan::dbsize)).within(scan::dbsize_within).but(ALL_KEYS),
     same("flushall", -1, waits!(flush::flushall))
         .within(flush::flushall_within)
-        .but("FLUSHDB for all of redis.buckets."),
+        .but("As FLUSHDB, for all of redis.buckets."),
     same("flushdb", -1, waits!(flush::flushdb)).within(flush::flushdb_within).but(FLUSH),
     same("info", -1, Run::Session(|session, args| about::info(&session.keys.gateway, args)))
         .within(|space, args| about::info(&space.caller()?.gateway, args))
