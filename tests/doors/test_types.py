@@ -110,7 +110,7 @@ def test_a_collection_grows_beyond_a_value_but_a_command_does_not(cluster):
         redis, value = connect(cluster, 1, level), "v" * 1_000
         assert redis("HSET", level, *(word for n in range(1_000) for word in (n, value))) == 1_000
         assert redis("HSET", level, "a", value * 600, "b", value * 600).startswith("-ERR a command carries")
-        assert "at most 1000 entries" in redis("HDEL", level, *range(1_001))
+        assert redis("HDEL", level, *range(1_000, 2_001)) == 0, "more than 1,000 entries make a transaction"
         assert redis("HSET", level, "large", value * 100) == 1
         assert (redis("HLEN", level), redis("HDEL", level, *range(30))) == (1_001, 30)
     assert cluster.metric("quorate_large_collections_total") >= 4
