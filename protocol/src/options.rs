@@ -50,6 +50,8 @@ pub struct Awkward {
     pub remember_little: bool,
     /// A chunk of a log has three entries.
     pub short_chunks: bool,
+    /// Every transaction counts as one of many keys: recovery first asks whether a node still runs it.
+    pub long_transactions: bool,
     /// A collection of two entries lies in pages, and every limit on them is tiny. All nodes must agree on this.
     pub tiny_pages: bool,
 }

@@ -435,7 +435,8 @@ pub fn mint(
     let seen = match &mint.seen {
         Seen::Context(context) | Seen::Partial(context) => {
             // A replica must have a count to record how much of it a write removes.
-            if (mint.may_count || is_partial) && !record.eventual.context().includes(context) {
+            let must_have_seen = if is_partial { !options.has(Defect::PartialContextUnseen) } else { mint.may_count };
+            if must_have_seen && !record.eventual.context().includes(context) {
                 return Err(MintRefusal::Behind);
             }
             context.clone()

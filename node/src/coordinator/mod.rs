@@ -450,7 +450,7 @@ impl<E: Env> Coordinator<E> {
                 proposer
                     .take_recovery_jobs()
                     .into_iter()
-                    .for_each(|job| effects.node.transactions.add(task.key.stored(), job));
+                    .for_each(|job| effects.node.transactions.add(task.key.stored(), job, effects.node.options()));
                 effects.observe(task, Step::Waiting(proposer));
             }
         }

@@ -9,7 +9,7 @@ use quorate_protocol::limits::ANSWER_BYTES_MAX;
 use quorate_protocol::paxos::Token;
 use quorate_protocol::replica::key::Key;
 use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest};
-use quorate_protocol::{BucketId, Context, Level, ScopedLevel, Siblings, Tick};
+use quorate_protocol::{BucketId, Context, Defect, Level, ScopedLevel, Siblings, Tick};
 
 use super::{bucket, deadline, keyspace, locate, open};
 use crate::admission::in_flight::{admit, admit_level, reserve};
@@ -103,7 +103,8 @@ impl Version {
         }
         node.memory.large_requests.answered(&key, &siblings, begun);
 
-        let context = key.seal(&node.settings.seal, siblings.context(), siblings.known().is_ahead());
+        let is_partial = siblings.known().is_ahead() && !node.options().has(Defect::ReadContextNotPartial);
+        let context = key.seal(&node.settings.seal, siblings.context(), is_partial);
         let unseen = unseen(&siblings, &seen);
         Ok(ReadReply { siblings: shown_as(node, level, &siblings, outlines), context, token, unseen, receipt })
     }

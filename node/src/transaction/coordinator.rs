@@ -28,6 +28,7 @@ use crate::replica::pages::fetch::whole;
 use crate::task::lock;
 use crate::transaction::commit;
 use crate::transaction::commit::{Arbiter, Commit, KeyResponse, Registers, Resolution};
+use crate::transaction::running::is_tracked;
 use crate::{Env, Node, coordinator};
 
 /// Most forwarded steps in flight. They may wait long, and share connections with Paxos messages.
@@ -63,7 +64,8 @@ pub async fn commit(
     if let Some(reason) = commit.transaction.keys.iter().find_map(|key| out_of_reach(node, &key)) {
         return answer(Err(Failure::refused(reason).of(commit.attempt)));
     }
-    let _running = commit::is_long(&commit.transaction).then(|| node.transactions.running.enter(commit.transaction.id));
+    let _running =
+        is_tracked(&commit.transaction, node.options()).then(|| node.transactions.running.enter(commit.transaction.id));
     let (resolution, rest) = commit::commit(&Cluster { node, deadline: Some(deadline) }, commit).await;
     let cluster = Cluster::own(node);
     let mut rest = pin!(maybe_done(rest.finish(&cluster)));

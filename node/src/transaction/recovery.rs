@@ -8,15 +8,15 @@ use std::sync::{Mutex, MutexGuard};
 use futures::StreamExt;
 use futures::future::{join, join_all, select};
 use futures::stream::FuturesUnordered;
-use quorate_protocol::OpId;
 use quorate_protocol::paxos::proposer::RecoveryJob;
 use quorate_protocol::replica::key::StorageKey;
 use quorate_protocol::transaction::votes::{KeyName, Transaction, Vote};
+use quorate_protocol::{OpId, Options};
 use quorate_ring::NodeId;
 
 use super::coordinator::Cluster;
 use super::log_compaction::compact_log;
-use super::running::{self, Running};
+use super::running::{self, Running, is_tracked};
 use crate::env::Event;
 use crate::message::TaskRequest;
 use crate::task::{Signal, note_within};
@@ -69,9 +69,9 @@ impl Jobs {
 
 impl Transactions {
     /// Queues a job that a key's proposer has found, unless it is a duplicate or the queue is full.
-    pub fn add(&self, key: &StorageKey, job: RecoveryJob) {
+    pub fn add(&self, key: &StorageKey, job: RecoveryJob, options: Options) {
         let subject = match &job {
-            RecoveryJob::Settle(transaction) if commit::is_long(transaction) => Subject::Abandoned(transaction.id),
+            RecoveryJob::Settle(transaction) if is_tracked(transaction, options) => Subject::Abandoned(transaction.id),
             RecoveryJob::Settle(transaction) | RecoveryJob::Wound(transaction) => Subject::Transaction(transaction.id),
             RecoveryJob::CompactLog => Subject::Log(KeyName { bucket: key.bucket(), key: key.key().to_vec().into() }),
         };
@@ -134,14 +134,14 @@ async fn run_job(node: &Node<impl Env>, subject: Subject, job: RecoveryJob) {
 /// Resolves a transaction that has left a vote behind.
 pub(crate) async fn resolve(node: &Node<impl Env>, vote: &Vote) {
     // Otherwise each of its keys would poll all the others.
-    let is_over = commit::is_long(&vote.transaction) && node.confirmed().is_finished(&vote.transaction.id);
+    let is_over = is_tracked(&vote.transaction, node.options()) && node.confirmed().is_finished(&vote.transaction.id);
     if vote.holds() || !is_over {
         settle_if_abandoned(node, &vote.transaction).await;
     }
 }
 
 async fn settle_if_abandoned(node: &Node<impl Env>, transaction: &Transaction) {
-    if commit::is_long(transaction) && running::is_anywhere(node, transaction.id).await {
+    if is_tracked(transaction, node.options()) && running::is_anywhere(node, transaction.id).await {
         node.env.sleep_until(node.now().after(ASK_AGAIN_AFTER)).await;
     } else {
         settle(node, transaction).await;
@@ -149,7 +149,7 @@ async fn settle_if_abandoned(node: &Node<impl Env>, transaction: &Transaction) {
 }
 
 async fn settle(node: &Node<impl Env>, transaction: &Transaction) {
-    let _running = commit::is_long(transaction).then(|| node.transactions.running.enter(transaction.id));
+    let _running = is_tracked(transaction, node.options()).then(|| node.transactions.running.enter(transaction.id));
     node.env.observe(Event::Resolving);
     commit::settle(&Cluster::own(node), transaction).await;
 }

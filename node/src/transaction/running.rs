@@ -8,8 +8,10 @@ use std::sync::Mutex;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use quorate_protocol::OpId;
+use quorate_protocol::transaction::votes::Transaction;
+use quorate_protocol::{OpId, Options};
 
+use super::commit::is_long;
 use crate::message::{TaskRequest, TaskResponse};
 use crate::task::{lock, note_within};
 use crate::{Env, Node};
@@ -38,6 +40,11 @@ impl Drop for Entry<'_> {
         let index = ids.iter().position(|id| *id == self.1).expect("it was entered");
         ids.swap_remove(index);
     }
+}
+
+/// Whether nodes note that they run a transaction.
+pub(super) fn is_tracked(transaction: &Transaction, options: Options) -> bool {
+    is_long(transaction) || options.awkward.long_transactions
 }
 
 /// Whether this node runs a transaction, or a peer says in time that it does.

@@ -648,7 +648,8 @@ impl Write {
             rounds: 0,
         };
         let dot = self.dot.expect("only what has a dot is spread");
-        let is_partial = self.delta().is_some_and(|delta| self.plan.mint.seen.leaves_partial(delta, &context));
+        let is_partial = self.delta().is_some_and(|delta| self.plan.mint.seen.leaves_partial(delta, &context))
+            && !self.plan.options.has(Defect::CommandContextNotPartial);
         out.push(Effect::Finish(Ok(Written { dot, context, is_partial, result: self.result.take(), receipt })));
     }
 

@@ -121,9 +121,11 @@ impl Node {
         let before = self.process.record_before.take().map(|record| record.eventual);
         let (covers, is_stored) = (minted.delta.context().clone(), before.is_some());
         let past = match (before, &write.seen, &write.edit) {
-            (Some(before), _, Some(edit)) => before.merged(&edit.found),
-            (Some(before), Seen::Blind, None) => before,
-            _ => minted.delta.clone(),
+            (Some(before), _, Some(edit)) => before.merged(&edit.found).known().clone(),
+            (Some(before), Seen::Blind, None) => before.known().clone(),
+            // Its delta is the coordinator's whole state.
+            (_, Seen::Partial(_), None) => minted.context.clone().into(),
+            _ => minted.delta.known().clone(),
         };
         env.actions.push(Action::Minted(MintRecord {
             key,
@@ -131,7 +133,7 @@ impl Node {
             op: write.op,
             body: write.body.clone(),
             covers,
-            past: past.known().clone(),
+            past,
             hlc: write.hlc,
             is_retry: write.edit.as_ref().is_some_and(|edit| edit.is_retry),
             result: minted.result.clone(),

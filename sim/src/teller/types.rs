@@ -3,7 +3,7 @@
 mod judge;
 mod query;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use futures::future::LocalBoxFuture;
@@ -12,6 +12,7 @@ use quorate_protocol::api::collection::{Command, Counter, End, Kind};
 use quorate_protocol::api::message::{Edit, WriteContext, WriteRequest};
 use quorate_protocol::paxos::Function;
 use quorate_protocol::transaction::votes::{Part, Update};
+use quorate_protocol::version::sealed::SealedContext;
 use quorate_protocol::{Body, Context, Dot, Level, OpId, Siblings, Tick};
 use quorate_ring::NodeId;
 
@@ -80,6 +81,8 @@ pub(crate) struct Typed {
     pub(crate) purged: Vec<(Tick, Context)>,
     /// Keys that could not be read at last.
     unread: Vec<Key>,
+    /// The contexts that reads and writes of each key have answered.
+    contexts: BTreeMap<Key, Vec<SealedContext>>,
 }
 
 impl Typed {
@@ -102,7 +105,7 @@ impl Teller {
         let kind = if is_long { Some(of_key.pick(&Kind::ALL)) } else { of_key.pick(&kinds) };
         let levels = &self.options.keys[usize::from(key.0)].levels;
         let (weak, linearizable) = (of_key.pick(&[0, 500, 1_000]), of_key.pick(&[0, 100, 400]));
-        let expires = self.options.traffic.expires_collections(self.options.seed) && kind != Some(Kind::List);
+        let expires = self.options.traffic.expires_collections(self.options.seed);
         // Counts in pages race with deletes there.
         let counts = is_long && !expires && kind == Some(Kind::Hash) && of_key.chance(500);
         // The same pages of the score index come and go there.
@@ -125,6 +128,10 @@ impl Teller {
             self.look(key, level, Seer::Read(level, self.now())).await;
             return;
         }
+        // Sets have no counts, of which a context could cover a part.
+        if kind == Some(Kind::Set) && !expires && self.draw(|random| random.chance(120)) {
+            return self.delete_seen(key, level(&levels.writes)).await;
+        }
         let long = kind.filter(|_| is_long);
         if let Some(kind) = long
             && self.draw(|random| random.chance(120))
@@ -146,17 +153,31 @@ impl Teller {
             _ => drawn(random, kind, value.to_string().into()),
         });
         let merges = !matches!(&does, Does::Command(command) if !command.merges());
-        self.change(key, if merges { level(&levels.writes) } else { Level::Linearizable }, does).await;
+        self.change(key, if merges { level(&levels.writes) } else { Level::Linearizable }, does, WriteContext::Blind)
+            .await;
     }
 
     pub(crate) fn count(self, key: Key, by: Option<i64>) -> LocalBoxFuture<'static, ()> {
         let does = by.map_or(Does::Write(Body::Tombstone), |by| Does::Command(Command::Add(Counter::Value, by)));
-        Box::pin(async move { self.change(key, Level::One, does).await })
+        Box::pin(async move { self.change(key, Level::One, does, WriteContext::Blind).await })
     }
 
-    async fn change(&self, key: Key, level: Level, does: Does) {
+    /// Deletes with the context of one of the last answers.
+    async fn delete_seen(&self, key: Key, level: Level) {
+        let age = self.draw(|random| random.below(4)) as usize;
+        let seen = self.books.borrow().types.contexts.get(&key).and_then(|all| all.iter().nth_back(age).cloned());
+        if let Some(seen) = seen.filter(|_| level != Level::Linearizable) {
+            self.change(key, level, Does::Write(Body::Tombstone), WriteContext::Seen(seen)).await;
+        }
+    }
+
+    fn keep_context(&self, key: Key, context: &SealedContext) {
+        self.books.borrow_mut().types.contexts.entry(key).or_default().push(context.clone());
+    }
+
+    async fn change(&self, key: Key, level: Level, does: Does, seen: WriteContext) {
         let (op, call) = (self.name(), self.now());
-        let write = |attempt, body| self.mutation(key, op, attempt).write(level, body, WriteContext::Blind);
+        let write = |attempt, body| self.mutation(key, op, attempt).write(level, body, seen.clone());
         let request = |attempt| match does.clone() {
             Does::Write(body) => Request::Write(write(attempt, body)),
             Does::Command(command) => {
@@ -174,13 +195,16 @@ impl Teller {
             }
             _ => self.send(Some(op), request).await,
         };
-        let dot = if let Ok(Reply::Write(written)) = &ending { written.dot } else { None };
+        let written = if let Ok(Reply::Write(written)) = &ending { Some(written) } else { None };
+        let dot = written.inspect(|it| self.keep_context(key, &it.context)).and_then(|it| it.dot);
         let (time, ended, may_be_old) = ((call, self.now()), ended(&ending), traffic.has_upgrade(seed));
         self.books.borrow_mut().types.asked.push(Asked { key, op, level, does, time, ended, dot, may_be_old });
     }
 
     async fn look(&self, key: Key, level: Level, by: Seer) -> bool {
-        let Ok((.., held)) = self.get(key, level).await else { return false };
+        let request = |_| Request::read(key, level, None, self.options.client.deadline_micros);
+        let Ok(Reply::Read(read, held)) = self.send(None, request).await else { return false };
+        self.keep_context(key, &read.context);
         self.books.borrow_mut().types.sightings.push(Sighting { key, by, at: self.now(), held });
         true
     }

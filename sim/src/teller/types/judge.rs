@@ -195,8 +195,9 @@ impl Typed {
                 all.extend(applied);
             }
             let sightings = Vec::from_iter(self.sightings.iter().filter(|seen| seen.key == key));
-            let out_of_order = list::judge(&mut all, &sightings, |dot, at| self.is_purged(dot, at));
             expiry::add_deletes(&mut all, &expiry, census, &sightings);
+            let out_of_order = list::judge(&mut all, &sightings, |dot, at| self.is_purged(dot, at));
+
             let steps = steps(&all);
             let wrong = sightings.iter().find_map(|sighting| self.wrong(sighting, (&all, &steps), keeps_all));
             violations.extend(wrong.map(|words| Violation::new("collection-wrong", words)));

@@ -3,11 +3,11 @@
 //! Only Paxos removes an expired collection. Such a round enters the log as a delete.
 
 use quorate_checker::history::Outcome as Ended;
-use quorate_protocol::api::collection::Command;
+use quorate_protocol::api::collection::{Command, Kind};
 use quorate_protocol::version::siblings::Place;
 use quorate_protocol::{Body, Dot, Level, Siblings, Tick};
 
-use super::Applied;
+use super::{Applied, Effect};
 use crate::census::Census;
 use crate::driver::WALL_BEGIN_MS;
 use crate::judge::expiry::LATE_NANOS;
@@ -71,12 +71,21 @@ pub(super) fn add_deletes<'a>(
             |held: &Siblings| !held.value_dots().any(|it| state.siblings.context().covers(it) && !is_new(it));
         let mut later = sightings.iter().filter(|it| it.held.context().covers(dot)).peekable();
         if state.siblings.value_dots().all(is_new)
+            && !pops_old(all, |it| is_new(it) && state.siblings.context().covers(it))
             && later.peek().is_some_and(|first| may_be_over(all, is_old, first.at))
             && later.all(|it| is_emptied(&it.held))
         {
             all.push(Applied { asked, dot, past, hlc: None, is_retry: false, result: None, trimmed: Vec::new() });
         }
     }
+}
+
+/// Whether a round has popped an entry of a list that it has not pushed. Then the list had not expired.
+fn pops_old(all: &[Applied<'_>], is_of_round: impl Fn(Dot) -> bool) -> bool {
+    let of_round = || all.iter().filter(|it| is_of_round(it.dot));
+    let pushed = Vec::from_iter(of_round().flat_map(Applied::effects).filter(|(_, it)| *it != Effect::Removes));
+    let pops = of_round().filter(|it| matches!(it.asked.does, Does::Command(Command::Pop { kind: Kind::List, .. })));
+    pops.flat_map(Applied::effects).any(|(taken, _)| pushed.iter().all(|(place, _)| *place != taken))
 }
 
 /// What is wrong with the date that somebody has seen.
@@ -94,7 +103,7 @@ pub(super) fn wrong_date(
     if shown < WALL_BEGIN_MS + begun.0 / 1_000 - LATE_NANOS / 1_000_000 {
         return Some(format!("{key} is read at {} ms, long after it has expired", begun.0 / 1_000));
     }
-    let is_put = |it: &&Applied<'_>| matches!(it.asked.does, Does::Command(Command::Put { .. }));
+    let is_put = |it: &&Applied<'_>| matches!(it.asked.does, Does::Command(Command::Put { .. } | Command::Push(..)));
     let had_entry = |other: &Applied<'_>| {
         let mut seen = all.iter().filter(is_put).filter(|put| other.replaces(put, &Place::Value).is_some());
         held.known().includes(other.past) && seen.any(|put| held.value_dots().any(|dot| dot == put.dot))

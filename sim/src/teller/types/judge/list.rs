@@ -77,6 +77,7 @@ pub(super) fn judge(
                 all[index].trimmed = known.into_iter().filter(|value| !kept.contains(value)).collect();
                 all[index].trimmed.clone()
             }
+            Does::Command(Command::Expire(_)) => continue,
             _ => known,
         };
         removed.into_iter().for_each(|value| _ = entries.entry(value).and_modify(|it| it.removed_by.push(index)));
@@ -101,7 +102,7 @@ fn kept_by(command: &Command, list: &[Bytes]) -> Vec<Bytes> {
 impl Applied<'_> {
     fn may_remove(&self) -> bool {
         match self.asked.does {
-            Does::Command(Command::Push(..)) => false,
+            Does::Command(Command::Push(..) | Command::Expire(_)) => false,
             Does::Command(Command::Pop { .. }) => !self.effects().is_empty(),
             _ => true,
         }
