@@ -81,8 +81,8 @@ pub(crate) struct Typed {
     pub(crate) purged: Vec<(Tick, Context)>,
     /// Keys that could not be read at last.
     unread: Vec<Key>,
-    /// The contexts that reads and writes of each key have answered.
-    contexts: BTreeMap<Key, Vec<SealedContext>>,
+    /// What the last write of each key has answered.
+    contexts: BTreeMap<Key, SealedContext>,
 }
 
 impl Typed {
@@ -110,9 +110,12 @@ impl Teller {
         let counts = is_long && !expires && kind == Some(Kind::Hash) && of_key.chance(500);
         // The same pages of the score index come and go there.
         let repeats = !expires && kind == Some(Kind::SortedSet) && of_key.chance(400);
+        // Deletes have the contexts of answers there. Sets have no counts, of which a context could cover a part.
+        let reuses_contexts = is_long && !expires && kind == Some(Kind::Set) && of_key.chance(600);
         let (kind, weak, linearizable) = match self.options.traffic.only_counts(self.options.seed) {
             true => (None, 1_000, 0),
             false if counts => (kind, 1_000, 0),
+            false if reuses_contexts => (kind, weak.max(800), linearizable / 8),
             false if expires => (kind, weak, linearizable.max(100)),
             false => (kind, weak, linearizable),
         };
@@ -123,14 +126,13 @@ impl Teller {
                 _ => random.pick(levels),
             })
         };
+        if reuses_contexts && self.draw(|random| random.chance(400)) {
+            return self.delete_seen(key, level(&levels.writes)).await;
+        }
         if self.draw(|random| random.chance(200)) {
             let level = level(&levels.reads);
             self.look(key, level, Seer::Read(level, self.now())).await;
             return;
-        }
-        // Sets have no counts, of which a context could cover a part.
-        if kind == Some(Kind::Set) && !expires && self.draw(|random| random.chance(120)) {
-            return self.delete_seen(key, level(&levels.writes)).await;
         }
         let long = kind.filter(|_| is_long);
         if let Some(kind) = long
@@ -162,17 +164,17 @@ impl Teller {
         Box::pin(async move { self.change(key, Level::One, does, WriteContext::Blind).await })
     }
 
-    /// Deletes with the context of one of the last answers.
+    /// Deletes with the context of the last write, or with that of a replica that has missed a command.
     async fn delete_seen(&self, key: Key, level: Level) {
-        let age = self.draw(|random| random.below(4)) as usize;
-        let seen = self.books.borrow().types.contexts.get(&key).and_then(|all| all.iter().nth_back(age).cloned());
+        let mut seen = self.books.borrow().types.contexts.get(&key).cloned();
+        if self.draw(|random| random.chance(750)) {
+            let request = |_| Request::read(key, Level::One, None, self.options.client.deadline_micros);
+            let Ok(Reply::Read(read, held)) = self.send(None, request).await else { return };
+            seen = held.known().is_ahead().then_some(read.context);
+        }
         if let Some(seen) = seen.filter(|_| level != Level::Linearizable) {
             self.change(key, level, Does::Write(Body::Tombstone), WriteContext::Seen(seen)).await;
         }
-    }
-
-    fn keep_context(&self, key: Key, context: &SealedContext) {
-        self.books.borrow_mut().types.contexts.entry(key).or_default().push(context.clone());
     }
 
     async fn change(&self, key: Key, level: Level, does: Does, seen: WriteContext) {
@@ -196,15 +198,14 @@ impl Teller {
             _ => self.send(Some(op), request).await,
         };
         let written = if let Ok(Reply::Write(written)) = &ending { Some(written) } else { None };
-        let dot = written.inspect(|it| self.keep_context(key, &it.context)).and_then(|it| it.dot);
+        self.books.borrow_mut().types.contexts.extend(written.map(|it| (key, it.context.clone())));
+        let dot = written.and_then(|it| it.dot);
         let (time, ended, may_be_old) = ((call, self.now()), ended(&ending), traffic.has_upgrade(seed));
         self.books.borrow_mut().types.asked.push(Asked { key, op, level, does, time, ended, dot, may_be_old });
     }
 
     async fn look(&self, key: Key, level: Level, by: Seer) -> bool {
-        let request = |_| Request::read(key, level, None, self.options.client.deadline_micros);
-        let Ok(Reply::Read(read, held)) = self.send(None, request).await else { return false };
-        self.keep_context(key, &read.context);
+        let Ok((.., held)) = self.get(key, level).await else { return false };
         self.books.borrow_mut().types.sightings.push(Sighting { key, by, at: self.now(), held });
         true
     }
