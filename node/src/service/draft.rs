@@ -48,7 +48,7 @@ impl Draft {
         };
         let (answer, copy) = self.fetcher.run(node, self.key.stored(), work).await?;
         self.copy = copy;
-        self.fetcher.set.keep_made();
+        self.fetcher.set.keep_made(self.copy.roots().map(|root| root.id));
         Ok(answer)
     }
 

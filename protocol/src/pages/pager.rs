@@ -101,6 +101,8 @@ pub struct WorkingSet {
     /// What earlier pieces of work have made, and no disk has.
     kept: BTreeMap<PageId, Arc<Page>>,
     kept_bytes: usize,
+    /// How much of that was still needed when it was last checked.
+    needed_bytes: usize,
     /// Why the last attempt has failed.
     pub fault: Option<Fault>,
     /// Whether the cluster version allows pages.
@@ -133,10 +135,16 @@ impl WorkingSet {
     }
 
     /// Prepares for further work on the result: keeps the pages that were made, and forgets those that were read.
-    pub fn keep_made(&mut self) {
+    /// Whenever the kept pages have doubled, it drops those that the result's roots no longer need.
+    pub fn keep_made(&mut self, roots: impl IntoIterator<Item = PageId>) {
         self.kept.extend(std::mem::take(&mut self.made));
         self.kept_bytes += std::mem::take(&mut self.made_bytes);
         (self.read, self.read_bytes) = (BTreeMap::new(), 0);
+        if self.kept_bytes > 2 * self.needed_bytes {
+            self.kept = under(&self.kept, roots).into_iter().map(|page| (page.id(), page)).collect();
+            self.kept_bytes = self.kept.values().map(|page| page.memory()).sum();
+            self.needed_bytes = self.kept_bytes;
+        }
     }
 
     /// Whether it takes no further page.
@@ -160,6 +168,15 @@ impl WorkingSet {
         }
         self.fault.is_none().then_some(result)
     }
+}
+
+/// Those of some new pages that these roots need. An old page has no new child.
+fn under(new: &BTreeMap<PageId, Arc<Page>>, roots: impl IntoIterator<Item = PageId>) -> Vec<Arc<Page>> {
+    let (mut left, mut pages) = (Vec::from_iter(roots), Vec::new());
+    while let Some(id) = left.pop() {
+        pages.extend(new.get(&id).inspect(|page| left.extend(page.children())).cloned());
+    }
+    pages
 }
 
 /// The pages of one attempt.
@@ -252,11 +269,7 @@ impl Pager<'_> {
 
     /// The pages that this work has made, as far as these roots need them.
     pub fn made_under(&self, roots: impl IntoIterator<Item = PageId>) -> Vec<Arc<Page>> {
-        let (set, mut left, mut pages) = (self.set.borrow(), Vec::from_iter(roots), Vec::new());
-        while let Some(id) = left.pop() {
-            pages.extend(set.made.get(&id).inspect(|page| left.extend(page.children())).cloned());
-        }
-        pages
+        under(&self.set.borrow().made, roots)
     }
 
     pub(crate) fn made_bytes(&self) -> usize {
