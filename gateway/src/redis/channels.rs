@@ -19,7 +19,6 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use quorate_client::ClientId;
 use quorate_protocol::BucketName;
 use quorate_protocol::admission::users::{Principal, Right};
 use quorate_protocol::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
@@ -43,8 +42,6 @@ pub(super) struct Channels {
     /// For each [`Kind`], by name.
     subscriptions: Mutex<[HashMap<Bytes, Subscriptions>; 3]>,
     links: broadcast::Links,
-    /// Whose each client is: a workspace has no session.
-    logins: Mutex<HashMap<ClientId, Principal>>,
 }
 
 /// By the id of the connection.
@@ -78,10 +75,7 @@ struct Publication {
 impl Party {
     fn of(caller: &Keys) -> Self {
         let bucket = caller.gateway.node.config().redis.buckets[caller.db].clone();
-        Self {
-            principal: caller.gateway.channels.logins.lock().get(&caller.client).cloned().unwrap_or(Principal::Nobody),
-            bucket,
-        }
+        Self { principal: caller.principal.clone(), bucket }
     }
 
     fn check(&self, gateway: &Gateway, right: Right, kind: Kind, name: &[u8]) -> Result<(), Refusal> {
@@ -200,13 +194,6 @@ pub(super) async fn count_subscribers(session: &Session, kind: Kind, names: &[By
 }
 
 impl Gateway {
-    pub(super) fn note_login(&self, client: ClientId, principal: &Principal) {
-        let mut logins = self.channels.logins.lock();
-        if *principal != Principal::Nobody && logins.insert(client, principal.clone()).is_none() {
-            logins.retain(|_, principal| self.node.knows(principal));
-        }
-    }
-
     /// The names that have subscribers at this node, as far as `asker` may read them.
     pub(super) fn subscribed_names(&self, asker: &Principal, kind: Kind, pattern: Option<&[u8]>) -> Vec<Bytes> {
         let mut names: Vec<_> = self.channels.subscriptions.lock()[kind as usize].keys().cloned().collect();

@@ -88,6 +88,9 @@ pub(super) fn hincrby(args: &[Bytes]) -> Planned {
 }
 
 pub(super) fn hincrbyfloat(cell: &mut Cell, args: &[Bytes]) -> Answer {
+    if float::score(&args[1]).is_ok_and(f64::is_infinite) {
+        return Err(Refusal::new("ERR value is NaN or Infinity"));
+    }
     float::sum(b"0", &args[1])?;
     let found = cell.query(Query::new(Kind::Hash, Select::Named(args[..1].to_vec())))?;
     let old = found.words.get(1).cloned().unwrap_or(Bytes::from("0"));

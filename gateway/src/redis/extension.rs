@@ -143,7 +143,12 @@ impl<'a> Options<'a> {
 
     fn name(&self, Session { keys, .. }: &Session, body: &Body) -> Result<Option<IdempotencyKey>, Refusal> {
         let named = |id: &Bytes| {
-            IdempotencyKey::new(id, (body, self.context.as_ref()), keys.gateway.node.now_ms(), keys.user.as_ref())
+            IdempotencyKey::new(
+                id,
+                (body, self.context.as_ref()),
+                keys.gateway.node.now_ms(),
+                keys.principal.user_name(),
+            )
         };
         self.id.map(|id| named(id).ok_or(Refusal::new("ERR the ID is empty"))).transpose()
     }

@@ -13,7 +13,7 @@ use quorate_client::{
     ScopedLevel, Sibling, Write,
 };
 use quorate_protocol::ProtocolVersion;
-use quorate_protocol::admission::users::UserName;
+use quorate_protocol::admission::users::Principal;
 use quorate_protocol::api::bucket::Counts;
 use quorate_protocol::api::failure::Excess;
 use quorate_protocol::api::validate::check_commands;
@@ -143,7 +143,7 @@ pub(super) struct Keys {
     pub(super) queue: Mutex<Weak<u64>>,
     /// The index of the bucket in `redis.buckets`.
     pub(super) db: usize,
-    pub(super) user: Option<UserName>,
+    pub(super) principal: Principal,
     /// At that level.
     pub(super) bucket: Bucket,
     pub(super) visit: Arc<ConnectionSlot>,

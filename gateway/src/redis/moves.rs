@@ -9,7 +9,7 @@ use quorate_protocol::api::collection::query::{Query, Select};
 
 use super::collections::{list_pop, push, remove, sadd};
 use super::pops::{end, timeout};
-use super::reply::{Answer, OK, Refusal, Reply, SYNTAX, integer, option};
+use super::reply::{Answer, OK, Refusal, Reply, SYNTAX, option};
 use super::workspace::Workspace;
 
 /// `LMOVE` and `BLMOVE`.
@@ -35,13 +35,16 @@ fn move_entry(space: &mut Workspace, keys: &[Bytes], [from, to]: [End; 2], secon
 
 pub(super) fn smove(space: &mut Workspace, args: &[Bytes]) -> Answer {
     let (source, target, member) = (&args[0], &args[1], from_ref(&args[2]));
-    let found = space.cell(source)?.query(Query::new(Set, Select::Named(member.to_vec())))?;
+    let lookup = Query::new(Set, Select::Named(member.to_vec()));
+    let found = space.cell(source)?.query(lookup.clone())?;
     if found.len > 0 {
         space.cell(target)?.holds(Set)?;
     }
     if !found.words.is_empty() && source != target {
         space.cell(source)?.edit(remove(Set, member)?)?;
-        space.cell(target)?.edit(sadd(member)?)?;
+        if space.cell(target)?.query(lookup)?.words.is_empty() {
+            space.cell(target)?.edit(sadd(member)?)?;
+        }
     }
     Ok(Reply::count(found.words.len()))
 }
@@ -65,7 +68,7 @@ pub(super) fn copy(space: &mut Workspace, args: &[Bytes]) -> Answer {
     while let Some(name) = options.next() {
         match option(name).as_str() {
             "replace" => may_replace = true,
-            "db" => target.0 = database(space, options.next().ok_or(SYNTAX)?)?,
+            "db" => target.0 = space.caller()?.gateway.database(options.next().ok_or(SYNTAX)?)?,
             _ => return Err(SYNTAX),
         }
     }
@@ -78,11 +81,6 @@ pub(super) fn copy(space: &mut Workspace, args: &[Bytes]) -> Answer {
         space.cell_in(target)?.replace(&body)?;
     }
     Ok(Reply::count(copies))
-}
-
-fn database(space: &Workspace, word: &[u8]) -> Result<usize, Refusal> {
-    let count = space.caller()?.gateway.node.config().redis.buckets.len();
-    usize::try_from(integer(word)?).ok().filter(|db| *db < count).ok_or(Refusal::new("ERR DB index is out of range"))
 }
 
 pub(super) fn msetnx(space: &mut Workspace, args: &[Bytes]) -> Answer {

@@ -23,6 +23,11 @@ pub(super) fn entries(cell: &mut Cell, kind: Kind, args: &[Bytes]) -> Answer {
     let Some(count) = args.first().map(|count| integer(count)).transpose()? else {
         return Ok(Reply::value(draw(cell, kind, 1)?.into_iter().next()));
     };
+    if count == i64::MIN {
+        return Err(format!("ERR value is out of range, value must between -{0} and {0}", i64::MAX).into());
+    } else if args.len() == 2 && count.abs() > i64::MAX / 2 {
+        return Err(Refusal::new("ERR value is out of range"));
+    }
     match (kind, &args[1..]) {
         (_, []) => Ok(Reply::Array(bulks(draw(cell, kind, count)?.into_iter().step_by(kind.width())))),
         (Kind::Hash, [with]) if option(with) == "withvalues" => Ok(Reply::Pairs(bulks(draw(cell, kind, count)?))),

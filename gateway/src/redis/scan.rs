@@ -155,7 +155,7 @@ impl Keys {
             client: self.client,
             login: self.login.clone(),
             db,
-            user: self.user.clone(),
+            principal: self.principal.clone(),
             bucket: self.bucket_in(db).into_owned().at(Level::Quorum.into()),
             visit: Arc::clone(&self.visit),
         }

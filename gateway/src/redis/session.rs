@@ -17,6 +17,7 @@ use super::keys::Keys;
 use super::redirect::Routing;
 use super::reply::{Answer, OK, Refusal, Reply, SYNTAX, integer, option, shown};
 use super::transaction::Transaction;
+use super::workspace::Workspace;
 
 /// The longest name of a connection.
 const NAME_BYTES_MAX: usize = 1_024;
@@ -75,7 +76,7 @@ impl Session {
         let level = self.transaction.is_watching().then_some(Level::Linearizable.into()).or(self.level);
         self.keys = keys(&self.keys.gateway, (&self.principal, self.db), level, Arc::clone(&self.keys.visit));
         let mut details = self.listed.details.lock();
-        (details.db, details.user) = (self.db, self.keys.user.clone());
+        (details.db, details.user) = (self.db, self.principal.user_name().cloned());
     }
 
     /// Whether it is in RESP2's subscribed mode, where a client could not tell most replies from messages.
@@ -103,7 +104,13 @@ impl Session {
 }
 
 impl Gateway {
-    /// Checks a right over what the store does not hold: channels and connections.
+    /// An argument that has to be an index of `redis.buckets`.
+    pub(super) fn database(&self, word: &[u8]) -> Result<usize, Refusal> {
+        let db = usize::try_from(integer(word)?).ok().filter(|db| *db < self.node.config().redis.buckets.len());
+        db.ok_or(Refusal::new("ERR DB index is out of range"))
+    }
+
+    /// Checks a right where no request to the node does so.
     pub(super) fn allows(&self, who: &Principal, need: (Right, Option<&BucketName>, &[u8])) -> Result<(), Reason> {
         if *who == Principal::Anybody { Ok(()) } else { who.may(&self.node.layout(), self.node.now_ms() / 1_000, need) }
     }
@@ -116,7 +123,7 @@ fn keys(
     visit: Arc<ConnectionSlot>,
 ) -> Arc<Keys> {
     let client = gateway.clients.of(principal);
-    gateway.note_login(client.id(), principal);
+
     let bucket = client.bucket(gateway.node.config().redis.buckets[db].as_str());
     let bucket = level.into_iter().fold(bucket, quorate_client::Bucket::at);
     Arc::new(Keys {
@@ -126,7 +133,7 @@ fn keys(
         login: client,
         queue: Default::default(),
         db,
-        user: principal.user_name().cloned(),
+        principal: principal.clone(),
         bucket,
         visit,
     })
@@ -206,10 +213,13 @@ pub(super) async fn hello(session: &mut Session, args: &[Bytes]) -> Answer {
 }
 
 pub(super) fn select(session: &mut Session, args: &[Bytes]) -> Answer {
-    let buckets = session.keys.gateway.node.config().redis.buckets.len();
-    let db = usize::try_from(integer(&args[0])?).ok().filter(|db| *db < buckets);
-    session.db = db.ok_or(Refusal::new("ERR DB index is out of range"))?;
+    session.db = session.keys.gateway.database(&args[0])?;
     session.renew_keys();
+    Ok(OK)
+}
+
+pub(super) fn select_within(space: &mut Workspace, args: &[Bytes]) -> Answer {
+    space.db = space.caller()?.gateway.database(&args[0])?;
     Ok(OK)
 }
 
@@ -227,7 +237,7 @@ pub(super) fn reset(session: &mut Session, _: &[Bytes]) -> Answer {
     );
     *session = Session { listed: Arc::clone(&session.listed), ..new };
     let mut details = session.listed.details.lock();
-    let (old, user) = (std::mem::take(&mut *details), session.keys.user.clone());
+    let (old, user) = (std::mem::take(&mut *details), session.principal.user_name().cloned());
     *details = Details { name: String::new(), user, db: 0, is_resp3: false, subscriptions: [0; 3], ..old };
     Ok(Reply::Status("RESET"))
 }

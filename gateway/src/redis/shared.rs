@@ -103,7 +103,7 @@ impl Keys {
 
     fn has_quota(&self) -> bool {
         let layout = self.gateway.node.layout();
-        let user = self.user.as_ref().and_then(|name| layout.access().users.get(name));
+        let user = self.principal.user_name().and_then(|name| layout.access().users.get(name));
         user.is_some_and(|user| user.quota != Quota::default())
             || layout.access().quotas.keys().any(|bucket| bucket.as_str() == self.bucket.name())
     }

@@ -137,7 +137,15 @@ pub(super) async fn exec(session: &mut Session, args: &[Bytes]) -> Answer {
         names.entry(name).or_insert(reads);
     }
     let (names, has_script) = (names.into_iter().collect(), queued.iter().any(|(command, _)| command.is_script()));
-    session.keys.transact(Job { run: Box::new(move |space| apply(space, &watched, &queued)), names, has_script }).await
+    let mut selects = queued.iter().rev().filter(|(command, _)| command.name == "select");
+    let selected = selects.find_map(|(_, args)| session.keys.gateway.database(&args[0]).ok());
+    let job = Job { run: Box::new(move |space| apply(space, &watched, &queued)), names, has_script };
+    let reply = session.keys.transact(job).await?;
+    if let Some(db) = selected.filter(|_| reply != Reply::NilArray) {
+        session.db = db;
+        session.renew_keys();
+    }
+    Ok(reply)
 }
 
 fn end(session: &mut Session) -> Transaction {

@@ -76,6 +76,9 @@ impl Limits {
 /// Stops the scripts of the caller's user. Returns whether there were any.
 pub(super) fn kill(caller: &Keys) -> bool {
     let all = caller.gateway.scripts.running.all.lock();
-    let own = all.iter().filter_map(Weak::upgrade).filter(|limits| limits.caller.user == caller.user);
+    let own = all
+        .iter()
+        .filter_map(Weak::upgrade)
+        .filter(|limits| limits.caller.principal.user_name() == caller.principal.user_name());
     own.filter(|limits| limits.stopped.set(KILLED).is_ok()).count() > 0
 }

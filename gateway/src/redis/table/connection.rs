@@ -23,7 +23,9 @@ pub(super) const CONNECTION: &[Command] = &[
     same("ping", -1, Run::Plain(session::ping)),
     same("quit", -1, Run::Session(session::quit)),
     same("reset", 1, Run::Session(session::reset)),
-    same("select", 2, Run::Session(session::select)).but("Chooses a bucket by its place in redis.buckets."),
+    same("select", 2, Run::Session(session::select))
+        .within(session::select_within)
+        .but("Chooses a bucket by its place in redis.buckets."),
 ];
 
 pub(super) const TRANSACTIONS: &[Command] = &[
