@@ -314,6 +314,8 @@ defects! {
         "A key votes without taking in its eventual versions."
     OldRoundJoined "old-round-joined"
         "A vote or another operation in a mixed bucket joins a round whose promises are older than it."
+    UnchosenVersionRead "unchosen-version-read"
+        "An optimistic transaction reads a state that the local replica has accepted, and that may not be chosen."
     SnapshotReadOnce "snapshot-read-once"
         "A transaction that only reads looks at each key once."
     LogCutBeforeCopied "log-cut-before-copied"

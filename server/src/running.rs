@@ -16,9 +16,11 @@ use quorate_node::env::Network as _;
 use quorate_node::message::{GatewayInbox, TaskRequest, TaskResponse};
 use quorate_node::service::Draft;
 use quorate_node::service::guard::NodeCall;
+use quorate_protocol::BucketId;
 use quorate_protocol::admission::users::Principal;
 use quorate_protocol::api::collection::query::{Answer, Step};
 use quorate_protocol::api::failure::{Failure, Reason};
+use quorate_protocol::api::message::Sibling;
 use quorate_protocol::membership::layout::{BucketSpec, Layout, Regions};
 use quorate_protocol::paxos::state::Inapplicable;
 use quorate_protocol::replica::Refusal;
@@ -121,6 +123,11 @@ impl Running {
     /// Reads a key into a draft. The caller checks rights.
     pub fn draft(&self, request: ReadRequest) -> BoxFuture<'_, Result<Draft, Failure>> {
         Box::pin(Draft::read(&self.0.server.node, request))
+    }
+
+    /// See [`Draft::last_chosen`].
+    pub fn last_chosen(&self, bucket: BucketId, key: Bytes) -> BoxFuture<'_, Option<(Draft, Vec<Sibling>)>> {
+        Box::pin(Draft::last_chosen(&self.0.server.node, bucket, key))
     }
 
     /// See [`Draft::take`].

@@ -11,7 +11,7 @@ use quorate_protocol::api::message::{
 use quorate_protocol::api::snapshot::{SnapshotId, SnapshotReply, SnapshotRequest};
 use quorate_protocol::client::retry::Sending;
 use quorate_protocol::paxos::operation::Decision;
-use quorate_protocol::paxos::{Change, Confirmation, Expect, Function};
+use quorate_protocol::paxos::{Change, Confirmation, Expect, Function, Token};
 use quorate_protocol::{Attempt, Body, BootId, Context, Level, OpId, ScopedLevel, SealedContext, Siblings};
 
 use crate::message::{Address, BUCKET, Key, or};
@@ -39,6 +39,8 @@ pub(crate) enum Caller {
 pub(crate) enum Request {
     Read(ReadRequest),
     Query(QueryRequest),
+    /// What a gateway reads from the replica in its process.
+    LastChosen(Bytes),
     Write(WriteRequest),
     Change(ChangeRequest),
     Outcome(OutcomeRequest),
@@ -53,6 +55,7 @@ pub(crate) enum Reply {
     /// With what it was made of, for judges.
     Read(ReadReply, Siblings),
     Query(QueryReply),
+    LastChosen(Option<(Token, Vec<Sibling>)>),
     Write(WriteReply),
     Change(ChangeReply),
     Outcome(OutcomeReply),
@@ -120,6 +123,7 @@ impl Request {
     pub(crate) fn key(&self) -> Option<Key> {
         match self {
             Self::Read(ReadRequest { key, .. })
+            | Self::LastChosen(key)
             | Self::Query(QueryRequest { read: ReadRequest { key, .. }, .. })
             | Self::Write(WriteRequest { key, .. })
             | Self::Change(ChangeRequest { key, .. })
@@ -159,6 +163,7 @@ impl fmt::Display for Request {
         }
         match self {
             Self::Read(read) => write!(f, "get {key} at {}", at(&read.level)),
+            Self::LastChosen(_) => write!(f, "get the last chosen version of {key}"),
             Self::Query(it) => write!(f, "query {key} at {}, {:?}", at(&it.read.level), it.paging),
             Self::Write(WriteRequest { edit: Some(edit), level, attempt, .. }) => {
                 write!(f, "{:?} {key} at {}{}", edit.command, at(level), Retry(*attempt))
@@ -214,6 +219,7 @@ impl fmt::Display for Reply {
             | Self::Outcome(OutcomeReply::Applied { token: Some(token), result }) => {
                 Shown(&Decision::Applied { token, result }).fmt(f)
             }
+            Self::LastChosen(it) => write!(f, "knows {:?}", it.as_ref().map(|(token, _)| token.to_string())),
             Self::Query(it) => write!(f, "answers {:?} {}", it.answers, opened(&it.read.context)),
             Self::Write(written) => write!(f, "written {}", opened(&written.context)),
             Self::Change(ChangeReply { changed: Changed::Conflict { current, recorded }, token, .. }) => {

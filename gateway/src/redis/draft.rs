@@ -19,13 +19,13 @@ use super::workspace::Abort;
 
 const READ_MICROS: u64 = 2_000_000;
 
-/// It is read upon its first step.
+/// Unless it is given its copy, it reads one upon its first step.
 pub(super) struct Draft {
     gateway: Arc<Gateway>,
     name: (usize, Bytes),
     /// The version that the caller has read, with its own rights. Without one, the first step deletes the key.
     token: Option<Token>,
-    copy: Option<quorate_server::Draft>,
+    pub(super) copy: Option<quorate_server::Draft>,
     memory: Reservation,
     /// Why its answers mean nothing any more.
     pub(super) failure: Option<Abort>,

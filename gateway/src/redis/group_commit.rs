@@ -6,6 +6,7 @@
 //! - *Upon a transaction*: it joins a queue of its login that has one of its declared keys, or else begins one.
 //!   But it follows an unanswered one of its connection into that queue, so that a pipeline keeps its order.
 //! - *A group* runs the first transactions of a queue, one after the other, in one [workspace](super::workspace).
+//! - *Upon a first run that only reads and has a conflict, or is refused*: it may have read stale versions. Run again.
 //! - *Upon a conflict*: nothing was applied. Take an [advisory lock](super::locks) on the group's keys, and run again.
 //! - *Upon a refusal*: halve the group. So only a transaction that is refused by itself gets the error.
 //! - *Upon any other failure*: the whole group fails. It is not run again, because the outcome may be unknown.
@@ -125,6 +126,7 @@ impl Queues {
 /// The attempts at the head of a queue.
 #[derive(Default)]
 struct Attempts {
+    runs: usize,
     lock: Option<Lock>,
     conflicts: usize,
     first_conflict: Option<Instant>,
@@ -144,6 +146,8 @@ async fn work(caller: Arc<Keys>, id: u64) {
         let (count, result) = attempts.run(&caller, group(&waiting, size)).await;
         let answers = match result {
             Ok(answers) => answers,
+            Err(Abort::Conflict) if attempts.runs == 1 && !attempts.has_written => continue,
+            Err(Abort::Refused(_)) if attempts.runs == 1 => continue,
             Err(Abort::Conflict) if attempts.may_retry() => {
                 // Writers that use no gateway take no lock.
                 if attempts.conflicts > 2 {
@@ -201,6 +205,7 @@ impl Attempts {
 
     /// Runs the first transactions of a group, at least one, and commits them. Also returns how many it has run.
     async fn run(&mut self, caller: &Arc<Keys>, group: &[Queued]) -> (usize, Result<Vec<Answer>, Abort>) {
+        self.runs += 1;
         let jobs: Vec<_> = group.iter().map(|it| Arc::clone(&it.job)).collect();
         let (mut space, answers) = match self.execute(caller, jobs).await {
             Ok(executed) => executed,
@@ -224,6 +229,7 @@ impl Attempts {
             .cloned()
             .collect();
         let (mut space, read) = (Workspace::new(caller), read.into_iter().take(TRANSACTION_KEYS_MAX).collect());
+        space.reads_locally = self.runs == 1;
         if self.conflicts > 1 && !self.has_written {
             space.read_snapshot(read).await?;
         } else {

@@ -3,7 +3,8 @@
 //! **Promise.** Its commit applies all its writes at one moment at which all its reads held, or none.
 //!
 //! **Rules.**
-//! - *Upon the first use of a key*: read it at `linearizable`, unless the command replaces it unseen.
+//! - *Upon the first use of a key*: read it, unless the command replaces it unseen. A first run takes what the local
+//!   replica knows to be chosen. Otherwise read at `linearizable`.
 //! - *Upon a limit, or a read that fails*: the run is [aborted](Abort). Every further command fails.
 //! - *Upon the commit*: check the token of each key that was used, and write the changed ones.
 //!
@@ -19,6 +20,7 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::iter;
 use quorate_client::{Answered, Commit, Error, Level, Reason, Sibling, Token};
+use quorate_protocol::admission::users::Right;
 use quorate_protocol::api::failure::Excess;
 use quorate_protocol::limits::TRANSACTION_KEYS_MAX;
 use quorate_server::Reservation;
@@ -104,6 +106,8 @@ pub(super) struct Workspace {
     /// Keys that were read ahead, and are not used yet.
     unused: BTreeMap<Name, Result<Copy, Abort>>,
     copies: BTreeMap<Name, Copy>,
+    /// Its reads may be stale.
+    pub(super) reads_locally: bool,
     /// All keys were read at one moment.
     is_snapshot: bool,
     /// The keys of the running command.
@@ -119,6 +123,8 @@ struct Copy {
     cell: Cell,
     /// None if the key was replaced unseen.
     token: Option<Token>,
+    /// It comes from the local replica alone.
+    may_be_stale: bool,
     /// The most memory and the copied bytes of the cell that the workspace has counted.
     counted: (usize, usize),
 }
@@ -229,9 +235,10 @@ impl Workspace {
 
     /// Reads keys side by side, before they are used.
     pub(super) async fn read_ahead(&mut self, names: Vec<Name>) -> Result<(), Abort> {
-        let caller = &self.caller()?;
-        let mut reads =
-            iter(names).map(|name| async move { (read(caller, &name).await, name) }).buffer_unordered(AT_ONCE_MAX);
+        let (caller, locally) = (&self.caller()?, self.reads_locally);
+        let mut reads = iter(names)
+            .map(|name| async move { (read(caller, &name, locally).await, name) })
+            .buffer_unordered(AT_ONCE_MAX);
         while let Some((copy, name)) = reads.next().await {
             if let Err(failed @ Abort::Failed(_)) = copy {
                 return Err(failed);
@@ -268,7 +275,7 @@ impl Workspace {
             return copy;
         }
         let Some(caller) = &self.caller else { return Ok(copy(None, name, None, &[])) };
-        let copy = caller.gateway.block_on(read(caller, name))??;
+        let copy = caller.gateway.block_on(read(caller, name, self.reads_locally))??;
         self.is_snapshot = false;
         self.hold_value(copy.cell.bytes())?;
         Ok(copy)
@@ -300,7 +307,10 @@ fn check_cell(cell: &Cell) -> Result<(), Abort> {
     failure.or_else(|| cell.exceeded.clone().map(Abort::Refused)).map_or(Ok(()), Err)
 }
 
-async fn read(caller: &Keys, name: &Name) -> Result<Copy, Abort> {
+async fn read(caller: &Keys, name: &Name, locally: bool) -> Result<Copy, Abort> {
+    if locally && let Some(copy) = read_locally(caller, name).await {
+        return Ok(copy);
+    }
     let begun = Instant::now();
     loop {
         match caller.bucket_in(name.0).query(&name.1, Vec::new()).level(Level::Linearizable).await {
@@ -314,6 +324,18 @@ async fn read(caller: &Keys, name: &Name) -> Result<Copy, Abort> {
     }
 }
 
+/// It leaves every refusal to a linearizable read.
+async fn read_locally(caller @ Keys { gateway, .. }: &Keys, name @ (db, key): &Name) -> Option<Copy> {
+    let bucket = &gateway.node.config().redis.buckets[*db];
+    gateway.allows(&caller.principal, (Right::Read, Some(bucket), key)).ok()?;
+    let (version, siblings) = gateway.node.last_chosen(gateway.rule(bucket.as_str(), |it| it.id)?, key.clone()).await?;
+    let copy = checked_copy(caller, name, version.token.map(Token::from), &siblings).ok()?;
+    if copy.cell.is_paged() {
+        copy.cell.trial.as_ref()?.draft.as_ref()?.lock().copy = Some(version);
+    }
+    Some(Copy { may_be_stale: true, ..copy })
+}
+
 fn checked_copy(caller: &Keys, name: &Name, token: Option<Token>, siblings: &[Sibling]) -> Result<Copy, Abort> {
     caller.gateway.check_siblings(caller.gateway.bucket_name(name.0), siblings.len())?;
     Ok(copy(Some(caller), name, token, siblings))
@@ -323,7 +345,7 @@ fn copy(caller: Option<&Keys>, name: &Name, token: Option<Token>, siblings: &[Si
     let mut cell = Cell::new(newest(siblings), 0);
     let gateway = caller.map(|caller| &caller.gateway).filter(|gateway| gateway.has_pages());
     cell.trial = gateway.map(|gateway| Trial::on(Draft::new(gateway, name.clone(), token)));
-    Copy { counted: (cell.bytes(), 0), cell, token }
+    Copy { counted: (cell.bytes(), 0), cell, token, may_be_stale: false }
 }
 
 impl Gateway {

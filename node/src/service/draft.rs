@@ -2,18 +2,23 @@
 //!
 //! It shares the pages of the version that was read, so a step costs what it touches. Nothing of it is stored.
 
-use quorate_protocol::Siblings;
+use bytes::Bytes;
 use quorate_protocol::api::collection::query::{Answer, Step};
 use quorate_protocol::api::failure::Failure;
-use quorate_protocol::api::message::ReadRequest;
+use quorate_protocol::api::message::{ReadRequest, Sibling};
 use quorate_protocol::limits::TRANSACTION_READ_BYTES_MAX;
 use quorate_protocol::pages::Pager;
 use quorate_protocol::paxos::Token;
+use quorate_protocol::paxos::message::{PaxosReply, PaxosRequest, View};
 use quorate_protocol::paxos::state::Inapplicable;
-use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::Key;
+use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest};
+use quorate_protocol::{BucketId, Defect, Level, Siblings};
 
-use super::read::find;
+use super::read::{find, shown};
+use super::{locate, peer};
+use crate::admission::in_flight::admit;
+use crate::message::ReplicaCall;
 use crate::replica::pages::fetch::{Fetcher, settled};
 use crate::{Env, Node};
 
@@ -35,6 +40,28 @@ impl Draft {
     pub async fn read(node: &Node<impl Env>, request: ReadRequest) -> Result<Self, Failure> {
         let found = find(node, request).await?;
         Ok(Self { token: found.token, key: found.key, copy: found.siblings, fetcher: Fetcher::unlimited(node) })
+    }
+
+    /// The last version that this node's replica knows to be chosen, with its values. That takes no message, but it
+    /// may be stale: the caller checks its token later, and rights now.
+    ///
+    /// None if the node is no replica, or already knows that the key changes.
+    pub async fn last_chosen(node: &Node<impl Env>, bucket: BucketId, name: Bytes) -> Option<(Self, Vec<Sibling>)> {
+        let (_permit, key) = (admit(node).ok()?, locate(node, bucket, &name).ok()?);
+        let epoch = node.layout().epoch();
+        let request = ReplicaRequest::Paxos { epoch, request: PaxosRequest::Read { full: true } };
+        let call = ReplicaCall { bucket: key.stored().bucket(), key: name, request, micros_left: u64::MAX };
+        let ReplicaReply::Paxos(reply) = peer::replica(node, &[call], false).await.pop()? else { return None };
+        let PaxosReply::View(View { accepted, decided, known, state }) = *reply else { return None };
+        let state = state.unwrap_or_default();
+        // A state that loses can have the token of the one that wins.
+        let is_chosen = accepted == decided || node.options().has(Defect::UnchosenVersionRead);
+        let (token, is_held, copy) = (Some(state.token()), state.votes.has_writer(), state.siblings);
+        let is_outdated = is_held || !copy.known().includes(&known) || copy.has_expired(node.latest_ms());
+        (is_chosen && !is_outdated).then(|| {
+            let values = shown(node, Level::Linearizable.into(), &copy);
+            (Self { token, key, copy, fetcher: Fetcher::unlimited(node) }, values)
+        })
     }
 
     /// Takes a step.

@@ -14,7 +14,7 @@ use super::executor::Handle;
 use super::observer::say;
 use super::{Env, Node};
 use crate::call::{Call, Caller, Reply, Request};
-use crate::message::{Address, Key, Payload, Ticket};
+use crate::message::{Address, BUCKET, Key, Payload, Ticket};
 
 /// The home replica that coordinates a write for this node, and who waits for it.
 pub(super) type Forwarded = (NodeId, oneshot::Sender<Result<Result<Reply, Failure>, NoAnswer>>);
@@ -44,6 +44,10 @@ impl Node {
                     node.env.leaving(service::change(node, request).await, ChangeReply::shed).map(Reply::Change)
                 }
                 Request::Query(request) => Box::pin(query(node, request)).await.map(Reply::Query),
+                Request::LastChosen(key) => {
+                    let found = Box::pin(service::Draft::last_chosen(node, BUCKET, key)).await;
+                    Ok(Reply::LastChosen(found.and_then(|(draft, values)| Some((draft.token?, values)))))
+                }
                 Request::Outcome(request) => Box::pin(service::outcome(node, request)).await.map(Reply::Outcome),
                 Request::Scan(request) => Box::pin(service::scan(node, request)).await.map(Reply::Scan),
                 Request::Settle(request) => Box::pin(service::settle(node, request)).await.map(Reply::Outcome),

@@ -112,11 +112,23 @@ impl Teller {
         Some(read)
     }
 
+    /// As a gateway does. That may find any version that the key has had since the run began.
+    async fn read_locally(&self, key: Key) -> Option<Read> {
+        let Ok(Reply::LastChosen(Some((token, found)))) = self.send(None, |_| Request::LastChosen(key.name())).await
+        else {
+            return self.read(key).await;
+        };
+        let read = (key, token, values(&found));
+        self.note(Tick(0), None, Ended::Ok, vec![read.clone()], Vec::new());
+        Some(read)
+    }
+
     /// Reads keys, and changes so many in 1,000 if none has changed. Returns what it read, if it is committed.
     async fn read_and_write(&self, keys: &[Key], permille: u32) -> Option<Vec<Read>> {
         let (mut reads, mut parts) = (Vec::new(), Vec::new());
         for key in keys {
-            let read = self.read(*key).await?;
+            let is_local = permille < 1_000 && self.options.random_of("local reads", 0).chance(250);
+            let read = if is_local { self.read_locally(*key).await } else { self.read(*key).await }?;
             let update = self.draw(|random| random.chance(permille)).then(|| match self.workload(*key) {
                 Workload::Increment => Update::Modify(Function::Increment(1)),
                 _ => Update::Write(Body::Value(self.value())),

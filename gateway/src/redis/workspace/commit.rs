@@ -30,10 +30,10 @@ impl Workspace {
             let keys = Vec::from_iter(self.names().map(|(_, key)| key.clone()));
             self.write(&caller).await?;
             keys.iter().for_each(|key| caller.gateway.recent.note(key));
-        } else if self.copies.len() > 1 && !self.is_snapshot {
+        } else if (self.copies.len() > 1 && !self.is_snapshot) || self.copies.values().any(|copy| copy.may_be_stale) {
             let (caller, copies) = (&caller, std::mem::take(&mut self.copies));
             let reads = iter(copies).map(|(name, Copy { token, .. })| async move {
-                if read(caller, &name).await?.token == token { Ok(()) } else { Err(Abort::Conflict) }
+                if read(caller, &name, false).await?.token == token { Ok(()) } else { Err(Abort::Conflict) }
             });
             reads.buffer_unordered(AT_ONCE_MAX).try_collect::<()>().await?;
         }
