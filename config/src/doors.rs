@@ -16,6 +16,8 @@ pub struct Redis {
     pub listeners: Vec<Listener>,
     /// `redis.buckets`: the buckets that `SELECT 0`, `SELECT 1` and so on choose.
     pub buckets: Vec<BucketName>,
+    /// `redis.redeliver`: the lists whose entries `BLPOP` and `BRPOP` deliver at least once.
+    pub redeliver: Vec<String>,
 }
 
 /// The door for HTTP, with the console. Section `[http]`.
@@ -42,8 +44,9 @@ impl Redis {
         let mut table = decoder.table("redis", "[redis]", subtable);
         let listeners = listeners(&mut table);
         let buckets = table.key("buckets").or(vec![BucketName::default_bucket()]);
+        let redeliver = table.key("redeliver").or_unset("no lists").unwrap_or_default();
         table.finish();
-        Self { listeners, buckets }
+        Self { listeners, buckets, redeliver }
     }
 }
 

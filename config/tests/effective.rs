@@ -111,6 +111,7 @@ fn every_line_says_who_decided_it() {
     # level is not set: that of each bucket  # default
     # listeners is not set: no further ones  # default
     buckets = ["default"]                    # default
+    # redeliver is not set: no lists         # default
 
     [http]
     # address is not set: not served         # default

@@ -13,6 +13,7 @@
 //!
 //! Nodes do not know each other's queues, so there is no order between them.
 
+mod redelivery;
 mod waiter;
 mod watches;
 
@@ -26,11 +27,12 @@ use parking_lot::Mutex;
 use tokio::sync::{RwLock, Semaphore};
 use tokio::time::{Instant, sleep};
 
+pub(super) use self::redelivery::Acknowledgement;
 use self::waiter::{Attempt, Waiter, Wants, is_nil};
 use super::Gateway;
 use super::connections::Listed;
 use super::keys::Keys;
-use super::reply::Answer;
+use super::reply::{Refusal, Reply};
 use super::table::Command;
 use super::workspace::Name;
 
@@ -93,22 +95,22 @@ pub(super) async fn run(
     command: &'static Command,
     args: Vec<Bytes>,
     timeout: Duration,
-) -> Answer {
+) -> Result<(Reply, Option<Acknowledgement>), Refusal> {
     let deadline = Instant::now().checked_add(timeout).filter(|_| !timeout.is_zero());
     let (waiter, answered) = Waiter::new(&caller, command, args).await?;
     let (place, rounds) = Place::join(waiter);
     for round in rounds {
         drop(round.read().await);
     }
-    let first = place.waiter.try_first().await;
-    if !is_nil(&first) {
-        return first;
+    let mut answer = place.waiter.try_first().await;
+    if is_nil(&answer) {
+        place.park();
+        listed.details.lock().is_blocked = true;
+        answer = place.waiter.wait(answered, deadline).await;
+        listed.details.lock().is_blocked = false;
     }
-    place.park();
-    listed.details.lock().is_blocked = true;
-    let answer = place.waiter.wait(answered, deadline).await;
-    listed.details.lock().is_blocked = false;
-    answer
+    let pending = place.waiter.pending.lock().take().filter(|_| !is_nil(&answer));
+    Ok((answer?, pending.map(|pending| pending.deliver(&caller))))
 }
 
 impl Place {

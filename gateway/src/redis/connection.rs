@@ -30,7 +30,7 @@ use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::across::Across;
-use super::blocking;
+use super::blocking::{self, Acknowledgement};
 use super::channels::{self, Kind, NO_REPLY};
 use super::keys::{Done, OnKeys, Shape};
 use super::output::Output;
@@ -76,6 +76,8 @@ struct Connection {
     /// The answers that are due, all to `PUBLISH` or all to transactions. There are none while commands on keys run.
     queued: Vec<(BoxFuture<'static, Answer>, Unread)>,
     are_messages: bool,
+    /// Of the pops that were answered since the last input.
+    unacknowledged: Vec<Acknowledgement>,
     read_bytes: usize,
     /// The deadline for the rest of a partly received command.
     due: Option<Instant>,
@@ -96,6 +98,7 @@ pub(super) async fn serve(mut stream: Stream, session: Session) -> io::Result<()
         running_keys,
         queued,
         are_messages: false,
+        unacknowledged: Vec::new(),
         read_bytes: SHORT_READ_BYTES,
         due,
     };
@@ -104,6 +107,7 @@ pub(super) async fn serve(mut stream: Stream, session: Session) -> io::Result<()
         connection.work(&mut stream).await;
     }
     connection.session.subscriber = None;
+    connection.unacknowledged.clear();
     timeout(TRANSFER_MAX, close(stream, connection.output)).await?
 }
 
@@ -152,6 +156,9 @@ impl Connection {
         }
         let bytes = ready!(pin!(stream.read_buf(&mut self.input)).poll(cx))?;
         self.session.is_over = bytes == 0;
+        if bytes > 0 && is_sent {
+            self.unacknowledged.drain(..).for_each(|it| _ = it.send(()));
+        }
         if bytes >= self.read_bytes {
             self.read_bytes = READ_BYTES;
         }
@@ -273,7 +280,11 @@ impl Connection {
     }
 
     /// Waits for a blocking command. If the client leaves, drops the command and ends the session.
-    async fn block(&mut self, stream: &mut Stream, mut run: BoxFuture<'static, Answer>) -> Answer {
+    async fn block(
+        &mut self,
+        stream: &mut Stream,
+        mut run: BoxFuture<'static, Result<(Reply, Option<Acknowledgement>), Refusal>>,
+    ) -> Answer {
         self.read_bytes = SHORT_READ_BYTES;
         poll_fn(|cx| {
             while let Poll::Ready(read) = self.poll_transfer(cx, Pin::new(stream), false) {
@@ -284,7 +295,9 @@ impl Connection {
             }
             self.output.shrink();
             self.count_memory();
-            run.poll_unpin(cx)
+            let (reply, acknowledgement) = ready!(run.poll_unpin(cx))?;
+            self.unacknowledged.extend(acknowledgement);
+            Poll::Ready(Ok(reply))
         })
         .await
     }

@@ -6,11 +6,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::{Either, select};
-use quorate_client::{Inapplicable, Kind};
+use quorate_client::{End, Inapplicable, Kind};
 use tokio::sync::oneshot::{self, Receiver, Sender};
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::{Instant, timeout_at};
 
+use super::redelivery::{self, Pending};
 use crate::redis::across::{Across, KeySpec};
 use crate::redis::group_commit::Job;
 use crate::redis::keys::Keys;
@@ -31,6 +32,8 @@ pub(super) struct Waiter {
     args: Vec<Bytes>,
     /// The arguments that are the keys it waits for.
     sources: Range<usize>,
+    /// Where its last run has kept the entry, if that may be delivered again.
+    pub(super) pending: parking_lot::Mutex<Option<Pending>>,
 }
 
 /// The type that a command waits for.
@@ -83,7 +86,8 @@ impl Waiter {
             }
         }
         let (answer, answered) = oneshot::channel();
-        Ok((Self { caller: Arc::clone(caller), wants, answer: Some(answer).into(), command, args, sources }, answered))
+        let (caller, answer, pending) = (Arc::clone(caller), Some(answer).into(), None.into());
+        Ok((Self { caller, wants, answer, command, args, sources, pending }, answered))
     }
 
     /// The keys that it waits for.
@@ -91,9 +95,26 @@ impl Waiter {
         self.args[self.sources.clone()].iter().map(|key| (self.caller.db, key.clone()))
     }
 
-    pub(super) async fn try_first(&self) -> Answer {
+    pub(super) async fn try_first(self: &Arc<Self>) -> Answer {
         let _permit = self.caller.gateway.waiters.arrivals.acquire().await;
-        self.caller.run_across(self.command, self.args.clone()).await
+        self.caller.transact(self.job(|waiter, space| space.run(waiter.command, &waiter.args))).await
+    }
+
+    fn job(self: &Arc<Self>, attempt: fn(&Self, &mut Workspace) -> Answer) -> Job {
+        let (mut names, waiter) = (self.caller.declared(self.command, &self.args), Arc::clone(self));
+        let end = match self.command.name {
+            "blpop" => End::Front,
+            "brpop" => End::Back,
+            _ => return Job { run: Box::new(move |space| attempt(&waiter, space)), names, has_script: false },
+        };
+        names.extend(self.names().filter_map(|(db, key)| Some(((db, self.caller.gateway.pending_hash(&key)?), true))));
+        let run = move |space: &mut Workspace| {
+            let lists = (&waiter.args[waiter.sources.clone()], end);
+            let (reply, pending) = redelivery::around(space, lists, |space| attempt(&waiter, space))?;
+            *waiter.pending.lock() = pending;
+            Ok(reply)
+        };
+        Job { run: Box::new(run), names, has_script: false }
     }
 
     /// Waits until an attempt answers, or until the deadline has passed and none is under way.
@@ -114,9 +135,8 @@ impl Waiter {
         may_retry: bool,
     ) -> Attempt {
         let Some(sender) = locked.as_mut().filter(|sender| !sender.is_closed()) else { return Attempt::Over };
-        let (names, waiter) = (self.caller.declared(self.command, &self.args), Arc::clone(self));
-        let job = Job { run: Box::new(move |space| waiter.run_again(space)), names, has_script: false };
-        let answer = match select(pin!(self.caller.transact(job)), pin!(sender.closed())).await {
+
+        let answer = match select(pin!(self.caller.transact(self.job(Self::run_again))), pin!(sender.closed())).await {
             Either::Left((answer, _)) => answer,
             Either::Right(_) => return Attempt::Over,
         };
