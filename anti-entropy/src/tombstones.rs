@@ -282,10 +282,24 @@ fn parse_part(mut bytes: &[u8]) -> Option<BTreeMap<Span, RoaringBitmap>> {
 #[must_use]
 pub fn to_end(record: &KeyRecord, now_ms: u64, options: Options) -> Option<u64> {
     let accepted = record.paxos.accepted.as_ref().filter(|accepted| accepted.ballot == record.paxos.decided)?;
-    // A client's retry must not be refused because the key has forgotten the operation.
-    let before_ms = if options.awkward.remember_little { u64::MAX } else { now_ms.saturating_sub(AGE_MS_MAX) };
+    let before_ms = end_before_ms(now_ms, options);
     let goes_on = record.is_gone(now_ms) && record.deleted(now_ms, options).is_none();
     (goes_on && accepted.state.once.latest_ms() < before_ms).then_some(before_ms)
+}
+
+/// A register ends only if all its operations were issued before this time. A client's retry must not be refused
+/// because the key has forgotten the operation.
+#[must_use]
+pub fn end_before_ms(now_ms: u64, options: Options) -> u64 {
+    if options.awkward.remember_little { u64::MAX } else { now_ms.saturating_sub(AGE_MS_MAX) }
+}
+
+/// Whether a Paxos round must remove a key's expiry date before the purge. A replica that has purged the key would take
+/// a new entry or count, and on the others that date would hold for it. `may_count`: the bucket's counts merge.
+#[must_use]
+pub fn must_expire_first(record: &KeyRecord, may_count: bool, options: Options) -> bool {
+    let is_inherited = may_count || !record.eventual.is_plain();
+    is_inherited && record.eventual.expires_ms().is_some() && !options.has(Defect::PurgedWithDate)
 }
 
 /// Whether this node ends the Paxos registers of some keys. Their first replica that is up does so.

@@ -387,6 +387,8 @@ defects! {
         "A pop takes the first entries of a list, whichever end was asked for."
     ExpiredByOneNode "expired-by-one-node"
         "A command below linearizable removes an expired collection, although its node may have missed a later date."
+    PurgedWithDate "purged-with-date"
+        "A replica purges an expired collection while others still hold its date, which then takes the next write."
     ExpiredPagesKept "expired-pages-kept"
         "The expiry of a collection removes its date, and leaves the entries that lie in pages."
     // Pages.

@@ -4,8 +4,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::{StreamExt, stream};
-use quorate_anti_entropy::tombstones::{PartId, Purge, Purged, Purging, Retired, ends_registers, to_end};
+use quorate_anti_entropy::tombstones::{
+    PartId, Purge, Purged, Purging, Retired, end_before_ms, ends_registers, must_expire_first, to_end,
+};
 use quorate_anti_entropy::{Leaves, Part, index};
+use quorate_protocol::api::bucket::Counts;
 use quorate_protocol::api::validate::check_key;
 use quorate_protocol::membership::layout::Placed;
 use quorate_protocol::membership::rebalance::may_purge;
@@ -81,10 +84,11 @@ impl Purger {
         if !can_succeed(node, part, &placed.homes).await? {
             return Ok(());
         }
+        let may_count = node.layout().bucket_in(part.0).is_some_and(|bucket| bucket.counts == Counts::Merge);
         let mut search = Search::new(part, index::due_by(part, node.earliest_ms().saturating_sub(AHEAD_MS_MAX)), PAGE);
         loop {
             let (now_ms, options) = (node.earliest_ms(), node.options());
-            let gone = move |key: &[u8], record: KeyRecord| Gone::of(part, key, &record, now_ms, options);
+            let gone = move |key: &[u8], record: KeyRecord| Gone::of((part, key), &record, may_count, now_ms, options);
             let Some(page) = search.next(node, gone).await? else { return Ok(()) };
             if node.now() >= self.ends_from && ends_registers(&placed.homes, &node.down(&placed.homes), node.me()) {
                 end_registers(node, &page).await;
@@ -116,9 +120,21 @@ struct Gone {
 }
 
 impl Gone {
-    fn of(part: StoredPart, key: &[u8], record: &KeyRecord, now_ms: u64, options: Options) -> Option<(Self, usize)> {
+    fn of(
+        (part, key): (StoredPart, &[u8]),
+        record: &KeyRecord,
+        may_count: bool,
+        now_ms: u64,
+        options: Options,
+    ) -> Option<(Self, usize)> {
         record.is_gone(now_ms).then(|| {
-            let (end_before_ms, deleted) = (to_end(record, now_ms, options), record.deleted(now_ms, options));
+            let (end_before_ms, deleted) = if must_expire_first(record, may_count, options) {
+                // The disk learns late that the last round has done so.
+                let is_due = record.eventual.has_expired(now_ms) && !record.is_unfinished();
+                (is_due.then(|| end_before_ms(now_ms, options)), None)
+            } else {
+                (to_end(record, now_ms, options), record.deleted(now_ms, options))
+            };
             let gone = Self { key: StorageKey::new(part.1, part.0, key), end_before_ms, deleted };
             (gone, key.len() + record.eventual.bytes())
         })

@@ -208,6 +208,7 @@ impl Typed {
             violations.extend(wrong.map(|words| Violation::new("expiry-wrong", words)));
         }
         violations.extend(self.judge_queries());
+        violations.extend(self.purged_with_date().map(|words| Violation::new("expiry-wrong", words)));
         for key in self.unread.iter().filter(|_| is_whole) {
             let words = format!("{key} could not be read in {TRIES} tries although nothing is wrong any more");
             violations.push(Violation::new("liveness", words));

@@ -17,6 +17,13 @@ use crate::teller::types::{Asked, Does, Seer, Sighting, Typed, latest_ms};
 const NEVER: u64 = u64::MAX;
 
 impl Typed {
+    /// A version that was purged although it had a date. That would hold for the next write on slower replicas.
+    pub(super) fn purged_with_date(&self) -> Option<String> {
+        let is_purged = |held: &Siblings| self.purged.iter().any(|(_, deleted)| *deleted == held.known().anywhere());
+        let seen = self.sightings.iter().find(|it| it.held.expires_ms().is_some() && is_purged(&it.held))?;
+        Some(format!("{} {} was purged while replicas held its date", seen.key, seen.held.context()))
+    }
+
     /// The delete that stands for an expiry. Nobody has asked for it, so nothing is promised of it.
     pub(super) fn expiry(&self, key: Key) -> Asked {
         let does = Does::Write(Body::Tombstone);
@@ -110,6 +117,11 @@ pub(super) fn wrong_date(
     };
     // A purge removes the date of an expired collection, and may leave its dot.
     let knows = |dot| held.known().covers(&Place::Expiry, dot);
-    let dates = [dates(all, knows, had_entry), dates(all, |dot| knows(dot) && !is_purged(dot), had_entry)].concat();
-    (!dates.contains(&shown)).then(|| format!("{key} {} expires at {shown}, not at one of {dates:?}", held.context()))
+    let mut allowed = dates(all, |dot| knows(dot) && !is_purged(dot), had_entry);
+    // A purged date must not hold for later entries.
+    if held.value_dots().all(&is_purged) {
+        allowed.extend(dates(all, knows, had_entry));
+    }
+    (!allowed.contains(&shown))
+        .then(|| format!("{key} {} expires at {shown}, not at one of {allowed:?}", held.context()))
 }
