@@ -10,6 +10,7 @@
 //! - *Upon a conflict*: nothing was applied. Take an [advisory lock](super::locks) on the group's keys, and run again.
 //! - *Upon a refusal*: halve the group. So only a transaction that is refused by itself gets the error.
 //! - *Upon any other failure*: the whole group fails. It is not run again, because the outcome may be unknown.
+//! - *After a commit*: wait briefly for its clients. Otherwise they fall into two groups, which take turns.
 //! - A transaction whose caller has left before the commit is not applied.
 
 use std::collections::{BTreeSet, HashMap};
@@ -34,6 +35,9 @@ const GROUP_MAX: usize = 256;
 const GROUP_KEYS: usize = 96;
 const GROUP_BYTES: usize = 1 << 20;
 const GROUP_TIME: Duration = Duration::from_millis(200);
+
+/// Longest wait between two groups. It is also at most a quarter of the time that the first has taken.
+const GATHER_MAX: Duration = Duration::from_millis(10);
 
 /// A group is given up only after so many conflicts, however long they take.
 const CONFLICTS_MIN: usize = 8;
@@ -108,6 +112,15 @@ impl Keys {
 }
 
 impl Queues {
+    /// Waits for as many further transactions as were just answered, unless the queue has a single client.
+    async fn gather(&self, id: u64, answered: usize, at_most: Duration) {
+        let arrived = || self.state.lock().queues[&id].0.len();
+        let (expected, begun) = (arrived() + answered, Instant::now());
+        while expected > 1 && arrived() < expected && begun.elapsed() < at_most {
+            sleep(GATHER_MAX / 100).await;
+        }
+    }
+
     /// Adds the new transactions of a queue, and drops the routes that none needs. False if the queue has ended.
     fn refill(&self, id: u64, waiting: &mut Vec<Queued>) -> bool {
         let State { routes, queues, .. } = &mut *self.state.lock();
@@ -168,7 +181,11 @@ async fn work(caller: Arc<Keys>, id: u64) {
             Err(Abort::Refused(refusal) | Abort::Failed(refusal)) => vec![Err(refusal); count],
         };
         (attempts, size) = (Attempts::default(), GROUP_MAX.min(size + 1 + size / 4));
-        waiting.drain(..answers.len()).map(|it| it.answer).zip(answers).for_each(|(to, answer)| _ = to.send(answer));
+        let answered = answers.len();
+        waiting.drain(..answered).map(|it| it.answer).zip(answers).for_each(|(to, answer)| _ = to.send(answer));
+        if waiting.is_empty() {
+            caller.gateway.queues.gather(id, answered, GATHER_MAX.min(begun.elapsed() / 4)).await;
+        }
     }
 }
 

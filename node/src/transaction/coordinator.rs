@@ -2,6 +2,7 @@
 //!
 //! A step at a key goes to its first replica that is up, as the requests of clients do. So all proposals for a key meet
 //! in one queue. Each region has its own first replica. If that node does not answer, this one proposes.
+//! A replica proposes a transaction of one key itself, as it does with the other writes that it gets.
 
 use std::collections::BTreeSet;
 use std::pin::pin;
@@ -189,7 +190,10 @@ impl<E: Env> Registers for Cluster<'_, E> {
     async fn change(&self, key: &KeyName, id: Option<OpId>, change: Change) -> Result<KeyResponse, Failure> {
         let node = self.node;
         let deadline = self.deadline.unwrap_or_else(|| node.now().after(node.settings.timing.agree_within));
-        let (mut replica, mut was_sent, mut pause) = (first_replica(node, key), false, RETRY_AFTER);
+        let is_alone = matches!(&change, Change::Vote(transaction, _) if transaction.keys.count() == 1);
+        let begins_here = is_alone && replicas(node, key).is_some_and(|all| all.iter().any(|it| it == node.me()));
+        let mut replica = if begins_here { node.me() } else { first_replica(node, key) };
+        let (mut was_sent, mut pause) = (false, RETRY_AFTER);
         loop {
             let micros_left = deadline.since(node.now());
             let proposal = Proposal { key: key.clone(), id, change: change.clone(), micros_left };
