@@ -68,6 +68,10 @@ def test_select_chooses_a_bucket(cluster, redis):
     assert cluster.cli("get", "selected", "--bucket", "careful") == "yes"
     assert [redis("SELECT", 0), redis("GET", "selected")] == ["OK", None]
     assert redis("SELECT", 2) == "-ERR DB index is out of range"
+    assert redis("EVAL", "redis.call('select', 1) return redis.call('get', 'selected')", 0) == "yes"
+    for line in "MULTI", "GET selected", "SELECT 1", "GET selected":
+        redis(*line.split())
+    assert [redis("EXEC"), redis("GET", "selected")] == [[None, "OK", "yes"], "yes"]
 
 
 def test_cas_needs_the_current_token(redis):

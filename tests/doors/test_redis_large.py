@@ -18,6 +18,13 @@ def transaction(redis, commands):
     return [redis.read()[1] for _ in range(len(commands) + 2)][-1]
 
 
+def test_a_transaction_does_not_keep_the_pages_that_it_has_replaced():
+    with demo("--nodes", "1") as cluster:
+        redis = cluster.connect()
+        assert transaction(redis, [["ZADD", "z", number, number] for number in range(10_000)]) == [1] * 10_000
+        assert redis("ZRANK", "z", 9_999) == 9_999
+
+
 def test_a_long_answer_is_streamed_from_one_version_and_refused_where_it_cannot_be():
     with demo("--nodes", "1") as cluster:
         redis, reader, value = cluster.connect(), cluster.connect(), "v" * MIB

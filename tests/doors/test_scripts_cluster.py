@@ -74,6 +74,14 @@ def test_the_store_of_scripts_is_bounded_and_trusts_no_text(cluster):
     assert cluster.connect(node=2)("SCRIPT", "EXISTS", *map(sha, kept)) == [0] + [1] * 7
 
 
+def test_a_script_sees_the_writes_that_the_local_replica_has_missed(cluster):
+    first, third, keys = cluster.connect("redis_linearizable"), cluster.connect(node=3), ["read", "added", "new"]
+    assert first("MSET", "read", 1, "added", 1) == "OK"
+    with cluster.fault("partition n1,n2|n3"):
+        eventually(lambda: all(first("SET", key, 2) == "OK" for key in keys))
+    assert [third("EVAL", CALL, 0, *words) for words in zip(["get", "incr", "get"], keys, strict=True)] == ["2", 3, "2"]
+
+
 def append(cluster, process, value):
     """Runs a transaction, and returns its line of a history."""
     keys, writes = random.sample("abcd", 2), random.randrange(3)
