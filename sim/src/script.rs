@@ -34,6 +34,7 @@
 //! - `incr c1 k1 via=n1`, `fence c1 k1 via=n1`: increments; sees to it that the client's last change of unknown outcome
 //!   is never applied.
 //! - `count k1 5 via=n1`, `reset k1 via=n1`: adds at `one`; deletes at `one`. The cluster needs the word `counter`.
+//! - `sadd k1 a via=n1`, `srem k1 a via=n1`: the same for a set. `reset-seen k1 via=n1` deletes what a read finds.
 //!
 //! A write is blind unless `context` (what its client read or wrote last) or `concurrent` (nothing) follows the value.
 //! There is one key, `k1`, and there are four clients. Every value is written once: that is how a checker knows whose
@@ -153,9 +154,9 @@ impl Play {
                 self.must_play(Address::Client(client))?;
                 self.finish(client)?;
             }
-            Command::Count { by, via } => {
+            Command::Edit { edit, via } => {
                 self.must_play(Address::Node(via))?;
-                self.world.count(KEY, by, via);
+                self.world.edit(KEY, edit, via);
             }
             Command::Run { micros } => self.world.run_until(self.world.now.after(micros)),
             Command::Settle => self.wait_for(World::is_quiet)?,

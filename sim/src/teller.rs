@@ -26,7 +26,7 @@ use quorate_ring::NodeId;
 pub(crate) use self::accounts::Accounts;
 pub(crate) use self::backup::Backups;
 pub(crate) use self::log::Logged;
-pub(crate) use self::types::Typed;
+pub(crate) use self::types::{Scripted, Typed};
 use crate::call::{Mutation, Reply, Request, values};
 use crate::driver::WALL_BEGIN_MS;
 use crate::message::{BUCKET, Key};

@@ -115,6 +115,10 @@ def test_nodes_are_upgraded_and_go_back_and_are_finalised_while_clients_work(tmp
                 assert versions(nodes) == (18, {(protocol, 12)})
                 nodes.run("put", "scoped", turn, "--level", "local_quorum", "--region", "eu")
                 assert "is finalised" in " ".join(nodes.run(*LARGE_TRANSACTION, code=2).split())
+            script = "redis.call('rpush', 'q', 'a', 'b', 'c') redis.call('lrem', 'q', 1, 'b') redis.call('incr', 'n')"
+            redis = nodes.redis("app")
+            assert redis("EVALSHA", redis("SCRIPT", "LOAD", script), 0) is None
+            assert [redis("BLPOP", "q", 1), redis("LRANGE", "q", 0, -1)] == [["q", "a"], ["c"]]
             assert "regions only after" in nodes.run("region", "add", "eu", "n1", "--yes", code=2)
             with counting(nodes.redis("app"), "hits:finalize"):
                 nodes.run("upgrade", "finalize")

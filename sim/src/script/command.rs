@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::str::FromStr;
 
+use quorate_protocol::api::collection::{Command as Edit, Counter, Kind};
 use quorate_protocol::replica::record::WriteMode;
 use quorate_protocol::{Defect, Level, ScopedLevel};
 use quorate_ring::{NodeId, PreferenceList};
@@ -10,6 +11,7 @@ use quorate_ring::{NodeId, PreferenceList};
 use super::{KEY, Mistake};
 use crate::fault::Fault;
 use crate::message::{Address, Key};
+use crate::teller::Scripted;
 
 /// One line of a script.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,9 +24,9 @@ pub(super) enum Command {
     },
     /// Go on until this client's operation has ended.
     Finish(u8),
-    /// Adds to the key at `one`, or deletes it there.
-    Count {
-        by: Option<i64>,
+    /// Changes a counter or a set at `one`.
+    Edit {
+        edit: Scripted,
         via: NodeId,
     },
     Run {
@@ -141,11 +143,9 @@ impl FromStr for Command {
                 Self::Do { deed: words.deed(verb)?, waits: false }
             }
             "put" | "get" | "delete" | "cas" | "incr" | "fence" => Self::Do { deed: words.deed(name)?, waits: true },
-            "count" => {
-                words.key()?;
-                Self::Count { by: Some(read("number", words.next("number")?)?), via: words.via()? }
+            "count" | "sadd" | "srem" | "reset" | "reset-seen" => {
+                Self::Edit { edit: words.edit(name)?, via: words.via()? }
             }
-            "reset" => words.key().and_then(|_| words.via()).map(|via| Self::Count { by: None, via })?,
             "finish" => Self::Finish(words.client()?),
             "run" => Self::Run { micros: words.span()? },
             "settle" => Self::Settle,
@@ -245,6 +245,17 @@ impl<'a> Words<'a> {
             is_counter: self.flag("counter"),
             fallback_keys: self.named("fallback-keys")?,
         })
+    }
+
+    fn edit(&mut self, name: &str) -> Result<Scripted, Mistake> {
+        self.key()?;
+        Ok(Scripted::Command(match name {
+            "count" => Edit::Add(Counter::Value, read("number", self.next("number")?)?),
+            "sadd" => Edit::put(Kind::Set, vec![self.next("member")?.to_owned().into()]),
+            "srem" => Edit::Remove { kind: Kind::Set, names: vec![self.next("member")?.to_owned().into()] },
+            "reset" => return Ok(Scripted::Delete),
+            _ => return Ok(Scripted::ReadAndDelete),
+        }))
     }
 
     /// `k1 to n1 n2 n4 via=n1`; the key may be the register.

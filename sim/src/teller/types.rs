@@ -38,6 +38,14 @@ enum Does {
     Write(Body),
 }
 
+/// What a script has a teller do at `one`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Scripted {
+    Command(Command),
+    Delete,
+    ReadAndDelete,
+}
+
 #[derive(Debug)]
 struct Asked {
     key: Key,
@@ -159,18 +167,27 @@ impl Teller {
             .await;
     }
 
-    pub(crate) fn count(self, key: Key, by: Option<i64>) -> LocalBoxFuture<'static, ()> {
-        let does = by.map_or(Does::Write(Body::Tombstone), |by| Does::Command(Command::Add(Counter::Value, by)));
-        Box::pin(async move { self.change(key, Level::One, does, WriteContext::Blind).await })
+    pub(crate) fn perform(self, key: Key, edit: Scripted) -> LocalBoxFuture<'static, ()> {
+        Box::pin(async move {
+            let (does, seen) = match edit {
+                Scripted::Command(command) => (Does::Command(command), None),
+                Scripted::Delete => (Does::Write(Body::Tombstone), None),
+                Scripted::ReadAndDelete => (Does::Write(Body::Tombstone), self.context_at_one(key).await),
+            };
+            self.change(key, Level::One, does, seen.map_or(WriteContext::Blind, WriteContext::Seen)).await;
+        })
+    }
+
+    async fn context_at_one(&self, key: Key) -> Option<SealedContext> {
+        let request = |_| Request::read(key, Level::One, None, self.options.client.deadline_micros);
+        if let Ok(Reply::Read(read, _)) = self.send(None, request).await { Some(read.context) } else { None }
     }
 
     /// Deletes with the context of the last write, or with that of a replica that has missed a command.
     async fn delete_seen(&self, key: Key, level: Level) {
         let mut seen = self.books.borrow().types.contexts.get(&key).cloned();
         if self.draw(|random| random.chance(750)) {
-            let request = |_| Request::read(key, Level::One, None, self.options.client.deadline_micros);
-            let Ok(Reply::Read(read, held)) = self.send(None, request).await else { return };
-            seen = held.known().is_ahead().then_some(read.context);
+            seen = self.context_at_one(key).await.filter(SealedContext::is_partial);
         }
         if let Some(seen) = seen.filter(|_| level != Level::Linearizable) {
             self.change(key, level, Does::Write(Body::Tombstone), WriteContext::Seen(seen)).await;

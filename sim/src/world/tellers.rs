@@ -17,7 +17,7 @@ use crate::fault::FaultKind;
 use crate::judge::Violation;
 use crate::message::Key;
 use crate::options::Traffic;
-use crate::teller::{Books, Teller, Wish};
+use crate::teller::{Books, Scripted, Teller, Wish};
 
 /// Time after the heal within which no key is held any more, in microseconds.
 const RELEASE_MICROS: u64 = 20_000_000;
@@ -43,11 +43,11 @@ impl World {
         (0..self.options.clients).for_each(|_| self.hire(|teller| teller.work(end)));
     }
 
-    /// For scripts: a teller adds to a counter through this node, or deletes it.
-    pub(crate) fn count(&mut self, key: Key, by: Option<i64>, via: NodeId) {
+    /// For scripts: a teller changes a counter or a set through this node.
+    pub(crate) fn edit(&mut self, key: Key, edit: Scripted, via: NodeId) {
         self.hire(|teller| {
             teller.desk.borrow_mut().via = Some(via);
-            teller.count(key, by)
+            teller.perform(key, edit)
         });
         self.until_tellers_rest();
     }
