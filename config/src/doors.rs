@@ -44,7 +44,11 @@ impl Redis {
         let mut table = decoder.table("redis", "[redis]", subtable);
         let listeners = listeners(&mut table);
         let buckets = table.key("buckets").or(vec![BucketName::default_bucket()]);
-        let redeliver = table.key("redeliver").or_unset("no lists").unwrap_or_default();
+        let redeliver = table
+            .key("redeliver")
+            .check(|all: &Vec<String>| all.iter().try_for_each(|it| names_list(it)))
+            .or_unset("no lists")
+            .unwrap_or_default();
         table.finish();
         Self { listeners, buckets, redeliver }
     }
@@ -66,6 +70,12 @@ fn listeners(table: &mut TableReader<'_>) -> Vec<Listener> {
     let all_can_read = |all: &Vec<Listener>| all.iter().try_for_each(|listener| can_read(listener.level));
     let further = table.key("listeners").check(all_can_read).or_unset("no further ones").unwrap_or_default();
     address.map(|address| Listener { address, level }).into_iter().chain(further).collect()
+}
+
+/// A mistyped name would protect no list, and nobody would notice. The key of the pending entries is longer.
+fn names_list(name: &str) -> Result<(), Problem> {
+    let is_name = (1..=1_000).contains(&name.len()) && name.trim_matches(['*', '[', ']', ' ']) == name;
+    is_name.then_some(()).ok_or_else(|| Problem::NoListName { name: name.to_owned() })
 }
 
 /// Refuses `any`: every read that names no level of its own would fail.

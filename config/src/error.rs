@@ -137,6 +137,12 @@ pub enum Problem {
     /// An address for Redis or HTTP at a level that reads cannot have.
     #[error("a listener cannot have the level any, which is for writes only")]
     WriteOnlyListener,
+    /// An entry of `redis.redeliver` that is no key, or looks like a pattern or a broken list.
+    #[error("{name:?} is not the whole name of a list")]
+    NoListName {
+        /// The entry.
+        name: String,
+    },
     /// Two buckets of the same name.
     #[error("bucket {name} is declared twice, first at {first}")]
     DuplicateBucket { name: BucketName, first: Origin },
@@ -245,6 +251,7 @@ impl Problem {
             Self::AddressTaken { .. } => "write another port".to_owned(),
             Self::NoPort { .. } => "write the port that peers and clients connect to".to_owned(),
             Self::WriteOnlyListener => "write one: a listener's level serves its reads and its writes".to_owned(),
+            Self::NoListName { .. } => "write 1 to 1000 bytes, without *, [, ] or space at either end".to_owned(),
             Self::DuplicateBucket { .. } => "declare each bucket once".to_owned(),
             Self::BucketCollision { .. } => "rename one of them before it holds data".to_owned(),
             Self::InvalidBucket(InvalidBucket::ImpossibleLevel { error, .. }) => level_help(error),

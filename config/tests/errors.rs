@@ -279,6 +279,14 @@ fn a_bucket_of_linearizable_writes_has_no_other_level() {
     "#);
 }
 
+#[test]
+fn a_mistyped_list_for_redelivery_is_refused() {
+    for name in ["", "queue:*", "[celery]", "celery ", &"x".repeat(1_001)] {
+        let errors = errors_with(&format!("[redis]\nredeliver = ['jobs', '{name}']\n"));
+        assert!(errors.contains(&format!("{name:?} is not the whole name of a list")), "{errors}");
+    }
+}
+
 /// The node used to start, and then refused every read at that address.
 #[test]
 fn a_listener_cannot_have_a_level_for_writes_only() {

@@ -123,7 +123,6 @@ fn keys(
     visit: Arc<ConnectionSlot>,
 ) -> Arc<Keys> {
     let client = gateway.clients.of(principal);
-
     let bucket = client.bucket(gateway.node.config().redis.buckets[db].as_str());
     let bucket = level.into_iter().fold(bucket, quorate_client::Bucket::at);
     Arc::new(Keys {

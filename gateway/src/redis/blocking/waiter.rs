@@ -135,7 +135,6 @@ impl Waiter {
         may_retry: bool,
     ) -> Attempt {
         let Some(sender) = locked.as_mut().filter(|sender| !sender.is_closed()) else { return Attempt::Over };
-
         let answer = match select(pin!(self.caller.transact(self.job(Self::run_again))), pin!(sender.closed())).await {
             Either::Left((answer, _)) => answer,
             Either::Right(_) => return Attempt::Over,

@@ -58,28 +58,28 @@ async fn follow(gateway: &Arc<Gateway>, watched @ (db, key): &Watched) {
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tokio::select! {
-                    change = changes.next() => match change {
-                        Some(Ok(keys @ Some(_))) => changed(gateway, *db, keys),
-                        Some(Ok(None)) => all_changed(),
-                        // The bucket may be gone. The commands find that out themselves.
-                        Some(Err(_)) | None => {
-                            all_changed();
-                            sleep(TICK).await;
-                        }
-                    },
-                    _ = ticks.tick() => {
-                        if gateway.waiters.watches.end_if_unused(watched) {
-                            return;
-                        }
-                        // No change tells that a pending entry is overdue.
-        let lists = gateway.redelivered_lists().filter(|list| key.as_ref().is_none_or(|key| key == list));
-        changed(gateway, *db, Some(lists.map(Bytes::copy_from_slice).collect()));
-        // The request to a node that has gone silent stays open, and may never tell its last change.
-                        if std::mem::replace(&mut peers, gateway.node.gateway_peers()) != peers {
-                            changes = repeat_with(begin).flatten();
-                        }
-                    }
+            change = changes.next() => match change {
+                Some(Ok(keys @ Some(_))) => changed(gateway, *db, keys),
+                Some(Ok(None)) => all_changed(),
+                // The bucket may be gone. The commands find that out themselves.
+                Some(Err(_)) | None => {
+                    all_changed();
+                    sleep(TICK).await;
                 }
+            },
+            _ = ticks.tick() => {
+                if gateway.waiters.watches.end_if_unused(watched) {
+                    return;
+                }
+                // No change tells that a pending entry is overdue.
+                let lists = gateway.redelivered_lists().filter(|list| key.as_ref().is_none_or(|key| key == list));
+                changed(gateway, *db, Some(lists.map(Bytes::copy_from_slice).collect()));
+                // The request to a node that has gone silent stays open, and may never tell its last change.
+                if std::mem::replace(&mut peers, gateway.node.gateway_peers()) != peers {
+                    changes = repeat_with(begin).flatten();
+                }
+            }
+        }
     }
 }
 
