@@ -79,6 +79,8 @@ def test_a_script_sees_the_writes_that_the_local_replica_has_missed(cluster):
     assert first("MSET", "read", 1, "added", 1) == "OK"
     with cluster.fault("partition n1,n2|n3"):
         eventually(lambda: all(first("SET", key, 2) == "OK" for key in keys))
+        greedy = "return redis.call('get', 'read') == '2' or string.rep('x', 1e8)"
+        assert third("EVAL", greedy, 0).startswith("-UNAVAILABLE")
     assert [third("EVAL", CALL, 0, *words) for words in zip(["get", "incr", "get"], keys, strict=True)] == ["2", 3, "2"]
 
 

@@ -27,6 +27,7 @@ use tokio::time::{Instant, sleep};
 use super::keys::Keys;
 use super::locks::{self, Lock};
 use super::reply::{Answer, Refusal, Reply};
+use super::scripts::KILLED;
 use super::updates::{CONTENDED, RETRY_TIMEOUT, SHUTTING_DOWN};
 use super::workspace::{Abort, Name, Workspace};
 
@@ -230,6 +231,10 @@ impl Attempts {
         };
         (self.used, self.has_written) = (space.names().cloned().collect(), space.has_written());
         let committed = match space.aborted() {
+            // A stale version may have led a script beyond its limits.
+            Some(Abort::Stopped(why)) if self.runs == 1 && why != KILLED => {
+                space.validate().await.and(Err(Abort::Stopped(why)))
+            }
             Some(abort) => Err(abort),
             None if group[..answers.len()].iter().any(|it| it.answer.is_closed()) => Err(Abort::Conflict),
             None => space.commit().await,

@@ -29,6 +29,7 @@ use super::reply::{Answer, OK, Refusal, Reply, integer, option};
 use super::updates::SHUTTING_DOWN;
 use super::workspace::{Abort, Workspace};
 use cache::{Cache, Known};
+pub(super) use limits::KILLED;
 
 /// Most sandboxes that wait for a script.
 const IDLE_MAX: usize = 16;

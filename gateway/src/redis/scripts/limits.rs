@@ -16,7 +16,7 @@ const TIME_MAX: Duration = Duration::from_secs(5);
 const RESERVED_BYTES: usize = 2 << 20;
 
 const TOO_SLOW: Refusal = Refusal::new("ERR a script runs for at most 5 s; not applied");
-const KILLED: Refusal = Refusal::new("ERR Script killed by user with SCRIPT KILL; not applied");
+pub(in crate::redis) const KILLED: Refusal = Refusal::new("ERR Script killed by user with SCRIPT KILL; not applied");
 const NO_MEMORY: Refusal = Refusal::new("OVERLOADED running scripts use all the memory that they may; not applied");
 
 type Reserve = Box<dyn Fn(usize) -> Option<Reservation> + Send + Sync>;

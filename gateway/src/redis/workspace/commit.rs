@@ -31,16 +31,22 @@ impl Workspace {
             self.write(&caller).await?;
             keys.iter().for_each(|key| caller.gateway.recent.note(key));
         } else if (self.copies.len() > 1 && !self.is_snapshot) || self.copies.values().any(|copy| copy.may_be_stale) {
-            let (caller, copies) = (&caller, std::mem::take(&mut self.copies));
-            let reads = iter(copies).map(|(name, Copy { token, .. })| async move {
-                if read(caller, &name, false).await?.token == token { Ok(()) } else { Err(Abort::Conflict) }
-            });
-            reads.buffer_unordered(AT_ONCE_MAX).try_collect::<()>().await?;
+            self.validate().await?;
         }
         for work in std::mem::take(&mut self.after_commit) {
             work.await;
         }
         Ok(())
+    }
+
+    /// Checks that each key still has the version that was read. The workspace is empty afterwards.
+    pub(in crate::redis) async fn validate(&mut self) -> Result<(), Abort> {
+        let (caller, copies) = (&self.caller()?, std::mem::take(&mut self.copies));
+        let reads = iter(copies).map(|(name, Copy { token, .. })| async move {
+            let holds = token.is_none() || read(caller, &name, false).await?.token == token;
+            holds.then_some(()).ok_or(Abort::Conflict)
+        });
+        reads.buffer_unordered(AT_ONCE_MAX).try_collect().await
     }
 
     async fn write(&mut self, caller: &Keys) -> Result<(), Abort> {
