@@ -115,6 +115,7 @@ fn every_key_is_named_and_only_optional_ones_are_not_set() {
             "address",
             "level",
             "listeners",
+            "redeliver",
             "address",
             "level",
             "listeners",
