@@ -26,6 +26,7 @@
 //!
 //! An expired value counts as deleted once it has expired by every node's clock. It stays in the record until the
 //! purge. Otherwise a Paxos register that has not seen it would treat the value that it replaced as the newest.
+//! But a Paxos round first removes a date that would hold for later entries or counts ([`must_expire_first`]).
 //!
 //! **Paxos registers.** A replica must remember a register's promises and operation ids. So the replicas first end the
 //! register, in an ordinary Paxos round ([`to_end`]). Then no state continues it, and what a replica must remember fits

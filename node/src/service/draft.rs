@@ -1,6 +1,7 @@
 //! Drafts: a private copy of a collection, on which a gateway in the node's process takes one step at a time.
 //!
 //! It shares the pages of the version that was read, so a step costs what it touches. Nothing of it is stored.
+//! An optimistic transaction also reads any key of the local replica here ([`Draft::last_chosen`]).
 
 use bytes::Bytes;
 use quorate_protocol::api::collection::query::{Answer, Step};
