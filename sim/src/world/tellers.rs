@@ -11,7 +11,7 @@ use quorate_protocol::api::failure::Failure;
 use quorate_ring::NodeId;
 
 use super::{Event, World};
-use crate::call::{Caller, Reply, ShortId};
+use crate::call::{Caller, Reply, Request, ShortId};
 use crate::driver::HEARTBEAT_MICROS;
 use crate::fault::FaultKind;
 use crate::judge::Violation;
@@ -94,6 +94,8 @@ impl World {
                     _ if is_first && up.contains(&homes[0]) => &homes[..1],
                     _ => &up,
                 };
+                // A backup fetches each level of a tree of tiny pages by itself, and has no deadline.
+                let micros_left = if matches!(request, Request::Snapshot(..)) { 8 * micros_left } else { micros_left };
                 let drawn = if nodes.is_empty() { NodeId(1) } else { desk.random.pick(nodes) };
                 self.ask((number, Caller::Teller), call.1, desk.via.unwrap_or(drawn), request);
                 // The last one, who looks at everything, is patient.
