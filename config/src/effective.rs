@@ -61,6 +61,9 @@ impl EffectiveTable {
     }
 }
 
+/// A longer setting does not push the comments of the others to the right.
+const ALIGNED_MAX: usize = 100;
+
 impl fmt::Display for EffectiveTable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.lines.is_empty() {
@@ -68,7 +71,8 @@ impl fmt::Display for EffectiveTable {
         }
         writeln!(f, "\n{}", self.header)?;
         let settings: Vec<String> = self.lines.iter().map(ToString::to_string).collect();
-        let width = settings.iter().map(|setting| setting.chars().count()).max().unwrap_or(0);
+        let width =
+            settings.iter().map(|setting| setting.chars().count()).filter(|it| *it <= ALIGNED_MAX).max().unwrap_or(0);
         for (setting, line) in settings.iter().zip(&self.lines) {
             match &line.origin {
                 Origin::File(place) => writeln!(f, "{setting:width$}  # {}:{}", place.path.display(), place.line)?,
