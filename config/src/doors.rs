@@ -9,6 +9,9 @@ use crate::address::Address;
 use crate::error::Problem;
 use crate::reader::{Decoder, Subtable, TableReader};
 
+/// As many as a Redis server has by default.
+const DATABASES: usize = 16;
+
 /// The door for Redis clients. Section `[redis]`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Redis {
@@ -43,7 +46,9 @@ impl Redis {
     pub(crate) fn read(decoder: &mut Decoder, subtable: Subtable) -> Self {
         let mut table = decoder.table("redis", "[redis]", subtable);
         let listeners = listeners(&mut table);
-        let buckets = table.key("buckets").or(vec![BucketName::default_bucket()]);
+        let further = (1..DATABASES).map(|db| format!("redis-{db}").parse().expect("it is a name"));
+        let buckets =
+            table.key("buckets").or(Vec::from_iter([BucketName::default_bucket()].into_iter().chain(further)));
         let redeliver = table
             .key("redeliver")
             .check(|all: &Vec<String>| all.iter().try_for_each(|it| names_list(it)))

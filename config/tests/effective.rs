@@ -37,7 +37,8 @@ fn every_line_says_who_decided_it() {
     let env = [("QUORATE__PEER__QUEUE_MAX", "100"), ("QUORATE__CLUSTER__SECRET", "correct horse battery")];
     let two_nodes = FILE.replace("{ id = \"n3\", address = \"127.0.0.1:7402\" },", "");
     let config = config(&two_nodes, &env, &["node.id=n2", "store.block_cache=1536 KiB", "bucket=[]"]);
-    insta::assert_snapshot!(config.render(), @r#"
+    let databases = Vec::from_iter((2..15).map(|db| format!("\"redis-{db}\""))).join(", ");
+    insta::assert_snapshot!(config.render().replace(&databases, ".."), @r#"
     # the effective configuration; behind each key, who decided its value
 
     [cluster]
@@ -110,7 +111,7 @@ fn every_line_says_who_decided_it() {
     # address is not set: not served         # default
     # level is not set: that of each bucket  # default
     # listeners is not set: no further ones  # default
-    buckets = ["default"]                    # default
+    buckets = ["default", "redis-1", .., "redis-15"]  # default
     # redeliver is not set: no lists         # default
 
     [http]

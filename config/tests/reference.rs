@@ -82,6 +82,7 @@ fn the_shown_defaults_are_the_real_defaults() {
     assert_eq!(reference.coordination, minimal.coordination);
     assert_eq!(reference.hints, minimal.hints);
     assert_eq!(reference.log, minimal.log);
+    assert_eq!(reference.redis, minimal.redis);
     assert_eq!(reference.buckets, minimal.buckets);
 }
 
@@ -150,13 +151,13 @@ fn every_key_is_explained_with_its_default() {
     assert!(explained.len() > 40, "found only {}", explained.len());
 }
 
-/// The default named in prose is the value on the line below it.
+/// The default named in prose is the value on the line below it. A list of several lines is not repeated in prose.
 #[test]
 fn the_defaults_in_prose_are_the_values_shown() {
     let lines: Vec<&str> = REFERENCE.lines().collect();
     let mut compared = 0;
     for (index, line) in lines.iter().enumerate() {
-        let Some(key) = key(line, false).filter(|key| *key != "replicas") else {
+        let Some(key) = key(line, false).filter(|key| *key != "replicas" && !line.ends_with('[')) else {
             continue;
         };
         let value = line.split_once(" = ").expect("a key line").1.trim_matches('"');

@@ -27,6 +27,7 @@ mod cluster;
 mod collections;
 mod connection;
 mod connections;
+mod databases;
 mod draft;
 mod entry_scan;
 mod expiry;
@@ -40,6 +41,7 @@ pub mod import;
 mod keys;
 mod lists;
 mod locks;
+mod many_keys;
 mod moves;
 mod output;
 mod parser;
@@ -98,6 +100,8 @@ struct Gateway {
     waiters: blocking::Waiters,
     channels: channels::Channels,
     scripts: scripts::Scripts,
+    /// Held while it changes the layout.
+    changing_layout: tokio::sync::Mutex<()>,
     shared: shared::Shared,
     recent: recent::Recent,
     cursors: scan::Cursors<u64>,
@@ -126,6 +130,7 @@ pub(crate) fn serve(node: &Running, clients: &Arc<Clients>, listeners: Vec<Bound
         waiters: Default::default(),
         channels: Default::default(),
         scripts: Default::default(),
+        changing_layout: Default::default(),
         shared: Default::default(),
         recent: Default::default(),
         cursors: Default::default(),

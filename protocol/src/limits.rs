@@ -44,6 +44,12 @@ pub const TRANSACTION_KEYS_MAX: usize = 1_024;
 /// Most bytes of these names together.
 pub const TRANSACTION_NAMES_BYTES_MAX: usize = 128 * 1024;
 
+/// Most keys of a [bulk transaction](crate::transaction::bulk): as many as the longest Redis command can name.
+pub const BULK_KEYS_MAX: usize = 131_072;
+
+/// Most bytes of their names. The state of its primary key holds them all.
+pub const BULK_NAMES_BYTES_MAX: usize = 16 << 20;
+
 /// Most keys of a transaction below cluster version 19.
 pub const V18_TRANSACTION_KEYS_MAX: usize = 128;
 

@@ -16,14 +16,16 @@ use quorate_node::env::Network as _;
 use quorate_node::message::{GatewayInbox, TaskRequest, TaskResponse};
 use quorate_node::service::Draft;
 use quorate_node::service::guard::NodeCall;
+use quorate_node::service::scan::listing;
 use quorate_protocol::BucketId;
 use quorate_protocol::admission::users::Principal;
 use quorate_protocol::api::collection::query::{Answer, Step};
 use quorate_protocol::api::failure::{Failure, Reason};
 use quorate_protocol::api::message::Sibling;
-use quorate_protocol::membership::layout::{BucketSpec, Layout, Regions};
+use quorate_protocol::membership::layout::{Layout, LayoutChange, Regions};
 use quorate_protocol::paxos::state::Inapplicable;
 use quorate_protocol::replica::Refusal;
+use quorate_protocol::transaction::listing::{KeyRange, Listing};
 use quorate_protocol::{BucketProperties, ProtocolVersion};
 use quorate_ring::{NodeId, Region};
 use quorate_rpc::kv::{
@@ -139,6 +141,21 @@ impl Running {
         Box::pin(draft.take(&self.0.server.node, step))
     }
 
+    /// See [`Draft::fork`].
+    pub fn fork(&self, draft: &Draft) -> Draft {
+        draft.fork(&self.0.server.node)
+    }
+
+    /// See [`listing::list`].
+    pub fn list(&self, range: KeyRange) -> BoxFuture<'_, Result<Listing, Failure>> {
+        Box::pin(listing::list(&self.0.server.node, range))
+    }
+
+    /// See [`listing::still_holds`].
+    pub fn still_holds<'a>(&'a self, listing: &'a Listing) -> BoxFuture<'a, bool> {
+        Box::pin(listing::still_holds(&self.0.server.node, listing, Default::default()))
+    }
+
     /// Passes the messages of other gateways to this one.
     pub fn set_inbox(&self, inbox: Weak<dyn GatewayInbox>) {
         *self.0.server.node.gateway.lock().unwrap_or_else(PoisonError::into_inner) = Some(inbox);
@@ -186,10 +203,10 @@ impl Running {
         move |bytes| share.take(bytes)
     }
 
-    /// Creates a bucket with the rights of the node.
-    pub fn create_bucket(&self, bucket: BucketSpec) -> BoxFuture<'_, Result<Arc<Layout>, NotChanged>> {
+    /// Changes the layout with the rights of the node.
+    pub fn change_layout(&self, wanted: LayoutChange) -> BoxFuture<'_, Result<Arc<Layout>, NotChanged>> {
         let (KvService { server, asker, version, .. }, layout) = (&self.0, self.layout());
-        let request = LayoutRequest::new(bucket.change(&layout, true), layout.epoch(), server.peer_key.as_ref());
+        let request = LayoutRequest::new(wanted, layout.epoch(), server.peer_key.as_ref());
         Box::pin(change(server, (Arc::clone(asker), *version), request))
     }
 

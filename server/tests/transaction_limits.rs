@@ -6,7 +6,7 @@ use quorate_protocol::api::collection::{Command, Kind};
 use quorate_protocol::api::failure::{Excess, Reason};
 use quorate_protocol::api::{since, validate};
 use quorate_protocol::paxos::Function;
-use quorate_protocol::transaction::key_names::KeyNames;
+use quorate_protocol::transaction::key_names::{KeyNames, Role};
 use quorate_protocol::transaction::votes::{KeyName, Part, Update};
 use quorate_protocol::{Attempt, Body, BucketId, ClientId, OpId, ProtocolVersion};
 use quorate_rpc::kv::{CommitRequest, KeyPart, KeyValueRequest};
@@ -60,6 +60,19 @@ fn key_names_are_encoded_like_a_list() {
     }
 }
 
+#[test]
+fn the_roles_in_a_bulk_transaction_are_stored_as_empty_names() {
+    let names = KeyNames::from_iter(["p", "s"].map(|key| KeyName { bucket: BucketId(7), key: key.into() }));
+    let secondary = Role::Secondary(vec![BucketId(7), BucketId(9)]);
+    for (role, stored) in
+        [(Role::Primary, &b"\x03\0\0\x07\x01p\x07\x01s"[..]), (secondary, b"\x04\x07\x01p\x07\x01s\x07\0\x09\0")]
+    {
+        let names = names.clone().kept_by(role);
+        assert_eq!(postcard::to_stdvec(&names).as_deref(), Ok(stored));
+        assert_eq!(postcard::from_bytes(stored), Ok(names));
+    }
+}
+
 async fn arrives(message: KeyValueRequest) -> bool {
     let (near, far) = tokio::io::duplex(32 * MIB);
     let request = ClientMessage::Request(Request { context: context::current(), id: 1, message });
@@ -72,7 +85,8 @@ async fn only_a_transaction_may_have_a_long_frame() {
     let commit = |count, part: Part| {
         let parts = keys(count, 128).into_iter().map(|key| KeyPart { key, part: part.clone(), ttl_ms: None }).collect();
         let (id, attempt) = (OpId { client: ClientId(1), lane: 0, seq: 1, issued_ms: 1 }, Attempt(0));
-        let request = CommitRequest { id, attempt, since_ms: 1, parts, until_written: false, micros_left: 1 };
+        let request =
+            CommitRequest { id, attempt, since_ms: 1, parts, until_written: false, micros_left: 1, bulk: None };
         KeyValueRequest::Commit { request }
     };
     assert!(arrives(commit(1_024, put(MIB / 64))).await);

@@ -227,8 +227,15 @@ fn transactions(lines: &mut String) {
     let part =
         votes::Part { expect: Some(Expect::Token(token())), update: Some(Update::Modify(Function::Increment(1))) };
     let parts = vec![KeyPart { key: name.clone(), part, ttl_ms: Some(9) }];
-    let request =
-        CommitRequest { id: op(), attempt: Attempt(1), since_ms: 7, parts, until_written: true, micros_left: 5 };
+    let request = CommitRequest {
+        id: op(),
+        attempt: Attempt(1),
+        since_ms: 7,
+        parts,
+        until_written: true,
+        micros_left: 5,
+        bulk: None,
+    };
     line(lines, "commit", &KeyValueRequest::Commit { request });
     let reply = KeyReply { token: token(), result: Some(Bytes::from_static(b"4")), siblings: None };
     line(lines, "committed", &KeyValueResponse::Commit(Ok(CommitReply::Committed(vec![Some(reply), None]))));
@@ -587,11 +594,18 @@ fn queries(lines: &mut String) {
     let read = ReadRequest { bucket: BucketId(1), key: key(), level: None, seen: None, micros_left: 300 };
     let steps = vec![Step::Query(Query { skip: 7, ..Query::all(Kind::List) }), Step::Command(Command::Trim(1, 2))];
     line(lines, "query", &KeyValueRequest::Query { request: QueryRequest { read, steps, paging: Paging::Next(9) } });
+    line(lines, "piece", &Change::Piece { number: 3, commands: vec![Command::Delete] });
+    let staged = quorate_protocol::transaction::votes::Stage::Staged {
+        pieces: 3,
+        version: Some(quorate_protocol::Siblings::empty()),
+    };
+    line(lines, "staged", &staged);
     line(lines, "paging", &[Paging::Once, Paging::First]);
     let (scores, names) = (Select::Scores(Included("1".into()), Unbounded), Select::Names(Unbounded, Excluded(key())));
     line(lines, "selections", &[Select::Named(vec![key()]), scores, names, Select::Member(key()), Select::Cursor(300)]);
     line(lines, "lexical", &Select::Lexical(Unbounded, Excluded(key())));
-    let found = Answer::Found(Found { len: 300, ranks: 2..7, words: vec![key()], rest: Some((1, 4)) });
+    let found =
+        Answer::Found(Found { len: 300, ranks: 2..7, words: vec![key()], rest: Some((1, 4)), is_stream: false });
     let answers = vec![Ok(found), Ok(Answer::Edited { result: key(), has_changed: true }), Err(Inapplicable::TooLong)];
     let context = SealedContext::from_bytes(key());
     let read = ReadReply { siblings: Vec::new(), context, token: None, unseen: 0, receipt: receipt() };

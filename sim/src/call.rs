@@ -12,6 +12,8 @@ use quorate_protocol::api::snapshot::{SnapshotId, SnapshotReply, SnapshotRequest
 use quorate_protocol::client::retry::Sending;
 use quorate_protocol::paxos::operation::Decision;
 use quorate_protocol::paxos::{Change, Confirmation, Expect, Function, Token};
+use quorate_protocol::transaction::bulk::Source;
+use quorate_protocol::transaction::listing::{KeyRange, Listing};
 use quorate_protocol::{Attempt, Body, BootId, Context, Level, OpId, ScopedLevel, SealedContext, Siblings};
 
 use crate::message::{Address, BUCKET, Key, or};
@@ -41,6 +43,8 @@ pub(crate) enum Request {
     Query(QueryRequest),
     /// What a gateway reads from the replica in its process.
     LastChosen(Bytes),
+    /// A gateway lists all keys for a transaction.
+    List(KeyRange),
     Write(WriteRequest),
     Change(ChangeRequest),
     Outcome(OutcomeRequest),
@@ -55,7 +59,8 @@ pub(crate) enum Reply {
     /// With what it was made of, for judges.
     Read(ReadReply, Siblings),
     Query(QueryReply),
-    LastChosen(Option<(Token, Vec<Sibling>)>),
+    LastChosen(Option<(Token, Vec<Sibling>, Source)>),
+    List(Listing),
     Write(WriteReply),
     Change(ChangeReply),
     Outcome(OutcomeReply),
@@ -128,7 +133,7 @@ impl Request {
             | Self::Write(WriteRequest { key, .. })
             | Self::Change(ChangeRequest { key, .. })
             | Self::Outcome(OutcomeRequest { key, .. }) => Some(Key::named(key)),
-            Self::Scan(_) | Self::Commit(_) | Self::Settle(_) | Self::Snapshot(..) => None,
+            Self::List(_) | Self::Scan(_) | Self::Commit(_) | Self::Settle(_) | Self::Snapshot(..) => None,
         }
     }
 }
@@ -163,6 +168,7 @@ impl fmt::Display for Request {
         }
         match self {
             Self::Read(read) => write!(f, "get {key} at {}", at(&read.level)),
+            Self::List(_) => f.write_str("list the keys"),
             Self::LastChosen(_) => write!(f, "get the last chosen version of {key}"),
             Self::Query(it) => write!(f, "query {key} at {}, {:?}", at(&it.read.level), it.paging),
             Self::Write(WriteRequest { edit: Some(edit), level, attempt, .. }) => {
@@ -219,7 +225,8 @@ impl fmt::Display for Reply {
             | Self::Outcome(OutcomeReply::Applied { token: Some(token), result }) => {
                 Shown(&Decision::Applied { token, result }).fmt(f)
             }
-            Self::LastChosen(it) => write!(f, "knows {:?}", it.as_ref().map(|(token, _)| token.to_string())),
+            Self::List(it) => write!(f, "lists {} keys", it.existing().count()),
+            Self::LastChosen(it) => write!(f, "knows {:?}", it.as_ref().map(|(token, ..)| token.to_string())),
             Self::Query(it) => write!(f, "answers {:?} {}", it.answers, opened(&it.read.context)),
             Self::Write(written) => write!(f, "written {}", opened(&written.context)),
             Self::Change(ChangeReply { changed: Changed::Conflict { current, recorded }, token, .. }) => {
@@ -268,6 +275,7 @@ impl fmt::Display for Doing<'_> {
             Change::Identity => f.write_str("settle what there is of"),
             Change::Settle => f.write_str("settle"),
             Change::Vote(..) => f.write_str("vote"),
+            Change::Piece { number, .. } => write!(f, "piece {number}"),
             Change::Poll => f.write_str("poll"),
             Change::Outcome { is_committed } => f.write_str(if *is_committed { "commit" } else { "abort" }),
             Change::Modify(Function::Log(change)) => write!(f, "{change:?}"),

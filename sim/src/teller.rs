@@ -19,6 +19,7 @@ use quorate_protocol::api::failure::{Failure, Outcome, Reason};
 use quorate_protocol::api::message::{CommitRequest, KeyPart, SettleRequest, WriteRequest};
 use quorate_protocol::client::op_ids::RequestSlots;
 use quorate_protocol::paxos::{Change, Token};
+use quorate_protocol::transaction::bulk::Bulk;
 use quorate_protocol::transaction::votes::{KeyName, Part};
 use quorate_protocol::{Attempt, ClientId, Level, OpId, Siblings, Tick};
 use quorate_ring::NodeId;
@@ -203,13 +204,25 @@ impl Teller {
 
     /// Commits a transaction. If nobody says what became of it, it may ask.
     async fn commit(&self, id: OpId, parts: &[(Key, Part)]) -> Ending {
+        let is_bulk = self.may_use_bulk() && parts.iter().all(|(_, part)| !part.is_get());
+        self.commit_as(id, parts, is_bulk.then(Bulk::default)).await
+    }
+
+    /// Whether the next transaction is to be a bulk transaction. Some runs have many, and the others none.
+    fn may_use_bulk(&self) -> bool {
+        let has_any = self.options.random_of("bulk transactions", 0).chance(300)
+            && !self.options.traffic.has_upgrade(self.options.seed);
+        has_any && self.draw(|random| random.chance(700))
+    }
+
+    async fn commit_as(&self, id: OpId, parts: &[(Key, Part)], bulk: Option<Bulk>) -> Ending {
         let keys = || parts.iter().map(|(key, _)| KeyName { bucket: BUCKET, key: key.name() });
         // Some clients ask for it.
         let (until_written, micros_left) = (id.seq.is_multiple_of(8), self.options.client.deadline_micros);
         let request = |attempt| {
             let parts = keys().zip(parts).map(|(key, (_, part))| KeyPart { key, part: part.clone(), ttl_ms: None });
-            let (since_ms, parts) = (id.issued_ms, parts.collect());
-            Request::Commit(CommitRequest { id, attempt, since_ms, parts, until_written, micros_left })
+            let (since_ms, parts, bulk) = (id.issued_ms, parts.collect(), bulk.clone().map(Into::into));
+            Request::Commit(CommitRequest { id, attempt, since_ms, parts, until_written, micros_left, bulk })
         };
         let ending = self.send(Some(id), request).await;
         let writes = parts.iter().any(|(_, part)| part.update.is_some());

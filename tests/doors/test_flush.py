@@ -46,9 +46,9 @@ def test_a_flush_deletes_one_database_or_all_with_the_rights_of_its_caller(shop,
     assert [redis("INCR", "a"), redis("FLUSHALL"), redis("DBSIZE"), carts("DBSIZE")] == [1, "OK", 0, 0]
 
 
-def test_more_keys_than_a_transaction_takes_are_flushed_only_outside_one(shop, redis):
+def test_many_keys_are_flushed_without_the_rights_of_an_admin(shop, redis):
     shop.run("load", "-", stdin="".join(f"k{number}\tv\n" for number in range(1100)))
-    assert "flush outside MULTI" in execute(redis, "SET new 1", "FLUSHDB")
+    assert shop.redis("reader")("FLUSHDB").startswith("-NOPERM")
     assert redis("DBSIZE") == 1100
     assert [redis("QUORATE", "LEVEL", "linearizable"), redis("FLUSHDB"), redis("DBSIZE")] == ["OK", "OK", 0]
 

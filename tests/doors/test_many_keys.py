@@ -47,7 +47,7 @@ def test_a_reader_sees_all_or_none_and_does_not_starve_the_writer(cluster, comma
         assert (reader("GET", keys[0]), reader("GET", keys[-1])) != ("new", None)
     assert writer.read()[1] == due
     assert values(reader, keys) == {"new"}
-    # Each key drops its vote, which names all the others.
+    # The primary key drops its vote, which names all the others.
     eventually(lambda: undecided(cluster) == 0)
 
 

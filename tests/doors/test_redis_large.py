@@ -37,7 +37,7 @@ def test_a_long_answer_is_streamed_from_one_version_and_refused_where_it_cannot_
             return requests.post(f"{cluster.url()}/v1/command", json=words, timeout=PATIENCE)
 
         assert "page with HSCAN" in call("HGETALL", "h").text
-        assert "page with HSCAN" in transaction(redis, [["HSET", "h", "new", 1], ["HGETALL", "h"]])
+        assert "32 MiB" in transaction(redis, [["HSET", "h", "new", 1], ["HGETALL", "h"]])
         assert redis("HMGET", "h", "01", "new", "02") == [value, None, value]
         cursor, pages = "0", 0
         while (cursor := call("HSCAN", "h", cursor, "MATCH", "none").json()["result"][0]) != "0":
@@ -75,9 +75,7 @@ def test_a_change_beyond_a_limit_is_refused_as_a_whole(cluster):
     redis = cluster.connect()
     for start in range(0, 11_000, 500):
         assert redis("ZADD", "z", *(word for n in range(start, start + 500) for word in (n, f"{n:090}"))) == 500
-    assert "at most 10000 entries" in redis("RENAME", "z", "other")
-    assert "not applied" in transaction(redis, [["SET", "other", 1], ["ZUNIONSTORE", "z", 1, "z"]])
-    assert "not applied" in redis("ZADD", "z", *(word for n in range(10_001) for word in (n, n)))
+    assert "not applied" in transaction(redis, [["SET", "other", 1], ["ZPOPMIN", "z", 10_999]])
     assert "pop fewer" in redis("ZPOPMIN", "z", 10_999)
     assert (redis("ZCARD", "z"), redis("EXISTS", "other")) == (11_000, 0)
     assert transaction(redis, [["ZREMRANGEBYRANK", "z", 0, 0]] * 70) == [1] * 70
@@ -146,3 +144,11 @@ def test_random_entries_are_distinct_unless_they_may_repeat(cluster):
     few, many, repeated = (redis("SRANDMEMBER", "random", count) for count in (20, 200, -20_000))
     assert (len(members & set(few)), len(members & set(many)), len(repeated)) == (20, 200, 20_000)
     assert set(repeated) == members and few != redis("SRANDMEMBER", "random", 20)
+
+
+def test_a_long_stream_is_no_hash_and_can_be_renamed(cluster):
+    redis = cluster.connect()
+    transaction(redis, [["XADD", "events", "*", "n", number] for number in range(1_200)])
+    assert [redis("RENAME", "events", "s"), redis("XLEN", "s")] == ["OK", 1_200]
+    for line in "HSET s f v", "HDEL s f", "HGET s f", "HLEN s", "HGETALL s":
+        assert redis(*line.split()).startswith("-WRONGTYPE")

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use quorate_client::{Bucket, Error, Inapplicable, Operation, Reason, Subject, Verb};
 use quorate_protocol::api::collection::query::{Answer, Query, Step};
-use quorate_protocol::api::collection::{Collection, Command, ENTRY_BYTES, End, Kind, Outline};
+use quorate_protocol::api::collection::{Collection, Command, ENTRY_BYTES, Kind, Outline};
 use quorate_protocol::api::validate::check_body;
 use quorate_protocol::limits::COMMAND_ENTRIES_MAX;
 use quorate_protocol::{Body, Level, Outcome, ScopedLevel};
@@ -114,7 +114,7 @@ impl Putter {
         while let Some(Collection { mut words, .. }) = split(kind, left).next() {
             words.truncate(count_max * kind.width());
             let count = words.len() / kind.width();
-            let command = if kind == Kind::List { Command::Push(End::Back, words) } else { Command::put(kind, words) };
+            let command = Command::adding(Collection { kind, words });
             let full = Reason::Inapplicable { why: Inapplicable::CollectionFull };
             let (written, again) = match self.write(bucket.edit(key, command), Instant::now(), None).await {
                 Err(failed) if count > 1 && failed.error.reason() == Some(&full) => {

@@ -305,6 +305,10 @@ impl Request for CommitRequest {
     }
 
     fn timeouts(&self) -> usize {
+        if self.bulk.is_some() {
+            // Its node is in this process, so only the deadline ends the wait.
+            return u32::MAX as usize;
+        }
         let bytes: usize = self.parts.iter().flat_map(|it| it.part.values()).map(|value| value.len()).sum();
         self.parts.len().div_ceil(KEYS_PER_TIMEOUT) + bytes / (2 * VALUE_BYTES_MAX)
     }

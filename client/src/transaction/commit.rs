@@ -15,9 +15,10 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use quorate_protocol::api::collection::Command;
 use quorate_protocol::api::failure::{Excess, Outcome, Reason};
-use quorate_protocol::api::validate::check_transaction;
+use quorate_protocol::api::validate::{check_bulk, check_transaction};
 use quorate_protocol::paxos::Function;
 use quorate_protocol::paxos::state::{Inapplicable, number};
+use quorate_protocol::transaction::bulk::Bulk;
 use quorate_protocol::transaction::log::LogChange;
 use quorate_protocol::transaction::votes::{KeyName, Part, Update, digest};
 use quorate_protocol::{Attempt, Body, Level, OpId};
@@ -60,12 +61,22 @@ pub struct Commit {
     sent_before: Option<TransactionId>,
     pub(crate) since_ms: Option<u64>,
     until_written: bool,
+    bulk: Option<Arc<Bulk>>,
 }
 
 impl Commit {
     pub(crate) fn new(bucket: Bucket) -> Self {
         let (home, parts) = (Arc::clone(&bucket.name), BTreeMap::new());
-        Self { bucket, home, parts, has_key_clash: false, sent_before: None, since_ms: None, until_written: false }
+        Self {
+            bucket,
+            home,
+            parts,
+            has_key_clash: false,
+            sent_before: None,
+            since_ms: None,
+            until_written: false,
+            bulk: None,
+        }
     }
 
     /// The keys that follow are of this bucket.
@@ -151,6 +162,13 @@ impl Commit {
         self
     }
 
+    /// Makes it a bulk transaction. Only for a gateway, whose node is in the same process.
+    #[doc(hidden)]
+    pub fn bulk(mut self, bulk: Bulk) -> Self {
+        self.bulk = Some(Arc::new(bulk));
+        self
+    }
+
     /// Sends the same transaction again whose outcome was unknown. It is applied once at most.
     pub fn retry(mut self, id: TransactionId) -> Self {
         self.sent_before = Some(id);
@@ -218,7 +236,8 @@ impl Commit {
             keys.push(KeyName { bucket: found.map_err(|reason| self.invalid(verb, reason))?.1.id, key: key.clone() });
         }
         let parts: Vec<Part> = self.parts.values().map(|(part, _)| part.clone()).collect();
-        check_transaction(&keys, &parts).map_err(|reason| self.invalid(verb, reason))?;
+        let check = if self.bulk.is_some() { check_bulk } else { check_transaction };
+        check(&keys, &parts).map_err(|reason| self.invalid(verb, reason))?;
         if self.has_key_clash {
             return Err(self.invalid(verb, Reason::Excess(Excess::KeyTwice)));
         }
@@ -260,8 +279,8 @@ impl Commit {
         loop {
             let mut slot = self.slot(verb, after_ms)?;
             let (op, attempt) = (slot.op, Attempt(self.sent_before.is_some().into()));
-            let request =
-                CommitRequest { id: op, attempt, since_ms, parts: parts.clone(), until_written, micros_left: 0 };
+            let (parts, bulk) = (parts.clone(), self.bulk.clone());
+            let request = CommitRequest { id: op, attempt, since_ms, parts, until_written, micros_left: 0, bulk };
             let sent = self.send(&request, verb, budget).await?;
             slot.is_known = !sent.as_ref().is_err_and(|ended| ended.outcome == Outcome::Unknown);
             let key = |index: usize| self.parts.keys().nth(index).map(|(_, key)| key.clone()).unwrap_or_default();

@@ -6,11 +6,11 @@
 //! Of a paged collection it holds only the kind and the expiry, and asks its [`Trial`] for the rest.
 
 use bytes::Bytes;
-use quorate_client::{Body, Collection, Command, Commit, End, Inapplicable, Kind, Outline};
+use quorate_client::{Body, Collection, Command, Commit, Inapplicable, Kind, Outline};
 use quorate_protocol::api::collection::query::{self, Found, Query};
-use quorate_protocol::limits::{COLLECTION_BYTES_MAX, KEY_BYTES_MAX};
 use quorate_protocol::pages::Pager;
 use quorate_protocol::paxos::Ballot;
+use quorate_protocol::transaction::bulk::Source;
 use quorate_protocol::version::hlc::Hlc;
 use quorate_protocol::version::siblings::Writer;
 use quorate_protocol::{Actor, Dot, Siblings};
@@ -28,8 +28,7 @@ const WORK_BYTES_BEFORE_TRIAL: usize = 512 << 10;
 const COPIED_BYTES_BEFORE_TRIAL: usize = 16 << 20;
 
 const READS_TOO_MUCH: Refusal = Refusal::new(
-    "ERR a transaction reads at most 4 MiB of a large collection, and pops 1 MiB at once; not applied: read outside \
-     MULTI, page with HSCAN, SSCAN or ZSCAN, or ask for less at a time",
+    "ERR a command pops at most 1 MiB and reads at most 4 MiB at once; not applied: ask for less at a time",
 );
 
 /// The cost of one entry, counted in bytes.
@@ -54,6 +53,8 @@ pub(super) struct Cell {
     pub(super) exceeded: Option<Refusal>,
     /// The memory of its commands.
     pub(super) logged: usize,
+    /// About how many entries its commit copies or names.
+    pub(super) staged_entries: u64,
     /// The bytes that its queries and its changes of a string have processed.
     pub(super) copied: usize,
     /// The bytes that its edits have processed.
@@ -80,6 +81,7 @@ impl Cell {
             trial: None,
             exceeded: None,
             logged: 0,
+            staged_entries: 0,
             copied: 0,
             work: 0,
             by_node: None,
@@ -118,11 +120,19 @@ impl Cell {
     }
 
     pub(super) fn query(&mut self, query: Query) -> Result<Found, Refusal> {
-        let found = self.query_some(query)?;
-        if found.rest.is_some() { Err(self.exceed(READS_TOO_MUCH)) } else { Ok(found) }
+        let mut found = self.query_some(query.clone())?;
+        self.read_rest(query, &mut found).map(|()| found)
     }
 
-    /// The same, but the answer may be cut.
+    /// Completes an answer that was cut.
+    pub(super) fn read_rest(&mut self, query: Query, found: &mut Found) -> Result<(), Refusal> {
+        if let Some((skip, count)) = found.rest.take() {
+            found.words.extend(self.words(Query { skip, count, ..query })?);
+        }
+        Ok(())
+    }
+
+    /// Its answer may be cut.
     pub(super) fn query_some(&mut self, query: Query) -> Result<Found, Refusal> {
         let is_costly = self.holds(query.kind)? && self.copied > COPIED_BYTES_BEFORE_TRIAL;
         if self.is_paged || (is_costly && self.trial.is_some()) {
@@ -157,51 +167,46 @@ impl Cell {
         self.trial.as_mut().map_or_else(rand::random, |trial| trial.next_seed())
     }
 
-    /// All that it holds, as one value. A larger collection is beyond a limit.
-    pub(super) fn whole(&mut self) -> Result<Body, Refusal> {
-        let Some(kind) = self.kind().filter(|_| self.is_paged) else { return Ok(self.body.clone()) };
-        let whole = Collection { kind, words: self.query_some(Query::all(kind))?.words };
-        if whole.bytes() > COLLECTION_BYTES_MAX {
-            return Err(self.exceed(TOO_MUCH));
+    /// A second cell with all that it holds, for [`Self::replace`]. That reads no entries.
+    pub(super) fn fork(&mut self) -> Result<Self, Refusal> {
+        let mut fork = Self::new(self.read().clone(), 0);
+        if let Some(kind) = self.kind().filter(|_| self.is_paged) {
+            // This also has the draft read its version.
+            fork.staged_entries = self.len(kind)?;
+            fork.trial = self.trial.as_ref().and_then(|trial| Some(Trial::on(trial.draft.as_ref()?.lock().fork())));
+            (fork.changes, fork.is_paged, fork.logged) =
+                (self.changes.as_ref().map(Changes::for_copy), true, self.logged);
         }
-        Ok(whole.body().expiring(self.body.expires_ms()))
+        Ok(fork)
     }
 
     /// Replaces all that it holds.
-    pub(super) fn replace(&mut self, body: &Body) -> Result<(), Refusal> {
+    pub(super) fn replace(&mut self, fork: Self) -> Result<(), Refusal> {
+        let Self { body, changes, is_paged, trial, logged, staged_entries, .. } = fork;
         let expires_ms = body.expires_ms().map(signed);
-        match Collection::of(body) {
+        match Collection::of(&body) {
+            None => self.write_until(&body, expires_ms),
             Some(collection) => {
-                self.fill(collection)?;
+                if is_paged {
+                    (self.body, self.changes, self.trial, self.is_paged, self.was_written) =
+                        (body, changes, trial, true, true);
+                    (self.logged, self.staged_entries) = (self.logged + logged, staged_entries);
+                } else {
+                    self.fill(collection)?;
+                }
                 expires_ms.inspect(|_| self.expire(expires_ms));
             }
-            None => self.write_until(body, expires_ms),
         }
         Ok(())
     }
 
     /// The same with a collection that does not expire, and may be empty.
     pub(super) fn fill(&mut self, whole: Collection) -> Result<(), Refusal> {
-        if whole.bytes() > COLLECTION_BYTES_MAX + KEY_BYTES_MAX {
-            return Err(self.exceed(TOO_MUCH));
-        }
         self.delete();
-        let command = match whole {
-            Collection { words, .. } if words.is_empty() => return Ok(()),
-            Collection { kind: Kind::List, words } => Command::Push(End::Back, words),
-            Collection { kind, words } => Command::put(kind, words),
-        };
-        self.edit(Edit(command, Reply::Bulk)).map(drop)
-    }
-
-    /// If its commands do not fit into one operation, takes its entries from the trial, to write them as one value.
-    pub(super) fn fit(&mut self) {
-        if self.is_paged
-            && self.commands().is_none()
-            && let Ok(body) = self.whole()
-        {
-            (self.body, self.changes, self.is_paged) = (body, None, false);
+        if whole.bytes() > WORK_BYTES_BEFORE_TRIAL && self.trial.is_some() {
+            (self.body, self.is_paged) = (without_entries(whole.kind, &Body::Tombstone), true);
         }
+        if whole.words.is_empty() { Ok(()) } else { self.apply(Command::adding(whole)) }
     }
 
     pub(super) fn expires_ms(&mut self) -> Option<i64> {
@@ -257,7 +262,7 @@ impl Cell {
         }))
     }
 
-    /// Applies a put or removal that is known to change the collection and to leave an entry. That needs no trial.
+    /// Applies a command that is known to change the collection and to leave an entry. That needs no trial.
     pub(super) fn apply(&mut self, command: Command) -> Result<(), Refusal> {
         if !self.is_paged {
             return self.edit(Edit(command, Reply::Bulk)).map(drop);
@@ -314,7 +319,8 @@ impl Cell {
     }
 
     fn log(&mut self, command: Command, result: Bytes) {
-        self.logged += command.values().iter().chain([&result]).map(|it| it.len() + WORD_BYTES).sum::<usize>();
+        self.logged += command.values().iter().chain([&result]).map(|it| it.len() + WORD_BYTES / 2).sum::<usize>();
+        self.staged_entries += command.values().len() as u64;
         self.changes.as_mut().expect("only commands change a collection").push(command, result);
         self.was_written = true;
     }
@@ -339,7 +345,18 @@ impl Cell {
 
     /// Why the cell cannot be written, if that is so.
     pub(super) fn excess(&self) -> Option<Refusal> {
-        self.exceeded.clone().or_else(|| (self.is_paged && self.commands().is_none()).then_some(TOO_MUCH))
+        self.exceeded.clone().or_else(|| self.needs_bulk().then_some(TOO_MUCH))
+    }
+
+    /// Whether only a bulk transaction can write it.
+    pub(super) fn needs_bulk(&self) -> bool {
+        self.is_paged && self.commands().is_none()
+    }
+
+    /// The collection that its commit must copy first, if any.
+    pub(super) fn source(&self) -> Option<Source> {
+        self.changes.as_ref().filter(|changes| changes.is_copy)?;
+        Some(self.trial.as_ref()?.draft.as_ref()?.lock().copy.as_ref()?.source(Kind::of(self.body.media_type())?))
     }
 
     /// About how many commands and queries it has noted.
@@ -358,10 +375,17 @@ impl Cell {
 
     /// Adds the cell's changes to a transaction.
     pub(super) fn write(self, commit: Commit, key: &[u8]) -> Commit {
-        match self.commands() {
-            Some(commands) => commands.into_iter().fold(commit, |commit, command| commit.edit(key, command)),
-            None => commit.write(key, self.into_body()),
-        }
+        let commands = match self.commands() {
+            Some(commands) => commands,
+            None if self.is_paged => {
+                // A command that adds nothing makes a copy an edit, and one that quotas take for growth.
+                let copy =
+                    self.source().map(|Source { kind, .. }| Command::adding(Collection { kind, words: Vec::new() }));
+                copy.into_iter().chain(self.changes.unwrap_or_default().into_all()).collect()
+            }
+            None => return commit.write(key, self.into_body()),
+        };
+        commands.into_iter().fold(commit, |commit, command| commit.edit(key, command))
     }
 
     pub(super) fn into_body(self) -> Body {

@@ -1,6 +1,7 @@
 //! Write coalescing: turns the commands that have changed a collection into the few that one operation may have.
 //!
-//! The operation checks the token of the version on which they ran. So only their net effect matters.
+//! The operation checks the token of the version on which they ran. So only their net effect matters. What does not
+//! fit even then is left to a bulk transaction.
 
 mod list;
 
@@ -9,16 +10,19 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use quorate_client::{Command, Counter, Kind, Only};
 use quorate_protocol::api::validate::check_commands;
-use quorate_protocol::limits::COMMAND_ENTRIES_MAX;
+use quorate_protocol::limits::{COLLECTION_BYTES_MAX, COMMAND_ENTRIES_MAX, OPERATION_ENTRIES_MAX};
 
 use self::list::ListDiff;
 use super::collections::popped;
 use super::reply::Refusal;
 
 pub(super) const TOO_MUCH: Refusal = Refusal::new(
-    "ERR a command, script or EXEC writes at most 10000 entries and 1 MiB of a large collection, with at most 60 \
-     LSETs or runs of conditional puts; not applied: change, copy or remove it in smaller steps",
+    "ERR the command changes too many entries of a large collection at once; not applied: change or remove them in \
+     smaller steps",
 );
+
+/// More words than this are not worth the memory of coalescing.
+const COALESCED_WORDS_MAX: usize = 4 * OPERATION_ENTRIES_MAX;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Changes {
@@ -28,6 +32,8 @@ pub(super) struct Changes {
     emptied_after: Option<usize>,
     /// The entries before them, if the key held a list.
     list_len: usize,
+    /// They apply to a copy of the version that another key had.
+    pub(super) is_copy: bool,
 }
 
 impl Changes {
@@ -36,7 +42,7 @@ impl Changes {
     }
 
     pub(super) fn deleted() -> Self {
-        Self { log: vec![(Command::Delete, Bytes::new())], emptied_after: Some(1), list_len: 0 }
+        Self { log: vec![(Command::Delete, Bytes::new())], emptied_after: Some(1), ..Self::default() }
     }
 
     pub(super) fn begins_with_delete(&self) -> bool {
@@ -52,11 +58,32 @@ impl Changes {
     }
 
     pub(super) fn note_empty(&mut self) {
+        if self.is_copy {
+            *self = Self::deleted();
+        }
         self.emptied_after = Some(self.log.len());
+    }
+
+    /// The changes that give any other key the same entries.
+    pub(super) fn for_copy(&self) -> Self {
+        let mut copy =
+            if self.emptied_after.is_some() { Self::deleted() } else { Self { is_copy: true, ..Self::default() } };
+        copy.log.extend_from_slice(&self.log[self.emptied_after.unwrap_or(0)..]);
+        copy
+    }
+
+    /// The commands as they ran, for a bulk transaction.
+    pub(super) fn into_all(self) -> Vec<Command> {
+        self.log.into_iter().flat_map(|(command, _)| pieces(command)).collect()
     }
 
     /// Commands with the same effect, if they fit into one operation.
     pub(super) fn commands(&self) -> Option<Vec<Command>> {
+        if self.is_copy
+            || self.log.iter().map(|(command, _)| command.values().len()).sum::<usize>() > COALESCED_WORDS_MAX
+        {
+            return None;
+        }
         let fitted = |commands: Vec<Command>| {
             Some(commands.into_iter().flat_map(pieces).collect::<Vec<_>>()).filter(|all| check_commands(all).is_ok())
         };
@@ -126,9 +153,20 @@ fn append(commands: &mut Vec<Command>, next: &Command) {
     }
 }
 
-/// Splits a command that names more entries than one may. The indexes of a list must descend.
+/// Splits a command that has more entries or bytes than one may. The indexes of a list must descend.
 pub(super) fn pieces(command: Command) -> Vec<Command> {
-    let chunks = |width: usize| command.values().chunks(width * COMMAND_ENTRIES_MAX).map(<[Bytes]>::to_vec);
+    let chunks = |width: usize| {
+        let mut rest = command.values();
+        std::iter::from_fn(move || {
+            let mut bytes = 0;
+            let fitting = rest.chunks(width).take(COMMAND_ENTRIES_MAX).take_while(|entry| {
+                bytes += entry.iter().map(Bytes::len).sum::<usize>();
+                bytes <= COLLECTION_BYTES_MAX
+            });
+            let count = fitting.count().max(1);
+            rest.split_off(..count * width).map(<[Bytes]>::to_vec)
+        })
+    };
     match command {
         Command::Put { kind, only, counts_changed, .. } => {
             chunks(kind.width()).map(|words| Command::Put { kind, words, only, counts_changed }).collect()

@@ -11,6 +11,7 @@ use super::cell::{Cell, Edit};
 use super::float;
 use super::reads::{Asked, Read, Shown};
 use super::reply::{Answer, OK, REPLY_BYTES_MAX, Refusal, Reply, SYNTAX, TOO_LONG, integer};
+use super::streams::unless_stream;
 
 pub(super) type Planned = Result<Edit, Refusal>;
 
@@ -92,7 +93,7 @@ pub(super) fn hincrbyfloat(cell: &mut Cell, args: &[Bytes]) -> Answer {
         return Err(Refusal::new("ERR value is NaN or Infinity"));
     }
     float::sum(b"0", &args[1])?;
-    let found = cell.query(Query::new(Kind::Hash, Select::Named(args[..1].to_vec())))?;
+    let found = unless_stream(cell.query(Query::new(Kind::Hash, Select::Named(args[..1].to_vec())))?)?;
     let old = found.words.get(1).cloned().unwrap_or(Bytes::from("0"));
     float::sum(&old, b"0").or(Err(Refusal::new("ERR hash value is not a float")))?;
     let sum = Bytes::from(float::sum(&old, &args[1])?);

@@ -36,6 +36,12 @@ impl Draft {
         Self { gateway: Arc::clone(gateway), name, token, copy: None, memory: Reservation::default(), failure: None }
     }
 
+    /// A second one. It must have its copy.
+    pub(super) fn fork(&self) -> Self {
+        let copy = self.copy.as_ref().map(|copy| self.gateway.node.fork(copy));
+        Self { copy, ..Self::new(&self.gateway, self.name.clone(), self.token) }
+    }
+
     /// Blocks the thread while pages are fetched.
     pub(super) fn take(&mut self, step: &Step) -> Tried {
         if self.failure.is_none() {

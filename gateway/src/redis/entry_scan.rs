@@ -17,6 +17,7 @@ use super::cell::Cell;
 use super::keys::Keys;
 use super::reply::{Answer, Refusal, Reply, SYNTAX, integer, option};
 use super::sorted::score_of;
+use super::streams::unless_stream;
 use super::{float, glob, scan, trial};
 
 /// A collection of up to so many entries is one page, as in Redis.
@@ -53,7 +54,7 @@ impl<'a> Scan<'a> {
     }
 
     pub(super) fn of(self, cell: &mut Cell) -> Answer {
-        Ok(self.page(&cell.query_some(self.query(None))?)?.0)
+        Ok(self.page(&unless_stream(cell.query_some(self.query(None))?)?)?.0)
     }
 
     /// Reads a page, from a name on if that is known. Also returns how many values the key has.
@@ -65,7 +66,7 @@ impl<'a> Scan<'a> {
     ) -> Result<(Page, usize), CallError> {
         let (read, mut answers) = trial::send(bucket, key, vec![Step::Query(self.query(from))]).await?;
         let found = trial::found(answers.swap_remove(0)).map_err(Refusal::from)?;
-        Ok((self.page(&found)?, read.siblings().len()))
+        Ok((self.page(&unless_stream(found)?)?, read.siblings().len()))
     }
 
     /// It reads one entry more than the page has, for the cursor.

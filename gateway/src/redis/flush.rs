@@ -1,26 +1,33 @@
-//! Flush: `FLUSHDB` and `FLUSHALL` list the keys, and delete them with the caller's rights.
+//! Flush: `FLUSHDB` and `FLUSHALL`.
 //!
-//! **Promise.** After `OK`, every value is gone that a majority had acknowledged before the command. A key that is
-//! created meanwhile may stay.
+//! | keys | how they go |
+//! |---|---|
+//! | few | in one transaction, which checks that none was created meanwhile |
+//! | many, or contended | their bucket is cleared, while the gateways hold back its commands |
+//! | on a full disk, or before an upgrade is finalised | one by one |
 //!
-//! `quorate bucket clear` takes the same time for any number of keys. But it changes the layout, which only an
-//! administrator may do, and which a test suite should not do before each test.
+//! A clear takes the same time for any number of keys. But it changes the layout, which a test suite should not do
+//! before each test.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::{StreamExt, TryStreamExt};
+use futures::StreamExt;
 use quorate_client::Level;
-use quorate_protocol::limits::TRANSACTION_KEYS_MAX;
-use quorate_protocol::replica::Refusal::DiskFull;
+use quorate_protocol::membership::layout::{Clear, LayoutChange};
+use quorate_ring::SLOTS;
 use tokio::sync::SetOnce;
 
 use super::group_commit::Job;
 use super::keys::{AT_ONCE_MAX, Does, Keys, OnKeys, Shape};
+use super::locks::{self, Lock};
 use super::reply::{Answer, OK, Refusal, SYNTAX, option};
 use super::session::Session;
 use super::strings::del;
-use super::workspace::{Name, Workspace};
+use super::workspace::{KEYS_MAX, Workspace};
+
+/// More keys take longer to delete than their bucket takes to clear.
+const FEW_KEYS: u64 = 1_024;
 
 pub(super) async fn flushdb(session: &mut Session, args: &[Bytes]) -> Answer {
     flush(session, &[session.db], args).await
@@ -54,51 +61,64 @@ fn check(args: &[Bytes]) -> Result<(), Refusal> {
 
 async fn flush(Session { keys: caller, .. }: &Session, dbs: &[usize], args: &[Bytes]) -> Answer {
     check(args)?;
-    let first = first_keys(caller, dbs).await?;
-    if first.is_empty() {
-        return Ok(OK);
+    dbs.iter().try_for_each(|db| caller.may_write_all(*db, "a flush"))?;
+    if !caller.gateway.has_pages() {
+        return delete_key_by_key(caller, dbs).await;
     }
-    if first.len() <= TRANSACTION_KEYS_MAX && caller.is_linearizable() {
-        let names = first.iter().map(|name| (name.clone(), true)).collect();
-        // Plain deletes have no limits, replace siblings, and work on a full disk.
-        let needs_deletes = |text: String| text.starts_with("CONFLICT") || text.contains(&DiskFull.to_string());
-        let job = Job { run: Box::new(move |space| delete(space, &first)), names, has_script: false };
+    if count(caller, dbs, FEW_KEYS + 1).await? <= FEW_KEYS {
+        let all = dbs.to_vec();
+        let job =
+            Job { run: Box::new(move |space| flush_within(space, &all, &[])), names: Vec::new(), has_script: false };
         match caller.transact(job).await {
-            Err(refusal) if refusal.is_invalid() || needs_deletes(refusal.to_string()) => {}
+            Err(refusal) if refusal.is_disk_full() => return delete_key_by_key(caller, dbs).await,
+            Err(refusal) if refusal.is_invalid() || refusal.to_string().starts_with("CONFLICT") => {}
             answer => return answer,
         }
     }
-    delete_key_by_key(caller, dbs).await
+    clear(caller, dbs).await
 }
 
 fn flush_within(space: &mut Workspace, dbs: &[usize], args: &[Bytes]) -> Answer {
     check(args)?;
-    let mut names = space.list(async |caller| first_keys(caller, dbs).await)?;
-    if names.len() > TRANSACTION_KEYS_MAX {
-        return Err(space.abort(Refusal::from(format!(
-            "ERR a transaction has at most {TRANSACTION_KEYS_MAX} keys; not applied: flush outside MULTI and scripts"
-        ))));
-    }
-    names.extend(space.names().filter(|(db, _)| dbs.contains(db)).cloned());
-    delete(space, &names)
-}
-
-/// All keys, or more than a transaction takes. It also checks that the caller may read each bucket.
-async fn first_keys(caller: &Keys, dbs: &[usize]) -> Result<Vec<Name>, Refusal> {
-    let mut names = Vec::new();
     for &db in dbs {
-        let limit = TRANSACTION_KEYS_MAX.saturating_sub(names.len()) as u64 + 1;
-        let mut keys = caller.at_quorum_in(db).bucket_for(None).keys().limit(limit).stream();
-        while let Some(key) = keys.try_next().await? {
-            names.push((db, key));
+        space.caller()?.may_write_all(db, "a flush").map_err(|refusal| space.abort(refusal))?;
+        let keys = space.list(db, 0..SLOTS, b"")?;
+        if keys.len() > KEYS_MAX {
+            return Err(space.abort(Refusal::from(format!(
+                "ERR a transaction has at most {KEYS_MAX} keys; not applied: flush outside MULTI and scripts"
+            ))));
+        }
+        for key in keys {
+            space.cell_in((db, key))?.delete();
         }
     }
-    Ok(names)
+    Ok(OK)
 }
 
-fn delete(space: &mut Workspace, names: &[Name]) -> Answer {
-    for name in names {
-        space.cell_in(name.clone())?.delete();
+/// Counts up to so many keys of each database.
+async fn count(caller: &Keys, dbs: &[usize], limit: u64) -> Result<u64, Refusal> {
+    let mut count = 0;
+    for &db in dbs {
+        count += caller.at_quorum_in(db).bucket.keys().limit(limit).count().await?;
+    }
+    Ok(count)
+}
+
+/// The nodes learn of a clear one after the other. The lock hides that from Redis clients.
+async fn clear(caller @ Keys { gateway, .. }: &Keys, dbs: &[usize]) -> Answer {
+    let (lock, names) = (Lock::new(gateway), Vec::from_iter(dbs.iter().map(|db| gateway.bucket_name(*db))));
+    let locked = Vec::from_iter(names.into_iter().flat_map(|name| [locks::whole(name), locks::reads(name)]));
+    lock.take(&locked).await;
+    let mut used = Vec::new();
+    for &db in dbs {
+        used.extend((count(caller, &[db], 1).await? > 0).then_some(db));
+    }
+    for db in used {
+        let bucket = &gateway.node.config().redis.buckets[db];
+        let Some(keyspace) = gateway.node.layout().keyspace(bucket.id()) else { continue };
+        let clear = LayoutChange::Clear(Clear { bucket: bucket.clone(), keyspace, removes: false });
+        let cleared = gateway.change_layout(|_| Some(clear.clone())).await;
+        cleared.map_err(|why| format!("UNKNOWN the flush stopped at the bucket {bucket}; send it again: {why}"))?;
     }
     Ok(OK)
 }

@@ -19,7 +19,6 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_client::ClientId;
-use quorate_protocol::limits::TRANSACTION_KEYS_MAX;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
@@ -29,7 +28,7 @@ use super::locks::{self, Lock};
 use super::reply::{Answer, Refusal, Reply};
 use super::scripts::KILLED;
 use super::updates::{CONTENDED, RETRY_TIMEOUT, SHUTTING_DOWN};
-use super::workspace::{Abort, Name, Workspace};
+use super::workspace::{Abort, KEYS_MAX, Name, Workspace};
 
 /// A group takes no further transaction once it has so many, so many keys or bytes, or has run so long.
 const GROUP_MAX: usize = 256;
@@ -41,7 +40,7 @@ const GROUP_TIME: Duration = Duration::from_millis(200);
 const GATHER_MAX: Duration = Duration::from_millis(10);
 
 /// A group is given up only after so many conflicts, however long they take.
-const CONFLICTS_MIN: usize = 8;
+pub(super) const CONFLICTS_MIN: usize = 8;
 
 /// The threads for groups without scripts, and for those with any.
 const THREADS: [usize; 2] = [32, 16];
@@ -147,6 +146,8 @@ struct Attempts {
     /// The keys of the last run, and whether it has written.
     used: Vec<Name>,
     has_written: bool,
+    /// The buckets in which any run has listed keys.
+    listed: BTreeSet<usize>,
 }
 
 /// Works until the queue is empty.
@@ -213,7 +214,9 @@ impl Attempts {
         }
         let names: BTreeSet<_> =
             group.iter().flat_map(|it| &it.job.names).map(|(name, _)| name).chain(&self.used).collect();
-        let keys: Vec<_> = names.into_iter().map(|(db, key)| locks::hash(gateway.bucket_name(*db), key)).collect();
+        let buckets = self.listed.iter().map(|db| locks::whole(gateway.bucket_name(*db)));
+        let keys: Vec<_> =
+            names.into_iter().map(|(db, key)| locks::hash(gateway.bucket_name(*db), key)).chain(buckets).collect();
         let is_contended = self.conflicts > 0 || gateway.locks.has(&keys);
         if is_contended {
             self.lock.get_or_insert_with(|| Lock::new(gateway)).take(&keys).await;
@@ -230,6 +233,10 @@ impl Attempts {
             Err(abort) => return (group.len(), Err(abort)),
         };
         (self.used, self.has_written) = (space.names().cloned().collect(), space.has_written());
+        // An endless script must not hold up a whole bucket.
+        if !matches!(space.aborted(), Some(Abort::Stopped(_))) {
+            self.listed.extend(space.listed());
+        }
         let committed = match space.aborted() {
             // A stale version may have led a script beyond its limits.
             Some(Abort::Stopped(why)) if self.runs == 1 && why != KILLED => {
@@ -250,7 +257,7 @@ impl Attempts {
             .chain(&self.used)
             .cloned()
             .collect();
-        let (mut space, read) = (Workspace::new(caller), read.into_iter().take(TRANSACTION_KEYS_MAX).collect());
+        let (mut space, read) = (Workspace::new(caller), read.into_iter().take(KEYS_MAX).collect());
         space.reads_locally = self.runs == 1;
         if self.conflicts > 1 && !self.has_written {
             space.read_snapshot(read).await?;
@@ -281,9 +288,6 @@ fn run_all(space: &mut Workspace, jobs: &[Arc<Job>]) -> Vec<Answer> {
         if space.names().len() > GROUP_KEYS || space.bytes() > GROUP_BYTES || begun.elapsed() > GROUP_TIME {
             break;
         }
-    }
-    if let Err(abort) = space.prepare() {
-        space.abort(abort);
     }
     answers
 }

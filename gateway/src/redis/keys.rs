@@ -1,12 +1,9 @@
 //! Key commands: each runs as a read, as a write, or linearizably if it is both.
 
 use std::borrow::Cow;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use futures::StreamExt;
-use futures::stream::iter;
 use parking_lot::Mutex;
 use quorate_client::{
     Body, Bucket, BucketProperties, Client, ClientId, Command, Counter, Error, Inapplicable, Kind, Level, OpId, Reason,
@@ -17,15 +14,13 @@ use quorate_protocol::admission::users::Principal;
 use quorate_protocol::api::bucket::Counts;
 use quorate_protocol::api::failure::Excess;
 use quorate_protocol::api::validate::check_commands;
-use quorate_protocol::limits::TRANSACTION_KEYS_MAX;
-use quorate_protocol::replica::Refusal::DiskFull;
 use quorate_protocol::replica::record::WriteMode;
 use quorate_server::{ConnectionSlot, Reservation, Unread};
 
 use super::cell::{Cell, Edit, Step};
 use super::collections::{Planned, number};
 use super::reads::{Asked, Rest};
-use super::reply::{Answer, NO_INTEGER, OK, REPLY_BYTES_MAX, Refusal, Reply, TOO_LONG, integer};
+use super::reply::{Answer, NO_INTEGER, OK, Refusal, Reply, integer};
 use super::shared::Blind;
 use super::strings::amount;
 use super::trial::{newest, peek};
@@ -99,7 +94,7 @@ impl Shape {
         if self == Self::Pairs && args.len() % 2 == 1 { Err(Refusal::arity("mset")) } else { Ok(()) }
     }
 
-    fn join(self, mut replies: Vec<Reply>) -> Reply {
+    pub(super) fn join(self, mut replies: Vec<Reply>) -> Reply {
         match self {
             Self::One => replies.remove(0),
             Self::List => Reply::Array(replies),
@@ -168,58 +163,6 @@ impl Keys {
         }
     }
 
-    /// Runs a command with several keys. At `linearizable` that is a transaction, within the limits of one.
-    pub(super) async fn run_many(self: &Arc<Self>, command: OnKeys, args: &[Bytes]) -> Answer {
-        command.shape.check(args)?;
-        let is_allowed = || command.shape != Shape::Pairs || self.takes_blind_writes();
-        if (2..=TRANSACTION_KEYS_MAX).contains(&command.shape.split(args).len())
-            && self.is_linearizable()
-            && is_allowed()
-        {
-            // A full disk takes a delete, but no vote.
-            let is_full = |it: &Refusal| command.shape == Shape::Sum && it.to_string().contains(&DiskFull.to_string());
-            match self.run_atomically(command, args.to_vec()).await {
-                Err(refusal) if refusal.is_invalid() || is_full(&refusal) => {}
-                answer => return answer,
-            }
-        }
-        self.run_key_by_key(command, args).await
-    }
-
-    async fn run_key_by_key(self: &Arc<Self>, command: OnKeys, args: &[Bytes]) -> Answer {
-        let mut parts: Vec<&[Bytes]> = command.shape.split(args).collect();
-        if command.does.writes() {
-            // Of a key that is named twice, the last counts.
-            parts.reverse();
-            parts.sort_by_key(|part| &part[0]);
-            parts.dedup_by_key(|part| &part[0]);
-        }
-        let run = |index: usize| self.run_held(command, parts[index]);
-        let has_failed = AtomicBool::new(false);
-        let begun = (0..parts.len()).map_while(|index| (!has_failed.load(Ordering::Relaxed)).then_some(index));
-        let mut answers = iter(begun).map(run).buffered(AT_ONCE_MAX);
-        let (mut replies, mut held) = (Vec::new(), self.visit.hold(0));
-        while let Some(Done { answer, .. }) = answers.next().await {
-            let reply = match answer {
-                Err(refusal) if command.does.writes() && parts.len() > 1 => {
-                    // Begin no further key. Those that have begun decide whether anything was written.
-                    has_failed.store(true, Ordering::Relaxed);
-                    let mut may_be_partial = !replies.is_empty() || refusal.is_unknown();
-                    while !may_be_partial && let Some(Done { answer, .. }) = answers.next().await {
-                        may_be_partial = answer.err().is_none_or(|other| other.is_unknown());
-                    }
-                    return Err(if may_be_partial { refusal.of_one_key() } else { refusal });
-                }
-                answer => answer?,
-            };
-            if held.grow(reply.bytes()) > REPLY_BYTES_MAX {
-                return Err(TOO_LONG);
-            }
-            replies.push(reply);
-        }
-        Ok(command.shape.join(replies))
-    }
-
     /// Runs a command on one key. Its answer counts as the connection's memory while it waits for earlier ones.
     pub(super) async fn run_held(self: &Arc<Self>, command: OnKeys, args: &[Bytes]) -> Done {
         let mut rest = None;
@@ -247,8 +190,14 @@ impl Keys {
         rest: &mut Option<Rest>,
     ) -> Answer {
         let atomically = || Box::pin(self.run_atomically(command, [std::slice::from_ref(key), args].concat()));
-        if does.writes() && !matches!(does, Does::Rewrite) && self.gateway.locks.may_have_any() {
-            Box::pin(self.gateway.locks.pass(locks::hash(self.bucket.name(), key))).await;
+        if !matches!(does, Does::Rewrite) && self.gateway.locks.may_have_any() {
+            let bucket = self.bucket.name();
+            Box::pin(self.gateway.locks.pass(if does.writes() {
+                locks::hash(bucket, key)
+            } else {
+                locks::reads(bucket)
+            }))
+            .await;
         }
         let by_node = match does {
             Does::Search | Does::Rewrite => return atomically().await,

@@ -85,6 +85,6 @@ pub(super) fn linsert(cell: &mut Cell, args: &[Bytes]) -> Answer {
     let mut values = cell.query(Query { from, count, ..Query::all(List) })?.words;
     values.push(args[2].clone());
     values.reverse();
-    cell.edit(Edit(trim, Reply::Bulk))?;
-    cell.edit(push(from, &values)?)
+    cell.apply(trim)?;
+    cell.apply(Command::Push(from, values)).map(|()| Reply::count(before + behind + 1))
 }

@@ -6,13 +6,16 @@
 //! - *Upon a conflict, or a lock on one of its keys*: a transaction draws a ticket above all that its gateway knows,
 //!   and tells all gateways its keys. It runs when no lower ticket has any of them.
 //! - *Upon any other write of a locked key*: wait for the tickets that are known then.
-//! - A lock ends unless its gateway renews it. Nobody waits longer than [`WAIT_MAX`].
+//! - A transaction that lists keys, or has thousands, locks their [`whole`] bucket.
+//! - A lock ends unless its gateway renews it. Nobody waits longer than [`WAIT_MAX`], or [`LONG_WAIT_MAX`] for a lock
+//!   on many keys.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures::future::join_all;
 use parking_lot::Mutex;
 use quorate_client::NodeId;
 use quorate_rpc::kv::Local;
@@ -24,6 +27,14 @@ use super::peers::Message;
 
 const LEASE: Duration = Duration::from_millis(900);
 const WAIT_MAX: Duration = Duration::from_secs(2);
+const LONG_WAIT_MAX: Duration = Duration::from_secs(30);
+
+/// A lock on more keys than the first number may take long. One on more than the second locks their buckets.
+const FEW_KEYS: usize = 256;
+const KEYS_MAX: usize = 16_384;
+
+/// The bits of a hash that stand for the key. The others stand for its bucket.
+const KEY_BITS: u64 = u64::MAX >> 24;
 
 /// A number in the queue, and a random one that breaks ties.
 pub(super) type Ticket = (u64, u64);
@@ -37,6 +48,8 @@ pub(super) struct Locks {
 
 struct Known {
     keys: HashSet<u64>,
+    /// The [`whole`] bucket of each.
+    buckets: HashSet<u64>,
     until: Instant,
     /// Waiters see it dropped.
     ended: watch::Sender<()>,
@@ -51,15 +64,47 @@ pub(super) struct Lock {
 
 /// The same on every node.
 pub(super) fn hash(bucket: &str, key: &[u8]) -> u64 {
-    let digest = blake3::Hasher::new().update(bucket.as_bytes()).update(&[0]).update(key).finalize();
-    u64::from_be_bytes(*digest.as_bytes().first_chunk().expect("a digest has 32 bytes"))
+    whole(bucket) | (digest(key) & KEY_BITS).max(2)
+}
+
+/// Stands for all keys of a bucket.
+pub(super) fn whole(bucket: &str) -> u64 {
+    digest(bucket.as_bytes()) & !KEY_BITS
+}
+
+/// Holds back the reads of a bucket, beside a lock on the [`whole`].
+pub(super) fn reads(bucket: &str) -> u64 {
+    whole(bucket) | 1
+}
+
+fn digest(bytes: &[u8]) -> u64 {
+    u64::from_be_bytes(*blake3::hash(bytes).as_bytes().first_chunk().expect("a digest has 32 bytes"))
+}
+
+impl Known {
+    fn covers(&self, key: u64) -> bool {
+        match key & KEY_BITS {
+            0 => self.buckets.contains(&key),
+            1 => self.keys.contains(&key),
+            _ => self.keys.contains(&key) || self.keys.contains(&(key & !KEY_BITS)),
+        }
+    }
+
+    fn wait_max(&self) -> Duration {
+        if self.keys.len() > FEW_KEYS || !self.buckets.is_disjoint(&self.keys) { LONG_WAIT_MAX } else { WAIT_MAX }
+    }
 }
 
 impl Locks {
     pub(super) fn note(&self, ticket: Ticket, keys: Vec<u64>) {
         let (mut known, until) = (self.known.lock(), Instant::now() + LEASE);
-        let lock =
-            known.entry(ticket).or_insert_with(|| Known { keys: HashSet::new(), until, ended: watch::Sender::new(()) });
+        let lock = known.entry(ticket).or_insert_with(|| Known {
+            keys: HashSet::new(),
+            buckets: HashSet::new(),
+            until,
+            ended: watch::Sender::new(()),
+        });
+        lock.buckets.extend(keys.iter().map(|key| key & !KEY_BITS));
         lock.keys.extend(keys);
         lock.until = until;
         self.has_any.store(true, Ordering::Relaxed);
@@ -75,7 +120,7 @@ impl Locks {
     }
 
     pub(super) fn has(&self, keys: &[u64]) -> bool {
-        self.last_before(self.next(), keys).is_some()
+        self.last_before(self.next(), keys, Instant::now()).is_some()
     }
 
     /// Waits for the locks that there are on a key now.
@@ -87,18 +132,21 @@ impl Locks {
         (self.known.lock().last_key_value().map_or(0, |((last, _), _)| last.saturating_add(1)), 0)
     }
 
-    fn last_before(&self, ticket: Ticket, keys: &[u64]) -> Option<(Instant, watch::Receiver<()>)> {
+    /// The last lock for which one still waits who has `begun` then, and when to look again.
+    fn last_before(&self, ticket: Ticket, keys: &[u64], begun: Instant) -> Option<(Instant, watch::Receiver<()>)> {
         let (mut known, now) = (self.known.lock(), Instant::now());
         known.retain(|_, lock| now < lock.until);
         self.has_any.store(!known.is_empty(), Ordering::Relaxed);
-        let (_, lock) = known.range(..ticket).rfind(|(_, lock)| keys.iter().any(|key| lock.keys.contains(key)))?;
-        Some((lock.until, lock.ended.subscribe()))
+        let (_, lock) = known
+            .range(..ticket)
+            .rfind(|(_, lock)| now < begun + lock.wait_max() && keys.iter().any(|key| lock.covers(*key)))?;
+        Some((lock.until.min(begun + lock.wait_max()), lock.ended.subscribe()))
     }
 
     async fn wait(&self, ticket: Ticket, keys: &[u64]) {
-        let latest = Instant::now() + WAIT_MAX;
-        while let Some((until, mut ended)) = self.last_before(ticket, keys).filter(|_| Instant::now() < latest) {
-            let _looks_again = timeout_at(until.min(latest), ended.changed()).await;
+        let begun = Instant::now();
+        while let Some((until, mut ended)) = self.last_before(ticket, keys, begun) {
+            let _looks_again = timeout_at(until, ended.changed()).await;
         }
     }
 }
@@ -115,9 +163,18 @@ impl Lock {
 
     /// Waits for its turn at these keys.
     pub(super) async fn take(&self, keys: &[u64]) {
-        self.gateway.locks.note(self.ticket, keys.to_vec());
-        self.keys.send_replace(keys.to_vec());
-        self.gateway.locks.wait(self.ticket, keys).await;
+        let (Self { gateway, ticket, .. }, mut keys) = (self, keys.to_vec());
+        if keys.len() > KEYS_MAX {
+            keys = Vec::from_iter(keys.iter().map(|key| key & !KEY_BITS).collect::<HashSet<_>>());
+        }
+        gateway.locks.note(*ticket, keys.clone());
+        self.keys.send_replace(keys.clone());
+        if keys.iter().any(|key| key & KEY_BITS == 0) {
+            // Any write would conflict, so it pays to wait until all gateways know.
+            let message = Message::Lock(*ticket, keys.clone());
+            join_all(gateway.node.gateway_peers().into_iter().map(|peer| gateway.ask(peer, &message))).await;
+        }
+        gateway.locks.wait(*ticket, &keys).await;
     }
 }
 
@@ -152,6 +209,14 @@ mod tests {
     use futures::poll;
 
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_lock_on_a_bucket_meets_those_on_its_keys_and_no_reads() {
+        let locks = Locks::default();
+        locks.note((1, 1), vec![whole("a"), hash("b", b"k")]);
+        assert!(locks.has(&[hash("a", b"other")]) && locks.has(&[whole("b")]));
+        assert!(!locks.has(&[hash("b", b"other"), whole("c"), reads("a")]));
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_write_waits_for_earlier_tickets_only_and_no_longer_than_their_lease() {

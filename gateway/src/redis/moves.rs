@@ -56,8 +56,8 @@ pub(super) fn rename(space: &mut Workspace, args: &[Bytes], may_replace: bool) -
     }
     let moves = args[0] != args[1] && (may_replace || !space.cell(&args[1])?.exists());
     if moves {
-        let body = space.cell(&args[0])?.whole()?;
-        space.cell(&args[1])?.replace(&body)?;
+        let fork = space.cell(&args[0])?.fork()?;
+        space.cell(&args[1])?.replace(fork)?;
         space.cell(&args[0])?.delete();
     }
     Ok(if may_replace { OK } else { Reply::count(moves) })
@@ -68,7 +68,7 @@ pub(super) fn copy(space: &mut Workspace, args: &[Bytes]) -> Answer {
     while let Some(name) = options.next() {
         match option(name).as_str() {
             "replace" => may_replace = true,
-            "db" => target.0 = space.caller()?.gateway.database(options.next().ok_or(SYNTAX)?)?,
+            "db" => target.0 = space.open(options.next().ok_or(SYNTAX)?)?,
             _ => return Err(SYNTAX),
         }
     }
@@ -77,8 +77,8 @@ pub(super) fn copy(space: &mut Workspace, args: &[Bytes]) -> Answer {
     }
     let copies = space.cell(&args[0])?.exists() && (may_replace || !space.cell_in(target.clone())?.exists());
     if copies {
-        let body = space.cell(&args[0])?.whole()?;
-        space.cell_in(target)?.replace(&body)?;
+        let fork = space.cell(&args[0])?.fork()?;
+        space.cell_in(target)?.replace(fork)?;
     }
     Ok(Reply::count(copies))
 }

@@ -12,6 +12,7 @@ use super::collections::bulks;
 use super::parser::WORD_BYTES;
 use super::reply::{Answer, REPLY_BYTES_MAX, Refusal, Reply, SYNTAX, TOO_LONG, integer, option};
 use super::sorted::with_scores;
+use super::streams::unless_stream;
 
 /// Reading one entry by its rank costs as much as reading so many in a row.
 const LOOKUP_ENTRIES: usize = 8;
@@ -40,8 +41,8 @@ pub(super) fn entries(cell: &mut Cell, kind: Kind, args: &[Bytes]) -> Answer {
 
 /// The words of so many distinct entries. With a negative count they may repeat.
 fn draw(cell: &mut Cell, kind: Kind, count: i64) -> Result<Vec<Bytes>, Refusal> {
-    let (len, mut random, wanted) =
-        (cell.len(kind)? as usize, StdRng::seed_from_u64(cell.random()), count.unsigned_abs() as usize);
+    let len = unless_stream(cell.query(Query::all(kind).counting())?)?.len as usize;
+    let (mut random, wanted) = (StdRng::seed_from_u64(cell.random()), count.unsigned_abs() as usize);
     let ranks = match count {
         _ if len == 0 => Vec::new(),
         0.. if wanted >= len => return cell.words(Query::all(kind)),

@@ -12,6 +12,7 @@ use super::call::CallError;
 use super::cell::Cell;
 use super::parser::WORD_BYTES;
 use super::reply::{Answer, REPLY_BYTES_MAX, Refusal, Reply};
+use super::streams::unless_stream;
 
 const TOO_MANY: Refusal = Refusal::new(
     "ERR the answer would be larger than 32 MiB: page with HSCAN, SSCAN or ZSCAN, or ask for less at a time",
@@ -55,7 +56,7 @@ impl Shown {
 
 impl Read {
     pub(super) fn of(self, cell: &mut Cell, args: &[Bytes]) -> Answer {
-        self.1.reply(cell.query(self.0)?, args)
+        self.1.reply(unless_stream(cell.query(self.0)?)?, args)
     }
 
     pub(super) async fn begin(self, bucket: &Bucket, key: &[u8]) -> Result<Begun, CallError> {
@@ -64,7 +65,7 @@ impl Read {
             Some(Reason::Inapplicable { why }) => Refusal::from(*why).into(),
             _ => CallError::Failed(error),
         })?;
-        Ok(Begun { found, pages, shown: self.1, width })
+        Ok(Begun { found: unless_stream(found)?, pages, shown: self.1, width })
     }
 }
 

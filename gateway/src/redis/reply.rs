@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use bytes::{BufMut, Bytes, BytesMut};
 use quorate_client::{Error, Inapplicable, TransactionError};
 use quorate_protocol::paxos::state::number;
+use quorate_protocol::replica::Refusal::DiskFull;
 
 use super::parser::WORD_BYTES;
 use crate::failure::{Kind, may_be_applied};
@@ -64,6 +65,10 @@ impl Refusal {
 
     pub(super) fn is_unknown(&self) -> bool {
         self.0.starts_with("UNKNOWN")
+    }
+
+    pub(super) fn is_disk_full(&self) -> bool {
+        self.0.contains(&DiskFull.to_string())
     }
 
     /// Whether no node would take it, now or later.

@@ -8,17 +8,15 @@
 //! begins that partition again, in the order of the keys' hashes. A hash fits into the cursor, so every node can go on
 //! from there. Each such call reads all keys of the partition; for a partition of a usual size one call is enough.
 //!
-//! **Caveat.** A transaction sees its own writes, but its commit does not check what it has listed. So it may meet
-//! phantoms: keys that others create or delete meanwhile.
+//! Within a transaction they list whole partitions, which its commit checks.
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::Hash;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::future::{ready, try_join_all};
-use futures::stream::iter;
-use futures::{StreamExt, TryStreamExt};
+use futures::TryStreamExt;
+use futures::future::try_join_all;
 use parking_lot::Mutex;
 use quorate_client::{Level, Sibling};
 use quorate_protocol::limits::KEY_BYTES_MAX;
@@ -32,7 +30,7 @@ use super::reply::{Answer, REPLY_BYTES_MAX, Refusal, Reply, SYNTAX, TOO_LONG, in
 use super::session::Session;
 use super::strings::type_of;
 use super::trial::{newest, peek};
-use super::workspace::{Abort, Workspace};
+use super::workspace::Workspace;
 use crate::pace::yield_if_due;
 
 /// Most keys that one call takes from one partition.
@@ -91,15 +89,40 @@ pub(super) fn cursor(word: &[u8]) -> Result<u64, Refusal> {
     std::str::from_utf8(word).ok().and_then(|cursor| cursor.parse().ok()).ok_or(Refusal::new("ERR invalid cursor"))
 }
 
-/// The keys of its bucket that a transaction has written, each with the answer of `TYPE`, or None if it is deleted.
-type Written = BTreeMap<Bytes, Option<Reply>>;
+/// The arguments of `SCAN`.
+struct Options<'a> {
+    cursor: u64,
+    pattern: &'a [u8],
+    count: usize,
+    wanted_type: Option<String>,
+}
+
+impl<'a> Options<'a> {
+    fn read(args: &'a [Bytes]) -> Result<Self, Refusal> {
+        let (cursor, mut pattern, mut count, mut wanted_type) = (cursor(&args[0])?, &b"*"[..], 10, None);
+        for pair in args[1..].chunks(2) {
+            let [name, value] = pair else { return Err(SYNTAX) };
+            match option(name).as_str() {
+                "match" => pattern = checked(value)?,
+                "count" => count = usize::try_from(integer(value)?).ok().filter(|count| *count > 0).ok_or(SYNTAX)?,
+                "type" => wanted_type = Some(option(value)),
+                _ => return Err(SYNTAX),
+            }
+        }
+        Ok(Self { cursor, pattern, count: count.min(COUNT_MAX), wanted_type })
+    }
+
+    fn wants(&self, its_type: &Reply) -> bool {
+        matches!(its_type, Reply::Status(name) if self.wanted_type.as_deref() == Some(*name))
+    }
+}
 
 pub(super) async fn scan(session: &mut Session, args: &[Bytes]) -> Answer {
-    session.keys.scan(args, &Written::new()).await
+    session.keys.scan(&Options::read(args)?).await
 }
 
 pub(super) async fn keys(session: &mut Session, args: &[Bytes]) -> Answer {
-    session.keys.matching(&args[0], &Written::new()).await
+    session.keys.matching(&args[0]).await
 }
 
 pub(super) async fn dbsize(session: &mut Session, _: &[Bytes]) -> Answer {
@@ -107,42 +130,28 @@ pub(super) async fn dbsize(session: &mut Session, _: &[Bytes]) -> Answer {
 }
 
 pub(super) fn scan_within(space: &mut Workspace, args: &[Bytes]) -> Answer {
-    let written = written(space)?;
-    space.list(async |caller| caller.scan(args, &written).await)
+    let (options, end) = (Options::read(args)?, space.caller()?.gateway.node.layout().partitions().count());
+    let (mut next, mut at_once, mut keys) = ((options.cursor % u64::from(SLOTS)) as u16, 1, Vec::new());
+    while next < end && keys.len() < options.count {
+        keys.extend(space.list(space.db, next..next + at_once, glob::prefix(options.pattern))?);
+        (next, at_once) = (next + at_once, 2 * at_once);
+    }
+    let mut found = Vec::new();
+    for key in keys.into_iter().filter(|key| glob::matches(options.pattern, key)) {
+        if options.wanted_type.is_none() || options.wants(&type_of(space.cell(&key)?, &[])?) {
+            found.push(Reply::Bulk(key));
+        }
+    }
+    Ok(Reply::Array(vec![Reply::bulk(if next < end { next } else { 0 }), Reply::Array(found)]))
 }
 
 pub(super) fn keys_within(space: &mut Workspace, args: &[Bytes]) -> Answer {
-    let written = written(space)?;
-    space.list(async |caller| caller.matching(&args[0], &written).await)
+    let keys = space.list(space.db, 0..SLOTS, glob::prefix(checked(&args[0])?))?;
+    Ok(Reply::Array(keys.into_iter().filter(|key| glob::matches(&args[0], key)).map(Reply::Bulk).collect()))
 }
 
 pub(super) fn dbsize_within(space: &mut Workspace, _: &[Bytes]) -> Answer {
-    let written = written(space)?;
-    space.list(async |caller| {
-        let stored = written.len() - caller.absent(written.keys().cloned().collect()).await?.len();
-        let others = caller.count().await?.saturating_sub(stored as u64);
-        Ok(Reply::count(others + written.values().flatten().count() as u64))
-    })
-}
-
-fn written(space: &mut Workspace) -> Result<Written, Refusal> {
-    let mut written = Written::new();
-    for (_, key) in Vec::from_iter(space.names().filter(|(db, _)| *db == space.db).cloned()) {
-        let cell = space.cell(&key)?;
-        if cell.was_written {
-            written.insert(key, cell.exists().then(|| type_of(cell, &[])).transpose()?);
-        }
-    }
-    Ok(written)
-}
-
-impl Workspace {
-    /// Reads the store outside the transaction. If the cluster does not serve that, nothing is applied.
-    pub(super) fn list<T>(&mut self, read: impl AsyncFnOnce(&Keys) -> Result<T, Refusal>) -> Result<T, Refusal> {
-        let caller = self.caller()?.at_quorum_in(self.db);
-        let result = caller.gateway.block_on(read(&caller)).map_err(|abort| self.abort(abort))?;
-        result.map_err(|refusal| if refusal.is_invalid() { refusal } else { self.abort(Abort::Stopped(refusal)) })
-    }
+    Ok(Reply::count(space.list(space.db, 0..SLOTS, b"")?.len()))
 }
 
 impl Keys {
@@ -161,44 +170,25 @@ impl Keys {
         }
     }
 
-    async fn scan(&self, args: &[Bytes], written: &Written) -> Answer {
-        let cursor = cursor(&args[0])?;
-        let (mut pattern, mut count, mut wanted) = (&b"*"[..], 10, None);
-        for pair in args[1..].chunks(2) {
-            let [name, value] = pair else { return Err(SYNTAX) };
-            match option(name).as_str() {
-                "match" => pattern = checked(value)?,
-                "count" => count = usize::try_from(integer(value)?).ok().filter(|count| *count > 0).ok_or(SYNTAX)?,
-                "type" => wanted = Some(option(value)),
-                _ => return Err(SYNTAX),
-            }
-        }
-        let (next, mut keys) = self.page(cursor, glob::prefix(pattern), count.min(COUNT_MAX)).await?;
-        if cursor == 0 {
-            keys.extend(self.absent(existing(written)).await?);
-        }
+    async fn scan(&self, options: &Options<'_>) -> Answer {
+        let (next, keys) = self.page(options.cursor, glob::prefix(options.pattern), options.count).await?;
         let mut found = Vec::new();
         for key in keys {
             let begun = Instant::now();
-            let mut is_wanted = glob::matches(pattern, &key) && written.get(&key) != Some(&None);
+            let mut is_wanted = glob::matches(options.pattern, &key);
             yield_if_due(begun).await;
-            if let Some(wanted) = wanted.as_ref().filter(|_| is_wanted) {
+            if is_wanted && options.wanted_type.is_some() {
                 let cell = |siblings: &[Sibling]| Ok(Cell::new(newest(siblings), 0));
-                let its_type = match written.get(&key) {
-                    Some(Some(its_type)) => its_type.clone(),
-                    _ => peek(&self.bucket_for(Some(&key)), &key, cell, |cell| type_of(cell, &[])).await?,
-                };
-                is_wanted = matches!(its_type, Reply::Status(name) if name == wanted);
+                is_wanted =
+                    options.wants(&peek(&self.bucket_for(Some(&key)), &key, cell, |cell| type_of(cell, &[])).await?);
             }
             found.extend(is_wanted.then_some(Reply::Bulk(key)));
         }
         Ok(Reply::Array(vec![Reply::bulk(next), Reply::Array(found)]))
     }
 
-    async fn matching(&self, pattern: &[u8], written: &Written) -> Answer {
-        let stored = self.bucket_for(None).keys().prefix(glob::prefix(checked(pattern)?)).stream();
-        let mut keys =
-            stored.try_filter(|key| ready(!written.contains_key(key))).chain(iter(existing(written)).map(Ok));
+    async fn matching(&self, pattern: &[u8]) -> Answer {
+        let mut keys = self.bucket_for(None).keys().prefix(glob::prefix(checked(pattern)?)).stream();
         let (mut found, mut held) = (Vec::new(), self.visit.hold(0));
         while let Some(key) = keys.try_next().await? {
             let begun = Instant::now();
@@ -225,15 +215,6 @@ impl Keys {
             Some(estimate) if estimate > EXACT_KEYS_MAX => estimate,
             _ => bucket.keys().count().await?,
         })
-    }
-
-    /// Those of the keys that have no value in the store.
-    async fn absent(&self, keys: Vec<Bytes>) -> Result<Vec<Bytes>, Refusal> {
-        let reads = iter(keys).map(|key| async move {
-            let read = self.bucket_for(Some(&key)).query(&key, Vec::new()).await?.read;
-            Ok(read.siblings().is_empty().then_some(key))
-        });
-        reads.buffered(AT_ONCE_MAX).try_filter_map(|key| ready(Ok(key))).try_collect().await
     }
 
     /// About `count` keys from the cursor on, and the next cursor.
@@ -305,10 +286,6 @@ impl Keys {
         let (keys, mut held) = (after.into_iter().fold(scan, |scan, key| scan.after(key)).stream(), self.visit.hold(0));
         Ok((partition, keys.inspect_ok(|key| _ = held.grow(key.len())).try_collect().await?))
     }
-}
-
-fn existing(written: &Written) -> Vec<Bytes> {
-    written.iter().filter(|(_, its_type)| its_type.is_some()).map(|(key, _)| key.clone()).collect()
 }
 
 fn checked(pattern: &[u8]) -> Result<&[u8], Refusal> {

@@ -120,15 +120,11 @@ pub(super) async fn exists(Keys { gateway, .. }: &Keys, args: &[Bytes]) -> Answe
 }
 
 /// It takes the right that `FLUSHDB` takes.
-pub(super) async fn flush(Keys { gateway, principal, db, .. }: &Keys, args: &[Bytes]) -> Answer {
+pub(super) async fn flush(caller @ Keys { gateway, db, .. }: &Keys, args: &[Bytes]) -> Answer {
     if args.len() > 1 || args.iter().any(|mode| !matches!(option(mode).as_str(), "sync" | "async")) {
         return Err(Refusal::new("ERR SCRIPT FLUSH only support SYNC|ASYNC option"));
     }
-    let (layout, bucket) = (gateway.node.layout(), &gateway.node.config().redis.buckets[*db]);
-    let may = |name| layout.access().users.get(name).is_some_and(|user| user.writable(bucket) == [b""]);
-    if !principal.user_name().is_none_or(may) {
-        return Err(format!("NOPERM SCRIPT FLUSH needs the right to write all keys of the bucket {bucket}").into());
-    }
+    caller.may_write_all(*db, "SCRIPT FLUSH")?;
     store::clear(gateway).await?;
     gateway.ask_all::<()>(&Message::FlushScripts).await?;
     Ok(OK)

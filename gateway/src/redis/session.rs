@@ -211,14 +211,14 @@ pub(super) async fn hello(session: &mut Session, args: &[Bytes]) -> Answer {
     ]))
 }
 
-pub(super) fn select(session: &mut Session, args: &[Bytes]) -> Answer {
-    session.db = session.keys.gateway.database(&args[0])?;
+pub(super) async fn select(session: &mut Session, args: &[Bytes]) -> Answer {
+    session.db = session.keys.open(&args[0]).await?;
     session.renew_keys();
     Ok(OK)
 }
 
 pub(super) fn select_within(space: &mut Workspace, args: &[Bytes]) -> Answer {
-    space.db = space.caller()?.gateway.database(&args[0])?;
+    space.db = space.open(&args[0])?;
     Ok(OK)
 }
 

@@ -8,7 +8,6 @@ use quorate_protocol::api::collection::query::{Query, Select};
 use quorate_protocol::api::collection::{score, score_text};
 
 use super::cell::{Cell, Edit};
-use super::changes::TOO_MUCH;
 use super::collections::{Planned, column, number, pop, popped};
 use super::float;
 use super::reads::{Asked, Read, Shown};
@@ -143,14 +142,14 @@ pub(super) fn zcount(by: By, args: &[Bytes]) -> Asked {
 }
 
 pub(super) fn zremrange(cell: &mut Cell, by: By, args: &[Bytes]) -> Answer {
-    let found = cell.query_some(range(by, &args[0], &args[1])?)?;
-    let names: Vec<_> = found.words.into_iter().step_by(2).collect();
+    let query = range(by, &args[0], &args[1])?;
+    let mut found = cell.query_some(query.clone())?;
     let count = found.ranks.end - found.ranks.start;
     if count == found.len && cell.is_paged() {
         cell.delete();
-    } else if count > names.len() as u64 {
-        return Err(cell.exceed(TOO_MUCH));
     } else if count > 0 {
+        cell.read_rest(query, &mut found)?;
+        let names = found.words.into_iter().step_by(2).collect();
         cell.apply(Command::Remove { kind: Kind::SortedSet, names })?;
     }
     Ok(Reply::count(count))

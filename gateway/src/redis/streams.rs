@@ -13,14 +13,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_client::Kind::{Hash, List};
 use quorate_client::{Collection, Command, End, Inapplicable};
-use quorate_protocol::api::collection::query::{Query, Select};
+use quorate_protocol::api::collection::query::{Found, Query, Select};
+use quorate_protocol::api::collection::stream::HEAD as LAST_ID;
 
 use super::cell::Cell;
 use super::collections::{bulks, popped, remove};
 use super::reply::{Answer, OK, Refusal, Reply, SYNTAX, at_least, integer, option};
 use super::workspace::Workspace;
-
-const LAST_ID: Bytes = Bytes::from_static(b"\0quorate stream");
 
 /// A trim with `~` removes multiples of the first number, and at most the second.
 const ROUGH_TRIM: (u64, u64) = (100, 5_000);
@@ -79,7 +78,12 @@ fn open(cell: &mut Cell) -> Result<Option<(Id, u64)>, Refusal> {
         return Ok(None);
     }
     let found = cell.query(Query::new(Hash, Select::Named(vec![LAST_ID])))?;
-    let last = found.words.get(1).and_then(|id| Id::parse(id, 0).ok()).ok_or(Inapplicable::WrongType)?;
+    let last = found
+        .words
+        .get(1)
+        .and_then(|id| Id::parse(id, 0).ok())
+        .filter(|_| found.is_stream)
+        .ok_or(Inapplicable::WrongType)?;
     Ok(Some((last, found.len - 1)))
 }
 
@@ -98,6 +102,11 @@ pub fn stream_entry(id: &[u8], words: Vec<Bytes>) -> Option<([Bytes; 2], Option<
 
 pub(super) fn is_stream(cell: &mut Cell) -> bool {
     matches!(open(cell), Ok(Some(_)))
+}
+
+/// What a command on a hash has found.
+pub(super) fn unless_stream(found: Found) -> Result<Found, Refusal> {
+    if found.is_stream { Err(Inapplicable::WrongType.into()) } else { Ok(found) }
 }
 
 fn between(first: Id, last: Id) -> Query {

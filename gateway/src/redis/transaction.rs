@@ -10,7 +10,6 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_client::Token;
-use quorate_protocol::limits::TRANSACTION_KEYS_MAX;
 
 use super::group_commit::Job;
 use super::parser::{COMMAND_BYTES_MAX, WORD_BYTES};
@@ -18,7 +17,7 @@ use super::reply::{Answer, OK, REPLY_BYTES_MAX, Refusal, Reply, TOO_LONG};
 use super::session::Session;
 use super::table::Command;
 use super::trial::Version;
-use super::workspace::{ADVICE, Name, Workspace};
+use super::workspace::{ADVICE, KEYS_MAX, Name, Workspace};
 
 /// Most commands of a transaction.
 const COMMANDS_MAX: usize = 10_000;
@@ -69,8 +68,8 @@ impl Transaction {
     fn name(&mut self, db: usize, key: &Bytes) -> Result<&mut Option<Token>, Refusal> {
         let name = (db, key.clone());
         if !self.keys.contains_key(&name) {
-            if self.keys.len() == TRANSACTION_KEYS_MAX {
-                return Err(format!("ERR a transaction has at most {TRANSACTION_KEYS_MAX} keys; {ADVICE}").into());
+            if self.keys.len() == KEYS_MAX {
+                return Err(format!("ERR a transaction has at most {KEYS_MAX} keys; {ADVICE}").into());
             }
             self.bytes += key.len();
         }

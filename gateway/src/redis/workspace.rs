@@ -6,11 +6,13 @@
 //! - *Upon the first use of a key*: read it, unless the command replaces it unseen. A first run takes what the local
 //!   replica knows to be chosen. Otherwise read at `linearizable`.
 //! - *Upon a limit, or a read that fails*: the run is [aborted](Abort). Every further command fails.
-//! - *Upon the commit*: check the token of each key that was used, and write the changed ones.
+//! - *Upon the commit*: check the token of each key that was used and each range that was listed, and
+//!   write the changed ones.
 //!
 //! Commands run on a thread that may block. So a script can name a key at any time.
 
 mod commit;
+mod listings;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,14 +23,15 @@ use futures::future::BoxFuture;
 use futures::stream::iter;
 use quorate_client::{Answered, Commit, Error, Level, Reason, Sibling, Token};
 use quorate_protocol::admission::users::Right;
-use quorate_protocol::api::failure::Excess;
-use quorate_protocol::limits::TRANSACTION_KEYS_MAX;
+use quorate_protocol::transaction::listing::Listing;
 use quorate_server::Reservation;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
+pub(super) use self::commit::in_bulk;
 use super::Gateway;
 use super::cell::Cell;
+use super::changes::TOO_MUCH;
 use super::draft::Draft;
 use super::keys::{AT_ONCE_MAX, Keys, OnKeys};
 use super::reply::{Answer, REPLY_BYTES_MAX, Refusal};
@@ -36,6 +39,13 @@ use super::table::{Command, Run};
 use super::trial::{Trial, newest};
 use super::updates::{CONTENDED, RETRY_TIMEOUT};
 use crate::failure::Kind;
+
+/// Most keys of a transaction, and about the memory that each takes.
+pub(super) const KEYS_MAX: usize = 32_768;
+const KEY_BYTES: usize = 1_024;
+
+/// Most memory of its commands on collections.
+const LOGGED_BYTES_MAX: usize = 64 << 20;
 
 /// Most bytes that the commands of a transaction copy.
 const COPIED_BYTES_MAX: usize = 256 << 20;
@@ -106,6 +116,10 @@ pub(super) struct Workspace {
     /// Keys that were read ahead, and are not used yet.
     unused: BTreeMap<Name, Result<Copy, Abort>>,
     copies: BTreeMap<Name, Copy>,
+    /// The key ranges that were listed, each with the number of its bucket.
+    listings: Vec<(usize, Arc<Listing>)>,
+    /// A key was not as they say. The run goes on, so that the next one knows its keys.
+    has_phantom: bool,
     /// Its reads may be stale.
     pub(super) reads_locally: bool,
     /// All keys were read at one moment.
@@ -114,6 +128,10 @@ pub(super) struct Workspace {
     touched: Vec<Name>,
     /// The memory of its cells and replies.
     bytes: usize,
+    /// The memory of its commands on collections.
+    logged: usize,
+    /// All its memory.
+    reserved_bytes: usize,
     reserved: Vec<Reservation>,
     copied: usize,
     abort: Option<Abort>,
@@ -125,8 +143,8 @@ struct Copy {
     token: Option<Token>,
     /// It comes from the local replica alone.
     may_be_stale: bool,
-    /// The most memory and the copied bytes of the cell that the workspace has counted.
-    counted: (usize, usize),
+    /// The most memory, the copied bytes and the logged bytes of the cell that the workspace has counted.
+    counted: (usize, usize, usize),
 }
 
 impl Workspace {
@@ -158,6 +176,7 @@ impl Workspace {
         command.apply(args, |key, args| {
             let name = (self.db, key.clone());
             if !self.copies.contains_key(&name)
+                && self.listings.is_empty()
                 && command.is_blind(args, self.now_ms)
                 && self.caller.as_deref().is_none_or(Keys::takes_blind_writes)
             {
@@ -198,6 +217,7 @@ impl Workspace {
         if !self.copies.contains_key(&name) {
             let mut copy = self.load(&name).map_err(|abort| self.abort(abort))?;
             copy.cell.now_ms = self.now_ms.cast_signed();
+            self.has_phantom |= !self.agrees_with_listings(&name, copy.cell.exists());
             self.copies.insert(name.clone(), copy);
         }
         self.touched.push(name.clone());
@@ -219,13 +239,19 @@ impl Workspace {
     }
 
     pub(super) fn bytes(&self) -> usize {
-        self.bytes
+        self.bytes + self.logged
     }
 
     /// Reserves memory until the workspace is dropped.
     pub(super) fn hold(&mut self, bytes: usize) -> Result<(), Refusal> {
-        let steps = (self.bytes + bytes) / RESERVED_BYTES - self.bytes / RESERVED_BYTES;
         self.bytes += bytes;
+        self.reserve(bytes)
+    }
+
+    /// The same for memory that has a limit of its own.
+    fn reserve(&mut self, bytes: usize) -> Result<(), Refusal> {
+        let steps = (self.reserved_bytes + bytes) / RESERVED_BYTES - self.reserved_bytes / RESERVED_BYTES;
+        self.reserved_bytes += bytes;
         if let Some(caller) = self.caller.as_ref().filter(|_| steps > 0) {
             let reserved = caller.gateway.reserve_memory(steps * RESERVED_BYTES).map_err(|it| self.abort(it))?;
             self.reserved.push(reserved);
@@ -268,9 +294,10 @@ impl Workspace {
     }
 
     fn load(&mut self, name: &Name) -> Result<Copy, Abort> {
-        if self.copies.len() == TRANSACTION_KEYS_MAX {
-            return Err(Refusal::from(format!("ERR {}; not applied", Excess::Keys)).into());
+        if self.copies.len() == KEYS_MAX {
+            return Err(Refusal::from(format!("ERR a transaction has at most {KEYS_MAX} keys; not applied")).into());
         }
+        self.reserve(KEY_BYTES + name.1.len())?;
         if let Some(copy) = self.unused.remove(name) {
             return copy;
         }
@@ -288,10 +315,15 @@ impl Workspace {
     fn count_touched(&mut self) -> Result<(), Abort> {
         while let Some(Copy { cell, counted, .. }) = self.touched.pop().and_then(|name| self.copies.get_mut(&name)) {
             check_cell(cell)?;
-            let grown = (cell.bytes() + cell.logged).saturating_sub(counted.0);
+            let (grown, logged) = (cell.bytes().saturating_sub(counted.0), cell.logged - counted.2);
             self.copied += cell.copied - counted.1;
-            *counted = (counted.0 + grown, cell.copied);
+            *counted = (counted.0 + grown, cell.copied, cell.logged);
             self.hold_value(grown)?;
+            self.logged += logged;
+            if self.logged > LOGGED_BYTES_MAX {
+                return Err(TOO_MUCH.into());
+            }
+            self.reserve(logged)?;
         }
         if self.copied > COPIED_BYTES_MAX {
             return Err(
@@ -305,6 +337,11 @@ impl Workspace {
 fn check_cell(cell: &Cell) -> Result<(), Abort> {
     let failure = cell.trial.as_ref().and_then(|trial| trial.draft.as_ref()?.lock().failure.clone());
     failure.or_else(|| cell.exceeded.clone().map(Abort::Refused)).map_or(Ok(()), Err)
+}
+
+/// Reads a key at `linearizable`, outside any workspace.
+pub(super) async fn read_version(caller: &Keys, name: &Name) -> Result<(Cell, Option<Token>), Refusal> {
+    read(caller, name, false).await.map(|copy| (copy.cell, copy.token)).map_err(|abort| abort.refusal())
 }
 
 async fn read(caller: &Keys, name: &Name, locally: bool) -> Result<Copy, Abort> {
@@ -345,7 +382,7 @@ fn copy(caller: Option<&Keys>, name: &Name, token: Option<Token>, siblings: &[Si
     let mut cell = Cell::new(newest(siblings), 0);
     let gateway = caller.map(|caller| &caller.gateway).filter(|gateway| gateway.has_pages());
     cell.trial = gateway.map(|gateway| Trial::on(Draft::new(gateway, name.clone(), token)));
-    Copy { counted: (cell.bytes(), 0), cell, token, may_be_stale: false }
+    Copy { counted: (cell.bytes(), 0, 0), cell, token, may_be_stale: false }
 }
 
 impl Gateway {

@@ -108,6 +108,7 @@ impl Operation {
             | paxos::Change::End { .. }
             | paxos::Change::Vote(..)
             | paxos::Change::Poll
+            | paxos::Change::Piece { .. }
             | paxos::Change::Outcome { .. }
             | paxos::Change::Fenced { .. } => Err(Reason::Refused { refusal: Refusal::Malformed }),
             paxos::Change::Write(_) | paxos::Change::Cas { .. } | paxos::Change::Modify(_) => {

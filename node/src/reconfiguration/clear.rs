@@ -104,8 +104,9 @@ pub(crate) async fn release(node: &Node<impl Env>, keyspace: BucketId) -> Result
         load(node, key).await;
         let accepted = node.with_record(key, |records, store| records.accepted(store, key))?;
         let transactions = accepted.iter().flat_map(|it| it.state.votes.iter()).map(|vote| &vote.transaction);
-        let spanning = transactions.filter(|it| it.keys.iter().any(|name| name.bucket == keyspace));
-        open.extend(spanning.map(|it| (it.id, Arc::clone(it))));
+        let spanning = transactions.filter(|it| it.keys.spans(keyspace));
+        // The recovery of a bulk transaction may reach no key but the one at which it begins.
+        open.extend(spanning.map(|it| ((it.id, it.is_bulk().then_some(key)), Arc::clone(it))));
     }
     let cluster = Cluster::own(node);
     let settling: Vec<_> = open.values().map(|transaction| commit::settle(&cluster, transaction)).collect();

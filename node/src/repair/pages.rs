@@ -91,26 +91,27 @@ async fn catch_up(node: &Node<impl Env>, key: &StorageKey) {
         return drop(futures::future::join_all(asks).await);
     };
     let own = latest(node, key).ok().and_then(|record| record.paxos.accepted);
-    let mut highest = own.map(|it| (it.ballot, None, it.state.siblings.clone()));
+    let mut highest = own.map(|it| (it.ballot, None, it.state.clone()));
     for peer in other_replicas(node, key) {
         match catch_up_with(node, key, peer, asked).await {
             Ok(Some(View { accepted, state: Some(state), .. }))
                 if highest.as_ref().is_none_or(|it| it.0 < accepted) =>
             {
-                highest = Some((accepted, Some(peer), state.siblings));
+                highest = Some((accepted, Some(peer), state));
             }
             Ok(_) => {}
             Err(error) => tracing::debug!(%peer, %error, "a collection has not caught up with the peer"),
         }
     }
-    if let Some((_, source, state)) = highest
-        && let Err(refusal) = prepare_round(node, key, source, &state).await
-    {
-        tracing::debug!(%refusal, "the Paxos state of a collection was not copied");
+    let Some((_, source, state)) = highest else { return };
+    for version in state.votes.staged().into_iter().chain([&state.siblings]) {
+        if let Err(refusal) = prepare_round(node, key, source, version).await {
+            tracing::debug!(%refusal, "the Paxos state of a collection was not copied");
+        }
     }
 }
 
-/// Pulls a peer's view, and its Paxos state if that is chosen. Returns what it has accepted.
+/// Pulls a peer's view, and its Paxos state if that is chosen and stages nothing. Returns what it has accepted.
 async fn catch_up_with(
     node: &Node<impl Env>,
     key: &StorageKey,
@@ -134,7 +135,7 @@ async fn catch_up_with(
     let reply = read(ReplicaRequest::Paxos { epoch, request: PaxosRequest::Read { full: true } }).await?;
     let Some(ReplicaReply::Paxos(reply)) = reply else { return Ok(None) };
     let PaxosReply::View(view) = *reply else { return Err(WRONG_ANSWER) };
-    if let Some(state) = view.state.clone().filter(|_| view.accepted == view.decided) {
+    if let Some(state) = view.state.clone().filter(|it| view.accepted == view.decided && it.votes.staged().is_none()) {
         let request = PaxosRequest::Learn { ballot: view.accepted, state: Some(Box::new(state)) };
         pull(node, key, (peer, since), &ReplicaRequest::Paxos { epoch, request }).await?;
     }

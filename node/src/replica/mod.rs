@@ -44,7 +44,7 @@ pub fn serve(node: &Node<impl Env>, key: &StorageKey, request: &ReplicaRequest, 
         return Served::refused(Refusal::Overloaded);
     }
     let mut set = WorkingSet::new(false, node.options());
-    set.fails_fast = brought(request).is_some_and(Siblings::is_paged) && node.storage.pages.is_catching_up(key);
+    set.fails_fast = all_brought(request).any(Siblings::is_paged) && node.storage.pages.is_catching_up(key);
     serve_with(node, key, request, is_hint, &mut set)
 }
 
@@ -55,9 +55,9 @@ pub(crate) async fn serve_fetching(
     is_hint: bool,
     deadline: Tick,
 ) -> Served {
-    let (pages, is_state) = (&node.storage.pages, brought(request).is_some_and(Siblings::is_paged));
+    let (pages, is_state) = (&node.storage.pages, all_brought(request).any(Siblings::is_paged));
     // The next states need these pages too, and may be served first.
-    brought(request).into_iter().flat_map(Siblings::carried).for_each(|page| pages.cache.insert(page));
+    all_brought(request).flat_map(Siblings::carried).for_each(|page| pages.cache.insert(page));
     let is_catching_up =
         if is_hint { lock(&pages.behind).contains_key(key) } else { lock(&pages.garbage).is_copying(key) };
     let mut fetcher = if is_catching_up { Fetcher::local(node) } else { Fetcher::new(node) };
@@ -332,4 +332,12 @@ pub(crate) fn brought(request: &ReplicaRequest) -> Option<&Siblings> {
         }
         ReplicaRequest::Read { .. } | ReplicaRequest::Paxos { .. } => None,
     }
+}
+
+/// The same with the version that a proposal stages.
+fn all_brought(request: &ReplicaRequest) -> impl Iterator<Item = &Siblings> {
+    brought(request).into_iter().chain(match request {
+        ReplicaRequest::Paxos { request: PaxosRequest::Accept { proposal, .. }, .. } => proposal.state.votes.staged(),
+        _ => None,
+    })
 }

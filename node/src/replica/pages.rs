@@ -20,7 +20,7 @@ use std::sync::{Arc, Mutex};
 
 use quorate_protocol::pages::{Fault, Page, PageId, Pager, Shape, Trees, WorkingSet};
 use quorate_protocol::replica::key::StorageKey;
-use quorate_protocol::{Defect, KeyRecord, Options};
+use quorate_protocol::{Defect, KeyRecord, Options, Siblings};
 
 use self::cache::Cache;
 use self::garbage::{Freed, Garbage};
@@ -146,10 +146,10 @@ fn checked(id: PageId, stored: bytes::Bytes) -> Option<Arc<Page>> {
     Page::try_from(stored).ok().filter(|page| page.id() == id).map(Arc::new)
 }
 
-/// The size of the larger collection in a record.
+/// The size of the largest collection in a record.
 pub(crate) fn paged_bytes(record: &KeyRecord) -> usize {
-    let accepted = record.paxos.accepted.as_ref().map_or(0, |it| it.state.siblings.collection_bytes());
-    record.eventual.collection_bytes().max(accepted)
+    let accepted = record.paxos.accepted.iter().flat_map(|it| it.state.versions());
+    accepted.map(Siblings::collection_bytes).fold(record.eventual.collection_bytes(), usize::max)
 }
 
 /// Whether eventual writes have removed most of what the record's Paxos state still needs.

@@ -419,9 +419,12 @@ impl Records {
 
 /// Gives a record the form in which it is stored. An inline collection moves into pages only when its `view` changes.
 fn settle(record: &mut KeyRecord, view: &Siblings, pager: &Pager<'_>) {
-    if let Some(accepted) = record.paxos.accepted.as_mut().filter(|it| !it.state.siblings.carried().is_empty()) {
-        pager.offer(accepted.state.siblings.carried());
-        Arc::make_mut(accepted).state.siblings.carry(Vec::new());
+    let carries = |version: &Siblings| !version.carried().is_empty();
+    if let Some(accepted) = record.paxos.accepted.as_mut().filter(|it| it.state.versions().any(carries)) {
+        for version in Arc::make_mut(accepted).state.versions_mut() {
+            pager.offer(version.carried());
+            version.carry(Vec::new());
+        }
     }
     if record.eventual != *view {
         record.eventual.settle(pager);

@@ -21,9 +21,9 @@ pub fn refuses_hint(delta: &Siblings) -> bool {
 /// Whether a record's values grow, beyond what its accepted Paxos state has already committed it to.
 fn adds_values(before: &KeyRecord, after: &KeyRecord) -> bool {
     let accepted = before.paxos.accepted.as_ref().map(|accepted| &accepted.state);
-    // A transaction that holds the key must be able to end.
+    // A transaction that holds the key must be able to end, but not to stage more.
     if accepted.is_some_and(|state| state.votes.has_writer()) {
-        return false;
+        return staged_bytes(after) > staged_bytes(before).max(value_bytes(&before.eventual));
     }
     let learnt = accepted.map_or(0, |state| value_bytes(&before.eventual.clone().merged(&state.siblings)));
     record_bytes(after) > record_bytes(before).max(learnt)
@@ -33,11 +33,16 @@ fn record_bytes(record: &KeyRecord) -> usize {
     let accepted = record.paxos.accepted.as_ref().map_or(0, |accepted| {
         let voted = accepted.state.votes.iter().map(|vote| match &vote.stage {
             Stage::Writes(update) => update.values().map(|value| value.len() + 1).sum(),
+            Stage::Staged { .. } => staged_bytes(record),
             Stage::Reads | Stage::Committed => 0,
         });
         value_bytes(&accepted.state.siblings) + voted.sum::<usize>()
     });
     value_bytes(&record.eventual).max(accepted)
+}
+
+fn staged_bytes(record: &KeyRecord) -> usize {
+    record.paxos.accepted.as_ref().and_then(|accepted| accepted.state.votes.staged()).map_or(0, value_bytes)
 }
 
 /// The bytes that a reader gets. Removal markers do not count; an empty value does.

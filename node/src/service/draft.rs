@@ -4,6 +4,7 @@
 //! An optimistic transaction also reads any key of the local replica here ([`Draft::last_chosen`]).
 
 use bytes::Bytes;
+use quorate_protocol::api::collection::Kind;
 use quorate_protocol::api::collection::query::{Answer, Step};
 use quorate_protocol::api::failure::Failure;
 use quorate_protocol::api::message::{ReadRequest, Sibling};
@@ -14,6 +15,8 @@ use quorate_protocol::paxos::message::{PaxosReply, PaxosRequest, View};
 use quorate_protocol::paxos::state::Inapplicable;
 use quorate_protocol::replica::key::Key;
 use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest};
+use quorate_protocol::transaction::bulk::Source;
+use quorate_protocol::transaction::votes::KeyName;
 use quorate_protocol::{BucketId, Defect, Level, Siblings};
 
 use super::read::{find, shown};
@@ -29,6 +32,8 @@ pub struct Draft {
     /// That of the version, if it was read at `linearizable`.
     pub token: Option<Token>,
     key: Key,
+    /// The version that was read.
+    version: Siblings,
     copy: Siblings,
     fetcher: Fetcher,
 }
@@ -40,7 +45,13 @@ impl Draft {
     /// As for any read.
     pub async fn read(node: &Node<impl Env>, request: ReadRequest) -> Result<Self, Failure> {
         let found = find(node, request).await?;
-        Ok(Self { token: found.token, key: found.key, copy: found.siblings, fetcher: Fetcher::unlimited(node) })
+        Ok(Self {
+            token: found.token,
+            key: found.key,
+            version: found.siblings.clone(),
+            copy: found.siblings,
+            fetcher: Fetcher::unlimited(node),
+        })
     }
 
     /// The last version that this node's replica knows to be chosen, with its values. That takes no message, but it
@@ -61,7 +72,7 @@ impl Draft {
         let is_outdated = is_held || !copy.known().includes(&known) || copy.has_expired(node.latest_ms());
         (is_chosen && !is_outdated).then(|| {
             let values = shown(node, Level::Linearizable.into(), &copy);
-            (Self { token, key, copy, fetcher: Fetcher::unlimited(node) }, values)
+            (Self { token, key, version: copy.clone(), copy, fetcher: Fetcher::unlimited(node) }, values)
         })
     }
 
@@ -78,6 +89,27 @@ impl Draft {
         self.copy = copy;
         self.fetcher.set.keep_made(self.copy.roots().map(|root| root.id));
         Ok(answer)
+    }
+
+    /// A second draft, with the steps that this one has taken.
+    #[must_use]
+    pub fn fork(&self, node: &Node<impl Env>) -> Self {
+        let mut fetcher = Fetcher::unlimited(node);
+        fetcher.set = self.fetcher.set.clone();
+        Self {
+            token: self.token,
+            key: self.key.clone(),
+            version: self.version.clone(),
+            copy: self.copy.clone(),
+            fetcher,
+        }
+    }
+
+    /// The version that was read, for a transaction that copies it.
+    #[must_use]
+    pub fn source(&self, kind: Kind) -> Source {
+        let key = KeyName { bucket: self.key.stored().bucket(), key: self.key.name().clone() };
+        Source { key, kind, version: self.version.clone() }
     }
 
     /// The memory of the pages that its commands have made.

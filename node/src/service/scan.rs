@@ -1,5 +1,6 @@
 //! Range scan: runs the state machine of [`mod@page`] for one page, and serves the range requests of peers.
 
+pub mod listing;
 pub mod page;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -46,7 +47,7 @@ pub async fn page<M>(
         let plan = ScanPlan { finishes, ..plan(node, &request, level, deadline)? };
         let page = attempt(node, &request, plan, &reserve).await;
         if !page.as_ref().is_err_and(has_moved) {
-            return page;
+            return Ok(with_entries(node, &request, page?, deadline).await);
         }
         node.env.sleep_until(deadline.min(node.now().after(LAYOUT_WAIT_MICROS))).await;
         if node.now() >= deadline {
@@ -76,6 +77,7 @@ fn plan(
         me: node.me(),
         level,
         finishes: false,
+        listing_skips: None,
         epoch: request.epoch,
         homes,
         down: node.down(nodes.iter().copied()),
@@ -95,6 +97,7 @@ async fn attempt<M>(
     reserve: &impl Fn(usize) -> Result<M, Failure>,
 ) -> Result<ScanPage, Failure> {
     let (level, deadline) = (if plan.finishes { Level::Linearizable.into() } else { plan.level }, plan.deadline);
+    let read_micros = listing::read_micros(node, &plan);
     let mut scan = Scan::new(plan, node.now()).map_err(|invalid| Failure::refused(Reason::InvalidLevel(invalid)))?;
     let (mut work, mut effects, mut memory) = (FuturesUnordered::new(), Vec::new(), Vec::new());
     let mut input = ScanInput::Start;
@@ -102,10 +105,12 @@ async fn attempt<M>(
         scan.step(node.now(), input, &mut effects);
         for effect in effects.drain(..) {
             match effect {
-                ScanEffect::Finish(answer) => return Ok(with_entries(node, request, answer?, deadline).await),
+                ScanEffect::Finish(answer) => return answer,
                 ScanEffect::Ask { .. } => memory.push(reserve(PAGE_BYTES)?),
                 ScanEffect::Read(_) | ScanEffect::SetTimer(..) => {}
             }
+            let within = read_micros.filter(|_| matches!(effect, ScanEffect::Read(_)));
+            let deadline = within.map_or(deadline, |micros| deadline.min(node.now().after(micros)));
             work.push(carry_out(node, request, (level, deadline), effect));
         }
         input = work.next().await.expect("its deadline ends it");

@@ -8,10 +8,13 @@ use quorate_protocol::api::message::{CommitReply, CommitRequest, KeyPart, KeyRep
 use quorate_protocol::api::outcome::UnknownWhy;
 use quorate_protocol::limits::TRANSACTION_READ_BYTES_MAX;
 use quorate_protocol::paxos::operation::ISSUED_AHEAD_MS_MAX;
+use quorate_protocol::transaction::bulk::Bulk;
+use quorate_protocol::transaction::key_names::{KeyNames, Role};
 use quorate_protocol::transaction::votes::{KeyName, Part, Transaction};
-use quorate_protocol::{Level, OpId, Tick};
+use quorate_protocol::{Defect, Level, OpId, Tick};
 
 use super::read::shown;
+use super::scan::listing::still_holds;
 use super::{bucket, check_horizon, deadline, unknown};
 use crate::admission::in_flight::{Permit, admit, admit_level, reserve};
 use crate::admission::large_requests;
@@ -20,6 +23,7 @@ use crate::coordinator::request::WritePolicy;
 use crate::env::{Ending, Event, Op};
 use crate::transaction::commit::{Commit, FAR_KEYS_AT_ONCE, KeyAnswer, Resolution};
 use crate::transaction::coordinator;
+use crate::transaction::staging::Staging;
 use crate::{Env, Node};
 
 /// Memory reserved for each key whose values are read, up to the read limit of a transaction.
@@ -32,6 +36,7 @@ const KEY_BYTES: usize = 8 * 1024;
 #[derive(Debug)]
 pub struct Checked {
     commit: Commit,
+    bulk: Option<(Staging, Arc<Bulk>)>,
     begun: Tick,
     deadline: Tick,
     until_written: bool,
@@ -47,7 +52,7 @@ pub struct Checked {
 /// # Errors
 /// It is refused.
 pub fn check_commit<E: Env>(node: &Node<E>, request: CommitRequest) -> Result<Checked, Failure> {
-    let CommitRequest { id, attempt, since_ms, parts, until_written, micros_left } = request;
+    let CommitRequest { id, attempt, since_ms, parts, until_written, micros_left, bulk } = request;
     let check = || {
         let (begun, permit, now_ms) = (node.now(), admit(node)?, node.latest_ms());
         admit_level(node, Level::Linearizable.into())?;
@@ -56,8 +61,9 @@ pub fn check_commit<E: Env>(node: &Node<E>, request: CommitRequest) -> Result<Ch
         let admit = |KeyPart { key, part, ttl_ms }| {
             Ok(WritePolicy::of(&*bucket(node, key.bucket)?).admit(part, ttl_ms, now_ms)?)
         };
-        let parts = parts.into_iter().map(admit).collect::<Result<Vec<_>, Failure>>()?;
-        coordinator::check(node, id, &keys, &parts)?;
+        let mut parts = parts.into_iter().map(admit).collect::<Result<Vec<_>, Failure>>()?;
+        let check = if bulk.is_some() { coordinator::check_bulk } else { coordinator::check };
+        check(node, id, &keys, &parts)?;
         let only_reads = parts.iter().all(|part| part.update.is_none());
         if !only_reads {
             check_horizons(node, id, &named, attempt.is_retry())?;
@@ -65,15 +71,16 @@ pub fn check_commit<E: Env>(node: &Node<E>, request: CommitRequest) -> Result<Ch
         let reads = parts.iter().filter(|part| only_reads || part.is_get()).count();
         let names: usize = keys.iter().map(|name| name.key.len()).sum();
         let values: usize = parts.iter().flat_map(Part::values).map(Bytes::len).sum();
-        // Each key's vote lists all keys.
-        let further = keys.len().min(FAR_KEYS_AT_ONCE) * (names + PROPOSER_BYTES)
+        let names_of_vote = if bulk.is_some() { 2 * names / keys.len() } else { names };
+        let further = keys.len().min(FAR_KEYS_AT_ONCE) * (names_of_vote + PROPOSER_BYTES)
             + TRANSACTION_READ_BYTES_MAX.min(reads * READ_BYTES);
         let work_bytes = values + keys.len() * (names + KEY_BYTES);
         let _permit = permit.with_memory(node, names + values + size_of_val(&parts[..]))?;
-        let keys = keys.into_iter().collect();
+        let bulk = bulk.map(|bulk| (Staging::take(&bulk, &named, &mut parts, node.options()), bulk));
+        let keys = KeyNames::from_iter(keys).kept_by(if bulk.is_some() { Role::Primary } else { Role::Peer });
         let commit = Commit { transaction: Arc::new(Transaction { id, since_ms, keys }), parts, attempt };
-        let deadline = deadline(node, begun, micros_left);
-        Ok(Checked { commit, begun, deadline, until_written, work_bytes, further_bytes: further, _permit })
+        let deadline = if bulk.is_some() { begun.after(micros_left) } else { deadline(node, begun, micros_left) };
+        Ok(Checked { commit, bulk, begun, deadline, until_written, work_bytes, further_bytes: further, _permit })
     };
     check().map_err(|failure: Failure| failure.of(attempt))
 }
@@ -101,7 +108,21 @@ pub async fn commit<E: Env>(node: &Node<E>, checked: Checked, answer: impl FnOnc
             Resolution::Aborted(why) => CommitReply::Aborted(why),
         }));
     };
-    coordinator::commit(node, &checked.commit, checked.deadline, checked.until_written, reply).await;
+    let holds = |bulk| Box::pin(listings_hold(node, bulk, &checked.commit.transaction));
+    let bulk = checked.bulk.as_ref().map(|(staging, bulk)| (staging, holds(bulk)));
+    coordinator::commit(node, &checked.commit, bulk, checked.deadline, checked.until_written, reply).await;
+}
+
+/// Lists the key ranges of a transaction again, while it holds its keys.
+async fn listings_hold(node: &Node<impl Env>, bulk: &Bulk, transaction: &Transaction) -> bool {
+    let lists_again = !node.options().has(Defect::ListingNotChecked);
+    for listing in &bulk.listings {
+        let held = transaction.keys.iter().filter(|it| it.bucket == listing.range.bucket).map(|it| it.key).collect();
+        if lists_again && !still_holds(node, listing, held).await {
+            return false;
+        }
+    }
+    true
 }
 
 /// Returns the outcome of a transaction, and resolves it if it is undecided.

@@ -286,9 +286,10 @@ impl Cut {
     }
 
     /// Whether all keys of a transaction have voted yes in this snapshot. None drops its yes while another is held.
+    /// Of a bulk transaction only the commit at its primary key counts.
     async fn have_all_voted(&self, node: &Node<impl Env>, transaction: &Transaction) -> Result<bool, Failure> {
-        let mut all_yes = true;
-        for name in transaction.keys.to_vec() {
+        let mut all_yes = !transaction.is_bulk();
+        for name in transaction.keys.primary().map_or_else(|| transaction.keys.to_vec(), |primary| vec![primary]) {
             let part = node.locate(name.bucket, &name.key).part();
             let page = if self.readers.contains_key(&part) {
                 self.page(node, part, Selection::Keys(vec![name.key.clone()])).await?

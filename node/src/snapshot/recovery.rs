@@ -9,9 +9,8 @@ use std::sync::Arc;
 use quorate_protocol::Siblings;
 use quorate_protocol::api::snapshot::{KeyPage, SnapshotKey, Sums};
 use quorate_protocol::pages::Pager;
-use quorate_protocol::paxos::state::Authorship;
-use quorate_protocol::paxos::{Accepted, Change};
-use quorate_protocol::transaction::votes::{Stage, Transaction, Update, Vote};
+use quorate_protocol::paxos::Accepted;
+use quorate_protocol::transaction::votes::{Transaction, Vote};
 
 use super::message::Stored;
 
@@ -47,20 +46,14 @@ impl Recovered {
 
     /// The transaction that holds the key to change it.
     pub(super) fn writer(&self) -> Option<Arc<Transaction>> {
-        self.votes().find(|vote| matches!(vote.stage, Stage::Writes(_))).map(|vote| Arc::clone(&vote.transaction))
+        self.votes().find(|vote| vote.writes()).map(|vote| Arc::clone(&vote.transaction))
     }
 
     /// Applies the update of that transaction.
     pub(super) fn committed(mut self, pager: &Pager<'_>) -> Self {
         let Some(accepted) = self.highest.clone() else { return self };
-        for vote in accepted.state.votes.iter() {
-            let change = match &vote.stage {
-                Stage::Writes(Update::Write(body)) => Change::Write(body.clone()),
-                Stage::Writes(Update::Modify(function)) => Change::Modify(function.clone()),
-                Stage::Reads | Stage::Committed => continue,
-            };
-            let author = Authorship { ballot: accepted.ballot, hlc: vote.hlc, op: Some(vote.transaction.id) };
-            let mut changed = accepted.state.apply(&change, author, pager).0.siblings;
+        for vote in accepted.state.votes.iter().filter(|vote| vote.writes()) {
+            let mut changed = vote.applied(&accepted.state, accepted.ballot, pager).siblings;
             changed.carry_new(pager);
             self.absorb(changed);
         }

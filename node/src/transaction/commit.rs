@@ -35,6 +35,8 @@ use quorate_protocol::transaction::votes::{KeyName, Part, Transaction};
 use quorate_protocol::{Attempt, Defect, OpId, Options, Siblings};
 use serde::{Deserialize, Serialize};
 
+use super::bulk;
+
 /// How often a read-only transaction reads its keys before it locks them.
 pub const OPTIMISTIC_READS_MAX: usize = 3;
 
@@ -123,7 +125,7 @@ impl KeyResponse {
         names + self.siblings.as_ref().map_or(0, Siblings::bytes)
     }
 
-    fn answer(self) -> Option<KeyAnswer> {
+    pub(super) fn answer(self) -> Option<KeyAnswer> {
         let (Decision::Voted { token, result, .. } | Decision::Applied { token, result }) = self.decision else {
             return None;
         };
@@ -274,7 +276,7 @@ impl Tally {
     }
 }
 
-fn aborted_by(index: usize, decision: &Decision) -> Option<Aborted> {
+pub(super) fn aborted_by(index: usize, decision: &Decision) -> Option<Aborted> {
     match decision {
         Decision::Conflict { .. } => Some(Aborted::Conflict(index)),
         Decision::Inapplicable { why, .. } => Some(Aborted::Inapplicable(index, *why)),
@@ -283,9 +285,9 @@ fn aborted_by(index: usize, decision: &Decision) -> Option<Aborted> {
     }
 }
 
-/// Whether the keys of a transaction may take several rounds to vote.
+/// Whether a transaction may take several rounds before its outcome.
 pub(crate) fn is_long(transaction: &Transaction) -> bool {
-    transaction.keys.count() > KEYS_AT_ONCE
+    transaction.keys.count() > KEYS_AT_ONCE || transaction.is_bulk()
 }
 
 fn keys_at_once(registers: &impl Registers) -> usize {
@@ -301,7 +303,7 @@ pub(crate) fn is_applied(decision: &Decision) -> bool {
     matches!(decision, Decision::Applied { .. })
 }
 
-fn is_forgotten(decision: &Decision) -> bool {
+pub(super) fn is_forgotten(decision: &Decision) -> bool {
     matches!(decision, Decision::TooOld { .. } | Decision::Superseded)
 }
 
@@ -437,6 +439,9 @@ pub(crate) async fn read(registers: &impl Registers, key: &KeyName) -> Result<Pa
 /// Resolves a transaction for which some key has voted yes. False if too few replicas answer: some keys may then lack
 /// the outcome.
 pub async fn settle(registers: &impl Registers, transaction: &Transaction) -> bool {
+    if transaction.is_bulk() {
+        return bulk::recover(registers, transaction).await.is_ok_and(|(_, all_know)| all_know);
+    }
     let follows_votes = !registers.options().has(Defect::AbortedByTimeout);
     let (id, keys) = (transaction.id, &transaction.keys.to_vec());
     let tally = Tally::of(registers, id, keys, |_| Change::Poll).await.arbitrated(registers, id, keys).await;
@@ -463,7 +468,14 @@ async fn send_outcome(registers: &impl Registers, transaction: &Transaction, is_
 /// Too few keys have answered.
 pub async fn outcome(registers: &impl Registers, id: OpId, keys: &[KeyName]) -> Result<OutcomeReply, Failure> {
     let tally = Tally::of(registers, id, keys, |_| Change::Settle).await;
-    let tally = if tally.holder().is_some() { tally.arbitrated(registers, id, keys).await } else { tally };
+    let tally = match tally.holder() {
+        Some(holder) if holder.is_bulk() => {
+            let recovered = bulk::recover(registers, holder).await;
+            Tally(vec![Some(recovered.map(|(decision, _)| KeyResponse { decision, siblings: None, was_sent: true }))])
+        }
+        Some(_) => tally.arbitrated(registers, id, keys).await,
+        None => tally,
+    };
     match tally.holder() {
         // Keys outside the transaction always vote no, which proves nothing.
         Some(holder) if holder.keys.to_vec() != keys => return Err(Failure::refused(Reason::OtherKeys)),

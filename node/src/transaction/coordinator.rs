@@ -8,18 +8,19 @@ use std::collections::BTreeSet;
 use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use futures::future::{maybe_done, select};
+use futures::future::{Either, maybe_done, select};
 use quorate_protocol::admission::quota::{Payer, Quota};
 use quorate_protocol::admission::users::{Grant, User};
 use quorate_protocol::api::failure::{Failure, Outcome, Reason};
+use quorate_protocol::api::message::Aborted;
 use quorate_protocol::api::since;
-use quorate_protocol::api::validate::{check_issued, check_transaction};
+use quorate_protocol::api::validate::{self, check_issued, check_transaction};
 use quorate_protocol::paxos::Change;
 use quorate_protocol::paxos::operation::Decision;
 use quorate_protocol::quorum::tally::Needed;
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::transaction::votes::{KeyName, Part, Transaction};
-use quorate_protocol::{Attempt, Level, OpId, Options, Tick};
+use quorate_protocol::{Attempt, Level, OpId, Options, ProtocolVersion, Tick};
 use quorate_ring::{NodeId, PreferenceList};
 
 use crate::coordinator::request::{Operation, Request, Response};
@@ -27,9 +28,10 @@ use crate::membership::stalls;
 use crate::message::{FINISHED_MAX, NoAnswer, Proposal, TaskRequest, TaskResponse};
 use crate::replica::pages::fetch::whole;
 use crate::task::lock;
-use crate::transaction::commit;
 use crate::transaction::commit::{Arbiter, Commit, KeyResponse, Registers, Resolution};
 use crate::transaction::running::is_tracked;
+use crate::transaction::staging::Staging;
+use crate::transaction::{bulk, commit};
 use crate::{Env, Node, coordinator};
 
 /// Most forwarded steps in flight. They may wait long, and share connections with Paxos messages.
@@ -52,11 +54,22 @@ pub fn check(node: &Node<impl Env>, id: OpId, keys: &[KeyName], parts: &[Part]) 
         .map_err(Failure::refused)
 }
 
+/// The same for a bulk transaction.
+pub(crate) fn check_bulk(node: &Node<impl Env>, id: OpId, keys: &[KeyName], parts: &[Part]) -> Result<(), Failure> {
+    if node.layout().version() < ProtocolVersion::V19 {
+        return Err(Refusal::Malformed.into());
+    }
+    validate::check_bulk(keys, parts).and(check_issued(&id, node.latest_ms())).map_err(Failure::refused)
+}
+
 /// Commits a transaction that has passed [`check`]. The client gets its `answer` before the keys have the outcome,
 /// unless it waits `until_written`.
-pub async fn commit(
+///
+/// A `bulk` transaction has its staging, and a last check before its commit. Its steps have their own time-outs.
+pub(crate) async fn commit(
     node: &Node<impl Env>,
     commit: &Commit,
+    bulk: Option<(&Staging, impl Future<Output = bool>)>,
     deadline: Tick,
     until_written: bool,
     answer: impl FnOnce(Result<Resolution, Failure>),
@@ -67,9 +80,22 @@ pub async fn commit(
     }
     let _running =
         is_tracked(&commit.transaction, node.options()).then(|| node.transactions.running.enter(commit.transaction.id));
-    let (resolution, rest) = commit::commit(&Cluster { node, deadline: Some(deadline) }, commit).await;
     let cluster = Cluster::own(node);
-    let mut rest = pin!(maybe_done(rest.finish(&cluster)));
+    let (resolution, rest) = if let Some((staging, holds)) = bulk {
+        let prepare = Box::pin(async {
+            staging.run(node, &commit.transaction).await?;
+            if holds.await { Ok(()) } else { Err(bulk::Objection::No(Aborted::Conflict(0))) }
+        });
+        let (mut resolution, rest) = Box::pin(bulk::commit(&cluster, commit, prepare)).await;
+        if let Ok(Resolution::Committed(answers)) = &mut resolution {
+            staging.indexes().for_each(|index| answers[index] = None);
+        }
+        (resolution, Either::Left(rest))
+    } else {
+        let (resolution, rest) = commit::commit(&Cluster { node, deadline: Some(deadline) }, commit).await;
+        (resolution, Either::Right(rest.finish(&cluster)))
+    };
+    let mut rest = pin!(maybe_done(rest));
     if until_written && matches!(resolution, Ok(Resolution::Committed(_))) {
         // The answer must not wait beyond the deadline for a key that is silent.
         let now = node.now();
@@ -190,7 +216,8 @@ impl<E: Env> Registers for Cluster<'_, E> {
     async fn change(&self, key: &KeyName, id: Option<OpId>, change: Change) -> Result<KeyResponse, Failure> {
         let node = self.node;
         let deadline = self.deadline.unwrap_or_else(|| node.now().after(node.settings.timing.agree_within));
-        let is_alone = matches!(&change, Change::Vote(transaction, _) if transaction.keys.count() == 1);
+        let is_alone =
+            matches!(&change, Change::Vote(transaction, _) if transaction.keys.count() == 1 && !transaction.is_bulk());
         let begins_here = is_alone && replicas(node, key).is_some_and(|all| all.iter().any(|it| it == node.me()));
         let mut replica = if begins_here { node.me() } else { first_replica(node, key) };
         let (mut was_sent, mut pause) = (false, RETRY_AFTER);

@@ -20,7 +20,7 @@ const TWO: &[(u8, bool)] = &[(0, true), (1, true)];
 const THREE: &[(u8, bool)] = &[(0, true), (1, true), (2, true)];
 
 fn scenario(parts: &'static [&'static [(u8, bool)]], before: &'static [Before], jobs: &'static [Job]) -> Scenario {
-    Scenario { transactions: parts, before, jobs, forgets: 0, defect: None }
+    Scenario { transactions: parts, before, jobs, forgets: 0, defect: None, is_bulk: false }
 }
 
 /// One of two keys has voted, and the client is dead.
@@ -67,6 +67,10 @@ fn m33_pushed() -> Scenario {
 
 fn snapshot() -> Scenario {
     scenario(&[TWO], &[], &[Commit(0), Snapshot, Increment(1)])
+}
+
+fn bulk(keys: &'static [&'static [(u8, bool)]], forgets: u8, jobs: &'static [Job]) -> Scenario {
+    Scenario { is_bulk: true, forgets, ..scenario(keys, &[], jobs) }
 }
 
 #[track_caller]
@@ -125,6 +129,16 @@ fn a_snapshot_beside_a_transfer() {
 }
 
 #[test]
+fn a_bulk_transaction_is_recovered_from_a_secondary_key_while_keys_forget_it() {
+    holds(&bulk(&[THREE], 2, &[Commit(0), Job::SettleAt(0, 2), Get(0), Increment(1)]), 92_894);
+}
+
+#[test]
+fn a_bulk_transaction_is_sent_twice_and_asked_about() {
+    holds(&bulk(&[TWO], 1, &[Commit(0), Job::Retry(0), Ask(0)]), 16_782);
+}
+
+#[test]
 fn each_planted_bug_breaks_a_rule() {
     breaks(m29(), Defect::ReadKeyNotHeld, "one order");
     breaks(m29(), Defect::VoteNotCompared, "one order");
@@ -134,6 +148,8 @@ fn each_planted_bug_breaks_a_rule() {
     breaks(m30(), Defect::CommitForgottenEarly, "all or none");
     breaks(m31(), Defect::ReadPastWriter, "one order");
     breaks(m26(), Defect::WritePastWriter, "one order");
+    breaks(bulk(&[TWO], 0, &[Commit(0), Settle(0)]), Defect::PrimaryNotFollowed, "all or none");
+    breaks(bulk(&[TWO], 1, &[Commit(0), Job::SettleAt(0, 1)]), Defect::CommitForgottenEarly, "all or none");
     breaks(snapshot(), Defect::SnapshotReadOnce, "one order");
     breaks(m33(), Defect::LogCutBeforeCopied, "no gap");
     breaks(m33_pushed(), Defect::LogChunkNotFull, "no gap");

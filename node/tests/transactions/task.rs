@@ -8,13 +8,17 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
+use futures::future::{Either, ready};
+use quorate_node::transaction::bulk::{self, Objection};
 use quorate_node::transaction::commit;
 use quorate_node::transaction::commit::{Commit, KeyResponse, Registers, Resolution};
 use quorate_protocol::api::failure::{Failure, Outcome};
+use quorate_protocol::api::message::Aborted;
 use quorate_protocol::api::outcome::OutcomeReply;
 use quorate_protocol::paxos::operation::Decision;
 use quorate_protocol::paxos::state::number;
 use quorate_protocol::paxos::{Change, Expect, Function, Token};
+use quorate_protocol::transaction::key_names::{KeyNames, Role};
 use quorate_protocol::transaction::log;
 use quorate_protocol::transaction::log::{LogChange, Unreadable};
 use quorate_protocol::transaction::votes::{KeyName, Part, Transaction, Update};
@@ -31,6 +35,8 @@ pub(crate) enum Job {
     /// The request of a dead coordinator to one key.
     LateVote(usize, usize),
     Settle(usize),
+    /// The same for a bulk transaction, as a secondary key knows it.
+    SettleAt(usize, u8),
     /// Its user asks for the outcome.
     Ask(usize),
     Get(u8),
@@ -131,7 +137,8 @@ pub(crate) fn commit(scenario: &Scenario, which: usize, attempt: Attempt) -> Com
         true => Part { expect: None, update: Some(Update::Modify(Function::Increment(1))) },
         false => Part { expect: Some(Expect::Token(Token::default())), update: None },
     };
-    let keys = parts.iter().map(|(key, _)| name(*key)).collect();
+    let role = if scenario.is_bulk { Role::Primary } else { Role::Peer };
+    let keys = KeyNames::from_iter(parts.iter().map(|(key, _)| name(*key))).kept_by(role);
     Commit {
         transaction: Arc::new(Transaction { id: id(which), since_ms: 1, keys }),
         parts: parts.iter().map(part).collect(),
@@ -169,6 +176,10 @@ async fn run(scenario: &Scenario, place: usize, registers: &Replay<'_>) {
             .await;
         }
         Job::Settle(which) => _ = commit::settle(registers, &of(which).transaction).await,
+        Job::SettleAt(which, key) => {
+            let keys = KeyNames::from_iter([0, key].map(name)).kept_by(Role::Secondary(vec![BucketId(0)]));
+            commit::settle(registers, &Transaction { keys, ..*of(which).transaction }).await;
+        }
         Job::Ask(which) => {
             tell(match commit::outcome(registers, id(which), &of(which).transaction.keys.to_vec()).await {
                 Ok(OutcomeReply::Applied { .. }) => Told::Outcome(true),
@@ -201,7 +212,15 @@ async fn run(scenario: &Scenario, place: usize, registers: &Replay<'_>) {
 }
 
 async fn send(registers: &Replay<'_>, commit: &Commit) {
-    let (resolution, rest) = commit::commit(registers, commit).await;
+    let (resolution, rest) = if commit.transaction.is_bulk() {
+        // A retry finds that a listing no longer holds.
+        let prepared = if commit.attempt.is_retry() { Err(Objection::No(Aborted::Conflict(0))) } else { Ok(()) };
+        let (resolution, rest) = bulk::commit(registers, commit, ready(prepared)).await;
+        (resolution, Either::Left(rest))
+    } else {
+        let (resolution, rest) = commit::commit(registers, commit).await;
+        (resolution, Either::Right(rest.finish(registers)))
+    };
     registers.progress.borrow_mut().told = Some(match resolution {
         Ok(Resolution::Committed(keys)) if commit.parts[0].is_get() => {
             Told::Numbers(keys.iter().flatten().flat_map(|key| &key.siblings).map(number_of).collect())
@@ -213,7 +232,7 @@ async fn send(registers: &Replay<'_>, commit: &Commit) {
             Told::Nothing
         }
     });
-    rest.finish(registers).await;
+    rest.await;
 }
 
 async fn read(registers: &Replay<'_>, from: u64) -> Told {

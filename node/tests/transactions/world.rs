@@ -36,6 +36,8 @@ pub(crate) struct Scenario {
     /// How often a key may forget its table of operations.
     pub(crate) forgets: u8,
     pub(crate) defect: Option<Defect>,
+    /// Whether they are bulk transactions.
+    pub(crate) is_bulk: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -234,7 +236,11 @@ impl Model for Scenario {
             // Only who has met a yes settles.
             let has_voted =
                 |which| world.keys.values().any(|key| key.votes.iter().any(|vote| vote.transaction.id == id(which)));
-            let may_begin = if let Job::Settle(which) = self.jobs[place] { has_voted(which) } else { true };
+            let may_begin = if let Job::Settle(which) | Job::SettleAt(which, _) = self.jobs[place] {
+                has_voted(which)
+            } else {
+                true
+            };
             actions.extend((task.after.is_none() && may_begin).then_some(Action::Begin(place)));
             actions.extend(task.open.keys().map(|step| Action::Arrive(place, *step)));
         }

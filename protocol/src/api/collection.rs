@@ -9,6 +9,7 @@
 mod command;
 mod outline;
 pub mod query;
+pub mod stream;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

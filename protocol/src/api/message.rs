@@ -1,6 +1,8 @@
 //! Client messages: the requests that a node serves, and its replies. Requests come from the wire, the gateways and the
 //! simulator. `quorate_node::service` serves them.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use quorate_ring::{NodeId, PartitionId};
 use serde::{Deserialize, Deserializer, Serialize};
@@ -17,6 +19,7 @@ use crate::limits::{ANSWER_BYTES_MAX, CONTEXT_LEN_MAX, STEPS_MAX, TRANSACTION_KE
 use crate::membership::layout::LayoutRefusal;
 use crate::paxos::state::Inapplicable;
 use crate::paxos::{Change, Confirmation, Token};
+use crate::transaction::bulk::Bulk;
 use crate::transaction::votes::{KeyName, Part};
 use crate::version::context::DOT_BYTES;
 use crate::version::hlc::Hlc;
@@ -388,6 +391,9 @@ pub struct CommitRequest {
     pub until_written: bool,
     /// Microseconds until the client stops waiting.
     pub micros_left: u64,
+    /// Makes it a bulk transaction, in every attempt. Such a request cannot be encoded.
+    #[serde(skip_deserializing, serialize_with = "Bulk::never_sent")]
+    pub bulk: Option<Arc<Bulk>>,
 }
 
 fn bounded_parts<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<KeyPart>, D::Error> {

@@ -12,9 +12,9 @@ use crate::api::collection::{Collection, Command, Kind, Outline};
 use crate::api::failure::{Excess, Reason, Sized};
 use crate::ids::OpId;
 use crate::limits::{
-    COLLECTION_BYTES_MAX, COMMAND_ENTRIES_MAX, COMMANDS_MAX, KEY_BYTES_MAX, OPERATION_ENTRIES_MAX,
-    TRANSACTION_KEYS_MAX, TRANSACTION_NAMES_BYTES_MAX, TRANSACTION_VALUES_BYTES_MAX, TRANSACTION_WORDS_MAX, TTL_MS_MAX,
-    VALUE_BYTES_MAX,
+    BULK_KEYS_MAX, BULK_NAMES_BYTES_MAX, COLLECTION_BYTES_MAX, COMMAND_ENTRIES_MAX, COMMANDS_MAX, KEY_BYTES_MAX,
+    OPERATION_ENTRIES_MAX, TRANSACTION_KEYS_MAX, TRANSACTION_NAMES_BYTES_MAX, TRANSACTION_VALUES_BYTES_MAX,
+    TRANSACTION_WORDS_MAX, TTL_MS_MAX, VALUE_BYTES_MAX,
 };
 use crate::paxos::Function;
 use crate::paxos::operation::ISSUED_AHEAD_MS_MAX;
@@ -85,6 +85,24 @@ pub fn check_transaction(keys: &[KeyName], parts: &[Part]) -> Result<(), Reason>
     if values > TRANSACTION_VALUES_BYTES_MAX || words > TRANSACTION_WORDS_MAX || !each_fits {
         return Err(Reason::Excess(Excess::Values));
     }
+    check_parts(keys, parts, usize::MAX)
+}
+
+/// The same for a [bulk transaction](crate::transaction::bulk). Its gateway bounds its values.
+///
+/// # Errors
+/// It says which limit it is beyond.
+pub fn check_bulk(keys: &[KeyName], parts: &[Part]) -> Result<(), Reason> {
+    let names: usize = keys.iter().map(|name| name.key.len()).sum();
+    if !(1..=BULK_KEYS_MAX).contains(&keys.len()) || names > BULK_NAMES_BYTES_MAX {
+        return Err(Reason::Excess(Excess::Keys));
+    }
+    parts.iter().flat_map(Part::values).try_for_each(|value| check_length(Sized::Value, value.len()))?;
+    check_parts(keys, parts, 1)
+}
+
+/// So many commands `together` must fit into one operation.
+fn check_parts(keys: &[KeyName], parts: &[Part], together: usize) -> Result<(), Reason> {
     let mut seen = BTreeSet::new();
     for (name, part) in keys.iter().zip(parts) {
         check_key(&name.key)?;
@@ -92,6 +110,7 @@ pub fn check_transaction(keys: &[KeyName], parts: &[Part]) -> Result<(), Reason>
             return Err(Reason::Excess(Excess::KeyTwice));
         }
         match &part.update {
+            Some(Update::Modify(Function::Edit(commands))) => commands.chunks(together).try_for_each(check_commands)?,
             Some(Update::Modify(function)) => check_function(&name.key, function)?,
             Some(Update::Write(body)) => check_body(body)?,
             None => {}

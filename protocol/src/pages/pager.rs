@@ -91,7 +91,7 @@ pub enum Fault {
 }
 
 /// The pages of one piece of work. They stay from one attempt to the next, whatever caches do.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct WorkingSet {
     read: BTreeMap<PageId, Arc<Page>>,
     read_bytes: usize,

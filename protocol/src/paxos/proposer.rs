@@ -71,6 +71,7 @@ use crate::quorum::report::Reports;
 use crate::quorum::tally::{Needed, Nodes, Progress, Tally, shown_count};
 use crate::replica::record::WriteMode;
 use crate::replica::{ReplicaReply, ReplicaRequest};
+use crate::version::siblings::Siblings;
 
 /// Everything that a proposer needs to know of its key and its node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -364,7 +365,8 @@ impl Proposer {
         }
         if let Some((ballot, known)) = promised.zip(self.known.clone()) {
             let author = Authorship { ballot, hlc: drawn.hlc, op: None };
-            let fresh = known.state.expire(drawn.now_ms, ballot, self.plan.options, pager);
+            let fresh =
+                known.state.expire(self.expiry_ms(&known.state, drawn.now_ms), ballot, self.plan.options, pager);
             let (state, steps) =
                 self.evaluate(self.newest(&known.state, &fresh), (author, drawn.now_ms), confirmed, out, pager);
             if pager.has_failed() {
@@ -460,7 +462,8 @@ impl Proposer {
     }
 
     fn accept(&mut self, now: Tick, accepting: Accepting, out: &mut Out) {
-        let bytes = accepting.proposal.state.bytes() - accepting.proposal.state.siblings.carried_bytes();
+        let carried: usize = accepting.proposal.state.versions().map(Siblings::carried_bytes).sum();
+        let bytes = accepting.proposal.state.bytes() - carried;
         // The end of a transaction adds little but a copy of its result, which still fits into a message.
         let is_exempt = self.plan.options.has(Defect::StateSizeIgnored) || self.only_ends_transactions();
         if bytes > self.plan.options.state_bytes_max && !is_exempt {

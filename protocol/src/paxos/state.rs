@@ -123,6 +123,14 @@ pub enum Change {
         /// Whether all its keys have voted yes.
         is_committed: bool,
     },
+    /// Applies commands to the version that a bulk transaction stages at this key.
+    Piece {
+        /// How many pieces came before.
+        number: u32,
+        /// The commands.
+        #[serde(deserialize_with = "at_most::<_, _, COMMANDS_MAX>")]
+        commands: Vec<Command>,
+    },
     /// Does this, unless the key was changed with a greater fencing token. It is never sent: nested a million times, it
     /// would overflow the decoder's stack. Serde skips it, so it must stay the last variant.
     #[serde(skip)]
@@ -159,7 +167,12 @@ impl Change {
             _ => (None, None, None),
         };
         let expected = if let Some(Expect::Value(value)) = expect { Some(value) } else { None };
-        expected.into_iter().chain(body.and_then(Body::value)).chain(function.into_iter().flat_map(Function::values))
+        let piece = if let Self::Piece { commands, .. } = self { &commands[..] } else { &[] };
+        expected
+            .into_iter()
+            .chain(body.and_then(Body::value))
+            .chain(piece.iter().flat_map(Command::values))
+            .chain(function.into_iter().flat_map(Function::values))
     }
 
     /// Its commands, if it edits a collection outside a transaction.
@@ -274,6 +287,16 @@ impl PaxosState {
         2 * TOKEN_BYTES + self.siblings.bytes() + self.once.bytes() + self.votes.bytes()
     }
 
+    /// The sibling sets whose pages it needs: its own, and a staged one.
+    pub fn versions(&self) -> impl Iterator<Item = &Siblings> {
+        std::iter::once(&self.siblings).chain(self.votes.staged())
+    }
+
+    /// The same, to change which pages they carry.
+    pub fn versions_mut(&mut self) -> impl Iterator<Item = &mut Siblings> {
+        std::iter::once(&mut self.siblings).chain(self.votes.staged_mut())
+    }
+
     /// True before the first state of a register, and once it is ended.
     #[must_use]
     pub fn is_initial(&self) -> bool {
@@ -324,9 +347,12 @@ impl PaxosState {
         let write = |body: &Body| (self.with(body, author, pager), Effect::Applied(None));
         match change {
             // The steps of a transaction have an operation id, and `votes` applies them.
-            Change::Identity | Change::Settle | Change::Vote(..) | Change::Poll | Change::Outcome { .. } => {
-                (self.clone(), Effect::Applied(None))
-            }
+            Change::Identity
+            | Change::Settle
+            | Change::Vote(..)
+            | Change::Piece { .. }
+            | Change::Poll
+            | Change::Outcome { .. } => (self.clone(), Effect::Applied(None)),
             Change::End { before_ms } => (self.ended(*before_ms, author.ballot), Effect::Applied(None)),
             Change::Write(body) => write(body),
             Change::Cas { expect, body } if self.meets(expect, pager) => write(body),
@@ -439,6 +465,28 @@ impl PaxosState {
     fn with(&self, body: &Body, author: Authorship, pager: &Pager<'_>) -> Self {
         let base = self.past_lost_dots(author.ballot);
         base.next(base.siblings.for_replacing(pager).replaced(body, base.writer(author)), author)
+    }
+
+    /// The staged version after further commands, and their result. All pieces have the dot of the next version.
+    pub(crate) fn staged(
+        &self,
+        earlier: Option<&Siblings>,
+        commands: &[Command],
+        author: Authorship,
+        pager: &Pager<'_>,
+    ) -> Result<(Option<Siblings>, Bytes), Inapplicable> {
+        let base = self.past_lost_dots(author.ballot);
+        let mut edited = earlier.unwrap_or(&base.siblings).edited(commands, base.writer(author), 0, pager)?;
+        edited.after.settle(pager);
+        Ok(((earlier.is_some() || edited.has_changed()).then_some(edited.after), edited.result))
+    }
+
+    /// The state whose next version is a staged one.
+    pub(crate) fn installed(&self, mut staged: Siblings, author: Authorship) -> Self {
+        let base = self.past_lost_dots(author.ballot);
+        // A disaster recovery may have reserved dots since the first piece.
+        staged.cover_up_to(base.writer(author).dot);
+        base.next(staged, author)
     }
 
     /// The state after a function, and its result.

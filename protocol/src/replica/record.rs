@@ -49,13 +49,16 @@ impl KeyRecord {
 
     /// The roots of the trees that it needs. The replica stores all their pages.
     pub fn roots(&self) -> impl Iterator<Item = &Root> {
-        self.eventual.roots().chain(self.paxos.accepted.iter().flat_map(|accepted| accepted.state.siblings.roots()))
+        self.eventual
+            .roots()
+            .chain(self.paxos.accepted.iter().flat_map(|accepted| accepted.state.versions()).flat_map(Siblings::roots))
     }
 
     /// Whether it has a collection in pages.
     #[must_use]
     pub fn is_paged(&self) -> bool {
-        self.eventual.is_paged() || self.paxos.accepted.as_ref().is_some_and(|it| it.state.siblings.is_paged())
+        self.eventual.is_paged()
+            || self.paxos.accepted.as_ref().is_some_and(|it| it.state.versions().any(Siblings::is_paged))
     }
 
     /// Whether the key was deleted, so that its record awaits a purge. Its Paxos register may not have ended yet.

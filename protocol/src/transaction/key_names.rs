@@ -2,6 +2,9 @@
 //!
 //! Each vote has the whole list, and nodes decode it with each message and record of each key. It is encoded like a
 //! list of [`KeyName`], but takes no allocation for each name.
+//!
+//! No key is empty, so empty names encode the [`Role`]: one in front for a primary key, and for a secondary key one at
+//! the end for each keyspace.
 
 use std::fmt;
 
@@ -11,7 +14,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::votes::KeyName;
 use crate::ids::BucketId;
-use crate::limits::TRANSACTION_KEYS_MAX;
+use crate::limits::{BULK_KEYS_MAX, TRANSACTION_KEYS_MAX};
 
 /// Keys of any buckets, in order.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -19,9 +22,49 @@ pub struct KeyNames {
     names: Bytes,
     /// The bucket of each key, and the length of its name.
     keys: Vec<(BucketId, u32)>,
+    role: Role,
+}
+
+/// What the key that keeps a list is to its transaction.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Role {
+    /// One of several that all have the whole list.
+    Peer,
+    /// The first key of a bulk transaction. It has the whole list, and records the outcome first.
+    Primary,
+    /// Any other key of a bulk transaction over these keyspaces. Its list is the primary key and itself.
+    Secondary(Vec<BucketId>),
 }
 
 impl KeyNames {
+    /// The role of the key that keeps it.
+    #[must_use]
+    pub fn role(&self) -> &Role {
+        &self.role
+    }
+
+    /// The same list for a key of this role.
+    #[must_use]
+    pub fn kept_by(self, role: Role) -> Self {
+        Self { role, ..self }
+    }
+
+    /// The primary key, if it is that of a bulk transaction.
+    #[must_use]
+    pub fn primary(&self) -> Option<KeyName> {
+        (self.role != Role::Peer).then(|| self.iter().next()).flatten()
+    }
+
+    /// Whether the transaction has a key in a keyspace.
+    #[must_use]
+    pub fn spans(&self, keyspace: BucketId) -> bool {
+        self.keys.iter().any(|(bucket, _)| *bucket == keyspace) || self.keyspaces().contains(&keyspace)
+    }
+
+    fn keyspaces(&self) -> &[BucketId] {
+        if let Role::Secondary(keyspaces) = &self.role { keyspaces } else { &[] }
+    }
+
     /// How many there are.
     #[must_use]
     pub fn count(&self) -> usize {
@@ -31,7 +74,7 @@ impl KeyNames {
     /// Most bytes that they take on disk and wire.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        self.names.len() + 8 * self.count()
+        self.names.len() + 8 * (self.count() + self.keyspaces().len())
     }
 
     /// All of them. They share the buffer.
@@ -62,7 +105,7 @@ impl FromIterator<KeyName> for KeyNames {
             names.extend_from_slice(&key);
             keys.push((bucket, key.len() as u32));
         }
-        Self { names: names.into(), keys }
+        Self { names: names.into(), keys, role: Role::Peer }
     }
 }
 
@@ -79,7 +122,9 @@ fn as_bytes<S: Serializer>(key: &[u8], serializer: S) -> Result<S::Ok, S::Error>
 
 impl Serialize for KeyNames {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_seq(self.borrowed())
+        let empty = |bucket| Borrowed { bucket, key: &[] };
+        let front = (self.role == Role::Primary).then_some(empty(BucketId(0))).into_iter();
+        serializer.collect_seq(front.chain(self.borrowed()).chain(self.keyspaces().iter().copied().map(empty)))
     }
 }
 
@@ -95,19 +140,26 @@ impl<'de> Visitor<'de> for Decoder {
     type Value = KeyNames;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "at most {TRANSACTION_KEYS_MAX} keys")
+        write!(f, "at most {TRANSACTION_KEYS_MAX} keys, or {BULK_KEYS_MAX} at a primary key")
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<KeyNames, A::Error> {
         let announced = items.size_hint().unwrap_or(0).min(TRANSACTION_KEYS_MAX);
         let (mut names, mut keys) = (Vec::with_capacity(16 * announced), Vec::with_capacity(announced));
+        let (mut role, mut keyspaces) = (Role::Peer, Vec::new());
         while let Some(Borrowed { bucket, key }) = items.next_element()? {
-            if keys.len() == TRANSACTION_KEYS_MAX {
-                return Err(A::Error::invalid_length(TRANSACTION_KEYS_MAX + 1, &self));
+            let count_max = if role == Role::Primary { BULK_KEYS_MAX } else { TRANSACTION_KEYS_MAX };
+            if keys.len() + keyspaces.len() == count_max {
+                return Err(A::Error::invalid_length(count_max + 1, &self));
             }
             names.extend_from_slice(key);
-            keys.push((bucket, key.len() as u32));
+            match key {
+                [] if keys.is_empty() => role = Role::Primary,
+                [] => keyspaces.push(bucket),
+                _ => keys.push((bucket, key.len() as u32)),
+            }
         }
-        Ok(KeyNames { names: names.into(), keys })
+        let role = if keyspaces.is_empty() { role } else { Role::Secondary(keyspaces) };
+        Ok(KeyNames { names: names.into(), keys, role })
     }
 }

@@ -15,6 +15,10 @@
 //! - Every other linearizable operation waits while the key is held. A read does so only for a writer.
 //! - A held key absorbs no eventual version, and no value expires. An operation that would have to see either waits.
 //!
+//! In a [bulk transaction](super::bulk) the outcome at the primary key decides, so only that key keeps its yes.
+//! - *Upon a poll of the primary key*: return its yes with all names, also after the commit.
+//! - *Upon the next piece of commands*: apply it to the *staged* version in the vote. The commit installs that version.
+//!
 //! Sources: Gray and Lamport, *Consensus on Transaction Commit* (2006); Aguilera et al., *Sinfonia* (SOSP'07) §4.
 
 use std::sync::Arc;
@@ -22,7 +26,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::key_names::KeyNames;
+use super::key_names::{KeyNames, Role};
 use crate::api::collection::Command;
 use crate::bounded::at_most;
 use crate::defect::Defect;
@@ -30,12 +34,13 @@ use crate::ids::{BucketId, OpId};
 use crate::limits::V18_TRANSACTION_KEYS_MAX;
 use crate::options::Options;
 use crate::pages::Pager;
+use crate::paxos::Ballot;
 use crate::paxos::confirmed::Confirmed;
 use crate::paxos::dedup::{Lookup, Recorded};
 use crate::paxos::operation::{Decision, is_too_new, known};
-use crate::paxos::state::{Authorship, Change, Effect, Expect, Function, PaxosState, Token};
+use crate::paxos::state::{Authorship, Change, Effect, Expect, Function, Inapplicable, PaxosState, Token};
 use crate::version::hlc::Hlc;
-use crate::version::siblings::Body;
+use crate::version::siblings::{Body, Siblings};
 
 /// Votes of one key, and their bytes, beyond which further transactions wait. They travel with each of its rounds.
 const VOTES_MAX: usize = 256;
@@ -57,7 +62,7 @@ pub struct Transaction {
     pub id: OpId,
     /// When it was first tried, in milliseconds since 1970. An older one goes first.
     pub since_ms: u64,
-    /// All its keys.
+    /// All its keys, unless it is a bulk transaction and this is not its primary key.
     pub keys: KeyNames,
 }
 
@@ -73,6 +78,12 @@ impl Transaction {
     #[must_use]
     pub fn is_large(&self) -> bool {
         self.keys.count() > V18_TRANSACTION_KEYS_MAX
+    }
+
+    /// Whether it is a [bulk transaction](super::bulk).
+    #[must_use]
+    pub fn is_bulk(&self) -> bool {
+        *self.keys.role() != Role::Peer
     }
 
     /// Whether it goes before another one.
@@ -107,7 +118,9 @@ impl Part {
         *self == Self::default()
     }
 
-    pub(crate) fn commands(&self) -> &[Command] {
+    /// Its commands, if it edits a collection.
+    #[must_use]
+    pub fn commands(&self) -> &[Command] {
         if let Some(Update::Modify(Function::Edit(commands))) = &self.update { commands } else { &[] }
     }
 
@@ -164,6 +177,13 @@ pub enum Stage {
     Writes(Update),
     /// It is committed. Its other keys may not know that yet.
     Committed,
+    /// It holds the key, and builds its next version.
+    Staged {
+        /// How many pieces of commands it has applied.
+        pieces: u32,
+        /// None while they have changed nothing.
+        version: Option<Siblings>,
+    },
 }
 
 impl Vote {
@@ -173,12 +193,54 @@ impl Vote {
         self.stage != Stage::Committed
     }
 
-    fn decision(&self) -> Decision {
-        let (token, result) = (self.token, self.result.clone());
-        match self.stage {
-            Stage::Committed => Decision::Applied { token, result },
-            Stage::Reads | Stage::Writes(_) => Decision::Voted { token, result, to: Arc::clone(&self.transaction) },
+    /// Whether it does so to change it.
+    #[must_use]
+    pub fn writes(&self) -> bool {
+        matches!(self.stage, Stage::Writes(_) | Stage::Staged { .. })
+    }
+
+    /// The key after the commit. It has not changed since the vote, so an update has the same result.
+    #[must_use]
+    pub fn applied(&self, state: &PaxosState, ballot: Ballot, pager: &Pager<'_>) -> PaxosState {
+        match &self.stage {
+            Stage::Writes(update) => update.applied(state, self.author(ballot), pager).0,
+            Stage::Staged { version: Some(version), .. } => state.installed(version.clone(), self.author(ballot)),
+            Stage::Staged { .. } | Stage::Reads | Stage::Committed => state.clone(),
         }
+    }
+
+    fn author(&self, ballot: Ballot) -> Authorship {
+        Authorship { ballot, hlc: self.hlc, op: Some(self.transaction.id) }
+    }
+
+    fn staged(&self) -> Option<&Siblings> {
+        if let Stage::Staged { version, .. } = &self.stage { version.as_ref() } else { None }
+    }
+
+    fn pieces(&self) -> u32 {
+        if let Stage::Staged { pieces, .. } = self.stage { pieces } else { 0 }
+    }
+
+    /// The vote with one more piece.
+    fn with_piece(
+        &self,
+        state: &PaxosState,
+        commands: &[Command],
+        ballot: Ballot,
+        pager: &Pager<'_>,
+    ) -> Result<Self, Inapplicable> {
+        let (version, result) = state.staged(self.staged(), commands, self.author(ballot), pager)?;
+        let next =
+            Self { result: Some(result), stage: Stage::Staged { pieces: self.pieces() + 1, version }, ..self.clone() };
+        Ok(Self { token: next.applied(state, ballot, pager).token(), ..next })
+    }
+
+    fn yes(&self) -> Decision {
+        Decision::Voted { token: self.token, result: self.result.clone(), to: Arc::clone(&self.transaction) }
+    }
+
+    fn decision(&self) -> Decision {
+        if self.holds() { self.yes() } else { Decision::Applied { token: self.token, result: self.result.clone() } }
     }
 
     fn bytes(&self) -> usize {
@@ -186,7 +248,8 @@ impl Vote {
         const VOTE_BYTES: usize = 160;
         let update = if let Stage::Writes(update) = &self.stage { Some(update) } else { None };
         let values = update.into_iter().flat_map(Update::values).chain(&self.result);
-        VOTE_BYTES + self.transaction.keys.bytes() + values.map(|value| value.len() + 8).sum::<usize>()
+        let staged = self.staged().map_or(0, Siblings::bytes);
+        VOTE_BYTES + self.transaction.keys.bytes() + staged + values.map(|value| value.len() + 8).sum::<usize>()
     }
 }
 
@@ -215,7 +278,18 @@ impl Votes {
     /// Whether one does so to change it: it may be committed already, and the key's versions out of date.
     #[must_use]
     pub fn has_writer(&self) -> bool {
-        self.iter().any(|vote| matches!(vote.stage, Stage::Writes(_)))
+        self.iter().any(Vote::writes)
+    }
+
+    /// The next version of the key, if a bulk transaction builds one.
+    #[must_use]
+    pub fn staged(&self) -> Option<&Siblings> {
+        self.iter().find_map(Vote::staged)
+    }
+
+    pub(crate) fn staged_mut(&mut self) -> Option<&mut Siblings> {
+        let vote = Arc::make_mut(self.0.iter_mut().find(|vote| vote.staged().is_some())?);
+        if let Stage::Staged { version, .. } = &mut vote.stage { version.as_mut() } else { None }
     }
 
     /// Whether a linearizable read must wait for the outcome of a transaction.
@@ -274,7 +348,7 @@ pub(crate) fn waits(
     let writer_blocks = votes.has_writer() && !options.has(Defect::WritePastWriter);
     let readers_block = votes.is_held() && !votes.has_writer() && !options.has(Defect::WritePastReader);
     match change {
-        Change::Poll | Change::Outcome { .. } | Change::Settle | Change::End { .. } => false,
+        Change::Poll | Change::Outcome { .. } | Change::Piece { .. } | Change::Settle | Change::End { .. } => false,
         _ if op.is_some_and(is_answered) => false,
         _ if round.is_behind => true,
         Change::Identity => votes.blocks_reads(options),
@@ -300,15 +374,26 @@ pub(crate) fn step(
     let keeps_yes = *change != Change::Poll || !options.has(Defect::YesTakenBack);
     if let Some(index) = state.votes.index_of(id).filter(|_| votes_once && keeps_yes) {
         let vote = Arc::clone(&state.votes.0[index]);
+        let skips_repeats = !options.has(Defect::PieceAppliedTwice);
         return Some(match change {
             Change::Outcome { is_committed } if vote.holds() => {
                 state.votes.0.remove(index);
                 end(state, &vote, *is_committed, author, options, pager)
             }
+            Change::Poll if *vote.transaction.keys.role() == Role::Primary => vote.yes(),
+            Change::Piece { number, commands } if vote.writes() && (*number == vote.pieces() || !skips_repeats) => {
+                match vote.with_piece(state, commands, author.ballot, pager) {
+                    Ok(next) => {
+                        state.votes.0[index] = Arc::new(next);
+                        state.votes.0[index].yes()
+                    }
+                    Err(why) => Decision::Inapplicable { why, recorded: false },
+                }
+            }
             _ => vote.decision(),
         });
     }
-    if !matches!(change, Change::Vote(..) | Change::Poll | Change::Outcome { .. }) {
+    if !matches!(change, Change::Vote(..) | Change::Poll | Change::Outcome { .. } | Change::Piece { .. }) {
         return None;
     }
     Some(match (change, known(&state.once, state.once.look(id)).filter(|_| votes_once)) {
@@ -358,7 +443,7 @@ fn vote(
     let stage = part.update.clone().map_or(Stage::Reads, Stage::Writes);
     let vote = Vote { transaction: Arc::clone(transaction), hlc: author.hlc, token, result, stage };
     let awaits_other_keys = transaction.keys.count() != 1 && !options.has(Defect::UndecidedUpdateShown);
-    if !awaits_other_keys {
+    if !awaits_other_keys && !transaction.is_bulk() {
         return end(state, &vote, true, author, options, pager);
     }
     let decision = vote.decision();
@@ -379,9 +464,8 @@ fn end(
         remember(state, Recorded::Settled, author);
         return Decision::Settled;
     }
-    if let Stage::Writes(update) = &vote.stage {
-        // The key has not changed since the vote, so the update has the same result.
-        let (next, _) = update.applied(state, Authorship { hlc: vote.hlc, ..author }, pager);
+    if vote.writes() {
+        let next = vote.applied(state, author.ballot, pager);
         let shows_update = !options.has(Defect::ContextLacksCommit);
         *state = PaxosState { siblings: if shows_update { next.siblings } else { state.siblings.clone() }, ..next };
     }
@@ -389,7 +473,9 @@ fn end(
     let marks_applied = !options.has(Defect::OutcomeWrittenTwice);
     let committed = if marks_applied { Vote { stage: Stage::Committed, ..vote.clone() } } else { vote.clone() };
     let decision = committed.decision();
-    if vote.transaction.keys.count() > 1 && !options.has(Defect::CommitForgottenEarly) {
+    let is_asked_later =
+        vote.transaction.keys.count() > 1 && !matches!(vote.transaction.keys.role(), Role::Secondary(_));
+    if is_asked_later && !options.has(Defect::CommitForgottenEarly) {
         state.votes.0.push(Arc::new(committed));
     }
     decision

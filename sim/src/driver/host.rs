@@ -39,7 +39,7 @@ impl DiskHost<'_> {
 
     fn paged_versions(&self, key: Key) -> Vec<Siblings> {
         let Some(record) = self.disk.current().records.get(&key) else { return Vec::new() };
-        let accepted = record.paxos.accepted.iter().map(|it| &it.state.siblings);
+        let accepted = record.paxos.accepted.iter().flat_map(|it| it.state.versions());
         accepted.chain([&record.eventual]).filter(|it| it.is_paged()).cloned().collect()
     }
 

@@ -4,6 +4,7 @@ use futures::channel::oneshot;
 use quorate_node::message::{NoAnswer, ReplicaCall};
 use quorate_node::service::{Draft, peer};
 use quorate_node::{service, snapshot};
+use quorate_protocol::api::collection::Kind;
 use quorate_protocol::api::failure::Failure;
 use quorate_protocol::api::message::{ChangeReply, CommitReply, Paging, QueryReply, QueryRequest, WriteReply};
 use quorate_protocol::replica::ReplicaRequest;
@@ -46,8 +47,11 @@ impl Node {
                 Request::Query(request) => Box::pin(query(node, request)).await.map(Reply::Query),
                 Request::LastChosen(key) => {
                     let found = Box::pin(service::Draft::last_chosen(node, BUCKET, key)).await;
-                    Ok(Reply::LastChosen(found.and_then(|(draft, values)| Some((draft.token?, values)))))
+                    Ok(Reply::LastChosen(
+                        found.and_then(|(draft, values)| Some((draft.token?, values, draft.source(Kind::List)))),
+                    ))
                 }
+                Request::List(range) => Box::pin(service::scan::listing::list(node, range)).await.map(Reply::List),
                 Request::Outcome(request) => Box::pin(service::outcome(node, request)).await.map(Reply::Outcome),
                 Request::Scan(request) => Box::pin(service::scan(node, request)).await.map(Reply::Scan),
                 Request::Settle(request) => Box::pin(service::settle(node, request)).await.map(Reply::Outcome),

@@ -7,6 +7,8 @@ use quorate_checker::history::Outcome as Ended;
 use quorate_checker::transactions::{self, Access, Transaction};
 use quorate_protocol::api::message::{CommitReply, KeyReply, OutcomeReply, WriteContext};
 use quorate_protocol::paxos::{Change, Expect, Function, PaxosState, Token};
+use quorate_protocol::transaction::bulk::Bulk;
+use quorate_protocol::transaction::listing::KeyRange;
 use quorate_protocol::transaction::votes::{Part, Update};
 use quorate_protocol::version::context::{Actor, Context, Dot};
 use quorate_protocol::{Attempt, Body, Level, OpId, Outcome, Tick};
@@ -15,7 +17,7 @@ use super::{Ending, Teller, Wish, text};
 use crate::call::{Reply, Request, ShortId, values};
 use crate::census::Census;
 use crate::judge::Violation;
-use crate::message::Key;
+use crate::message::{BUCKET, Key};
 use crate::options::Workload;
 
 /// How often the last transaction may fail in a healthy cluster.
@@ -66,9 +68,10 @@ impl Teller {
         let get = |key: &Key| (*key, Part::default());
         let blind = |key: &Key| (*key, Part { expect: None, update: self.blind_update(*key) });
         match kind {
-            0..6 => _ = self.transact(keys.iter().map(blind).collect(), Vec::new()).await,
+            0..6 => _ = self.transact(keys.iter().map(blind).collect(), Vec::new(), None).await,
+            6..9 if self.may_use_bulk() => _ = self.list_and_write(keys[0]).await,
             6..12 => _ = self.read_and_write(&keys, 600).await,
-            12..15 => _ = self.transact(keys.iter().map(get).collect(), Vec::new()).await,
+            12..15 => _ = self.transact(keys.iter().map(get).collect(), Vec::new(), None).await,
             15 | 16 => _ = self.read(keys[0]).await,
             _ => self.alone(keys[0]).await,
         }
@@ -114,7 +117,7 @@ impl Teller {
 
     /// As a gateway does. That may find any version that the key has had since the run began.
     async fn read_locally(&self, key: Key) -> Option<Read> {
-        let Ok(Reply::LastChosen(Some((token, found)))) = self.send(None, |_| Request::LastChosen(key.name())).await
+        let Ok(Reply::LastChosen(Some((token, found, _)))) = self.send(None, |_| Request::LastChosen(key.name())).await
         else {
             return self.read(key).await;
         };
@@ -136,13 +139,32 @@ impl Teller {
             parts.push((*key, Part { expect: Some(Expect::Token(read.1)), update }));
             reads.push(read);
         }
-        self.transact(parts, reads.clone()).await.then_some(reads)
+        self.transact(parts, reads.clone(), None).await.then_some(reads)
+    }
+
+    /// Reads all keys and writes one. Only a listing checks that the others have not changed.
+    async fn list_and_write(&self, key: Key) -> Option<bool> {
+        let part = Part { expect: None, update: Some(self.blind_update(key)?) };
+        let partitions = BTreeSet::from_iter(Key::of_clients(&self.options).map(Key::partition)).into_iter().collect();
+        let range = KeyRange { bucket: BUCKET, partitions, prefix: Bytes::new() };
+        let Reply::List(listing) = self.send(None, |_| Request::List(range.clone())).await.ok()? else { return None };
+        let mut reads = Vec::new();
+        for other in Key::of_clients(&self.options).filter(|other| *other != key) {
+            // A listing allows a deleted key to be deleted again. A counter never is.
+            let is_checked = |(.., values): &Read| !values.is_empty() || self.workload(other) == Workload::Increment;
+            reads.extend(self.read(other).await.filter(is_checked));
+        }
+        Some(
+            self.transact(vec![(key, part)], reads, Some(Bulk { listings: vec![listing.into()], copies: Vec::new() }))
+                .await,
+        )
     }
 
     /// True if it is known to be committed.
-    async fn transact(&self, parts: Vec<(Key, Part)>, mut reads: Vec<Read>) -> bool {
+    async fn transact(&self, parts: Vec<(Key, Part)>, mut reads: Vec<Read>, bulk: Option<Bulk>) -> bool {
         let (call, id) = (self.now(), self.name());
-        let ending = self.commit(id, &parts).await;
+        let ending =
+            if bulk.is_some() { self.commit_as(id, &parts, bulk).await } else { self.commit(id, &parts).await };
         if let Ok(Reply::Commit(CommitReply::Committed(answers))) = &ending {
             for ((key, _), answer) in parts.iter().zip(answers) {
                 if let Some(KeyReply { token, siblings: Some(siblings), .. }) = answer {

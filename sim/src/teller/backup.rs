@@ -12,7 +12,8 @@ use bytes::Bytes;
 use quorate_checker::history::Outcome as Ended;
 use quorate_protocol::api::collection::{Command, End, Kind, Outline};
 use quorate_protocol::api::snapshot::{Query, Selection, SnapshotId, SnapshotReply, SnapshotRequest, Sums};
-use quorate_protocol::paxos::Function;
+use quorate_protocol::paxos::{Expect, Function};
+use quorate_protocol::transaction::bulk::Bulk;
 use quorate_protocol::transaction::log::{self, Unreadable};
 use quorate_protocol::transaction::votes::{Part, Update};
 use quorate_protocol::{Body, Level, Tick};
@@ -63,8 +64,17 @@ impl Teller {
             Function::Append(word.clone().into())
         };
         let part = Part { expect: None, update: Some(Update::Modify(function)) };
-        let parts: Vec<_> = keys.iter().map(|key| (*key, part.clone())).collect();
-        let ended = accounts::ended(&self.commit(self.name(), &parts).await);
+        let mut parts: Vec<_> = keys.iter().map(|key| (*key, part.clone())).collect();
+        let mut bulk = self.may_use_bulk().then(Bulk::default);
+        if let Some(bulk) = bulk.as_mut().filter(|_| self.options.core.awkward.tiny_pages)
+            && let Ok(Reply::LastChosen(Some((token, _, source)))) =
+                self.send(None, |_| Request::LastChosen(keys[0].name())).await
+        {
+            // The list first becomes a copy of itself.
+            parts[0].1.expect = Some(Expect::Token(token));
+            bulk.copies.push((source.key.clone(), source));
+        }
+        let ended = accounts::ended(&self.commit_as(self.name(), &parts, bulk).await);
         self.books.borrow_mut().backups.appends.push(Append { word, keys, time: (call, self.now()), ended });
     }
 

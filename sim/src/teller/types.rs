@@ -10,7 +10,8 @@ use futures::future::LocalBoxFuture;
 use quorate_checker::history::Outcome as Ended;
 use quorate_protocol::api::collection::{Command, Counter, End, Kind};
 use quorate_protocol::api::message::{Edit, WriteContext, WriteRequest};
-use quorate_protocol::paxos::Function;
+use quorate_protocol::paxos::{Expect, Function, Token};
+use quorate_protocol::transaction::bulk::Bulk;
 use quorate_protocol::transaction::votes::{Part, Update};
 use quorate_protocol::version::sealed::SealedContext;
 use quorate_protocol::{Body, Context, Dot, Level, OpId, Siblings, Tick};
@@ -208,9 +209,13 @@ impl Teller {
         let may_commit = level == Level::Linearizable && traffic.has_long_collections(seed);
         let ending = match &does {
             Does::Command(command) if may_commit && self.draw(|random| random.chance(200)) => {
-                let update = Update::Modify(Function::Edit(vec![command.clone()]));
-                let part = |other| (other, Part { expect: None, update: (other == key).then(|| update.clone()) });
-                self.commit(op, &Vec::from_iter(Key::of_clients(&self.options).map(part))).await
+                let bulk = self.may_use_bulk().then(Bulk::default);
+                let commands = if bulk.is_some() { by_entry(command) } else { vec![command.clone()] };
+                let update = Update::Modify(Function::Edit(commands));
+                let token = if bulk.is_some() { self.old_token(key).await } else { None };
+                let own = Part { expect: token.map(Expect::Token), update: Some(update) };
+                let part = |other| (other, if other == key { own.clone() } else { Part::default() });
+                self.commit_as(op, &Vec::from_iter(Key::of_clients(&self.options).map(part)), bulk).await
             }
             _ => self.send(Some(op), request).await,
         };
@@ -219,6 +224,14 @@ impl Teller {
         let dot = written.and_then(|it| it.dot);
         let (time, ended, may_be_old) = ((call, self.now()), ended(&ending), traffic.has_upgrade(seed));
         self.books.borrow_mut().types.asked.push(Asked { key, op, level, does, time, ended, dot, may_be_old });
+    }
+
+    /// In some cases, the token of a version that may have expired since.
+    async fn old_token(&self, key: Key) -> Option<Token> {
+        let pause = self.draw(|random| random.chance(400).then(|| random.below(800_000)))?;
+        let (_, token, _) = self.get(key, Level::Linearizable).await.ok()?;
+        self.wait(Wish::Pause(pause)).await;
+        Some(token)
     }
 
     async fn look(&self, key: Key, level: Level, by: Seer) -> bool {
@@ -243,6 +256,18 @@ impl Teller {
 /// The latest time that a node may go by at a tick, in milliseconds since 1970. Clocks drift a little.
 fn latest_ms(at: Tick) -> u64 {
     WALL_BEGIN_MS + at.0 / 1_000 + 50
+}
+
+/// Commands with the same effect, which a bulk transaction stages one by one.
+fn by_entry(command: &Command) -> Vec<Command> {
+    match command.clone() {
+        Command::Push(end, values) => values.into_iter().map(|value| Command::Push(end, vec![value])).collect(),
+        Command::Put { kind, words, only, counts_changed } => words
+            .chunks(kind.width())
+            .map(|entry| Command::Put { kind, words: entry.to_vec(), only, counts_changed })
+            .collect(),
+        other => vec![other],
+    }
 }
 
 /// One of the first names.

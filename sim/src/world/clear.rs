@@ -163,7 +163,16 @@ impl Run {
         let mut parts = vec![part("gone", 1, expect), part("kept", 0, None), part("kept", 1, None)];
         self.random.shuffle(&mut parts);
         let (id, micros_left) = (self.op(step, 0), DEADLINE_MICROS);
-        CommitRequest { id, attempt: Attempt(0), since_ms: id.issued_ms, parts, until_written: false, micros_left }
+        let bulk = self.world.options.seed.is_multiple_of(3).then(Default::default);
+        CommitRequest {
+            id,
+            attempt: Attempt(0),
+            since_ms: id.issued_ms,
+            parts,
+            until_written: false,
+            micros_left,
+            bulk,
+        }
     }
 
     fn commit(&mut self, step: u64) {

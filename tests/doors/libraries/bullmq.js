@@ -42,6 +42,8 @@ async function main() {
   equal(await queue.getJobCounts("completed", "failed", "active"), { completed: 9, failed: 1, active: 0 });
 
   await Promise.all(workers.map((worker) => worker.close()));
+  // One script removes these, with several keys each.
+  await queue.addBulk(Array.from({ length: 300 }, () => ({ name: "later", opts: { delay: 3_600_000 } })));
   await queue.obliterate();
   equal(await queue.getJobs(), []);
   await Promise.all([queue, flows, events].map((each) => each.close()));

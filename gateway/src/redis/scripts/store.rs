@@ -20,9 +20,8 @@ use quorate_lua::Script;
 use quorate_protocol::membership::layout::BucketSpec;
 use quorate_protocol::replica::record::WriteMode;
 use quorate_protocol::{BucketName, Scope};
-use quorate_rpc::kv::NotChanged;
-use tokio::sync::{Mutex, Semaphore};
-use tokio::time::{sleep, timeout};
+use tokio::sync::Semaphore;
+use tokio::time::sleep;
 
 use super::cache::Known;
 use crate::redis::Gateway;
@@ -40,18 +39,13 @@ const EVAL_TTL: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 const WRITERS: u32 = 64;
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(5);
 
-/// The creation competes with those of other nodes, and with the steps of a move.
-const CREATE_TIMEOUT: Duration = Duration::from_secs(15);
-const CREATE_PAUSE: Duration = Duration::from_millis(200);
-
 pub(super) struct Store {
     writers: Arc<Semaphore>,
-    creating: Mutex<()>,
 }
 
 impl Default for Store {
     fn default() -> Self {
-        Self { writers: Arc::new(Semaphore::new(WRITERS as usize)), creating: Mutex::default() }
+        Self { writers: Arc::new(Semaphore::new(WRITERS as usize)) }
     }
 }
 
@@ -116,32 +110,13 @@ fn existing(gateway: &Gateway) -> Option<Bucket> {
     gateway.rule(BUCKET, |_| gateway.client.bucket(BUCKET).level(Level::Linearizable))
 }
 
-async fn created(gateway: &Gateway) -> Result<Bucket, Refusal> {
-    let create = async {
-        let _alone = gateway.scripts.store.creating.lock().await;
-        loop {
-            if let Some(bucket) = existing(gateway) {
-                return Ok(bucket);
-            }
-            match gateway.node.create_bucket(settings(gateway)).await {
-                Err(NotChanged::Refused(why)) if existing(gateway).is_none() => {
-                    return Err(format!("ERR the bucket {BUCKET} cannot be created: {why}").into());
-                }
-                Err(_) => sleep(CREATE_PAUSE.mul_f64(rand::random())).await,
-                Ok(_) => {}
-            }
-        }
-    };
-    let too_late =
-        |_| format!("UNAVAILABLE the nodes did not agree in time to create the bucket {BUCKET}; not applied");
-    timeout(CREATE_TIMEOUT, create).await.map_err(too_late)?
-}
-
 /// It has the replicas of database 0, in the same regions.
-fn settings(gateway: &Gateway) -> BucketSpec {
-    let spec = |name| gateway.rule(name, |bucket| gateway.node.layout().regions().spec(bucket));
-    let model = spec(gateway.bucket_name(0)).or_else(|| spec(BucketName::DEFAULT)).expect("that always exists");
-    let name = BUCKET.parse().expect("it is a name");
-    let properties = BucketProperties::new(name, model.properties.replicas, WriteMode::Mixed);
-    BucketSpec { properties, copies: model.copies, scope: Scope::Cluster }
+async fn created(gateway: &Gateway) -> Result<Bucket, Refusal> {
+    let name: BucketName = BUCKET.parse().expect("it is a name");
+    let settings = |first: BucketSpec| {
+        let properties = BucketProperties::new(name.clone(), first.properties.replicas, WriteMode::Mixed);
+        BucketSpec { properties, copies: first.copies, scope: Scope::Cluster }
+    };
+    gateway.create_bucket(&name, settings).await?;
+    Ok(gateway.client.bucket(BUCKET).level(Level::Linearizable))
 }

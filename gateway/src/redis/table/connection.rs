@@ -6,7 +6,7 @@ use crate::redis::channels::{self, publish, publish_within, subscribe, unsubscri
 use crate::redis::reply::{OK, Reply};
 use crate::redis::{connections, session, transaction};
 
-const FEW_KEYS: &str = "A transaction has at most 1,024 keys, of any slots, and 10,000 commands.";
+const FEW_KEYS: &str = "A transaction has at most 32,768 keys, of any slots, and 10,000 commands.";
 
 pub(super) const CONNECTION: &[Command] = &[
     same("auth", -2, waits!(session::auth)).but("Users are those of `quorate user`. A token needs no user name."),
@@ -23,7 +23,7 @@ pub(super) const CONNECTION: &[Command] = &[
     same("ping", -1, Run::Plain(session::ping)),
     same("quit", -1, Run::Session(session::quit)),
     same("reset", 1, Run::Session(session::reset)),
-    same("select", 2, Run::Session(session::select))
+    same("select", 2, waits!(session::select))
         .within(session::select_within)
         .but("Chooses a bucket by its place in redis.buckets."),
 ];

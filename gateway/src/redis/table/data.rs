@@ -106,9 +106,10 @@ const XREAD: Across = Across {
     timeout: Some(|args| Ok(streams::Reading::parse(args)?.block)),
 };
 
-const STORES: &str = "Stores at most 1 MiB.";
+const STORES: &str = "Reads and stores at most 32 MiB.";
+const COPIES: &str = "Takes time for each entry of a collection, and holds both keys meanwhile.";
 const ROUGH: &str = "With ~ it trims in hundreds, and at most 5,000 entries.";
-const KEY_BY_KEY: &str = "Key by key below linearizable, and beyond the limits of a transaction.";
+const KEY_BY_KEY: &str = "Key by key below linearizable.";
 
 pub(super) const STRING: &[Command] = &[
     same("append", 3, keys(Does::Append, Shape::One, strings::append)),
@@ -223,7 +224,7 @@ pub(super) const LIST: &[Command] = &[
     same("brpop", -3, blocks(AllButLast, |space, args| pop_one(space, List, Back, args))),
     same("brpoplpush", 4, blocks(FirstTwo, moves::rpoplpush)),
     same("lindex", 3, queries!(|args| collections::lindex(args))),
-    same("linsert", 5, rewrites(lists::linsert)).but("Above 1 MiB, only within 10,000 entries and 1 MiB of an end."),
+    same("linsert", 5, rewrites(lists::linsert)).but("Rewrites the entries up to the nearer end: at most 32 MiB."),
     same("llen", 2, queries!(|_| len(List))),
     same("lmove", 5, across(FirstTwo, true, moves::lmove)),
     same("lmpop", -4, across(KeySpec::Counted(0), true, |space, args| pop_many(space, List, None, args))),
@@ -253,7 +254,7 @@ pub(super) const STREAM: &[Command] = &[
 ];
 
 pub(super) const GENERIC: &[Command] = &[
-    same("copy", -3, across(FirstTwo, true, moves::copy)).but(STORES),
+    same("copy", -3, across(FirstTwo, true, moves::copy)).but(COPIES),
     same("del", -2, keys(Does::Merge, Shape::Sum, strings::del)).but(KEY_BY_KEY),
     same("exists", -2, keys(Does::Peek, Shape::Sum, strings::exists)).but(KEY_BY_KEY),
     same("expire", -3, merges(|cell, args| expire(cell, args, EX, "expire"))),
@@ -261,14 +262,14 @@ pub(super) const GENERIC: &[Command] = &[
     same("expiretime", 2, peeks(|cell, _| ttl(cell, EXAT))),
     same("keys", 2, waits!(scan::keys))
         .within(scan::keys_within)
-        .but("Every node answers for the whole cluster. It is no snapshot, even within MULTI or a script."),
+        .but("Every node answers for the whole cluster. It is a snapshot only within MULTI or a script."),
     same("persist", 2, merges(persist)),
     same("pexpire", -3, merges(|cell, args| expire(cell, args, PX, "pexpire"))),
     same("pexpireat", -3, merges(|cell, args| expire(cell, args, PXAT, "pexpireat"))),
     same("pexpiretime", 2, peeks(|cell, _| ttl(cell, PXAT))),
     same("pttl", 2, peeks(|cell, _| ttl(cell, PX))),
-    same("rename", 3, across(FirstTwo, true, |space, args| moves::rename(space, args, true))).but(STORES),
-    same("renamenx", 3, across(FirstTwo, true, |space, args| moves::rename(space, args, false))).but(STORES),
+    same("rename", 3, across(FirstTwo, true, |space, args| moves::rename(space, args, true))).but(COPIES),
+    same("renamenx", 3, across(FirstTwo, true, |space, args| moves::rename(space, args, false))).but(COPIES),
     same("scan", -2, waits!(scan::scan)).within(scan::scan_within).but("Every node answers for the whole cluster."),
     same("touch", -2, keys(Does::Peek, Shape::Sum, strings::exists)).but(KEY_BY_KEY),
     same("ttl", 2, peeks(|cell, _| ttl(cell, EX))),

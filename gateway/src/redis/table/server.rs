@@ -4,8 +4,7 @@ use super::{Command, NOTHING, PARENT, Run, same};
 use crate::redis::{about, cluster, extension, flush, scan};
 
 const ALL_KEYS: &str = "Every node answers for the whole cluster. Above 10,000 keys the answer is an estimate.";
-const FLUSH: &str = "Lists the keys and deletes them, also with ASYNC; a key that is created meanwhile may stay. The \
-    deletes are atomic only at linearizable, within the limits of a transaction, and if they meet no CONFLICT.";
+const FLUSH: &str = "Also with ASYNC it answers when the keys are gone. Above 1,024 keys it clears the bucket.";
 const RING: &str = "Tells the ring. Every node that answers is a master.";
 const ANY_NODE: &str = "Does nothing: any node serves any key.";
 const OUR_COMMANDS: &str = "Tells the commands that Quorate has.";

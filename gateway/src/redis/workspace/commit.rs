@@ -1,12 +1,16 @@
 //! The commit of a workspace: a second read if it has only read, a compare-and-set for one key, or else a transaction.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::iter;
 use futures::{StreamExt, TryStreamExt};
-use quorate_client::TransactionError;
+use quorate_client::{Commit, TransactionError};
+use quorate_protocol::limits::{TRANSACTION_VALUES_BYTES_MAX, V18_TRANSACTION_KEYS_MAX};
+use quorate_protocol::transaction::bulk::{Bulk, PIECE_ENTRIES_MAX};
+use quorate_protocol::transaction::votes::KeyName;
 
-use super::{Abort, Copy, Workspace, check_cell, read};
+use super::{Abort, Copy, Workspace, read};
 use crate::redis::call::CallError;
 use crate::redis::keys::{AT_ONCE_MAX, Keys};
 use crate::redis::updates::write_back;
@@ -14,23 +18,35 @@ use crate::redis::updates::write_back;
 /// The deadline of a transaction whose keys are not all asked at once.
 const LARGE_DEADLINE: Duration = Duration::from_secs(30);
 
-impl Workspace {
-    /// Gives each change a form that one operation can carry. It may block the thread.
-    pub(in crate::redis) fn prepare(&mut self) -> Result<(), Abort> {
-        self.unused.clear();
-        self.copies.values_mut().try_for_each(|Copy { cell, .. }| {
-            cell.fit();
-            check_cell(cell)
-        })
-    }
+/// A transaction of more keys is a bulk transaction: its further round costs less than all names in each vote.
+const PLAIN_KEYS_MAX: usize = V18_TRANSACTION_KEYS_MAX;
 
+/// What the deadline of a bulk transaction allows for each key and each entry.
+const KEY_MS: u64 = 10;
+const ENTRY_MS: u64 = 1;
+
+/// Makes a transaction of so many keys and entries a bulk transaction.
+pub(in crate::redis) fn in_bulk(commit: Commit, bulk: Bulk, keys: usize, entries: u64) -> Commit {
+    commit.bulk(bulk).deadline(LARGE_DEADLINE + Duration::from_millis(keys as u64 * KEY_MS + entries * ENTRY_MS))
+}
+
+impl Workspace {
     pub(in crate::redis) async fn commit(&mut self) -> Result<(), Abort> {
         let caller = self.caller()?;
-        if self.has_written() {
+        self.unused.clear();
+        if self.has_phantom {
+            return Err(Abort::Conflict);
+        }
+        // Among many keys, a second read would always find one that has expired. Votes do not.
+        let holds_reads = self.copies.len() > PLAIN_KEYS_MAX && !self.reads_locally && caller.gateway.has_pages();
+        if self.has_written() || holds_reads {
             let keys = Vec::from_iter(self.names().map(|(_, key)| key.clone()));
             self.write(&caller).await?;
             keys.iter().for_each(|key| caller.gateway.recent.note(key));
-        } else if (self.copies.len() > 1 && !self.is_snapshot) || self.copies.values().any(|copy| copy.may_be_stale) {
+        } else if (self.copies.len() > 1 && !self.is_snapshot)
+            || self.copies.values().any(|copy| copy.may_be_stale)
+            || !self.listings.is_empty()
+        {
             self.validate().await?;
         }
         for work in std::mem::take(&mut self.after_commit) {
@@ -39,20 +55,46 @@ impl Workspace {
         Ok(())
     }
 
-    /// Checks that each key still has the version that was read. The workspace is empty afterwards.
+    /// Checks that its keys and ranges are still as they were read. The workspace is empty afterwards.
     pub(in crate::redis) async fn validate(&mut self) -> Result<(), Abort> {
         let (caller, copies) = (&self.caller()?, std::mem::take(&mut self.copies));
         let reads = iter(copies).map(|(name, Copy { token, .. })| async move {
             let holds = token.is_none() || read(caller, &name, false).await?.token == token;
             holds.then_some(()).ok_or(Abort::Conflict)
         });
-        reads.buffer_unordered(AT_ONCE_MAX).try_collect().await
+        reads.buffer_unordered(AT_ONCE_MAX).try_collect::<()>().await?;
+        for (_, listing) in std::mem::take(&mut self.listings) {
+            caller.gateway.node.still_holds(&listing).await.then_some(()).ok_or(Abort::Conflict)?;
+        }
+        Ok(())
+    }
+
+    /// None if a plain transaction will do.
+    fn bulk(&self, caller: &Keys) -> Option<Bulk> {
+        // One round may not be able to rewrite the pages of many entries.
+        let is_large = |Copy { cell, .. }: &Copy| {
+            (cell.is_paged() && cell.staged_entries > PIECE_ENTRIES_MAX as u64) || cell.needs_bulk()
+        };
+        let is_needed = self.copies.len() > PLAIN_KEYS_MAX
+            || self.bytes() > TRANSACTION_VALUES_BYTES_MAX
+            || !self.listings.is_empty()
+            || self.copies.values().any(is_large);
+        let listings = self.listings.iter().map(|(_, listing)| Arc::clone(listing)).collect();
+        (is_needed && caller.gateway.has_pages()).then_some(Bulk { listings, copies: Vec::new() })
     }
 
     async fn write(&mut self, caller: &Keys) -> Result<(), Abort> {
         let (mut commit, count) = (caller.bucket.commit().until_written(), self.copies.len());
+        let (mut bulk, mut entries) = (self.bulk(caller), 0);
         for ((db, key), Copy { cell, token, .. }) in std::mem::take(&mut self.copies) {
-            if let (1, Some(token)) = (count, token) {
+            entries += cell.staged_entries;
+            if let Some((bulk, source)) = bulk.as_mut().zip(cell.source()) {
+                bulk.copies.push((
+                    KeyName { bucket: caller.gateway.node.config().redis.buckets[db].id(), key: key.clone() },
+                    source,
+                ));
+            }
+            if let (1, Some(token), None) = (count, token, &bulk) {
                 return match write_back(&caller.bucket_in(db), &key, token, cell).await {
                     Ok(is_applied) => is_applied.then_some(()).ok_or(Abort::Conflict),
                     Err(CallError::Failed(error)) => Err(error.into()),
@@ -66,11 +108,16 @@ impl Workspace {
                 commit = cell.write(commit, &key);
             }
         }
-        let commit = if count > AT_ONCE_MAX { commit.deadline(LARGE_DEADLINE) } else { commit };
+        let is_alone = count == 1 && bulk.is_none();
+        let commit = match bulk {
+            Some(bulk) => in_bulk(commit, bulk, count, entries),
+            None if count > AT_ONCE_MAX => commit.deadline(LARGE_DEADLINE),
+            None => commit,
+        };
         commit.await.map(drop).map_err(|failure| match failure {
             TransactionError::Conflict { .. } | TransactionError::Aborted => Abort::Conflict,
             // Its operation id settles a transaction of one key.
-            TransactionError::Failed { error, .. } if count == 1 => error.into(),
+            TransactionError::Failed { error, .. } if is_alone => error.into(),
             TransactionError::Failed { ref error, .. } => Abort::of(error)(failure.into()),
             _ => Abort::Refused(failure.into()),
         })

@@ -21,6 +21,7 @@
 //! - *Upon any other key*, and upon every key at `linearizable`: read it. That repairs what is stale.
 //! - *In a scan that `finishes`*, as for a backup: merge the responses for a key, and repair nothing. Read the key at
 //!   `linearizable` only if a replica has an undecided state. So the scan misses no linearizable write.
+//! - *In a [listing](super::listing)*: show deleted keys too, and leave out those that its transaction holds.
 //! - *Upon the deadline*: answer with what is known from the beginning of the range on.
 //!
 //! The cursor is the last key of a page. Nodes keep no state between pages, so a scan survives their restarts.
@@ -28,6 +29,7 @@
 //! **Missing.** A scan takes no account of sessions.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_protocol::api::failure::{Failure, Outcome, Reason, Receipt, ReplicaReport, ReplicaStatus};
@@ -202,6 +204,8 @@ pub struct ScanPlan {
     pub level: ScopedLevel,
     /// Whether it finishes undecided keys, and so finds every linearizable write that was acknowledged.
     pub finishes: bool,
+    /// If it is for a listing, the keys that it leaves out.
+    pub listing_skips: Option<Arc<BTreeSet<Bytes>>>,
     /// The ring epoch that this node acts under.
     pub epoch: RingEpoch,
     /// The replicas of each partition to scan.
@@ -491,15 +495,22 @@ impl Scan {
                 self.next = keys.last().map(|(last, _): &(Bytes, _)| last.clone());
                 break;
             }
+            if self.plan.listing_skips.as_ref().is_some_and(|skipped| skipped.contains(&key)) {
+                continue;
+            }
             let has_value = held.iter().any(|held| held.has_value);
             let found = self.agreed(held);
-            if found.as_ref().is_none_or(|found| found.has_value) {
+            if found.as_ref().is_none_or(|found| self.shows(found)) {
                 fill.add(has_value, key.len() + found.as_ref().map_or(0, |found| found.siblings.bytes()));
                 keys.push((key, found.map(Ok)));
             }
         }
         self.keys = Some(keys);
         self.read_on(now, out);
+    }
+
+    fn shows(&self, found: &Found) -> bool {
+        found.has_value || self.plan.listing_skips.is_some()
     }
 
     /// What a read of the key would find, if the responses are enough to know that.
@@ -566,9 +577,9 @@ impl Scan {
 
     fn answer(&mut self, now: Tick, out: &mut Out) {
         let keys = self.keys.take().unwrap_or_default().into_iter();
-        let has_value = |found: &Result<Found, Failure>| found.as_ref().map_or(true, |found| found.has_value);
+        let is_shown = |found: &Result<Found, Failure>| found.as_ref().map_or(true, |found| self.shows(found));
         let mut keys: Vec<_> =
-            keys.filter_map(|(key, found)| found.filter(has_value).map(|found| (key, found))).collect();
+            keys.filter_map(|(key, found)| found.filter(is_shown).map(|found| (key, found))).collect();
         // A read may have found a value that no replica had listed.
         if keys.len() > self.plan.keys_max as usize {
             keys.truncate(self.plan.keys_max as usize);

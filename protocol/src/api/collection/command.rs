@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Kind, score, score_text};
+use super::{Collection, Kind, score, score_text};
 use crate::bounded::at_most;
 use crate::limits::COMMAND_ENTRIES_MAX;
 use crate::paxos::state::number;
@@ -17,7 +17,7 @@ pub enum Command {
     Put {
         /// Into what.
         kind: Kind,
-        /// The entries, as in a [`Collection`](super::Collection).
+        /// The entries, as in a [`Collection`].
         #[serde(deserialize_with = "at_most::<_, _, WORDS_MAX>")]
         words: Vec<Bytes>,
         /// Which of them.
@@ -47,7 +47,7 @@ pub enum Command {
     },
     /// Pushes values onto a list, one after the other. Returns its length.
     Push(End, #[serde(deserialize_with = "at_most::<_, _, COMMAND_ENTRIES_MAX>")] Vec<Bytes>),
-    /// Removes entries. Returns them as a [`Collection`](super::Collection), in the order of removal.
+    /// Removes entries. Returns them as a [`Collection`], in the order of removal.
     Pop {
         /// Of what.
         kind: Kind,
@@ -116,6 +116,12 @@ impl Command {
     #[must_use]
     pub fn put(kind: Kind, words: Vec<Bytes>) -> Self {
         Self::Put { kind, words, only: Only::default(), counts_changed: false }
+    }
+
+    /// Puts these entries, or pushes them to the back.
+    #[must_use]
+    pub fn adding(Collection { kind, words }: Collection) -> Self {
+        if kind == Kind::List { Self::Push(End::Back, words) } else { Self::put(kind, words) }
     }
 
     /// Adds to a score: as a count if the number is whole.

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{Collection, Command, ENTRY_BYTES, End, Kind, score, span};
+use super::{Collection, Command, ENTRY_BYTES, End, Kind, score, span, stream};
 use crate::bounded::at_most;
 use crate::limits::{PAGED_ENTRIES_MAX, QUERY_NAMES_MAX};
 
@@ -70,6 +70,8 @@ pub struct Found {
     pub words: Vec<Bytes>,
     /// If the answer was cut for its size: the `skip` and `count` of the query for the rest.
     pub rest: Option<(u64, u64)>,
+    /// Whether the collection is a hash that holds a [`stream`].
+    pub is_stream: bool,
 }
 
 /// One step of a [`QueryRequest`](crate::api::message::QueryRequest).
@@ -190,7 +192,12 @@ impl Query {
             (words, read)
         };
         let rest = (start + read < wanted.end).then(|| (self.skip + read, wanted.end - start - read));
-        Found { len, ranks, words, rest }
+        // Any other field that was found spares the lookup.
+        let is_stream = self.kind == Kind::Hash
+            && words.first().is_none_or(stream::is_field)
+            && !index.entry(&stream::HEAD).is_empty()
+            && index.range(true, 0..1, End::Back, 1).first().is_some_and(stream::is_field);
+        Found { len, ranks, words, rest, is_stream }
     }
 
     fn ranks(&self, index: &impl Index) -> Range<u64> {

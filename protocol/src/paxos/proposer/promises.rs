@@ -75,7 +75,7 @@ impl Proposer {
         if pager.has_failed() {
             return self.await_pages(promises);
         }
-        let fresh = merged.expire(drawn.now_ms, drawn.ballot, options, pager);
+        let fresh = merged.expire(self.expiry_ms(&merged, drawn.now_ms), drawn.ballot, options, pager);
         let (absorbed, is_behind) = self.newest(&base, &fresh);
         let has_absorbed = *absorbed != base;
         if has_absorbed {

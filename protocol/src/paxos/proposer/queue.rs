@@ -20,6 +20,7 @@ use crate::defect::Defect;
 use crate::ids::{OpId, Tick};
 use crate::notes::Mark;
 use crate::pages::Pager;
+use crate::paxos::Expect;
 use crate::paxos::confirmed::Confirmed;
 use crate::paxos::dedup::YOUNG_MS;
 use crate::paxos::operation::{Decision, Operation, Step, Ticket};
@@ -144,6 +145,19 @@ impl Proposer {
             && (for_removals || view.value_dots().any(|dot| !base.siblings.context().covers(dot)))
     }
 
+    /// The time by which the round expires values. None expires for a bulk transaction that has read this very version:
+    /// no operation has seen it expire, so it is as if the vote had held the key since that read. Otherwise a
+    /// transaction over thousands of expiring keys would never commit.
+    pub(super) fn expiry_ms(&self, state: &PaxosState, now_ms: u64) -> u64 {
+        let has_read_it = |waiting: &Waiting| match &waiting.operation.change {
+            Change::Vote(transaction, part) => {
+                transaction.is_bulk() && part.expect == Some(Expect::Token(state.token()))
+            }
+            _ => false,
+        };
+        if self.queue.iter().all(has_read_it) { 0 } else { now_ms }
+    }
+
     /// The state to apply operations to, and whether it is behind. `fresh` is `found` after absorption and expiry.
     pub(super) fn newest<'a>(&self, found: &'a PaxosState, fresh: &'a PaxosState) -> (&'a PaxosState, bool) {
         let is_held = found.votes.is_held() && !self.plan.options.has(Defect::AbsorbedWhileHeld);
@@ -214,7 +228,7 @@ impl Proposer {
         for (_, step) in &mut steps {
             step.next.once = state.once.clone();
         }
-        state.siblings.carry_new(pager);
+        state.versions_mut().for_each(|version| version.carry_new(pager));
         if pager.has_failed() {
             return (state, steps);
         }

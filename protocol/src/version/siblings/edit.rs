@@ -244,7 +244,7 @@ impl<'a> Editor<'a> {
             Command::Delete => true,
             _ => kind == command.kind(),
         };
-        if !found.is_none_or(is_expected) {
+        if !found.is_none_or(is_expected) || self.would_damage_stream(command) {
             return Err(Inapplicable::WrongType);
         }
         self.drop_lone_expiry();

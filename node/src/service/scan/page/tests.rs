@@ -72,6 +72,7 @@ fn plan(range: &Range, level: Level, keys_max: u32, down: BTreeSet<NodeId>) -> S
     let partitions = range.partitions(Partitions::new(PARTITIONS).expect("a power of two"));
     ScanPlan {
         finishes: false,
+        listing_skips: None,
         me: NodeId(1),
         level: level.into(),
         epoch: RingEpoch(1),

@@ -7,7 +7,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::Editor;
-use crate::api::collection::{End, Kind, span};
+use crate::api::collection::{Command, End, Kind, span, stream};
 use crate::limits::{COLLECTION_BYTES_MAX, PAGED_BYTES_MAX, PAGED_ENTRIES_MAX, PAGES_WRITTEN_BYTES_MAX};
 use crate::pages::Trees;
 use crate::paxos::state::number;
@@ -65,6 +65,21 @@ impl Editor<'_> {
             entries.reverse();
         }
         entries.into_iter().take(ranks.end).skip(ranks.start).map(|(place, text)| (place.clone(), text)).collect()
+    }
+
+    /// Whether the key holds a [`stream`], and a command names none of the fields that one has.
+    pub(super) fn would_damage_stream(&self, command: &Command) -> bool {
+        let width = if let Command::Put { kind, .. } = command { kind.width() } else { 1 };
+        let (words, head) = (command.values(), Place::Field(stream::HEAD));
+        let has_head = || match self.content.forest() {
+            Some(forest) => !forest.reader(self.pager)(&head).is_empty(),
+            None => self.content.places.0.contains_key(&head),
+        };
+        command.kind() == Some(Kind::Hash)
+            && !words.is_empty()
+            && !words.iter().step_by(width).any(stream::is_field)
+            && has_head()
+            && self.range(Kind::Hash, 0..1, End::Back).iter().filter_map(|(last, _)| last.name()).any(stream::is_field)
     }
 
     /// The first or last entry of the list.

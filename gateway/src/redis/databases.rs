@@ -1,0 +1,93 @@
+//! Databases: the buckets that `SELECT` chooses, and the changes of the layout that a gateway makes for its clients.
+
+use std::time::Duration;
+
+use quorate_client::BucketProperties;
+use quorate_protocol::BucketName;
+use quorate_protocol::admission::users::Right;
+use quorate_protocol::membership::layout::{BucketSpec, Layout, LayoutChange};
+use quorate_rpc::kv::NotChanged;
+use tokio::time::{Instant, sleep};
+
+use super::Gateway;
+use super::keys::Keys;
+use super::reply::Refusal;
+use super::workspace::Workspace;
+
+/// A change competes with those of other nodes, and with the steps of a move.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
+const CHANGE_PAUSE: Duration = Duration::from_millis(200);
+
+impl Keys {
+    /// The database of this number. If its bucket is `redis-` with the number, a user who may write there creates it.
+    pub(super) async fn open(&self, number: &[u8]) -> Result<usize, Refusal> {
+        let db = self.gateway.database(number)?;
+        let name = &self.gateway.node.config().redis.buckets[db];
+        if name.as_str() == format!("redis-{db}") && self.may_write_all(db, "SELECT").is_ok() {
+            let like_first = |first: BucketSpec| BucketSpec {
+                properties: BucketProperties { id: name.id(), name: name.clone(), ..first.properties },
+                ..first
+            };
+            self.gateway.create_bucket(name, like_first).await?;
+        }
+        Ok(db)
+    }
+
+    /// Checks the right to do `what` to a whole database.
+    pub(super) fn may_write_all(&self, db: usize, what: &str) -> Result<(), Refusal> {
+        let bucket = &self.gateway.node.config().redis.buckets[db];
+        let allowed = self.gateway.allows(&self.principal, (Right::Write, Some(bucket), b""));
+        allowed
+            .map_err(|_denied| format!("NOPERM {what} needs the right to write all keys of the bucket {bucket}").into())
+    }
+}
+
+impl Workspace {
+    /// See [`Keys::open`].
+    pub(super) fn open(&mut self, number: &[u8]) -> Result<usize, Refusal> {
+        let caller = self.caller()?;
+        caller.gateway.database(number)?;
+        // Otherwise the commands behind it would go to the wrong database.
+        caller.gateway.block_on(caller.open(number)).and_then(|db| Ok(db?)).map_err(|abort| self.abort(abort))
+    }
+}
+
+impl Gateway {
+    /// Creates a bucket unless it exists. Its `settings` are made of those of database 0.
+    pub(super) async fn create_bucket(
+        &self,
+        name: &BucketName,
+        settings: impl Fn(BucketSpec) -> BucketSpec,
+    ) -> Result<(), Refusal> {
+        let creation = |layout: &Layout| {
+            let spec = |name| self.rule(name, |bucket| layout.regions().spec(bucket));
+            let first = || spec(self.bucket_name(0)).or_else(|| spec(BucketName::DEFAULT)).expect("that always exists");
+            spec(name.as_str()).is_none().then(|| settings(first()).change(layout, true))
+        };
+        self.change_layout(creation).await.map_err(|why| match why {
+            NotChanged::Refused(why) => format!("ERR the bucket {name} cannot be created: {why}").into(),
+            _ => format!("UNAVAILABLE the nodes did not agree in time to create the bucket {name}; not applied").into(),
+        })
+    }
+
+    /// Makes a change with the rights of the node, as long as one is `wanted`.
+    pub(super) async fn change_layout(
+        &self,
+        wanted: impl Fn(&Layout) -> Option<LayoutChange>,
+    ) -> Result<(), NotChanged> {
+        let (begun, wanted) = (Instant::now(), || wanted(&self.node.layout()));
+        while wanted().is_some() {
+            let _alone = self.changing_layout.lock().await;
+            let Some(change) = wanted() else { break };
+            if begun.elapsed() > CHANGE_TIMEOUT {
+                return Err(NotChanged::Disagreed { why: "no majority has answered in time".to_owned() });
+            }
+            match self.node.change_layout(change).await {
+                Ok(_) => break,
+                Err(refused @ NotChanged::Refused(_)) if wanted().is_some() => return Err(refused),
+                Err(_) => sleep(CHANGE_PAUSE.mul_f64(rand::random())).await,
+            }
+        }
+        Ok(())
+    }
+}

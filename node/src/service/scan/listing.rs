@@ -1,0 +1,82 @@
+//! Makes the [listing](quorate_protocol::transaction::listing) of a key range, by a scan at `quorum`.
+//!
+//! The scan waits for a transaction that holds a key to change it. Two that list each other's keys would wait for ever,
+//! so one that holds keys soon gives up.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_protocol::Level;
+use quorate_protocol::api::failure::Failure;
+use quorate_protocol::api::range::Range;
+use quorate_protocol::replica::Refusal;
+use quorate_protocol::transaction::listing::{KeyRange, Listed, Listing};
+
+use super::page::{KEYS_MAX, ScanPlan, has_moved};
+use super::{attempt, plan};
+use crate::admission::in_flight::reserve;
+use crate::message::RangeRequest;
+use crate::{Env, Node};
+
+/// Most memory of a listing.
+const BYTES_MAX: usize = 32 << 20;
+
+/// How long a transaction that holds keys waits for another key, beside some round trips, in microseconds.
+const READ_MICROS: u64 = 300_000;
+const READ_ROUND_TRIPS: u64 = 8;
+
+/// How long a scan may read one key, if it is for such a transaction.
+pub(super) fn read_micros(node: &Node<impl Env>, plan: &ScanPlan) -> Option<u64> {
+    plan.listing_skips
+        .as_ref()
+        .filter(|held| !held.is_empty())
+        .map(|_| READ_MICROS + READ_ROUND_TRIPS * node.farthest(node.peer_ids()))
+}
+
+/// Lists a range. The caller checks rights.
+///
+/// # Errors
+/// It has too many keys, one could not be read, or keys have moved.
+pub async fn list(node: &Node<impl Env>, range: KeyRange) -> Result<Listing, Failure> {
+    list_without(node, range, &Arc::default()).await
+}
+
+/// Whether a new listing confirms one, but for the keys that its transaction holds. False if it cannot be made.
+pub async fn still_holds(node: &Node<impl Env>, listing: &Listing, held: BTreeSet<Bytes>) -> bool {
+    let held = Arc::new(held);
+    list_without(node, listing.range.clone(), &held).await.is_ok_and(|now| now.confirms(listing, &held))
+}
+
+async fn list_without(
+    node: &Node<impl Env>,
+    range: KeyRange,
+    skipped: &Arc<BTreeSet<Bytes>>,
+) -> Result<Listing, Failure> {
+    node.serves()?;
+    let (mut keys, mut after, mut bytes, mut memory) = (BTreeMap::new(), None, 0, Vec::new());
+    loop {
+        let (epoch, KeyRange { bucket, partitions, prefix }) = (node.epoch(), range.clone());
+        let rest = Range { prefix, after };
+        let request = RangeRequest { epoch, bucket, partitions, range: rest, with_values: false, keys_max: KEYS_MAX };
+        let plan = plan(node, &request, Level::Quorum.into(), node.now().after(node.settings.timing.agree_within))?;
+        let plan = ScanPlan { listing_skips: Some(Arc::clone(skipped)), ..plan };
+        let page = attempt(node, &request, plan, &|bytes| reserve(node, bytes)).await;
+        let page = page.map_err(|failure| if has_moved(&failure) { Refusal::Stranger.into() } else { failure })?;
+        let more = page.keys.iter().map(|(key, _)| key.len() + Listed::BYTES).sum();
+        bytes += more;
+        if bytes > BYTES_MAX {
+            return Err(Refusal::TooLarge.into());
+        }
+        memory.push(reserve(node, more)?);
+        for (key, found) in page.keys {
+            let listed = found.map(|found| Listed::new(&found.siblings.known().anywhere(), found.has_value))?;
+            // The key itself would keep its whole page in memory.
+            keys.insert(Bytes::copy_from_slice(&key), listed);
+        }
+        after = page.next;
+        if after.is_none() {
+            return Ok(Listing { range, keys });
+        }
+    }
+}

@@ -1,0 +1,15 @@
+//! Streams, as far as the store must tell them from other hashes.
+//!
+//! A hash is a stream if it has the field [`HEAD`], and its last field has a name that streams use. It refuses a
+//! command that names only other fields. So a hash command cannot damage it, but a restore can write it in pieces.
+
+use bytes::Bytes;
+
+/// The first field of a stream.
+pub const HEAD: Bytes = Bytes::from_static(b"\0quorate stream");
+
+/// Whether a name is that, or an id: two numbers of 20 digits with a hyphen.
+pub(crate) fn is_field(name: &Bytes) -> bool {
+    let fits = |(at, byte): (usize, &u8)| if at == 20 { *byte == b'-' } else { byte.is_ascii_digit() };
+    *name == HEAD || (name.len() == 41 && name.iter().enumerate().all(fits))
+}
