@@ -1,8 +1,8 @@
 // The client and its buckets: sessions, and the operations on several keys.
 import type { Applied, Step, StepResult, Transaction } from "./api.js";
-import { type ChangeOptions, Keys, type Options } from "./keys.js";
+import { type ChangeOptions, Keys, type Options, pathOf } from "./keys.js";
 import { type ConnectOptions, Nodes, duration } from "./nodes.js";
-import { type Data, type Read, percentEncoded } from "./read.js";
+import { type Data, type Read, either, percentEncoded } from "./read.js";
 import { Retries, TIMEOUT_MS } from "./retry.js";
 import { Session } from "./session.js";
 import { type Decide, transact } from "./transaction.js";
@@ -27,6 +27,7 @@ export class Bucket extends Keys {
     const operations = steps.map((step) => ({ ...step, bucket: step.bucket ?? this.name }));
     const answer = await this.retries.send({
       kind: steps.every(({ op }) => op === "get" || op === "check") ? "read" : "commit",
+      keys: operations.flatMap((step) => pathOfStep(step) ?? []),
       method: "POST",
       path: "/v1/transaction",
       body: JSON.stringify({ operations } satisfies Transaction),
@@ -50,6 +51,15 @@ export class Bucket extends Keys {
 
   #completed({ level = this.defaults.level, timeoutMs = this.defaults.timeoutMs }: Options): Options {
     return { level, timeoutMs };
+  }
+}
+
+/** None if its key is malformed: the node says why. */
+function pathOfStep({ bucket, key, key_base64 }: Step & { bucket: string }): string | undefined {
+  try {
+    return pathOf(bucket, either(key, key_base64));
+  } catch {
+    return undefined;
   }
 }
 

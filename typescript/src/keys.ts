@@ -131,26 +131,32 @@ export class Keys {
     if (body && body.length > VALUE_BYTES_MAX) throw new NotApplied(`a value has at most ${VALUE_BYTES_MAX} bytes`);
     const path = this.#path(key) + (options.ttlMs === undefined ? "" : `?ttl=${whole(options.ttlMs)}ms`);
     const headers = { "content-type": options.contentType, "quorate-context": options.context, ...condition };
-    const kind = (options.level ?? this.defaults.level) === "linearizable" ? "change" : "write";
+    const isLinearizable = condition?.["if-match"] || (options.level ?? this.defaults.level) === "linearizable";
+    const kind = isLinearizable ? "change" : "write";
     return written(await this.#send(key, { kind, method: body ? "PUT" : "DELETE", path, headers, body }, options));
   }
 
   #send(key: Data, call: Call, options: Options & ChangeOptions): Promise<Answer> {
     const { level = this.defaults.level, timeoutMs = this.defaults.timeoutMs, operation } = options;
+    const path = call.kind === "change" && pathOf(this.name, key);
     const send = (token?: string) => {
       const headers = { ...call.headers, "quorate-level": level, "quorate-session": token };
-      return this.retries.send({ ...call, headers, timeoutMs, operation });
+      return this.retries.send({ ...call, keys: path ? [path] : [], headers, timeoutMs, operation });
     };
     return this.#session?.run(`${this.name}/${percentEncoded(key)}`, send) ?? send();
   }
 
   #path(key: Data): string {
-    const parts = [this.name, key].map(percentEncoded);
-    if (parts.some((part) => /^\.{0,2}$/.test(part))) {
-      throw new NotApplied('a URL cannot name a key or bucket that is empty, "." or ".."');
-    }
-    return `/v1/kv/${parts.join("/")}`;
+    const path = pathOf(this.name, key);
+    if (!path) throw new NotApplied('a URL cannot name a key or bucket that is empty, "." or ".."');
+    return path;
   }
+}
+
+/** None if a URL cannot name the key. */
+export function pathOf(bucket: string, key: Data): string | undefined {
+  const parts = [bucket, key].map(percentEncoded);
+  return parts.some((part) => /^\.{0,2}$/.test(part)) ? undefined : `/v1/kv/${parts.join("/")}`;
 }
 
 export function whole(number: number): number {

@@ -85,6 +85,6 @@ export function siblingOf(stored: StoredValue): Sibling {
   return { bytes, contentType: stored.content_type ?? undefined, expiresMs: stored.expires_ms ?? undefined };
 }
 
-function either(text?: string | null, base64?: string | null): Uint8Array {
+export function either(text?: string | null, base64?: string | null): Uint8Array {
   return base64 ? Uint8Array.from(atob(base64), (character) => character.charCodeAt(0)) : toBytes(text ?? "");
 }

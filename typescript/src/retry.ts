@@ -5,9 +5,11 @@
 // - A refusal says nothing about earlier attempts, unless the key has recorded it under that id.
 // - A write tells its node a deadline. An eventual one is sent again only after it: a copy that began later would
 //   replace newer writes.
+// - Only the answer to the last attempt counts: an attempt is aborted before the next one is sent.
 import { NotApplied, OutcomeUnknown } from "./errors.js";
 import { type OperationId, OperationIds } from "./ids.js";
 import { type Answer, type Nodes, type Request, duration, failure, headersOf } from "./nodes.js";
+import { Outcomes } from "./outcomes.js";
 
 export const TIMEOUT_MS = 10_000;
 
@@ -22,18 +24,26 @@ export type Kind = "read" | "write" | "change" | "commit";
 
 export interface Call extends Request {
   kind: Kind;
+  /** Of a `change` or a `commit`: the path of each key. */
+  keys?: string[];
   timeoutMs?: number;
   operation?: string;
 }
 
 export class Retries {
   readonly #ids = { write: new OperationIds(), change: new OperationIds(), commit: new OperationIds() };
+  readonly #outcomes = new Outcomes((call) => this.#attempt(call, call.timeoutMs));
 
   constructor(readonly nodes: Nodes) {}
 
   async send(call: Call): Promise<Answer> {
-    const { nodes } = this;
     const timeoutMs = duration("timeoutMs", call.timeoutMs ?? TIMEOUT_MS);
+    const isOrdered = call.kind === "change" || call.kind === "commit";
+    return isOrdered ? this.#outcomes.send({ ...call, timeoutMs }) : this.#attempt(call, timeoutMs);
+  }
+
+  async #attempt(call: Call, timeoutMs: number): Promise<Answer> {
+    const { nodes } = this;
     const end = performance.now() + timeoutMs;
     // One silent node leaves time for another.
     const attemptMs = Math.min(nodes.attemptTimeoutMs, timeoutMs / Math.min(nodes.urls.length, 2));

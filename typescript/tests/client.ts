@@ -21,8 +21,8 @@ function faulty(faults: Fault[], options: ClientOptions = {}): Client {
 const loseAnswer: Fault = (send) => send().then(() => Promise.reject(new Error("lost")));
 const badGateway: Fault = (send) => send().then(() => new Response("", { status: 503 }));
 
-function refuse(status: number): Fault {
-  const problem = JSON.stringify({ status, detail: "refused", outcome: "not_applied" });
+function refuse(status: number, outcome = "not_applied"): Fault {
+  const problem = JSON.stringify({ status, detail: "refused", outcome });
   return async () => new Response(problem, { status, headers: { "content-type": "application/problem+json" } });
 }
 
@@ -69,6 +69,96 @@ test("a late copy of a request changes nothing", async () => {
   await kv.merge("late:put", () => "new", { level: "all" });
   await Promise.all(late.map((send) => send()));
   assert.deepEqual([await kv.incr("late", 0), (await kv.get("late:put")).value], [2, "new"]);
+});
+
+/** A client whose writes can be made to end as unknown. */
+function doubtful() {
+  const [faults, late]: [Fault[], (() => Promise<Response>)[]] = [[], []];
+  const delay: Fault = async (send) => {
+    late.push(send);
+    throw new Error("stalled");
+  };
+  const unknown = async (fault: Fault, write: () => Promise<unknown>) => {
+    faults.push(fault, refuse(401));
+    const error = await write().catch((error) => error);
+    assert(error instanceof OutcomeUnknown);
+    return { operation: error.operation };
+  };
+  const deliver = () => Promise.all(late.splice(0).map((send) => send()));
+  return { client: faulty(faults, { level: "linearizable" }), faults, delay, unknown, deliver };
+}
+
+const settled = { name: "NotApplied", retryable: true };
+
+test("an unknown write is not applied after the client's next one", async () => {
+  const { client, delay, unknown, deliver } = doubtful();
+  const nexts = [() => client.put("order", "1"), () => client.transaction((tx) => tx.put("order", "1"))];
+  for (const next of nexts) {
+    const put = await unknown(delay, () => client.put("order", "7"));
+    const incr = await client.incr("order", 0).then(() => unknown(delay, () => client.incr("order")));
+    await next();
+    await deliver();
+    await assert.rejects(client.put("order", "7", put), settled);
+    await assert.rejects(client.incr("order", 1, incr), settled);
+    assert.equal((await client.get("order")).value, "1");
+  }
+});
+
+test("the client remembers what it has settled as applied", async () => {
+  const { client, faults, unknown } = doubtful();
+  const cas = await unknown(loseAnswer, () => client.cas("known", null, "1"));
+  const { token } = await client.get("known");
+  assert.equal(await client.incr("known"), 2);
+  const incr = await unknown(loseAnswer, () => client.incr("known"));
+  assert.equal(await client.incr("known"), 4);
+  faults.push(refuse(504, "unknown"));
+  const session = new Session();
+  assert.deepEqual(await client.session(session).cas("known", null, "1", cas), { applied: true, token });
+  assert.equal(await client.incr("known", 1, incr), 3);
+  assert.deepEqual([faults.length, Object.keys(session.toJSON())], [1, ["default/known"]]);
+});
+
+test("tasks share the settling, and none writes if it fails", async () => {
+  const { client, faults, delay, unknown, deliver } = doubtful();
+  await unknown(delay, () => client.incr("shared", 100));
+  assert.equal(await client.incr("unrelated"), 1);
+  faults.push(refuse(403));
+  await Promise.all([1, 2, 3].map(() => assert.rejects(client.incr("shared"), NotApplied)));
+  assert.deepEqual((await Promise.all([1, 2, 3].map(() => client.incr("shared")))).sort(), [1, 2, 3]);
+  await deliver();
+  assert.equal(await client.incr("shared", 0), 3);
+});
+
+test("a note ends with the answer to a retry, and when the key has forgotten the write", async () => {
+  const { client, faults, delay, unknown } = doubtful();
+  assert.equal(await client.incr("ended", 1, await unknown(delay, () => client.incr("ended"))), 1);
+  await unknown(delay, () => client.incr("ended"));
+  faults.push(refuse(504, "unknown"));
+  assert.equal(await client.incr("ended"), 2);
+  await unknown(delay, () => client.incr("ended"));
+});
+
+test("a retry that another task's write overtakes is not applied", async () => {
+  const { client, faults, delay, unknown } = doubtful();
+  const retry = await unknown(delay, () => client.incr("overtaken", 100));
+  faults.push((send) => client.incr("overtaken").then(send));
+  await assert.rejects(client.incr("overtaken", 100, retry), settled);
+  assert.equal(await client.incr("overtaken", 0), 1);
+});
+
+test("only the answer to the last attempt ends a blind write", async () => {
+  let answerFirst: (() => void) | undefined;
+  const through = (url: string, init: RequestInit) => {
+    if (init.method !== "PUT") return fetch(url, init);
+    answerFirst?.();
+    if (answerFirst) return refuse(401)(() => fetch(url, init));
+    return new Promise<Response>((resolve, reject) => {
+      answerFirst = () => resolve(new Response(null, { status: 204 }));
+      init.signal?.addEventListener("abort", reject);
+    });
+  };
+  const client = new Client(urls, { ...patient, attemptTimeoutMs: 300, fetch: through });
+  await assert.rejects(client.put("last", "v"), OutcomeUnknown);
 });
 
 test("keys and values are any bytes", async () => {
