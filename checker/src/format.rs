@@ -30,6 +30,7 @@
 //! - `covers`: list of text: the values that a put's context covered. Optional.
 //! - `shown`: list of text: the values that the answer had shown whose context a put was made with; none if it was to
 //!   replace nothing. Optional; a blind put has none.
+//! - `context`: true: a write without `shown` was made with a context, so it is not blind. Optional.
 //! - `attempts`: whole number: how often it was sent again because an earlier sending might have been applied.
 //!   Optional.
 //! - `dots`: list of text: the versions that a put became, several if more than one try was applied. Optional.

@@ -156,6 +156,8 @@ pub struct Detail {
     /// The values that the answer had shown whose context this write was made with, ascending; empty if it was to
     /// replace nothing; `None` for a blind write, and when not said.
     pub shown: Option<Box<[ValueId]>>,
+    /// This write was made with a context, so it is not blind. `shown` implies it.
+    pub context: bool,
     /// The versions that this write became: several if more than one try was applied. Empty when not said.
     pub dots: Box<[WordId]>,
     /// Its client decided on this write by its last read of the key: it read, changed and wrote.

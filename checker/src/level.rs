@@ -73,6 +73,11 @@ pub fn copies(level: &str, access: Access, replicas: u8) -> Option<u8> {
     (1..=replicas).contains(&copies).then_some(copies)
 }
 
+/// Whether a blind write at a level, without `+session`, reads a majority before it writes.
+pub(crate) fn reads_before_writing(level: &str) -> bool {
+    Promise::of_level(level) == Promise::Strict || level.starts_with("local_quorum")
+}
+
 /// The region of a level such as `local_quorum@eu`, without `+session`.
 pub fn region(level: &str) -> Option<&str> {
     level.strip_prefix("local_quorum@")

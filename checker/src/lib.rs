@@ -9,6 +9,7 @@
 //! - [`tokens`]: do versions only ever grow?
 //! - [`overlap`], [`sessions`], [`siblings`], [`causality`], [`durability`], [`dots`], [`convergence`], [`once`]: what
 //!   weaker levels promise.
+//! - [`replacement`]: does a write replace what was acknowledged before it? By values and times alone.
 //! - [`promises`]: all of these, each operation held to its own level.
 //! - [`staleness`]: how far behind reads were. `gamma`: how far from linearizable.
 //! - `prediction`: how far it was to be expected, from the delays of messages.
@@ -32,6 +33,7 @@ pub mod overlap;
 pub mod prediction;
 pub mod promises;
 mod register;
+pub mod replacement;
 pub mod search;
 pub mod sessions;
 pub mod siblings;

@@ -23,6 +23,7 @@ mod ratios;
 mod regions;
 pub mod report;
 mod siblings;
+mod unreplaced;
 mod updates;
 
 #[cfg(test)]
@@ -172,6 +173,7 @@ pub fn measure(history: &History, subject: &Subject) -> Level {
         sessions: facts.allowing(history, |allow| freshness::sessions(measured, allow)),
         lost_updates: updates::lost(measured),
         lost_writes: judgement.lost_writes(),
+        failed_to_replace: unreplaced::of(measured),
         siblings: siblings::of(measured),
         conflicts: outcomes::conflicts(measured),
         availability: outcomes::availability(measured),

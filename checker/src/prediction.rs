@@ -32,6 +32,7 @@
 //!   predicted, repairs fresher.
 //! - Samples should hold all that passes between sending and having: if a replica writes to its disk before it
 //!   acknowledges, that is part of its `ack`. What is not in the samples is not in the curve.
+//! - The read before a blind strict write delays its sending and its acknowledgement alike, so the curve is the same.
 //! - There is one write. With another before it, a read that misses both counts once.
 //!
 //! Source: Bailis et al., Probabilistically Bounded Staleness for Practical Partial Quorums (VLDB 2012), sections 4 and

@@ -12,6 +12,8 @@
 //!   client was not shown.
 //! - `durability`, `convergence`: the history has final states of replicas, or reads after `quiet`.
 //! - `twins`: there are final states, and the header says which writes were `repeated`. No other is there twice.
+//! - `replacement`: reads at strict levels. None shows what was acknowledged before a blind write that has returned.
+//! - `session-order`: blind writes at a level with `+session`. Each replaces what its session had seen.
 //! - `counters`: keys changed by linearizable cas from number to number alone. None counts an increment twice, or not
 //!   at all.
 //! - `tokens`: linearizable operations say tokens. They only grow.
@@ -35,12 +37,14 @@ use crate::finding::{Allowances, Judgement, Violation};
 use crate::history::{History, Nanos, Operation, Outcome};
 use crate::level::{Access, Promise, copies, is_count, region, split_session};
 use crate::sessions::{self, Guarantee};
-use crate::{causality, convergence, dots, durability, once, overlap, siblings, tokens};
+use crate::{causality, convergence, dots, durability, once, overlap, replacement, siblings, tokens};
 
 /// Most home replicas that the overlap check can count.
 pub const REPLICAS_MAX: u8 = 62;
 /// N where nobody says it: see the module's rules.
 const REPLICAS_ASSUMED: u8 = 3;
+/// The first cluster version that promises [`replacement`].
+const REPLACEMENT_VERSION_MIN: u64 = 20;
 
 /// What a history's header says that a checker cannot find out.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,6 +63,10 @@ pub struct Facts {
     pub unsynced: BTreeSet<String>,
     /// The lowest cluster version during the history; the newest if nobody says it.
     pub cluster_version: Option<u64>,
+    /// From then on every node worked at cluster version 20 or later. It matters only if `cluster_version` is lower.
+    pub upgraded: Option<Nanos>,
+    /// Retried writes whose earlier attempts no majority may have remembered, after restarts or moves, as positions.
+    pub forgotten_retries: BTreeSet<usize>,
     /// What the recorder found broken that no history shows, each in a word.
     pub beyond: Vec<String>,
     /// Versions that no operation of the history became. No header has them.
@@ -76,6 +84,8 @@ impl Default for Facts {
             repeated: None,
             unsynced: BTreeSet::new(),
             cluster_version: None,
+            upgraded: None,
+            forgotten_retries: BTreeSet::new(),
             beyond: Vec::new(),
             sightings: Vec::new(),
         }
@@ -91,6 +101,7 @@ impl Facts {
             Some(list(name)?.iter().filter_map(|at| at.as_u64().and_then(|at| usize::try_from(at).ok())).collect())
         };
         let texts = |name: &str| list(name).into_iter().flatten().filter_map(Value::as_str).map(str::to_owned);
+        let is_retried = |at: &usize| history.operations[*at].detail.as_ref().is_some_and(|it| it.attempts > Some(0));
         let said = number("replicas").and_then(|replicas| u8::try_from(replicas).ok());
         Self {
             replicas: replicas.or(said).filter(|replicas| (1..=REPLICAS_MAX).contains(replicas)),
@@ -100,6 +111,11 @@ impl Facts {
             repeated: positions("repeated"),
             unsynced: texts("unsynced").collect(),
             cluster_version: number("cluster_version"),
+            upgraded: number("upgraded"),
+            forgotten_retries: match history.header.get("forgotten_retries").and_then(Value::as_str) {
+                Some("all") => (0..history.operations.len()).filter(is_retried).collect(),
+                _ => positions("forgotten_retries").unwrap_or_default(),
+            },
             beyond: texts("beyond").collect(),
             sightings: Vec::new(),
         }
@@ -111,6 +127,7 @@ impl Facts {
             let texts: Vec<Value> = texts.map(|text| text.as_str().into()).collect();
             (!texts.is_empty()).then(|| texts.into())
         };
+        let forgotten = &self.forgotten_retries;
         let members = [
             ("replicas", self.replicas.map(Value::from)),
             ("quiet", self.quiet.map(Value::from)),
@@ -119,6 +136,8 @@ impl Facts {
             ("repeated", self.repeated.as_ref().map(|repeated| repeated.iter().copied().collect())),
             ("unsynced", texts(&mut self.unsynced.iter())),
             ("cluster_version", self.cluster_version.map(Value::from)),
+            ("upgraded", self.upgraded.map(Value::from)),
+            ("forgotten_retries", (!forgotten.is_empty()).then(|| forgotten.iter().copied().collect())),
             ("beyond", texts(&mut self.beyond.iter())),
         ];
         members.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
@@ -141,6 +160,12 @@ impl Facts {
     /// Whether reads at `quorum` and `all` must see linearizable writes.
     pub fn strict_reads_see_chosen(&self) -> bool {
         self.cluster_version.is_none_or(|version| version >= 19)
+    }
+
+    /// Whether the cluster promised [`replacement`] to a write that was called at this time.
+    pub fn writes_replace_at(&self, call: Nanos) -> bool {
+        self.cluster_version.is_none_or(|version| version >= REPLACEMENT_VERSION_MIN)
+            || self.upgraded.is_some_and(|upgraded| upgraded < call)
     }
 
     /// What eventual and linearizable operations owe each other by their levels.
@@ -215,6 +240,10 @@ pub fn judge(history: &History, facts: &Facts) -> Vec<Judged> {
         }
         if ends_known && facts.repeated.is_some() {
             checks.push(Judged::new("twins", once::twins(history, allow.repeated)));
+        }
+        if weak {
+            checks.extend(where_said("replacement", replacement::check(history, facts, allow)));
+            checks.extend(where_said("session-order", replacement::check_sessions(history, facts, allow)));
         }
     });
     checks.extend(where_said("counters", once::counters(history)));

@@ -6,9 +6,10 @@
 //!
 //! - A key is judged as a register, exactly. What that leaves open, the search decides
 //!   ([`crate::search`]), within [`Limits`].
-//! - A key on which a read returned siblings is judged as a multi-value register, by search. A write then is eventual
-//!   if its level is below `linearizable`, or if it has none but says what it covered. An eventual write that does not
-//!   say what it covered leaves the key undecided.
+//! - A read that shows siblings is no read of a register, so its key is not linearizable.
+//! - With [`Scope::Promises`], a key with eventual writes is judged as a multi-value register, by search. A write is
+//!   eventual if its level is below `linearizable`, or if it has none but says what it covered. An eventual write that
+//!   does not say what it covered leaves the key undecided.
 //! - [`Undecided`] is never a pass: [`Report::overall`] says so, and so must whoever shows it.
 //!
 //! A report holds positions and numbers. [`Report::explain`] puts the history's texts to them: in words and drawings
@@ -140,6 +141,8 @@ pub enum Rule {
     /// The search found no order. `least`: none of these operations can be left out. Otherwise they are all up to where
     /// the search got stuck.
     NoOrder { operations: Vec<usize>, least: bool },
+    /// A read showed the values of several writes.
+    Siblings { writes: Vec<usize>, seen_by: usize },
 }
 
 /// Cas, each from what the one before put.
@@ -182,6 +185,7 @@ impl Rule {
             Self::Backwards { .. } => "backwards",
             Self::TwoOrders { .. } => "two-orders",
             Self::NoOrder { .. } => "no-order",
+            Self::Siblings { .. } => "siblings-shown",
         }
     }
 
@@ -200,6 +204,7 @@ impl Rule {
             Self::Backwards { newer, older, links } => [newer, older].into_iter().chain(&links.cas).copied().collect(),
             Self::TwoOrders { stale, other } => stale.operations().chain(other.operations()).collect(),
             Self::NoOrder { operations, .. } => operations.clone(),
+            Self::Siblings { writes, seen_by } => writes.iter().chain([seen_by]).copied().collect(),
         };
         all.sort_unstable();
         all.dedup();

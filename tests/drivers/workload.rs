@@ -106,7 +106,7 @@ impl Recorder {
         let covers = Some(self.values(read).into());
         let write = |history: &mut History| {
             let value = history.names.value(value);
-            (Action::Write { value }, Detail { covers, ..Detail::default() })
+            (Action::Write { value }, Detail { covers, context: true, ..Detail::default() })
         };
         let call = self.call(process, key, Level::Quorum, write);
         let put =

@@ -64,6 +64,7 @@ pub(super) struct Line<'a> {
     pub(super) shown: Option<Vec<Text<'a>>>,
     #[serde(borrow)]
     pub(super) dots: Option<Vec<Text<'a>>>,
+    pub(super) context: Option<bool>,
     pub(super) attempts: Option<u32>,
     pub(super) refused: Option<bool>,
     pub(super) update: Option<bool>,
@@ -167,6 +168,7 @@ const SHAPES: &[(&str, Shape)] = &[
     ("stale", Shape::Texts),
     ("covers", Shape::Texts),
     ("shown", Shape::Texts),
+    ("context", Shape::Bool),
     ("dots", Shape::Texts),
     ("attempts", Shape::Count),
     ("refused", Shape::Bool),

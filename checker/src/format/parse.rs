@@ -143,6 +143,7 @@ fn detail(line: &Line<'_>, names: &mut Names) -> Option<Box<Detail>> {
     let detail = Detail {
         covers,
         shown,
+        context: line.context.unwrap_or(false),
         dots: words(line.dots.as_deref(), names),
         op_id: word(line.op_id.as_ref(), names),
         node: word(line.node.as_ref(), names),

@@ -87,6 +87,8 @@ pub(crate) struct OperationLine<'a> {
     covers: Option<Values<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     shown: Option<Values<'a>>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    context: bool,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     dots: Vec<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -136,6 +138,7 @@ impl<'a> OperationLine<'a> {
             stale: words(detail.map_or(&[], |detail| &detail.stale)),
             covers: detail.and_then(|detail| detail.covers.as_deref()).map(many),
             shown: detail.and_then(|detail| detail.shown.as_deref()).map(many),
+            context: detail.is_some_and(|detail| detail.context),
             dots: words(detail.map_or(&[], |detail| &detail.dots)),
             attempts: detail.and_then(|detail| detail.attempts),
             refused: detail.is_some_and(|detail| detail.refused),

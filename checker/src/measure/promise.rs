@@ -206,10 +206,12 @@ fn promised(LevelName { read, write, session }: &LevelName, replicas: u8) -> Vec
         Weak => false,
     };
     let linearizable = reads == Linearizable && writes == Linearizable;
+    let is_regional = (is_local(read) && read == write) || meets_local(read, write) || meets_local(write, read);
     let all = [
         ("every-level", true),
         ("overlap", overlaps || meets_local(read, write) || meets_local(write, read)),
         ("local-overlap", is_local(read) && read == write),
+        ("replacement", is_regional || (reads != Weak && writes != Weak)),
         ("monotonic-reads", monotonic),
         ("session", *session),
         ("linearizable", linearizable),

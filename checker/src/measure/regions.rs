@@ -9,6 +9,7 @@ use super::{Measured, Site, Subject, freshness, latency, outcomes};
 use crate::history::{KeyId, Nanos, Operation, Outcome};
 use crate::level::Access;
 use crate::prediction::regions::Model;
+use crate::replacement::replaces_all;
 
 pub(super) fn of(all: Measured<'_>, subject: &Subject) -> Vec<Region> {
     let predictor = Predictor::new(all, subject);
@@ -27,7 +28,10 @@ pub(super) fn of(all: Measured<'_>, subject: &Subject) -> Vec<Region> {
             latency: latency::of(measured.operations().filter(is_calm)),
             staleness: freshness::Reads::of(measured).staleness(),
             operations: outcomes::operations(measured),
-            predicted: predictor.as_ref().and_then(|predictor| predictor.predict(measured, here)).unwrap_or_default(),
+            predicted: predictor
+                .as_ref()
+                .and_then(|predictor| predictor.predict(measured, here, is_calm))
+                .unwrap_or_default(),
         }
     };
     subject.regions.iter().enumerate().map(region).collect()
@@ -40,7 +44,7 @@ fn lasted(fault: &Fault) -> Option<std::ops::Range<Nanos>> {
 struct Predictor<'a> {
     model: Model<'a>,
     subject: &'a Subject,
-    /// By key and acknowledgement: where and when each write was called.
+    /// By key and acknowledgement: where and when each write was sent to its replicas.
     writes: BTreeMap<(KeyId, Nanos), (usize, Nanos)>,
 }
 
@@ -53,19 +57,30 @@ impl<'a> Predictor<'a> {
         }
         let cut = |fault: &Fault| Some((sites.iter().position(|site| site.name == fault.target)?, lasted(fault)?));
         let cuts = subject.faults.iter().filter(|fault| fault.kind == "cut").filter_map(cut).collect();
+        let model = Model { sites, cuts };
         let writes = answered(all, Access::Write).filter_map(|write| {
             let from = sites.iter().position(|site| site.clients.contains(&write.process))?;
-            Some(((write.key, write.end?), (from, write.call)))
+            let read = if replaces_all(all.history, write) { model.first_round(&subject.level.write, from) } else { 0 };
+            Some(((write.key, write.end?), (from, write.call.saturating_add(read))))
         });
-        Some(Self { model: Model { sites, cuts }, subject, writes: writes.collect() })
+        Some(Self { writes: writes.collect(), model, subject })
     }
 
     /// `None` for a level that the model does not know.
-    fn predict(&self, measured: Measured<'_>, here: usize) -> Option<RegionPrediction> {
+    fn predict(
+        &self,
+        measured: Measured<'_>,
+        here: usize,
+        is_calm: impl Fn(&&Operation) -> bool,
+    ) -> Option<RegionPrediction> {
+        // The median write is a blind one if most are.
+        let blind =
+            share(answered(measured, Access::Write).filter(is_calm).map(|write| replaces_all(measured.history, write)));
+        let first_round = if blind > Some(50.0) { self.model.first_round(self.level(Access::Write), here) } else { 0 };
         let latency = |access| self.model.latency(self.level(access), access, here);
         Some(RegionPrediction {
             read_ns: Some(latency(Access::Read)?),
-            write_ns: Some(latency(Access::Write)?),
+            write_ns: Some(first_round + latency(Access::Write)?),
             stale_percent: share(answered(measured, Access::Read).map(|read| self.is_stale(read, here))),
             ok_percent: share(measured.operations().map(|operation| self.asked(operation, here).is_some())),
         })

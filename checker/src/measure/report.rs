@@ -96,6 +96,8 @@ pub struct Level {
     pub sessions: Sessions,
     pub lost_updates: Rate,
     pub lost_writes: Rate,
+    #[serde(default)]
+    pub failed_to_replace: Rate,
     pub siblings: Siblings,
     pub conflicts: Rate,
     pub operations: Operations,
@@ -166,6 +168,13 @@ pub struct Promise {
     pub words: Vec<String>,
 }
 
+impl Promise {
+    /// Whether the level promises linearizability. If not, a run without a violation does not make it linearizable.
+    pub fn is_linearizable(&self) -> bool {
+        self.promised.iter().any(|promise| promise == "linearizable")
+    }
+}
+
 /// One check of a promise.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Check {
@@ -193,7 +202,7 @@ pub struct Keys {
 }
 
 /// So often in so many cases.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Rate {
     pub judged: u64,
     pub count: u64,

@@ -117,6 +117,17 @@ fn a_level_is_predicted_to_wait_for_the_nearest_replicas_that_it_reaches() {
 }
 
 #[test]
+fn a_blind_strict_write_is_predicted_to_read_first() {
+    for (level, context, ms) in [("quorum", false, 80), ("quorum", true, 40), ("r4w4", false, 40), ("all", false, 240)]
+    {
+        let mut script = script(level);
+        let write = script.write(1, "a", 0, MS);
+        script.history.operations[write].detail.get_or_insert_default().context = context;
+        assert_eq!(by_region(&script, level)[0].predicted.write_ns, Some(ms * MS), "{level}");
+    }
+}
+
+#[test]
 fn a_region_is_stale_until_a_write_has_crossed_the_distance_or_the_cut() {
     let mut script = script("one");
     script.write(1, "a", 0, MS);
@@ -178,12 +189,12 @@ fn a_level_promises_what_the_table_says() {
         ("r2w2", vec!["every-level", "overlap"]),
         ("one/all", vec!["every-level", "overlap"]),
         ("one/quorum", vec!["every-level"]),
-        ("quorum", vec!["every-level", "overlap", "monotonic-reads"]),
+        ("quorum", vec!["every-level", "overlap", "replacement", "monotonic-reads"]),
         ("one+session", vec!["every-level", "session"]),
-        ("linearizable", vec!["every-level", "overlap", "monotonic-reads", "linearizable"]),
-        ("linearizable/quorum", vec!["every-level", "overlap"]),
+        ("linearizable", vec!["every-level", "overlap", "replacement", "monotonic-reads", "linearizable"]),
+        ("linearizable/quorum", vec!["every-level", "overlap", "replacement"]),
         ("r2w2/linearizable", vec!["every-level"]),
-        ("quorum/linearizable", vec!["every-level", "overlap", "monotonic-reads"]),
+        ("quorum/linearizable", vec!["every-level", "overlap", "replacement", "monotonic-reads"]),
         ("one/any", vec!["every-level"]),
     ];
     for (name, promised) in table {
@@ -244,9 +255,24 @@ fn of_many_overlapping_operations_the_closest_are_listed_and_the_rest_is_counted
     assert!(example.operations.is_sorted_by_key(|operation| (operation.begin_ns, operation.at)));
 }
 
-/// Siblings, and nobody says what was covered: the search cannot judge the key, but the stale read is a proof.
 #[test]
-fn a_stale_read_proves_what_the_search_cannot() {
+fn siblings_are_not_linearizable_and_count_against_a_later_blind_write() {
+    for (call, failed) in [(5, 0), (11, 1)] {
+        let mut script = script("r2w2");
+        script.write(1, "a", 0, 10);
+        script.write(2, "b", call, 15);
+        script.read(3, &["a", "b"], 12, 25);
+        script.read(4, &["a", "b"], 12, 25);
+        script.write(1, "c", 30, 40);
+        let level = measure(&script.history, &subject("r2w2", SECOND));
+        assert_eq!((level.verdict, level.linearizability.verdict), (Grade::Kept, Overall::Violation));
+        assert_eq!(level.counter_examples[0].words, "process 3 read [a, b], but a register holds only one value");
+        assert_eq!(level.failed_to_replace, report::Rate::of(failed, 1 + failed));
+    }
+}
+
+#[test]
+fn a_stale_read_is_a_better_proof_than_siblings() {
     let mut script = script("one");
     script.write(1, "a", 0, 10);
     script.write(2, "b", 5, 15);

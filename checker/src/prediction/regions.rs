@@ -2,7 +2,8 @@
 //!
 //! **Model.** A message takes half the round trip between its two regions, and no time within one. Nodes and disks take
 //! no time. An operation is coordinated in its client's region, and waits for the nearest replicas that meet its level:
-//! once, or twice for a linearizable write. A write goes to all regions at once; across a cut, when that has ended.
+//! once, or twice for a linearizable write. A blind write at a strict level reads first. A write goes to all regions at
+//! once; across a cut, when that has ended.
 //!
 //! **Not modelled.** Other faults, the time to notice a cut or its end, read repair, and proposers that compete.
 
@@ -10,7 +11,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use crate::history::Nanos;
-use crate::level::{Access, copies};
+use crate::level::{Access, copies, reads_before_writing};
 
 /// One region of a run.
 #[derive(Clone, Debug)]
@@ -54,11 +55,16 @@ impl Model<'_> {
         Some(reached)
     }
 
-    /// How long an operation takes while nothing is cut.
+    /// How long an operation takes while nothing is cut, without the read before a blind write.
     pub(crate) fn latency(&self, level: &str, access: Access, from: usize) -> Option<Nanos> {
         let farthest = self.asked(level, access, from, None)?.pop()?;
         let rounds = if level == "linearizable" && access == Access::Write { 2 } else { 1 };
         Some(rounds * self.sites[from].round_trips[farthest])
+    }
+
+    /// How long a blind write reads before it is sent.
+    pub(crate) fn first_round(&self, level: &str, from: usize) -> Nanos {
+        self.latency(level, Access::Read, from).filter(|_| reads_before_writing(level)).unwrap_or(0)
     }
 
     /// When a message arrives.

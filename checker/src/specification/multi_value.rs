@@ -7,6 +7,9 @@
 //! What a context covered was there before: a value that somebody replaced is never put, or back, afterwards. Unless it
 //! was put more than once: a write that was tried again may come back.
 //!
+//! A blind write that reads before each try may cover something else each time, and a history lists only the sum. Those
+//! values are *uncertain* until another write replaces them: they may show or not. [`crate::replacement`] judges them.
+//!
 //! Real time orders everything, except two eventual writes: neither coordinator need have heard of the other. And an
 //! eventual write that was not acknowledged by a strict quorum has no end: nobody knows when, or whether, it arrives.
 
@@ -27,6 +30,8 @@ pub enum MultiValueOperation {
     Other(Seen),
     /// Replaced what its context covered, ascending; `None` is a delete. `repeated`: it is one of several tries.
     EventualPut { value: Option<ValueId>, covered: Box<[ValueId]>, repeated: bool },
+    /// One of several tries, which replaced any part of `covered`, ascending; `None` is a delete.
+    UncertainPut { value: Option<ValueId>, covered: Box<[ValueId]> },
 }
 
 /// The live values, and what was covered before it was put.
@@ -36,18 +41,21 @@ pub struct Siblings {
     live: Vec<ValueId>,
     /// Values that contexts named and that were not put up to now: so they never may be. Ascending.
     gone: Vec<ValueId>,
+    /// Those of the live values that may have been replaced. Ascending.
+    uncertain: Vec<ValueId>,
 }
 
 impl Siblings {
     fn replaced_by(&self, value: Option<ValueId>) -> Option<Self> {
         let live: Vec<ValueId> = value.into_iter().collect();
-        self.may_put(value).then(|| Self { live, gone: self.gone.clone() })
+        self.may_put(value).then(|| Self { live, gone: self.gone.clone(), uncertain: Vec::new() })
     }
 
     fn joined_by(&self, value: Option<ValueId>, covered: &[ValueId]) -> Self {
         let mut after = self.clone();
         after.live.retain(|live| covered.binary_search(live).is_err());
         after.live.extend(value);
+        after.uncertain.retain(|it| covered.binary_search(it).is_err() && Some(*it) != value);
         let absent = covered.iter().copied().filter(|value| self.live.binary_search(value).is_err());
         after.gone.extend(absent);
         for values in [&mut after.live, &mut after.gone] {
@@ -55,6 +63,16 @@ impl Siblings {
             values.dedup();
         }
         after
+    }
+
+    fn perhaps_replaced_by(&self, value: Option<ValueId>, covered: &[ValueId]) -> Self {
+        let is_uncertain = |live: &ValueId| self.uncertain.contains(live) || covered.binary_search(live).is_ok();
+        Self { uncertain: self.live.iter().copied().filter(is_uncertain).collect(), ..self.clone() }
+            .joined_by(value, &[])
+    }
+
+    fn may_show(&self, seen: &Seen) -> bool {
+        self.live.iter().filter(|live| !self.uncertain.contains(live) || seen.values().contains(live)).eq(seen.values())
     }
 
     fn may_put(&self, value: Option<ValueId>) -> bool {
@@ -77,13 +95,15 @@ impl Specification for MultiValue {
     }
 
     fn apply(&self, state: &Siblings, operation: &MultiValueOperation) -> Option<Siblings> {
-        let held = state.live.as_slice();
         match operation {
-            MultiValueOperation::Read(seen) => (held == seen.values()).then(|| state.clone()),
+            MultiValueOperation::Read(seen) => state.may_show(seen).then(|| state.clone()),
             MultiValueOperation::Put(value) => state.replaced_by(*value),
-            MultiValueOperation::Cas { expect, value } if held == expect.values() => state.replaced_by(Some(*value)),
+            MultiValueOperation::Cas { expect, value } if state.may_show(expect) => state.replaced_by(Some(*value)),
             MultiValueOperation::Cas { .. } => None,
-            MultiValueOperation::Other(not) => (held != not.values()).then(|| state.clone()),
+            MultiValueOperation::Other(not) => {
+                (state.live != not.values() || !state.uncertain.is_empty()).then(|| state.clone())
+            }
+            MultiValueOperation::UncertainPut { value, covered } => Some(state.perhaps_replaced_by(*value, covered)),
             MultiValueOperation::EventualPut { value, covered, repeated } => {
                 (*repeated || state.may_put(*value)).then(|| state.joined_by(*value, covered))
             }
@@ -99,7 +119,9 @@ impl Specification for MultiValue {
     fn notices(&self, other: &MultiValueOperation, missing: &MultiValueOperation) -> bool {
         let put = match missing {
             MultiValueOperation::Read(_) | MultiValueOperation::Other(_) => return false,
-            MultiValueOperation::Put(value) | MultiValueOperation::EventualPut { value, .. } => *value,
+            MultiValueOperation::Put(value)
+            | MultiValueOperation::EventualPut { value, .. }
+            | MultiValueOperation::UncertainPut { value, .. } => *value,
             MultiValueOperation::Cas { value, .. } => Some(*value),
         };
         let Some(put) = put else { return true };
@@ -107,7 +129,9 @@ impl Specification for MultiValue {
             MultiValueOperation::Read(seen) | MultiValueOperation::Cas { expect: seen, .. } => {
                 seen.values().contains(&put)
             }
-            MultiValueOperation::EventualPut { covered, .. } => covered.contains(&put),
+            MultiValueOperation::EventualPut { covered, .. } | MultiValueOperation::UncertainPut { covered, .. } => {
+                covered.contains(&put)
+            }
             MultiValueOperation::Put(_) => false,
             MultiValueOperation::Other(_) => true,
         }

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use super::{KeyVerdict, Limits, Method, Report, Rule, Scope, Undecided, Verdict, Violation};
-use crate::by_key::ByKey;
+use crate::by_key::{ByKey, KeyHistory};
 use crate::history::{Action, History, KeyId, Operation, Outcome, ValueId};
-use crate::level::Promise;
+use crate::level::{Promise, reads_before_writing, split_session};
 use crate::register::{Checker, Exact};
 use crate::search::{Answer, Budget, Exhausted, Specification, Task, noticed, search, shrink};
 use crate::specification::multi_value::{MultiValue, MultiValueOperation};
@@ -75,8 +75,20 @@ impl Key<'_> {
             Exact::Linearizable => (Method::Exact, Verdict::Linearizable),
             Exact::Violation { rule, since } => (Method::Exact, self.violation(rule, since)),
             Exact::Search => (Method::RegisterSearch, self.as_register(budget)),
-            Exact::NotARegister => (Method::MultiValueSearch, self.as_multi_value(budget)),
+            Exact::NotARegister => match self.siblings() {
+                Some(rule) => (Method::Exact, self.violation(rule, Vec::new())),
+                None => (Method::MultiValueSearch, self.as_multi_value(budget)),
+            },
         }
+    }
+
+    /// The first read that shows siblings of eventual writes, which no register has.
+    fn siblings(&self) -> Option<Rule> {
+        let mut reads = self.operations().filter_map(|(at, read)| Some((at, KeyHistory::seen(read)?.values())));
+        let (seen_by, values) = reads.find(|(_, values)| values.len() > 1)?;
+        let writer = |value: &ValueId| self.operations().find(|(_, write)| write.action.written() == Some(*value));
+        let writes = values.iter().filter_map(writer).map(|(at, _)| at).collect();
+        self.operations().any(|(_, write)| self.is_eventual(write)).then_some(Rule::Siblings { writes, seen_by })
     }
 
     fn violation(&self, rule: Rule, since: Vec<usize>) -> Verdict {
@@ -130,13 +142,20 @@ impl Key<'_> {
         let (value, tries) = (operation.action.written(), tries(operation));
         let strict = operation.level.is_some() && Promise::of(self.history, operation) == Promise::Strict;
         let end = task(operation, ()).end.filter(|_| strict && tries == 1);
-        // A blind put that is tried again replaces nothing.
-        let has_context = operation.detail.as_ref().is_some_and(|detail| detail.shown.is_some());
-        let again = if has_context { covered.clone() } else { Box::default() };
+        // A blind put that is tried again replaces nothing, unless it reads first or follows a session.
+        let has_context = operation.detail.as_ref().is_some_and(|detail| detail.context || detail.shown.is_some());
+        let level = operation.level.map(|level| split_session(self.history.names.word_text(level)));
+        let is_uncertain =
+            tries > 1 && !has_context && level.is_some_and(|(level, session)| session || reads_before_writing(level));
+        let again = if has_context || is_uncertain { covered.clone() } else { Box::default() };
         let all = std::iter::once(covered).chain(std::iter::repeat_n(again, tries - 1));
         let call = operation.call;
         all.map(move |covered| {
-            let operation = MultiValueOperation::EventualPut { value, covered, repeated: tries > 1 };
+            let operation = if is_uncertain {
+                MultiValueOperation::UncertainPut { value, covered }
+            } else {
+                MultiValueOperation::EventualPut { value, covered, repeated: tries > 1 }
+            };
             Task { operation, call, end, unordered: true }
         })
     }
@@ -199,9 +218,9 @@ fn register(operation: &Operation) -> Option<RegisterOperation> {
     Some(match multi_value(operation)? {
         MultiValueOperation::Read(seen) => RegisterOperation::Read(seen.held()),
         MultiValueOperation::Other(not) => RegisterOperation::Other(not.held()),
-        MultiValueOperation::Put(value) | MultiValueOperation::EventualPut { value, .. } => {
-            RegisterOperation::Write(value)
-        }
+        MultiValueOperation::Put(value)
+        | MultiValueOperation::EventualPut { value, .. }
+        | MultiValueOperation::UncertainPut { value, .. } => RegisterOperation::Write(value),
         MultiValueOperation::Cas { expect, value } => {
             RegisterOperation::Cas { expect: expect.held(), value: Some(value) }
         }
@@ -259,9 +278,9 @@ fn only_needed(mut tasks: Vec<(usize, Task<RegisterOperation>)>) -> Vec<(usize, 
 /// An eventual write that covers a value which several wrote.
 fn ambiguous_cover(tasks: &[(usize, Task<MultiValueOperation>)]) -> Option<usize> {
     let written = tasks.iter().filter_map(|(at, task)| match &task.operation {
-        MultiValueOperation::Put(value) | MultiValueOperation::EventualPut { value, .. } => {
-            Some((value.as_ref().copied()?, *at))
-        }
+        MultiValueOperation::Put(value)
+        | MultiValueOperation::EventualPut { value, .. }
+        | MultiValueOperation::UncertainPut { value, .. } => Some((value.as_ref().copied()?, *at)),
         MultiValueOperation::Cas { value, .. } => Some((*value, *at)),
         MultiValueOperation::Read(_) | MultiValueOperation::Other(_) => None,
     });
@@ -271,7 +290,9 @@ fn ambiguous_cover(tasks: &[(usize, Task<MultiValueOperation>)]) -> Option<usize
     let several: BTreeSet<ValueId> =
         written.windows(2).filter(|pair| pair[0].0 == pair[1].0).map(|pair| pair[0].0).collect();
     let mut writes = tasks.iter().filter_map(|(at, task)| match &task.operation {
-        MultiValueOperation::EventualPut { covered, .. } => Some((*at, covered)),
+        MultiValueOperation::EventualPut { covered, .. } | MultiValueOperation::UncertainPut { covered, .. } => {
+            Some((*at, covered))
+        }
         _ => None,
     });
     writes.find(|(_, covered)| covered.iter().any(|value| several.contains(value))).map(|(at, _)| at)

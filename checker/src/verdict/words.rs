@@ -45,6 +45,7 @@ impl fmt::Display for Sentence<'_> {
                     did(*second)
                 )
             }
+            Rule::Siblings { seen_by, .. } => write!(f, "{}, but a register holds only one value", did(*seen_by)),
             Rule::CasRing { cas, .. } => self.ring(cas, f),
             Rule::CasAgainstObservation { cas } => {
                 write!(f, "{}, although it found {}", did(*cas), self.observed(*cas))

@@ -283,13 +283,13 @@ fn a_lost_sibling() {
     let mut script = Script::default();
     puts(&mut script);
     script.read(3, "v1 v2", 140, 150).read(3, "v2", 160, 170);
-    let report = check(&script.history, &Limits::default());
+    let report = check_promises(&script.history, &Limits::default());
     let violation = report.violations().next().expect("a sibling is lost");
     assert_eq!((violation.rule.name(), violation.operations()), ("no-order", vec![0, 1, 3]));
     let mut script = Script::default();
     puts(&mut script);
     script.write(4, "v3", 155, 158).at("quorum").covers("v1").read(3, "v1 v2", 140, 150).read(3, "v2 v3", 160, 170);
-    assert_eq!(check(&script.history, &Limits::default()).overall(), Overall::Linearizable);
+    assert_eq!(check_promises(&script.history, &Limits::default()).overall(), Overall::Linearizable);
 }
 
 #[test]
@@ -301,8 +301,9 @@ fn siblings_of_puts_that_do_not_say_what_they_covered_are_undecided() {
         .write(2, "v2", 120, 130)
         .at("quorum")
         .read(3, "v1 v2", 140, 150)
-        .at("quorum");
-    let report = check(&script.history, &Limits::default());
+        .at("linearizable");
+    assert_eq!(check(&script.history, &Limits::default()).overall(), Overall::Violation, "no register has siblings");
+    let report = check_promises(&script.history, &Limits::default());
     assert_eq!(report.keys[0].verdict, Verdict::Undecided(Undecided::CoversUnknown { write: 0 }));
 }
 

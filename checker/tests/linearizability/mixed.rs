@@ -24,6 +24,8 @@ struct Event<'a> {
     repeated: bool,
     /// It is not the first of them, and has no context.
     blindly_again: bool,
+    /// It has no context, and each try finds out anew what it replaces.
+    looks_first: bool,
     /// When it had taken effect at the latest; `None`: some time, or never.
     end: Option<Nanos>,
 }
@@ -32,6 +34,8 @@ impl<'a> Event<'a> {
     /// `None` if the operation is not part of the question.
     fn of(history: &History, operation: &'a Operation) -> Option<Self> {
         let level = operation.level.map_or("linearizable", |level| history.names.word_text(level));
+        let is_blind = operation.detail.as_ref().is_none_or(|detail| detail.shown.is_none());
+        let looks_first = is_blind && (level == "quorum" || level == "all" || level.ends_with("+session"));
         let level = level.trim_end_matches("+session");
         let eventual = level != "linearizable";
         let reads = matches!(operation.action, Action::Read { .. });
@@ -47,6 +51,7 @@ impl<'a> Event<'a> {
             eventual,
             repeated: false,
             blindly_again: false,
+            looks_first,
             end: operation.end.filter(|_| has_end),
         })
     }
@@ -75,11 +80,13 @@ impl<'a> Event<'a> {
 struct Key {
     live: BTreeSet<ValueId>,
     covered: BTreeSet<ValueId>,
+    /// Values that may be live.
+    uncertain: BTreeSet<ValueId>,
 }
 
 impl Key {
     fn is(&self, seen: &Seen) -> bool {
-        self.live.iter().copied().eq(seen.values().iter().copied())
+        self.live.iter().eq(seen.values().iter().filter(|value| !self.uncertain.contains(value)))
     }
 
     /// What an event leaves, if it can have answered so.
@@ -92,7 +99,7 @@ impl Key {
         };
         match (operation.outcome, observed) {
             (Outcome::Fail, Some(observed)) => self.is(observed).then(|| self.clone()),
-            (Outcome::Fail, None) => (!self.is(expect)).then(|| self.clone()),
+            (Outcome::Fail, None) => (!self.is(expect) || !self.uncertain.is_empty()).then(|| self.clone()),
             (Outcome::Ok | Outcome::Unknown, _) => self.is(expect).then(|| self.put(event)).flatten(),
         }
     }
@@ -110,11 +117,17 @@ impl Key {
                 .as_ref()
                 .and_then(|detail| detail.covers.as_deref())
                 .expect("eventual writes say it");
-            let covers = if event.blindly_again { &[] } else { covers };
-            after.live.retain(|live| !covers.contains(live));
-            after.covered.extend(covers);
+            if event.repeated && event.looks_first {
+                after.uncertain.extend(covers.iter().filter(|value| after.live.remove(value)));
+            } else if !event.blindly_again {
+                after.live.retain(|live| !covers.contains(live));
+                after.uncertain.retain(|live| !covers.contains(live));
+                after.covered.extend(covers);
+            }
+            after.uncertain.retain(|live| Some(*live) != value);
         } else {
             after.live.clear();
+            after.uncertain.clear();
         }
         after.live.extend(value);
         Some(after)
@@ -337,15 +350,26 @@ fn a_put_that_was_retried_under_another_dot_enters_the_order_once_for_each() {
 /// Of a put without a context only the first try replaces what its coordinator had; one with a context replaces the
 /// same each time.
 #[test]
-fn a_blind_put_that_is_tried_again_replaces_nothing() {
+fn a_weak_blind_put_that_is_tried_again_replaces_nothing() {
     let with = |context: &dyn Fn(&mut Script)| {
         let mut script = Script::default();
-        script.write(1, "x", 0, 1).at("linearizable").write(2, "a", 2, 200).at("quorum").covers("x").dots("1@n1 1@n2");
+        script.write(1, "x", 0, 1).at("linearizable").write(2, "a", 2, 200).at("one").covers("x").dots("1@n1 1@n2");
         context(&mut script);
         script.read(3, "a x", 10, 20).at("linearizable").read(3, "a", 30, 40).at("linearizable");
         overall(&script)
     };
     assert_eq!((with(&|_| {}), with(&|put| _ = put.after("x"))), (Overall::Linearizable, Overall::Violation));
+}
+
+#[test]
+fn each_try_of_a_strict_blind_put_may_replace_something_else() {
+    for (level, expected) in [("quorum", Overall::Linearizable), ("one", Overall::Violation)] {
+        let mut script = Script::default();
+        script.write(1, "x", 0, 1).at("linearizable").write(2, "a", 2, 200).at(level).covers("x y").dots("1@n1 1@n2");
+        script.read(3, "a", 10, 20).at("linearizable").write(1, "y", 30, 40).at("quorum").covers("x");
+        script.read(3, "a y", 50, 60).at("linearizable").read(3, "a", 70, 80).at("linearizable");
+        assert_eq!(overall(&script), expected, "{level}");
+    }
 }
 
 /// A cas by token may fail although the value is the one that was read: only the version had changed.
