@@ -286,7 +286,11 @@ async fn levels(command: &Bench, globals: &Globals) -> Result<Exit, CliError> {
     let setup = Setup::connect(&globals.seeds(), workers, command, globals).await?;
     let seed = command.seed.unwrap_or_else(rand::random);
     output::note(format_args!("seed {seed}; {workers} clients on {} connections per node", setup.clients.len()));
-    let history = command.history.as_deref().map(History::create).transpose().map_err(BenchError::from)?.map(Arc::new);
+    let client = crate::args::globals::logged_in(globals)?.seeds(&globals.seeds());
+    let history = match command.history.as_deref().map(History::create).transpose().map_err(BenchError::from)? {
+        Some(history) => Some(Arc::new(history.with_version_of(client).await)),
+        None => None,
+    };
     if let Some(history) = &history {
         history.header(seed, &command.level, &setup.clients[0].topology().cluster);
     }

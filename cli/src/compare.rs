@@ -73,8 +73,8 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(50);
 ///
 /// Each level gets a cluster of its own, real processes on this machine, and the same seeded operations and faults.
 /// Every operation goes into a history, which is judged afterwards: the level's own promise, linearizability,
-/// staleness, sessions, lost updates, availability, latency. What is measured that a level does not promise breaks
-/// nothing.
+/// staleness, sessions, lost updates, writes that failed to replace an earlier one, availability, latency. What is
+/// measured that a level does not promise breaks nothing.
 ///
 /// Written to the directory: report.html, which opens from disk; report.json; history-LEVEL.jsonl for each, as `quorate
 /// check` reads it.
@@ -96,8 +96,8 @@ pub(crate) struct Compare {
     stores: StoreOptions,
 
     /// The faults: any of kill, pause, partition, one-way, slow, skew, cut (of a region), over and over until the end;
-    /// at stated times as in kill:n2@5s-8s or cut:us@5s-15s; or none [default: partition,kill,slow; none if a --store
-    /// is already running].
+    /// at stated times as in kill:n2@5s-8s or cut:us@5s-15s; or none [default: partition,kill,slow,one-way; without
+    /// one-way below 15 seconds, with --carts or with other stores; none if a --store is already running].
     #[arg(long, value_name = "FAULT,..")]
     #[arg(default_value_if("regions", IsPresent, "cut"))]
     faults: Option<Faults>,

@@ -104,10 +104,13 @@ struct LevelFields<'a> {
     level: &'a str,
     tries: u32,
     promise: PromiseVerdict,
+    /// Of this run alone.
     linearizability: Overall,
+    promises_linearizability: bool,
     words: Option<&'a str>,
     stale_reads: u64,
     lost_updates: u64,
+    failed_to_replace: u64,
     siblings: u64,
     claims: Vec<ClaimFields>,
     operations: Vec<OperationFields<'a>>,
@@ -263,9 +266,11 @@ impl Scene {
             tries: *tries,
             promise: measured.promise.verdict,
             linearizability: measured.linearizability.verdict,
+            promises_linearizability: measured.promise.is_linearizable(),
             words: measured.linearizability.words.as_deref(),
             stale_reads: measured.staleness.reads.count,
             lost_updates: measured.lost_updates.count,
+            failed_to_replace: measured.failed_to_replace.count,
             siblings: measured.siblings.made,
             claims: claims
                 .iter()

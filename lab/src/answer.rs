@@ -41,6 +41,8 @@ pub struct Answer {
     pub token: Option<Token>,
     /// The name of the operation, if it was a write.
     pub op: Option<OpId>,
+    /// How often an acknowledged put was sent again.
+    pub retries: u32,
     /// The node that answered, unless the operation failed.
     pub coordinator: Option<NodeId>,
     /// How many replicas its level needed, unless the operation failed.
@@ -58,6 +60,7 @@ impl Answer {
             values_omitted: false,
             token: None,
             op: None,
+            retries: 0,
             coordinator: None,
             needed: None,
             replicas: Vec::new(),
@@ -97,7 +100,10 @@ impl From<&Read> for Answer {
 
 impl From<&Written> for Answer {
     fn from(written: &Written) -> Self {
-        Self::ok(Some(written.op()), written.token(), written.receipt())
+        Self {
+            retries: written.sendings().saturating_sub(1),
+            ..Self::ok(Some(written.op()), written.token(), written.receipt())
+        }
     }
 }
 

@@ -8,6 +8,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_client::ClientBuilder;
 use quorate_protocol::api::failure::ReplicaStatus;
 use serde::{Serialize, Serializer};
 
@@ -129,6 +130,17 @@ impl Serialize for Values {
             several => serializer.collect_seq(several),
         }
     }
+}
+
+/// The cluster version for a header, from the first node that tells its layout.
+pub(crate) async fn cluster_version(client: ClientBuilder) -> Option<u64> {
+    let client = client.operator().connect().await.ok()?;
+    for node in client.nodes() {
+        if let Ok(Some(layout)) = client.layout_of(node).await {
+            return Some(layout.version().0.into());
+        }
+    }
+    None
 }
 
 /// The first line of a history, which describes the run.

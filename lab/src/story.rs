@@ -21,6 +21,7 @@
 pub mod record;
 
 mod actor;
+mod blind_write;
 mod distance;
 mod history;
 mod last_write_wins;
@@ -72,6 +73,8 @@ pub enum Story {
     RegionCutOff,
     /// Wall clocks, Lamport timestamps and version vectors.
     LastWriteWins,
+    /// Two writes in a row, and two at once.
+    BlindWrite,
 }
 
 /// A story could not be played to its end.
@@ -101,9 +104,10 @@ impl fmt::Display for Story {
 
 impl Story {
     /// All of them, in the order in which they are best read.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::StaleRead,
         Self::QuorumIsNotEnough,
+        Self::BlindWrite,
         Self::LostUpdate,
         Self::Siblings,
         Self::UnknownOutcome,
@@ -120,6 +124,7 @@ impl Story {
         match self {
             Self::StaleRead => "a write is acknowledged, and a read elsewhere still shows the old value",
             Self::QuorumIsNotEnough => "every read asks a majority, and still the later one shows the older value",
+            Self::BlindWrite => "a put replaces an earlier one only if it reads a majority first",
             Self::LostUpdate => "two clients read a number, change it and write it back; one change is lost",
             Self::Siblings => "two carts that grew from one are kept side by side until somebody merges them",
             Self::UnknownOutcome => "a coordinator dies before it answers; the retry is applied once",
@@ -139,7 +144,9 @@ impl Story {
             Self::Distance => return vec![local, Level::Quorum.into(), Level::Linearizable.into()],
             Self::RegionCutOff => return vec![local],
             Self::StaleRead => vec![Level::One, Level::Quorum, Level::Linearizable],
-            Self::QuorumIsNotEnough => vec![Level::Counts { r: 2, w: 2 }, Level::Quorum, Level::Linearizable],
+            Self::QuorumIsNotEnough | Self::BlindWrite => {
+                vec![Level::Counts { r: 2, w: 2 }, Level::Quorum, Level::Linearizable]
+            }
             Self::LostUpdate | Self::PausedClient => vec![Level::Quorum, Level::Linearizable],
             Self::Siblings | Self::LastWriteWins => vec![Level::Quorum],
             Self::UnknownOutcome | Self::TwoPhaseCommit => vec![Level::Linearizable],
@@ -194,6 +201,7 @@ impl StoryCluster {
             Story::TwoPhaseCommit => two_phase_commit::play(stage, level).await,
             Story::Partition => partition::play(stage, level).await,
             Story::QuorumIsNotEnough => quorum_is_not_enough::play(stage, level).await,
+            Story::BlindWrite => blind_write::play(stage, level).await,
             Story::Distance => distance::play(stage, scoped).await,
             Story::RegionCutOff => region_cut_off::play(stage, scoped).await,
             Story::LastWriteWins => last_write_wins::play(stage, level).await,

@@ -111,6 +111,22 @@ async fn blind_updates_are_lost_where_contexts_and_cas_lose_none() {
 }
 
 #[tokio::test]
+async fn writes_fail_to_replace_at_r2w2_and_not_at_quorum() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let arguments = "--levels r2w2,quorum --faults one-way:n1>n2@1s-4s --seconds 5";
+    let ran = compare(dir.path(), &Vec::from_iter(arguments.split(' '))).await.exits(0);
+    let report = report(dir.path());
+    let history = std::fs::read_to_string(dir.path().join("history-quorum.jsonl")).expect("a history");
+    assert!(history.contains("\"cluster_version\":"), "the promise depends on it");
+    let [classic, strict] = levels(&report) else { panic!("two levels") };
+    assert!(number(classic, "/failed_to_replace/count") > 0, "{ran}");
+    assert!(
+        number(strict, "/failed_to_replace/judged") > 0 && number(strict, "/failed_to_replace/count") == 0,
+        "{ran}"
+    );
+}
+
+#[tokio::test]
 async fn a_fault_that_nobody_noticed_makes_no_comparison() {
     let dir = tempfile::tempdir().expect("a directory");
     let ran = compare(dir.path(), &["--levels", "one", "--faults", "partition:n1|n2+n3@1s-1050ms", "--seconds", "2"])

@@ -3,7 +3,7 @@
 //! What comes out is read from `--output json`. The command plays a schedule again whose moments a busy machine has
 //! missed; that it says so when it never comes out is part of what a test here would see.
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::support::cli::{Ran, run};
@@ -70,6 +70,16 @@ async fn overlapping_quorums_alone_are_not_linearizable() {
 }
 
 #[tokio::test]
+async fn quorum_replaces_earlier_writes_and_only_linearizable_orders_concurrent_ones() {
+    let told = told("blind-write").await;
+    let of = |member| Value::from_iter(levels(&told).iter().map(|level| level[member].clone()));
+    assert_eq!(of("level"), json!(["r2w2", "quorum", "linearizable"]));
+    assert_eq!(of("failed_to_replace"), json!([1, 0, 0]));
+    assert_eq!(of("siblings"), json!([2, 1, 0]));
+    assert_eq!(of("linearizability"), json!(["violation", "violation", "linearizable"]));
+}
+
+#[tokio::test]
 async fn an_update_is_lost_at_quorum_and_not_by_compare_and_set() {
     let told = told("lost-update").await;
     let lost: Vec<_> = each(&told, "lost_updates").into_iter().map(|(level, count)| (level, count.as_u64())).collect();
@@ -127,10 +137,13 @@ async fn a_partition_leaves_each_level_what_it_promises() {
 }
 
 #[tokio::test]
-async fn a_linearizable_write_waits_for_two_round_trips_and_a_local_one_for_none() {
+async fn a_blind_write_waits_for_two_round_trips_and_a_local_one_for_none() {
     let told = told("distance").await;
     let claims = Vec::from_iter(each(&told, "claims").into_iter().map(|(_, claims)| claims.to_string()));
-    assert!(claims[0].contains("waits for no other region") && claims[2].contains("at least 400ms"), "{told}");
+    assert!(
+        claims[0].contains("waits for no other region") && claims[1..].iter().all(|it| it.contains("at least 400ms")),
+        "{told}"
+    );
 }
 
 #[tokio::test]
@@ -161,7 +174,15 @@ async fn a_story_is_drawn_for_any_terminal_and_written_as_a_page() {
     let text = ran.text();
     assert!(text.is_ascii() && !text.contains('\x1b'), "no colours for a pipe: {ran}");
     assert!(text.lines().all(|line| line.len() <= 100), "{ran}");
-    for part in ["W via n1", "read 1: n3 !", "n3 holds", "n1 late", "checked: NOT linearizable", "Read on: DDIA"] {
+    for part in [
+        "W via n1",
+        "read 1: n3 !",
+        "n3 holds",
+        "n1 late",
+        "checked: NOT linearizable",
+        "checked: quorum is not linearizable",
+        "Read on: DDIA",
+    ] {
         assert!(text.contains(part), "{part:?} is missing: {ran}");
     }
     let html = std::fs::read_to_string(&page).expect("a page");
@@ -180,6 +201,7 @@ async fn stories_are_listed_and_others_refused() {
     for name in [
         "stale-read",
         "quorum-is-not-enough",
+        "blind-write",
         "lost-update",
         "siblings",
         "unknown-outcome",
@@ -193,6 +215,6 @@ async fn stories_are_listed_and_others_refused() {
         assert!(listed.text().lines().any(|line| line.starts_with(name) && line.len() <= 100), "{listed}");
     }
     let json = run(&["story", "--list", "--output", "json"]).await.exits(0).json();
-    assert_eq!(json["stories"].as_array().map(Vec::len), Some(11));
+    assert_eq!(json["stories"].as_array().map(Vec::len), Some(12));
     run(&["story", "no-such"]).await.exits(2).says("possible values");
 }

@@ -4,7 +4,8 @@
 //!
 //! - linearizability, key by key: those at `linearizable`, and those that name no level.
 //! - X + Y > N, and monotonic reads at `quorum` and `all`: those at levels that we know (`quorate_checker::promises`).
-//! - read-your-writes and monotonic reads: those at a level with `+session`.
+//! - a write replaces what was acknowledged before it: those at strict levels (`quorate_checker::replacement`).
+//! - read-your-writes, monotonic reads, and the order of own writes: those at a level with `+session`.
 //! - siblings, causality, durability, dots, convergence: all, where the history has the evidence.
 //! - exactly once, growing tokens: counters made of cas; linearizable operations that say their token.
 //! - staleness, session guarantees at every level: reads. These are only measured (`measures.rs`).
@@ -32,6 +33,8 @@
 //! - `unsynced`: keys whose writes below `quorum` are acknowledged before they are synced, so that none of them is
 //!   owed. Without it: none.
 //! - `repeated`: positions of writes of which more than one try may have been applied. Without it: none was.
+//! - `forgotten_retries`: positions of retried writes whose earlier attempts the replicas may have forgotten, or `all`.
+//! - `cluster_version`, `upgraded`: below version 20, only writes after that time must replace earlier ones.
 //! - `beyond`: what was found broken that no history shows, each in a word. Without it: nothing.
 //!
 //! The simulator writes them all. A history with something `beyond` in which no other promise is broken is undecided:

@@ -241,7 +241,7 @@ fn a_header_excuses_no_more_than_its_disks_held() {
 #[test]
 fn each_key_is_judged_as_its_operations_want() {
     let line = |key: &str, op: &str, value: &str, (call, end): (u8, u8), level: &str, covers: &str| {
-        let covers = if covers.is_empty() { String::new() } else { format!(r#","covers":{covers}"#) };
+        let covers = if covers.is_empty() { String::new() } else { format!(r#","context":true,"covers":{covers}"#) };
         format!(
             "{{\"process\":{call},\"op\":\"{op}\",\"key\":\"{key}\",\"value\":{value},\"call\":{call},\
              \"return\":{end},\"outcome\":\"ok\",\"level\":\"{level}\"{covers}}}"

@@ -105,7 +105,16 @@ impl Stores {
 
     /// The faults that all of them get, on so many nodes.
     pub(super) fn faults(&self, command: &Compare, nodes: usize) -> Result<Faults, Failure> {
-        let usual = if self.others().any(|store| store.running.is_some()) { "none" } else { "partition,kill,slow" };
+        /// A shorter run has no room for a fourth fault.
+        const ONE_WAY_SECONDS_MIN: u64 = 15;
+        let usual = if self.others().any(|store| store.running.is_some()) {
+            "none"
+        } else if self.has_others() || command.carts || command.seconds < ONE_WAY_SECONDS_MIN {
+            "partition,kill,slow"
+        } else {
+            // Only a one-way cut lets a replica miss writes and still coordinate: that tells `r2w2` from `quorum`.
+            "partition,kill,slow,one-way"
+        };
         let faults = command.faults.clone().unwrap_or_else(|| usual.parse().expect("the usual faults are valid"));
         for store in self.others().filter(|_| !faults.is_none()) {
             faults.iter().try_for_each(|it| store.permits(it.wish.kind(), command.stores.fault_command.is_some()))?;

@@ -1,4 +1,4 @@
-//! A report in twelve lines: a row per question, a column per level. Below it, why a level was judged as it was.
+//! A report in thirteen lines: a row per question, a column per level. Below it, why a level was judged as it was.
 
 use quorate_checker::Overall;
 use quorate_checker::measure::report::{Grade, Level, Quantiles, Rate, Region, Report};
@@ -6,11 +6,14 @@ use quorate_protocol::api::failure::Micros;
 
 use crate::output::Columns;
 
+/// Whether a level is linearizable that does not promise it, after a run without a violation.
+const NOT_PROMISED: &str = "no*";
+
 /// A row: what is asked, and a level's answer.
 type Row = (&'static str, fn(&Level) -> String);
 
-/// With the headings they are twelve lines.
-const ROWS: [Row; 11] = [
+/// With the headings they are thirteen lines.
+const ROWS: [Row; 12] = [
     ("its own promise", |level| promise(level.verdict).to_owned()),
     ("linearizable", |level| linearizable(level).to_owned()),
     ("stale reads", |level| share(&level.staleness.reads)),
@@ -19,6 +22,9 @@ const ROWS: [Row; 11] = [
         pair(share(&level.sessions.read_your_writes), share(&level.sessions.monotonic_reads))
     }),
     ("lost updates", |level| share(&level.lost_updates)),
+    ("writes that failed to replace", |level| {
+        format!("{} of {}", level.failed_to_replace.count, level.failed_to_replace.judged)
+    }),
     ("siblings made / cas conflicts", |level| pair(level.siblings.made.to_string(), share(&level.conflicts))),
     ("answered / refused / unknown", outcomes),
     ("longest gap, of all / of one", |level| {
@@ -73,10 +79,14 @@ pub(super) fn of_stores(report: &Report) -> String {
 
 fn explained(table: &Columns, report: &Report) -> String {
     let mut sentences: Vec<String> = report.levels.iter().flat_map(sentences).collect();
-    if report.levels.iter().any(|it| it.verdict == Grade::Undecided || it.linearizability.verdict == Overall::Undecided)
-    {
+    if report.levels.iter().any(|it| it.verdict == Grade::Undecided || linearizable(it) == "undecided") {
         sentences
             .push("undecided: the checker found no violation, but could not rule one out for every key".to_owned());
+    }
+    if report.levels.iter().any(|level| linearizable(level) == NOT_PROMISED) {
+        sentences.push(format!(
+            "{NOT_PROMISED}: linearizability is not promised, though this run happened to show no violation"
+        ));
     }
     let parts = [Some(table.to_string()), by_region(report), (!sentences.is_empty()).then(|| sentences.join("\n"))];
     Vec::from_iter(parts.into_iter().flatten()).join("\n\n")
@@ -132,8 +142,9 @@ fn promise(verdict: Grade) -> &'static str {
 
 fn linearizable(level: &Level) -> &'static str {
     match level.linearizability.verdict {
-        Overall::Linearizable => "yes",
         Overall::Violation => "no",
+        _ if !level.promise.is_linearizable() => NOT_PROMISED,
+        Overall::Linearizable => "yes",
         Overall::Undecided => "undecided",
     }
 }
@@ -189,14 +200,14 @@ mod tests {
     }
 
     #[test]
-    fn twelve_lines_tell_what_each_level_gave() {
+    fn thirteen_lines_tell_what_each_level_gave() {
         let mut report = example();
         report.levels.truncate(2);
         for level in &mut report.levels {
             (level.verdict, level.invalid) = (Grade::Kept, Vec::new());
         }
         let text = of(&report);
-        assert_eq!(text.lines().count(), 12);
+        assert_eq!(text.lines().count(), 13);
         insta::assert_snapshot!(text, @r#"
                                                            one                  r2w2
         its own promise                                   kept                  kept
@@ -205,6 +216,7 @@ mod tests {
           behind, p50 / most                     29ms / 6318ms                 - / -
         own write missed / went back             0.90% / 1.13%            0% / 0.18%
         lost updates                                     3.97%                    0%
+        writes that failed to replace               84 of 2400            12 of 2400
         siblings made / cas conflicts              118 / 3.09%            37 / 2.88%
         answered / refused / unknown         100% / 0% / 0.19%   94% / 5.25% / 1.19%
         longest gap, of all / of one               31ms / 68ms         420ms / 924ms
@@ -224,6 +236,14 @@ mod tests {
         let text = of(&report);
         assert!(text.contains("BROKEN") && text.contains(&format!("{name} broke its promise: it went back")), "{text}");
         assert!(text.ends_with("this run shows nothing: the fault kill n2 never took effect"), "{text}");
+    }
+
+    #[test]
+    fn a_lucky_run_does_not_make_a_level_linearizable() {
+        let mut report = example();
+        report.levels[2].linearizability.verdict = Overall::Linearizable;
+        assert_eq!(Vec::from_iter(report.levels.iter().map(linearizable)), ["no", "no", "no*", "yes"]);
+        assert!(of(&report).contains("no*: linearizability is not promised"));
     }
 
     #[test]

@@ -20,7 +20,8 @@ use crate::output::text::{InvalidInput, checked_value, from_base64};
 
 /// Gives a key a value.
 ///
-/// Without --context the value replaces whatever the coordinating replica has seen.
+/// Without --context the value replaces all that was acknowledged before at quorum or above. At one, any and rXwY it
+/// replaces only what the coordinating replica or the session has seen.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Put {
     #[command(flatten)]
@@ -44,7 +45,8 @@ pub(crate) struct Put {
 
 /// Deletes a key.
 ///
-/// Without --context everything that the coordinating replica has seen is deleted.
+/// Without --context it deletes all that was acknowledged before at quorum or above. At one, any and rXwY it deletes
+/// only what the coordinating replica or the session has seen.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Del {
     #[command(flatten)]

@@ -32,6 +32,17 @@ const TWO_PHASE_COMMIT: Words = Words {
     read_on: "DDIA chapter 9, \"atomic commit and two-phase commit\"; docs/transactions.md",
 };
 
+const BLIND_WRITE: Words = Words {
+    scene: "x is 0 everywhere, and messages from n1 to n3 are lost. A writes 1 through n1. When that is done, B writes \
+        2 through n3, and R reads. Then A and B write 3 and 4 at the same time, and R reads again. All writes are \
+        blind: none has the context of a read.",
+    moral: "At r2w2 a write replaces only what its coordinator holds: n3 had missed 1, so 1 stayed beside 2. At quorum \
+        n3 first read a majority, learnt of 1 from n2, and replaced it. For that further round trip, operations that \
+        do not overlap behave as on a map. Writes that overlap still become siblings, so quorum is not linearizable. \
+        linearizable puts those in one order too, and keeps the last.",
+    read_on: "DDIA chapter 9, \"linearizability and quorums\"; docs/levels.md",
+};
+
 const PARTITION: Words = Words {
     scene: "n1 is cut off from n2 and n3, and the nodes have noticed. A asks n1, alone; B asks n2, which \
         reaches n3. At the end all see each other again and C reads from everybody.",
@@ -47,9 +58,9 @@ const DISTANCE: Words = Words {
         between the regions grows from 20 ms to 80 ms and 200 ms.",
     moral: "local_quorum waits only for its own region, so distance costs it nothing; the other regions get the \
         write half a round trip later, and are stale until then. quorum needs a second region: one round trip for a \
-        write, and one for a read. A linearizable write takes two, one for each phase of Paxos. This price is paid \
-        on every operation, also when nothing is broken. To avoid it, keep a majority of the copies in the region of \
-        the clients.",
+        read, and two for a blind write, which reads first (a write with a context takes one). A linearizable write \
+        takes two as well, one for each phase of Paxos. This price is paid on every operation, also when nothing is \
+        broken. To avoid it, keep a majority of the copies in the region of the clients.",
     read_on: "DDIA chapter 9, \"linearizability and network delays\"; docs/regions.md",
 };
 
@@ -86,12 +97,12 @@ pub(super) fn words(story: Story) -> Words {
                 nothing made the two meet, so R was shown 1 after 2 had been acknowledged. At quorum the \
                 acknowledgement waits for a second replica and the read for a second answer; of three replicas two and \
                 two have one in common, and it knows the write. That is what X + Y > N buys, and the wait is its \
-                price: look how long W waited.",
+                price: W waited twice, since a blind write also reads first (`quorate story blind-write`).",
             read_on: "DDIA chapter 5, \"quorums for reading and writing\"; how far behind `one` is: PBS (Bailis, 2012)",
         },
         Story::QuorumIsNotEnough => Words {
-            scene: "x is 1 everywhere. W writes 2 through n1, whose message to n2 is lost and whose message to n3 is \
-                late. A reads through n1; when A has its answer, B reads through n2.",
+            scene: "x is 1 everywhere. W has read that and replaces it with 2 through n1, whose message to n2 is lost \
+                and whose message to n3 is late. A reads through n1; when A has its answer, B reads through n2.",
             moral: "At r2w2 two replicas answered each read and any two pairs of them overlap, yet A was shown 2 and \
                 B, later, 1: a write that is under way is on some replicas and not on others, and the two that B asked \
                 did not have it yet. quorum sees to it before it answers: A waited until a second replica had what A \
@@ -102,7 +113,7 @@ pub(super) fn words(story: Story) -> Words {
         Story::LostUpdate => Words {
             scene: "10 are in stock. A and B both read that. A sells one and writes 9; B sells two, and writes what is \
                 left of the 10 that it has read. 7 should be left.",
-            moral: "At quorum every read was fresh and every write acknowledged, the run is even linearizable, and \
+            moral: "At quorum every read was fresh and every write replaced the one before, as in a map, and \
                 still A's sale is gone: B computed from a number that had been replaced meanwhile, and no level of \
                 plain reads and writes can know that. With cas B says what it has read; the store compares, tells B \
                 what is there now, and B sells its two out of 9. (Had B given the context of its read with its write, \
@@ -139,6 +150,7 @@ pub(super) fn words(story: Story) -> Words {
                 with B's, and A's is lower. The store checks the token and writes in one step.",
             read_on: "DDIA chapter 8, figures 8-4 and 8-5 (\"fencing tokens\")",
         },
+        Story::BlindWrite => BLIND_WRITE,
         Story::Partition => PARTITION,
         Story::Distance => DISTANCE,
         Story::RegionCutOff => REGION_CUT_OFF,
@@ -149,6 +161,9 @@ pub(super) fn words(story: Story) -> Words {
 /// What the checker says of a run, in a line or two.
 pub(super) fn verdict(level: &report::Level) -> String {
     let linearizable = match (level.linearizability.verdict, &level.linearizability.words) {
+        (Overall::Linearizable | Overall::Undecided, _) if !level.promise.is_linearizable() => {
+            format!("{} is not linearizable, though this run does not show it", level.name)
+        }
         (Overall::Linearizable, _) => "linearizable".to_owned(),
         (Overall::Undecided, _) => "linearizable or not, nobody knows".to_owned(),
         (Overall::Violation, None) => "NOT linearizable".to_owned(),
@@ -156,6 +171,7 @@ pub(super) fn verdict(level: &report::Level) -> String {
     };
     let counted = [
         (level.lost_updates.count, Count(level.lost_updates.count, "update"), "LOST"),
+        (level.failed_to_replace.count, Count(level.failed_to_replace.count, "write"), "FAILED to replace"),
         (level.siblings.made, Count(level.siblings.made, "value"), "kept beside another"),
     ];
     let counted = counted

@@ -13,10 +13,11 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use quorate_client::ClientBuilder;
 use serde::Serialize;
 
 use crate::answer::{Answer, text};
-use crate::history::{Action, Line, append, header_line};
+use crate::history::{Action, Line, append, cluster_version, header_line};
 use crate::level::Levels;
 use crate::workload::{KeyNumber, Stamp, Writer};
 
@@ -39,6 +40,7 @@ pub struct History {
     path: PathBuf,
     /// `call` and `return` count from here.
     begin: Instant,
+    cluster_version: Option<u64>,
     file: Mutex<Result<BufWriter<File>, io::Error>>,
 }
 
@@ -48,6 +50,10 @@ struct Header<'a> {
     levels: &'a [String],
     faults: [&'a str; 0],
     cluster: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cluster_version: Option<u64>,
+    /// Always `all`: a benchmark does not know when nodes restart or keys move.
+    forgotten_retries: &'static str,
 }
 
 impl History {
@@ -57,13 +63,30 @@ impl History {
     /// [`HistoryError`] if the file cannot be made.
     pub fn create(path: &Path) -> Result<Self, HistoryError> {
         let file = File::create(path).map_err(|source| HistoryError { path: path.to_owned(), source })?;
-        Ok(Self { path: path.to_owned(), begin: Instant::now(), file: Mutex::new(Ok(BufWriter::new(file))) })
+        Ok(Self {
+            path: path.to_owned(),
+            begin: Instant::now(),
+            cluster_version: None,
+            file: Mutex::new(Ok(BufWriter::new(file))),
+        })
+    }
+
+    /// Asks for the cluster version, on which the promises depend. The header names it, if this user may know it.
+    pub async fn with_version_of(self, client: ClientBuilder) -> Self {
+        Self { cluster_version: cluster_version(client).await, ..self }
     }
 
     /// Writes the first line, which says what the run was.
     pub fn header(&self, seed: u64, levels: &[Levels], cluster: &str) {
         let levels: Vec<String> = levels.iter().map(Levels::to_string).collect();
-        self.write(&header_line(&Header { seed, levels: &levels, faults: [], cluster }));
+        self.write(&header_line(&Header {
+            seed,
+            levels: &levels,
+            faults: [],
+            cluster,
+            cluster_version: self.cluster_version,
+            forgotten_retries: "all",
+        }));
     }
 
     /// Ends the history.
@@ -112,6 +135,7 @@ impl<'a> Recorder<'a> {
             level: &self.level,
             // Siblings are left out: a register cannot have them.
             observed: line.observed.filter(|observed| observed.0.len() <= 1),
+            attempts: (answer.retries > 0).then_some(answer.retries),
             ..line
         };
         append(&mut self.piece, &line);

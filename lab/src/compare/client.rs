@@ -1,7 +1,7 @@
 //! One client: does its operations when they are due, and notes what it did and saw.
 //!
 //! - *A read* at the level of reads.
-//! - *A write* at the level of writes, blindly: it replaces what its coordinator has seen.
+//! - *A write* at the level of writes, blindly: it replaces what its coordinator holds or, at a strict level, reads.
 //! - *An update*: a read, and a write that replaces what was read and nothing else. Where writes are linearizable that
 //!   is a compare-and-set, by token if the read has one; elsewhere a put with the read's context, which keeps what it
 //!   did not see as a sibling. A program that knows no contexts puts blindly instead; then updates may be lost.
@@ -63,7 +63,7 @@ struct Span {
 /// What a put replaces.
 #[derive(Clone, Copy)]
 enum Put<'a> {
-    /// What its coordinator has seen.
+    /// What its coordinator holds or reads.
     Blind,
     /// The same, though the client decided on it by what it had just read.
     BlindUpdate,

@@ -4,6 +4,7 @@
 //! covered can be told only then: its context says which versions it replaced, and the notes of other operations say
 //! which values those were.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -54,12 +55,26 @@ pub(super) struct Header {
     pub(super) updates: &'static str,
     /// Positions of writes that were sent more than once, so that more than one sending may have been applied.
     pub(super) repeated: Vec<usize>,
+    /// Those of them whose earlier attempts the replicas may have forgotten.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) forgotten_retries: Vec<usize>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) cluster_version: Option<u64>,
 }
 
-/// The history of some notes, as text. `begin` is the zero of its clock.
-pub(super) fn history(mut notes: Vec<Note>, keys: &[String], begin: Instant, mut header: Header) -> Vec<u8> {
+/// The history of some notes, as text. `begin` is the zero of its clock. A retry that overlaps one of the
+/// `forgetful` times counts as forgotten.
+pub(super) fn history(
+    mut notes: Vec<Note>,
+    keys: &[String],
+    begin: Instant,
+    forgetful: &[Range<Instant>],
+    mut header: Header,
+) -> Vec<u8> {
     notes.sort_by_key(|note| (note.called, note.process));
     header.repeated = (0..notes.len()).filter(|at| notes[*at].retries().is_some()).collect();
+    let is_forgotten = |note: &Note| forgetful.iter().any(|time| time.start <= note.returned && note.called < time.end);
+    header.forgotten_retries = header.repeated.iter().copied().filter(|at| is_forgotten(&notes[*at])).collect();
     let mut versions: Vec<Versions<'_>> = keys.iter().map(|_| Versions::default()).collect();
     for note in &notes {
         note.dots.iter().for_each(|(value, dot)| versions[note.key].is(value, *dot));
@@ -162,8 +177,12 @@ mod tests {
             settled: None,
             updates: "said",
             repeated: Vec::new(),
+            forgotten_retries: Vec::new(),
+            cluster_version: Some(20),
         };
-        let text = String::from_utf8(history(notes, &["k0".to_owned()], begin, header)).expect("text");
+        let text =
+            String::from_utf8(history(notes, &["k0".to_owned()], begin, &[at(0)..at(200), at(340)..at(400)], header))
+                .expect("text");
         insta::assert_snapshot!("history", text);
     }
 }

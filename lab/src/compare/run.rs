@@ -20,7 +20,7 @@ use super::schedule::Planned;
 use super::stage::{Made, Running, Stage};
 use super::trial::{self, About, Testbed};
 use crate::cluster::{CONNECT_MAX, Cluster, ClusterSpec, RegionSpec, Sides};
-use crate::history::nanos;
+use crate::history::{cluster_version, nanos};
 use crate::level::Levels;
 
 pub(super) const DEFAULT_BUCKET: &str = "default";
@@ -89,6 +89,7 @@ pub(super) struct Setup<'a> {
     regions: Option<RegionSpec>,
     contexts: Contexts,
     cluster: String,
+    cluster_version: Option<u64>,
     replicas: u8,
     pub(super) keys: Arc<[String]>,
 }
@@ -147,6 +148,7 @@ impl<'a> Setup<'a> {
             regions,
             contexts,
             cluster,
+            cluster_version: cluster_version(Client::builder().seeds(seeds).deadline(PATIENCE)).await,
             replicas,
             keys,
             observer,
@@ -186,6 +188,8 @@ impl Testbed for Setup<'_> {
             regions: self.sites(plan),
             keys: Arc::clone(&self.keys),
             is_durable: true,
+            has_unplanned_changes: self.is_running,
+            cluster_version: self.cluster_version,
         }
     }
 

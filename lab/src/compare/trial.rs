@@ -2,6 +2,7 @@
 //! the history.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -10,6 +11,7 @@ use quorate_checker::Limits;
 use quorate_checker::measure::report::{Fault, Window};
 use quorate_checker::measure::{LevelName, Site, Subject};
 use quorate_protocol::Access;
+use quorate_protocol::version::hlc::AHEAD_MS_MAX;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
@@ -19,7 +21,7 @@ use super::meters::{Counted, LOOK_EVERY, Meters};
 use super::note::{Header, Note, history};
 use super::plan::Plan;
 use super::progress::{Phase, Progress};
-use super::schedule::Planned;
+use super::schedule::{FaultKind, Planned};
 use super::stage::Made;
 use crate::arrivals::{Arrivals, Times, Turns};
 use crate::history::nanos;
@@ -29,6 +31,9 @@ use crate::workload::{KeyNumber, Operation};
 const CALM_BEFORE: Duration = Duration::from_millis(300);
 /// Operations that were due and could not begin within this time after the window never do.
 const LATE_MAX: Duration = Duration::from_secs(10);
+/// For so long after its start, a replica cannot tell that it knows all attempts of a new write: the allowance for
+/// clocks, and as much again for delays.
+const FORGETFUL_AFTER_START: Duration = Duration::from_millis(2 * AHEAD_MS_MAX);
 /// A key that cannot be read at the end is tried so often.
 const LAST_READS_MAX: usize = 5;
 /// After so many such keys the others are not tried.
@@ -79,6 +84,9 @@ pub(super) struct About {
     pub(super) keys: Arc<[String]>,
     /// Whether a lost write breaks its promise.
     pub(super) is_durable: bool,
+    /// Whether nodes may restart, or keys move, outside the schedule.
+    pub(super) has_unplanned_changes: bool,
+    pub(super) cluster_version: Option<u64>,
 }
 
 /// Writes the history to `file`, and returns what the checker needs beside it.
@@ -105,7 +113,8 @@ async fn record(
     progress: &Arc<Progress>,
 ) -> Result<Subject, CompareError> {
     let zero = Instant::now();
-    let About { level, cluster, replicas, regions, keys, is_durable } = testbed.about(plan);
+    let About { level, cluster, replicas, regions, keys, is_durable, has_unplanned_changes, cluster_version } =
+        testbed.about(plan);
     progress.enter(Phase::Loading);
     let (mut loader, loaded) = (testbed.loader(plan), 0..usize::try_from(plan.keys).expect("keys are few"));
     for key in loaded.clone() {
@@ -116,6 +125,8 @@ async fn record(
     progress.enter(Phase::Mending);
     let left_undone = testbed.mend().await;
     let quiet = left_undone.is_none().then(|| nanos(zero.elapsed()));
+    let run = zero..Instant::now();
+    let forgetful = if has_unplanned_changes { vec![run] } else { worked.forgetful(plan, run) };
     let troubles = plan
         .schedule
         .iter()
@@ -135,9 +146,11 @@ async fn record(
         settled: quiet.filter(|_| !is_durable),
         updates: "said",
         repeated: Vec::new(),
+        forgotten_retries: Vec::new(),
+        cluster_version,
     };
     let notes: Vec<Note> = worked.notes.into_iter().chain(loader.into_notes()).collect();
-    let text = history(notes, &keys, zero, header);
+    let text = history(notes, &keys, zero, &forgetful, header);
     std::fs::write(file, text).map_err(|source| CompareError::Write { path: PathBuf::from(file), source })?;
     Ok(Subject {
         level,
@@ -164,6 +177,19 @@ struct Worked {
     counted: Counted,
     due: u64,
     flaws: Vec<String>,
+}
+
+impl Worked {
+    /// The times of a run at which replicas may not know the earlier attempts of a retry: around each start of a node,
+    /// and once a clock was wrong, since they compare the age of an operation with their own.
+    fn forgetful(&self, plan: &Plan, run: Range<Instant>) -> Vec<Range<Instant>> {
+        let faults = plan.schedule.iter().zip(&self.made).filter_map(|(planned, made)| match planned.kind() {
+            FaultKind::Kill => Some(self.begin + planned.until..made.end.unwrap_or(run.end) + FORGETFUL_AFTER_START),
+            FaultKind::Skew => Some(self.begin + planned.from..run.end),
+            _ => None,
+        });
+        faults.chain(Some(run.start..run.start + FORGETFUL_AFTER_START)).collect()
+    }
 }
 
 /// Lets all clients work while the faults are made and counters are read.

@@ -100,7 +100,7 @@ impl Actor {
         Step { context, ..self.record(level, Act::Read, call, Answer::of(&read), read.err()) }
     }
 
-    /// Puts a value over whatever its coordinator holds.
+    /// Puts a value blindly.
     pub(super) async fn write(&self, level: Level, value: &str) -> Step {
         self.put(level, value, None).await
     }

@@ -11,7 +11,7 @@
 
 use std::time::Duration;
 
-use quorate_client::{Level, Scope, ScopedLevel};
+use quorate_client::{Scope, ScopedLevel};
 
 use super::StoryError;
 use super::record::{Claim, Run};
@@ -36,8 +36,8 @@ pub(super) async fn play(stage: &mut Stage, level: ScopedLevel) -> Result<Run, S
         stage.until_all_hold(value).await?;
         let read = a.read(level.base()).await;
         tokio::time::sleep(BETWEEN).await;
-        let phases = if level == Level::Linearizable { 2 } else { 1 };
-        claims.extend([(write.at, round_trip * phases), (read.at, round_trip)].map(|(at, least)| {
+        // A blind write reads and then writes; Paxos has two phases.
+        claims.extend([(write.at, round_trip * 2), (read.at, round_trip)].map(|(at, least)| {
             if level.scope() == Scope::Local { Claim::Local { at } } else { Claim::Waits { at, least } }
         }));
     }

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! Nothing is broken and every read is fresh. Only a client that uses compare-and-set is told
-//! that somebody was faster. B writes once all replicas have A's number, so that a blind write replaces it for certain.
+//! that somebody was faster. B's blind write replaces A's number, which B has never seen.
 //!
 //! Source: DDIA chapter 7, "preventing lost updates".
 

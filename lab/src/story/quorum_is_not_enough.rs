@@ -8,7 +8,7 @@
 //!
 //! Every answer comes from two of three replicas, and any two pairs of them overlap: the pair that has answered A and
 //! the pair that has answered B overlap in n2, which is late. The same messages are late at every level; only what the
-//! level waits for differs.
+//! level waits for differs. Below `linearizable`, W gives the context of a read, so that n1 stores its write at once.
 //!
 //! Source: DDIA, figure 9-6 (second edition: 10-6).
 
@@ -37,10 +37,18 @@ pub(super) async fn play(stage: &mut Stage, level: Level) -> Result<Run, StoryEr
     stage.watch(&key);
     writer.write(level, "1").await;
     stage.until_all_hold("1").await?;
+    let old = writer.read(level).await;
     let begin = stage.curtain().await;
     stage.cut(N1, N2).await?;
     stage.slow(N1, LATE).await?;
-    let (_, read) = tokio::join!(writer.write(level, "2"), async {
+    let write = async {
+        if level == Level::Linearizable {
+            writer.write(level, "2").await
+        } else {
+            writer.replace(level, "2", &old).await
+        }
+    };
+    let (_, read) = tokio::join!(write, async {
         stage.until_holds(&[N1], "2", LOCAL).await;
         // What is under way from n1 to n3 stays late; from now on n1 can ask n2.
         stage.heal().await?;

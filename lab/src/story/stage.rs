@@ -16,6 +16,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use quorate_client::{Bucket, Client, Context, Level, NodeId, Scope, ScopedLevel};
 use quorate_protocol::BucketId;
+use quorate_protocol::client::retry::AttemptOptions;
 use quorate_protocol::replica::record::WriteMode;
 use quorate_protocol::version::sealed::ContextSeal;
 use tokio::task::JoinSet;
@@ -37,6 +38,8 @@ pub(super) const LOCKS: &str = "locks";
 
 /// Longest that a client of a story waits for an answer.
 pub(super) const DEADLINE: Duration = Duration::from_secs(8);
+/// The start deadline of a write. It lets the read before a blind write cross a slow link at the first attempt.
+const BEGIN_MICROS: u64 = 600_000;
 /// Longest wait for something that must happen.
 const PATIENCE: Duration = Duration::from_secs(20);
 /// Between the preparations and the first operation.
@@ -85,7 +88,8 @@ impl Stage {
             ..ClusterSpec::new(binary, 3)
         };
         let cluster = Cluster::start(spec.in_regions(regions)).await?;
-        let client = Client::builder().seeds(&cluster.seeds()).deadline(DEADLINE).connect().await?;
+        let attempts = AttemptOptions { begin_micros: BEGIN_MICROS, ..AttemptOptions::default() };
+        let client = Client::builder().attempts(attempts).seeds(&cluster.seeds()).deadline(DEADLINE).connect().await?;
         Ok(Self { cluster, client, recorder: Recorder::start(), faults: Vec::new(), watch: None, runs: 0 })
     }
 

@@ -160,7 +160,8 @@ impl<'a> Workload<'a> {
         let (action, call) = (Action::Write { value: self.value(value.as_bytes()) }, self.call(process));
         let put = bucket.clone().via(call.node).at(self.level.write).put(&self.key, value);
         let answer = put.context(read.context()).ttl(TTL).await;
-        let detail = Detail { covers: Some(self.seen(read.values()).values().into()), ..Detail::default() };
+        let shown = Some(self.seen(read.values()).values().into());
+        let detail = Detail { covers: shown.clone(), shown, ..Detail::default() };
         self.record(call, action, self.outcome(answer.as_ref().map(|written| written.receipt())), detail);
     }
 

@@ -11,7 +11,7 @@ const SECTIONS = [
     "What each level kept",
     "Every level is held to its own promise: a stale read at a level that promises nothing about it is a " +
       "datum, not a failure. Γ is by how much all operations would have to be longer for the history to be " +
-      "linearizable.",
+      "linearizable. A blind write failed to replace if a read showed it beside a value acknowledged before it.",
     keptTable,
   ],
   [

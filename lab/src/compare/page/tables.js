@@ -79,6 +79,12 @@ const KEPT_COLUMNS = [
     [["lost_writes/count", count]],
     (level) => (level.lost_writes.judged === 0 ? "none judged" : `of ${count(level.lost_writes.judged)}`),
   ],
+  [
+    "Failed",
+    "to replace",
+    [["failed_to_replace/count", count]],
+    ({ failed_to_replace: { judged } }) => (judged === 0 ? "none judged" : `of ${count(judged)}`),
+  ],
   ["Siblings", "made", [["siblings/made", count]], null],
   ["cas", "conflicts", [["conflicts/percent", percent]], null],
   ["Γ", "max", [["gamma/ns/max", duration]], null],
@@ -155,9 +161,10 @@ function promiseCell(report, base, level) {
 
 function linearizableCell(report, base, level) {
   const { verdict, keys } = level.linearizability;
-  const word = shown(report, `${base}linearizability/verdict`, (verdict) => LINEARIZABLE[verdict] ?? verdict, {
-    class: "plain",
-  });
+  const isLucky = verdict !== "violation" && !level.promise.promised.includes("linearizable");
+  const answer = isLucky ? "no" : (LINEARIZABLE[verdict] ?? verdict);
+  const word = shown(report, `${base}linearizability/verdict`, () => answer, { class: "plain" });
+  if (isLucky) return html("td", {}, word, html("small", {}, "not promised; no violation in this run"));
   const bad = {
     violation: `on ${count(keys.violated)} of ${plural(keys.total, "key")}`,
     undecided: `neither proved nor refuted on ${count(keys.undecided)} of ${plural(keys.total, "key")}`,

@@ -80,6 +80,8 @@ impl Testbed for Setup<'_> {
             regions: Vec::new(),
             keys: Arc::clone(&self.keys),
             is_durable: self.mode.promise >= Promise::Durable,
+            has_unplanned_changes: false,
+            cluster_version: None,
         }
     }
 

@@ -296,7 +296,9 @@ class Timeline {
 }
 
 /** Why there is nothing to draw. */
-function nothingFound({ linearizability: { verdict, keys, operations } }) {
+function nothingFound({ promise, linearizability: { verdict, keys, operations } }) {
+  if (verdict !== "violation" && !promise.promised.includes("linearizable"))
+    return " does not promise linearizability, though this run happened to show no counter-example.";
   if (verdict === "linearizable")
     return (
       ` is linearizable: ${plural(operations, "operation")} on ${plural(keys.total, "key")}, ` +
