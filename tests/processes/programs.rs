@@ -1,11 +1,12 @@
 //! A program of each release compiles against today's client, and works on today's nodes.
 //!
-//! Each program names all that its release exported, and compiles against that release too. So never change one to make
-//! it compile or pass: its users would have to do the same. Add a program for a new release.
+//! With the earlier ones, each program names all that its release exported. So never change one to make it compile or
+//! pass: its users would have to do the same. Add a program for a new release.
 //! `client/tests/client/exported_types.rs` holds the fields and variants.
 
 mod of_24db7df;
 mod of_81f9de0;
+mod of_fe43e6c;
 
 use quorate_lab::cluster::{BucketSpec, ClusterSpec};
 
@@ -46,4 +47,10 @@ async fn a_program_of_81f9de0_works() {
     let seeds = cluster.seeds();
     let ended = tokio::task::spawn_blocking(move || of_81f9de0::run_blocking(&seeds, PATIENCE)).await;
     ended.expect("it does not panic").expect("the program without async works");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_program_of_fe43e6c_works() {
+    let cluster = cluster().await;
+    of_fe43e6c::run(&cluster.seeds(), PATIENCE).await.expect("the program works");
 }

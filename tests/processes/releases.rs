@@ -147,8 +147,22 @@ async fn directories_of_format_12_hold_everything() {
 }
 
 #[tokio::test]
+async fn directories_of_format_13_hold_everything() {
+    opens_whole("fe43e6c", "127.81.13").await;
+}
+
+#[tokio::test]
 async fn a_backup_of_format_1_is_restored_whole() {
-    let fixture = Fixture::unpack("81f9de0", "backup.tar.gz");
+    is_restored_whole("81f9de0").await;
+}
+
+#[tokio::test]
+async fn a_backup_of_format_2_is_restored_whole() {
+    is_restored_whole("fe43e6c").await;
+}
+
+async fn is_restored_whole(release: &'static str) {
+    let fixture = Fixture::unpack(release, "backup.tar.gz");
     let cluster = TestCluster::start(spec(3)).await;
     cluster.cli(&["backup", "restore", &fixture.path("backups")]).await.exits(0);
     let mut expected = fixture.expected();

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 # Each release has a loopback network of its own, which no other test uses.
-NETWORKS = {"24db7df": "127.81.1", "81f9de0": "127.81.12"}
+NETWORKS = {"24db7df": "127.81.1", "81f9de0": "127.81.12", "fe43e6c": "127.81.13"}
 PORT = 24600
 PATIENCE_SECONDS = 60
 BUCKETS = """
@@ -155,6 +155,54 @@ def write_format_12(cluster: Cluster) -> None:
     cluster.expect("a log goes on", ["log", "push", "events", "second"], prints="1")
     cluster.run("put", "guarded", "kept", "--fence", "1.5.1.1.5")
     cluster.expect("a lower fencing token", ["put", "guarded", "lost", "--fence", "1.5.1.1.4"], exit=1)
+
+
+def write_pages(cluster: Cluster) -> None:
+    """Collections in pages. The list has more than 1 MiB, which gives the backup format 2."""
+
+    def answers(what: str, result: object, *words: str) -> None:
+        cluster.holds(what, ["call", *words, "--level", "all", "--output", "json"], result=result)
+
+    names = [f"{number:04}".ljust(120, ".") for number in range(600)]
+    numbered = [(str(number), name) for number, name in enumerate(names)]
+    pairs = [word for pair in numbered for word in pair]
+    for key, write, count, words, level in (
+        ("paged hash", "HSET", "HLEN", pairs, "all"),
+        ("paged set", "SADD", "SCARD", names, "all"),
+        ("paged sorted set", "ZADD", "ZCARD", pairs, "linearizable"),
+    ):
+        cluster.run("call", write, key, *words, "--level", level)
+        answers(f"a {key}", len(names), count, key)
+    for number, name in numbered[::299]:
+        answers("a field in a page", name, "HGET", "paged hash", number)
+        answers("a member in a page", 1, "SISMEMBER", "paged set", name)
+        answers("a rank in a page", int(number), "ZRANK", "paged sorted set", name)
+    for part in range(12):
+        cluster.run("call", "RPUSH", "paged list", "." * 100_000, f"part {part}", "--level", "all")
+    answers("a list above 1 MiB", 24, "LLEN", "paged list")
+    answers("its last entry", "part 11", "LINDEX", "paged list", "23")
+    cluster.expect("the list goes on", ["call", "RPUSH", "paged list", "more"], prints="25")
+    cluster.expect("a put replaces pages", ["put", "paged set", "plain"])
+    cluster.expect("and leaves no sibling", ["get", "paged set", "--output", "json"], values=["plain"])
+
+
+def write_format_13(cluster: Cluster) -> None:
+    """What the second release did not have."""
+    write_pages(cluster)
+    cluster.run("call", "XADD", "stream", "7-1", "a", "1")
+    cluster.holds("a stream", ["call", "XLEN", "stream", "--level", "all"], prints="1")
+    cluster.run("txn", *(f"put many:{number} {number}" for number in range(129)))
+    cluster.has("a transaction of more than 128 keys", "many:128", ["128"])
+    where = ["--bucket", "cleared"]
+    cluster.run("bucket", "create", "cleared", "--config", "n1.toml")
+    cluster.run("put", "before", "gone", *where, "--level", "all")
+    cluster.run("bucket", "clear", "cleared", "--yes", "--config", "n1.toml")
+    cluster.run("put", "after", "kept", *where, "--level", "all")
+    cluster.has("a key from before a clear", "before", [], *where)
+    cluster.has("a key from after it", "after", ["kept"], *where)
+
+
+def back_up(cluster: Cluster) -> None:
     cluster.run("put", "changes", "before", "--level", "all")
     cluster.run("backup", "create", "backups")
     cluster.run("put", "changes", "after", "--level", "all")
@@ -217,8 +265,11 @@ def main(binary: Path, release: str, home: Path) -> None:
         write_eventual(cluster)
         write_linearizable(cluster, "default")
         write_linearizable(cluster, "locks")
+        if release not in ("24db7df", "81f9de0"):
+            write_format_13(cluster)
         if has_backups:
             write_format_12(cluster)
+            back_up(cluster)
         cluster.is_backed_up = False
         write_without_n3(cluster)
         leave_undecided(cluster)

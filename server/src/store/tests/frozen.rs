@@ -1,4 +1,4 @@
-//! The stored forms of format 12 are on disks, so their bytes never change.
+//! The stored forms of formats 12 and 13 are on disks, so their bytes never change.
 //!
 //! Whoever needs other bytes adds a format, and keeps reading `golden/format-12.txt`. Plain records, the node record
 //! and the identity are frozen beside their code. `golden/format-13.txt` has what that format adds.
@@ -151,11 +151,7 @@ fn the_bytes_of_paged_collections_are_frozen() {
         text += &line((&format!("record, {}", kind.name()), bytes));
         text += &line((&format!("page, {}", kind.name()), smallest.bytes().to_vec()));
     }
-    let golden = concat!(env!("CARGO_MANIFEST_DIR"), "/src/store/tests/golden/format-13.txt");
-    if std::env::var_os("QUORATE_WRITE_GOLDEN").is_some() {
-        fs::write(golden, &text).expect("writable");
-    }
-    assert!(text == fs::read_to_string(golden).expect("readable"), "the bytes have changed to:\n{text}");
+    assert!(text == include_str!("golden/format-13.txt"), "the bytes have changed to:\n{text}");
 }
 
 fn line((name, bytes): (&str, Vec<u8>)) -> String {
