@@ -347,6 +347,19 @@ fn with_covers_only_what_was_replaced_unseen_is_lost() {
     assert_eq!(update(&["v0"]), (0, 1), "v2 is a sibling of v1");
 }
 
+/// A retried blind put does not say what it covered. That must not hide the lost updates of its key.
+#[test]
+fn a_blind_strict_write_loses_an_update_without_saying_what_it_covered() {
+    for (level, expected) in [("quorum", (1, 1)), ("r2w2", (0, 0))] {
+        let mut script = script(level);
+        script.put(1, "a", &[], 0, 10);
+        script.read(2, &["a"], 20, 30);
+        script.put(1, "b", &["a"], 40, 50);
+        script.write(2, "c", 60, 70);
+        assert_eq!(counts(measure(&script.history, &subject(level, SECOND)).lost_updates), expected, "{level}");
+    }
+}
+
 #[test]
 fn a_compare_and_set_loses_nothing_unless_it_is_broken() {
     let mut fine = script("linearizable");

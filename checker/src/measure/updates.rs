@@ -10,7 +10,7 @@
 //! - Where writes say what they covered: the update is among what this write covered itself, and neither in the base
 //!   nor replaced by what is.
 //! - On a plain register: the update was called after all of the base had returned, and returned before this write was
-//!   called.
+//!   called. The same holds for a blind write on a key whose writes are all at `quorum`, `each_quorum` or `all`.
 //! - Elsewhere (siblings, and nobody says what was covered) nothing is judged: the write may stand beside the update.
 //!
 //! That a client wrote *because* of what it read cannot be seen: without `update`, a workload whose clients write
@@ -20,7 +20,9 @@ use super::Measured;
 use super::report::Rate;
 use crate::by_key::ByKey;
 use crate::history::{Action, History, Nanos, ValueId};
+use crate::level::Promise;
 use crate::lineage::{Lineage, Model, Reading, Walker};
+use crate::replacement::replaces_all;
 use crate::staleness::NEWER_MAX;
 
 /// The measured read-modify-writes, and those that lost somebody's update.
@@ -32,7 +34,10 @@ pub(super) fn lost(measured: Measured<'_>) -> Rate {
         measured.history.header.contains_key("updates") || (0..measured.history.operations.len()).any(is_update);
     ByKey::new(measured.history).for_each(|key| {
         let lineage = Lineage::new(key);
-        if lineage.model == Model::Open {
+        let (history, is_open) = (measured.history, lineage.model == Model::Open);
+        if is_open
+            && lineage.writes.iter().any(|it| Promise::of(history, &history.operations[it.op]) != Promise::Strict)
+        {
             return;
         }
         let mut judge = Judge { history: measured.history, lineage: &lineage, walker: Walker::new(&lineage) };
@@ -42,6 +47,7 @@ pub(super) fn lost(measured: Measured<'_>) -> Rate {
             if !node.acked
                 || node.value.is_none()
                 || node.twin
+                || (is_open && !replaces_all(history, &history.operations[node.op]))
                 || !measured.has(node.op)
                 || (is_said && !is_update(node.op))
             {
