@@ -1,7 +1,8 @@
 //! The bytes of every kind of message, frozen.
 //!
-//! A difference here is a change of the wire. `golden/wire.txt` is of version 18, which is released: it never changes.
-//! What version 19 adds is in `golden/wire-19.txt`; `QUORATE_WRITE_GOLDEN=1` writes that file anew.
+//! A difference here is a change of the wire. `golden/wire.txt` is of version 18, and `golden/wire-19.txt` has what 19
+//! adds. Both are released, and never change.
+//! What version 20 adds is in `golden/wire-20.txt`; `QUORATE_WRITE_GOLDEN=1` writes that file anew.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -235,6 +236,7 @@ fn transactions(lines: &mut String) {
         until_written: true,
         micros_left: 5,
         bulk: None,
+        shows_newest: false,
     };
     line(lines, "commit", &KeyValueRequest::Commit { request });
     let reply = KeyReply { token: token(), result: Some(Bytes::from_static(b"4")), siblings: None };
@@ -320,9 +322,19 @@ fn introductions(lines: &mut String) {
     line(lines, "user set", &LayoutChange::Access(AccessChange::SetUser("kim".parse().expect("a name"), user)));
 }
 
+fn read() -> ReadRequest {
+    ReadRequest {
+        bucket: BucketId(7),
+        key: key(),
+        level: None,
+        seen: Some(sealed()),
+        micros_left: 5,
+        shows_newest: false,
+    }
+}
+
 fn client_messages(lines: &mut String) {
-    let read = ReadRequest { bucket: BucketId(7), key: key(), level: None, seen: Some(sealed()), micros_left: 5 };
-    line(lines, "read", &KeyValueRequest::Read { request: read });
+    line(lines, "read", &KeyValueRequest::Read { request: read() });
     let expiry = Some(Expiry { at_ms: 1_700_000_030_000, left_ms: 30_000 });
     let sibling = Sibling {
         value: Bytes::from_static(b"milk"),
@@ -356,6 +368,7 @@ fn client_messages(lines: &mut String) {
         keys_max: 300,
         level: None,
         micros_left: 5,
+        shows_newest: false,
     };
     line(lines, "scan", &KeyValueRequest::Scan { request: scan });
     let value = ScannedValue { siblings: vec![sibling], context: Some(sealed()), token: None };
@@ -500,15 +513,35 @@ fn the_bytes_of_version_19_are_frozen() {
     wide_area(lines);
     pages(lines);
     queries(lines);
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/wire-19.txt");
-    if std::env::var_os("QUORATE_WRITE_GOLDEN").is_some() {
-        std::fs::write(path, &lines).expect("the golden file can be written");
-    }
-    compare(lines, &std::fs::read_to_string(path).expect("the golden file is there"));
+    compare(lines, include_str!("golden/wire-19.txt"));
     for layout in [layout(), finalized, rebuilt] {
         let bytes = postcard::to_stdvec(&layout).expect("it encodes");
         assert_eq!(quorate_rpc::codec::decode::<Layout>(&bytes).expect("it decodes"), layout);
     }
+}
+
+#[test]
+fn the_bytes_of_version_20_are_frozen() {
+    use quorate_protocol::ids::Series;
+    use quorate_protocol::quorum::announce::{Announcement, Recalled};
+
+    let lines = &mut String::new();
+    let finalized = layout().changed(&LayoutChange::Finalize(ProtocolVersion::V20)).expect("it may be");
+    line(lines, "layout", &finalized);
+    line(lines, "layout for a client of 19", &finalized.for_client_of(ProtocolVersion::V19));
+    let dots = [Series::MAJORITY, Series::COMMANDS, Series::EACH_REGION, Series::of_region(2)]
+        .map(|series| Dot { actor: Actor::Node { node: NodeId(2), epoch: KeyEpoch(300).in_series(series) }, n: 7 });
+    line(lines, "dots of each series", &dots);
+    let (op, dot, context) = (op(), dots[0], Context::from_iter([dot(), dots[1]]));
+    let write = Announcement { op, dot, context, begins_within_micros: 300, is_retry: true, needs_values: false };
+    line(lines, "announce", &ReplicaRequest::Announce { epoch: RingEpoch(1), write: Box::new(write) });
+    let recalled = Box::new(Recalled { attempts: vec![(dot, 300)], forgot_micros_ago: Some(9) });
+    line(lines, "recalled", &ReplicaReply::Recalled { siblings: delta(), is_undecided: true, recalled });
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/wire-20.txt");
+    if std::env::var_os("QUORATE_WRITE_GOLDEN").is_some() {
+        std::fs::write(path, &lines).expect("the golden file can be written");
+    }
+    compare(lines, &std::fs::read_to_string(path).expect("the golden file is there"));
 }
 
 fn regions(lines: &mut String, finalized: &Layout) {
@@ -591,7 +624,8 @@ fn queries(lines: &mut String) {
     use quorate_protocol::api::collection::query::{Answer, Found, Query, Select, Step};
     use quorate_rpc::kv::{Paging, QueryReply, QueryRequest};
 
-    let read = ReadRequest { bucket: BucketId(1), key: key(), level: None, seen: None, micros_left: 300 };
+    let read =
+        ReadRequest { bucket: BucketId(1), key: key(), level: None, seen: None, micros_left: 300, shows_newest: false };
     let steps = vec![Step::Query(Query { skip: 7, ..Query::all(Kind::List) }), Step::Command(Command::Trim(1, 2))];
     line(lines, "query", &KeyValueRequest::Query { request: QueryRequest { read, steps, paging: Paging::Next(9) } });
     line(lines, "piece", &Change::Piece { number: 3, commands: vec![Command::Delete] });
