@@ -7,6 +7,7 @@ import itertools
 import json
 import os
 import random
+import re
 import subprocess
 import threading
 import time
@@ -22,6 +23,15 @@ from resp import PATIENCE
 NEW, OLD = os.environ["QUORATE"], os.environ.get("QUORATE_PREVIOUS")
 pytestmark = pytest.mark.skipif(not OLD, reason="`make upgrade` names the binary of the last release")
 
+
+def protocol_and_format(binary):
+    said = subprocess.check_output([binary, "--version"], text=True)
+    return tuple(map(int, re.search(r"protocol (\d+), data directory format (\d+)", said).groups()))
+
+
+NEW_PROTOCOL, NEW_FORMAT = protocol_and_format(NEW)
+OLD_PROTOCOL, OLD_FORMAT = protocol_and_format(OLD or NEW)
+FINALISED = NEW_PROTOCOL, {(NEW_PROTOCOL, NEW_FORMAT)}
 MIXES = {"quorum": "50r50w", "linearizable": "40r40w20c"}
 LARGE_TRANSACTION = ["txn", "--timeout", "30s", *(f"put many:{key} 1" for key in range(129))]
 
@@ -47,10 +57,14 @@ def commands(nodes, process, binary, stop):
             nodes.run("put", key, value, "--level", level, binary=binary)
             seen.append(operation(process, "write", key, value, level, call))
             call = time.monotonic_ns()
-            # A blind put that was retried leaves the old value as a sibling.
+            # Below version 20, a blind put that was retried leaves the old value as a sibling.
             values = [it["value"] for it in nodes.json("get", key, "--level", level, binary=binary)["siblings"]]
             seen.append(operation(process, "read", key, values[0] if len(values) == 1 else values, level, call))
     return seen
+
+
+def write_history(path, lines):
+    path.write_text("".join(json.dumps(line) + "\n" for line in lines))
 
 
 @contextmanager
@@ -65,7 +79,7 @@ def clients_of_both_releases(nodes, login):
         finally:
             stop.set()
     together = nodes.home / "commands.jsonl"
-    together.write_text("".join(json.dumps(line) + "\n" for seen in commanded for line in seen.result()))
+    write_history(together, [line for seen in commanded for line in seen.result()])
     earlier = set()
     for history in [together, *benched.result()]:
         lines = [json.loads(line) for line in history.read_text().splitlines()]
@@ -74,9 +88,10 @@ def clients_of_both_releases(nodes, login):
         for read in (it for it in operations if it.get("level") == "quorum" and isinstance(it.get("value"), list)):
             read["value"] = [value for value in read["value"] if value not in earlier]
         earlier |= {it["value"] for it in operations if it["op"] in ("write", "cas")}
-        history.write_text("".join(json.dumps(line) + "\n" for line in lines))
-        # A compare-and-set that has observed another value has been served.
-        failed = [it for it in operations if it["outcome"] != "ok" and "observed" not in it]
+        header = next((line["header"] for line in lines if "header" in line), {}) | {"cluster_version": OLD_PROTOCOL}
+        write_history(history, [{"header": header}, *(line for line in lines if "header" not in line)])
+        # A compare-and-set that has met a conflict has been served. Its retry is told only the token.
+        failed = [it for it in operations if it["outcome"] != "ok" and not {"observed", "token"} & it.keys()]
         assert len(operations) > 20 and not failed, history
         nodes.run("check", history)
 
@@ -88,15 +103,15 @@ def restart_all(nodes, binary, turn, login):
             nodes.stop(node)
             nodes.run("put", f"missed:{turn}:{node}", "value", login=login)
             nodes.start(node, binary=binary)
-            # The old binary says that it is ready too early.
-            nodes.until_ready() if binary == OLD else eventually(lambda: nodes.is_ready(node))
+            # A binary of protocol 18 says that it is ready too early.
+            nodes.until_ready() if (binary, OLD_PROTOCOL) == (OLD, 18) else eventually(lambda: nodes.is_ready(node))
         nodes.run("sync")
         # The users are agreed on by nodes of both releases.
         nodes.run("user", "set", "app", "--allow", f"read:default/{turn}:{node}")
         path = f"/v1/replicas/default/missed:{turn}:{node}"
         eventually(lambda: nodes.http("GET", path, "app").text.count('"value":"value"') == 3)
         if binary == NEW and node == 1:
-            assert "n2 speaks protocol 18" in nodes.run("upgrade", "finalize", code=6)
+            assert f"n2 speaks protocol {OLD_PROTOCOL}" in nodes.run("upgrade", "finalize", code=6)
     assert nodes.run("get", "old", "--level", "all", login=login) == "value"
 
 
@@ -110,25 +125,29 @@ def test_nodes_are_upgraded_and_go_back_and_are_finalised_while_clients_work(tmp
         login = nodes.user("app", "write:default")
         nodes.run("put", "old", "value", "--level", "all")
         with clients_of_both_releases(nodes, login):
-            for turn, (binary, protocol) in enumerate([(NEW, 19), (OLD, 18), (NEW, 19)]):
+            for turn, (binary, protocol) in enumerate([(NEW, NEW_PROTOCOL), (OLD, OLD_PROTOCOL), (NEW, NEW_PROTOCOL)]):
                 restart_all(nodes, binary, turn, login)
-                assert versions(nodes) == (18, {(protocol, 12)})
+                assert versions(nodes) == (OLD_PROTOCOL, {(protocol, OLD_FORMAT)})
                 nodes.run("put", "scoped", turn, "--level", "local_quorum", "--region", "eu")
-                assert "is finalised" in " ".join(nodes.run(*LARGE_TRANSACTION, code=2).split())
+                if OLD_PROTOCOL == 18:
+                    assert "is finalised" in " ".join(nodes.run(*LARGE_TRANSACTION, code=2).split())
+                else:
+                    nodes.run(*LARGE_TRANSACTION)
             script = "redis.call('rpush', 'q', 'a', 'b', 'c') redis.call('lrem', 'q', 1, 'b') redis.call('incr', 'n')"
             redis = nodes.redis("app")
             assert redis("EVALSHA", redis("SCRIPT", "LOAD", script), 0) is None
             assert [redis("BLPOP", "q", 1), redis("LRANGE", "q", 0, -1)] == [["q", "a"], ["c"]]
-            assert "regions only after" in nodes.run("region", "add", "eu", "n1", "--yes", code=2)
+            if OLD_PROTOCOL == 18:
+                assert "regions only after" in nodes.run("region", "add", "eu", "n1", "--yes", code=2)
             with counting(nodes.redis("app"), "hits:finalize"):
                 nodes.run("upgrade", "finalize")
-            assert versions(nodes) == (19, {(19, 13)})
+            assert versions(nodes) == FINALISED
             nodes.run("upgrade", "finalize")
             nodes.run(*LARGE_TRANSACTION)
             # An operator's old command line reads the layout, and changes it.
             nodes.run("bucket", "create", "later", binary=OLD)
             assert "later" in nodes.run("bucket", "list", binary=OLD)
-            assert versions(nodes)[0] == 19
+            assert versions(nodes)[0] == NEW_PROTOCOL
             nodes.run(*"region add eu n1 n2 --yes".split())
             nodes.run(*"region add us n3 --yes".split())
             nodes.run(*"bucket set default --replicas eu=2,us=1".split())
@@ -136,19 +155,56 @@ def test_nodes_are_upgraded_and_go_back_and_are_finalised_while_clients_work(tmp
             assert nodes.run("get", "old", "--level", "local_quorum@us") == nodes.run("get", "old", binary=OLD)
             assert "later" in nodes.run("bucket", "list", binary=OLD)
 
-        # An old client reads a collection only as one value.
         redis = nodes.redis("app")
         assert [redis("RPUSH", "large", "v" * 800_000) for _ in range(3)][-1] == 3
-        assert nodes.run("get", "large", "--output", "raw", binary=OLD).count("v" * 800_000) == 3
+        # A client of protocol 18 reads a collection only as one value.
+        read = "get large --output raw" if OLD_PROTOCOL == 18 else "call LRANGE large 0 2"
+        assert nodes.run(*read.split(), binary=OLD).count("v" * 800_000) == 3
 
         nodes.stop(3)
         nodes.start(3, binary=OLD)
-        assert nodes.ended(3) != 0 and "was written in format 13" in nodes.log(3)
+        assert nodes.ended(3) != 0 and f"was written in format {NEW_FORMAT}" in nodes.log(3)
         nodes.start(3)
         nodes.run("cert", f"n4={nodes.host(4)}")
         nodes.configure(4, [4])
         nodes.start(4, "--init", "--join", f"{nodes.host(1)}:7400", binary=OLD)
-        assert nodes.ended(4) != 0 and "the cluster is at version 19" in " ".join(nodes.log(4).split())
+        assert nodes.ended(4) != 0 and f"the cluster is at version {NEW_PROTOCOL}" in " ".join(nodes.log(4).split())
+
+
+def test_quorum_is_a_map_once_the_upgrade_is_finalised(tmp_path):
+    """Also for keys that the old release has written, and for a retry whose first attempt never arrived."""
+    keys = [f"key:{number}" for number in range(30)]
+
+    def ask(node, method, key, value=None, level="quorum", headers=None):
+        answer = nodes.http(method, f"/v1/kv/default/{key}?level={level}", node=node, data=value, headers=headers)
+        assert answer.status_code in (200, 204, 404), answer.text
+        return answer.text if answer.status_code == 200 else value
+
+    def retry():
+        greeting = nodes.http("POST", "/v1/clients").json()
+        return {"Idempotency-Key": f"{greeting['client']}.0.1.{greeting['now_ms']}", "Quorate-Attempt": "2"}
+
+    def has_retry_replaced():
+        for value, headers in ("old", None), ("new", retry()):
+            nodes.http("PUT", "/v1/kv/default/probe?level=all", data=value, headers=headers)
+        return nodes.http("GET", "/v1/kv/default/probe").text == "new"
+
+    with Nodes(tmp_path, tls=False, binary=OLD) as nodes:
+        for key, level in zip(keys, itertools.cycle(["all", "linearizable"])):
+            ask(1, "PUT", key, f"{key} old", level)
+        for node in 1, 2, 3:
+            nodes.stop(node)
+            nodes.start(node)
+            nodes.until_ready()
+        assert not has_retry_replaced()
+        nodes.run("upgrade", "finalize")
+        # Replicas that have just started cannot vouch for the earlier attempts of a write.
+        eventually(has_retry_replaced)
+        for key, (one, two, three) in zip(keys, itertools.cycle(itertools.permutations((1, 2, 3)))):
+            assert ask(one, "PUT", key, f"{key} retried", headers=retry()) == ask(two, "GET", key)
+            for method, value in ("DELETE", None), ("PUT", f"{key} new"):
+                ask(one, "PUT", key, f"{key} before {method}", "linearizable")
+                assert ask(two, method, key, value) == ask(three, "GET", key, level="all")
 
 
 def test_both_releases_found_a_cluster_together_and_join_it(tmp_path):
@@ -165,14 +221,20 @@ def test_both_releases_found_a_cluster_together_and_join_it(tmp_path):
             nodes.start(node, mode, "--join", f"{nodes.host(member)}:7400", binary=binary)
             nodes.until_ready()
         assert nodes.run("get", "key", "--level", "linearizable", node=5) == "value"
-        assert versions(nodes) == (18, {(18, 12), (19, 12)})
+        assert versions(nodes) == (OLD_PROTOCOL, {(OLD_PROTOCOL, OLD_FORMAT), (NEW_PROTOCOL, OLD_FORMAT)})
 
         nodes.lose(3)
         nodes.start(3, "--auto")
-        eventually(lambda: "cannot rebuild it under its name" in nodes.log(3))
-        assert "n3 does not answer" in nodes.run("upgrade", "status")
+        if OLD_PROTOCOL == 18:
+            eventually(lambda: "cannot rebuild it under its name" in nodes.log(3))
+            assert "n3 does not answer" in nodes.run("upgrade", "status")
+        else:
+            nodes.until_ready()
+            eventually(lambda: nodes.run("get", "key", "--level", "all", node=3, code=None) == "value")
+            assert versions(nodes) == (OLD_PROTOCOL, {(OLD_PROTOCOL, OLD_FORMAT), (NEW_PROTOCOL, OLD_FORMAT)})
 
 
+@pytest.mark.skipif(OLD_FORMAT > 12, reason="only data of format 12 are migrated")
 def test_nodes_are_killed_while_they_migrate_their_data(tmp_path):
     count, begun, ended = 100_000, "building the repair index", "the repair index is complete"
     (tmp_path / "rows.tsv").write_text("".join(f"key:{it}\t{it:0600}\n" for it in range(count)))
@@ -196,13 +258,13 @@ def test_nodes_are_killed_while_they_migrate_their_data(tmp_path):
             nodes.start(node)
             nodes.until_ready()
         nodes.run("load", "rows.tsv", "--level", "all")
-        assert versions(nodes) == (18, {(19, 12)})
+        assert versions(nodes) == (OLD_PROTOCOL, {(NEW_PROTOCOL, OLD_FORMAT)})
         with ThreadPoolExecutor() as pool:
             kills = pool.map(kill_again_and_again, (1, 2, 3))
             eventually(lambda: nodes.json("upgrade", "finalize", code=None)["outcome"] == "ok")
             assert sum(kills) > 0
         nodes.until_ready()
-        assert versions(nodes) == (19, {(19, 13)})
+        assert versions(nodes) == FINALISED
         assert f"{count}" in nodes.run("count", "--level", "all")
         # A kill may come between the last page and its line in the log.
         eventually(lambda: sum(ended in nodes.log(node) for node in (1, 2, 3)) >= 2)
