@@ -83,6 +83,7 @@ test-long: binary model ## run what takes hours: all models, SEEDS of each workl
 	scripts/simulate-workloads "$(BINARY)" $(SEEDS) "$(CARGO_TARGET_DIR)/failure" </dev/null
 	"$(BINARY)" sim --catalogue "$(CARGO_TARGET_DIR)/bug-catalogue.md" --trials 2 --seeds 2000 </dev/null
 	KILLS=200 POWER_FAILURES=20 $(MAKE) --no-print-directory test-doors ARGS='-k test_crashes'
+	OPERATIONS=100000 $(MAKE) --no-print-directory test-doors ARGS='-k test_dictionary'
 	scripts/check-api </dev/null
 	scripts/check-install </dev/null
 

@@ -149,14 +149,17 @@ class _Client(Handle[Mode]):
         ttl: Time | None = None,
         op_id: str | None = None,
     ) -> Written:
-        """Replaces what `context` has seen, or without one what the coordinator has. The value expires after `ttl`."""
+        """Replaces what `context` has seen. The value expires after `ttl`.
+
+        Without a context, at `quorum` and above, it replaces every write that was acknowledged at such a level.
+        """
         return await self._mode.run(self._at(level).put(key, value, context, ttl, op_id))
 
     @operation
     async def delete(
         self, key: Key, *, level: str | None = None, context: str | None = None, op_id: str | None = None
     ) -> Written:
-        """Deletes what `context` has seen, or without one what the coordinator has."""
+        """Deletes what `context` has seen, or without one what `put` would replace."""
         return await self._mode.run(self._at(level).delete(key, context, op_id))
 
     @operation

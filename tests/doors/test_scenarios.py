@@ -20,6 +20,11 @@ session. Fields in brackets may be absent.
                                                       so has moved it
     watch     key                                     null; follows the keys with this prefix
     next                                              {key, values} of the watch's next key
+
+Only Python has the field `via`, which names the node to ask, and these:
+
+    get_many  keys                                    the values of each
+    put_many  pairs                                   the contexts
 """
 
 import contextlib

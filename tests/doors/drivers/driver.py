@@ -15,7 +15,7 @@ def run(op, timeout_ms, key=None, value=None, level=None, context=None, ttl_ms=N
         login = {name: more.get(name) for name in ("authority", "user", "password")}
         client = quorate.Client(more["seeds"], connect_timeout=timeout_ms / 1000, **login).__enter__()
         return None
-    kv = client.bucket(more.get("bucket", "default"))
+    kv = client.bucket(more.get("bucket", "default")).using(via=more.get("via"))
     kv = kv.using(level=level, timeout=timeout_ms / 1000, session=session if more.get("session") else None)
     ttl = ttl_ms and ttl_ms / 1000
     match op:
@@ -28,6 +28,10 @@ def run(op, timeout_ms, key=None, value=None, level=None, context=None, ttl_ms=N
             return kv.put(key, value, context=context, ttl=ttl).context
         case "delete":
             return kv.delete(key, context=context).context
+        case "get_many":
+            return [read.values for read in kv.read_many(more["keys"])]
+        case "put_many":
+            return [written.context for written in kv.put_many(more["pairs"])]
         case "merge":
             return kv.update(key, bytes, merge=lambda values: b",".join(sorted(set(b",".join(values).split(b",")))))
         case "cas":
@@ -76,6 +80,8 @@ def transfer(transaction, key, to, by):
 for line in sys.stdin.buffer:
     try:
         answer = {"ok": run(**json.loads(line))}
+    except quorate.BatchError as error:
+        answer = {"error": "OutcomeUnknown", "message": error, "operation": None}
     except quorate.NotApplied as error:
         answer = {"error": "NotApplied", "message": error, "operation": None}
     except quorate.OutcomeUnknown as error:
