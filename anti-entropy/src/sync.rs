@@ -211,7 +211,10 @@ pub fn taking(reply: ReplicaReply, ours: Ballot, epoch: RingEpoch, options: Opti
             return Taking::Apply(ReplicaRequest::Replicate { strict: None, delta: siblings });
         }
         ReplicaReply::Paxos(reply) => reply,
-        ReplicaReply::Stored | ReplicaReply::Refused(_) | ReplicaReply::Undecided { .. } => return Taking::LeftOut,
+        ReplicaReply::Stored
+        | ReplicaReply::Refused(_)
+        | ReplicaReply::Undecided { .. }
+        | ReplicaReply::Recalled { .. } => return Taking::LeftOut,
     };
     let PaxosReply::View(view) = *reply else { return Taking::LeftOut };
     let is_chosen = is_chosen(view.accepted, view.decided, options);

@@ -13,7 +13,7 @@ use quorate_protocol::membership::rebalance::Rebalancer;
 use quorate_protocol::notes::Mark;
 use quorate_protocol::paxos::{Ballots, Confirmation, Confirmed};
 use quorate_protocol::version::sealed::ContextSeal;
-use quorate_protocol::{ClientId, KeyEpoch, OpId, Options, ProtocolVersion, Tick};
+use quorate_protocol::{BootId, ClientId, KeyEpoch, OpId, Options, ProtocolVersion, Tick};
 use quorate_ring::{NodeId, PlacementError};
 
 use crate::admission::auth::Logins;
@@ -34,6 +34,7 @@ use crate::message::GatewayInbox;
 use crate::message::PurgedMark;
 use crate::repair::scrub::Scrub;
 use crate::repair::sync::copy::Copier;
+use crate::replica::announcements::Announcements;
 use crate::replica::disk_latency::DiskLatency;
 use crate::replica::loading::Loads;
 use crate::replica::metadata::NodeRecord;
@@ -42,6 +43,9 @@ use crate::replica::undecided::Undecided;
 use crate::snapshot::Snapshots;
 use crate::task::{ClientLoad, Signal, lock};
 use crate::transaction::recovery::Transactions;
+
+/// The notes of announced dots may take an eighth as much memory as requests, and at least this.
+const NOTE_BYTES_MIN: usize = 1 << 20;
 
 /// One process of a node. Its tasks share it by reference.
 pub struct Node<E: Env> {
@@ -69,6 +73,7 @@ pub struct Node<E: Env> {
     pub(crate) lags: Mutex<Lags>,
     /// The replica continues no key epoch below this one.
     pub(crate) epoch_floor: KeyEpoch,
+    pub(crate) announcements: Announcements,
     undecided: Mutex<Undecided>,
 
     logins: Mutex<Logins>,
@@ -146,6 +151,8 @@ pub struct Boot<'a> {
     pub layout: Arc<Layout>,
     /// The metadata as the last process has left it.
     pub last: &'a NodeRecord,
+    /// What the monotonic clock shows now.
+    pub began: Tick,
     /// The lowest key epoch that this process may continue.
     pub epoch_floor: KeyEpoch,
     /// The replica's state.
@@ -209,6 +216,12 @@ impl<E: Env> Node<E> {
         peers.set(&boot.layout, &settings);
         let mut identity = boot.identity;
         identity.region(neighbours(&boot.layout, id));
+        let note_bytes =
+            if options.awkward.remember_little { 0 } else { NOTE_BYTES_MIN.max(settings.request_memory / 8) };
+        let announcements = Announcements::new(boot.layout.epoch(), note_bytes);
+        if boot.last.boot != BootId(0) {
+            announcements.forgot(boot.began);
+        }
         Ok(Self {
             env,
             disk,
@@ -225,6 +238,7 @@ impl<E: Env> Node<E> {
             lags: Mutex::default(),
             logins: Logins::new(boot.secret).into(),
             epoch_floor: boot.epoch_floor,
+            announcements,
             undecided: Mutex::default(),
             in_flight: InFlight::new(settings.requests_max),
             memory: Budget::new(settings.request_memory),

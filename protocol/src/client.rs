@@ -6,6 +6,7 @@
 //! - [`retry`]: coordinators, attempts, back-off, the total deadline;
 //! - [`hedging`]: when a stalled coordinator is given up early;
 //! - [`op_ids`]: operation ids, request slots and confirmations;
+//! - [`unsettled`]: linearizable writes whose outcome is unknown;
 //! - [`cluster_time`]: the time of day that operation ids carry;
 //! - [`watch`]: watches on keys.
 
@@ -13,4 +14,5 @@ pub mod cluster_time;
 pub mod hedging;
 pub mod op_ids;
 pub mod retry;
+pub mod unsettled;
 pub mod watch;

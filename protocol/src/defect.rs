@@ -93,6 +93,8 @@ defects! {
         "A round of consensus takes a value that has expired for one that is there."
     ExpiryNotAgreed "expiry-not-agreed"
         "A linearizable read returns a value that has expired, and runs no round to agree on its expiry."
+    RenewalStampedAnew "renewal-stamped-anew"
+        "A change of a value's expiry gives it a new stamp, so that it hides a concurrent put."
     // Versions.
     RepairOverwrites "repair-overwrites"
         "A replica stores what it is sent in place of what it holds instead of merging the two."
@@ -109,6 +111,23 @@ defects! {
          included."
     TombstoneDroppedEarly "tombstone-dropped-early"
         "A replica drops a tombstone and its context as soon as they arrive."
+    // Blind writes.
+    WriteWithoutRead "write-without-read"
+        "A blind write at a strict level replaces only what its coordinator holds."
+    WriteMissesChosen "write-misses-chosen"
+        "A replica does not tell a blind write that it has accepted a state which may be chosen."
+    EarlierAttemptNotCovered "earlier-attempt-not-covered"
+        "A retry does not cover the dots that were announced for its earlier attempts."
+    FoundAttemptIgnored "found-attempt-ignored"
+        "A retry that finds its earlier attempt replaces all that it has found."
+    EarlierAnswerEndsWrite "earlier-answer-ends-write"
+        "A client takes the answer to an earlier attempt of a blind write while a later one is under way."
+    AnnouncedDotReused "announced-dot-reused"
+        "A coordinator gives the dot that it has announced for a failed write to the next one."
+    StampedByClockAlone "stamped-by-clock-alone"
+        "A write has its coordinator's time, even if a version that it replaces has a later one."
+    SessionNotReplaced "session-not-replaced"
+        "A blind write does not replace what only its session has seen."
     // Retries and outcomes.
     RetryOverwrites "retry-overwrites"
         "A retried blind put that finds no trace of the first try replaces whatever its new coordinator has seen."
@@ -122,6 +141,8 @@ defects! {
         "A coordinator begins an eventual write after the time by which its client wanted it begun."
     DefiniteFailureAfterForward "definite-failure-after-forward"
         "A node that hears no more of a write it handed on reports it as not applied."
+    UnknownNotSettled "unknown-not-settled"
+        "A client sends a linearizable write although its last one to that key may still be applied."
     // Paxos.
     CleanJudgedByReplier "clean-judged-by-replier"
         "A replica leaves out of its answer the eventual versions that its own accepted state has seen, whether or not \
@@ -497,6 +518,8 @@ impl Defect {
                 | Self::OffsetNotCompared
                 | Self::BatchForgetsSending
                 | Self::BatchRenamesWrite
+                | Self::EarlierAnswerEndsWrite
+                | Self::UnknownNotSettled
         )
     }
 }

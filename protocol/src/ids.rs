@@ -59,6 +59,26 @@ pub struct KeyEpoch(pub u64);
 impl KeyEpoch {
     /// Marks the runs of fallbacks. No node counts so far.
     const FALLBACK: u64 = 1 << 52;
+    /// The bits from this one on hold its [`Series`].
+    const SERIES_SHIFT: u32 = 53;
+
+    /// The key epoch under which its node issues the dots of a series.
+    #[must_use]
+    pub fn in_series(self, series: Series) -> Self {
+        Self(self.base().0 | u64::from(series.0) << Self::SERIES_SHIFT)
+    }
+
+    /// None unless its dots are announced.
+    #[must_use]
+    pub fn series(self) -> Option<Series> {
+        Some(Series((self.0 >> Self::SERIES_SHIFT) as u8)).filter(|series| series.0 > 0)
+    }
+
+    /// The same without its series.
+    #[must_use]
+    pub fn base(self) -> Self {
+        Self(self.0 & ((1 << Self::SERIES_SHIFT) - 1))
+    }
 
     /// The same run, marked as one of a node that is no home of the key.
     #[must_use]
@@ -74,9 +94,32 @@ impl KeyEpoch {
 }
 
 impl fmt::Display for KeyEpoch {
-    /// `7`, or `f7` of a fallback.
+    /// `7`, or `f7` of a fallback, or `7a` in the first series.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}{}", if self.is_of_fallback() { "f" } else { "" }, self.0 & !Self::FALLBACK)
+        write!(f, "{}{}", if self.is_of_fallback() { "f" } else { "" }, self.base().0 & !Self::FALLBACK)?;
+        self.series().map_or(Ok(()), |Series(number)| write!(f, "{}", char::from(b'a' + (number - 1) % 26)))
+    }
+}
+
+/// Which of a key epoch's sequences of [announced](crate::quorum::announce) dots. Each counts from 1.
+///
+/// A write covers the unused dots of its series, and a retry takes such a dot for replaced. So all puts and deletes of
+/// one series must read the same kind of quorum, and commands must not share it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct Series(u8);
+
+impl Series {
+    /// Puts and deletes that read a majority of all replicas.
+    pub const MAJORITY: Self = Self(1);
+    /// Commands on a collection.
+    pub const COMMANDS: Self = Self(2);
+    /// Puts and deletes that read a majority in each region.
+    pub const EACH_REGION: Self = Self(3);
+
+    /// Puts and deletes that read a majority in the key's region with this index.
+    #[must_use]
+    pub fn of_region(index: u8) -> Self {
+        Self(Self::EACH_REGION.0 + 1 + index)
     }
 }
 

@@ -111,6 +111,8 @@ pub enum MintRefusal {
     Inapplicable(crate::paxos::state::Inapplicable),
     /// It is to replace counts that may not have arrived here.
     Behind,
+    /// It is a retried delete that cannot tell whether the values came after its first attempt.
+    NotDeleted,
     /// The local store cannot take the write.
     Store(Refusal),
 }
@@ -176,13 +178,7 @@ impl fmt::Display for Input {
             Self::Start => f.write_str("start"),
             Self::Minted(minted) => write!(f, "minted {}", minted.dot),
             Self::MintRefused(_) => f.write_str("mint refused"),
-            Self::Reply { from, reply } => match reply {
-                ReplicaReply::Undecided { siblings } => write!(f, "<- {from} Undecided {}", siblings.context()),
-                ReplicaReply::State { siblings } => write!(f, "<- {from} State {}", siblings.context()),
-                ReplicaReply::Stored => write!(f, "<- {from} Stored"),
-                ReplicaReply::Paxos(reply) => write!(f, "<- {from} {reply}"),
-                ReplicaReply::Refused(refusal) => write!(f, "<- {from} {refusal}"),
-            },
+            Self::Reply { from, reply } => write!(f, "<- {from} {reply}"),
             Self::PeerDown(node) => write!(f, "{node} down"),
             Self::HintKept(node) => write!(f, "hint for {node} kept"),
             Self::HintRefused(node) => write!(f, "hint for {node} refused"),

@@ -52,6 +52,8 @@ marks! {
     RetryFound,
     /// A retried write was found nowhere and applied.
     RetryReapplied,
+    /// No majority could tell a retry all its earlier attempts.
+    AttemptsForgotten,
     /// A write was answered as unknown, or a round was given up that may still be chosen.
     OutcomeUnknown,
     /// A level was refused because too few replicas were reachable.

@@ -15,44 +15,33 @@
 //! - *Upon `Replicate` in a bucket of linearizable writes only*: refuse versions that Paxos did not make. Repairs of
 //!   Paxos versions pass.
 //! - *Upon a Paxos message*: see [`crate::paxos`].
-//! - *Upon a mint* (the coordinator's own record): give the write a dot that was never given out before, and merge its
-//!   delta. Refuse before that if the key would have more live versions than its bucket allows, or more bytes than a
-//!   message carries, or the write a context that is too long. A merge is never refused: what several coordinators have
-//!   taken at the same time may together have more bytes than can be read, until a write replaces it.
+//! - *Upon `Announce`*: as upon a strict `Read`, but leave out what the coordinator has ([`crate::quorum::announce`]).
 //!
-//! **Dots are never given out twice.** `n` counts up within the record's key epoch. A fresh key epoch begins if the
-//! record has none, or one below `epoch_floor`. That is the first key epoch after an unclean stop: the stopped process
-//! may have sent a dot that was not yet durable. `n` is never derived from the context (riak_kv#679).
-//!
-//! [`record`] defines the record, and [`key`] its key in the store.
+//! [`record`] defines the record, [`key`] its key in the store, and `minting` how a coordinator applies a write.
 //!
 //! Sources: Dynamo (SOSP'07) §4.4; basho/riak_kv issue 679 and pull requests 1094, 1643.
 
 pub mod key;
+mod minting;
 pub mod record;
 
 use std::fmt;
 
-use bytes::Bytes;
-use quorate_ring::{NodeId, RingEpoch};
+use quorate_ring::RingEpoch;
 use serde::{Deserialize, Serialize};
 
-use crate::api::collection::Command;
+pub use self::minting::{Basis, Edit, Mint, Minted, Retry, Seen, TooManySiblings, mint, needs_fresh_epoch};
 use crate::defect::Defect;
-use crate::ids::{KeyEpoch, OpId};
-use crate::limits::CONTEXT_LEN_MAX;
-use crate::machine::MintRefusal;
 use crate::membership::protocol_version::ProtocolVersion;
 use crate::notes::{Mark, Notes};
 use crate::options::Options;
-use crate::pages::Pager;
 use crate::paxos;
 use crate::paxos::acceptor::BallotUsedTwice;
 use crate::paxos::message::{PaxosReply, PaxosRequest};
-use crate::replica::record::{KeyRecord, OwnDots, PartitionRecord, Role, WriteMode};
-use crate::version::context::{Actor, Context, Dot};
-use crate::version::hlc::Hlc;
-use crate::version::siblings::{Body, Known, Siblings, Writer};
+use crate::quorum::announce::{Announcement, Recalled};
+use crate::replica::record::{KeyRecord, PartitionRecord, Role, WriteMode};
+use crate::version::context::{Actor, DOT_BYTES};
+use crate::version::siblings::{Known, Siblings};
 
 /// What a coordinator asks of a replica, about one key.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -76,6 +65,13 @@ pub enum ReplicaRequest {
         /// What to do.
         request: PaxosRequest,
     },
+    /// From cluster version 20 on: note a write's dot, and return what its coordinator lacks.
+    Announce {
+        /// Act only at this ring epoch.
+        epoch: RingEpoch,
+        /// The write.
+        write: Box<Announcement>,
+    },
 }
 
 impl ReplicaRequest {
@@ -83,7 +79,7 @@ impl ReplicaRequest {
     #[must_use]
     pub fn is_mutation(&self) -> bool {
         match self {
-            Self::Read { .. } => false,
+            Self::Read { .. } | Self::Announce { .. } => false,
             Self::Replicate { .. } => true,
             Self::Paxos { request, .. } => request.is_mutation(),
         }
@@ -93,7 +89,7 @@ impl ReplicaRequest {
     #[must_use]
     pub fn is_slow(&self) -> bool {
         match self {
-            Self::Read { .. } => false,
+            Self::Read { .. } | Self::Announce { .. } => false,
             Self::Replicate { .. } => true,
             Self::Paxos { request, .. } => matches!(request, PaxosRequest::Accept { .. }),
         }
@@ -104,6 +100,7 @@ impl ReplicaRequest {
     pub fn bytes(&self) -> usize {
         match self {
             Self::Read { .. } => 0,
+            Self::Announce { write, .. } => write.context.bytes() + 3 * DOT_BYTES,
             Self::Replicate { delta, .. } => delta.bytes(),
             Self::Paxos { request, .. } => request.bytes(),
         }
@@ -112,7 +109,7 @@ impl ReplicaRequest {
     /// Whether an answer says what the replica holds, or that it holds nothing.
     fn reads_state(&self) -> bool {
         match self {
-            Self::Read { .. } => true,
+            Self::Read { .. } | Self::Announce { .. } => true,
             Self::Paxos { request, .. } => matches!(request, PaxosRequest::Read { .. } | PaxosRequest::Prepare { .. }),
             Self::Replicate { .. } => false,
         }
@@ -122,7 +119,7 @@ impl ReplicaRequest {
         match self {
             Self::Read { strict } | Self::Replicate { strict, .. } => *strict,
             Self::Paxos { request: PaxosRequest::Learn { .. }, .. } => None,
-            Self::Paxos { epoch, .. } => Some(*epoch),
+            Self::Paxos { epoch, .. } | Self::Announce { epoch, .. } => Some(*epoch),
         }
     }
 }
@@ -131,6 +128,7 @@ impl fmt::Display for ReplicaRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Read { .. } => f.write_str("Read"),
+            Self::Announce { write, .. } => write!(f, "Announce {}", write.dot),
             Self::Replicate { delta, .. } => write!(f, "Replicate {}", delta.context()),
             Self::Paxos { request, .. } => write!(f, "{request}"),
         }
@@ -155,6 +153,15 @@ pub enum ReplicaReply {
     Undecided {
         /// As in `State`.
         siblings: Siblings,
+    },
+    /// To the `Announce` of a retry. That of a first attempt gets `State` or `Undecided`.
+    Recalled {
+        /// What the coordinator lacks.
+        siblings: Siblings,
+        /// They may lack a linearizable write.
+        is_undecided: bool,
+        /// The other attempts.
+        recalled: Box<Recalled>,
     },
 }
 
@@ -224,13 +231,43 @@ pub enum Refusal {
 }
 
 impl ReplicaReply {
+    /// The reply to a strict read.
+    pub(crate) fn found(siblings: Siblings, is_undecided: bool) -> Self {
+        if is_undecided { Self::Undecided { siblings } } else { Self::State { siblings } }
+    }
+
+    /// The reply to an announcement, with what the replica remembers of the other attempts.
+    #[must_use]
+    pub fn recalling(self, recalled: Recalled) -> Self {
+        let is_undecided = matches!(self, Self::Undecided { .. });
+        let (Self::State { siblings } | Self::Undecided { siblings }) = self else { return self };
+        Self::Recalled { siblings, is_undecided, recalled: Box::new(recalled) }
+    }
+
     /// Roughly how many bytes it takes on the wire.
     #[must_use]
     pub fn bytes(&self) -> usize {
         match self {
             Self::State { siblings } | Self::Undecided { siblings } => siblings.bytes(),
+            Self::Recalled { siblings, recalled, .. } => siblings.bytes() + 2 * DOT_BYTES * recalled.attempts.len(),
             Self::Paxos(reply) => reply.bytes(),
             Self::Stored | Self::Refused(_) => 0,
+        }
+    }
+}
+
+impl fmt::Display for ReplicaReply {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::State { siblings } => write!(f, "State {}", siblings.context()),
+            Self::Undecided { siblings } => write!(f, "Undecided {}", siblings.context()),
+            Self::Recalled { siblings, is_undecided, recalled } => {
+                write!(f, "{}", Self::found(siblings.clone(), *is_undecided))?;
+                recalled.attempts.iter().try_for_each(|(dot, _)| write!(f, ", recalls {dot}"))
+            }
+            Self::Stored => f.write_str("Stored"),
+            Self::Paxos(reply) => write!(f, "{reply}"),
+            Self::Refused(refusal) => write!(f, "{refusal}"),
         }
     }
 }
@@ -254,6 +291,10 @@ pub fn apply(
             ReplicaReply::Undecided { siblings: record.eventual.clone() }
         }
         ReplicaRequest::Read { .. } => ReplicaReply::State { siblings: record.eventual.clone() },
+        ReplicaRequest::Announce { write, .. } => {
+            let is_undecided = record.may_hide_write(options) && !options.has(Defect::WriteMissesChosen);
+            ReplicaReply::found(write.lacking(&record.eventual), is_undecided)
+        }
         ReplicaRequest::Replicate { delta, .. } => {
             if !delta.is_well_formed() {
                 return ReplicaReply::Refused(Refusal::Malformed);
@@ -306,226 +347,6 @@ fn guard(
         Role::Refilling => Ok(()),
         Role::Leaving if matches!(request, ReplicaRequest::Read { strict: None }) => Ok(()),
         Role::Leaving | Role::Stranger => Err(Refusal::Stranger),
-    }
-}
-
-/// What a write has seen, and so what it replaces.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum Seen {
-    /// What the client read.
-    Context(Context),
-    /// No context given: whatever the coordinating replica has seen.
-    Blind,
-    /// Nothing, on purpose: every other version stays as a sibling.
-    Nothing,
-    /// A context that may have the dot of a removal from a collection, without the dots that were removed. A replica
-    /// must not take the one without the others. So the coordinator must have seen it all, and sends its whole state.
-    Partial(Context),
-}
-
-impl Seen {
-    /// Whether the context that the client of such a write gets is [partial](Seen::Partial).
-    pub(crate) fn leaves_partial(&self, delta: &Siblings, context: &Context) -> bool {
-        let lacks_replaced = || context.dots() + (delta.concurrent_with(context) as u64) < delta.context().dots();
-        match self {
-            Self::Partial(_) => true,
-            Self::Blind => delta.known().is_ahead() || lacks_replaced(),
-            Self::Context(_) | Self::Nothing => false,
-        }
-    }
-}
-
-/// A write that still lacks its dot.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Mint {
-    /// What it replaces.
-    pub seen: Seen,
-    /// What it puts.
-    pub body: Body,
-    /// The client's operation.
-    pub op: Option<OpId>,
-    /// The coordinator's clock.
-    pub hlc: Hlc,
-    /// Most live versions the key may have afterwards.
-    pub siblings_max: usize,
-    /// The key may hold counts that merge.
-    pub may_count: bool,
-    /// What it does instead of putting `body`.
-    pub edit: Option<Box<Edit>>,
-}
-
-/// A change of a collection or a counter that still lacks its dot.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Edit {
-    /// The change.
-    pub command: Command,
-    /// An earlier attempt may have been applied. The time of the write is that of the first.
-    pub is_retry: bool,
-    /// What has expired by this time is removed first, in milliseconds since 1970.
-    pub now_ms: u64,
-    /// What the read before the write found on the replicas. It is merged first.
-    pub found: Siblings,
-}
-
-/// A write that has its dot.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Minted {
-    /// The new version's name.
-    pub dot: Dot,
-    /// The write as every replica merges it.
-    pub delta: Siblings,
-    /// The context for its client: what it had seen, and itself.
-    pub context: Context,
-    /// Live versions, this one included, that the coordinator holds afterwards.
-    pub live: usize,
-    /// The result of its command.
-    pub result: Option<Bytes>,
-    /// The size of the key's collection afterwards.
-    pub collection_bytes: usize,
-}
-
-/// A write was refused before it got a dot: the key would have had more live versions than its bucket allows.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct TooManySiblings {
-    /// Most live versions the bucket allows.
-    pub siblings_max: usize,
-    /// What a write must have seen to replace all that is there.
-    pub context: Context,
-    /// See [`Seen::Partial`].
-    pub is_partial: bool,
-}
-
-/// True when [`mint`] will need a fresh key epoch for this record.
-#[must_use]
-pub fn needs_fresh_epoch(record: &KeyRecord, epoch_floor: KeyEpoch, options: Options) -> bool {
-    match record.own {
-        None => true,
-        Some(own) => own.epoch < epoch_floor && !options.has(Defect::DotReusedAfterCrash),
-    }
-}
-
-/// Gives a write its dot and merges it into the coordinator's record.
-///
-/// `fresh` must be a key epoch that this node has never used for anything, and is consumed when [`needs_fresh_epoch`]
-/// holds.
-///
-/// # Errors
-/// It is beyond a limit, or does not apply to what is there. The record is unchanged and no dot given out.
-///
-/// # Panics
-/// If a fresh epoch is needed and none is given.
-pub fn mint(
-    record: &mut KeyRecord,
-    node: NodeId,
-    fresh: Option<KeyEpoch>,
-    mint: &Mint,
-    options: Options,
-    notes: &mut Notes,
-    pager: &Pager<'_>,
-) -> Result<Minted, MintRefusal> {
-    let changes_epoch = !options.has(Defect::DotFromContext);
-    let own = next_own(record.own, fresh.map(|epoch| if changes_epoch { epoch } else { KeyEpoch(0) }));
-    let dot = Dot { actor: Actor::Node { node, epoch: own.epoch }, n: own.n };
-    let writer = Writer { options, ..Writer::new(dot, mint.hlc, mint.op) };
-    if let Some(edit) = &mint.edit {
-        return mint_edit(record, own, edit, Writer { is_retry: edit.is_retry, ..writer }, pager);
-    }
-    let spares_siblings = !options.has(Defect::BlindPutCoversUnseen);
-    let is_partial = matches!(mint.seen, Seen::Partial(_));
-    let seen = match &mint.seen {
-        Seen::Context(context) | Seen::Partial(context) => {
-            // A replica must have a count to record how much of it a write removes.
-            let must_have_seen = if is_partial { !options.has(Defect::PartialContextUnseen) } else { mint.may_count };
-            if must_have_seen && !record.eventual.context().includes(context) {
-                return Err(MintRefusal::Behind);
-            }
-            context.clone()
-        }
-        Seen::Nothing if spares_siblings => Context::empty(),
-        Seen::Blind | Seen::Nothing => record.eventual.context().clone(),
-    };
-    assert!(options.defect.is_some() || !seen.covers(dot), "a new dot is in no context yet");
-    // Expired versions do not count as siblings.
-    let mut beside = record.eventual.clone();
-    beside.expire(mint.hlc.ms());
-    let beside = beside.concurrent_with(&seen);
-    if beside + 1 > mint.siblings_max {
-        notes.sometimes(Mark::SiblingLimitReached);
-        let (context, is_partial) = (record.eventual.context().clone(), record.eventual.known().is_ahead());
-        return Err(MintRefusal::TooManySiblings(TooManySiblings {
-            siblings_max: mint.siblings_max,
-            context,
-            is_partial,
-        }));
-    }
-    let covers_fields = !record.eventual.is_plain() && !options.has(Defect::DeleteDropsAhead);
-    let replaced = record.eventual.for_replacing(pager);
-    let delta = match mint.seen {
-        Seen::Blind if covers_fields => replaced.replaced(&mint.body, writer),
-        _ => replaced.replacing(seen, &mint.body, writer).map_err(MintRefusal::Inapplicable)?,
-    };
-    if delta.context().len() > CONTEXT_LEN_MAX {
-        return Err(MintRefusal::ContextTooLong);
-    }
-
-    let mut merged = record.eventual.clone().merged(&delta);
-    if is_partial {
-        merged.join_layers(pager);
-        merged.carry_new(pager);
-    }
-    let bytes = merged.bytes();
-    // A write that does not enlarge the key is allowed even above the limit.
-    if bytes > options.state_bytes_max && bytes > record.eventual.bytes() {
-        notes.sometimes(Mark::StateTooLarge);
-        return Err(MintRefusal::TooLarge { bytes });
-    }
-    if beside > 0 {
-        notes.sometimes(Mark::SiblingCreated);
-    }
-    record.own = Some(own);
-    record.eventual = merged;
-    let covered = if options.has(Defect::WriteContextCoversUnseen) { &record.eventual } else { &delta };
-    let (context, live) = (covered.context().clone(), record.eventual.live_count());
-    let delta = if is_partial { record.eventual.clone() } else { delta };
-    Ok(Minted { dot, context, live, delta, result: None, collection_bytes: record.eventual.collection_bytes() })
-}
-
-fn mint_edit(
-    record: &mut KeyRecord,
-    own: OwnDots,
-    edit: &Edit,
-    writer: Writer,
-    pager: &Pager<'_>,
-) -> Result<Minted, MintRefusal> {
-    let mut before = record.eventual.clone().merged(&edit.found);
-    before.join_layers(pager);
-    let edited = before.edited(std::slice::from_ref(&edit.command), writer, edit.now_ms, pager);
-    let edited = edited.map_err(MintRefusal::Inapplicable)?;
-    let (dot, delta, bytes) = (writer.dot, edited.delta(writer), edited.after.bytes());
-    let bytes_max = writer.options.state_bytes_max;
-    if bytes > bytes_max && bytes > before.bytes() {
-        return Err(MintRefusal::TooLarge { bytes });
-    }
-    // Each field of a delta has a context. With long ones the whole key is shorter.
-    let mut delta = if delta.bytes() > bytes_max { edited.after.clone() } else { delta };
-    delta.carry_new(pager);
-    (record.own, record.eventual) = (Some(own), edited.after);
-    let (context, live) = (Context::empty().with(dot), record.eventual.live_count());
-    Ok(Minted {
-        dot,
-        delta,
-        context,
-        live,
-        result: Some(edited.result),
-        collection_bytes: record.eventual.collection_bytes(),
-    })
-}
-
-fn next_own(own: Option<OwnDots>, fresh: Option<KeyEpoch>) -> OwnDots {
-    match (fresh, own) {
-        (Some(epoch), _) => OwnDots { epoch, n: 1 },
-        (None, Some(own)) => OwnDots { n: own.n + 1, ..own },
-        (None, None) => panic!("a record without own dots is given a fresh key epoch"),
     }
 }
 

@@ -111,6 +111,8 @@ pub(crate) struct Metrics {
     connections_closed: Family<ClosedLabels, Counter>,
     /// Operations that had to end at once when they should have continued after their answer.
     pub(crate) cut_short: Counter,
+    /// Retries of blind writes whose earlier attempts no majority remembered.
+    pub(crate) writes_retried_unsure: Counter,
     /// Calls that brought many writes.
     pub(crate) batches: Counter,
     pub(crate) access: admission::AccessMetrics,
@@ -169,6 +171,7 @@ impl Metrics {
             connection_bytes: Gauge::default(),
             connections_closed: Family::default(),
             cut_short: Counter::default(),
+            writes_retried_unsure: Counter::default(),
             batches: Counter::default(),
             access: admission::AccessMetrics::default(),
             in_flight: Gauge::default(),
@@ -263,6 +266,11 @@ impl Metrics {
             "cut_short",
             "Operations ended at once that should have gone on behind their answer",
             self.cut_short.clone(),
+        );
+        r.register(
+            "writes_retried_unsure",
+            "Retried blind writes whose earlier attempts no majority remembered",
+            self.writes_retried_unsure.clone(),
         );
         r.register(
             "batches",

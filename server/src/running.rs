@@ -50,7 +50,14 @@ use crate::server::{ServeError, stop};
 
 /// A node that was started. Clones are the same node.
 #[derive(Clone)]
-pub struct Running(KvService);
+pub struct Running(KvService, Shown);
+
+/// What the clients of a gateway see of a key with siblings.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Shown {
+    All,
+    Newest,
+}
 
 /// A connection to a gateway.
 pub struct GatewayConnection {
@@ -66,13 +73,19 @@ impl Running {
     pub(crate) fn new(server: Arc<Server>) -> Self {
         let principal = if server.tls.is_some() { Principal::Node(server.node.me()) } else { Principal::Anybody };
         let asker = Arc::new(Asker { principal, from: None });
-        Self(KvService { server, is_operators: false, asker, version: ProtocolVersion::NEWEST })
+        Self(KvService { server, is_operators: false, asker, version: ProtocolVersion::NEWEST }, Shown::All)
     }
 
     /// The same node, which serves calls with the rights of `principal`.
     #[must_use]
     pub fn serving(&self, principal: Principal) -> Self {
-        Self(KvService { asker: Arc::new(Asker { principal, from: None }), ..self.0.clone() })
+        Self(KvService { asker: Arc::new(Asker { principal, from: None }), ..self.0.clone() }, self.1)
+    }
+
+    /// The same node, for clients that see only the newest sibling. They never get one that it has hidden.
+    #[must_use]
+    pub fn showing_newest(&self) -> Self {
+        Self(self.0.clone(), Shown::Newest)
     }
 
     /// How it reaches other nodes.
@@ -321,7 +334,15 @@ impl Local for Running {
         layout.buckets().get(&bucket.id) == Some(bucket) && layout.regions().level(bucket) == regions.level(bucket)
     }
 
-    fn call(&self, request: KeyValueRequest) -> BoxFuture<'_, Result<KeyValueResponse, ServerError>> {
+    fn call(&self, mut request: KeyValueRequest) -> BoxFuture<'_, Result<KeyValueResponse, ServerError>> {
+        let shows_newest = self.1 == Shown::Newest;
+        match &mut request {
+            KeyValueRequest::Read { request } => request.shows_newest = shows_newest,
+            KeyValueRequest::Query { request } => request.read.shows_newest = shows_newest,
+            KeyValueRequest::Scan { request } => request.shows_newest = shows_newest,
+            KeyValueRequest::Commit { request } => request.shows_newest = shows_newest,
+            _ => {}
+        }
         self.0.begin(request)
     }
 }

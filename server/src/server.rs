@@ -315,7 +315,15 @@ pub(crate) fn open(
         Arc::new(Metrics::new(layout.buckets().values().map(|bucket| bucket.level), store.commit_durations()));
     let identity = IdentityCheck::new(layout.others(config.node.id), opened.standing, protocol);
     let (epoch_floor, storage) = (opened.epoch_floor, opened.storage);
-    let boot = Boot { layout, last: &opened.last, epoch_floor, storage, secret: rand::random(), identity };
+    let boot = Boot {
+        layout,
+        last: &opened.last,
+        epoch_floor,
+        storage,
+        secret: rand::random(),
+        identity,
+        began: Default::default(),
+    };
     let (clock, links) = (Clock::start(options.initial_faults.skew_ms), Arc::default());
     let env = TokioEnv::new(clock, Arc::clone(&links), Arc::clone(&metrics));
     let node = quorate_node::Node::new(env, store.clone(), settings(&config, protocol), boot)?;

@@ -85,8 +85,16 @@ async fn only_a_transaction_may_have_a_long_frame() {
     let commit = |count, part: Part| {
         let parts = keys(count, 128).into_iter().map(|key| KeyPart { key, part: part.clone(), ttl_ms: None }).collect();
         let (id, attempt) = (OpId { client: ClientId(1), lane: 0, seq: 1, issued_ms: 1 }, Attempt(0));
-        let request =
-            CommitRequest { id, attempt, since_ms: 1, parts, until_written: false, micros_left: 1, bulk: None };
+        let request = CommitRequest {
+            id,
+            attempt,
+            since_ms: 1,
+            parts,
+            until_written: false,
+            micros_left: 1,
+            bulk: None,
+            shows_newest: false,
+        };
         KeyValueRequest::Commit { request }
     };
     assert!(arrives(commit(1_024, put(MIB / 64))).await);

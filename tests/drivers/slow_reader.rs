@@ -27,6 +27,7 @@ fn read() -> ReadRequest {
         level: Some(Level::One.into()),
         seen: None,
         micros_left: 60_000_000,
+        shows_newest: false,
     }
 }
 

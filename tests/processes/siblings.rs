@@ -61,7 +61,7 @@ async fn an_old_context_replaces_what_it_has_seen_and_nothing_newer() {
 }
 
 #[tokio::test]
-async fn a_put_without_a_context_replaces_what_its_coordinator_has_seen() {
+async fn a_put_without_a_context_replaces_the_one_before_it() {
     let cluster = cluster().await;
     let client = cluster.client().await;
     let kv = at_all(&client);
@@ -69,8 +69,6 @@ async fn a_put_without_a_context_replaces_what_its_coordinator_has_seen() {
         kv.put("at-all", number.to_string()).await.unwrap_or_else(|error| panic!("{error}"));
         assert_eq!(values(&get(&kv, "at-all").await), [number.to_string()]);
     }
-    // At quorum one replica may lag behind, so that a blind put through it leaves what it had not seen beside it: at
-    // most one sibling per home replica.
     for number in 0..60 {
         client
             .put("at-quorum", number.to_string())
@@ -78,7 +76,7 @@ async fn a_put_without_a_context_replaces_what_its_coordinator_has_seen() {
             .await
             .unwrap_or_else(|error| panic!("{error}"));
         let found = values(&get(&client.default_bucket(), "at-quorum").await);
-        assert!(found.len() <= 3 && found.contains(&number.to_string()), "after {number}: {found:?}");
+        assert_eq!(found, [number.to_string()]);
     }
 }
 

@@ -66,6 +66,7 @@ impl Draft {
                     level,
                     seen: None,
                     micros_left: READ_MICROS,
+                    shows_newest: true,
                 });
                 let is_same =
                     |copy: &quorate_server::Draft| self.token.is_none() || self.token == copy.token.map(Token::from);

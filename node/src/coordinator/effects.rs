@@ -125,13 +125,15 @@ impl<'a, E: Env> Effects<'a, E> {
         &self,
         task: &mut Task<E::Trace>,
         ready: &mut Ready,
-        (mint, role): (Mint, Role),
+        (mut mint, role): (Mint, Role),
         mut fetcher: Fetcher,
     ) {
-        match dots::assign(self.node, &task.key, (role, task.level.base()), &mint, task.begin_by, &mut fetcher.set) {
+        match dots::assign(self.node, &task.key, (role, task.level.base()), &mut mint, task.begin_by, &mut fetcher.set)
+        {
             Ok((minted, after)) => {
                 // A write that has read the key holds all of it, in several copies.
-                task.held.bytes += minted.delta.bytes() + mint.edit.as_ref().map_or(0, |edit| edit.found.bytes());
+                task.held.bytes += minted.delta.bytes() + mint.basis.found.as_ref().map_or(0, Siblings::bytes);
+                task.reserved = None;
                 // The reply of the local replica comes after the dot.
                 ready.insert(0, Input::Minted(minted));
                 if after.is_some() || role == Role::Home {
@@ -206,11 +208,12 @@ impl<'a, E: Env> Effects<'a, E> {
         self.forward = Some(Forward { replica, needed, permit: caller.permit });
     }
 
-    /// Cancels the timers of an operation that has ended.
+    /// Cancels the timers of an operation that has ended, and gives up a dot that it has not used.
     pub(super) fn end(&mut self, mut task: Task<E::Trace>) {
         for (at, timer) in &task.timers {
             self.timers.remove(&(*at, task.id.number, *timer));
         }
+        task.reserved.inspect(|reserved| dots::release(self.node, task.key.stored(), *reserved));
         self.observe(&mut task, Step::Ended);
     }
 

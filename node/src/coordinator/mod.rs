@@ -23,7 +23,7 @@
 //! - *Upon a read that needs a round*: propose a change that does nothing. If the session has seen more than the state
 //!   that comes of it, try again a few times: a write at a weaker level may be on its way.
 //! - *Upon the hedge timer of a read, and a spent budget*: put the hedge off, unless a replica has stalled.
-//! - *Upon an undecided reply to a strict read or command*: read the key at `linearizable` for it (`resolve`).
+//! - *Upon an undecided reply to a strict read or write*: read the key at `linearizable` for it (`resolve`).
 
 pub(crate) mod commit_tracker;
 pub(crate) mod deferred;
@@ -218,11 +218,6 @@ impl<E: Env> Coordinator<E> {
             Err(failure) => return effects.answer(caller, Err(failure.of(request.operation.attempt()))),
         };
         let (now, Request { key, level, deadline, operation }) = (effects.node.now(), request);
-        let begin_by = if let Operation::Write { begin_by, .. } | Operation::Edit { begin_by, .. } = &operation {
-            *begin_by
-        } else {
-            None
-        };
         let machine = match (plan, operation) {
             (Plan::Linearizable(plan), Operation::Read { seen }) => {
                 let read = PendingRead { reader: Reader::Caller(caller), seen, began: now, rounds: 0 };
@@ -232,7 +227,7 @@ impl<E: Env> Coordinator<E> {
             (Plan::Write(plan), _) => Machine::Write(Box::new(Write::new(plan, now)), Some(caller)),
             _ => unreachable!("only reads look"),
         };
-        self.start(effects, key, (location, level, deadline, begin_by), machine);
+        self.start(effects, key, (location, level, deadline), machine);
     }
 
     /// Gives an operation an input, unless it has ended.
@@ -316,7 +311,7 @@ impl<E: Env> Coordinator<E> {
             operation: Operation::Read { seen },
         };
         let plan = plan(effects.node, &request, &task.location, Origin::Direct);
-        let aim = (task.location.clone(), task.level, task.deadline, task.begin_by);
+        let aim = (task.location.clone(), task.level, task.deadline);
         let key = task.key.clone();
         effects.end(task);
         let machine = match (machine, plan) {
@@ -343,11 +338,14 @@ impl<E: Env> Coordinator<E> {
         &mut self,
         effects: &mut Effects<'_, E>,
         key: Key,
-        (location, level, deadline, begin_by): (Location, ScopedLevel, Tick, Option<Tick>),
+        (location, level, deadline): (Location, ScopedLevel, Tick),
         machine: Machine,
     ) {
-        let task =
-            Task { begin_by, ..Task::new(effects.id(self.number()), machine.kind(), key, location, level, deadline) };
+        let mut task = Task::new(effects.id(self.number()), machine.kind(), key, location, level, deadline);
+        if let Machine::Write(write, _) = &machine {
+            task.begin_by = write.plan().begin_by;
+            task.reserved = write.plan().announcement.as_ref().map(|it| (it.op, it.dot));
+        }
         let mut operation = Running::new(task, machine);
         operation.step(effects, Input::Start, &mut self.out);
         self.run(effects, operation);
@@ -642,13 +640,14 @@ impl<E: Env> Running<E> {
 
     /// Gives its machine an input whose memory is already reserved.
     fn feed(&mut self, effects: &mut Effects<'_, E>, input: Input, out: &mut Outboxes) {
+        let now = effects.node.now();
+        let input = if let Machine::Write(write, _) = &mut self.machine { write.recall(now, input) } else { input };
         let needs_chosen = match &self.machine {
             Machine::Read(read, _) => read.needs_chosen(),
             Machine::Write(write, _) => write.needs_chosen(),
             Machine::Linearizable(..) | Machine::Propose(..) => false,
         };
         let Some(input) = self.undecided.filter(input, needs_chosen) else { return };
-        let now = effects.node.now();
         match &mut self.machine {
             Machine::Read(read, _) => read.step(now, input, &mut out.read),
             Machine::Write(write, _) => write.step(now, input, &mut out.write),

@@ -3,7 +3,7 @@
 use quorate_protocol::machine::{Input, Timer};
 use quorate_protocol::replica::key::Key;
 use quorate_protocol::replica::{Refusal, ReplicaReply};
-use quorate_protocol::{ScopedLevel, Tick};
+use quorate_protocol::{Dot, OpId, ScopedLevel, Tick};
 use quorate_ring::NodeId;
 use smallvec::SmallVec;
 
@@ -50,6 +50,8 @@ pub struct Task<T> {
     pub(super) deadline: Tick,
     /// When an eventual write must have begun.
     pub(super) begin_by: Option<Tick>,
+    /// Its operation id and its announced dot, until it has used that.
+    pub(super) reserved: Option<(OpId, Dot)>,
     /// Its memory.
     pub(super) held: Held,
     /// The timers to cancel when it ends.
@@ -66,7 +68,7 @@ impl<T: Default> Task<T> {
         deadline: Tick,
     ) -> Self {
         let (trace, held, timers) = Default::default();
-        Self { id, kind, key, level, trace, location, deadline, begin_by: None, held, timers }
+        Self { id, kind, key, level, trace, location, deadline, begin_by: None, reserved: None, held, timers }
     }
 }
 

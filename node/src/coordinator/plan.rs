@@ -3,15 +3,17 @@
 use std::sync::atomic::Ordering;
 
 use quorate_protocol::api::failure::{Failure, Reason};
+use quorate_protocol::ids::Series;
+use quorate_protocol::quorum::announce::Announcement;
 use quorate_protocol::quorum::read::ReadPlan;
 use quorate_protocol::quorum::route::{Route, route};
 use quorate_protocol::quorum::size::{ReadQuorum, WriteQuorum};
 use quorate_protocol::quorum::write::WritePlan;
 use quorate_protocol::replica::key::Key;
 use quorate_protocol::replica::record::Role;
-use quorate_protocol::replica::{Edit, Mint, Seen};
+use quorate_protocol::replica::{Edit, Mint, Refusal, Seen};
 use quorate_protocol::version::hlc::Hlc;
-use quorate_protocol::{Body, Context, Defect, Level, Scope, ScopedLevel, Siblings};
+use quorate_protocol::{Body, Context, Defect, Level, Scope, ScopedLevel};
 use quorate_ring::{NodeId, PreferenceList, Region};
 
 use super::Origin;
@@ -20,7 +22,7 @@ use crate::coordinator::request::{Operation, Request};
 use crate::membership::failure_detector::may_lack_writes;
 use crate::membership::placement::Location;
 use crate::membership::stalls;
-use crate::replica::disk_latency;
+use crate::replica::{disk_latency, dots};
 use crate::{Env, Node};
 
 /// How a request is served.
@@ -85,7 +87,11 @@ fn write(
     let quorum = WriteQuorum::of(level_of(node, request), location.homes.clone(), epoch, options)
         .map_err(Reason::InvalidLevel)?;
     let down = node.down(&location.homes);
-    let is_blind = matches!(request.operation, Operation::Write { seen: Seen::Blind, .. } | Operation::Edit { .. });
+    // At a strict level a put reads what it lacks. A command would have to fetch the pages too.
+    let is_blind = match &request.operation {
+        Operation::Write { seen, .. } => *seen == Seen::Blind && !request.level.base().is_strict(),
+        _ => true,
+    };
     let is_sync_off = node.settings.overrides.as_ref().is_some_and(|it| it.is_sync_off.load(Ordering::Relaxed));
     let has_caught_up = |replica| is_sync_off || node.peers.has_caught_up_with(replica);
     let nearby = nearby(node, request.level.scope().region(), &location.homes);
@@ -97,26 +103,53 @@ fn write(
     let needs_record = matches!(&request.operation, Operation::Edit { command, .. } if !command.only_adds());
     let (is_slow, was_forwarded) = (matches!(origin, Origin::SlowDisk), matches!(origin, Origin::Forwarded));
     match route((me, location.partition.role), lacks_writes || is_slow, &quorum, &down, was_forwarded) {
-        Route::Here(role) if role == Role::Home || (!needs_record && may_keep_hints()) => Ok(Plan::Write(WritePlan {
-            me,
-            role,
-            level: request.level.base(),
-            epoch,
-            since: location.partition.since,
-            down,
-            quorum,
-            mint: mint(node, &request.operation, location),
-            attempt: request.operation.attempt(),
-            deadline: request.deadline,
-            hint_after_micros: timing.hint_after + 2 * node.farthest(&location.homes),
-            search_micros: timing.stall_after,
-            options,
-        })),
+        Route::Here(role) if role == Role::Home || (!needs_record && may_keep_hints()) => {
+            let plan = WritePlan {
+                me,
+                role,
+                level: request.level.base(),
+                epoch,
+                since: location.partition.since,
+                down,
+                quorum,
+                mint: mint(node, &request.operation, location),
+                attempt: request.operation.attempt(),
+                announcement: None,
+                age_ms: 0,
+                begin_by: request.operation.begin_by(),
+                deadline: request.deadline,
+                hint_after_micros: timing.hint_after + 2 * node.farthest(&location.homes),
+                search_micros: timing.stall_after,
+                options,
+            };
+            announced(node, &request.key, location, plan).map(Plan::Write)
+        }
         Route::Forward(replica) => {
             Ok(Plan::Forward(responsive(node, location, nearby.as_ref(), replica), quorum.needed().count()))
         }
         Route::Here(_) | Route::Nowhere => Err(no_replica_reachable(&quorum, &down)),
     }
+}
+
+/// Reserves the dot of a write that announces it, unless too few replicas are up. Its operation must then start.
+fn announced(node: &Node<impl Env>, key: &Key, location: &Location, plan: WritePlan) -> Result<WritePlan, Failure> {
+    let WritePlan { mint, level, quorum, down, .. } = &plan;
+    let is_reachable = || quorum.needed().is_met(quorum.homes(), |replica| !down.contains(&replica));
+    let Some(op) = mint.op.filter(|_| dots::announces(mint, *level, location.partition.version) && is_reachable())
+    else {
+        return Ok(plan);
+    };
+    let (is_retry, is_command) = (plan.attempt.is_retry(), mint.edit.is_some());
+    let series = if is_command { Series::COMMANDS } else { quorum.series(*level) };
+    let (dot, context) = dots::reserve(node, key, *level, series).map_err(|refusal| match refusal {
+        Refusal::Overloaded => Reason::Overloaded,
+        refusal => Reason::Refused { refusal },
+    })?;
+    let begin_by = plan.begin_by.map_or(plan.deadline, |at| at.min(plan.deadline));
+    let (begins_within_micros, needs_values) = (begin_by.since(node.now()), is_retry || is_command);
+    let announcement = Announcement { op, dot, context, begins_within_micros, is_retry, needs_values };
+    let age_ms = mint.hlc.ms().cast_signed().saturating_sub_unsigned(op.issued_ms);
+    Ok(WritePlan { announcement: Some(Box::new(announcement)), age_ms, begin_by: Some(begin_by), ..plan })
 }
 
 /// The level of a request. Its region holds at every coordinator.
@@ -151,15 +184,34 @@ fn responsive(node: &Node<impl Env>, location: &Location, nearby: Option<&Prefer
 /// Builds the request that assigns a write its dot.
 fn mint(node: &Node<impl Env>, operation: &Operation, &Location { siblings_max, may_count, .. }: &Location) -> Mint {
     let (hlc, op) = (node.stamp(), operation.op());
-    let blind = Mint { seen: Seen::Blind, body: Body::Tombstone, op, hlc, siblings_max, may_count, edit: None };
+    let mut blind = Mint {
+        seen: Seen::Blind,
+        body: Body::Tombstone,
+        op,
+        hlc,
+        siblings_max,
+        may_count,
+        edit: None,
+        basis: Box::default(),
+    };
     match operation {
-        Operation::Write { seen, body, .. } => Mint { seen: seen.clone(), body: body.clone(), ..blind },
+        Operation::Write { seen, session, body, .. } => {
+            // A replica must have a count to record how much of it a write removes.
+            let follows_session = !may_count && !node.options().has(Defect::SessionNotReplaced);
+            if follows_session {
+                blind.basis.session.clone_from(session);
+            }
+            Mint { seen: seen.clone(), body: body.clone(), ..blind }
+        }
         Operation::Edit { attempt, command, age_ms, .. } => {
-            let (is_retry, now_ms) = (attempt.is_retry(), node.earliest_ms());
             // Two clocks have rounded their milliseconds down.
             let first_try = Hlc::at_ms(hlc.ms().saturating_sub(*age_ms) + 2).min(hlc);
-            let edit = Edit { command: command.clone(), is_retry, now_ms, found: Siblings::empty() };
-            Mint { hlc: if is_retry { first_try } else { hlc }, edit: Some(Box::new(edit)), ..blind }
+            let edit = Edit {
+                command: command.clone(),
+                first_try: attempt.is_retry().then_some(first_try),
+                now_ms: node.earliest_ms(),
+            };
+            Mint { edit: Some(Box::new(edit)), ..blind }
         }
         Operation::Read { .. } | Operation::Change { .. } | Operation::Own(_) => {
             unreachable!("only writes get a dot here")

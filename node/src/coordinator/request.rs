@@ -47,6 +47,8 @@ pub enum Operation {
         begin_by: Option<Tick>,
         /// What it replaces.
         seen: Seen,
+        /// What its session has seen, if a blind write can replace that.
+        session: Context,
         /// What it puts.
         body: Body,
     },
@@ -135,6 +137,12 @@ impl Operation {
         }
     }
 
+    /// The last tick at which an eventual write may begin.
+    #[must_use]
+    pub fn begin_by(&self) -> Option<Tick> {
+        if let Self::Write { begin_by, .. } | Self::Edit { begin_by, .. } = self { *begin_by } else { None }
+    }
+
     /// Validates an operation, and applies its level and extras. Every client write and change of one key passes here.
     ///
     /// # Errors
@@ -174,11 +182,11 @@ impl Operation {
             }
             Self::Read { .. } | Self::Own(_) => {}
         }
-        let Self::Write { op, attempt, begin_by, seen, body } = self else { return Ok(self) };
+        let Self::Write { op, attempt, begin_by, seen, session, body } = self else { return Ok(self) };
         check_write(level, seen == Seen::Blind, bucket.write_mode, bucket.name)?;
         bucket.check_blind(seen == Seen::Blind)?;
         if level != Level::Linearizable {
-            return Ok(Self::Write { op, attempt, begin_by, seen, body });
+            return Ok(Self::Write { op, attempt, begin_by, seen, session, body });
         }
         Ok(Self::Change { op, attempt, change: paxos::Change::Write(body) })
     }
@@ -324,7 +332,14 @@ mod tests {
     fn a_time_to_live_becomes_a_moment_and_nothing_that_is_no_time_does() {
         let op = OpId { client: ClientId(1), lane: 0, seq: 1, issued_ms: 1 };
         let value = Bytes::from_static(b"v");
-        let put = |body| Operation::Write { op, attempt: Attempt(0), begin_by: None, seen: Seen::Blind, body };
+        let put = |body| Operation::Write {
+            session: Context::empty(),
+            op,
+            attempt: Attempt(0),
+            begin_by: None,
+            seen: Seen::Blind,
+            body,
+        };
         let expiring = |operation: Operation, ttl_ms| operation.expiring(ttl_ms, || 1_000);
         let plain = put(Body::Value(value.clone()));
         assert_eq!(expiring(plain.clone(), None), Ok(plain.clone()));

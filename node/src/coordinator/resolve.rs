@@ -67,7 +67,7 @@ impl<E: Env> Coordinator<E> {
         let began = effects.node.now();
         let read = PendingRead { reader: Reader::Operation(task.id.number), seen: Context::empty(), began, rounds: 0 };
         let machine = Machine::Linearizable(Box::new(LinearizableRead::new(plan, began)), Some(read));
-        self.start(effects, request.key, (task.location.clone(), Level::Linearizable.into(), deadline, None), machine);
+        self.start(effects, request.key, (task.location.clone(), Level::Linearizable.into(), deadline), machine);
     }
 
     /// Lets the operations go on whose linearizable reads have ended.

@@ -12,7 +12,7 @@ use quorate_ring::NodeId;
 use crate::task::lock;
 use crate::{Env, Node};
 
-/// A peer's clock reading is ignored if it took longer to arrive: the clock would seem slow.
+/// A peer's clock reading is ignored if it took longer to arrive: it says too little.
 const AGE_MICROS_MAX: u64 = AHEAD_MS_MAX * 1_000 / 2;
 
 /// What the clocks of a machine show at one moment.
@@ -71,7 +71,7 @@ impl ClusterClock {
         if age_micros > AGE_MICROS_MAX {
             return None;
         }
-        self.majority.hear(peer, shown_ms, now.tick);
+        self.majority.hear(peer, shown_ms, age_micros, now.tick);
         let ahead_ms = now.wall_ms.cast_signed().saturating_sub(self.now_ms(now).cast_signed());
         let is_off = ahead_ms.unsigned_abs() > AHEAD_MS_MAX;
         let was_off = std::mem::replace(&mut self.is_off, is_off);

@@ -262,6 +262,10 @@ impl<E: Env> Node<E> {
     pub async fn switch(&self, layout: &Arc<Layout>, dropping: &[StoredPart]) {
         let ring = self.placement.map().ring_of(layout).expect("the layout was checked");
         let map = Map::new(Arc::clone(layout), ring, self.placement.overrides.as_deref());
+        self.announcements.switched(layout.epoch(), self.now());
+        if self.placement.map().layout.version() < layout.version() {
+            self.announcements.forgot(self.now());
+        }
         let before = self.placement.map.swap(Arc::new(Map { dropping: dropping.iter().copied().collect(), ..map }));
         self.env.observe(Event::LayoutSwitched(&before.layout, layout, dropping));
         while Arc::strong_count(&before) > 1 {

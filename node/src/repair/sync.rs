@@ -541,7 +541,9 @@ pub(crate) async fn versions(
     let siblings = match served.reply {
         ReplicaReply::State { siblings } | ReplicaReply::Undecided { siblings } => siblings,
         ReplicaReply::Refused(refusal) => return Err(refusal),
-        ReplicaReply::Stored | ReplicaReply::Paxos(_) => unreachable!("a read is answered with a state"),
+        ReplicaReply::Stored | ReplicaReply::Paxos(_) | ReplicaReply::Recalled { .. } => {
+            unreachable!("a read is answered with a state")
+        }
     };
     if let Some(written) = served.after {
         node.disk.durable(written).await?;

@@ -7,7 +7,7 @@
 //! | a state, shown to an eventual read | nothing: it is durable. If more was learnt since, the write of that |
 //! | *stored* | the write, unless the bucket gave that up for its weak levels; a hint waits in any bucket |
 //! | *promised*, *accepted* | the key's last write: the answer shows it |
-//! | a view, a rejection, *learned* | nothing: safety does not depend on them |
+//! | a view, a rejection, *learned*, the reply to an announcement | nothing: safety does not depend on them |
 //!
 //! [`waits`] decides, and [`Served::after`](super::Served::after) then names the write. Replies to a peer wait in
 //! [`until_durable`]. The reply to this node's own coordinator waits in [`Env::resume_when_durable`].
@@ -33,7 +33,7 @@ pub(super) fn waits(reply: &ReplicaReply, request: &ReplicaRequest, terms: &Term
             PaxosReply::Accepted { .. } | PaxosReply::Promised { .. } => true,
             PaxosReply::View(_) | PaxosReply::Rejected(_) | PaxosReply::Dirty { .. } | PaxosReply::Learned => false,
         },
-        ReplicaReply::Refused(_) => false,
+        ReplicaReply::Recalled { .. } | ReplicaReply::Refused(_) => false,
     };
     needs_sync && syncs_before_reply(terms.options)
 }

@@ -1,13 +1,14 @@
 //! Dots: the coordinating replica gives each eventual write a dot that was never used before.
 
 use quorate_anti_entropy::tombstones::Purged;
+use quorate_protocol::ids::Series;
 use quorate_protocol::machine::MintRefusal;
 use quorate_protocol::notes::{Mark, Notes};
 use quorate_protocol::pages::WorkingSet;
 use quorate_protocol::replica::key::{Key, StorageKey};
 use quorate_protocol::replica::record::Role;
-use quorate_protocol::replica::{Edit, Mint, Minted, Refusal, Seen, mint, needs_fresh_epoch};
-use quorate_protocol::{Context, Defect, KeyEpoch, KeyRecord, Level, Options, Tick};
+use quorate_protocol::replica::{Basis, Mint, Minted, Refusal, Seen, mint, needs_fresh_epoch};
+use quorate_protocol::{Context, Defect, Dot, KeyEpoch, KeyRecord, Level, OpId, Options, ProtocolVersion, Tick};
 use quorate_ring::NodeId;
 
 use super::acknowledgement::stored_waits;
@@ -53,7 +54,7 @@ impl Minter {
         self,
         store: &mut S,
         (key, record): (&StorageKey, &mut KeyRecord),
-        write: &Mint,
+        write: &mut Mint,
         is_late: impl FnOnce() -> bool,
         notes: &mut Notes,
     ) -> Result<Minted, MintRefusal> {
@@ -61,7 +62,7 @@ impl Minter {
             notes.sometimes(Mark::BeganTooLate);
             return Err(MintRefusal::Store(Refusal::Expired));
         }
-        let fresh = if needs_fresh_epoch(record, self.epoch_floor, self.options) {
+        let fresh = if write.basis.dot.is_none() && needs_fresh_epoch(record, self.epoch_floor, self.options) {
             let epoch = store.key_epoch().map_err(|error| MintRefusal::Store(error.into()))?;
             let is_unique = self.role != Role::Stranger || !self.options.has(Defect::FallbackRepeatsDots);
             let epoch = if is_unique { epoch } else { KeyEpoch(0) };
@@ -69,35 +70,61 @@ impl Minter {
         } else {
             None
         };
-        let mut attempt = |store: &mut S, record: &mut KeyRecord, write: &Mint| {
-            // After a missing page the changed record means nothing.
-            let mut changed = record.clone();
-            let minted =
-                store.with_pages(key, |pager| mint(&mut changed, self.me, fresh, write, self.options, notes, pager));
-            minted.map_err(|error| MintRefusal::Store(error.into()))?.inspect(|_| *record = changed)
-        };
-        let found = write.edit.as_ref().and_then(|edit| Some((edit, store.purged().left_of(&edit.found)?)));
-        if let Some((edit, found)) = found {
-            let write = Mint { edit: Some(Box::new(Edit { found, ..Edit::clone(edit) })), ..write.clone() };
-            return attempt(store, record, &write);
-        }
-        let seen = without_purged(&store.purged(), record, &write.seen, self.options);
-        let seen = seen.map(if matches!(write.seen, Seen::Partial(_)) { Seen::Partial } else { Seen::Context });
-        let shorter = seen.map(|seen| Mint { seen, ..write.clone() });
-        attempt(store, record, shorter.as_ref().unwrap_or(write))
+        leave_out_purged(&store.purged(), record, write, self.options);
+        // After a missing page the changed record means nothing.
+        let mut changed = record.clone();
+        let minted =
+            store.with_pages(key, |pager| mint(&mut changed, self.me, fresh, write, self.options, notes, pager));
+        minted.map_err(|error| MintRefusal::Store(error.into()))?.inspect(|_| *record = changed)
     }
 }
 
-/// A client's context without the purged actors that have no version in the record. None if it has no such actor.
-/// Otherwise a client that reuses the context of its last write would collect ever more of them.
-fn without_purged(purged: &Purged, record: &KeyRecord, seen: &Seen, options: Options) -> Option<Context> {
-    let (Seen::Context(seen) | Seen::Partial(seen)) = seen else { return None };
+/// Takes out of a write what this replica has purged.
+fn leave_out_purged(purged: &Purged, record: &KeyRecord, write: &mut Mint, options: Options) {
+    let Basis { found, session, retry, .. } = &mut *write.basis;
+    if let Some(left) = found.as_ref().and_then(|found| purged.left_of(found)) {
+        *found = Some(left);
+    }
+    if let Some(retry) = retry.as_mut().filter(|retry| retry.earlier.iter().any(|dot| purged.covers(*dot))) {
+        // Such an attempt was deleted, or was never applied and its key epoch has ended.
+        retry.earlier.retain(|dot| !purged.covers(*dot));
+        retry.is_complete = false;
+    }
+    let seen = if let Seen::Context(seen) | Seen::Partial(seen) = &mut write.seen { seen } else { session };
+    // A client that reuses the context of its last write would collect ever more purged actors.
     let is_purged = |actor| purged.has_all_of(actor, seen) || options.has(Defect::MergeDropsActor);
     let is_gone = |actor| is_purged(actor) && record.eventual.live().all(|(dot, _)| dot.actor != actor);
-    seen.each_actor().any(is_gone).then(|| seen.without_actors(is_gone))
+    if seen.each_actor().any(is_gone) {
+        *seen = seen.without_actors(is_gone);
+    }
 }
 
 impl Records {
+    /// Reserves a dot for a write that announces it. Also returns what this replica has seen of the key.
+    ///
+    /// # Errors
+    /// Nothing was reserved.
+    pub fn reserve<S: RecordStore>(
+        &mut self,
+        store: &mut S,
+        key: &StorageKey,
+        minter: Minter,
+        series: Series,
+    ) -> Result<(Dot, Context), Refusal> {
+        if self.is_closed {
+            return Err(Refusal::Overloaded);
+        }
+        let record = store.admit().and_then(|()| self.latest(store, key)).map_err(Into::into)?;
+        let Minter { me, epoch_floor, options, .. } = minter;
+        let dot = self.reservations.reserve((key, &record), (me, series), (epoch_floor, options), || store.key_epoch());
+        Ok((dot.map_err(Into::into)?, record.eventual.context().clone()))
+    }
+
+    /// Gives up a reserved dot whose write was not applied.
+    pub fn release(&mut self, key: &StorageKey, dot: Dot, options: Options) {
+        self.reservations.release(key, dot, options);
+    }
+
     /// Gives a write its dot. Also returns the disk write that this replica's acknowledgement waits for, if any.
     ///
     /// # Errors
@@ -107,7 +134,7 @@ impl Records {
         store: &mut S,
         key: &StorageKey,
         minter: Minter,
-        write: &Mint,
+        write: &mut Mint,
         is_late: impl FnOnce() -> bool,
         notes: &mut Notes,
     ) -> Result<(Minted, Option<WriteSeq>), MintRefusal> {
@@ -116,12 +143,22 @@ impl Records {
             return self.mint_as_fallback(store, key, minter, write, is_late, notes).map(|minted| (minted, None));
         }
         let waits = stored_waits(minter.level.is_strict(), minter.syncs_weak, options);
-        let transition =
-            |record: &mut KeyRecord, store: &mut S| minter.mint(store, (key, record), write, is_late, notes);
-        match self.change(store, key, Keeping::OnDisk, options, transition) {
-            Ok((minted, after)) => Ok((minted?, after.filter(|_| waits))),
-            Err(error) => Err(MintRefusal::Store(error.into())),
+        let claim = |dot| self.reservations.claim(key, dot, minter.epoch_floor).ok_or(Refusal::Expired);
+        let claim = write.basis.dot.map(claim).transpose().map_err(MintRefusal::Store)?;
+        let transition = |record: &mut KeyRecord, store: &mut S| {
+            write.basis.unused = claim.as_ref().map_or(Vec::new(), |claim| claim.unused(record.eventual.context()));
+            let minted = minter.mint(store, (key, record), write, is_late, notes)?;
+            claim.inspect(|claim| claim.adopt(record, options));
+            Ok::<_, MintRefusal>(minted)
+        };
+        let changed = self.change(store, key, Keeping::OnDisk, options, transition);
+        let (minted, after) = changed.map_err(|error| MintRefusal::Store(error.into()))?;
+        if write.basis.retry.as_ref().is_some_and(|retry| !retry.is_complete) {
+            notes.sometimes(Mark::AttemptsForgotten);
         }
+        let minted = minted?;
+        write.basis.dot.inspect(|dot| self.reservations.used(key, *dot));
+        Ok((minted, after.filter(|_| waits)))
     }
 
     fn mint_as_fallback<S: RecordStore>(
@@ -129,7 +166,7 @@ impl Records {
         store: &mut S,
         key: &StorageKey,
         minter: Minter,
-        write: &Mint,
+        write: &mut Mint,
         is_late: impl FnOnce() -> bool,
         notes: &mut Notes,
     ) -> Result<Minted, MintRefusal> {
@@ -145,23 +182,54 @@ impl Records {
     }
 }
 
+/// Whether a write announces its dot, in a cluster of this version.
+pub(crate) fn announces(write: &Mint, level: Level, version: ProtocolVersion) -> bool {
+    let is_repeatable = write.edit.as_ref().is_none_or(|edit| edit.command.is_repeatable());
+    level.is_strict() && write.seen == Seen::Blind && is_repeatable && version >= ProtocolVersion::V20
+}
+
+fn minter(node: &Node<impl Env>, key: &Key, (role, level): (Role, Level)) -> Minter {
+    let crate::Settings { id: me, fallback_keys_max, options, .. } = node.settings;
+    let syncs_weak = key.bucket().fsync_before_ack;
+    Minter { me, role, fallback_keys_max, epoch_floor: node.epoch_floor, level, syncs_weak, options }
+}
+
+/// Runs [`Records::reserve`] on this node, which is a replica of the key.
+pub(crate) fn reserve(
+    node: &Node<impl Env>,
+    key: &Key,
+    level: Level,
+    series: Series,
+) -> Result<(Dot, Context), Refusal> {
+    let (minter, key) = (minter(node, key, (Role::Home, level)), key.stored());
+    node.with_record(key, |records, store| Ok(records.reserve(store, key, minter, series)))?
+}
+
+/// Gives up the dot of an attempt that was not applied.
+pub(crate) fn release(node: &Node<impl Env>, key: &StorageKey, (op, dot): (OpId, Dot)) {
+    node.storage.records(key).release(key, dot, node.options());
+    node.announcements.withdraw(key, &op, dot);
+}
+
 /// Runs [`Records::mint`] on this node, which has `role` for the key. A write is refused after `begin_by`.
 pub(crate) fn assign(
     node: &Node<impl Env>,
     key: &Key,
     (role, level): (Role, Level),
-    write: &Mint,
+    write: &mut Mint,
     begin_by: Option<Tick>,
     set: &mut WorkingSet,
 ) -> Result<(Minted, Option<WriteSeq>), MintRefusal> {
-    let crate::Settings { id: me, fallback_keys_max, options, .. } = node.settings;
-    let (key, syncs_weak, mut notes) = (key.stored(), key.bucket().fsync_before_ack, Notes::default());
-    let minter = Minter { me, role, fallback_keys_max, epoch_floor: node.epoch_floor, level, syncs_weak, options };
+    let (minter, key, mut notes) = (minter(node, key, (role, level)), key.stored(), Notes::default());
     let is_late = || begin_by.is_some_and(|begin_by| begin_by < node.now());
     // Held, so that no record is written behind the wipe of its keyspace.
     let map = node.placement.map();
     if map.layout.is_retired(key.bucket()) {
         return Err(MintRefusal::Store(Refusal::UnknownBucket));
+    }
+    if write.basis.dot.is_none() && announces(write, level, map.layout.version()) {
+        // The upgrade was finalised during its read. A retry now counts on an announcement.
+        return Err(MintRefusal::Store(Refusal::Expired));
     }
     node.env.observe(Event::Minting(key, role));
     let minted = node.with_record_and_pages(key, set, |records, store| {

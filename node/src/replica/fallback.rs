@@ -77,6 +77,7 @@ mod tests {
             siblings_max: 4,
             may_count: false,
             edit: None,
+            basis: Box::default(),
         };
         let key = StorageKey::new(PartitionId(0), BucketId(0), key.as_bytes());
         fallback

@@ -4,6 +4,7 @@
 //! lock. `acknowledgement` says which reply then waits for the disk.
 
 pub(crate) mod acknowledgement;
+pub mod announcements;
 pub mod disk_latency;
 pub mod dots;
 pub(crate) mod fallback;
@@ -12,6 +13,7 @@ pub(crate) mod loading;
 pub mod metadata;
 pub mod pages;
 pub mod records;
+mod reservations;
 pub mod reserve;
 pub mod storage;
 pub mod undecided;
@@ -117,6 +119,11 @@ pub(crate) fn serve_with(
     });
     let (mut served, ahead_bytes) = served.unwrap_or_else(|refusal| (Served::refused(refusal), 0));
     served.lacks_pages = set.fault.is_some() && matches!(served.reply, ReplicaReply::Refused(_));
+    if let ReplicaRequest::Announce { write, .. } = request
+        && let Some(recalled) = node.announcements.note(key, write, partition.since, node.now())
+    {
+        served.reply = served.reply.recalling(recalled);
+    }
     if ahead_bytes > Shape::of(terms.options).context_bytes {
         node.storage.pages.catch_up(key, ahead_bytes);
     }
@@ -201,6 +208,10 @@ impl Records {
         let terms = &terms.with(store.purged().past());
         let served = match request {
             ReplicaRequest::Read { .. } => self.serve_read(store, key, request, terms, notes),
+            // No client is shown this, and a write may cover what a crash takes back. So it waits for no sync.
+            ReplicaRequest::Announce { .. } => self
+                .latest(store, key)
+                .map(|mut it| Served::now(apply(&mut it, &terms.partition, request, terms.options, notes))),
             ReplicaRequest::Replicate { strict, delta } => {
                 let left = if checks_purged { store.purged().left_of(delta) } else { None };
                 let left = left.map(|delta| ReplicaRequest::Replicate { strict: *strict, delta });
@@ -330,7 +341,7 @@ pub(crate) fn brought(request: &ReplicaRequest) -> Option<&Siblings> {
         ReplicaRequest::Paxos { request: PaxosRequest::Learn { state, .. }, .. } => {
             state.as_ref().map(|state| &state.siblings)
         }
-        ReplicaRequest::Read { .. } | ReplicaRequest::Paxos { .. } => None,
+        ReplicaRequest::Read { .. } | ReplicaRequest::Announce { .. } | ReplicaRequest::Paxos { .. } => None,
     }
 }
 

@@ -34,6 +34,7 @@ use quorate_ring::PartitionId;
 
 use self::slots::{Held, Slots};
 use crate::replica::fallback::Fallback;
+use crate::replica::reservations::Reservations;
 use crate::replica::write_queue::WriteSeq;
 
 /// Most keys with volatile state. The server has 256 of these tables: some thirty megabytes in all, and several times
@@ -110,9 +111,11 @@ pub trait RecordStore {
 pub struct Records {
     slots: Slots,
     sweep: u32,
-    is_closed: bool,
+    pub(super) is_closed: bool,
     /// The dots of keys that this node does not replicate.
     pub(crate) fallback: Fallback,
+    /// The dots that this node has announced, and that its records lack.
+    pub(super) reservations: Reservations,
 }
 
 impl Records {
@@ -225,16 +228,20 @@ impl Records {
         if let Some(retired) = store.purged().retired(deleted, options) {
             return Ok((retired, None));
         }
-        if !is_known || self.held(key) != Volatile::default() {
+        if !is_known || self.held(key) != Volatile::default() || self.reservations.has_waiting(key) {
             return Ok((Retired::No, None));
         }
-        self.change(store, key, Keeping::OnDisk, options, |record, _| {
+        let (retired, after) = self.change(store, key, Keeping::OnDisk, options, |record, _| {
             if record.deleted(now_ms, options).as_ref() != Some(deleted) {
                 return Retired::No;
             }
             record.own = None;
             Retired::Here
-        })
+        })?;
+        if retired == Retired::Here {
+            self.reservations.end(key);
+        }
+        Ok((retired, after))
     }
 
     /// The Paxos history that the purge summary must have before the key's record is removed.
@@ -297,7 +304,11 @@ impl Records {
             purged.left_of(&record.eventual).filter(|_| !is_end && checks_purged(options))
         };
         let Some(left) = left else { return Ok(()) };
-        let replace = |record: &mut KeyRecord, _: &mut S| record.eventual = left;
+        let replace = |record: &mut KeyRecord, _: &mut S| {
+            // Without its context, the record cannot tell which announced dots were used.
+            record.own = record.own.filter(|_| !left.is_empty());
+            record.eventual = left;
+        };
         self.change(store, key, Keeping::OnDisk, options, replace).map(|((), _)| ())
     }
 
@@ -393,6 +404,7 @@ impl Records {
     /// Forgets the keys of a part that the disk drops, with their pending writes.
     pub fn forget(&mut self, bucket: BucketId, partition: PartitionId) {
         self.slots.forget(bucket, partition);
+        self.reservations.end_part((bucket, partition));
     }
 
     /// Counts a sweep. Returns at most `count_max` keys whose volatile state is due for write-back.

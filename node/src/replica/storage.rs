@@ -237,7 +237,10 @@ impl Storage {
 
     /// See [`Metadata::stop`].
     pub fn stop(&self, all_written: bool) -> NodeRecord {
-        lock(&self.metadata).stop(all_written)
+        let has_reserved_dots = self.stripes.iter().any(|stripe| !lock(stripe).reservations.is_empty());
+        let record = lock(&self.metadata).stop(all_written);
+        // Dots that no record has were announced: the next process continues none of these key epochs.
+        if has_reserved_dots { NodeRecord { epoch_floor: record.epochs_reserved, ..record } } else { record }
     }
 }
 

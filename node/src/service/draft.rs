@@ -70,7 +70,7 @@ impl Draft {
         let is_chosen = accepted == decided || node.options().has(Defect::UnchosenVersionRead);
         let (token, is_held, copy) = (Some(state.token()), state.votes.has_writer(), state.siblings);
         let is_outdated = is_held || !copy.known().includes(&known) || copy.has_expired(node.latest_ms());
-        (is_chosen && !is_outdated).then(|| {
+        (is_chosen && !is_outdated && !copy.is_hidden()).then(|| {
             let values = shown(node, Level::Linearizable.into(), &copy);
             (Self { token, key, version: copy.clone(), copy, fetcher: Fetcher::unlimited(node) }, values)
         })

@@ -352,8 +352,14 @@ impl<E: Env> Guard<'_, E> {
         let Err(full) = quota.takes(payer, held, (true, true)) else { return Ok(()) };
         let (bucket, key) = (keys.bucket, keys.key.clone());
         // Replicas show a linearizable write a moment after it was acknowledged; two of them do so sooner than one.
-        let request =
-            ReadRequest { bucket, key, level: Some(Level::Quorum.into()), seen: None, micros_left: READ_MICROS };
+        let request = ReadRequest {
+            bucket,
+            key,
+            level: Some(Level::Quorum.into()),
+            seen: None,
+            micros_left: READ_MICROS,
+            shows_newest: false,
+        };
         let Ok(found) = Box::pin(read(self.node, request)).await else { return Err(full) };
         let is_replaced = |sibling: &&Sibling| match replaces {
             WriteContext::Seen(sealed) => {

@@ -75,6 +75,7 @@ pub(super) struct Version {
 pub(super) async fn find(node: &Node<impl Env>, request: ReadRequest) -> Result<Version, Failure> {
     let (begun, permit) = (node.now(), admit(node)?);
     let key = locate(node, request.bucket, &request.key)?;
+    let hides = request.shows_newest && key.bucket().show_newest;
     let seen = request.seen.as_ref().map_or(Ok(Context::empty()), |sealed| open(node, &key, sealed))?;
     let level = request.level.unwrap_or_else(|| node.placement.default_level(key.bucket()));
     let deadline = deadline(node, begun, request.micros_left);
@@ -90,6 +91,7 @@ pub(super) async fn find(node: &Node<impl Env>, request: ReadRequest) -> Result<
         Response::State { state, receipt } => (state.siblings.clone(), Some(state.token()), receipt),
         Response::Written(_) | Response::Decided(_) => unreachable!("a read finds something"),
     };
+    let siblings = if hides { siblings.without_hidden() } else { siblings };
     Ok(Version { key, siblings, deadline, level, begun, seen, token, receipt })
 }
 
@@ -134,7 +136,7 @@ pub async fn copy(node: &Node<impl Env>, id: BucketId, key: Bytes) -> Result<Vec
 /// The request is refused, or its level was not reached for some partition.
 pub async fn scan(node: &Node<impl Env>, request: ScanRequest) -> Result<ScanReply, Failure> {
     let (begun, _permit) = (node.now(), admit(node)?);
-    let ScanRequest { range, with_values, keys_max, partition: only, finishes, .. } = request;
+    let ScanRequest { range, with_values, keys_max, partition: only, finishes, shows_newest, .. } = request;
     let (bucket, layout) = (bucket(node, request.bucket)?, node.layout());
     let keyspace = layout.keyspace(bucket.id).ok_or(Refusal::UnknownBucket)?;
     let exists = |partition| layout.of_part((keyspace, partition)).is_some();
@@ -148,7 +150,10 @@ pub async fn scan(node: &Node<impl Env>, request: ScanRequest) -> Result<ScanRep
     let request = RangeRequest { epoch: node.epoch(), bucket: keyspace, partitions, range, with_values, keys_max };
     let page = page(node, request, (level, finishes && with_values), deadline, |bytes| reserve(node, bytes)).await;
     node.env.observe(Event::Answered(Op::Scan, level, begun, Ending::of(&page)));
-    let page = page?;
+    let mut page = page?;
+    if shows_newest && bucket.show_newest {
+        page.keys.retain(|(_, found)| !found.as_ref().is_ok_and(|found| found.is_hidden));
+    }
     if node.layout().is_retired(keyspace) {
         // Single keys may have failed because the bucket was cleared. The client asks for the page again.
         return Err(Refusal::UnknownBucket.into());

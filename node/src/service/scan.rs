@@ -139,7 +139,7 @@ async fn loaded(
     deadline: Tick,
 ) -> Result<Found, Failure> {
     let siblings = whole(node, &node.locate(bucket, key), found.siblings, deadline).await?;
-    Ok(Found { has_value: siblings.has_value(), siblings, state: found.state })
+    Ok(Found::new(siblings, found.state))
 }
 
 async fn carry_out(

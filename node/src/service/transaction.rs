@@ -40,6 +40,7 @@ pub struct Checked {
     begun: Tick,
     deadline: Tick,
     until_written: bool,
+    shows_newest: bool,
     /// How much work it is, without what its keys hold.
     work_bytes: usize,
     /// Memory that it needs once it begins.
@@ -52,7 +53,7 @@ pub struct Checked {
 /// # Errors
 /// It is refused.
 pub fn check_commit<E: Env>(node: &Node<E>, request: CommitRequest) -> Result<Checked, Failure> {
-    let CommitRequest { id, attempt, since_ms, parts, until_written, micros_left, bulk } = request;
+    let CommitRequest { id, attempt, since_ms, parts, until_written, micros_left, bulk, shows_newest } = request;
     let check = || {
         let (begun, permit, now_ms) = (node.now(), admit(node)?, node.latest_ms());
         admit_level(node, Level::Linearizable.into())?;
@@ -80,7 +81,17 @@ pub fn check_commit<E: Env>(node: &Node<E>, request: CommitRequest) -> Result<Ch
         let keys = KeyNames::from_iter(keys).kept_by(if bulk.is_some() { Role::Primary } else { Role::Peer });
         let commit = Commit { transaction: Arc::new(Transaction { id, since_ms, keys }), parts, attempt };
         let deadline = if bulk.is_some() { begun.after(micros_left) } else { deadline(node, begun, micros_left) };
-        Ok(Checked { commit, bulk, begun, deadline, until_written, work_bytes, further_bytes: further, _permit })
+        Ok(Checked {
+            commit,
+            bulk,
+            begun,
+            deadline,
+            until_written,
+            shows_newest,
+            work_bytes,
+            further_bytes: further,
+            _permit,
+        })
     };
     check().map_err(|failure: Failure| failure.of(attempt))
 }
@@ -94,17 +105,22 @@ pub async fn commit<E: Env>(node: &Node<E>, checked: Checked, answer: impl FnOnc
         Ok(held) => held,
         Err(failure) => return answer(Err(failure.of(checked.commit.attempt))),
     };
-    let of_key = |KeyAnswer { token, result, siblings }| KeyReply {
-        token,
-        result,
-        siblings: siblings.map(|siblings| shown(node, level, &siblings)),
+    let hides = |index: usize| {
+        let name = checked.commit.transaction.keys.iter().nth(index).filter(|_| checked.shows_newest);
+        name.is_some_and(|name| node.layout().bucket_in(name.bucket).is_some_and(|bucket| bucket.show_newest))
+    };
+    let of_key = |(index, answer): (usize, Option<KeyAnswer>)| {
+        let KeyAnswer { token, result, siblings } = answer?;
+        let siblings =
+            siblings.map(|it| if it.is_hidden() && hides(index) { Vec::new() } else { shown(node, level, &it) });
+        Some(KeyReply { token, result, siblings })
     };
     let reply = |resolution: Result<Resolution, Failure>| {
         let ending =
             if let Ok(Resolution::Aborted(_)) = resolution { Ending::Conflict } else { Ending::of(&resolution) };
         node.env.observe(Event::Answered(Op::Commit, level, begun, ending));
         answer(resolution.map(|resolution| match resolution {
-            Resolution::Committed(keys) => CommitReply::Committed(keys.into_iter().map(|it| it.map(of_key)).collect()),
+            Resolution::Committed(keys) => CommitReply::Committed(keys.into_iter().enumerate().map(of_key).collect()),
             Resolution::Aborted(why) => CommitReply::Aborted(why),
         }));
     };

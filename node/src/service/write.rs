@@ -16,7 +16,9 @@ use quorate_protocol::paxos::{Change, Confirmation};
 use quorate_protocol::replica::key::Key;
 use quorate_protocol::replica::record::Role;
 use quorate_protocol::replica::{Refusal, Seen};
-use quorate_protocol::{Attempt, Body, Context, Defect, Level, OpId, ScopedLevel, SealedContext, Tick};
+use quorate_protocol::{
+    Attempt, Body, Context, Defect, Level, OpId, ProtocolVersion, ScopedLevel, SealedContext, Tick,
+};
 
 use super::{check_horizon, deadline, locate, open};
 use crate::admission::in_flight::{Permit, admit, admit_level};
@@ -44,6 +46,8 @@ struct Pending {
     key: Key,
     /// What its session has seen.
     session: Option<Context>,
+    /// See [`Seen::Partial`].
+    is_session_partial: bool,
     op: Op,
     level: ScopedLevel,
     begun: Tick,
@@ -231,7 +235,9 @@ async fn forward<E: Env>(
 ) -> Answer {
     let is_retry = request.attempt.is_retry();
     // Its client cannot retry it sooner.
-    let give_up_from = request.begin_by.filter(|_| gains_from_hedge(&request, pending.level.base())).map(Tick);
+    let announces = node.layout().version() >= ProtocolVersion::V20;
+    let give_up_from =
+        request.begin_by.filter(|_| gains_from_hedge(&request, pending.level.base(), announces)).map(Tick);
     let call = node.env.forward(replica, WriteRequest { micros_left: deadline.since(node.now()), ..request });
     stalls::forwarded(node, replica, give_up_from, call).await.unwrap_or_else(|no_answer| {
         let (layout, took) = (node.layout(), node.now().since(pending.begun));
@@ -255,7 +261,9 @@ fn check_write<E: Env>(node: &Node<E>, request: &WriteRequest) -> Result<Checked
         };
         let operation = match request.edit.as_deref().cloned() {
             Some(Edit { command, age_ms }) => Operation::Edit { op, attempt, begin_by, command, age_ms },
-            None => Operation::Write { op, attempt, begin_by, seen, body: request.body.clone() },
+            None => {
+                Operation::Write { op, attempt, begin_by, seen, session: Context::empty(), body: request.body.clone() }
+            }
         };
         let level = request.level.unwrap_or_else(|| node.placement.default_level(key.bucket()));
         check(node, permit, (key, level, operation), Extras { ttl_ms, fence }, request.session.as_ref(), micros_left)
@@ -286,12 +294,18 @@ fn admit_confirming<E: Env>(node: &Node<E>, op: OpId, confirmed: Option<Confirma
 fn check<E: Env>(
     node: &Node<E>,
     permit: Permit,
-    (key, level, operation): (Key, ScopedLevel, Operation),
+    (key, level, mut operation): (Key, ScopedLevel, Operation),
     extras: Extras,
     session: Option<&SealedContext>,
     micros_left: u64,
 ) -> Result<Checked, Failure> {
+    let is_session_partial = session.is_some_and(SealedContext::is_partial);
     let (begun, session) = (node.now(), session.map(|sealed| open(node, &key, sealed)).transpose()?);
+    if let Operation::Write { seen: Seen::Blind, session: replaced, .. } = &mut operation
+        && let Some(seen) = session.as_ref().filter(|_| !is_session_partial)
+    {
+        replaced.clone_from(seen);
+    }
     let op = match &operation {
         Operation::Write { body, .. } | Operation::Change { change: Change::Write(body), .. } => {
             if matches!(body, Body::Tombstone) { Op::Delete } else { Op::Put }
@@ -314,7 +328,7 @@ fn check<E: Env>(
     admit_level(node, level).map_err(refused)?;
     let permit = permit.with_memory(node, operation.values().map(|value| value.len()).sum()).map_err(refused)?;
     let request = Request { key: key.clone(), level, deadline: deadline(node, begun, micros_left), operation };
-    Ok(Checked { request, permit, pending: Pending { key, session, op, level, begun } })
+    Ok(Checked { request, permit, pending: Pending { key, session, is_session_partial, op, level, begun } })
 }
 
 impl Pending {
@@ -359,8 +373,9 @@ impl Pending {
         is_partial: bool,
     ) -> (SealedContext, Option<SealedContext>) {
         let session = self.session.as_mut().map(|seen| {
+            let is_partial = is_partial || (self.is_session_partial && !context.includes(seen));
             seen.merge(context);
-            self.key.seal(&node.settings.seal, seen, false)
+            self.key.seal(&node.settings.seal, seen, is_partial)
         });
         (self.key.seal(&node.settings.seal, context, is_partial), session)
     }

@@ -150,16 +150,20 @@ impl Move<'_> {
             quorum: WriteQuorum::of(Level::Quorum, placed.homes.clone(), epoch, options).expect("a level of writes"),
             down: nobody(),
             mint: Mint {
-                seen: Seen::Blind,
+                seen: Seen::Nothing,
                 body: body(value),
                 op: None,
                 hlc: Hlc::at_ms(1),
                 siblings_max: 8,
                 may_count: false,
                 edit: None,
+                basis: Box::default(),
             },
             attempt: Attempt(0),
             deadline: DEADLINE,
+            announcement: None,
+            age_ms: 0,
+            begin_by: None,
             hint_after_micros: 500_000,
             search_micros: None,
             options,
@@ -222,6 +226,7 @@ impl Move<'_> {
     /// Whether whoever lacks this answer can do something that one who has it cannot.
     fn loss_matters(&self, message: &Envelope, reply: ReplicaReply) -> bool {
         let counts = match &reply {
+            ReplicaReply::Recalled { .. } => unreachable!("no write of this model is announced"),
             ReplicaReply::Stored => true,
             ReplicaReply::Paxos(reply) => matches!(**reply, quorate_protocol::paxos::PaxosReply::Accepted { .. }),
             ReplicaReply::State { .. } | ReplicaReply::Undecided { .. } | ReplicaReply::Refused(_) => false,
@@ -490,6 +495,8 @@ impl Move<'_> {
         let me = usize::from(event.client);
         let mut record = (*self.world.records[me]).clone();
         event.replaced = values_in(&record.eventual);
+        // Its client has just read this replica. `announced_write` has the blind writes.
+        let write = &Mint { seen: Seen::Context(record.eventual.context().clone()), ..write.clone() };
         let options = self.scenario.options();
         let next = KeyEpoch(at as u64 + 1);
         let floor = if self.world.crashed { next } else { KeyEpoch(0) };

@@ -30,7 +30,16 @@ struct Run {
 /// Returns the context that covers the write.
 fn write(record: &mut KeyRecord, node: u64, client: u8, seen: Seen, body: Body) -> Context {
     let op = Some(OpId { client: ClientId(client.into()), lane: OpId::EVENTUAL, seq: 1, issued_ms: 1 });
-    let write = Mint { seen, body, op, hlc: Hlc::at_ms(node), siblings_max: 2, may_count: false, edit: None };
+    let write = Mint {
+        seen,
+        body,
+        op,
+        hlc: Hlc::at_ms(node),
+        siblings_max: 2,
+        may_count: false,
+        edit: None,
+        basis: Box::default(),
+    };
     let fresh = record.own.is_none().then_some(KeyEpoch(1));
     mint(record, NodeId(node), fresh, &write, Options::default(), &mut Notes::default(), &Pager::none())
         .expect("it has room");

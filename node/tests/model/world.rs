@@ -520,6 +520,7 @@ impl World {
         let record = &self.records[message.to];
         let floor = self.floors[message.to].max(self.gone[message.to].past().promised);
         match &message.request {
+            ReplicaRequest::Announce { .. } => unreachable!("no write of this model is announced"),
             ReplicaRequest::Read { .. } | ReplicaRequest::Paxos { request: PaxosRequest::Read { .. }, .. } => true,
             ReplicaRequest::Replicate { delta, .. } => !record.eventual.clone().merge(delta),
             ReplicaRequest::Paxos { request: PaxosRequest::Prepare { ballot, .. }, .. } => {

@@ -38,6 +38,9 @@ pub struct ReadRequest {
     pub seen: Option<SealedContext>,
     /// Microseconds until the client stops waiting.
     pub micros_left: u64,
+    /// Leave out [hidden](crate::Siblings::is_hidden) values. Only a gateway in the node's process can ask for it.
+    #[serde(skip)]
+    pub shows_newest: bool,
 }
 
 /// One of a key's current values.
@@ -141,7 +144,7 @@ pub struct QueryReply {
 pub enum WriteContext {
     /// The context of an earlier answer about this key.
     Seen(SealedContext),
-    /// Replace whatever the coordinating replica has seen.
+    /// Replace what a majority holds; at a weak level, what the coordinating replica or the session has seen.
     Blind,
     /// Replace nothing: keep every other version as a sibling.
     Concurrent,
@@ -319,6 +322,9 @@ pub struct ScanRequest {
     pub finishes: bool,
     /// Microseconds until the client stops waiting.
     pub micros_left: u64,
+    /// Leave out [hidden](crate::Siblings::is_hidden) values. Only a gateway in the node's process can ask for it.
+    #[serde(skip)]
+    pub shows_newest: bool,
 }
 
 /// A page of a scan.
@@ -394,6 +400,9 @@ pub struct CommitRequest {
     /// Makes it a bulk transaction, in every attempt. Such a request cannot be encoded.
     #[serde(skip_deserializing, serialize_with = "Bulk::never_sent")]
     pub bulk: Option<Arc<Bulk>>,
+    /// Leave out [hidden](crate::Siblings::is_hidden) values. Only a gateway in the node's process can ask for it.
+    #[serde(skip)]
+    pub shows_newest: bool,
 }
 
 fn bounded_parts<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<KeyPart>, D::Error> {

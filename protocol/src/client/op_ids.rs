@@ -13,10 +13,11 @@
 //! **Confirmations.** A client tells nodes which operations they need [not remember any more](crate::paxos::confirmed).
 //! - *Upon the end of a linearizable operation, with every attempt of it answered*: confirm it to the node that has
 //!   answered, with the next request to that node, or alone after [`CONFIRM_MICROS`].
-//! - *Upon an end with an attempt outstanding* (silence, a broken connection, an unknown outcome): a copy of the
+//! - *Upon an answer with another attempt outstanding* (silence, a broken connection, a hedge): a copy of the
 //!   operation may arrive at any time, and only the key's table keeps it from being applied again. Never confirm the
 //!   slot again. Use it for one more operation, whose record keeps the outstanding one from being applied after it.
 //!   Then give the slot up.
+//! - *Upon an [unknown outcome](super::unsettled)*: give the slot up at once.
 //! - *When so many slots are given up that none is left*: go on under another client id.
 
 use std::collections::{BTreeMap, BTreeSet};

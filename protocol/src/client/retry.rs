@@ -2,7 +2,7 @@
 //!
 //! **Promise.** The operation ends once, by its deadline at the latest. It ends `NotApplied` only if no attempt can
 //! have had an effect. If one may have had or may still have an effect, it ends `Unknown`. A success of any attempt
-//! ends it.
+//! ends it, except as said below.
 //!
 //! **Rules.**
 //! - *Upon start*: send to the first candidate.
@@ -23,6 +23,9 @@
 //!   its coordinator must begin, always before the deadline. The client sends none while an earlier one may still
 //!   begin. A coordinator reads its clock after it has loaded what the write will replace: a pause before that makes it
 //!   refuse the attempt, and a later pause changes nothing.
+//! - *Upon the answer to an earlier attempt of an [announced](crate::quorum::announce) write*: wait for the last one,
+//!   for at least twice as long as that answer took. The caller's next write would not replace what the last one
+//!   stores.
 //! - *A count, a push or a removal below `linearizable`* is not sent again once it may have been applied.
 //! - *The client reports a failure* only when no attempt can begin any more. So a caller can retry under the same id at
 //!   once, in this process or another.
@@ -45,11 +48,13 @@ use quorate_ring::NodeId;
 
 use super::hedging::{Checks, Heard, HedgeBudget, Verdict};
 use crate::api::failure::{Failure, Outcome, Reason};
+use crate::api::message::{WriteContext, WriteRequest};
 use crate::defect::Defect;
 use crate::ids::{Attempt, Tick};
 use crate::notes::{Mark, Notes};
 use crate::options::Options;
 use crate::replica::Refusal;
+use crate::{Level, ScopedLevel};
 
 /// How a client retries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -91,6 +96,8 @@ pub enum Nature {
     Read,
     /// A write below linearizable. It must not begin once another attempt of it may have been answered and replaced.
     Write,
+    /// Such a write whose retry supersedes the earlier attempts. Only the answer to the last attempt ends it.
+    Announced,
     /// A write below linearizable that must not be applied twice. It is not sent again once it may have been.
     Once,
     /// A Paxos write. It is applied once, in the key's order, whenever it begins.
@@ -98,9 +105,43 @@ pub enum Nature {
 }
 
 impl Nature {
+    /// That of a write whose level is named.
+    #[must_use]
+    pub fn of_write(write: &WriteRequest) -> Self {
+        let level = write.level.map(ScopedLevel::base);
+        match &write.edit {
+            _ if level == Some(Level::Linearizable) => Self::Change,
+            Some(edit) if !edit.command.is_repeatable() => Self::Once,
+            _ => Self::of_repeatable(level.unwrap_or(Level::Quorum), &write.context),
+        }
+    }
+
+    /// That of a write below linearizable that may be sent again.
+    #[must_use]
+    pub fn of_repeatable(level: Level, context: &WriteContext) -> Self {
+        if level.is_strict() && *context == WriteContext::Blind { Self::Announced } else { Self::Write }
+    }
+
+    /// Whether each attempt must begin in time.
+    #[must_use]
+    pub fn has_start_deadline(self) -> bool {
+        matches!(self, Self::Write | Self::Announced)
+    }
+
     fn is_mutation(self) -> bool {
         self != Self::Read
     }
+}
+
+/// The context of a client's own retry. A blind put that is retried at a weak level replaces nothing, so one in a
+/// session names what the session has seen. That has not changed since the first attempt.
+#[must_use]
+pub fn context_of_retry(write: &WriteRequest) -> WriteContext {
+    let is_weak_blind =
+        write.context == WriteContext::Blind && write.edit.is_none() && Nature::of_write(write) == Nature::Write;
+    let session =
+        write.session.as_ref().filter(|seen| is_weak_blind && !seen.is_partial() && write.body.value().is_some());
+    session.cloned().map_or_else(|| write.context.clone(), WriteContext::Seen)
 }
 
 /// The index of an attempt, from 0. Unlike the [`Attempt`] number, it differs for any two attempts.
@@ -198,7 +239,7 @@ impl GaveUp {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Status {
     InFlight,
-    /// A good answer: the operation is over.
+    /// A good answer.
     Answered,
     NotApplied,
     /// No answer came, or none from the node that may have begun it.
@@ -209,6 +250,7 @@ enum Status {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Sent {
     to: NodeId,
+    at: Tick,
     attempt: Attempt,
     status: Status,
     begin_by: Option<Tick>,
@@ -260,6 +302,8 @@ pub struct Attempts {
     /// What the current round has brought.
     round: Round,
     waiting: bool,
+    /// Before this tick, silence of the last attempt is no reason for another.
+    patient_until: Tick,
     /// Where to go on after the wait; nowhere if it has failed, and waits only until no attempt can begin.
     resume_at: Option<usize>,
     last: Option<(NodeId, Trouble)>,
@@ -297,6 +341,7 @@ impl Attempts {
             rounds: 0,
             round: Round::default(),
             waiting: false,
+            patient_until: Tick(0),
             resume_at: None,
             last: None,
             over: false,
@@ -325,7 +370,8 @@ impl Attempts {
         let is_awaited = self.is_awaited(sending);
         let Some(checks) = self.checks.as_mut().filter(|_| is_awaited) else { return Verdict::Working };
         let verdict = checks.judge(now, heard);
-        let wants_hedge = verdict == Verdict::Silent || (verdict == Verdict::Stuck && self.nature != Nature::Write);
+        let wants_hedge =
+            verdict == Verdict::Silent || (verdict == Verdict::Stuck && !self.nature.has_start_deadline());
         if !wants_hedge {
             out.push(ClientEffect::SetTimer(ClientTimer::Check(sending), checks.next()));
         } else if budget.spend() {
@@ -351,6 +397,7 @@ impl Attempts {
                 out.push(ClientEffect::SetTimer(ClientTimer::Deadline, self.deadline));
                 self.send_from(0, now, out);
             }
+            ClientInput::Answered(sending, _) if self.is_superseded(sending) => self.await_last(now, sending, out),
             ClientInput::Answered(sending, answer) => {
                 self.over = true;
                 self.sent[sending.0 as usize].status = Status::Answered;
@@ -359,7 +406,7 @@ impl Attempts {
             ClientInput::Provisional(sending, answer) => self.provisional(now, sending, answer, out, notes),
             ClientInput::Troubled(sending, trouble) => self.troubled(now, sending, trouble, out, notes),
             ClientInput::Timer(ClientTimer::Silence(sending)) => {
-                if self.is_awaited(sending) && self.candidates.len() > 1 {
+                if self.is_awaited(sending) && self.candidates.len() > 1 && now >= self.patient_until {
                     notes.sometimes(Mark::CoordinatorChanged);
                     self.send_next(now, out);
                 }
@@ -373,6 +420,28 @@ impl Attempts {
             }
             ClientInput::Timer(ClientTimer::Backoff | ClientTimer::Check(_)) => {}
             ClientInput::Timer(ClientTimer::Deadline) => self.end(true, out),
+        }
+    }
+
+    /// Whether a later attempt may store the write under another dot.
+    fn is_superseded(&self, sending: Sending) -> bool {
+        let needs_last = self.nature == Nature::Announced && !self.options.options.has(Defect::EarlierAnswerEndsWrite);
+        needs_last && self.sent[sending.0 as usize + 1..].iter().any(|sent| sent.status != Status::NotApplied)
+    }
+
+    /// An earlier attempt has succeeded. If nodes are only slow, further attempts would supersede each other for ever.
+    fn await_last<A>(&mut self, now: Tick, sending: Sending, out: &mut Vec<ClientEffect<A>>) {
+        let answered = &mut self.sent[sending.0 as usize];
+        answered.status = Status::Answered;
+        let patience = now.since(answered.at).saturating_mul(2);
+        if patience <= self.options.silence_micros {
+            return;
+        }
+        self.options.silence_micros = patience;
+        let last = Sending(self.sendings() - 1);
+        if let Sent { status: Status::InFlight, at, .. } = self.sent[last.0 as usize] {
+            (self.patient_until, self.waiting) = (at.after(patience), false);
+            out.push(ClientEffect::SetTimer(ClientTimer::Silence(last), self.patient_until));
         }
     }
 
@@ -416,7 +485,9 @@ impl Attempts {
             Trouble::Lost => (Status::Unknown, true),
             Trouble::Failed(failure) => {
                 if failure.reason == (Reason::Refused { refusal: Refusal::Expired }) {
-                    self.begin_micros = self.begin_micros.saturating_mul(2).max(self.options.begin_micros);
+                    // Its first round may need far longer than the way to the coordinator.
+                    let factor = if self.nature == Nature::Announced { 4 } else { 2 };
+                    self.begin_micros = self.begin_micros.saturating_mul(factor).max(self.options.begin_micros);
                 }
                 let status = if failure.outcome == Outcome::Unknown { Status::Unknown } else { Status::NotApplied };
                 (status, failure.reason.is_retryable() && !matches!(failure.reason, Reason::OverQuota { .. }))
@@ -511,10 +582,12 @@ impl Attempts {
         let sending = Sending(self.sendings());
         let to = self.candidates[self.next_candidate];
         let before_deadline = Tick(self.deadline.0.saturating_sub(1));
-        let begin_by = (self.nature == Nature::Write).then(|| now.after(self.begin_micros).min(before_deadline));
-        self.sent.push(Sent { to, attempt: self.attempt, status: Status::InFlight, begin_by });
+        let begin_by = self.nature.has_start_deadline().then(|| now.after(self.begin_micros).min(before_deadline));
+        self.sent.push(Sent { to, at: now, attempt: self.attempt, status: Status::InFlight, begin_by });
         out.push(ClientEffect::Send { sending, to, attempt: self.attempt, begin_by });
-        let silence = now.after(self.options.silence_micros);
+        // An attempt that may take this long for its first round needs as long for its second.
+        let rounds = if self.nature == Nature::Announced { self.begin_micros.saturating_mul(2) } else { 0 };
+        let silence = now.after(self.options.silence_micros.max(rounds));
         if silence < self.deadline {
             out.push(ClientEffect::SetTimer(ClientTimer::Silence(sending), silence));
         }

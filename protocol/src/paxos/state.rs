@@ -251,7 +251,7 @@ pub struct PaxosState {
     pub inc: Ballot,
     /// Changes since then.
     pub seq: u64,
-    /// The versions; at most one of them was made by this register.
+    /// The versions; at most one value among them was made by this register.
     pub siblings: Siblings,
     /// The operations it contains.
     pub once: DedupTable,
@@ -344,7 +344,6 @@ impl PaxosState {
     /// Applies an operation. The caller has absorbed the eventual versions first.
     #[must_use]
     pub fn apply(&self, change: &Change, author: Authorship, pager: &Pager<'_>) -> (Self, Effect) {
-        let write = |body: &Body| (self.with(body, author, pager), Effect::Applied(None));
         match change {
             // The steps of a transaction have an operation id, and `votes` applies them.
             Change::Identity
@@ -354,8 +353,10 @@ impl PaxosState {
             | Change::Poll
             | Change::Outcome { .. } => (self.clone(), Effect::Applied(None)),
             Change::End { before_ms } => (self.ended(*before_ms, author.ballot), Effect::Applied(None)),
-            Change::Write(body) => write(body),
-            Change::Cas { expect, body } if self.meets(expect, pager) => write(body),
+            Change::Write(body) => (self.with(body, None, author, pager), Effect::Applied(None)),
+            Change::Cas { expect, body } if self.meets(expect, pager) => {
+                (self.updated(body, author, pager), Effect::Applied(None))
+            }
             Change::Cas { .. } => (self.clone(), Effect::CasFailed),
             Change::Fenced { fence, .. } if self.fence.is_some_and(|greatest| *fence < greatest) => {
                 (self.clone(), Effect::Inapplicable(Inapplicable::LockLost))
@@ -451,7 +452,8 @@ impl PaxosState {
     /// The operation that makes the next version.
     fn writer(&self, author: Authorship) -> Writer {
         let inc = if self.is_initial() { author.ballot } else { self.inc };
-        Writer::new(Dot { actor: Actor::Chain(inc), n: self.seq + 1 }, author.hlc, author.op)
+        let hlc = self.siblings.stamp_after(author.hlc, Options::default());
+        Writer::new(Dot { actor: Actor::Chain(inc), n: self.seq + 1 }, hlc, author.op)
     }
 
     /// The next version, which holds this.
@@ -461,10 +463,22 @@ impl PaxosState {
         Self { inc, seq: self.seq + 1, siblings, once: self.once.clone(), fence, votes: self.votes.clone() }
     }
 
-    /// One new version in place of all that is there.
-    fn with(&self, body: &Body, author: Authorship, pager: &Pager<'_>) -> Self {
+    /// One new version in place of all that is there. It has a new stamp, unless one is `kept`.
+    fn with(&self, body: &Body, kept: Option<Hlc>, author: Authorship, pager: &Pager<'_>) -> Self {
         let base = self.past_lost_dots(author.ballot);
-        base.next(base.siblings.for_replacing(pager).replaced(body, base.writer(author)), author)
+        let writer = base.writer(author);
+        let writer = Writer { hlc: kept.unwrap_or(writer.hlc), ..writer };
+        base.next(base.siblings.for_replacing(pager).replaced(body, writer), author)
+    }
+
+    /// The same for a write that may depend on the value. If it only renews the expiry, the value keeps its stamp: an
+    /// eventual put that this state has not seen must stay the newer sibling.
+    pub(crate) fn updated(&self, body: &Body, author: Authorship, pager: &Pager<'_>) -> Self {
+        let has_expiry = body.expires_ms().or(self.siblings.expires_ms()).is_some();
+        let may_renew = has_expiry && !self.siblings.is_hidden() && !pager.options().has(Defect::RenewalStampedAnew);
+        let newest = may_renew.then(|| self.siblings.shown(true).pop()).flatten();
+        let kept = newest.filter(|(_, old)| old.body.expiring(body.expires_ms()) == *body).map(|(_, old)| old.hlc);
+        self.with(body, kept, author, pager)
     }
 
     /// The staged version after further commands, and their result. All pieces have the dot of the next version.
@@ -508,13 +522,14 @@ impl PaxosState {
         let versions = self.siblings.visible();
         let body = versions.last().map_or(&Body::Tombstone, |(_, version)| &version.body);
         match (function, Kind::of(body.media_type()).or_else(|| Some(Outline::of(body)?.kind))) {
+            _ if self.siblings.is_hidden() => Err(Inapplicable::Siblings),
             (Function::Expire(at_ms), Some(_)) => edit(&[Command::Expire(*at_ms)]),
             (_, Some(_)) => Err(Inapplicable::WrongType),
             _ if versions.len() > 1 => Err(Inapplicable::Siblings),
             _ => {
                 let made = self.compute(function, body)?;
                 let result = made.as_ref().unwrap_or(body).value().map(|value| function.result(value));
-                Ok((made.map_or_else(|| self.clone(), |body| self.with(&body, author, pager)), result))
+                Ok((made.map_or_else(|| self.clone(), |body| self.updated(&body, author, pager)), result))
             }
         }
     }

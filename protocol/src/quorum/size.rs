@@ -18,6 +18,7 @@
 
 use quorate_ring::{NodeId, PreferenceList, RingEpoch};
 
+use crate::ids::Series;
 use crate::options::Options;
 use crate::quorum::level::{Access, InvalidLevel, Level};
 use crate::quorum::tally::{Needed, Tally};
@@ -214,6 +215,31 @@ impl WriteQuorum {
     #[must_use]
     pub fn scope(&self) -> Scope {
         if let Self::Strict(quorum) = self { quorum.scope } else { Scope::Cluster }
+    }
+
+    /// The replicas that a write at `level` reads first: a majority that meets all writes which a read at that level
+    /// sees.
+    #[must_use]
+    pub fn needed_to_read(&self, level: Level) -> Needed {
+        let homes = self.homes();
+        match self.scope() {
+            Scope::Cluster if level == Level::All => {
+                Needed::in_scope(Scope::Each, homes, Options::default()).expect("it names no region")
+            }
+            Scope::Cluster => Needed::majority(homes),
+            Scope::Local | Scope::Region(_) | Scope::Each => self.needed(),
+        }
+    }
+
+    /// The series of a blind put or delete that reads those replicas.
+    #[must_use]
+    pub fn series(&self, level: Level) -> Series {
+        let (homes, scope) = (self.homes(), self.scope());
+        if homes.has_regions() && (scope == Scope::Each || level == Level::All) {
+            return Series::EACH_REGION;
+        }
+        let local = scope.region().and_then(|local| (0..).zip(homes.regions()).find(|(_, it)| *it == local));
+        local.map_or(Series::MAJORITY, |(index, _)| Series::of_region(index))
     }
 
     /// True only at `any`: a durable hint counts.

@@ -1,7 +1,7 @@
 //! Undecided Paxos state under a quorum read: how the read comes to see linearizable writes.
 //!
 //! **Promise.** A read at `quorum` or `all` sees every state that was chosen before it began, and every transaction
-//! that was committed by then. It shows no state that is not chosen. So does a command on a collection at these levels.
+//! that was committed by then. It shows no state that is not chosen. So do blind writes and commands at these levels.
 //!
 //! **Rules.**
 //! - *Upon a strict read*, a replica that [may hide a write](crate::KeyRecord::may_hide_write) answers `Undecided`.

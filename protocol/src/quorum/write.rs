@@ -6,17 +6,7 @@
 //!
 //! **Rules.**
 //! - *Upon start*: if fewer replicas can be reached than the level needs, refuse at once; nothing is sent.
-//! - *Upon start of a first attempt*: mint the dot here, then replicate.
-//! - *Upon start of a retry*: read from a majority first. If some replica holds the operation, send that merged state
-//!   again, under the dot it already has, and count acknowledgements by the level; a write that one replica holds is
-//!   not yet a write that the level promises. If none holds it, write it with what the first attempt had seen; a blind
-//!   one as having seen nothing, since what its first coordinator had seen is not known. So a retry can at worst bring
-//!   a replaced write back as a visible sibling; it never overwrites. A blind delete that has seen nothing deletes
-//!   nothing: if the key has a value, it fails.
-//! - *Upon a retry whose level needs no majority, and no majority answers in time*: go on with the replies so far. At
-//!   such a level a majority may lack the first attempt too. A blind delete waits: it must know whether a value stays.
-//! - *Upon start of a command on a collection*: at a strict level read from a majority first, and apply it to what they
-//!   hold. So it sees all that was acknowledged at such a level: a removal does not miss the add before it.
+//! - *Upon start*: [read first](first_round) if the write needs that. Then mint the dot here.
 //! - *Upon the dot*: send the delta to every replica that can be reached, at once and in parallel with making it
 //!   durable here; if the dot is lost here, its key epoch is not used again.
 //! - *Upon `Stored`*: count the replica once. *Upon refusal or unreachability*: count it as failed and keep a hint for
@@ -32,11 +22,14 @@
 //!
 //! Sources: Dynamo (SOSP'07) §4.5, §4.6.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod first_round;
+
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use quorate_ring::{NodeId, RingEpoch};
 
+use self::first_round::FirstRound;
 use super::report::Reports;
 use crate::api::failure::{Outcome, Reason, Receipt, ReplicaReport, ReplicaStatus};
 use crate::defect::Defect;
@@ -45,15 +38,15 @@ use crate::limits::CONTEXT_LEN_MAX;
 use crate::machine::{Effect, Input, MintRefusal, Moved, Outbox, Timer};
 use crate::notes::Mark;
 use crate::options::Options;
+use crate::quorum::announce::Announcement;
 use crate::quorum::level::{InvalidLevel, Level};
-use crate::quorum::read_repair::Repair;
-use crate::quorum::scope::{Scope, ScopedLevel};
+use crate::quorum::scope::ScopedLevel;
 use crate::quorum::size::WriteQuorum;
 use crate::quorum::tally::{Needed, Nodes, Progress, Tally};
 use crate::replica::record::Role;
-use crate::replica::{Mint, Minted, Refusal, ReplicaReply, ReplicaRequest, Seen, TooManySiblings};
+use crate::replica::{Mint, Minted, Refusal, ReplicaReply, ReplicaRequest, TooManySiblings};
 use crate::version::context::{Context, Dot};
-use crate::version::siblings::{Body, Siblings};
+use crate::version::siblings::Siblings;
 
 /// Everything a coordinator needs to know before it starts a write.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -76,6 +69,12 @@ pub struct WritePlan {
     pub mint: Mint,
     /// Whether an earlier attempt of the same operation may have been applied.
     pub attempt: Attempt,
+    /// Its reserved dot, if it announces one.
+    pub announcement: Option<Box<Announcement>>,
+    /// How long ago its operation was issued, by the id. Negative if that is from the future.
+    pub age_ms: i64,
+    /// The last tick at which it may get its dot.
+    pub begin_by: Option<Tick>,
     /// When to answer at the latest.
     pub deadline: Tick,
     /// How long to wait for an acknowledgement before a hint is kept, in microseconds.
@@ -93,7 +92,7 @@ pub struct Written {
     pub dot: Dot,
     /// What the write had seen, and its own dot.
     pub context: Context,
-    /// See [`Seen::Partial`].
+    /// See [`Seen::Partial`](crate::replica::Seen::Partial).
     pub is_partial: bool,
     /// The result of its command.
     pub result: Option<Bytes>,
@@ -126,8 +125,8 @@ pub enum WriteFailureCause {
 enum Phase {
     /// Not started.
     Planned,
-    /// A retry, or a command at a strict level, reads from a majority before it writes.
-    Reading { replies: BTreeMap<NodeId, Siblings>, tally: Tally },
+    /// It reads from a majority before it writes.
+    Reading(FirstRound),
     /// The dot is asked for.
     Minting,
     /// Replicas are being sent the delta.
@@ -147,6 +146,8 @@ pub struct Write {
     hints_asked: BTreeSet<NodeId>,
     /// Replicas that can be reached and are not sent the write unless another one fails.
     held_back: BTreeSet<NodeId>,
+    /// Replicas that have not answered the first round. Their next refusal is of that, and not of the write.
+    unanswered: Nodes,
     reports: Reports,
     dot: Option<Dot>,
     result: Option<Bytes>,
@@ -169,6 +170,7 @@ impl Write {
             hints_refused: BTreeSet::new(),
             hints_asked: BTreeSet::new(),
             held_back: BTreeSet::new(),
+            unanswered: Nodes::new(),
             dot: None,
             result: None,
             answered: false,
@@ -181,6 +183,12 @@ impl Write {
     #[must_use]
     pub fn coordinator(&self) -> NodeId {
         self.plan.me
+    }
+
+    /// What it was told to do.
+    #[must_use]
+    pub fn plan(&self) -> &WritePlan {
+        &self.plan
     }
 
     /// The write's dot, once it has one.
@@ -217,8 +225,9 @@ impl Write {
             Input::HintRefused(node) => self.hint_refused(now, node, out),
             Input::Timer(Timer::Hint) => self.hint_unanswered(out),
             Input::Timer(Timer::Deadline) => self.deadline(now, out),
-            Input::Timer(Timer::Hedge) if self.search_micros().is_some() => self.end_read(now, out),
-            Input::Timer(Timer::Hedge | Timer::Resend | Timer::Retry) | Input::Drawn(_) | Input::BallotRefused => {}
+            Input::Timer(Timer::Hedge) => self.stop_waiting(now, out),
+            Input::Timer(Timer::Retry) => self.after_read(now, out),
+            Input::Timer(Timer::Resend) | Input::Drawn(_) | Input::BallotRefused => {}
         }
     }
 
@@ -245,7 +254,7 @@ impl Write {
         self.held_back.clear();
         self.plan = WritePlan { quorum, down, epoch, since, ..self.plan.clone() };
         match self.phase.clone() {
-            Phase::Reading { .. } => self.read_first(now, out),
+            Phase::Reading(_) => self.read_first(now, out),
             Phase::Replicating { delta, context } => self.replicate(now, delta, context, out),
             Phase::Planned | Phase::Minting | Phase::Refused => {}
         }
@@ -274,22 +283,7 @@ impl Write {
         out.push(Effect::SetTimer { timer: Timer::Deadline, at: self.plan.deadline });
         let hint_at = now.after(self.hint_after(now));
         out.push(Effect::SetTimer { timer: Timer::Hint, at: hint_at });
-        let reads_first = match self.plan.mint.edit {
-            Some(_) => self.plan.level.is_strict() && !self.plan.options.has(Defect::CommandWithoutLook),
-            None => self.plan.attempt.is_retry(),
-        };
-        if reads_first && let Some(micros) = self.search_micros() {
-            out.push(Effect::SetTimer { timer: Timer::Hedge, at: now.after(micros) });
-        }
-        if reads_first { self.read_first(now, out) } else { self.mint(out) }
-    }
-
-    /// Whether it is a command that reads the key, which must not lack a chosen state. The retry of a put does not ask
-    /// for those: it counts only replicas that show its write at every level.
-    #[must_use]
-    pub fn needs_chosen(&self) -> bool {
-        let is_local = || self.plan.quorum.needed().is_local(self.plan.quorum.homes());
-        self.plan.mint.edit.is_some() && matches!(self.phase, Phase::Reading { .. }) && !is_local()
+        if self.reads_first() { self.read_first(now, out) } else { self.mint(out) }
     }
 
     fn counts_hints(&self) -> bool {
@@ -315,116 +309,6 @@ impl Write {
         self.plan.hint_after_micros.min(latest)
     }
 
-    /// Reads from every replica that can be reached: what became of the first attempt, or what a command is to change.
-    fn read_first(&mut self, now: Tick, out: &mut Out) {
-        let homes = self.plan.quorum.homes().clone();
-        let mut tally = Tally::new(homes.clone(), self.needed_to_read(), self.plan.options);
-        for node in homes.iter() {
-            if self.plan.down.contains(&node) {
-                tally.no(node);
-            } else {
-                self.reports.asked(node);
-                out.push(Effect::Send {
-                    to: node,
-                    request: ReplicaRequest::Read { strict: self.plan.quorum.strict_epoch() },
-                });
-            }
-        }
-        self.phase = Phase::Reading { replies: BTreeMap::new(), tally };
-        self.after_read(now, out);
-    }
-
-    /// The majority of that read. It has the write's scope.
-    fn needed_to_read(&self) -> Needed {
-        let quorum = &self.plan.quorum;
-        if quorum.scope() == Scope::Cluster { Needed::majority(quorum.homes()) } else { quorum.needed() }
-    }
-
-    /// Goes on after the read, once a majority has answered or cannot any more.
-    fn after_read(&mut self, now: Tick, out: &mut Out) {
-        let Phase::Reading { tally, .. } = &self.phase else { return };
-        match tally.progress() {
-            Progress::Pending => {}
-            Progress::Lost if self.search_micros().is_some() => {
-                if tally.open().next().is_none() {
-                    self.end_read(now, out);
-                }
-            }
-            Progress::Lost => {
-                let answered = small(tally.count());
-                let needed = self.needed_to_read().count();
-                self.phase = Phase::Refused;
-                self.fail(WriteFailureCause::Reason(Reason::Unavailable { needed, answered }), self.untouched(), out);
-            }
-            Progress::Met => self.end_read(now, out),
-        }
-    }
-
-    /// How long this write searches for its first attempt, if it can do without a majority.
-    fn search_micros(&self) -> Option<u64> {
-        let WritePlan { mint, level, quorum, .. } = &self.plan;
-        let is_weak = !level.is_strict() && self.needed() < Needed::majority(quorum.homes()).count();
-        let is_blind_delete = mint.seen == Seen::Blind && mint.body == Body::Tombstone;
-        self.plan.search_micros.filter(|_| is_weak && !is_blind_delete && mint.edit.is_none())
-    }
-
-    /// Goes on with what the read has found.
-    fn end_read(&mut self, now: Tick, out: &mut Out) {
-        let Phase::Reading { replies, .. } = &self.phase else { return };
-        let repair = Repair::decide(replies);
-        if let Some(edit) = &mut self.plan.mint.edit {
-            edit.found = repair.merged;
-            return self.mint(out);
-        }
-        let found = self.plan.mint.op.and_then(|op| repair.merged.dot_of(&op));
-        match found {
-            Some(dot) => self.send_again(now, repair, dot, out),
-            None if self.would_delete_nothing(&repair) => {
-                self.phase = Phase::Refused;
-                self.fail(WriteFailureCause::Reason(Reason::NotDeleted), Outcome::Unknown, out);
-            }
-            None => self.apply_again(out),
-        }
-    }
-
-    /// The first attempt reached some replica: replicates what the read found, until the level is met.
-    fn send_again(&mut self, now: Tick, repair: Repair, dot: Dot, out: &mut Out) {
-        out.sometimes(Mark::RetryFound);
-        self.dot = Some(dot);
-        let context = match &self.plan.mint.seen {
-            Seen::Context(context) | Seen::Partial(context) => context.clone().with(dot),
-            Seen::Nothing => Context::empty().with(dot),
-            Seen::Blind => repair.merged.context_of(dot),
-        };
-        let resends = !self.plan.options.has(Defect::RetryAnsweredWithoutResend);
-        for node in self.plan.quorum.homes().iter().filter(|node| repair.fresh.contains(node) || !resends) {
-            self.acks.yes(node);
-        }
-        for node in &repair.fresh {
-            self.reports.answered(*node, now);
-        }
-        self.replicate(now, repair.merged, context, out);
-    }
-
-    /// A blind write that is applied again must spare what was written since its first attempt.
-    fn retry_replaces_nothing(&self) -> bool {
-        self.plan.mint.seen == Seen::Blind && !self.plan.options.has(Defect::RetryOverwrites)
-    }
-
-    /// Whether the write, applied again, would be a delete beside the values that it was to delete.
-    fn would_delete_nothing(&self, repair: &Repair) -> bool {
-        self.retry_replaces_nothing() && self.plan.mint.body == Body::Tombstone && !repair.merged.visible().is_empty()
-    }
-
-    /// The read did not find the first attempt. Writes again, without replacing anything that the client has not seen.
-    fn apply_again(&mut self, out: &mut Out) {
-        out.sometimes(Mark::RetryReapplied);
-        if self.retry_replaces_nothing() {
-            self.plan.mint.seen = Seen::Nothing;
-        }
-        self.mint(out);
-    }
-
     fn mint(&mut self, out: &mut Out) {
         self.phase = Phase::Minting;
         out.push(Effect::Mint { mint: self.plan.mint.clone(), role: self.plan.role });
@@ -446,6 +330,7 @@ impl Write {
             }
             MintRefusal::Inapplicable(why) => WriteFailureCause::Reason(Reason::Inapplicable { why }),
             MintRefusal::Behind => WriteFailureCause::Reason(Reason::Behind),
+            MintRefusal::NotDeleted => WriteFailureCause::Reason(Reason::NotDeleted),
             MintRefusal::Store(Refusal::Overloaded) => WriteFailureCause::Reason(Reason::Overloaded),
             MintRefusal::Store(refusal) => WriteFailureCause::Reason(Reason::Refused { refusal }),
         };
@@ -499,28 +384,26 @@ impl Write {
     }
 
     fn reply(&mut self, now: Tick, from: NodeId, reply: ReplicaReply, out: &mut Out) {
-        match (reply, &mut self.phase) {
-            (ReplicaReply::State { siblings }, Phase::Reading { replies, tally }) => {
-                replies.insert(from, siblings);
-                tally.yes(from);
-                // This answers the read. It does not acknowledge the write.
-                self.reports.not_asked(from);
-                self.after_read(now, out);
-            }
+        let index = self.unanswered.iter().position(|node| *node == from).filter(|_| reply != ReplicaReply::Stored);
+        let is_of_read = index.map(|index| self.unanswered.swap_remove(index)).is_some();
+        match (reply, &self.phase) {
+            (ReplicaReply::State { siblings }, Phase::Reading(_)) => self.found(now, from, siblings, out),
+            (_, Phase::Replicating { .. }) if is_of_read => {}
             (ReplicaReply::Stored, Phase::Replicating { .. }) => {
                 self.acks.yes(from);
                 self.reports.answered(from, now);
                 self.advance(now, out);
             }
             (ReplicaReply::Refused(refusal), _) if Moved::is_past(self.plan.since, self.plan.epoch, &refusal) => {}
-            (ReplicaReply::Refused(refusal), Phase::Reading { .. } | Phase::Replicating { .. }) => {
+            (ReplicaReply::Refused(refusal), Phase::Reading(_) | Phase::Replicating { .. }) => {
                 self.reports.refused(from, refusal, now);
                 self.lost(now, from, out);
             }
-            // A late answer to the first read of a retry.
+            // A late answer to the first round.
             (
                 ReplicaReply::State { .. }
                 | ReplicaReply::Undecided { .. }
+                | ReplicaReply::Recalled { .. }
                 | ReplicaReply::Stored
                 | ReplicaReply::Refused(_)
                 | ReplicaReply::Paxos(_),
@@ -532,7 +415,7 @@ impl Write {
     /// A replica will not answer what it was asked.
     fn lost(&mut self, now: Tick, node: NodeId, out: &mut Out) {
         match &mut self.phase {
-            Phase::Reading { tally, .. } => {
+            Phase::Reading(FirstRound { tally, .. }) => {
                 tally.no(node);
                 self.after_read(now, out);
             }
@@ -616,9 +499,10 @@ impl Write {
         if !self.answered {
             let outcome = match self.phase {
                 Phase::Replicating { .. } | Phase::Minting => self.begun(),
-                Phase::Planned | Phase::Reading { .. } | Phase::Refused => self.untouched(),
+                Phase::Planned | Phase::Reading(_) | Phase::Refused => self.untouched(),
             };
-            let reason = Reason::TimedOut { needed: self.needed(), answered: small(self.acks.count()) };
+            let answered = if let Phase::Reading(round) = &self.phase { &round.tally } else { &self.acks }.count();
+            let reason = Reason::TimedOut { needed: self.needed(), answered: small(answered) };
             self.fail(WriteFailureCause::Reason(reason), outcome, out);
         }
         self.over = true;

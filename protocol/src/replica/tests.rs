@@ -4,9 +4,13 @@ use bytes::Bytes;
 use quorate_ring::NodeId;
 
 use super::*;
+use crate::limits::CONTEXT_LEN_MAX;
+use crate::machine::MintRefusal;
 use crate::pages::Pager;
 use crate::paxos::{Ballot, Past};
+use crate::version::hlc::Hlc;
 use crate::version::siblings::Version;
+use crate::{Body, Context, Dot, KeyEpoch};
 
 const HOME: PartitionRecord = PartitionRecord {
     version: crate::ProtocolVersion::NEWEST,
@@ -19,7 +23,7 @@ const HOME: PartitionRecord = PartitionRecord {
 
 fn put(seen: Seen, value: &'static str) -> Mint {
     let body = Body::Value(Bytes::from_static(value.as_bytes()));
-    Mint { seen, body, op: None, hlc: Hlc(1), siblings_max: 3, may_count: false, edit: None }
+    Mint { seen, body, op: None, hlc: Hlc(1), siblings_max: 3, may_count: false, edit: None, basis: Box::default() }
 }
 
 fn minted(record: &mut KeyRecord, fresh: Option<u64>, write: &Mint) -> Minted {

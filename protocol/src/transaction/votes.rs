@@ -147,7 +147,7 @@ impl Update {
 
     fn applied(&self, state: &PaxosState, author: Authorship, pager: &Pager<'_>) -> (PaxosState, Effect) {
         match self {
-            Self::Write(body) => state.apply(&Change::Write(body.clone()), author, pager),
+            Self::Write(body) => (state.updated(body, author, pager), Effect::Applied(None)),
             Self::Modify(function) => state.apply(&Change::Modify(function.clone()), author, pager),
         }
     }

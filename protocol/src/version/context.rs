@@ -7,7 +7,8 @@
 //! - No dot is numbered 0; `(a, n)` in the vector stands for all of `(a, 1) ..= (a, n)`.
 //! - The cloud holds nothing that the vector covers, and never the dot right above it.
 //! - A context that a replica holds is *causally closed*: with a dot, it contains all that the dot's write had seen.
-//!   Clients receive contexts sealed and cannot build or trim them.
+//!   Clients receive contexts sealed and cannot build or trim them. The exception is an attempt that its own retry has
+//!   [superseded](crate::quorum::announce): a concurrent value that only it had seen may stay.
 //!
 //! Sources: Preguiça, Baquero, Almeida et al., *Dotted Version Vectors* (2012); Almeida, Shoker, Baquero, *Delta State
 //! Replicated Data Types* (2018), causal contexts.
@@ -52,6 +53,15 @@ pub struct Dot {
     pub actor: Actor,
     /// Counts from 1.
     pub n: u64,
+}
+
+impl Dot {
+    /// Whether its coordinator has [announced](crate::quorum::announce) it before the write.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_announced(self) -> bool {
+        matches!(self.actor, Actor::Node { epoch, .. } if epoch.series().is_some())
+    }
 }
 
 impl fmt::Display for Dot {
@@ -264,9 +274,15 @@ impl Context {
     }
 
     /// Highest number of a dot of `actor` in the set, 0 if there is none.
-    pub(crate) fn highest(&self, actor: Actor) -> u64 {
+    #[must_use]
+    pub fn highest(&self, actor: Actor) -> u64 {
         let all = Dot { actor, n: 0 }..=Dot { actor, n: u64::MAX };
         self.cloud.range(all).next_back().map_or(self.vector.at(actor), |dot| dot.n)
+    }
+
+    /// The dots before `dot`, of its actor, that the set lacks. The lowest comes first.
+    pub fn gaps_before(&self, dot: Dot) -> impl Iterator<Item = Dot> {
+        (self.vector.at(dot.actor) + 1..dot.n).map(move |n| Dot { n, ..dot }).filter(|it| !self.cloud.contains(it))
     }
 
     /// Actors with a dot in the set.
@@ -319,6 +335,12 @@ impl Context {
             self.cloud.remove(dot);
         }
         self.vector.0.insert(actor, highest);
+    }
+}
+
+impl FromIterator<Dot> for Context {
+    fn from_iter<I: IntoIterator<Item = Dot>>(dots: I) -> Self {
+        dots.into_iter().fold(Self::empty(), Self::with)
     }
 }
 

@@ -1,12 +1,13 @@
 //! Hybrid logical clock: the time of day plus a counter per millisecond. It does not run backwards when it is set back
 //! a little. Its "wall clock" is the median of the members' clocks.
 //!
-//! **Promise.** A stamp is never more than [`AHEAD_MS_MAX`] ahead of the wall clock. While the wall clock runs, or is
+//! **Promise.** Its stamp is never more than [`AHEAD_MS_MAX`] ahead of the wall clock. While the wall clock runs, or is
 //! set back by less than that, stamps grow strictly, and past every stamp that was followed. No safety argument rests
 //! on them: they order versions for display, and say how old something is.
 //!
-//! So a wrong clock has no lasting effect. A stamp from further ahead is not followed, be it another node's or one that
-//! this clock itself gave out before it was set back. A single wrong clock changes nothing: a node uses the time that
+//! So a wrong clock has no lasting effect on it. A stamp from further ahead is not followed, be it another node's or
+//! one that this clock itself gave out before it was set back. Only the key that has such a stamp
+//! [counts on from it](crate::Siblings::stamp_after). A single wrong clock changes nothing: a node uses the time that
 //! most members' clocks show ([`MajorityTime`]).
 //!
 //! Sources: Kulkarni et al., *Logical Physical Clocks* (2014).
@@ -91,26 +92,33 @@ impl HybridClock {
 /// The time that most members' wall clocks show, as far as this node has heard.
 ///
 /// What another clock showed is stored as an offset to this process's ticks, so that it advances while nothing is
-/// heard, and this node's own wall clock, which may jump, is one among several.
+/// heard, and this node's own wall clock, which may jump, is one among several. A reading has aged on its way, so it
+/// gives two bounds. A clock that is right lies between them, and is never corrected.
 #[derive(Clone, Debug, Default)]
 pub struct MajorityTime {
-    /// What each other member's clock showed, less the ticks of that moment, in milliseconds.
-    others: BTreeMap<NodeId, i64>,
-    /// The same offsets in their order. Sorting them at each heartbeat would grow with the square of the members.
-    sorted: Vec<i64>,
+    /// The least and the most that each other member's clock shows, less the ticks, in milliseconds.
+    others: BTreeMap<NodeId, [i64; 2]>,
+    /// Each kind of bound in order. Sorting them at each heartbeat would grow with the square of the members.
+    sorted: [Vec<i64>; 2],
     /// Between which two of them the time lies; anywhere if there are fewer.
     middle: Option<(i64, i64)>,
 }
 
 impl MajorityTime {
-    /// Another member's wall clock has shown `shown_ms` a moment ago.
-    pub fn hear(&mut self, node: NodeId, shown_ms: u64, now: Tick) {
-        let (offset, shown) = (shown_ms.cast_signed().wrapping_sub(ms(now)), &mut self.sorted);
-        if let Some(before) = self.others.insert(node, offset) {
-            shown.remove(shown.partition_point(|other| *other < before));
+    /// Another member's wall clock has shown `shown_ms`, at most `age_micros` ago.
+    pub fn hear(&mut self, node: NodeId, shown_ms: u64, age_micros: u64, now: Tick) {
+        let offset = shown_ms.cast_signed().wrapping_sub(ms(now));
+        // Both the reading and the ticks are rounded down.
+        let bounds = [offset.saturating_sub(1), offset.saturating_add_unsigned(age_micros.div_ceil(1_000) + 1)];
+        let before = self.others.insert(node, bounds);
+        for (side, sorted) in self.sorted.iter_mut().enumerate() {
+            if let Some(before) = before {
+                sorted.remove(sorted.partition_point(|other| *other < before[side]));
+            }
+            sorted.insert(sorted.partition_point(|other| *other < bounds[side]), bounds[side]);
         }
-        shown.insert(shown.partition_point(|other| *other < offset), offset);
-        self.middle = (shown.len() > 1).then(|| (shown[shown.len() / 2 - 1], shown[shown.len().div_ceil(2)]));
+        let ([least, most], count) = (&self.sorted, self.others.len());
+        self.middle = (count > 1).then(|| (least[count / 2 - 1], most[count.div_ceil(2)]));
     }
 
     /// Whether any other clock was heard.
@@ -124,9 +132,9 @@ impl MajorityTime {
     #[must_use]
     pub fn bounds_ms(&self, now: Tick, own_ms: u64) -> (u64, u64) {
         let known = self.now_ms(now, own_ms);
-        let shown = self.sorted.first().map(|offset| offset.wrapping_add(ms(now)).cast_unsigned());
-        match shown.filter(|_| self.middle.is_none()) {
-            Some(other) => (known.min(other), known.max(other)),
+        let only = self.others.values().next().filter(|_| self.middle.is_none());
+        match only.map(|bounds| bounds.map(|offset| offset.wrapping_add(ms(now)).cast_unsigned())) {
+            Some([least, most]) => (known.min(most), known.max(least)),
             None => (known, known),
         }
     }
@@ -162,17 +170,25 @@ mod tests {
     fn one_wrong_clock_among_three_changes_nothing() {
         let mut time = MajorityTime::default();
         assert_eq!(time.now_ms(Tick(0), 5_000), 5_000, "there is no other");
-        time.hear(NodeId(2), 1_000, Tick(0));
+        time.hear(NodeId(2), 1_000, 0, Tick(0));
         assert_eq!(time.now_ms(Tick(0), 5_000), 5_000, "of two clocks either may be wrong");
-        assert_eq!(time.bounds_ms(Tick(0), 5_000), (1_000, 5_000));
-        assert_eq!(time.bounds_ms(Tick(1_000_000), 500), (500, 2_000));
-        time.hear(NodeId(3), 1_002, Tick(0));
-        assert_eq!(time.now_ms(Tick(0), 5_000), 1_002);
-        assert_eq!(time.bounds_ms(Tick(0), 5_000), (1_002, 1_002));
-        assert_eq!(time.now_ms(Tick(7_000_000), 12_000), 8_002, "they go on while nothing is heard of them");
+        assert_eq!(time.bounds_ms(Tick(0), 5_000), (1_001, 5_000));
+        assert_eq!(time.bounds_ms(Tick(1_000_000), 500), (500, 1_999));
+        time.hear(NodeId(3), 1_002, 0, Tick(0));
+        assert_eq!(time.now_ms(Tick(0), 5_000), 1_003);
+        assert_eq!(time.bounds_ms(Tick(0), 5_000), (1_003, 1_003));
+        assert_eq!(time.now_ms(Tick(7_000_000), 12_000), 8_003, "they go on while nothing is heard of them");
         assert_eq!(time.now_ms(Tick(0), 1_001), 1_001);
-        time.hear(NodeId(2), 9_000_000, Tick(0));
-        assert_eq!(time.now_ms(Tick(0), 1_001), 1_002, "another one's is wrong");
+        time.hear(NodeId(2), 9_000_000, 0, Tick(0));
+        assert_eq!(time.now_ms(Tick(0), 1_001), 1_001, "another one's is wrong");
+    }
+
+    #[test]
+    fn slow_heartbeats_do_not_pull_a_right_clock_back() {
+        let mut time = MajorityTime::default();
+        (2..=3).for_each(|node| time.hear(NodeId(node), 1_000, 300_000, Tick(0)));
+        assert_eq!(time.now_ms(Tick(0), 1_300), 1_300);
+        assert_eq!(time.now_ms(Tick(0), 9_000), 1_301, "a wrong one is still corrected");
     }
 
     #[test]

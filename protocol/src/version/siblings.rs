@@ -32,6 +32,7 @@ mod crdt;
 mod edit;
 mod encoding;
 mod forest;
+mod hidden;
 mod join;
 mod paged;
 mod read;
@@ -57,6 +58,7 @@ use crate::pages::DotRole;
 use crate::version::context::{Actor, Context, DOT_BYTES, Dot};
 use crate::version::hlc::Hlc;
 use crate::version::sorted::SortedMap;
+use crate::{Defect, Options};
 
 /// What a write put there.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -279,6 +281,13 @@ impl Siblings {
         self.live().map(|(_, version)| version.hlc).chain(self.0.shown().map(|(_, (hlc, _))| hlc).max())
     }
 
+    /// The stamp of a write that comes after all of this, when its coordinator's clock shows `hlc`.
+    #[must_use]
+    pub fn stamp_after(&self, hlc: Hlc, options: Options) -> Hlc {
+        let follows_versions = !options.has(Defect::StampedByClockAlone);
+        self.stamps().filter(|_| follows_versions).map(|it| Hlc(it.0.saturating_add(1))).fold(hlc, Hlc::max)
+    }
+
     /// The size of its collection, with the notes of removed counts.
     #[must_use]
     pub fn collection_bytes(&self) -> usize {
@@ -369,9 +378,13 @@ impl Siblings {
     pub fn expire(&mut self, now_ms: u64) {
         if self.has_expired(now_ms) && self.is_settled() {
             let (has_expired, content) = (self.0.expired(now_ms), Arc::make_mut(&mut self.0));
+            let newest = content.newest_value();
             content.places.retain(|place, _, _| !has_expired(place));
             content.paged.take_if(|_| has_expired(&Place::Expiry));
             content.live.retain(|_, version| !version.has_expired(now_ms));
+            if let Some((_, stamp @ (_, dot))) = newest.filter(|(_, (_, dot))| content.knows(dot)) {
+                content.keep_hidden(stamp, dot);
+            }
         }
     }
 
@@ -450,6 +463,13 @@ impl Siblings {
     /// Adds a dot that no version has: seen, and replaced already.
     pub(crate) fn cover(&mut self, dot: Dot) {
         Arc::make_mut(&mut self.0).known.insert(dot);
+    }
+
+    /// The same for all dots of a context. Versions that it holds stay.
+    pub(crate) fn cover_all(&mut self, dots: &Context) {
+        if !self.context().includes(dots) {
+            Arc::make_mut(&mut self.0).known.merge(&dots.clone().into());
+        }
     }
 
     /// The same for a dot and all earlier ones of its actor. Versions that it holds stay.
@@ -578,8 +598,13 @@ impl Content {
 
     /// What the newest value is, if there is one: a collection of some kind, or plain.
     fn kind(&self) -> Option<Option<Kind>> {
+        self.newest_value().filter(|_| !self.is_hidden()).map(|(kind, _)| kind)
+    }
+
+    /// The kind and the stamp of the newest value, hidden or not.
+    fn newest_value(&self) -> Option<(Option<Kind>, Stamp)> {
         let plain = self.versions().pop().map(|(dot, version)| (None, (version.hlc, dot)));
-        self.shown().chain(plain).max_by_key(|(_, stamp)| *stamp).map(|(kind, _)| kind)
+        self.shown().chain(plain).max_by_key(|(_, stamp)| *stamp)
     }
 
     /// A date does not hold if the key was replaced after it was set, and has got entries since.

@@ -34,6 +34,7 @@ impl Observer for TokioEnv {
         match event {
             Event::Operation(task, step) => self.observe_step(task, step),
             Event::Mark(Mark::RoundContended) => _ = metrics.lin_contention.inc(),
+            Event::Mark(Mark::AttemptsForgotten) => _ = metrics.writes_retried_unsure.inc(),
             Event::Mark(Mark::Absorbed) => _ = metrics.lin_absorptions.inc(),
             Event::Mark(Mark::StickyRound) => _ = metrics.lin_sticky.inc(),
             Event::Mark(Mark::PagesFetched) => _ = metrics.pages.fetches.inc(),

@@ -45,7 +45,10 @@ impl Repairs {
         let has_it = match reply {
             ReplicaReply::Stored => true,
             ReplicaReply::Paxos(reply) => matches!(**reply, PaxosReply::Accepted { .. }),
-            ReplicaReply::State { .. } | ReplicaReply::Undecided { .. } | ReplicaReply::Refused(_) => false,
+            ReplicaReply::State { .. }
+            | ReplicaReply::Undecided { .. }
+            | ReplicaReply::Recalled { .. }
+            | ReplicaReply::Refused(_) => false,
         };
         if has_it && let Some(kind) = self.under_way.remove(&from) {
             metrics.repaired(level, kind);

@@ -86,6 +86,7 @@ async fn node() -> Node<Recorder> {
     let (config, options) = (TestCluster::of(5, &[]).await.config(N1), Options::default());
     let (store, opened) = Store::open_in_memory(&MemoryDisk::default(), &StoreOptions::default()).expect("it is new");
     let boot = Boot {
+        began: Default::default(),
         layout: founding(&config).expect("enough members").into(),
         last: &opened.last,
         epoch_floor: opened.epoch_floor,

@@ -174,7 +174,14 @@ pub(crate) fn envelope() -> tarpc::context::Context {
 }
 
 pub(crate) fn read(key: &'static str, level: Level) -> ReadRequest {
-    ReadRequest { bucket: BucketId(0), key: key.into(), level: Some(level.into()), seen: None, micros_left: 20_000_000 }
+    ReadRequest {
+        bucket: BucketId(0),
+        key: key.into(),
+        level: Some(level.into()),
+        seen: None,
+        micros_left: 20_000_000,
+        shows_newest: false,
+    }
 }
 
 pub(crate) fn put(key: &'static str, value: impl Into<Vec<u8>>, level: Level) -> WriteRequest {

@@ -46,6 +46,7 @@ async fn a_new_node_serves_no_client_and_is_no_replica() {
         keys_max: 1,
         level: Some(Level::One.into()),
         micros_left: 1_000_000,
+        shows_newest: false,
     };
     assert_eq!(service::scan(&n1.server.node, scan).await.err(), Some(not_vouched()));
 

@@ -69,8 +69,14 @@ impl Direct {
 
     pub(crate) async fn get(&self, key: &str, level: Level) -> Result<ReadReply, Failure> {
         let key = key.as_bytes().to_vec().into();
-        let request =
-            ReadRequest { bucket: BucketId(0), key, level: Some(level.into()), seen: None, micros_left: self.micros() };
+        let request = ReadRequest {
+            bucket: BucketId(0),
+            key,
+            level: Some(level.into()),
+            seen: None,
+            micros_left: self.micros(),
+            shows_newest: false,
+        };
         self.calls.read(self.context(), request).await.expect("the node answers")
     }
 

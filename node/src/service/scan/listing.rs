@@ -54,6 +54,7 @@ async fn list_without(
     skipped: &Arc<BTreeSet<Bytes>>,
 ) -> Result<Listing, Failure> {
     node.serves()?;
+    let hides = node.layout().bucket_in(range.bucket).is_some_and(|bucket| bucket.show_newest);
     let (mut keys, mut after, mut bytes, mut memory) = (BTreeMap::new(), None, 0, Vec::new());
     loop {
         let (epoch, KeyRange { bucket, partitions, prefix }) = (node.epoch(), range.clone());
@@ -70,7 +71,9 @@ async fn list_without(
         }
         memory.push(reserve(node, more)?);
         for (key, found) in page.keys {
-            let listed = found.map(|found| Listed::new(&found.siblings.known().anywhere(), found.has_value))?;
+            let listed = found.map(|found| {
+                Listed::new(&found.siblings.known().anywhere(), found.has_value && !(hides && found.is_hidden))
+            })?;
             // The key itself would keep its whole page in memory.
             keys.insert(Bytes::copy_from_slice(&key), listed);
         }

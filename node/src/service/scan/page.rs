@@ -70,7 +70,7 @@ pub struct HeldKey {
     /// Whether one of them is a value.
     pub has_value: bool,
     /// Whether the replica knows the outcome of its last accepted Paxos state, and of any transaction that writes the
-    /// key. False if it holds a collection that has expired.
+    /// key. False if it holds a collection that has expired, or hidden values.
     pub is_decided: bool,
 }
 
@@ -81,6 +81,7 @@ impl HeldKey {
         // Another replica may know a later date for the same entries. Merged with this, it would lose them.
         let is_in_doubt = !record.eventual.is_plain() && record.eventual.has_expired(now_ms);
         record.eventual.expire(now_ms);
+        let is_in_doubt = is_in_doubt || record.eventual.is_hidden();
         let accepted = record.paxos.accepted.as_ref();
         let is_decided = accepted.is_none_or(|it| it.ballot == record.paxos.decided && !it.state.votes.has_writer());
         let has_value = record.eventual.has_value();
@@ -264,6 +265,8 @@ pub struct Found {
     pub siblings: Siblings,
     /// Whether one of them is a value.
     pub has_value: bool,
+    /// See [`Siblings::is_hidden`].
+    pub is_hidden: bool,
     /// Its version, if the level has versions.
     pub state: Option<quorate_protocol::paxos::Token>,
 }
@@ -280,7 +283,13 @@ impl Found {
             Response::State { state, .. } => (state.siblings.clone(), Some(state.token())),
             Response::Written(_) | Response::Decided(_) => unreachable!("a read finds something"),
         };
-        Self { has_value: siblings.has_value(), siblings, state }
+        Self::new(siblings, state)
+    }
+
+    /// Of these versions.
+    #[must_use]
+    pub fn new(siblings: Siblings, state: Option<quorate_protocol::paxos::Token>) -> Self {
+        Self { has_value: siblings.has_value(), is_hidden: siblings.is_hidden(), siblings, state }
     }
 }
 
@@ -519,14 +528,19 @@ impl Scan {
         if self.plan.finishes && self.plan.level != Level::Linearizable {
             let is_decided = first.is_decided && held.iter().all(|other| other.is_decided);
             let siblings = held.iter().fold(first.siblings, |all, other| all.merged(&other.siblings));
-            return is_decided.then(|| Found { has_value: siblings.has_value(), siblings, state: None });
+            return is_decided.then(|| Found::new(siblings, None));
         }
         let answered = self.parts.get(&first.partition).map_or(0, Part::answered);
         let is_same = |other: &HeldKey| other.is_decided && other.siblings == first.siblings;
         let is_agreed = first.is_decided && held.len() + 1 == answered && held.iter().all(is_same);
         let is_disputed = !is_agreed && !self.plan.options.has(Defect::DisagreementNotRead);
         let is_read = self.plan.level == Level::Linearizable || is_disputed;
-        (!is_read).then_some(Found { siblings: first.siblings, has_value: first.has_value, state: None })
+        (!is_read).then_some(Found {
+            siblings: first.siblings,
+            has_value: first.has_value,
+            is_hidden: false,
+            state: None,
+        })
     }
 
     fn read_on(&mut self, now: Tick, out: &mut Out) {

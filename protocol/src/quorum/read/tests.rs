@@ -216,6 +216,7 @@ fn a_read_that_waits_for_all_its_repairs_answers_at_the_deadline_with_what_a_maj
 }
 
 /// An operation in a random schedule.
+#[expect(clippy::large_enum_variant, reason = "a test has few")]
 enum Running {
     Write { machine: Write, out: Outbox<Result<Written, WriteFailure>> },
     Read { machine: Read, out: Outbox<Result<ReadAnswer, Failure>>, must_show: BTreeSet<crate::Dot>, floor: Context },

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use quorate_ring::{NodeId, RingEpoch};
 
 use super::*;
+use crate::Body;
 use crate::options::Awkward;
 use crate::quorum::testing::{Replicas, op, values};
 use crate::replica::Seen;
@@ -34,7 +35,7 @@ fn too_few_reachable_replicas_refuse_the_write_before_anything_is_sent() {
 fn a_write_that_one_replica_holds_and_nobody_else_answered_is_unknown() {
     let mut replicas = Replicas::new(3);
     replicas.silent = BTreeSet::from([NodeId(2), NodeId(3)]);
-    let plan = replicas.put(1, Level::Quorum, "a", Seen::Blind);
+    let plan = replicas.put(1, Level::Quorum, "a", Seen::Nothing);
     let failure = replicas.write(plan).expect_err("no majority");
     assert_eq!(failure.outcome, Outcome::Unknown);
     assert_eq!(failure.replicas[0].status, ReplicaStatus::Answered);
@@ -47,7 +48,7 @@ fn a_hint_never_counts_toward_one_quorum_or_all() {
     for level in [Level::One, Level::Quorum, Level::All, Level::Counts { r: 1, w: 1 }] {
         let mut replicas = Replicas::new(3);
         replicas.down = replicas.homes().iter().collect();
-        let mut plan = replicas.put(9, level, "a", Seen::Blind);
+        let mut plan = replicas.put(9, level, "a", Seen::Nothing);
         plan.role = Role::Stranger;
         let failure = replicas.write(plan).expect_err("no home replica stored it");
         assert_eq!(failure.outcome, Outcome::Unknown, "{level}");
@@ -166,7 +167,7 @@ fn the_context_of_a_put_does_not_cover_a_concurrent_sibling() {
 fn a_retry_that_finds_its_write_sends_it_again_until_the_level_is_met() {
     let mut replicas = Replicas::new(3);
     replicas.silent = BTreeSet::from([NodeId(2), NodeId(3)]);
-    let mut plan = replicas.put(1, Level::Quorum, "a", Seen::Blind);
+    let mut plan = replicas.put(1, Level::Quorum, "a", Seen::Nothing);
     plan.mint.op = op(1);
     replicas.write(plan.clone()).expect_err("nobody else answered");
     replicas.silent = BTreeSet::from([NodeId(3)]);
@@ -246,7 +247,7 @@ fn a_retry_at_one_goes_on_without_a_majority_unless_it_is_a_blind_delete() {
 #[test]
 fn an_acknowledgement_repeated_counts_once() {
     let mut replicas = Replicas::new(3);
-    let plan = replicas.put(1, Level::All, "a", Seen::Blind);
+    let plan = replicas.put(1, Level::All, "a", Seen::Nothing);
     let mut machine = Write::new(plan.clone(), Tick(0));
     let mut out = Outbox::default();
     machine.step(Tick(0), Input::Start, &mut out);
@@ -266,7 +267,7 @@ fn an_acknowledgement_repeated_counts_once() {
 #[test]
 fn who_has_stored_a_write_is_asked_again_when_homes_change() {
     let mut replicas = Replicas::new(3);
-    let plan = replicas.put(1, Level::Quorum, "a", Seen::Blind);
+    let plan = replicas.put(1, Level::Quorum, "a", Seen::Nothing);
     let (homes, epoch) = (replicas.homes(), RingEpoch(plan.epoch.0 + 1));
     let mut machine = Write::new(plan.clone(), Tick(0));
     let mut out = Outbox::default();
@@ -345,7 +346,7 @@ fn one_copy_and_a_hint_are_called_a_quorum_with_the_bug_hint_counts_toward_quoru
     for (options, acknowledged) in [(Options::default(), false), (broken(Defect::HintCountsTowardQuorum), true)] {
         let mut replicas = three_with(options);
         replicas.down = BTreeSet::from([NodeId(2), NodeId(3)]);
-        let plan = replicas.put(1, Level::Quorum, "a", Seen::Blind);
+        let plan = replicas.put(1, Level::Quorum, "a", Seen::Nothing);
         assert_eq!(replicas.write(plan).is_ok(), acknowledged);
     }
 }
@@ -365,7 +366,7 @@ fn one_copy_is_called_a_quorum_with_the_bug_retry_answered_without_resend() {
     for (options, copies) in [(Options::default(), 3), (broken(Defect::RetryAnsweredWithoutResend), 1)] {
         let mut replicas = three_with(options);
         replicas.silent = BTreeSet::from([NodeId(2), NodeId(3)]);
-        let mut plan = replicas.put(1, Level::Quorum, "a", Seen::Blind);
+        let mut plan = replicas.put(1, Level::Quorum, "a", Seen::Nothing);
         plan.mint.op = op(1);
         replicas.write(plan.clone()).expect_err("nobody else answered");
         replicas.silent.clear();
@@ -383,7 +384,7 @@ fn a_write_that_a_replica_holds_is_called_not_applied_with_the_bug_definite_fail
     for (options, outcome) in stories {
         let mut replicas = three_with(options);
         replicas.silent = BTreeSet::from([NodeId(2), NodeId(3)]);
-        let plan = replicas.put(1, Level::Quorum, "a", Seen::Blind);
+        let plan = replicas.put(1, Level::Quorum, "a", Seen::Nothing);
         assert_eq!(replicas.write(plan).expect_err("no majority").outcome, outcome);
         assert_eq!(values(&replicas.records[&NodeId(1)].eventual), ["a"]);
     }

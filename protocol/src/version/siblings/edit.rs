@@ -40,7 +40,7 @@ const WHOLE_EVERY: u64 = 64;
 const AHEAD_BYTES_MAX: usize = 4_096;
 
 /// One operation on a key.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Writer {
     /// Its dot.
     pub dot: Dot,
@@ -238,6 +238,9 @@ impl<'a> Editor<'a> {
     }
 
     fn run(&mut self, command: &Command) -> EditResult {
+        if self.content.is_hidden() {
+            self.erase_hidden(command);
+        }
         let found = self.content.kind();
         let is_expected = |kind: Option<Kind>| match command {
             Command::Expire(_) => kind.is_some() || self.writer.is_paxos(),
@@ -270,7 +273,7 @@ impl<'a> Editor<'a> {
             }
             Command::Expire(at_ms) => {
                 match (found, self.text(&Place::Value)) {
-                    (Some(None), Some(value)) => self.put_value(&self.newest().holding(value).expiring(*at_ms)),
+                    (Some(None), Some(value)) => self.renew(value, *at_ms),
                     (Some(_), _) => self.put(&Place::Expiry, at_ms.map(decimal).unwrap_or_default()),
                     (None, _) => {}
                 }
@@ -500,8 +503,27 @@ impl<'a> Editor<'a> {
     }
 
     fn expire(&mut self, now_ms: u64) {
+        let newest = self.content.newest_value();
         self.erase_all(self.content.expired(now_ms));
         self.content.live.retain(|_, version| !version.has_expired(now_ms));
+        newest.inspect(|(_, stamp)| self.content.keep_hidden(*stamp, self.writer.dot));
+    }
+
+    /// Removes the [hidden](super::hidden) values that a command would otherwise build on.
+    fn erase_hidden(&mut self, command: &Command) {
+        let is_plain = command.kind().is_none();
+        self.erase_all(|place| is_plain || *place != Place::Value);
+        if is_plain {
+            self.put_value(&Body::Tombstone);
+        }
+    }
+
+    /// Changes when the plain value expires. It keeps its stamp, so that a concurrent put stays the newer one.
+    fn renew(&mut self, value: Bytes, at_ms: Option<u64>) {
+        let (writer, stamp) = (self.writer, self.content.newest_value());
+        self.writer.hlc = stamp.map_or(writer.hlc, |(_, (hlc, _))| hlc);
+        self.put_value(&self.newest().holding(value).expiring(at_ms));
+        self.writer = writer;
     }
 }
 

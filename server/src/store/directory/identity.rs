@@ -23,10 +23,11 @@ use serde::{Deserialize, Serialize};
 use super::witness::Verdict;
 
 /// The newest format.
-pub const FORMAT: u32 = 13;
+pub const FORMAT: u32 = 14;
 
 /// The formats that are opened as they are, each with the cluster version whose stored forms it may hold.
-const FORMATS: [(u32, ProtocolVersion); 2] = [(12, ProtocolVersion::V18), (FORMAT, ProtocolVersion::V19)];
+const FORMATS: [(u32, ProtocolVersion); 3] =
+    [(12, ProtocolVersion::V18), (13, ProtocolVersion::V19), (FORMAT, ProtocolVersion::V20)];
 
 /// The format of a data directory that is marked with a version. None if this binary does not know the version.
 #[must_use]

@@ -124,7 +124,7 @@ fn run(held: &Held, plan: ScanPlan, range: &Range, fails: &[NodeId], draw: &mut 
                 }
                 ScanEffect::Read(key) => {
                     let siblings = merged(held, &key);
-                    let found = Found { has_value: siblings.has_value(), siblings, state: None };
+                    let found = Found { is_hidden: false, has_value: siblings.has_value(), siblings, state: None };
                     inputs.push(ScanInput::Read(key, Ok(found)));
                 }
                 ScanEffect::SetTimer(Timer::Hedge, _) => inputs.push(ScanInput::Timer(Timer::Hedge)),
@@ -232,7 +232,8 @@ fn at_the_deadline_a_page_ends_with_the_last_key_that_is_known() {
     reads.sort();
     assert_eq!(reads.len(), READS_MAX, "so many at a time");
     for key in [&reads[0], &reads[1], &reads[3]] {
-        let found = Found { siblings: written(1, Body::Value("v".into())), has_value: true, state: None };
+        let found =
+            Found { is_hidden: false, siblings: written(1, Body::Value("v".into())), has_value: true, state: None };
         scan.step(Tick(2), ScanInput::Read(key.clone(), Ok(found)), &mut out);
     }
     out.clear();

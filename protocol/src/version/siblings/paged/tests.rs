@@ -328,10 +328,18 @@ fn merges_agree(seed: u64, marks_partial: bool) -> bool {
             return true;
         }
         let command = if choice == 7 { members(n..n + 4) } else { removal(n..n + 1) };
-        let edit = (choice < 10).then(|| Box::new(Edit { command, is_retry: false, now_ms: 0, found: view }));
+        let edit = (choice < 10).then(|| Box::new(Edit { command, first_try: None, now_ms: 0 }));
         let seen = tokens[if edit.is_some() { 0 } else { (tokens.len() - 1).saturating_sub(n as usize / 2) }].clone();
-        let write =
-            Mint { seen, body: Body::Tombstone, op: None, hlc: Hlc(time), siblings_max: 99, may_count: false, edit };
+        let write = Mint {
+            seen,
+            body: Body::Tombstone,
+            op: None,
+            hlc: Hlc(time),
+            siblings_max: 99,
+            may_count: false,
+            basis: Box::default(),
+            edit,
+        };
         let (after, minted) = store.run(|pager| {
             let (mut after, fresh) = (record.clone(), record.own.is_none().then_some(KeyEpoch(1)));
             let minted = mint(&mut after, NodeId(node), fresh, &write, store.options, &mut Default::default(), pager);

@@ -1,0 +1,154 @@
+//! Announcements: a replica remembers, in memory, which dots were announced for which operations.
+//! [`quorate_protocol::quorum::announce`] says why.
+//!
+//! Every blind write adds a note, and only retries search them. So they lie in queues, which drop their oldest.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Mutex;
+
+use quorate_protocol::quorum::announce::{Announcement, Recalled};
+use quorate_protocol::replica::key::StorageKey;
+use quorate_protocol::{Dot, OpId, Tick};
+use quorate_ring::RingEpoch;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::task::lock;
+
+/// Locks over which the notes are spread.
+const QUEUES: usize = 32;
+
+/// Most notes of one queue. All of them take 16 MiB.
+const NOTES_MAX: usize = 8_192;
+
+/// Most ring epochs whose start is remembered.
+const EPOCHS_MAX: usize = 256;
+
+/// The notes of one process.
+#[derive(Debug)]
+pub struct Announcements {
+    queues: [Mutex<Queue>; QUEUES],
+    notes_max: usize,
+    /// The ring epoch at the start of the process, and when it has switched to each later one.
+    epochs: (RingEpoch, Mutex<BTreeMap<RingEpoch, Tick>>),
+}
+
+#[derive(Debug, Default)]
+struct Queue {
+    notes: VecDeque<Note>,
+    /// It may lack announcements from up to this tick.
+    forgot_at: Option<Tick>,
+}
+
+#[derive(Debug)]
+struct Note {
+    /// A hash of the key and the operation id.
+    write: u64,
+    dot: Dot,
+    heard_at: Tick,
+    begins_by: Tick,
+}
+
+impl Announcements {
+    /// No notes, at a ring epoch. They may take about so many bytes.
+    #[must_use]
+    pub fn new(epoch: RingEpoch, bytes_max: usize) -> Self {
+        let notes_max = 1 << (bytes_max / QUEUES / size_of::<Note>()).clamp(1, NOTES_MAX).ilog2();
+        Self { queues: Default::default(), notes_max, epochs: (epoch, Mutex::default()) }
+    }
+
+    /// Notes an announcement. To a retry it returns the other attempts. The key has had its replicas `since` that
+    /// epoch.
+    pub fn note(&self, key: &StorageKey, heard: &Announcement, since: RingEpoch, now: Tick) -> Option<Recalled> {
+        let (write, dot, within) = (hash(key, &heard.op), heard.dot, heard.begins_within_micros);
+        let mut queue = lock(&self.queues[write as usize % QUEUES]);
+        let recalled = heard.is_retry.then(|| {
+            let others = queue.notes.iter().filter(|note| note.write == write && note.dot != dot);
+            Recalled {
+                attempts: others.map(|note| (note.dot, note.begins_by.since(now))).collect(),
+                forgot_micros_ago: queue.forgot_at.max(self.moved_at(since, now)).map(|at| now.since(at)),
+            }
+        });
+        if queue.notes.len() == self.notes_max {
+            let dropped = queue.notes.pop_front().map(|note| note.heard_at);
+            queue.forgot_at = queue.forgot_at.max(dropped);
+        }
+        // Monotonic clocks differ in speed by less than 1%.
+        queue.notes.push_back(Note { write, dot, heard_at: now, begins_by: now.after(within).after(within / 50 + 1) });
+        recalled
+    }
+
+    /// Drops the note of an attempt that this node has coordinated, and has not applied.
+    pub fn withdraw(&self, key: &StorageKey, op: &OpId, dot: Dot) {
+        let write = hash(key, op);
+        let notes = &mut lock(&self.queues[write as usize % QUEUES]).notes;
+        if let Some(index) = notes.iter().rposition(|note| note.write == write && note.dot == dot) {
+            notes.remove(index);
+        }
+    }
+
+    /// Attempts up to now may be missing: an earlier process has heard them, or they were not announced.
+    pub fn forgot(&self, now: Tick) {
+        self.queues.iter().for_each(|queue| lock(queue).forgot_at = Some(now));
+    }
+
+    /// Notes when the node has begun to act by a ring epoch.
+    pub(crate) fn switched(&self, epoch: RingEpoch, now: Tick) {
+        let mut epochs = lock(&self.epochs.1);
+        epochs.entry(epoch).or_insert(now);
+        if epochs.len() > EPOCHS_MAX {
+            epochs.pop_first();
+        }
+    }
+
+    /// A tick from which this process has acted by a ring epoch. Earlier attempts were announced to other replicas.
+    fn moved_at(&self, since: RingEpoch, now: Tick) -> Option<Tick> {
+        (since > self.epochs.0).then(|| lock(&self.epochs.1).range(since..).next().map_or(now, |(_, at)| *at))
+    }
+}
+
+fn hash(key: &StorageKey, op: &OpId) -> u64 {
+    let rest = u128::from(op.seq) << 64 | u128::from(op.issued_ms);
+    let id = [op.client.0.to_le_bytes(), rest.to_le_bytes()];
+    xxh3_64_with_seed(id.as_flattened(), xxh3_64_with_seed(key.as_bytes(), op.lane.into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_protocol::{Actor, BucketId, ClientId, Context, KeyEpoch};
+    use quorate_ring::{NodeId, PartitionId};
+
+    use super::*;
+
+    fn dot(n: u64) -> Dot {
+        Dot { actor: Actor::Node { node: NodeId(1), epoch: KeyEpoch(1) }, n }
+    }
+
+    /// Announces attempt `n` of an operation, at tick `n` thousand.
+    fn retry(notes: &Announcements, seq: u64, n: u64, since: u64) -> Recalled {
+        let (op, context) = (OpId { client: ClientId(1), lane: OpId::EVENTUAL, seq, issued_ms: 1 }, Context::empty());
+        let heard =
+            Announcement { op, dot: dot(n), context, begins_within_micros: 1_500, is_retry: true, needs_values: true };
+        let key = StorageKey::new(PartitionId(0), BucketId(1), b"k");
+        notes.note(&key, &heard, RingEpoch(since), Tick(n * 1_000)).expect("it is a retry")
+    }
+
+    #[test]
+    fn a_retry_learns_the_other_attempts_of_its_operation_and_how_long_they_may_begin() {
+        let notes = Announcements::new(RingEpoch(1), usize::MAX);
+        assert_eq!(retry(&notes, 1, 1, 1), Recalled::default());
+        assert_eq!(retry(&notes, 2, 2, 1), Recalled::default());
+        assert_eq!(retry(&notes, 1, 3, 1).attempts, [(dot(1), 0)]);
+        assert_eq!(retry(&notes, 1, 4, 1).attempts, [(dot(1), 0), (dot(3), 531)]);
+    }
+
+    #[test]
+    fn a_replica_admits_what_it_has_lost_by_its_limit_a_move_or_a_restart() {
+        let notes = Announcements::new(RingEpoch(1), 0);
+        (1..=2).for_each(|n| _ = retry(&notes, 1, n, 1));
+        assert_eq!(retry(&notes, 1, 3, 1).forgot_micros_ago, Some(2_000));
+        notes.switched(RingEpoch(2), Tick(3_500));
+        assert_eq!(retry(&notes, 1, 4, 2).forgot_micros_ago, Some(500));
+        notes.forgot(Tick(4_900));
+        assert_eq!(retry(&notes, 1, 5, 2).forgot_micros_ago, Some(100));
+    }
+}

@@ -1,0 +1,233 @@
+//! The read before a write: who needs one, and what the coordinator does with its replies.
+//!
+//! **Rules.**
+//! - *A blind write or a command at a strict level* reads a majority, and applies to what that holds. So it sees all
+//!   that was acknowledged at such a level. If it can be retried, it [announces](crate::quorum::announce) its dot.
+//! - *Upon its start deadline*: fail. It has stored nothing, and its client may go elsewhere.
+//! - *A retry that announces nothing* searches a majority for its operation. If some replica holds it, send that merged
+//!   state again, and count acknowledgements by the level. Otherwise write it with what the first attempt had seen; a
+//!   blind one as having seen nothing. So it can at worst bring a replaced write back as a sibling; it never
+//!   overwrites. Such a blind delete fails if the key has a value.
+//! - *Upon a retry whose level needs no majority, and no majority answers in time*: go on with the replies so far. At
+//!   such a level a majority may lack the first attempt too. A blind delete waits: it must know whether a value stays.
+
+use std::collections::BTreeMap;
+
+use quorate_ring::NodeId;
+
+use super::{Out, Phase, Write, WriteFailureCause, WritePlan, small};
+use crate::api::failure::Reason;
+use crate::machine::{Effect, Input, Timer};
+use crate::notes::Mark;
+use crate::quorum::announce::OtherAttempts;
+use crate::quorum::read_repair::Repair;
+use crate::quorum::tally::{Needed, Progress, Tally};
+use crate::replica::{Refusal, ReplicaReply, ReplicaRequest, Seen};
+use crate::{Body, Context, Defect, Dot, Siblings, Tick};
+
+/// The replies so far.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct FirstRound {
+    pub(super) tally: Tally,
+    replies: BTreeMap<NodeId, Siblings>,
+    /// Set for an announced retry.
+    others: Option<Box<OtherAttempts>>,
+    /// It no longer waits for replies that it can do without.
+    has_waited: bool,
+}
+
+impl Write {
+    /// Whether it reads what it is to replace or change, which must not lack a chosen state. A search for an earlier
+    /// attempt does not ask for those: it counts only replicas that show its write at every level.
+    #[must_use]
+    pub fn needs_chosen(&self) -> bool {
+        let is_local = || self.plan.quorum.needed().is_local(self.plan.quorum.homes());
+        matches!(self.phase, Phase::Reading(_)) && !self.searches() && !is_local()
+    }
+
+    /// Takes out of a reply what its replica remembers of other attempts. The driver calls this before any other step.
+    pub fn recall(&mut self, now: Tick, input: Input) -> Input {
+        let Input::Reply { from, reply: ReplicaReply::Recalled { siblings, is_undecided, recalled } } = input else {
+            return input;
+        };
+        if let Phase::Reading(FirstRound { others: Some(others), .. }) = &mut self.phase {
+            others.hear(
+                now,
+                from,
+                &recalled,
+                self.plan.age_ms.saturating_add_unsigned(self.reports.elapsed(now) / 1_000),
+            );
+        }
+        Input::Reply { from, reply: ReplicaReply::found(siblings, is_undecided) }
+    }
+
+    pub(super) fn reads_first(&self) -> bool {
+        let WritePlan { mint, level, .. } = &self.plan;
+        self.searches() || (level.is_strict() && mint.seen == Seen::Blind)
+    }
+
+    /// Whether it reads only to find an earlier attempt.
+    fn searches(&self) -> bool {
+        self.plan.attempt.is_retry() && self.plan.announcement.is_none() && self.plan.mint.edit.is_none()
+    }
+
+    /// Asks every replica that can be reached.
+    pub(super) fn read_first(&mut self, now: Tick, out: &mut Out) {
+        let WritePlan { quorum, level, epoch, down, announcement, options, .. } = &self.plan;
+        let (homes, needed) = (quorum.homes(), quorum.needed_to_read(*level));
+        let mut tally = Tally::new(homes.clone(), needed, *options);
+        let others =
+            announcement.as_ref().filter(|it| it.is_retry).map(|_| Box::new(OtherAttempts::new(tally.clone())));
+        for node in homes.iter() {
+            if down.contains(&node) || !needed.includes(homes, node) {
+                tally.no(node);
+                continue;
+            }
+            self.reports.asked(node);
+            self.unanswered.push(node);
+            let request = match announcement {
+                Some(write) => ReplicaRequest::Announce { epoch: *epoch, write: write.clone() },
+                None => ReplicaRequest::Read { strict: quorum.strict_epoch() },
+            };
+            out.push(Effect::Send { to: node, request });
+        }
+        let begin_by = self.plan.begin_by.filter(|at| *at < self.plan.deadline && !self.searches());
+        if let Some(at) = begin_by {
+            out.push(Effect::SetTimer { timer: Timer::Retry, at: at.after(1) });
+        }
+        let half_of_time = || begin_by.unwrap_or(self.plan.deadline).since(now) / 2;
+        if let Some(micros) = others.as_ref().map(|_| half_of_time()).or(self.search_micros()) {
+            out.push(Effect::SetTimer { timer: Timer::Hedge, at: now.after(micros) });
+        }
+        self.phase = Phase::Reading(FirstRound { tally, replies: BTreeMap::new(), others, has_waited: false });
+        self.after_read(now, out);
+    }
+
+    /// Counts a replica's reply.
+    pub(super) fn found(&mut self, now: Tick, from: NodeId, siblings: Siblings, out: &mut Out) {
+        let Phase::Reading(round) = &mut self.phase else { return };
+        if !siblings.is_empty() {
+            round.replies.insert(from, siblings);
+        }
+        round.tally.yes(from);
+        // This answers the read. It does not acknowledge the write.
+        self.reports.not_asked(from);
+        self.after_read(now, out);
+    }
+
+    /// Upon the hedge timer.
+    pub(super) fn stop_waiting(&mut self, now: Tick, out: &mut Out) {
+        if let Phase::Reading(round) = &mut self.phase {
+            round.has_waited = true;
+            self.after_read(now, out);
+        }
+    }
+
+    /// Goes on after the read, once a majority has answered or cannot any more.
+    pub(super) fn after_read(&mut self, now: Tick, out: &mut Out) {
+        let Phase::Reading(FirstRound { tally, others, has_waited, .. }) = &self.phase else { return };
+        let is_over = || *has_waited || tally.open().next().is_none();
+        let is_late = || !self.searches() && self.plan.begin_by.is_some_and(|begin_by| begin_by < now);
+        match tally.progress() {
+            Progress::Met if others.as_ref().is_none_or(|it| it.is_complete()) || is_over() => self.end_read(now, out),
+            Progress::Pending | Progress::Lost if self.search_micros().is_some() => {
+                if is_over() {
+                    self.end_read(now, out);
+                }
+            }
+            Progress::Lost => {
+                let needed = self.plan.quorum.needed_to_read(self.plan.level).count();
+                self.refuse(Reason::Unavailable { needed, answered: small(tally.count()) }, out);
+            }
+            Progress::Pending if is_late() => {
+                out.sometimes(Mark::BeganTooLate);
+                self.reports.deadline(now);
+                self.refuse(Reason::Refused { refusal: Refusal::Expired }, out);
+            }
+            Progress::Pending | Progress::Met => {}
+        }
+    }
+
+    fn refuse(&mut self, reason: Reason, out: &mut Out) {
+        self.phase = Phase::Refused;
+        self.fail(WriteFailureCause::Reason(reason), self.untouched(), out);
+    }
+
+    /// How long this write searches for its first attempt, if it can do without a majority.
+    fn search_micros(&self) -> Option<u64> {
+        let WritePlan { mint, level, quorum, .. } = &self.plan;
+        let is_weak = !level.is_strict() && self.needed() < Needed::majority(quorum.homes()).count();
+        let is_blind_delete = mint.seen == Seen::Blind && mint.body == Body::Tombstone;
+        self.plan.search_micros.filter(|_| is_weak && !is_blind_delete && mint.edit.is_none())
+    }
+
+    /// Goes on with what the read has found.
+    fn end_read(&mut self, now: Tick, out: &mut Out) {
+        let Phase::Reading(FirstRound { replies, others, .. }) = &self.phase else { return };
+        if self.searches() {
+            return self.end_search(now, Repair::decide(replies), out);
+        }
+        let found = replies.values().cloned().reduce(|all, next| all.merged(&next));
+        let known = || found.iter().map(Siblings::context).chain(self.plan.announcement.iter().map(|it| &it.context));
+        let open_until = others.as_ref().and_then(|it| it.may_begin_until(|dot| known().any(|it| it.covers(dot))));
+        if let Some(at) = open_until.filter(|until| *until > now) {
+            if self.plan.begin_by.is_some_and(|begin_by| begin_by < at) {
+                return self.refuse(Reason::Refused { refusal: Refusal::Expired }, out);
+            }
+            return out.push(Effect::SetTimer { timer: Timer::Retry, at });
+        }
+        let WritePlan { mint, announcement, options, .. } = &mut self.plan;
+        let unread = if mint.edit.is_some() { Defect::CommandWithoutLook } else { Defect::WriteWithoutRead };
+        mint.basis.found = found.filter(|_| !options.has(unread));
+        mint.basis.dot = announcement.as_ref().map(|it| it.dot);
+        mint.basis.retry = others.as_ref().map(|it| it.to_retry());
+        self.mint(out);
+    }
+
+    /// Goes on with a retry that announces nothing.
+    fn end_search(&mut self, now: Tick, repair: Repair, out: &mut Out) {
+        match self.plan.mint.op.and_then(|op| repair.merged.dot_of(&op)) {
+            Some(dot) => self.send_again(now, repair, dot, out),
+            None if self.would_delete_nothing(&repair) => self.refuse(Reason::NotDeleted, out),
+            None => self.apply_again(out),
+        }
+    }
+
+    /// The first attempt reached some replica: replicates what the read found, until the level is met.
+    fn send_again(&mut self, now: Tick, repair: Repair, dot: Dot, out: &mut Out) {
+        out.sometimes(Mark::RetryFound);
+        self.dot = Some(dot);
+        let context = match &self.plan.mint.seen {
+            Seen::Context(context) | Seen::Partial(context) => context.clone().with(dot),
+            Seen::Nothing => Context::empty().with(dot),
+            Seen::Blind => repair.merged.context_of(dot),
+        };
+        let resends = !self.plan.options.has(Defect::RetryAnsweredWithoutResend);
+        for node in self.plan.quorum.homes().iter().filter(|node| repair.fresh.contains(node) || !resends) {
+            self.acks.yes(node);
+        }
+        for node in &repair.fresh {
+            self.reports.answered(*node, now);
+        }
+        self.replicate(now, repair.merged, context, out);
+    }
+
+    /// A blind write that is applied again must spare what was written since its first attempt.
+    fn retry_replaces_nothing(&self) -> bool {
+        self.plan.mint.seen == Seen::Blind && !self.plan.options.has(Defect::RetryOverwrites)
+    }
+
+    /// Whether the write, applied again, would be a delete beside the values that it was to delete.
+    fn would_delete_nothing(&self, repair: &Repair) -> bool {
+        self.retry_replaces_nothing() && self.plan.mint.body == Body::Tombstone && !repair.merged.visible().is_empty()
+    }
+
+    /// The read did not find the first attempt. Writes again, without replacing anything that the client has not seen.
+    fn apply_again(&mut self, out: &mut Out) {
+        out.sometimes(Mark::RetryReapplied);
+        if self.retry_replaces_nothing() {
+            self.plan.mint.seen = Seen::Nothing;
+        }
+        self.mint(out);
+    }
+}

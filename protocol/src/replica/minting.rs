@@ -1,0 +1,375 @@
+//! Minting: a coordinator gives a write its dot, decides what it replaces, and merges it into its own record.
+//!
+//! **Rules.**
+//! - *A blind write* replaces what its coordinator holds, what its [first round](crate::quorum::announce) has found,
+//!   what its session has seen, and its own earlier attempts. Any other write replaces its context.
+//! - *Upon a retry that finds all its earlier attempts*: write back what was found. Others may have seen the write.
+//! - *Upon one that finds some*: replace only those attempts. A missing one may have replaced all that was found.
+//! - *Upon one that may not know all its attempts*: do the same if the key has changed since the operation was issued.
+//! - *The stamp* of a write is above that of every version which its coordinator holds or has found.
+//! - *Upon too many live versions, too many bytes or too long a context*: refuse. A merge is never refused: what
+//!   several coordinators have taken at the same time may together have more bytes than can be read, until a write
+//!   replaces it.
+//!
+//! **Dots are never given out twice.** `n` counts up within the record's key epoch. A fresh key epoch begins if the
+//! record has none, or one below `epoch_floor`. That is the first key epoch after an unclean stop: the stopped process
+//! may have sent a dot that was not yet durable (riak_kv#679). An announced write brings its dot along.
+
+use bytes::Bytes;
+use quorate_ring::NodeId;
+use serde::{Deserialize, Serialize};
+
+use super::Refusal;
+use super::record::{KeyRecord, OwnDots};
+use crate::api::collection::Command;
+use crate::limits::CONTEXT_LEN_MAX;
+use crate::machine::MintRefusal;
+use crate::notes::{Mark, Notes};
+use crate::pages::Pager;
+use crate::version::hlc::Hlc;
+use crate::version::siblings::Writer;
+use crate::{Actor, Body, Context, Defect, Dot, KeyEpoch, OpId, Options, Siblings};
+
+/// What a write has seen, and so what it replaces.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum Seen {
+    /// What the client read.
+    Context(Context),
+    /// No context given: whatever the coordinating replica has seen or found.
+    Blind,
+    /// Nothing, on purpose: every other version stays as a sibling.
+    Nothing,
+    /// A context that may have the dot of a removal from a collection, without the dots that were removed. A replica
+    /// must not take the one without the others. So the coordinator must have seen it all, and sends its whole state.
+    Partial(Context),
+}
+
+impl Seen {
+    /// Whether the context that the client of such a write gets is [partial](Seen::Partial).
+    pub(crate) fn leaves_partial(&self, delta: &Siblings, context: &Context) -> bool {
+        let lacks_replaced = || context.dots() + (delta.concurrent_with(context) as u64) < delta.context().dots();
+        match self {
+            Self::Partial(_) => true,
+            Self::Blind => delta.known().is_ahead() || lacks_replaced(),
+            Self::Context(_) | Self::Nothing => false,
+        }
+    }
+}
+
+/// A write that still lacks its dot.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Mint {
+    /// What it replaces.
+    pub seen: Seen,
+    /// What it puts.
+    pub body: Body,
+    /// The client's operation.
+    pub op: Option<OpId>,
+    /// The coordinator's clock.
+    pub hlc: Hlc,
+    /// Most live versions the key may have afterwards.
+    pub siblings_max: usize,
+    /// The key may hold counts that merge.
+    pub may_count: bool,
+    /// What it does instead of putting `body`.
+    pub edit: Option<Box<Edit>>,
+    /// What its coordinator knows beside its own record.
+    pub basis: Box<Basis>,
+}
+
+/// What a coordinator knows for a write, beside its own record.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Basis {
+    /// What the read before the write has found on the replicas.
+    pub found: Option<Siblings>,
+    /// What the session of a blind write has seen.
+    pub session: Context,
+    /// The dot that was announced for it.
+    pub dot: Option<Dot>,
+    /// Earlier dots of the same series that no write has used. Left as gaps, they would make contexts grow.
+    pub unused: Vec<Dot>,
+    /// Set for an announced retry.
+    pub retry: Option<Retry>,
+}
+
+/// What the replicas have told a retry.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Retry {
+    /// The dots that were announced for other attempts. None of them can begin any more.
+    pub earlier: Vec<Dot>,
+    /// Every attempt that has stored anything is among them.
+    pub is_complete: bool,
+}
+
+impl Basis {
+    /// The dots of earlier attempts, which the write supersedes.
+    fn earlier(&self) -> impl Iterator<Item = Dot> {
+        self.retry.iter().flat_map(|retry| retry.earlier.iter().copied())
+    }
+
+    /// The dots that the write covers without having seen them.
+    fn unseen(&self, options: Options) -> Context {
+        let covers_earlier = !options.has(Defect::EarlierAttemptNotCovered);
+        self.earlier().filter(|_| covers_earlier).chain(self.unused.iter().copied()).collect()
+    }
+}
+
+/// A change of a collection or a counter that still lacks its dot.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Edit {
+    /// The change.
+    pub command: Command,
+    /// When it was first sent, if an earlier attempt may have been applied.
+    pub first_try: Option<Hlc>,
+    /// What has expired by this time is removed first, in milliseconds since 1970.
+    pub now_ms: u64,
+}
+
+/// A write that has its dot.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Minted {
+    /// The new version's name.
+    pub dot: Dot,
+    /// Its stamp. None for a retry that only writes back what it has found.
+    pub hlc: Option<Hlc>,
+    /// It is a retried command that has spared what is newer than its first attempt.
+    pub is_retry: bool,
+    /// The write as every replica merges it.
+    pub delta: Siblings,
+    /// The context for its client: what it had seen, and itself.
+    pub context: Context,
+    /// Live versions, this one included, that the coordinator holds afterwards.
+    pub live: usize,
+    /// The result of its command.
+    pub result: Option<Bytes>,
+    /// The size of the key's collection afterwards.
+    pub collection_bytes: usize,
+}
+
+/// A write was refused before it got a dot: the key would have had more live versions than its bucket allows.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct TooManySiblings {
+    /// Most live versions the bucket allows.
+    pub siblings_max: usize,
+    /// What a write must have seen to replace all that is there.
+    pub context: Context,
+    /// See [`Seen::Partial`].
+    pub is_partial: bool,
+}
+
+/// True when [`mint`] will need a fresh key epoch for this record.
+#[must_use]
+pub fn needs_fresh_epoch(record: &KeyRecord, epoch_floor: KeyEpoch, options: Options) -> bool {
+    match record.own {
+        None => true,
+        Some(own) => own.epoch < epoch_floor && !options.has(Defect::DotReusedAfterCrash),
+    }
+}
+
+/// Gives a write its dot and merges it into the coordinator's record.
+///
+/// `fresh` must be a key epoch that this node has never used for anything, and is consumed when [`needs_fresh_epoch`]
+/// holds for a write that was not announced.
+///
+/// # Errors
+/// It is beyond a limit, or does not apply to what is there. The record is unchanged and no dot given out.
+///
+/// # Panics
+/// If a fresh epoch is needed and none is given.
+pub fn mint(
+    record: &mut KeyRecord,
+    node: NodeId,
+    fresh: Option<KeyEpoch>,
+    mint: &Mint,
+    options: Options,
+    notes: &mut Notes,
+    pager: &Pager<'_>,
+) -> Result<Minted, MintRefusal> {
+    let changes_epoch = !options.has(Defect::DotFromContext);
+    let (dot, own) = mint.basis.dot.map(|dot| (dot, record.own)).unwrap_or_else(|| {
+        let own = next_own(record.own, fresh.map(|epoch| if changes_epoch { epoch } else { KeyEpoch(0) }));
+        (Dot { actor: Actor::Node { node, epoch: own.epoch }, n: own.n }, Some(own))
+    });
+    let mut held = mint.basis.found.iter().fold(record.eventual.clone(), Siblings::merged);
+    if dot.is_announced() && held.context().covers(dot) {
+        // A retry has superseded this attempt.
+        return Err(MintRefusal::Store(Refusal::Expired));
+    }
+    held.join_layers(pager);
+    let writer = Writer { options, ..Writer::new(dot, held.stamp_after(mint.hlc, options), mint.op) };
+    let work = Minting { stored: &record.eventual, held, mint, writer, pager };
+    let (after, minted) = match (&mint.edit, &mint.basis.retry) {
+        (Some(edit), _) => work.edit(edit),
+        (None, Some(retry)) => work.retry(retry, notes),
+        (None, None) => work.put(notes),
+    }?;
+    (record.own, record.eventual) = (own, after);
+    Ok(minted)
+}
+
+/// One write at its coordinator.
+struct Minting<'a> {
+    /// The versions in the coordinator's record.
+    stored: &'a Siblings,
+    /// The same with what was found. Values may be missing if the write replaces them all.
+    held: Siblings,
+    mint: &'a Mint,
+    writer: Writer,
+    pager: &'a Pager<'a>,
+}
+
+/// The coordinator's versions after a write, and the write.
+type Applied = Result<(Siblings, Minted), MintRefusal>;
+
+impl Minting<'_> {
+    fn has(&self, defect: Defect) -> bool {
+        self.writer.options.has(defect)
+    }
+
+    fn put(&self, notes: &mut Notes) -> Applied {
+        let Mint { seen, body, basis, may_count, .. } = self.mint;
+        let is_partial = matches!(seen, Seen::Partial(_));
+        let context = match seen {
+            Seen::Context(context) | Seen::Partial(context) => {
+                // A replica must have a count to record how much of it a write removes.
+                let must_have_seen = if is_partial { !self.has(Defect::PartialContextUnseen) } else { *may_count };
+                if must_have_seen && !self.held.context().includes(context) {
+                    return Err(MintRefusal::Behind);
+                }
+                context.clone()
+            }
+            Seen::Nothing if !self.has(Defect::BlindPutCoversUnseen) => Context::empty(),
+            Seen::Blind | Seen::Nothing => {
+                self.held.context().clone().merged(&basis.session).merged(&basis.unseen(self.writer.options))
+            }
+        };
+        let covers_fields = !self.held.is_plain() && !self.has(Defect::DeleteDropsAhead);
+        if *seen == Seen::Blind && covers_fields {
+            let mut delta = self.held.for_replacing(self.pager).replaced(body, self.writer);
+            delta.cover_all(&context);
+            return self.store(delta, false, notes);
+        }
+        self.replace(context, is_partial, notes)
+    }
+
+    /// Applies the retry of a blind put or delete.
+    fn retry(&self, retry: &Retry, notes: &mut Notes) -> Applied {
+        let live = self.mint.op.and_then(|op| self.held.dot_of(&op));
+        let earlier: Context = self.mint.basis.earlier().chain(live).collect();
+        let is_found = self.held.context().meets(&earlier) && !self.has(Defect::FoundAttemptIgnored);
+        if is_found && self.held.context().includes(&earlier) {
+            notes.sometimes(Mark::RetryFound);
+            return Ok(self.write_back(live));
+        }
+        notes.sometimes(Mark::RetryReapplied);
+        let issued_ms = self.mint.op.map_or(0, |op| op.issued_ms);
+        let is_unchanged = || issued_ms <= self.mint.hlc.ms() && self.held.stamps().all(|it| it.ms() <= issued_ms);
+        if !is_found && (retry.is_complete || is_unchanged()) {
+            return self.put(notes);
+        }
+        if !is_found && self.mint.body == Body::Tombstone && self.held.has_value_at(self.mint.hlc.ms()) {
+            return Err(MintRefusal::NotDeleted);
+        }
+        self.replace(earlier, true, notes)
+    }
+
+    /// Sends on what was found, and covers the new dot so that a further retry finds this attempt too.
+    fn write_back(&self, live: Option<Dot>) -> (Siblings, Minted) {
+        let (mut after, dot) = (self.held.clone(), live.unwrap_or(self.writer.dot));
+        after.cover(self.writer.dot);
+        after.carry_new(self.pager);
+        let minted = Minted { dot, hlc: None, ..self.minted(&after, after.clone(), after.context_of(dot)) };
+        (after, minted)
+    }
+
+    /// Replaces what a context covers. With `sends_all`, the delta is the whole state afterwards.
+    fn replace(&self, seen: Context, sends_all: bool, notes: &mut Notes) -> Applied {
+        let Mint { body, hlc, siblings_max, .. } = self.mint;
+        assert!(
+            self.writer.options.defect.is_some() || !seen.covers(self.writer.dot),
+            "a new dot is in no context yet"
+        );
+        // Expired versions do not count as siblings.
+        let mut beside = self.held.clone();
+        beside.expire(hlc.ms());
+        let beside = beside.concurrent_with(&seen);
+        if beside + 1 > *siblings_max {
+            notes.sometimes(Mark::SiblingLimitReached);
+            let (context, is_partial) = (self.held.context().clone(), self.held.known().is_ahead());
+            return Err(MintRefusal::TooManySiblings(TooManySiblings {
+                siblings_max: *siblings_max,
+                context,
+                is_partial,
+            }));
+        }
+        let delta = self.held.for_replacing(self.pager).replacing(seen, body, self.writer);
+        let applied = self.store(delta.map_err(MintRefusal::Inapplicable)?, sends_all, notes)?;
+        if beside > 0 {
+            notes.sometimes(Mark::SiblingCreated);
+        }
+        Ok(applied)
+    }
+
+    /// Merges the delta of a put or delete, if the limits allow it.
+    fn store(&self, delta: Siblings, sends_all: bool, notes: &mut Notes) -> Applied {
+        if delta.context().len() > CONTEXT_LEN_MAX {
+            return Err(MintRefusal::ContextTooLong);
+        }
+        let before = if sends_all { &self.held } else { self.stored };
+        let mut after = before.clone().merged(&delta);
+        if sends_all {
+            after.join_layers(self.pager);
+            after.carry_new(self.pager);
+        }
+        self.check_size(&after, before).inspect_err(|_| notes.sometimes(Mark::StateTooLarge))?;
+        let context = if self.has(Defect::WriteContextCoversUnseen) { &after } else { &delta }.context().clone();
+        let minted = self.minted(&after, if sends_all { after.clone() } else { delta }, context);
+        Ok((after, minted))
+    }
+
+    /// A write that does not enlarge the key is allowed even above the limit.
+    fn check_size(&self, after: &Siblings, before: &Siblings) -> Result<(), MintRefusal> {
+        let bytes = after.bytes();
+        let is_too_large = bytes > self.writer.options.state_bytes_max && bytes > before.bytes();
+        if is_too_large { Err(MintRefusal::TooLarge { bytes }) } else { Ok(()) }
+    }
+
+    /// Applies a command. A retry that others may have seen has the time of its first attempt, and spares what is
+    /// newer.
+    fn edit(mut self, edit: &Edit) -> Applied {
+        let (basis, options) = (&self.mint.basis, self.writer.options);
+        let is_unseen = |retry: &Retry| {
+            let known = self.held.known().anywhere();
+            retry.is_complete && !retry.earlier.iter().any(|dot| known.covers(*dot))
+        };
+        if let Some(hlc) = edit.first_try.filter(|_| !basis.retry.as_ref().is_some_and(is_unseen)) {
+            self.writer = Writer { hlc, is_retry: true, ..self.writer };
+        }
+        let edited = self.held.edited(std::slice::from_ref(&edit.command), self.writer, edit.now_ms, self.pager);
+        let edited = edited.map_err(MintRefusal::Inapplicable)?;
+        self.check_size(&edited.after, &self.held)?;
+        let (delta, mut after) = (edited.delta(self.writer), edited.after);
+        // Each field of a delta has a context. With long ones the whole key is shorter.
+        let mut delta = if delta.bytes() > options.state_bytes_max { after.clone() } else { delta };
+        let unseen = basis.unseen(options);
+        after.cover_all(&unseen);
+        delta.cover_all(&unseen);
+        delta.carry_new(self.pager);
+        let minted = self.minted(&after, delta, Context::empty().with(self.writer.dot));
+        Ok((after, Minted { result: Some(edited.result), ..minted }))
+    }
+
+    fn minted(&self, after: &Siblings, delta: Siblings, context: Context) -> Minted {
+        let (live, collection_bytes) = (after.live_count(), after.collection_bytes());
+        let Writer { dot, hlc, is_retry, .. } = self.writer;
+        Minted { dot, hlc: Some(hlc), is_retry, delta, context, live, result: None, collection_bytes }
+    }
+}
+
+fn next_own(own: Option<OwnDots>, fresh: Option<KeyEpoch>) -> OwnDots {
+    match (fresh, own) {
+        (Some(epoch), _) => OwnDots { epoch, n: 1 },
+        (None, Some(own)) => OwnDots { n: own.n + 1, ..own },
+        (None, None) => panic!("a record without own dots is given a fresh key epoch"),
+    }
+}

@@ -1,0 +1,45 @@
+//! Hidden siblings: a reader that is shown only the newest value does not get an older one when that expires.
+//!
+//! The older siblings stay, because other clients see all concurrent writes. The expired value leaves a tombstone with
+//! its stamp. While no value is newer than that tombstone, the key is absent for Redis clients and for commands.
+
+use std::sync::Arc;
+
+use super::crdt::Stamp;
+use super::{Body, Content, Siblings, Version};
+use crate::{ClientId, Dot, OpId};
+
+/// Marks such a tombstone. No client has this id: their writes count from 1.
+const EXPIRY: OpId = OpId { client: ClientId(0), lane: OpId::EVENTUAL, seq: 0, issued_ms: 0 };
+
+impl Siblings {
+    /// Whether it has values, and a newer sibling of all of them has expired.
+    #[must_use]
+    pub fn is_hidden(&self) -> bool {
+        self.0.is_hidden()
+    }
+
+    /// The same context, and no value if all are hidden. Not for replicas.
+    #[must_use]
+    pub fn without_hidden(self) -> Self {
+        if self.is_hidden() {
+            Self(Arc::new(Content { known: self.0.known.clone(), ..Content::default() }))
+        } else {
+            self
+        }
+    }
+}
+
+impl Content {
+    pub(super) fn is_hidden(&self) -> bool {
+        let expired = self.live.values().filter(|version| version.op == Some(EXPIRY)).map(|version| version.hlc).max();
+        expired.is_some_and(|expired| self.newest_value().is_some_and(|(_, (hlc, _))| hlc <= expired))
+    }
+
+    /// After values have expired: leaves a tombstone under `dot`, if the `newest` was among them and others stay.
+    pub(super) fn keep_hidden(&mut self, newest: Stamp, dot: Dot) {
+        if !self.is_hidden() && self.newest_value().is_some_and(|(_, left)| left < newest) {
+            self.live.insert(dot, Version { body: Body::Tombstone, hlc: newest.0, op: Some(EXPIRY) });
+        }
+    }
+}
