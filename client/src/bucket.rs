@@ -153,12 +153,12 @@ impl Bucket {
         Entries::new(self.target(key), query)
     }
 
-    /// Writes a key. Without a context it replaces what the coordinating replica has seen.
+    /// Writes a key. Without a context it replaces the earlier values.
     pub fn put(&self, key: impl AsRef<[u8]>, value: impl IntoBytes) -> Write {
         self.write(key, Body::Value(value.into_bytes()))
     }
 
-    /// Deletes a key. Without a context it deletes what the coordinating replica has seen.
+    /// Deletes a key. Without a context it deletes the earlier values.
     pub fn delete(&self, key: impl AsRef<[u8]>) -> Write {
         self.write(key, Body::Tombstone)
     }

@@ -165,7 +165,7 @@ impl ClientBuilder {
     }
 
     /// Whether to ask a second node as soon as the first has stalled, usually after 20 ms. On by default, unless
-    /// [`attempts`](Self::attempts) sets other times. A put without a context that is sent twice may leave a sibling.
+    /// [`attempts`](Self::attempts) sets other times. At a weak level, a blind put sent twice may leave a sibling.
     #[must_use]
     pub fn hedging(mut self, is_on: bool) -> Self {
         self.hedging = Some(is_on);

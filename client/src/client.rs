@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
 use arc_swap::ArcSwap;
@@ -14,10 +14,12 @@ use quorate_protocol::admission::users::UserName;
 use quorate_protocol::api::failure::{Failure, Outcome, Reason};
 use quorate_protocol::api::snapshot::{Query, SnapshotId, SnapshotReply, SnapshotRequest};
 use quorate_protocol::client::hedging::HedgeBudget;
-use quorate_protocol::client::op_ids::{CONFIRM_MICROS, LanesExhausted, RequestSlots};
+use quorate_protocol::client::op_ids::RequestSlots;
 use quorate_protocol::client::retry::AttemptOptions;
+use quorate_protocol::client::unsettled::UnknownWrites;
 use quorate_protocol::membership::layout::{Layout, LayoutRefusal, Regions, UpgradeBlocker};
 use quorate_protocol::membership::protocol_version::Versions;
+use quorate_protocol::transaction::votes::KeyName;
 use quorate_protocol::{BucketId, BucketProperties, ClientId, Level, OpId, ProtocolVersion, Scope};
 use quorate_ring::{NodeId, Ring};
 use quorate_rpc::kv::{
@@ -27,7 +29,7 @@ use quorate_rpc::kv::{
 use rand::seq::IteratorRandom;
 use tarpc::client::RpcError;
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 use tracing::{debug, warn};
 
 use crate::bucket::Bucket;
@@ -42,7 +44,6 @@ use crate::kv::write::Write;
 use crate::net::link::{Channel, Link, LinkError, TopologyError, call_context};
 use crate::net::topology::{LinkSettings, REFRESH_WAIT, Snapshot};
 use crate::operation::clock::{Budget, Clock, micros};
-use crate::operation::driver::Driven;
 use crate::operation::{DEFAULT_BUCKET, Settings, operation};
 use crate::session::Session;
 use crate::transaction::Transaction;
@@ -94,6 +95,11 @@ pub(crate) struct Inner {
     pub(crate) lanes: Mutex<RequestSlots>,
     /// Those of transactions, under another id: nothing is ever confirmed along them.
     pub(crate) transaction_lanes: Mutex<RequestSlots>,
+    pub(crate) unknown_writes: Mutex<UnknownWrites<KeyName>>,
+    /// Whose turn it is to settle those of a key.
+    pub(crate) settling: Session,
+    /// A reply has shown that the cluster announces blind writes.
+    pub(crate) announces: AtomicBool,
     /// Whose turn it is to update a key at `linearizable`: a session that sees nothing.
     pub(crate) updates: Session,
     /// Room for keys and prefixes that are followed.
@@ -137,6 +143,9 @@ impl Client {
             lanes: Mutex::new(RequestSlots::new(client, options.options)),
             transaction_lanes: Mutex::new(RequestSlots::new(of_transactions, options.options)),
             updates: Session::new(),
+            unknown_writes: Mutex::new(UnknownWrites::new(options.options)),
+            settling: Session::new(),
+            announces: AtomicBool::new(false),
             watches: Arc::new(Semaphore::new(WATCHES_MAX)),
         };
         let settings =
@@ -149,7 +158,7 @@ impl Client {
         self.default_bucket().get(key)
     }
 
-    /// Writes a key of the bucket `default`. Without a context it replaces what the coordinating replica has seen.
+    /// Writes a key of the bucket `default`. Without a context it replaces the earlier values.
     pub fn put(&self, key: impl AsRef<[u8]>, value: impl IntoBytes) -> Write {
         self.default_bucket().put(key, value)
     }
@@ -595,24 +604,8 @@ impl Inner {
         Ok((snapshot, info))
     }
 
-    /// Names a write of `key`, issued after `after_ms`.
-    pub(crate) fn issue(self: &Arc<Self>, key: &[u8], level: Level, after_ms: u64) -> Result<Name, LanesExhausted> {
-        let now_ms = self.now_ms().max(after_ms.saturating_add(1));
-        let mut lanes = self.lanes.lock();
-        let (op, end) = match level {
-            Level::Linearizable => (lanes.issue(key, now_ms)?, LaneEnd::Abandoned),
-            _ => (lanes.issue_eventual(now_ms), LaneEnd::NotOurs),
-        };
-        Ok(Name { inner: Arc::clone(self), op, end })
-    }
-
-    /// A name that an earlier call has issued, in this process or another.
-    pub(crate) fn named_before(self: &Arc<Self>, op: OpId) -> Name {
-        Name { inner: Arc::clone(self), op, end: LaneEnd::NotOurs }
-    }
-
     /// Tells a node what it need not remember any more, if there is anything and it is connected.
-    async fn confirm(&self, node: NodeId) {
+    pub(crate) async fn confirm(&self, node: NodeId) {
         let (client, confirmed) = self.lanes.lock().unconfirmed(node);
         let channel = self.snapshot.load().links.get(&node).and_then(|link| link.live());
         if let Some(channel) = channel.filter(|_| !confirmed.is_empty()) {
@@ -666,56 +659,6 @@ impl Inner {
             Err(error) => {
                 warn!(%error, "a node told an impossible topology");
                 false
-            }
-        }
-    }
-}
-
-/// The name of a write while it is in flight.
-#[derive(Debug)]
-pub(crate) struct Name {
-    inner: Arc<Inner>,
-    pub(crate) op: OpId,
-    end: LaneEnd,
-}
-
-/// What becomes of a name's lane when nobody waits for the write any more.
-#[derive(Clone, Copy, Debug)]
-enum LaneEnd {
-    /// Nothing: it is an eventual write and has none, or whoever issued the name has it.
-    NotOurs,
-    /// It was not applied.
-    Released,
-    /// It was linearizable, and may yet be applied.
-    Abandoned,
-    /// It was linearizable, and this node has answered the last of its sendings.
-    Confirmed(NodeId),
-}
-
-impl Name {
-    /// The write has ended so.
-    pub(crate) fn end<A>(mut self, driven: &Driven<A>) {
-        if matches!(self.end, LaneEnd::Abandoned) && !driven.leftover.has_outstanding {
-            self.end = driven.answered_by.map_or(LaneEnd::Released, LaneEnd::Confirmed);
-        }
-    }
-}
-
-impl Drop for Name {
-    fn drop(&mut self) {
-        let mut lanes = self.inner.lanes.lock();
-        match self.end {
-            LaneEnd::NotOurs => {}
-            LaneEnd::Released => lanes.release(&self.op),
-            LaneEnd::Abandoned => lanes.abandon(&self.op),
-            LaneEnd::Confirmed(node) => {
-                if lanes.confirm(&self.op, node) {
-                    let inner = Arc::clone(&self.inner);
-                    tokio::spawn(async move {
-                        sleep(Duration::from_micros(CONFIRM_MICROS)).await;
-                        inner.confirm(node).await;
-                    });
-                }
             }
         }
     }

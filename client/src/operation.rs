@@ -1,10 +1,11 @@
 //! Operations: the settings, checks, routing and errors that all requests share.
 //!
-//! `driver` sends the attempts, `clock` keeps the deadline, and `cluster_time` dates operation ids.
+//! `driver` sends the attempts, `clock` keeps the deadline, `ids` issues operation ids, and `cluster_time` dates them.
 
 pub(crate) mod clock;
 pub(crate) mod cluster_time;
 pub(crate) mod driver;
+mod ids;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +14,7 @@ use bytes::Bytes;
 use quorate_protocol::api::failure::{Reason, Sized};
 use quorate_protocol::api::validate::{check_key, check_length, check_ttl};
 use quorate_protocol::client::retry::Nature;
+use quorate_protocol::transaction::votes::KeyName;
 use quorate_protocol::{Access, Attempt, BucketProperties, Level, OpId, Scope, ScopedLevel};
 use quorate_ring::{NodeId, PartitionId};
 use tokio::time::timeout_at;
@@ -24,6 +26,7 @@ use crate::net::routing;
 use crate::net::topology::Snapshot;
 use crate::operation::clock::Budget;
 use crate::operation::driver::{Driven, Ended, KeyRead, Request, drive};
+use crate::operation::ids::Issued;
 use crate::session::{Full, Session, Turn};
 
 /// The bucket that every cluster has.
@@ -124,10 +127,15 @@ impl Target {
     ) -> Result<Mutated<R::Reply>, Error> {
         let partition = snapshot.ring.partitions().of_key(&self.key);
         let (given, mut after_ms) = (self.sent_before.or(self.settings.new_op.as_deref().copied()), 0);
+        let (inner, key) = (&self.inner, &KeyName { bucket: info.id, key: self.key.clone() });
+        if self.sent_before.is_none() && self.level(info) == Level::Linearizable && inner.to_settle(key).is_some() {
+            let settled = Box::pin(inner.settle_first(key, (snapshot, info), self.settings.via, budget)).await;
+            settled.map_err(|ended| ended.into_error(self.operation(verb, Some(info), given), budget))?;
+        }
         loop {
             let (name, attempt) = match given {
-                Some(op) => (self.inner.named_before(op), Attempt(self.sent_before.is_some().into())),
-                None => match self.inner.issue(&self.key, self.level(info), after_ms) {
+                Some(op) => (Issued::given(inner, key, op), Attempt(self.sent_before.is_some().into())),
+                None => match Issued::new(inner, key, self.level(info), after_ms) {
                     Ok(name) => (name, Attempt(0)),
                     Err(source) => {
                         return Err(Error::TooManyWrites { operation: self.operation(verb, Some(info), None), source });
@@ -135,9 +143,12 @@ impl Target {
                 },
             };
             let op = name.op;
-            let driven =
-                self.inner.send(&request(op, attempt), (snapshot, info), partition, self.settings.via, budget).await;
+            let mut driven =
+                inner.send(&request(op, attempt), (snapshot, info), partition, self.settings.via, budget).await;
             name.end(&driven);
+            if self.sent_before.is_some() {
+                inner.end_retry::<R>(key, &op, &mut driven);
+            }
             match driven.result {
                 Ok(reply) => return Ok(Mutated { op, reply, sendings: driven.sendings }),
                 Err(Ended { forgotten_until_ms: Some(until_ms), .. }) if given.is_none() => after_ms = until_ms,

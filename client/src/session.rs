@@ -185,7 +185,10 @@ impl Turn {
     pub(crate) fn remember(&self, seen: SealedContext, is_there: bool) {
         let mut memory = self.session.memory.lock();
         let entry = memory.entry(&self.bucket, &self.key).expect("a key stays while it is somebody's turn");
-        (entry.seen, entry.is_gone) = (Some(seen), !is_there);
+        // An outcome that only the client remembers has no context.
+        if !seen.as_bytes().is_empty() {
+            (entry.seen, entry.is_gone) = (Some(seen), !is_there);
+        }
     }
 }
 

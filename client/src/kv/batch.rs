@@ -185,7 +185,7 @@ impl Request for Writes {
     }
 
     fn nature(&self) -> Nature {
-        Nature::Write
+        self.0.first().map_or(Nature::Write, Nature::of_write)
     }
 
     fn sent_as(&self, attempt: Attempt, begin_by: Option<u64>, micros_left: u64) -> Self {

@@ -12,8 +12,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use quorate_protocol::transaction::votes::KeyName;
 use quorate_protocol::{Access, Level, OpId};
-use quorate_rpc::kv::{NotAppliedWhy, OutcomeReply, OutcomeRequest, UnknownWhy};
+use quorate_rpc::kv::{NotAppliedWhy, OutcomeReply, UnknownWhy};
 
 use crate::error::{Error, Verb};
 use crate::kv::token::Token;
@@ -78,9 +79,8 @@ impl AskFate {
         let verb = if settle { Verb::Settle } else { Verb::Outcome };
         let budget = target.inner.clock.budget(target.settings.deadline);
         let (snapshot, info) = target.prepare(verb, Access::Read, budget).await?;
-        let request = OutcomeRequest { bucket: info.id, key: target.key.clone(), op, settle, micros_left: 0 };
-        let partition = snapshot.ring.partitions().of_key(&target.key);
-        let result = target.inner.run(&request, (&snapshot, &info), partition, target.settings.via, budget).await;
+        let key = KeyName { bucket: info.id, key: target.key.clone() };
+        let result = target.inner.outcome(&key, (op, settle), (&snapshot, &info), target.settings.via, budget).await;
         result.map(Fate::from).map_err(|ended| ended.into_error(target.operation(verb, Some(&info), Some(op)), budget))
     }
 }

@@ -65,6 +65,7 @@ impl Get {
             level: target.level_sent(&info),
             seen: guard.as_ref().and_then(|guard| guard.seen()),
             micros_left: 0,
+            shows_newest: false,
         };
         let result = match target.inner.read_here(&request, target.settings.via, &snapshot, budget).await {
             Some(result) => result,

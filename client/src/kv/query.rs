@@ -170,7 +170,8 @@ impl Target {
         let (snapshot, info) = self.prepare(Verb::Get, Access::Read, budget).await?;
         let guard = self.turn(Verb::Get, &info, budget).await?;
         let (level, seen) = (self.level_sent(&info), guard.as_ref().and_then(|guard| guard.seen()));
-        let read = ReadRequest { bucket: info.id, key: self.key.clone(), level, seen, micros_left: 0 };
+        let read =
+            ReadRequest { bucket: info.id, key: self.key.clone(), level, seen, micros_left: 0, shows_newest: false };
         let request = QueryRequest { read, steps, paging };
         let (result, node) = match self.inner.read_here(&request, via, &snapshot, budget).await {
             Some(result) => (result, via),
@@ -253,8 +254,8 @@ impl Request for QueryRequest {
         }
     }
 
-    fn may_hedge(&self, level: Level) -> bool {
-        self.read.may_hedge(level)
+    fn may_hedge(&self, level: Level, inner: &crate::client::Inner) -> bool {
+        self.read.may_hedge(level, inner)
     }
 
     fn receipt(reply: &Self::Reply) -> Option<&Receipt> {

@@ -207,6 +207,7 @@ impl<T: Send + 'static> Scan<T> {
             level: settings.level_sent(&info, inner),
             finishes: self.finishes,
             micros_left: 0,
+            shows_newest: false,
         };
         // A scan of one partition goes to its replicas. Other scans spread their pages over the nodes.
         let partitions = snapshot.ring.partitions();

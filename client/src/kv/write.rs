@@ -1,6 +1,7 @@
 //! Writes: putting and deleting one key.
 
 use std::future::IntoFuture;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -95,8 +96,8 @@ impl Write {
         self
     }
 
-    /// Retries an earlier call under its operation id ([`Error::op`]). Pass the same value and context. The write takes
-    /// effect now, unless it already has.
+    /// Retries an earlier call under its operation id ([`Error::op`]). Pass the same value, context and level. The
+    /// write takes effect now, unless it already has.
     ///
     /// Even the first attempt counts as a retry: the coordinator searches for the operation before it writes. The
     /// client sends it at once, because a call fails only when none of its attempts can begin any more.
@@ -153,6 +154,9 @@ impl Write {
             confirmed: None,
         };
         let Mutated { op, reply, sendings } = target.mutate(verb, (&snapshot, &info), budget, request).await?;
+        if reply.dot.is_some_and(|dot| dot.is_announced()) {
+            target.inner.announces.store(true, Ordering::Relaxed);
+        }
         if let Some(guard) = guard {
             let seen = reply.session.clone().unwrap_or_else(|| reply.context.clone());
             guard.remember(seen, body.value().is_some() || command.is_some());
@@ -242,8 +246,8 @@ impl Written {
         &self.receipt
     }
 
-    /// How many attempts this call made, over all nodes. Several attempts of an eventual write may have been applied:
-    /// each is then a version with the same value.
+    /// How many attempts this call made, over all nodes. At a weak level or with a context, several may have been
+    /// applied: each is then a version with the same value.
     pub fn sendings(&self) -> u32 {
         self.sendings
     }

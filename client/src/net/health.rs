@@ -40,6 +40,12 @@ impl Health {
         if is_far { self.far_latency.get_or_init(|| Latency::FAR.into()) } else { &self.latency }
     }
 
+    /// A time within which the node has lately got the answers of its peers, in microseconds.
+    pub(crate) fn slow_micros(&self, is_far: bool) -> u64 {
+        let far = if is_far { self.latency(true).lock().interval_micros() } else { 0 };
+        far.max(2 * self.latency_micros.load(Ordering::Relaxed))
+    }
+
     pub(crate) fn standing(&self, now: Tick) -> Standing {
         let until = self.avoid_until.load(Ordering::Relaxed).max(self.stuck_until.load(Ordering::Relaxed));
         if self.is_suspected() || until > now.0 {

@@ -12,9 +12,11 @@
 
 use std::future::{Future, poll_fn};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::Poll;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::FutureExt;
 use parking_lot::Mutex;
 use quorate_protocol::api::failure::{Failure, Outcome, Reason, Receipt};
@@ -23,11 +25,13 @@ use quorate_protocol::client::hedging::{Verdict, gains_from_hedge};
 use quorate_protocol::client::op_ids::RequestSlots;
 use quorate_protocol::client::retry::{
     AttemptOptions, Attempts, ClientEffect, ClientInput, ClientTimer, GaveUp, Leftover, Nature, Sending, Trouble,
+    context_of_retry,
 };
 use quorate_protocol::limits::VALUE_BYTES_MAX;
 use quorate_protocol::notes::Notes;
+use quorate_protocol::paxos::Token;
 use quorate_protocol::replica::Refusal;
-use quorate_protocol::{Attempt, Level, ProtocolVersion, ScopedLevel, Tick};
+use quorate_protocol::{Attempt, Level, ProtocolVersion, ScopedLevel, SealedContext, Tick};
 use quorate_ring::NodeId;
 use quorate_rpc::kv::{
     ChangeReply, ChangeRequest, Changed, CommitReply, CommitRequest, KeyValueRequest, KeyValueResponse, OutcomeReply,
@@ -87,7 +91,7 @@ pub(crate) trait Request: Clone + Send + Sync {
     }
 
     /// Whether a second coordinator can help, in a bucket with this level.
-    fn may_hedge(&self, _: Level) -> bool {
+    fn may_hedge(&self, _: Level, _: &Inner) -> bool {
         false
     }
 
@@ -99,6 +103,11 @@ pub(crate) trait Request: Clone + Send + Sync {
     /// Piggybacks the confirmation of an earlier operation, if one is due for this node.
     fn with_confirmation(self, _: &Mutex<RequestSlots>, _: NodeId) -> Self {
         self
+    }
+
+    /// The reply to a retry whose outcome only the client remembers. It has no context.
+    fn applied_earlier(_: Token, _: Option<Bytes>, _: Receipt) -> Option<Self::Reply> {
+        None
     }
 
     /// True if the answer holds only when no other attempt gets a different one.
@@ -145,7 +154,7 @@ impl Request for ReadRequest {
         channel.direct.send(left, self.message()).map(|answer| Self::answer(answer?).ok_or(RpcError::Shutdown))
     }
 
-    fn may_hedge(&self, level: Level) -> bool {
+    fn may_hedge(&self, level: Level, _: &Inner) -> bool {
         self.level.unwrap_or(level.into()) != Level::All
     }
 
@@ -169,13 +178,13 @@ impl Request for WriteRequest {
         self.level
     }
 
-    /// A linearizable write is applied once and in order, however late an attempt begins.
     fn nature(&self) -> Nature {
-        match &self.edit {
-            _ if self.level == Some(Level::Linearizable.into()) => Nature::Change,
-            Some(edit) if !edit.command.is_repeatable() => Nature::Once,
-            _ => Nature::Write,
-        }
+        Nature::of_write(self)
+    }
+
+    fn applied_earlier(token: Token, result: Option<Bytes>, receipt: Receipt) -> Option<WriteReply> {
+        let context = SealedContext::from_bytes(Bytes::new());
+        Some(WriteReply { dot: None, context, session: None, result, token: Some(token), receipt })
     }
 
     /// A write that reuses an operation id begins as a retry.
@@ -184,7 +193,11 @@ impl Request for WriteRequest {
     }
 
     fn sent_as(&self, attempt: Attempt, begin_by: Option<u64>, micros_left: u64) -> Self {
-        Self { attempt, begin_by, micros_left, ..self.clone() }
+        let mut sent = Self { attempt, begin_by, micros_left, ..self.clone() };
+        if attempt.is_retry() && !self.attempt.is_retry() {
+            sent.context = context_of_retry(self);
+        }
+        sent
     }
 
     fn with_age(mut self, inner: &Inner) -> Self {
@@ -202,8 +215,8 @@ impl Request for WriteRequest {
         })
     }
 
-    fn may_hedge(&self, level: Level) -> bool {
-        gains_from_hedge(self, level)
+    fn may_hedge(&self, level: Level, inner: &Inner) -> bool {
+        gains_from_hedge(self, level, inner.announces.load(Ordering::Relaxed))
     }
 
     fn receipt(reply: &WriteReply) -> Option<&Receipt> {
@@ -246,7 +259,7 @@ impl Request for ChangeRequest {
         })
     }
 
-    fn may_hedge(&self, _: Level) -> bool {
+    fn may_hedge(&self, _: Level, _: &Inner) -> bool {
         true
     }
 
@@ -261,6 +274,11 @@ impl Request for ChangeRequest {
 
     fn wants_ring_order(&self) -> bool {
         true
+    }
+
+    fn applied_earlier(token: Token, result: Option<Bytes>, receipt: Receipt) -> Option<ChangeReply> {
+        let context = SealedContext::from_bytes(Bytes::new());
+        Some(ChangeReply { changed: Changed::Applied { result }, token, context, session: None, receipt })
     }
 
     fn is_provisional(reply: &ChangeReply) -> bool {
@@ -329,7 +347,7 @@ impl Request for CommitRequest {
         channel.calls.commit(call_context(left), self)
     }
 
-    fn may_hedge(&self, _: Level) -> bool {
+    fn may_hedge(&self, _: Level, _: &Inner) -> bool {
         self.timeouts() == 1
     }
 
@@ -434,6 +452,12 @@ pub(crate) struct Driven<R> {
     pub(crate) leftover: Leftover,
 }
 
+impl<R> Driven<R> {
+    pub(crate) fn is_unknown(&self) -> bool {
+        self.result.as_ref().is_err_and(|ended| ended.outcome == Outcome::Unknown)
+    }
+}
+
 /// Sends `request` to the candidates, in order and as often as it takes. Ends by the budget's deadline. `is_far`
 /// says that it may wait for another region.
 ///
@@ -448,11 +472,14 @@ pub(crate) async fn drive<R: Request>(
 ) -> Driven<R::Reply> {
     let nodes = candidates.iter().map(|link| link.node).collect();
     let silence_micros = inner.options.silence_micros.saturating_mul(request.timeouts() as u64);
-    let options = AttemptOptions { silence_micros, ..inner.options };
+    let first_round = if request.nature() == Nature::Announced { candidates[0].health.slow_micros(is_far) } else { 0 };
+    let options =
+        AttemptOptions { silence_micros, begin_micros: inner.options.begin_micros.max(first_round), ..inner.options };
     let mut machine = Attempts::new(options, nodes, request.nature(), request.first_attempt(), budget.deadline, seed);
     // A write that must connect first would miss a short start deadline.
-    let is_ready = || request.nature() != Nature::Write || candidates[0].live().is_some();
-    let is_hedged = inner.link_settings.hedges && candidates.len() > 1 && request.may_hedge(bucket_level) && is_ready();
+    let is_ready = || !request.nature().has_start_deadline() || candidates[0].live().is_some();
+    let is_hedged =
+        inner.link_settings.hedges && candidates.len() > 1 && request.may_hedge(bucket_level, inner) && is_ready();
     if is_hedged {
         inner.hedge_budget.lock().earn();
         machine = machine.hedged(candidates[0].health.latency(is_far).lock().interval_micros());

@@ -268,6 +268,16 @@ impl Commit {
     pub(crate) async fn run(&self, budget: Budget) -> Result<Committed, TransactionError> {
         let verb = self.verb();
         let keys = self.keys(verb, budget).await?;
+        let inner = &self.bucket.inner;
+        for (key, ((bucket, _), (part, _))) in keys.iter().zip(&self.parts) {
+            if self.sent_before.is_none() && part.update.is_some() && inner.to_settle(key).is_some() {
+                let (snapshot, info) =
+                    inner.bucket(bucket, budget).await.map_err(|reason| self.invalid(verb, reason))?;
+                let settled =
+                    Box::pin(inner.settle_first(key, (&snapshot, &info), self.bucket.settings.via, budget)).await;
+                settled.map_err(|ended| ended.into_error(self.operation(verb, None), budget))?;
+            }
+        }
         let (digest, mut after_ms) = (digest(&keys), 0);
         let part = |(key, (part, ttl)): (KeyName, &(Part, Option<Duration>))| {
             Ok(KeyPart { key, part: part.clone(), ttl_ms: ttl.map(ttl_ms).transpose()? })
@@ -280,7 +290,16 @@ impl Commit {
             let mut slot = self.slot(verb, after_ms)?;
             let (op, attempt) = (slot.op, Attempt(self.sent_before.is_some().into()));
             let (parts, bulk) = (parts.clone(), self.bulk.clone());
-            let request = CommitRequest { id: op, attempt, since_ms, parts, until_written, micros_left: 0, bulk };
+            let request = CommitRequest {
+                id: op,
+                attempt,
+                since_ms,
+                parts,
+                until_written,
+                micros_left: 0,
+                bulk,
+                shows_newest: false,
+            };
             let sent = self.send(&request, verb, budget).await?;
             slot.is_known = !sent.as_ref().is_err_and(|ended| ended.outcome == Outcome::Unknown);
             let key = |index: usize| self.parts.keys().nth(index).map(|(_, key)| key.clone()).unwrap_or_default();

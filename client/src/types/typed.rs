@@ -182,7 +182,7 @@ impl<T: Serialize + DeserializeOwned> JsonBucket<T> {
         Ok(TypedRead { value, siblings: read.siblings().len(), context: read.context().clone(), token: read.token() })
     }
 
-    /// Writes a value; with a context it replaces what that has seen, without one what the coordinating replica has.
+    /// Writes a value; with a context it replaces what that has seen, without one the earlier values.
     ///
     /// # Errors
     /// [`TypedError`]; ask its outcome.

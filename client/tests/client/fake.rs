@@ -458,7 +458,7 @@ impl KeyValue for Server {
         let next = all.get(keys_max as usize).and_then(|_| all.get(keys_max as usize - 1)).cloned();
         all.truncate(keys_max as usize);
         let found = all.into_iter().filter_map(|key| {
-            let read = ReadRequest { bucket, key: key.clone(), level, seen: None, micros_left: 0 };
+            let read = ReadRequest { bucket, key: key.clone(), level, seen: None, micros_left: 0, shows_newest: false };
             let ReadReply { siblings, context, token, .. } = store.read(&read, self.receipt(level));
             let is_there = !siblings.is_empty();
             let siblings = if with_values { siblings } else { Vec::new() };
