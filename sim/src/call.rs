@@ -121,7 +121,14 @@ impl Mutation {
 
 impl Request {
     pub(crate) fn read(key: Key, level: impl Into<ScopedLevel>, seen: Option<SealedContext>, micros_left: u64) -> Self {
-        Self::Read(ReadRequest { bucket: BUCKET, key: key.name(), level: Some(level.into()), seen, micros_left })
+        Self::Read(ReadRequest {
+            bucket: BUCKET,
+            key: key.name(),
+            level: Some(level.into()),
+            seen,
+            micros_left,
+            shows_newest: false,
+        })
     }
 
     /// Its key, if it is about one.

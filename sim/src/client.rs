@@ -17,7 +17,9 @@ use quorate_protocol::client::hedging::{Heard, HedgeBudget, Latency};
 use quorate_protocol::client::op_ids::{CONFIRM_MICROS, RequestSlots};
 use quorate_protocol::client::retry::{
     Alone, AttemptOptions, Attempts, ClientEffect, ClientInput, ClientTimer, GaveUp, Nature, Sending, Trouble,
+    context_of_retry,
 };
+use quorate_protocol::client::unsettled::UnknownWrites;
 use quorate_protocol::notes::{Mark, Notes};
 use quorate_protocol::paxos::state::Inapplicable;
 use quorate_protocol::paxos::{Change, Confirmation, Function, Token};
@@ -128,6 +130,11 @@ pub(crate) struct Client {
     update: Option<Key>,
     /// The last change of unknown outcome.
     unknown: Option<Unsettled>,
+    /// Whether it settles such a change before the next one on its key. Clients of earlier releases reuse its slot.
+    settles_first: bool,
+    unknown_writes: UnknownWrites<Key>,
+    /// All that it has noted there.
+    noted: Vec<Unsettled>,
     /// That is to be settled next.
     settles: bool,
     /// Its next operation gives up soon.
@@ -155,6 +162,9 @@ impl Client {
             written: 0,
             update: None,
             unknown: None,
+            settles_first: false,
+            unknown_writes: UnknownWrites::new(options.core),
+            noted: Vec::new(),
             settles: false,
             hurries: false,
             latency: Latency::default(),
@@ -221,6 +231,10 @@ impl Client {
             }
             Doing::Settle(unsettled) => Some(unsettled.op),
         };
+        if let (Doing::Change { .. }, Some(op)) = (&intent.what, op) {
+            let earlier = self.noted.iter().filter(|it| it.key == intent.key);
+            env.recorder.in_order.extend(earlier.map(|it| (it.key, it.op, op)));
+        }
         let hurry = if std::mem::take(&mut self.hurries) { HURRY } else { 1 };
         let deadline = env.now.after(env.options.client.deadline_micros / hurry);
         let first = Attempt(matches!(intent.what, Doing::Settle(_)).into());
@@ -251,7 +265,7 @@ impl Client {
         };
         let nature = match &intent.what {
             Doing::Read => Nature::Read,
-            Doing::Write { .. } => Nature::Write,
+            Doing::Write { seen, .. } => Nature::of_repeatable(intent.level.base(), seen),
             Doing::Change { .. } | Doing::Settle(_) => Nature::Change,
         };
         let candidates = if env.via.is_empty() { self.candidates(env, intent) } else { env.via.clone() };
@@ -282,6 +296,7 @@ impl Client {
             session: self.session.is_some(),
             put,
             shown,
+            has_context: matches!(intent.what, Doing::Write { seen: WriteContext::Seen(_), .. }),
         };
         env.recorder.begin(env.now, begun)
     }
@@ -338,7 +353,16 @@ impl Client {
     fn fail_in_batch(&mut self, env: &mut ClientEnv<'_>, sending: Sending, failure: Failure) {
         let Some(underway) = &mut self.underway else { return };
         let Batched::In(last) = underway.batched else { return };
-        underway.machine.step(env.now, ClientInput::Answered(sending, ()), &mut Vec::new(), env.notes);
+        let mut effects = Vec::new();
+        underway.machine.step(env.now, ClientInput::Answered(sending, ()), &mut effects, env.notes);
+        if !effects.iter().any(|effect| matches!(effect, ClientEffect::Finish(_))) {
+            // It waits for the answer to a later attempt.
+            for effect in effects {
+                let ClientEffect::SetTimer(timer, at) = effect else { unreachable!("it only waits") };
+                env.actions.push(ClientAction::Alarm(at, ClientAlarm::Timer { operation: underway.number, timer }));
+            }
+            return;
+        }
         let alone = underway.machine.leftover().alone(failure.outcome);
         self.count += 1;
         (underway.number, underway.batched) = (self.count, Batched::Failed(last, alone, Box::new(failure)));
@@ -429,7 +453,8 @@ impl Client {
                 }
                 env.recorder.retried(underway.index, in_all);
                 let write = mutation(session).write(*level, body.clone(), seen.clone());
-                Request::Write(WriteRequest { begin_by: begin_by.map(|at| at.0), ..write })
+                let context = if attempt.is_retry() { context_of_retry(&write) } else { seen.clone() };
+                Request::Write(WriteRequest { begin_by: begin_by.map(|at| at.0), context, ..write })
             }
             Doing::Change { change, .. } => {
                 env.recorder.retried(underway.index, attempt);
@@ -455,6 +480,9 @@ impl Client {
         };
         if let (Some(session), Some(seen)) = (&mut self.session, seen) {
             session.insert(*key, seen.clone());
+        }
+        if let (Reply::Outcome(outcome), Some(op)) = (&reply, &underway.op) {
+            self.unknown_writes.learn(key, op, outcome);
         }
         let ended = match (reply, what) {
             (Reply::Read(ReadReply { siblings, context, token, .. }, _), _) => {
@@ -558,7 +586,10 @@ impl Client {
                 Ended::Unanswered
             }
             // A coordinator that only could not settle it says nothing of the change.
-            Doing::Settle(_) => Ended::Failed(Outcome::Unknown),
+            Doing::Settle(Unsettled { key, op, .. }) => {
+                refused.inspect(|reason| self.unknown_writes.refused(key, op, reason));
+                Ended::Failed(Outcome::Unknown)
+            }
             Doing::Write { .. } | Doing::Change { .. } => {
                 let ending = if outcome == Outcome::NotApplied { Ending::Fail } else { Ending::Unknown };
                 env.recorder.end(env.now, underway.index, ending);
@@ -569,6 +600,11 @@ impl Client {
         if let (Doing::Change { .. }, Outcome::Unknown, Some(op)) = (&underway.intent.what, outcome, underway.op) {
             self.unknown = Some(Unsettled { key: underway.intent.key, op, index: underway.index, settle: true });
             self.settles = self.random.chance(env.options.client.settle_permille);
+            if self.settles_first {
+                self.lanes.give_up(&op);
+                self.unknown_writes.note(underway.intent.key, op);
+                self.noted.extend(self.unknown);
+            }
         }
         // A later operation of its lane would settle it, too.
         if !self.settles {
@@ -598,7 +634,7 @@ impl Client {
 
     /// Nobody waits for the operation any more.
     fn release(&mut self, env: &mut ClientEnv<'_>, underway: &Underway) {
-        let Some(op) = underway.op else { return };
+        let Some(op) = underway.op.filter(|op| self.noted.iter().all(|it| it.op != *op)) else { return };
         match (&underway.intent.what, underway.answered_by) {
             (Doing::Read | Doing::Write { .. }, _) => {}
             // Other sendings of it were outstanding before it was settled.

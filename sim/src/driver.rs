@@ -105,6 +105,10 @@ pub(crate) enum Action {
     Alarm(Tick, Alarm),
     /// A write got its dot.
     Minted(MintRecord),
+    /// The retry of a blind write has found all its earlier attempts, which had these dots.
+    WroteBack(Key, OpId, Vec<Dot>),
+    /// No majority remembers the earlier attempts of this retry.
+    RetriedUnsure(OpId),
     /// What a replica holds of a key has changed to this.
     Holds(Key, Siblings),
     /// Something happened to a key's chain.
@@ -159,6 +163,10 @@ pub(crate) struct MintRecord {
     pub(crate) covers: Context,
     /// What its coordinator knew before, place by place.
     pub(crate) past: Known,
+    /// The dots of its earlier attempts, which it covers even if it has not seen them.
+    pub(crate) supersedes: Vec<Dot>,
+    /// It is the first attempt of a blind write.
+    pub(crate) is_blind: bool,
     pub(crate) hlc: Hlc,
     /// It is a command that may have been applied before.
     pub(crate) is_retry: bool,
@@ -325,6 +333,7 @@ impl Node {
             journal: self.disk.durable().replay(),
         };
         let boot = Boot {
+            began: env.now,
             layout: Arc::clone(&last.layout),
             last: &last.own,
             epoch_floor,

@@ -11,7 +11,6 @@ use std::fmt;
 use quorate_checker::history::{Action, History, KeyId, Nanos, Operation, Outcome};
 use quorate_checker::promises::{self, Facts};
 use quorate_checker::{finding, once};
-use quorate_protocol::ProtocolVersion;
 use serde::Serialize;
 
 use crate::collection::Collection;
@@ -31,7 +30,9 @@ pub struct Violation {
 
 /// Kinds of violation that a history alone does not show: what was wrong was not an answer, nor what a replica held, or
 /// values must be read as sets and counters to see it.
-const BEYOND_HISTORY: [&str; 56] = [
+const BEYOND_HISTORY: [&str; 58] = [
+    "stamp-wrong",
+    "applied-out-of-order",
     "page-missing",
     "pages-leaked",
     "pages-wrong",
@@ -131,8 +132,10 @@ pub(crate) fn judge(options: &Options, recorder: &mut Recorder, quiet: Nanos) ->
         disks_lost: recorder.disks_lost,
         repeated: Some(recorder.repeated.clone()),
         unsynced: unsynced(options),
-        cluster_version: (options.traffic == Traffic::Upgrade).then_some(ProtocolVersion::OLDEST.0.into()),
+        cluster_version: (options.traffic == Traffic::Upgrade).then_some(options.old_version().0.into()),
         beyond: Vec::new(),
+        upgraded: recorder.upgraded.values().max().map(|at| recorder.nanos(*at)),
+        forgotten_retries: recorder.unsure.clone(),
         sightings: recorder.sightings(),
     };
     let history = &recorder.history;

@@ -329,7 +329,7 @@ impl fmt::Display for Payload {
             Self::NobodyThere { call } => write!(f, "nobody there{call}"),
             Self::CallLost { call } => write!(f, "connection lost{call}"),
             Self::Replica { ticket, key, request, .. } => write!(f, "{key} {request} op={}", ticket.number),
-            Self::Reply { ticket, reply } => write!(f, "{} op={}", show_reply(reply), ticket.number),
+            Self::Reply { ticket, reply } => write!(f, "{} op={}", reply.to_string(), ticket.number),
             Self::Broken => f.write_str("connection broke"),
             Self::Heartbeat { hears_you, .. } => write!(f, "beat{}", if *hears_you { "" } else { ", not hearing you" }),
             Self::Question(_, question) => f.write_str(&show_question(question)),
@@ -345,16 +345,6 @@ impl fmt::Display for Payload {
             Self::Vouch => f.write_str("accepts you"),
             Self::NotYou { yours } => write!(f, "you lack what {} had", yours.node),
         }
-    }
-}
-
-fn show_reply(reply: &ReplicaReply) -> String {
-    match reply {
-        ReplicaReply::Undecided { siblings } => format!("Undecided {}", siblings.context()),
-        ReplicaReply::State { siblings } => format!("State {}", siblings.context()),
-        ReplicaReply::Stored => "Stored".to_owned(),
-        ReplicaReply::Paxos(reply) => reply.to_string(),
-        ReplicaReply::Refused(refusal) => refusal.to_string(),
     }
 }
 
@@ -412,7 +402,7 @@ fn show_answer(answer: &TaskResponse) -> String {
         TaskResponse::Done => "done".to_owned(),
         TaskResponse::Pages(pages) => format!("{} pages", pages.len()),
         TaskResponse::Refused(refusal) => refusal.to_string(),
-        TaskResponse::Replica(replies) => list(replies, show_reply),
+        TaskResponse::Replica(replies) => list(replies, ToString::to_string),
         TaskResponse::Range(page) => {
             let keys = list(&page.keys, |held| format!("{} {}", Key::named(&held.key), held.siblings.context()));
             let refused = list(&page.refused, |(partition, why)| format!("; k{} {why}", partition.0));
@@ -427,7 +417,9 @@ fn show_answer(answer: &TaskResponse) -> String {
         TaskResponse::Prints(Some(_)) => "keys".to_owned(),
         TaskResponse::Reached(members) => format!("reaches {}", list(members, NodeId::to_string)),
         TaskResponse::Copy(page) => format!("copy with {} records", page.entries.len()),
-        TaskResponse::Relayed(all) => list(all, |it| format!("{}: {}", it.replica, list(&it.replies, show_reply))),
+        TaskResponse::Relayed(all) => {
+            list(all, |it| format!("{}: {}", it.replica, list(&it.replies, ToString::to_string)))
+        }
         TaskResponse::Gateway(_) => "gateway".to_owned(),
         TaskResponse::Runs(runs) => format!("runs it: {runs}"),
         TaskResponse::Backlog(_) => "backlog".to_owned(),

@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use quorate_protocol::Defect;
+use quorate_protocol::ProtocolVersion;
 use quorate_protocol::limits::ANSWER_BYTES_MAX;
 use quorate_protocol::options::{Awkward, Options as CoreOptions};
 use quorate_protocol::replica::record::WriteMode;
@@ -253,6 +254,12 @@ impl Options {
     /// What a message between two regions takes in addition. A transaction must fit into a deadline.
     pub(crate) fn far_micros(&self) -> u64 {
         self.random_of("distance", 0).pick(&[0, 5_000, 20_000, 60_000]).min(self.client.deadline_micros / 60)
+    }
+
+    /// The protocol version of the binary from which the operator upgrades.
+    pub(crate) fn old_version(&self) -> ProtocolVersion {
+        let is_last_release = self.traffic == Traffic::Upgrade && self.random_of("old binary", 0).chance(500);
+        if is_last_release { ProtocolVersion::V19 } else { ProtocolVersion::OLDEST }
     }
 
     /// How the cluster of the run begins.

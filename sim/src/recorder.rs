@@ -12,7 +12,9 @@ use quorate_checker::history::{
     Action, Detail, FinalState, FinalVersion, History, KeyId, Operation, Outcome, Seen, ValueId, WordId,
 };
 use quorate_protocol::paxos::{Change, Function, Token};
+use quorate_protocol::version::hlc::Hlc;
 use quorate_protocol::{Attempt, Body, Context, Dot, OpId, ScopedLevel, Siblings, Tick};
+use quorate_ring::NodeId;
 
 use crate::driver::MintRecord;
 use crate::message::Key;
@@ -30,6 +32,9 @@ pub(crate) struct Given {
     pub(crate) index: Option<Index>,
     /// The values that it replaces, if an eventual write made it.
     pub(crate) covers: Option<Box<[ValueId]>>,
+    /// The dots that it replaces then.
+    context: Context,
+    hlc: Hlc,
 }
 
 /// Records operations and dots.
@@ -48,6 +53,12 @@ pub(crate) struct Recorder {
     pub(crate) disks_lost: u32,
     /// Operations that were given more than one dot: a retry found no trace of its first try.
     pub(crate) repeated: BTreeSet<Index>,
+    /// When each node has begun to act by a finalised upgrade.
+    pub(crate) upgraded: BTreeMap<NodeId, Tick>,
+    /// Retries of blind writes whose earlier attempts no majority remembered.
+    pub(crate) unsure: BTreeSet<Index>,
+    /// A change that has ended as unknown, and one that the same client has begun afterwards.
+    pub(crate) in_order: Vec<(Key, OpId, OpId)>,
     /// Increments, which amount to a compare-and-set that is known only when they are answered.
     increments: BTreeMap<Index, (Key, OpId)>,
     /// Compare-and-sets by version.
@@ -85,6 +96,7 @@ pub(crate) struct Begun<'a> {
     pub(crate) put: Option<(OpId, Put<'a>)>,
     /// For a write with a context: the values that the answer had shown which it came with.
     pub(crate) shown: Option<&'a [Bytes]>,
+    pub(crate) has_context: bool,
 }
 
 /// What an operation writes.
@@ -158,7 +170,14 @@ impl Recorder {
             self.by_op.insert(op, index);
             let op_id = Some(self.history.names.word(&op.to_string()));
             let covers = matches!(put, Put::Eventual(_)).then(Box::default);
-            Box::new(Detail { op_id, covers, shown, attempts: Some(0), ..Detail::default() })
+            Box::new(Detail {
+                op_id,
+                covers,
+                shown,
+                context: begun.has_context && begun.shown.is_none(),
+                attempts: Some(0),
+                ..Detail::default()
+            })
         });
         self.history.operations.push(Operation {
             process: u64::from(begun.client),
@@ -231,7 +250,14 @@ impl Recorder {
         covered.dedup();
         // A write that found its own first try covers nothing by it.
         covered.retain(|covered| Some(*covered) != value);
-        dots.push(Given { dot: minted.dot, value, index, covers: Some(covered.clone().into()) });
+        dots.push(Given {
+            dot: minted.dot,
+            value,
+            index,
+            covers: Some(covered.clone().into()),
+            context: minted.covers.clone(),
+            hlc: minted.hlc,
+        });
         let Some(detail) = index.and_then(|index| self.history.operations[index].detail.as_mut()) else { return };
         let mut all = detail.covers.take().unwrap_or_default().into_vec();
         all.extend(covered);
@@ -242,6 +268,36 @@ impl Recorder {
         if !detail.dots.contains(&dot) {
             detail.dots = detail.dots.iter().copied().chain([dot]).collect();
         }
+    }
+
+    pub(crate) fn retried_unsure(&mut self, op: &OpId) {
+        self.unsure.extend(self.by_op.get(op));
+    }
+
+    /// A retry has found the dots of its `earlier` attempts. If none of them was applied, a concurrent blind write has
+    /// covered them as unused. That is as if it had replaced this write at once.
+    pub(crate) fn wrote_back(&mut self, key: Key, op: &OpId, earlier: &[Dot]) {
+        let (Some(&index), Some(&dot)) = (self.by_op.get(op), earlier.first()) else { return };
+        let (dots, operations) = (self.dots.entry(key).or_default(), &mut self.history.operations);
+        if dots.iter().any(|given| given.index == Some(index)) {
+            return;
+        }
+        let (value, word) = (operations[index].action.written(), self.history.names.word(&dot.to_string()));
+        operations[index].detail.iter_mut().for_each(|detail| detail.dots = [word].into());
+        for given in dots.iter_mut().filter(|given| given.context.covers(dot)) {
+            let detail = given.index.and_then(|index| operations[index].detail.as_mut());
+            for covers in given.covers.iter_mut().chain(detail.and_then(|it| it.covers.as_mut())) {
+                *covers = BTreeSet::from_iter(covers.iter().copied().chain(value)).into_iter().collect();
+            }
+        }
+        dots.push(Given {
+            dot,
+            value,
+            index: Some(index),
+            covers: Some([].into()),
+            context: Context::empty(),
+            hlc: Hlc(0),
+        });
     }
 
     /// Finds the operations that were given more than one dot.
@@ -297,7 +353,7 @@ impl Recorder {
         self.history.finals.push(state);
     }
 
-    fn nanos(&self, now: Tick) -> u64 {
+    pub(crate) fn nanos(&self, now: Tick) -> u64 {
         now.since(self.origin) * 1_000
     }
 }

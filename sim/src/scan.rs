@@ -90,7 +90,20 @@ impl Scanner {
         let range = Range { after: scan.after.clone(), ..Range::default() };
         let (level, with_values, keys_max) = (Some(scan.level.into()), scan.with_values, scan.keys_max);
         let (bucket, partition, finishes) = (BUCKET, None, false);
-        (ScanRequest { bucket, range, partition, with_values, keys_max, level, finishes, micros_left }, self.asked)
+        (
+            ScanRequest {
+                bucket,
+                range,
+                partition,
+                with_values,
+                keys_max,
+                level,
+                finishes,
+                micros_left,
+                shows_newest: false,
+            },
+            self.asked,
+        )
     }
 
     /// Draws one of some nodes.

@@ -222,7 +222,16 @@ impl Teller {
         let request = |attempt| {
             let parts = keys().zip(parts).map(|(key, (_, part))| KeyPart { key, part: part.clone(), ttl_ms: None });
             let (since_ms, parts, bulk) = (id.issued_ms, parts.collect(), bulk.clone().map(Into::into));
-            Request::Commit(CommitRequest { id, attempt, since_ms, parts, until_written, micros_left, bulk })
+            Request::Commit(CommitRequest {
+                id,
+                attempt,
+                since_ms,
+                parts,
+                until_written,
+                micros_left,
+                bulk,
+                shows_newest: false,
+            })
         };
         let ending = self.send(Some(id), request).await;
         let writes = parts.iter().any(|(_, part)| part.update.is_some());

@@ -175,7 +175,7 @@ impl World {
             |me: NodeId| founders.iter().filter(|node| **node != me).map(|node| (*node, sighting(*node))).collect();
         let mut clock_random = options.random_of("clocks", 0);
         let version =
-            if options.beginning() == Beginning::Old { ProtocolVersion::OLDEST } else { ProtocolVersion::NEWEST };
+            if options.beginning() == Beginning::Old { options.old_version() } else { ProtocolVersion::NEWEST };
         let layout = Arc::new(first_layout(&options, founders).founded_at(version));
         let homes = Key::all(&options).map(|key| key.placed(&layout).homes.clone()).collect();
         let mut clock = || Monotonic::draw(&mut clock_random, options.node.drift_ppm_max);
@@ -231,7 +231,8 @@ impl World {
             _ if !is_founder => self.node(node).state = State::Outside,
             Beginning::Newest => self.with_node(node, Node::start),
             Beginning::Old => {
-                self.node(node).installed = self.chance(node).pick(&[ProtocolVersion::OLDEST, ProtocolVersion::NEWEST]);
+                let binaries = [self.options.old_version(), ProtocolVersion::NEWEST];
+                self.node(node).installed = self.chance(node).pick(&binaries);
                 self.with_node(node, Node::start);
             }
             Beginning::Empty => {
@@ -448,6 +449,8 @@ impl World {
                         self.tellers.books.borrow_mut().types.minted.push(minted);
                     }
                 }
+                Action::WroteBack(key, op, earlier) => self.recorder.wrote_back(key, &op, &earlier),
+                Action::RetriedUnsure(op) => self.recorder.retried_unsure(&op),
                 Action::Holds(key, held) => self.tellers.books.borrow_mut().types.held(node, key, held, self.now),
                 Action::Purged(key, deleted) => {
                     self.trace.say(self.now, format_args!("{node} purges {key}, deleted {deleted}"));
@@ -508,7 +511,7 @@ impl World {
                 return self.chosen(&chosen);
             }
             if !self.options.traffic.has_tellers() {
-                self.recorder.chosen(key, &chosen);
+                self.census.violations.extend(self.recorder.chosen(key, &chosen));
             } else {
                 self.tellers.books.borrow_mut().accounts.chosen(key, &chosen, self.now);
             }

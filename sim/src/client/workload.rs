@@ -80,6 +80,11 @@ impl Client {
         let of_key = &options.keys[usize::from(key.0)];
         let updates = self.update.take().is_some();
         let what = self.doing(key, of_key, updates);
+        self.settles_first = !options.seed.wrapping_add(self.id.into()).is_multiple_of(2);
+        if let (Doing::Change { .. }, Some(op)) = (&what, self.unknown_writes.to_settle(&key)) {
+            let unsettled = *self.noted.iter().find(|it| it.op == op).expect("it was noted");
+            return Intent { key, level: Level::Linearizable.into(), what: Doing::Settle(unsettled) };
+        }
         let weak = match of_key.workload {
             Workload::Chain | Workload::Increment => WEAK_READS_PERMILLE,
             Workload::Mixed => 400,

@@ -10,12 +10,14 @@ use quorate_protocol::notes::{Mark, Notes};
 use quorate_protocol::paxos::{PaxosReply, PaxosRequest};
 use quorate_protocol::replica::record::Role;
 use quorate_protocol::replica::{Mint, Minted, Refusal, ReplicaReply, ReplicaRequest, Seen, apply};
+use quorate_protocol::version::siblings::Known;
 use quorate_protocol::{Actor, KeyRecord, Siblings};
 
 use super::chain::Basis;
 use super::executor::Handle;
 use super::{Action, Env, MintRecord, Node};
 use crate::census::{ChainPosition, Sight};
+use crate::judge::Violation;
 use crate::message::Key;
 use crate::options::Traffic;
 
@@ -29,7 +31,9 @@ impl Observer for Handle {
             Event::Serving(key, request) => {
                 let only_reads = matches!(
                     request,
-                    ReplicaRequest::Read { .. } | ReplicaRequest::Paxos { request: PaxosRequest::Read { .. }, .. }
+                    ReplicaRequest::Read { .. }
+                        | ReplicaRequest::Announce { .. }
+                        | ReplicaRequest::Paxos { request: PaxosRequest::Read { .. }, .. }
                 );
                 node.process.record_before = (!only_reads).then(|| node.latest(env, Key::of(key)));
             }
@@ -119,29 +123,50 @@ impl Node {
 
     fn observe_minted(&mut self, env: &mut Env<'_>, key: Key, write: &Mint, minted: &Minted) {
         let before = self.process.record_before.take().map(|record| record.eventual);
-        let (covers, is_stored) = (minted.delta.context().clone(), before.is_some());
-        let past = match (before, &write.seen, &write.edit) {
-            (Some(before), _, Some(edit)) => before.merged(&edit.found).known().clone(),
-            (Some(before), Seen::Blind, None) => before.known().clone(),
-            // Its delta is the coordinator's whole state.
-            (_, Seen::Partial(_), None) => minted.context.clone().into(),
-            _ => minted.delta.known().clone(),
-        };
-        env.actions.push(Action::Minted(MintRecord {
-            key,
-            dot: minted.dot,
-            op: write.op,
-            body: write.body.clone(),
-            covers,
-            past,
-            hlc: write.hlc,
-            is_retry: write.edit.as_ref().is_some_and(|edit| edit.is_retry),
-            result: minted.result.clone(),
-        }));
+        let (is_stored, retry) = (before.is_some(), write.basis.retry.as_ref());
+        let supersedes = retry.map_or(Vec::new(), |retry| retry.earlier.clone());
+        env.actions.extend(write.op.filter(|_| retry.is_some_and(|it| !it.is_complete)).map(Action::RetriedUnsure));
+        let sends_all = retry.is_some() || matches!(write.seen, Seen::Partial(_));
+        if let Minted { dot, hlc: Some(hlc), is_retry, .. } = *minted {
+            if !is_retry && write.basis.found.iter().chain(&before).flat_map(Siblings::stamps).any(|it| it >= hlc) {
+                let words = format!("{dot} of {key} is not stamped after the versions that its coordinator knew");
+                env.actions.push(Action::Broken(Violation::new("stamp-wrong", words)));
+            }
+            env.actions.push(Action::Minted(MintRecord {
+                key,
+                dot,
+                op: write.op,
+                body: write.body.clone(),
+                covers: if sends_all { &minted.context } else { minted.delta.context() }.clone(),
+                past: past(before, write, minted),
+                supersedes,
+                is_blind: write.seen == Seen::Blind && retry.is_none(),
+                hlc,
+                is_retry,
+                result: minted.result.clone(),
+            }));
+        } else {
+            env.actions.extend(write.op.map(|op| Action::WroteBack(key, op, supersedes)));
+        }
         if is_stored {
             let view = self.latest(env, key).eventual;
             self.observe_view(env, key, &view);
         }
+    }
+}
+
+/// What a write knew, place by place. Its coordinator's record had the versions `before`.
+fn past(before: Option<Siblings>, write: &Mint, minted: &Minted) -> Known {
+    let held = before.map(|before| write.basis.found.iter().fold(before, Siblings::merged));
+    match (held, &write.seen) {
+        (Some(held), Seen::Blind)
+            if write.edit.is_some() || write.basis.retry.is_none() || minted.context.includes(held.context()) =>
+        {
+            held.known().clone()
+        }
+        // Its delta is the coordinator's whole state.
+        (Some(_), Seen::Blind) | (_, Seen::Partial(_)) => minted.context.clone().into(),
+        _ => minted.delta.known().clone(),
     }
 }
 

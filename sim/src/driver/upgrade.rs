@@ -7,6 +7,7 @@ use quorate_node::reconfiguration::{layout, upgrade};
 use quorate_protocol::ProtocolVersion;
 use quorate_protocol::membership::bootstrap::Presence;
 use quorate_protocol::membership::layout::{Layout, LayoutChange};
+use quorate_protocol::replica::ReplicaRequest;
 use quorate_ring::NodeId;
 
 use super::{Action, Env, Node, State};
@@ -28,7 +29,11 @@ impl Node {
         if sender.binary < self.layout.version() || self.binary() < sender.layout.version() {
             return false;
         }
-        let is_too_new = matches!(payload, Payload::Question(_, question) if question.since() > self.binary());
+        let is_too_new = match payload {
+            Payload::Question(_, question) => question.since() > self.binary(),
+            Payload::Replica { request: ReplicaRequest::Announce { .. }, .. } => self.binary() < ProtocolVersion::V20,
+            _ => false,
+        };
         if is_too_new && sender.remembers == Some(self.identity().run) && sender.knows_binary == self.binary() {
             env.actions.push(Action::TooNew(sender.identity.node));
         }
@@ -38,7 +43,7 @@ impl Node {
     /// Tells its peers that it is about to stop.
     pub(crate) fn announce_stop(&mut self) {
         self.process.is_stopping = true;
-        if self.speaks_newest() {
+        if self.binary() >= ProtocolVersion::V19 {
             let run = self.identity().run;
             self.spawn(async move |node| upgrade::announce_stop(node, run).await);
         }
@@ -80,7 +85,7 @@ impl Node {
     /// What it answers to a node whose data directory is empty.
     pub(crate) fn presence(&self, asker: NodeId) -> Presence {
         let record = &self.disk.current().node;
-        if !self.speaks_newest() {
+        if self.binary() < ProtocolVersion::V19 {
             return Presence::OF_V18;
         }
         Presence::of(&self.layout, record.own.vouched || self.refusal().is_none(), record.known.get(&asker).is_some())

@@ -142,8 +142,17 @@ impl Traffic {
         {
             return Some(Self::Membership);
         }
-        if matches!(bug, Defect::ExpiredRevived | Defect::ExpiredKept | Defect::ExpiryNotAgreed) {
+        if matches!(
+            bug,
+            Defect::ExpiredRevived | Defect::ExpiredKept | Defect::ExpiryNotAgreed | Defect::RenewalStampedAnew
+        ) {
             return Some(Self::Expiry);
+        }
+        if bug == Defect::WriteMissesChosen {
+            return Some(Self::Mixed);
+        }
+        if bug == Defect::UnknownNotSettled {
+            return Some(Self::Once);
         }
         if matches!(bug, Defect::FenceIgnored | Defect::FenceDeleted) {
             return Some(Self::Lock);

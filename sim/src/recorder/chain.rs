@@ -12,7 +12,9 @@ use quorate_protocol::paxos::{Change, Function, PaxosState, Token};
 use quorate_protocol::{Actor, Body, Context, OpId, Tick};
 
 use super::{Given, Index, Recorder};
+use crate::call::ShortId;
 use crate::census::Census;
+use crate::judge::Violation;
 use crate::message::Key;
 
 impl Recorder {
@@ -126,8 +128,9 @@ impl Recorder {
         }
     }
 
-    /// A state was chosen: from now on its version has a name.
-    pub(crate) fn chosen(&mut self, key: Key, state: &PaxosState) {
+    /// A state was chosen: from now on its version has a name. One that only renews an expiry must not be newer.
+    pub(crate) fn chosen(&mut self, key: Key, state: &PaxosState) -> Option<Violation> {
+        let mut violation = None;
         for (dot, version) in state.siblings.live().filter(|(dot, _)| matches!(dot.actor, Actor::Chain(_))) {
             let dots = self.dots.entry(key).or_default();
             if dots.iter().any(|given| given.dot == dot) {
@@ -135,11 +138,30 @@ impl Recorder {
             }
             let index = version.op.and_then(|op| self.by_op.get(&op).copied());
             let value = version.value().cloned().map(|value| self.value(&value));
-            self.dots.entry(key).or_default().push(Given { dot, value, index, covers: None });
+            let dots = self.dots.entry(key).or_default();
+            // Only numbers are written twice.
+            let is_unique = version.value().is_some_and(|value| !value.iter().all(u8::is_ascii_digit));
+            let renews = is_unique && index.is_some_and(|it| self.history.operations[it].action.written().is_none());
+            let first = dots.iter().filter(|given| renews && given.value == value).map(|given| given.hlc).max();
+            if first.is_some_and(|first| first < version.hlc) {
+                violation = Some(Violation::new("stamp-wrong", format!("a new expiry has made {dot} of {key} newer")));
+            }
+            dots.push(Given { dot, value, index, covers: None, context: Context::empty(), hlc: version.hlc });
             let word = self.history.names.word(&dot.to_string());
             if let Some(detail) = index.and_then(|index| self.history.operations[index].detail.as_mut()) {
                 detail.dots = detail.dots.iter().copied().chain([word]).collect();
             }
         }
+        violation
+    }
+
+    /// A change of unknown outcome that was applied after a later one of its client.
+    pub(crate) fn out_of_order(&self, census: &Census) -> Option<Violation> {
+        let (key, unknown, later) = self.in_order.iter().find(|(key, unknown, later)| {
+            census.contained(*key, unknown).zip(census.contained(*key, later)).is_some_and(|(a, b)| a.token > b.token)
+        })?;
+        let words =
+            format!("key {key}: {} has ended as unknown, and was applied after {}", ShortId(*unknown), ShortId(*later));
+        Some(Violation::new("applied-out-of-order", words))
     }
 }

@@ -57,7 +57,11 @@ fn bucket(name: &str) -> BucketProperties {
 
 async fn read(node: &Node<impl Env>, name: &str, key: u8, level: Level) -> Option<Vec<u64>> {
     let (bucket, key, level) = (bucket(name).id, Key(key).name(), Some(level.into()));
-    let found = service::read(node, ReadRequest { bucket, key, level, seen: None, micros_left: DEADLINE_MICROS }).await;
+    let found = service::read(
+        node,
+        ReadRequest { bucket, key, level, seen: None, micros_left: DEADLINE_MICROS, shows_newest: false },
+    )
+    .await;
     let bytes: Vec<u8> = found.ok()?.siblings.into_iter().flat_map(|sibling| sibling.value).collect();
     Some(String::from_utf8_lossy(&bytes).split_whitespace().map(|step| step.parse().expect("a number")).collect())
 }
@@ -172,6 +176,7 @@ impl Run {
             until_written: false,
             micros_left,
             bulk,
+            shows_newest: false,
         }
     }
 

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
+use quorate_protocol::ProtocolVersion;
 use quorate_protocol::Tick;
 use quorate_protocol::membership::layout::{Layout, LayoutChange, Membership, Placed};
 use quorate_protocol::membership::register;
@@ -200,6 +201,9 @@ impl World {
     pub(super) fn acts_by(&mut self, node: NodeId, layout: &Arc<Layout>) {
         self.trace.say(self.now, format_args!("{node} has heard of {}", layout.epoch()));
         self.judge_generation(node, layout);
+        if self.options.traffic == Traffic::Upgrade && layout.version() == ProtocolVersion::NEWEST {
+            self.recorder.upgraded.entry(node).or_insert(self.now);
+        }
         if self.layouts.get(&layout.epoch()) != Some(layout) {
             let epoch = layout.epoch().0;
             self.blame(format_args!("{node} acts by a layout of ring epoch {epoch} that was never chosen"));

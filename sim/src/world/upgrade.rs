@@ -69,7 +69,7 @@ impl World {
         let old = self.nodes.values().find(|node| node.state == State::Running && !node.speaks_newest());
         match (random.below(10), old.map(|node| node.id)) {
             (0..3, Some(old)) => self.restart(old, ProtocolVersion::NEWEST, episode, &mut random),
-            (3, _) => self.restart(node, ProtocolVersion::OLDEST, episode, &mut random),
+            (3, _) => self.restart(node, self.options.old_version(), episode, &mut random),
             _ if self.options.traffic != Traffic::Upgrade => self.finalize(node),
             (4, _)
                 if self.state(node) == State::Outside

@@ -19,6 +19,7 @@ use quorate_protocol::{Actor, Dot, Level, Siblings, Tick};
 use super::{Asked, Does, Seer, Sighting, TRIES, Typed};
 use crate::call::ShortId;
 use crate::census::Census;
+use crate::driver::MintRecord;
 use crate::judge::Violation;
 use crate::message::Key;
 use crate::teller::text;
@@ -31,6 +32,10 @@ struct Applied<'a> {
     /// Not known of a linearizable one.
     hlc: Option<Hlc>,
     is_retry: bool,
+    /// How it was applied below `linearizable`.
+    minted: Option<&'a MintRecord>,
+    /// A retry has covered it, perhaps without all that it has replaced.
+    is_superseded: bool,
     /// What it has told.
     result: Option<&'a Bytes>,
     /// The entries that a trim has to remove.
@@ -122,13 +127,20 @@ impl Applied<'_> {
 
     /// Whether it replaces an earlier one at a place. False within if it only may.
     fn replaces(&self, earlier: &Self, place: &Place) -> Option<bool> {
-        let is_later = earlier.dot.actor == self.dot.actor && earlier.dot.n >= self.dot.n;
-        let looks = matches!(self.asked.does, Does::Command(_)) || self.asked.level == Level::Linearizable;
+        if self.minted.is_some_and(|it| it.supersedes.contains(&earlier.dot)) {
+            return Some(true);
+        }
+        // Announced dots are not applied in the order of their numbers.
+        let is_later = earlier.dot == self.dot
+            || (earlier.dot.actor == self.dot.actor && earlier.dot.n > self.dot.n && !self.dot.is_announced());
+        let looks = matches!(self.asked.does, Does::Command(_))
+            || self.asked.level == Level::Linearizable
+            || self.minted.is_some_and(|it| it.is_blind);
         let has_seen = (self.past.covers(place, earlier.dot) && !is_later)
             || (looks && earlier.is_promised(self.asked.level, self.asked.time.0));
         match earlier.hlc.zip(self.hlc) {
-            _ if !has_seen || !self.is_retry => has_seen.then_some(true),
-            Some((earlier, own)) => (earlier < own).then_some(true),
+            _ if !has_seen || !self.is_retry => has_seen.then_some(!self.is_superseded),
+            Some((earlier, own)) => (earlier < own).then_some(!self.is_superseded),
             None => Some(false),
         }
     }
@@ -166,7 +178,7 @@ fn allowed(steps: &[Step<'_>], knows: &[bool]) -> Vec<Option<i64>> {
                 is_there |= is_replaced.is_none();
                 // A put of the key that was applied twice is shown at the time of either.
                 let is_twice = matches!(step.applied.asked.does, Does::Write(_)) && puts.iter().any(|it| it.2 == value);
-                puts.push((step.applied.hlc.filter(|_| !is_twice), step.applied.dot, value));
+                puts.push((step.applied.hlc.filter(|_| !is_twice && is_replaced.is_none()), step.applied.dot, value));
             }
             Effect::Adds(by) => *counted.get_or_insert(0) += by,
             Effect::Removes => {}
@@ -229,6 +241,8 @@ impl Typed {
             past: &it.past,
             hlc: Some(it.hlc),
             is_retry: it.is_retry,
+            minted: Some(it),
+            is_superseded: self.minted.iter().any(|retry| retry.op == it.op && retry.supersedes.contains(&it.dot)),
             result: it.result.as_ref(),
             trimmed: Vec::new(),
         });
@@ -242,6 +256,8 @@ impl Typed {
                 past: state.siblings.known(),
                 hlc: None,
                 is_retry: false,
+                minted: None,
+                is_superseded: false,
                 result: applied.result.as_ref(),
                 trimmed: Vec::new(),
             }

@@ -47,7 +47,14 @@ impl Teller {
 
     async fn page(&self, key: Key, level: Level, query: &Query, paging: Paging) -> Option<(QueryReply, Found)> {
         let micros_left = self.options.client.deadline_micros;
-        let read = ReadRequest { bucket: BUCKET, key: key.name(), level: Some(level.into()), seen: None, micros_left };
+        let read = ReadRequest {
+            bucket: BUCKET,
+            key: key.name(),
+            level: Some(level.into()),
+            seen: None,
+            micros_left,
+            shows_newest: false,
+        };
         let request = Request::Query(QueryRequest { read, steps: vec![Step::Query(query.clone())], paging });
         let Reply::Query(mut reply) = self.send(None, |_| request.clone()).await.ok()? else {
             unreachable!("it was a query")

@@ -82,7 +82,17 @@ pub(super) fn add_deletes<'a>(
             && later.peek().is_some_and(|first| may_be_over(all, is_old, first.at))
             && later.all(|it| is_emptied(&it.held))
         {
-            all.push(Applied { asked, dot, past, hlc: None, is_retry: false, result: None, trimmed: Vec::new() });
+            all.push(Applied {
+                asked,
+                dot,
+                past,
+                hlc: None,
+                is_retry: false,
+                minted: None,
+                is_superseded: false,
+                result: None,
+                trimmed: Vec::new(),
+            });
         }
     }
 }
