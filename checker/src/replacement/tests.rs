@@ -1,3 +1,5 @@
+//! Histories in which a write has replaced the earlier ones, and histories in which it has not.
+
 use super::*;
 use crate::history::Detail;
 use crate::testing::{Dice, Script};

@@ -129,7 +129,7 @@ fn explore(defect: Option<Defect>) -> Result<usize, &'static str> {
 
 #[test]
 fn an_acknowledged_blind_write_has_replaced_the_old_value_and_leaves_no_attempt_behind() {
-    assert_eq!(explore(None), Ok(0));
+    assert_eq!(explore(None), Ok(35_102));
 }
 
 #[test]

@@ -35,7 +35,7 @@ async fn a_message_and_its_answer_count_once_each_where_they_are_sent() {
     // No heartbeat but the first.
     let [n1, n2] = pair(&["peer.heartbeat_interval=20s", "peer.heartbeat_timeout=25s"]).await;
     service::write(&n1.server.node, put("k", "v", Level::All)).await.expect("both store it");
-    assert_eq!((messages(&n1, "request"), messages(&n2, "reply")), (1, 1), "the write, and that it is stored");
+    assert_eq!((messages(&n1, "request"), messages(&n2, "reply")), (2, 2), "the announcement and the write");
     assert_eq!((messages(&n2, "request"), messages(&n1, "reply")), (0, 0));
     service::read(&n2.server.node, read("k", Level::All)).await.expect("both answer");
     assert_eq!((messages(&n2, "request"), messages(&n1, "reply")), (1, 1));

@@ -39,8 +39,7 @@ impl Observer for Handle {
             }
             Event::Served(key, request, terms, reply) => node.observe_served(env, Key::of(key), request, terms, reply),
             Event::Minting(key, role) => {
-                let is_needed = role == Role::Home && env.options.traffic == Traffic::Types;
-                node.process.record_before = is_needed.then(|| node.latest(env, Key::of(key)));
+                node.process.record_before = (role == Role::Home).then(|| node.latest(env, Key::of(key)));
             }
             Event::Minted(key, write, minted) => node.observe_minted(env, Key::of(key), write, minted),
             Event::LayoutSwitched(_, layout, _) => node.layout = Arc::clone(layout),
@@ -122,13 +121,14 @@ impl Node {
     }
 
     fn observe_minted(&mut self, env: &mut Env<'_>, key: Key, write: &Mint, minted: &Minted) {
-        let before = self.process.record_before.take().map(|record| record.eventual);
-        let (is_stored, retry) = (before.is_some(), write.basis.retry.as_ref());
+        let before = self.process.record_before.take();
+        let held = before.map(|record| write.basis.found.iter().fold(record.eventual, Siblings::merged));
+        let (is_stored, retry) = (held.is_some(), write.basis.retry.as_ref());
         let supersedes = retry.map_or(Vec::new(), |retry| retry.earlier.clone());
         env.actions.extend(write.op.filter(|_| retry.is_some_and(|it| !it.is_complete)).map(Action::RetriedUnsure));
         let sends_all = retry.is_some() || matches!(write.seen, Seen::Partial(_));
         if let Minted { dot, hlc: Some(hlc), is_retry, .. } = *minted {
-            if !is_retry && write.basis.found.iter().chain(&before).flat_map(Siblings::stamps).any(|it| it >= hlc) {
+            if !is_retry && held.iter().filter(|it| it.is_settled()).flat_map(Siblings::stamps).any(|it| it >= hlc) {
                 let words = format!("{dot} of {key} is not stamped after the versions that its coordinator knew");
                 env.actions.push(Action::Broken(Violation::new("stamp-wrong", words)));
             }
@@ -138,7 +138,7 @@ impl Node {
                 op: write.op,
                 body: write.body.clone(),
                 covers: if sends_all { &minted.context } else { minted.delta.context() }.clone(),
-                past: past(before, write, minted),
+                past: past(held, write, minted),
                 supersedes,
                 is_blind: write.seen == Seen::Blind && retry.is_none(),
                 hlc,
@@ -155,9 +155,8 @@ impl Node {
     }
 }
 
-/// What a write knew, place by place. Its coordinator's record had the versions `before`.
-fn past(before: Option<Siblings>, write: &Mint, minted: &Minted) -> Known {
-    let held = before.map(|before| write.basis.found.iter().fold(before, Siblings::merged));
+/// What a write knew, place by place. Its coordinator `held` these versions, or had found them.
+fn past(held: Option<Siblings>, write: &Mint, minted: &Minted) -> Known {
     match (held, &write.seen) {
         (Some(held), Seen::Blind)
             if write.edit.is_some() || write.basis.retry.is_none() || minted.context.includes(held.context()) =>

@@ -23,13 +23,16 @@ macro_rules! told {
 }
 
 /// All of them.
-pub const BUG_SCRIPTS: [BugScript; 42] = [
+pub const BUG_SCRIPTS: [BugScript; 45] = [
     told!(OldRoundJoined, "linearizable/joining_a_round_with_older_promises_is_caught"),
     told!(GoneDroppedAfterCrash, "versions/dropping_the_note_of_a_count_from_before_a_crash_is_caught"),
     told!(ReadContextNotPartial, "versions/taking_the_context_of_a_replica_with_a_gap_for_whole_is_caught"),
     told!(CleanJudgedByReplier, "linearizable/judging_by_what_the_replier_has_accepted_is_caught"),
     told!(StateSizeIgnored, "linearizable/agreeing_on_more_than_a_message_carries_is_caught"),
     told!(CleanStopAfterFullDisk, "disk/clean_stop_after_a_full_disk_is_caught"),
+    told!(WriteMissesChosen, "linearizable/deleting_without_what_was_chosen_is_caught"),
+    told!(EarlierAttemptNotCovered, "retry/not_covering_a_stranded_attempt_is_caught"),
+    told!(EarlierAnswerEndsWrite, "retry/ending_a_write_by_an_earlier_answer_is_caught"),
     told!(OldCopyAccepted, "identity/accepting_an_old_copy_of_a_disk_is_caught"),
     told!(FirstWordTrusted, "identity/trusting_the_first_word_about_a_disk_is_caught"),
     told!(PurgedOperationsForgotten, "linearizable/forgetting_the_operations_of_a_purged_key_is_caught"),
