@@ -329,7 +329,7 @@ impl fmt::Display for Payload {
             Self::NobodyThere { call } => write!(f, "nobody there{call}"),
             Self::CallLost { call } => write!(f, "connection lost{call}"),
             Self::Replica { ticket, key, request, .. } => write!(f, "{key} {request} op={}", ticket.number),
-            Self::Reply { ticket, reply } => write!(f, "{} op={}", reply.to_string(), ticket.number),
+            Self::Reply { ticket, reply } => write!(f, "{reply} op={}", ticket.number),
             Self::Broken => f.write_str("connection broke"),
             Self::Heartbeat { hears_you, .. } => write!(f, "beat{}", if *hears_you { "" } else { ", not hearing you" }),
             Self::Question(_, question) => f.write_str(&show_question(question)),

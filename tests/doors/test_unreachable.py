@@ -80,5 +80,5 @@ def test_a_removal_that_is_undone_does_not_report_success(tmp_path):
         nodes.until_ready()
         removal = pool.submit(nodes.run, "node", "remove", "n3", "--yes", code=1)
         eventually(lambda: "leaves" in nodes.run("node", "list"))
-        nodes.run("node", "abort", "--yes")
+        eventually(lambda: "ask again" not in nodes.run("node", "abort", "--yes", code=None))
         assert "n3 keeps its keys" in removal.result()

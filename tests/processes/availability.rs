@@ -133,13 +133,16 @@ async fn with_two_of_three_nodes_stopped_quorum_fails_within_its_deadline_and_on
     let settings = vec!["peer.heartbeat_timeout=6s".to_owned()];
     let mut cluster = TestCluster::start(ClusterSpec { settings, ..spec(3) }).await;
     let n1 = cluster.direct(N1).await.within(DEADLINE);
-    ok(n1.put("k", "before", Level::All).await);
+    let before = ok(n1.put("k", "before", Level::All).await).context;
     cluster.stop(N2).await;
     cluster.stop(N3).await;
 
+    let blind = n1.put("k", "blind", Level::Quorum).await.expect_err("it cannot read a majority");
+    assert_eq!((blind.outcome, missing(&blind)), (Outcome::NotApplied, vec![N2, N3]), "{blind}");
+
     // Nobody knows yet that they are stopped: n1 has the write, and what they do with it is open.
     let asked = Instant::now();
-    let unknown = n1.put("k", "between", Level::Quorum).await.expect_err("two of three nodes are stopped");
+    let unknown = n1.replace("k", "between", Level::Quorum, &before).await.expect_err("two of three nodes are stopped");
     let took = asked.elapsed();
     assert_eq!(
         (&unknown.reason, unknown.outcome),

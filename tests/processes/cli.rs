@@ -290,7 +290,8 @@ async fn eventful() -> TestCluster {
         .partition(&[BTreeSet::from([N1]), BTreeSet::from([N2, N3])])
         .await
         .unwrap_or_else(|error| panic!("{error}"));
-    let unknown = n1.put("hinted", "v", Level::Quorum).await.expect_err("n1 is alone");
+    let unknown =
+        n1.write("hinted", "v", Some(Level::Quorum), WriteContext::Concurrent).await.expect_err("n1 is alone");
     assert_eq!(unknown.outcome, Outcome::Unknown, "{unknown}");
     for value in ["a", "b"] {
         let put = n1.write("dropped", value, Some(Level::One), WriteContext::Concurrent).await;

@@ -4,7 +4,7 @@
 //! it, as the start deadline does. Deltas arrive at any time or never. Replicas forget no announcement.
 
 use std::collections::BTreeSet;
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::hash::BuildHasher;
 
 use quorate_protocol::ids::Series;
 use quorate_protocol::notes::Notes;
@@ -13,6 +13,7 @@ use quorate_protocol::replica::{Basis, Mint, Retry, Seen, mint};
 use quorate_protocol::version::hlc::Hlc;
 use quorate_protocol::{Actor, Body, ClientId, Defect, Dot, KeyEpoch, KeyRecord, OpId, Options, Siblings};
 use quorate_ring::NodeId;
+use xxhash_rust::xxh3::Xxh3Builder;
 
 const MAJORITIES: [[usize; 2]; 3] = [[0, 1], [0, 2], [1, 2]];
 
@@ -119,7 +120,7 @@ fn explore(defect: Option<Defect>) -> Result<usize, &'static str> {
         state
     }));
     while let Some(state) = open.pop() {
-        if visited.insert(BuildHasherDefault::<DefaultHasher>::default().hash_one(&state)) {
+        if visited.insert(Xxh3Builder::new().hash_one(&state)) {
             state.broken(options).map_or(Ok(()), Err)?;
             open.extend(state.successors(options));
         }
