@@ -129,7 +129,7 @@ def test_a_late_retry_is_sent_as_a_new_operation(shop):
         shop.refuses(f"incr late --op-id {operation}", words)
         assert shop.do("get late") == str(count)
         shop.do("incr late")
-    shop.refuses(f"del late --level r2w2 --op-id {operation_id(lane=65535)}", "this delete has left no trace")
+    shop.refuses(f"del late --level one --op-id {operation_id(lane=65535)}", "this delete has left no trace")
     assert shop.do("get late") == "5"
     shop.do("del late")
     shop.do("get late", code=3)
