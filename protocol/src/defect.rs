@@ -126,6 +126,8 @@ defects! {
         "A coordinator gives the dot that it has announced for a failed write to the next one."
     StampedByClockAlone "stamped-by-clock-alone"
         "A write has its coordinator's time, even if a version that it replaces has a later one."
+    HeartbeatAgeIgnored "heartbeat-age-ignored"
+        "Cluster time takes a peer's clock reading as current, however long it was on its way."
     SessionNotReplaced "session-not-replaced"
         "A blind write does not replace what only its session has seen."
     // Retries and outcomes.
@@ -404,6 +406,8 @@ defects! {
         "A coordinator takes a put with a partial context of which it has not seen all."
     RetryReplacesField "retry-replaces-field"
         "A field that is put again by a retry replaces what was put since the first try."
+    RetryCountsAnew "retry-counts-anew"
+        "A retried `HSET` counts the entries that its first attempt has added as old."
     TrimCoversHeldOnly "trim-covers-held-only"
         "The delta of a trim covers only the entries that its coordinator has read."
     PushRankedByLength "push-ranked-by-length"

@@ -345,7 +345,8 @@ impl Minting<'_> {
         if let Some(hlc) = edit.first_try.filter(|_| !basis.retry.as_ref().is_some_and(is_unseen)) {
             self.writer = Writer { hlc, is_retry: true, ..self.writer };
         }
-        let edited = self.held.edited(std::slice::from_ref(&edit.command), self.writer, edit.now_ms, self.pager);
+        let (earlier, commands) = (Vec::from_iter(basis.earlier()), std::slice::from_ref(&edit.command));
+        let edited = self.held.edited_after(&earlier, commands, self.writer, edit.now_ms, self.pager);
         let edited = edited.map_err(MintRefusal::Inapplicable)?;
         self.check_size(&edited.after, &self.held)?;
         let (delta, mut after) = (edited.delta(self.writer), edited.after);

@@ -183,16 +183,31 @@ pub(super) enum Item {
         n: u64,
         total: i64,
     },
+    /// A put that its command has counted in its result, so many `times`. A retry that finds it counts the same. Only
+    /// an announced dot has one, so no node or directory of an earlier version meets it.
+    Added {
+        text: Bytes,
+        hlc: Hlc,
+        times: u32,
+    },
 }
 
 impl Item {
+    /// The text that it puts. None for a count and for its removal.
+    pub(super) fn text(&self) -> Option<&Bytes> {
+        if let Self::Put { text, .. } | Self::Added { text, .. } = self { Some(text) } else { None }
+    }
+
     /// When it was written. None for a removal, which is never shown.
     pub(super) fn hlc(&self) -> Option<Hlc> {
-        if let Self::Put { hlc, .. } | Self::Count { hlc, .. } = self { Some(*hlc) } else { None }
+        match self {
+            Self::Put { hlc, .. } | Self::Added { hlc, .. } | Self::Count { hlc, .. } => Some(*hlc),
+            Self::Gone { .. } => None,
+        }
     }
 
     pub(super) fn text_bytes(&self) -> usize {
-        if let Self::Put { text, .. } = self { text.len() } else { SUM_BYTES }
+        self.text().map_or(SUM_BYTES, Bytes::len)
     }
 }
 
@@ -306,10 +321,7 @@ impl Places {
 
     /// When the collection expires, by the dates that were set since some time.
     pub(super) fn expires_ms(&self, since: Hlc) -> Option<u64> {
-        let date = |item: &Item| match item {
-            Item::Put { text, .. } => std::str::from_utf8(text).ok()?.parse::<u64>().ok(),
-            _ => None,
-        };
+        let date = |item: &Item| std::str::from_utf8(item.text()?).ok()?.parse::<u64>().ok();
         let dates = self.0.get(&Place::Expiry)?.values().filter(|item| item.hlc() >= Some(since));
         dates.map(date).reduce(|one, other| Some(one?.max(other?)))?
     }
@@ -369,7 +381,7 @@ pub(super) fn text(place: &Place, items: &Items, version: Option<&Bytes>) -> Opt
     let (mut newest, mut counted) = (None, None);
     for ((dot, _), item) in items.iter() {
         match item {
-            Item::Put { text, hlc } => newest = newest.max(Some((hlc, dot, text))),
+            Item::Put { text, hlc } | Item::Added { text, hlc, .. } => newest = newest.max(Some((hlc, dot, text))),
             Item::Count { from, total, .. } => {
                 *counted.get_or_insert(0) += i128::from(*total) - i128::from(removed(items, dot.actor, *from));
             }

@@ -9,6 +9,7 @@
 //! - A put or delete of the key touches all fields. Its delta is the whole state afterwards.
 //! - *Upon removing another node's count*: note how much was removed. That node may be adding to it right now.
 //! - Only that node drops such a note, once it has no count there. After a crash it is another node in this sense.
+//! - *Upon a retry that finds an entry of an earlier attempt*: count that entry in the result as that attempt did.
 //! - A Paxos write keeps no count. It puts the sum.
 //! - An operation first removes what has expired. Only Paxos does so with entries and counts: a single node may have
 //!   missed a later date. A collection without entries has no expiry.
@@ -130,8 +131,21 @@ impl Siblings {
         now_ms: u64,
         pager: &Pager<'_>,
     ) -> Result<Edited, Inapplicable> {
+        self.edited_after(&[], commands, writer, now_ms, pager)
+    }
+
+    /// The same for an operation whose `earlier` attempts had these dots.
+    pub(crate) fn edited_after(
+        &self,
+        earlier: &[Dot],
+        commands: &[Command],
+        writer: Writer,
+        now_ms: u64,
+        pager: &Pager<'_>,
+    ) -> Result<Edited, Inapplicable> {
         pager.offer(self.carried());
-        let (mut editor, made_before) = (Editor::new(Content::clone(&self.0), writer, pager), pager.made_bytes());
+        let mut editor = Editor { earlier, ..Editor::new(Content::clone(&self.0), writer, pager) };
+        let made_before = pager.made_bytes();
         let has_expired = self.has_expired(now_ms);
         if has_expired {
             let is_over = self.0.expired(now_ms);
@@ -174,7 +188,7 @@ impl Siblings {
         let mut places = Places::default();
         for (place, slot @ (dot, _), item) in self.0.places.iter() {
             match item {
-                Item::Put { .. } => {}
+                Item::Put { .. } | Item::Added { .. } => {}
                 _ if seen.covers(*dot) => places.insert(place, *slot, item.clone()),
                 Item::Count { from, .. } if seen.covers(Dot { n: *from, ..*dot }) => return Err(Inapplicable::Counted),
                 _ => {}
@@ -217,6 +231,8 @@ fn decimal(number: impl ToString) -> Bytes {
 struct Editor<'a> {
     content: Content,
     writer: Writer,
+    /// The dots of the operation's earlier attempts.
+    earlier: &'a [Dot],
     touched: BTreeSet<Place>,
     /// It has removed paged entries without reading them.
     touches_all: bool,
@@ -230,7 +246,7 @@ struct Editor<'a> {
 impl<'a> Editor<'a> {
     fn new(content: Content, writer: Writer, pager: &'a Pager<'a>) -> Self {
         let (touched, loaded, stored) = Default::default();
-        Self { content, writer, touched, touches_all: false, pager, loaded, stored }
+        Self { content, writer, earlier: &[], touched, touches_all: false, pager, loaded, stored }
     }
 
     fn has(&self, defect: Defect) -> bool {
@@ -309,6 +325,7 @@ impl<'a> Editor<'a> {
     }
 
     fn put_all(&mut self, kind: Kind, words: &[Bytes], only: Only, counts_changed: bool) -> Bytes {
+        let (Writer { dot, hlc, .. }, counted_before) = (self.writer, self.counted_before(kind, words));
         let mut count = 0;
         for entry in words.chunks(kind.width()) {
             let (place, text) = (Place::named(kind, entry[0].clone()), entry.get(1).cloned().unwrap_or_default());
@@ -316,11 +333,36 @@ impl<'a> Editor<'a> {
             let old = self.text(&place);
             let is_skipped = self.has(Defect::PresentMemberSkipped) && old.as_ref() == Some(&text);
             if only.allows(old.as_ref(), &text) && !is_skipped {
-                count += usize::from(old.is_none_or(|old| counts_changed && old != text));
-                self.put(&place, text);
+                // A command may name an entry twice.
+                let so_far = self.counted(&place, &[dot]).unwrap_or(0);
+                let is_counted = old.is_none_or(|old| counts_changed && old != text);
+                let times = counted_before.get(&place).copied().unwrap_or(so_far + u32::from(is_counted));
+                count += times - so_far;
+                let is_added = times > 0 && dot.is_announced();
+                self.put_item(
+                    &place,
+                    if is_added { Item::Added { text, hlc, times } } else { Item::Put { text, hlc } },
+                );
             }
         }
         decimal(count)
+    }
+
+    /// How often an earlier attempt has counted each of these entries, where its item is still there.
+    fn counted_before(&mut self, kind: Kind, words: &[Bytes]) -> BTreeMap<Place, u32> {
+        if self.earlier.is_empty() || self.has(Defect::RetryCountsAnew) {
+            return BTreeMap::new();
+        }
+        let places = words.chunks(kind.width()).map(|entry| Place::named(kind, entry[0].clone()));
+        places.filter_map(|place| self.counted(&place, self.earlier).map(|times| (place, times))).collect()
+    }
+
+    /// How often an attempt with one of these dots has counted an entry. None if they have no item there.
+    fn counted(&mut self, place: &Place, dots: &[Dot]) -> Option<u32> {
+        self.load(place);
+        let items = self.content.places.0.get(place)?;
+        let own = dots.iter().filter_map(|dot| items.get(&(*dot, None)));
+        own.map(|item| if let Item::Added { times, .. } = item { *times } else { 0 }).max()
     }
 
     fn add(&mut self, counter: &Counter, by: i64) -> EditResult {
@@ -410,8 +452,12 @@ impl<'a> Editor<'a> {
     }
 
     fn put(&mut self, place: &Place, text: Bytes) {
+        self.put_item(place, Item::Put { text, hlc: self.writer.hlc });
+    }
+
+    fn put_item(&mut self, place: &Place, item: Item) {
         self.erase(place);
-        self.content.places.insert(place, (self.writer.dot, None), Item::Put { text, hlc: self.writer.hlc });
+        self.content.places.insert(place, (self.writer.dot, None), item);
     }
 
     /// Removes what is in a field.

@@ -15,7 +15,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::crdt::{Item, Items, Place, Places, score_order, spent_notes, text};
+use super::crdt::{Items, Place, Places, score_order, spent_notes, text};
 use crate::api::collection::{ENTRY_BYTES, End, Kind, score, score_text};
 use crate::defect::Defect;
 use crate::limits::COLLECTION_BYTES_MAX;
@@ -184,7 +184,7 @@ impl Forest {
                 new.into_iter().for_each(|key| change(SCORES, key, Some(value_of(&place, true, &Items::default()))));
             }
             let [old, new] = [before, after].map(|mut items| {
-                items.retain(|_, item| !matches!(item, Item::Put { .. }));
+                items.retain(|_, item| item.text().is_none());
                 items
             });
             if old != new {

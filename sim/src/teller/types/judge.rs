@@ -191,6 +191,25 @@ fn allowed(steps: &[Step<'_>], knows: &[bool]) -> Vec<Option<i64>> {
     sums.chain((!is_there).then_some(counted)).collect()
 }
 
+/// A retry that finds its entries as an earlier attempt has left them must answer as that attempt did.
+fn miscounted(
+    all: &[Applied<'_>],
+    steps: &BTreeMap<Place, Vec<Step<'_>>>,
+    is_purged: impl Fn(Dot) -> bool,
+) -> Option<String> {
+    all.iter().filter(|retry| retry.is_retry).find_map(|retry| {
+        let (earlier, effects) = (&retry.minted?.supersedes, retry.effects());
+        let is_as_left = |first: &Applied<'_>, place: &Place| {
+            let dots = steps[place].iter().map(|step| step.applied.dot);
+            dots.filter(|dot| retry.past.covers(place, *dot) && !first.past.covers(place, *dot)).eq([first.dot])
+        };
+        let mut attempts = all.iter().filter(|it| earlier.contains(&it.dot) && !is_purged(it.dot));
+        let first = attempts.find(|first| effects.iter().all(|(place, _)| is_as_left(first, place)))?;
+        let (op, was, is) = (ShortId(retry.asked.op), text(first.result?), text(retry.result?));
+        (was != is).then(|| format!("{op} counts {was} as {}, and {is} as its retry {}", first.dot, retry.dot))
+    })
+}
+
 impl Typed {
     /// `is_whole`: every key has a majority of its homes. `keeps_all`: no replica has lost or left anything.
     pub(crate) fn judge(&self, census: &Census, is_whole: bool, keeps_all: bool) -> Vec<Violation> {
@@ -213,6 +232,8 @@ impl Typed {
             let steps = steps(&all);
             let wrong = sightings.iter().find_map(|sighting| self.wrong(sighting, (&all, &steps), keeps_all));
             violations.extend(wrong.map(|words| Violation::new("collection-wrong", words)));
+            let miscounted = miscounted(&all, &steps, |dot| self.is_purged(dot, Tick(u64::MAX)));
+            violations.extend(miscounted.map(|words| Violation::new("collection-wrong", words)));
             violations.extend(out_of_order.map(|words| Violation::new("list-out-of-order", words)));
             let wrong = sightings
                 .iter()

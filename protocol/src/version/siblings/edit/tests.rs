@@ -4,7 +4,7 @@ use proptest::prelude::*;
 use quorate_ring::NodeId;
 
 use super::*;
-use crate::ids::KeyEpoch;
+use crate::ids::{KeyEpoch, Series};
 use crate::limits::COLLECTION_BYTES_MAX;
 use crate::pages::Pager;
 use crate::paxos::state::{Authorship, Change, Effect, Function};
@@ -171,6 +171,28 @@ fn a_retry_replaces_what_is_older_than_its_first_try_and_nothing_newer() {
     cluster.heal();
     cluster.run_as(2, put(Kind::Hash, "f a g a"), retry).expect("it applies");
     assert_eq!(cluster.heal(), ["f b g a"]);
+}
+
+#[test]
+fn every_attempt_of_a_put_counts_as_the_first_one() {
+    let actor = Actor::Node { node: NodeId(1), epoch: KeyEpoch(1).in_series(Series::COMMANDS) };
+    let (kind, only, dots) = (Kind::SortedSet, Only::default(), [1, 2, 3].map(|n| Dot { actor, n }));
+    // By its stamp, a retry spares the earlier attempts or replaces them.
+    for stamps in [[9, 8, 7], [7, 8, 9]] {
+        for (counts_changed, count) in [(false, "2"), (true, "4")] {
+            let words = words("same 1 changed 2 new 1 twice 1 twice 2");
+            let command = [Command::Put { kind, words, only, counts_changed }];
+            let [mut held, ..] = Cluster::after([(0, put(kind, "same 1 changed 1"))]).held;
+            for (attempt, ms) in stamps.into_iter().enumerate() {
+                let writer = Writer { is_retry: attempt > 0, ..Writer::new(dots[attempt], Hlc::at_ms(ms), None) };
+                let edited = held.edited_after(&dots[..attempt], &command, writer, 0, &Pager::none());
+                let edited = edited.expect("it applies");
+                assert_eq!(edited.result, count, "attempt {attempt}");
+                held = edited.after;
+            }
+            assert_eq!(shown(&held), ["new 1 same 1 changed 2 twice 2"]);
+        }
+    }
 }
 
 #[test]
