@@ -31,6 +31,8 @@
 //!   once, in this process or another.
 //! - *A coordinator that reports an unknown outcome* may have forwarded the operation. That copy may still begin.
 //! - *Upon a definite failure of an older attempt while a newer one is in flight*: wait for the newer one.
+//! - *Upon a denial*: that attempt has done nothing, even as a retry. Wait for the older ones, so that a hedge does not
+//!   turn a lack of rights into an unknown outcome.
 //! - *Upon an answer that no replica has recorded*, as a failed compare-and-set may be: it ends the operation only if
 //!   no other attempt can have had an effect or may have one yet. Otherwise that other one may still succeed, and the
 //!   answer counts for nothing. The same goes for the failure that a function does not apply.
@@ -480,6 +482,7 @@ impl Attempts {
         }
         let index = sending.0 as usize;
         let node = self.sent[index].to;
+        let is_denied = matches!(&trouble, Trouble::Failed(failure) if failure.reason.is_denial());
         let (status, is_retryable) = match &trouble {
             Trouble::NotSent => (Status::NotApplied, true),
             Trouble::Lost => (Status::Unknown, true),
@@ -489,7 +492,11 @@ impl Attempts {
                     let factor = if self.nature == Nature::Announced { 4 } else { 2 };
                     self.begin_micros = self.begin_micros.saturating_mul(factor).max(self.options.begin_micros);
                 }
-                let status = if failure.outcome == Outcome::Unknown { Status::Unknown } else { Status::NotApplied };
+                let status = if failure.outcome == Outcome::Unknown && !is_denied {
+                    Status::Unknown
+                } else {
+                    Status::NotApplied
+                };
                 (status, failure.reason.is_retryable() && !matches!(failure.reason, Reason::OverQuota { .. }))
             }
         };
@@ -512,6 +519,9 @@ impl Attempts {
         }
         self.round.note(&trouble);
         self.last = Some((node, trouble));
+        if is_denied && self.nature.is_mutation() && self.any_in_flight() {
+            return;
+        }
         if !is_retryable && !self.wants_record() {
             return self.fail(now, out);
         }

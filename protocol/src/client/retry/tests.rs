@@ -85,6 +85,20 @@ fn a_definite_failure_after_a_lost_sending_stays_unknown() {
 }
 
 #[test]
+fn a_write_is_not_applied_if_all_its_attempts_are_denied_in_any_order() {
+    let denied = |attempt| Trouble::Failed(Failure::refused(Reason::NotLoggedIn).of(Attempt(attempt)));
+    for (answers, outcome) in [
+        ([(0, denied(0)), (1, denied(1))], Outcome::NotApplied),
+        ([(1, denied(1)), (0, denied(0))], Outcome::NotApplied),
+        ([(0, Trouble::Lost), (1, denied(1))], Outcome::Unknown),
+    ] {
+        let mut story = Story::begin(Nature::Change);
+        story.step(ClientInput::Timer(ClientTimer::Silence(Sending(0))));
+        assert_eq!(answers.map(|(sending, trouble)| ended(&story.fails(sending, trouble))), [None, Some(outcome)]);
+    }
+}
+
+#[test]
 fn a_definite_failure_of_the_only_sending_is_definite() {
     let mut story = Story::begin(Nature::Change);
     let effects = story.fails(0, failed(Reason::InvalidContext, Outcome::NotApplied));
