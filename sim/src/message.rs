@@ -233,6 +233,8 @@ pub(crate) enum Payload {
         hears_you: bool,
         uses_you: bool,
         wall_ms: u64,
+        /// When its sender read that, by the clock of the run. A real node bounds this by the round trip.
+        read_at: Tick,
     },
     /// I accept your data directory.
     Vouch,

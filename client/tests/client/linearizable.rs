@@ -8,6 +8,7 @@ use quorate_client::{
     UnknownWhy,
 };
 use quorate_protocol::Attempt;
+use quorate_protocol::api::failure::Failure;
 use quorate_protocol::paxos::state::Inapplicable;
 use quorate_rpc::kv::Changed;
 use tokio::sync::oneshot;
@@ -185,6 +186,28 @@ async fn unknown(client: &Client, cluster: &Cluster, key: &str) -> OpId {
     assert_eq!(error.outcome(), Outcome::Unknown, "{error}");
     assert!(error.advice().is_some_and(|advice| advice.contains("settle")), "{error}");
     error.op().expect("it has a name")
+}
+
+#[tokio::test]
+async fn a_retry_gets_the_outcome_that_its_client_has_settled_and_the_key_has_forgotten() {
+    let mut cluster = Cluster::start(1).await;
+    let (client, other) = (cluster.client().await, cluster.client().await);
+    for (key, was_applied) in [("applied", true), ("lost", false)] {
+        cluster.script([Script::Ignore]);
+        let cancelled = tokio::spawn(client.incr(key, 1).deadline(PATIENCE).into_future());
+        let op = cluster.next_change().await.1.op;
+        cancelled.abort();
+        cancelled.await.expect_err("it was cancelled");
+        if was_applied {
+            other.incr(key, 1).op_id(op).await.expect("answered");
+        }
+        assert_eq!(client.incr(key, 10).await.expect("answered"), 10 + i64::from(was_applied));
+        let forgotten = Failure::refused(Reason::OpIdTooOld { horizon_ms: op.issued_ms });
+        cluster.script([Script::Fail(forgotten.of(Attempt(1)))]);
+        let retried = client.incr(key, 1).op_id(op).await.map_err(|error| error.outcome());
+        assert_eq!(retried, if was_applied { Ok(1) } else { Err(Outcome::NotApplied) });
+        cluster.rest();
+    }
 }
 
 #[tokio::test]

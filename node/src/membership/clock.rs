@@ -6,7 +6,7 @@
 use std::sync::MutexGuard;
 
 use quorate_protocol::version::hlc::{AHEAD_MS_MAX, Hlc, HybridClock, MajorityTime};
-use quorate_protocol::{Options, Siblings, Tick};
+use quorate_protocol::{Defect, Options, Siblings, Tick};
 use quorate_ring::NodeId;
 
 use crate::task::lock;
@@ -71,6 +71,7 @@ impl ClusterClock {
         if age_micros > AGE_MICROS_MAX {
             return None;
         }
+        let age_micros = if self.options.has(Defect::HeartbeatAgeIgnored) { 0 } else { age_micros };
         self.majority.hear(peer, shown_ms, age_micros, now.tick);
         let ahead_ms = now.wall_ms.cast_signed().saturating_sub(self.now_ms(now).cast_signed());
         let is_off = ahead_ms.unsigned_abs() > AHEAD_MS_MAX;

@@ -16,7 +16,10 @@ use quorate_ring::NodeId;
 
 use super::{Action, Alarm, Env, HEARTBEAT_MICROS, HELD_HEARTBEATS, Node};
 use crate::disk::{Change, NodeRecord};
+use crate::fault::FaultKind;
+use crate::judge::Violation;
 use crate::message::{Address, Identity, Payload, Sender};
+use crate::options::Traffic;
 
 /// The connection to a peer.
 #[derive(Debug)]
@@ -122,9 +125,10 @@ impl Node {
             _ => {}
         }
         let (is_up, is_back) = (link.peer.detector().answers(), was_stopping && link.peer.is_up());
-        if let Payload::Heartbeat { wall_ms, .. } = payload {
-            // Every reading counts here, however old. That this node's own clock is wrong is for an operator to hear.
-            let _ = handle.clock().hear(from, *wall_ms, 0, now);
+        if let Payload::Heartbeat { wall_ms, read_at, .. } = payload {
+            // That this node's own clock is wrong is for an operator to hear.
+            let _ = handle.clock().hear(from, *wall_ms, env.run.since(*read_at), now);
+            judge_cluster_time(env, handle.clock().earliest_ms(now));
         }
         if was_up != is_up || is_back || matches!(payload, Payload::Broken) {
             self.peer_changed(from, is_up);
@@ -164,7 +168,7 @@ impl Node {
         }
         let wall_ms = self.wall_ms(env);
         for (node, hears_you, uses_you) in heartbeats {
-            self.send(env, Address::Node(node), Payload::Heartbeat { hears_you, uses_you, wall_ms });
+            self.send(env, Address::Node(node), Payload::Heartbeat { hears_you, uses_you, wall_ms, read_at: env.run });
         }
         let jitter = env.random.below(HEARTBEAT_MICROS / 10);
         env.actions.push(Action::Alarm(env.now.after(HEARTBEAT_MICROS + jitter), Alarm::Heartbeat));
@@ -172,5 +176,17 @@ impl Node {
 
     pub(crate) fn is_up(&self, node: NodeId) -> bool {
         node == self.id || self.process.peers.get(&node).is_some_and(|link| link.peer.is_up())
+    }
+}
+
+/// While all wall clocks are right, only the drift of a monotonic clock may set a node's cluster time back.
+fn judge_cluster_time(env: &mut Env<'_>, cluster_ms: u64) {
+    let options = env.options;
+    let drift_ms = env.run.0 / 1_000 * options.node.drift_ppm_max / 1_000_000 + 1;
+    let behind_ms = crate::clock::wall_ms(env.run, 0).saturating_sub(cluster_ms);
+    let sets_clocks = || [FaultKind::Skew, FaultKind::ClockJump].iter().any(|kind| options.faults.contains(kind));
+    if behind_ms > drift_ms && !sets_clocks() && !options.is_scripted && options.traffic != Traffic::Clock {
+        let words = format!("all clocks are right, and a node's cluster time is {behind_ms} ms behind them");
+        env.actions.push(Action::Broken(Violation::new("stamp-wrong", words)));
     }
 }

@@ -31,7 +31,7 @@ const WRONG_MS: [i64; 6] = [4_000, -4_000, 300_000, -300_000, 86_400_000, -86_40
 /// Most heartbeats until every node has heard both peers.
 const HEARTBEATS_MAX: usize = 100;
 
-/// Faults that delay clock readings. A simulated node counts every reading, however old.
+/// Faults that delay clock readings. A node ignores a late reading, and may then go by its own clock.
 const DELAYING: [FaultKind; 4] = [FaultKind::Delay, FaultKind::Slow, FaultKind::Pause, FaultKind::Reset];
 
 impl World {
