@@ -94,14 +94,14 @@ impl Listeners {
         if self.redis.is_empty() && self.http.is_empty() {
             return;
         }
-        let clients = |node: &Running| Arc::new(clients::Clients::new(node));
+        let clients = Arc::new(clients::Clients::new(node));
         for (door, all) in [("redis", &self.redis), ("http", &self.http)] {
             for Bound { address, level, .. } in all {
                 tracing::info!(door, %address, at = level.map(tracing::field::display), "door is open");
             }
         }
-        redis::serve(node, &clients(&node.showing_newest()), self.redis);
-        http::serve(node, &clients(node), self.http);
+        redis::serve(node, &clients, self.redis);
+        http::serve(node, &clients, self.http);
     }
 }
 

@@ -92,6 +92,8 @@ struct Gateway {
     /// With the rights of the node itself: to ask about the cluster, never about keys.
     client: Client,
     clients: Arc<Clients>,
+    /// Those of HTTP, which are shown every sibling.
+    clients_with_hidden: Arc<Clients>,
     pace: Arc<Pace>,
     updates: updates::Updates,
     queues: group_commit::Queues,
@@ -117,11 +119,13 @@ struct Gateway {
 }
 
 /// Serves in the background until the node stops.
-pub(crate) fn serve(node: &Running, clients: &Arc<Clients>, listeners: Vec<Bound>) {
+pub(crate) fn serve(node: &Running, clients_with_hidden: &Arc<Clients>, listeners: Vec<Bound>) {
+    let clients = Arc::new(Clients::new(&node.showing_newest()));
     let gateway = Arc::new(Gateway {
         node: node.clone(),
         client: clients.of(&node.principal()),
-        clients: Arc::clone(clients),
+        clients,
+        clients_with_hidden: Arc::clone(clients_with_hidden),
         pace: Arc::default(),
         updates: Default::default(),
         queues: Default::default(),

@@ -345,7 +345,7 @@ fn client_messages(lines: &mut String) {
         media_type: "text/plain".to_owned().try_into().ok(),
     };
     let (siblings, token) = (vec![sibling.clone()], Some(token()));
-    let reply = ReadReply { siblings, context: sealed(), token, unseen: 2, receipt: receipt() };
+    let reply = ReadReply { siblings, context: sealed(), token, unseen: 2, is_hidden: false, receipt: receipt() };
     line(lines, "read reply", &KeyValueResponse::Read(Ok(reply)));
     line(lines, "write", &KeyValueRequest::Write { request: write_request() });
     let reply = WriteReply {
@@ -645,7 +645,8 @@ fn queries(lines: &mut String) {
         Answer::Found(Found { len: 300, ranks: 2..7, words: vec![key()], rest: Some((1, 4)), is_stream: false });
     let answers = vec![Ok(found), Ok(Answer::Edited { result: key(), has_changed: true }), Err(Inapplicable::TooLong)];
     let context = SealedContext::from_bytes(key());
-    let read = ReadReply { siblings: Vec::new(), context, token: None, unseen: 0, receipt: receipt() };
+    let read =
+        ReadReply { siblings: Vec::new(), context, token: None, unseen: 0, is_hidden: false, receipt: receipt() };
     line(lines, "query reply", &KeyValueResponse::Query(Ok(QueryReply { read, answers, pin: Some(9) })));
 }
 

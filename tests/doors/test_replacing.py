@@ -177,6 +177,23 @@ def test_redis_never_shows_a_hidden_value_again(cluster, keys, level, nodes):
         assert redis.ask("MGET", *keys) == ["1"] * len(keys)
 
 
+@pytest.mark.parametrize(
+    "commands",
+    [["DEL h"], ["DEL h other"], ["MULTI", "UNLINK h", "EXEC"], ["FLUSHDB"], ["MULTI", "FLUSHALL", "EXEC"]],
+    ids=" ".join,
+)
+def test_a_delete_over_redis_removes_hidden_values_for_all_clients(commands):
+    with demo() as running:
+        redis, http = Redis(running, 1), Http(running, 2)
+        context = redis.ask("QUORATE", "PUT", "h", 1, "LEVEL", "all")
+        for value in [41], [99, "PX", 200]:
+            redis.ask("QUORATE", "PUT", "h", *value, "CONTEXT", context, "LEVEL", "all")
+        eventually(lambda: redis.ask("GET", "h") is None and set(http.get("all", "h")) == {"41"})
+        answers = [redis.ask(*command.split()) for command in commands]
+        assert answers[-1] in (0, [0], "OK", ["OK"])
+        assert http.get("all", "h") == []
+
+
 def test_64_blind_writers_of_one_key_are_never_refused_for_siblings(cluster):
     def write(writer):
         redis = Redis(cluster, writer % 3 + 1)

@@ -99,6 +99,7 @@ pub struct Read {
     context: Context,
     token: Option<Token>,
     unseen: u64,
+    is_hidden: bool,
     scope: Scope,
     receipt: Receipt,
 }
@@ -106,15 +107,19 @@ pub struct Read {
 impl Read {
     pub(crate) fn new(key: Bytes, scope: Scope, reply: ReadReply) -> Self {
         let token = reply.token.map(Token::from);
-        let ReadReply { siblings, context, unseen, receipt, .. } = reply;
-        Self { key, siblings, context: context.into(), token, unseen, scope, receipt }
+        let ReadReply { siblings, context, unseen, is_hidden, receipt, .. } = reply;
+        Self { key, siblings, context: context.into(), token, unseen, is_hidden, scope, receipt }
     }
 
     /// A key that a scan found. It carries the receipt of its page.
     pub(crate) fn scanned(key: Bytes, found: ScannedValue, (receipt, scope): (&Receipt, Scope)) -> Self {
         let context = found.context.unwrap_or_else(|| SealedContext::from_bytes(Bytes::new()));
         let (siblings, token) = (found.siblings, found.token);
-        Self::new(key, scope, ReadReply { siblings, context, token, unseen: 0, receipt: receipt.clone() })
+        Self::new(
+            key,
+            scope,
+            ReadReply { siblings, context, token, unseen: 0, is_hidden: false, receipt: receipt.clone() },
+        )
     }
 
     /// The level that was reached, with its scope.
@@ -177,6 +182,12 @@ impl Read {
     /// in between.
     pub fn unseen(&self) -> u64 {
         self.unseen
+    }
+
+    /// Whether the key has values that a Redis client is not shown. Only a gateway's client is told.
+    #[doc(hidden)]
+    pub fn is_hidden(&self) -> bool {
+        self.is_hidden
     }
 
     /// What was reached: level, replicas, repairs, times.

@@ -600,7 +600,14 @@ impl Store {
             expiry: version.body.expires_ms().map(|at_ms| Expiry { at_ms, left_ms: at_ms }),
         });
         let context = self.seal.seal(request.bucket, &request.key, siblings.context());
-        ReadReply { siblings: shown.collect(), context, token: chain.map(|chain| chain.token()), unseen: 0, receipt }
+        ReadReply {
+            siblings: shown.collect(),
+            context,
+            token: chain.map(|chain| chain.token()),
+            unseen: 0,
+            is_hidden: false,
+            receipt,
+        }
     }
 
     fn change(&mut self, bucket: BucketId, key: &Bytes, change: &Change, op: OpId) -> Result<Done, Failure> {

@@ -48,6 +48,8 @@ pub(super) struct Cell {
     changes: Option<Changes>,
     /// The body lacks the entries of its collection.
     is_paged: bool,
+    /// The key has older siblings of an expired value. Only other clients see them, but a delete must remove them.
+    pub(super) is_hidden: bool,
     pub(super) trial: Option<Box<Trial>>,
     /// The first limit that a command has exceeded. Then nothing may be written.
     pub(super) exceeded: Option<Refusal>,
@@ -78,6 +80,7 @@ impl Cell {
             body: outline.map(|it| without_entries(it.kind, &body)).unwrap_or(body),
             changes: Some(Changes::new(list_len)),
             is_paged: outline.is_some(),
+            is_hidden: false,
             trial: None,
             exceeded: None,
             logged: 0,
@@ -236,7 +239,7 @@ impl Cell {
     /// Deletes the value. False if there is none.
     pub(super) fn delete(&mut self) -> bool {
         let exists = self.exists();
-        if exists {
+        if exists || self.is_hidden {
             self.write_until(&Body::Tombstone, None);
         }
         exists

@@ -82,7 +82,8 @@ fn flush_within(space: &mut Workspace, dbs: &[usize], args: &[Bytes]) -> Answer 
     check(args)?;
     for &db in dbs {
         space.caller()?.may_write_all(db, "a flush").map_err(|refusal| space.abort(refusal))?;
-        let keys = space.list(db, 0..SLOTS, b"")?;
+        let mut keys = space.list(db, 0..SLOTS, b"")?;
+        keys.extend(space.hidden(db));
         if keys.len() > KEYS_MAX {
             return Err(space.abort(Refusal::from(format!(
                 "ERR a transaction has at most {KEYS_MAX} keys; not applied: flush outside MULTI and scripts"
@@ -95,11 +96,18 @@ fn flush_within(space: &mut Workspace, dbs: &[usize], args: &[Bytes]) -> Answer 
     Ok(OK)
 }
 
+/// The caller in a database, at `quorum`. It also finds the keys whose values are hidden from Redis clients.
+fn with_hidden(caller @ Keys { gateway, .. }: &Keys, db: usize) -> Keys {
+    let login = gateway.clients_with_hidden.of(&caller.principal);
+    let bucket = login.bucket(gateway.bucket_name(db)).at(Level::Quorum.into());
+    Keys { client: login.id(), login, bucket, ..caller.at_quorum_in(db) }
+}
+
 /// Counts up to so many keys of each database.
 async fn count(caller: &Keys, dbs: &[usize], limit: u64) -> Result<u64, Refusal> {
     let mut count = 0;
     for &db in dbs {
-        count += caller.at_quorum_in(db).bucket.keys().limit(limit).count().await?;
+        count += with_hidden(caller, db).bucket.keys().limit(limit).count().await?;
     }
     Ok(count)
 }
@@ -126,7 +134,7 @@ async fn clear(caller @ Keys { gateway, .. }: &Keys, dbs: &[usize]) -> Answer {
 async fn delete_key_by_key(caller: &Keys, dbs: &[usize]) -> Answer {
     let (failure, mut may_be_partial) = (SetOnce::new(), false);
     for &db in dbs {
-        let caller = &Arc::new(caller.at_quorum_in(db));
+        let caller = &Arc::new(with_hidden(caller, db));
         // After a failure no delete begins. Those that have begun decide whether anything was written.
         let keys = caller.bucket_for(None).keys().stream().take_until(Box::pin(failure.wait()));
         let mut deletes = keys.map(|key| async move { delete_key(caller, key?).await }).buffer_unordered(AT_ONCE_MAX);

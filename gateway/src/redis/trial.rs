@@ -95,6 +95,7 @@ pub(super) struct Version {
     /// How many values it has.
     pub(super) siblings: usize,
     body: Body,
+    is_hidden: bool,
     /// None if all runs in memory.
     trial: Option<Box<Trial>>,
     rounds: usize,
@@ -103,19 +104,17 @@ pub(super) struct Version {
 }
 
 impl Version {
-    pub(super) fn new(token: Token, siblings: &[Sibling], has_pages: bool) -> Self {
-        let trial = has_pages.then(|| Box::new(Trial { seed: rand::random(), ..Trial::default() }));
-        Self { token, siblings: siblings.len(), body: newest(siblings), trial, rounds: 0, excess: None }
-    }
-
     pub(super) async fn read(bucket: &Bucket, key: &[u8], has_pages: bool) -> Result<Self, Error> {
         let read = bucket.query(key, Vec::new()).level(Level::Linearizable).await?.read;
-        Ok(Self::new(token(&read), read.siblings(), has_pages))
+        let trial = has_pages.then(|| Box::new(Trial { seed: rand::random(), ..Trial::default() }));
+        let (siblings, body, is_hidden) = (read.siblings().len(), newest(read.siblings()), read.is_hidden());
+        Ok(Self { token: token(&read), siblings, body, is_hidden, trial, rounds: 0, excess: None })
     }
 
     /// The cell for the next run.
     pub(super) fn cell(&self, now_ms: u64) -> Cell {
         let mut cell = Cell::new(self.body.clone(), now_ms);
+        cell.is_hidden = self.is_hidden;
         cell.trial.clone_from(&self.trial);
         cell
     }
@@ -153,6 +152,7 @@ impl Version {
     }
 
     fn move_to(&mut self, read: &Read) {
+        self.is_hidden = read.is_hidden();
         (self.token, self.siblings, self.body) = (token(read), read.siblings().len(), newest(read.siblings()));
     }
 }

@@ -282,15 +282,19 @@ impl Workspace {
         let Ok(mut found) = names.iter().fold(caller.bucket.commit().deadline(RETRY_TIMEOUT), get).await else {
             return self.read_ahead(names).await;
         };
+        let mut hidden = Vec::new();
         for name in names {
             found = found.bucket(caller.gateway.bucket_name(name.0));
-            let copy =
-                checked_copy(&caller, &name, found.token(&name.1), found.siblings(&name.1).ok_or(Abort::Conflict)?);
+            let Some(siblings) = found.siblings(&name.1) else {
+                hidden.push(name);
+                continue;
+            };
+            let copy = checked_copy(&caller, &name, found.token(&name.1), siblings);
             self.hold_value(copy.as_ref().map_or(0, |copy| copy.cell.bytes()))?;
             self.unused.insert(name, copy);
         }
-        self.is_snapshot = true;
-        Ok(())
+        self.is_snapshot = hidden.is_empty();
+        self.read_ahead(hidden).await
     }
 
     fn load(&mut self, name: &Name) -> Result<Copy, Abort> {
@@ -351,7 +355,11 @@ async fn read(caller: &Keys, name: &Name, locally: bool) -> Result<Copy, Abort> 
     let begun = Instant::now();
     loop {
         match caller.bucket_in(name.0).query(&name.1, Vec::new()).level(Level::Linearizable).await {
-            Ok(Answered { read, .. }) => return checked_copy(caller, name, read.token(), read.siblings()),
+            Ok(Answered { read, .. }) => {
+                let mut copy = checked_copy(caller, name, read.token(), read.siblings())?;
+                copy.cell.is_hidden = read.is_hidden();
+                return Ok(copy);
+            }
             // A long transaction may hold the key, or one whose coordinator has died.
             Err(error)
                 if matches!(error.reason(), Some(Reason::Held | Reason::TimedOut { .. }))

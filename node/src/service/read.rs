@@ -67,6 +67,7 @@ pub(super) struct Version {
     level: ScopedLevel,
     begun: Tick,
     seen: Context,
+    is_hidden: bool,
     pub(super) token: Option<Token>,
     receipt: Receipt,
 }
@@ -91,14 +92,15 @@ pub(super) async fn find(node: &Node<impl Env>, request: ReadRequest) -> Result<
         Response::State { state, receipt } => (state.siblings.clone(), Some(state.token()), receipt),
         Response::Written(_) | Response::Decided(_) => unreachable!("a read finds something"),
     };
-    let siblings = if hides { siblings.without_hidden() } else { siblings };
-    Ok(Version { key, siblings, deadline, level, begun, seen, token, receipt })
+    let is_hidden = hides && siblings.is_hidden();
+    let siblings = if is_hidden { siblings.without_hidden() } else { siblings };
+    Ok(Version { key, siblings, deadline, level, begun, seen, is_hidden, token, receipt })
 }
 
 impl Version {
     /// The reply. With `outlines`, it has no entries of collections.
     pub(super) fn reply(self, node: &Node<impl Env>, outlines: bool) -> Result<ReadReply, Failure> {
-        let Self { key, siblings, level, begun, seen, token, receipt, .. } = self;
+        let Self { key, siblings, level, begun, seen, is_hidden, token, receipt, .. } = self;
         if siblings.bytes() > ANSWER_BYTES_MAX {
             let reason = Reason::state_too_large(siblings.bytes(), ANSWER_BYTES_MAX);
             return Err(Failure { reason, outcome: Outcome::NotApplied, replicas: receipt.replicas });
@@ -108,7 +110,14 @@ impl Version {
         let is_partial = siblings.known().is_ahead() && !node.options().has(Defect::ReadContextNotPartial);
         let context = key.seal(&node.settings.seal, siblings.context(), is_partial);
         let unseen = unseen(&siblings, &seen);
-        Ok(ReadReply { siblings: shown_as(node, level, &siblings, outlines), context, token, unseen, receipt })
+        Ok(ReadReply {
+            siblings: shown_as(node, level, &siblings, outlines),
+            context,
+            token,
+            unseen,
+            is_hidden,
+            receipt,
+        })
     }
 }
 

@@ -111,8 +111,8 @@ pub async fn commit<E: Env>(node: &Node<E>, checked: Checked, answer: impl FnOnc
     };
     let of_key = |(index, answer): (usize, Option<KeyAnswer>)| {
         let KeyAnswer { token, result, siblings } = answer?;
-        let siblings =
-            siblings.map(|it| if it.is_hidden() && hides(index) { Vec::new() } else { shown(node, level, &it) });
+        // The gateway reads a key with hidden values by itself.
+        let siblings = siblings.filter(|it| !(it.is_hidden() && hides(index))).map(|it| shown(node, level, &it));
         Some(KeyReply { token, result, siblings })
     };
     let reply = |resolution: Result<Resolution, Failure>| {

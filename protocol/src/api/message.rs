@@ -100,6 +100,9 @@ pub struct ReadReply {
     pub token: Option<Token>,
     /// About how many changes of the key this answer has seen and the request had not.
     pub unseen: u64,
+    /// The key has values that the request does not want [shown](ReadRequest::shows_newest). Only within a node.
+    #[serde(skip)]
+    pub is_hidden: bool,
     /// What was reached.
     pub receipt: Receipt,
 }

@@ -39,6 +39,8 @@ pub struct Listing {
 pub struct Listed {
     /// Whether it has a value.
     pub exists: bool,
+    /// It has only [hidden](crate::Siblings::is_hidden) values, and counts as absent.
+    pub is_hidden: bool,
     /// Its newest Paxos register has at most one dot, as after its end. So it has not both created and deleted it.
     is_idle: bool,
     /// Digests of the dots of nodes, and of those of Paxos.

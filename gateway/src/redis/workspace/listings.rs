@@ -48,6 +48,12 @@ impl Workspace {
         Ok(keys)
     }
 
+    /// The keys that its listings of a bucket have left out, because their values are hidden.
+    pub(in crate::redis) fn hidden(&self, db: usize) -> impl Iterator<Item = Bytes> {
+        let keys = self.listings.iter().filter(move |(its_db, _)| *its_db == db).flat_map(|(_, it)| &it.keys);
+        keys.filter(|(_, listed)| listed.is_hidden).map(|(key, _)| key.clone())
+    }
+
     /// The buckets in which it has listed keys.
     pub(in crate::redis) fn listed(&self) -> impl Iterator<Item = usize> {
         self.listings.iter().map(|(db, _)| *db)

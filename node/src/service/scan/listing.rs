@@ -72,7 +72,10 @@ async fn list_without(
         memory.push(reserve(node, more)?);
         for (key, found) in page.keys {
             let listed = found.map(|found| {
-                Listed::new(&found.siblings.known().anywhere(), found.has_value && !(hides && found.is_hidden))
+                let is_hidden = hides && found.is_hidden;
+                let mut listed = Listed::new(&found.siblings.known().anywhere(), found.has_value && !is_hidden);
+                listed.is_hidden = is_hidden;
+                listed
             })?;
             // The key itself would keep its whole page in memory.
             keys.insert(Bytes::copy_from_slice(&key), listed);
