@@ -161,7 +161,7 @@ fn note_operation(error: &quorate_client::Error, arguments: &[OsString]) {
     if matches!(error.operation().verb, Verb::Outcome | Verb::Settle) {
         output::note("  it may have been applied: ask again when more nodes can be reached");
     } else if let (Outcome::Unknown, Some(op)) = (error.outcome(), error.op()) {
-        output::note("  to retry this operation under its id, so that it is not done twice:");
+        output::note("  to retry this operation under its id, so that the nodes can find the first attempt:");
         output::note(format_args!("  {}", retry::command(arguments, op)));
         if let Some(command) = retry::asking(arguments, error.operation(), op) {
             output::note(if retry::can_be_settled(error.operation()) {

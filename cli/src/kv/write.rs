@@ -73,7 +73,7 @@ pub(crate) struct WriteOptions {
     pub(crate) fence: Option<Token>,
 
     /// Retry the write that an error with an unknown outcome named so, with the same key, value and options: it takes
-    /// effect now unless it had already, and is not done twice.
+    /// effect now unless it had already. Below linearizable, a value that was replaced meanwhile may return.
     #[arg(long, value_name = "OP-ID")]
     pub(crate) op_id: Option<OpId>,
 

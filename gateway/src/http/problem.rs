@@ -106,7 +106,7 @@ impl From<Error> for Problem {
             if error.is_retryable() {
                 fields.advice = Some(if error.op().is_some_and(|op| op.is_eventual()) {
                     "send it again with the operation as Idempotency-Key; if it was applied and has been replaced \
-                     since, it comes back as a sibling"
+                     since, a value may come back as a sibling"
                 } else {
                     "send it again with the operation as Idempotency-Key: it is applied once"
                 });

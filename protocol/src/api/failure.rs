@@ -556,8 +556,15 @@ impl Failure {
 
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.reason)?;
-        if !self.reason.is_for_want_of_answers() {
+        // Its reason stays the one upon which clients of all releases allow more time.
+        let is_late_read = self.reason == (Reason::Refused { refusal: Refusal::Expired })
+            && self.replicas.iter().any(|report| report.status == ReplicaStatus::TimedOut && report.micros > 0);
+        if is_late_read {
+            f.write_str("too few replicas answered the read before the write")?;
+        } else {
+            write!(f, "{}", self.reason)?;
+        }
+        if !is_late_read && !self.reason.is_for_want_of_answers() {
             return Ok(());
         }
         let mut separator = "; ";
@@ -591,6 +598,9 @@ mod tests {
         };
         let text = "1 of 2 needed replicas answered before the deadline; n2 timed out after 500ms, n3 is down";
         assert_eq!(failure.to_string(), text);
+        let late = Failure { reason: Reason::Refused { refusal: Refusal::Expired }, ..failure };
+        let text = "too few replicas answered the read before the write; n2 timed out after 500ms, n3 is down";
+        assert_eq!(late.to_string(), text);
     }
 
     /// Adding to a text failed with "the value is no number; n3 had not answered yet", as if n3 were to blame.

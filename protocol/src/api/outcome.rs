@@ -61,10 +61,7 @@ pub enum UnknownWhy {
     #[error("it is older than what the key remembers of its clients")]
     Forgotten,
     /// It is an eventual write, and no live version has its id.
-    #[error(
-        "an eventual write is known by its value only: it was replaced, or has not arrived, and nothing can hold it \
-         back"
-    )]
+    #[error("the key has no value of this eventual write: it was replaced, or may still arrive. Retry it under its id")]
     Eventual,
 }
 
