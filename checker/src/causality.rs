@@ -8,6 +8,9 @@
 //! - *Nothing unseen*: a write made with the context of an answer covers what that answer showed, and what that had
 //!   replaced, and nothing else. [`Detail::shown`](crate::history::Detail::shown) says what the answer had shown.
 //!
+//! A history lists what all attempts of a write have covered, and a blind retry at a strict level supersedes its earlier
+//! attempts. So a context may have such a value unshown, and two such writes may each cover an attempt of the other.
+//!
 //! **How.** Covers are edges between values. A circle is a strongly connected component of two or more values (Tarjan's
 //! algorithm, with a stack of its own). For the second promise, a covered value that was not shown must have been
 //! covered by some other write or delete called before: a context contains it only because somebody who replaced it was
@@ -20,6 +23,8 @@ use std::collections::BTreeMap;
 
 use crate::finding::{Judgement, Violation, op};
 use crate::history::{Action, History, KeyId, Nanos, Outcome, ValueId};
+use crate::level::{reads_before_writing, split_session};
+use crate::replacement::replaces_all;
 
 /// What one write covered.
 struct Covers<'a> {
@@ -154,7 +159,16 @@ fn circles(history: &History, of_key: &[Covers<'_>]) -> Vec<Violation> {
         );
         Violation::new("replaced-its-successor", writes[0].key, members, words)
     };
+    out.retain(|circle| circle.iter().filter(|number| supersedes(history, writes[**number].write)).count() < 2);
     out.into_iter().map(violation).collect()
+}
+
+/// Whether a write was retried in a way that replaces its own earlier attempts.
+fn supersedes(history: &History, index: usize) -> bool {
+    let write = &history.operations[index];
+    let level = write.level.map(|level| split_session(history.names.word_text(level)).0);
+    let is_retried = write.detail.as_ref().is_some_and(|detail| detail.attempts > Some(0));
+    is_retried && replaces_all(history, write) && level.is_some_and(reads_before_writing)
 }
 
 /// Covered values of which every write was called after the covering one had returned.
@@ -182,7 +196,7 @@ fn unseen(history: &History, of_key: &[Covers<'_>], silent_since: Option<Nanos>)
     // Who covered each value.
     let mut by: BTreeMap<ValueId, Vec<usize>> = BTreeMap::new();
     for covers in of_key {
-        for covered in covers.covers {
+        for covered in covers.covers.iter().chain(covers.value.iter().filter(|_| supersedes(history, covers.write))) {
             by.entry(*covered).or_default().push(covers.write);
         }
     }

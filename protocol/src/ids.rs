@@ -207,11 +207,37 @@ fn parse_op_id(text: &str) -> Option<OpId> {
 }
 
 /// How often the client has sent an operation before, when an earlier sending may have taken effect: 0 for the first.
+///
+/// Its upper bits may hold [the operation's age](Self::aged). Nodes of earlier releases only compare it with 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Attempt(pub u32);
 
 impl Attempt {
+    /// The bits of the number, below those of the age.
+    const NUMBER_BITS: u32 = 12;
+    const NUMBER_MAX: u32 = (1 << Self::NUMBER_BITS) - 1;
+
+    /// The same retry, whose start deadline is so long after the first attempt by the client's monotonic clock. An age
+    /// above 17 minutes is left out.
+    #[must_use]
+    pub fn aged(self, micros: u64) -> Self {
+        let age = u32::try_from(micros / 1_000 + 1).ok().and_then(|ms| ms.checked_mul(1 << Self::NUMBER_BITS));
+        Self(self.0 | age.filter(|_| self.is_retry()).unwrap_or(0))
+    }
+
+    /// That age, rounded up, if the client has told it.
+    #[must_use]
+    pub fn age_micros(self) -> Option<u64> {
+        Some(u64::from(self.0 >> Self::NUMBER_BITS) * 1_000).filter(|micros| *micros > 0)
+    }
+
+    /// The attempt without its age.
+    #[must_use]
+    pub fn number(self) -> Self {
+        Self(self.0 & Self::NUMBER_MAX)
+    }
+
     /// True when an earlier sending of the same operation may have been applied somewhere.
     #[must_use]
     pub fn is_retry(self) -> bool {
@@ -221,7 +247,7 @@ impl Attempt {
     /// The attempt after this one.
     #[must_use]
     pub fn next(self) -> Self {
-        Self(self.0.saturating_add(1))
+        Self((self.number().0 + 1).min(Self::NUMBER_MAX))
     }
 }
 

@@ -317,7 +317,7 @@ struct Retry(Attempt);
 
 impl fmt::Display for Retry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.0.is_retry() { write!(f, ", attempt {}", self.0.0) } else { Ok(()) }
+        if self.0.is_retry() { write!(f, ", attempt {}", self.0.number().0) } else { Ok(()) }
     }
 }
 

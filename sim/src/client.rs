@@ -446,9 +446,9 @@ impl Client {
         let request = match what {
             Doing::Read => Request::read(key, *level, session, micros_left),
             Doing::Write { body, seen } => {
-                let mut in_all = attempt;
+                let mut in_all = attempt.number();
                 match &mut underway.batched {
-                    Batched::In(last) | Batched::Failed(last, ..) => *last = attempt,
+                    Batched::In(last) | Batched::Failed(last, ..) => *last = attempt.number(),
                     Batched::Not { before } => in_all.0 += before.0,
                 }
                 env.recorder.retried(underway.index, in_all);

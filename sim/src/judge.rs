@@ -30,7 +30,8 @@ pub struct Violation {
 
 /// Kinds of violation that a history alone does not show: what was wrong was not an answer, nor what a replica held, or
 /// values must be read as sets and counters to see it.
-const BEYOND_HISTORY: [&str; 58] = [
+const BEYOND_HISTORY: [&str; 59] = [
+    "retry-replaced-successor",
     "stamp-wrong",
     "applied-out-of-order",
     "page-missing",

@@ -17,6 +17,7 @@ use quorate_protocol::{Attempt, Body, Context, Dot, OpId, ScopedLevel, Siblings,
 use quorate_ring::NodeId;
 
 use crate::driver::MintRecord;
+use crate::judge::Violation;
 use crate::message::Key;
 
 /// Index of an operation in the history.
@@ -298,6 +299,26 @@ impl Recorder {
             context: Context::empty(),
             hlc: Hlc(0),
         });
+    }
+
+    /// An announced retry that has replaced a write which had seen an earlier attempt. Unlike the checker, this tells
+    /// the attempts of a write apart.
+    pub(crate) fn replaced_successor(&self) -> Option<Violation> {
+        let mut all =
+            self.dots.iter().flat_map(|(key, dots)| (0..dots.len()).map(move |at| (key, &dots[..at], &dots[at])));
+        all.find_map(|(key, before, retry)| {
+            let index = retry.index.filter(|_| retry.dot.is_announced());
+            let first = before.iter().position(|it| index.is_some() && it.index == index)?;
+            let (own, mut replaced): (Vec<_>, Vec<_>) = before[first..].iter().partition(|it| it.index == index);
+            replaced.retain(|it| retry.context.covers(it.dot));
+            // An attempt may be covered unseen, through its own retry.
+            let is_last =
+                |one: &Given| replaced.iter().rfind(|it| it.index == one.index).is_some_and(|it| it.dot == one.dot);
+            let successor =
+                replaced.iter().find(|it| own.iter().any(|own| it.context.covers(own.dot)) && is_last(it))?;
+            let words = format!("key {key}: the retry {} has replaced {}, which had seen it", retry.dot, successor.dot);
+            Some(Violation::new("retry-replaced-successor", words))
+        })
     }
 
     /// Finds the operations that were given more than one dot.

@@ -139,6 +139,7 @@ fn play(world: &mut World, violations: &mut Vec<Violation>, facts: &mut Facts) {
     violations.extend(decided(world));
     record_finals(world);
     world.recorder.resolve_increments(&world.census);
+    violations.extend(world.recorder.replaced_successor());
     violations.extend(world.recorder.out_of_order(&world.census));
     violations.extend(world.check_and_forget_damaged_keys());
     let options = world.options.clone();

@@ -31,7 +31,7 @@ async fn a_write_whose_connection_breaks_is_retried_under_its_name_as_a_second_a
     let (first_node, first) = cluster.next_write().await;
     let (second_node, second) = cluster.next_write().await;
     assert_ne!(first_node, second_node);
-    assert_eq!((first.attempt, second.attempt), (Attempt(0), Attempt(1)));
+    assert_eq!((first.attempt.number(), second.attempt.number()), (Attempt(0), Attempt(1)));
     assert_eq!((first.op, second.op), (written.op(), written.op()));
     assert_eq!(first.context, second.context);
 }
@@ -51,7 +51,10 @@ async fn of_writes_that_share_a_call_only_those_that_failed_are_sent_again() {
         sent.push(cluster.next_write().await.1);
     }
     let again = |first: usize| sent[4..].iter().find(|write| write.key == sent[first].key).expect("sent again");
-    assert_eq!((again(1).op, again(1).attempt, again(2).attempt), (sent[1].op, Attempt(1), Attempt(0)));
+    assert_eq!(
+        (again(1).op, again(1).attempt.number(), again(2).attempt.number()),
+        (sent[1].op, Attempt(1), Attempt(0))
+    );
     assert!(Some(cluster.tick()) > sent[1].begin_by, "it was sent again while the first could still begin");
 }
 
@@ -64,7 +67,10 @@ async fn writes_whose_shared_call_breaks_are_retried_under_their_names() {
     for attempt in [Attempt(0), Attempt(1)] {
         for written in &results {
             let write = cluster.next_write().await.1;
-            assert_eq!((write.op, write.attempt), (written.as_ref().expect("another node does it").op(), attempt));
+            assert_eq!(
+                (write.op, write.attempt.number()),
+                (written.as_ref().expect("another node does it").op(), attempt)
+            );
         }
     }
 }
@@ -98,7 +104,7 @@ async fn a_write_whose_answer_is_lost_is_sent_again_when_it_can_begin_no_more() 
     let begin_by = cluster.next_write().await.1.begin_by.expect("it is eventual");
     assert!(cluster.tick() > begin_by, "it was sent again too early");
     let retry = cluster.next_write().await.1;
-    assert_eq!(retry.attempt, Attempt(1));
+    assert_eq!(retry.attempt.number(), Attempt(1));
     assert!(retry.begin_by > Some(begin_by), "it must begin in time as well");
 }
 
@@ -148,7 +154,7 @@ async fn a_write_that_failed_is_retried_under_its_name_without_a_wait() {
         .deadline(deadline)
         .await
         .expect("it is sent at once");
-    assert_eq!(cluster.next_write().await.1.attempt, Attempt(1));
+    assert_eq!(cluster.next_write().await.1.attempt.number(), Attempt(1));
 }
 
 #[tokio::test]
@@ -159,7 +165,7 @@ async fn a_write_that_could_not_be_sent_goes_elsewhere_as_a_first_attempt() {
     cluster.down(NodeId(2)).await;
     client.bucket(SINGLE).put(&key, "v").await.expect("the other node does it");
     let (node, request) = cluster.next_write().await;
-    assert_eq!((node, request.attempt), (NodeId(1), Attempt(0)));
+    assert_eq!((node, request.attempt.number()), (NodeId(1), Attempt(0)));
 }
 
 #[tokio::test]
@@ -170,7 +176,7 @@ async fn a_definite_failure_goes_elsewhere_as_a_first_attempt() {
     client.put("k", "v").await.expect("the second node does it");
     let (_, first) = cluster.next_write().await;
     let (_, second) = cluster.next_write().await;
-    assert_eq!((first.attempt, second.attempt), (Attempt(0), Attempt(0)));
+    assert_eq!((first.attempt.number(), second.attempt.number()), (Attempt(0), Attempt(0)));
 }
 
 /// The first coordinator is slow, so a second one is asked. Then the first says that it did nothing, which is true of
@@ -186,7 +192,7 @@ async fn not_applied_of_an_older_sending_is_ignored() {
     let put = tokio::spawn(client.put("k", "v").into_future());
     cluster.next_write().await;
     let (_, retry) = cluster.next_write().await;
-    assert_eq!(retry.attempt, Attempt(1));
+    assert_eq!(retry.attempt.number(), Attempt(1));
     older.send(refused(Reason::InvalidContext)).expect("waiting");
     // An answer to a later question on the same connection shows that the older failure has arrived.
     for node in client.nodes() {
@@ -312,7 +318,7 @@ async fn a_write_under_a_given_name_is_a_retry_from_its_first_sending() {
     client.put("k", "v").op_id(op).await.expect("answered");
     cluster.next_write().await;
     let (_, request) = cluster.next_write().await;
-    assert_eq!((request.op, request.attempt), (op, Attempt(1)));
+    assert_eq!((request.op, request.attempt.number()), (op, Attempt(1)));
 }
 
 #[tokio::test]

@@ -115,7 +115,6 @@ fn write(
                 mint: mint(node, &request.operation, location),
                 attempt: request.operation.attempt(),
                 announcement: None,
-                age_ms: 0,
                 begin_by: request.operation.begin_by(),
                 deadline: request.deadline,
                 hint_after_micros: timing.hint_after + 2 * node.farthest(&location.homes),
@@ -148,8 +147,7 @@ fn announced(node: &Node<impl Env>, key: &Key, location: &Location, plan: WriteP
     let begin_by = plan.begin_by.map_or(plan.deadline, |at| at.min(plan.deadline));
     let (begins_within_micros, needs_values) = (begin_by.since(node.now()), is_retry || is_command);
     let announcement = Announcement { op, dot, context, begins_within_micros, is_retry, needs_values };
-    let age_ms = mint.hlc.ms().cast_signed().saturating_sub_unsigned(op.issued_ms);
-    Ok(WritePlan { announcement: Some(Box::new(announcement)), age_ms, begin_by: Some(begin_by), ..plan })
+    Ok(WritePlan { announcement: Some(Box::new(announcement)), begin_by: Some(begin_by), ..plan })
 }
 
 /// The level of a request. Its region holds at every coordinator.

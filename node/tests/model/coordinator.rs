@@ -162,7 +162,6 @@ impl Move<'_> {
             attempt: Attempt(0),
             deadline: DEADLINE,
             announcement: None,
-            age_ms: 0,
             begin_by: None,
             hint_after_micros: 500_000,
             search_micros: None,

@@ -594,7 +594,10 @@ impl Attempts {
         let before_deadline = Tick(self.deadline.0.saturating_sub(1));
         let begin_by = self.nature.has_start_deadline().then(|| now.after(self.begin_micros).min(before_deadline));
         self.sent.push(Sent { to, at: now, attempt: self.attempt, status: Status::InFlight, begin_by });
-        out.push(ClientEffect::Send { sending, to, attempt: self.attempt, begin_by });
+        let tells_age = self.nature == Nature::Announced && !self.first.is_retry();
+        let age = begin_by.filter(|_| tells_age).map(|at| at.since(self.sent[0].at));
+        let attempt = age.map_or(self.attempt, |micros| self.attempt.aged(micros));
+        out.push(ClientEffect::Send { sending, to, attempt, begin_by });
         // An attempt that may take this long for its first round needs as long for its second.
         let rounds = if self.nature == Nature::Announced { self.begin_micros.saturating_mul(2) } else { 0 };
         let silence = now.after(self.options.silence_micros.max(rounds));

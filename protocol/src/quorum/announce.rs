@@ -13,6 +13,8 @@
 //! - *Upon a dot of another attempt that may still begin*: the retry waits until it cannot. So a write covers only dots
 //!   that were applied before it or never are, and two attempts never remove each other.
 //! - *Upon a replica whose notes do not reach back to the operation*: the retry waits a while for the other replicas.
+//! - *Upon a dot that its own coordinator has withdrawn*: leave it out, since it was not applied. A retry that finds
+//!   only some of its attempts waits a while to hear that, because it would otherwise write its value again.
 //!
 //! **Why.** An attempt that has stored anything was announced to a majority, so every retry learns its dot.
 
@@ -23,8 +25,7 @@ use serde::{Deserialize, Serialize};
 
 use super::tally::{Progress, Tally};
 use crate::replica::Retry;
-use crate::version::hlc::AHEAD_MS_MAX;
-use crate::{Context, Dot, OpId, Siblings, Tick};
+use crate::{Actor, Context, Dot, OpId, Siblings, Tick};
 
 /// What a coordinator tells the replicas before it writes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -72,23 +73,24 @@ pub(super) struct OtherAttempts {
     dots: BTreeMap<Dot, Tick>,
     /// The replicas whose notes reach back to the operation.
     complete: Tally,
+    /// The dots that each of them has named.
+    named: BTreeMap<NodeId, Vec<Dot>>,
 }
 
 impl OtherAttempts {
     pub(super) fn new(quorum: Tally) -> Self {
-        Self { dots: BTreeMap::new(), complete: quorum }
+        Self { dots: BTreeMap::new(), complete: quorum, named: BTreeMap::new() }
     }
 
-    /// Adds what a replica remembers. The operation was issued `age_ms` ago, by its id.
-    pub(super) fn hear(&mut self, now: Tick, from: NodeId, recalled: &Recalled, age_ms: i64) {
+    /// Adds what a replica remembers. The operation began at most `age_micros` ago, if that is known.
+    pub(super) fn hear(&mut self, now: Tick, from: NodeId, recalled: &Recalled, age_micros: Option<u64>) {
         for (dot, micros) in &recalled.attempts {
             // Monotonic clocks differ in speed by less than 1%.
             let until = now.after(micros.saturating_add(micros / 50));
             self.dots.entry(*dot).and_modify(|known| *known = until.min(*known)).or_insert(until);
         }
-        // The client's clock may be a little ahead. An id from further in the future says nothing of its age.
-        let age_ms_max = AHEAD_MS_MAX.checked_add_signed(age_ms);
-        if recalled.forgot_micros_ago.is_none_or(|ago| age_ms_max.is_some_and(|ms| ms < ago / 1_000)) {
+        if recalled.forgot_micros_ago.is_none_or(|ago| age_micros.is_some_and(|age| age < ago)) {
+            self.named.insert(from, recalled.attempts.iter().map(|(dot, _)| *dot).collect());
             self.complete.yes(from);
         }
     }
@@ -103,7 +105,47 @@ impl OtherAttempts {
         self.dots.iter().filter(|(dot, _)| !is_over(**dot)).map(|(_, until)| *until).max()
     }
 
-    pub(super) fn to_retry(&self) -> Retry {
-        Retry { earlier: self.dots.keys().copied().collect(), is_complete: self.is_complete() }
+    /// Whether some attempt is found, and another is missing of which this node was the coordinator.
+    pub(super) fn depends_on(&self, node: NodeId, is_found: impl Fn(Dot) -> bool) -> bool {
+        let dots = || self.dots.keys().copied();
+        dots().any(|dot| is_of(node, dot) && !is_found(dot)) && dots().any(is_found)
+    }
+
+    pub(super) fn to_retry(&self, is_found: impl Fn(Dot) -> bool) -> Retry {
+        let is_withdrawn = |dot| self.named.iter().any(|(node, named)| is_of(*node, dot) && !named.contains(&dot));
+        let earlier = self.dots.keys().copied().filter(|dot| !is_withdrawn(*dot) || is_found(*dot));
+        Retry { earlier: earlier.collect(), is_complete: self.is_complete() }
+    }
+}
+
+fn is_of(coordinator: NodeId, dot: Dot) -> bool {
+    matches!(dot.actor, Actor::Node { node, .. } if node == coordinator)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::quorum::tally::Needed;
+    use crate::quorum::testing::Replicas;
+    use crate::{KeyEpoch, Options};
+
+    #[test]
+    fn only_a_coordinator_that_remembers_can_tell_that_its_attempt_was_not_applied() {
+        let [found, missing] =
+            [1, 3].map(|node| Dot { actor: Actor::Node { node: NodeId(node), epoch: KeyEpoch(1) }, n: 1 });
+        let cases: [(&[Dot], _, _); 3] = [(&[found], 1_001, 1), (&[found], 999, 2), (&[missing], 1_001, 2)];
+        for (named, forgot_micros_ago, earlier) in cases {
+            let recalled = |dots: &[Dot], forgot_micros_ago| Recalled {
+                attempts: dots.iter().map(|dot| (*dot, 0)).collect(),
+                forgot_micros_ago,
+            };
+            let homes = Replicas::new(3).homes();
+            let mut others =
+                OtherAttempts::new(Tally::new(homes.clone(), Needed::majority(&homes), Options::default()));
+            (1..=2).for_each(|node| others.hear(Tick(0), NodeId(node), &recalled(&[found, missing], None), None));
+            assert!(others.depends_on(NodeId(3), |dot| dot == found) && !others.depends_on(NodeId(3), |_| false));
+            others.hear(Tick(0), NodeId(3), &recalled(named, Some(forgot_micros_ago)), Some(1_000));
+            assert_eq!(others.to_retry(|dot| dot == found).earlier, [found, missing][..earlier]);
+        }
     }
 }

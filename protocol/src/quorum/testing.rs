@@ -186,7 +186,6 @@ impl Replicas {
             attempt: Attempt(0),
             deadline: Tick(1_000_000),
             announcement: None,
-            age_ms: 0,
             begin_by: None,
             hint_after_micros: 500_000,
             search_micros: None,

@@ -71,8 +71,6 @@ pub struct WritePlan {
     pub attempt: Attempt,
     /// Its reserved dot, if it announces one.
     pub announcement: Option<Box<Announcement>>,
-    /// How long ago its operation was issued, by the id. Negative if that is from the future.
-    pub age_ms: i64,
     /// The last tick at which it may get its dot.
     pub begin_by: Option<Tick>,
     /// When to answer at the latest.

@@ -5,7 +5,7 @@
 //!   what its session has seen, and its own earlier attempts. Any other write replaces its context.
 //! - *Upon a retry that finds all its earlier attempts*: write back what was found. Others may have seen the write.
 //! - *Upon one that finds some*: replace only those attempts. A missing one may have replaced all that was found.
-//! - *Upon one that may not know all its attempts*: do the same if the key has changed since the operation was issued.
+//! - *Upon one that may not know all its attempts*: do the same. Only clocks could tell what had seen them.
 //! - *The stamp* of a write is above that of every version which its coordinator holds or has found.
 //! - *Upon too many live versions, too many bytes or too long a context*: refuse. A merge is never refused: what
 //!   several coordinators have taken at the same time may together have more bytes than can be read, until a write
@@ -262,9 +262,7 @@ impl Minting<'_> {
             return Ok(self.write_back(live));
         }
         notes.sometimes(Mark::RetryReapplied);
-        let issued_ms = self.mint.op.map_or(0, |op| op.issued_ms);
-        let is_unchanged = || issued_ms <= self.mint.hlc.ms() && self.held.stamps().all(|it| it.ms() <= issued_ms);
-        if !is_found && (retry.is_complete || is_unchanged()) {
+        if !is_found && retry.is_complete {
             return self.put(notes);
         }
         if !is_found && self.mint.body == Body::Tombstone && self.held.has_value_at(self.mint.hlc.ms()) {

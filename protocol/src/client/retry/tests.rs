@@ -39,7 +39,7 @@ fn failed(reason: Reason, outcome: Outcome) -> Trouble {
 
 fn sent(effects: &[ClientEffect<&'static str>]) -> Option<(NodeId, Attempt)> {
     effects.iter().find_map(|effect| match effect {
-        ClientEffect::Send { to, attempt, .. } => Some((*to, *attempt)),
+        ClientEffect::Send { to, attempt, .. } => Some((*to, attempt.number())),
         ClientEffect::SetTimer(..) | ClientEffect::Finish(_) => None,
     })
 }

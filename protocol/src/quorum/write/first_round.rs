@@ -23,6 +23,7 @@ use crate::quorum::announce::OtherAttempts;
 use crate::quorum::read_repair::Repair;
 use crate::quorum::tally::{Needed, Progress, Tally};
 use crate::replica::{Refusal, ReplicaReply, ReplicaRequest, Seen};
+use crate::version::hlc::AHEAD_MS_MAX;
 use crate::{Body, Context, Defect, Dot, Siblings, Tick};
 
 /// The replies so far.
@@ -50,15 +51,23 @@ impl Write {
         let Input::Reply { from, reply: ReplicaReply::Recalled { siblings, is_undecided, recalled } } = input else {
             return input;
         };
+        let age_micros = self.age_micros(now);
         if let Phase::Reading(FirstRound { others: Some(others), .. }) = &mut self.phase {
-            others.hear(
-                now,
-                from,
-                &recalled,
-                self.plan.age_ms.saturating_add_unsigned(self.reports.elapsed(now) / 1_000),
-            );
+            others.hear(now, from, &recalled, age_micros);
         }
         Input::Reply { from, reply: ReplicaReply::found(siblings, is_undecided) }
+    }
+
+    /// At most so long ago the client sent its first attempt. If it has not said when, the id tells, by a clock that
+    /// may be a little ahead. An id from further in the future tells nothing.
+    fn age_micros(&self, now: Tick) -> Option<u64> {
+        let WritePlan { attempt, begin_by, mint, .. } = &self.plan;
+        if let Some((age, begin_by)) = attempt.age_micros().zip(*begin_by) {
+            // Monotonic clocks differ in speed by less than 1%.
+            return Some((age + age / 50).saturating_sub(begin_by.since(now)));
+        }
+        let age_ms = (mint.hlc.ms() + AHEAD_MS_MAX).checked_sub(mint.op?.issued_ms)?;
+        Some(age_ms.saturating_mul(1_000).saturating_add(self.reports.elapsed(now)))
     }
 
     pub(super) fn reads_first(&self) -> bool {
@@ -128,8 +137,12 @@ impl Write {
         let Phase::Reading(FirstRound { tally, others, has_waited, .. }) = &self.phase else { return };
         let is_over = || *has_waited || tally.open().next().is_none();
         let is_late = || !self.searches() && self.plan.begin_by.is_some_and(|begin_by| begin_by < now);
+        let knows_enough = |others: &OtherAttempts| {
+            let is_found = |dot| self.has_found(dot);
+            others.is_complete() && !tally.open().any(|node| others.depends_on(node, is_found))
+        };
         match tally.progress() {
-            Progress::Met if others.as_ref().is_none_or(|it| it.is_complete()) || is_over() => self.end_read(now, out),
+            Progress::Met if others.as_deref().is_none_or(knows_enough) || is_over() => self.end_read(now, out),
             Progress::Pending | Progress::Lost if self.search_micros().is_some() => {
                 if is_over() {
                     self.end_read(now, out);
@@ -146,6 +159,13 @@ impl Write {
             }
             Progress::Pending | Progress::Met => {}
         }
+    }
+
+    /// Whether the coordinator or a replica that has answered has seen a dot.
+    fn has_found(&self, dot: Dot) -> bool {
+        let is_told = |round: &FirstRound| round.replies.values().any(|it| it.known().anywhere().covers(dot));
+        self.plan.announcement.as_ref().is_some_and(|it| it.context.covers(dot))
+            || matches!(&self.phase, Phase::Reading(round) if is_told(round))
     }
 
     fn refuse(&mut self, reason: Reason, out: &mut Out) {
@@ -168,8 +188,8 @@ impl Write {
             return self.end_search(now, Repair::decide(replies), out);
         }
         let found = replies.values().cloned().reduce(|all, next| all.merged(&next));
-        let known = || found.iter().map(Siblings::context).chain(self.plan.announcement.iter().map(|it| &it.context));
-        let open_until = others.as_ref().and_then(|it| it.may_begin_until(|dot| known().any(|it| it.covers(dot))));
+        let retry = others.as_ref().map(|it| it.to_retry(|dot| self.has_found(dot)));
+        let open_until = others.as_ref().and_then(|it| it.may_begin_until(|dot| self.has_found(dot)));
         if let Some(at) = open_until.filter(|until| *until > now) {
             if self.plan.begin_by.is_some_and(|begin_by| begin_by < at) {
                 return self.refuse(Reason::Refused { refusal: Refusal::Expired }, out);
@@ -180,7 +200,7 @@ impl Write {
         let unread = if mint.edit.is_some() { Defect::CommandWithoutLook } else { Defect::WriteWithoutRead };
         mint.basis.found = found.filter(|_| !options.has(unread));
         mint.basis.dot = announcement.as_ref().map(|it| it.dot);
-        mint.basis.retry = others.as_ref().map(|it| it.to_retry());
+        mint.basis.retry = retry;
         self.mint(out);
     }
 
