@@ -8,7 +8,7 @@
 //! - *Nothing unseen*: a write made with the context of an answer covers what that answer showed, and what that had
 //!   replaced, and nothing else. [`Detail::shown`](crate::history::Detail::shown) says what the answer had shown.
 //!
-//! A history lists what all attempts of a write have covered, and a blind retry at a strict level supersedes its earlier
+//! A history lists what all attempts of a write have covered. A blind retry at a strict level supersedes its earlier
 //! attempts. So a context may have such a value unshown, and two such writes may each cover an attempt of the other.
 //!
 //! **How.** Covers are edges between values. A circle is a strongly connected component of two or more values (Tarjan's

@@ -61,7 +61,7 @@ ELSEWHERE = {
 INSTEAD = {
     "README.md": {"/var/lib/quorate": "data", "--faults partition": "--faults partition --seconds 6"},
     "bug-catalogue.md": {
-        "docs/bug-catalogue.md --trials 1 --seeds 2000": "c.md --trials 1 --seeds 1  # exit code 9: it misses bugs",
+        "docs/bug-catalogue.md --trials 2 --seeds 2000": "c.md --trials 1 --seeds 1  # exit code 9: it misses bugs",
         "repair --seeds 2000": "repair --seeds 2000 --from 1 --no-shrink",
     },
     "compare.md": {

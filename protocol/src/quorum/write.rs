@@ -530,6 +530,10 @@ impl Write {
             rounds: 0,
         };
         let dot = self.dot.expect("only what has a dot is spread");
+        // A retry's client also gets what its earlier attempts have replaced. Otherwise its session would stay partial.
+        let is_retried_put = self.plan.mint.basis.retry.is_some() && self.plan.mint.edit.is_none();
+        let sent = self.delta().filter(|_| is_retried_put);
+        let context = sent.iter().fold(context, |context, delta| context.merged(&delta.context_of(dot)));
         let is_partial = self.delta().is_some_and(|delta| self.plan.mint.seen.leaves_partial(delta, &context))
             && !self.plan.options.has(Defect::CommandContextNotPartial);
         out.push(Effect::Finish(Ok(Written { dot, context, is_partial, result: self.result.take(), receipt })));
