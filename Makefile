@@ -9,7 +9,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := build
-.PHONY: build install deb planted report caught demo quick test test-rust test-doors test-long upgrade model check fix
+.PHONY: build install deb planted report caught demo quick test test-rust test-e2e test-long upgrade model check fix
 .PHONY: bench doc book help binary wheel npm clients build-tests previous prepare prepare-lints
 
 export CARGO_TARGET_DIR := $(abspath $(or $(CARGO_TARGET_DIR),target))
@@ -67,30 +67,32 @@ demo: binary ## run a real cluster with a prompt; ARGS='--nodes 5' and the like 
 quick: prepare-lints ## check the uncommitted change, or all since the commit BASE; ARGS choose other tests
 	@scripts/check-change "$(BASE)" $(ARGS) </dev/null
 
-test: test-doors ## run all tests but the upgrade and the long ones
+test: test-e2e ## run all tests but the upgrade and the long ones
 	@$(MAKE) --no-print-directory test-rust
 
 test-rust: prepare ## run the tests that are written in Rust
 	$(CARGO_TEST) --no-fail-fast </dev/null
 
-test-doors: binary clients ## test the Redis door, HTTP and the console with real clients; ARGS='-k http' goes to pytest
+test-e2e: binary clients ## test the Redis door, HTTP and the console with real clients; ARGS='-k http' goes to pytest
 	@scripts/prepare --doors </dev/null
-	$(PYTEST) tests/doors --ignore tests/doors/test_upgrade.py $(ARGS) </dev/null
+	$(PYTEST) tests/e2e --ignore tests/e2e/operations/test_upgrade.py $(ARGS) </dev/null
+
+test-doors: test-e2e
 
 test-long: binary model ## run what takes hours: all models, SEEDS of each workload, the catalogue, API and install
 	$(CARGO_TEST) --test movement -- --ignored sixty_clusters </dev/null
 	$(CARGO_TEST) --lib -- --ignored many_clears </dev/null
 	scripts/simulate-workloads "$(BINARY)" $(SEEDS) "$(CARGO_TARGET_DIR)/failure" </dev/null
 	"$(BINARY)" sim --catalogue "$(CARGO_TARGET_DIR)/bug-catalogue.md" --trials 2 --seeds 2000 </dev/null
-	KILLS=200 POWER_FAILURES=20 $(MAKE) --no-print-directory test-doors ARGS='-k test_crashes'
-	OPERATIONS=100000 $(MAKE) --no-print-directory test-doors ARGS='-k test_dictionary'
+	KILLS=200 POWER_FAILURES=20 $(MAKE) --no-print-directory test-e2e ARGS='-k test_crashes'
+	OPERATIONS=100000 $(MAKE) --no-print-directory test-e2e ARGS='-k test_dictionary'
 	scripts/check-api </dev/null
 	scripts/check-install </dev/null
 
 upgrade: binary ## take real nodes from the last release, or from the commit PREVIOUS, to this binary and back
 	@scripts/prepare --doors </dev/null
 	@previous=$$(scripts/build-release $(PREVIOUS) </dev/null); \
-		QUORATE_PREVIOUS=$$previous $(PYTEST) tests/doors/test_upgrade.py $(ARGS) </dev/null
+		QUORATE_PREVIOUS=$$previous $(PYTEST) tests/e2e/operations/test_upgrade.py $(ARGS) </dev/null
 
 model: prepare ## explore every configuration of the linearizable mode, the large ones too; takes many minutes
 	cargo test --release $(LOCKED) --package quorate-node --test model -- --include-ignored </dev/null

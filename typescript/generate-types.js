@@ -36,7 +36,7 @@ function typeOf(schema) {
   return ["{", ...fields, "}"].join("\n");
 }
 
-console.log("// Generated from /openapi.json: REWRITE=1 make test-doors ARGS='-k types_are_current'");
+console.log("// Generated from /openapi.json: REWRITE=1 make test-e2e ARGS='-k types_are_current'");
 for (const name of wanted) {
   console.log(`\n${comment(components.schemas[name], "")}export type ${name} = ${typeOf(components.schemas[name])};`);
 }

@@ -1,4 +1,5 @@
-//! The Rust driver of the scenarios that all clients share. `tests/doors/test_scenarios.py` describes its JSON lines.
+//! The Rust driver of the scenarios that all clients share. `tests/e2e/clients/test_scenarios.py` describes its JSON
+//! lines.
 
 use std::collections::BTreeSet;
 use std::error::Error as StdError;

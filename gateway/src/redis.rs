@@ -13,7 +13,7 @@
 //!   reply ---------+                  +--> session, scan, cluster, about, extension
 //! ```
 //!
-//! Sources: the Redis protocol specification and command reference. `tests/doors/` compares with a real server.
+//! Sources: the Redis protocol specification and command reference. `tests/e2e/` compares with a real server.
 
 mod about;
 mod across;

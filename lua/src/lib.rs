@@ -11,7 +11,7 @@
 //!
 //! **Left out.** `getfenv`, `setfenv` and `newproxy`, which reach beyond one run; the debugger.
 //!
-//! Sources: the Lua 5.1 manual, and the Redis Lua API reference. `tests/doors/` compares with a real server.
+//! Sources: the Lua 5.1 manual, and the Redis Lua API reference. `tests/e2e/` compares with a real server.
 
 mod args;
 mod bit;

@@ -1,4 +1,4 @@
-//! Rust's Redis client, as it comes. Clients in other languages are tried in `tests/doors/`.
+//! Rust's Redis client, as it comes. Clients in other languages are tried in `tests/e2e/`.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-// Generated from /openapi.json: REWRITE=1 make test-doors ARGS='-k types_are_current'
+// Generated from /openapi.json: REWRITE=1 make test-e2e ARGS='-k types_are_current'
 
 export type Answered = {
   /** What Redis would answer: null, a number, a text, `{"base64": ..}` for other bytes, or a list of these. A

@@ -1,4 +1,5 @@
-// The client with real nodes, behind a `fetch` that loses and refuses requests. tests/doors/test_typescript.py runs it.
+// The client with real nodes, behind a `fetch` that loses and refuses requests.
+// tests/e2e/clients/test_typescript.py runs it.
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Client, type ClientOptions, Conflict, NotApplied, OutcomeUnknown, Session, Siblings } from "quorate";

@@ -15,7 +15,7 @@ import yaml
 from conftest import eventually
 from probe import probing
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 # What Prometheus adds, and the words of its language that are not followed by a bracket.
 OF_PROMETHEUS = {"up", "job", "instance", "sum", "max", "count", "and", "or"}
 

@@ -8,8 +8,8 @@ from resp import Connection
 from script import Step, sections
 from test_redis_waiting import SCENES
 
-DOCS = Path(__file__).parents[2] / "docs"
-MARK = "<!-- The rest is generated: REWRITE=1 make test-doors ARGS='-k pages' -->\n"
+DOCS = Path(__file__).parents[3] / "docs"
+MARK = "<!-- The rest is generated: REWRITE=1 make test-e2e ARGS='-k pages' -->\n"
 SAME = "The same as in Redis."
 
 # Of these groups, the page also lists what Quorate lacks.

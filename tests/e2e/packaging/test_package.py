@@ -10,7 +10,7 @@ import pytest
 
 from conftest import eventually
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 UNSHARE = "unshare --mount --net --pid --uts --ipc --cgroup --fork --kill-child".split()
 ADMIN = "export QUORATE_CLUSTER=10.0.0.2:7400 QUORATE_CERTIFICATE=tls/admin.pem\n"
 
@@ -67,7 +67,7 @@ def machine(cgroup, package, tmp_path, request):
     group = cgroup / request.node.name
     group.mkdir()
     join = ["sh", "-c", 'echo $$ >"$0/cgroup.procs" && exec setpriv --pdeathsig KILL "$@"', group]
-    with subprocess.Popen([*join, *UNSHARE, ROOT / "tests/doors/boot-machine", tmp_path]) as process:
+    with subprocess.Popen([*join, *UNSHARE, ROOT / "tests/e2e/packaging/boot-machine", tmp_path]) as process:
         try:
             pid = int(eventually(Path(f"/proc/{process.pid}/task/{process.pid}/children").read_text))
             # Until then, the first process may still see the real root.

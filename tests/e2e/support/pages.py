@@ -21,7 +21,7 @@ from pathlib import Path
 from conftest import eventually
 from resp import PATIENCE
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 BUILDS = re.compile(r"(make|cargo|scripts/fuzz)\b")
 # Commands that do not end by themselves, and what they print when they are at work.
 ENDLESS = {r"quorate server (?!.*(--plan|&))": "listening|waiting", r"quorate watch (?!.*(--once|&))": r"\S"}

@@ -64,7 +64,8 @@ def program(client, name):
         return [Path(os.environ["QUORATE"]).parent / "examples" / name]
     if client == "typescript":
         return ["node", installed_package() / f"{name}.js"]
-    return [installed_python(), ROOT / ("python/examples" if name == "cart" else "tests/doors/drivers") / f"{name}.py"]
+    folder = "python/examples" if name == "cart" else "tests/e2e/clients/drivers"
+    return [installed_python(), ROOT / folder / f"{name}.py"]
 
 
 @contextlib.contextmanager

@@ -49,12 +49,12 @@ ALONE = [
 # Pages that another test types. (`tests/processes/demo.rs` types the prompts of README.md and try-it.md, and
 # `client/tests/client/readme.rs` has the Rust of README.md and rust.md.)
 ELSEWHERE = {
-    "adapters.md": "tests/doors/test_stores.py",
-    "stores.md": "tests/doors/test_stores.py",
+    "adapters.md": "tests/e2e/consistency/test_stores.py",
+    "stores.md": "tests/e2e/consistency/test_stores.py",
     "applications.md": "tests/processes/applications.rs",
-    "install.md": "tests/doors/test_package.py",
-    "redis-import.md": "tests/doors/test_import.py",
-    "kubernetes.md": "tests/doors/test_helm.py",
+    "install.md": "tests/e2e/packaging/test_package.py",
+    "redis-import.md": "tests/e2e/redis/test_import.py",
+    "kubernetes.md": "tests/e2e/packaging/test_helm.py",
 }
 
 # What is typed in place of the text of a page, mostly to take less time.

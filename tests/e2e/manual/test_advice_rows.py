@@ -10,23 +10,25 @@ from pathlib import Path
 
 from pages import ROOT, read
 
-MEMBERS, PLACES = "tests/doors/test_advice_members.py", "tests/doors/test_backup_places.py"
-UNKNOWN, VALUES = "tests/doors/test_unknown.py", "client/tests/client/values.rs"
-IN_PART = "tests/doors/test_backup_instant.py::test_a_bucket_or_prefix_is_restored_into_the_running_cluster"
+MEMBERS, PLACES = "tests/e2e/manual/test_advice_members.py", "tests/e2e/storage/test_backup_places.py"
+UNKNOWN, VALUES = "tests/e2e/consistency/test_unknown.py", "client/tests/client/values.rs"
+IN_PART = "tests/e2e/storage/test_backup_instant.py::test_a_bucket_or_prefix_is_restored_into_the_running_cluster"
 # Rows that another test provokes and cures.
 ELSEWHERE = {
     "the node no longer keeps the version": (
         "tests/processes/collections.rs::a_list_is_streamed_from_one_version_and_read_again_if_that_is_gone"
     ),
     "exit 1": f"{PLACES}::test_a_refusal_is_not_waited_out",
-    "exit 7": "tests/doors/test_advice_clients.py::test_a_write_without_an_answer_is_repeated_under_its_id",
+    "exit 7": "tests/e2e/manual/test_advice_clients.py::test_a_write_without_an_answer_is_repeated_under_its_id",
     "-UNKNOWN": f"{UNKNOWN}::test_settle_says_what_became_of_an_unknown_write",
-    "-MOVED": "tests/doors/test_cut_off.py::test_no_command_of_a_cluster_client_fails_or_counts_twice",
+    "-MOVED": "tests/e2e/redis/test_cut_off.py::test_no_command_of_a_cluster_client_fails_or_counts_twice",
     "HTTP 504": f"{UNKNOWN}::test_a_write_is_sent_again_after_504_and_applied_once",
-    "*replace*": "tests/doors/test_advice_directories.py::test_a_damaged_directory_is_replaced",
+    "*replace*": "tests/e2e/manual/test_advice_directories.py::test_a_damaged_directory_is_replaced",
     "*give up*": f"{MEMBERS}::test_one_message_leads_to_the_next_until_a_lost_node_is_replaced",
     "*recover*": f"{MEMBERS}::test_recover_keeps_what_the_last_copy_has",
-    "has no disk space left": "tests/doors/test_disk.py::test_every_kind_of_delete_works_and_half_of_them_make_room",
+    "has no disk space left": (
+        "tests/e2e/storage/test_disk.py::test_every_kind_of_delete_works_and_half_of_them_make_room"
+    ),
     "the place of the backups cannot be used": f"{PLACES}::test_a_refusal_is_not_waited_out",
     "has no root certificates": f"{PLACES}::test_only_tls_needs_root_certificates",
     "no later backup can build on it": IN_PART,
@@ -76,7 +78,7 @@ CURE_ONLY = {
     ),
     "the store failed": (
         "the disk must fail after the database is open, and before the node listens",
-        "tests/doors/test_advice_starts.py::test_a_full_disk_gets_space",
+        "tests/e2e/manual/test_advice_starts.py::test_a_full_disk_gets_space",
     ),
     "keys cannot be placed": (
         "the check of the configuration refuses first",
@@ -106,7 +108,7 @@ def strings_of_tests():
 def test_each_row_has_a_test():
     followed = strings_of_tests() | LISTED
     missing = [names for names, _ in rows() if not names & followed]
-    assert not missing, f"follow these rows in tests/doors/test_advice*.py, or name their test in ELSEWHERE: {missing}"
+    assert not missing, f"follow these rows in test_advice*.py, or name their test in ELSEWHERE: {missing}"
 
 
 def test_rows_without_a_test_advise_nothing():
