@@ -39,9 +39,10 @@ export const actions = {
   },
 };
 
-function apply(tool, { dataset: { node, peer } }) {
-  if (tool !== "Pause") return network.toggle(tool === "Cut" ? "cut" : "slow", node, peer);
-  if (peer) throw new Error("A link cannot be paused. Choose a node.");
+function apply(tool, { dataset }) {
+  if (tool !== "Pause") return network.toggle(tool === "Cut" ? "cut" : "slow", dataset);
+  const { node, peer, region } = dataset;
+  if (peer || region) throw new Error(`A ${peer ? "link" : "region"} cannot be paused. Choose a node.`);
   if (node === live.cluster.node) throw new Error(`${node} serves this page. Pause it from another node's console.`);
   return network.pause(node);
 }
@@ -64,6 +65,7 @@ export function view() {
         drawing(member(state.linksOf)),
         isCrowded() && choice("Buttons on the links of", "links", nodeNames(), member(state.linksOf)),
         note(isAlone ? "One node has no links to break. Try `quorate demo --nodes 3`." : TOOLS[state.tool]),
+        network.regionNames().length > 1 && note("Click the name of a region to cut off or slow all of it."),
         !isAlone && note("Keyboard: `Tab` to it, then `C`, `S` or `P`."),
       ),
       html("div", { class: "card" },

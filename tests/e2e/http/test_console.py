@@ -322,6 +322,35 @@ def test_regions_are_drawn_and_have_their_levels(noisy_page, tmp_path):
         expect(page.locator("#story")).to_contain_text("Nothing is broken.")
 
 
+def test_a_region_is_cut_off_with_one_click_also_on_a_phone(noisy_page, tmp_path):
+    page = noisy_page
+    page.set_viewport_size({"width": 390, "height": 800})
+    with regional(tmp_path) as shop:
+        page.goto(f"http://{shop.host()}:8400/#faults")
+        click(page, "Start workload")
+        click(page, "Region eu: connected")
+        expect(page.locator("h1")).to_contain_text("Region eu is cut off")
+        expect(page.locator("#link-n1-n2")).to_have_accessible_name("Link n1 to n2: working")
+        expect(page.locator("#link-n2-n4")).to_have_accessible_name("Link n2 to n4: cut")
+        expect(page.locator("#lane-local_quorum-write-n1 .latest")).to_contain_text("written")
+        expect(page.locator("#lane-each_quorum-write-n1 .latest")).to_contain_text("refused")
+        assert page.locator("#lane-one-write-n1 .grid").bounding_box()["width"] > 250
+        click(page, "Region eu: cut off")
+        expect(page.locator("h1")).to_have_text("Nothing is broken.")
+
+
+def test_three_levels_that_behave_alike_share_a_verb(page):
+    expect(page.locator("table").first).to_be_visible()
+    sentence = page.evaluate("""async () => {
+        const { workload } = await import("/console/faults/workload.js");
+        const { effect } = await import("/console/faults/sentence.js");
+        const lane = (level) => ({ level, op: "write", steady: level === "one" ? "ok" : "refused" });
+        Object.assign(workload, { stream: {}, lanes: ["one", "quorum", "linearizable", "each_quorum"].map(lane) });
+        return effect();
+    }""")
+    assert sentence.endswith("`quorum`, `linearizable` and `each_quorum` refuse writes.")
+
+
 def test_the_console_and_a_report_fit_a_phone(noisy_page, cluster, tmp_path):
     cluster.cli(*"compare --levels one,quorum --faults none --seconds 1 --rate 50 --out".split(), tmp_path / "out")
     noisy_page.set_viewport_size({"width": 390, "height": 800})
@@ -330,3 +359,5 @@ def test_the_console_and_a_report_fit_a_phone(noisy_page, cluster, tmp_path):
         expect(noisy_page.locator("table").first).to_be_visible()
         expect(noisy_page.locator(".bar nav a").last).to_be_in_viewport(ratio=1)
         assert noisy_page.evaluate("document.documentElement.scrollWidth") <= 390, address
+    cells = [cell.bounding_box() for cell in noisy_page.locator("#kept td, #cost td").all()]
+    assert cells and all(cell["x"] + cell["width"] <= 390 for cell in cells)

@@ -1,8 +1,8 @@
-// The nodes on a circle, with a link between each two. Nodes and links are buttons.
+// The nodes on a circle, with a link between each two. Nodes, links and regions are buttons.
 
 import { live, nodeNames } from "../live.js";
 import { onCircle } from "../parts.js";
-import { allLinks, between, isPaused, pairs } from "./network.js";
+import { allAre, allLinks, between, isPaused, linksOut, nodesIn, pairs, regionNames } from "./network.js";
 import { workload } from "./workload.js";
 
 const RADIUS = 152;
@@ -13,16 +13,41 @@ const SIGNS = { working: "M-5 0l3.5 4l6.5-8", cut: "M-4.5-4.5l9 9m0-9l-9 9", slo
 export const isCrowded = () => nodeNames().length > 5;
 
 export function drawing(linksOf) {
-  const names = nodeNames();
+  const names = [...new Set([...regionNames().flatMap(nodesIn), ...nodeNames()])];
   const points = names.map((_, index) => onCircle(index / names.length, names.length > 1 ? RADIUS : 0));
   const middle = (points[0][1] + Math.max(...points.map(([, y]) => y))) / 2;
   const place = (node) => points[names.indexOf(node)];
   const hasButton = (pair) => !isCrowded() || pair.includes(linksOf);
   const wire = (pair, kind) => line(...pair.flatMap(place), { class: `wire ${between(...pair).state} ${kind}` });
-  return svg("svg", { id: "network", viewBox: `-200 ${middle - 210} 400 420`, role: "group", "aria-label": "Network" },
+  const viewBox = regionNames().length > 0 ? "-250 -245 500 490" : `-200 ${middle - 210} 400 420`;
+  const turns = (region) => nodesIn(region).map((node) => names.indexOf(node) / names.length);
+  return svg("svg", { id: "network", viewBox, role: "group", "aria-label": "Network" },
+    names.length > 1 && regionNames().map((region) => regionArea(region, turns(region))),
     pairs().filter((pair) => !hasButton(pair)).map((pair) => wire(pair, "far")),
     pairs().filter(hasButton).map((pair) => linkButton(pair, pair.map(place), wire(pair, "near"))),
     live.cluster.nodes.map((member) => nodeButton(member, place(member.node))),
+  );
+}
+
+/** A band behind the region's nodes, which are at these shares of a turn, and its name as a button beside it. */
+function regionArea(region, turns) {
+  const [first, last] = [turns[0], turns.at(-1)];
+  const state = ["cut", "slow"].find((it) => allAre(linksOut(nodesIn(region)), it)) ?? "working";
+  const arc = `A${RADIUS} ${RADIUS} 0 ${Number(last - first > 0.5)} 1 ${onCircle(last, RADIUS)}`;
+  const width = 26 + 11 * region.length;
+  const [x, y] = onCircle((first + last) / 2, RADIUS + 68);
+  const transform = `translate(${Math.sign(x) * Math.min(Math.abs(x), 243 - width / 2)} ${y})`;
+  const pill = (kind, margin) => svg("rect", {
+    class: kind, x: -width / 2 - margin, y: -17 - margin, width: width + 2 * margin, height: 34 + 2 * margin, rx: 9,
+  });
+  const name = `Region ${region}: ${{ cut: "cut off", slow: "slow", working: "connected" }[state]}`;
+  return svg("g", { class: `region ${state}` },
+    svg("path", { class: isCrowded() ? "area" : "area wide", d: `M${onCircle(first, RADIUS)}l0 0${arc}` }),
+    svg("g", { ...BUTTON, id: `region-${region}`, "data-region": region, "aria-label": name, transform },
+      pill("focus", 5),
+      pill("disc", 0),
+      label(0, 6, region, { "font-size": 19, "font-weight": 650 }),
+    ),
   );
 }
 
@@ -46,14 +71,14 @@ function linkButton([node, peer], [from, to], wire) {
 }
 
 function nodeButton(member, [x, y]) {
-  const { node, region } = member;
+  const { node } = member;
   const [kind, words] = stateOf(member);
   const radius = isCrowded() ? 22 : 32;
   const identity = { id: `node-${node}`, "data-node": node, "aria-label": `Node ${node}: ${words || "up"}` };
   return svg("g", { ...BUTTON, ...identity, class: `node ${kind}`, transform: `translate(${x} ${y})` },
     disc(radius),
     label(0, radius * 0.21, node, { "font-size": radius * 0.62, "font-weight": 650 }),
-    label(0, y < 0 ? -radius - 10 : radius + 20, ` ${[region, words].filter(Boolean).join(", ")}`, { class: "remark" }),
+    label(0, y < 0 ? -radius - 10 : radius + 20, ` ${words}`, { class: "remark" }),
   );
 }
 

@@ -4,6 +4,9 @@ import { LEVELS, legend, note } from "../parts.js";
 import { picture } from "../screen.js";
 import { compared, SLOW_MS, TICKS, TICK_MS, workload } from "./workload.js";
 
+/** The fewest pixels in which the shapes of the signs differ. */
+const STEP_MIN = 8;
+
 const PROMISES = {
   one: "waits for a single replica",
   quorum: "waits for a majority",
@@ -55,39 +58,49 @@ function signs(outcome, points, radius) {
 }
 
 function chart(width, unit) {
+  // A narrow screen has the words above each lane, so that the signs get the whole width.
+  const isNarrow = width < unit * 14.5 + TICKS * STEP_MIN;
+  const [left, row, top] = (isNarrow ? [1.2, 2.4, 1.4] : [5.6, 1.5, 1.4]).map((length) => Math.round(length * unit));
+  const room = width - unit * (isNarrow ? 2.2 : 14.5);
+  const shown = Math.max(Math.min(TICKS, Math.floor(room / STEP_MIN)), 1);
   // Whole pixels keep all signs alike.
-  const step = Math.max(Math.floor((width - unit * 14.5) / TICKS), 2);
-  const [left, row, top] = [5.6, 1.5, 1.4].map((length) => Math.round(length * unit));
-  const right = left + step * TICKS;
-  const x = linear([workload.now - TICKS, workload.now], [left, right]);
-  const block = Math.round(row * (workload.readers.length + 2.6));
+  const step = Math.floor(room / shown);
+  const right = left + step * shown;
+  const x = linear([workload.now - shown, workload.now], [left, right]);
+  const first = isNarrow ? 1.8 : 1.4;
+  const block = Math.round(row * (workload.readers.length + first + (isNarrow ? 0.7 : 1.2)));
   const bottom = top + block * compared().length - row / 2;
+  const promisePlace = isNarrow ? { x: left, dy: unit * 1.2 } : { dx: unit * 0.7 };
   const levels = compared().map((level, index) => svg("g", { transform: `translate(0 ${top + index * block})` },
     shapeAt(markOf(LEVELS.indexOf(level)), unit * 0.4, unit * 0.45, unit * 0.4),
     label(unit * 1.2, unit * 0.8, [
       svg("tspan", { class: "heading" }, level),
-      svg("tspan", { class: "aside", dx: unit * 0.7 }, PROMISES[level]),
+      svg("tspan", { class: "aside", ...promisePlace }, PROMISES[level]),
     ], { class: "halo" }),
     workload.lanes.filter((it) => it.level === level)
-      .map((lane, at) => laneRow(lane, { x, y: Math.round(row * (at + 1.4)), step, unit })),
+      .map((lane, at) => laneRow(lane, { x, y: Math.round(row * (at + first)), step, unit, isNarrow })),
   ));
-  const seconds = linear([(TICKS * TICK_MS) / 1000, 0], [left, right]);
+  const seconds = linear([(shown * TICK_MS) / 1000, 0], [left, right]);
   const text = (ago) => (ago > 0 ? `−${ago} s` : workload.stream ? "now" : "end");
-  const ticks = linearTicks(0, seconds.domain[0], 5).reverse();
+  const ticks = linearTicks(0, seconds.domain[0], isNarrow ? 3 : 5).reverse();
   const axis = axisBelow(seconds, { top: bottom, bottom, ticks, text, unit });
   return canvas(width, bottom + unit * 2.1, axis, svg("g", {}, eventLines(x, bottom, unit)), levels);
 }
 
-function laneRow(lane, { x, y, step, unit }) {
+function laneRow(lane, { x, y, step, unit, isNarrow }) {
+  const baseline = y + unit * (isNarrow ? -0.6 : 0.28);
   const [left, right] = x.range;
   const ticks = [...lane.ticks].filter(([tick]) => tick > x.domain[0]);
   const points = (outcome) => ticks.filter(([, it]) => it === outcome).map(([tick]) => [x(tick) - step / 2, y]);
   return svg("g", { id: `lane-${lane.level}-${lane.op}-${lane.node}` },
     lane.last?.detail && svg("title", {}, lane.last.detail),
-    label(unit * 1.2, y + unit * 0.28, laneName(lane), { class: lane.op === "read" && "aside" }),
+    label(unit * 1.2, baseline, laneName(lane), { class: lane.op === "read" && "aside" }),
     line(left, y, right, y, { class: "grid" }),
     Object.keys(SIGNS).map((outcome) => signs(outcome, points(outcome), Math.min(step * 0.35, unit * 0.33))),
-    label(right + unit * 0.7, y + unit * 0.28, latest(lane), { class: `latest ${lane.last?.outcome ?? "ok"}` }),
+    label(isNarrow ? right : right + unit * 0.7, baseline, latest(lane), {
+      class: `latest ${lane.last?.outcome ?? "ok"}`,
+      "text-anchor": isNarrow ? "end" : "start",
+    }),
   );
 }
 

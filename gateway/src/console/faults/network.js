@@ -14,7 +14,6 @@ const pausedUntil = new Map();
 let lastCall = Promise.resolve();
 
 export const isPaused = (node) => pausedUntil.get(node) > performance.now();
-export const peersOf = (node) => nodeNames().filter((peer) => peer !== node);
 export const pairs = () => nodeNames().flatMap((node, index, all) => all.slice(index + 1).map((peer) => [node, peer]));
 
 /** The link between two nodes. Its `state` is cut, slow or working: the worse of its two directions. */
@@ -25,10 +24,16 @@ export function between(node, peer) {
   return { state: cuts > 0 ? "cut" : delayMs > 0 ? "slow" : "working", isOneWay: cuts === 1, delayMs };
 }
 
-/** Whether a node has links, and all are in this state. */
-export function allLinks(node, state) {
-  return peersOf(node).length > 0 && peersOf(node).every((peer) => between(node, peer).state === state);
-}
+export const regionNames = () => [...new Set(live.cluster.nodes.flatMap(({ region }) => region ?? []))];
+export const nodesIn = (region) => live.cluster.nodes.filter((it) => it.region === region).map(({ node }) => node);
+
+/** The links between these nodes and all others. */
+export const linksOut = (nodes) => pairs().filter(([node, peer]) => nodes.includes(node) !== nodes.includes(peer));
+
+/** Whether there are links, and all are in this state. */
+export const allAre = (chosen, state) => chosen.length > 0 && chosen.every((pair) => between(...pair).state === state);
+
+export const allLinks = (node, state) => allAre(linksOut([node]), state);
 
 /** Calls take turns, so that an old answer never replaces a new one. Gives the nodes that did not answer. */
 function call(options) {
@@ -52,15 +57,16 @@ export async function refresh() {
   if (live.cluster.faults_enabled && !nodeNames().some(isPaused)) await call();
 }
 
-/** Puts one link, or without `peer` all links of the node, into a state. Mends them if they are in it already. */
-export function toggle(state, node, peer) {
-  const mends = peer ? between(node, peer).state === state : allLinks(node, state);
-  const body = (peer ? [peer] : peersOf(node)).flatMap((other) => [[node, other], [other, node]]).map(([from, to]) => {
+/** Puts one link, or all that leave a node or a region, into a state. Mends them if they are in it already. */
+export function toggle(state, { node, peer, region }) {
+  const chosen = peer ? [[node, peer]] : linksOut(region ? nodesIn(region) : [node]);
+  const mends = allAre(chosen, state);
+  const body = chosen.flatMap((pair) => [pair, pair.toReversed()]).map(([from, to]) => {
     if (state === "slow") return { from, to, delay_ms: mends ? 0 : DELAY_MS };
     return { ...links.find((link) => link.from === from && link.to === to), from, to, cut: !mends };
   });
   const options = { method: "PUT", headers: { "Content-Type": "application/json" }, body: JSON.stringify(body) };
-  return change(`${mends ? "mend" : state} ${peer ? `${node}–${peer}` : node}`, options);
+  return change(`${mends ? "mend" : state} ${peer ? `${node}–${peer}` : region ?? node}`, options);
 }
 
 export function heal() {

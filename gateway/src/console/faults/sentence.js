@@ -2,7 +2,7 @@
 
 import { live, nodeNames } from "../live.js";
 import { are } from "../parts.js";
-import { allLinks, between, isPaused, pairs } from "./network.js";
+import { allAre, allLinks, between, isPaused, linksOut, nodesIn, pairs, regionNames } from "./network.js";
 import { compared, workload } from "./workload.js";
 
 /** For each outcome: the verb for one level, and for several. */
@@ -21,16 +21,24 @@ export function cause() {
     nodeClause(nodeNames().filter(isPaused), "paused"),
     nodeClause(silent, "not answering"),
   ].filter(Boolean);
-  return clauses.length > 0 ? `${clauses.join("; ").replace(/^the/, "The")}.` : "Nothing is broken.";
+  if (clauses.length === 0) return "Nothing is broken.";
+  return `${clauses.join("; ").replace(/^the/, "The").replace(/^region/, "Region")}.`;
 }
 
 const nodeClause = (nodes, words) => nodes.length > 0 && `${are(nodes)} ${words}`;
 
 function linkClauses(state, words) {
-  const nodes = nodeNames().filter((node) => allLinks(node, state));
-  const rest = pairs().filter((pair) => between(...pair).state === state && !pair.some((it) => nodes.includes(it)));
+  const regions = regionNames().filter((region) => allAre(linksOut(nodesIn(region)), state));
+  const isNamedByRegion = (node) => regions.some((region) => nodesIn(region).join() === node);
+  const nodes = nodeNames().filter((node) => allLinks(node, state) && !isNamedByRegion(node));
+  const named = [...regions.map(nodesIn), ...nodes.map((node) => [node])].flatMap(linksOut).map(String);
+  const rest = pairs().filter((pair) => between(...pair).state === state && !named.includes(String(pair)));
   const subject = rest.length === 1 ? `the link between ${listed(rest[0])} is` : `${rest.length} links are`;
-  return [nodeClause(nodes, words), rest.length > 0 && `${subject} ${state}`];
+  return [
+    regions.length > 0 && `${regions.length === 1 ? "region" : "regions"} ${nodeClause(regions, words)}`,
+    nodeClause(nodes, words),
+    rest.length > 0 && `${subject} ${state}`,
+  ];
 }
 
 export function effect() {
@@ -39,7 +47,8 @@ export function effect() {
   const groups = [...Map.groupBy(compared(), (level) => behaviour(level, 0)).values()];
   const homes = workload.readers.length < nodeNames().length ? ` The keys live on ${listed(workload.readers)}.` : "";
   if (groups.length === 1) return `Every level ${behaviour(compared()[0], 0)}.${homes}`;
-  const clause = (levels) => `${listed(levels.map((it) => `\`${it}\``))} ${behaviour(levels[0], levels.length - 1)}`;
+  const names = (levels) => listed(levels.map((it) => `\`${it}\``));
+  const clause = (levels) => `${names(levels)} ${behaviour(levels[0], levels.length > 1 ? 1 : 0)}`;
   return `${groups.map(clause).join("; ")}.`;
 }
 

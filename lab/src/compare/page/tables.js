@@ -139,11 +139,11 @@ function values(report, base, [[place, text], ...further]) {
   return [shown(report, base + place, text), names];
 }
 
-function numberCell(report, base, level, [, , parts, below]) {
+function numberCell(report, base, level, [name, part, parts, below]) {
   const nothing = [0, null].includes(at(report, base + parts[0][0]));
   return html(
     "td",
-    { class: nothing ? "number none" : "number" },
+    { class: nothing ? "number none" : "number", "data-label": `${name} ${part}` },
     values(report, base, parts),
     below && html("small", {}, below(level)),
   );
@@ -156,7 +156,7 @@ function promiseCell(report, base, level) {
     .filter((name) => name !== "every-level")
     .map((name) => name.replaceAll("-", " "));
   const least = report.stores ? "durable" : "only what every level does";
-  return html("td", {}, chip, html("small", {}, promised.join(", ") || least));
+  return html("td", { "data-label": "Own promise" }, chip, html("small", {}, promised.join(", ") || least));
 }
 
 function linearizableCell(report, base, level) {
@@ -164,12 +164,13 @@ function linearizableCell(report, base, level) {
   const isLucky = verdict !== "violation" && !level.promise.promised.includes("linearizable");
   const answer = isLucky ? "no" : (LINEARIZABLE[verdict] ?? verdict);
   const word = shown(report, `${base}linearizability/verdict`, () => answer, { class: "plain" });
-  if (isLucky) return html("td", {}, word, html("small", {}, "not promised; no violation in this run"));
+  const cell = (remark) => html("td", { "data-label": "Linearizable" }, word, html("small", {}, remark));
+  if (isLucky) return cell("not promised; no violation in this run");
   const bad = {
     violation: `on ${count(keys.violated)} of ${plural(keys.total, "key")}`,
     undecided: `neither proved nor refuted on ${count(keys.undecided)} of ${plural(keys.total, "key")}`,
   }[verdict];
-  return html("td", {}, word, html("small", {}, bad ?? plural(keys.total, "key")));
+  return cell(bad ?? plural(keys.total, "key"));
 }
 
 function keptTable(report) {
@@ -188,7 +189,7 @@ function keptTable(report) {
   const head = headRow(["Level", "Own promise", "Linearizable"], KEPT_COLUMNS);
   return html(
     "div",
-    { class: "scroll" },
+    { class: "scroll stacked" },
     html(
       "table",
       { id: "kept" },
@@ -222,7 +223,7 @@ function costTable(report, against) {
   const caption = html("caption", { class: "unseen" }, `What each level cost; × is in proportion to ${against}`);
   return html(
     "div",
-    { class: "scroll" },
+    { class: "scroll stacked" },
     html("table", { id: "cost" }, caption, headRow(["Level"], COST_COLUMNS), html("tbody", {}, rows)),
   );
 }
