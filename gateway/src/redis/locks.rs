@@ -1,6 +1,7 @@
 //! Advisory locks: transactions that conflict take turns, across the gateways of all nodes.
 //!
-//! They serve progress only. A commit checks its keys in any case, so a lost or late message costs at most a retry.
+//! A commit checks its keys in any case, so a lost or late message costs a transaction at most a retry. Only a large
+//! flush relies on the locks, to look atomic.
 //!
 //! **Rules**, after Lamport's bakery algorithm.
 //! - *Upon a conflict, or a lock on one of its keys*: a transaction draws a ticket above all that its gateway knows,

@@ -2,7 +2,7 @@
 //!
 //! **Promise.** Transactions and linearizable operations have one order that respects real time. A node may stop
 //! anywhere in these functions, and many nodes may run them for one transaction: the
-//! [votes](quorate_protocol::transaction::votes) alone decide the outcome.
+//! [votes](quorate_protocol::transaction::votes) decide the outcome, unless it has an [`Arbiter`].
 //!
 //! ```text
 //!   commit:  vote, at all keys --> all yes: answer --> outcome, to all keys --> finished
