@@ -43,7 +43,9 @@ use crate::error::exit::Exit;
 use crate::membership::layout::Secret;
 use crate::output::{self, Columns};
 
-/// Makes, checks and restores backups of a cluster while it runs. Needs the right admin:*.
+/// Create, verify and restore backups.
+///
+/// The cluster keeps serving meanwhile. Needs the right admin:*.
 ///
 /// PLACE is a directory, or `s3://BUCKET/PREFIX` with `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`, `AWS_REGION` and,
 /// for other stores than Amazon's, `AWS_ENDPOINT` in the environment. A backup is not encrypted.

@@ -23,13 +23,15 @@ use crate::process;
 /// Time after the death of the last client within which no key is held any more.
 const RELEASED_WITHIN: Duration = Duration::from_secs(10);
 
-/// Moves money between accounts while nodes are killed, paused and cut off, and checks that none is lost.
+/// Test transactions under faults.
+///
+/// It moves money between accounts while nodes are killed, paused and cut off, and checks that none is lost.
 ///
 /// It starts a cluster of three nodes. Clients transfer at random, and one sums all accounts if they are at most 128.
 /// At the end the clients die wherever they are.
 ///
 /// Exit 0: every sum was right, the history is strictly serializable, and ten seconds later no key was held. Exit 9:
-/// not so.
+/// one of these checks failed.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct BankCommand {
     /// Accounts.
@@ -44,7 +46,7 @@ pub(crate) struct BankCommand {
     #[arg(long, value_name = "TIME", default_value = "60s", value_parser = humantime::parse_duration)]
     duration: Duration,
 
-    /// Break nothing: to measure.
+    /// Inject no faults, to measure speed.
     #[arg(long)]
     calm: bool,
 

@@ -45,7 +45,9 @@ const DEFAULT_BUCKET: &str = "default";
 /// Operations are verified but not counted for this long at the start.
 const WARM_UP: Duration = Duration::from_secs(1);
 
-/// Measures latency and throughput, and verifies what is read.
+/// Measure latency and throughput.
+///
+/// It also verifies what it reads.
 ///
 /// A closed loop asks again as soon as it was answered. With --rate operations begin on schedule, and their latency
 /// counts from the time at which they were meant to begin.
@@ -154,7 +156,7 @@ pub(crate) struct Bench {
 /// The measurement failed.
 #[derive(Debug, thiserror::Error)]
 enum BenchError {
-    #[error("the nodes tell no bucket default")]
+    #[error("the nodes report no bucket named default")]
     NoBucket,
     #[error(transparent)]
     Level(#[from] InvalidLevel),

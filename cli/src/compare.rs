@@ -69,12 +69,12 @@ const COMPARISON: &str = "the comparison";
 /// many.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Compares what levels give: the same work under the same faults, once per level.
+/// Compare levels under the same faults.
 ///
 /// Each level gets a cluster of its own, real processes on this machine, and the same seeded operations and faults.
 /// Every operation goes into a history, which is judged afterwards: the level's own promise, linearizability,
-/// staleness, sessions, lost updates, writes that failed to replace an earlier one, availability, latency. What is
-/// measured that a level does not promise breaks nothing.
+/// staleness, sessions, lost updates, writes that failed to replace an earlier one, availability, latency. An anomaly
+/// that a level allows is counted, and is no failure.
 ///
 /// Written to the directory: report.html, which opens from disk; report.json; history-LEVEL.jsonl for each, as `quorate
 /// check` reads it.
@@ -127,7 +127,7 @@ pub(crate) struct Compare {
     #[arg(default_value_if("regions", IsPresent, "70"))]
     clients: u16,
 
-    /// How many keys: the fewer, the more clients meet.
+    /// How many keys: the fewer, the more conflicts.
     #[arg(long, default_value_t = 24, value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     #[arg(default_value_if("regions", IsPresent, "50"))]
     keys: u64,
@@ -158,7 +158,7 @@ pub(crate) struct Compare {
 
     /// Use the running cluster at these addresses, instead of clusters of its own. No process can be killed or paused
     /// there; other faults need nodes that were started with --enable-faults. The keys begin with --prefix and stay.
-    /// What writes replaced, and so lost updates, is judged in part only if the cluster has a secret.
+    /// If the cluster has a secret, lost updates can be judged only in part.
     #[arg(long, value_name = "HOST:PORT,..", conflicts_with_all = ["regions", "latency"])]
     against: Option<String>,
 

@@ -56,7 +56,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// Nodes of a new cluster, if nobody says how many.
 const NODES: u16 = 3;
 
-/// Runs a real cluster on this machine, with a prompt.
+/// Run a local cluster, with a prompt.
 ///
 /// When stdin is no terminal, commands are read from it, and the exit code says whether all of them went as expected.
 #[derive(Clone, Debug, Args)]

@@ -41,10 +41,12 @@ use crate::error::exit::Exit;
 /// Most keys that wait for one worker.
 const QUEUE_MAX: usize = 1_024;
 
-/// Copies a database of a running Redis or Valkey into a bucket, with types and expiry, and verifies the copy.
+/// Copy a Redis or Valkey database.
+///
+/// It copies from the running server into a bucket, with types and expiry, and verifies the copy.
 ///
 /// It only reads the source. Stop the source's writers first, or run it again with --existing mirror once they have
-/// stopped. Ends with 1 if it names something that it cannot take, and with 9 if the bucket differs from the source.
+/// stopped. Exits with 1 if it could not copy something, and with 9 if the bucket differs from the source.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Import {
     /// `redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE]`, or `rediss://` for TLS. The login may also be in

@@ -22,21 +22,22 @@ use crate::output::progress::Display;
 /// The pause between status polls.
 const POLL_EVERY: Duration = Duration::from_millis(200);
 
-/// Waits until everything acknowledged so far is on all its replicas that are up.
+/// Run anti-entropy now (alias: repair).
 ///
-/// Nodes compare what they hold all the time, and take from each other what they lack. This has them do it now, and
-/// says when each is done. A node that is down does it when it is back. Stop the command whenever you like: the nodes
-/// go on.
+/// It waits until every acknowledged write is on all of its replicas that are up.
+///
+/// Nodes regularly compare their Merkle trees, and pull what they lack. This command starts that now, and reports when
+/// each node is done. A node that is down does it when it is back. Stop the command whenever you like: the nodes go on.
 ///
 /// A node that has just started may hold the last linearizable writes without knowing that they are decided. It finds
 /// out by itself; until then reads below quorum there do not show them.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct SyncCommand {}
 
-/// Has all nodes read everything that they hold, to find damaged files.
+/// Find and repair damaged files.
 ///
-/// They do so once a week by themselves. What a damaged file held, a node takes from the other replicas while it runs.
-/// The command waits for that, too. Stop it whenever you like: the nodes go on.
+/// Every node reads all its data, as it does once a week anyway. It restores the keys of a damaged file from the other
+/// replicas while it runs. The command waits for that, too. Stop it whenever you like: the nodes go on.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ScrubCommand {}
 

@@ -48,20 +48,24 @@ const STARTED_AFTER: Duration = Duration::from_secs(1);
 /// How much longer Redis and HTTP clients are kept waiting for a node that starts.
 const CLIENTS_WAIT: Duration = Duration::from_secs(4);
 
-/// Runs one node until SIGTERM.
+/// Run one node.
+///
+/// Without --config it listens on loopback, also for Redis and HTTP, and keeps its data in ~/.local/share/quorate. The
+/// same command starts it again. SIGTERM or Ctrl-C stops it.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Server {
     #[command(flatten)]
     settings: Settings,
 
-    /// Do what the data directory calls for, so that every start has the same words. With an empty one, ask the other
+    /// Use the same command for the first start and all later ones. If the data directory is empty, ask the other
     /// nodes of the configuration: found the cluster if none of them has one, join it, or be rebuilt under this name.
     /// Beside --init it has no effect.
     #[arg(long)]
     auto: bool,
 
     /// Accept an empty data directory and make this a new node. Without it an empty directory is refused: a node that
-    /// lost its disk must not pass for the one it was. It serves once a majority of the other members have met it.
+    /// lost its disk must not come back empty under its old id. It serves once a majority of the other members have met
+    /// it.
     #[arg(long)]
     init: bool,
 

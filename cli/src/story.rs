@@ -40,7 +40,9 @@ use crate::process;
 /// How often a schedule is played at one level before the story gives up: a busy machine may miss its moments.
 const TRIES_MAX: u32 = 5;
 
-/// Plays a short story on a real cluster of three nodes, and shows over time what happened and why.
+/// See a consistency anomaly explained.
+///
+/// It plays a short story on a real cluster of three nodes, and draws what happened over time.
 ///
 /// Without a name it lists the stories.
 ///
@@ -67,7 +69,7 @@ enum TellError {
     #[error(transparent)]
     Story(#[from] StoryError),
     #[error(
-        "the story did not come out as told at {level}, in {tries} tries: {claims}; on a machine with less to do it may"
+        "the story did not come out as told at {level}, in {tries} tries: {claims}; try again on a less busy machine"
     )]
     NotAsTold { level: ScopedLevel, tries: u32, claims: String },
     #[error("{level} broke its own promise: {words}")]

@@ -657,7 +657,7 @@ impl Inner {
                 true
             }
             Err(error) => {
-                warn!(%error, "a node told an impossible topology");
+                warn!(%error, "a node sent an invalid topology");
                 false
             }
         }

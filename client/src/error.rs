@@ -272,7 +272,7 @@ pub enum Error {
     /// A node answered a change with something that it cannot have returned. It was applied, and what it returned is
     /// not known.
     #[error(
-        "{operation}: {coordinator} answered with something that it cannot have returned{}",
+        "{operation}: {coordinator} sent an answer that does not fit the request{}",
         Conclusion::plain(operation, Outcome::Unknown)
     )]
     Unreadable {

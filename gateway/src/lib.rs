@@ -97,7 +97,7 @@ impl Listeners {
         let clients = Arc::new(clients::Clients::new(node));
         for (door, all) in [("redis", &self.redis), ("http", &self.http)] {
             for Bound { address, level, .. } in all {
-                tracing::info!(door, %address, at = level.map(tracing::field::display), "door is open");
+                tracing::info!(door, %address, at = level.map(tracing::field::display), "gateway is listening");
             }
         }
         redis::serve(node, &clients, self.redis);

@@ -177,7 +177,7 @@ impl fmt::Display for OpId {
 
 /// The text is no operation id.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is no operation id; write the one that an error or --output json told, in its four parts")]
+#[error("{text:?} is no operation id; write the one that an error or --output json gave, in its four parts")]
 pub struct OpIdTextError {
     /// What was written.
     pub text: String,

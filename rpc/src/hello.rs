@@ -238,7 +238,7 @@ pub enum HelloRefusal {
     Malformed,
     /// As many clients are connected as may be, and all of them are busy.
     #[error(
-        "as many clients are connected to it as may be, and all of them are busy; try another node, let clients share \
+        "it has reached its connection limit, and no connection is idle; try another node, let clients share \
          connections, or raise node.connections_max"
     )]
     TooManyConnections,
@@ -247,7 +247,7 @@ pub enum HelloRefusal {
     Unproven,
     /// One of the two could not remember the other durably, and trusts nobody whom it may forget; or it has just
     /// accepted another process of that node. A later attempt may succeed.
-    #[error("the two nodes could not agree on who they are; trying again")]
+    #[error("the identity check between the two nodes failed; trying again")]
     NotRemembered,
     /// The caller was a member.
     #[error(

@@ -130,7 +130,7 @@ pub enum PeerTrouble {
     #[error("no member of this cluster")]
     NoMember,
     /// The name in its address is not known.
-    #[error("the name in its address is not known")]
+    #[error("its host name cannot be resolved")]
     UnknownHost,
     /// The connection cannot be encrypted.
     #[error(transparent)]

@@ -425,7 +425,7 @@ fn open_store(
 
 fn store_options(config: &Config, sizes: Sizes, shares: Shares, rules: Options) -> StoreOptions {
     let Sizes { memory, requests, block_cache, write_buffer, .. } = sizes;
-    tracing::info!(memory, requests, block_cache, write_buffer, open_files = shares.tables, "memory is divided up");
+    tracing::info!(memory, requests, block_cache, write_buffer, open_files = shares.tables, "memory budget");
     StoreOptions {
         open_files_max: i32::try_from(shares.tables).unwrap_or(i32::MAX),
         block_cache_bytes: block_cache,

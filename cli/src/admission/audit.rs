@@ -11,9 +11,12 @@ use crate::error::exit::Exit;
 use crate::output::text::OneLine;
 use crate::output::{self, Columns};
 
-/// Shows who has changed nodes, buckets, users and quotas, and when. Needs the right admin:*.
+/// Show the audit log.
 ///
-/// Each node keeps what it was asked for in audit.jsonl of its data directory. This shows the last megabyte of each.
+/// It says who changed nodes, buckets, users and quotas, and when. Needs the right admin:*.
+///
+/// Each node logs the changes requested through it in audit.jsonl of its data directory. This shows the last megabyte
+/// of each.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct AuditCommand {}
 

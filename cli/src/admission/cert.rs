@@ -27,7 +27,9 @@ use crate::output;
 const AUTHORITY_KEY_FILE: &str = "authority.key";
 const AUTHORITY_LIFE: Duration = Duration::days(20 * 365);
 
-/// Makes certificates for nodes and users; the first time also an authority, a secret and admin.pem.
+/// Make TLS certificates.
+///
+/// The first run also makes a certificate authority, a cluster secret and admin.pem.
 ///
 /// A node needs authority.pem, secret and its own file in its tls.directory. A user needs authority.pem, and its own
 /// file unless it has a password. Keep authority.key away from both: whoever has it can make any certificate.
@@ -35,11 +37,12 @@ const AUTHORITY_LIFE: Duration = Duration::days(20 * 365);
 /// To renew a certificate, name it again and copy the new file over the old one. Nodes use it within a second.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct CertCommand {
-    /// A node with the hosts that it is called by, as in n1=10.0.0.1,kv1.example.org; or a user's name.
+    /// A node with every host name or IP address that it is reached at, as in n1=10.0.0.1,kv1.example.org; or a user's
+    /// name.
     #[arg(value_name = "NODE=HOST,..|USER", value_parser = holder)]
     holders: Vec<Holder>,
 
-    /// Where the files are.
+    /// The directory of the certificates.
     #[arg(long, value_name = "DIRECTORY", default_value = "tls")]
     directory: PathBuf,
 

@@ -19,10 +19,12 @@ use crate::membership::layout;
 use crate::membership::layout::{Secret, newest};
 use crate::output::{self, Columns};
 
-/// Shows how much each bucket holds, and sets its limits. Those of a user are set by `quorate user`.
+/// Show usage, and set quotas.
 ///
-/// What is over a quota is not applied, and is told when to try again. Rates count at each node that clients ask. A
-/// full bucket still takes deletes, and writes that add nothing.
+/// This sets the limits of buckets; `quorate user` sets those of users.
+///
+/// A request over a quota is not applied, and its error says when to retry. Rates count at each node that clients ask.
+/// A full bucket still takes deletes, and writes that add nothing.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct QuotaCommand {
     #[command(subcommand)]
@@ -31,9 +33,9 @@ pub(crate) struct QuotaCommand {
 
 #[derive(Clone, Debug, Subcommand)]
 enum Action {
-    /// Shows all buckets, and the users that have a size.
+    /// Shows all buckets, and the users that have a size limit.
     List,
-    /// Sets limits of a bucket. What is not named stays as it is.
+    /// Sets limits of a bucket. Settings that you omit do not change.
     Set {
         bucket: BucketName,
         #[command(flatten)]

@@ -22,7 +22,9 @@ use crate::output::{self, Columns};
 
 const PASSWORD_BYTES_MIN: usize = 8;
 
-/// Shows, makes and changes the users of a cluster with TLS. Needs the right admin:*.
+/// Manage users and their rights.
+///
+/// Needs a cluster with TLS, and the right admin:*.
 ///
 /// When the command returns, the change is in force on all nodes that are up, also for connections that are open.
 #[derive(Clone, Debug, Args)]
@@ -37,11 +39,11 @@ enum Action {
     List,
     /// Makes a user. It logs in with a password, a token, or a certificate of `quorate cert NAME`.
     Add(Wanted),
-    /// Changes a user. What is not named stays as it is.
+    /// Changes a user. Settings that you omit do not change.
     Set(Wanted),
     /// Prints a new token of a user, for HTTP's Bearer, Redis's AUTH or `QUORATE_TOKEN`. It is shown this once.
     Token { name: UserName },
-    /// Ends all tokens of a user, and all its certificates that were made so far.
+    /// Revokes all tokens and certificates issued to a user so far.
     Revoke { name: UserName },
     /// Removes a user.
     Remove { name: UserName },
@@ -61,7 +63,7 @@ struct Wanted {
     /// Asks for a new password, or reads it from stdin.
     #[arg(long)]
     password: bool,
-    /// Takes its password away.
+    /// Remove the user's password.
     #[arg(long, conflicts_with = "password")]
     no_password: bool,
     #[command(flatten)]

@@ -11,18 +11,18 @@ use crate::error::CliError;
 use crate::error::exit::Exit;
 use crate::output;
 
-/// Prints a completion script.
+/// Print a shell completion script.
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct Completions {
-    /// The shell that shall complete.
+    /// The shell to print the script for.
     #[arg(value_enum)]
     shell: Shell,
 }
 
-/// Prints a manual page, in roff.
+/// Print a manual page, in roff.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Manual {
-    /// The command that the page shall be about, or `config check` in two words [default: quorate itself].
+    /// The command to describe, such as `put` or `config check` [default: quorate itself].
     command: Vec<String>,
 }
 

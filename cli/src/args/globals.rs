@@ -23,7 +23,7 @@ pub(crate) enum Output {
     /// For people; a single value that goes into a file or a pipe is written as it is.
     #[default]
     Table,
-    /// One JSON object, with the field names that the manual lists.
+    /// One JSON object, with the field names that `quorate help json` lists.
     Json,
     /// The value's bytes and nothing else: nothing, and exit 5, if the key has several values; the same as `table`
     /// where there is no value to print.
@@ -164,7 +164,7 @@ pub(crate) fn timeout(text: &str) -> Result<Duration, InvalidTimeout> {
 pub(crate) enum InvalidTimeout {
     #[error("not a duration such as 300ms or 5s")]
     Unreadable { source: humantime::DurationError },
-    #[error("a timeout of nothing leaves no time to answer")]
+    #[error("a timeout must be longer than zero")]
     Zero,
 }
 

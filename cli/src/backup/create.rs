@@ -44,10 +44,10 @@ pub(super) struct How {
     /// Store everything, so that no earlier backup is needed.
     #[arg(long)]
     full: bool,
-    /// With all, it also has every write at one, and needs every node.
+    /// The level to read at. `all` also finds every write at `one`, but needs every node.
     #[arg(long, default_value = "quorum", value_parser = one_of(&[Level::Quorum, Level::All]))]
     level: Level,
-    /// Fetch at most so many bytes of keys and values in a second, such as 50MB [default: no limit].
+    /// Fetch at most this many bytes of keys and values in a second, such as 50MB [default: no limit].
     #[arg(long, value_name = "SIZE", value_parser = numbers::rate)]
     bytes_per_second: Option<ByteSize>,
 }

@@ -15,7 +15,7 @@ use crate::args::numbers;
 #[derive(Clone, Debug, Args)]
 #[group(required = true, multiple = true)]
 pub(super) struct Rule {
-    /// Keep so many of the newest backups.
+    /// Keep this many of the newest backups.
     #[arg(long, value_name = "COUNT", value_parser = numbers::positive)]
     keep_last: Option<NonZeroU32>,
     /// Keep the backups that are at most this much older than the newest, such as 30d.

@@ -46,7 +46,7 @@ pub(crate) struct FileOptions {
     #[arg(long, value_name = "NAME", value_parser = encoding)]
     pub(super) encoding: Option<&'static Encoding>,
 
-    /// Leave out so many lines at the top, such as a title.
+    /// Leave out this many lines at the top, such as a title.
     #[arg(long, value_name = "COUNT", default_value_t = 0)]
     pub(super) skip_lines: u32,
 }

@@ -45,7 +45,7 @@ const UNLISTED_IN_A_ROW_MAX: u32 = 8;
 
 const DEFAULT_LEVEL: &str = "quorum, or linearizable if that is the bucket's own level";
 
-/// Prints every record.
+/// Print every record.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Dump {
     /// Only this bucket.

@@ -51,11 +51,11 @@ const TICK: Duration = Duration::from_millis(200);
 /// Records that `--dry-run` prints.
 const PREVIEW_RECORDS: usize = 5;
 
-/// Puts every record of a file.
+/// Load a TSV, CSV or JSON Lines file.
 ///
 /// Until all are stored, FILE.progress says how far it has come: stopped by a signal or killed, the load goes on with
-/// --resume. A signal ends the records at work, prints the counts, and the exit code is 1, or that of the worst
-/// failure.
+/// --resume. On a signal it finishes the writes in flight and prints the counts. The exit code is then 1, or that of
+/// the worst failure.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Load {
     /// The file: TSV (key, tab, value; \t \n \r \\ escaped) or JSON lines, as `dump` prints them, or CSV; `-` reads
@@ -82,7 +82,7 @@ pub(crate) struct Load {
     #[arg(long, value_name = "COUNT", default_value_t = 1024, value_parser = clap::value_parser!(u16).range(1..=4096))]
     concurrency: u16,
 
-    /// How long a record that fails is put again.
+    /// How long to retry a record that fails.
     #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = humantime::parse_duration)]
     give_up_after: Duration,
 
@@ -153,7 +153,7 @@ struct Summary {
 
 /// Stdin does not come a second time. Nothing was sent.
 #[derive(Debug, thiserror::Error)]
-#[error("what came from stdin or a pipe cannot be gone on with; load it from a file")]
+#[error("a load from stdin or a pipe cannot be resumed; load it from a file")]
 struct NothingToResume;
 
 /// Runs the command.

@@ -73,22 +73,24 @@ use crate::error::exit::Exit;
 use crate::output::{self, Columns, Count};
 use crate::process;
 
-/// Checks a recorded history, or a running cluster, against what its levels promise.
+/// Check a history or a live cluster.
+///
+/// It compares what clients saw with what their levels promise.
 ///
 /// The file has one JSON object per line: operations with `process`, `op`, `key`, `value`, `call`, `return`, `outcome`;
 /// final states of replicas; a header. `bench --history` and the simulator write it, and anything else may. Operations
 /// that name no level are held to linearizability. A file of transactions, as `bank --history` writes it, is held to
 /// strict serializability.
 ///
-/// Exit 0: every promise was kept. Exit 9: one was broken, and the operations that prove it are told and drawn. Exit 8:
-/// nobody knows, because the search for an order ended at --limit, or there was nothing to judge.
+/// Exit 0: every promise was kept. Exit 9: one was broken, and the operations that prove it are printed and drawn. Exit
+/// 8: undecided, because the search for an order ended at --limit, or there was nothing to judge.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Check {
     /// The history.
     #[arg(value_name = "FILE", required_unless_present = "live")]
     file: Option<PathBuf>,
 
-    /// What the operations are held to.
+    /// The guarantee to check.
     #[arg(long, value_enum, value_name = "PROMISE", default_value_t)]
     hold_to: HoldTo,
 
@@ -105,7 +107,7 @@ pub(crate) struct Check {
     #[arg(long, value_name = "SIZE", value_parser = numbers::size)]
     size_max: Option<ByteSize>,
 
-    /// Check nothing: write a linearizable history of so many operations to FILE, which must not exist, to try the
+    /// Check nothing: write a linearizable history of this many operations to FILE, which must not exist, to try the
     /// checker on.
     #[arg(
         long,

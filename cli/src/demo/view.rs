@@ -17,7 +17,7 @@ use crate::output::json::nodes;
 pub(super) fn ring(ring: &Ring, topology: &Topology, regions: &Regions, key: Option<&Bytes>) -> String {
     let default = topology.buckets.iter().find(|bucket| bucket.id == BucketId(0));
     let Some(table) = default.and_then(|bucket| regions.table(ring, bucket)) else {
-        return "the nodes tell no bucket default".to_owned();
+        return "the nodes report no bucket named default".to_owned();
     };
     if let Some(key) = key {
         let slot = slot_of(key);

@@ -17,9 +17,11 @@ use crate::output;
 use crate::output::json::{ChangeFields, ReadFields};
 use crate::output::text;
 
-/// Prints the values of many keys: each line is a key, a tab and a value.
+/// Print the values of several keys.
 ///
-/// Each key has its own outcome; this is no snapshot. Ends with the highest exit code of any key: 3 if one has no
+/// Each line is a key, a tab and a value.
+///
+/// Each key has its own outcome; this is no snapshot. Exits with the highest exit code of any key: 3 if one has no
 /// value.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Mget {
@@ -31,9 +33,11 @@ pub(crate) struct Mget {
     batch: Batch,
 }
 
-/// Gives many keys a value each. For files there is `load`.
+/// Store several values.
 ///
-/// Each key has its own outcome; this is no transaction. Ends with the highest exit code of any key.
+/// To store the records of a file, use `load`.
+///
+/// Each key has its own outcome; this is no transaction. Exits with the highest exit code of any key.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Mput {
     /// Keys and values in turns, as text.

@@ -15,11 +15,12 @@ use crate::error::exit::Exit;
 use crate::output;
 use crate::output::text::{OneLine, Shown};
 
-/// Runs a Redis command on one key: this is how hashes, sets, sorted sets and lists are read and changed.
+/// Run a Redis command on one key.
 ///
-/// For example `quorate call HSET cart:7 milk 1`, or `quorate call --level one SMEMBERS friends`. Below linearizable,
-/// changes that have not seen each other merge. A command that cannot merge, such as LPOP, is linearizable at every
-/// level. Ends with 3 if there is no such entry.
+/// Use it to read and change hashes, sets, sorted sets and lists.
+///
+/// Below linearizable, concurrent changes merge. A command that cannot merge, such as LPOP, is linearizable at every
+/// level. Exits with 3 if there is no such entry.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct CallCommand {
     /// The command, its key and its arguments. Write -- before them if one begins with a hyphen and is no number.

@@ -16,10 +16,11 @@ use crate::output;
 use crate::output::json::ChangeFields;
 use crate::output::text::{InvalidInput, checked_value, from_base64};
 
-/// Sets a key, or deletes it, if it is as expected: at most once, and in one order with all other linearizable
-/// operations.
+/// Compare and set.
 ///
-/// Ends with 4 if something else is there, and says what.
+/// It sets or deletes the key only if the key is as expected. It is linearizable, and applied at most once.
+///
+/// Exits with 4 on a conflict, and prints what it found.
 #[derive(Clone, Debug, Args)]
 #[command(group = clap::ArgGroup::new("body").required(true))]
 pub(crate) struct CasCommand {
@@ -27,7 +28,7 @@ pub(crate) struct CasCommand {
     place: KeyOptions,
 
     /// What must hold: `absent`; `value:TEXT`, that this is the only value; or `token:TOKEN`, that nothing has changed
-    /// since the linearizable answer that told the token.
+    /// since the linearizable answer that returned the token.
     #[arg(long, value_name = "EXPECTATION")]
     expect: ExpectText,
 
@@ -39,7 +40,7 @@ pub(crate) struct CasCommand {
     #[arg(long, group = "body")]
     delete: bool,
 
-    /// Have the value expire after this time, such as 30s or 2days.
+    /// Expire the value after this time, such as 30s or 2days.
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     ttl: Option<Duration>,
 
@@ -51,13 +52,15 @@ pub(crate) struct CasCommand {
     #[arg(long)]
     value_base64: bool,
 
-    /// Retry the cas that an error with an unknown outcome named so, with the same key and options: it is applied now
-    /// unless it had been.
+    /// Retry after an unknown outcome. Give the id from the error, and the same key and options. It is applied at most
+    /// once.
     #[arg(long, value_name = "OP-ID")]
     op_id: Option<OpId>,
 }
 
-/// Adds to the decimal number that a key holds, and prints the sum: exactly once, however often it is sent.
+/// Add to a counter, exactly once.
+///
+/// The value is a decimal number. The command prints the sum.
 ///
 /// A key without a value counts as 0.
 #[derive(Clone, Debug, Args)]
@@ -69,8 +72,8 @@ pub(crate) struct IncrCommand {
     #[arg(default_value_t = 1, allow_negative_numbers = true)]
     by: i64,
 
-    /// Retry the incr that an error with an unknown outcome named so, with the same key and number: it is applied now
-    /// unless it had been.
+    /// Retry after an unknown outcome. Give the id from the error, and the same key and number. It is applied at most
+    /// once.
     #[arg(long, value_name = "OP-ID")]
     op_id: Option<OpId>,
 }

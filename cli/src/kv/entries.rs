@@ -20,7 +20,7 @@ use crate::error::CliError;
 use crate::error::exit::Exit;
 use crate::output;
 
-/// Prints the entries of a hash, set, sorted set or list of any size.
+/// Print a hash, set, sorted set or list.
 ///
 /// Each line is an entry; a tab stands before the value of a field or the score of a member. A list comes in its
 /// order, any other collection by name.
@@ -36,7 +36,7 @@ pub(crate) struct EntriesCommand {
     #[arg(long, value_name = "CURSOR")]
     cursor: Option<Cursor>,
 
-    /// Print so many entries at most.
+    /// Print this many entries at most.
     #[arg(long, value_name = "COUNT", value_parser = count)]
     limit: Option<NonZeroU64>,
 }

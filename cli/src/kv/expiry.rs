@@ -13,39 +13,42 @@ use crate::error::exit::Exit;
 use crate::output;
 use crate::output::json::{ChangeFields, ReadFields};
 
-/// Has the value of a key expire after a time, whatever was said before. The key is then as if it had been deleted.
+/// Set a key's expiry.
 ///
-/// Ends with 3 if the key has no value.
+/// It replaces any earlier expiry. An expired key counts as deleted.
+///
+/// Exits with 3 if the key has no value.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ExpireCommand {
     #[command(flatten)]
     place: KeyOptions,
 
-    /// How long the value is still there, such as 30s, 15min or 2days.
+    /// The time to live, such as 30s, 15min or 2days.
     #[arg(value_name = "TIME", value_parser = humantime::parse_duration)]
     ttl: Duration,
 
-    /// Retry the expire that an error with an unknown outcome named so.
+    /// Retry after an unknown outcome. Give the id from the error.
     #[arg(long, value_name = "OP-ID")]
     op_id: Option<OpId>,
 }
 
-/// Has the value of a key stay, whatever was said before.
+/// Remove a key's expiry.
 ///
-/// Ends with 3 if the key has no value.
+/// Exits with 3 if the key has no value.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct PersistCommand {
     #[command(flatten)]
     place: KeyOptions,
 
-    /// Retry the persist that an error with an unknown outcome named so.
+    /// Retry after an unknown outcome. Give the id from the error.
     #[arg(long, value_name = "OP-ID")]
     op_id: Option<OpId>,
 }
 
-/// Prints how long the value of a key is still there, or that it stays.
+/// Print the time until a key expires.
 ///
-/// With `--output raw` it is the milliseconds, or nothing if it stays. Ends with 3 if the key has no value.
+/// With `--output raw` it is the milliseconds, or nothing if the key has no expiry. Exits with 3 if the key has no
+/// value.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct TtlCommand {
     #[command(flatten)]

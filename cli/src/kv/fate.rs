@@ -13,11 +13,13 @@ use crate::output::json::FateFields;
 use crate::output::text;
 use crate::output::text::Shown;
 
-/// Says what became of an operation whose outcome was unknown.
+/// Find out whether a write was applied.
 ///
-/// Ends with 0 if it was applied, 4 if it was a cas that found something else, 6 if it was not applied and never will
-/// be, and 7 if nobody can say. For a transaction there is `txn --outcome`. An eventual write is known by its value, as
-/// long as nothing has replaced it.
+/// Use it after an error that says "outcome unknown".
+///
+/// Exits with 0 if it was applied, 4 if it was a cas that found something else, 6 if it was not applied and never will
+/// be, and 7 if the outcome is still unknown. For a transaction there is `txn --outcome`. An eventual write is known by
+/// its value, as long as nothing has replaced it.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct OutcomeCommand {
     /// The operation, as an error or --output json named it.
@@ -36,10 +38,10 @@ pub(crate) struct OutcomeCommand {
     #[arg(long, value_name = "BUCKET", default_value_t = BucketName::default_bucket())]
     bucket: BucketName,
 
-    /// If it was not applied so far, make sure that it never is, even if a sending of it is still under way.
+    /// If it was not applied so far, make sure that it never is, even if an attempt is still in flight.
     ///
-    /// That binds linearizable operations only: cas, incr, and put and del at linearizable. An eventual write cannot be
-    /// held back.
+    /// This works for linearizable operations only: cas, incr, and put and del at linearizable. An eventual write
+    /// cannot be cancelled.
     #[arg(long)]
     settle: bool,
 }

@@ -37,19 +37,19 @@ const LOOK_AGAIN: Duration = Duration::from_millis(20);
 /// How long killed processes may take to end.
 const KILLED_WITHIN: Duration = Duration::from_secs(5);
 
-/// Runs a command while no other holder of the lock does.
+/// Run a command while holding a lock.
 ///
-/// The lock is a key that expires unless this renews it. The command finds a fencing token in $QUORATE_FENCE: a `put`,
-/// `del` or `cas` with `--fence "$QUORATE_FENCE"` is refused once a later holder has written the same key, so that a
-/// holder that stood still does no harm. If the lock is lost, the command is stopped, with all that it has started.
-/// Ends as the command does. What that leaves in the background goes on without the lock; and so does all of it if this
-/// very process is killed.
+/// The lock is a key that expires unless quorate renews it. The command finds a fencing token in $QUORATE_FENCE: a
+/// `put`, `del` or `cas` with `--fence "$QUORATE_FENCE"` is refused once a later holder has written the same key, so
+/// that a paused holder does no harm. If the lock is lost, the command is stopped, with all that it has started. The
+/// exit code is that of the command. Background processes that outlive the command run on without the lock. So does the
+/// command if quorate is killed.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct LockCommand {
     /// The lock: a key that holds nothing else.
     name: String,
 
-    /// How long the lock is still held after all of this has died.
+    /// How long the lock stays held if this process dies.
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration, default_value = "10s")]
     ttl: Duration,
 
@@ -72,7 +72,7 @@ enum RunError {
     Start { program: OsString, source: io::Error },
     #[error("the lock {name} was lost, and the command was stopped")]
     Lost { name: String },
-    #[error("nobody can say whether the lock was taken; if so, it is free again after {}: \
+    #[error("it is unknown whether the lock was taken; if so, it is free again after {}: \
         {source}", humantime::format_duration(*ttl))]
     Unknown { ttl: Duration, source: quorate_client::Error },
     #[error("cannot wait for the command")]

@@ -19,7 +19,7 @@ use crate::output;
 use crate::output::text;
 use crate::output::text::{OneLine, text_or_base64};
 
-/// A log: entries in one order, the same for everybody.
+/// Append to, read or trim an ordered log.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct LogCommand {
     #[command(subcommand)]
@@ -47,7 +47,7 @@ enum Verb {
     },
     /// Prints entries, each with its position.
     ///
-    /// Ends with 3 if the first of them is trimmed.
+    /// Exits with 3 if the first of them is trimmed.
     Read {
         /// The log.
         log: String,
@@ -57,7 +57,7 @@ enum Verb {
         /// Do not stop at the end: print entries as they are pushed.
         #[arg(long)]
         follow: bool,
-        /// The level at which the end of the log is read. Below quorum it may seem shorter, but never another.
+        /// The level at which the end of the log is read. Below quorum the newest entries may be missing.
         #[arg(long, value_name = "LEVEL", default_value_t = Level::Linearizable.into())]
         level: ScopedLevel,
     },

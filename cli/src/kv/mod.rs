@@ -86,12 +86,12 @@ pub(crate) struct KeyOptions {
     #[arg(long, value_name = "BUCKET", default_value_t = BucketName::default_bucket())]
     bucket: BucketName,
 
-    /// Go on with the session in this file, which is made if there is none: reads show its own writes and never go
+    /// Keep a session in this file, which is created if necessary: reads show the session's writes and never go
     /// back.
     #[arg(long, value_name = "FILE")]
     session: Option<std::path::PathBuf>,
 
-    /// Tell on stderr what each replica did.
+    /// Print on stderr what each replica did.
     #[arg(long)]
     explain: bool,
 }

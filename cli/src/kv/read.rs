@@ -14,7 +14,9 @@ use crate::output::json::ReadFields;
 use crate::output::text::OneLine;
 use crate::output::{self, Columns};
 
-/// Prints a key's value. Several concurrent values are all printed.
+/// Print a key's value.
+///
+/// If the key has siblings (concurrent values), it prints all of them.
 ///
 /// Into a file or a pipe the value goes byte for byte, without a line feed behind it: `get KEY > FILE` makes the file
 /// that was put, and `$(quorate get KEY)` is the text.
@@ -23,18 +25,20 @@ pub(crate) struct Get {
     #[command(flatten)]
     target: Target,
 
-    /// End with 5 if the key has several values.
+    /// Exit with 5 if the key has several values.
     #[arg(long)]
     fail_on_siblings: bool,
 }
 
-/// Prints all of a key's concurrent values, with who wrote them and the context that replaces them.
+/// Show a key's concurrent values.
+///
+/// It also prints the node that wrote each, and the context that replaces them.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Siblings {
     #[command(flatten)]
     target: Target,
 
-    /// End with 5 if the key has several values.
+    /// Exit with 5 if the key has several values.
     #[arg(long)]
     fail_on_siblings: bool,
 }

@@ -26,7 +26,7 @@ use crate::output::json::{ErrorOfKey, KeyFields, ScanFields};
 use crate::output::retry::quoted;
 use crate::output::text::{InvalidInput, Shown, from_base64, text_or_base64};
 
-/// Prints keys and their values, in byte order.
+/// List keys and values, in byte order.
 ///
 /// Each line is a key, a tab and a value; a key with several values has a line for each. Every key that was there all
 /// along is found once. A scan is no snapshot: each key is read when the scan comes to it.
@@ -44,9 +44,9 @@ pub(crate) struct Scan {
     part: Part,
 }
 
-/// Prints keys alone, in byte order.
+/// List keys, in byte order.
 ///
-/// The same as `scan` without the values, which stay where they are.
+/// The same as `scan` but it fetches no values.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Keys {
     #[command(flatten)]
@@ -56,7 +56,7 @@ pub(crate) struct Keys {
     part: Part,
 }
 
-/// Counts keys.
+/// Count keys.
 ///
 /// Every key is looked at, so it takes as long as `keys`. `quorate status` has an estimate at once.
 #[derive(Clone, Debug, Args)]
@@ -68,7 +68,7 @@ pub(crate) struct CountCommand {
 /// Which keys.
 #[derive(Clone, Debug, Args)]
 struct Which {
-    /// Only keys that begin so.
+    /// Only keys with this prefix.
     #[arg(long, value_name = "PREFIX", default_value = "", hide_default_value = true)]
     prefix: String,
 
@@ -80,7 +80,7 @@ struct Which {
     #[arg(long, value_name = "BUCKET", default_value_t = BucketName::default_bucket())]
     bucket: BucketName,
 
-    /// How each key is read [default: the bucket's own level].
+    /// The level of each read [default: the bucket's own level].
     #[arg(long, value_name = "LEVEL", long_help = level::help(level::BUCKETS_OWN))]
     level: Option<ScopedLevel>,
 }
@@ -88,11 +88,11 @@ struct Which {
 /// Which part of them.
 #[derive(Clone, Debug, Args)]
 struct Part {
-    /// Only keys above this one. It need not exist: go on behind the last key that was printed.
+    /// Only keys above this one. It need not exist. To continue a listing, give its last key.
     #[arg(long, value_name = "KEY")]
     after: Option<String>,
 
-    /// Print so many keys at most.
+    /// Print this many keys at most.
     #[arg(long, value_name = "COUNT")]
     limit: Option<u64>,
 }

@@ -22,7 +22,7 @@ use crate::output::json::{KeyFields, SiblingFields};
 use crate::output::text::OneLine;
 use crate::output::{self, Columns, text};
 
-/// Checks and changes several keys: all of it is applied, or nothing.
+/// Change several keys atomically.
 ///
 /// Each step is one argument, or one line of standard input if there is none. Quotes keep words together.
 /// {n}  check KEY absent|value:TEXT|token:TOKEN
@@ -36,7 +36,7 @@ use crate::output::{self, Columns, text};
 /// {n}  push LOG ENTRY
 /// {n}  bucket NAME, for the keys that follow
 ///
-/// A key is checked before it is changed. Ends with 4 if a check does not hold, and with 7 if the outcome is unknown:
+/// A key is checked before it is changed. Exits with 4 if a check does not hold, and with 7 if the outcome is unknown:
 /// the error then tells the id for --retry and --outcome.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct TxnCommand {
@@ -48,11 +48,11 @@ pub(crate) struct TxnCommand {
     #[arg(long, value_name = "BUCKET", default_value_t = BucketName::default_bucket())]
     bucket: BucketName,
 
-    /// Send the same steps again whose outcome was unknown: they are applied now unless they had been.
+    /// Retry after an unknown outcome. Give the id from the error, and the same steps. They are applied at most once.
     #[arg(long, value_name = "ID")]
     retry: Option<TransactionId>,
 
-    /// Apply nothing: say what became of the same steps, and end them if that was open.
+    /// Print the outcome of an earlier transaction, and resolve it if it is undecided. Give its id and the same steps.
     #[arg(long, value_name = "ID", conflicts_with = "retry")]
     outcome: Option<TransactionId>,
 
@@ -61,7 +61,7 @@ pub(crate) struct TxnCommand {
     no_wait: bool,
 }
 
-/// Reads several keys as of one moment.
+/// Read several keys at one instant.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct SnapshotCommand {
     /// The keys: at most 1,024.

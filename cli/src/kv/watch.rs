@@ -29,11 +29,11 @@ use crate::{output, process};
 /// How long a session file may lag behind what was printed.
 const SAVE_AFTER: Duration = Duration::from_secs(1);
 
-/// Prints what keys hold, and again whenever that changes.
+/// Print values as they change.
 ///
 /// Each line is a key, a tab and a value; a key with several values has a line for each, and one that was deleted
 /// stands alone. The last state of every key is printed, whatever fails meanwhile. States that follow each other
-/// quickly may be skipped, and that is said.
+/// quickly may be skipped; the command reports that.
 #[derive(Clone, Debug, Args)]
 #[command(group = clap::ArgGroup::new("keys").required(true))]
 pub(crate) struct WatchCommand {
@@ -41,7 +41,7 @@ pub(crate) struct WatchCommand {
     #[arg(group = "keys")]
     key: Option<String>,
 
-    /// Follow all keys that begin so.
+    /// Follow all keys with this prefix.
     #[arg(long, value_name = "PREFIX", group = "keys")]
     prefix: Option<String>,
 
@@ -53,12 +53,11 @@ pub(crate) struct WatchCommand {
     #[arg(long, value_name = "BUCKET", default_value_t = BucketName::default_bucket())]
     bucket: BucketName,
 
-    /// How keys are read [default: the bucket's own level].
+    /// The level of each read [default: the bucket's own level].
     #[arg(long, value_name = "LEVEL", long_help = level::help(level::BUCKETS_OWN))]
     level: Option<ScopedLevel>,
 
-    /// Print only what the session in this file has not seen, and keep it: to go on later where this has ended,
-    /// whatever has happened meanwhile.
+    /// Save the progress in this session file. A later run with the same file prints only what has changed since.
     #[arg(long, value_name = "FILE")]
     session: Option<PathBuf>,
 
@@ -66,7 +65,7 @@ pub(crate) struct WatchCommand {
     #[arg(long)]
     once: bool,
 
-    /// End after so many states of keys.
+    /// Exit after printing this many changes.
     #[arg(long, value_name = "COUNT")]
     changes: Option<u64>,
 }

@@ -18,7 +18,7 @@ use crate::output;
 use crate::output::json::{ChangeFields, nodes};
 use crate::output::text::{InvalidInput, checked_value, from_base64};
 
-/// Gives a key a value.
+/// Store a value.
 ///
 /// Without --context the value replaces all that was acknowledged before at quorum or above. At one, any and rXwY it
 /// replaces only what the coordinating replica or the session has seen.
@@ -35,7 +35,7 @@ pub(crate) struct Put {
     #[arg(long)]
     value_base64: bool,
 
-    /// Have the value expire after this time, such as 30s or 2days: the key is then as if it had been deleted.
+    /// Expire the value after this time, such as 30s or 2days: the key is then as if it had been deleted.
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     ttl: Option<Duration>,
 
@@ -43,7 +43,7 @@ pub(crate) struct Put {
     options: WriteOptions,
 }
 
-/// Deletes a key.
+/// Delete a key.
 ///
 /// Without --context it deletes all that was acknowledged before at quorum or above. At one, any and rXwY it deletes
 /// only what the coordinating replica or the session has seen.
@@ -59,7 +59,7 @@ pub(crate) struct Del {
 /// What a write replaces, and whether it goes on with an earlier one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
 pub(crate) struct WriteOptions {
-    /// Replace what this context of an earlier answer about the same key has seen, and nothing else.
+    /// Replace exactly the values that an earlier read or write of this key saw. Give the context that it returned.
     #[arg(long, value_name = "CONTEXT", conflicts_with = "concurrent")]
     pub(crate) context: Option<Context>,
 
@@ -72,8 +72,8 @@ pub(crate) struct WriteOptions {
     #[arg(long, value_name = "TOKEN", conflicts_with_all = ["context", "concurrent", "level"])]
     pub(crate) fence: Option<Token>,
 
-    /// Retry the write that an error with an unknown outcome named so, with the same key, value and options: it takes
-    /// effect now unless it had already. Below linearizable, a value that was replaced meanwhile may return.
+    /// Retry after an unknown outcome. Give the id from the error, and the same key, value and options. Below
+    /// linearizable, a value that was replaced meanwhile may return.
     #[arg(long, value_name = "OP-ID")]
     pub(crate) op_id: Option<OpId>,
 

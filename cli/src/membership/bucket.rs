@@ -17,7 +17,7 @@ use crate::membership::layout::{LayoutError, Secret, newest};
 use crate::membership::node::confirm;
 use crate::output::{self, Columns};
 
-/// Shows the buckets of the cluster, makes new ones, and changes them.
+/// Create, change and remove buckets.
 ///
 /// All nodes agree on a change. When the command returns, all that are up know it; others learn it as soon as they are
 /// back.
@@ -33,9 +33,10 @@ enum Action {
     List,
     /// Makes a bucket.
     Create(Wanted),
-    /// Changes a bucket. What is not named stays as it is; the write mode cannot change.
+    /// Changes a bucket. Settings that you omit do not change; the write mode cannot change.
     ///
-    /// With other replicas, copies are made or given up in the background, and reads and writes go on meanwhile.
+    /// After a change of --replicas, copies are made or dropped in the background, and reads and writes go on
+    /// meanwhile.
     Set(Wanted),
     /// Deletes all keys of a bucket at once, however many there are. It asks first.
     ///

@@ -38,7 +38,7 @@ pub(crate) struct Secret {
     /// The configuration of any node. Needed if the cluster has a secret and no TLS.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// What that node is started with beside the file, such as --set node.id=n1.
+    /// The --set options of that node, such as --set node.id=n1.
     #[arg(long = "set", value_name = "KEY=VALUE", requires = "config")]
     overrides: Vec<String>,
 }

@@ -29,7 +29,7 @@ use crate::membership::layout;
 use crate::membership::layout::{LayoutError, Secret, holds_keys, newest, until_rebalanced};
 use crate::output::{self, Columns};
 
-/// Shows the members of the cluster, and lets them go.
+/// List, remove and replace nodes.
 ///
 /// A new node joins with `quorate server --join HOST:PORT`. Keys then move to where they belong, while reads and writes
 /// of every level go on.
@@ -41,14 +41,14 @@ pub(crate) struct NodeCommand {
 
 #[derive(Clone, Debug, Subcommand)]
 enum Action {
-    /// Shows who takes part, and how far keys have moved.
+    /// Lists the members, and the progress of rebalancing.
     List,
-    /// Says whether every partition keeps its majority without a member. Ends with 0 if so, and with 6 if not.
+    /// Says whether every partition keeps its majority without a member. Exits with 0 if so, and with 6 if not.
     OkToStop {
         /// The member.
         node: NodeId,
     },
-    /// Lets a member go: others take over all that it holds. Stop it when this is done.
+    /// Removes a member, and moves its keys to the others. Stop it when this is done.
     Remove {
         /// The member.
         node: NodeId,
@@ -59,21 +59,21 @@ enum Action {
         #[command(flatten)]
         how: How,
     },
-    /// Lets a member go whose place another one has taken. The new one joins first.
+    /// Replaces a member with a new node, which must have joined already.
     Replace {
-        /// The member that goes. If it does not answer, it is given up as lost.
+        /// The member to remove. If it does not answer, it is given up as lost.
         node: NodeId,
-        /// The member that has joined for it.
+        /// The new member.
         #[arg(long, value_name = "NODE")]
         with: NodeId,
         #[command(flatten)]
         how: How,
     },
-    /// Goes on after a majority of the copies of some keys is gone for good. Says what may be lost, and asks for the
+    /// Recovers a cluster that has lost most copies of some keys. Says what may be lost, and asks for the
     /// cluster's name.
     ///
     /// Use it only if the lost nodes cannot come back with their disks. If some can, start them: then nothing is lost.
-    /// Never start a node again that was given up so: it would serve its old keys beside the cluster.
+    /// Never start a node again that was declared lost: it would serve its old keys beside the cluster.
     Recover {
         /// A member that is gone for good; may be given several times [default: all that do not answer]
         #[arg(long, value_name = "NODE")]
@@ -81,13 +81,13 @@ enum Action {
         /// You know that acknowledged writes may be lost.
         #[arg(long, required = true)]
         accept_data_loss: bool,
-        /// The cluster's name, for scripts: who gives it is not asked.
+        /// The cluster's name, to skip the prompt.
         #[arg(long, value_name = "CLUSTER")]
         confirm: Option<String>,
         #[command(flatten)]
         secret: Secret,
     },
-    /// Has a member give all that it holds to others, and remain one: for work on its disk or machine. It still takes
+    /// Moves all keys off a member, for work on its disk or machine. It stays a member, and takes
     /// requests. `keep` gives it its share again.
     Drain {
         /// The member.
@@ -95,14 +95,14 @@ enum Action {
         #[command(flatten)]
         how: How,
     },
-    /// Lets a member stay that was to go, or gives a drained one its share of the keys again.
+    /// Cancels the removal or drain of a member. It gets its share of the keys again.
     Keep {
         /// The member.
         node: NodeId,
         #[command(flatten)]
         how: How,
     },
-    /// Changes what the cluster knows of a member. What its configuration file says of it does not count any more.
+    /// Changes a member's address, zone or weight. This overrides its configuration file.
     #[group(id = "changed", required = true, multiple = true, args = ["address", "zone", "no_zone", "weight"])]
     Set {
         /// The member.
@@ -110,14 +110,13 @@ enum Action {
         /// Host and port where others reach it from now on. It must run there already.
         #[arg(long, value_name = "HOST:PORT")]
         address: Option<Address>,
-        /// What fails together with it. Copies of a key are spread over as many zones as there are.
+        /// Its failure domain, such as a rack. Copies of a key are spread over as many zones as there are.
         #[arg(long)]
         zone: Option<Zone>,
         /// It has no zone from now on.
         #[arg(long, conflicts_with = "zone")]
         no_zone: bool,
-        /// How much it holds beside the others, 1 to 1000: one with 200 holds twice as much as one with 100, which most
-        /// have.
+        /// Its relative share of the keys, 1 to 1000: one with 200 holds twice as much as one with 100, the default.
         #[arg(long)]
         weight: Option<Weight>,
         #[command(flatten)]
@@ -127,25 +126,25 @@ enum Action {
     MoveZone {
         /// The member.
         node: NodeId,
-        /// What fails together with it from now on.
+        /// Its new failure domain, such as a rack.
         zone: Zone,
         #[command(flatten)]
         how: How,
     },
-    /// Takes back all changes of members whose keys still move. Keys then move back, also after `pause`.
+    /// Undoes all membership changes that are still rebalancing. Keys then move back, also after `pause`.
     ///
-    /// Nodes that have joined leave again, those that were to go stay, and zones and weights are as before. A node that
+    /// Nodes that have joined leave again, removals are cancelled, and zones and weights are as before. A node that
     /// was given up as lost does not come back.
     Abort {
         #[command(flatten)]
         how: How,
     },
-    /// Lets no more keys begin to move, until `resume`. Moves that have begun end.
+    /// Pauses rebalancing until `resume`. Moves that have begun are completed.
     Pause {
         #[command(flatten)]
         secret: Secret,
     },
-    /// Lets keys move again.
+    /// Resumes rebalancing.
     Resume {
         #[command(flatten)]
         secret: Secret,
@@ -165,7 +164,7 @@ pub(super) struct How {
     /// Do not ask.
     #[arg(long)]
     yes: bool,
-    /// Return at once, not only when all keys have moved.
+    /// Do not wait until the keys have moved.
     #[arg(long)]
     no_wait: bool,
     #[command(flatten)]

@@ -15,7 +15,7 @@ use crate::membership::layout::{newest, note_left};
 use crate::membership::node::{How, carry_out};
 use crate::output::{self, Columns};
 
-/// Shows the regions of the cluster, adds and removes them.
+/// List, add and remove regions.
 ///
 /// A region is a data centre. `quorate bucket set NAME --replicas eu=3,us=3` places a bucket by region. Reads and
 /// writes of every level go on while keys move.
@@ -36,7 +36,7 @@ enum Action {
         /// The members.
         #[arg(value_name = "NODE", required = true)]
         nodes: Vec<NodeId>,
-        /// Keep so many copies of each key there. The bucket must be placed by region already.
+        /// Keep this many copies of each key there. The bucket must be placed by region already.
         #[arg(long, value_name = "COUNT")]
         copies: Option<u8>,
         /// The bucket that gets these copies; may be given several times.
@@ -45,7 +45,7 @@ enum Action {
         #[command(flatten)]
         how: How,
     },
-    /// Gives up all copies in a region, and lets its members go. Stop them when this is done.
+    /// Removes a region, with its copies and its members. Stop them when this is done.
     Remove {
         /// The region.
         name: Region,

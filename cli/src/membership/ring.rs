@@ -20,7 +20,7 @@ use crate::membership::layout::{TooFewNodes, newest, note_left};
 use crate::output::json::{KeyFields, nodes};
 use crate::output::{self, Columns, text};
 
-/// Shows where keys live.
+/// Show which nodes hold which keys.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct RingCommand {
     /// The key to look up; without one the whole table is shown.

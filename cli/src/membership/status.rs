@@ -26,10 +26,10 @@ use crate::error::CliError;
 use crate::error::exit::Exit;
 use crate::output::{self, Columns};
 
-/// Shows how the nodes are.
+/// Show the health of the nodes.
 ///
-/// A node that does not answer is a line of the table. The exit code is 0 if any node answered, 6 if none did, or not
-/// the one of --node: whether all are up is to be read from the answer. The number of records is the storage engine's
+/// A node that does not answer is a line of the table. The exit code is 0 if any node answered, and 6 if none did, or
+/// if the node of --node did not. So 0 does not mean that all are up. The number of records is the storage engine's
 /// estimate: it counts overwritten versions until they are compacted, so replicas that hold the same may show different
 /// numbers.
 ///
@@ -45,8 +45,8 @@ pub(crate) struct StatusCommand {
     #[arg(long)]
     metrics: bool,
 
-    /// Show each node's partitions instead: when they were last compared, what differed, and which deleted keys wait
-    /// for whom.
+    /// Show each node's partitions instead: their last anti-entropy sync, what differed, and which replicas hold up the
+    /// purge of tombstones.
     #[arg(long, conflicts_with = "metrics")]
     partitions: bool,
 }

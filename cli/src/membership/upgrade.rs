@@ -19,7 +19,7 @@ use crate::membership::layout;
 use crate::membership::layout::{Secret, newest};
 use crate::output::{self, Columns};
 
-/// Shows how far an upgrade has come, and finalises it.
+/// Show or finalise a rolling upgrade.
 ///
 /// Restart the nodes with the new binary, one after the other. Until `quorate upgrade finalize`, each can go back to
 /// the old one.

@@ -14,7 +14,7 @@ use crate::error::exit::Exit;
 use crate::output;
 use crate::server::settings::Settings;
 
-/// Checks or shows a node's configuration.
+/// Check or show a node's configuration.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Configuration {
     #[command(subcommand)]
@@ -27,7 +27,7 @@ enum Action {
     ///
     /// With regions, it also says which levels stop without each of them.
     Check(#[command(flatten)] Settings),
-    /// Prints the configuration in force, each key with who decided it; secrets are not shown.
+    /// Prints the configuration in force, with the source of each value; secrets are not shown.
     Show(#[command(flatten)] Settings),
 }
 

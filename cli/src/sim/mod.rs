@@ -55,7 +55,7 @@ const BUG_SEEDS_DEFAULT: u64 = ENOUGH_SEEDS;
 /// Seeds until the search for a planted bug is given up, in each of a catalogue's trials.
 const CATALOGUE_SEEDS_DEFAULT: u64 = ENOUGH_SEEDS;
 
-/// Runs simulated clusters under faults and checks every promise.
+/// Simulate clusters under faults.
 ///
 /// One seed decides everything: the cluster, the workload, the faults, every delay. With --seed one run is told line by
 /// line: first what it is made of, then what happens, then the verdict and a hash of the whole trace, which is the same
@@ -65,8 +65,8 @@ const CATALOGUE_SEEDS_DEFAULT: u64 = ENOUGH_SEEDS;
 /// as small as it gets in ten seconds and written to a directory, with the command that repeats it. Exit 9. Each
 /// campaign begins at another seed, which it prints; --from repeats it.
 ///
-/// A clean campaign of 2000 seeds or more must also have taken every branch that the protocol marks and chance comes
-/// to, and seen every kind of fault; else it ends with exit 9 too, for what was not tried was not tested.
+/// A clean campaign of 2000 seeds or more must also have taken every branch that the protocol marks, except the rare
+/// ones, and seen every kind of fault; else it ends with exit 9 too.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Sim {
     /// How many seeds to run [default: 500; with --bug 2000, or none if a script shows it; with --catalogue 2000 in
@@ -107,22 +107,22 @@ pub(crate) struct Sim {
     #[arg(long, value_name = "KIND", value_parser = one_of(Traffic::ALL), hide_possible_values = true)]
     workload: Option<Traffic>,
 
-    /// At most so many nodes; never fewer than a key has replicas.
+    /// At most this many nodes; never fewer than a key has replicas.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(3..=7), help_heading = "Limits of each \
         run")]
     nodes: Option<u8>,
 
-    /// At most so many keys.
+    /// At most this many keys.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..), help_heading = "Limits of each \
         run")]
     keys: Option<u8>,
 
-    /// At most so many clients.
+    /// At most this many clients.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..), help_heading = "Limits of each \
         run")]
     clients: Option<u8>,
 
-    /// At most so many operations.
+    /// At most this many operations.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..), help_heading = "Limits of each \
         run")]
     operations: Option<u32>,
@@ -145,7 +145,7 @@ pub(crate) struct Sim {
     #[arg(long)]
     no_shrink: bool,
 
-    /// Print no trace, only what came of it.
+    /// Print no trace, only the verdict.
     #[arg(long, requires = "seed")]
     no_trace: bool,
 

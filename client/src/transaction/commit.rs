@@ -508,7 +508,7 @@ pub struct TransactionId {
 
 /// The text is not a transaction id.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is no transaction id; write the one that an error or --output json told, in its five parts")]
+#[error("{text:?} is no transaction id; write the one that an error or --output json gave, in its five parts")]
 pub struct TransactionIdTextError {
     /// What was written.
     pub text: String,

@@ -27,7 +27,7 @@ pub enum CompareError {
     Stopped,
     #[error("cannot connect to the cluster")]
     Connect { source: ConnectError },
-    #[error("the nodes tell no bucket default")]
+    #[error("the nodes report no bucket named default")]
     NoBucket,
     #[error("a key could not be written before the measurement")]
     Load { source: Box<Error> },

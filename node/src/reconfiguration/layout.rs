@@ -236,7 +236,7 @@ pub async fn change<A: Future<Output = bool>, B: Future<Output = ()>>(
 
 /// Applies a layout that the register has not chosen, because most of the register's replicas may be lost.
 async fn recover(node: &Node<impl Env>, layout: Layout) -> Result<(), AgreeError> {
-    tracing::warn!(epoch = %layout.epoch(), "an operator has the cluster go on without most copies of some keys");
+    tracing::warn!(epoch = %layout.epoch(), "recovery requested: most copies of some keys are declared lost");
     learn(node, &Arc::new(layout)).await?;
     if let Err(error) = agree(node, None).await {
         tracing::debug!(%error, "the register will hold the new layout as soon as it can be written");

@@ -40,7 +40,7 @@ const YIELD_MICROS: u64 = 2_000;
 /// The refusal for all requests in the message. Its replies to this node's own requests still count.
 pub async fn hear(node: &Node<impl Env>, peer: NodeId, layout: &Arc<Layout>) -> Result<(), Refusal> {
     layout::learn(node, layout).await.map_err(|error| {
-        tracing::warn!(%peer, epoch = %layout.epoch(), %error, "a newer layout is not in force here");
+        tracing::warn!(%peer, epoch = %layout.epoch(), %error, "could not apply a newer layout");
         Refusal::StoreFailed
     })
 }

@@ -60,7 +60,7 @@ pub enum Counts {
 
 /// The text names no way to count.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is no way to count; write linearizable or merge")]
+#[error("{0:?} is not a counter mode; write linearizable or merge")]
 pub struct InvalidCounts(String);
 
 impl FromStr for Counts {

@@ -248,10 +248,10 @@ pub enum Reason {
     },
     /// The client has sent a later operation on the request slot, or has confirmed that it knows what became of the
     /// operation: this attempt did nothing.
-    #[error("the client has confirmed this operation or gone on to a later one; this sending did nothing")]
+    #[error("the client has confirmed this operation or gone on to a later one; this attempt did nothing")]
     Superseded,
     /// The operation is older than what the key remembers of its clients: this attempt did nothing.
-    #[error("the operation is older than what the key remembers; this sending did nothing")]
+    #[error("the operation is older than what the key remembers; this attempt did nothing")]
     OpIdTooOld {
         /// The key has forgotten operations that were issued up to then, in milliseconds since 1970.
         horizon_ms: u64,
@@ -311,7 +311,7 @@ pub enum Reason {
     #[error("a limit of 0 asks for nothing; give at least 1, or no limit to get all keys")]
     LimitOfZero,
     /// The caller has not logged in, or what it has logged in with does not count any more.
-    #[error("the caller is not logged in, or its password, token or certificate does not count any more")]
+    #[error("the caller is not logged in, or its password, token or certificate is no longer valid")]
     NotLoggedIn,
     /// The caller may not do this.
     #[error("{who} lacks the right {right}")]
@@ -322,7 +322,7 @@ pub enum Reason {
         right: String,
     },
     /// The operation's id is not one of the caller's.
-    #[error("the id of the operation is one of another user")]
+    #[error("the operation id belongs to another user")]
     ForeignOperation,
     /// Overloaded, by the measure of a quota.
     #[error(

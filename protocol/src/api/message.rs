@@ -509,10 +509,10 @@ pub enum NotChanged {
     #[error(transparent)]
     Refused(#[from] LayoutRefusal),
     /// The sender does not know the cluster's secret.
-    #[error("this cluster has a secret, and who asks does not know it: name the configuration of a node")]
+    #[error("this cluster has a secret, and the caller does not know it: name the configuration of a node")]
     NotProven,
     /// There is another layout by now.
-    #[error("members, buckets or the homes of keys have changed meanwhile: ask again")]
+    #[error("members, buckets or the replicas of keys have changed meanwhile: ask again")]
     Changed,
     /// A member that answers is not lost.
     #[error("{node} answers: it is not lost, and can leave in an orderly way")]

@@ -50,7 +50,7 @@ pub enum NotAppliedWhy {
 pub enum UnknownWhy {
     /// The key does not contain it. An attempt of it may still be under way.
     #[error(
-        "the key does not contain it, and a sending of it may still be under way; settle it, or retry it under the \
+        "the key does not contain it, and an attempt may still be under way; settle it, or retry it under the \
          same name"
     )]
     NotContained,

@@ -46,7 +46,7 @@ pub(crate) async fn wait(server: Arc<Server>) {
     }
     tracing::info!(node = %server.node.me(), "peers accept the data directory: serving");
     while let Err(error) = note(&server, directory).await {
-        tracing::warn!(%error, "that peers accept the data directory could not be written down yet");
+        tracing::warn!(%error, "could not yet record that peers have accepted the data directory");
         tokio::time::sleep(RETRY_PAUSE).await;
     }
 }

@@ -40,7 +40,7 @@ pub(crate) fn log_change(me: NodeId, before: &Layout, layout: &Layout, dropping:
         tracing::info!(version = %layout.version(), "the upgrade is finalised: the cluster version has risen");
     }
     if let partitions @ 1.. = dropping.len() {
-        tracing::warn!(partitions, "begins anew with what a damaged file held, and takes it from others");
+        tracing::warn!(partitions, "rebuilding the keys of a damaged file from other replicas");
     }
 }
 
@@ -127,7 +127,7 @@ pub(crate) fn compare_file(server: &Server) {
         tracing::warn!(
             bucket = %bucket.name,
             advice,
-            "the cluster has this bucket otherwise than the configuration file, or not at all; the file counts only \
+            "this bucket of the configuration file is missing or different in the cluster; the file counts only \
              when a cluster is founded"
         );
     }

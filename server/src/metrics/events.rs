@@ -109,7 +109,7 @@ fn observe_background(server: &Server, event: Event<'_, Trace>) {
         Event::HintsRemoved(_, Removed::Delivered, count) => _ = metrics.hints_replayed.inc_by(count),
         Event::HintsRemoved(peer, Removed::Expired, count) => server.hints_dropped(peer, Dropped::Expired, count),
         Event::HintsRemoved(peer, Removed::GivenUp, count) => {
-            tracing::warn!(%peer, count, "hints are given up: the peer will never take them");
+            tracing::warn!(%peer, count, "hints dropped: the peer will never accept them");
             server.hints_dropped(peer, Dropped::Refused, count);
         }
         Event::Resolving => _ = metrics.transactions_settled.inc(),

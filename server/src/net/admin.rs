@@ -38,7 +38,7 @@ impl Admin for AdminService {
 
     /// Blocks every thread that runs tasks, as a garbage collector would.
     async fn pause(self, _: Context, ms: u64) {
-        tracing::warn!(ms, "node stands still on request");
+        tracing::warn!(ms, "node paused by an injected fault");
         let runtime = Handle::current();
         tokio::task::spawn_blocking(move || {
             sleep(ANSWER_LEAVES);

@@ -159,8 +159,7 @@ fn wait_for_space(shared: &Shared, retry_after: Duration) -> bool {
 
 fn abort(error: &dyn std::error::Error) -> ! {
     let source = error.source().map(tracing::field::display);
-    tracing::error!(%error, source, "the database takes no writes and nobody can say which of them are safe, the \
-        process aborts");
+    tracing::error!(%error, source, "aborting: the database refuses writes, and the last ones may not be durable");
     std::process::abort()
 }
 

@@ -124,8 +124,7 @@ impl Disk for SharedStore {
             && !matches!(error, StoreError::Closed)
             && !self.is_damaged(bucket, partition)
         {
-            tracing::warn!(%partition, %error, "records could not be counted: until they are, the node does not \
-                notice what it lacks of them");
+            tracing::warn!(%partition, %error, "cannot count the records: anti-entropy may miss differences");
         }
     }
 

@@ -223,7 +223,7 @@ def test_an_operation_is_repeated_by_its_own_user(shop):
     login = shop.user("own", "write:default")
     other = shop.user("other", "write:default")
     repeat = f"incr once --op-id {shop.json('incr', 'once', login=login)['operation_id']}"
-    shop.refuses(repeat, "the id of the operation is one of another user", login=other)
+    shop.refuses(repeat, "the operation id belongs to another user", login=other)
     shop.do(repeat, login=login)
     assert shop.do("get once") == "1"
 

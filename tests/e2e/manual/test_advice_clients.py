@@ -31,7 +31,7 @@ FORGED = {
 HELLOS = {
     "does not speak the quorate protocol": b"HTTP/1.1 400 Bad Request\r\n\r\n",
     "the other side speaks protocol version": wire.hello(wire.REFUSED, 0, 1, version=1),
-    "could not agree on who they are": wire.hello(wire.REFUSED, 10),
+    "identity check between the two nodes": wire.hello(wire.REFUSED, 10),
     "the connection broke during the hello": b"",
 }
 
@@ -93,7 +93,7 @@ def test_a_write_without_an_answer_is_repeated_under_its_id(shop):
 
 def test_the_key_is_read_after_an_impossible_answer(shop):
     with shop.proxy.fault(wire.CHANGE, answer=lambda frame: frame.replace(b"1234567", b"no sum!")):
-        shop.refuses("incr odd 1234567", "something that it cannot have returned")
+        shop.refuses("incr odd 1234567", "an answer that does not fit the request")
     assert shop.do("get odd") == "1234567"
 
 

@@ -121,7 +121,7 @@ def test_a_caller_leaves_a_node_that_cannot_serve_or_tries_again(tmp_path):
         assert f"exit {shop.json('get', 'key:1', '--timeout', '1s', code=6)['exit']}" == "exit 6"
         assert (redis("QUORATE", "LEVEL", "one"), redis("GET", "key:1")) == ("OK", "value 1")
         shop.restart(1)
-        shop.logs(1, "door is open")
+        shop.logs(1, "gateway is listening")
         assert shop.redis()("CLUSTER", "SLOTS").startswith("-CLUSTERDOWN")
         for node in 2, 3:
             shop.start(node)

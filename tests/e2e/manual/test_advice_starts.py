@@ -67,7 +67,7 @@ def test_the_log_names_the_sender_of_a_bad_hello(shop):
 
 
 def test_a_node_gets_more_connections(shop):
-    for most, words in (2, "as many clients are connected"), (16, "value 1"):
+    for most, words in (2, "has reached its connection limit"), (16, "value 1"):
         shop.start(1, "--set", f"node.connections_max={most}")
         shop.until_ready()
         with contextlib.ExitStack() as watches:
@@ -122,7 +122,7 @@ def test_a_wrong_name_of_a_peer_is_corrected(tmp_path, size):
             shop.edit(node, "replicas = 0", "replicas = 3")
             shop.edit(node, shop.address(3), wrong)
             shop.start(node, "--init", "--set", f"node.listen={shop.address(node)}")
-        shop.comes_to_say("status --timeout 2s", "the name in its address is not known", node=1)
+        shop.comes_to_say("status --timeout 2s", "its host name cannot be resolved", node=1)
         if size == 4:
             eventually(lambda: all(map(shop.is_ready, (1, 2, 4))))
             shop.fill("default", level="quorum")

@@ -72,7 +72,7 @@ def test_only_cluster_clients_are_sent_away_and_only_with_what_was_not_begun(clu
 def test_a_node_that_has_reached_nobody_claims_no_slots(tmp_path):
     with Nodes(tmp_path, tls=False, started=False) as nodes:
         nodes.start(1, "--init")
-        eventually(lambda: "door is open" in nodes.log())
+        eventually(lambda: "gateway is listening" in nodes.log())
         alone = nodes.redis()
         assert alone("CLUSTER", "SLOTS").startswith("-CLUSTERDOWN") and alone("INCR", "a").startswith("-CLUSTERDOWN")
         assert "cluster_state:fail" in alone("CLUSTER", "INFO")

@@ -298,7 +298,7 @@ def test_operations_belong_to_their_user(shop):
     first, second = shop.user("first", "write:default"), shop.user("second", "write:default")
     name = shop.json("incr", "shared", login=first)["operation_id"]
     for command in f"incr shared --op-id {name}", f"outcome {name} --key shared --settle":
-        assert "one of another user" in shop.run(*command.split(), login=second, code=None)
+        assert "belongs to another user" in shop.run(*command.split(), login=second, code=None)
     assert "another user" not in shop.run("outcome", name, "--key", "shared", login=first, code=None)
     for user in "first", "second", "first":
         assert shop.http("PUT", "/v1/kv/default/once", user, data="x", headers={"Idempotency-Key": "same"}).ok

@@ -101,7 +101,7 @@ async fn dial_until_welcome(server: &Server, link: &Link) -> Connection {
                         }
                         PeerTrouble::UnknownHost => {
                             let (peer, address) = (link.member.id, &link.member.address);
-                            tracing::error!(%peer, address, "peer's address has a name that is not known")
+                            tracing::error!(%peer, address, "cannot resolve the peer's host name")
                         }
                         _ => {}
                     }

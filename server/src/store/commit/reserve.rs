@@ -220,7 +220,7 @@ pub(crate) fn before_start(database: &Path) {
 
 fn release(database: &Path, needed_bytes: u64) {
     if disk(database).is_ok_and(|(_, free)| free < needed_bytes) && fs::remove_file(ballast_path(database)).is_ok() {
-        tracing::warn!(file = BALLAST, "the disk is full: the store uses the space that it has held for this");
+        tracing::warn!(file = BALLAST, "the disk is full: the store releases its reserved space");
     }
 }
 

@@ -130,7 +130,7 @@ impl Database {
             .map_err(NotOpened::from)
             .and_then(|own| Ok(lost::save_metadata(path, engine.position(), &own)?))
         {
-            tracing::warn!(%error, "what this node knows of itself is in its database only");
+            tracing::warn!(%error, "could not save a copy of the node metadata");
         }
         Ok(())
     }

@@ -150,7 +150,7 @@ impl<'a> Conversion<'a> {
             Err(error) => {
                 // The old release may need the room.
                 if let Err(error) = remove(directory, &UNFINISHED) {
-                    tracing::warn!(%error, "what the conversion has made could not be removed");
+                    tracing::warn!(%error, "could not remove the files of the conversion");
                 }
                 Err(error::explain(error))
             }

@@ -238,7 +238,7 @@ impl Store {
         drop(self.remove_files(self.shared.database.damages.of_index())?);
         let replaced = self.replace_files_without_records();
         if let Err(error) = checked {
-            tracing::warn!(?error, "it could not be tried whether all table files would open at the next start");
+            tracing::warn!(?error, "could not check whether all table files would open at the next start");
             self.shared.database.count_errors(1);
             return Err(StoreError::Unchecked);
         }

@@ -196,8 +196,8 @@ pub(crate) fn load_readable(
         tracing::error!(
             file = file_name(&file),
             %error,
-            "a table file of hints is damaged and goes: writes that only this node kept for others may be lost; \
-             replicas get what they miss by comparing"
+            "a table file of hints is damaged and removed: writes that only this node kept for others may be lost; \
+             anti-entropy repairs the replicas"
         );
         engine.quiesce();
         drop(engine);
