@@ -2,6 +2,7 @@
 
 pub(crate) mod completions;
 pub(crate) mod globals;
+pub(crate) mod help;
 pub(crate) mod level;
 pub(crate) mod numbers;
 pub(crate) mod refusal;
@@ -23,7 +24,6 @@ use crate::bulk::load::Load;
 use crate::check::Check;
 use crate::compare::Compare;
 use crate::demo::Demo;
-use crate::error::exit::Exit;
 use crate::import::Import;
 use crate::kv::{
     CallCommand, CasCommand, CountCommand, Del, EntriesCommand, ExpireCommand, Get, IncrCommand, Keys, LockCommand,
@@ -36,7 +36,6 @@ use crate::membership::region::RegionCommand;
 use crate::membership::ring::RingCommand;
 use crate::membership::status::StatusCommand;
 use crate::membership::upgrade::UpgradeCommand;
-use crate::output::json;
 use crate::repair::{ScrubCommand, SyncCommand};
 use crate::server::Server;
 use crate::server::config::Configuration;
@@ -49,7 +48,7 @@ use crate::story::StoryCommand;
 /// --cluster, else by `QUORATE_CLUSTER`, else at 127.0.0.1:7400 to 7402.
 #[derive(Debug, Parser)]
 #[command(name = "quorate", version, long_version = versions())]
-#[command(max_term_width = 110, after_long_help = codes_and_fields())]
+#[command(max_term_width = 110, after_long_help = help::topics())]
 pub(crate) struct CommandLine {
     /// What all commands share.
     #[command(flatten)]
@@ -135,12 +134,6 @@ fn versions() -> String {
     let (release, wire) = (env!("CARGO_PKG_VERSION"), quorate_rpc::hello::PROTOCOL_VERSION);
     let (disk, backup) = (quorate_server::store::FORMAT, crate::backup::FORMAT);
     format!("{release}\nprotocol {wire}, data directory format {disk}, backup format {backup}")
-}
-
-fn codes_and_fields() -> String {
-    let codes = Exit::ALL.map(|exit| format!("  {:>2}  {}", exit.code(), exit.describe())).join("\n");
-    let fields: String = json::FIELDS.lines().map(|line| format!("  {line}\n")).collect();
-    format!("Exit codes:\n{codes}\n\nFields of --output json:\n{}", fields.trim_end())
 }
 
 #[cfg(test)]

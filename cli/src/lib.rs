@@ -4,7 +4,7 @@
 //! before it sends anything. The exit code (`error/exit.rs`), the text and the object of `--output json`
 //! (`output/json.rs`) report the same outcome.
 //!
-//! - `args/`: arguments, global options, parse errors, `completions` and `man`.
+//! - `args/`: arguments, global options, parse errors, help, `completions` and `man`.
 //! - `error/`: why a command failed, and its exit code.
 //! - `output/`: tables, JSON, `--explain`, progress, and bytes as text.
 //! - `process.rs`: this process's executable, signals and CPU time.
@@ -26,12 +26,12 @@ use std::ffi::OsString;
 use std::io;
 use std::process::ExitCode;
 
-use clap::Parser;
+use clap::FromArgMatches;
 use futures::future::LocalBoxFuture;
 use tokio::runtime::Runtime;
 use tracing_subscriber::EnvFilter;
 
-use self::args::completions;
+use self::args::{completions, help};
 use self::membership::{bucket, node, region, ring, status, upgrade};
 use self::server::config;
 
@@ -67,7 +67,13 @@ pub fn main() -> ExitCode {
     // The S3 client uses the default crypto provider.
     let _the_only_one = quorate_rpc::tls::provider().install_default();
     let arguments: Vec<OsString> = std::env::args_os().collect();
-    let line = match CommandLine::try_parse_from(&arguments) {
+    if let Some(text) = help::topic(&arguments) {
+        return output::print(text)
+            .map_or_else(|error| failed(&error, Output::Table, &arguments), |()| Exit::Ok)
+            .into();
+    }
+    let matches = help::command().try_get_matches_from(&arguments);
+    let line = match matches.and_then(|mut matches| CommandLine::from_arg_matches_mut(&mut matches)) {
         Ok(line) => line,
         Err(refusal) => return refused(refusal, &arguments).into(),
     };

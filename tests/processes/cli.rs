@@ -41,6 +41,8 @@ async fn the_exit_code_tells_how_a_command_ended() {
         cluster.cli(usage).await.exits(2);
     }
     assert!(run(&["--help"]).await.exits(0).text().contains("Exit codes:"));
+    assert!(run(&["help", "exit-codes"]).await.exits(0).text().contains("7  outcome unknown"));
+    assert!(run(&["help", "json"]).await.exits(0).text().contains("operation_id"));
     assert!(run(&["--version"]).await.exits(0).text().starts_with("quorate "));
 }
 

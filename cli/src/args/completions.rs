@@ -6,7 +6,7 @@ use clap::{Args, CommandFactory};
 use clap_complete::Shell;
 use clap_mangen::Man;
 
-use crate::args::CommandLine;
+use crate::args::{CommandLine, help};
 use crate::error::CliError;
 use crate::error::exit::Exit;
 use crate::output;
@@ -55,7 +55,7 @@ pub(crate) fn manual(command: &Manual) -> Result<Exit, CliError> {
 
 /// The definition of a command, with the options that it inherits.
 fn subject(names: &[String]) -> Result<clap::Command, CliError> {
-    let mut command = CommandLine::command();
+    let mut command = help::command();
     command.build();
     for name in names {
         let found = command.find_subcommand(name).cloned();

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::output::text::text_or_base64;
 
-/// The field names of every object, for people: what `--help` and the manual page print.
+/// The field names of every object, for people: what `help json` and the manual page print.
 pub(crate) const FIELDS: &str = include_str!("json-fields.txt");
 
 /// What a read found.
