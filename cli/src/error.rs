@@ -266,7 +266,8 @@ impl CliError {
                 Some("a node hangs up while it waits to found or join a cluster; its log says for whom".to_owned())
             }
             Self::Connect { source: ConnectError::NoSeedAnswered { .. }, .. } => Some(
-                "is a cluster running? `quorate demo` starts one; --cluster or QUORATE_CLUSTER names another"
+                "is a cluster running? `quorate demo` or `quorate server` starts one; --cluster or QUORATE_CLUSTER \
+                 names another"
                     .to_owned(),
             ),
             Self::Connect { source: ConnectError::NotLetIn { .. } | ConnectError::NoAuthority, .. } => Some(

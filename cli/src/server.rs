@@ -9,10 +9,12 @@
 //! Logs go to stderr, as text or JSON. `RUST_LOG` wins over `log.filter`; under both lies `tarpc=off`, because tarpc
 //! opens a span for every call.
 
+mod certificate;
 pub(crate) mod config;
 pub(crate) mod diagnostics;
 pub(crate) mod planted;
 pub(crate) mod settings;
+mod standalone;
 
 use std::future::Future;
 use std::io::{self, IsTerminal};
@@ -22,7 +24,7 @@ use std::process;
 use std::time::Duration;
 
 use clap::Args;
-use quorate_config::{Config, Log, LogFormat, Origin};
+use quorate_config::{Config, Log, LogFormat, Origin, Warning};
 use quorate_rpc::admin::Faults;
 use quorate_server::store::{Init, Store};
 use sd_notify::NotifyState;
@@ -103,10 +105,24 @@ pub(crate) struct Server {
 }
 
 impl Server {
+    fn is_standalone(&self) -> bool {
+        self.settings.config.is_none()
+    }
+
+    fn is_auto(&self) -> bool {
+        self.auto || self.is_standalone()
+    }
+
+    /// The member through which the node joins, if it does.
+    fn seed(&self, config: &Config) -> Option<String> {
+        let is_new = self.is_standalone() && (self.init || self.bootstraps(config));
+        self.join.clone().or_else(|| standalone::seed(config).filter(|_| is_new))
+    }
+
     /// Whether the node has to ask the others what to do with its data directory.
     fn bootstraps(&self, config: &Config) -> bool {
         let accepts = |init| Store::check_directory(&config.node.data_dir, init).is_ok();
-        self.auto && !self.init && accepts(Init::Fresh) && !accepts(Init::Existing)
+        self.is_auto() && !self.init && accepts(Init::Fresh) && !accepts(Init::Existing)
     }
 }
 
@@ -140,13 +156,17 @@ pub(crate) fn run(command: &Server) -> Result<Exit, CliError> {
     let config = command.settings.read()?;
     start_logging(&config.log)?;
     check_exposure(&config, command.insecure)?;
-    let is_founding = (command.init || command.bootstraps(&config)) && command.join.is_none();
-    let is_alone =
-        config.cluster.nodes.len() == 1 && config.origin("cluster.replicas").is_none_or(|it| *it == Origin::Default);
-    if is_founding && is_alone && !command.init {
+    let is_founding = (command.init || command.bootstraps(&config)) && command.seed(&config).is_none();
+    if is_founding && lists_nobody_to_ask(&config) && !command.init && !command.is_standalone() {
         return Err(CliError::usage(SetUpError::NobodyToAsk));
     }
-    for warning in config.warnings().into_iter().filter(|warning| is_founding || !warning.is_of_founding()) {
+    let matters = |warning: &Warning| match warning {
+        Warning::NoSecret => !command.is_standalone() || command.insecure,
+        _ => is_founding || !warning.is_of_founding(),
+    };
+    // TLS files that cannot be used fail the start.
+    let of_tls = certificate::warnings(&config).unwrap_or_default();
+    for warning in config.warnings().into_iter().filter(matters).map(|it| it.to_string()).chain(of_tls) {
         warn!(%warning, "configuration");
     }
     let mut builder = runtime::Builder::new_multi_thread();
@@ -156,6 +176,11 @@ pub(crate) fn run(command: &Server) -> Result<Exit, CliError> {
     let runtime = builder.enable_all().build().map_err(|source| CliError::failure(SetUpError::Runtime { source }))?;
     runtime.block_on(serve(config, command))?;
     Ok(Exit::Ok)
+}
+
+/// Whether the configuration lists this node alone, and does not say that a cluster of one is meant.
+fn lists_nobody_to_ask(config: &Config) -> bool {
+    config.cluster.nodes.len() == 1 && config.origin("cluster.replicas").is_none_or(|it| *it == Origin::Default)
 }
 
 /// Refuses to listen beyond loopback without TLS. With `--insecure` it only warns.
@@ -186,7 +211,7 @@ async fn serve(config: Config, command: &Server) -> Result<(), CliError> {
             return output::print(plan.unwrap_or_else(|| format!("{} is a member already", config.node.id)));
         }
         if !command.yes
-            && (command.init || !command.auto)
+            && (command.init || !command.is_auto())
             && io::stdin().is_terminal()
             && let Some(plan) = node::plan_of_join(&config, member).await?
         {
@@ -196,18 +221,31 @@ async fn serve(config: Config, command: &Server) -> Result<(), CliError> {
     }
     let initial_faults = command.initial_faults.clone().unwrap_or_default();
     let (init, enable_faults, defect) = (command.init, command.enable_faults, command.planted.bug());
-    let join = command.join.clone();
-    let listeners = quorate_gateway::Listeners::bind(&config).await?;
+    let join = command.seed(&config);
+    let explains = command.is_standalone() && config.log.format == LogFormat::Text;
+    if explains && let (Some(seed), None) = (&join, &command.join) {
+        output::note(format_args!("joining through {seed}; if no node runs there, start it or give --join"));
+    }
+    let advise = |error: &_| {
+        if explains {
+            standalone::advise(&config, error);
+        }
+    };
+    let listeners = quorate_gateway::Listeners::bind(&config).await.inspect_err(advise)?;
     let doors = listeners.addresses();
     let auto = command.bootstraps(&config);
     let options = quorate_server::ServeOptions { init, auto, join, enable_faults, initial_faults, defect, doors };
     let shutdown =
         shutdown(command.exit_with_stdin).map_err(|source| CliError::failure(SetUpError::Signals { source }))?;
     let mut shutdown = pin!(shutdown);
+    let start = quorate_server::start(quorate_server::Surroundings::default(), config.clone(), options);
     let node = tokio::select! {
-        node = quorate_server::start(quorate_server::Surroundings::default(), config, options) => node?,
+        node = start => node.inspect_err(advise)?,
         () = while_waiting(&mut shutdown, &listeners), if auto => return Ok(()),
     };
+    if explains {
+        standalone::introduce(&config, &listeners);
+    }
     listeners.serve(&node);
     // Do not wait for the peers to accept the node: a service manager may start them one by one.
     let _nobody_may_listen = sd_notify::notify(&[NotifyState::Ready]);

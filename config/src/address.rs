@@ -46,6 +46,11 @@ impl Address {
     pub fn port(&self) -> u16 {
         self.port
     }
+
+    /// Whether it stands for all interfaces, as `0.0.0.0` does.
+    pub fn is_unspecified(&self) -> bool {
+        self.host().parse().is_ok_and(|ip: std::net::IpAddr| ip.is_unspecified())
+    }
 }
 
 impl FromStr for Address {

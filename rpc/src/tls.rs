@@ -19,7 +19,7 @@ use quorate_ring::NodeId;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::server::{NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier};
 use rustls::{
     AlertDescription, CertificateError, ClientConfig, ConfigBuilder, ConfigSide, RootCertStore, ServerConfig,
     WantsVerifier, WantsVersions,
@@ -228,6 +228,21 @@ impl Files {
     pub fn of_node(directory: &Path, node: NodeId) -> Self {
         let certificate = Some(directory.join(format!("{node}.pem")));
         Self { authority: directory.join(AUTHORITY_FILE), certificate, node: Some(node) }
+    }
+
+    /// Checks the files. Returns a function that says whether the certificate names a host.
+    ///
+    /// # Errors
+    /// One cannot be used.
+    pub fn host_check(&self) -> Result<impl Fn(&str) -> bool + use<>, FileError> {
+        let texts = self.read()?;
+        self.load(&texts)?;
+        let own = texts.1.and_then(|text| CertificateDer::from_pem_slice(&text).ok());
+        Ok(move |host: &str| {
+            let parsed = own.as_ref().and_then(|own| ParsedCertificate::try_from(own).ok());
+            let both = parsed.zip(ServerName::try_from(host).ok());
+            both.is_some_and(|(own, host)| rustls::client::verify_server_name(&own, &host).is_ok())
+        })
     }
 
     fn read(&self) -> Result<Texts, FileError> {

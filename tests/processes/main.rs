@@ -14,6 +14,7 @@
 //! | `siblings.rs` | concurrent writes are all kept, and replaced only by who has seen them |
 //! | `availability.rs` | what each level does during partitions, pauses, deaths and slowness |
 //! | `members.rs` | nodes that join, leave and are replaced while the cluster is in use |
+//! | `standalone.rs` | a node without a file: restarts, growth, gateways, TLS and backups |
 //! | `batches.rs` | each key of a batch has its own outcome |
 //! | `ranges.rs` | scans find every key once and in order, whoever dies or joins |
 //! | `watches.rs` | whoever follows keys is told the last state of each, whoever dies |
@@ -83,6 +84,7 @@ mod releases;
 mod siblings;
 mod sim_check;
 mod stalls;
+mod standalone;
 mod story;
 mod transactions;
 mod watches;

@@ -104,7 +104,8 @@ impl From<LayoutError> for CliError {
 impl Secret {
     pub(crate) fn key(&self) -> Result<Option<PeerKey>, CliError> {
         let Some(config) = &self.config else { return Ok(None) };
-        let cluster = Settings { config: config.clone(), set: self.overrides.clone() }.read()?.cluster;
+        let cluster =
+            Settings { config: Some(config.clone()), node: None, set: self.overrides.clone() }.read()?.cluster;
         Ok(cluster.secret.map(|known| PeerKey::new(cluster.id.as_str(), known.expose())))
     }
 }

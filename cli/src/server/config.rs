@@ -12,6 +12,7 @@ use crate::args::globals::{Globals, Output};
 use crate::error::CliError;
 use crate::error::exit::Exit;
 use crate::output;
+use crate::server::certificate;
 use crate::server::settings::Settings;
 
 /// Check or show a node's configuration.
@@ -26,6 +27,7 @@ enum Action {
     /// Reports everything that is wrong with a configuration, and what is allowed but probably not meant.
     ///
     /// With regions, it also says which levels stop without each of them.
+    #[command(mut_arg("config", |arg| arg.required(true)), mut_arg("node", |arg| arg.hide(true)))]
     Check(#[command(flatten)] Settings),
     /// Prints the configuration in force, with the source of each value; secrets are not shown.
     Show(#[command(flatten)] Settings),
@@ -61,7 +63,10 @@ pub(crate) fn run(command: &Configuration, globals: &Globals) -> Result<Exit, Cl
 
 fn check(settings: &Settings, output: Output) -> Result<(), CliError> {
     let config = settings.read()?;
-    let warnings: Vec<String> = config.warnings().iter().map(Warning::to_string).collect();
+    // The TLS files may be on another machine, or not made yet.
+    let of_tls = certificate::warnings(&config).unwrap_or_else(|error| vec![error.to_string()]);
+    let verdict = if of_tls.is_empty() { "ok" } else { "the settings are valid, but check the TLS files" };
+    let warnings: Vec<String> = config.warnings().iter().map(Warning::to_string).chain(of_tls).collect();
     let (cluster, node) = (config.cluster.id.to_string(), config.node.id.to_string());
     let outages = config.regional_layout().map(|layout| layout.outages()).unwrap_or_default();
     match output {
@@ -71,13 +76,19 @@ fn check(settings: &Settings, output: Output) -> Result<(), CliError> {
                 output::note(format_args!("warning: {warning}"));
             }
             outages.iter().try_for_each(output::print)?;
-            output::print(format_args!("{}: ok for node {node} of cluster {cluster}", settings.config.display()))
+            let file = settings.config.as_ref().map(|path| format!("{}: ", path.display())).unwrap_or_default();
+            output::print(format_args!("{file}{verdict} for node {node} of cluster {cluster}"))
         }
     }
 }
 
 fn show(settings: &Settings, output: Output) -> Result<(), CliError> {
-    let toml = settings.read()?.render();
+    let config = settings.read()?;
+    let mut toml = config.render();
+    // In a file this line would let `--auto` found a second cluster after a lost disk.
+    if super::lists_nobody_to_ask(&config) {
+        toml = toml.replacen("\nreplicas = 1 ", "\n#replicas = 1", 1);
+    }
     match output {
         Output::Json => output::print_json(&ShownConfiguration { outcome: "ok", toml }),
         Output::Table | Output::Raw => output::print(toml.trim_end()),

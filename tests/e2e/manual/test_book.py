@@ -59,7 +59,7 @@ ELSEWHERE = {
 
 # What is typed in place of the text of a page, mostly to take less time.
 INSTEAD = {
-    "README.md": {"/var/lib/quorate": "data", "--faults partition": "--faults partition --seconds 6"},
+    "README.md": {"--faults partition": "--faults partition --seconds 6"},
     "bug-catalogue.md": {
         "docs/bug-catalogue.md --trials 2 --seeds 2000": "c.md --trials 1 --seeds 1  # exit code 9: it misses bugs",
         "repair --seeds 2000": "repair --seeds 2000 --from 1 --no-shrink",
@@ -149,6 +149,15 @@ def test_commands_that_build_name_what_exists(name):
         for kind, target in re.findall(r"--(test|example) (\w+)", command):
             places = (f"{crate}{kind}s/{target}{end}" for crate in ("", "*/") for end in (".rs", "/main.rs"))
             assert any(list(ROOT.glob(place)) for place in places), command
+
+
+def test_the_certificates_of_the_readme_fit_its_configuration(tmp_path):
+    (configuration,) = (text for _, kind, text in blocks(read("README.md")) if kind == "toml")
+    (tmp_path / "quorate.toml").write_text(configuration)
+    for words in map(str.split, shell_commands("README.md")):
+        if words[1] in ("cert", "config"):
+            ran = subprocess.run([os.environ["QUORATE"], *words[1:]], cwd=tmp_path, capture_output=True, text=True)
+    assert "ok for node n1" in ran.stdout and not ran.stderr
 
 
 def test_commands_within_sentences_name_what_exists():

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use quorate_ring::NodeId;
-use tokio::process::Child;
+use tokio::process::{Child, Command};
 
 use super::cli::{Ran, quorate, run};
 use super::cluster::TestCluster;
@@ -19,8 +19,11 @@ pub(crate) struct Server {
 impl Server {
     /// Starts one that nobody waits for.
     pub(crate) fn spawn(arguments: &[&str], log: &Path) -> Self {
+        Self::spawn_command(quorate(arguments), log)
+    }
+
+    pub(crate) fn spawn_command(mut command: Command, log: &Path) -> Self {
         let file = File::create(log).expect("a log can be written");
-        let mut command = quorate(arguments);
         // The pipe ends with this process, however it ends, and the server with the pipe.
         command.arg("--exit-with-stdin").stdin(Stdio::piped()).stdout(Stdio::null()).stderr(file);
         Self { child: command.spawn().expect("the binary starts"), log: log.to_owned() }

@@ -105,7 +105,7 @@ impl Fields {
             (false, _) => format!("{} of {}", Count(*partitions as u64, "partition"), buckets.join(", ")),
         };
         let why = match reasons.as_slice() {
-            [] => "with fewer than three copies, a majority needs every one".to_owned(),
+            [] => "with fewer than three copies, a majority needs every one; if more are being made, wait".to_owned(),
             reasons => reasons.join("\n  "),
         };
         format!("no: without {node}, {what} would have no majority\n  {why}")
