@@ -4,14 +4,11 @@
 //! stay free while the node is down, and a reconnecting peer that is given that very port as its own would connect to
 //! itself.
 //!
-//! Each port is held by a listener until just before the nodes are started. From then on nothing holds the port of a
-//! node that is down, except against other clusters of this process.
+//! Each port is held by a listener until just before the nodes are started. Other clusters must not take it then,
+//! or while its node is down. So a cluster also holds the UDP port of the same number, as a lock among processes.
 
-use std::collections::BTreeSet;
 use std::io;
-use std::net::{Ipv4Addr, TcpListener};
-
-use parking_lot::Mutex;
+use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 
 /// Which ports the nodes of a cluster listen on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,14 +26,12 @@ const OUTGOING_FIRST: u16 = 32_768;
 /// Where Linux says so.
 const OUTGOING_RANGE: &str = "/proc/sys/net/ipv4/ip_local_port_range";
 
-/// Ports that clusters of this process have, whether or not a node listens there at the moment.
-static TAKEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
-
 /// Ports that belong to one cluster until this is dropped.
 #[derive(Debug, Default)]
 pub(crate) struct Reservation {
     ports: Vec<u16>,
     listeners: Vec<TcpListener>,
+    locks: Vec<UdpSocket>,
 }
 
 impl Reservation {
@@ -64,20 +59,15 @@ impl Reservation {
 
     /// The first `count` of the candidates that are free; none if there are fewer.
     fn among(candidates: impl Iterator<Item = u16>, count: usize) -> Option<Self> {
-        let mut reservation = Self { ports: Vec::with_capacity(count), listeners: Vec::with_capacity(count) };
+        let mut reservation = Self::default();
         for port in candidates {
             if reservation.ports.len() == count {
                 break;
             }
-            if !TAKEN.lock().insert(port) {
-                continue;
-            }
-            match TcpListener::bind((Ipv4Addr::LOCALHOST, port)) {
-                Ok(listener) => {
-                    reservation.ports.push(port);
-                    reservation.listeners.push(listener);
-                }
-                Err(_taken_by_another_process) => forget(&[port]),
+            if let Ok(lock) = UdpSocket::bind((Ipv4Addr::LOCALHOST, port))
+                && let Ok(listener) = TcpListener::bind((Ipv4Addr::LOCALHOST, port))
+            {
+                reservation.add(Self { ports: vec![port], listeners: vec![listener], locks: vec![lock] });
             }
         }
         (reservation.ports.len() == count).then_some(reservation)
@@ -87,6 +77,7 @@ impl Reservation {
     pub(crate) fn add(&mut self, mut others: Self) {
         self.ports.append(&mut others.ports);
         self.listeners.append(&mut others.listeners);
+        self.locks.append(&mut others.locks);
     }
 
     /// The ports, in the order of the nodes.
@@ -102,19 +93,6 @@ impl Reservation {
     /// Stops listening: the nodes are about to.
     pub(crate) fn hand_over(&mut self) {
         self.listeners.clear();
-    }
-}
-
-impl Drop for Reservation {
-    fn drop(&mut self) {
-        forget(&self.ports);
-    }
-}
-
-fn forget(ports: &[u16]) {
-    let mut taken = TAKEN.lock();
-    for port in ports {
-        taken.remove(port);
     }
 }
 
