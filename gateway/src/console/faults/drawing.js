@@ -19,7 +19,7 @@ export function drawing(linksOf) {
   const place = (node) => points[names.indexOf(node)];
   const hasButton = (pair) => !isCrowded() || pair.includes(linksOf);
   const wire = (pair, kind) => line(...pair.flatMap(place), { class: `wire ${between(...pair).state} ${kind}` });
-  const viewBox = regionNames().length > 0 ? "-250 -245 500 490" : `-200 ${middle - 210} 400 420`;
+  const viewBox = regionNames().length > 0 ? "-250 -252 500 504" : `-200 ${middle - 210} 400 420`;
   const turns = (region) => nodesIn(region).map((node) => names.indexOf(node) / names.length);
   return svg("svg", { id: "network", viewBox, role: "group", "aria-label": "Network" },
     names.length > 1 && regionNames().map((region) => regionArea(region, turns(region))),
@@ -35,7 +35,7 @@ function regionArea(region, turns) {
   const state = ["cut", "slow"].find((it) => allAre(linksOut(nodesIn(region)), it)) ?? "working";
   const arc = `A${RADIUS} ${RADIUS} 0 ${Number(last - first > 0.5)} 1 ${onCircle(last, RADIUS)}`;
   const width = 26 + 11 * region.length;
-  const [x, y] = onCircle((first + last) / 2, RADIUS + 68);
+  const [x, y] = onCircle((first + last) / 2, RADIUS + 76);
   const transform = `translate(${Math.sign(x) * Math.min(Math.abs(x), 243 - width / 2)} ${y})`;
   const pill = (kind, margin) => svg("rect", {
     class: kind, x: -width / 2 - margin, y: -17 - margin, width: width + 2 * margin, height: 34 + 2 * margin, rx: 9,
