@@ -10,7 +10,7 @@ SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := build
 .PHONY: build install deb planted report caught demo quick test test-rust test-e2e test-long upgrade model check fix
-.PHONY: bench doc book help binary wheel npm clients build-tests previous prepare prepare-lints
+.PHONY: bench doc book help binary wheel npm clients build-tests previous prepare prepare-lints test-all test-doors
 
 export CARGO_TARGET_DIR := $(abspath $(or $(CARGO_TARGET_DIR),target))
 export PATH := $(PATH):$(HOME)/.cargo/bin
@@ -30,8 +30,11 @@ CARGO_TEST := RUSTC_WRAPPER="$(or $(RUSTC_WRAPPER),$(CURDIR)/scripts/rustc-for-t
 	cargo test --workspace --exclude quorate-python --release $(LOCKED)
 BASE := HEAD
 SEEDS := 20000
-PYTEST := QUORATE="$(BINARY)" NODE_PATH="$(CARGO_TARGET_DIR)/doors/node_modules" \
-	"$(CARGO_TARGET_DIR)/doors/venv/bin/python" -B -m pytest
+# End-to-end tests mostly wait, so even two cores serve several of them.
+WORKERS := 3
+DONE :=
+PYTEST := QUORATE="$(BINARY)" NODE_PATH="$(CARGO_TARGET_DIR)/e2e/node_modules" \
+	"$(CARGO_TARGET_DIR)/e2e/venv/bin/python" -B -m pytest
 
 build: binary ## build the binary and print its path (the default)
 	@echo "$(BINARY)"
@@ -67,16 +70,20 @@ demo: binary ## run a real cluster with a prompt; ARGS='--nodes 5' and the like 
 quick: prepare-lints ## check the uncommitted change, or all since the commit BASE; ARGS choose other tests
 	@scripts/check-change "$(BASE)" $(ARGS) </dev/null
 
-test: test-e2e ## run all tests but the upgrade and the long ones
-	@$(MAKE) --no-print-directory test-rust
-
-test-rust: prepare ## run the tests that are written in Rust
+test: prepare ## run the tests that need only what the build needs: those in Rust, with real processes too
 	$(CARGO_TEST) --no-fail-fast </dev/null
 
-test-e2e: binary clients ## test the Redis door, HTTP and the console with real clients; ARGS='-k http' goes to pytest
-	@scripts/prepare --doors </dev/null
-	$(PYTEST) tests/e2e --ignore tests/e2e/operations/test_upgrade.py $(ARGS) </dev/null
+# A suite that fails does not hide the other. .ci/run names in DONE the targets that it makes itself.
+test-all: ## run those, and the end-to-end tests
+	@$(MAKE) --no-print-directory --keep-going $(DONE:%=--assume-old=%) test test-e2e
 
+test-e2e: binary clients ## test with browsers, other languages, Redis libraries and packages; ARGS go to pytest
+	@scripts/prepare --e2e </dev/null
+	@scripts/prepare --scripts </dev/null
+	$(PYTEST) tests/e2e --ignore tests/e2e/operations/test_upgrade.py --numprocesses $(WORKERS) $(ARGS) </dev/null
+
+# Released names.
+test-rust: test
 test-doors: test-e2e
 
 test-long: binary model ## run what takes hours: all models, SEEDS of each workload, the catalogue, API and install
@@ -90,7 +97,7 @@ test-long: binary model ## run what takes hours: all models, SEEDS of each workl
 	scripts/check-install </dev/null
 
 upgrade: binary ## take real nodes from the last release, or from the commit PREVIOUS, to this binary and back
-	@scripts/prepare --doors </dev/null
+	@scripts/prepare --e2e </dev/null
 	@previous=$$(scripts/build-release $(PREVIOUS) </dev/null); \
 		QUORATE_PREVIOUS=$$previous $(PYTEST) tests/e2e/operations/test_upgrade.py $(ARGS) </dev/null
 

@@ -288,8 +288,9 @@ impl Running {
     ///
     /// # Errors
     /// The store could not be closed; the next start recovers it.
-    pub async fn stop(self) -> Result<(), ServeError> {
-        stop(&self.0.server).await
+    pub fn stop(self) -> BoxFuture<'static, Result<(), ServeError>> {
+        // Boxed, so that the caller's crate does not compile the node again.
+        Box::pin(async move { stop(&self.0.server).await })
     }
 }
 

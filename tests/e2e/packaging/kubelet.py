@@ -269,6 +269,8 @@ class Pod:
         if ".deb ca-certificates" in (ROOT / "packaging/Containerfile").read_text():
             yield "/etc/ssl/certs", "/etc/ssl/certs", "ro"
         yield os.path.abspath(os.environ["QUORATE"]), "/opt/quorate", "ro"
+        libraries = subprocess.check_output(["ldd", os.environ["QUORATE"]], text=True)
+        yield from ((folder, folder, "ro") for folder in re.findall(r"=> (.*)/librocksdb", libraries))
         yield self.kubelet.home / "hosts", "/etc/hosts", "ro"
         volumes = {volume["name"]: volume for volume in self.spec.get("volumes", [])}
         for mount in self.container.get("volumeMounts", []):

@@ -46,6 +46,7 @@ def test_the_threat_model_names_the_tests_that_there_are():
     assert set(re.findall(r"`(test_\w+)`", read("threat-model.md"))) <= set(globals())
 
 
+@pytest.mark.alone
 @pytest.mark.parametrize("tls", [True, False])
 def test_a_packet_capture_shows_no_plain_text(tmp_path, tls):
     """Without TLS the same capture shows all of it."""
