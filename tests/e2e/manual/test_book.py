@@ -142,7 +142,7 @@ def test_somebody_runs_the_commands_of_a_page(name):
 def test_commands_that_build_name_what_exists(name):
     in_prose = re.findall(r"`([^`\n]+)`", read(name))
     for command in filter(BUILDS.match, shell_commands(name) + in_prose):
-        if target := re.match(r"make (?:-s )?([a-z-]+)", command):
+        if target := re.match(r"make (?:-s )?([a-z0-9-]+)", command):
             assert f"\n{target[1]}:" in (ROOT / "Makefile").read_text(), command
         if target := re.match(r"scripts/fuzz (\w+)", command):
             assert any([*ROOT.glob(f"{crate}fuzz/*/{target[1]}.rs")] for crate in ("", "*/")), command
@@ -166,7 +166,8 @@ def test_commands_within_sentences_name_what_exists():
     unknown = []
     for command in set(re.findall(r"`quorate\s([^`]+)`", prose)):
         words = re.match(r"(?:(?:node|region|bucket|config|backup|user|quota)\s)?(?:[a-z][a-z-]*)?", command)[0].split()
-        known = subprocess.run([os.environ["QUORATE"], *words, "--help"], capture_output=True, text=True)
+        words = command.split() if words == ["help"] else [*words, "--help"]
+        known = subprocess.run([os.environ["QUORATE"], *words], capture_output=True, text=True)
         if known.returncode or any(option not in known.stdout for option in re.findall(r"--[a-z-]+", command)):
             unknown.append(command)
     assert not unknown
