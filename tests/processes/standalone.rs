@@ -21,7 +21,7 @@ struct Machine {
 impl Machine {
     fn new() -> Self {
         let [a, b, c] = [(); 3].map(|()| rand::random_range(1..255));
-        Self { home: TempDir::new().unwrap(), host: format!("127.{a}.{b}.{c}") }
+        Self { home: TempDir::new().expect("a directory"), host: format!("127.{a}.{b}.{c}") }
     }
 
     fn command(&self, line: &str) -> Command {
@@ -51,9 +51,10 @@ impl Machine {
 
     /// Sends requests after which the node hangs up, and returns its answers.
     async fn exchange(&self, port: u16, requests: &str) -> String {
-        let (mut stream, mut answers) = (TcpStream::connect((&*self.host, port)).await.unwrap(), String::new());
-        stream.write_all(requests.as_bytes()).await.unwrap();
-        stream.read_to_string(&mut answers).await.unwrap();
+        let mut stream = TcpStream::connect((&*self.host, port)).await.expect("the node listens");
+        let mut answers = String::new();
+        stream.write_all(requests.as_bytes()).await.expect("the node reads");
+        stream.read_to_string(&mut answers).await.expect("the node answers");
         answers
     }
 }
@@ -65,7 +66,7 @@ async fn a_node_without_a_file_keeps_its_data_and_serves_redis_and_http() {
     machine.until("put greeting hello").await;
     machine.run("server --set node.listen=HOST:7400").await.exits(1).says("--set redis.address=");
     let log = server.kill().await;
-    assert!(log.contains(machine.home.path().join(".local/share/quorate/n1").to_str().unwrap()), "{log}");
+    assert!(log.contains(machine.home.path().join(".local/share/quorate/n1").to_str().expect("UTF-8")), "{log}");
 
     let _server = machine.start(1, "");
     assert_eq!(machine.until("get greeting").await.text(), "hello");
@@ -86,9 +87,9 @@ async fn it_grows_into_a_cluster_and_is_rebuilt_when_its_directory_is_lost() {
     first.kill().await;
     assert_eq!(machine.until("get greeting").await.text(), "hello");
 
-    fs::remove_dir_all(machine.home.path().join(".local/share/quorate/n1")).unwrap();
+    fs::remove_dir_all(machine.home.path().join(".local/share/quorate/n1")).expect("removed");
     let shown = machine.run("config show --set node.listen=HOST:7400").await.exits(0);
-    fs::write(machine.home.path().join("n1.toml"), shown.text()).unwrap();
+    fs::write(machine.home.path().join("n1.toml"), shown.text()).expect("written");
     machine.run("server --config n1.toml --auto").await.exits(2).says("lists no other node to ask");
     let _rebuilt = machine.start(1, "");
     assert_eq!(machine.until("get greeting --level all").await.text(), "hello");
@@ -110,7 +111,7 @@ async fn a_certificate_must_name_each_listener_and_a_user_needs_the_right() {
     let (machine, _room) = (Machine::new(), room_for(1).await);
     let options = "--set tls.directory=tls --set http.address=127.0.0.1:0";
     let shown = machine.run(&format!("config show --set node.listen=HOST:7400 {options}")).await.exits(0);
-    fs::write(machine.home.path().join("n1.toml"), shown.text()).unwrap();
+    fs::write(machine.home.path().join("n1.toml"), shown.text()).expect("written");
     let check = async || machine.run("config check --config n1.toml").await.exits(0);
     check().await.says("cannot use tls/authority.pem");
     machine.run("cert n1=HOST").await.exits(0);
