@@ -135,7 +135,7 @@ book: ## build the documentation as a site, and print the path of its first page
 	@scripts/build-book "$(CARGO_TARGET_DIR)/mdbook/bin/mdbook" "$(CARGO_TARGET_DIR)/book" </dev/null
 
 help: ## list the targets
-	@sed -n 's/^\([a-z-]*\):.* ## \(.*\)/  \1\t\2/p' Makefile | expand -t 14
+	@sed -n 's/^\([a-z0-9-]*\):.* ## \(.*\)/  \1\t\2/p' Makefile | expand -t 14
 
 binary: prepare
 	@[[ -e "$(BINARY)" ]] || echo 'quorate: the first build takes some minutes' >&2
