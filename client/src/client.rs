@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use quorate_protocol::admission::quota::{Payer, Usage};
 use quorate_protocol::admission::users::UserName;
@@ -628,7 +628,11 @@ impl Inner {
     }
 
     /// Learns the topology from the first node that tells it, those that answer before those that failed lately.
-    pub(crate) async fn refresh(&self) -> bool {
+    pub(crate) fn refresh(&self) -> BoxFuture<'_, bool> {
+        Box::pin(self.learn_topology())
+    }
+
+    async fn learn_topology(&self) -> bool {
         let _turn = self.refreshing.lock().await;
         let before = self.snapshot.load_full();
         if let Some(node) = &self.link_settings.local {

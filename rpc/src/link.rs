@@ -81,6 +81,12 @@ pub async fn pause(network: &dyn Network, address: &str, cluster: &str, ms: u64)
 struct Greeted(Stream);
 
 fn key_value(Greeted(stream): Greeted) -> KeyValueClient {
+    calls_over(stream)
+}
+
+/// Starts the client's side of a connection whose hello was welcomed.
+#[must_use]
+pub fn calls_over(stream: Stream) -> KeyValueClient {
     KeyValueClient::new(client::Config::default(), transport::framed(stream)).spawn()
 }
 

@@ -29,7 +29,7 @@ mod write_back;
 pub use admission::connections::{ConnectionSlot, Unread};
 pub use admission::login::open_tls;
 pub use membership::join::{JoinError, joining};
-pub use net::http::METRICS_MEDIA_TYPE;
+pub use net::http::{METRICS_MEDIA_TYPE, spawn_http};
 pub use quorate_node::admission::memory::Reservation;
 pub use quorate_node::message::GatewayInbox;
 pub use quorate_node::service::Draft;

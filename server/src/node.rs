@@ -110,7 +110,9 @@ impl Server {
 
     /// Runs a task until the node stops.
     pub(crate) fn spawn<F: Future<Output = ()> + Send + 'static>(self: &Arc<Self>, task: impl FnOnce(Arc<Self>) -> F) {
-        tokio::spawn(self.stopping.clone().run_until_cancelled_owned(task(Arc::clone(self))));
+        // Boxed, so that tokio's task is compiled once and not for each `F`.
+        let task: futures::future::BoxFuture<'static, ()> = Box::pin(task(Arc::clone(self)));
+        tokio::spawn(self.stopping.clone().run_until_cancelled_owned(task));
     }
 
     /// Makes it ready to run, and starts the coordinator's timers.

@@ -16,6 +16,7 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use arc_swap::ArcSwapOption;
+use futures::future::BoxFuture;
 use quorate_protocol::api::failure::Micros;
 use quorate_protocol::client::hedging::Verdict;
 use quorate_protocol::membership::layout::Regions;
@@ -133,7 +134,17 @@ pub(crate) struct Channel {
 
 impl Channel {
     /// Connects and runs the handshake. If `cluster` is given, the node must belong to it.
-    pub(crate) async fn open(
+    ///
+    /// The future is boxed: otherwise each crate that awaits a request would compile the whole transport again.
+    pub(crate) fn open<'a>(
+        address: &'a str,
+        cluster: Option<&'a str>,
+        settings: &'a LinkSettings,
+    ) -> BoxFuture<'a, Result<(Self, Welcome), LinkError>> {
+        Box::pin(Self::connect(address, cluster, settings))
+    }
+
+    async fn connect(
         address: &str,
         cluster: Option<&str>,
         settings: &LinkSettings,

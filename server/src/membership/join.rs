@@ -11,11 +11,11 @@ use quorate_config::Config;
 use quorate_protocol::membership::layout::{Layout, LayoutChange, LayoutRefusal, MemberChange, RebuildRefusal};
 use quorate_ring::NodeId;
 use quorate_rpc::hello::{Class, DialError, Hello, HelloError, HelloRefusal, Welcomed, connect};
-use quorate_rpc::kv::{KeyValueClient, LayoutRequest, NotChanged};
+use quorate_rpc::kv::{LayoutRequest, NotChanged};
+use quorate_rpc::link::calls_over;
 use quorate_rpc::net::Network;
 use quorate_rpc::proof::PeerKey;
-use quorate_rpc::tarpc::client::{self, RpcError};
-use quorate_rpc::transport::framed;
+use quorate_rpc::tarpc::client::RpcError;
 use tokio::time::sleep;
 
 use crate::net::links::context;
@@ -133,7 +133,7 @@ pub(crate) async fn ask(
         Err(DialError::Connect(source)) => return Err(JoinError::NotConnected { address: address.to_owned(), source }),
         Err(DialError::TimedOut) => return Err(unreachable(std::io::Error::from(std::io::ErrorKind::TimedOut).into())),
     };
-    let member = KeyValueClient::new(client::Config::default(), framed(stream)).spawn();
+    let member = calls_over(stream);
     let broken = |source| JoinError::Broken { address: address.to_owned(), source };
     let key = config.cluster.secret.as_ref().map(|secret| PeerKey::new(&cluster, secret.expose()));
     let mut left = TRIES;

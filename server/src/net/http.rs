@@ -37,14 +37,23 @@ pub const METRICS_MEDIA_TYPE: &str = "application/openmetrics-text; version=1.0.
 /// Serves until the node stops.
 pub(crate) async fn run(server: Arc<Server>, listener: TcpListener) {
     let stopping = server.stopping.clone();
-    let listener = Scrapers { server: Arc::clone(&server), listener };
+    let listener = Scrapers { server: Some(Arc::clone(&server)), listener };
     let routes = Router::new()
         .route("/metrics", get(metrics))
         .route("/healthz", get(|| async { "ok\n" }))
         .route("/readyz", get(ready))
         .with_state(server);
-    let serving = axum::serve(listener, routes).with_graceful_shutdown(async move { stopping.cancelled().await });
-    if let Err(error) = serving.await {
+    serve(listener, routes, stopping.cancelled_owned().boxed()).await;
+}
+
+/// Serves `routes` in the background `until` that future ends, for a process that is not a node, or not yet.
+pub fn spawn_http(listener: TcpListener, routes: Router, until: BoxFuture<'static, ()>) {
+    tokio::spawn(serve(Scrapers { server: None, listener }, routes, until));
+}
+
+/// The only call of `axum::serve`: each type of listener compiles HTTP/1 and HTTP/2 again.
+async fn serve(listener: Scrapers, routes: Router, until: BoxFuture<'static, ()>) {
+    if let Err(error) = axum::serve(listener, routes).with_graceful_shutdown(until).await {
         tracing::error!(%error, "metrics are no longer served");
     }
 }
@@ -60,7 +69,7 @@ pub(crate) fn run_while_waiting(listener: &TcpListener, waiting: watch::Receiver
     };
     let routes = Router::new().route("/healthz", get(|| async { "ok\n" })).route("/readyz", get(not_ready));
     let has_ended = async move { drop(ended.wait_for(|_| false).await) };
-    tokio::spawn(axum::serve(listener, routes).with_graceful_shutdown(has_ended).into_future());
+    spawn_http(listener, routes, has_ended.boxed());
     Ok(())
 }
 
@@ -75,9 +84,9 @@ async fn ready(State(server): State<Arc<Server>>) -> (StatusCode, String) {
     }
 }
 
-/// A listener that gives each connection a slot.
+/// A listener that gives each connection a slot of the node, if there is one.
 struct Scrapers {
-    server: Arc<Server>,
+    server: Option<Arc<Server>>,
     listener: TcpListener,
 }
 
@@ -89,10 +98,13 @@ impl axum::serve::Listener for Scrapers {
         loop {
             match self.listener.accept().await {
                 Ok((stream, caller)) => {
-                    let permit = self.server.connections.enter(CallerKind::Scraper, caller).await;
+                    let Some(server) = &self.server else {
+                        return (Scraper { stream, evicted: Fuse::terminated(), _permit: None }, caller);
+                    };
+                    let permit = server.connections.enter(CallerKind::Scraper, caller).await;
                     let slot = Arc::clone(permit.slot());
                     let evicted = async move { slot.evicted().await }.boxed().fuse();
-                    return (Scraper { stream, evicted, _permit: permit }, caller);
+                    return (Scraper { stream, evicted, _permit: Some(permit) }, caller);
                 }
                 Err(error) => {
                     tracing::warn!(%error, "connection for metrics could not be accepted");
@@ -111,7 +123,7 @@ impl axum::serve::Listener for Scrapers {
 struct Scraper {
     stream: TcpStream,
     evicted: Fuse<BoxFuture<'static, ()>>,
-    _permit: Permit,
+    _permit: Option<Permit>,
 }
 
 impl Scraper {

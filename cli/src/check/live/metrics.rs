@@ -15,7 +15,7 @@ use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 use quorate_checker::staleness::BOUNDS;
 use quorate_lab::level::Levels;
-use quorate_server::METRICS_MEDIA_TYPE;
+use quorate_server::{METRICS_MEDIA_TYPE, spawn_http};
 use tokio::net::TcpListener;
 
 use super::ROUND_MAX;
@@ -86,7 +86,7 @@ impl Metrics {
             encode(&mut text, &registry).expect("a string takes any text");
             std::future::ready(([(CONTENT_TYPE, METRICS_MEDIA_TYPE)], text))
         };
-        tokio::spawn(axum::serve(listener, Router::new().route("/metrics", get(render))).into_future());
+        spawn_http(listener, Router::new().route("/metrics", get(render)), Box::pin(std::future::pending()));
         Ok(address)
     }
 
