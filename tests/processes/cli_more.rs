@@ -11,7 +11,7 @@ use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
 use crate::support::cli::{Ran, quorate, run};
-use crate::support::cluster::{BINARY, N1, N2, N3, TestCluster, faulty, spec};
+use crate::support::cluster::{BINARY, N1, N2, N3, TestCluster, spec, unnoticed};
 use crate::support::wait::{PATIENCE, eventually, seen};
 
 fn text(path: &Path) -> &str {
@@ -121,23 +121,16 @@ async fn a_session_that_cannot_be_kept_is_found_out_before_anything_is_sent() {
 /// A put whose coordinator stored it and then waited in vain for another replica. Its time is enough for the retry to
 /// wait until no sending of the first try can begin any more.
 async fn unknown_put(cluster: &mut TestCluster) -> Ran {
-    let alone = [N1, N2, N3].map(|node| BTreeSet::from([node]));
-    for _ in 0..5 {
-        cluster.partition(&alone).await.unwrap_or_else(|error| panic!("{error}"));
-        let ran = cluster.cli(&["put", "k", "it's mine", "--level", "quorum", "--timeout", "1s"]).await;
-        cluster.heal().await.unwrap_or_else(|error| panic!("{error}"));
-        cluster.wait_until_connected().await.unwrap_or_else(|error| panic!("{error}"));
-        // Exit 6: the nodes had noticed the partition by then and sent nothing.
-        if ran.code != Some(6) {
-            return ran.exits(7);
-        }
-    }
-    panic!("the nodes notice every partition before a put");
+    cluster.stop(N3).await;
+    let ran = cluster.cli(&["put", "k", "it's mine", "--level", "all", "--timeout", "8s"]).await;
+    cluster.resume(N3).await.unwrap_or_else(|error| panic!("{error}"));
+    cluster.wait_until_connected().await.unwrap_or_else(|error| panic!("{error}"));
+    ran.exits(7)
 }
 
 #[tokio::test]
 async fn an_unknown_outcome_is_retried_by_the_command_that_the_error_shows() {
-    let mut cluster = TestCluster::start(faulty(3)).await;
+    let mut cluster = TestCluster::start(ClusterSpec { settings: vec![unnoticed()], ..spec(3) }).await;
     let unknown = unknown_put(&mut cluster).await.says("outcome unknown").says("under its id");
     let shown =
         unknown.stderr.lines().find(|line| line.contains("--op-id")).unwrap_or_else(|| panic!("{unknown}")).trim();
