@@ -90,6 +90,14 @@ def test_ten_commands_lead_to_a_write_through_tls(machine):
     machine(end)
 
 
+def test_a_user_runs_a_node_without_a_file(machine):
+    machine("dpkg --install quorate_*.deb && install -d -o nobody /tmp/home")
+    machine("systemd-run --unit alone --uid nobody --setenv HOME=/tmp/home quorate server")
+    eventually(lambda: machine.run("quorate put greeting hello").returncode == 0)
+    machine("systemctl restart alone")
+    assert eventually(lambda: machine.run("quorate get greeting").stdout.strip()) == "hello"
+
+
 def test_the_unit_runs_a_node_from_its_first_start_to_the_purge(machine):
     certificates, install, first_start, join = blocks("On real machines")
     upgrade, purge = blocks("Upgrade and remove")
