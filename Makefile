@@ -11,6 +11,7 @@ SHELL := /bin/bash
 .DEFAULT_GOAL := build
 .PHONY: build install deb planted report caught demo quick test test-rust test-e2e test-long upgrade model check fix
 .PHONY: bench doc book help binary wheel npm clients build-tests previous prepare prepare-lints test-all test-doors
+.PHONY: test-slow
 
 export CARGO_TARGET_DIR := $(abspath $(or $(CARGO_TARGET_DIR),target))
 export PATH := $(PATH):$(HOME)/.cargo/bin
@@ -26,8 +27,8 @@ QUIET := $(if $(findstring s,$(firstword -$(MAKEFLAGS))),--quiet)
 LOCKED := $(if $(CI),--locked)
 
 # Whoever has a wrapper, such as sccache, keeps it.
-CARGO_TEST := RUSTC_WRAPPER="$(or $(RUSTC_WRAPPER),$(CURDIR)/scripts/rustc-for-tests)" \
-	cargo test --workspace --exclude quorate-python --release $(LOCKED)
+FOR_TESTS := RUSTC_WRAPPER="$(or $(RUSTC_WRAPPER),$(CURDIR)/scripts/rustc-for-tests)"
+CARGO_TEST := $(FOR_TESTS) cargo test --release $(LOCKED)
 BASE := HEAD
 SEEDS := 20000
 # End-to-end tests mostly wait, so even two cores serve several of them.
@@ -70,12 +71,15 @@ demo: binary ## run a real cluster with a prompt; ARGS='--nodes 5' and the like 
 quick: prepare-lints ## check the uncommitted change, or all since the commit BASE; ARGS choose other tests
 	@scripts/check-change "$(BASE)" $(ARGS) </dev/null
 
-test: prepare ## run the tests that need only what the build needs: those in Rust, with real processes too
-	$(CARGO_TEST) --no-fail-fast </dev/null
+test: binary ## run the tests that need only what the build needs: those in Rust, with real processes too
+	$(FOR_TESTS) scripts/run-tests --release $(LOCKED) </dev/null
 
-# A suite that fails does not hide the other. .ci/run names in DONE the targets that it makes itself.
-test-all: ## run those, and the end-to-end tests
-	@$(MAKE) --no-print-directory --keep-going $(DONE:%=--assume-old=%) test test-e2e
+test-slow: prepare ## run the two slowest tests in Rust: the search for all planted bugs, and 5,000 joins
+	$(CARGO_TEST) --no-fail-fast --lib --test movement -- --ignored every_planted_bug join_and_leave_move </dev/null
+
+# A suite that fails does not hide the others. .ci/run names in DONE the targets that it makes itself.
+test-all: ## run both, and the end-to-end tests
+	@$(MAKE) --no-print-directory --keep-going $(DONE:%=--assume-old=%) test test-slow test-e2e
 
 test-e2e: binary clients ## test with browsers, other languages, Redis libraries and packages; ARGS go to pytest
 	@scripts/prepare --e2e </dev/null
@@ -83,7 +87,7 @@ test-e2e: binary clients ## test with browsers, other languages, Redis libraries
 	$(PYTEST) tests/e2e --ignore tests/e2e/operations/test_upgrade.py --numprocesses $(WORKERS) $(ARGS) </dev/null
 
 # Released names.
-test-rust: test
+test-rust: test test-slow
 test-doors: test-e2e
 
 test-long: binary model ## run what takes hours: all models, SEEDS of each workload, the catalogue, API and install
@@ -102,7 +106,7 @@ upgrade: binary ## take real nodes from the last release, or from the commit PRE
 		QUORATE_PREVIOUS=$$previous $(PYTEST) tests/e2e/operations/test_upgrade.py $(ARGS) </dev/null
 
 model: prepare ## explore every configuration of the linearizable mode, the large ones too; takes many minutes
-	cargo test --release $(LOCKED) --package quorate-node --test model -- --include-ignored </dev/null
+	$(CARGO_TEST) --test model -- --include-ignored </dev/null
 
 check: prepare-lints ## check format and lints, also of Python, shell and JavaScript
 	cargo fmt --all --check </dev/null
@@ -137,14 +141,14 @@ book: ## build the documentation as a site, and print the path of its first page
 help: ## list the targets
 	@sed -n 's/^\([a-z0-9-]*\):.* ## \(.*\)/  \1\t\2/p' Makefile | expand -t 14
 
+binary: export BUILD_BESIDE_ROCKSDB := yes
 binary: prepare
 	@[[ -e "$(BINARY)" ]] || echo 'quorate: the first build takes some minutes' >&2
 	cargo build --release $(LOCKED) $(QUIET) </dev/null
 
 clients: prepare wheel
-	cargo build --release $(LOCKED) $(QUIET) --workspace --example driver --example cart </dev/null
+	$(FOR_TESTS) cargo build --release $(LOCKED) $(QUIET) --example driver --example cart </dev/null
 
-# .ci/run builds these two ahead, while tests run.
 build-tests: prepare
 	$(CARGO_TEST) $(QUIET) --no-run </dev/null
 

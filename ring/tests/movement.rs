@@ -108,6 +108,7 @@ fn spec(ids: &[u64], partitions: u16, zones: u64) -> RingSpec {
 }
 
 #[test]
+#[ignore = "takes a minute; `make test-all` runs it"]
 fn join_and_leave_move_less_than_one_and_a_half_of_the_ideal() {
     let movement = Movement::measure(50, 3..=12);
     assert!(movement.joins.count > 5000, "only {} changes measured", movement.joins.count);

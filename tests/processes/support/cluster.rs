@@ -23,9 +23,8 @@ pub(crate) const N1: NodeId = NodeId(1);
 pub(crate) const N2: NodeId = NodeId(2);
 pub(crate) const N3: NodeId = NodeId(3);
 
-/// Most nodes that the tests of this process have running at a time: two clusters of usual size, or one of five and one
-/// of three.
-const NODES_ALIVE_MAX: usize = 8;
+/// Most nodes that the tests of this process have running at a time: five clusters of usual size.
+const NODES_ALIVE_MAX: usize = 15;
 static ALIVE: Semaphore = Semaphore::const_new(NODES_ALIVE_MAX);
 
 /// Lines of each log that a failing test prints.
