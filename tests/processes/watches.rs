@@ -9,7 +9,7 @@ use quorate_client::{Items, Level, Read, Session, Update};
 use tokio::time::timeout;
 
 use crate::support::cluster::{N1, N2, N3, TestCluster, spec};
-use crate::support::wait::PATIENCE;
+use crate::support::wait::{PATIENCE, eventually, seen};
 
 /// What is told until all is told: keys with their only value.
 async fn told(updates: &mut Items<Update>) -> Vec<(String, Option<String>)> {
@@ -162,7 +162,13 @@ async fn ten_thousand_watchers_cost_little_memory_and_no_work_while_nothing_chan
         watches.extend(own);
     }
     let mut changes: FuturesUnordered<_> = watches.iter_mut().map(change).collect();
-    assert!(timeout(Duration::from_secs(2), changes.next()).await.is_err(), "nothing has changed");
+    eventually("the node has received all watches", async || {
+        let (_, before) = used();
+        assert!(timeout(Duration::from_secs(2), changes.next()).await.is_err(), "nothing has changed");
+        let spent = used().1 - before;
+        seen(spent < 10, spent)
+    })
+    .await;
     let (_, before) = used();
     assert!(timeout(Duration::from_secs(5), changes.next()).await.is_err(), "nothing has changed");
     let (full, after) = used();
