@@ -29,7 +29,7 @@ impl Monotonic {
 
     /// The first tick of the run at which it shows so much.
     pub(crate) fn when(self, shown: Tick) -> Tick {
-        Tick((shown.0.saturating_sub(self.ahead_micros) * MILLION).div_ceil(self.rate))
+        Tick(shown.0.saturating_sub(self.ahead_micros).saturating_mul(MILLION).div_ceil(self.rate))
     }
 }
 
