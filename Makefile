@@ -141,6 +141,7 @@ book: ## build the documentation as a site, and print the path of its first page
 help: ## list the targets
 	@sed -n 's/^\([a-z0-9-]*\):.* ## \(.*\)/  \1\t\2/p' Makefile | expand -t 14
 
+binary: export BUILD_BESIDE_ROCKSDB := yes
 binary: prepare
 	@[[ -e "$(BINARY)" ]] || echo 'quorate: the first build takes some minutes' >&2
 	cargo build --release $(LOCKED) $(QUIET) </dev/null
