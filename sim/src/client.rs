@@ -385,7 +385,9 @@ impl Client {
             underway.op = Some(op);
         }
         let first = Attempt((alone != Alone::Anew).into());
+        let sent_at = underway.machine.first_sent_at().expect("the batch was answered");
         underway.machine = self.attempts(env, &underway.intent, first, underway.deadline);
+        underway.machine.follow_batch(sent_at);
         underway.sent.clear();
         self.underway = Some(underway);
         self.step(env, ClientInput::Start);

@@ -170,7 +170,7 @@ impl Batch<'_> {
         let mut put = self.bucket.put(key, value.clone());
         if let (Alone::Again(from), Some(op)) = (alone, error.op()) {
             sleep_until(budget.clock.instant(from)).await;
-            put = put.op_id(op);
+            put = put.after_batch(op, budget.started);
         }
         let may_help = error.is_retryable() && error.retry_after().is_none() && budget.micros_left() > 0;
         (index, if may_help { put.deadline(budget.total_left()).await } else { Err(error) })

@@ -12,7 +12,7 @@ use quorate_protocol::api::collection::Command;
 use quorate_protocol::api::failure::{Outcome, Reason, Receipt};
 use quorate_protocol::api::validate::{check_commands, check_write};
 use quorate_protocol::paxos::state::Inapplicable;
-use quorate_protocol::{Access, Body, Dot, Level, OpId, Scope, ScopedLevel};
+use quorate_protocol::{Access, Body, Dot, Level, OpId, Scope, ScopedLevel, Tick};
 use quorate_rpc::kv::{Edit, WriteContext, WriteReply, WriteRequest};
 
 use crate::error::{Error, Verb};
@@ -33,12 +33,13 @@ pub struct Write {
     context: WriteContext,
     /// An edit to apply instead of writing `body`.
     command: Option<Command>,
+    batch_sent_at: Option<Tick>,
 }
 
 impl Write {
     pub(crate) fn new(target: Target, body: Body) -> Self {
         let verb = if body.value().is_some() { Verb::Put } else { Verb::Delete };
-        Self { target, verb, body, ttl: None, context: WriteContext::Blind, command: None }
+        Self { target, verb, body, ttl: None, context: WriteContext::Blind, command: None, batch_sent_at: None }
     }
 
     pub(crate) fn edit(target: Target, command: Command) -> Self {
@@ -106,6 +107,11 @@ impl Write {
         self
     }
 
+    /// Retries a write that may have been applied in a batch.
+    pub(crate) fn after_batch(self, op: OpId, sent_at: Tick) -> Self {
+        Self { batch_sent_at: Some(sent_at), ..self.op_id(op) }
+    }
+
     async fn run(self) -> Result<Written, Error> {
         let again = self.command.is_some().then(|| Box::new(self.clone()));
         let sent = self.send().await;
@@ -121,8 +127,9 @@ impl Write {
     }
 
     async fn send(self) -> Result<Written, Error> {
-        let Self { mut target, verb, body, ttl, context, command } = self;
-        let budget = target.inner.clock.budget(target.settings.deadline);
+        let Self { mut target, verb, body, ttl, context, command, batch_sent_at } = self;
+        let mut budget = target.inner.clock.budget(target.settings.deadline);
+        budget.batch_sent_at = batch_sent_at;
         let checked = body.value().map_or(Ok(()), check_value).and_then(|()| ttl.map(ttl_ms).transpose());
         let checked = check_commands(command.as_slice()).and(checked);
         let ttl_ms = checked.map_err(|reason| target.invalid(verb, None, reason))?;

@@ -38,6 +38,7 @@ impl Clock {
         Budget {
             clock: self,
             started,
+            batch_sent_at: None,
             deadline: started.after(total),
             return_micros: (total / 8).min(RETURN_MICROS_MAX),
         }
@@ -49,6 +50,8 @@ impl Clock {
 pub(crate) struct Budget {
     pub(crate) clock: Clock,
     pub(crate) started: Tick,
+    /// Of a write that has failed in a batch: when that began.
+    pub(crate) batch_sent_at: Option<Tick>,
     pub(crate) deadline: Tick,
     return_micros: u64,
 }

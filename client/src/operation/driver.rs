@@ -476,6 +476,9 @@ pub(crate) async fn drive<R: Request>(
     let options =
         AttemptOptions { silence_micros, begin_micros: inner.options.begin_micros.max(first_round), ..inner.options };
     let mut machine = Attempts::new(options, nodes, request.nature(), request.first_attempt(), budget.deadline, seed);
+    if let Some(sent_at) = budget.batch_sent_at {
+        machine.follow_batch(sent_at);
+    }
     // A write that must connect first would miss a short start deadline.
     let is_ready = || !request.nature().has_start_deadline() || candidates[0].live().is_some();
     let is_hedged =

@@ -56,6 +56,7 @@ async fn of_writes_that_share_a_call_only_those_that_failed_are_sent_again() {
         (sent[1].op, Attempt(1), Attempt(0))
     );
     assert!(Some(cluster.tick()) > sent[1].begin_by, "it was sent again while the first could still begin");
+    assert!(again(1).attempt.age_micros().is_some(), "without its age, wall clocks would decide what it replaces");
 }
 
 #[tokio::test]

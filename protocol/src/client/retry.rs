@@ -291,6 +291,8 @@ pub struct Attempts {
     candidates: Vec<NodeId>,
     nature: Nature,
     first: Attempt,
+    /// Of an operation that goes on from a batch: when that was first sent.
+    batch_sent_at: Option<Tick>,
     deadline: Tick,
     seed: u64,
     sent: Vec<Sent>,
@@ -333,6 +335,7 @@ impl Attempts {
             candidates,
             nature,
             first,
+            batch_sent_at: None,
             deadline,
             seed,
             sent: Vec::new(),
@@ -348,6 +351,11 @@ impl Attempts {
             last: None,
             over: false,
         }
+    }
+
+    /// The operation was first sent in a batch, not before this tick. Its retries can then tell their age.
+    pub fn follow_batch(&mut self, sent_at: Tick) {
+        self.batch_sent_at = Some(sent_at);
     }
 
     /// Hedges the operation, with checks at this interval, if it can be sent twice.
@@ -594,8 +602,8 @@ impl Attempts {
         let before_deadline = Tick(self.deadline.0.saturating_sub(1));
         let begin_by = self.nature.has_start_deadline().then(|| now.after(self.begin_micros).min(before_deadline));
         self.sent.push(Sent { to, at: now, attempt: self.attempt, status: Status::InFlight, begin_by });
-        let tells_age = self.nature == Nature::Announced && !self.first.is_retry();
-        let age = begin_by.filter(|_| tells_age).map(|at| at.since(self.sent[0].at));
+        let since = if self.first.is_retry() { self.batch_sent_at } else { Some(self.sent[0].at) };
+        let age = begin_by.zip(since).filter(|_| self.nature == Nature::Announced).map(|(at, since)| at.since(since));
         let attempt = age.map_or(self.attempt, |micros| self.attempt.aged(micros));
         out.push(ClientEffect::Send { sending, to, attempt, begin_by });
         // An attempt that may take this long for its first round needs as long for its second.
@@ -644,6 +652,12 @@ impl Attempts {
     pub fn has_outstanding(&self) -> bool {
         let is_outstanding = |sent: &Sent| matches!(sent.status, Status::InFlight | Status::Unknown);
         !self.options.options.has(Defect::ConfirmedWhileOutstanding) && self.sent.iter().any(is_outstanding)
+    }
+
+    /// When its first attempt was sent.
+    #[must_use]
+    pub fn first_sent_at(&self) -> Option<Tick> {
+        self.sent.first().map(|sent| sent.at)
     }
 
     /// What its attempts may still do. Asked when the operation is over.
