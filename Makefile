@@ -41,9 +41,10 @@ build: binary ## build the binary and print its path (the default)
 	@echo "$(BINARY)"
 
 # It shares all that is compiled, but has a target directory of its own, so it never replaces the sound binary.
+# Only the command line is compiled again, without optimisation: no operation of a node passes through it.
 planted: prepare ## build a binary whose nodes can be told to break a rule (--bug NAME), and print its path
 	CARGO_BUILD_BUILD_DIR="$(CARGO_TARGET_DIR)" cargo build --release $(LOCKED) $(QUIET) --features planted-bugs \
-		--target-dir "$(CARGO_TARGET_DIR)/planted" </dev/null
+		--config profile.release.package.quorate-cli.opt-level=0 --target-dir "$(CARGO_TARGET_DIR)/planted" </dev/null
 	@install -D "$(CARGO_TARGET_DIR)/planted/release/quorate" "$(BINARY)-planted"
 	@echo "$(BINARY)-planted"
 
