@@ -141,7 +141,7 @@ impl Graph {
     fn resolve() -> Self {
         let metadata = MetadataCommand::new()
             .manifest_path(root().join("Cargo.toml"))
-            .other_options(["--locked", "--offline", "--filter-platform", &host()].map(str::to_owned))
+            .other_options(["--locked", "--filter-platform", &host()].map(str::to_owned))
             .exec()
             .expect("cargo knows the workspace");
         let key = |id: &PackageId| id.repr.clone();

@@ -116,7 +116,7 @@ impl Features {
         let mut command = Command::new(cargo);
         command
             .current_dir(root())
-            .args(["tree", "--locked", "--offline", "--prefix", "none", "--format", "{p}\t{f}"])
+            .args(["tree", "--locked", "--prefix", "none", "--format", "{p}\t{f}"])
             .args(selection);
         let output = command.output().expect("cargo runs");
         assert!(output.status.success(), "cargo tree: {}", String::from_utf8_lossy(&output.stderr));
