@@ -147,7 +147,9 @@ binary: prepare
 	@[[ -e "$(BINARY)" ]] || echo 'quorate: the first build takes some minutes' >&2
 	cargo build --release $(LOCKED) $(QUIET) </dev/null
 
-clients: prepare wheel
+# The wheel shares few libraries with the binary, and optimising them takes longer than its tests.
+clients: prepare
+	@CARGO_PROFILE_RELEASE_OPT_LEVEL=0 $(MAKE) --no-print-directory wheel
 	$(FOR_TESTS) cargo build --release $(LOCKED) $(QUIET) --example driver --example cart </dev/null
 
 build-tests: prepare
