@@ -19,7 +19,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use parking_lot::Mutex;
-use quorate_protocol::api::failure::{Failure, Outcome, Reason, Receipt};
+use quorate_protocol::api::failure::{Failure, Outcome, Reason, Receipt, ReplicaStatus};
 use quorate_protocol::api::since;
 use quorate_protocol::client::hedging::{Verdict, gains_from_hedge};
 use quorate_protocol::client::op_ids::RequestSlots;
@@ -421,7 +421,7 @@ impl Request for ScanRequest {
 #[derive(Clone, Debug)]
 pub(crate) struct Ended {
     pub(crate) outcome: Outcome,
-    /// The last failure from a coordinator. An earlier one stays if only it names replicas that hold the write.
+    /// The last failure from a coordinator. An earlier one stays if it says more.
     pub(crate) failure: Option<(NodeId, Failure)>,
     pub(crate) unreached: Vec<Unreached>,
     /// Nodes that it was sent to and that did not answer.
@@ -725,9 +725,14 @@ impl AttemptLog<'_> {
     }
 }
 
-/// True if only the earlier failure names replicas that hold the write, as when a retry reached no replica.
+/// True if only the earlier failure names replicas that hold the write, as when a retry reached no replica. Also if it
+/// names a full disk, and the deadline has cut the later attempt short.
 fn is_more_informative(earlier: &Failure, later: &Failure) -> bool {
-    earlier.outcome == Outcome::Unknown && earlier.answered().next().is_some() && later.answered().next().is_none()
+    let is_unknown = earlier.outcome == Outcome::Unknown;
+    let is_full = earlier.replicas.iter().any(|it| it.status == ReplicaStatus::Refused(Refusal::DiskFull));
+    let is_cut_short = matches!(later.reason, Reason::TimedOut { .. }) && earlier.outcome == later.outcome;
+    (is_unknown && earlier.answered().next().is_some() && later.answered().next().is_none())
+        || (is_full && is_cut_short)
 }
 
 /// The operation's timers, behind one sleeper.

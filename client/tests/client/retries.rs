@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use quorate_client::{AttemptOptions, Client, ClientBuilder, Error, Level, NodeId, OpId, Outcome, Reason};
 use quorate_protocol::Attempt;
-use quorate_protocol::api::failure::Failure;
+use quorate_protocol::api::failure::{Failure, ReplicaReport, ReplicaStatus};
 use quorate_protocol::replica::Refusal;
 use tokio::sync::oneshot;
 
@@ -357,4 +357,17 @@ async fn nobody_waits_for_a_node_that_has_just_failed() {
         client.bucket(SINGLE).put(&key, "v").await.expect("the other node does it");
     }
     assert!(started.elapsed() < connect_timeout, "{:?}", started.elapsed());
+}
+
+#[tokio::test]
+async fn a_later_time_out_does_not_hide_a_full_disk() {
+    let cluster = Cluster::start(3).await;
+    let client = cluster.client().await;
+    let status = ReplicaStatus::Refused(Refusal::DiskFull);
+    let report = ReplicaReport { node: NodeId(2), status, micros: 1, stale: false, repaired: false, hinted: false };
+    let full = Failure { replicas: vec![report], ..Failure::refused(Reason::Unavailable { needed: 2, answered: 1 }) };
+    let late = (0..1_000).map(|_| refused(Reason::TimedOut { needed: 2, answered: 1 }));
+    cluster.script([Script::Fail(full)].into_iter().chain(late));
+    let error = client.get("k").deadline(Duration::from_secs(3)).await.expect_err("every attempt fails");
+    assert!(error.to_string().contains("has no disk space left"), "{error}");
 }
