@@ -22,13 +22,15 @@ mod pass;
 mod place;
 mod prune;
 mod restore;
+mod resume;
 mod scan;
 mod snapshot;
 
+use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 
 use bytesize::ByteSize;
-use clap::{Args, Subcommand};
+use clap::{ArgGroup, Args, Subcommand};
 use quorate_protocol::BucketName;
 use quorate_protocol::replica::record::WriteMode;
 use quorate_ring::Copies;
@@ -63,8 +65,10 @@ enum What {
         place: String,
         #[command(flatten)]
         how: create::How,
+        #[command(flatten)]
+        rule: prune::Rule,
     },
-    /// Shows the backups, and which earlier ones each needs.
+    /// Shows the backups, which earlier ones each needs, and whether files are missing.
     List {
         /// A directory, or s3://BUCKET/PREFIX.
         place: String,
@@ -77,20 +81,26 @@ enum What {
     Restore {
         #[command(flatten)]
         which: Which,
-        /// Begin again after a restore that did not end: the cluster need not be empty.
-        #[arg(long)]
-        again: bool,
+        #[command(flatten)]
+        mode: restore::Mode,
         #[command(flatten)]
         extract: extract::Extract,
         #[command(flatten)]
         secret: Secret,
     },
     /// Deletes the backups that no rule keeps, and that no kept one needs. Needs no cluster.
+    ///
+    /// Each cluster keeps a backup that restores: the command first reads that one to its end.
+    #[command(group = ArgGroup::new("what_goes").required(true).multiple(true)
+        .args(["keep_last", "keep_within", "retire"]))]
     Prune {
         /// A directory, or s3://BUCKET/PREFIX.
         place: String,
         #[command(flatten)]
         rule: prune::Rule,
+        /// Delete all backups of the cluster that made this backup. Refused for the cluster of the newest backup.
+        #[arg(long, value_name = "NUMBER", value_parser = numbers::positive)]
+        retire: Option<NonZeroU32>,
         /// Only show which backups would go.
         #[arg(long)]
         dry_run: bool,
@@ -118,7 +128,8 @@ enum BackupError {
     #[error("there is no such backup; `quorate backup list` shows those that there are")]
     NoBackup,
     #[error(
-        "{file} is {what}: this backup cannot be restored; `quorate backup create --full` makes one that needs no other"
+        "{file} is {what}: this backup cannot be restored; `quorate backup list` shows the others, and --backup \
+         chooses one"
     )]
     Damaged { file: String, what: &'static str },
     #[error("{file} has backup format {found}, and this version reads formats up to {}", archive::FORMAT)]
@@ -132,21 +143,24 @@ enum BackupError {
          so that no old node and no old context is taken for a new one"
     )]
     SameCluster(String),
-    #[error(
-        "bucket {0} has keys: restore into an empty cluster, or with --again after a restore that did not end; that \
-         overwrites newer values"
-    )]
+    #[error("bucket {0} has keys: restore into an empty cluster, or with --again after a restore that was interrupted")]
     NotEmpty(String),
+    #[error(
+        "the target has data that no restore of this backup has written: {0}. Nothing was changed. Restore beside it \
+         with --bucket and --into, or add --overwrite to lose what differs"
+    )]
+    Changed(String),
+    #[error("that cluster has made the newest backup, {0}, so it is not retired; nothing was deleted")]
+    NotRetired(u32),
+    #[error("{0}: say with --backup which one is to replace the data; nothing was changed")]
+    Unclear(String),
     #[error("after the restore the cluster holds other values than the backup: has somebody else written to it?")]
     Differs,
     #[error("all is restored but these collections, which are beyond the size limit: {0}")]
     LeftOut(String),
-    #[error(
-        "{file} is {what}: a restore does not need it, but no later backup can build on it; make the next one with \
-         --full"
-    )]
+    #[error("{file} is {what}: a restore does not need it, but no later backup can build on it")]
     DamagedIndex { file: String, what: &'static str },
-    #[error("the backup has no keys in {0}")]
+    #[error("the backup has no keys in {0}, or only expired ones")]
     NothingThere(String),
     #[error("there are keys in {0} already: name another target with --into, or have them deleted with --replace")]
     Occupied(String),
@@ -161,12 +175,13 @@ enum BackupError {
 impl From<BackupError> for CliError {
     fn from(error: BackupError) -> Self {
         use BackupError::{
-            Damaged, DamagedIndex, Differs, LeftOut, NoAdmin, NoBackup, NoPlace, NoRegions, NoRootCertificates,
-            NotEmpty, NothingThere, Occupied, OtherFormat, Overtaken, SameCluster, Store,
+            Changed, Damaged, DamagedIndex, Differs, LeftOut, NoAdmin, NoBackup, NoPlace, NoRegions,
+            NoRootCertificates, NotEmpty, NotRetired, NothingThere, Occupied, OtherFormat, Overtaken, SameCluster,
+            Store, Unclear,
         };
         let exit = match error {
             NoPlace(_) | NoBackup | OtherFormat { .. } | SameCluster(_) | NotEmpty(_) => Exit::Usage,
-            NothingThere(_) | Occupied(_) | NoRegions { .. } => Exit::Usage,
+            NothingThere(_) | Occupied(_) | NoRegions { .. } | Changed(_) | NotRetired(_) | Unclear(_) => Exit::Usage,
             Store(_) | NoRootCertificates | Overtaken(_) => Exit::Failure,
             Damaged { .. } | DamagedIndex { .. } | Differs | LeftOut(_) => Exit::CheckFailed,
             NoAdmin => Exit::Denied,
@@ -181,11 +196,15 @@ impl From<BackupError> for CliError {
 /// Exit 9 if a backup is damaged, 6 if keys cannot be read or written, 10 without the right.
 pub(crate) async fn run(command: &BackupCommand, globals: &Globals) -> Result<Exit, CliError> {
     let (manifests, said) = match &command.what {
-        What::Create { place, how } => {
-            let manifest = create::run(&Archive::open(place, true)?, how, globals).await?;
-            (vec![manifest], "made, and read back")
+        What::Create { place, how, rule } => {
+            let archive = Archive::open(place, true).await?;
+            report(&[create::run(&archive, how, globals).await?], "made, and read back", globals.output)?;
+            if rule.is_given() {
+                note_each(&prune::run(&archive, rule, None, false).await?, "deleted");
+            }
+            return Ok(Exit::Ok);
         }
-        What::List { place } => (Archive::open(place, false)?.all().await?, ""),
+        What::List { place } => return list(&Archive::open(place, false).await?, globals.output).await,
         What::Verify(which) => {
             let (archive, manifest) = which.open().await?;
             layers::verify(&archive, &manifest).await?;
@@ -194,21 +213,26 @@ pub(crate) async fn run(command: &BackupCommand, globals: &Globals) -> Result<Ex
             }
             (vec![manifest], "whole")
         }
-        What::Restore { which, again, extract, secret } => {
+        What::Restore { which, mode, extract, secret } => {
+            let said = if mode.dry_run { "ready to restore; nothing was changed" } else { "restored, and read back" };
             let (archive, manifest) = which.open().await?;
+            if which.backup.is_none() {
+                check_choice(&archive, &manifest, extract.replace || mode.overwrite).await?;
+            }
             if let Some(bucket) = &extract.bucket {
                 let keys =
-                    extract::run((&archive, &manifest), (bucket, extract), (*again, secret.key()?), globals).await?;
-                print(std::slice::from_ref(&manifest), globals.output)?;
+                    extract::run((&archive, &manifest), (bucket, extract), (*mode, secret.key()?), globals).await?;
+                print(std::slice::from_ref(&manifest), &BTreeMap::new(), globals.output)?;
                 let keys = output::Count(keys, "key");
-                output::note(format_args!("{keys} of backup {} restored, and read back", manifest.number));
+                output::note(format_args!("{keys} of backup {} {said}", manifest.number));
                 return Ok(Exit::Ok);
             }
-            restore::run(&archive, &manifest, (*again, secret.key()?), globals).await?;
-            (vec![manifest], "restored, and read back")
+            restore::run(&archive, &manifest, (*mode, secret.key()?), globals).await?;
+            (vec![manifest], said)
         }
-        What::Prune { place, rule, dry_run } => {
-            let gone = prune::run(&Archive::open(place, false)?, rule, *dry_run).await?;
+        What::Prune { place, rule, retire, dry_run } => {
+            let gone =
+                prune::run(&Archive::open(place, false).await?, rule, retire.map(NonZeroU32::get), *dry_run).await?;
             if gone.is_empty() {
                 output::note(format_args!(
                     "nothing to delete: the rule keeps each backup, or a kept one needs it. One made with \
@@ -218,16 +242,45 @@ pub(crate) async fn run(command: &BackupCommand, globals: &Globals) -> Result<Ex
             (gone, if *dry_run { "not kept, and would be deleted" } else { "deleted" })
         }
     };
-    print(&manifests, globals.output)?;
-    for manifest in manifests.iter().filter(|_| !said.is_empty()) {
-        output::note(format_args!("backup {} is {said}", manifest.number));
+    report(&manifests, said, globals.output).map(|()| Exit::Ok)
+}
+
+/// In a place that several clusters have used, the last backup may not be the one that is meant.
+async fn check_choice(archive: &Archive, last: &Manifest, destroys: bool) -> Result<(), BackupError> {
+    let (all, _) = archive.all().await?;
+    let is_rival = |it: &&Manifest| it.sum.keys > 0 && (it.cluster != last.cluster || last.sum.keys == 0);
+    let Some(other) = all.iter().rfind(is_rival) else { return Ok(()) };
+    let told =
+        |it: &Manifest| format!("backup {} has {} of {}", it.number, output::Count(it.sum.keys, "key"), it.cluster);
+    let both = format!("{}, and {}", told(last), told(other));
+    if destroys {
+        return Err(BackupError::Unclear(both));
     }
-    Ok(Exit::Ok)
+    output::note(format_args!("warning: {both}; without --backup, the last one is restored"));
+    Ok(())
+}
+
+async fn list(archive: &Archive, output: Output) -> Result<Exit, CliError> {
+    let (manifests, unreadable) = archive.all().await?;
+    let damage = archive.find_damage(&manifests).await?;
+    print(&manifests, &damage, output)?;
+    for (number, what) in damage {
+        output::note(format_args!("warning: backup {number} cannot be restored: {what}"));
+    }
+    Ok(if unreadable.is_empty() { Exit::Ok } else { Exit::CheckFailed })
+}
+
+fn report(manifests: &[Manifest], said: &str, output: Output) -> Result<(), CliError> {
+    print(manifests, &BTreeMap::new(), output).map(|()| note_each(manifests, said))
+}
+
+fn note_each(manifests: &[Manifest], said: &str) {
+    manifests.iter().for_each(|manifest| output::note(format_args!("backup {} is {said}", manifest.number)));
 }
 
 impl Which {
     async fn open(&self) -> Result<(Archive, Manifest), BackupError> {
-        let archive = Archive::open(&self.place, false)?;
+        let archive = Archive::open(&self.place, false).await?;
         let number = match self.backup {
             Some(number) => number.get(),
             None => archive.numbers().await?.pop().ok_or(BackupError::NoBackup)?,
@@ -237,14 +290,14 @@ impl Which {
     }
 }
 
-fn print(manifests: &[Manifest], output: Output) -> Result<(), CliError> {
+fn print(manifests: &[Manifest], damage: &BTreeMap<u32, String>, output: Output) -> Result<(), CliError> {
     let (mut table, mut objects) =
         (Columns::new(&["#backup", "cluster", "begun", "#keys", "#stored", "needs"]), vec![]);
     for manifest @ Manifest { number, cluster, begun, sum, index, fetched_keys, .. } in manifests {
         let ((bytes, index_bytes), needs) = (manifest.own_bytes(), manifest.needs());
         objects.push(json!({
             "number": number, "cluster": cluster, "begun": begun,
-            "keys": sum.keys, "stored_bytes": bytes, "needs": needs,
+            "keys": sum.keys, "stored_bytes": bytes, "needs": needs, "damage": damage.get(number),
             "one_instant": index.is_some(), "index_bytes": index_bytes, "fetched_keys": fetched_keys,
         }));
         let needs = needs.iter().map(u32::to_string).collect::<Vec<_>>().join(" ");
@@ -254,7 +307,7 @@ fn print(manifests: &[Manifest], output: Output) -> Result<(), CliError> {
             begun.clone(),
             sum.keys.to_string(),
             ByteSize(bytes).to_string(),
-            needs,
+            if damage.contains_key(number) { format!("{needs} (damaged)").trim_start().to_owned() } else { needs },
         ]);
     }
     if output == Output::Json {

@@ -7,7 +7,7 @@
 //!   000007/<BLAKE3 hash>.index  a pack: blocks of the index, in postcard
 //! ```
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -23,6 +23,7 @@ use super::BackupError;
 use super::index::Index;
 use super::layers::{Entry, Sum};
 use super::place::Place;
+use crate::output::note;
 
 /// Raised by every change of these files that an earlier version would misread.
 pub(crate) const FORMAT: u32 = 2;
@@ -30,7 +31,7 @@ pub(crate) const FORMAT: u32 = 2;
 /// The format of a backup without [large collections](super::collections).
 const FORMAT_MIN: u32 = 1;
 
-/// A new backup checks about so many bytes of the earlier files that it needs, chosen at random.
+/// `create` and `list` read about so many bytes of earlier files, chosen at random.
 const SAMPLE_BYTES: u64 = 8 << 20;
 
 /// A place with backups.
@@ -75,7 +76,7 @@ pub(super) struct Layer {
     pub(super) collections: Vec<Page>,
 }
 
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Page {
     hash: String,
     bytes: u64,
@@ -102,6 +103,11 @@ impl Manifest {
     pub(super) fn own_bytes(&self) -> (u64, u64) {
         let pages = self.layers.iter().filter(|layer| layer.backup == self.number).map(Layer::bytes);
         (pages.sum(), self.packs().filter(|pack| pack.backup == self.number).map(|pack| pack.bytes).sum())
+    }
+
+    /// Each page that it needs, with the backup that has written it.
+    fn pages(&self) -> impl Iterator<Item = (u32, &Page)> {
+        self.layers.iter().flat_map(|it| it.pages.iter().chain(&it.collections).map(|page| (it.backup, page)))
     }
 
     pub(super) fn packs(&self) -> impl Iterator<Item = &Pack> {
@@ -146,8 +152,8 @@ impl Layer {
 
 impl Archive {
     /// Opens a place. A directory is made if `may_make`, for its owner alone.
-    pub(super) fn open(place: &str, may_make: bool) -> Result<Self, BackupError> {
-        Ok(Self(Arc::new(Place::open(place, may_make)?)))
+    pub(super) async fn open(place: &str, may_make: bool) -> Result<Self, BackupError> {
+        Ok(Self(Arc::new(Place::open(place, may_make).await?)))
     }
 
     #[cfg(test)]
@@ -164,12 +170,50 @@ impl Archive {
         Ok(numbers)
     }
 
-    pub(super) async fn all(&self) -> Result<Vec<Manifest>, BackupError> {
-        let mut all = Vec::new();
+    /// The manifests in order, and the numbers of the damaged ones, of which it warns.
+    pub(super) async fn all(&self) -> Result<(Vec<Manifest>, BTreeSet<u32>), BackupError> {
+        let (mut all, mut damaged) = (Vec::new(), BTreeSet::new());
         for number in self.numbers().await? {
-            all.push(self.manifest(number).await?);
+            match self.manifest(number).await {
+                Err(damage @ BackupError::Damaged { .. }) => {
+                    note(format_args!("warning: {damage}. It stays until you delete that file"));
+                    damaged.insert(number);
+                }
+                read => all.push(read?),
+            }
         }
-        Ok(all)
+        Ok((all, damaged))
+    }
+
+    /// For each of these backups that needs a missing or damaged page: what is wrong. Compares the sizes of all pages,
+    /// and reads a sample.
+    pub(super) async fn find_damage(&self, manifests: &[Manifest]) -> Result<BTreeMap<u32, String>, BackupError> {
+        let mut needed = BTreeMap::<u32, BTreeSet<&Page>>::new();
+        for (backup, page) in manifests.iter().flat_map(Manifest::pages) {
+            needed.entry(backup).or_default().insert(page);
+        }
+        let (mut damaged, mut present) = (BTreeMap::new(), Vec::new());
+        for (backup, pages) in needed {
+            let sizes = self.0.list_in(&format!("{backup:06}")).await?;
+            for page in pages {
+                match sizes.get(&page.hash) {
+                    Some(bytes) if *bytes == page.bytes => present.push((backup, page)),
+                    size => _ = damaged.insert((backup, page), size.map_or("missing", |_| "damaged")),
+                }
+            }
+        }
+        present.shuffle(&mut rand::rng());
+        let mut sampled = 0;
+        while let Some((backup, page)) = present.pop().filter(|_| sampled < SAMPLE_BYTES) {
+            // A store may refuse to read what it has archived. That is no damage.
+            if let Err(BackupError::Damaged { what, .. }) = self.page(backup, page).await {
+                damaged.insert((backup, page), what);
+            }
+            sampled += page.bytes;
+        }
+        let told =
+            |(backup, page)| damaged.get(&(backup, page)).map(|it| format!("{} is {it}", page_file(backup, page)));
+        Ok(manifests.iter().filter_map(|it| Some((it.number, it.pages().find_map(told)?))).collect())
     }
 
     pub(super) async fn manifest(&self, number: u32) -> Result<Manifest, BackupError> {
@@ -207,7 +251,7 @@ impl Archive {
         files.retain(|file| file.strip_suffix(".draft").is_some_and(is_unused));
         for directory in self.0.directories().await?.into_iter().filter(|name| is_unused(name)) {
             let is_ours = |name: &String| blake3::Hash::from_hex(name.trim_end_matches(".index")).is_ok();
-            let names = self.0.list_in(&directory).await?.into_iter().filter(is_ours);
+            let names = self.0.list_in(&directory).await?.into_keys().filter(is_ours);
             files.extend(names.map(|name| format!("{directory}/{name}")));
         }
         for file in files {
@@ -275,7 +319,7 @@ impl Archive {
         (hash(&bytes) == pack.hash).then_some(()).ok_or_else(|| pack.damaged("damaged"))
     }
 
-    /// Reads the files that a backup has written. Of the earlier files that it needs, checks that all pages are there,
+    /// Reads the files that a backup has written. Of the earlier files that it needs, checks the sizes of all pages,
     /// and reads a sample.
     pub(super) async fn read_back(&self, manifest: &Manifest) -> Result<(), BackupError> {
         enum File<'a> {
@@ -284,8 +328,8 @@ impl Archive {
         }
         let mut files: Vec<_> = manifest.packs().map(|pack| (pack.backup, pack.bytes, File::Pack(pack))).collect();
         for Layer { backup, pages, collections } in manifest.layers.iter().filter(|layer| !layer.pages.is_empty()) {
-            let listed = BTreeSet::from_iter(self.0.list_in(&format!("{backup:06}")).await?);
-            for page in pages.iter().chain(collections).filter(|page| !listed.contains(&page.hash)) {
+            let sizes = self.0.list_in(&format!("{backup:06}")).await?;
+            for page in pages.iter().chain(collections).filter(|page| sizes.get(&page.hash) != Some(&page.bytes)) {
                 self.page(*backup, page).await?;
             }
             files.extend(pages.iter().chain(collections).map(|page| (*backup, page.bytes, File::Page(page))));

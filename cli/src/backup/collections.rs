@@ -4,7 +4,7 @@
 //! pages by their hashes, so the sum of a backup covers them.
 
 use bytes::Bytes;
-use quorate_client::{Bucket, Error};
+use quorate_client::{Bucket, Error, Reason};
 use quorate_protocol::api::collection::query::Query;
 use quorate_protocol::api::collection::{Collection, Kind, Outline};
 use quorate_protocol::api::snapshot::Selection;
@@ -118,6 +118,27 @@ pub(super) async fn restore(archive: &Archive, putter: &Putter, entry: &Entry) -
         }
     }
     Ok(())
+}
+
+/// Whether a key holds the first entries of a large collection and no others, as after an interrupted restore.
+pub(super) async fn holds_start_of(
+    archive: &Archive,
+    bucket: &Bucket,
+    key: &[u8],
+    value: &Body,
+) -> Result<bool, CliError> {
+    let (mut reader, mut start) = (Reader::new(archive, referred(value).as_slice()), Digest::default());
+    let mut piece = next_piece(&mut reader).await?.or_else(|| Collection::of(value));
+    let Some(kind) = piece.as_ref().map(|it| it.kind) else { return Ok(false) };
+    let held = match read_back(bucket, key, kind).await {
+        Err(error) if matches!(error.reason(), Some(Reason::Inapplicable { .. })) => return Ok(false),
+        held => held?,
+    };
+    while let Some(Collection { words, .. }) = piece.filter(|_| start.entries < held.entries) {
+        start.add(kind, &words[..words.len().min((held.entries - start.entries) as usize * kind.width())]);
+        piece = next_piece(&mut reader).await?;
+    }
+    Ok(held.entries > 0 && start == held)
 }
 
 async fn next_piece(reader: &mut Reader) -> Result<Option<Collection>, BackupError> {

@@ -1,6 +1,7 @@
 //! Making a backup: from a cluster snapshot, or by a scan while the cluster is at version 18.
 //!
 //! *Upon a failure of the cluster*: take a new snapshot through another node, and make another [`pass`].
+//! *Upon damage in the backups that it builds on*: make a full one.
 
 use std::num::NonZeroU64;
 use std::time::Duration;
@@ -23,6 +24,7 @@ use super::{BackupError, scan};
 use crate::args::globals::{Globals, connect, operator};
 use crate::args::{numbers, one_of};
 use crate::error::CliError;
+use crate::error::exit::Exit;
 use crate::membership::layout::newest;
 use crate::output;
 
@@ -53,6 +55,17 @@ pub(super) struct How {
 }
 
 pub(super) async fn run(archive: &Archive, how: &How, globals: &Globals) -> Result<Manifest, CliError> {
+    match make(archive, how, globals).await {
+        Err(damage) if damage.exit() == Exit::CheckFailed && !how.full => {
+            output::note(format_args!("warning: in an earlier backup, {damage}"));
+            output::note("making a full backup instead");
+            make(archive, &How { full: true, ..how.clone() }, globals).await
+        }
+        made => made,
+    }
+}
+
+async fn make(archive: &Archive, how: &How, globals: &Globals) -> Result<Manifest, CliError> {
     let (node, layout) = newest(&operator(globals).await?).await?;
     if layout.access().users.is_empty() {
         return Err(BackupError::NoAdmin.into());
@@ -61,10 +74,13 @@ pub(super) async fn run(archive: &Archive, how: &How, globals: &Globals) -> Resu
     patient.timeout.get_or_insert(CALL_WITHIN);
     let client = connect(&patient, None).await?;
     let last = archive.numbers().await?.pop();
-    let before = match last.filter(|_| !how.full) {
+    let mut before = match last.filter(|_| !how.full) {
         Some(last) => Some(archive.manifest(last).await?),
         None => None,
     };
+    if let Some(Manifest { number, cluster, .. }) = before.take_if(|it| it.cluster != client.topology().cluster) {
+        output::note(format_args!("warning: backup {number} in this place is of another cluster, {cluster}"));
+    }
     let base = before.filter(|before| before.partitions == layout.partitions() && is_worth_keeping(&before.layers));
     let number = last.unwrap_or(0) + 1;
     let manifest = if layout.version() < ProtocolVersion::V19 {
@@ -73,7 +89,7 @@ pub(super) async fn run(archive: &Archive, how: &How, globals: &Globals) -> Resu
                 return Err(CliError::usage(Reason::NoCollection));
             }
             output::note("the cluster has left version 18 meanwhile: the backup begins again");
-            return Box::pin(run(archive, how, globals)).await;
+            return Box::pin(make(archive, how, globals)).await;
         };
         scanned
     } else {

@@ -14,11 +14,13 @@ use quorate_rpc::proof::PeerKey;
 
 use super::archive::{Archive, Layer, Manifest};
 use super::layers::{Entry, Reader};
-use super::restore::{self, BATCH_RECORDS, PATIENCE};
-use super::{BackupError, collections};
+use super::restore::{self, BATCH_RECORDS, Mode, PATIENCE};
+use super::{BackupError, collections, resume};
 use crate::args::globals::{Globals, connect, operator};
+use crate::bulk::put::has_expired;
 use crate::error::CliError;
 use crate::membership::layout::{self, newest};
+use crate::output::{Count, note};
 
 #[derive(Clone, Debug, Args)]
 pub(super) struct Extract {
@@ -36,14 +38,14 @@ pub(super) struct Extract {
     into_prefix: Option<String>,
     /// First delete all keys of the bucket or prefix that is restored into.
     #[arg(long, requires = "bucket", conflicts_with = "again")]
-    replace: bool,
+    pub(super) replace: bool,
 }
 
 /// Returns how many keys it has restored.
 pub(super) async fn run(
     (archive, manifest): (&Archive, &Manifest),
     (name, extract): (&BucketName, &Extract),
-    (again, key): (bool, Option<PeerKey>),
+    (Mode { again, overwrite, dry_run }, key): (Mode, Option<PeerKey>),
     globals: &Globals,
 ) -> Result<u64, CliError> {
     let (manager, client) = (operator(globals).await?, connect(globals, None).await?);
@@ -66,7 +68,7 @@ pub(super) async fn run(
         if let Some(key) = renamed(&entry) {
             check_key(&key).map_err(CliError::usage)?;
             collections::verify(archive, &entry).await?;
-            count += 1;
+            count += u64::from(entry.values.iter().any(|value| !has_expired(value, client.now())));
         }
     }
     if count == 0 {
@@ -74,24 +76,35 @@ pub(super) async fn run(
     }
     let change = async |change: LayoutChange| layout::change(&manager, key.as_ref(), |_| Ok(change.clone())).await;
     let existing = layout.buckets().values().find(|bucket| bucket.name == *into);
+    let pick = |entry: Entry| Some(Entry { name: (into.id(), entry.name.1, renamed(&entry)?), ..entry });
     let target = if let Some(target) = existing {
         let keys = client.bucket(into.as_str()).keys().prefix(into_prefix).level(Level::Quorum);
         if extract.replace {
-            delete_all(&client, target, into_prefix).await?;
+            note(format_args!("--replace deletes {} in {into}/{into_prefix}", Count(keys.count().await?, "key")));
         } else if !again && keys.limit(1).count().await? > 0 {
             return Err(BackupError::Occupied(format!("{into}/{into_prefix}")).into());
+        } else if again && !overwrite {
+            let target = (std::slice::from_ref(target), into_prefix);
+            resume::check_keys(&client, Reader::new(archive, &layers), &pick, target).await?;
+        }
+        if extract.replace && !dry_run {
+            delete_all(&client, target, into_prefix).await?;
         }
         target.clone()
     } else {
         let properties =
             BucketProperties { id: into.id(), name: into.clone(), siblings_max: SIBLINGS_MAX, ..source.clone() };
         let open = restore::fitted(BucketSpec { properties, ..manifest.regions.spec(source) }, &layout)?;
-        change(open.clone().change(&layout, true)).await?;
-        client.refresh().await;
+        if !dry_run {
+            change(open.clone().change(&layout, true)).await?;
+            client.refresh().await;
+        }
         open.properties
     };
-    let (id, targets) = (target.id, [target]);
-    let pick = |entry: Entry| Some(Entry { name: (id, entry.name.1, renamed(&entry)?), ..entry });
+    if dry_run {
+        return Ok(count);
+    }
+    let targets = [target];
     let (written, left_out) =
         restore::write(&client, (Reader::new(archive, &layers), count), pick, &targets, (again, layout.version()))
             .await?;

@@ -7,6 +7,7 @@
 //!   them.
 //! - *Upon a place that cannot create a file only if it is absent*: look first, write, and read back.
 
+use std::collections::BTreeMap;
 use std::fs::DirBuilder;
 use std::ops::Range;
 use std::os::unix::fs::DirBuilderExt;
@@ -52,13 +53,23 @@ impl Place {
     }
 
     /// A directory is made if `may_make`, for its owner alone.
-    pub(super) fn open(place: &str, may_make: bool) -> Result<Self, BackupError> {
+    pub(super) async fn open(place: &str, may_make: bool) -> Result<Self, BackupError> {
         if let Some(rest) = place.strip_prefix("s3://") {
             let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
             if bucket.is_empty() {
                 return Err(BackupError::NoPlace(place.to_owned()));
             }
-            return Self::in_s3(bucket, prefix);
+            // Earlier releases percent-encoded some characters of the prefix. Their backups stay where they are.
+            let encoded = Path::from(prefix);
+            let earlier = Self::in_s3(bucket, &encoded)?;
+            return match Path::parse(prefix) {
+                Ok(written) if written != encoded => match earlier.list().await {
+                    Ok(files) if !files.is_empty() => Ok(earlier),
+                    Err(error) if may_pass(&error) => Err(error.into()),
+                    _ => Self::in_s3(bucket, &written),
+                },
+                _ => Ok(earlier),
+            };
         }
         if may_make && !place.contains("://") {
             let _told_below = DirBuilder::new().recursive(true).mode(0o700).create(place);
@@ -69,9 +80,11 @@ impl Place {
         ))
     }
 
-    fn in_s3(bucket: &str, prefix: &str) -> Result<Self, BackupError> {
+    fn in_s3(bucket: &str, prefix: &Path) -> Result<Self, BackupError> {
         let retry = RetryConfig { max_retries: QUICK_RETRIES, ..RetryConfig::default() };
-        let mut builder = AmazonS3Builder::from_env().with_bucket_name(bucket).with_retry(retry);
+        // Some stores lack the request that deletes many files.
+        let mut builder =
+            AmazonS3Builder::from_env().with_bucket_name(bucket).with_retry(retry).with_disable_bulk_delete(true);
         let endpoints = [AmazonS3ConfigKey::S3Endpoint, AmazonS3ConfigKey::Endpoint];
         let endpoint = endpoints.iter().find_map(|key| builder.get_config_value(key));
         let is_plain = endpoint.is_some_and(|url| url.starts_with("http://"));
@@ -80,8 +93,8 @@ impl Place {
         }
         let build = |builder: AmazonS3Builder| -> Result<Self> {
             let with_checksums = builder.clone().with_checksum_algorithm(Checksum::SHA256).build()?;
-            let place = Self::new(PrefixStore::new(builder.build()?, prefix));
-            Ok(Self { with_checksums: Some(Box::new(PrefixStore::new(with_checksums, prefix))), ..place })
+            let place = Self::new(PrefixStore::new(builder.build()?, prefix.clone()));
+            Ok(Self { with_checksums: Some(Box::new(PrefixStore::new(with_checksums, prefix.clone()))), ..place })
         };
         build(builder.clone()).or_else(|_| {
             // If this succeeds, it was the root certificates. Such a client trusts no server over TLS.
@@ -93,14 +106,14 @@ impl Place {
 
     /// The names of the files at the top.
     pub(super) async fn list(&self) -> Result<Vec<String>> {
-        self.list_in("").await
+        Ok(self.list_in("").await?.into_keys().collect())
     }
 
-    /// The names of the files in a directory.
-    pub(super) async fn list_in(&self, directory: &str) -> Result<Vec<String>> {
+    /// The names and sizes of the files in a directory.
+    pub(super) async fn list_in(&self, directory: &str) -> Result<BTreeMap<String, u64>> {
         let directory = (!directory.is_empty()).then(|| Path::from(directory));
         let files = self.with_retries(|| self.store.list_with_delimiter(directory.as_ref())).await?.objects;
-        Ok(files.iter().filter_map(|file| Some(file.location.filename()?.to_owned())).collect())
+        Ok(files.iter().filter_map(|file| Some((file.location.filename()?.to_owned(), file.size))).collect())
     }
 
     /// The names of the directories at the top.
@@ -207,10 +220,10 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn a_place_without_a_bucket_is_refused_before_any_request() {
+    #[tokio::test]
+    async fn a_place_without_a_bucket_is_refused_before_any_request() {
         for place in ["s3://", "s3:///backups"] {
-            assert!(matches!(Place::open(place, true), Err(BackupError::NoPlace(_))));
+            assert!(matches!(Place::open(place, true).await, Err(BackupError::NoPlace(_))));
         }
     }
 

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
+use clap::Args;
 use futures::TryStreamExt;
 use futures::future::{join_all, try_join_all};
 use quorate_client::{Bucket, Client, Error, Expect, Sibling};
@@ -26,7 +27,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::archive::{Archive, Manifest};
 use super::layers::{self, Entry, Reader, Sum};
-use super::{BackupError, collections, scan};
+use super::{BackupError, collections, resume, scan};
 use crate::args::globals::{Globals, connect, operator};
 use crate::bulk::Record;
 use crate::bulk::put::{Putter, has_expired};
@@ -48,6 +49,19 @@ const BATCHES_MAX: usize = 4;
 /// For how long a write that fails is tried again.
 pub(super) const PATIENCE: Duration = Duration::from_secs(60);
 
+#[derive(Clone, Copy, Debug, Args)]
+pub(super) struct Mode {
+    /// Go on with a restore that was interrupted. Refused if the target holds anything that the backup does not.
+    #[arg(long)]
+    pub(super) again: bool,
+    /// With --again: replace the values that differ from the backup's, even newer ones.
+    #[arg(long, requires = "again")]
+    pub(super) overwrite: bool,
+    /// Check the backup and the target, say what would be deleted, and change nothing.
+    #[arg(long)]
+    pub(super) dry_run: bool,
+}
+
 /// What a restore has written.
 #[derive(Default)]
 pub(super) struct Written {
@@ -60,7 +74,7 @@ pub(super) struct Written {
 pub(super) async fn run(
     archive: &Archive,
     manifest: &Manifest,
-    (again, key): (bool, Option<PeerKey>),
+    (Mode { again, overwrite, dry_run }, key): (Mode, Option<PeerKey>),
     globals: &Globals,
 ) -> Result<(), CliError> {
     let (manager, client) = (operator(globals).await?, connect(globals, None).await?);
@@ -69,6 +83,14 @@ pub(super) async fn run(
     let buckets = manifest.buckets.iter().map(|bucket| fitted(manifest.regions.spec(bucket), &layout));
     let buckets = buckets.collect::<Result<Vec<_>, _>>()?;
     layers::verify(archive, manifest).await?;
+    if again && !overwrite {
+        let begun = Vec::from_iter(manifest.buckets.iter().filter_map(|it| layout.buckets().get(&it.id)).cloned());
+        resume::check_access(layout.access(), &manifest.access)?;
+        resume::check_keys(&client, Reader::new(archive, &manifest.layers), &Some, (&begun, "")).await?;
+    }
+    if dry_run {
+        return Ok(());
+    }
     let change = async |change: LayoutChange| layout::change(&manager, key.as_ref(), |_| Ok(change.clone())).await;
     let now_s = client.now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     let floor = RingEpoch(now_s.max(manifest.epoch.0 / EPOCHS_PER_SECOND + 2) * EPOCHS_PER_SECOND);

@@ -181,7 +181,8 @@ def test_a_backup_is_restored_after_each_refusal(tmp_path):
         used.fill("own")
         used.do("put mine x")
         used.refuses("backup restore ../backups", "restore into an empty cluster")
-        used.refuses("backup restore ../backups --again", "holds other values than the backup")
+        used.refuses("backup restore ../backups --again", "that no restore of this backup has written")
+        used.refuses("backup restore ../backups --again --overwrite", "holds other values than the backup")
         assert used.do("get mine") == "x"
 
         old.move("../backups/000002.json", "manifest")

@@ -32,6 +32,10 @@ ELSEWHERE = {
     "the place of the backups cannot be used": f"{PLACES}::test_a_refusal_is_not_waited_out",
     "has no root certificates": f"{PLACES}::test_only_tls_needs_root_certificates",
     "no later backup can build on it": IN_PART,
+    "which one is to replace the data": (
+        "tests/e2e/storage/test_backup_guards.py::test_a_restore_overwrites_only_when_told_to"
+    ),
+    "so it is not retired": "tests/e2e/storage/test_backup_guards.py::test_no_cluster_displaces_the_backups_of_another",
     "the backup has no keys in": IN_PART,
     "name another target with --into": IN_PART,
     "somebody else has made backup": (

@@ -104,9 +104,13 @@ def test_a_restore_keeps_all_that_a_cluster_has(tmp_path):
             assert "has keys" in restored.run("backup", "restore", "../backups", code=2)
             restored.run("put", "key:3", "beside", "--concurrent")
             whole = restored.json("get", "key:4")["context"]
-            restored.run("backup", "restore", "../backups", "--again")
+            assert "key:3" in restored.run("backup", "restore", "../backups", "--again", code=2)
+            restored.run("backup", "restore", "../backups", "--again", "--overwrite")
             assert restored.json("get", "key:4")["context"] == whole, "a retried put would have left two values"
             assert dump(restored) == dump(old)
+            restored.run("backup", "restore", "../backups", "--again")
+            restored.run("user", "remove", "kim")
+            assert "user kim" in restored.run("backup", "restore", "../backups", "--again", code=2)
 
 
 def test_a_restore_brings_back_no_revoked_certificate_and_no_fencing_token(tmp_path):
@@ -144,8 +148,10 @@ def test_damage_is_found_and_nothing_is_built_on_it(tmp_path):
             flipped[len(whole) // 2] ^= 1
             for damaged in whole[:-5], flipped:
                 file.write_bytes(damaged)
-                for command in "verify", "create":
-                    assert f"{file.name} is damaged" in nodes.run("backup", command, "backups", code=9)
+                for command, code in ("verify", 9), ("create", 0):
+                    assert f"{file.name} is damaged" in nodes.run("backup", command, "backups", code=code)
+                assert nodes.json("backup", "verify", "backups")["backups"][0]["needs"] == []
+                (tmp_path / "backups/000003.json").unlink()
             file.write_bytes(whole)
         next((tmp_path / "backups/000001").iterdir()).unlink()
         assert "is missing" in nodes.run("backup", "verify", "backups", code=9)

@@ -57,7 +57,12 @@ def test_a_backup_stores_each_changed_collection_and_restores_it_once(old, new):
     assert (place / "000002.json").read_text().startswith('{"format":2,')
     new.do("backup restore backups --backup 1")
     assert contents(new) == before
-    new.do("backup restore backups --again")
+    assert redis_of(new)("LTRIM", "list", 0, 699) == "OK"  # as if the restore had been interrupted
+    new.do("backup restore backups --backup 1 --again")
+    assert contents(new) == before
+    assert redis_of(new)("LSET", "list", 5, "newer") == "OK"
+    assert "list" in new.do("backup restore backups --backup 1 --again", code=2)
+    new.do("backup restore backups --again --overwrite")
     assert contents(new) == contents(old)
 
     new.do("bucket create careful --blind-writes false")

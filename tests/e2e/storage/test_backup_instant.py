@@ -222,5 +222,5 @@ def test_a_bucket_or_prefix_is_restored_into_the_running_cluster(tmp_path):
         next((tmp_path / "backups/000001").glob("*.index")).unlink()
         restore("--bucket default --prefix orders --into-prefix old-orders")
         assert nodes.run("log", "read", "old-orders") == nodes.run("log", "read", "orders")
-        assert "no later backup can build on it" in nodes.run("backup", "create", "backups", code=9)
+        assert "no later backup can build on it" in nodes.run("backup", "verify", "backups", code=9)
         create(nodes, "--full")

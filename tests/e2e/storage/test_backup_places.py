@@ -122,6 +122,22 @@ def test_a_store_with_object_lock_gets_checksums(nodes, place, store_answers):
     nodes.run("backup", "create", place)
 
 
+def test_pruning_needs_no_bulk_delete(nodes, place, store_answers):
+    store_answers(lambda it: s3.refusal(501, "NotImplemented") if it.command == "POST" else it.forward())
+    nodes.run("backup", "create", place)
+    assert "backup 1 is deleted" in nodes.run("backup", "create", place, "--full", "--keep-last", 1)
+
+
+def test_a_prefix_is_used_as_written_unless_an_earlier_release_has_encoded_it(nodes, place, store_answers):
+    paths = []
+    store_answers(lambda it: paths.append(it.path) or it.forward())
+    nodes.run("backup", "create", f"{place}/büro")
+    nodes.run("backup", "create", f"{place}/k%C3%B6ln")
+    nodes.run("backup", "create", f"{place}/köln")
+    for file in "b%C3%BCro/000001.json", "k%25C3%25B6ln/000002.json":
+        assert any(path.endswith(file) for path in paths), paths
+
+
 def test_only_tls_needs_root_certificates(server, nodes, place, tmp_path, monkeypatch):
     monkeypatch.setenv("SSL_CERT_FILE", os.devnull)
     monkeypatch.setenv("SSL_CERT_DIR", str(tmp_path))
