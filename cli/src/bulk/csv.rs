@@ -14,6 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_text::shortened;
 
+use super::detect::Dialect;
+
 /// The most columns: as many as a spreadsheet has.
 pub(crate) const COLUMNS_MAX: usize = 16_384;
 
@@ -21,6 +23,8 @@ pub(crate) const COLUMNS_MAX: usize = 16_384;
 pub(crate) const DELIMITERS: [char; 4] = [',', ';', '\t', '|'];
 
 const SKIP: &str = "if a title or a comment stands above the header, --skip-lines leaves it out";
+
+const PLAIN: &str = "if quotes are data in this file, write --dialect plain";
 
 /// Why a row is no record.
 #[derive(Debug, thiserror::Error)]
@@ -39,10 +43,17 @@ pub(crate) enum CsvError {
     Columns,
     #[error("the delimiter may be {0:?} or {1:?}; name it with --delimiter, or {SKIP}")]
     Delimiter(char, char),
-    #[error("a quote does not end")]
+    #[error("a quote does not end: the file may be cut short; {PLAIN}")]
     Quote,
-    #[error("text follows the closing quote of field {field}; a quote within quotes is written twice")]
+    #[error("text follows the closing quote of field {field}; a quote within quotes is written twice; {PLAIN}")]
     AfterQuote { field: usize },
+    #[error("quotes join lines that each look like a row; {PLAIN}, else --dialect spreadsheet")]
+    JoinedRows,
+    #[error(
+        "the whole header is in one pair of quotes, as a spreadsheet saves rows that it has not split; split them into \
+         columns there. If this is one column, name any --delimiter"
+    )]
+    OneCell,
 }
 
 /// How fields are separated.
@@ -51,6 +62,8 @@ pub(crate) struct Syntax {
     pub(crate) delimiter: char,
     /// Spaces after a delimiter belong to it.
     pub(crate) is_padded: bool,
+    /// Without one, it is read as that of a spreadsheet.
+    pub(crate) dialect: Option<Dialect>,
 }
 
 /// Splits a row into fields, line by line.
@@ -59,6 +72,8 @@ pub(crate) struct Row {
     pub(crate) fields: Vec<String>,
     /// The last field has begun with a quote and not ended: the row goes on in the next line.
     pub(crate) is_open: bool,
+    /// Some field was in quotes.
+    pub(crate) has_quotes: bool,
 }
 
 /// The columns of a table.
@@ -66,6 +81,19 @@ pub(crate) struct Row {
 pub(crate) struct Columns {
     pub(crate) names: Vec<String>,
     pub(crate) key: usize,
+}
+
+impl Syntax {
+    /// Databases write such tables without quoting, and spreadsheets with it.
+    pub(super) fn is_uncertain(self) -> bool {
+        self.dialect.is_none() && matches!(self.delimiter, '\t' | '|')
+    }
+}
+
+/// The column of this name, or else the only one that differs from it in letter case.
+pub(super) fn position_of(names: &[String], wanted: &str) -> Option<usize> {
+    let mut alike = (0..names.len()).filter(|at| names[*at].to_lowercase() == wanted.to_lowercase());
+    names.iter().position(|name| name == wanted).or_else(|| alike.next().filter(|_| alike.next().is_none()))
 }
 
 impl Row {
@@ -77,7 +105,8 @@ impl Row {
                     return Err(CsvError::Columns);
                 }
                 line = if syntax.is_padded { line.trim_start_matches(' ') } else { line };
-                self.is_open = line.starts_with('"');
+                self.is_open = line.starts_with('"') && matches!(syntax.dialect, None | Some(Dialect::Spreadsheet));
+                self.has_quotes |= self.is_open;
                 line = &line[usize::from(self.is_open)..];
                 self.fields.push(String::new());
             }
@@ -113,10 +142,9 @@ impl Columns {
             return Err(CsvError::Twice { name: name.clone() });
         }
         let Some(wanted) = key.map(str::trim) else { return Ok(Self { names, key: 0 }) };
-        let alike: Vec<_> = (0..names.len()).filter(|at| names[*at].to_lowercase() == wanted.to_lowercase()).collect();
-        match (names.iter().position(|name| name == wanted), &alike[..]) {
-            (Some(key), _) | (None, &[key]) => Ok(Self { names, key }),
-            (None, _) => Err(CsvError::NoColumn { name: wanted.to_owned(), there: names }),
+        match position_of(&names, wanted) {
+            Some(key) => Ok(Self { names, key }),
+            None => Err(CsvError::NoColumn { name: wanted.to_owned(), there: names }),
         }
     }
 

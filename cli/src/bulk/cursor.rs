@@ -1,14 +1,17 @@
-//! A cursor over the text of a file of records: lines and rows, and where they are.
+//! A cursor over the text of a file of records: lines, rows and JSON objects, and where they are.
 
 use std::fs::File;
-use std::io::{self, BufReader, Seek, SeekFrom};
+use std::io::{self, BufReader, Read, Seek, SeekFrom};
 use std::path::PathBuf;
 
 use quorate_text::{BOM, LineEnd, read_line};
 
 use super::csv::{CsvError, Row, Syntax};
+use super::detect::Dialect;
 use super::jsonl::JsonlError;
-use super::tsv::TsvError;
+use super::objects::{Frame, ObjectError, Quoting};
+use super::shells::ShellOutput;
+use super::tsv::{OF_DATABASES, TsvError, unescape};
 use crate::output::text::InvalidInput;
 
 /// The longest JSON line: more than all that a read of one key returns, with every byte escaped.
@@ -28,6 +31,10 @@ pub(crate) enum LineError {
     Jsonl(#[from] JsonlError),
     #[error(transparent)]
     Csv(#[from] CsvError),
+    #[error(transparent)]
+    Object(#[from] ObjectError),
+    #[error(transparent)]
+    Shell(#[from] ShellOutput),
     #[error(transparent)]
     Limit(#[from] InvalidInput),
     #[error(
@@ -63,12 +70,24 @@ pub(super) struct Cursor {
     pub(super) begun: u64,
     /// The byte at which the next begins.
     pub(super) next: u64,
+    /// The last row had a field in quotes.
+    pub(super) dropped_quotes: bool,
+    /// The last object was read.
+    has_ended: bool,
 }
 
 impl Cursor {
     pub(super) fn new(mut file: File, start: u64, is_verbatim: bool) -> io::Result<Self> {
         file.seek(SeekFrom::Start(start))?;
-        Ok(Self { reader: BufReader::new(file), is_verbatim, line: Vec::new(), begun: start, next: start })
+        Ok(Self {
+            reader: BufReader::new(file),
+            is_verbatim,
+            line: Vec::new(),
+            begun: start,
+            next: start,
+            dropped_quotes: false,
+            has_ended: false,
+        })
     }
 
     /// Moves over a line, and returns its end. None at the end of the file.
@@ -114,7 +133,8 @@ impl Cursor {
         while let Some((line, end)) = self.line(ROW_BYTES_MAX)? {
             let mut row = Row::default();
             row.add(line, end.as_str(), syntax)?;
-            let begun = self.begun;
+            let delimiters = row.is_open.then(|| line.matches(syntax.delimiter).count());
+            let (begun, mut are_rows) = (self.begun, syntax.is_uncertain() && delimiters > Some(0));
             while row.is_open {
                 let end = self.skip(ROW_BYTES_MAX)?;
                 self.begun = begun;
@@ -122,12 +142,82 @@ impl Cursor {
                     return Err(LineError::LongQuote);
                 }
                 row.add(self.text()?, end.ok_or(CsvError::Quote)?.as_str(), syntax)?;
+                are_rows &= Some(self.text()?.matches(syntax.delimiter).count()) == delimiters;
             }
+            if are_rows {
+                return Err(CsvError::JoinedRows.into());
+            }
+            if matches!(syntax.dialect, Some(Dialect::Dump | Dialect::Editor)) {
+                for field in &mut row.fields {
+                    // That is NULL, for which CSV has an empty field.
+                    *field = if field == "\\N" { String::new() } else { unescape(field, &OF_DATABASES)?.into_owned() };
+                }
+            }
+            self.dropped_quotes = row.has_quotes;
             if row.fields.iter().any(|field| !field.trim().is_empty()) {
                 return Ok(Some(row.fields));
             }
         }
         Ok(None)
+    }
+
+    /// The next JSON object, of which only the braces and quotes are checked.
+    pub(super) fn object(&mut self, frame: Frame, bytes_max: usize) -> Result<Option<&str>, LineError> {
+        self.has_ended = self.has_ended || !self.open_object(frame)?;
+        if self.has_ended {
+            return Ok(None);
+        }
+        self.line.splice(.., *b"{");
+        let (mut quoting, mut depth) = (Quoting::default(), 1);
+        while depth > 0 {
+            let byte = self.byte()?.ok_or(ObjectError::Unfinished)?;
+            if quoting.is_outside(byte) {
+                depth += i32::from(byte == b'{') - i32::from(byte == b'}');
+            }
+            if self.line.len() == bytes_max {
+                return Err(LineError::TooLong { bytes_max });
+            }
+            self.line.push(byte);
+        }
+        self.text().map(Some)
+    }
+
+    /// Moves behind the opening brace of the next object, if there is one.
+    fn open_object(&mut self, frame: Frame) -> Result<bool, LineError> {
+        const GAP_BYTES_MAX: usize = 12;
+        let (mut gap, is_listed) = (Vec::new(), frame != Frame::None);
+        loop {
+            let (at, byte) = (self.next, self.byte()?);
+            match (gap.strip_prefix(BOM.as_bytes()).unwrap_or(&gap), byte) {
+                (_, Some(space)) if space.is_ascii_whitespace() => continue,
+                (b"", Some(b']')) if frame == Frame::Field => return Ok(false),
+                (b"", None | Some(b'{')) if !is_listed => {}
+                // Pages of an export may follow each other.
+                (b"[" | b"," | b"][", Some(b'{')) | (b"]" | b"[]", None) if is_listed => {}
+                (b"" | b"[" | b",", None) if is_listed => return Err(ObjectError::Unfinished.into()),
+                (_, Some(byte)) if gap.len() < GAP_BYTES_MAX => {
+                    self.begun = if gap.is_empty() { at } else { self.begun };
+                    gap.push(byte);
+                    continue;
+                }
+                _ => return Err(ObjectError::NoObject(String::from_utf8_lossy(&gap).into_owned()).into()),
+            }
+            self.begun = at;
+            return Ok(byte.is_some());
+        }
+    }
+
+    /// Whether only blank lines follow. It does not move.
+    pub(super) fn is_at_end(&mut self) -> io::Result<bool> {
+        let more = self.reader.by_ref().bytes().find(|byte| !byte.as_ref().is_ok_and(u8::is_ascii_whitespace));
+        self.reader.seek(SeekFrom::Start(self.next))?;
+        Ok(more.transpose()?.is_none())
+    }
+
+    fn byte(&mut self) -> io::Result<Option<u8>> {
+        let byte = self.reader.by_ref().bytes().next().transpose()?;
+        self.next += u64::from(byte.is_some());
+        Ok(byte)
     }
 
     fn text(&self) -> Result<&str, LineError> {

@@ -11,10 +11,11 @@ use std::fmt;
 use clap::{Args, ValueEnum};
 use quorate_text::{Encoding, LineEnd, shortened};
 
-use super::Format;
 use super::csv::{Columns, CsvError, DELIMITERS, Syntax};
 use super::cursor::{Cursor, LINE_BYTES_MAX, LineError, ROW_BYTES_MAX};
+use super::objects::{Fields, Frame};
 use super::source::{Source, SourceError};
+use super::{Format, shells};
 use crate::output::Count;
 
 /// Rows below the header on which a delimiter is tried.
@@ -27,19 +28,23 @@ pub(crate) struct FileOptions {
     #[arg(long, value_enum)]
     pub(super) format: Option<Format>,
 
-    /// The column of a table that holds the keys [default: the first]. The value is a JSON object of the whole row.
-    /// With this option, TSV is a table with a header too.
+    /// The column of a table, or field of JSON objects, that holds the keys [default: a table's first]. The value is
+    /// the whole row as a JSON object. With this option, TSV is a table with a header too.
     #[arg(long, value_name = "COLUMN")]
     pub(super) key_column: Option<String>,
+
+    /// The names of the columns of a table that has no header, such as id,city.
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    pub(super) columns: Vec<String>,
 
     /// What separates the fields of a table: a character, or `tab` [default: comma, semicolon, tab or |, as in the
     /// header].
     #[arg(long, value_name = "CHARACTER", value_parser = delimiter)]
     pub(super) delimiter: Option<char>,
 
-    /// What wrote a TSV file of keys and values [default: editor if it is not plain UTF-8 or no line ends with a bare
-    /// line feed, else dump].
-    #[arg(long, value_enum, conflicts_with_all = ["key_column", "delimiter"])]
+    /// What quotes and backslashes mean [default: spreadsheet for a table. For keys and values, editor if the file is
+    /// not plain UTF-8 or no line ends with a bare line feed, else dump].
+    #[arg(long, value_enum)]
     pub(super) dialect: Option<Dialect>,
 
     /// The encoding of a file without a byte-order mark, such as windows-1252 or shift-jis [default: UTF-8 or UTF-16].
@@ -51,7 +56,7 @@ pub(crate) struct FileOptions {
     pub(super) skip_lines: u32,
 }
 
-/// What wrote a TSV file of keys and values.
+/// What quotes and backslashes mean in a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Dialect {
     /// Backslashes escape. Quotes, carriage returns and a byte-order mark are data.
@@ -60,6 +65,8 @@ pub(crate) enum Dialect {
     Editor,
     /// Fields may be in quotes, as in CSV. Backslashes are data. Lines end with LF, CRLF or CR.
     Spreadsheet,
+    /// Quotes and backslashes are data. Lines end with LF, CRLF or CR.
+    Plain,
 }
 
 /// How a file is read.
@@ -67,6 +74,8 @@ pub(crate) enum Dialect {
 pub(super) enum Shape {
     Pairs(Dialect),
     Jsonl,
+    /// JSON objects, and the field with their keys. Without that they are records, as in JSON lines.
+    Objects(Frame, Option<String>),
     Table(Syntax, Columns),
 }
 
@@ -87,27 +96,75 @@ pub(super) fn detect(source: &Source, options: &FileOptions) -> Result<(Shape, u
         }
         Ok(cursor.next)
     })?;
-    let format = match options.format.or(options.dialect.map(|_| Format::Tsv)).or(Format::of_name(&source.path)) {
-        Some(format) => format,
-        None => source.scan(start, format_of_text)?,
+    let has_columns = options.delimiter.is_some() || !options.columns.is_empty();
+    let is_table = has_columns || options.key_column.is_some();
+    let named = Format::of_name(&source.path);
+    let format = match (options.format, options.dialect, named) {
+        (Some(format), ..) | (None, None, Some(format)) => format,
+        // With --dialect, a file of this name that has tabs holds keys and values.
+        (None, Some(_), Some(Format::Csv)) if !source.scan(start, has_tab)? => Format::Csv,
+        (None, Some(_), _) => Format::Tsv,
+        (None, None, None) => source.scan(start, |cursor| format_of_text(cursor, is_table))?,
     };
-    let is_table = options.key_column.is_some() || options.delimiter.is_some();
+    let is_table = is_table || format == Format::Csv;
+    if format != Format::Jsonl && options.dialect.is_none() {
+        source.scan(start, |cursor| refuse_shell_output(cursor, is_table))?;
+    }
     let shape = match (format, options.dialect) {
-        (Format::Tsv, Some(dialect)) => Shape::Pairs(dialect),
-        (_, Some(_)) => return Err(SourceError::NoTsv),
-        (Format::Jsonl, None) if is_table => return Err(SourceError::NoTable),
-        (Format::Jsonl, None) => Shape::Jsonl,
-        (_, None) if is_table || format == Format::Csv => return table(source, start, options),
+        (Format::Jsonl, dialect) if has_columns || dialect.is_some() => return Err(SourceError::NoTable),
+        (Format::Jsonl, _) => return json(source, start, options.key_column.clone()),
+        _ if is_table => return table(source, start, options),
+        (_, Some(dialect)) => Shape::Pairs(dialect),
         (_, None) if source.is_plain_utf8() => Shape::Pairs(source.scan(start, dialect_of_line_ends)?),
         (_, None) => Shape::Pairs(Dialect::Editor),
     };
     Ok((shape, start))
 }
 
-fn format_of_text(cursor: &mut Cursor) -> Result<Format, LineError> {
+fn has_tab(cursor: &mut Cursor) -> Result<bool, LineError> {
+    Ok(cursor.line(ROW_BYTES_MAX)?.is_none_or(|(line, _)| line.contains('\t')))
+}
+
+fn refuse_shell_output(cursor: &mut Cursor, is_table: bool) -> Result<(), LineError> {
+    for _ in 0..2 {
+        // A line that cannot be read is named when its turn comes.
+        match cursor.line(ROW_BYTES_MAX) {
+            Ok(Some((line, _))) if is_table || !line.contains('\t') => shells::check(line)?,
+            _ => break,
+        }
+    }
+    Ok(())
+}
+
+fn json(source: &Source, start: u64, key: Option<String>) -> Result<(Shape, u64), SourceError> {
+    let (is_array, is_indented) = source.scan(start, |cursor| {
+        let first = cursor.line(LINE_BYTES_MAX)?.map_or("", |(line, _)| line.trim());
+        Ok((first.starts_with('['), first == "{"))
+    })?;
+    let (frame, start) = match &key {
+        _ if is_array => (Frame::Array, start),
+        Some(key) => {
+            source.scan(start, |it| nested_rows(it, key))?.map_or((Frame::None, start), |at| (Frame::Field, at))
+        }
+        None if is_indented => (Frame::None, start),
+        None => return Ok((Shape::Jsonl, start)),
+    };
+    Ok((Shape::Objects(frame, key), start))
+}
+
+/// If the file is one object without the key, and has one array of objects: the byte at which that begins.
+fn nested_rows(cursor: &mut Cursor, key: &str) -> Result<Option<u64>, LineError> {
+    let Some(object) = cursor.object(Frame::None, LINE_BYTES_MAX)? else { return Ok(None) };
+    let fields = Fields::of(object)?;
+    let Some(rows) = fields.rows().filter(|_| fields.key(key).is_err()) else { return Ok(None) };
+    let at = (rows.as_ptr().addr() - object.as_ptr().addr()) as u64 + cursor.begun;
+    Ok(cursor.object(Frame::None, LINE_BYTES_MAX)?.is_none().then_some(at))
+}
+
+fn format_of_text(cursor: &mut Cursor, is_table: bool) -> Result<Format, LineError> {
     Ok(match cursor.line(LINE_BYTES_MAX)? {
         // The first key of an old dump may be `{tag}` and a carriage return.
-        Some((line, LineEnd::Cr)) if !line.contains('"') => Format::Tsv,
+        Some((line, LineEnd::Cr)) if !line.contains('"') && !is_table => Format::Tsv,
         Some((line, _)) => Format::of_line(line.as_bytes()),
         None => Format::Tsv,
     })
@@ -134,7 +191,7 @@ fn table(source: &Source, start: u64, options: &FileOptions) -> Result<(Shape, u
     let candidates = options.delimiter.or(declared).map_or(DELIMITERS.to_vec(), |delimiter| vec![delimiter]);
     let (mut trials, mut failure) = (Vec::new(), None);
     for delimiter in candidates {
-        match Trial::run(source, start, delimiter) {
+        match Trial::run(source, start, Syntax { delimiter, is_padded: false, dialect: options.dialect }) {
             Ok(trial) => trials.push(trial),
             Err(error) => failure = failure.or(Some(error)),
         }
@@ -144,19 +201,25 @@ fn table(source: &Source, start: u64, options: &FileOptions) -> Result<(Shape, u
     }
     source.scan(start, |cursor| {
         let syntax = Trial::best(trials)?;
-        let header = cursor.row(syntax)?.unwrap_or_default();
+        let header =
+            if options.columns.is_empty() { cursor.row(syntax)?.unwrap_or_default() } else { options.columns.clone() };
+        if cursor.dropped_quotes
+            && options.delimiter.is_none()
+            && matches!(&header[..], [only] if only.contains(DELIMITERS))
+        {
+            return Err(CsvError::OneCell.into());
+        }
         let key = options.key_column.as_deref().filter(|_| !header.is_empty());
         Ok((Shape::Table(syntax, Columns::of(&header, key)?), cursor.next))
     })
 }
 
 impl Trial {
-    fn run(source: &Source, start: u64, delimiter: char) -> Result<Self, SourceError> {
-        let plain = Syntax { delimiter, is_padded: false };
+    fn run(source: &Source, start: u64, plain: Syntax) -> Result<Self, SourceError> {
         let header = source.scan(start, |cursor| cursor.row(plain))?.unwrap_or_default();
         let is_padded = header.get(1).is_some_and(|name| name.starts_with(' '))
             && header[1..].iter().all(|name| name.is_empty() || name.starts_with(' '));
-        let syntax = Syntax { delimiter, is_padded };
+        let syntax = Syntax { is_padded, ..plain };
         source.scan(start, |cursor| {
             let columns = cursor.row(syntax)?.map_or(0, |header| header.len());
             let rows = std::iter::from_fn(|| cursor.row(syntax).transpose()).take(SAMPLE_ROWS);
@@ -185,11 +248,19 @@ impl fmt::Display for Shape {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Jsonl => f.write_str("JSON lines"),
+            Self::Objects(frame, key) => {
+                f.write_str(match frame {
+                    Frame::None => "JSON objects",
+                    Frame::Array => "an array of JSON objects",
+                    Frame::Field => "an array of JSON objects, without the object around it",
+                })?;
+                key.iter().try_for_each(|key| write!(f, ", with keys from {:?}", shortened(key)))
+            }
             Self::Pairs(dialect) => {
                 let dialect = dialect.to_possible_value().expect("each has a name");
                 write!(f, "TSV of keys and values without a header (--dialect {})", dialect.get_name())
             }
-            Self::Table(Syntax { delimiter, is_padded }, Columns { names, key }) => {
+            Self::Table(Syntax { delimiter, is_padded, .. }, Columns { names, key }) => {
                 let Some(key) = names.get(*key) else { return f.write_str("an empty table") };
                 let (columns, spaces) =
                     (Count(names.len() as u64, "column"), if *is_padded { " and spaces" } else { "" });

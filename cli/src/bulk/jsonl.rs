@@ -9,6 +9,7 @@
 //! milliseconds since 1970. Unknown fields are refused.
 //!
 //! A record with one value may have the fields of its sibling in place of `siblings`: `{"key":"a","value":"1"}`.
+//! There `key` may be a number, and `value` any JSON but `null`.
 //!
 //! A large collection takes several lines, each with `"piece":{"offset":1000,"total":5000}`.
 
@@ -21,9 +22,11 @@ use quorate_protocol::{Body, MediaType};
 use quorate_text::{Lookalike, shortened};
 use serde::de::{Error, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::value::RawValue;
 
 use super::Record;
 use super::cursor::ROW_BYTES_MAX;
+use super::objects::{compact, key_of};
 use super::pieces::Piece;
 use crate::output::text::{InvalidInput, from_base64, text_or_base64};
 
@@ -64,6 +67,11 @@ impl Mistake {
 pub(crate) enum JsonlError {
     #[error("not a record in JSON: {}", shortened(error).replace(" at line 1 column", " at column"))]
     Json { error: serde_json::Error },
+    #[error(
+        "the field {} is not of a record; to store each object as a value, name the field with its key in --key-column",
+        shortened(name)
+    )]
+    Row { name: String },
     #[error(transparent)]
     Mistake(Mistake),
     #[error("a text is longer than the limit of {} MiB", ROW_BYTES_MAX >> 20)]
@@ -86,12 +94,22 @@ pub(crate) enum JsonlError {
     Outline,
 }
 
+impl JsonlError {
+    pub(super) fn of(text: &str, error: serde_json::Error) -> Self {
+        let said = error.to_string();
+        match said.strip_prefix("unknown field ").and_then(|rest| rest.split_once(", expected one of `bucket`")) {
+            Some((name, _)) => Self::Row { name: name.to_owned() },
+            None => Mistake::of(text).filter(|_| !error.is_data()).map_or(Self::Json { error }, Self::Mistake),
+        }
+    }
+}
+
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct Line {
     #[serde(skip_serializing_if = "Option::is_none")]
     bucket: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "text_or_number")]
     key: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     key_base64: Option<String>,
@@ -100,7 +118,7 @@ struct Line {
     #[serde(deserialize_with = "bounded")]
     siblings: Option<Vec<Sibling>>,
     // Not a flattened `Sibling`: serde would first hold all unknown fields in memory.
-    #[serde(skip_serializing)]
+    #[serde(skip_serializing, deserialize_with = "text_or_json")]
     value: Option<String>,
     #[serde(skip_serializing)]
     value_base64: Option<String>,
@@ -152,11 +170,8 @@ pub(crate) fn decode(line: &str) -> Result<Record, JsonlError> {
     if line.trim_ascii_start().starts_with('[') {
         return Err(JsonlError::Mistake(Mistake::Array));
     }
-    let wrong = |error: serde_json::Error| {
-        Mistake::of(line).filter(|_| !error.is_data()).map_or(JsonlError::Json { error }, JsonlError::Mistake)
-    };
     let Line { bucket, key, key_base64, piece, siblings, value, value_base64, expires_ms, content_type } =
-        serde_json::from_str(line).map_err(wrong)?;
+        serde_json::from_str(line).map_err(|error| JsonlError::of(line, error))?;
     if let Some(name) = bucket.as_ref().filter(|name| name.parse::<BucketName>().is_err()) {
         return Err(JsonlError::Bucket { name: name.clone() });
     }
@@ -201,6 +216,17 @@ fn has_long_text(line: &str) -> bool {
             }
             is_long
         })
+}
+
+fn text_or_number<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>, D::Error> {
+    Option::deserialize(deserializer)?.map(key_of).transpose().map_err(D::Error::custom)
+}
+
+fn text_or_json<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>, D::Error> {
+    match Option::deserialize(deserializer)?.map(RawValue::get) {
+        Some(text) if text.starts_with('"') => serde_json::from_str(text).map_err(D::Error::custom),
+        json => Ok(json.map(compact)),
+    }
 }
 
 /// Reads siblings, and stops at the first that is too many.

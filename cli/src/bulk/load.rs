@@ -51,15 +51,15 @@ const TICK: Duration = Duration::from_millis(200);
 /// Records that `--dry-run` prints.
 const PREVIEW_RECORDS: usize = 5;
 
-/// Load a TSV, CSV or JSON Lines file.
+/// Load a TSV, CSV or JSON file.
 ///
 /// Until all are stored, FILE.progress says how far it has come: stopped by a signal or killed, the load goes on with
 /// --resume. On a signal it finishes the writes in flight and prints the counts. The exit code is then 1, or that of
 /// the worst failure.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Load {
-    /// The file: TSV (key, tab, value; \t \n \r \\ escaped) or JSON lines, as `dump` prints them, or CSV; `-` reads
-    /// stdin to its end first.
+    /// The file: TSV (key, tab, value; \t \n \r \\ escaped) or JSON lines, as `dump` prints them; CSV; or JSON
+    /// objects with --key-column. `-` reads stdin to its end first.
     file: PathBuf,
 
     #[command(flatten)]
@@ -115,6 +115,18 @@ struct LoadFields {
 struct Reading {
     read_as: String,
     warnings: Vec<String>,
+    /// Records of the file that replace an earlier one.
+    repeated: u64,
+    #[serde(skip)]
+    records: u64,
+}
+
+impl Reading {
+    /// The end of the last line, if the file has fewer keys than records.
+    fn keys_remark(&self) -> String {
+        let keys = Count(self.records - self.repeated, "key");
+        if self.repeated == 0 { String::new() } else { format!("; keys repeat, so the file makes only {keys}") }
+    }
 }
 
 /// Gathers what became of the records, shows it and keeps it.
@@ -249,14 +261,15 @@ impl Load {
             output::note(format_args!("read {} as {read_as}", source.path.display()));
             survey.warnings.iter().for_each(|warning| output::note(format_args!("warning: {warning}")));
         }
-        Ok(Reading { read_as, warnings: survey.warnings })
+        Ok(Reading { read_as, warnings: survey.warnings, repeated: survey.repeated, records: survey.end.lines })
     }
 
     /// Runs `--dry-run`.
     async fn preview(&self, output: Output) -> Result<Exit, CliError> {
         let (source, survey) = self.survey().await?;
         let end = survey.end;
-        let Reading { read_as, warnings } = self.describe(&source, survey, SystemTime::now(), output)?;
+        let reading = self.describe(&source, survey, SystemTime::now(), output)?;
+        let Reading { read_as, warnings, repeated, .. } = &reading;
         let mut lines = String::new();
         for placed in source.records(FileOffset::default()).map_err(CliError::usage)?.take(PREVIEW_RECORDS) {
             let record = placed.map_err(CliError::usage)?.record;
@@ -267,10 +280,10 @@ impl Load {
             let first: Vec<serde_json::Value> = lines.lines().map(|line| line.parse().expect("it is JSON")).collect();
             output::print_json(&serde_json::json!({"outcome": "ok", "exit": Exit::Ok, "dry_run": true,
                 "file": source.path.display().to_string(), "records": end.lines, "stored": 0, "read_as": read_as,
-                "warnings": warnings, "first_records": first}))?;
+                "warnings": warnings, "repeated": repeated, "first_records": first}))?;
         } else {
             let (first, records) = (Shown(lines.as_bytes()), Count(end.lines, "record"));
-            output::print(format_args!("{first}dry run: {records} checked, nothing stored"))?;
+            output::print(format_args!("{first}dry run: {records} checked, nothing stored{}", reading.keys_remark()))?;
         }
         Ok(Exit::Ok)
     }
@@ -396,7 +409,7 @@ fn report(
     let exit = tally.exit();
     let worst = tally.worst.as_ref().map(Failed::to_string);
     let error = broken.as_ref().map(ToString::to_string).or(worst);
-    let summary = tally.summary(*records, took);
+    let summary = tally.summary(*records, took) + &reading.keys_remark();
     let told = |printed: Result<(), CliError>| printed.inspect_err(|_unprinted| output::note(&summary));
     if output == Output::Json {
         let outcome = match &tally.worst {

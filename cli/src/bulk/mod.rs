@@ -7,6 +7,7 @@
 //! |---|---|---|
 //! | TSV | [`tsv`] | keys and values that are UTF-8, one value per key, one bucket |
 //! | CSV | [`csv`] | rows with named columns, to be loaded only |
+//! | JSON | [`objects`] | rows with named fields, to be loaded only |
 //! | JSON lines | [`jsonl`] | any bytes, siblings, bucket names, when values expire, collections in [`pieces`] |
 
 use std::path::Path;
@@ -22,9 +23,11 @@ pub(crate) mod dump;
 pub(crate) mod jsonl;
 pub(crate) mod lanes;
 pub(crate) mod load;
+mod objects;
 pub(crate) mod pieces;
 pub(crate) mod put;
 pub(crate) mod resume;
+mod shells;
 pub(crate) mod source;
 mod survey;
 pub(crate) mod tally;
@@ -35,7 +38,7 @@ pub(crate) mod tsv;
 pub(crate) enum Format {
     /// Key, tab, value, line feed.
     Tsv,
-    /// One JSON object per line.
+    /// One JSON object per line. `load` also takes an array of them.
     Jsonl,
     /// A table, separated by commas, semicolons or tabs; the first line names the columns. Only to load.
     Csv,

@@ -16,7 +16,8 @@ use quorate_text::{Decoded, Encoding, Limits, Lines, UTF_8};
 use super::csv::Syntax;
 use super::cursor::{Cursor, LINE_BYTES_MAX, LineError, ROW_BYTES_MAX, WrongLine};
 use super::detect::{Dialect, FileOptions, Shape, detect};
-use super::{Record, jsonl, tsv};
+use super::objects::{Fields, compact};
+use super::{Record, jsonl, shells, tsv};
 use crate::output::text::{checked_key, checked_value};
 
 /// Small keys and values share allocations of this size.
@@ -68,10 +69,8 @@ pub(crate) enum SourceError {
     Copy { source: io::Error },
     #[error(transparent)]
     Line(WrongLine),
-    #[error("--key-column and --delimiter are for tables, and these are JSON lines; each has its key in \"key\"")]
+    #[error("--columns, --delimiter and --dialect are for CSV and TSV, and this is JSON")]
     NoTable,
-    #[error("--dialect is for TSV, and --format names another format")]
-    NoTsv,
     #[error("{} has no record, only a header or lines that are left out; nothing was stored", path.display())]
     NoRecords { path: PathBuf },
     #[error("every value in {} has expired; nothing was stored", path.display())]
@@ -167,11 +166,11 @@ impl Source {
         Ok(Records { source: self.clone(), cursor, count: start.lines, room, kept_carriage_return: false })
     }
 
-    /// The number of the line that begins behind so many bytes. A record can have several lines.
+    /// The number of the line that goes on behind so many bytes. A record can have several lines.
     pub(crate) fn line_behind(&self, bytes: u64) -> Result<u64, SourceError> {
         let (mut cursor, mut line) = (self.cursor(0)?, 1);
         while cursor.next < bytes && matches!(cursor.skip(LINE_BYTES_MAX), Ok(Some(_))) {
-            line += 1;
+            line += u64::from(cursor.next <= bytes);
         }
         Ok(line)
     }
@@ -191,19 +190,30 @@ impl Source {
 
 impl Records {
     fn read(&mut self) -> Result<Option<Placed>, LineError> {
-        let record = match &self.source.shape {
+        let mut record = match &self.source.shape {
             Shape::Jsonl => {
                 let Some((line, _)) = self.cursor.line(LINE_BYTES_MAX)? else { return Ok(None) };
-                let record = jsonl::decode(line)?;
-                Record { bucket: record.bucket.filter(|_| !self.source.ignores_buckets), ..record }
+                jsonl::decode(line)?
+            }
+            Shape::Objects(frame, key) => {
+                let bytes_max = if key.is_some() { ROW_BYTES_MAX } else { LINE_BYTES_MAX };
+                let Some(object) = self.cursor.object(*frame, bytes_max)? else { return Ok(None) };
+                match key {
+                    Some(key) => pair(&Fields::of(object)?.key(key)?, &compact(object), &mut self.room),
+                    None => jsonl::decode(object)?,
+                }
             }
             Shape::Table(syntax, columns) => {
                 let Some(fields) = self.cursor.row(*syntax)? else { return Ok(None) };
+                if matches!(&fields[..], [only] if shells::is_footer(only, self.count)) && self.cursor.is_at_end()? {
+                    return Ok(None);
+                }
                 let (key, value) = columns.decode(&fields)?;
                 pair(key, &value, &mut self.room)
             }
-            Shape::Pairs(Dialect::Spreadsheet) => {
-                let Some(fields) = self.cursor.row(Syntax { delimiter: '\t', is_padded: false })? else {
+            Shape::Pairs(dialect @ (Dialect::Spreadsheet | Dialect::Plain)) => {
+                let syntax = Syntax { delimiter: '\t', is_padded: false, dialect: Some(*dialect) };
+                let Some(fields) = self.cursor.row(syntax)? else {
                     return Ok(None);
                 };
                 let (key, value) = tsv::key_and_value(fields.iter().map(String::as_str))?;
@@ -216,6 +226,7 @@ impl Records {
                 pair(&key, &value, &mut self.room)
             }
         };
+        record.bucket.take_if(|_| self.source.ignores_buckets);
         checked_key(record.key.clone())?;
         for value in record.values.iter().rev().skip(record.piece.iter().len()).filter_map(Body::value) {
             checked_value(value.clone())?;

@@ -5,7 +5,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use quorate_protocol::Body;
-use xxhash_rust::xxh3::xxh3_64;
+use serde::de::IgnoredAny;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::Record;
 use super::csv::Columns;
@@ -14,9 +15,9 @@ use super::detect::{Dialect, FileOptions, Shape};
 use super::jsonl::{self, JsonlError};
 use super::pieces::Piece;
 use super::source::{FileOffset, Placed, Source, SourceError};
-use super::tsv::TsvError;
+use super::tsv::{TsvError, escaped};
 
-/// Keys of a table that are remembered, to notice one that comes twice.
+/// Keys that are remembered, to notice one that comes twice.
 const REMEMBERED_KEYS_MAX: usize = 1 << 20;
 
 /// What a file holds.
@@ -26,6 +27,8 @@ pub(super) struct Survey {
     pub(super) end: FileOffset,
     /// One for each kind of doubt, with the first line that raises it.
     pub(super) warnings: Vec<String>,
+    /// Records that replace an earlier one, as far as their keys are remembered.
+    pub(super) repeated: u64,
     /// The first bucket that a record names.
     bucket: Option<String>,
     has_several_buckets: bool,
@@ -45,17 +48,21 @@ enum Doubt {
     CarriageReturn,
     #[error("the quotes around a field are stored too; --dialect spreadsheet drops them")]
     Quotes,
-    #[error("a backslash was read as an escape; --dialect spreadsheet keeps it, as a path of Windows needs")]
+    #[error("a backslash was read as an escape; --dialect plain keeps it, as JSON and paths of Windows need")]
     Escape,
+    #[error("the quotes around a field are dropped; --dialect plain stores them")]
+    DroppedQuotes,
+    #[error("a backslash is stored as it is; --dialect editor reads the escapes of MySQL and PostgreSQL")]
+    KeptEscape,
     #[error("this looks like a header or a title, and is stored as a record; see --key-column and --skip-lines")]
     Header,
-    #[error("the header above this row has a number as a name; if it is a record, add a header")]
+    #[error("the header above this row looks like a record, and is not stored; add a header, or name the --columns")]
     NoHeader,
     #[error("this looks like a row of totals, and is stored as a record")]
     Total,
     #[error("the key begins or ends with a space, which is stored too")]
     Space,
-    #[error("the row replaces an earlier one with the same key; --key-column chooses another column")]
+    #[error("the row replaces an earlier one with the same key; if the keys are elsewhere, name their --key-column")]
     Twice,
     #[error("the rest of this collection is missing; it is stored in part")]
     Unfinished,
@@ -73,8 +80,13 @@ impl Survey {
         let mut records = source.records(FileOffset::default())?;
         while let Some(Placed { end, record }) = records.next().transpose()? {
             let doubt = match &source.shape {
-                Shape::Jsonl => None,
-                Shape::Table(_, columns) => Doubt::of_row(&record, columns, &mut keys),
+                Shape::Jsonl | Shape::Objects(..) => None,
+                Shape::Table(syntax, columns) => {
+                    let of_dialect = || Doubt::of_dialect(&record, records.cursor.dropped_quotes);
+                    let is_below_header = end.lines == 1 && options.columns.is_empty();
+                    Doubt::of_row(&record, columns, is_below_header)
+                        .or_else(|| syntax.is_uncertain().then(of_dialect)?)
+                }
                 Shape::Pairs(_) if options.dialect.is_some() => None,
                 Shape::Pairs(_) if records.kept_carriage_return => Some(Doubt::CarriageReturn),
                 Shape::Pairs(dialect) => Doubt::of_pair(&record, *dialect, end.lines == 1),
@@ -82,7 +94,9 @@ impl Survey {
             if doubt == Some(Doubt::Quotes) && source.shape == Shape::Pairs(Dialect::Editor) {
                 return Err(source.wrong(records.cursor.begun, TsvError::Quotes.into()));
             }
-            if let Some(doubt) = doubt {
+            let is_repeated = is_repeated(&record, &mut keys);
+            survey.repeated += u64::from(is_repeated);
+            for doubt in doubt.into_iter().chain(is_repeated.then_some(Doubt::Twice)) {
                 doubts.entry(doubt).or_insert((records.cursor.begun, 0)).1 += 1;
             }
             survey
@@ -165,25 +179,48 @@ impl Doubt {
         if fields.clone().any(|field| matches!(field[..], [b'"', .., b'"'])) {
             return Some(Self::Quotes);
         }
-        if dialect == Dialect::Editor && fields.any(|field| field.iter().any(|byte| b"\t\n\r\\".contains(byte))) {
+        // A dump has escapes too, so the field must look like JSON or a path as it is written.
+        let is_misread = |field: &[u8]| match field {
+            _ if dialect == Dialect::Editor => true,
+            [b'{', .., b'}'] | [b'[', .., b']'] => serde_json::from_slice::<IgnoredAny>(&escaped(field)).is_ok(),
+            _ => matches!(field, [_, b':', b'\t' | b'\n' | b'\r', ..] | [b'\\', ..]),
+        };
+        if fields.any(|field| field.iter().any(|byte| b"\t\n\r\\".contains(byte)) && is_misread(field)) {
             return Some(Self::Escape);
         }
         let is_title = || record.values.iter().filter_map(Body::value).all(|value| value.is_empty());
-        (is_first && (is_title() || is_one_of(&record.key, &["id", "key", "name"]))).then_some(Self::Header)
+        let last_word = || record.key.rsplit(|byte| b"_ ".contains(byte)).next().unwrap_or_default();
+        let is_name = || is_one_of(last_word(), &["id", "key", "name", "code", "sku", "uuid", "email"]);
+        (is_first && (is_title() || is_name())).then_some(Self::Header)
     }
 
-    fn of_row(record: &Record, columns: &Columns, keys: &mut HashSet<u64>) -> Option<Self> {
-        let (key, hash, is_first) = (String::from_utf8_lossy(&record.key), xxh3_64(&record.key), keys.is_empty());
-        let is_new = if keys.len() < REMEMBERED_KEYS_MAX { keys.insert(hash) } else { !keys.contains(&hash) };
+    fn of_dialect(row: &Record, dropped_quotes: bool) -> Option<Self> {
+        // JSON has each backslash twice.
+        let has_escape =
+            row.values[0].value()?.windows(3).any(|it| matches!(it, [b'\\', b'\\', b't' | b'n' | b'N' | b'\\']));
+        dropped_quotes.then_some(Self::DroppedQuotes).or(has_escape.then_some(Self::KeptEscape))
+    }
+
+    fn of_row(record: &Record, columns: &Columns, is_first: bool) -> Option<Self> {
+        let (key, name) = (String::from_utf8_lossy(&record.key), &columns.names[columns.key]);
+        let without_digits = |text: &str| text.replace(char::is_numeric, "");
+        let is_like_key = || name.contains(char::is_numeric) && without_digits(name) == without_digits(&key);
+        let has_data =
+            || columns.names.iter().any(|name| name.parse().is_ok_and(f64::is_finite) || name.find('@') > Some(0));
         let doubts = [
-            (is_first && columns.names.iter().any(|name| name.parse().is_ok_and(f64::is_finite)), Self::NoHeader),
-            (key == columns.names[columns.key] || (is_first && is_one_of(&record.key, &["id", "key"])), Self::Header),
-            (!is_new, Self::Twice),
+            (is_first && (has_data() || is_like_key()), Self::NoHeader),
+            (key == *name || (is_first && is_one_of(&record.key, &["id", "key"])), Self::Header),
             (key.trim() != key, Self::Space),
             (is_one_of(&record.key, &["total", "totals", "grand total", "sum"]), Self::Total),
         ];
         doubts.into_iter().find_map(|(is_raised, doubt)| is_raised.then_some(doubt))
     }
+}
+
+fn is_repeated(record: &Record, keys: &mut HashSet<u64>) -> bool {
+    let hash = xxh3_64_with_seed(&record.key, record.bucket.as_ref().map_or(0, |name| xxh3_64(name.as_bytes())));
+    let is_new = if keys.len() < REMEMBERED_KEYS_MAX { keys.insert(hash) } else { !keys.contains(&hash) };
+    !is_new && record.piece.is_none_or(|piece| piece.offset == 0)
 }
 
 fn is_one_of(key: &[u8], words: &[&str]) -> bool {

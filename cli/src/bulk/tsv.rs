@@ -21,6 +21,9 @@ use quorate_text::BOM;
 /// Each character that is escaped, and what follows the backslash.
 const ESCAPES: [(&str, &str); 5] = [("\t", "t"), ("\n", "n"), ("\r", "r"), ("\\", "\\"), (BOM, "u{feff}")];
 
+/// What MySQL and PostgreSQL escape too. Only tables are read with these.
+pub(super) const OF_DATABASES: [(&str, &str); 4] = [("\0", "0"), ("\x08", "b"), ("\x0b", "v"), ("\x0c", "f")];
+
 /// Why a line is no record.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum TsvError {
@@ -35,7 +38,7 @@ pub(crate) enum TsvError {
     ManyTabs,
     #[error(
         "a backslash that is none of \\t, \\n, \\r and \\\\; a backslash itself is written \\\\, or kept with \
-         --dialect spreadsheet"
+         --dialect plain"
     )]
     Escape,
     #[error("a field is in quotes; write --dialect spreadsheet to drop them, or --dialect editor to store them")]
@@ -52,7 +55,7 @@ pub(crate) fn encode(key: &str, value: &str, line: &mut String) {
 /// Reads one line, without its end, as key and value.
 pub(crate) fn decode(line: &str) -> Result<(Cow<'_, str>, Cow<'_, str>), TsvError> {
     let (key, value) = key_and_value(line.split('\t'))?;
-    Ok((unescape(key)?, unescape(value)?))
+    Ok((unescape(key, &[])?, unescape(value, &[])?))
 }
 
 /// The first two fields. A spreadsheet may add empty ones.
@@ -79,11 +82,12 @@ pub(crate) fn escaped(mut rest: &[u8]) -> Vec<u8> {
     field
 }
 
-fn unescape(mut rest: &str) -> Result<Cow<'_, str>, TsvError> {
+pub(super) fn unescape<'a>(mut rest: &'a str, more: &[(&str, &str)]) -> Result<Cow<'a, str>, TsvError> {
     let mut text = String::new();
     while let Some((before, after)) = rest.split_once('\\') {
-        let (plain, escape) = ESCAPES.iter().find(|(_, escape)| after.starts_with(escape)).ok_or(TsvError::Escape)?;
-        text.extend([before, plain]);
+        let (plain, escape) =
+            ESCAPES.iter().chain(more).find(|(_, escape)| after.starts_with(escape)).ok_or(TsvError::Escape)?;
+        text.extend([before, *plain]);
         rest = &after[escape.len()..];
     }
     Ok(if text.is_empty() { Cow::Borrowed(rest) } else { Cow::Owned(text + rest) })

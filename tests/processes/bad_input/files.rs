@@ -77,6 +77,8 @@ async fn a_load_says_what_it_does_and_a_record_is_printed_as_one_line() {
     assert_eq!(cluster.cli(&["scan", "--output", "raw"]).await.text(), "a\\nb\tc\td\r\n");
     assert_eq!(cluster.cli(&["keys"]).await.text(), "a\\nb\n");
     assert_eq!(cluster.cli(&["snapshot", "a\nb"]).await.text().lines().count(), 2);
+    let repeating = cluster.cli_with(&["load", "-", "--format", "csv"], b"country,id\nNO,1\nNO,2\n").await.exits(0);
+    assert!(repeating.text().ends_with("only 1 key\n"), "{repeating}");
     cluster.cli(&["put", "json", r#""a\"b""#]).await.exits(0);
     assert_eq!(cluster.cli(&["mget", "json"]).await.text(), "json\t\"a\\\"b\"\n");
 }

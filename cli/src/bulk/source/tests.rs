@@ -55,6 +55,7 @@ fn spellings(text: &str) -> Vec<Vec<u8>> {
 #[test]
 fn every_spelling_of_a_table_gives_the_same_records() {
     let expected = [("1", r#"{"id":"1","name":"Lee, Kim"}"#), ("2", r#"{"id":"2","name":"Zoë"}"#)];
+    let [(_, one), (_, two)] = expected;
     for (arguments, text) in [
         ("a.CSV", "id,name\n1,\"Lee, Kim\"\n2,Zoë"),
         ("a.csv", "id;name\n1;Lee, Kim\n2;Zoë"),
@@ -63,6 +64,12 @@ fn every_spelling_of_a_table_gives_the_same_records() {
         ("a.csv", "id, name\n1, \"Lee, Kim\"\n2, Zoë"),
         ("a.csv", ";;\nid ;name ;\n1;Lee, Kim;\n\n2;Zoë;\n;;"),
         ("a.csv --skip-lines 1", "Report\nid|name\n1|Lee, Kim\n2|Zoë"),
+        ("a --columns id,name", "1|Lee, Kim\n2|Zoë"),
+        ("a --key-column id", "id|name\n1|Lee, Kim\n2|Zoë\n(2 rows)"),
+        ("a --key-column id", &format!("{one}\n{two}")),
+        ("a --key-column ID", &format!("[\n\t{},\n\t{two}\n]", one.replace(':', ":\n "))),
+        ("a --key-column id", &format!("[{one}]\n[{two}]")),
+        ("a --key-column id", &format!("{{\"tags\": [\"}}\"],\n\"rows\": [{one}, {two}], \"next\": {{}}}}")),
         ("a.tsv --key-column ID", "name\tid\nLee, Kim\t1\nZoë\t2"),
     ] {
         spellings(text).iter().for_each(|bytes| gives(arguments, bytes, &expected));
@@ -89,6 +96,27 @@ fn fields_keep_their_bytes() {
     gives("a.csv", "k;a, b\n1;2\n", &[("1", r#"{"a, b":"2","k":"1"}"#)]);
     gives("a.csv", ",v\n0,a\n", &[("0", r#"{"":"0","v":"a"}"#)]);
     gives("a --dialect spreadsheet", "k\tC:\\temp\r\n", &[("k", "C:\\temp")]);
+}
+
+#[test]
+fn json_keeps_its_digits_and_the_order_of_its_fields() {
+    let row = r#"{"z":1.10,"id":18446744073709551557,"_id":{"$oid":"5f"},"a":{"b":"\" } \\"}}"#;
+    for (field, key) in [("id", "18446744073709551557"), ("_id", "5f"), ("a.b", r#"" } \"#)] {
+        gives(&format!("a --key-column {field}"), row, &[(key, row)]);
+    }
+    gives("a", format!(r#"{{"key": 7, "value": [ {row} ]}}"#), &[("7", &format!("[{row}]"))]);
+    gives("a", r#"[{"key":"a","value":true},{"key":"b","value":"\u00eb"}]"#, &[("a", "true"), ("b", "ë")]);
+}
+
+#[test]
+fn a_table_is_read_in_its_dialect() {
+    let text = "k\tv\n1\t\"a\\n\n2\t\\N\n";
+    let table = |dialect| format!("a --key-column k --dialect {dialect}");
+    gives(&table("plain"), text, &[("1", r#"{"k":"1","v":"\"a\\n"}"#), ("2", r#"{"k":"2","v":"\\N"}"#)]);
+    gives(&table("editor"), text, &[("1", r#"{"k":"1","v":"\"a\n"}"#), ("2", r#"{"k":"2","v":""}"#)]);
+    gives(&table("editor"), "k\tv\n1\t\\0\\b\n", &[("1", r#"{"k":"1","v":"\u0000\b"}"#)]);
+    gives("a.csv --dialect plain", "k,v\n1,\"a\n", &[("1", r#"{"k":"1","v":"\"a"}"#)]);
+    gives("a.csv --dialect plain", "k\t\"C:\\temp\"\n", &[("k", "\"C:\\temp\"")]);
 }
 
 /// 0.1.0 escaped neither a carriage return nor a byte-order mark.
@@ -118,7 +146,22 @@ fn a_refusal_names_the_line_and_the_cause() {
         ("a.tsv", b"id\tname\tcity\n", "--key-column"),
         ("a.tsv", b"a\t1\r\nb\t\"x, y\"\r\n", ":2: a field is in quotes"),
         ("a.tsv", b"\t1\n", ":1: the key is empty"),
-        ("a.json", b"[\n{}\n]", "a JSON array"),
+        ("a.json", b"[\n {\"id\":1}\n]", ":2: the field `id` is not of a record"),
+        ("a --key-column id", b"[{\"id\":1},\n {\"id\":null}]", ":2: a key is a text or a number"),
+        ("a --key-column id", b"[{\"id\":1}", "cut short"),
+        ("a --key-column id", b"[{\"id\":1},{\"id", "cut short"),
+        ("a --key-column id", b"[{\"id\":1},2]", "expected a JSON object"),
+        ("a --key-column id", b"{\"id\":1,\"id\":2}", "twice"),
+        ("a --key-column id", b"{\"a\":[{\"id\":1}],\"b\":[{\"id\":2}]}", "it has a, b"),
+        ("a --key-column id", b"{\"a\":[{\"id\":1}]}\n{\"a\":[{\"id\":2}]}", "it has a"),
+        ("a --key-column id", b"id\tv\tw\n1\t\"Rain\t1\n2\t12\"\t2\n", ":2: quotes join lines"),
+        ("a --key-column id", b"id\tv\n1\t\"Rain\" at night\n", "--dialect plain"),
+        ("a.csv", b"\"id,city\"\n\"1,Oslo\"\n", "one pair of quotes"),
+        ("a.csv", b" id | v\n----+---\n  1 | a\n", ":2: this is the ruled line"),
+        ("a.csv", b"| id | v |\n|----|---|\n| 1  | a |\n", ":2: this is the ruled line"),
+        ("a", b"+----+\n| id |\n", "psql --csv"),
+        ("a.csv", "┌────┐\n│ id │\n".as_bytes(), "psql --csv"),
+        ("a.csv", b"INSERT INTO t VALUES(1,'a');\nINSERT INTO t VALUES(2,'b');\n", "this is SQL"),
         ("a.jsonl", "{\"key\":\u{a0}\"a\"}".as_bytes(), "no-break space"),
         ("a.jsonl", br#"{"key":"a","value":"1","expires_ms":1}"#, "has expired"),
         ("a.jsonl --key-column id", b"{}", "--key-column"),
@@ -135,6 +178,14 @@ fn what_is_probably_not_meant_brings_a_warning() {
         ("a.tsv", "a\t\"1\"\n", ":1: the quotes"),
         ("a.tsv", "p\tC:\\temp\\new\r\n", ":1: a backslash was read as an escape"),
         ("a.tsv", "ID\tname\n1\ta\n", ":1: this looks like a header"),
+        ("a.tsv", "p\tC:\\temp\\new\n", "--dialect plain"),
+        ("a.tsv", "p\t{\"a\":\"b\\nc\"}\n", "--dialect plain"),
+        ("a.tsv", "p\t{\"a\":\"C:\\\\new\"}\n", "--dialect plain"),
+        ("a.tsv", "user_id\tcity\n1\ta\n", ":1: this looks like a header"),
+        ("a.tsv", "a\t1\na\t2\n", ":2: the row replaces"),
+        ("a --key-column k", "k\tv\n1\t\"Heroes\"\n", ":2: the quotes around a field are dropped"),
+        ("a --key-column k", "k\tv\n1\ta\\nb\n", "--dialect editor"),
+        ("a.csv", "u1,Oslo\nu2,Lima\n", "--columns"),
         ("a.tsv", "Report\t\n1\ta\n", "or a title"),
         ("a.csv", "1,Kim\n2,Ada\n", "add a header"),
         ("a.csv", "k,v\n1,a\n1,b\n1,c\n", ":3 (and 1 more): the row replaces"),

@@ -1,0 +1,131 @@
+//! JSON as databases and web services export it: one object for each row.
+//!
+//! The objects follow each other, or stand in an array, which may be a field of one outer object. A value is its
+//! object without the spaces between its parts. No number is converted, so none loses a digit.
+
+use std::fmt;
+
+use quorate_text::shortened;
+use serde::de::{Error, MapAccess, Visitor};
+use serde::{Deserialize, Deserializer};
+use serde_json::value::RawValue;
+
+use super::csv::{COLUMNS_MAX, position_of};
+use super::jsonl::JsonlError;
+
+/// Why JSON holds no rows.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ObjectError {
+    #[error("the object has no field {name:?} for --key-column; it has {}", shortened(there.join(", ").escape_debug()))]
+    NoField { name: String, there: Vec<String> },
+    #[error("the object has the field {0:?} twice")]
+    Twice(String),
+    #[error("a key is a text or a number, not {}; --key-column OUTER.INNER names a nested field", shortened(.0))]
+    NoKey(String),
+    #[error("expected a JSON object and found {0:?}; the file must hold objects, or an array of them")]
+    NoObject(String),
+    #[error("the JSON does not end: the file is cut short, or a quote or a bracket is missing")]
+    Unfinished,
+}
+
+/// What surrounds the objects of a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Frame {
+    None,
+    Array,
+    /// An array within an object, whose other fields are left out.
+    Field,
+}
+
+/// Tells, byte by byte, what stands within quotes.
+#[derive(Default)]
+pub(super) struct Quoting {
+    is_open: bool,
+    is_escaped: bool,
+}
+
+/// The fields of an object, unparsed.
+#[derive(Default)]
+pub(super) struct Fields<'a> {
+    names: Vec<String>,
+    values: Vec<&'a RawValue>,
+}
+
+impl Quoting {
+    pub(super) fn is_outside(&mut self, byte: u8) -> bool {
+        self.is_open ^= byte == b'"' && !self.is_escaped;
+        self.is_escaped = byte == b'\\' && !self.is_escaped;
+        !self.is_open
+    }
+}
+
+impl<'a> Fields<'a> {
+    pub(super) fn of(object: &'a str) -> Result<Self, JsonlError> {
+        serde_json::from_str(object).map_err(|error| JsonlError::of(object, error))
+    }
+
+    /// The text or number in a field, which may be nested.
+    pub(super) fn key(&self, name: &str) -> Result<String, ObjectError> {
+        let within = |at: usize| Self::of(self.values[at].get()).ok();
+        let Some(at) = position_of(&self.names, name) else {
+            let nested = |(outer, inner)| Some(within(position_of(&self.names, outer)?)?.key(inner));
+            let missing = || Err(ObjectError::NoField { name: name.to_owned(), there: self.names.clone() });
+            return name.split_once('.').and_then(nested).unwrap_or_else(missing);
+        };
+        if self.names[at + 1..].contains(&self.names[at]) {
+            return Err(ObjectError::Twice(name.to_owned()));
+        }
+        // MongoDB writes {"$oid": ".."}.
+        let typed = within(at).filter(|it| matches!(&it.names[..], [only] if only.starts_with('$')));
+        key_of(typed.map_or(self.values[at], |it| it.values[0]))
+    }
+
+    /// The only field that is an array of objects, unless an empty one comes first: that may be the rows.
+    pub(super) fn rows(&self) -> Option<&'a str> {
+        let begins =
+            |json: &str, with: &[char]| json.strip_prefix('[').is_some_and(|it| it.trim_start().starts_with(with));
+        let mut arrays = self.values.iter().map(|it| it.get()).filter(|json| begins(json, &['{', ']']));
+        let first = arrays.next().filter(|json| begins(json, &['{']));
+        first.filter(|_| !arrays.any(|json| begins(json, &['{'])))
+    }
+}
+
+impl<'de> Deserialize<'de> for Fields<'de> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_map(Self::default())
+    }
+}
+
+impl<'de> Visitor<'de> for Fields<'de> {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(mut self, mut object: A) -> Result<Self, A::Error> {
+        while let Some((name, value)) = object.next_entry()? {
+            if self.names.len() == COLUMNS_MAX {
+                return Err(A::Error::custom(format_args!("more than the limit of {COLUMNS_MAX} fields")));
+            }
+            self.names.push(name);
+            self.values.push(value);
+        }
+        Ok(self)
+    }
+}
+
+/// A text, or a number as it is written.
+pub(super) fn key_of(json: &RawValue) -> Result<String, ObjectError> {
+    match json.get() {
+        number if matches!(number.as_bytes(), [b'-' | b'0'..=b'9', ..]) => Ok(number.to_owned()),
+        other => serde_json::from_str(other).map_err(|_no_text| ObjectError::NoKey(compact(other))),
+    }
+}
+
+/// Valid JSON without the spaces between its parts.
+pub(super) fn compact(json: &str) -> String {
+    let mut quoting = Quoting::default();
+    let kept = json.bytes().filter(|byte| !(quoting.is_outside(*byte) && byte.is_ascii_whitespace()));
+    String::from_utf8(kept.collect()).expect("only ASCII is left out")
+}
