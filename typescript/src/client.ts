@@ -8,7 +8,10 @@ import { Session } from "./session.js";
 import { type Decide, transact } from "./transaction.js";
 import { type WatchOptions, follow } from "./watch.js";
 
-export interface ClientOptions extends ConnectOptions, Options {}
+export interface ClientOptions extends ConnectOptions, Options {
+  /** Operations that are under way at a time: 64 by default. Further ones wait their turn. */
+  concurrency?: number;
+}
 
 /** A key space, with defaults for its operations. */
 export class Bucket extends Keys {
@@ -66,7 +69,7 @@ function pathOfStep({ bucket, key, key_base64 }: Step & { bucket: string }): str
 /** The bucket `default` of a cluster. It connects on first use, and needs no closing. */
 export class Client extends Bucket {
   /** `urls` are the HTTP addresses of nodes, as a list or with commas. They are tried in this order. */
-  constructor(urls: string | string[], { level, timeoutMs, ...connect }: ClientOptions = {}) {
-    super(new Retries(new Nodes(urls, connect)), "default", { level, timeoutMs });
+  constructor(urls: string | string[], { level, timeoutMs, concurrency, ...connect }: ClientOptions = {}) {
+    super(new Retries(new Nodes(urls, connect), concurrency), "default", { level, timeoutMs });
   }
 }

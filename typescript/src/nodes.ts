@@ -103,7 +103,9 @@ export class Nodes {
 
   open(url: string, { method, path, headers, body }: Request, signal: AbortSignal): Promise<Response> {
     const all = headersOf({ ...headers, authorization: this.#authorization });
-    return (this.#fetch ?? fetch)(url + path, { method, headers: all, body: body as BodyInit, signal });
+    // Some frameworks put a cache behind the global `fetch`.
+    const init: RequestInit = { method, headers: all, body: body as BodyInit, signal, cache: "no-store" };
+    return (this.#fetch ?? fetch)(url + path, init);
   }
 }
 

@@ -58,7 +58,9 @@ const [encoder, decoder] = [new TextEncoder(), new TextDecoder("utf-8", { ignore
 export function toBytes(data: Data): Uint8Array {
   if (typeof data === "string") return encoder.encode(data);
   if (!ArrayBuffer.isView(data)) throw new NotApplied(`a key or value is a string or a Uint8Array, not ${typeof data}`);
-  return data;
+  // Plain JavaScript may pass any view, whose elements need not be bytes.
+  const view: ArrayBufferView = data;
+  return view instanceof Uint8Array ? view : new Uint8Array(view.buffer, view.byteOffset, view.byteLength);
 }
 
 export function toText(bytes: Uint8Array): string {

@@ -10,6 +10,7 @@ import { NotApplied, OutcomeUnknown } from "./errors.js";
 import { type OperationId, OperationIds } from "./ids.js";
 import { type Answer, type Nodes, type Request, duration, failure, headersOf } from "./nodes.js";
 import { Outcomes } from "./outcomes.js";
+import { Queue } from "./queue.js";
 
 export const TIMEOUT_MS = 10_000;
 
@@ -33,11 +34,26 @@ export interface Call extends Request {
 export class Retries {
   readonly #ids = { write: new OperationIds(), change: new OperationIds(), commit: new OperationIds() };
   readonly #outcomes = new Outcomes((call) => this.#attempt(call, call.timeoutMs));
+  readonly #queue: Queue;
 
-  constructor(readonly nodes: Nodes) {}
+  constructor(
+    readonly nodes: Nodes,
+    concurrency = 64,
+  ) {
+    this.#queue = new Queue(concurrency);
+  }
 
   async send(call: Call): Promise<Answer> {
     const timeoutMs = duration("timeoutMs", call.timeoutMs ?? TIMEOUT_MS);
+    // The queue's refusal would say "not applied" of an operation that may have been.
+    if (call.operation !== undefined) return this.#begin(call, timeoutMs);
+    if (call.timeoutMs === undefined) return this.#queue.run(() => this.#begin(call, timeoutMs), timeoutMs, true);
+    const end = performance.now() + timeoutMs;
+    const waitMs = timeoutMs - Math.min(this.nodes.attemptTimeoutMs, timeoutMs / 2);
+    return this.#queue.run(() => this.#begin(call, Math.max(end - performance.now(), 1)), waitMs, false);
+  }
+
+  #begin(call: Call, timeoutMs: number): Promise<Answer> {
     const isOrdered = call.kind === "change" || call.kind === "commit";
     return isOrdered ? this.#outcomes.send({ ...call, timeoutMs }) : this.#attempt(call, timeoutMs);
   }
@@ -95,7 +111,9 @@ class Attempts {
   async #write(url: string, withinMs: number, ids: OperationIds): Promise<Answer> {
     const end = performance.now() + withinMs;
     const greeting = await this.nodes.greeting(url, withinMs);
-    const [id, leftMs] = [this.unknown ?? ids.issue(greeting), end - performance.now()];
+    const leftMs = end - performance.now();
+    if (leftMs <= 0) throw new NotApplied(`${url}: no time was left to send it`, { retryable: true });
+    const id = this.unknown ?? ids.issue(greeting);
     const headers = {
       ...this.call.headers,
       "idempotency-key": id.text,

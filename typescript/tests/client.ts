@@ -235,3 +235,36 @@ test("the outline of a large collection is no value", async () => {
   assert.throws(() => read.value, NotApplied);
   assert.throws(() => read.values, NotApplied);
 });
+
+test("any view is stored as its bytes", async () => {
+  const floats = new Float32Array([7, 0.5, 1.5, 300]).subarray(1);
+  const bytes = new Uint8Array(floats.slice().buffer);
+  for (const view of [floats, new DataView(floats.buffer, 4)] as unknown as Uint8Array[]) {
+    await kv.put(view, view);
+    assert.deepEqual((await kv.get(bytes)).bytes, bytes);
+    await kv.transaction(async (tx) => tx.put("view", view));
+    assert.deepEqual((await kv.get("view")).bytes, bytes);
+  }
+});
+
+test("a thousand puts at once take few connections, and pass every cache", async () => {
+  let [open, most] = [0, 0];
+  const through = (url: string, init: RequestInit) => {
+    assert.equal(init.cache, "no-store");
+    most = Math.max(most, ++open);
+    return fetch(url, init).finally(() => open--);
+  };
+  const client = new Client(urls, { ...patient, timeoutMs: 120_000, fetch: through });
+  await Promise.all(Array.from({ length: 1_000 }, (_, number) => client.put(`burst:${number}`, "v")));
+  assert.equal(most, 64);
+});
+
+test("an operation that waits too long for its turn is never sent", async () => {
+  let release = () => {};
+  const held = new Promise<void>((resolve) => (release = resolve));
+  const client = faulty([(send) => held.then(send)], { concurrency: 1 });
+  const first = client.incr("turn");
+  await assert.rejects(client.incr("turn", 10, { timeoutMs: 50 }), NotApplied);
+  release();
+  assert.deepEqual([await first, await client.incr("turn")], [1, 2]);
+});

@@ -1,0 +1,53 @@
+// Bounds the operations under way. Node's `fetch` opens a connection for each, and a node takes only so many.
+import { NotApplied } from "./errors.js";
+
+export class Queue {
+  #free: number;
+  readonly #waiting = new Set<() => void>();
+  #answeredAt = 0;
+
+  constructor(private readonly concurrency: number) {
+    if (!(concurrency >= 1)) throw new NotApplied(`concurrency is at least 1, not ${concurrency}`);
+    this.#free = concurrency;
+  }
+
+  /** Runs an operation in its turn. If it `isPatient`, its wait begins anew with each answer that others get. */
+  async run<T>(operation: () => Promise<T>, waitMs: number, isPatient: boolean): Promise<T> {
+    if (this.#free >= 1) this.#free--;
+    else await this.#turn(waitMs, isPatient);
+    try {
+      const result = await operation();
+      this.#answeredAt = performance.now();
+      return result;
+    } catch (error) {
+      if (error instanceof NotApplied && !error.retryable) this.#answeredAt = performance.now();
+      throw error;
+    } finally {
+      const [next] = this.#waiting;
+      if (next) next();
+      else this.#free++;
+    }
+  }
+
+  #turn(waitMs: number, isPatient: boolean): Promise<void> {
+    return new Promise((resolve, reject) => {
+      const begin = () => {
+        this.#waiting.delete(begin);
+        clearTimeout(timer);
+        resolve();
+      };
+      const check = () => {
+        const leftMs = isPatient ? this.#answeredAt + waitMs - performance.now() : 0;
+        if (leftMs > 0) {
+          timer = setTimeout(check, leftMs);
+        } else {
+          this.#waiting.delete(begin);
+          const why = `not sent: this client had ${this.concurrency} other operations under way for too long`;
+          reject(new NotApplied(why, { retryable: true }));
+        }
+      };
+      let timer = setTimeout(check, waitMs);
+      this.#waiting.add(begin);
+    });
+  }
+}
