@@ -14,8 +14,8 @@ mod report;
 mod source;
 mod survey;
 mod target;
+mod tls;
 
-use std::path::PathBuf;
 use std::sync::OnceLock;
 use std::sync::mpsc::sync_channel;
 use std::time::Duration;
@@ -62,9 +62,16 @@ pub(crate) struct Import {
     #[arg(long, value_enum, default_value = "refuse")]
     existing: Existing,
 
-    /// The authorities of a source with TLS, as PEM [default: those of the system].
-    #[arg(long, value_name = "FILE")]
-    source_authority: Option<PathBuf>,
+    /// Which shards of a Redis Cluster to copy [default: that of the URL, and the others count as not taken].
+    #[arg(long, value_enum)]
+    shards: Option<Shards>,
+
+    /// Count the keys that would be created, replaced and deleted, and change nothing.
+    #[arg(long)]
+    dry_run: bool,
+
+    #[command(flatten)]
+    tls: tls::SourceTls,
 
     /// How many keys are copied at a time. Each takes a connection to the source.
     #[arg(long, value_name = "COUNT", default_value_t = 24, value_parser = clap::value_parser!(u16).range(1..=256))]
@@ -87,6 +94,14 @@ enum Existing {
     Mirror,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Shards {
+    /// One after the other, at the addresses that the source names.
+    All,
+    /// Only that of the URL. The keys of the others stay as they are.
+    This,
+}
+
 #[derive(Debug, thiserror::Error)]
 enum Refused {
     #[error(
@@ -96,8 +111,6 @@ enum Refused {
     NotEmpty(BucketName),
     #[error("the source is empty, so --existing mirror would delete all keys; `quorate bucket clear` does that")]
     MirrorOfNothing,
-    #[error("--existing mirror would delete the keys of the source's other shards; use --existing replace")]
-    MirrorOfShard,
     #[error("the source is a Quorate node; copy from it with `quorate dump` and `quorate load`")]
     Quorate,
     #[error("the source is a replica that has lost its master, so its keys may be stale; name the master")]
@@ -109,13 +122,16 @@ pub(crate) async fn run(command: Import, globals: &Globals) -> Result<Exit, CliE
     let server = Server::new(&command)?;
     let mut source = Source::new(&server);
     let survey = Survey::of(&mut source)?;
+    let others = survey.other_shards.iter().filter(|_| command.shards == Some(Shards::All));
+    let others = others.map(|address| server.shard(address)).collect::<Result<Vec<_>, _>>()?;
+    let surveys = others.iter().map(|shard| Survey::of(&mut Source::new(shard))).collect::<Result<Vec<_>, _>>()?;
+    let is_empty = survey.keys == 0 && surveys.iter().all(|it| it.keys == 0);
     let client = connect(globals, Some(Outcome::NotApplied)).await?;
     let bucket = client.bucket(command.bucket.as_str()).at(Level::Quorum.into());
     let holds_keys = bucket.keys().limit(1).count().await? > 0;
     match command.existing {
         Existing::Refuse if holds_keys => return Err(CliError::usage(Refused::NotEmpty(command.bucket))),
-        Existing::Mirror if holds_keys && survey.keys == 0 => return Err(CliError::usage(Refused::MirrorOfNothing)),
-        Existing::Mirror if survey.has_other_shards => return Err(CliError::usage(Refused::MirrorOfShard)),
+        Existing::Mirror if holds_keys && is_empty => return Err(CliError::usage(Refused::MirrorOfNothing)),
         _ => {}
     }
     survey::note_clock(&mut source, bucket.now())?;
@@ -126,17 +142,28 @@ pub(crate) async fn run(command: Import, globals: &Globals) -> Result<Exit, CliE
         give_up_after: command.give_up_after,
         stop: CancellationToken::new(),
     };
-    let report = Report::new(server.to_string(), command.bucket.to_string());
+    let report = Report::new(server.to_string(), command.bucket.to_string(), command.dry_run);
     survey.not_taken.iter().for_each(|(reason, text)| report.name(None, reason, text));
-    let target = Target { putter, bucket, existing: command.existing, runtime: Handle::current(), survey, report };
-    let ended = tokio::task::block_in_place(|| passes(&target, &mut source, command.concurrency));
+    for address in survey.other_shards.iter().filter(|_| command.shards.is_none()) {
+        report.name(None, "shard", &format!("the shard at {address}; give --shards all, or --shards this for each"));
+    }
+    let (existing, is_dry_run, runtime) = (command.existing, command.dry_run, Handle::current());
+    let mut target = Target { putter, bucket, existing, is_dry_run, runtime, survey, report };
+    let ended = tokio::task::block_in_place(|| {
+        passes(&target, &mut source, command.concurrency)?;
+        others.iter().zip(surveys).try_for_each(|(shard, survey)| {
+            target.survey = survey;
+            passes(&target, &mut Source::new(shard), command.concurrency)
+        })
+    });
     client.close().await;
     target.report.print(ended.err(), globals.output)
 }
 
 fn passes(target: &Target, source: &mut Source<'_>, concurrency: u16) -> Result<(), CliError> {
     let mut workers: Vec<_> = (0..concurrency).map(|_| Source::new(source.server)).collect();
-    for (what, work) in [("keys copied", Target::copy as Work), ("keys verified", Target::verify)] {
+    let all = [("keys copied", Target::copy as Work), ("keys verified", Target::verify)];
+    for (what, work) in all.into_iter().take(if target.is_dry_run { 1 } else { 2 }) {
         target.report.begin(what, Some(target.survey.keys));
         let mut cursor = Some(Bytes::from("0"));
         pass(target, &mut workers, work, &mut || Ok(source.next_keys(&mut cursor)?))?;

@@ -38,6 +38,7 @@ struct State {
 pub(super) struct Totals {
     source: String,
     bucket: String,
+    dry_run: bool,
     pub(super) created: u64,
     pub(super) replaced: u64,
     pub(super) deleted: u64,
@@ -70,8 +71,8 @@ struct Fields<'a> {
 }
 
 impl Report {
-    pub(super) fn new(source: String, bucket: String) -> Self {
-        let totals = Totals { source, bucket, ..Totals::default() };
+    pub(super) fn new(source: String, bucket: String, dry_run: bool) -> Self {
+        let totals = Totals { source, bucket, dry_run, ..Totals::default() };
         Self { began: Instant::now(), state: Mutex::new(State { totals, ..State::default() }) }
     }
 
@@ -144,7 +145,8 @@ impl Report {
                 (Exit::CheckFailed, Some(format!("bucket and source differ in {}. {advice}", Count(*different, "key"))))
             }
             None if *not_taken > 0 => {
-                (Exit::Failure, Some(format!("{} could not be taken; the rest is verified", Count(*not_taken, "item"))))
+                let rest = if totals.dry_run { "" } else { "; the rest is verified" };
+                (Exit::Failure, Some(format!("{} could not be taken{rest}", Count(*not_taken, "item"))))
             }
             None => (Exit::Ok, None),
         };
@@ -158,6 +160,9 @@ impl Report {
                  {verified} verified, {only_in_bucket} only in the bucket",
                 Count(*created, "key")
             ))?;
+            if totals.dry_run {
+                output::note("dry run: nothing was changed");
+            }
             error.into_iter().for_each(output::error);
         }
         Ok(exit)

@@ -6,29 +6,26 @@
 use std::fmt;
 use std::io::{self, BufReader, ErrorKind, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
-use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use quorate_gateway::import::{Url, Value, encode_command, read_reply};
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
+use rustls::pki_types::ServerName;
+use rustls::{ClientConfig, ClientConnection, StreamOwned};
 
 use super::Import;
+use super::tls::{SourceTls, advice};
 use crate::error::CliError;
 use crate::error::exit::Exit;
-
-const SYSTEM_AUTHORITIES: &str = "/etc/ssl/certs/ca-certificates.crt";
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum SourceError {
     #[error("no Redis server answers at {server}: {source}. Check host and port, and redis:// or rediss:// for TLS")]
     Unreachable { server: String, source: io::Error },
-    #[error("no TLS connection to the source: {source}. --source-authority names the authority of its certificate")]
+    #[error("no TLS connection to the source: {source}. {}", advice(source))]
     Tls { source: io::Error },
-    #[error("--source-authority needs a source with TLS: write rediss://")]
+    #[error("--source-authority and the other options for TLS need a source with TLS: write rediss://")]
     NoTls,
     #[error("the source is lost: {source}")]
     Lost { source: io::Error },
@@ -92,12 +89,19 @@ impl Server {
         if url.password.is_empty() {
             url.password = std::mem::take(&mut url.user);
         }
-        if command.source_authority.is_some() && !url.has_tls {
+        if command.tls != SourceTls::default() && !url.has_tls {
             return Err(SourceError::NoTls.into());
         }
-        let authorities = command.source_authority.clone().unwrap_or_else(|| SYSTEM_AUTHORITIES.into());
-        let tls = url.has_tls.then(|| tls(authorities)).transpose()?;
+        let tls = url.has_tls.then(|| command.tls.config()).transpose()?;
         Ok(Self { url, tls, timeout: command.give_up_after, run_id: OnceLock::new() })
+    }
+
+    /// Another node of the same Redis Cluster, at the address that `CLUSTER NODES` gives.
+    pub(super) fn shard(&self, address: &str) -> Result<Self, SourceError> {
+        let (host, port) = address.rsplit_once(':').ok_or(SourceError::Unexpected)?;
+        let (host, port) = (host.to_owned(), port.parse().or(Err(SourceError::Unexpected))?);
+        let url = Url { host, port, user: self.url.user.clone(), password: self.url.password.clone(), ..self.url };
+        Ok(Self { url, tls: self.tls.clone(), timeout: self.timeout, run_id: OnceLock::new() })
     }
 
     fn dial(&self) -> io::Result<Link> {
@@ -119,6 +123,9 @@ impl Server {
         let failed = |source: io::Error| match source.get_ref() {
             _ if self.run_id.get().is_some() => SourceError::Lost { source },
             Some(cause) if cause.is::<rustls::Error>() => SourceError::Tls { source },
+            _ if self.tls.is_some() && matches!(source.kind(), ErrorKind::ConnectionReset | ErrorKind::BrokenPipe) => {
+                SourceError::Tls { source }
+            }
             _ => SourceError::Unreachable { server: self.to_string(), source },
         };
         let mut link = self.dial().map_err(failed)?;
@@ -195,18 +202,6 @@ fn exchange<const N: usize>(link: &mut Link, commands: [&[&[u8]]; N]) -> io::Res
         ErrorKind::UnexpectedEof => io::Error::other("it has closed the connection"),
         _ => error,
     })
-}
-
-fn tls(path: PathBuf) -> Result<Arc<ClientConfig>, CliError> {
-    let mut roots = RootCertStore::empty();
-    let read = std::fs::read(&path).and_then(|pem| {
-        let (added, _) = roots.add_parsable_certificates(CertificateDer::pem_slice_iter(&pem).map_while(Result::ok));
-        if added > 0 { Ok(()) } else { Err(io::Error::other("it holds no certificate in PEM")) }
-    });
-    read.map_err(|source| CliError::Unreadable { path, source })?;
-    let builder = ClientConfig::builder_with_provider(Arc::new(quorate_rpc::tls::provider()));
-    let builder = builder.with_safe_default_protocol_versions().map_err(CliError::failure)?;
-    Ok(Arc::new(builder.with_root_certificates(roots).with_no_client_auth()))
 }
 
 /// A field of `INFO`.

@@ -15,7 +15,8 @@ const SKEW_SECONDS_MAX: u64 = 5;
 pub(super) struct Survey {
     /// Those of the database, at the start.
     pub(super) keys: u64,
-    pub(super) has_other_shards: bool,
+    /// The addresses of the other masters of a Redis Cluster.
+    pub(super) other_shards: Vec<String>,
     /// Whether it has `PEXPIRETIME`, as from Redis 7.0 on.
     pub(super) tells_expiry: bool,
     pub(super) has_field_expiry: bool,
@@ -39,11 +40,9 @@ impl Survey {
             return Err(CliError::usage(Refused::StaleReplica));
         }
         let (mut keys, mut not_taken) = (0, Vec::new());
-        if field(&info, "cluster_enabled") == Some("1") {
-            let advice = |at| ("shard", format!("the shard at {at}; import it with --existing replace"));
-            not_taken.extend(other_shards(&text(nodes).map_err(SourceError::from)?).into_iter().map(advice));
-        }
-        let (has_other_shards, chosen) = (!not_taken.is_empty(), source.server.url.database);
+        let is_cluster = field(&info, "cluster_enabled") == Some("1");
+        let nodes = is_cluster.then(|| text(nodes)).transpose().map_err(SourceError::from)?.unwrap_or_default();
+        let chosen = source.server.url.database;
         for (number, count) in info.lines().filter_map(database) {
             let other = format!("database {number} with {}", Count(count, "key"));
             if number == chosen.unwrap_or(0) {
@@ -60,7 +59,7 @@ impl Survey {
         let knows = |reply| !matches!(reply, Value::Error(text) if text.starts_with("ERR"));
         Ok(Self {
             keys,
-            has_other_shards,
+            other_shards: other_shards(&nodes).into_iter().map(str::to_owned).collect(),
             tells_expiry: knows(expiry),
             has_field_expiry: knows(field_expiry),
             not_taken,

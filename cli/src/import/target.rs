@@ -5,6 +5,7 @@ use std::time::{Instant, UNIX_EPOCH};
 use quorate_client::{Answered, Body, Bucket, Collection, Inapplicable, Kind, Level, Reason, Sibling};
 use quorate_gateway::import::Value;
 use quorate_protocol::api::collection::query::{Answer, Query, Select, Step};
+use quorate_protocol::api::validate::check_key;
 use tokio::runtime::Handle;
 
 use super::Existing;
@@ -22,6 +23,7 @@ pub(super) struct Target {
     pub(super) putter: Putter,
     pub(super) bucket: Bucket,
     pub(super) existing: Existing,
+    pub(super) is_dry_run: bool,
     pub(super) runtime: Handle,
     pub(super) survey: Survey,
     pub(super) report: Report,
@@ -55,6 +57,13 @@ impl Target {
     pub(super) fn copy(&self, source: &mut Source<'_>, name: &[u8]) -> Result<(), Problem> {
         match self.copy_if_needed(source, name) {
             Err(problem @ (Problem::Failed(_) | Problem::NotTaken(REFUSED, _))) => Err(problem),
+            Err(problem @ Problem::NotTaken(..)) => {
+                // What an earlier import has copied is out of date.
+                if !self.keeps() && check_key(name).is_ok() && !self.ask(name, None)?.read.siblings().is_empty() {
+                    self.delete(name)?;
+                }
+                if self.is_dry_run { Err(problem) } else { Ok(()) }
+            }
             _ => Ok(()),
         }
     }
@@ -77,7 +86,8 @@ impl Target {
     /// Deals with a key of the bucket if the source lacks it.
     pub(super) fn check_origin(&self, source: &mut Source<'_>, name: &[u8]) -> Result<(), Problem> {
         let exists = match source.ask(&[b"EXISTS", name])? {
-            Value::Error(text) if self.survey.has_other_shards && text.starts_with("MOVED") => false,
+            // The key belongs to another shard.
+            Value::Error(text) if text.starts_with("MOVED") => return Ok(()),
             reply => number(reply)? > 0,
         };
         if exists || self.ask(name, None)?.read.siblings().iter().all(|it| self.is_due(it.body().expires_ms())) {
@@ -86,22 +96,32 @@ impl Target {
         match self.existing {
             Existing::Refuse => return Err(Problem::Differs("the source does not have it")),
             Existing::Keep | Existing::Replace => self.report.count(|totals| &mut totals.only_in_bucket),
-            Existing::Mirror => {
-                self.put(name, &Body::Tombstone)?;
-                self.report.count(|totals| &mut totals.deleted);
-            }
+            Existing::Mirror => self.delete(name)?,
         }
+        Ok(())
+    }
+
+    fn keeps(&self) -> bool {
+        matches!(self.existing, Existing::Refuse | Existing::Keep)
+    }
+
+    fn delete(&self, name: &[u8]) -> Result<(), Problem> {
+        if !self.is_dry_run {
+            self.put(name, &Body::Tombstone)?;
+        }
+        self.report.count(|totals| &mut totals.deleted);
         Ok(())
     }
 
     fn copy_if_needed(&self, source: &mut Source<'_>, name: &[u8]) -> Result<(), Problem> {
         let Some(key) = Key::open(source, &self.survey, name, || self.now_ms())? else { return Ok(()) };
         let held = self.ask(name, None)?.read;
-        let (exists, keeps) = (!held.siblings().is_empty(), matches!(self.existing, Existing::Refuse | Existing::Keep));
+        let (exists, keeps) = (!held.siblings().is_empty(), self.keeps());
         if exists && (keeps || self.compare(source, name, key.clone(), held.siblings())?.difference.is_none()) {
             return Ok(());
         }
         match key.content {
+            _ if self.is_dry_run => {}
             Content::String(value) => self.put(name, &Body::Value(value).expiring(key.expires_ms))?,
             Content::Collection(pages) => {
                 let copied = self.copy_pages(source, name, pages, key.expires_ms);

@@ -26,15 +26,11 @@ def shop(tmp_path_factory):
         yield nodes
 
 
-@pytest.fixture
-def source(shop, tmp_path):
-    """A connection to an empty Redis, with its `host` and `url`. The bucket is empty too."""
-    host, log = shop.host(9), tmp_path / "log"
-    if not (shop.home / "tls").exists():
-        shop.run("cert", f"n9={host}")
-    command = f"""redis-server --bind {host} --protected-mode no --dir {tmp_path} --logfile {log} --tls-port 6380
-        --tls-cert-file {shop.home}/tls/n9.pem --tls-key-file {shop.home}/tls/n9.pem --tls-auth-clients no"""
-    assert shop.redis()("FLUSHDB") == "OK"
+@contextlib.contextmanager
+def server(host, folder, options):
+    """A connection to an empty Redis, with its `host` and `url`."""
+    log = folder / f"{host}.log"
+    command = f"redis-server --bind {host} --protected-mode no --dir {folder} --logfile {log} {options}"
     with subprocess.Popen(command.split(), executable=shutil.which("redis-check-rdb")) as process:
         try:
             eventually(lambda: log.exists() and "ready to accept" in log.read_text().lower())
@@ -43,6 +39,17 @@ def source(shop, tmp_path):
             yield redis
         finally:
             process.kill()
+
+
+@pytest.fixture
+def source(shop, tmp_path):
+    """An empty Redis. The bucket is empty too."""
+    if not (pem := shop.home / "tls/n9.pem").exists():
+        shop.run("cert", f"n9={shop.host(9)}")
+    assert shop.redis()("FLUSHDB") == "OK"
+    options = f"--tls-port 6380 --tls-cert-file {pem} --tls-key-file {pem} --tls-auth-clients no"
+    with server(shop.host(9), tmp_path, options) as redis:
+        yield redis
 
 
 @contextlib.contextmanager
@@ -148,12 +155,57 @@ def test_what_cannot_be_taken_is_named_and_the_rest_arrives(shop, source):
         "CLUSTER NODES": bulk("a1 one:1@2 myself,master - 0 0 1 connected 0\nb2 two:1@2 master - 0 0 2 connected 1\n"),
     }
     with proxy(source, lambda line: b"*1\r\n:5000\r\n" if line.startswith("HPTTL") else added.get(line)) as url:
-        assert "other shards" in shop.run("import", url, "--existing=mirror", code=2)
         report = shop.json("import", url, code=1)
     left_out = {("key", ""), ("key", "k" * 10), ("value", "long"), ("value", "list"), ("module", "json")}
     in_part = {("consumer_groups", "jobs"), ("hyperloglog", "seen"), ("field_expiry", "fields")}
     assert findings(report) == left_out | in_part | {("database", ""), ("functions", ""), ("shard", "")}
     assert report["not_taken"] == 11 and sorted(shop.redis()("KEYS", "*")) == ["fields", "jobs", "seen"]
+
+
+def test_a_key_that_has_outgrown_the_limit_does_not_keep_its_old_value(shop, source):
+    run(source, "SET text old; HSET hash f old; SET same 1")
+    shop.run("import", source.url)
+    source("SET", "text", "x" * 2 * MIB), source("HSET", "hash", "g", "x" * 2 * MIB)
+    for options, left in (["--existing=keep"], 3), (["--existing=mirror", "--dry-run"], 3), (["--existing=mirror"], 1):
+        assert findings(shop.json("import", source.url, *options, code=1)) == {("value", "text"), ("value", "hash")}
+        assert shop.redis()("DBSIZE") == left
+
+
+def test_a_cluster_is_mirrored_whole_or_shard_by_shard(shop, source, tmp_path):
+    def shard(host):
+        options = f"--cluster-enabled yes --cluster-config-file {host}.conf --cluster-announce-ip {host}"
+        return server(host, tmp_path, options)
+
+    with shard(shop.host(7)) as one, shard(shop.host(8)) as two:
+        run(one, f"CLUSTER ADDSLOTSRANGE 0 8191; CLUSTER MEET {two.host} 6379")
+        run(two, "CLUSTER ADDSLOTSRANGE 8192 16383")
+        eventually(lambda: all("cluster_state:ok" in it("CLUSTER", "INFO") for it in (one, two)))
+        run(one, "MSET {b}1 v {b}2 v"), run(two, "MSET {a}1 v {a}2 v")
+        assert shop.json("import", one.url, "--shards=all")["verified"] == 4
+        run(one, "DEL {b}2"), run(two, "DEL {a}2; SET {a}3 v")
+        mirror = "import", one.url, "--existing=mirror"
+        assert "1 key created, 0 replaced, 2 deleted" in shop.run(*mirror, "--shards=all", "--dry-run")
+        for shards, keys in ("this", ["{a}1", "{a}2", "{b}1"]), ("all", ["{a}1", "{a}3", "{b}1"]):
+            shop.run(*mirror, "--shards", shards)
+            assert sorted(shop.redis()("KEYS", "*")) == keys
+
+
+@pytest.mark.parametrize(("own", "version"), [("ca", "1.3"), ("old", "1.3"), ("old", "1.2")])
+def test_certificates_that_only_openssl_accepts_can_be_pinned(shop, source, tmp_path, monkeypatch, own, version):
+    script = """
+        openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=ca -keyout ca.key -out ca.pem
+        openssl req -newkey rsa:2048 -nodes -subj /CN=old -keyout old.key |
+            openssl x509 -req -CA ca.pem -CAkey ca.key -CAcreateserial -out old.pem"""
+    subprocess.run(["sh", "-ec", script], cwd=tmp_path, check=True)
+    files = f"tls-cert-file {own}.pem tls-key-file {own}.key tls-ca-cert-file ca.pem"
+    run(source, f"CONFIG SET {files} tls-auth-clients yes tls-protocols TLSv{version}; SET key v")
+    command, pinned = ("import", f"rediss://{source.host}:6380", "--existing=keep"), tmp_path / f"{own}.pem"
+    client = f"--source-certificate={tmp_path}/old.pem", f"--source-key={tmp_path}/old.key"
+    assert "the server's own" in shop.run(*command, *client, "--source-authority", shop.authority, code=6)
+    assert "--source-certificate" in shop.run(*command, "--source-authority", pinned, code=6)
+    assert "not verified" in shop.run(*command, *client, "--source-insecure")
+    monkeypatch.setenv("SSL_CERT_FILE", str(pinned))
+    assert shop.json(*command, *client)["verified"] == 1
 
 
 def test_changes_between_copy_and_verification_are_named(shop, source):
