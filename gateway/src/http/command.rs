@@ -7,7 +7,9 @@ use bytes::Bytes;
 use quorate_client::Body;
 use quorate_protocol::bounded::at_most;
 use quorate_protocol::limits::{COMMAND_ENTRIES_MAX, VALUE_BYTES_MAX};
-use serde::{Deserialize, Serialize};
+use serde::de::Error;
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::value::RawValue;
 use utoipa::ToSchema;
 
 use super::json::one_of;
@@ -28,12 +30,32 @@ const BYTES_MAX: usize = 2 * VALUE_BYTES_MAX;
 pub(super) struct Words(#[serde(deserialize_with = "at_most::<_, _, WORDS_MAX>")] Vec<Word>);
 
 #[derive(Deserialize, ToSchema)]
-#[serde(untagged)]
+#[serde(untagged, remote = "Self")]
 enum Word {
     Text(String),
     Whole(i64),
     Fraction(f64),
     Bytes { base64: String },
+}
+
+impl<'de> Deserialize<'de> for Word {
+    /// A number keeps its digits, also beyond those of `i64` and `f64`.
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let json = <&RawValue>::deserialize(deserializer)?;
+        let written = json.get();
+        Ok(match written.parse::<f64>() {
+            Ok(number) if written.contains(['.', 'e', 'E']) && digits(&format!("{number:?}")) == digits(written) => {
+                Self::Fraction(number)
+            }
+            Ok(_) => Self::Text(written.to_owned()),
+            Err(_) => Self::deserialize(json).map_err(D::Error::custom)?,
+        })
+    }
+}
+
+/// The significant digits of a number.
+fn digits(number: &str) -> String {
+    number.split(['e', 'E']).next().unwrap_or_default().replace(['-', '.'], "").trim_matches('0').to_owned()
 }
 
 #[derive(Serialize, ToSchema)]

@@ -134,3 +134,14 @@ def test_a_watch_tells_each_change_of_a_large_collection(cluster, door, level):
         for name, words, count in ("HSET", ("f000", "x" * 6000), 300), ("HDEL", ("f001",), 299):
             assert redis(name, level, *words) in (0, 1)
             digests.add(next(it["digest"] for it in outlines if it["digest"] not in digests and it["entries"] == count))
+
+
+def test_the_numbers_of_a_command_keep_their_digits(cluster):
+    def command(text):
+        headers = {"Content-Type": "application/json"}
+        return requests.post(f"{cluster.url()}/v1/command", data=text, headers=headers).json()["result"]
+
+    exact = ["18446744073709551557", "18446744073709551533", "-7", "0.12345678901234567890123", "1767561583.8044503"]
+    exact += [repr(1e9 + 1e9 / it) for it in range(1, 900)]
+    command(f'["RPUSH", "digits", {",".join(exact)}, 1.50, 1e3]')
+    assert command('["LRANGE", "digits", 0, -1]') == [*exact, "1.5", "1000.0"]
