@@ -64,7 +64,8 @@ async fn a_node_without_a_file_keeps_its_data_and_serves_redis_and_http() {
     let (machine, _room) = (Machine::new(), room_for(1).await);
     let server = machine.start(1, "");
     machine.until("put greeting hello").await;
-    machine.run("server --set node.listen=HOST:7400").await.exits(1).says("--set redis.address=");
+    machine.run("server --set node.listen=HOST:7400").await.exits(1).says("n1 seems to run already");
+    machine.run("server --set node.listen=HOST:7409").await.exits(1).says("--set redis.address=");
     let log = server.kill().await;
     assert!(log.contains(machine.home.path().join(".local/share/quorate/n1").to_str().expect("UTF-8")), "{log}");
 

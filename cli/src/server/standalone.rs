@@ -3,6 +3,8 @@
 //! Ports and data directory follow from the node's id, so several nodes share a machine. Only `n1` founds the cluster,
 //! and only if no other node has data beside it. So it does not found a second one after it has lost its directory.
 
+use std::io::ErrorKind;
+use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::{env, fs};
 
@@ -72,6 +74,10 @@ pub(super) fn introduce(config: &Config, listeners: &Listeners) {
 /// Says how to avoid an address that is in use. Without a file, nothing shows which setting holds it.
 pub(super) fn advise(config: &Config, error: &ServeError) {
     let ServeError::Listen { address, .. } = error else { return };
+    let (node, listen) = (config.node.id, &config.node.listen);
+    if address != listen && TcpListener::bind(listen.to_string()).is_err_and(|it| it.kind() == ErrorKind::AddrInUse) {
+        return output::note(format_args!("{node} seems to run already, at {listen}; to add a node, give --node ID"));
+    }
     let [redis, http] = [&config.redis.listeners, &config.http.listeners].map(|all| Some(&all.first()?.address));
     let settings = [("node.listen", Some(&config.node.listen)), ("redis.address", redis), ("http.address", http)];
     if let Some((key, _)) = settings.iter().find(|(_, value)| *value == Some(address)) {
