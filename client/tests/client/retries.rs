@@ -361,7 +361,7 @@ async fn nobody_waits_for_a_node_that_has_just_failed() {
 
 #[tokio::test]
 async fn a_later_time_out_does_not_hide_a_full_disk() {
-    let cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start(3).await;
     let client = cluster.client().await;
     let status = ReplicaStatus::Refused(Refusal::DiskFull);
     let report = ReplicaReport { node: NodeId(2), status, micros: 1, stale: false, repaired: false, hinted: false };
