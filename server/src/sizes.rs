@@ -64,14 +64,16 @@ fn available_bytes(root: &Path) -> u64 {
     let number = |path: &Path| fs::read_to_string(path).ok()?.split_whitespace().find_map(|it| it.parse::<u64>().ok());
     let mut least = number(&root.join("proc/meminfo")).map_or(3 << 30, |kib| kib << 10);
     for line in fs::read_to_string(root.join("proc/self/cgroup")).unwrap_or_default().lines() {
-        let (mount, file, group) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
-            [_, "", group] => ("sys/fs/cgroup", "memory.max", group),
-            [_, "memory", group] => ("sys/fs/cgroup/memory", "memory.limit_in_bytes", group),
+        let (mount, files, group): (_, &[&str], _) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
+            // Above `memory.high` the kernel throttles the process.
+            [_, "", group] => ("sys/fs/cgroup", &["memory.max", "memory.high"], group),
+            [_, "memory", group] => ("sys/fs/cgroup/memory", &["memory.limit_in_bytes"], group),
             _ => continue,
         };
         // A container may have its own group at the root of the mount.
         let groups = Path::new(group.trim_start_matches('/')).ancestors();
-        least = groups.filter_map(|group| number(&root.join(mount).join(group).join(file))).fold(least, u64::min);
+        let limits = groups.flat_map(|group| files.iter().map(move |file| root.join(mount).join(group).join(file)));
+        least = limits.filter_map(|path| number(&path)).fold(least, u64::min);
     }
     least
 }
@@ -101,6 +103,7 @@ mod tests {
         assert_eq!(after("proc/self/cgroup", "4:memory:/container/a\n0::/system.slice/quorate.service\n"), 8_192);
         assert_eq!(after("sys/fs/cgroup/system.slice/quorate.service/memory.max", "max\n"), 8_192);
         assert_eq!(after("sys/fs/cgroup/system.slice/memory.max", "5000\n"), 5_000);
+        assert_eq!(after("sys/fs/cgroup/system.slice/quorate.service/memory.high", "4500\n"), 4_500);
         assert_eq!(after("sys/fs/cgroup/memory/memory.limit_in_bytes", "4000\n"), 4_000);
     }
 }

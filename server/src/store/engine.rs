@@ -685,8 +685,10 @@ fn table_settings(name: &str, cache: &Cache, options: &StoreOptions) -> Options 
     blocks.set_cache_index_and_filter_blocks(true);
     blocks.set_pin_l0_filter_and_index_blocks_in_cache(true);
     // An insert searches from the last insert of its partition, not from the top of the memtable.
+    let hint = format!("memtable_insert_with_hint_prefix_extractor=capped:{PREFIX_BYTES}");
+    // After each range deletion, a read sorts all those of the memtable again. A flush ends that.
     let mut table = Options::default()
-        .get_options_from_string(format!("memtable_insert_with_hint_prefix_extractor=capped:{PREFIX_BYTES}"))
+        .get_options_from_string(format!("{hint};memtable_max_range_deletions=2048"))
         .expect("the linked RocksDB knows the option");
     table.set_block_based_table_factory(&blocks);
     table.set_write_buffer_size(options.memtable_bytes);
