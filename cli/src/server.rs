@@ -234,7 +234,18 @@ async fn serve(config: Config, command: &Server) -> Result<(), CliError> {
     let listeners = quorate_gateway::Listeners::bind(&config).await.inspect_err(advise)?;
     let doors = listeners.addresses();
     let auto = command.bootstraps(&config);
-    let options = quorate_server::ServeOptions { init, auto, join, enable_faults, initial_faults, defect, doors };
+    let may_found_again =
+        command.is_auto() && join.is_none() && !command.is_standalone() && !lists_nobody_to_ask(&config);
+    let options = quorate_server::ServeOptions {
+        init,
+        auto,
+        may_found_again,
+        join,
+        enable_faults,
+        initial_faults,
+        defect,
+        doors,
+    };
     let shutdown =
         shutdown(command.exit_with_stdin).map_err(|source| CliError::failure(SetUpError::Signals { source }))?;
     let mut shutdown = pin!(shutdown);

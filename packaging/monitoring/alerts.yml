@@ -13,16 +13,29 @@ groups:
             The node reaches no majority of the cluster. Its requests at `quorum` and above fail for many keys, or all.
           description: >-
             Run `quorate status`. Start the nodes that are down, or repair the network.
+      - alert: QuorateSecondCluster
+        expr: >-
+          quorate_second_cluster_met > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: >-
+            Two clusters have this name. Their clients see different data, and a lock can have a holder in each.
+          description: >-
+            Stop the nodes of the newer cluster, move their data directories away, and start them with `--auto --join`.
+            What was written to them is only in those directories.
       - alert: QuorateRequestsFail
         expr: >-
-          sum by (job, level) (rate(quorate_requests_total{outcome=~"not_applied|unknown"}[5m])) / sum by (job, level)
+          (sum by (job, level) (rate(quorate_requests_failed_total[5m])) > 0.02) / sum by (job, level)
           (rate(quorate_requests_total[5m])) > 0.05
         for: 5m
         labels:
           severity: critical
         annotations:
           summary: >-
-            More than 5% of the requests at one level fail, or end with an unknown outcome.
+            More than 5% of the requests at one level fail, or end with an unknown outcome, and more than one a minute.
+            Mistakes of clients do not count.
           description: >-
             Run `quorate status`, and look for a full disk. The errors that clients get name the cause.
       - alert: QuorateStoreFails
@@ -167,6 +180,29 @@ groups:
           description: >-
             Run `quorate repair`, and read what it says. If `peer.compare_every` is near an hour or more, raise this
             limit.
+      - alert: QuorateComparisonMissing
+        expr: >-
+          quorate_peer_up == 1 unless quorate_peer_compared_seconds
+        for: 75m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            Two nodes reach each other again, but have not compared their data since. Missed writes stay missing.
+          description: >-
+            Run `quorate repair`, and read what it says.
+      - alert: QuorateConfigurationOutgrown
+        expr: >-
+          quorate_configuration_outgrown > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            The node's configuration lists too few members. If it lost its disk while the others are out of reach,
+            `--auto` would found a second cluster.
+          description: >-
+            List all members under `[[cluster.node]]`, or add `--join` to its command. Then restart it.
       - alert: QuorateOverloaded
         expr: >-
           rate(quorate_overloaded_total[5m]) > 0

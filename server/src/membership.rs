@@ -5,3 +5,4 @@ pub(crate) mod handshake;
 pub(crate) mod identity;
 pub(crate) mod join;
 pub(crate) mod layout;
+pub(crate) mod split_brain;

@@ -54,6 +54,7 @@ pub(crate) struct Metrics {
     durations: Family<RequestLabels, Histogram, fn() -> Histogram>,
     requests: Family<RequestLabels, Counter>,
     unknown: Family<LevelLabels, Counter>,
+    failed: Family<LevelLabels, Counter>,
     repairs: Family<RepairLabels, Counter>,
     stale: Family<LevelLabels, Counter>,
     conflicts: Family<LevelLabels, Counter>,
@@ -129,6 +130,7 @@ impl Metrics {
             durations: Family::new_with_constructor(|| Histogram::new(DURATION_BOUNDS)),
             requests: Family::default(),
             unknown: Family::default(),
+            failed: Family::default(),
             repairs: Family::default(),
             stale: Family::default(),
             conflicts: Family::default(),
@@ -302,6 +304,7 @@ impl Metrics {
             self.keys_purged.clone(),
         );
         r.register("keys_deleted", "Deleted keys that still have a record here", self.keys_deleted.clone());
+        r.register("requests_failed", "Requests that failed through no mistake of their client", self.failed.clone());
         r.register("watches", "Watches that wait here for keys to change", self.watches.clone());
         r.register(
             "writes_fenced",
@@ -345,6 +348,7 @@ impl Metrics {
     fn begin_at_zero(&self, base: Level) {
         let (is_read, level) = (base != Level::Any, LevelLabel::of(base.into()));
         drop(self.hints_stored.get_or_create(&LevelLabels { level }));
+        drop(self.failed.get_or_create(&LevelLabels { level }));
         drop(self.unknown.get_or_create(&LevelLabels { level }));
         let ops: &[Op] = match base {
             Level::Any => &[Op::Put, Op::Delete, Op::Modify],
@@ -381,6 +385,11 @@ impl Metrics {
         let labels = RequestLabels { op: OpLabel(op), level: LevelLabel::of(level), outcome: ended };
         self.durations.get_or_create(&labels).observe(took.as_secs_f64());
         self.requests.get_or_create(&labels).inc();
+        if let Ending::Failed(Failure { reason, .. }) = ending
+            && (ended == Ended::Unknown || (reason.is_retryable() && !matches!(reason, Reason::OverQuota { .. })))
+        {
+            self.failed.get_or_create(&LevelLabels { level: labels.level }).inc();
+        }
         if ended == Ended::Unknown {
             self.unknown.get_or_create(&LevelLabels { level: LevelLabel::of(level) }).inc();
         }

@@ -26,6 +26,7 @@ use tokio_util::sync::CancellationToken;
 use crate::admission::audit::Audit;
 use crate::admission::connections::Connections;
 use crate::env::TokioEnv;
+use crate::membership::split_brain::SplitBrain;
 use crate::metrics::Metrics;
 use crate::metrics::progress::Healing;
 use crate::net::faults::FaultTable;
@@ -70,6 +71,7 @@ pub(crate) struct Server {
     pub(crate) inspections: Inspections,
     /// Limits the rate of log lines about refused callers.
     pub(crate) refusals: Seldom,
+    pub(crate) split_brain: SplitBrain,
     /// Incoming connections.
     pub(crate) connections: Arc<Connections>,
     /// Signals each newer layout, once it is in force.

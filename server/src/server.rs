@@ -43,6 +43,7 @@ use crate::env::TokioEnv;
 use crate::membership::bootstrap::Bootstrap;
 use crate::membership::join::JoinError;
 use crate::membership::layout::{compare_file, founding};
+use crate::membership::split_brain::{self, SplitBrain};
 use crate::membership::{identity, join};
 use crate::metrics::progress::Healing;
 use crate::metrics::{Metrics, progress};
@@ -81,6 +82,8 @@ pub struct ServeOptions {
     pub init: bool,
     /// With an empty data directory, ask the other nodes whether to found, to join or to be rebuilt.
     pub auto: bool,
+    /// The same command would found a cluster if all nodes of the configuration had lost their data directories.
+    pub may_found_again: bool,
     /// Join a cluster that runs: the address of any of its members.
     pub join: Option<String>,
     /// Let others inject faults.
@@ -240,7 +243,15 @@ async fn first_layout(
     }
     let first = founding.founded_at(ProtocolVersion::NEWEST).founded_in(config.regions.clone());
     let rules = Options { defect: options.defect, ..Options::default() };
-    let bootstrap = Bootstrap { config, first: &first, network: &**network, listener, tls, options: rules };
+    let bootstrap = Bootstrap {
+        config,
+        first: &first,
+        network: &**network,
+        listener,
+        tls,
+        options: rules,
+        calls: Default::default(),
+    };
     let layout = match &options.join {
         seed if options.auto => {
             let waiting = watch::Sender::new("asking the other nodes".to_owned());
@@ -336,6 +347,7 @@ pub(crate) fn open(
         peer_key: config.cluster.secret.as_ref().map(|it| PeerKey::new(config.cluster.id.as_str(), it.expose())),
         inspections: Inspections::default(),
         refusals: Seldom::default(),
+        split_brain: SplitBrain::new(options.may_found_again),
         tls: None,
         layout_changes: Arc::new(Semaphore::new(LAYOUT_CHANGES_MAX)),
         hashing: Arc::default(),
@@ -491,6 +503,7 @@ impl Server {
         self.metrics.refresh(&self.store, self.node.layout().epoch().0, self.node.undecided().len(), peers);
         let valid_s = self.tls.as_ref().map(|tls| tls.expires_s().cast_signed() - self.now_s().cast_signed());
         crate::metrics::lag::render(self)
+            + &split_brain::render(self)
             + &self.metrics.render(&progress::peers(self), &progress::partitions(self), valid_s)
     }
 }

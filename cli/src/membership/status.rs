@@ -7,6 +7,7 @@
 
 mod moves;
 mod partitions;
+mod warnings;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -61,6 +62,7 @@ struct StatusFields {
     nodes: Vec<NodeAnswer<NodeFields>>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     region_links: Vec<RegionLink>,
+    warnings: Vec<String>,
 }
 
 #[derive(Serialize)]
@@ -163,7 +165,8 @@ pub(crate) async fn run(command: &StatusCommand, globals: &Globals) -> Result<Ex
         });
         let nodes = collect(&client, &asked, answers, must_answer, NodeFields::from)?;
         let moving = RebalanceFields::ask(&client, pace, &silent).await;
-        print_status(&topology, moving, nodes, links, globals.output)?;
+        let warnings = warnings::ask(&client, asked.into_iter().filter(|node| !silent.contains(node))).await;
+        print_status(&topology, moving, nodes, (links, warnings), globals.output)?;
     }
     Ok(Exit::Ok)
 }
@@ -253,17 +256,20 @@ fn print_status(
     topology: &Topology,
     moves: RebalanceFields,
     nodes: Vec<NodeAnswer<NodeFields>>,
-    region_links: Vec<RegionLink>,
+    (region_links, warnings): (Vec<RegionLink>, Vec<String>),
     output: Output,
 ) -> Result<(), CliError> {
     let (cluster, epoch) = (topology.cluster.clone(), topology.ring.epoch.0);
     match output {
-        Output::Json => output::print_json(&StatusFields { outcome: "ok", cluster, epoch, moves, nodes, region_links }),
+        Output::Json => {
+            output::print_json(&StatusFields { outcome: "ok", cluster, epoch, moves, nodes, region_links, warnings })
+        }
         Output::Table | Output::Raw => {
             output::print(format_args!("cluster {cluster}, epoch e{epoch}\n\n{}", status_table(&nodes)))?;
             if !region_links.is_empty() {
                 output::print(format_args!("\n{}", links_table(region_links)))?;
             }
+            warnings.iter().for_each(|warning| output::note(format_args!("warning: {warning}")));
             awaited(&nodes).into_iter().chain(out_of_hints(&nodes)).for_each(output::note);
             if moves.partitions_moving > 0 {
                 output::note(moves.describe());

@@ -94,6 +94,7 @@ fn defaults(node: NodeId, host: &str, own: u64) -> SourceFile {
     let text = format!(
         "[cluster]\nid = \"local\"\nnode = [{{ id = \"{node}\", address = \"{host}:{own}\" }}]\n\
          [node]\nid = \"{node}\"\n{data_dir}\
+         [peer]\nreconnect_max = \"250ms\"\n\
          [redis]\naddress = \"{host}:{redis}\"\n\
          [http]\naddress = \"{host}:{http}\"\n"
     );

@@ -6,14 +6,15 @@
 //! **Rules.** The node asks all other nodes of its configuration for their [`Presence`], again and again.
 //! - *Upon one that is a member*: ask that one for admission. A node that is no member joins. A member is rebuilt
 //!   ([`Rebuild`]). It makes its directory only with the layout that admits it.
+//! - *Upon a call from a member that the configuration does not list*: never found a cluster.
 //! - *Upon all of them being empty, or founders that have neither served nor met this node*: found the cluster, if they
-//!   would found the same one.
+//!   would found the same one. The first to do so listens until every member would have called.
 //! - *Otherwise*: wait. Silence says nothing.
 //!
-//! **What can still be missed.** If all nodes of a configuration lose their disks at once, they found a new cluster,
-//! although members that the configuration does not list may live.
+//! **What can still be missed.** If all nodes of a configuration lose their disks while no other member reaches them,
+//! they found a new cluster. Nodes warn beforehand if that [takes few disks](is_outgrown).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_ring::{NodeId, RingEpoch};
 use serde::{Deserialize, Serialize};
@@ -69,6 +70,24 @@ impl Presence {
     }
 }
 
+/// The calls that a node with an empty data directory has received.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Calls {
+    /// A node that takes it for a peer, and that its configuration does not list.
+    pub unlisted: Option<NodeId>,
+    /// It has listened for longer than members pause between two calls.
+    pub has_listened: bool,
+}
+
+impl Calls {
+    /// A node has called this one as its peer.
+    pub fn hear(&mut self, first: &Layout, caller: NodeId) {
+        if !first.members().contains_key(&caller) {
+            self.unlisted.get_or_insert(caller);
+        }
+    }
+}
+
 /// What a node with an empty data directory does next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
@@ -76,6 +95,8 @@ pub enum Step {
     Found(Box<Layout>),
     /// Send [`request`] to any of these members.
     Ask(Vec<NodeId>),
+    /// This node is in a cluster with it, at an address that it does not know. Ask all again later.
+    Called(NodeId),
     /// Ask all again later.
     Wait {
         /// Those that have not answered.
@@ -87,18 +108,30 @@ pub enum Step {
 
 /// What to do after one round of peer requests. `first` is the layout that the configuration would found.
 #[must_use]
-pub fn step(first: &Layout, me: NodeId, answers: &BTreeMap<NodeId, Presence>, options: Options) -> Step {
+pub fn step(first: &Layout, me: NodeId, answers: &BTreeMap<NodeId, Presence>, calls: Calls, options: Options) -> Step {
     let strangers = answers.iter().filter(|(_, presence)| !presence.is_founder_of(first));
     let (differing, members): (Vec<NodeId>, Vec<NodeId>) =
         strangers.map(|(node, _)| *node).partition(|node| answers[node].stage == Stage::Empty);
     if !members.is_empty() {
         return Step::Ask(members);
     }
+    if let Some(member) = calls.unlisted {
+        return Step::Called(member);
+    }
+    let has_listened = calls.has_listened || answers.values().any(|it| it.stage == Stage::New);
     let silent: Vec<NodeId> = first.others(me).into_iter().filter(|node| !answers.contains_key(node)).collect();
-    if differing.is_empty() && (silent.is_empty() || options.has(Defect::FoundedUponSilence)) {
+    if has_listened && differing.is_empty() && (silent.is_empty() || options.has(Defect::FoundedUponSilence)) {
         return Step::Found(Box::new(founded_with(first, answers)));
     }
     Step::Wait { silent, differing }
+}
+
+/// Whether the `listed` nodes of a configuration could found a second cluster after losing fewer disks than a key has
+/// copies, or a single one. A listed node that is no member any more is silent, which prevents that.
+#[must_use]
+pub fn is_outgrown(listed: &BTreeSet<NodeId>, layout: &Layout) -> bool {
+    let copies = layout.buckets().values().map(|bucket| usize::from(bucket.replicas)).fold(2, usize::max);
+    listed.len() < copies.min(layout.members().len()) && listed.iter().all(|node| layout.members().contains_key(node))
 }
 
 /// The first layout, at the newest cluster version that all responding nodes support. One with regions keeps its
@@ -130,6 +163,7 @@ mod tests {
     const N1: NodeId = NodeId(1);
     const N2: NodeId = NodeId(2);
     const N3: NodeId = NodeId(3);
+    const LISTENED: Calls = Calls { unlisted: None, has_listened: true };
 
     fn first(nodes: u64) -> Layout {
         let members = (1..=nodes).map(|node| Member::new(NodeId(node))).collect();
@@ -138,7 +172,18 @@ mod tests {
     }
 
     fn after(answers: &[(NodeId, Presence)]) -> Step {
-        step(&first(3), N1, &answers.iter().copied().collect(), Options::default())
+        step(&first(3), N1, &answers.iter().copied().collect(), LISTENED, Options::default())
+    }
+
+    #[test]
+    fn a_node_that_lists_only_itself_listens_first_and_founds_nothing_once_it_is_called() {
+        let alone = |calls| step(&first(1), N1, &BTreeMap::new(), calls, Options::default());
+        assert_eq!(alone(Calls::default()), Step::Wait { silent: vec![], differing: vec![] });
+        assert_eq!(alone(LISTENED), Step::Found(Box::new(first(1))));
+        let mut calls = LISTENED;
+        calls.hear(&first(1), N2);
+        assert_eq!(alone(calls), Step::Called(N2));
+        assert_eq!([1, 2].map(|nodes| is_outgrown(&[N1].into(), &first(nodes))), [false, true]);
     }
 
     #[test]

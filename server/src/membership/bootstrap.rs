@@ -8,10 +8,11 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use futures::{StreamExt, stream};
+use parking_lot::Mutex;
 use quorate_config::Config;
 use quorate_protocol::admission::users::Principal;
 use quorate_protocol::membership::bootstrap;
-use quorate_protocol::membership::bootstrap::{Presence, Step};
+use quorate_protocol::membership::bootstrap::{Calls, Presence, Step};
 use quorate_protocol::membership::layout::{Layout, Site};
 use quorate_protocol::{Options, ProtocolVersion};
 use quorate_ring::NodeId;
@@ -52,6 +53,7 @@ pub(crate) struct Bootstrap<'a> {
     pub(crate) listener: &'a dyn Listener,
     pub(crate) tls: Option<&'a Tls>,
     pub(crate) options: Options,
+    pub(crate) calls: Mutex<Calls>,
 }
 
 impl Bootstrap<'_> {
@@ -79,7 +81,11 @@ impl Bootstrap<'_> {
     pub(crate) async fn run(&self, seed: Option<&str>, waiting: &watch::Sender<String>) -> Result<Layout, JoinError> {
         let ask = async {
             let (claim, mut logged) = (rand::random(), Instant::now());
+            // A member may be in a call that will time out. Earlier releases pause up to twice `reconnect_max`.
+            let peer = &self.config.peer;
+            let listened = Instant::now() + peer.reconnect_max + peer.reconnect_max.max(peer.connect_timeout);
             loop {
+                self.calls.lock().has_listened = Instant::now() > listened;
                 let why = match self.round(seed, claim).await? {
                     Ok(layout) => return Ok(layout),
                     Err(why) => why,
@@ -98,9 +104,16 @@ impl Bootstrap<'_> {
     async fn round(&self, seed: Option<&str>, claim: u64) -> Result<Result<Layout, String>, JoinError> {
         let me = self.config.node.id;
         let (answers, troubles) = self.ask_all().await;
-        let mut members: Vec<&str> = match bootstrap::step(self.first, me, &answers, self.options) {
+        let calls = *self.calls.lock();
+        let mut members: Vec<&str> = match bootstrap::step(self.first, me, &answers, calls, self.options) {
             Step::Ask(members) => members.iter().map(|node| self.first.members()[node].address.as_str()).collect(),
-            Step::Found(_) | Step::Wait { .. } if seed.is_some() => Vec::new(),
+            _ if seed.is_some() => Vec::new(),
+            Step::Called(member) => {
+                return Ok(Err(format!(
+                    "{member} calls this node as a member of its cluster, and the configuration does not list it. \
+                     Mount the disk, or start this node with --join and the address of {member} to have it rebuilt"
+                )));
+            }
             Step::Found(first) => {
                 tracing::info!(node = %me, "no other node has a cluster: founding one");
                 return Ok(Ok(*first));
@@ -159,7 +172,7 @@ impl Bootstrap<'_> {
         }
     }
 
-    /// Answers other empty nodes while `work` runs. Closes all other connections without an answer.
+    /// Answers other empty nodes while `work` runs, and notes the calls of members. Only the former get an answer.
     async fn answering<T>(&self, work: impl Future<Output = T>) -> T {
         let answer_all = async {
             let callers = stream::repeat(()).then(|()| self.listener.accept());
@@ -188,9 +201,15 @@ impl Bootstrap<'_> {
             None => (stream, Principal::Anybody),
         };
         let (hello, version) = receive_hello(&mut stream).await?;
-        let (Class::Discovery, Some(from)) = (hello.class, hello.from) else { return Ok(()) };
+        let Some(from) = hello.from else { return Ok(()) };
+        let is_that_node = [Principal::Anybody, Principal::Node(from.node)].contains(&shown);
         let reply = match is_for_this_node(self.config, &hello) {
-            Ok(()) if ![Principal::Anybody, Principal::Node(from.node)].contains(&shown) => {
+            Ok(()) if hello.class == Class::Peer && is_that_node => {
+                self.calls.lock().hear(self.first, from.node);
+                return Ok(());
+            }
+            _ if hello.class != Class::Discovery => return Ok(()),
+            Ok(()) if !is_that_node => {
                 HelloReply::Refused(HelloRefusal::Login(quorate_rpc::login::LoginRefusal::NotThatNode))
             }
             Ok(()) => HelloReply::Presence(Presence::empty(self.first)),
@@ -206,6 +225,9 @@ fn why_not_founded(
     differing: &[NodeId],
     troubles: &BTreeMap<NodeId, HelloError>,
 ) -> String {
+    if silent.is_empty() && differing.is_empty() {
+        return "listening briefly for members of an existing cluster".to_owned();
+    }
     let silent = silent.iter().map(|node| match troubles.get(node) {
         Some(HelloError::Io(error)) if quorate_rpc::net::UnknownHost::is_cause_of(error) => format!("{node}: {error}"),
         Some(HelloError::Io(_)) | None => format!("{node} does not answer at {}", first.members()[node].address),

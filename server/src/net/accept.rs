@@ -35,7 +35,7 @@ use tokio::time::timeout;
 
 use crate::admission::audit::Asker;
 use crate::admission::connections::{ConnectionSlot, Permit};
-use crate::membership::{handshake, identity};
+use crate::membership::{handshake, identity, split_brain};
 use crate::metrics::WhyClosed;
 use crate::net::counted::Sent;
 use crate::net::faults::Faulty;
@@ -154,6 +154,9 @@ async fn greet(
     let (principal, from) = match checked.and_then(|principal| Ok((principal, check(server, &hello, version)?))) {
         Ok(checked) => checked,
         Err(refusal) => {
+            if let Some(from) = hello.from {
+                split_brain::note_refusal(server, from.node, &refusal, from.remembers.is_some());
+            }
             refuse(stream, version, refusal.clone()).await?;
             return Err(match refusal {
                 HelloRefusal::Version { .. } => HelloError::OtherVersion { theirs: version.0 },

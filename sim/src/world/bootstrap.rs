@@ -11,9 +11,9 @@ use std::task::Poll;
 
 use quorate_protocol::ProtocolVersion;
 use quorate_protocol::membership::bootstrap;
-use quorate_protocol::membership::bootstrap::{Presence, Step};
+use quorate_protocol::membership::bootstrap::{Calls, Presence, Step};
 use quorate_protocol::membership::layout::{Layout, Membership};
-use quorate_ring::NodeId;
+use quorate_ring::{Member, NodeId, RingSpec};
 
 use super::{Event, World, site};
 use crate::by_node::ByNode;
@@ -111,7 +111,8 @@ impl World {
         let listed = first.others(node).into_iter();
         let answers: BTreeMap<_, _> = listed.filter_map(|peer| Some((peer, self.presence(peer, node)?))).collect();
         let is_founder = first.members().contains_key(&node);
-        let members = match bootstrap::step(&first, node, &answers, self.options.core) {
+        self.check_outgrown_configuration(node);
+        let members = match bootstrap::step(&first, node, &answers, self.calls(node, &first), self.options.core) {
             Step::Found(first) if is_founder => return self.found(node, *first),
             Step::Ask(members) if self.layout().epoch() == EPOCH => members,
             // The founders may all have left. A node's configuration then names others.
@@ -119,6 +120,29 @@ impl World {
         };
         self.ask_for_admission(node, claim, &members);
         self.ask_again(node, claim);
+    }
+
+    /// The nodes that dial an empty one as their peer.
+    fn callers(&self, node: NodeId) -> impl Iterator<Item = NodeId> {
+        let dials = move |it: &Node| it.state == State::Running && it.layout().others(it.id).contains(&node);
+        let callers = self.nodes.values().filter(move |it| dials(it)).map(|it| it.id);
+        callers.filter(move |caller| !self.network.is_cut(Address::Node(*caller), Address::Node(node)))
+    }
+
+    fn calls(&self, node: NodeId, first: &Layout) -> Calls {
+        let mut calls = Calls { has_listened: true, ..Calls::default() };
+        self.callers(node).for_each(|caller| calls.hear(first, caller));
+        calls
+    }
+
+    /// While a member calls it, the node would found no cluster even if its configuration listed only itself.
+    fn check_outgrown_configuration(&mut self, node: NodeId) {
+        let ring = RingSpec::new(EPOCH, self.layout().partitions(), vec![Member::new(node)]);
+        let alone = Layout::found(ring, [], []).expect("one node is a ring");
+        let step = bootstrap::step(&alone, node, &BTreeMap::new(), self.calls(node, &alone), self.options.core);
+        if matches!(step, Step::Found(_)) && self.callers(node).next().is_some() {
+            self.census.violations.push(Violation::new("founded-twice", format!("{node} would found a cluster alone")));
+        }
     }
 
     fn ask_for_admission(&mut self, node: NodeId, claim: u64, members: &[NodeId]) {

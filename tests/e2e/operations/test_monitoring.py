@@ -17,7 +17,7 @@ from probe import probing
 
 ROOT = Path(__file__).parents[3]
 # What Prometheus adds, and the words of its language that are not followed by a bracket.
-OF_PROMETHEUS = {"up", "job", "instance", "sum", "max", "count", "and", "or"}
+OF_PROMETHEUS = {"up", "job", "instance", "sum", "max", "count", "and", "or", "unless"}
 
 
 def free_address():

@@ -25,7 +25,7 @@ use tokio::time::timeout;
 
 use super::heartbeat::Signs;
 use super::{Connection, Link, Queued, pump};
-use crate::membership::{handshake, identity, layout};
+use crate::membership::{handshake, identity, layout, split_brain};
 use crate::net::counted::Sent;
 use crate::net::faults::Faulty;
 use crate::node::Server;
@@ -110,7 +110,7 @@ async fn dial_until_welcome(server: &Server, link: &Link) -> Connection {
             }
         }
         // A peer that starts dials this node. It is not ready before this node has dialled back.
-        let (wait, mut met) = (waits.next().unwrap_or(config.reconnect_max), link.meetings());
+        let (wait, mut met) = (waits.next().unwrap_or(Duration::MAX).min(config.reconnect_max), link.meetings());
         tokio::time::sleep(config.reconnect_min).await;
         let _either = timeout(wait.saturating_sub(config.reconnect_min), met.changed()).await;
     }
@@ -135,6 +135,9 @@ pub(crate) async fn dial(server: &Server, to: NodeId, address: &str, class: Clas
     let is_far = server.links.peer(to).is_some_and(|link| link.member.distance.is_far());
     let within = server.config.peer.connect_timeout * if is_far { FAR_CONNECT_FACTOR } else { 1 };
     let greeted = greet(server, address, &hello, within).await.map_err(|error| trouble(server, to, error));
+    if let Err(PeerTrouble::Refused(refusal)) = &greeted {
+        split_brain::note_refusal(server, to, refusal, remembers.is_some());
+    }
     let ((stream, Host { standing, tick, remembers: is_remembered }), version) = greeted?;
     let heard = server.node.now();
     handshake::accept(server, to, remembers, standing).await.map_err(PeerTrouble::Refused)?;

@@ -1,0 +1,28 @@
+//! Warnings of `status` that come from the nodes' metrics, as the alerts do.
+
+use futures::future::join_all;
+use quorate_client::Client;
+use quorate_ring::NodeId;
+
+/// A line of the metrics, and what it says of the node.
+const WARNINGS: [(&str, &str); 2] = [
+    (
+        "quorate_second_cluster_met 1",
+        "meets a second cluster with this name, so clients may see other data and share locks. Stop the nodes of the \
+         newer one, move their data directories away, and start them with --join",
+    ),
+    (
+        "quorate_configuration_outgrown 1",
+        "lists too few members in its configuration. If it lost its disk while the others are out of reach, --auto \
+         would found a second cluster. List all members under [[cluster.node]] or add --join, and restart it",
+    ),
+];
+
+pub(super) async fn ask(client: &Client, nodes: impl Iterator<Item = NodeId>) -> Vec<String> {
+    let of_node = async |node| {
+        let metrics = client.metrics_of(node).await.unwrap_or_default();
+        let raised = WARNINGS.iter().filter(|(sample, _)| metrics.lines().any(|line| line == *sample));
+        Vec::from_iter(raised.map(|(_, warning)| format!("{node} {warning}")))
+    };
+    join_all(nodes.map(of_node)).await.concat()
+}

@@ -1,0 +1,65 @@
+//! Split brain: the signs that a second cluster has this one's name, or that this node could found one.
+
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use prometheus_client::encoding::text::encode_registry;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+use quorate_protocol::membership::bootstrap;
+use quorate_ring::NodeId;
+use quorate_rpc::hello::HelloRefusal;
+use tokio::time::Instant;
+
+use crate::node::Server;
+
+/// For how long a meeting counts, beside the pauses between two calls of a peer.
+const COUNTS_FOR: Duration = Duration::from_secs(10);
+
+#[derive(Debug)]
+pub(crate) struct SplitBrain {
+    /// Whether the command of this process may found a cluster if it finds no data directory.
+    may_found: bool,
+    /// Until when the last meeting with another cluster counts.
+    met_until: Mutex<Option<Instant>>,
+}
+
+impl SplitBrain {
+    pub(crate) fn new(may_found: bool) -> Self {
+        Self { may_found, met_until: Mutex::default() }
+    }
+
+    fn has_met(&self) -> bool {
+        self.met_until.lock().is_some_and(|until| Instant::now() < until)
+    }
+}
+
+/// One of two nodes has refused the other. No node forgets a member, so if the caller remembers an earlier meeting and
+/// is unknown now, it has called another cluster.
+pub(crate) fn note_refusal(server: &Server, peer: NodeId, refusal: &HelloRefusal, caller_remembers: bool) {
+    let is_forgotten = caller_remembers && matches!(refusal, HelloRefusal::UnknownNode { .. });
+    if is_forgotten || *refusal == HelloRefusal::OtherTopology {
+        if !server.split_brain.has_met() {
+            tracing::error!(%peer, "two clusters have this name, and the peer is of the other: stop the newer one");
+        }
+        *server.split_brain.met_until.lock() = Some(Instant::now() + COUNTS_FOR + 2 * server.config.peer.reconnect_max);
+    }
+}
+
+/// Its metrics in Prometheus' text format, without the last line.
+pub(crate) fn render(Server { split_brain, config, node, .. }: &Server) -> String {
+    let listed = config.cluster.nodes.iter().map(|it| it.id).collect();
+    let is_outgrown = split_brain.may_found && bootstrap::is_outgrown(&listed, &node.layout());
+    let (mut text, mut registry) = (String::new(), Registry::with_prefix("quorate"));
+    for (name, help, holds) in [
+        ("second_cluster_met", "1 while this node meets another cluster with the same name", split_brain.has_met()),
+        ("configuration_outgrown", "1 if this node could found a second cluster after losing its disk", is_outgrown),
+    ] {
+        let gauge = Gauge::<u64, AtomicU64>::default();
+        gauge.set(holds.into());
+        registry.register(name, help, gauge);
+    }
+    encode_registry(&mut text, &registry).expect("writing to a string does not fail");
+    text
+}
