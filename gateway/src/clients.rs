@@ -15,7 +15,7 @@ const KEPT_MAX: usize = 1_024;
 
 pub(crate) struct Clients {
     node: Running,
-    kept: Mutex<HashMap<Principal, Client>>,
+    kept: Mutex<HashMap<(Principal, usize), Client>>,
 }
 
 impl Clients {
@@ -24,14 +24,19 @@ impl Clients {
     }
 
     pub(crate) fn of(&self, principal: &Principal) -> Client {
-        let mut kept = self.kept.lock();
-        if let Some(client) = kept.get(principal) {
+        self.nth_of(principal, 0)
+    }
+
+    /// A login has further clients, because one takes only so many watches.
+    pub(crate) fn nth_of(&self, principal: &Principal, number: usize) -> Client {
+        let (mut kept, name) = (self.kept.lock(), (principal.clone(), number));
+        if let Some(client) = kept.get(&name) {
             return client.clone();
         }
         let has_space = kept.len() < KEPT_MAX;
-        kept.retain(|principal, _| has_space && (*principal == Principal::Nobody || self.node.knows(principal)));
+        kept.retain(|(principal, _), _| has_space && (*principal == Principal::Nobody || self.node.knows(principal)));
         let builder = Client::builder().network(Arc::clone(self.node.network()));
         let client = builder.inside(Arc::new(self.node.serving(principal.clone())));
-        kept.entry(principal.clone()).or_insert(client.expect("a running node has a possible topology")).clone()
+        kept.entry(name).or_insert(client.expect("a running node has a possible topology")).clone()
     }
 }

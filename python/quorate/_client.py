@@ -262,15 +262,20 @@ class _Client(Handle[Mode]):
         """As `scan`, without the values."""
         return Items(self._mode, lambda: self._at(level).keys((prefix, after, limit)))
 
-    def watch(self, key: Key, *, level: str | None = None, resume: Session | None = None) -> Items[Mode, Read]:
-        """What a key holds, and again whenever that changes. It skips what `resume` has seen, and adds to that."""
-        return Items(self._mode, lambda: self._at(level).watch(key, False, resume))
+    def watch(
+        self, key: Key, *, level: str | None = None, resume: Session | None = None, report_outages: bool = False
+    ) -> Items[Mode, Read]:
+        """What a key holds, and again whenever that changes. It skips what `resume` has seen, and adds to that.
+
+        With `report_outages` it raises once no node could read the key for five seconds.
+        """
+        return Items(self._mode, lambda: self._at(level).watch(key, False, resume, report_outages))
 
     def watch_prefix(
-        self, prefix: Key, *, level: str | None = None, resume: Session | None = None
+        self, prefix: Key, *, level: str | None = None, resume: Session | None = None, report_outages: bool = False
     ) -> Items[Mode, Read]:
         """As `watch`, for all keys that begin with `prefix`."""
-        return Items(self._mode, lambda: self._at(level).watch(prefix, True, resume))
+        return Items(self._mode, lambda: self._at(level).watch(prefix, True, resume, report_outages))
 
     def lock(
         self,

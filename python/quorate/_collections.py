@@ -224,6 +224,6 @@ class Log(_Typed[Mode]):
         """Some entries from a position on, with their positions. Empty only at the end of the log."""
         return list(await self._run("read", start))
 
-    def follow(self, start: int = 0) -> Items[Mode, tuple[int, bytes]]:
-        """All entries from a position on. At the end of the log it waits for more."""
-        return Items(self._mode, lambda: self._bucket.follow(self._key, start))
+    def follow(self, start: int = 0, *, report_outages: bool = False) -> Items[Mode, tuple[int, bytes]]:
+        """All entries from a position on. At the end of the log it waits for more. See `watch` for outages."""
+        return Items(self._mode, lambda: self._bucket.follow(self._key, start, report_outages))

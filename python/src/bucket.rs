@@ -222,10 +222,11 @@ impl Bucket {
         self.call(|bucket| async move { Ok(bucket.keys().prefix(prefix.0).count().await?) })
     }
 
-    fn watch(&self, key: Data, is_prefix: bool, resume: Option<&Session>) -> PyResult<Call> {
+    fn watch(&self, key: Data, is_prefix: bool, resume: Option<&Session>, report_outages: bool) -> PyResult<Call> {
         let resume = resume.map(Session::shared).transpose()?;
         self.call(move |bucket| async move {
             let watch = if is_prefix { bucket.watch_prefix(key.0) } else { bucket.watch(key.0) };
+            let watch = if report_outages { watch.report_outages() } else { watch };
             let reads =
                 watch.with(resume, |it, session| it.session(&session)).stream().try_filter_map(|update| async {
                     Ok(if let Update::Key(read) = update { Some(Read(read)) } else { None })
@@ -235,9 +236,11 @@ impl Bucket {
         })
     }
 
-    fn follow(&self, log: Data, start: u64) -> PyResult<Call> {
+    fn follow(&self, log: Data, start: u64, report_outages: bool) -> PyResult<Call> {
         self.call(move |bucket| async move {
-            let entries = try_unfold(bucket.log(log.0).follow(start), |mut follow| async {
+            let follow = bucket.log(log.0).follow(start);
+            let follow = if report_outages { follow.report_outages() } else { follow };
+            let entries = try_unfold(follow, |mut follow| async {
                 let entry = follow.next().await?;
                 Ok::<_, LogError>(Some(((entry.position, Data(entry.value)), follow)))
             });

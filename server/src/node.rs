@@ -12,9 +12,10 @@ use quorate_node::repair::{hints, paxos, scrub, sync};
 use quorate_node::replica::{disk_latency, storage};
 use quorate_node::snapshot::participant;
 use quorate_node::transaction::recovery;
-use quorate_protocol::BootId;
 use quorate_protocol::membership::identity::Directory;
 use quorate_protocol::membership::incarnation::Incarnations;
+use quorate_protocol::quorum::level::InvalidLevel;
+use quorate_protocol::{Access, BootId, BucketProperties, Level, ScopedLevel};
 use quorate_rpc::kv::ScopedDoors;
 use quorate_rpc::net::Network;
 use quorate_rpc::proof::PeerKey;
@@ -149,6 +150,23 @@ impl Server {
             return Some("the store takes no writes".to_owned());
         }
         self.node.check_ready().err().map(|why| why.to_string())
+    }
+
+    /// Why it cannot serve every key of a bucket at a level, in words, if so.
+    pub(crate) fn why_not_at(
+        &self,
+        bucket: &BucketProperties,
+        level: ScopedLevel,
+    ) -> Result<Option<String>, InvalidLevel> {
+        if level == Level::Any {
+            return Ok(None);
+        }
+        for access in [Access::Read, Access::Write] {
+            level.base().needed(access, bucket.replicas)?;
+        }
+        let (available, all) = (self.node.available(bucket, level), self.node.layout().partitions().count());
+        let why = || format!("at {level}, {available} of {all} partitions have enough replicas in reach");
+        Ok((available < all.into()).then(why))
     }
 
     /// Runs `read` on a thread that may block, after earlier inspections by the same kind of caller.

@@ -24,9 +24,10 @@ use quorate_protocol::api::failure::{Failure, Reason};
 use quorate_protocol::api::message::Sibling;
 use quorate_protocol::membership::layout::{Layout, LayoutChange, Regions};
 use quorate_protocol::paxos::state::Inapplicable;
+use quorate_protocol::quorum::level::InvalidLevel;
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::transaction::listing::{KeyRange, Listing};
-use quorate_protocol::{BucketProperties, ProtocolVersion};
+use quorate_protocol::{BucketProperties, ProtocolVersion, ScopedLevel};
 use quorate_ring::{NodeId, Region};
 use quorate_rpc::kv::{
     KeyValueRequest, KeyValueResponse, LayoutRequest, Local, NotChanged, ReadRequest, TimeBounds, Topology,
@@ -231,6 +232,19 @@ impl Running {
     /// Why it should get no requests at present, in words, if so.
     pub fn why_not_ready(&self) -> Option<String> {
         self.0.server.why_not_ready()
+    }
+
+    /// Why it cannot serve every key of a bucket at a level, in words, if so.
+    ///
+    /// # Errors
+    /// The bucket has too few copies for the level.
+    pub fn why_not_at(&self, bucket: &BucketProperties, level: ScopedLevel) -> Result<Option<String>, InvalidLevel> {
+        self.0.server.why_not_at(bucket, level)
+    }
+
+    /// How many partitions of a bucket can be read and written at a level through it.
+    pub fn available(&self, bucket: &BucketProperties, level: ScopedLevel) -> usize {
+        self.0.server.node.available(bucket, level)
     }
 
     /// Serves each caller in a task of its own, until the node stops. Each takes a [`ConnectionSlot`], and can lose it

@@ -159,10 +159,15 @@ async fn read(log: &Log, from: Option<u64>, follow: bool, how: Output) -> Result
         next += entries.len() as u64;
         entries.iter().try_for_each(|entry| print(entry, how))?;
     }
-    let mut entries = log.follow(next);
+    let mut entries = log.follow(next).report_outages();
     if follow {
         loop {
-            print(&entries.next().await.map_err(unread)?, how)?;
+            match entries.next().await {
+                Err(error) if error.is_transient() => {
+                    output::note(format_args!("warning: cannot know whether the log has grown; still trying: {error}"));
+                }
+                entry => print(&entry.map_err(unread)?, how)?,
+            }
         }
     }
     Ok(Exit::Ok)

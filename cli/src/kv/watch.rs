@@ -93,11 +93,11 @@ pub(crate) async fn watch(command: &WatchCommand, globals: &Globals) -> Result<E
     save()?;
     let client = connect(globals, None).await?;
     let bucket = command.level.into_iter().fold(client.bucket(command.bucket.as_str()), Bucket::at);
-    let watch = command.watch(&bucket)?;
+    let watch = command.watch(&bucket)?.report_outages();
     let mut updates = file.iter().fold(watch, |watch, file| watch.session(file.session())).stream();
     let mut signals = process::signals()?;
     let (mut lines, mut left, mut is_saved) = (Lines::new(globals.output), command.changes, true);
-    let mut tick = interval(SAVE_AFTER);
+    let (mut tick, mut is_in_outage) = (interval(SAVE_AFTER), false);
     while left != Some(0) {
         let update = tokio::select! {
             update = updates.next() => update,
@@ -112,6 +112,11 @@ pub(crate) async fn watch(command: &WatchCommand, globals: &Globals) -> Result<E
         };
         let update = match update.transpose() {
             Ok(update) => update,
+            Err(error) if error.is_retryable() => {
+                output::note(format_args!("warning: cannot know whether keys have changed; still trying: {error}"));
+                is_in_outage = true;
+                continue;
+            }
             Err(error) => {
                 save()?;
                 return Err(error.into());
@@ -123,6 +128,7 @@ pub(crate) async fn watch(command: &WatchCommand, globals: &Globals) -> Result<E
                 (left, is_saved) = (left.map(|left| left - 1), false);
             }
             Some(Update::UpToDate) if command.once => break,
+            Some(Update::UpToDate) if std::mem::take(&mut is_in_outage) => output::note("up to date again"),
             Some(_) => {}
             None => break,
         }

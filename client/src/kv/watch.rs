@@ -2,7 +2,7 @@
 //!
 //! **Promise.** A watch reports the last state of every key. It never reports a state after a newer one that any
 //! replica still has. If it skipped states, [`Read::unseen`] is above 1. It hides broken connections, node failures and
-//! membership changes from the caller.
+//! membership changes from the caller, unless that asks to hear of [outages](Watch::report_outages).
 //!
 //! ```no_run
 //! # async fn example(kv: quorate_client::Client) -> Result<(), quorate_client::Error> {
@@ -25,6 +25,7 @@
 
 mod changes;
 mod host;
+pub(crate) mod outage;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::IntoFuture;
@@ -38,6 +39,7 @@ use futures::stream::{FuturesUnordered, StreamExt, iter, unfold};
 use futures::{FutureExt, TryStreamExt};
 use host::Host;
 pub use host::WatchHost;
+use outage::Outages;
 use quorate_protocol::api::failure::{Reason, ReplicaStatus};
 use quorate_protocol::api::range::Followed;
 use quorate_protocol::client::watch::{News, Position, Watch as Machine, WatchEffect};
@@ -86,6 +88,7 @@ pub struct Watch {
     is_key: bool,
     session: Option<Session>,
     host: Host,
+    reports_outages: bool,
 }
 
 /// What a watch reports.
@@ -100,7 +103,7 @@ pub enum Update {
 
 impl Watch {
     pub(crate) fn new(bucket: Bucket, name: Bytes, is_key: bool) -> Self {
-        Self { bucket, name, is_key, session: None, host: Host::default() }
+        Self { bucket, name, is_key, session: None, host: Host::default(), reports_outages: false }
     }
 
     /// The level at which keys are read, instead of the bucket's. At `linearizable` every reported state was the latest
@@ -123,6 +126,13 @@ impl Watch {
         self
     }
 
+    /// Yields an error once no node could read the keys for five seconds. Such an error is
+    /// [retryable](Error::is_retryable), and the stream goes on: [`Update::UpToDate`] ends the outage.
+    pub fn report_outages(mut self) -> Self {
+        self.reports_outages = true;
+        self
+    }
+
     /// For a server that watches on behalf of its clients: it counts the watch's memory, and runs its requests.
     pub fn host(mut self, host: impl WatchHost + 'static) -> Self {
         self.host = Host::new(host);
@@ -138,6 +148,7 @@ impl Watch {
             };
             match running.next().await {
                 Ok(update) => Some((Ok(update), Some(Ok(running)))),
+                Err(error) if error.is_retryable() => Some((Err(error), Some(Ok(running)))),
                 Err(error) => Some((Err(error), None)),
             }
         };
@@ -199,6 +210,7 @@ struct RunningWatch {
     /// Deleted keys, the oldest first.
     deleted: VecDeque<Bytes>,
     is_up_to_date: bool,
+    outages: Outages,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -236,6 +248,7 @@ impl RunningWatch {
             next_expiries: BTreeSet::new(),
             deleted: VecDeque::new(),
             is_up_to_date: false,
+            outages: Outages::default(),
             _permit: permit,
         };
         running.update_members();
@@ -303,7 +316,7 @@ impl RunningWatch {
     }
 
     fn handle(&mut self, event: Event) -> Result<(), Error> {
-        let Self { watch, machine, effects, work, .. } = self;
+        let Self { watch, machine, effects, work, outages, .. } = self;
         match event {
             Event::News(node, Some(news)) => {
                 if !news.is_all {
@@ -313,13 +326,22 @@ impl RunningWatch {
                 }
                 machine.heard(node, news, effects);
             }
-            Event::News(node, None) => machine.ask_again(node, effects),
+            Event::News(node, None) => {
+                if outages.must_read(watch, node) {
+                    machine.list(effects);
+                }
+                machine.ask_again(node, effects);
+            }
             Event::Fatal(error) => return Err(error),
             Event::Topology => self.update_members(),
-            Event::Read(_, _, Ok(read)) => self.has_read(read),
+            Event::Read(key, _, Ok(read)) => {
+                outages.succeeded(Some(key));
+                self.has_read(read);
+            }
             Event::Read(key, tries, Err(error)) if error.is_retryable() => {
                 let tries = if seems_lost(&error) { tries + 1 } else { 0 };
-                work.push(later(pause_after(&error), Event::Again(key, tries)));
+                work.push(later(pause_after(&error), Event::Again(key.clone(), tries)));
+                return self.has_failed(Some(key), error);
             }
             Event::Again(key, tries) => {
                 if tries >= BEHIND_MAX {
@@ -336,12 +358,28 @@ impl RunningWatch {
                     self.report(read);
                 }
             }
-            Event::Found(_, None) => machine.has_listed(true, effects),
+            Event::Found(_, None) => {
+                outages.succeeded(None);
+                machine.has_listed(true, effects);
+            }
             Event::Found(_, Some(Err(error))) if error.is_retryable() => {
-                work.push(later(pause_after(&error), Event::ListAgain))
+                work.push(later(pause_after(&error), Event::ListAgain));
+                return self.has_failed(None, error);
             }
             Event::Read(_, _, Err(error)) | Event::Found(_, Some(Err(error))) => return Err(error),
             Event::ListAgain => machine.has_listed(false, effects),
+        }
+        Ok(())
+    }
+
+    /// The read of a key, or of the list, will be tried again. Returns the error if the caller is to hear of it.
+    fn has_failed(&mut self, key: Option<Bytes>, error: Error) -> Result<(), Error> {
+        if self.outages.begins(key, &error) {
+            if self.watch.reports_outages {
+                self.is_up_to_date = false;
+                return Err(error);
+            }
+            tracing::warn!(%error, "a watch cannot know whether its keys have changed; it keeps trying");
         }
         Ok(())
     }
@@ -414,9 +452,12 @@ fn later(pause: Duration, event: Event) -> BoxFuture<'static, Event> {
 
 /// How long to wait after a failure. Many watches that all come back at once would keep a node overloaded.
 fn pause_after(error: &Error) -> Duration {
-    let is_overloaded = error.reason() == Some(&Reason::Overloaded)
-        || error.replicas().iter().any(|report| report.status == ReplicaStatus::Refused(Refusal::Overloaded));
-    if is_overloaded { rand::random_range(RETRY_PAUSE..OVERLOADED_PAUSE_MAX) } else { RETRY_PAUSE }
+    if is_overloaded(error) { rand::random_range(RETRY_PAUSE..OVERLOADED_PAUSE_MAX) } else { RETRY_PAUSE }
+}
+
+fn is_overloaded(error: &Error) -> bool {
+    error.reason() == Some(&Reason::Overloaded)
+        || error.replicas().iter().any(|report| report.status == ReplicaStatus::Refused(Refusal::Overloaded))
 }
 
 /// Long-polls a node for changed keys. If that fails, pauses and returns `None`.
@@ -428,10 +469,15 @@ async fn long_poll(watch: Watch, node: NodeId, since: Option<Position>) -> Resul
         reason: Box::new(reason),
     })?;
     let news = async {
-        let channel = snapshot.links.get(&node)?.channel().await.ok()?;
+        let link = snapshot.links.get(&node)?;
+        let channel = link.channel().await.ok()?;
         let followed = Followed { bucket: info.id, name: watch.name.clone(), is_key: watch.is_key };
         let request = NewsRequest { followed, since, micros_left: micros(LONG_POLL_TIMEOUT) };
-        channel.calls.news(call_context(LONG_POLL_TIMEOUT), request).await.ok()
+        tokio::select! {
+            biased;
+            news = channel.calls.news(call_context(LONG_POLL_TIMEOUT), request) => news.ok(),
+            () = link.until_silent(&channel) => None,
+        }
     };
     match news.await {
         Some(Ok(news)) => Ok(Some(news)),

@@ -5,13 +5,14 @@
 //! - *Upon a failed connect, a broken connection, or silence*: suspect the node. Operations then prefer other nodes.
 //!   One that still comes here uses the connection if it is open, and otherwise fails at once.
 //! - *While the node is suspected*: a task probes it, with backoff, until it answers or the client is dropped.
+//! - *While long polls wait*: send heartbeats. One that gets no answer ends the polls, and the connection.
 //! - *Upon an eventual write*: say by when it must begin, by the node's clock. The client samples that clock when it
 //!   connects, before a write that would lose much of its time to an old sample, and after a write that came too late.
 //!
 //! **Invariants.** The client uses a connection only after the handshake has shown the expected node and cluster.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use std::{fmt, io};
 
@@ -28,7 +29,7 @@ use quorate_rpc::kv::{IN_FLIGHT_MAX, KeyValueClient, Topology};
 use quorate_rpc::tls::TlsTrouble;
 use quorate_rpc::transport;
 use tarpc::client::{Config, RpcError};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, watch};
 use tokio::time::{sleep, timeout};
 use tracing::debug;
 
@@ -43,6 +44,9 @@ const WAITING_MAX: usize = 4096;
 
 /// How much longer tarpc waits than the operation does; the operation's own deadline decides, this only tidies up.
 const CALL_SLACK: Duration = Duration::from_millis(500);
+
+const HEARTBEAT_EVERY: Duration = Duration::from_secs(2);
+const HEARTBEAT_WITHIN: Duration = Duration::from_secs(3);
 
 const PROBE_WAIT_MIN: Duration = Duration::from_millis(10);
 const PROBE_WAIT_MAX: Duration = Duration::from_millis(500);
@@ -130,6 +134,8 @@ pub(crate) struct Channel {
     sampling: Mutex<()>,
     /// A write came too late. The bound may be too loose: it lags by the time that the welcome took to arrive.
     came_late: AtomicBool,
+    /// Tells the long polls of a heartbeat without an answer.
+    silence: OnceLock<watch::Sender<()>>,
 }
 
 impl Channel {
@@ -189,6 +195,7 @@ impl Channel {
             remote_clock: parking_lot::Mutex::new(RemoteClock::new(Tick(tick), local_clock.now())),
             sampling: Mutex::default(),
             came_late: AtomicBool::new(false),
+            silence: OnceLock::new(),
         }
     }
 
@@ -348,6 +355,19 @@ impl Link {
         self.start_probe();
     }
 
+    /// Waits until the node stops answering on a connection. A long poll alone would not notice that.
+    pub(crate) async fn until_silent(self: &Arc<Self>, channel: &Arc<Channel>) {
+        let silence = channel.silence.get_or_init(|| {
+            if matches!(channel.direct, Calls::Remote(_)) {
+                tokio::spawn(send_heartbeats(Arc::downgrade(channel)));
+            }
+            watch::Sender::default()
+        });
+        let _the_channel_keeps_the_sender = silence.subscribe().changed().await;
+        self.channel.compare_and_swap(&Some(Arc::clone(channel)), None);
+        self.suspect(Arc::new(LinkError::Silent));
+    }
+
     /// Acts on the check of an unanswered attempt.
     pub(crate) fn follow(self: &Arc<Self>, verdict: Verdict, now: Tick) {
         match verdict {
@@ -417,6 +437,19 @@ impl Drop for ProbeGuard {
     fn drop(&mut self) {
         if let Some(link) = self.0.upgrade() {
             link.probing.swap(false, Ordering::AcqRel);
+        }
+    }
+}
+
+/// Runs as long as the connection, and sends nothing unless a long poll waits.
+async fn send_heartbeats(channel: Weak<Channel>) {
+    loop {
+        sleep(HEARTBEAT_EVERY).await;
+        let Some(channel) = channel.upgrade() else { return };
+        if let Some(silence) = channel.silence.get().filter(|it| !it.is_closed())
+            && timeout(HEARTBEAT_WITHIN, channel.calls.tick(call_context(HEARTBEAT_WITHIN))).await.is_err()
+        {
+            silence.send_replace(());
         }
     }
 }

@@ -20,6 +20,7 @@ use crate::kv::key_text::KeyText;
 use crate::kv::scan::Items;
 use crate::kv::value::IntoBytes;
 use crate::kv::watch::Update;
+use crate::kv::watch::outage::OUTAGE_AFTER;
 use crate::transaction::Transaction;
 use crate::transaction::commit::TransactionError;
 
@@ -68,7 +69,8 @@ pub enum LogError {
 
 impl LogError {
     /// True if a later retry may succeed.
-    fn is_transient(&self) -> bool {
+    #[must_use]
+    pub fn is_transient(&self) -> bool {
         match self {
             Self::Failed(error) | Self::NotCommitted(TransactionError::Failed { error, .. }) => {
                 error.is_retryable() || error.outcome() == Outcome::Unknown
@@ -155,7 +157,7 @@ impl Log {
 
     /// All entries from a position on, also those that are pushed later.
     pub fn follow(&self, from: u64) -> Follow {
-        Follow { log: self.clone(), next: from, entries: VecDeque::new(), changes: None }
+        Follow { log: self.clone(), next: from, entries: VecDeque::new(), changes: None, reports_outages: false }
     }
 
     /// The consumer of this name. Its position is the key `<log>/consumer/<name>`, and begins at 0.
@@ -165,9 +167,10 @@ impl Log {
     }
 
     /// Waits until the log may have grown since the last call, or since the first, which does not wait.
-    async fn changed(&self, changes: &mut Option<Items<Update>>) -> Result<(), Error> {
+    async fn changed(&self, changes: &mut Option<Items<Update>>, reports_outages: bool) -> Result<(), Error> {
         let watch = || self.bucket.watch(&self.name).level(self.bucket.settings.level.unwrap_or(Level::Linearizable));
-        changes.get_or_insert_with(|| watch().stream()).next().await.transpose().map(drop)
+        let begin = || if reports_outages { watch().report_outages().stream() } else { watch().stream() };
+        changes.get_or_insert_with(begin).next().await.transpose().map(drop)
     }
 }
 
@@ -180,21 +183,34 @@ pub struct Follow {
     next: u64,
     entries: VecDeque<Entry>,
     changes: Option<Items<Update>>,
+    reports_outages: bool,
 }
 
 impl Follow {
+    /// [`next`](Self::next) fails once the log could not be read for five seconds. Such an error is
+    /// [transient](LogError::is_transient), and the next call goes on.
+    pub fn report_outages(mut self) -> Self {
+        self.reports_outages = true;
+        self
+    }
+
     /// The next entry. It waits for one, and for a cluster that does not answer.
     ///
     /// # Errors
     /// The entry is trimmed, or the key is no log.
     pub async fn next(&mut self) -> Result<Entry, LogError> {
+        let mut since = Instant::now();
         loop {
             if let Some(entry) = self.entries.pop_front() {
                 return Ok(entry);
             }
             match self.log.read(self.next).await {
-                Ok(entries) if entries.is_empty() => self.log.changed(&mut self.changes).await?,
+                Ok(entries) if entries.is_empty() => {
+                    self.log.changed(&mut self.changes, self.reports_outages).await?;
+                    since = Instant::now();
+                }
                 Ok(entries) => (self.next, self.entries) = (self.next + entries.len() as u64, entries.into()),
+                Err(error) if self.reports_outages && since.elapsed() >= OUTAGE_AFTER => return Err(error),
                 Err(error) if error.is_transient() => sleep(AFTER_FAILURE).await,
                 Err(error) => return Err(error),
             }
@@ -231,7 +247,7 @@ impl Consumer {
         let mut changes = None;
         loop {
             self.until_end(&mut effect).await?;
-            self.log.changed(&mut changes).await.map_err(LogError::from)?;
+            self.log.changed(&mut changes, false).await.map_err(LogError::from)?;
         }
     }
 

@@ -11,9 +11,7 @@ use axum::response::{IntoResponse, Response};
 use futures::future::{join, join_all};
 use futures::stream::unfold;
 use quorate_client::{BucketProperties, Level, NodeId, Scope, ScopedLevel, Status};
-use quorate_protocol::Access;
 use quorate_protocol::membership::layout::Site;
-use quorate_protocol::quorum::tally::Needed;
 use quorate_ring::Copies;
 use quorate_rpc::kv::Local;
 use quorate_server::METRICS_MEDIA_TYPE;
@@ -138,16 +136,10 @@ pub(super) async fn readyz(request: ApiRequest) -> Result<&'static str, Problem>
     request.head.takes(&["bucket"])?;
     let (gateway, not_ready) = (request.gateway(), |why| Problem::new(StatusCode::SERVICE_UNAVAILABLE, why));
     let bucket = gateway.properties(&request.bucket_name()?)?;
-    if let Some(level) = request.head.query::<ScopedLevel>("level")?.filter(|level| *level != Level::Any) {
-        for access in [Access::Read, Access::Write] {
-            level.base().needed(access, bucket.replicas).map_err(Problem::invalid)?;
-        }
-        let (available, all) = (gateway.available(&bucket, level), gateway.client.ring().partitions().count());
-        if available < all.into() {
-            return Err(not_ready(format!(
-                "at {level}, {available} of {all} partitions have enough replicas in reach"
-            )));
-        }
+    if let Some(level) = request.head.query::<ScopedLevel>("level")?
+        && let Some(why) = gateway.node.why_not_at(&bucket, level).map_err(Problem::invalid)?
+    {
+        return Err(not_ready(why));
     }
     gateway.node.why_not_ready().map_or(Ok("ready\n"), |why| Err(not_ready(why)))
 }
@@ -170,7 +162,7 @@ impl Gateway {
             replicas: bucket.replicas,
             copies: copies(bucket.id).map(|(region, count)| (region.to_string(), count)).collect(),
             level: regions.level(bucket).to_string(),
-            available: levels.iter().map(|level| (level.to_string(), self.available(bucket, *level))).collect(),
+            available: levels.iter().map(|level| (level.to_string(), self.node.available(bucket, *level))).collect(),
         };
         let at_ms = self.node.now_ms();
         let members = join_all(layout.members().iter().map(|(node, site)| self.member(*node, site))).await;
@@ -188,18 +180,6 @@ impl Gateway {
             nodes,
             region_links,
         }
-    }
-
-    /// How many partitions can be read and written at a level through this node.
-    fn available(&self, bucket: &BucketProperties, level: ScopedLevel) -> usize {
-        let level = self.client.default_bucket().at(level).scoped(level.base());
-        let layout = self.node.layout();
-        let partitions = self.client.ring().partitions().iter();
-        let homes = partitions.filter_map(|partition| Some(&layout.get(layout.group(bucket, partition))?.homes));
-        let is_met = |homes, access| {
-            Needed::at(level, access, homes).is_ok_and(|needed| needed.is_met(homes, |node| self.node.reaches(node)))
-        };
-        homes.filter(|homes| is_met(homes, Access::Read) && is_met(homes, Access::Write)).count()
     }
 
     async fn member(&self, node: NodeId, site: &Site) -> (Member, Option<Status>) {

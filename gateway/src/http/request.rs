@@ -15,7 +15,7 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode, Uri};
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use percent_encoding::percent_decode;
-use quorate_client::{Bucket, BucketProperties, Reason, ScopedLevel};
+use quorate_client::{Bucket, BucketProperties, Client, Reason, ScopedLevel};
 use quorate_server::Unread;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
@@ -178,18 +178,27 @@ impl ApiRequest {
 
     /// A bucket at the level of this request, which cannot be part of a session.
     pub(super) fn bucket(&self, name: &str) -> Result<Bucket, Problem> {
-        let (bucket, None) = self.bucket_in_session(name)? else {
+        self.bucket_of(&self.caller.client, name)
+    }
+
+    /// The same through another client of the caller's login.
+    pub(super) fn bucket_of(&self, client: &Client, name: &str) -> Result<Bucket, Problem> {
+        if self.head.session()?.token.is_some() {
             return Err(Problem::invalid("Quorate-Session is only for GET, PUT and DELETE of one key, and commands"));
-        };
-        Ok(bucket)
+        }
+        self.with_level_and_deadline(client.bucket(name))
     }
 
     /// A bucket at the level of this request and in its session, with the token for the answer.
     pub(super) fn bucket_in_session(&self, name: &str) -> Result<(Bucket, Option<SessionToken>), Problem> {
         let InSession { token } = self.head.session()?;
-        let bucket = self.level()?.into_iter().fold(self.caller.client.bucket(name), Bucket::at);
-        let bucket = self.time_left()?.into_iter().fold(bucket, Bucket::deadline);
+        let bucket = self.with_level_and_deadline(self.caller.client.bucket(name))?;
         Ok((token.iter().fold(bucket, SessionToken::enter), token))
+    }
+
+    fn with_level_and_deadline(&self, bucket: Bucket) -> Result<Bucket, Problem> {
+        let bucket = self.level()?.into_iter().fold(bucket, Bucket::at);
+        Ok(self.time_left()?.into_iter().fold(bucket, Bucket::deadline))
     }
 
     /// The level of the request, or else of its listener.

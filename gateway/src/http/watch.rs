@@ -7,8 +7,8 @@ use std::sync::Arc;
 use axum::response::Response;
 use futures::StreamExt;
 use futures::future::BoxFuture;
-use futures::stream::iter;
-use quorate_client::{SESSION_KEYS_MAX, Update, WatchHost};
+use futures::stream::{iter, unfold};
+use quorate_client::{Client, Error, SESSION_KEYS_MAX, Update, Watch, WatchHost};
 use quorate_server::ConnectionSlot;
 
 use super::json::{Item, event, events};
@@ -52,15 +52,22 @@ impl WatchHost for Host {
 )]
 pub(super) async fn watch(request: ApiRequest) -> Result<Response, Problem> {
     request.head.takes(&["bucket", "key", "prefix"])?;
-    let bucket = request.bucket(&request.bucket_name()?)?;
-    let watch = match (request.head.query_bytes("key"), request.head.query_bytes("prefix")) {
-        (Some(key), None) => bucket.watch(key),
-        (None, Some(prefix)) => bucket.watch_prefix(prefix),
-        _ => return Err(Problem::invalid("give exactly one of key and prefix")),
+    let mut full_clients = 0;
+    let (first, updates) = loop {
+        let client = request.gateway().clients.nth_of(&request.caller.principal, full_clients);
+        let mut updates = wanted(&request, &client)?.stream();
+        match updates.next().await.transpose() {
+            Err(Error::TooManyWatches { .. }) => full_clients += 1,
+            first => break (first?, updates),
+        }
     };
-    let host = Host { pace: Arc::clone(&request.gateway().pace), visit: Arc::clone(&request.caller.visit) };
-    let mut updates = watch.host(host).stream();
-    let first = updates.next().await.transpose()?;
+    // An outage ends the stream too: the client can turn to another node, which this one cannot do for it.
+    let updates = unfold(Some(updates), |updates| async {
+        let mut updates = updates?;
+        let update = updates.next().await?;
+        let rest = update.is_ok().then_some(updates);
+        Some((update, rest))
+    });
     let (mut reported, mut held, mut is_up_to_date) = (HashSet::new(), request.caller.visit.hold(0), false);
     Ok(events(iter(first.map(Ok)).chain(updates).map(move |update| match update {
         Ok(Update::Key(read)) => {
@@ -77,4 +84,15 @@ pub(super) async fn watch(request: ApiRequest) -> Result<Response, Problem> {
         }
         Err(error) => event("problem", Problem::from(error)),
     })))
+}
+
+fn wanted(request: &ApiRequest, client: &Client) -> Result<Watch, Problem> {
+    let bucket = request.bucket_of(client, &request.bucket_name()?)?;
+    let watch = match (request.head.query_bytes("key"), request.head.query_bytes("prefix")) {
+        (Some(key), None) => bucket.watch(key),
+        (None, Some(prefix)) => bucket.watch_prefix(prefix),
+        _ => return Err(Problem::invalid("give exactly one of key and prefix")),
+    };
+    let host = Host { pace: Arc::clone(&request.gateway().pace), visit: Arc::clone(&request.caller.visit) };
+    Ok(watch.host(host).report_outages())
 }

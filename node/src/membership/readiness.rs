@@ -4,10 +4,11 @@
 //! its copies. So restarting nodes in turn, each when the last one is ready, leaves every partition its majority.
 //!
 //! Once ready, it stays so while other nodes restart: otherwise one node with a broken link would make all others
-//! unready. It turns unready again when no peer that is up uses it.
+//! unready. It turns unready again when no peer that is up uses it, and while it replaces damaged copies.
 
-use quorate_protocol::membership::layout::Layout;
-use quorate_protocol::{Defect, Options};
+use quorate_protocol::membership::layout::{Layout, Placed};
+use quorate_protocol::quorum::tally::Needed;
+use quorate_protocol::{Access, BucketProperties, Defect, Options, Scope, ScopedLevel};
 use quorate_ring::NodeId;
 use thiserror::Error;
 
@@ -48,7 +49,7 @@ impl Readiness {
         let waiting = waiting.first().map(|(peer, _)| *peer).filter(|_| !options.has(Defect::ReadyBeforeUsed));
         let verdict = match waiting {
             Some(peer) if !self.is_ready || using.is_empty() => Err(NotReady::NotUsedBy(peer)),
-            _ if !self.is_ready && layout.is_refilling(me) => Err(NotReady::Refilling),
+            _ if layout.is_refilling(me) => Err(NotReady::Refilling),
             _ => Ok(()),
         };
         self.is_ready = verdict.is_ok();
@@ -65,6 +66,25 @@ impl<E: Env> Node<E> {
         let layout = self.layout();
         let peers = layout.others(self.me()).into_iter().filter_map(|id| Some((id, self.peers.get(id)?.detector())));
         lock(&self.readiness).check((&layout, self.me()), peers, self.options())
+    }
+
+    /// Whether it reaches fewer than half of the members, itself included. Then the others may serve without it.
+    pub fn is_in_minority(&self) -> bool {
+        let others = self.layout().others(self.me());
+        2 * (others.iter().filter(|it| self.is_up(**it)).count() + 1) <= others.len()
+    }
+
+    /// How many partitions of a bucket can be read and written at a level through this node.
+    pub fn available(&self, bucket: &BucketProperties, level: ScopedLevel) -> usize {
+        let layout = self.layout();
+        let own = layout.regions().of(self.me()).filter(|_| level.scope() == Scope::Local);
+        let level = own.map_or(level, |region| ScopedLevel::new(level.base(), Scope::Region(region)));
+        let is_available = |Placed { homes, refilling, .. }: &&Placed| {
+            let serves = |node| self.is_up(node) && !refilling.contains(&node);
+            let is_met = |access| Needed::at(level, access, homes).is_ok_and(|needed| needed.is_met(homes, serves));
+            is_met(Access::Read) && is_met(Access::Write)
+        };
+        layout.partitions().iter().filter_map(|it| layout.get(layout.group(bucket, it))).filter(is_available).count()
     }
 }
 

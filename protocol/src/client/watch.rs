@@ -136,7 +136,8 @@ impl<K: Clone + Ord, S: PartialEq> Watch<K, S> {
         self.known.insert(key, (Some(state), is_there)).is_some_and(|(_, was_there)| was_there)
     }
 
-    fn list(&mut self, out: &mut Out<K>) {
+    /// Any key may show something else now.
+    pub fn list(&mut self, out: &mut Out<K>) {
         if let Some(list) = &mut self.list {
             list.again = true;
         } else {

@@ -3,7 +3,8 @@
 //! - `/metrics`: `OpenMetrics` text, for Prometheus;
 //! - `/healthz`: the process runs;
 //! - `/readyz`: the node takes requests: its peers know it by its data directory and
-//!   [use it](quorate_node::membership::readiness), its store takes writes and it is not stopping.
+//!   [use it](quorate_node::membership::readiness), its store takes writes and it is not stopping. Its query can ask
+//!   for more: `connected`, `level` and `bucket`.
 //!
 //! A connection stays open until another needs its slot: see [`crate::admission::connections`].
 
@@ -15,7 +16,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use axum::Router;
-use axum::extract::State;
+use axum::extract::{RawQuery, State};
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse;
@@ -23,6 +24,7 @@ use axum::routing::get;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Fuse};
 use quorate_node::admission::connections::CallerKind;
+use quorate_protocol::BucketName;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -77,11 +79,24 @@ async fn metrics(State(server): State<Arc<Server>>) -> impl IntoResponse {
     ([(CONTENT_TYPE, METRICS_MEDIA_TYPE)], server.inspect(true, Server::render_metrics).await)
 }
 
-async fn ready(State(server): State<Arc<Server>>) -> (StatusCode, String) {
-    match server.why_not_ready() {
-        Some(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")),
-        None => (StatusCode::OK, "ready\n".to_owned()),
+async fn ready(State(server): State<Arc<Server>>, RawQuery(query): RawQuery) -> (StatusCode, String) {
+    match why_not_ready(&server, &query.unwrap_or_default()) {
+        Ok(Some(why)) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")),
+        Ok(None) => (StatusCode::OK, "ready\n".to_owned()),
+        Err(wrong) => (StatusCode::BAD_REQUEST, format!("{wrong}\n")),
     }
+}
+
+fn why_not_ready(server: &Server, query: &str) -> Result<Option<String>, Box<dyn std::error::Error>> {
+    let asked = |name: &str| query.split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='));
+    let mut why = server.why_not_ready();
+    if asked("connected").map_or(Ok(false), str::parse)? && server.node.is_in_minority() {
+        why.get_or_insert_with(|| "this node reaches fewer than half of the members".to_owned());
+    }
+    let Some(level) = asked("level") else { return Ok(why) };
+    let (layout, name) = (server.node.layout(), asked("bucket").unwrap_or(BucketName::DEFAULT));
+    let bucket = layout.buckets().values().find(|it| it.name.as_str() == name).ok_or("there is no such bucket")?;
+    Ok(why.or(server.why_not_at(bucket, level.replace("%40", "@").parse()?)?))
 }
 
 /// A listener that gives each connection a slot of the node, if there is one.
