@@ -47,6 +47,10 @@ backup:
   # Where backups go: either s3://BUCKET/PREFIX, or a PersistentVolumeClaim that exists.
   s3: ""
   claimName: ""
+  # After each backup, delete all but so many, and those that they need. 0 deletes none.
+  keepLast: 0
+  # Make backups that need no earlier one. Required if a lifecycle rule of the store deletes old files.
+  full: false
   # A Secret whose keys become the environment: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION, AWS_ENDPOINT.
   environmentSecretName: ""
   # The Secret with backup.pem, the certificate of a user with the right admin:*. Default: NAME-backup.

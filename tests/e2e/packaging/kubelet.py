@@ -290,6 +290,10 @@ class Pod:
 
     def project(self, volume):
         [(kind, source)] = [(kind, source) for kind, source in volume.items() if kind != "name"]
+        if kind == "emptyDir":
+            (folder := self.home / volume["name"]).mkdir(exist_ok=True)
+            folder.chmod(0o777)
+            return folder
         if kind == "configMap":
             files = self.api(f"{self.namespace}/configmaps/{source['name']}")["data"]
         elif kind == "secret":

@@ -47,7 +47,9 @@ VARIANTS = {
         "tls": {"enabled": False},
         "networkPolicy": {"enabled": False},
         "spread": {"machines": "preferred"},
-        "backup": {"enabled": True, "s3": "s3://backups"},
+        "backup": {"enabled": True, "s3": "s3://backups", "full": True, "keepLast": 7},
+        # The types that --set gives them.
+        "config": {"cluster": {"id": 2024}, "coordination": {"background_repair_chance": "0.1"}},
     },
     "everything": {
         "imagePullSecrets": [{"name": "registry"}],
@@ -292,6 +294,10 @@ def test_the_first_start_founds_one_closed_cluster_in_three_zones(shop):
     shop.shell(*blocks("Zones"))
     members = shop.members()
     assert sorted(members[node]["zone"] for node in ("n0", "n1", "n2")) == ["a", "b", "c"]
+
+
+def test_a_pod_loads_from_a_pipe(shop):
+    assert "1 record checked" in shop.shell(r"printf 'a\tb\n' | q load - --dry-run")
 
 
 def test_a_secret_that_does_not_fit_is_refused(shop):

@@ -3,7 +3,14 @@
 {{/* The keys of a table. JSON and TOML spell these values alike; toToml would turn integers into floats. */}}
 {{- define "quorate.keys" -}}
 {{- range $key, $value := . }}
+{{- /* --set makes a text of 0.1, and a number of a name such as 2024. */}}
+{{- if hasSuffix "_chance" $key }}
+{{ $key }} = {{ $value }}
+{{- else if and (has $key (list "id" "name" "secret" "region")) (not (kindIs "string" $value)) }}
+{{ $key }} = {{ toJson $value | quote }}
+{{- else }}
 {{ $key }} = {{ toJson $value }}
+{{- end }}
 {{- end }}
 {{- end -}}
 

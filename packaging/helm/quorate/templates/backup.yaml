@@ -26,7 +26,17 @@ spec:
           containers:
             - name: backup
               {{- include "quorate.container" . | nindent 14 }}
-              args: [backup, create, {{ $backup.s3 | default "/backups" | quote }}, --timeout=30s]
+              args:
+                - backup
+                - create
+                - {{ $backup.s3 | default "/backups" | quote }}
+                - --timeout=30s
+                {{- if $backup.full }}
+                - --full
+                {{- end }}
+                {{- with $backup.keepLast }}
+                - --keep-last={{ int . }}
+                {{- end }}
               env:
                 - name: QUORATE_CLUSTER
                   value: {{ join "," $seeds }}

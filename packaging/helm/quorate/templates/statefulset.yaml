@@ -82,8 +82,9 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
+          # Neither the Service nor the disruption budget may count a pod that is cut off.
           readinessProbe:
-            httpGet: {path: /readyz, port: metrics}
+            httpGet: {path: "/readyz?connected=true", port: metrics}
             periodSeconds: 1
             timeoutSeconds: 3
             failureThreshold: 3
@@ -93,11 +94,13 @@ spec:
           resources: {{ toJson .Values.resources }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/quorate}
+            - {name: tmp, mountPath: /tmp}
             - {name: config, mountPath: /etc/quorate/config, readOnly: true}
             {{- if .Values.tls.enabled }}
             - {name: tls, mountPath: /etc/quorate/tls, readOnly: true}
             {{- end }}
       volumes:
+        - {name: tmp, emptyDir: {}}
         - name: config
           configMap: {name: {{ $name }}}
         {{- if .Values.tls.enabled }}
