@@ -17,7 +17,9 @@ use clap::builder::styling::{AnsiColor, Effects};
 use comfy_table::{Cell, CellAlignment, ContentArrangement, Table};
 use serde::Serialize;
 
+use crate::args::globals::Output;
 use crate::error::CliError;
+use crate::error::exit::Exit;
 use crate::output::text::{OneLine, Shown};
 
 /// Prints text and a line feed.
@@ -57,6 +59,16 @@ pub(crate) fn note_escaped<'a>(values: impl IntoIterator<Item = &'a Bytes>) {
 /// Prints one JSON object and a line feed.
 pub(crate) fn print_json(object: &impl Serialize) -> Result<(), CliError> {
     print(serde_json::to_string(object).expect("what is printed has text keys and plain values"))
+}
+
+/// Ends a command with `--dry-run`, whose `plan` says what it would have done.
+pub(crate) fn dry_run(plan: &str, output: Output) -> Result<Exit, CliError> {
+    if output == Output::Json {
+        print_json(&serde_json::json!({ "outcome": "ok", "dry_run": true, "plan": plan }))?;
+    } else {
+        print(format_args!("{plan}\ndry run: nothing was changed"))?;
+    }
+    Ok(Exit::Ok)
 }
 
 /// Decides for the whole process whether colours are used.

@@ -44,9 +44,19 @@ enum Action {
     /// Prints a new token of a user, for HTTP's Bearer, Redis's AUTH or `QUORATE_TOKEN`. It is shown this once.
     Token { name: UserName },
     /// Revokes all tokens and certificates issued to a user so far.
-    Revoke { name: UserName },
+    Revoke {
+        name: UserName,
+        /// Say what would be lost, and change nothing.
+        #[arg(long)]
+        dry_run: bool,
+    },
     /// Removes a user.
-    Remove { name: UserName },
+    Remove {
+        name: UserName,
+        /// Say what would be lost, and change nothing.
+        #[arg(long)]
+        dry_run: bool,
+    },
 }
 
 #[derive(Clone, Debug, Args)]
@@ -107,8 +117,20 @@ pub(crate) async fn run(command: UserCommand, globals: &Globals) -> Result<Exit,
         Action::Add(wanted) => set(&client, &before, &wanted, Some(User::default()), globals.output).await,
         Action::Set(wanted) => set(&client, &before, &wanted, None, globals.output).await,
         Action::Token { name } => token(&client, &name, globals.output).await,
-        Action::Revoke { name } => end(&client, |at_s| AccessChange::Revoke(name.clone(), at_s), globals.output).await,
-        Action::Remove { name } => {
+        Action::Revoke { name, dry_run: true } => {
+            before.changed(&LayoutChange::Access(AccessChange::Revoke(name.clone(), 0))).map_err(CliError::usage)?;
+            return output::dry_run(&format!("this ends all tokens and certificates of {name}"), globals.output);
+        }
+        Action::Remove { name, dry_run: true } => {
+            before
+                .changed(&LayoutChange::Access(AccessChange::RemoveUser(name.clone(), 0)))
+                .map_err(CliError::usage)?;
+            return output::dry_run(&format!("this removes {name}, with its rights and logins"), globals.output);
+        }
+        Action::Revoke { name, .. } => {
+            end(&client, |at_s| AccessChange::Revoke(name.clone(), at_s), globals.output).await
+        }
+        Action::Remove { name, .. } => {
             end(&client, |at_s| AccessChange::RemoveUser(name.clone(), at_s), globals.output).await
         }
     }?;

@@ -4,7 +4,7 @@ use std::io::{self, BufRead, BufReader, Read};
 
 use bytes::Bytes;
 use clap::{Args, Subcommand};
-use quorate_client::{Entry, Log, LogError, OpId, Unreadable};
+use quorate_client::{Bucket, Entry, Log, LogError, OpId, Unreadable};
 use quorate_protocol::api::bucket::BucketName;
 use quorate_protocol::transaction::log::{ENTRY_BYTES_MAX, PUSH_MAX};
 use quorate_protocol::{Level, Outcome, ScopedLevel};
@@ -68,6 +68,9 @@ enum Verb {
         /// The position of the first entry that stays.
         #[arg(long, value_name = "POSITION")]
         before: u64,
+        /// Say what would be lost, and change nothing.
+        #[arg(long)]
+        dry_run: bool,
     },
 }
 
@@ -85,14 +88,23 @@ pub(crate) async fn log(LogCommand { verb, bucket }: LogCommand, globals: &Globa
     let (Verb::Push { log, .. } | Verb::Read { log, .. } | Verb::Trim { log, .. }) = &verb;
     let name = text::key(log, false).map_err(CliError::usage)?;
     let unsent = (!matches!(verb, Verb::Read { .. })).then_some(Outcome::NotApplied);
-    let log = connect(globals, unsent).await?.bucket(bucket.as_str()).log(name);
+    let bucket = connect(globals, unsent).await?.bucket(bucket.as_str());
+    let log = bucket.log(&name);
     let position = match verb {
         Verb::Push { entry: Some(entry), .. } => Some(log.push(entry).await.map_err(in_doubt)?),
         Verb::Push { entry: None, verbatim, .. } => push_lines(&log, verbatim).await?,
         Verb::Read { from, follow, level, .. } => {
             return read(&log.level(level.base()).scope(level.scope()), from, follow, globals.output).await;
         }
-        Verb::Trim { before, .. } => log.trim(before).await.map(|()| None).map_err(in_doubt)?,
+        Verb::Trim { before, dry_run, .. } => {
+            let mut lines = consumers_behind(&bucket, &name, before).await;
+            if dry_run {
+                lines.insert(0, plan_of_trim(&log, before).await.map_err(unread)?);
+                return output::dry_run(&lines.join("\n"), globals.output);
+            }
+            lines.into_iter().for_each(output::note);
+            log.trim(before).await.map(|()| None).map_err(in_doubt)?
+        }
     };
     match (globals.output, position) {
         (Output::Json, _) => output::print_json(&serde_json::json!({"outcome": "ok", "position": position}))?,
@@ -100,6 +112,35 @@ pub(crate) async fn log(LogCommand { verb, bucket }: LogCommand, globals: &Globa
         (_, None) => {}
     }
     Ok(Exit::Ok)
+}
+
+async fn plan_of_trim(log: &Log, before: u64) -> Result<String, LogError> {
+    let first = match log.read(0).await {
+        Err(LogError::Unreadable { why: Unreadable::Trimmed { first }, .. }) => first,
+        read => read.map(|_| 0)?,
+    };
+    Ok(match before.checked_sub(1).filter(|last| *last >= first) {
+        None => "this removes no entry".to_owned(),
+        Some(_) if log.read(before).await?.is_empty() => "this removes all entries".to_owned(),
+        Some(last) => format!("this removes the entries at positions {first} to {last}"),
+    })
+}
+
+/// A warning for each consumer that has not come to a position.
+async fn consumers_behind(bucket: &Bucket, log: &[u8], before: u64) -> Vec<String> {
+    let (mut consumers, mut lines) = (bucket.scan().prefix([log, b"/consumer/"].concat()).stream(), Vec::new());
+    while let Some(read) = consumers.next().await {
+        lines.extend(match read {
+            Ok(read) => {
+                let at = read.values().find_map(|text| std::str::from_utf8(text).ok()?.parse::<u64>().ok());
+                let warning =
+                    |at| format!("warning: {} has processed nothing from position {at} on", OneLine(read.key()));
+                at.filter(|at| *at < before).map(warning)
+            }
+            Err(error) => Some(format!("warning: the positions of its consumers are unknown: {error}")),
+        });
+    }
+    lines
 }
 
 /// A push or a trim may have been applied.

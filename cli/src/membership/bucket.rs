@@ -1,6 +1,9 @@
 //! `quorate bucket`: lists, creates, changes, clears and removes buckets while the cluster runs.
 
+use std::time::Duration;
+
 use clap::{Args, Subcommand};
+use futures::future::join_all;
 use quorate_client::Client;
 use quorate_protocol::api::bucket::{BucketName, BucketProperties, Counts};
 use quorate_protocol::membership::layout::{BucketRefusal, BucketSpec, Clear, Layout, LayoutChange, LayoutRefusal};
@@ -8,14 +11,19 @@ use quorate_protocol::replica::record::WriteMode;
 use quorate_protocol::{BucketId, Scope, ScopedLevel};
 use quorate_ring::{Copies, InvalidCopies};
 use serde::Serialize;
+use tokio::time::timeout;
 
-use crate::args::globals::{Globals, Output, operator};
+use crate::args::globals::{Globals, Output, connect, operator};
 use crate::error::CliError;
 use crate::error::exit::Exit;
 use crate::membership::layout;
 use crate::membership::layout::{LayoutError, Secret, newest};
 use crate::membership::node::confirm;
-use crate::output::{self, Columns};
+use crate::output::{self, Columns, Count};
+
+/// A clear does not count more keys than this, or for longer.
+const COUNTED_MAX: u64 = 100_000;
+const COUNT_WITHIN: Duration = Duration::from_secs(5);
 
 /// Create, change and remove buckets.
 ///
@@ -37,7 +45,13 @@ enum Action {
     ///
     /// After a change of --replicas, copies are made or dropped in the background, and reads and writes go on
     /// meanwhile.
-    Set(Wanted),
+    Set {
+        #[command(flatten)]
+        wanted: Wanted,
+        /// Say what would be lost, and change nothing.
+        #[arg(long)]
+        dry_run: bool,
+    },
     /// Deletes all keys of a bucket at once, however many there are. It asks first.
     ///
     /// The bucket keeps its properties and its quota. Nodes free the space in the background.
@@ -55,6 +69,9 @@ struct Target {
     /// Do not ask.
     #[arg(long)]
     yes: bool,
+    /// Say what would be lost, and change nothing.
+    #[arg(long)]
+    dry_run: bool,
     #[command(flatten)]
     secret: Secret,
 }
@@ -158,6 +175,22 @@ impl Wanted {
         self.over(BucketSpec { properties, copies, scope: Scope::Cluster }).change(layout, true)
     }
 
+    /// The copies that the change drops, in words, if it drops any.
+    fn loss(&self, layout: &Layout) -> Result<Option<String>, LayoutRefusal> {
+        let next = layout.changed(&self.set(layout)?)?;
+        let [old, new] = [layout, &next].map(|it| it.regions().spec(&it.buckets()[&self.name.id()]));
+        let kept_in = |region| new.copies.as_ref().map_or(0, |copies| copies.of(region));
+        let drops = new.properties.replicas < old.properties.replicas
+            || old.copies.iter().flat_map(Copies::iter).any(|(region, count)| kept_in(region) < count);
+        let risk = match new.properties.replicas {
+            1 => ". One lost disk then loses keys for good",
+            2 => ". One node that is down then stops quorum and linearizable",
+            _ => "",
+        };
+        let [old, new] = [old, new].map(|it| it.copies.map_or(it.properties.replicas.to_string(), |it| it.to_string()));
+        Ok(drops.then(|| format!("this drops copies of bucket {}: from {old} of each key to {new}{risk}", self.name)))
+    }
+
     fn set(&self, layout: &Layout) -> Result<LayoutChange, LayoutRefusal> {
         let known = layout.buckets().get(&self.name.id()).filter(|known| known.name == self.name);
         let known = known.ok_or_else(|| BucketRefusal::NoBucket { bucket: self.name.clone() })?;
@@ -173,13 +206,18 @@ pub(crate) async fn run(command: &BucketCommand, globals: &Globals) -> Result<Ex
     let client = operator(globals).await?;
     let (layout, only) = match &command.action {
         Action::List => (newest(&client).await?.1, None),
-        Action::Clear(target) => return clear(&client, target, false, globals.output).await,
-        Action::Remove(target) => return clear(&client, target, true, globals.output).await,
+        Action::Clear(target) => return clear(&client, target, false, globals).await,
+        Action::Remove(target) => return clear(&client, target, true, globals).await,
         Action::Create(wanted) => {
             let change = |layout: &Layout| Ok(wanted.created(layout));
             (layout::change(&client, wanted.secret.key()?.as_ref(), change).await?, Some(&wanted.name))
         }
-        Action::Set(wanted) => {
+        Action::Set { wanted, dry_run } => {
+            let loss = wanted.loss(&newest(&client).await?.1).map_err(LayoutError::from)?;
+            if *dry_run {
+                return output::dry_run(loss.as_deref().unwrap_or("this drops no copy"), globals.output);
+            }
+            loss.into_iter().for_each(output::note);
             let change = |layout: &Layout| wanted.set(layout);
             (layout::change(&client, wanted.secret.key()?.as_ref(), change).await?, Some(&wanted.name))
         }
@@ -193,14 +231,17 @@ pub(crate) async fn run(command: &BucketCommand, globals: &Globals) -> Result<Ex
 }
 
 /// Deletes all keys of a bucket, and the bucket too if it `removes`.
-async fn clear(client: &Client, target: &Target, removes: bool, output: Output) -> Result<Exit, CliError> {
+async fn clear(client: &Client, target: &Target, removes: bool, globals: &Globals) -> Result<Exit, CliError> {
     let (name, key, (_, before)) = (&target.name, target.secret.key()?, newest(client).await?);
     let no_bucket = || LayoutError::from(LayoutRefusal::from(BucketRefusal::NoBucket { bucket: name.clone() }));
     let change = |keyspace| LayoutChange::Clear(Clear { bucket: name.clone(), keyspace, removes });
     before.changed(&change(before.keyspace(name.id()).ok_or_else(no_bucket)?)).map_err(LayoutError::from)?;
+    let plan = plan_of_clear(client, &before, (target, removes), globals).await;
+    if target.dry_run {
+        return output::dry_run(&plan, globals.output);
+    }
+    output::note(plan);
     if !target.yes {
-        let what = if removes { "removes, with all its keys, the bucket" } else { "deletes all keys of the bucket" };
-        output::note(format_args!("this {what} {name}, on all nodes. Only a backup brings them back"));
         confirm()?;
     }
     // Another operator may have cleared it while this one was asked.
@@ -208,12 +249,37 @@ async fn clear(client: &Client, target: &Target, removes: bool, output: Output) 
     // A removal is not done while the bucket exists.
     let wanted = |now: &Layout| Ok(change(now.keyspace(name.id()).filter(|_| removes).unwrap_or(first)));
     let epoch = layout::change(client, key.as_ref(), wanted).await?.epoch().0;
-    if output == Output::Json {
+    if globals.output == Output::Json {
         output::print_json(&ClearedFields { outcome: "ok", epoch, bucket: name.as_str(), removed: removes })?;
     } else {
         output::print(format_args!("bucket {name} is {}", if removes { "removed" } else { "cleared" }))?;
     }
     Ok(Exit::Ok)
+}
+
+async fn plan_of_clear(
+    client: &Client,
+    layout: &Layout,
+    (target, removes): (&Target, bool),
+    globals: &Globals,
+) -> String {
+    let (name, is_read) = (&target.name, target.dry_run || !target.yes);
+    let count =
+        async { connect(globals, None).await.ok()?.bucket(name.as_str()).keys().limit(COUNTED_MAX).count().await.ok() };
+    let keys = match if is_read { timeout(COUNT_WITHIN, count).await.ok().flatten() } else { None } {
+        Some(COUNTED_MAX) => format!("{COUNTED_MAX} keys or more"),
+        Some(keys) => Count(keys, "key").to_string(),
+        _ => "all keys".to_owned(),
+    };
+    let what =
+        if removes { format!("removes bucket {name} with {keys}") } else { format!("deletes {keys} of bucket {name}") };
+    let warning = async |node| {
+        client.status_of(node).await.err()?;
+        Some(format!("\n{node} does not answer. If it runs, what it takes at one or any until it is back is lost too"))
+    };
+    let warnings =
+        String::from_iter(join_all(layout.replica_nodes().into_iter().map(warning)).await.into_iter().flatten());
+    format!("this {what}, on all nodes. Only a backup brings them back{warnings}")
 }
 
 fn print_list<'a>(

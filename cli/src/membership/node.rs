@@ -79,8 +79,11 @@ enum Action {
         #[arg(long, value_name = "NODE")]
         lost: Vec<NodeId>,
         /// You know that acknowledged writes may be lost.
-        #[arg(long, required = true)]
+        #[arg(long, required_unless_present = "dry_run")]
         accept_data_loss: bool,
+        /// Say what would be lost, and change nothing.
+        #[arg(long)]
+        dry_run: bool,
         /// The cluster's name, to skip the prompt.
         #[arg(long, value_name = "CLUSTER")]
         confirm: Option<String>,
@@ -167,6 +170,9 @@ pub(super) struct How {
     /// Do not wait until the keys have moved.
     #[arg(long)]
     no_wait: bool,
+    /// Show the plan, and change nothing.
+    #[arg(long)]
+    pub(super) dry_run: bool,
     #[command(flatten)]
     secret: Secret,
 }
@@ -228,8 +234,8 @@ pub(crate) async fn run(command: &NodeCommand, globals: &Globals) -> Result<Exit
             return Ok(Exit::Ok);
         }
         Action::OkToStop { node } => return ok_to_stop::run(&client, *node, globals.output).await,
-        Action::Recover { lost, confirm, secret, .. } => {
-            return recover(&client, lost, confirm.as_deref(), secret, globals).await;
+        Action::Recover { lost, confirm, secret, dry_run, .. } => {
+            return recover(&client, lost, (confirm.as_deref(), *dry_run), secret, globals).await;
         }
         Action::Pause { secret } | Action::Resume { secret } => {
             let pause = LayoutChange::Pause(matches!(command.action, Action::Pause { .. }));
@@ -265,6 +271,9 @@ pub(crate) async fn run(command: &NodeCommand, globals: &Globals) -> Result<Exit
 }
 
 async fn change(client: &Client, wanted: LayoutChange, how: &How, globals: &Globals) -> Result<Exit, CliError> {
+    if how.dry_run {
+        return output::dry_run(&plan_of(client, &wanted).await?, globals.output);
+    }
     carry_out(client, wanted, how).await?;
     if globals.output == Output::Json {
         print_list(&newest(client).await?.1, globals.output)?;
@@ -272,11 +281,15 @@ async fn change(client: &Client, wanted: LayoutChange, how: &How, globals: &Glob
     Ok(Exit::Ok)
 }
 
+/// What a change would do, in words.
+pub(super) async fn plan_of(client: &Client, wanted: &LayoutChange) -> Result<String, LayoutError> {
+    let (_, layout) = newest(client).await?;
+    Ok(plan::describe(client, &layout, &layout.changed(wanted)?).await)
+}
+
 /// Shows the plan of a change, asks, makes it, and waits until the keys have moved.
 pub(super) async fn carry_out(client: &Client, wanted: LayoutChange, how: &How) -> Result<(), CliError> {
-    let (_, layout) = newest(client).await?;
-    let next = layout.changed(&wanted).map_err(LayoutError::from)?;
-    output::note(plan::describe(client, &layout, &next).await);
+    output::note(plan_of(client, &wanted).await?);
     if !how.yes {
         confirm()?;
     }
@@ -308,7 +321,7 @@ pub(crate) async fn plan_of_join(config: &Config, member: &str) -> Result<Option
 async fn recover(
     client: &Client,
     lost: &[NodeId],
-    confirm: Option<&str>,
+    (confirm, is_dry_run): (Option<&str>, bool),
     secret: &Secret,
     globals: &Globals,
 ) -> Result<Exit, CliError> {
@@ -325,7 +338,11 @@ async fn recover(
     }
     let wanted = LayoutChange::Recover { lost: gone.clone(), jump: RECOVERY_JUMP_MIN.max(rand::random()) };
     layout.changed(&wanted).map_err(LayoutError::from)?;
-    output::note(plan::of_recovery(&layout, &gone));
+    let plan = plan::of_recovery(&layout, &gone);
+    if is_dry_run {
+        return output::dry_run(&plan, globals.output);
+    }
+    output::note(plan);
     let cluster = client.topology().cluster.clone();
     if confirm.map_or_else(|| prompt("Type the cluster's name to go on: "), |name| Some(name.to_owned())).as_ref()
         != Some(&cluster)

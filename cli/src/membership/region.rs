@@ -12,7 +12,7 @@ use crate::args::globals::{Globals, Output, operator};
 use crate::error::CliError;
 use crate::error::exit::Exit;
 use crate::membership::layout::{newest, note_left};
-use crate::membership::node::{How, carry_out};
+use crate::membership::node::{How, carry_out, plan_of};
 use crate::output::{self, Columns};
 
 /// List, add and remove regions.
@@ -89,6 +89,9 @@ pub(crate) async fn run(command: &RegionCommand, globals: &Globals) -> Result<Ex
         Action::Remove { name, lost, how } => Some((RegionChange::Remove { region: *name, is_lost: *lost }, how)),
     };
     if let Some((change, how)) = wanted {
+        if how.dry_run {
+            return output::dry_run(&plan_of(&client, &LayoutChange::Region(change)).await?, globals.output);
+        }
         carry_out(&client, LayoutChange::Region(change), how).await?;
     }
     print_list(&newest(&client).await?.1, globals.output)?;

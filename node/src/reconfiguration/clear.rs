@@ -1,7 +1,7 @@
 //! Clearing and removing a bucket: retires its keyspace, in a time that does not depend on its keys.
 //!
-//! **Promise.** After a success, no majority of any partition serves the old keys. A transaction that spans this
-//! bucket and others is applied in all the others or in none, as its client was told.
+//! **Promise.** After a success, no majority of any partition serves the old keys, not even within a region. A
+//! transaction that spans this bucket and others is applied in all the others or in none, as its client was told.
 //!
 //! **Steps.**
 //! 1. Agree that the keyspace is closing. A transaction whose votes are counted from now on has an
@@ -9,7 +9,7 @@
 //! 2. Have the members resolve the earlier ones. Each of their votes is on a majority, so it is enough that the
 //!    silent members are no majority of any partition.
 //! 3. Agree that the keyspace is retired. Each node then drops its records and hints by itself.
-//! 4. Wait until the members that do not know this are no majority of any partition.
+//! 4. Wait until the members that do not know this are no majority of any partition, or of a region's copies.
 //!
 //! Only the request takes these steps. If its node dies before the third, the bucket keeps its keys.
 
@@ -45,7 +45,7 @@ pub(super) async fn run(node: &Node<impl Env>, clear: &Clear, closed: &Layout) -
     let refused = |refusal| NotChanged::from(LayoutRefusal::Clear(refusal));
     if !closed.is_retired(clear.keyspace) {
         let up = closed.members().keys().copied().filter(|member| node.is_up(*member)).collect();
-        closed.silent_majority(&up).map_or(Ok(()), |node| Err(refused(ClearRefusal::NotBegun { node })))?;
+        missing(closed, clear.keyspace, &up).map_or(Ok(()), |node| Err(refused(ClearRefusal::NotBegun { node })))?;
         advance(node, closed).await?;
         if let Some(silent) = release_everywhere(node, closed, clear.keyspace).await {
             let _it_may_stay_closing = agree(node, closed.reopened().as_ref()).await;
@@ -56,6 +56,11 @@ pub(super) async fn run(node: &Node<impl Env>, clear: &Clear, closed: &Layout) -
     }
     let silent = release_everywhere(node, closed, clear.keyspace).await;
     silent.map_or(Ok(()), |node| Err(refused(ClearRefusal::NotConfirmed { node })))
+}
+
+/// A member without whose answer the clear cannot go on.
+fn missing(layout: &Layout, keyspace: BucketId, answered: &BTreeSet<NodeId>) -> Option<NodeId> {
+    layout.silent_majority(answered).or_else(|| layout.silent_region(keyspace, answered))
 }
 
 async fn advance(node: &Node<impl Env>, next: &Layout) -> Result<(), NotChanged> {
@@ -78,7 +83,7 @@ async fn release_everywhere(node: &Node<impl Env>, layout: &Layout, keyspace: Bu
     let mut asked: FuturesUnordered<_> = layout.replica_nodes().into_iter().map(ask).collect();
     let mut answered = BTreeSet::new();
     loop {
-        let silent = layout.silent_majority(&answered)?;
+        let silent = missing(layout, keyspace, &answered)?;
         let Some(member) = asked.next().await else { return Some(silent) };
         answered.extend(member);
     }

@@ -15,11 +15,12 @@ use quorate_node::reconfiguration::layout;
 use quorate_node::{Env, Node, service};
 use quorate_protocol::api::failure::Outcome;
 use quorate_protocol::api::message::{CommitReply, CommitRequest, KeyPart, ReadRequest, WriteContext, WriteRequest};
-use quorate_protocol::membership::layout::{Clear, LayoutChange};
+use quorate_protocol::membership::layout::{BucketSpec, Clear, LayoutChange};
 use quorate_protocol::paxos::{Expect, Function};
 use quorate_protocol::replica::record::WriteMode;
 use quorate_protocol::transaction::votes::{KeyName, Part, Update};
-use quorate_protocol::{Attempt, Body, BucketId, BucketProperties, ClientId, Level, OpId};
+use quorate_protocol::{Attempt, Body, BucketId, BucketProperties, ClientId, Level, OpId, Scope, ScopedLevel};
+use quorate_ring::Copies;
 
 use super::World;
 use crate::driver::{SimNode, State, WALL_BEGIN_MS};
@@ -55,7 +56,7 @@ fn bucket(name: &str) -> BucketProperties {
     BucketProperties::new(name.parse().expect("a name"), 3, WriteMode::Mixed)
 }
 
-async fn read(node: &Node<impl Env>, name: &str, key: u8, level: Level) -> Option<Vec<u64>> {
+async fn read(node: &Node<impl Env>, name: &str, key: u8, level: impl Into<ScopedLevel>) -> Option<Vec<u64>> {
     let (bucket, key, level) = (bucket(name).id, Key(key).name(), Some(level.into()));
     let found = service::read(
         node,
@@ -67,9 +68,9 @@ async fn read(node: &Node<impl Env>, name: &str, key: u8, level: Level) -> Optio
 }
 
 impl Run {
-    fn new(seed: u64) -> Self {
+    fn new(seed: u64, traffic: Traffic) -> Self {
         let without = [FaultKind::FlippedBits, FaultKind::DiskLoss, FaultKind::OldCopy].into();
-        let limits = Limits { without, traffic: Some(Traffic::Membership), ..Limits::default() };
+        let limits = Limits { without, traffic: Some(traffic), ..Limits::default() };
         let mut options = Options { has_ring: true, ..Options::draw(seed, limits) };
         // Every directory of format 13 stores its Merkle trees.
         (options.node.has_index, options.node.has_journal) = (true, true);
@@ -109,7 +110,11 @@ impl Run {
         let change = match self.world.layout().keyspace(bucket.id) {
             Some(keyspace) if keyspace.0 == COUNTED_KEYSPACES => return,
             Some(keyspace) => LayoutChange::Clear(Clear { bucket: bucket.name, keyspace, removes }),
-            None => LayoutChange::CreateBucket(bucket),
+            None => {
+                let copies = self.world.layout().regions().copies.get(&BucketId(0)).cloned();
+                let properties = BucketProperties { replicas: copies.as_ref().map_or(3, Copies::total), ..bucket };
+                BucketSpec { properties, copies, scope: Scope::Cluster }.change(self.world.layout(), true)
+            }
         };
         let epoch = self.world.layout().epoch();
         self.spawn(async move |node, told| {
@@ -151,6 +156,8 @@ impl Run {
     fn get(&mut self) {
         let (key, level) = (self.random.pick(&[0, 1]), self.random.pick(&[Level::Quorum, Level::Linearizable]));
         self.spawn(async move |node, told| {
+            let region = node.layout().regions().of(node.me()).filter(|_| level == Level::Quorum);
+            let level = ScopedLevel::new(level, region.map_or(Scope::Cluster, Scope::Region));
             let cleared = told.borrow().cleared;
             let found = read(node, "gone", key, level).await.unwrap_or_default();
             assert!(found.iter().all(|step| *step > cleared), "{found:?} are back after the clear of step {cleared}");
@@ -214,7 +221,9 @@ impl Run {
         for (at, kind, fault) in fault::schedule(world.options.seed, &nodes, &world.options.faults, micros) {
             world.plan(world.now.after(at), kind, fault);
         }
-        if self.random.chance(300) {
+        if world.options.has_regions() {
+            world.plan_regions(world.now, micros);
+        } else if self.random.chance(300) {
             world.plan_moves(world.now, micros);
         }
         for step in 1..=STEPS {
@@ -280,7 +289,7 @@ fn check_seeds(seeds: u64) {
     let (mut clears, mut commits) = (0, 0);
     for seed in 0..seeds {
         println!("seed {seed}");
-        let mut run = Run::new(seed);
+        let mut run = Run::new(seed, if seed % 4 == 3 { Traffic::Regions } else { Traffic::Membership });
         run.chaos();
         commits += run.check();
         clears += run.told.borrow().clears as u64;

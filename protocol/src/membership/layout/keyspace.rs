@@ -20,7 +20,7 @@ use quorate_ring::NodeId;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use super::{BUCKETS_MAX, BucketRefusal, Buckets, Layout, LayoutRefusal};
+use super::{BUCKETS_MAX, BucketRefusal, Buckets, Group, Layout, LayoutRefusal};
 use crate::quorum::tally::Needed;
 use crate::{BucketId, BucketName, BucketProperties, ProtocolVersion};
 
@@ -135,6 +135,22 @@ impl Layout {
             let is_silent = |node| !answered.contains(&node) || placed.refilling.contains(&node);
             let old = placed.homes.old();
             old.iter().find(|node| is_silent(*node)).filter(|_| Needed::majority(&old).is_met(&old, is_silent))
+        })
+    }
+
+    /// The same for a majority within one region, in the partitions of one keyspace. It would go on taking writes at
+    /// `local_quorum`.
+    pub fn silent_region(&self, keyspace: BucketId, answered: &BTreeSet<NodeId>) -> Option<NodeId> {
+        // The groups of a retired keyspace may be gone, so those of all buckets count.
+        let own = self.bucket_in(keyspace);
+        let counts =
+            |group: Group| own.map_or_else(|| self.is_used(group), |it| self.group(it, group.partition) == group);
+        self.iter().filter(|(group, _)| counts(*group)).find_map(|(_, placed)| {
+            let old = placed.homes.old();
+            old.regions().find_map(|region| {
+                let [local, _] = old.in_region(region);
+                old.at(local).filter(|node| !answered.contains(node)).nth(usize::from(local.count() / 2))
+            })
         })
     }
 
