@@ -48,6 +48,8 @@ pub struct Node {
     /// arrived whole or waits for its reader. Beyond it requests are answered `Overloaded`, and connections that do not
     /// finish requests or read answers are closed. A request takes up to 1 MiB for each copy of its value.
     pub request_memory: Option<ByteSize>,
+    /// `node.serve_alone`: whether it serves the weak levels after a restart, while most members are out of reach.
+    pub serve_alone: bool,
 }
 
 impl Node {
@@ -77,6 +79,7 @@ impl Node {
                 .key("request_memory")
                 .within(ByteSize::mib(128), ByteSize::tib(1))
                 .or_unset(BY_MEMORY),
+            serve_alone: table.key("serve_alone").or(true),
         };
         table.finish();
         node.check(decoder, cluster);

@@ -73,6 +73,7 @@ fn every_line_says_who_decided_it() {
     connections_max = 1024                               # default
     # memory is not set: half of what there is           # default
     # request_memory is not set: follows node.memory     # default
+    serve_alone = true                                   # default
 
     [tls]
     # directory is not set: no encryption, and no users  # default

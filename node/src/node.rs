@@ -36,6 +36,7 @@ use crate::repair::scrub::Scrub;
 use crate::repair::sync::copy::Copier;
 use crate::replica::announcements::Announcements;
 use crate::replica::disk_latency::DiskLatency;
+use crate::replica::dots::ProvisionalEpochs;
 use crate::replica::loading::Loads;
 use crate::replica::metadata::NodeRecord;
 use crate::replica::storage::Storage;
@@ -73,6 +74,7 @@ pub struct Node<E: Env> {
     pub(crate) lags: Mutex<Lags>,
     /// The replica continues no key epoch below this one.
     pub(crate) epoch_floor: KeyEpoch,
+    pub(crate) provisional_epochs: ProvisionalEpochs,
     pub(crate) announcements: Announcements,
     undecided: Mutex<Undecided>,
 
@@ -227,7 +229,8 @@ impl<E: Env> Node<E> {
             disk,
             placement: Placement::new(boot.layout, boot.last.promise_floor(options), &settings)?,
             peers,
-            identity: Identity::new(identity),
+            identity: Identity::new(identity, boot.last.is_refused()),
+            provisional_epochs: ProvisionalEpochs::new(boot.storage.incarnation),
             clock: ClusterClock::new(options).into(),
             readiness: Mutex::default(),
             storage: boot.storage,

@@ -59,6 +59,9 @@ pub struct KeyEpoch(pub u64);
 impl KeyEpoch {
     /// Marks the runs of fallbacks. No node counts so far.
     const FALLBACK: u64 = 1 << 52;
+    /// Marks those of a [provisional](crate::membership::identity) node, which are not from its counter.
+    const PROVISIONAL: u64 = 1 << 63;
+
     /// The bits from this one on hold its [`Series`].
     const SERIES_SHIFT: u32 = 53;
 
@@ -86,6 +89,19 @@ impl KeyEpoch {
         Self(self.0 | Self::FALLBACK)
     }
 
+    /// The first one of a provisional process, which counts on from it. A purge takes them for a fallback's.
+    #[must_use]
+    pub fn provisional(random: u64) -> Self {
+        Self(Self::PROVISIONAL | (random % (Self::FALLBACK / 2))).of_fallback()
+    }
+
+    /// Whether a provisional process drew it.
+    #[must_use]
+    #[inline]
+    pub fn is_provisional(self) -> bool {
+        self.0 & Self::PROVISIONAL != 0
+    }
+
     /// Whether its node began it as a fallback: no record of that node tells how far it goes.
     #[must_use]
     pub fn is_of_fallback(self) -> bool {
@@ -94,7 +110,7 @@ impl KeyEpoch {
 }
 
 impl fmt::Display for KeyEpoch {
-    /// `7`, or `f7` of a fallback, or `7a` in the first series.
+    /// `7`, or `f7` of a fallback or a provisional node, or `7a` in the first series.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}{}", if self.is_of_fallback() { "f" } else { "" }, self.base().0 & !Self::FALLBACK)?;
         self.series().map_or(Ok(()), |Series(number)| write!(f, "{}", char::from(b'a' + (number - 1) % 26)))

@@ -75,6 +75,12 @@ pub enum ReplicaRequest {
 }
 
 impl ReplicaRequest {
+    /// Whether it is a read or write that counts toward no strict level.
+    #[must_use]
+    pub fn is_weak(&self) -> bool {
+        matches!(self, Self::Read { strict: None } | Self::Replicate { strict: None, .. })
+    }
+
     /// True for requests that change a record.
     #[must_use]
     pub fn is_mutation(&self) -> bool {

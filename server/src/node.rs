@@ -138,18 +138,20 @@ impl Server {
         tokio::spawn(work(Arc::clone(self))).await.ok()
     }
 
-    /// Why it should get no requests at present, in words, if so.
-    pub(crate) fn why_not_ready(&self) -> Option<String> {
+    /// Why it should get no requests, or none at a level, in words, if so.
+    pub(crate) fn why_not_ready(&self, level: Option<ScopedLevel>) -> Option<String> {
         if self.is_leaving.load(Ordering::Relaxed) {
             return Some("stopping".to_owned());
         }
-        if let Some(refusal) = self.node.identity.refusal() {
+        let is_served = level.is_some_and(|it| !it.base().is_strict()) && self.node.identity.is_provisional();
+        if let Some(refusal) = self.node.identity.refusal().filter(|_| !is_served) {
             return Some(format!("this node {refusal}"));
         }
         if !self.store.is_writable() {
             return Some("the store takes no writes".to_owned());
         }
-        self.node.check_ready().err().map(|why| why.to_string())
+        // Being ready alone must not count once peers are back.
+        (!is_served).then(|| self.node.check_ready().err())?.map(|why| why.to_string())
     }
 
     /// Why it cannot serve every key of a bucket at a level, in words, if so.

@@ -230,8 +230,8 @@ impl Running {
     }
 
     /// Why it should get no requests at present, in words, if so.
-    pub fn why_not_ready(&self) -> Option<String> {
-        self.0.server.why_not_ready()
+    pub fn why_not_ready(&self, level: Option<ScopedLevel>) -> Option<String> {
+        self.0.server.why_not_ready(level)
     }
 
     /// Why it cannot serve every key of a bucket at a level, in words, if so.

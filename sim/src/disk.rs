@@ -258,9 +258,13 @@ impl<W> Disk<W> {
     pub(crate) fn copy(&self, options: Options) -> Self {
         let (durable, empty) = (self.durable.clone(), Self::new(NodeRecord::default(), options));
         let mut copy = Self { durable, log: self.log, next_hint: self.next_hint, is_full: self.is_full, ..empty };
-        copy.durable.node.is_copy = true;
         copy.forget_unsynced();
         copy
+    }
+
+    /// Its files are others now.
+    pub(crate) fn mark_as_copy(&mut self) {
+        (self.durable.node.is_copy, self.current.node.is_copy) = (true, true);
     }
 
     /// Notes what a peer says that it holds. A real node writes that along with something else.

@@ -109,6 +109,8 @@ pub(crate) enum Action {
     WroteBack(Key, OpId, Vec<Dot>),
     /// No majority remembers the earlier attempts of this retry.
     RetriedUnsure(OpId),
+    /// A provisional replica has answered a read from a disk that was rolled back.
+    ReadRolledBack(Key),
     /// What a replica holds of a key has changed to this.
     Holds(Key, Siblings),
     /// Something happened to a key's chain.
@@ -288,7 +290,7 @@ impl Node {
         record
     }
 
-    /// Why it serves nobody at present, if so.
+    /// Why it serves no strict request at present, if so.
     pub(crate) fn refusal(&self) -> Option<Refusal> {
         self.process.executor.as_ref()?.node.identity.refusal()
     }
@@ -571,6 +573,7 @@ impl Node {
             Payload::NotYou { yours } if yours == self.identity() => {
                 let Address::Node(from) = message.from else { return };
                 self.change_vouching(env, |vouching| vouching.heard(from, false));
+                let _it_is_refused_again = self.access(env, |storage, disk| storage.mark_refused(disk));
             }
             Payload::AskTime(sent) => self
                 .time_bounds(env.run)
@@ -624,7 +627,10 @@ impl Node {
             Alarm::Task(waker) => waker.wake(),
             Alarm::Question => self.give_up(NoAnswer::TimedOut, |asked| asked.until <= env.now),
             Alarm::Heartbeat => self.heartbeat(env),
-            Alarm::Patience => self.change_vouching(env, IdentityCheck::time_out),
+            Alarm::Patience => {
+                self.change_vouching(env, IdentityCheck::time_out);
+                self.node().serve_alone();
+            }
             Alarm::Synced(seq) if !self.process.snapshots.frozen.is_empty() => self.process.snapshots.held.push(seq),
             Alarm::Synced(seq) if self.disk.is_full && self.disk.takes_writes() => {
                 env.actions.push(Action::Mark(Mark::WritesHeldBack));

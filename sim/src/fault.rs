@@ -63,6 +63,8 @@ pub enum FaultKind {
     Overload,
     /// A disk is put back from a copy that was made earlier.
     OldCopy,
+    /// A process is restarted while it reaches one client and no peer.
+    LoneRestart,
 }
 
 impl FaultKind {
@@ -89,6 +91,7 @@ impl FaultKind {
         Self::EpochLag,
         Self::Overload,
         Self::OldCopy,
+        Self::LoneRestart,
     ];
 }
 
@@ -148,6 +151,8 @@ pub(crate) enum Fault {
     CopyDisk(NodeId),
     /// A process dies, and its disk becomes the copy that was made of it.
     RestoreDisk(NodeId),
+    /// The same, block by block: the node cannot tell.
+    RollBack(NodeId),
     /// A node acts under the epoch before the current one (`true`), or under the current one.
     EpochLag(NodeId, bool),
     /// A node refuses requests as overloaded (`true`), or takes them again.
@@ -177,6 +182,7 @@ impl Fault {
             | Self::FlipBits(node)
             | Self::LoseDisk(node)
             | Self::CopyDisk(node)
+            | Self::RollBack(node)
             | Self::RestoreDisk(node)
             | Self::EpochLag(node, _)
             | Self::Overload(node, _) => vec![*node],
@@ -205,6 +211,7 @@ impl Fault {
             | Self::Stop(node)
             | Self::FlipBits(node)
             | Self::LoseDisk(node)
+            | Self::RollBack(node)
             | Self::RestoreDisk(node) => Some((ActiveFault::Down(*node), true)),
             Self::Start(node) => Some((ActiveFault::Down(*node), false)),
             Self::Pause(node) => Some((ActiveFault::Paused(*node), true)),
@@ -250,6 +257,7 @@ impl fmt::Display for Fault {
             Self::LoseDisk(node) => write!(f, "lose the disk of {node}"),
             Self::CopyDisk(node) => write!(f, "copy the disk of {node}"),
             Self::RestoreDisk(node) => write!(f, "restore the disk of {node} from its copy"),
+            Self::RollBack(node) => write!(f, "roll the disk of {node} back to its snapshot"),
             Self::EpochLag(node, true) => write!(f, "{node} falls behind the ring epoch"),
             Self::EpochLag(node, false) => write!(f, "{node} reaches the ring epoch"),
             Self::Overload(node, true) => write!(f, "{node} overloaded"),

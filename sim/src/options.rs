@@ -272,7 +272,8 @@ impl Options {
 
     /// Whether a fault may restart a node. The node then goes by its own clock until it has heard two peers.
     pub(crate) fn has_restarts(&self) -> bool {
-        let restarting = [FaultKind::Crash, FaultKind::Blackout, FaultKind::Restart, FaultKind::DiskFull];
+        let restarting =
+            [FaultKind::Crash, FaultKind::Blackout, FaultKind::LoneRestart, FaultKind::Restart, FaultKind::DiskFull];
         restarting.iter().any(|kind| self.faults.contains(kind))
     }
 

@@ -13,7 +13,7 @@ use quorate_checker::history::{
 };
 use quorate_protocol::paxos::{Change, Function, Token};
 use quorate_protocol::version::hlc::Hlc;
-use quorate_protocol::{Attempt, Body, Context, Dot, OpId, ScopedLevel, Siblings, Tick};
+use quorate_protocol::{Attempt, Body, Context, Dot, Level, OpId, ScopedLevel, Siblings, Tick};
 use quorate_ring::NodeId;
 
 use crate::driver::MintRecord;
@@ -191,6 +191,22 @@ impl Recorder {
             detail,
         });
         index
+    }
+
+    /// A node whose disk counts as lost has taken a write.
+    pub(crate) fn may_vanish(&mut self, op: &OpId) {
+        self.lost.extend(self.by_op.get(op));
+    }
+
+    /// The weak reads of a key that are under way may miss any write. They keep the promises of their sessions.
+    pub(crate) fn read_rolled_back(&mut self, key: Key) {
+        let key = self.key(key);
+        for ((_, session), word) in self.levels.clone().into_iter().filter(|((it, _), _)| !it.base().is_strict()) {
+            let weakest = self.level(Level::Any.into(), session);
+            let open = self.history.operations.iter_mut().filter(|it| it.key == key && it.end.is_none());
+            open.filter(|it| it.level == Some(word) && matches!(it.action, Action::Read { .. }))
+                .for_each(|read| read.level = Some(weakest));
+        }
     }
 
     /// An operation was sent once more as a retry.

@@ -319,10 +319,11 @@ fn drain(world: &mut World) -> Option<Violation> {
 /// Where no process died, no disk was full and no hint was refused or dropped, hints alone bring every home replica up
 /// to date. Several clocks that jump at once make hints old.
 fn handed_off(world: &World) -> Option<Violation> {
-    const MAY_LOSE_HINTS: [FaultKind; 9] = [
+    const MAY_LOSE_HINTS: [FaultKind; 10] = [
         FaultKind::ClockJump,
         FaultKind::Crash,
         FaultKind::Blackout,
+        FaultKind::LoneRestart,
         FaultKind::Restart,
         FaultKind::DiskFull,
         FaultKind::FlippedBits,

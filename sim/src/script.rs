@@ -26,6 +26,7 @@
 //! - `pause n1`, `resume n1`: lets a process stand still, and go on.
 //! - `fill n1`, `free n1`, `lose-disk n1`: its disk has no room; has room again, which it notices at its next
 //!   heartbeat; is replaced by an empty one.
+//! - `copy-disk n1`, `restore-disk n1`, `roll-back n1`: copies its disk; puts that back by files; or by blocks.
 //! - `fall-behind n1`, `catch-up n1`: it acts under the ring epoch before the current one; under the current one.
 //! - `show k1`: what every home replica holds durably, and every former one that may still be needed; the hints kept.
 //! - `judge`, `judge at-rest`: what the checkers say of the history so far; with `at-rest`, also of what replicas hold.

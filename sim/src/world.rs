@@ -445,11 +445,13 @@ impl World {
                 Action::Minted(minted) => {
                     self.trace.say(self.now, format_args!("{node} gives {} to {}", minted.dot, minted.key));
                     self.recorder.minted(&minted);
+                    minted.op.filter(|_| self.nodes[&node].is_quarantined()).inspect(|op| self.recorder.may_vanish(op));
                     if self.options.traffic == Traffic::Types {
                         self.tellers.books.borrow_mut().types.minted.push(minted);
                     }
                 }
                 Action::WroteBack(key, op, earlier) => self.recorder.wrote_back(key, &op, &earlier),
+                Action::ReadRolledBack(key) => self.recorder.read_rolled_back(key),
                 Action::RetriedUnsure(op) => self.recorder.retried_unsure(&op),
                 Action::Holds(key, held) => self.tellers.books.borrow_mut().types.held(node, key, held, self.now),
                 Action::Purged(key, deleted) => {

@@ -119,6 +119,12 @@ fn local_levels_keep_their_promises_while_regions_change() {
 }
 
 #[test]
+fn nodes_restart_alone_and_names_are_used_again() {
+    assert!(some_run_has(Traffic::Eventual, |line| line.contains("back to its snapshot")));
+    assert!(some_run_has(Traffic::Membership, |line| line.contains("has joined, and starts in generation 1")));
+}
+
+#[test]
 fn one_wrong_clock_of_three_changes_no_answer() {
     hold(Traffic::Clock, SEEDS / 2);
     assert!(some_run_has(Traffic::Clock, |line| line.contains("-> c2 time ")));

@@ -109,11 +109,16 @@ async fn a_node_that_is_started_into_a_partition_never_speaks_across_it() {
     let since_restart = |cluster: &TestCluster| cluster.log(N1)[at_kill..].to_owned();
     cluster.restart(N1).await.unwrap_or_else(|error| panic!("{error}"));
     let n1 = cluster.direct(N1).await;
-    // Nobody can tell it whether its data directory is an old copy, so it serves nothing.
+    // Nobody can tell it whether its data directory is an old copy, so it serves only weak levels.
     let refused = n1.put("k", "never", Level::Quorum).await.expect_err("n1 is alone");
     let alone = Reason::Refused { refusal: Refusal::NotVouched };
     assert_eq!((&refused.reason, refused.outcome), (&alone, Outcome::NotApplied), "{refused}");
-    assert!(n1.values("k", Level::One).await.is_err());
+    eventually("n1 reads at one", async || {
+        let values = n1.values("k", Level::One).await;
+        seen(values.as_ref().is_ok_and(|values| *values == ["before"]), format!("{values:?}"))
+    })
+    .await;
+    assert_eq!(n1.put("k", "never", Level::Quorum).await.expect_err("n1 is still alone").reason, alone);
     let said = since_restart(&cluster);
     assert!(!said.contains("peer is up"), "it spoke with nobody: {said}");
 

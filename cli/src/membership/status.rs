@@ -106,6 +106,8 @@ struct NodeFields {
     requests_in_flight: u64,
     /// Why it serves nothing, if so.
     refusal: Option<String>,
+    /// It serves the weak levels all the same.
+    provisional: bool,
     peers: Vec<PeerFields>,
     /// The rule that it breaks on purpose, if it does.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -163,9 +165,13 @@ pub(crate) async fn run(command: &StatusCommand, globals: &Globals) -> Result<Ex
         links.retain(|link| {
             asked.iter().any(|node| client.regions().of(*node).is_some_and(|it| it.to_string() == link.to))
         });
-        let nodes = collect(&client, &asked, answers, must_answer, NodeFields::from)?;
+        let mut nodes = collect(&client, &asked, answers, must_answer, NodeFields::from)?;
         let moving = RebalanceFields::ask(&client, pace, &silent).await;
         let warnings = warnings::ask(&client, asked.into_iter().filter(|node| !silent.contains(node))).await;
+        for NodeAnswer { node, answer, .. } in &mut nodes {
+            let is_provisional = warnings.contains(&format!("{node} {}", warnings::PROVISIONAL));
+            answer.iter_mut().for_each(|answer| answer.provisional = is_provisional);
+        }
         print_status(&topology, moving, nodes, (links, warnings), globals.output)?;
     }
     Ok(Exit::Ok)
@@ -208,6 +214,7 @@ impl From<Status> for NodeFields {
             records_deleted: status.records_deleted,
             disk_bytes: status.disk_bytes,
             requests_in_flight: status.requests_in_flight,
+            provisional: false,
             refusal: status.refusal.map(|refusal| refusal.to_string()),
             peers: status.peers.into_iter().map(PeerFields::from).collect(),
             bug: status.bug,
@@ -412,6 +419,7 @@ impl NodeFields {
 
     fn state(&self) -> &'static str {
         match (&self.refusal, self.writable) {
+            (Some(_), _) if self.provisional => "weak levels only",
             (Some(_), _) => "serves nothing",
             (None, false) => "no new values, disk full",
             (None, true) if !self.damaged_files.is_empty() => "up, disk damaged",

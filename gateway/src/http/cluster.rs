@@ -136,12 +136,13 @@ pub(super) async fn readyz(request: ApiRequest) -> Result<&'static str, Problem>
     request.head.takes(&["bucket"])?;
     let (gateway, not_ready) = (request.gateway(), |why| Problem::new(StatusCode::SERVICE_UNAVAILABLE, why));
     let bucket = gateway.properties(&request.bucket_name()?)?;
-    if let Some(level) = request.head.query::<ScopedLevel>("level")?
+    let level = request.head.query::<ScopedLevel>("level")?;
+    if let Some(level) = level
         && let Some(why) = gateway.node.why_not_at(&bucket, level).map_err(Problem::invalid)?
     {
         return Err(not_ready(why));
     }
-    gateway.node.why_not_ready().map_or(Ok("ready\n"), |why| Err(not_ready(why)))
+    gateway.node.why_not_ready(level).map_or(Ok("ready\n"), |why| Err(not_ready(why)))
 }
 
 pub(super) fn names(nodes: impl IntoIterator<Item = NodeId>) -> Vec<String> {

@@ -70,6 +70,12 @@ impl Drop for Permit {
 /// Lets a client's request in, or refuses it at once.
 pub(crate) fn admit(node: &Node<impl Env>) -> Result<Permit, Failure> {
     node.serves()?;
+    admit_weak(node)
+}
+
+/// The same for one that a provisional node may serve. If it has a level, [`admit_level`] must follow.
+pub(crate) fn admit_weak(node: &Node<impl Env>) -> Result<Permit, Failure> {
+    node.identity.verdict()?;
     let InFlight { count, limit, is_closed } = &node.in_flight;
     // Counted first: a process that closes, and then sees no request, has missed none.
     let one_more = |others| (others < limit.load(Ordering::Relaxed)).then_some(others + 1);
@@ -84,9 +90,11 @@ pub(crate) fn admit(node: &Node<impl Env>) -> Result<Permit, Failure> {
     Ok(permit)
 }
 
-/// Keeps the last quarter of the limit for local levels. Other requests pile up when a link to a region is cut.
+/// Checks that the node serves a level. It keeps the last quarter of the limit for local levels: other requests pile up
+/// when a link to a region is cut.
 #[inline]
 pub(crate) fn admit_level(node: &Node<impl Env>, level: ScopedLevel) -> Result<(), Failure> {
+    node.serves_if(|| !level.base().is_strict())?;
     let may_cross = node.peers.has_far() && !level.is_local_in(node.region_of(node.me()));
     let limit = node.in_flight.limit.load(Ordering::Relaxed);
     if may_cross && node.in_flight.count() > limit - limit / 4 { Err(overloaded(node)) } else { Ok(()) }

@@ -267,7 +267,7 @@ async fn wait_in_queue(node: &Node<impl Env>, weight: Weight, deadline: Tick) ->
     {
         node.env.observe(Event::Mark(Mark::TookTurn));
         // The node may have been quarantined meanwhile.
-        node.serves()?;
+        node.identity.verdict()?;
         return Ok(entry);
     }
     node.env.observe(Event::Mark(Mark::GotNoTurn));

@@ -1,10 +1,11 @@
-//! The identity check: a node serves only while its peers accept its data directory. [`IdentityCheck`] has the rule.
+//! The identity check: what a node serves until its peers accept its data directory. [`IdentityCheck`] has the rule.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use quorate_protocol::membership::identity::IdentityCheck;
+use quorate_protocol::ProtocolVersion;
+use quorate_protocol::membership::identity::{IdentityCheck, Verdict};
 use quorate_protocol::membership::layout::Layout;
 use quorate_protocol::replica::Refusal;
 use quorate_ring::NodeId;
@@ -19,14 +20,32 @@ pub struct Identity {
     /// A copy of the verdict, so that requests need no lock.
     is_accepted: AtomicBool,
     changed: Signal,
+    /// A peer has refused an earlier process, and none was accepted since.
+    pub was_refused: bool,
 }
 
 impl Identity {
-    pub(crate) fn new(check: IdentityCheck) -> Self {
-        Self { is_accepted: check.refusal().is_none().into(), check: check.into(), changed: Signal::default() }
+    pub(crate) fn new(check: IdentityCheck, was_refused: bool) -> Self {
+        Self {
+            is_accepted: check.refusal().is_none().into(),
+            check: check.into(),
+            changed: Signal::default(),
+            was_refused,
+        }
     }
 
-    /// Why the node is neither coordinator nor replica at present, if so.
+    /// See [`IdentityCheck::verdict`].
+    #[inline]
+    pub fn verdict(&self) -> Result<Verdict, Refusal> {
+        if self.is_accepted.load(Ordering::Acquire) { Ok(Verdict::Accepted) } else { lock(&self.check).verdict() }
+    }
+
+    /// Whether it serves the weak levels only.
+    pub fn is_provisional(&self) -> bool {
+        self.verdict() == Ok(Verdict::Provisional)
+    }
+
+    /// Why the node serves no strict request at present, if so.
     #[inline]
     pub fn refusal(&self) -> Option<Refusal> {
         if self.is_accepted.load(Ordering::Acquire) { None } else { lock(&self.check).refusal() }
@@ -62,8 +81,24 @@ pub(crate) fn neighbours(layout: &Layout, me: NodeId) -> BTreeSet<NodeId> {
 }
 
 impl<E: Env> Node<E> {
-    /// Fails unless the identity check lets this node serve.
+    /// Fails unless the peers have accepted this node.
     pub(crate) fn serves(&self) -> Result<(), Refusal> {
         self.identity.refusal().map_or(Ok(()), Err)
+    }
+
+    /// The same, but a provisional node serves what `is_weak`.
+    #[inline]
+    pub(crate) fn serves_if(&self, is_weak: impl FnOnce() -> bool) -> Result<(), Refusal> {
+        (self.identity.verdict()? == Verdict::Accepted || is_weak()).then_some(()).ok_or(Refusal::NotVouched)
+    }
+
+    /// Lets the node be provisional. Call it after the time-out, once every peer was dialled.
+    pub fn serve_alone(&self) {
+        let (layout, me) = (self.layout(), self.me());
+        let is_gone = layout.is_going(me) && layout.is_given_up(me);
+        // An older binary would continue its key epochs after a crash.
+        if layout.version() >= ProtocolVersion::V20 && !is_gone && !self.identity.was_refused {
+            self.identity.update(IdentityCheck::serve_alone);
+        }
     }
 }

@@ -76,6 +76,9 @@ impl<E: Env> Node<E> {
 
     /// How many partitions of a bucket can be read and written at a level through this node.
     pub fn available(&self, bucket: &BucketProperties, level: ScopedLevel) -> usize {
+        if self.serves_if(|| !level.base().is_strict()).is_err() {
+            return 0;
+        }
         let layout = self.layout();
         let own = layout.regions().of(self.me()).filter(|_| level.scope() == Scope::Local);
         let level = own.map_or(level, |region| ScopedLevel::new(level.base(), Scope::Region(region)));

@@ -1,8 +1,12 @@
 //! Dots: the coordinating replica gives each eventual write a dot that was never used before.
 
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use quorate_anti_entropy::tombstones::Purged;
 use quorate_protocol::ids::Series;
 use quorate_protocol::machine::MintRefusal;
+use quorate_protocol::membership::identity::Verdict;
+use quorate_protocol::membership::incarnation::IncarnationId;
 use quorate_protocol::notes::{Mark, Notes};
 use quorate_protocol::pages::WorkingSet;
 use quorate_protocol::replica::key::{Key, StorageKey};
@@ -10,6 +14,7 @@ use quorate_protocol::replica::record::Role;
 use quorate_protocol::replica::{Basis, Mint, Minted, Refusal, Seen, mint, needs_fresh_epoch};
 use quorate_protocol::{Context, Defect, Dot, KeyEpoch, KeyRecord, Level, OpId, Options, ProtocolVersion, Tick};
 use quorate_ring::NodeId;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::acknowledgement::stored_waits;
 use crate::env::Event;
@@ -21,9 +26,31 @@ use crate::{Env, Node};
 /// over all of them.
 pub const FALLBACK_KEYS_MAX: usize = 40;
 
+/// The key epochs of a provisional process. Its disk may have been rolled back, so it trusts no stored counter.
+#[derive(Debug)]
+pub(crate) struct ProvisionalEpochs {
+    first: KeyEpoch,
+    next: AtomicU64,
+}
+
+impl ProvisionalEpochs {
+    pub(crate) fn new(incarnation: IncarnationId) -> Self {
+        let first = KeyEpoch::provisional(xxh3_64(&incarnation.0.to_le_bytes()));
+        Self { first, next: first.0.into() }
+    }
+
+    fn has_drawn(&self, epoch: KeyEpoch) -> bool {
+        (self.first.0..self.next.load(Ordering::Relaxed)).contains(&epoch.0)
+    }
+
+    fn draw(&self) -> KeyEpoch {
+        KeyEpoch(self.next.fetch_add(1, Ordering::Relaxed))
+    }
+}
+
 /// What a node needs to assign a dot.
 #[derive(Clone, Copy, Debug)]
-pub struct Minter {
+pub struct Minter<'a> {
     /// This node.
     pub me: NodeId,
     /// Its role for the key. A [`Role::Stranger`] acts as a fallback: it keeps no record.
@@ -32,6 +59,8 @@ pub struct Minter {
     pub fallback_keys_max: usize,
     /// The node continues no key epoch below this one.
     pub epoch_floor: KeyEpoch,
+    /// Set while the node is provisional.
+    provisional: Option<&'a ProvisionalEpochs>,
     /// The write's level.
     pub level: Level,
     /// As in [`Terms`](super::Terms).
@@ -40,7 +69,14 @@ pub struct Minter {
     pub options: Options,
 }
 
-impl Minter {
+impl Minter<'_> {
+    fn needs_fresh_epoch(self, record: &KeyRecord) -> bool {
+        match self.provisional.filter(|_| !self.options.has(Defect::ProvisionalKeepsEpoch)) {
+            Some(epochs) => !record.own.is_some_and(|own| epochs.has_drawn(own.epoch)),
+            None => needs_fresh_epoch(record, self.epoch_floor, self.options),
+        }
+    }
+
     /// Gives a write its dot in a record that has just been loaded.
     ///
     /// The write must begin in time. Later, a retry may have succeeded elsewhere, and other writes may have replaced
@@ -62,8 +98,11 @@ impl Minter {
             notes.sometimes(Mark::BeganTooLate);
             return Err(MintRefusal::Store(Refusal::Expired));
         }
-        let fresh = if write.basis.dot.is_none() && needs_fresh_epoch(record, self.epoch_floor, self.options) {
-            let epoch = store.key_epoch().map_err(|error| MintRefusal::Store(error.into()))?;
+        let fresh = if write.basis.dot.is_none() && self.needs_fresh_epoch(record) {
+            let epoch = match self.provisional.filter(|_| !self.options.has(Defect::ProvisionalCountsEpochs)) {
+                Some(epochs) => epochs.draw(),
+                None => store.key_epoch().map_err(|error| MintRefusal::Store(error.into()))?,
+            };
             let is_unique = self.role != Role::Stranger || !self.options.has(Defect::FallbackRepeatsDots);
             let epoch = if is_unique { epoch } else { KeyEpoch(0) };
             Some(if self.role == Role::Stranger { epoch.of_fallback() } else { epoch })
@@ -108,7 +147,7 @@ impl Records {
         &mut self,
         store: &mut S,
         key: &StorageKey,
-        minter: Minter,
+        minter: Minter<'_>,
         series: Series,
     ) -> Result<(Dot, Context), Refusal> {
         if self.is_closed {
@@ -133,7 +172,7 @@ impl Records {
         &mut self,
         store: &mut S,
         key: &StorageKey,
-        minter: Minter,
+        minter: Minter<'_>,
         write: &mut Mint,
         is_late: impl FnOnce() -> bool,
         notes: &mut Notes,
@@ -165,7 +204,7 @@ impl Records {
         &mut self,
         store: &mut S,
         key: &StorageKey,
-        minter: Minter,
+        minter: Minter<'_>,
         write: &mut Mint,
         is_late: impl FnOnce() -> bool,
         notes: &mut Notes,
@@ -188,10 +227,11 @@ pub(crate) fn announces(write: &Mint, level: Level, version: ProtocolVersion) ->
     level.is_strict() && write.seen == Seen::Blind && is_repeatable && version >= ProtocolVersion::V20
 }
 
-fn minter(node: &Node<impl Env>, key: &Key, (role, level): (Role, Level)) -> Minter {
+fn minter<'a>(node: &'a Node<impl Env>, key: &Key, (role, level): (Role, Level)) -> Result<Minter<'a>, Refusal> {
     let crate::Settings { id: me, fallback_keys_max, options, .. } = node.settings;
     let syncs_weak = key.bucket().fsync_before_ack;
-    Minter { me, role, fallback_keys_max, epoch_floor: node.epoch_floor, level, syncs_weak, options }
+    let provisional = (node.identity.verdict()? == Verdict::Provisional).then_some(&node.provisional_epochs);
+    Ok(Minter { me, role, fallback_keys_max, epoch_floor: node.epoch_floor, provisional, level, syncs_weak, options })
 }
 
 /// Runs [`Records::reserve`] on this node, which is a replica of the key.
@@ -201,7 +241,7 @@ pub(crate) fn reserve(
     level: Level,
     series: Series,
 ) -> Result<(Dot, Context), Refusal> {
-    let (minter, key) = (minter(node, key, (Role::Home, level)), key.stored());
+    let (minter, key) = (minter(node, key, (Role::Home, level))?, key.stored());
     node.with_record(key, |records, store| Ok(records.reserve(store, key, minter, series)))?
 }
 
@@ -220,7 +260,8 @@ pub(crate) fn assign(
     begin_by: Option<Tick>,
     set: &mut WorkingSet,
 ) -> Result<(Minted, Option<WriteSeq>), MintRefusal> {
-    let (minter, key, mut notes) = (minter(node, key, (role, level)), key.stored(), Notes::default());
+    let minter = minter(node, key, (role, level)).map_err(MintRefusal::Store)?;
+    let (key, mut notes) = (key.stored(), Notes::default());
     let is_late = || begin_by.is_some_and(|begin_by| begin_by < node.now());
     // Held, so that no record is written behind the wipe of its keyspace.
     let map = node.placement.map();

@@ -13,6 +13,7 @@
 //! - *Upon promises near the ceiling*: raise it in the background, see [`quorate_protocol::paxos::volatile`]. The
 //!   ceiling found at a start is the promise floor. A clean stop that has written everything stores that floor again.
 //! - *Upon passing the identity check*: record that, synced. The mark is never cleared.
+//! - *Upon a refusal by a peer*: record that too, until the node passes again. Meanwhile it does not serve alone.
 //!
 //! Sources: basho/riak_kv issue 679 (dots repeated after a forgotten counter).
 
@@ -25,6 +26,8 @@ use quorate_protocol::{BootId, Defect, KeyEpoch, Options};
 use quorate_ring::{NodeId, RingEpoch};
 use serde::{Deserialize, Serialize};
 
+const REFUSED: u64 = u64::MAX;
+
 /// The stored metadata. The order of the fields is part of the disk format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeRecord {
@@ -36,8 +39,8 @@ pub struct NodeRecord {
     pub epoch_floor: KeyEpoch,
     /// Epochs below it may have been used.
     pub epochs_reserved: KeyEpoch,
-    /// Unused, but part of the disk format: older versions kept the clock's highest stamp here.
-    pub unused: u64,
+    /// [`REFUSED`] after a peer's refusal. Other values mean nothing: older versions kept a timestamp here.
+    pub refusal: u64,
     /// Enough peers remember the directory for no other one to be accepted under this node's id.
     pub vouched: bool,
     /// Ballots up to it may have been promised without a trace in any key's record.
@@ -52,7 +55,7 @@ impl Default for NodeRecord {
             clean_shutdown: true,
             epoch_floor: KeyEpoch(1),
             epochs_reserved: KeyEpoch(1),
-            unused: 0,
+            refusal: 0,
             vouched: false,
             promise_ceiling: Ballot::ZERO,
         }
@@ -77,6 +80,12 @@ impl NodeRecord {
             (true, false) => Directory::Known,
             (true, true) => Directory::Moved,
         }
+    }
+
+    /// Whether a peer has refused the directory since it last passed the identity check.
+    #[must_use]
+    pub fn is_refused(&self) -> bool {
+        self.refusal == REFUSED
     }
 
     /// A process that starts from this record rejects all ballots below this one.
@@ -215,10 +224,21 @@ impl Metadata {
     /// # Errors
     /// It could not be written.
     pub fn vouch<T, E>(&mut self, write: impl FnOnce(&NodeRecord) -> Result<T, E>) -> Result<Option<T>, E> {
-        if self.record.vouched {
+        if self.record.vouched && !self.record.is_refused() {
             return Ok(None);
         }
-        self.write(NodeRecord { vouched: true, ..self.record.clone() }, write).map(Some)
+        self.write(NodeRecord { vouched: true, refusal: 0, ..self.record.clone() }, write).map(Some)
+    }
+
+    /// Records that a peer has refused the data directory.
+    ///
+    /// # Errors
+    /// It could not be written.
+    pub fn refuse<E>(&mut self, write: impl FnOnce(&NodeRecord) -> Result<(), E>) -> Result<(), E> {
+        if self.record.is_refused() {
+            return Ok(());
+        }
+        self.write(NodeRecord { refusal: REFUSED, ..self.record.clone() }, write)
     }
 
     fn write<T, E>(&mut self, record: NodeRecord, write: impl FnOnce(&NodeRecord) -> Result<T, E>) -> Result<T, E> {

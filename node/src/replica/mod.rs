@@ -93,7 +93,9 @@ pub(crate) fn serve_with(
     is_hint: bool,
     set: &mut WorkingSet,
 ) -> Served {
-    if let Err(refusal) = node.serves().and(check_key(key.key()).or(Err(Refusal::Malformed))) {
+    // The sender of a hint would delete what may be its only copy.
+    let is_weak = || (request.is_weak() && !is_hint) || node.options().has(Defect::ProvisionalReplicaVotes);
+    if let Err(refusal) = node.serves_if(is_weak).and(check_key(key.key()).or(Err(Refusal::Malformed))) {
         return Served::refused(refusal);
     }
     if !is_storable(request) {

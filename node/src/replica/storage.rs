@@ -210,6 +210,11 @@ impl Storage {
         lock(&self.metadata).vouch(|record| disk.write(Write::Node(record))).map(drop)
     }
 
+    /// Records that a peer has refused the data directory.
+    pub fn mark_refused<D: Tables>(&self, disk: &mut D) -> Result<(), D::Error> {
+        lock(&self.metadata).refuse(|record| disk.write(Write::Node(record)).map(drop))
+    }
+
     /// Writes the volatile state that has rested for long enough, of at most `count_max` keys of a stripe.
     pub fn write_back<D: Tables>(
         &self,

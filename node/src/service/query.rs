@@ -11,7 +11,7 @@ use quorate_protocol::{Siblings, limits};
 
 use super::read::find;
 use super::{deadline, locate};
-use crate::admission::in_flight::admit;
+use crate::admission::in_flight::admit_weak;
 use crate::replica::pages::fetch::{Fetcher, settled};
 use crate::replica::pages::pins::{self, Pin};
 use crate::{Env, Node};
@@ -54,7 +54,7 @@ pub async fn query(node: &Node<impl Env>, request: QueryRequest) -> Result<Query
 
 /// Answers from a pinned version.
 async fn next(node: &Node<impl Env>, request: QueryRequest, number: u64) -> Result<QueryReply, Failure> {
-    let (_permit, key) = (admit(node)?, locate(node, request.read.bucket, &request.read.key)?);
+    let (_permit, key) = (admit_weak(node)?, locate(node, request.read.bucket, &request.read.key)?);
     let Some(Pin { version, reply: Some(read), .. }) = pins::renew(node, key.stored(), number) else {
         return Err(Refusal::Expired.into());
     };

@@ -12,7 +12,7 @@ use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest};
 use quorate_protocol::{BucketId, Context, Defect, Level, ScopedLevel, Siblings, Tick};
 
 use super::{bucket, deadline, keyspace, locate, open};
-use crate::admission::in_flight::{admit, admit_level, reserve};
+use crate::admission::in_flight::{admit_level, admit_weak, reserve};
 use crate::coordinator::request::{Operation, Request, Response};
 use crate::env::{Ending, Event, Op};
 use crate::message::{RangeRequest, ReplicaCall};
@@ -74,7 +74,7 @@ pub(super) struct Version {
 
 /// Reads a key at its level.
 pub(super) async fn find(node: &Node<impl Env>, request: ReadRequest) -> Result<Version, Failure> {
-    let (begun, permit) = (node.now(), admit(node)?);
+    let (begun, permit) = (node.now(), admit_weak(node)?);
     let key = locate(node, request.bucket, &request.key)?;
     let hides = request.shows_newest && key.bucket().show_newest;
     let seen = request.seen.as_ref().map_or(Ok(Context::empty()), |sealed| open(node, &key, sealed))?;
@@ -126,7 +126,7 @@ impl Version {
 /// # Errors
 /// The node or its replica refuses.
 pub async fn copy(node: &Node<impl Env>, id: BucketId, key: Bytes) -> Result<Vec<Sibling>, Failure> {
-    let _permit = admit(node)?;
+    let _permit = admit_weak(node)?;
     let bucket = keyspace(node, id)?;
     let (stored, deadline) = (node.locate(bucket, &key), deadline(node, node.now(), u64::MAX));
     let call = ReplicaCall { bucket, key, request: ReplicaRequest::Read { strict: None }, micros_left: u64::MAX };
@@ -144,7 +144,7 @@ pub async fn copy(node: &Node<impl Env>, id: BucketId, key: Bytes) -> Result<Vec
 /// # Errors
 /// The request is refused, or its level was not reached for some partition.
 pub async fn scan(node: &Node<impl Env>, request: ScanRequest) -> Result<ScanReply, Failure> {
-    let (begun, _permit) = (node.now(), admit(node)?);
+    let (begun, _permit) = (node.now(), admit_weak(node)?);
     let ScanRequest { range, with_values, keys_max, partition: only, finishes, shows_newest, .. } = request;
     let (bucket, layout) = (bucket(node, request.bucket)?, node.layout());
     let keyspace = layout.keyspace(bucket.id).ok_or(Refusal::UnknownBucket)?;

@@ -37,7 +37,7 @@ pub async fn page<M>(
     deadline: Tick,
     reserve: impl Fn(usize) -> Result<M, Failure>,
 ) -> Result<ScanPage, Failure> {
-    node.serves()?;
+    node.serves_if(|| !level.base().is_strict() && !finishes)?;
     request.range.check().map_err(Failure::refused)?;
     if request.keys_max == 0 {
         return Err(Failure::refused(Reason::LimitOfZero));
@@ -183,7 +183,7 @@ async fn ask(
     deadline: Tick,
 ) -> Result<HeldPage, ReplicaStatus> {
     if to == node.me() {
-        return held(node, request).await.map_err(ReplicaStatus::Refused);
+        return read_own(node, request).await.map_err(ReplicaStatus::Refused);
     }
     match node.env.ask(to, TaskRequest::Range(request), deadline.since(node.now())).await {
         Ok(TaskResponse::Range(page)) => Ok(page),
@@ -199,8 +199,14 @@ async fn ask(
 ///
 /// # Errors
 /// The node does not serve, the range is invalid, or the disk cannot be read.
-pub async fn held(node: &Node<impl Env>, mut request: RangeRequest) -> Result<HeldPage, Refusal> {
+pub async fn held(node: &Node<impl Env>, request: RangeRequest) -> Result<HeldPage, Refusal> {
+    // The request does not say at which level the peer scans.
     node.serves()?;
+    read_own(node, request).await
+}
+
+async fn read_own(node: &Node<impl Env>, mut request: RangeRequest) -> Result<HeldPage, Refusal> {
+    node.identity.verdict()?;
     request.range.check().map_err(|_too_long| Refusal::Malformed)?;
     let RangeRequest { bucket, epoch, .. } = request;
     let check = |partition| may_list(&node.partition((bucket, partition)).ok_or(Refusal::UnknownBucket)?, epoch);

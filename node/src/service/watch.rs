@@ -11,7 +11,7 @@ use quorate_protocol::api::range::Followed;
 use quorate_protocol::client::watch::News;
 
 use super::keyspace;
-use crate::admission::in_flight::admit;
+use crate::admission::in_flight::admit_weak;
 use crate::replica::watchers::{WatchId, Watchers};
 use crate::task::lock;
 use crate::{Env, Node};
@@ -25,7 +25,7 @@ const WAIT_MICROS_MAX: u64 = 24 * 60 * 60 * 1_000_000;
 /// The request is refused.
 pub async fn watch(node: &Node<impl Env>, request: NewsRequest) -> Result<News<Bytes>, Failure> {
     let NewsRequest { followed, since, micros_left } = request;
-    admit(node)?;
+    admit_weak(node)?;
     let followed = Followed { bucket: keyspace(node, followed.bucket)?, ..followed };
     let (listener, news) = oneshot::channel();
     let asked = lock(&node.storage.watchers.0).ask(followed.clone(), since, listener);

@@ -21,7 +21,7 @@ use quorate_protocol::{
 };
 
 use super::{check_horizon, deadline, locate, open};
-use crate::admission::in_flight::{Permit, admit, admit_level};
+use crate::admission::in_flight::{Permit, admit, admit_level, admit_weak};
 use crate::coordinator::forwarding::unanswered;
 use crate::coordinator::request::{Extras, Operation, Request, Response, WritePolicy};
 use crate::coordinator::{Forward, Origin};
@@ -81,7 +81,7 @@ pub async fn forwarded(node: &Node<impl Env>, request: WriteRequest) -> Answer {
 /// # Errors
 /// None of its writes is begun.
 pub fn check_batch(node: &Node<impl Env>, writes: &[WriteRequest]) -> Result<bool, Failure> {
-    admit(node)?;
+    admit_weak(node)?;
     // The results of commands might not fit into one reply.
     if writes.iter().any(|write| write.edit.is_some()) {
         return Err(Refusal::Malformed.into());
@@ -287,7 +287,7 @@ fn admit_confirming<E: Env>(node: &Node<E>, op: OpId, confirmed: Option<Confirma
     if let Some(confirmation) = confirmed {
         node.confirm(op.client, &[confirmation]);
     }
-    admit(node)
+    admit_weak(node)
 }
 
 /// Checks an operation, and reserves memory for its values.

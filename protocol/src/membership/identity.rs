@@ -1,7 +1,7 @@
-//! Identity check: after a start, a node serves only when its peers have recognised its data directory.
+//! Identity check: after a start, a node serves strict levels only when its peers recognise its data directory.
 //!
-//! **Promise.** Of all data directories ever made or copied under one node's id, at most one serves. A node that forgot
-//! what it has promised or acknowledged would give out dots a second time, and help to choose two states side by side.
+//! **Promise.** Of all data directories ever made or copied under one node's id, at most one serves strict requests. A
+//! node that forgot what it has promised or acknowledged would help to choose two states side by side.
 //!
 //! **Rules.**
 //! - *Upon a start*: serve no client and be no replica. Ask every other member ([`crate::membership::incarnation`]).
@@ -13,6 +13,8 @@
 //!   - of a *new* one: a majority of the others. Any two such majorities share a member, which accepts one new
 //!     directory and refuses another;
 //!   - of one that was *moved*, as every file-by-file copy was: all others. One peer may remember more than the rest.
+//! - *Upon too few answers then*, with a directory that served before: be *provisional*. Serve the weak levels, which
+//!   need only unique dots, and draw those from [random key epochs](crate::KeyEpoch::provisional).
 //! - *Upon a change of members*: ask the new ones. Stop waiting for those that left or were given up as lost.
 //! - *Upon a refusal by one peer*: serve nothing, also later, unless that same peer takes it back.
 //!
@@ -41,6 +43,15 @@ pub enum Directory {
     Moved,
 }
 
+/// How far a node that serves is trusted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// It serves all levels.
+    Accepted,
+    /// It serves the weak levels only.
+    Provisional,
+}
+
 /// Which peers have accepted or refused a node's data directory since the node started.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct IdentityCheck {
@@ -53,6 +64,7 @@ pub struct IdentityCheck {
     waits_for_all: bool,
     /// Enough have accepted it. That stays so.
     is_accepted: bool,
+    serves_alone: bool,
     options: Options,
 }
 
@@ -67,6 +79,7 @@ impl IdentityCheck {
             responses: BTreeMap::new(),
             waits_for_all: true,
             is_accepted: false,
+            serves_alone: false,
             options,
         };
         check.count();
@@ -109,6 +122,11 @@ impl IdentityCheck {
         self.count();
     }
 
+    /// Every peer was dialled, so one that is up and refuses the directory has said so.
+    pub fn serve_alone(&mut self) {
+        self.serves_alone = self.directory == Directory::Known;
+    }
+
     fn count(&mut self) {
         let accepting = self.responses.values().filter(|accepts| **accepts).count();
         let needs_quorum = !self.options.has(Defect::FirstWordTrusted);
@@ -131,7 +149,19 @@ impl IdentityCheck {
         }
     }
 
-    /// Why the node serves nothing at present, if so.
+    /// What the node serves at present.
+    ///
+    /// # Errors
+    /// Why it serves nothing.
+    pub fn verdict(&self) -> Result<Verdict, Refusal> {
+        match self.refusal() {
+            None => Ok(Verdict::Accepted),
+            Some(Refusal::NotVouched) if self.serves_alone => Ok(Verdict::Provisional),
+            Some(refusal) => Err(refusal),
+        }
+    }
+
+    /// Why the node serves no strict request at present, if so.
     #[must_use]
     pub fn refusal(&self) -> Option<Refusal> {
         if self.responses.values().any(|accepts| !accepts) {
@@ -229,5 +259,17 @@ mod tests {
         assert_eq!(check.refusal(), Some(Refusal::Quarantined));
         check.heard(NodeId(3), true);
         assert_eq!(check.refusal(), None, "it has taken that back");
+    }
+
+    #[test]
+    fn only_a_directory_that_served_here_is_provisional_and_only_until_a_peer_speaks() {
+        for directory in [Directory::New, Directory::Moved, Directory::Known] {
+            let mut alone = check(2, directory);
+            alone.time_out();
+            alone.serve_alone();
+            assert_eq!(alone.verdict().ok(), (directory == Directory::Known).then_some(Verdict::Provisional));
+            alone.heard(NodeId(2), false);
+            assert_eq!(alone.verdict(), Err(Refusal::Quarantined));
+        }
     }
 }

@@ -157,11 +157,12 @@ pub struct TooManySiblings {
     pub is_partial: bool,
 }
 
-/// True when [`mint`] will need a fresh key epoch for this record.
+/// True when [`mint`] will need a fresh key epoch for this record, at a node that its peers have accepted.
 #[must_use]
 pub fn needs_fresh_epoch(record: &KeyRecord, epoch_floor: KeyEpoch, options: Options) -> bool {
     match record.own {
         None => true,
+        Some(own) if own.epoch.is_provisional() => !options.has(Defect::ProvisionalEpochContinued),
         Some(own) => own.epoch < epoch_floor && !options.has(Defect::DotReusedAfterCrash),
     }
 }

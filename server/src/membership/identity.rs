@@ -10,6 +10,7 @@ use quorate_protocol::membership::identity::{Directory, PATIENCE_MICROS};
 use quorate_protocol::replica::Refusal;
 use quorate_ring::NodeId;
 use quorate_rpc::hello::HelloRefusal;
+use quorate_rpc::kv::PeerTrouble;
 
 use crate::node::Server;
 
@@ -28,6 +29,7 @@ pub(crate) fn refused_by(server: &Server, peer: NodeId, reason: &HelloRefusal) {
             nothing");
     }
     server.node.identity.update(|check| check.heard(peer, false));
+    let _each_dial_tries_again = server.store.mark_refused();
 }
 
 /// Waits until the peers accept the data directory, and records that for the next start.
@@ -42,7 +44,7 @@ pub(crate) async fn wait(server: Arc<Server>) {
             tracing::info!(node = %server.node.me(), ?directory, peers_needed, "waiting for peers to accept the data \
                 directory");
         }
-        identity.accepted().await;
+        tokio::join!(identity.accepted(), serve_alone(&server));
     }
     tracing::info!(node = %server.node.me(), "peers accept the data directory: serving");
     while let Err(error) = note(&server, directory).await {
@@ -51,14 +53,29 @@ pub(crate) async fn wait(server: Arc<Server>) {
     }
 }
 
+/// Makes the node provisional if it has dialled every peer, and still waits.
+async fn serve_alone(server: &Server) {
+    let node = &server.node;
+    let is_dialling = |peer| server.links.peer(peer).and_then(|it| it.trouble()) == Some(PeerTrouble::NotYetConnected);
+    while node.identity.refusal().is_some() && node.layout().others(node.me()).into_iter().any(is_dialling) {
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+    if server.config.node.serve_alone {
+        node.serve_alone();
+    }
+    if node.identity.is_provisional() {
+        tracing::warn!(node = %node.me(), "too few peers answer: serving `one`, `any` and `rXwY` until they do");
+    }
+}
+
 /// Stores for the next start that the peers have accepted the directory.
 async fn note(server: &Arc<Server>, directory: Directory) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
-    match directory {
-        Directory::New => Ok(server.store.mark_accepted()?.await?),
-        Directory::Known => Ok(()),
-        Directory::Moved => {
-            let server = Arc::clone(server);
-            Ok(tokio::task::spawn_blocking(move || server.store.settle_directory()).await??)
-        }
+    if directory == Directory::New || server.node.identity.was_refused {
+        server.store.mark_accepted()?.await?;
     }
+    if directory == Directory::Moved {
+        let server = Arc::clone(server);
+        tokio::task::spawn_blocking(move || server.store.settle_directory()).await??;
+    }
+    Ok(())
 }

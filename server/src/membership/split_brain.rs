@@ -51,10 +51,12 @@ pub(crate) fn note_refusal(server: &Server, peer: NodeId, refusal: &HelloRefusal
 pub(crate) fn render(Server { split_brain, config, node, .. }: &Server) -> String {
     let listed = config.cluster.nodes.iter().map(|it| it.id).collect();
     let is_outgrown = split_brain.may_found && bootstrap::is_outgrown(&listed, &node.layout());
+    let is_provisional = node.identity.is_provisional();
     let (mut text, mut registry) = (String::new(), Registry::with_prefix("quorate"));
     for (name, help, holds) in [
         ("second_cluster_met", "1 while this node meets another cluster with the same name", split_brain.has_met()),
         ("configuration_outgrown", "1 if this node could found a second cluster after losing its disk", is_outgrown),
+        ("provisional", "1 while this node has restarted alone, and serves only weak levels", is_provisional),
     ] {
         let gauge = Gauge::<u64, AtomicU64>::default();
         gauge.set(holds.into());

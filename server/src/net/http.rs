@@ -89,14 +89,15 @@ async fn ready(State(server): State<Arc<Server>>, RawQuery(query): RawQuery) -> 
 
 fn why_not_ready(server: &Server, query: &str) -> Result<Option<String>, Box<dyn std::error::Error>> {
     let asked = |name: &str| query.split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='));
-    let mut why = server.why_not_ready();
+    let level = asked("level").map(|level| level.replace("%40", "@").parse()).transpose()?;
+    let mut why = server.why_not_ready(level);
     if asked("connected").map_or(Ok(false), str::parse)? && server.node.is_in_minority() {
         why.get_or_insert_with(|| "this node reaches fewer than half of the members".to_owned());
     }
-    let Some(level) = asked("level") else { return Ok(why) };
+    let Some(level) = level else { return Ok(why) };
     let (layout, name) = (server.node.layout(), asked("bucket").unwrap_or(BucketName::DEFAULT));
     let bucket = layout.buckets().values().find(|it| it.name.as_str() == name).ok_or("there is no such bucket")?;
-    Ok(why.or(server.why_not_at(bucket, level.replace("%40", "@").parse()?)?))
+    Ok(why.or(server.why_not_at(bucket, level)?))
 }
 
 /// A listener that gives each connection a slot of the node, if there is one.

@@ -431,6 +431,11 @@ impl Store {
         Ok(self.after(self.shared.queue.last()))
     }
 
+    /// Records that a peer has refused the directory.
+    pub(crate) fn mark_refused(&self) -> Result<(), StoreError> {
+        self.queued(self.shared.storage.mark_refused(&mut &*self.shared))
+    }
+
     /// Records the new location of a moved directory. Takes as long as two syncs.
     ///
     /// # Errors

@@ -35,6 +35,7 @@ impl Observer for Handle {
                         | ReplicaRequest::Announce { .. }
                         | ReplicaRequest::Paxos { request: PaxosRequest::Read { .. }, .. }
                 );
+                env.actions.extend((only_reads && node.is_quarantined()).then(|| Action::ReadRolledBack(Key::of(key))));
                 node.process.record_before = (!only_reads).then(|| node.latest(env, Key::of(key)));
             }
             Event::Served(key, request, terms, reply) => node.observe_served(env, Key::of(key), request, terms, reply),

@@ -87,7 +87,7 @@ impl Node {
     pub(super) fn change_vouching(&mut self, env: &mut Env<'_>, change: impl FnOnce(&mut IdentityCheck)) {
         self.node().identity.update(change);
         let record = &self.disk.current().node;
-        let is_settled = record.own.vouched && !record.is_copy;
+        let is_settled = record.own.vouched && !record.own.is_refused() && !record.is_copy;
         if !is_settled && self.refusal().is_none() && self.has_room() {
             self.access(env, |storage, disk| storage.mark_accepted(disk)).expect("there is space");
             let record = NodeRecord { is_copy: false, ..self.disk.current().node.clone() };

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use quorate_protocol::membership::identity::PATIENCE_MICROS;
 use quorate_ring::NodeId;
 
 use super::{Episode, Fault, FaultKind, Strike};
@@ -63,6 +64,7 @@ fn times(kind: FaultKind, random: &mut Random) -> u32 {
         | FaultKind::Bridge
         | FaultKind::Isolation
         | FaultKind::Blackout
+        | FaultKind::LoneRestart
         | FaultKind::Pause
         | FaultKind::Slow
         | FaultKind::ClockJump => random.between(1, 5),
@@ -124,11 +126,38 @@ fn episode(kind: FaultKind, nodes: &[NodeId], random: &mut Random, begin: u64, e
         FaultKind::DiskLoss => pair(Fault::LoseDisk(node), Fault::Start(node)),
         FaultKind::OldCopy => {
             let starts = end + random.below(1_000_000);
+            if random.chance(500) {
+                return rolled_back(node, random, begin, end);
+            }
             vec![(begin, Fault::CopyDisk(node)), (end, Fault::RestoreDisk(node)), (starts, Fault::Start(node))]
         }
+        FaultKind::LoneRestart => restarted_alone(node, random, begin),
         FaultKind::EpochLag => pair(Fault::EpochLag(node, true), Fault::EpochLag(node, false)),
         FaultKind::Overload => pair(Fault::Overload(node, true), Fault::Overload(node, false)),
     }
+}
+
+/// A node is cut off with a client, goes down, and serves alone. Also returns when that ends.
+fn alone(node: NodeId, random: &mut Random, at: u64, down: Fault) -> (Vec<(u64, Fault)>, u64) {
+    let (client, starts) = (1 + random.pick(&[0, 1, 2]), at + random.below(300_000));
+    let end = starts + PATIENCE_MICROS + random.below(3_000_000);
+    (vec![(at, Fault::Isolate { node, client }), (at, down), (starts, Fault::Start(node)), (end, Fault::Mend)], end)
+}
+
+fn restarted_alone(node: NodeId, random: &mut Random, begin: u64) -> Vec<(u64, Fault)> {
+    let down = if random.chance(500) { Fault::Stop(node) } else { Fault::Crash(node) };
+    let (mut faults, end) = alone(node, random, begin, down);
+    if random.chance(500) {
+        faults.extend([(end - random.below(PATIENCE_MICROS), Fault::CrashOnWrite(node)), (end, Fault::Start(node))]);
+    }
+    faults
+}
+
+/// A snapshot is taken, perhaps of a stopped node. Later the node starts on it alone.
+fn rolled_back(node: NodeId, random: &mut Random, begin: u64, end: u64) -> Vec<(u64, Fault)> {
+    let stop = random.chance(500).then_some(Fault::Stop(node));
+    let snapshot = stop.into_iter().chain([Fault::CopyDisk(node), Fault::Start(node)]).map(|fault| (begin, fault));
+    snapshot.chain(alone(node, random, end, Fault::RollBack(node)).0).collect()
 }
 
 /// Two groups, overlapping in `bridge` if there is one.

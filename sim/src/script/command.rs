@@ -364,6 +364,7 @@ impl<'a> Words<'a> {
             "lose-disk" => Fault::LoseDisk(self.node()?),
             "copy-disk" => Fault::CopyDisk(self.node()?),
             "restore-disk" => Fault::RestoreDisk(self.node()?),
+            "roll-back" => Fault::RollBack(self.node()?),
             "fall-behind" => Fault::EpochLag(self.node()?, true),
             "catch-up" => Fault::EpochLag(self.node()?, false),
             word => return Err(malformed("command", word)),

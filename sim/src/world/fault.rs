@@ -121,7 +121,8 @@ impl World {
             Fault::FlipBits(node) => return self.flip_bits(*node),
             Fault::LoseDisk(node) => return self.lose_disk(*node),
             Fault::CopyDisk(node) => return self.copy_disk(*node),
-            Fault::RestoreDisk(node) => return self.restore_disk(*node),
+            Fault::RestoreDisk(node) => return self.restore_disk(*node, true),
+            Fault::RollBack(node) => return self.restore_disk(*node, false),
         }
         true
     }
@@ -290,15 +291,23 @@ impl World {
 
     /// A process dies, and its disk becomes what it was when it was copied. Does nothing if no peer was told of
     /// anything since: then nobody can tell, see [`quorate_protocol::membership::incarnation`].
-    fn restore_disk(&mut self, node: NodeId) -> bool {
-        let Some(copy) = self.copies.remove(&node) else { return false };
+    ///
+    /// Unless the node notices it, every peer must be able to tell: those that cannot might be a majority.
+    fn restore_disk(&mut self, node: NodeId, is_noticed: bool) -> bool {
+        let Some(mut copy) = self.copies.remove(&node) else { return false };
         let told = |peer: &Node| {
             peer.disk.durable().node.known.get(&node).is_some_and(|known| known.position > copy.position())
         };
-        if !self.is_alive(node) || !self.nodes.values().any(|peer| told(peer)) || !self.crash(node) {
+        let all_can_tell = self.nodes.values().all(|it| it.id == node || it.state == State::Outside || told(it));
+        let is_found =
+            self.nodes.values().any(|it| told(it)) && (is_noticed || all_can_tell || self.options.is_scripted);
+        if !self.is_alive(node) || !is_found || !self.crash(node) {
             return false;
         }
         self.lose(node);
+        if is_noticed {
+            copy.mark_as_copy();
+        }
         self.node(node).disk = copy;
         true
     }

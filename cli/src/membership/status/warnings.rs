@@ -4,8 +4,11 @@ use futures::future::join_all;
 use quorate_client::Client;
 use quorate_ring::NodeId;
 
+pub(super) const PROVISIONAL: &str = "has restarted alone. It serves `one`, `any` and `rXwY` until most members are up";
+
 /// A line of the metrics, and what it says of the node.
-const WARNINGS: [(&str, &str); 2] = [
+const WARNINGS: [(&str, &str); 3] = [
+    ("quorate_provisional 1", PROVISIONAL),
     (
         "quorate_second_cluster_met 1",
         "meets a second cluster with this name, so clients may see other data and share locks. Stop the nodes of the \

@@ -230,7 +230,7 @@ pub(crate) async fn answer(
     key: StorageKey,
     request: PagesRequest,
 ) -> Result<TaskResponse, Refusal> {
-    node.serves()?;
+    node.serves_if(|| request != PagesRequest::CatchUp)?;
     match request {
         PagesRequest::Fetch { ids, seen, pin } => {
             let pin = match pin.map(|(number, version)| (pins::renew(node, &key, number), number, version)) {
