@@ -20,11 +20,12 @@ use quorate_node::replica::dots::FALLBACK_KEYS_MAX;
 use quorate_node::replica::storage;
 use quorate_node::{Boot, Settings, Timing};
 use quorate_protocol::membership::identity::IdentityCheck;
-use quorate_protocol::membership::layout::Layout;
+use quorate_protocol::membership::layout::{Layout, MemberRefusal};
 use quorate_protocol::version::sealed::ContextSeal;
 use quorate_protocol::{Defect, Options, ProtocolVersion};
 use quorate_ring::PlacementError;
 use quorate_rpc::admin::Faults;
+use quorate_rpc::kv::NotChanged;
 use quorate_rpc::kv::ScopedDoors;
 use quorate_rpc::net::{Listener, Network, Tcp};
 use quorate_rpc::proof::PeerKey;
@@ -276,7 +277,13 @@ async fn join(
     is_new: bool,
 ) -> Result<Option<Arc<Layout>>, JoinError> {
     let node = config.node.id;
-    match join::ask(network, config, member, |_| join::joining(config)).await {
+    let request = |known: &Layout| {
+        // An id that was readmitted belongs to a directory that only `--auto` makes.
+        let was_member = !known.members().contains_key(&node) && known.generation(node) != Default::default();
+        let refusal = NotChanged::Refused(MemberRefusal::WasMember { node }.into());
+        if was_member { Err(refusal.into()) } else { Ok(join::joining(config)) }
+    };
+    match join::ask(network, config, member, request).await {
         // A member finds its peers in its stored layout. If it was removed, they refuse it.
         Err(error) if !is_new => {
             tracing::warn!(%error, "--join has failed: going on with the members that this node knows");

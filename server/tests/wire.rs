@@ -485,7 +485,7 @@ fn the_bytes_of_version_19_are_frozen() {
     let clear = Clear { bucket: "default".parse().expect("a name"), keyspace: BucketId(0), removes: false };
     let default = BucketProperties::new(clear.bucket.clone(), 1, WriteMode::Mixed);
     let closed = finalized.clone().with_bucket(default).changed(&LayoutChange::Clear(clear.clone()));
-    line(lines, "cleared layout", &closed.expect("it exists").cleared(&clear, 300).expect("it is closing"));
+    line(lines, "cleared layout", &closed.expect("it exists").cleared(&clear, 300, [].into()).expect("it is closing"));
     line(lines, "clear", &LayoutChange::Clear(clear));
     line(lines, "not cleared", &LayoutRefusal::from(ClearRefusal::NotBegun { node: NodeId(2) }));
     line(lines, "release", &asked(TaskRequest::Release(BucketId(300))));

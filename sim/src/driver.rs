@@ -528,7 +528,10 @@ impl Node {
                 return;
             }
             // Without a ring all nodes of the run count as members.
-            let welcomed = env.options.has_ring.then(|| welcome(&self.layout, (self.id, from), sender.layout.origin()));
+            let welcomed = env
+                .options
+                .has_ring
+                .then(|| welcome(&self.layout, (self.id, from), sender.layout.origin(), sender.position));
             // The connections of a former member stay open for a moment.
             let welcomed = welcomed.filter(|welcomed| *welcomed != Err(Unwelcome::Former) || env.random.chance(200));
             let welcomed = welcomed.unwrap_or(Ok(())).and_then(|()| is_current(&self.layout, from, sender.position));

@@ -14,7 +14,10 @@ use clap::{Args, Subcommand};
 use futures::future::join_all;
 use quorate_client::{Client, ClientBuilder};
 use quorate_config::{Address, Config};
-use quorate_protocol::membership::layout::{Layout, LayoutChange, MemberChange, Membership, RECOVERY_JUMP_MIN, Site};
+use quorate_protocol::ProtocolVersion;
+use quorate_protocol::membership::layout::{
+    Layout, LayoutChange, LayoutRefusal, MemberChange, MemberRefusal, Membership, RECOVERY_JUMP_MIN, Rebuild, Site,
+};
 use quorate_protocol::replica::Refusal;
 use quorate_ring::{NodeId, Weight, Zone};
 use quorate_rpc::kv::NotChanged;
@@ -53,11 +56,20 @@ enum Action {
         /// The member.
         node: NodeId,
         /// It is gone for good, with its disk. What it alone held is lost: writes at `any` and `one` of the last
-        /// moments before. It cannot come back under this id.
+        /// moments before. It can come back only with an empty data directory.
         #[arg(long)]
         lost: bool,
         #[command(flatten)]
         how: How,
+    },
+    /// Lets the id of a removed node join again, on an empty data directory. Only a cluster with TLS needs this.
+    ///
+    /// All certificates of that id become valid again. If one may have been stolen, use another id.
+    Readmit {
+        /// The former member.
+        node: NodeId,
+        #[command(flatten)]
+        secret: Secret,
     },
     /// Replaces a member with a new node, which must have joined already.
     Replace {
@@ -73,7 +85,7 @@ enum Action {
     /// cluster's name.
     ///
     /// Use it only if the lost nodes cannot come back with their disks. If some can, start them: then nothing is lost.
-    /// Never start a node again that was declared lost: it would serve its old keys beside the cluster.
+    /// Never start a node on a disk that was declared lost: it would serve its old keys beside the cluster.
     Recover {
         /// A member that is gone for good; may be given several times [default: all that do not answer]
         #[arg(long, value_name = "NODE")]
@@ -243,6 +255,7 @@ pub(crate) async fn run(command: &NodeCommand, globals: &Globals) -> Result<Exit
             print_list(&layout, globals.output)?;
             return Ok(Exit::Ok);
         }
+        Action::Readmit { node, secret } => return readmit(&client, *node, secret, globals.output).await,
         Action::Rate { rate, secret } => return rate::run(&client, *rate, secret, globals.output).await,
         Action::Abort { how } => return change(&client, LayoutChange::Abort, how, globals).await,
         Action::Drain { node, how } => (MemberChange::Drain { node: *node }, how),
@@ -281,6 +294,23 @@ async fn change(client: &Client, wanted: LayoutChange, how: &How, globals: &Glob
     Ok(Exit::Ok)
 }
 
+async fn readmit(client: &Client, node: NodeId, secret: &Secret, output: Output) -> Result<Exit, CliError> {
+    let rebuild = |layout: &Layout| {
+        let address = layout.members().get(&node).map(|site| site.address.clone()).unwrap_or_default();
+        match layout.is_going(node) && layout.is_given_up(node) {
+            true if layout.version() < ProtocolVersion::V20 => {
+                Err(LayoutRefusal::from(MemberRefusal::WasMember { node }).into())
+            }
+            true => Ok(LayoutChange::Rebuild(Rebuild { node, address, claim: rand::random() })),
+            // It needs nothing, and this changes nothing.
+            false => Ok(LayoutChange::Pause(layout.is_paused())),
+        }
+    };
+    let layout = layout::change(client, secret.key()?.as_ref(), rebuild).await?;
+    output::note(format_args!("{node} may take part: `quorate server --auto` starts it, also with no data"));
+    print_list(&layout, output).map(|()| Exit::Ok)
+}
+
 /// What a change would do, in words.
 pub(super) async fn plan_of(client: &Client, wanted: &LayoutChange) -> Result<String, LayoutError> {
     let (_, layout) = newest(client).await?;
@@ -313,7 +343,10 @@ pub(crate) async fn plan_of_join(config: &Config, member: &str) -> Result<Option
     let client = own.fold(Client::builder(), ClientBuilder::certificate);
     let client = client.seeds(member).cluster(config.cluster.id.as_str()).operator().connect().await?;
     let (_, layout) = newest(&client).await?;
-    let next = layout.changed(&quorate_server::joining(config)).map_err(LayoutError::from)?;
+    let returns = LayoutChange::Rebuild(Rebuild { node: config.node.id, address: String::new(), claim: 0 });
+    let readmitted = layout.changed(&returns).ok().filter(|_| layout.is_former_member(config.node.id));
+    let next =
+        readmitted.as_ref().unwrap_or(&layout).changed(&quorate_server::joining(config)).map_err(LayoutError::from)?;
     Ok(if next == *layout { None } else { Some(plan::describe(&client, &layout, &next).await) })
 }
 

@@ -5,7 +5,7 @@
 //!
 //! **Rules.** The node asks all other nodes of its configuration for their [`Presence`], again and again.
 //! - *Upon one that is a member*: ask that one for admission. A node that is no member joins. A member is rebuilt
-//!   ([`Rebuild`]). It makes its directory only with the layout that admits it.
+//!   ([`Rebuild`]), and a former one asks for both. It makes its directory only with the layout that admits it.
 //! - *Upon a call from a member that the configuration does not list*: never found a cluster.
 //! - *Upon all of them being empty, or founders that have neither served nor met this node*: found the cluster, if they
 //!   would found the same one. The first to do so listens until every member would have called.
@@ -147,7 +147,8 @@ pub fn founded_with(first: &Layout, answers: &BTreeMap<NodeId, Presence>) -> Lay
 #[must_use]
 pub fn request(known: &Layout, node: NodeId, site: Site, claim: u64) -> LayoutChange {
     let Site { address, zone, weight, .. } = site;
-    if known.members().contains_key(&node) {
+    let returns = known.is_former_member(node) && known.version() >= ProtocolVersion::V20;
+    if returns || known.members().contains_key(&node) {
         LayoutChange::Rebuild(Rebuild { node, address, claim })
     } else {
         LayoutChange::Member(MemberChange::Join { node, address, zone, weight })

@@ -34,17 +34,25 @@ impl Unwelcome {
     pub const QUARANTINING: [Self; 2] = [Self::Former, Self::Copied];
 }
 
-/// Checks the membership of a peer whose layouts have this [`Layout::origin`].
+/// Checks the membership of a peer that states this position, and whose layouts have this [`Layout::origin`].
 ///
 /// # Errors
 /// The peer is not another member of this cluster.
-pub fn welcome(layout: &Layout, (me, peer): (NodeId, NodeId), origin: u64) -> Result<(), Unwelcome> {
+pub fn welcome(
+    layout: &Layout,
+    (me, peer): (NodeId, NodeId),
+    origin: u64,
+    position: Position,
+) -> Result<(), Unwelcome> {
+    // Its id may be in use again, by a generation of which this node has not heard.
+    let (stated, known) = (Generation::of_position(position), layout.generation(peer));
+    let is_member = layout.members().contains_key(&peer);
     if origin != layout.origin() {
         Err(Unwelcome::OtherCluster)
-    } else if layout.is_former_member(peer) {
+    } else if (layout.is_former_member(peer) && stated == known) || (!is_member && stated < known) {
         Err(Unwelcome::Former)
     } else {
-        (peer != me && layout.members().contains_key(&peer)).then_some(()).ok_or(Unwelcome::Unknown)
+        (peer != me && is_member).then_some(()).ok_or(Unwelcome::Unknown)
     }
 }
 

@@ -100,8 +100,7 @@ pub struct Layout {
     members: BTreeMap<NodeId, Site>,
     /// The headroom of the ring of the members that stay.
     headroom: Headroom,
-    /// Former members. No node may use such an id again: peers remember its promises and its purged dots, and would
-    /// mistake a new node's writes for those.
+    /// Former members. Peers remember their promises and purged dots, so an id returns only in a new generation.
     gone: BTreeSet<NodeId>,
     /// By partition.
     groups: BTreeMap<Buckets, Vec<Placed>>,

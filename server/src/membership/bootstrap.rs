@@ -124,17 +124,18 @@ impl Bootstrap<'_> {
         };
         members.extend(seed);
         let (site, mut why) = (&self.first.members()[&me], String::new());
-        let request =
-            |known: &Layout| bootstrap::request(known, me, Site::clone(site), claim).in_region(self.config.node.region);
+        let request = |known: &Layout| {
+            Ok(bootstrap::request(known, me, Site::clone(site), claim).in_region(self.config.node.region))
+        };
         for member in members {
             match join::ask(self.network, self.config, member, request).await {
                 Ok(layout) if layout.admits(me, claim) => {
-                    let is_rebuilt = layout.generation(me) != Default::default();
+                    let is_rebuilt = layout.is_refilling(me);
                     let how = if is_rebuilt { "rebuilding this node from the others" } else { "joining the cluster" };
                     tracing::info!(node = %me, member, "{how}");
                     return Ok(Ok(Arc::unwrap_or_clone(layout)));
                 }
-                Ok(_) => why = format!("another process was admitted as {me}"),
+                Ok(_) => why = format!("{me} has had another data directory: asking for a new one"),
                 Err(error) if error.is_final() => return Err(error),
                 Err(error @ JoinError::Refused(NotChanged::Disagreed { .. })) => {
                     why = format!("{}; {NEEDS_MAJORITY}", error.in_full());

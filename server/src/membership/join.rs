@@ -32,7 +32,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
     /// No member answers at the address.
-    #[error("no member answers at {address}{}", port_advice(.source))]
+    #[error("no member answers at {address}{}", advice(.source))]
     Unreachable {
         /// Where it was tried.
         address: String,
@@ -64,6 +64,17 @@ pub enum JoinError {
     /// The members did not let it in.
     #[error("the cluster does not let this node in")]
     Refused(#[from] NotChanged),
+    /// A rebuild would give up keys.
+    #[error(
+        "{node} had the only copy of some keys in: {buckets}. Mount its disk. If that is gone for good, `quorate bucket \
+         remove` gives up a bucket, and `quorate node recover --lost {node}` just those keys. {node} is rebuilt then"
+    )]
+    OnlyCopies {
+        /// This node.
+        node: NodeId,
+        /// Their names.
+        buckets: String,
+    },
     /// The node was rebuilt before, so its name belongs to a data directory of that generation.
     #[error("{node} is a member and was rebuilt before: start it with --auto, not with --init")]
     Rebuilt {
@@ -83,7 +94,11 @@ impl JoinError {
             Self::Unreachable { source, .. } => {
                 matches!(source, HelloError::Refused(HelloRefusal::OtherCluster { .. }))
             }
-            Self::Refused(_) | Self::NotConnected { .. } | Self::Broken { .. } | Self::Unproven { .. } => false,
+            Self::Refused(_)
+            | Self::OnlyCopies { .. }
+            | Self::NotConnected { .. }
+            | Self::Broken { .. }
+            | Self::Unproven { .. } => false,
         }
     }
 
@@ -93,10 +108,18 @@ impl JoinError {
     }
 }
 
-/// Names the likely mistake, unless the failure shows that a node listens at the address.
-fn port_advice(failure: &HelloError) -> &'static str {
+fn only_copies(layout: &Layout, node: NodeId) -> Option<JoinError> {
+    let lost = layout.buckets().values().filter(|bucket| !layout.loss(bucket, &[node].into()).all.is_empty());
+    let buckets = Vec::from_iter(lost.map(|bucket| bucket.name.as_str())).join(", ");
+    (!buckets.is_empty()).then_some(JoinError::OnlyCopies { node, buckets })
+}
+
+/// Names the likely mistake.
+fn advice(failure: &HelloError) -> &'static str {
     if matches!(failure, HelloError::Io(_) | HelloError::NotOurProtocol) {
         " (no Quorate peer port answers there; use a member's `node.listen` port, not its HTTP or Redis port)"
+    } else if matches!(failure, HelloError::Refused(HelloRefusal::Login(_))) {
+        " (if this id was removed, an administrator must run `quorate node readmit` for it)"
     } else {
         ""
     }
@@ -122,7 +145,7 @@ pub(crate) async fn ask(
     network: &dyn Network,
     config: &Config,
     address: &str,
-    request: impl Fn(&Layout) -> LayoutChange,
+    request: impl Fn(&Layout) -> Result<LayoutChange, JoinError>,
 ) -> Result<Arc<Layout>, JoinError> {
     let cluster = config.cluster.id.to_string();
     let hello = Hello::of_client(Some(&cluster), Class::Operator);
@@ -139,7 +162,7 @@ pub(crate) async fn ask(
     let mut left = TRIES;
     loop {
         let known = member.layout(context(GREET_WITHIN)).await.map_err(broken)?.ok_or(NotChanged::NotProven)?;
-        let change = request(&known);
+        let change = request(&known)?;
         if change.since() > version {
             // The member's binary does not know the change. Its layout refuses it, and says why.
             return Err(known.changed(&change).err().map_or(NotChanged::Changed, NotChanged::from).into());
@@ -150,6 +173,9 @@ pub(crate) async fn ask(
                 return reply.proven(key.as_ref()).ok_or_else(|| JoinError::Unproven { address: address.to_owned() });
             }
             Err(NotChanged::Changed | NotChanged::Disagreed { .. }) if left > 0 => left -= 1,
+            Err(NotChanged::Refused(LayoutRefusal::Rebuild(refusal @ RebuildRefusal::NoMajority { node }))) => {
+                return Err(only_copies(&known, node).unwrap_or(NotChanged::Refused(refusal.into()).into()));
+            }
             Err(refusal) => return Err(refusal.into()),
         }
         sleep(PAUSE).await;

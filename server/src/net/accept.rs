@@ -16,7 +16,7 @@ use quorate_node::service::guard::NodeCall;
 use quorate_protocol::ProtocolVersion;
 use quorate_protocol::admission::users::{Credential, Principal};
 use quorate_protocol::membership::bootstrap::Presence;
-use quorate_protocol::membership::incarnation::IncarnationId;
+use quorate_protocol::membership::incarnation::{IncarnationId, Position};
 use quorate_protocol::membership::layout::Layout;
 use quorate_ring::NodeId;
 use quorate_rpc::admin::Admin;
@@ -257,8 +257,8 @@ async fn greet_node(
     let speaker = handshake::speaker(server, version);
     let asked = server.node.storage.peers.incarnation(from);
     let response = challenge_node(stream, hello, &speaker, asked).await?;
-    let accepted = match welcome(server, hello, from).and_then(|()| take_permit(server, CallerKind::Node(from), permit))
-    {
+    let welcomed = welcome(server, hello, from, response.standing.position);
+    let accepted = match welcomed.and_then(|()| take_permit(server, CallerKind::Node(from), permit)) {
         Ok(()) => handshake::accept(server, from, asked, response.standing).await,
         Err(refusal) => Err(refusal),
     };
@@ -269,8 +269,9 @@ async fn greet_node(
     accepted.map(|_| response.standing.run).map_err(HelloError::Refused)
 }
 
-fn welcome(server: &Server, hello: &Hello, from: NodeId) -> Result<(), HelloRefusal> {
-    quorate_protocol::membership::handshake::welcome(&server.node.layout(), (server.node.me(), from), hello.topology)
+fn welcome(server: &Server, hello: &Hello, from: NodeId, position: Position) -> Result<(), HelloRefusal> {
+    let (layout, me) = (server.node.layout(), server.node.me());
+    quorate_protocol::membership::handshake::welcome(&layout, (me, from), hello.topology, position)
         .map_err(|why| HelloRefusal::of(from, why))
 }
 
@@ -298,7 +299,7 @@ fn check(server: &Server, hello: &Hello, version: ProtocolVersion) -> Result<Opt
         (Class::Peer | Class::Bulk, Some(_)) if version < server.node.layout().version() => {
             Err(HelloRefusal::Version { theirs: PROTOCOL_VERSION })
         }
-        (Class::Peer | Class::Bulk, Some(from)) => match welcome(server, hello, from.node) {
+        (Class::Peer | Class::Bulk, Some(from)) => match welcome(server, hello, from.node, Position::default()) {
             // The layout that adds this peer is only partly applied.
             Ok(()) if server.links.peer(from.node).is_none() => Err(HelloRefusal::UnknownNode { node: from.node }),
             // A former member is refused later, with a proof, because that refusal stops it from serving.

@@ -1,12 +1,12 @@
 //! The operator of a run with a ring: asks for the changes that `quorate node` and `quorate bucket` ask for, at random.
 //!
 //! The nodes decide whether to make a change, and which keys move where. A node that has joined begins with an empty
-//! disk and the layout that it was told. One that has left is stopped for good.
+//! disk and the layout that it was told. One that has left is stopped, and its id may be readmitted.
 
 use std::sync::Arc;
 
 use quorate_protocol::BucketProperties;
-use quorate_protocol::membership::layout::{Layout, LayoutChange, MemberChange};
+use quorate_protocol::membership::layout::{Layout, LayoutChange, MemberChange, Rebuild};
 use quorate_ring::{NodeId, Weight, Zone};
 
 use super::{World, first_run};
@@ -14,7 +14,7 @@ use crate::by_node::ByNode;
 use crate::driver::{Node, State};
 use crate::fault::FaultKind;
 use crate::message::BUCKET;
-use crate::options::Options;
+use crate::options::{Options, Traffic};
 use crate::random::Random;
 
 /// How many of 1,000 joining nodes cannot be dialled until the heal, in runs with one-way partitions.
@@ -39,6 +39,11 @@ impl World {
         let node = random.pick(&self.nodes.keys().copied().collect::<Vec<_>>());
         let weight = Weight::new(random.pick(&[1, 1, 2, 5])).expect("a weight");
         let zone: Option<Zone> = random.pick(&["", "", "a", "b", "c"]).parse().ok();
+        // A recovery may undo a readmission, and an upgrade lets empty nodes ask by themselves.
+        let may_readmit = !matches!(self.options.traffic, Traffic::Recovery | Traffic::Upgrade);
+        if may_readmit && layout.is_former_member(node) && self.state(node) == State::Outside {
+            return LayoutChange::Rebuild(Rebuild { node, address: String::new(), claim: random.next() });
+        }
         if !layout.members().contains_key(&node) {
             return LayoutChange::Member(MemberChange::Join { node, address: String::new(), zone, weight });
         }
@@ -71,7 +76,8 @@ impl World {
         for id in self.nodes.keys().copied().collect::<Vec<_>>() {
             let Node { state, clock, compares, skew_ms, .. } = *self.nodes[&id];
             if state == State::Outside && layout.members().contains_key(&id) {
-                self.trace.say(self.now, format_args!("{id} has joined, and starts"));
+                let generation = layout.generation(id);
+                self.trace.say(self.now, format_args!("{id} has joined, and starts in generation {generation}"));
                 let is_unreachable = self.options.random_of("address", id.0).chance(UNREACHABLE_PERMILLE);
                 if is_unreachable && self.workload.is_some() && self.options.faults.contains(&FaultKind::OneWay) {
                     self.trace.say(self.now, format_args!("nobody reaches {id} at its address"));

@@ -73,7 +73,7 @@ impl World {
             _ if self.options.traffic != Traffic::Upgrade => self.finalize(node),
             (4, _)
                 if self.state(node) == State::Outside
-                    && !self.layout().is_former_member(node)
+                    && (!self.layout().is_former_member(node) || self.layout().version() >= ProtocolVersion::V20)
                     && self.may_lose(node) =>
             {
                 self.empty(node);
@@ -154,9 +154,7 @@ impl World {
         let end = self.now.after(COMPLETE_WITHIN);
         loop {
             let layout = Arc::clone(self.layout());
-            let empty: Vec<NodeId> =
-                self.nodes.values().filter(|it| it.state == State::Empty).map(|it| it.id).collect();
-            let waits = empty.iter().find(|node| !layout.is_given_up(**node) || self.may_join(**node, &layout));
+            let waits = self.nodes.values().find(|it| it.state == State::Empty).map(|it| it.id);
             let left = match waits {
                 _ if layout.version() < ProtocolVersion::NEWEST => "the upgrade is not finalised".to_owned(),
                 Some(node) => format!("{node} still has no data directory"),
@@ -169,10 +167,6 @@ impl World {
             self.upgrade_all();
             self.run_until(self.now.after(ASK_EVERY));
         }
-    }
-
-    fn may_join(&self, node: NodeId, layout: &Layout) -> bool {
-        !layout.members().contains_key(&node) && !layout.is_former_member(node) && self.state(node) == State::Empty
     }
 
     /// Restarts the nodes that run the old binary, gives up those that cannot come back, and asks one to finalise.

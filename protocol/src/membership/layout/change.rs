@@ -21,6 +21,9 @@ pub const BUCKETS_MAX: usize = 256;
 /// The highest ring epoch that can be asked for. Enough others are left above it.
 const EPOCH_FLOOR_MAX: RingEpoch = RingEpoch(1 << 52);
 
+const RETURNS: &str =
+    "it can return only with --auto on an empty data directory, and not before an upgrade is finalised";
+
 /// A requested change.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum LayoutChange {
@@ -198,8 +201,8 @@ pub enum MemberRefusal {
         /// The most copies that a bucket keeps.
         replicas: u8,
     },
-    /// A lost member cannot come back.
-    #[error("{node} was given up as lost: nobody can take part under this id again, so give the new node another one")]
+    /// A lost member must be rebuilt first.
+    #[error("{node} was given up as lost: {RETURNS}")]
     IsLost {
         /// The member.
         node: NodeId,
@@ -225,8 +228,8 @@ pub enum MemberRefusal {
     /// There is nothing to abort.
     #[error("no change of members is under way")]
     NoChange,
-    /// An id is used once.
-    #[error("{node} was a member before: nobody can take part under this id again, so give the new node another one")]
+    /// A former member needs a new generation first.
+    #[error("{node} was a member before: {RETURNS}")]
     WasMember {
         /// The id.
         node: NodeId,

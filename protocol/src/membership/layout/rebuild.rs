@@ -8,13 +8,15 @@
 //!   that it is a replica of, as after damage: its earlier responses no longer count, and it answers nothing until it
 //!   has pulled everything from the others.
 //! - *Upon a group whose other replicas are no majority*: refuse. They may not know all that was acknowledged.
+//! - *Upon a former member*, from version 20 on: grant the generation. It then joins like a new node.
+//! - *Upon a member that was given up as lost*, from version 20 on: rebuild it, and let it stay.
 //! - *Upon a layout that gives a node another generation than its directory has*: the node does not act by it.
 
 use quorate_ring::NodeId;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use super::{Layout, LayoutRefusal, MemberRefusal, Membership};
+use super::{Layout, LayoutRefusal, MemberRefusal, Membership, Site};
 use crate::membership::generation::Generation;
 use crate::{Defect, Options, ProtocolVersion};
 
@@ -97,11 +99,25 @@ impl Layout {
         self.iter().any(|(group, placed)| placed.refilling.contains(&node) && self.is_used(group))
     }
 
+    fn with_next_generation(&self, &Rebuild { node, claim, .. }: &Rebuild) -> Result<Self, RebuildRefusal> {
+        let generation = self.generation(node).next().ok_or(RebuildRefusal::TooOften { node })?;
+        let mut next = Self { epoch: self.next_epoch(), ..self.clone() };
+        next.rebuilt.insert(node, Rebuilt { generation, claim });
+        Ok(next)
+    }
+
     /// The layout in which a member begins with nothing. The same one if this request was granted before.
     pub(super) fn with_rebuild(&self, rebuild: &Rebuild, options: Options) -> Result<Self, LayoutRefusal> {
         let (node, claim) = (rebuild.node, rebuild.claim);
+        let may_return = self.version >= ProtocolVersion::V20;
+        if may_return && self.is_former_member(node) {
+            let mut next = self.with_next_generation(rebuild)?;
+            next.gone.remove(&node);
+            next.members_before.iter_mut().for_each(|before| drop(before.remove(&node)));
+            return Ok(next);
+        }
         let site = self.members.get(&node).ok_or(MemberRefusal::NoMember { node })?;
-        if site.membership == Membership::Lost {
+        if site.membership == Membership::Lost && !may_return {
             return Err(MemberRefusal::IsLost { node }.into());
         }
         if site.address != rebuild.address {
@@ -113,9 +129,12 @@ impl Layout {
         if self.rebuilt.get(&node).is_some_and(|rebuilt| rebuilt.claim == claim) {
             return Ok(self.clone());
         }
-        let generation = self.generation(node).next().ok_or(RebuildRefusal::TooOften { node })?;
-        let mut next = Self { epoch: self.next_epoch(), ..self.clone() };
-        next.rebuilt.insert(node, Rebuilt { generation, claim });
+        let mut next = self.with_next_generation(rebuild)?;
+        if site.membership == Membership::Lost {
+            next.set_member(node, Site { membership: Membership::Stays, ..site.clone() });
+            // An abort must not give it up again.
+            next.members_before = None;
+        }
         for (group, placed) in self.iter().filter(|(group, _)| self.is_used(*group)) {
             next.left(group, node);
             if placed.homes.contains(node) && !options.has(Defect::RebuiltVotesAtOnce) {
