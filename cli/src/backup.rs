@@ -154,6 +154,8 @@ enum BackupError {
     NotRetired(u32),
     #[error("{0}: say with --backup which one is to replace the data; nothing was changed")]
     Unclear(String),
+    #[error("{0}. It has all other buckets. For these, start their nodes and back up again, or use an earlier backup")]
+    Partial(String),
     #[error("after the restore the cluster holds other values than the backup: has somebody else written to it?")]
     Differs,
     #[error("all is restored but these collections, which are beyond the size limit: {0}")]
@@ -176,12 +178,14 @@ impl From<BackupError> for CliError {
     fn from(error: BackupError) -> Self {
         use BackupError::{
             Changed, Damaged, DamagedIndex, Differs, LeftOut, NoAdmin, NoBackup, NoPlace, NoRegions,
-            NoRootCertificates, NotEmpty, NotRetired, NothingThere, Occupied, OtherFormat, Overtaken, SameCluster,
-            Store, Unclear,
+            NoRootCertificates, NotEmpty, NotRetired, NothingThere, Occupied, OtherFormat, Overtaken, Partial,
+            SameCluster, Store, Unclear,
         };
         let exit = match error {
             NoPlace(_) | NoBackup | OtherFormat { .. } | SameCluster(_) | NotEmpty(_) => Exit::Usage,
-            NothingThere(_) | Occupied(_) | NoRegions { .. } | Changed(_) | NotRetired(_) | Unclear(_) => Exit::Usage,
+            NothingThere(_) | Occupied(_) | NoRegions { .. } | Changed(_) | NotRetired(_) | Unclear(_) | Partial(_) => {
+                Exit::Usage
+            }
             Store(_) | NoRootCertificates | Overtaken(_) => Exit::Failure,
             Damaged { .. } | DamagedIndex { .. } | Differs | LeftOut(_) => Exit::CheckFailed,
             NoAdmin => Exit::Denied,
@@ -198,7 +202,11 @@ pub(crate) async fn run(command: &BackupCommand, globals: &Globals) -> Result<Ex
     let (manifests, said) = match &command.what {
         What::Create { place, how, rule } => {
             let archive = Archive::open(place, true).await?;
-            report(&[create::run(&archive, how, globals).await?], "made, and read back", globals.output)?;
+            let made = create::run(&archive, how, globals).await?;
+            if let Some(lack) = made.lack() {
+                return Err(CliError::new(Exit::Unavailable, BackupError::Partial(lack)));
+            }
+            report(&[made], "made, and read back", globals.output)?;
             if rule.is_given() {
                 note_each(&prune::run(&archive, rule, None, false).await?, "deleted");
             }
@@ -220,6 +228,9 @@ pub(crate) async fn run(command: &BackupCommand, globals: &Globals) -> Result<Ex
                 check_choice(&archive, &manifest, extract.replace || mode.overwrite).await?;
             }
             if let Some(bucket) = &extract.bucket {
+                if let Some(lack) = manifest.lack().filter(|_| manifest.missing.contains(bucket)) {
+                    return Err(BackupError::Partial(lack).into());
+                }
                 let keys =
                     extract::run((&archive, &manifest), (bucket, extract), (*mode, secret.key()?), globals).await?;
                 print(std::slice::from_ref(&manifest), &BTreeMap::new(), globals.output)?;
@@ -295,10 +306,12 @@ fn print(manifests: &[Manifest], damage: &BTreeMap<u32, String>, output: Output)
         (Columns::new(&["#backup", "cluster", "begun", "#keys", "#stored", "needs"]), vec![]);
     for manifest @ Manifest { number, cluster, begun, sum, index, fetched_keys, .. } in manifests {
         let ((bytes, index_bytes), needs) = (manifest.own_bytes(), manifest.needs());
+        manifest.lack().inspect(|lack| output::note(format_args!("warning: {lack}")));
         objects.push(json!({
             "number": number, "cluster": cluster, "begun": begun,
             "keys": sum.keys, "stored_bytes": bytes, "needs": needs, "damage": damage.get(number),
             "one_instant": index.is_some(), "index_bytes": index_bytes, "fetched_keys": fetched_keys,
+            "missing_buckets": manifest.missing,
         }));
         let needs = needs.iter().map(u32::to_string).collect::<Vec<_>>().join(" ");
         table.row([

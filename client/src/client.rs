@@ -386,7 +386,10 @@ impl Client {
         let sent = request.clone();
         let ask = async |channel: Arc<Channel>, left| channel.calls.snapshot(call_context(left), id, sent).await;
         let failure = match (request, self.ask(Verb::Scan, node, ask).await?) {
-            (SnapshotRequest::Begin { .. }, Ok(reply @ SnapshotReply::Begun { .. }))
+            (
+                SnapshotRequest::Begin { .. } | SnapshotRequest::BeginWithout { .. },
+                Ok(reply @ SnapshotReply::Begun { .. }),
+            )
             | (SnapshotRequest::Read(_, Query::Sums(_)), Ok(reply @ SnapshotReply::Sums(_)))
             | (SnapshotRequest::Read(_, Query::Page(_)), Ok(reply @ SnapshotReply::Page(_)))
             | (SnapshotRequest::End, Ok(reply)) => return Ok(reply),

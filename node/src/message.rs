@@ -97,6 +97,8 @@ pub enum TaskRequest {
     Gateway(Bytes),
     /// Do you commit or recover this transaction now?
     Runs(OpId),
+    /// Resolve the transactions that have a vote in this part, and a key in one of these keyspaces.
+    Resolve(StoredPart, Vec<BucketId>),
 }
 
 /// A request about the pages of one key.
@@ -145,6 +147,7 @@ impl TaskRequest {
             Self::Snapshot(..) | Self::Relay(_) | Self::Backlog | Self::Pages(..) | Self::Runs(_) => {
                 ProtocolVersion::V19
             }
+            Self::Resolve(..) => ProtocolVersion::V20,
             Self::Store(layout) => layout.version(),
             Self::MarkDirectory(_) | Self::Stopping(_) | Self::Reached | Self::Prints(..) | Self::DiskLatency(_) => {
                 ProtocolVersion::V19

@@ -388,6 +388,7 @@ fn show_question(question: &TaskRequest) -> String {
             format!("{} {}{id}", Doing(&proposal.change), Key::named(&proposal.key.key))
         }
         TaskRequest::Finished(ids) => format!("finished {}", list(ids, |id| ShortId(*id).to_string())),
+        TaskRequest::Resolve((keyspace, _), _) => format!("resolve the votes in {keyspace}"),
         TaskRequest::Release(keyspace) => format!("release {keyspace}"),
         TaskRequest::Store(layout) => format!("store {}", layout.epoch()),
         TaskRequest::MarkDirectory(version) => format!("mark your directory with version {version}"),

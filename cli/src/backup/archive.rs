@@ -14,7 +14,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_protocol::admission::users::Access;
 use quorate_protocol::membership::layout::Regions;
-use quorate_protocol::{BucketId, BucketProperties};
+use quorate_protocol::{BucketId, BucketName, BucketProperties};
 use quorate_ring::{Partitions, RingEpoch};
 use rand::seq::SliceRandom;
 use serde::{Deserialize, Serialize};
@@ -64,6 +64,9 @@ pub(super) struct Manifest {
     /// How many keys it has read from the cluster with their values.
     #[serde(default)]
     pub(super) fetched_keys: u64,
+    /// The buckets that could not be read. It has their settings, and none of their keys.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) missing: Vec<BucketName>,
 }
 
 /// What one pass of a backup has stored.
@@ -94,6 +97,13 @@ pub(super) struct Pack {
 }
 
 impl Manifest {
+    /// The buckets that it lacks, in words.
+    pub(super) fn lack(&self) -> Option<String> {
+        let names = Vec::from_iter(self.missing.iter().map(BucketName::as_str)).join(", ");
+        (!names.is_empty())
+            .then(|| format!("backup {} has no keys of: {names}. Too few of their replicas were up", self.number))
+    }
+
     /// The earlier backups whose files it uses.
     pub(super) fn needs(&self) -> BTreeSet<u32> {
         self.layers.iter().map(|layer| layer.backup).filter(|backup| *backup != self.number).collect()

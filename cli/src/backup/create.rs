@@ -1,6 +1,7 @@
 //! Making a backup: from a cluster snapshot, or by a scan while the cluster is at version 18.
 //!
 //! *Upon a failure of the cluster*: take a new snapshot through another node, and make another [`pass`].
+//! *Upon some buckets having no majority in the end*: back up the others.
 //! *Upon damage in the backups that it builds on*: make a full one.
 
 use std::num::NonZeroU64;
@@ -9,10 +10,11 @@ use std::time::Duration;
 use bytesize::ByteSize;
 use clap::Args;
 use futures::TryStreamExt;
+use futures::future::join_all;
 use quorate_client::{Client, Outline, Reason};
 use quorate_protocol::api::snapshot::HOLD_MICROS_MAX;
 use quorate_protocol::membership::layout::{Layout, Regions};
-use quorate_protocol::{Level, ProtocolVersion};
+use quorate_protocol::{BucketName, Level, ProtocolVersion};
 use quorate_ring::NodeId;
 use tokio::time::sleep;
 
@@ -124,6 +126,7 @@ fn empty(client: &Client, layout: &Layout, number: u32) -> Manifest {
         layers: Vec::new(),
         index: None,
         fetched_keys: 0,
+        missing: Vec::new(),
     }
 }
 
@@ -159,11 +162,11 @@ async fn by_snapshots(
     how: &How,
 ) -> Result<Manifest, Interrupted> {
     let rate = how.bytes_per_second.and_then(|size| NonZeroU64::new(size.as_u64()));
-    let (mut failures, mut furthest) = (0, None);
+    let (mut failures, mut furthest, mut missing) = (0, None, Vec::new());
     loop {
         let (hold_micros, reached) = (HOLD_MICROS_MAX.min(HOLD_MICROS_MIN << (failures / 2)), furthest);
         let attempt = async {
-            let snapshot = Snapshot::begin(client, node, (how.level, hold_micros), rate).await?;
+            let snapshot = Snapshot::begin(client, node, (how.level, hold_micros), &missing, rate).await?;
             bases = vec![built_on(&bases, &snapshot, empty(client, &snapshot.layout, number))];
             let passed = pass::run(archive, &snapshot, &mut bases[0], &mut furthest).await;
             snapshot.end().await;
@@ -178,6 +181,9 @@ async fn by_snapshots(
                     output::note(format_args!("the snapshot is lost; taking another: {error}"));
                 }
             }
+            Err(Interrupted::Cluster(error)) if error.is_retryable() && missing.is_empty() => {
+                (missing, failures) = (unavailable_buckets(client).await.ok_or(error)?, 0);
+            }
             Err(error) => return Err(error),
         }
         sleep(PAUSE).await;
@@ -185,9 +191,20 @@ async fn by_snapshots(
         let nodes = client.nodes();
         node = nodes.iter().find(|next| **next > node).or(nodes.first()).copied().unwrap_or(node);
     }
-    let manifest = bases.swap_remove(0);
+    let manifest = Manifest { missing, ..bases.swap_remove(0) };
     archive.read_back(&manifest).await?;
     Ok(manifest)
+}
+
+/// The buckets of which some partition has no majority. None unless a backup can do without them.
+async fn unavailable_buckets(client: &Client) -> Option<Vec<BucketName>> {
+    let (_, layout) = newest(client).await.ok().filter(|(_, it)| it.version() >= ProtocolVersion::V20)?;
+    let if_down =
+        async |node: &NodeId| (!client.status_of(*node).await.is_ok_and(|it| it.refusal.is_none())).then_some(*node);
+    let down = join_all(layout.members().keys().map(if_down)).await.into_iter().flatten().collect();
+    let unavailable = layout.buckets().values().filter(|bucket| !layout.loss(bucket, &down).most.is_empty());
+    let names = Vec::from_iter(unavailable.map(|bucket| bucket.name.clone()));
+    (1..layout.buckets().len()).contains(&names.len()).then_some(names)
 }
 
 fn built_on(bases: &[Manifest], snapshot: &Snapshot, empty: Manifest) -> Manifest {

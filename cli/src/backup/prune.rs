@@ -73,6 +73,10 @@ pub(super) async fn run(
         kept.extend(rule.keeps(&backups));
         if backups.iter().any(|it| !kept.contains(&it.number)) {
             keep_one_that_restores(archive, &backups, &mut kept).await?;
+            for bucket in BTreeSet::from_iter(backups.iter().flat_map(|it| &it.missing)) {
+                let with_it = Vec::from_iter(backups.iter().copied().filter(|it| !it.missing.contains(bucket)));
+                keep_one_that_restores(archive, &with_it, &mut kept).await?;
+            }
         }
     }
     all.retain(|manifest| !kept.contains(&manifest.number));
@@ -97,7 +101,9 @@ async fn keep_one_that_restores(
         match layers::verify(archive, manifest).await {
             Ok(()) => {
                 if !kept.contains(number) {
-                    note(format_args!("backup {number} stays: all later ones of {cluster} are empty or damaged"));
+                    note(format_args!(
+                        "backup {number} stays: all later ones of {cluster} are partial, empty or damaged"
+                    ));
                 }
                 kept.extend(files_of(manifest));
                 return Ok(());

@@ -10,7 +10,7 @@ use quorate_client::{Client, Error};
 use quorate_protocol::api::snapshot::{KeyPage, Query, Selection, SnapshotId, SnapshotReply, SnapshotRequest, Sums};
 use quorate_protocol::membership::layout::Layout;
 use quorate_protocol::replica::key::StoredPart;
-use quorate_protocol::{Body, BucketId, Level};
+use quorate_protocol::{Body, BucketId, BucketName, Level};
 use quorate_ring::NodeId;
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -37,12 +37,19 @@ impl Snapshot {
         client: &Client,
         node: NodeId,
         (level, hold_micros): (Level, u64),
+        left_out: &[BucketName],
         bytes_per_second: Option<NonZeroU64>,
     ) -> Result<Self, Error> {
         let (client, id) = (client.clone(), SnapshotId(rand::random()));
-        let reply = client.cluster_snapshot(node, id, SnapshotRequest::Begin { level, hold_micros }).await?;
+        let buckets = Vec::from_iter(left_out.iter().map(BucketName::id));
+        let request = match left_out {
+            [] => SnapshotRequest::Begin { level, hold_micros },
+            _ => SnapshotRequest::BeginWithout { level, hold_micros, buckets: buckets.clone() },
+        };
+        let reply = client.cluster_snapshot(node, id, request).await?;
         let SnapshotReply::Begun { layout, directories } = reply else { unreachable!("{OTHER_REPLY}") };
-        let stored_as = layout.buckets().keys().copied().zip(layout.groups_by_bucket().map(|(id, _)| id)).collect();
+        let kept = layout.buckets().values().filter(|it| !buckets.contains(&it.id));
+        let stored_as = kept.map(|it| (it.id, layout.keyspace_of(it))).collect();
         Ok(Self {
             client,
             node,

@@ -87,7 +87,7 @@ impl From<LayoutError> for CliError {
             LayoutError::Refused(NotChanged::Denied(_)) => Self::new(Exit::Denied, error),
             LayoutError::Refused(NotChanged::Refused(LayoutRefusal::Upgrade(_))) => Self::new(Exit::Unavailable, error),
             LayoutError::Refused(NotChanged::Refused(LayoutRefusal::Clear(
-                ClearRefusal::NotBegun { .. } | ClearRefusal::NotConfirmed { .. },
+                ClearRefusal::NotBegun { .. } | ClearRefusal::NotConfirmed { .. } | ClearRefusal::StillServed { .. },
             ))) => Self::new(Exit::Unavailable, error),
             LayoutError::Refused(_) => Self::usage(error),
             LayoutError::Unanswered(error) => error.into(),

@@ -1,4 +1,4 @@
-//! Clearing and removing a bucket: retires its keyspace, in a time that does not depend on its keys.
+//! Clearing and removing a bucket: retires its keyspace, as a rule in a time that does not depend on its keys.
 //!
 //! **Promise.** After a success, no majority of any partition serves the old keys, not even within a region. A
 //! transaction that spans this bucket and others is applied in all the others or in none, as its client was told.
@@ -7,27 +7,34 @@
 //! 1. Agree that the keyspace is closing. A transaction whose votes are counted from now on has an
 //!    [arbiter](crate::transaction::commit::Arbiter), and so does not depend on the keyspace's votes.
 //! 2. Have the members resolve the earlier ones. Each of their votes is on a majority, so it is enough that the
-//!    silent members are no majority of any partition.
+//!    silent members are no majority of any partition. If they are in another bucket, search this bucket's records
+//!    instead: a key keeps its vote until all keys have the outcome.
 //! 3. Agree that the keyspace is retired. Each node then drops its records and hints by itself.
-//! 4. Wait until the members that do not know this are no majority of any partition, or of a region's copies.
+//! 4. Wait until the members that do not know this are no majority of its partitions, or of a region's copies.
+//!
+//! A bucket with one copy can be removed without its replicas, if no other bucket needs that search.
 //!
 //! Only the request takes these steps. If its node dies before the third, the bucket keeps its keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use futures::future::try_join_all;
+use futures::future::{join_all, try_join_all};
 use futures::stream::{self, FuturesUnordered, StreamExt};
-use quorate_protocol::BucketId;
 use quorate_protocol::api::message::NotChanged;
 use quorate_protocol::membership::layout::{Clear, ClearRefusal, Layout, LayoutRefusal};
+use quorate_protocol::membership::register;
 use quorate_protocol::replica::Refusal;
+use quorate_protocol::replica::key::StoredPart;
+use quorate_protocol::transaction::votes::Transaction;
+use quorate_protocol::{BucketId, KeyRecord, ProtocolVersion};
 use quorate_ring::NodeId;
 
 use super::layout::{agree, drop_parts};
-use crate::env::Disk;
+use crate::env::{Disk, PageLimit};
 use crate::message::TaskRequest;
 use crate::repair::paxos;
+use crate::replica::index::Search;
 use crate::replica::loading::load;
 use crate::task::{AT_ONCE_MAX, ask};
 use crate::transaction::commit;
@@ -40,27 +47,100 @@ const CLIENT_AHEAD_MS: u64 = 1_000;
 /// Parts that are wiped at a time. All keys are locked while their cached records go.
 const PARTS_AT_ONCE: usize = 32;
 
+/// Records with votes that a search holds at a time.
+const PAGE: PageLimit = PageLimit { count: 256, bytes: 1 << 20 };
+
 /// Takes all steps. `closed` is the layout of the first.
 pub(super) async fn run(node: &Node<impl Env>, clear: &Clear, closed: &Layout) -> Result<(), NotChanged> {
     let refused = |refusal| NotChanged::from(LayoutRefusal::Clear(refusal));
     if !closed.is_retired(clear.keyspace) {
         let up = closed.members().keys().copied().filter(|member| node.is_up(*member)).collect();
-        missing(closed, clear.keyspace, &up).map_or(Ok(()), |node| Err(refused(ClearRefusal::NotBegun { node })))?;
+        plan(closed, clear, &up).map_err(|node| refused(ClearRefusal::NotBegun { node }))?;
         advance(node, closed).await?;
-        if let Some(silent) = release_everywhere(node, closed, clear.keyspace).await {
-            let _it_may_stay_closing = agree(node, closed.reopened().as_ref()).await;
-            return Err(refused(ClearRefusal::NotBegun { node: silent }));
-        }
-        let cleared = closed.cleared(clear, node.latest_ms() + CLIENT_AHEAD_MS).expect("the keyspace is closing");
-        advance(node, &cleared).await?;
+        let spared = match resolve_everywhere(node, closed, clear).await {
+            Ok(spared) => spared,
+            Err(silent) => {
+                let _it_may_stay_closing = agree(node, closed.reopened().as_ref()).await;
+                return Err(refused(ClearRefusal::NotBegun { node: silent }));
+            }
+        };
+        let cleared = closed.cleared(clear, node.latest_ms() + CLIENT_AHEAD_MS, spared);
+        advance(node, &cleared.expect("the keyspace is closing")).await?;
     }
-    let silent = release_everywhere(node, closed, clear.keyspace).await;
-    silent.map_or(Ok(()), |node| Err(refused(ClearRefusal::NotConfirmed { node })))
+    // A repeated removal no longer knows where the bucket lived.
+    let own = closed.keyspace(clear.bucket.id());
+    let spared: BTreeSet<_> = node.layout().uninformed(clear.bucket.id()).collect();
+    let awaited = |answered: &BTreeSet<_>| {
+        let mut keyspaces = keyspaces(closed).filter(|it| own.is_none_or(|own| own == *it));
+        keyspaces.find_map(|it| silent_quorum(closed, it, &(answered | &spared)))
+    };
+    let answered = release_everywhere(node, closed, clear.keyspace, |it| awaited(it).is_none()).await;
+    awaited(&answered).map_or(Ok(()), |node| Err(refused(ClearRefusal::NotConfirmed { node })))
 }
 
-/// A member without whose answer the clear cannot go on.
-fn missing(layout: &Layout, keyspace: BucketId, answered: &BTreeSet<NodeId>) -> Option<NodeId> {
-    layout.silent_majority(answered).or_else(|| layout.silent_region(keyspace, answered))
+fn keyspaces(layout: &Layout) -> impl Iterator<Item = BucketId> {
+    layout.groups_by_bucket().map(|(keyspace, _)| keyspace)
+}
+
+/// One of the silent replicas that could serve a keyspace by themselves.
+fn silent_quorum(layout: &Layout, keyspace: BucketId, answered: &BTreeSet<NodeId>) -> Option<NodeId> {
+    let in_region = || layout.silent_region(keyspace, answered).filter(|_| keyspace != register::BUCKET);
+    layout.silent_majority(keyspace, answered).or_else(in_region)
+}
+
+/// How a clear does without the silent members.
+#[derive(Default, PartialEq)]
+struct Plan {
+    /// The other keyspaces whose votes may all be on them, each with such a member.
+    unheard: BTreeMap<BucketId, NodeId>,
+    /// See [`Layout::spared`].
+    spared: BTreeSet<NodeId>,
+}
+
+/// Fails with a member that it needs.
+fn plan(layout: &Layout, clear: &Clear, answered: &BTreeSet<NodeId>) -> Result<Plan, NodeId> {
+    let others = keyspaces(layout).filter(|it| *it != clear.keyspace);
+    let unheard: BTreeMap<_, _> = others.filter_map(|it| Some((it, layout.silent_majority(it, answered)?))).collect();
+    let spared = if unheard.is_empty() { layout.spared(clear, answered) } else { BTreeSet::new() };
+    let can_search = layout.version() >= ProtocolVersion::V20 && !unheard.contains_key(&register::BUCKET);
+    let needed = unheard.values().next().copied().filter(|_| !can_search);
+    needed
+        .or_else(|| silent_quorum(layout, clear.keyspace, &(answered | &spared)))
+        .map_or(Ok(Plan { unheard, spared }), Err)
+}
+
+/// The second step. Returns the members that it has spared, or fails with one that it needs.
+async fn resolve_everywhere(node: &Node<impl Env>, layout: &Layout, clear: &Clear) -> Result<BTreeSet<NodeId>, NodeId> {
+    let is_enough = |answered: &BTreeSet<_>| plan(layout, clear, answered) == Ok(Plan::default());
+    let answered = release_everywhere(node, layout, clear.keyspace, is_enough).await;
+    let Plan { unheard, spared } = plan(layout, clear, &answered)?;
+    let Some(silent) = unheard.values().next().copied() else { return Ok(spared) };
+    let others = &Vec::from_iter(unheard.into_keys());
+    let search = |member: NodeId| async move {
+        let mut parts = layout.parts();
+        parts.retain(|part| {
+            part.0 == clear.keyspace && layout.of_part(*part).is_some_and(|it| it.homes.contains(member))
+        });
+        for part in parts {
+            match member == node.me() {
+                true => resolve(node, part, others).await.ok()?,
+                false => drop(ask(node, member, TaskRequest::Resolve(part, others.clone())).await.ok()?),
+            }
+        }
+        Some(member)
+    };
+    let searched = join_all(answered.into_iter().map(search)).await.into_iter().flatten().collect();
+    layout.silent_majority(clear.keyspace, &searched).map_or(Ok(spared), |_| Err(silent))
+}
+
+/// Refuses a new bucket while a member may serve a removed one of its name. A member that answers has this layout.
+pub(super) async fn check_created(node: &Node<impl Env>, layout: &Layout, next: &Layout) -> Result<(), ClearRefusal> {
+    for member in Vec::from_iter(next.buckets().keys().flat_map(|bucket| layout.uninformed(*bucket))) {
+        if member != node.me() && !(node.is_up(member) && ask(node, member, TaskRequest::Ping).await.is_ok()) {
+            return Err(ClearRefusal::StillServed { node: member });
+        }
+    }
+    Ok(())
 }
 
 async fn advance(node: &Node<impl Env>, next: &Layout) -> Result<(), NotChanged> {
@@ -70,9 +150,13 @@ async fn advance(node: &Node<impl Env>, next: &Layout) -> Result<(), NotChanged>
     if *node.layout() == *next { Ok(()) } else { Err(NotChanged::Changed) }
 }
 
-/// Has the members learn this node's layout and [`release`] a keyspace, until enough have. Otherwise returns one that
-/// is missing.
-async fn release_everywhere(node: &Node<impl Env>, layout: &Layout, keyspace: BucketId) -> Option<NodeId> {
+/// Has the members learn this node's layout and [`release`] a keyspace, until enough have. Returns those that have.
+async fn release_everywhere(
+    node: &Node<impl Env>,
+    layout: &Layout,
+    keyspace: BucketId,
+    is_enough: impl Fn(&BTreeSet<NodeId>) -> bool,
+) -> BTreeSet<NodeId> {
     let ask = |member: NodeId| async move {
         let is_done = match member == node.me() {
             true => release(node, keyspace).await.is_ok(),
@@ -82,11 +166,31 @@ async fn release_everywhere(node: &Node<impl Env>, layout: &Layout, keyspace: Bu
     };
     let mut asked: FuturesUnordered<_> = layout.replica_nodes().into_iter().map(ask).collect();
     let mut answered = BTreeSet::new();
-    loop {
-        let silent = missing(layout, keyspace, &answered)?;
-        let Some(member) = asked.next().await else { return Some(silent) };
+    while !is_enough(&answered)
+        && let Some(member) = asked.next().await
+    {
         answered.extend(member);
     }
+    answered
+}
+
+/// Resolves the transactions that have a vote in a part, and a key in one of the `others`. It reads every record,
+/// since no index has the votes that are committed.
+pub(crate) async fn resolve(node: &Node<impl Env>, part: StoredPart, others: &[BucketId]) -> Result<(), Refusal> {
+    node.serves()?;
+    node.disk.sync().await?;
+    let pick = |_: &[u8], record: KeyRecord| {
+        let all = Vec::from_iter(record.paxos.accepted?.state.votes.iter().map(|vote| Arc::clone(&vote.transaction)));
+        let bytes = all.iter().map(|it| it.keys.bytes()).sum();
+        (!all.is_empty()).then_some((all, bytes))
+    };
+    let mut search = Search::in_all(part, PAGE);
+    while let Some(page) = search.next(node, pick).await? {
+        let mut spanning = page.concat();
+        spanning.retain(|it| others.iter().any(|other| it.keys.spans(*other)));
+        settle(node, spanning).await?;
+    }
+    Ok(())
 }
 
 /// Resolves the transactions that have a key in a keyspace, and may hold a key of another one at this replica.
@@ -113,8 +217,12 @@ pub(crate) async fn release(node: &Node<impl Env>, keyspace: BucketId) -> Result
         // The recovery of a bulk transaction may reach no key but the one at which it begins.
         open.extend(spanning.map(|it| ((it.id, it.is_bulk().then_some(key)), Arc::clone(it))));
     }
+    settle(node, open.into_values().collect()).await
+}
+
+async fn settle(node: &Node<impl Env>, open: Vec<Arc<Transaction>>) -> Result<(), Refusal> {
     let cluster = Cluster::own(node);
-    let settling: Vec<_> = open.values().map(|transaction| commit::settle(&cluster, transaction)).collect();
+    let settling: Vec<_> = open.iter().map(|transaction| commit::settle(&cluster, transaction)).collect();
     let ended: Vec<bool> = stream::iter(settling).buffer_unordered(AT_ONCE_MAX).collect().await;
     if ended.contains(&false) { Err(Refusal::Expired) } else { Ok(()) }
 }

@@ -213,6 +213,7 @@ pub async fn change<A: Future<Output = bool>, B: Future<Output = ()>>(
         audit(if node.layout().is_retired(clear.keyspace) { Stage::Done } else { Stage::Unknown }).await;
         cleared?;
     } else if next != *layout {
+        clear::check_created(node, &layout, &next).await.map_err(LayoutRefusal::from)?;
         if next.version() > layout.version() {
             upgrade::prepare_all(node, &layout, next.version()).await.map_err(LayoutRefusal::from)?;
         }

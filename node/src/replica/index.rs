@@ -32,6 +32,11 @@ impl Search {
         Self { spans: Some(vec![span]), walk: Walk::over(part, limit), is_over: false }
     }
 
+    /// A search among all records.
+    pub(crate) fn in_all(part: StoredPart, limit: PageLimit) -> Self {
+        Self { spans: None, walk: Walk::over(part, limit), is_over: false }
+    }
+
     /// A search for the records in some leaves.
     pub(crate) fn in_leaves(Leaves { bucket, partition, leaves }: &Leaves, limit: PageLimit) -> Self {
         let part = (*bucket, *partition);

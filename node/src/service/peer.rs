@@ -71,6 +71,9 @@ pub async fn answer(node: &Node<impl Env>, from: NodeId, request: TaskRequest) -
             Ok(TaskResponse::Done)
         }
         TaskRequest::Release(keyspace) => Box::pin(clear::release(node, keyspace)).await.map(|()| TaskResponse::Done),
+        TaskRequest::Resolve(part, others) => {
+            Box::pin(clear::resolve(node, part, &others)).await.map(|()| TaskResponse::Done)
+        }
         TaskRequest::Store(layout) => layout::store_ahead(node, &layout).await.map(|()| TaskResponse::Done),
         TaskRequest::MarkDirectory(version) => upgrade::mark(node, version).await.map(|()| TaskResponse::Done),
         TaskRequest::Reached => Ok(TaskResponse::Reached(crate::reconfiguration::reachability::reached_by(node))),

@@ -38,7 +38,7 @@ use quorate_protocol::quorum::tally::{Needed, shown_count};
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::StoredPart;
 use quorate_protocol::transaction::votes::Transaction;
-use quorate_protocol::{Body, Defect, Level, OpId, ProtocolVersion, Tick};
+use quorate_protocol::{Body, BucketId, Defect, Level, OpId, ProtocolVersion, Tick};
 use quorate_ring::{NodeId, PreferenceList};
 
 use self::collections::Reader;
@@ -81,7 +81,10 @@ struct Cut {
 pub async fn serve(node: &Node<impl Env>, id: SnapshotId, request: SnapshotRequest) -> Result<SnapshotReply, Failure> {
     node.serves()?;
     match request {
-        SnapshotRequest::Begin { level, hold_micros } => begin(node, id, level, hold_micros.min(HOLD_MICROS_MAX)).await,
+        SnapshotRequest::Begin { level, hold_micros } => begin(node, id, (level, hold_micros), &[]).await,
+        SnapshotRequest::BeginWithout { level, hold_micros, buckets } => {
+            begin(node, id, (level, hold_micros), &buckets).await
+        }
         SnapshotRequest::Read(part, Query::Sums(known)) => {
             renewed(node, id).await?.sums(node, part, known).await.map(SnapshotReply::Sums)
         }
@@ -101,14 +104,16 @@ pub async fn serve(node: &Node<impl Env>, id: SnapshotId, request: SnapshotReque
 async fn begin(
     node: &Node<impl Env>,
     id: SnapshotId,
-    level: Level,
-    hold_micros: u64,
+    (level, hold_micros): (Level, u64),
+    left_out: &[BucketId],
 ) -> Result<SnapshotReply, Failure> {
-    let layout = node.layout();
+    let (layout, hold_micros) = (node.layout(), hold_micros.min(HOLD_MICROS_MAX));
     if layout.version() < ProtocolVersion::V19 {
         return Err(Refusal::Malformed.into());
     }
     let mut quorums = Quorums::new(&layout, level, !node.options().has(Defect::BackupOfMinority));
+    let left_out = BTreeSet::from_iter(left_out.iter().filter_map(|bucket| layout.keyspace(*bucket)));
+    quorums.open.retain(|part, _| !left_out.contains(&part.0));
     let asked = quorums.reachable(|replica| node.is_up(replica))?;
     let freeze = |to| {
         let response = ask(node, to, id, Request::Freeze { epoch: layout.epoch(), hold_micros }, hold_micros);

@@ -12,7 +12,7 @@ use crate::bounded::at_most;
 use crate::membership::layout::Layout;
 use crate::pages::PageId;
 use crate::replica::key::StoredPart;
-use crate::{Body, Level};
+use crate::{Body, BucketId, Level};
 
 /// Most keys or leaves that one query names, and most keys in a replica's page.
 pub const QUERY_LEN_MAX: usize = 4_096;
@@ -38,6 +38,15 @@ pub enum SnapshotRequest {
     Read(StoredPart, Query),
     /// Releases the snapshot.
     End,
+    /// From cluster version 20 on: takes a snapshot that lacks some buckets, and needs none of their replicas.
+    BeginWithout {
+        /// As in `Begin`.
+        level: Level,
+        /// As in `Begin`.
+        hold_micros: u64,
+        /// The buckets.
+        buckets: Vec<BucketId>,
+    },
 }
 
 /// What to read.

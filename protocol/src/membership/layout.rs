@@ -122,6 +122,8 @@ pub struct Layout {
     move_rate: Option<u64>,
     /// Since version 19.
     regions: Regions,
+    /// For a removed bucket, the nodes that had its only copies and did not hear of the removal. Since version 20.
+    uninformed: BTreeMap<BucketId, BTreeSet<NodeId>>,
 }
 
 /// What others must know of a member.

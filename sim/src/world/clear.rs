@@ -3,6 +3,7 @@
 //! Clients write and read one key of the bucket `gone`, which the operator clears, or removes and creates again.
 //! Transactions append their number to its other key, and to both keys of the bucket `kept`. Many lose their
 //! coordinator right after its answer. The history checkers know no clear, so the checks are here.
+//! In some runs one of the two buckets keeps a single copy.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,6 +39,8 @@ const DEADLINE_MICROS: u64 = 2_000_000;
 struct Told {
     /// The step in which the last successful clear began.
     cleared: u64,
+    /// The same for a removal that may have spared replicas. It counts once the bucket is created again.
+    removed: u64,
     clears: usize,
     /// Whether each transaction is committed.
     outcomes: BTreeMap<u64, bool>,
@@ -107,21 +110,27 @@ impl Run {
     /// Clears or removes a bucket, or creates it if there is none.
     fn operate(&mut self, name: &str, step: u64) {
         let (bucket, removes) = (bucket(name), step > 0 && self.random.chance(200));
+        let is_single = [(1, "gone"), (2, "kept")].contains(&(self.world.options.seed % 4, name));
         let change = match self.world.layout().keyspace(bucket.id) {
             Some(keyspace) if keyspace.0 == COUNTED_KEYSPACES => return,
             Some(keyspace) => LayoutChange::Clear(Clear { bucket: bucket.name, keyspace, removes }),
             None => {
                 let copies = self.world.layout().regions().copies.get(&BucketId(0)).cloned();
-                let properties = BucketProperties { replicas: copies.as_ref().map_or(3, Copies::total), ..bucket };
+                let replicas = copies.as_ref().map_or(if is_single { 1 } else { 3 }, Copies::total);
+                let properties = BucketProperties { replicas, ..bucket };
                 BucketSpec { properties, copies, scope: Scope::Cluster }.change(self.world.layout(), true)
             }
         };
         let epoch = self.world.layout().epoch();
         self.spawn(async move |node, told| {
+            let removed = told.borrow().removed;
             let done = layout::change(node, (&change, epoch), async |_, _| true, async |_| ()).await;
-            if done.is_ok() && matches!(change, LayoutChange::Clear(_)) {
-                let told = &mut *told.borrow_mut();
-                (told.cleared, told.clears) = (told.cleared.max(step), told.clears + 1);
+            let told = &mut *told.borrow_mut();
+            match change {
+                _ if done.is_err() => {}
+                LayoutChange::Clear(_) if removes && is_single => told.removed = told.removed.max(step),
+                LayoutChange::Clear(_) => (told.cleared, told.clears) = (told.cleared.max(step), told.clears + 1),
+                _ => told.cleared = told.cleared.max(removed),
             }
         });
     }

@@ -2,7 +2,8 @@
 //!
 //! ```text
 //! version 18:                      origin | epoch | .. | epoch_floor
-//! later:      RESERVED | version | origin | epoch | .. | epoch_floor | rebuilt | keyspaces | move_rate | regions
+//! version 19: RESERVED | version | origin | epoch | .. | epoch_floor | rebuilt | keyspaces | move_rate | regions
+//! later:      the same | uninformed
 //! ```
 //!
 //! Nothing is appended to a layout of 18: a node of 18 would ignore it, and drop it with the next change.
@@ -21,7 +22,7 @@ use crate::ProtocolVersion;
 const RESERVED: u64 = u64::MAX;
 
 /// Most values that the decoder reads.
-const PARTS_MAX: usize = 8;
+const PARTS_MAX: usize = 9;
 
 impl Serialize for Layout {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
@@ -42,13 +43,19 @@ impl Serialize for Layout {
             keyspaces,
             move_rate,
             regions,
+            uninformed,
         } = self;
         let body = (epoch, members, headroom, gone, groups, buckets, is_paused, members_before, access, epoch_floor);
         if *version == ProtocolVersion::V18 {
             (origin, body).serialize(serializer)
         } else {
-            (RESERVED, version, origin, body, rebuilt, keyspaces, move_rate, (regions, ListRegions::of(self)))
-                .serialize(serializer)
+            let regions = (regions, ListRegions::of(self));
+            let all = (RESERVED, version, origin, body, rebuilt, keyspaces, move_rate, regions);
+            if *version == ProtocolVersion::V19 {
+                all.serialize(serializer)
+            } else {
+                (all, uninformed).serialize(serializer)
+            }
         }
     }
 }
@@ -82,6 +89,7 @@ impl<'de> Visitor<'de> for AnyVersion {
         let keyspaces = if is_versioned { next(&mut parts)? } else { Default::default() };
         let move_rate = if is_versioned { next(&mut parts)? } else { None };
         let (regions, lists): (_, ListRegions) = if is_versioned { next(&mut parts)? } else { Default::default() };
+        let uninformed = if version >= ProtocolVersion::V20 { next(&mut parts)? } else { BTreeMap::new() };
         let layout = Layout {
             version,
             origin,
@@ -99,6 +107,7 @@ impl<'de> Visitor<'de> for AnyVersion {
             keyspaces,
             move_rate,
             regions,
+            uninformed,
         };
         lists.add_to(layout).ok_or_else(|| de::Error::custom("a layout has regions that do not fit its replicas"))
     }

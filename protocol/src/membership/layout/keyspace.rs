@@ -20,7 +20,7 @@ use quorate_ring::NodeId;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use super::{BUCKETS_MAX, BucketRefusal, Buckets, Group, Layout, LayoutRefusal};
+use super::{BUCKETS_MAX, BucketRefusal, Buckets, Layout, LayoutRefusal, Placed};
 use crate::quorum::tally::Needed;
 use crate::{BucketId, BucketName, BucketProperties, ProtocolVersion};
 
@@ -47,7 +47,7 @@ pub enum ClearRefusal {
     /// Too few replicas of some partition have resolved their transactions. The bucket keeps its keys.
     #[error(
         "no key was deleted: too few replicas of some partition have answered, and {node} has not. Start the nodes \
-         that are down, then try again"
+         that are down, then try again; for a disk that is gone for good, see `quorate node recover`"
     )]
     NotBegun {
         /// One of those replicas.
@@ -60,6 +60,15 @@ pub enum ClearRefusal {
     )]
     NotConfirmed {
         /// One of those replicas.
+        node: NodeId,
+    },
+    /// A node would take writes for the removed bucket of this name. Nothing was created. Since version 20.
+    #[error(
+        "{node} may still serve the removed bucket of this name, and its writes would be lost. Start {node} or give it \
+         up as lost, or choose another name"
+    )]
+    StillServed {
+        /// A node that had the only copy of some keys.
         node: NodeId,
     },
 }
@@ -128,24 +137,37 @@ impl Layout {
         self.keyspaces.removed.iter().rev().find(|name| name.id() == bucket)
     }
 
-    /// A replica of a partition in which the nodes that have not `answered` are a majority. During a move the old
-    /// replicas count: they have all that was acknowledged, and every operation needs a majority of them.
-    pub fn silent_majority(&self, answered: &BTreeSet<NodeId>) -> Option<NodeId> {
-        self.iter().filter(|(group, _)| self.is_used(*group)).find_map(|(_, placed)| {
+    /// A replica of a keyspace's partition in which the nodes that have not `answered` are a majority. During a move the
+    /// old replicas count: they have all that was acknowledged, and every operation needs a majority of them.
+    pub fn silent_majority(&self, keyspace: BucketId, answered: &BTreeSet<NodeId>) -> Option<NodeId> {
+        self.placements(keyspace).find_map(|placed| {
             let is_silent = |node| !answered.contains(&node) || placed.refilling.contains(&node);
             let old = placed.homes.old();
             old.iter().find(|node| is_silent(*node)).filter(|_| Needed::majority(&old).is_met(&old, is_silent))
         })
     }
 
-    /// The same for a majority within one region, in the partitions of one keyspace. It would go on taking writes at
-    /// `local_quorum`.
+    fn placements(&self, keyspace: BucketId) -> impl Iterator<Item = &Placed> {
+        self.partitions().iter().filter_map(move |partition| self.of_part((keyspace, partition)))
+    }
+
+    /// The nodes that a removal can do without: each has the only copy of some keys, and has not `answered`. What they
+    /// still take goes with the bucket, as was asked.
+    pub fn spared(&self, clear: &Clear, answered: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+        let all = || self.placements(clear.keyspace).map(|placed| placed.homes.old());
+        let may_spare = clear.removes && self.version >= ProtocolVersion::V20 && all().all(|old| old.len() == 1);
+        all().map(|old| old.as_slice()[0]).filter(|node| may_spare && !answered.contains(node)).collect()
+    }
+
+    /// The members that were [spared](Self::spared) when this bucket was removed. They must answer before it is created
+    /// again.
+    pub fn uninformed(&self, bucket: BucketId) -> impl Iterator<Item = NodeId> {
+        self.uninformed.get(&bucket).into_iter().flatten().copied().filter(|node| !self.is_given_up(*node))
+    }
+
+    /// Like [`Self::silent_majority`], within one region. That would go on taking writes at `local_quorum`.
     pub fn silent_region(&self, keyspace: BucketId, answered: &BTreeSet<NodeId>) -> Option<NodeId> {
-        // The groups of a retired keyspace may be gone, so those of all buckets count.
-        let own = self.bucket_in(keyspace);
-        let counts =
-            |group: Group| own.map_or_else(|| self.is_used(group), |it| self.group(it, group.partition) == group);
-        self.iter().filter(|(group, _)| counts(*group)).find_map(|(_, placed)| {
+        self.placements(keyspace).find_map(|placed| {
             let old = placed.homes.old();
             old.regions().find_map(|region| {
                 let [local, _] = old.in_region(region);
@@ -180,7 +202,7 @@ impl Layout {
 
     /// The second step of a clear: its keyspace is retired. None unless it is closing.
     #[must_use]
-    pub fn cleared(&self, clear: &Clear, horizon_ms: u64) -> Option<Self> {
+    pub fn cleared(&self, clear: &Clear, horizon_ms: u64, spared: BTreeSet<NodeId>) -> Option<Self> {
         let bucket = self.bucket_in(clear.keyspace).filter(|_| self.is_closing(clear.keyspace))?;
         let mut next = self.reopened()?;
         let keyspaces = &mut next.keyspaces;
@@ -192,6 +214,8 @@ impl Layout {
         if clear.removes {
             keyspaces.removed.push_back(bucket.name.clone());
             keyspaces.removed.drain(..keyspaces.removed.len().saturating_sub(BUCKETS_MAX));
+            next.uninformed.retain(|id, _| self.removed_name(*id).is_some());
+            next.uninformed.extend((!spared.is_empty()).then_some((bucket.id, spared)));
             next.buckets.remove(&bucket.id);
             next.regions.copies.remove(&bucket.id);
             next.regions.scopes.remove(&bucket.id);
@@ -205,6 +229,7 @@ impl Layout {
 
     /// Gives a new or cleared bucket a keyspace that was never used.
     pub(super) fn begin_keyspace(&mut self, bucket: BucketId) {
+        self.uninformed.remove(&bucket);
         if self.keyspaces.retired.is_empty() {
             return;
         }
@@ -240,8 +265,8 @@ mod tests {
         for removes in [true, false, false, true, true, false] {
             let clear = Clear { bucket: carts.name.clone(), keyspace: layout.keyspace_of(&carts), removes };
             assert_eq!(old.closed(&clear), Err(ClearRefusal::NotFinalized.into()));
-            assert_eq!(layout.cleared(&clear, 7), None, "it is not closing");
-            layout = layout.closed(&clear).expect("it exists").cleared(&clear, 7).expect("it is closing");
+            assert_eq!(layout.cleared(&clear, 7, [].into()), None, "it is not closing");
+            layout = layout.closed(&clear).expect("it exists").cleared(&clear, 7, [].into()).expect("it is closing");
             assert_eq!(layout.keyspace(carts.id).is_none(), removes);
             layout = layout.changed(&LayoutChange::CreateBucket(carts.clone())).expect("it is new, or the same");
             assert_eq!(layout.closed(&clear).as_ref(), Ok(&layout));
