@@ -21,6 +21,8 @@ pub struct Redis {
     pub buckets: Vec<BucketName>,
     /// `redis.redeliver`: the lists whose entries `BLPOP` and `BRPOP` deliver at least once.
     pub redeliver: Vec<String>,
+    /// `redis.eventual_deletes`: whether deletes and expiry do without consensus at `local_quorum` and weak levels.
+    pub eventual_deletes: bool,
 }
 
 /// The door for HTTP, with the console. Section `[http]`.
@@ -54,8 +56,9 @@ impl Redis {
             .check(|all: &Vec<String>| all.iter().try_for_each(|it| names_list(it)))
             .or_unset("no lists")
             .unwrap_or_default();
+        let eventual_deletes = table.key("eventual_deletes").or(false);
         table.finish();
-        Self { listeners, buckets, redeliver }
+        Self { listeners, buckets, redeliver, eventual_deletes }
     }
 }
 

@@ -114,6 +114,7 @@ fn every_line_says_who_decided_it() {
     # listeners is not set: no further ones  # default
     buckets = ["default", "redis-1", .., "redis-15"]  # default
     # redeliver is not set: no lists         # default
+    eventual_deletes = false                 # default
 
     [http]
     # address is not set: not served         # default

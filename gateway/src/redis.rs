@@ -30,6 +30,7 @@ mod connections;
 mod databases;
 mod draft;
 mod entry_scan;
+mod eventual;
 mod expiry;
 mod extension;
 mod float;

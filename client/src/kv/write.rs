@@ -34,12 +34,22 @@ pub struct Write {
     /// An edit to apply instead of writing `body`.
     command: Option<Command>,
     batch_sent_at: Option<Tick>,
+    removes_expired: bool,
 }
 
 impl Write {
     pub(crate) fn new(target: Target, body: Body) -> Self {
         let verb = if body.value().is_some() { Verb::Put } else { Verb::Delete };
-        Self { target, verb, body, ttl: None, context: WriteContext::Blind, command: None, batch_sent_at: None }
+        Self {
+            target,
+            verb,
+            body,
+            ttl: None,
+            context: WriteContext::Blind,
+            command: None,
+            batch_sent_at: None,
+            removes_expired: true,
+        }
     }
 
     pub(crate) fn edit(target: Target, command: Command) -> Self {
@@ -91,6 +101,13 @@ impl Write {
         self
     }
 
+    /// An eventual command on an expired collection fails with [`Inapplicable::Expired`]. Otherwise the client repeats
+    /// it at `linearizable`.
+    pub fn unless_expired(mut self) -> Self {
+        self.removes_expired = false;
+        self
+    }
+
     /// Makes the session see this write.
     pub fn session(mut self, session: &Session) -> Self {
         self.target.settings.session = Some(session.clone());
@@ -113,7 +130,7 @@ impl Write {
     }
 
     async fn run(self) -> Result<Written, Error> {
-        let again = self.command.is_some().then(|| Box::new(self.clone()));
+        let again = (self.command.is_some() && self.removes_expired).then(|| Box::new(self.clone()));
         let sent = self.send().await;
         // Only Paxos may expire a collection: the coordinator may have missed a later expiry.
         let has_expired = |error: &Error| {
@@ -127,7 +144,7 @@ impl Write {
     }
 
     async fn send(self) -> Result<Written, Error> {
-        let Self { mut target, verb, body, ttl, context, command, batch_sent_at } = self;
+        let Self { mut target, verb, body, ttl, context, command, batch_sent_at, .. } = self;
         let mut budget = target.inner.clock.budget(target.settings.deadline);
         budget.batch_sent_at = batch_sent_at;
         let checked = body.value().map_or(Ok(()), check_value).and_then(|()| ttl.map(ttl_ms).transpose());

@@ -7,20 +7,19 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_client::{
     Body, Bucket, BucketProperties, Client, ClientId, Command, Counter, Error, Inapplicable, Kind, Level, OpId, Reason,
-    ScopedLevel, Sibling, Write,
+    ScopedLevel, Sibling, Write, Written,
 };
 use quorate_protocol::ProtocolVersion;
 use quorate_protocol::admission::users::Principal;
 use quorate_protocol::api::bucket::Counts;
 use quorate_protocol::api::failure::Excess;
 use quorate_protocol::api::validate::check_commands;
-use quorate_protocol::replica::record::WriteMode;
 use quorate_server::{ConnectionSlot, Reservation, Unread};
 
 use super::cell::{Cell, Edit, Step};
 use super::collections::{Planned, number};
 use super::reads::{Asked, Rest};
-use super::reply::{Answer, NO_INTEGER, OK, Refusal, Reply, integer};
+use super::reply::{Answer, NO_INTEGER, OK, Refusal, Reply};
 use super::shared::Blind;
 use super::strings::amount;
 use super::trial::{newest, peek};
@@ -53,7 +52,7 @@ pub(super) enum Does {
     Append,
     /// Changes a collection, which nodes do at any level. If the arguments make no such change, it only reads.
     Edit(fn(&[Bytes]) -> Planned),
-    /// Writes. At a weak level, an eventual read suffices if the key holds a collection or a merging counter.
+    /// Deletes, or changes the expiry. That may need [no consensus](super::eventual).
     Merge,
     /// Reads entries in steps that depend on each other. That is a transaction.
     Search,
@@ -267,6 +266,11 @@ impl Keys {
     }
 
     async fn edit(&self, key: &Bytes, edit: Edit) -> Answer {
+        if self.has_eventual_deletes()
+            && let Some(reply) = Box::pin(self.edit_eventually(key, &edit)).await?
+        {
+            return Ok(reply);
+        }
         let (answer, is_linearizable) = send(&self.bucket_for(Some(key)), key, edit).await?;
         if is_linearizable {
             self.gateway.recent.note(key);
@@ -274,34 +278,8 @@ impl Keys {
         answer
     }
 
-    fn merges_counts(&self) -> bool {
+    pub(super) fn merges_counts(&self) -> bool {
         self.gateway.rule(self.bucket.name(), |rules| rules.counts) == Some(Counts::Merge)
-    }
-
-    /// See [`Does::Merge`]. None if it has to be linearizable.
-    async fn merge(&self, step: Step, key: &Bytes, args: &[Bytes]) -> Result<Option<Reply>, Refusal> {
-        let rules = self.gateway.rule(self.bucket.name(), |rules| {
-            (
-                self.level.map_or(rules.level, ScopedLevel::base),
-                rules.blind_writes && rules.write_mode == WriteMode::Mixed,
-            )
-        });
-        let Some((level, true)) = rules.filter(|(level, _)| !level.is_strict()) else { return Ok(None) };
-        let level = if level == Level::Any { Level::One } else { level };
-        let read = self.bucket.query(key, Vec::new()).level(level).await?.read;
-        let mut cell = self.gateway.cell(self.bucket.name(), read.siblings())?;
-        let is_count = self.merges_counts() && cell.value().is_ok_and(|it| it.is_some_and(|it| integer(&it).is_ok()));
-        let is_collection = cell.kind().is_some();
-        let reply = step(&mut cell, args)?;
-        drop(read);
-        let _reservation = self.gateway.reserve_memory(cell.bytes() + reply.bytes())?;
-        match (cell.exists(), cell.commands().as_deref()) {
-            (_, Some([])) if is_collection => {}
-            (_, Some([command])) => _ = self.bucket.edit(key, command.clone()).await?,
-            (false, _) if is_collection || is_count => _ = self.bucket.delete(key).await?,
-            _ => return Ok(None),
-        }
-        Ok(Some(reply))
     }
 }
 
@@ -322,15 +300,23 @@ pub(super) async fn send_as(
     Edit(command, reply): Edit,
     retried: Option<OpId>,
 ) -> Result<(Answer, bool), Error> {
-    let is_plain = command.kind().is_none();
-    let error = match retried.into_iter().fold(bucket.edit(key, command), Write::op_id).await {
+    answer_of(command.kind(), reply, retried.into_iter().fold(bucket.edit(key, command), Write::op_id).await)
+}
+
+/// What [`send`] returns for a command on this kind of collection.
+pub(super) fn answer_of(
+    kind: Option<Kind>,
+    reply: fn(Bytes) -> Reply,
+    written: Result<Written, Error>,
+) -> Result<(Answer, bool), Error> {
+    let error = match written {
         Ok(written) => {
             return Ok((Ok(reply(written.result().cloned().unwrap_or_default())), written.token().is_some()));
         }
         Err(error) => error,
     };
     match error.reason().filter(|_| is_inapplicable(&error)) {
-        Some(Reason::Inapplicable { why: Inapplicable::NotANumber }) if is_plain => Ok((Err(NO_INTEGER), false)),
+        Some(Reason::Inapplicable { why: Inapplicable::NotANumber }) if kind.is_none() => Ok((Err(NO_INTEGER), false)),
         Some(Reason::Inapplicable { why }) => Ok((Err((*why).into()), false)),
         _ => Err(error),
     }

@@ -259,7 +259,10 @@ impl<'a> Editor<'a> {
         }
         let found = self.content.kind();
         let is_expected = |kind: Option<Kind>| match command {
-            Command::Expire(_) => kind.is_some() || self.writer.is_paxos(),
+            // A renewal puts the sum of the counts, which only Paxos knows.
+            Command::Expire(_) => {
+                kind.is_some() || self.writer.is_paxos() || !self.content.places.0.contains_key(&Place::Value)
+            }
             Command::Delete => true,
             _ => kind == command.kind(),
         };

@@ -317,3 +317,21 @@ proptest! {
         prop_assert!(cluster.held[0].known().ahead.is_empty());
     }
 }
+
+/// All sequences of six steps at two replicas: a put, a new expiry, or the arrival of the other's last delta.
+#[test]
+fn an_eventual_expiry_never_makes_an_older_string_the_newest() {
+    for schedule in 0..6_usize.pow(6) {
+        let (mut cluster, mut sent, mut last) = (Cluster::default(), <[Siblings; 2]>::default(), None);
+        for step in 0..6 {
+            let choice = schedule / 6_usize.pow(step) % 6;
+            let node = choice % 2;
+            match choice / 2 {
+                0 => sent[node] = cluster.write(node, &Body::Value(last.insert(step.to_string()).clone().into())),
+                1 => sent[node] = cluster.run(node, Command::Expire(Some(1_000 + u64::from(step)))),
+                _ => cluster.held[node] = cluster.held[node].clone().merged(&sent[1 - node]),
+            }
+        }
+        assert_eq!(cluster.heal().pop(), last, "schedule {schedule}");
+    }
+}
