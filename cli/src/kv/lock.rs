@@ -84,6 +84,8 @@ pub(crate) async fn lock(command: LockCommand, globals: &Globals) -> Result<Exit
     let name = text::key(&command.name, false).map_err(CliError::usage)?;
     let client = connect(globals, None).await?;
     let lock = client.bucket(command.bucket.as_str()).lock(&name).ttl(command.ttl).holder(holder());
+    let lock =
+        lock.on_outage(|error| output::note(format_args!("warning: cannot know whether the lock is free: {error}")));
     let lease =
         command.wait.into_iter().fold(lock, quorate_client::Lock::wait_at_most).await.map_err(|error| match error {
             LockError::Operation(source) if source.outcome() == Outcome::Unknown => {

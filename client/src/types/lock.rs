@@ -41,6 +41,7 @@ use crate::kv::change::{Cas, Expect};
 use crate::kv::key_text::KeyText;
 use crate::kv::token::Token;
 use crate::kv::value::IntoBytes;
+use crate::kv::watch::outage::OUTAGE_AFTER;
 
 /// How long a lock is held without renewal, by default.
 const TTL: Duration = Duration::from_secs(10);
@@ -61,6 +62,7 @@ pub struct Lock {
     holder: Bytes,
     ttl: Duration,
     wait: Option<Duration>,
+    on_outage: fn(&Error),
 }
 
 /// A lock was not taken.
@@ -90,7 +92,8 @@ pub enum LockError {
 impl Lock {
     pub(crate) fn new(bucket: Bucket, name: Bytes) -> Self {
         let holder = Bytes::from(bucket.inner.client().to_string());
-        Self { bucket: bucket.level(Level::Linearizable), name, permits: None, holder, ttl: TTL, wait: None }
+        let on_outage = |error: &Error| tracing::warn!(%error, "cannot know whether a lock is free; still waiting");
+        Self { bucket: bucket.level(Level::Linearizable), name, permits: None, holder, ttl: TTL, wait: None, on_outage }
     }
 
     /// How long the lock lasts without renewal, and so how long a dead holder can block it. The holder renews it three
@@ -119,12 +122,18 @@ impl Lock {
         self
     }
 
+    /// Is called once the lock could not be read for five seconds. After thirty the wait fails.
+    pub fn on_outage(mut self, report: fn(&Error)) -> Self {
+        self.on_outage = report;
+        self
+    }
+
     async fn run(self) -> Result<Lease, LockError> {
         let names = self.names();
         let end = self.wait.and_then(|wait| Instant::now().checked_add(wait));
         let mut pause = POLL_PAUSE.0;
         // When a node last answered.
-        let mut heard = None;
+        let (mut heard, mut reported) = (None, None);
         loop {
             let first = rand::rng().random_range(0..names.len());
             let (mut taken, mut left) = (None, POLL_PAUSE.1);
@@ -133,8 +142,13 @@ impl Lock {
                     Err(LockError::Operation(error))
                         if error.is_retryable()
                             && error.outcome() == Outcome::NotApplied
-                            && heard.is_some_and(|heard: Instant| heard.elapsed() < SILENT_MAX) =>
+                            && heard.is_some_and(|heard: Instant| heard.elapsed() < SILENT_MAX)
+                            && end.is_none_or(|end| Instant::now() < end) =>
                     {
+                        if reported != heard && heard.is_some_and(|heard| heard.elapsed() >= OUTAGE_AFTER) {
+                            reported = heard;
+                            (self.on_outage)(&error);
+                        }
                         continue;
                     }
                     acquired => acquired?,

@@ -51,6 +51,15 @@ def test_all_that_wait_notice_a_silent_majority(shop):
         watch("up to date again"), follow("second")
 
 
+def test_a_wait_for_a_lock_reports_an_outage(shop):
+    shop.do("put job someone --ttl 1h --level linearizable")
+    reads = 'quorate_requests_total{op="get",level="linearizable"'
+    with running(shop, "lock job -- true") as lock:
+        eventually(lambda: sum(shop.metric(reads, node) for node in (1, 2, 3)) > 2)
+        with shop.paused(2), shop.paused(3):
+            lock("cannot know whether the lock is free")
+
+
 def test_a_gateway_takes_more_watches_than_one_client(shop):
     with contextlib.ExitStack() as stack:
         for number in range(520):
