@@ -14,8 +14,9 @@ use crate::error::CliError;
 /// Where a local demo cluster listens when these ports are free.
 pub(crate) const CLUSTER_DEFAULT: &str = "127.0.0.1:7400,127.0.0.1:7401,127.0.0.1:7402";
 
-/// Longest wait for one seed: a cluster that answers at all does so in less.
-const CONNECT_TIMEOUT_MAX: Duration = Duration::from_millis(500);
+/// The wait for one seed is a tenth of `--timeout`, within these bounds.
+const CONNECT_TIMEOUT_MIN: Duration = Duration::from_millis(500);
+const CONNECT_TIMEOUT_MAX: Duration = Duration::from_secs(2);
 
 /// How results are printed to stdout.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -119,7 +120,8 @@ pub(crate) fn client(globals: &Globals) -> Result<ClientBuilder, CliError> {
     // A load or a restore may saturate a node until it seems stalled. Hedges would then store values twice.
     let mut builder = logged_in(globals)?.seeds(&globals.seeds()).hedging(false);
     if let Some(timeout) = globals.timeout {
-        builder = builder.deadline(timeout).connect_timeout(timeout.min(CONNECT_TIMEOUT_MAX));
+        let connect_timeout = (timeout / 10).clamp(CONNECT_TIMEOUT_MIN, CONNECT_TIMEOUT_MAX).min(timeout);
+        builder = builder.deadline(timeout).connect_timeout(connect_timeout);
     }
     Ok(globals.region().into_iter().fold(builder, ClientBuilder::region))
 }
