@@ -522,6 +522,7 @@ fn the_bytes_of_version_19_are_frozen() {
 
 #[test]
 fn the_bytes_of_version_20_are_frozen() {
+    use quorate_protocol::api::snapshot::SnapshotRequest;
     use quorate_protocol::ids::Series;
     use quorate_protocol::quorum::announce::{Announcement, Recalled};
 
@@ -532,6 +533,11 @@ fn the_bytes_of_version_20_are_frozen() {
     let dots = [Series::MAJORITY, Series::COMMANDS, Series::EACH_REGION, Series::of_region(2)]
         .map(|series| Dot { actor: Actor::Node { node: NodeId(2), epoch: KeyEpoch(300).in_series(series) }, n: 7 });
     line(lines, "dots of each series", &dots);
+    line(lines, "provisional key epoch", &KeyEpoch::provisional(300));
+    line(lines, "still served", &ClearRefusal::StillServed { node: NodeId(2) });
+    let buckets = vec![BucketId(300)];
+    line(lines, "resolve", &TaskRequest::Resolve((BucketId(1), PartitionId(2)), buckets.clone()));
+    line(lines, "snapshot without", &SnapshotRequest::BeginWithout { level: Level::All, hold_micros: 300, buckets });
     let (op, dot, context) = (op(), dots[0], Context::from_iter([dot(), dots[1]]));
     let write = Announcement { op, dot, context, begins_within_micros: 300, is_retry: true, needs_values: false };
     line(lines, "announce", &ReplicaRequest::Announce { epoch: RingEpoch(1), write: Box::new(write) });

@@ -220,7 +220,9 @@ impl Client {
         let number = self.count;
         let wall = self.now_ms(env.now);
         // What is done to look after the run itself, which names a node or its own client, is to stay.
-        if env.options.has_expiry() && self.id <= env.options.clients && env.via.is_empty() {
+        let is_of_workload = self.id <= env.options.clients && env.via.is_empty();
+        // This may make a change of it, which must not pass an unsettled one.
+        if env.options.has_expiry() && is_of_workload && self.unknown_writes.to_settle(&intent.key).is_none() {
             self.let_expire(&mut intent, env.options, wall);
         }
         let op = match &intent.what {

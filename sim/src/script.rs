@@ -23,6 +23,7 @@
 //! - `cut n1 -> n2`, `partition n1 | n2 n3`, `heal`: loses what is sent between them; ends all of that.
 //! - `crash n1`, `crash n1 on-write`, `crash n1 on-proposal`, `stop n1`, `restart n1`: kills a process, now, right
 //!   after its next write, or when it is about to send a state to be accepted; stops it; starts it.
+//! - `restart-untrusted n1`: starts it, and does not spare it the identity check.
 //! - `pause n1`, `resume n1`: lets a process stand still, and go on.
 //! - `fill n1`, `free n1`, `lose-disk n1`: its disk has no room; has room again, which it notices at its next
 //!   heartbeat; is replaced by an empty one.
@@ -178,6 +179,10 @@ impl Play {
                 }
                 self.look();
             }
+            Command::StartUntrusted(node) => self.inflict(Fault::Start(node))?,
+            Command::Inflict(Fault::Start(node)) => {
+                self.inflict(Fault::Start(node)).map(|()| self.world.node(node).trust())?
+            }
             Command::Inflict(fault) => self.inflict(fault)?,
             Command::Show => return Ok(self.show()),
             Command::Judge { at_rest } => return Ok(self.judge(at_rest)),
@@ -322,9 +327,6 @@ impl Play {
         }
         if !self.world.inflict(Episode::default(), &fault) {
             return Err(Mistake::NotNow { fault });
-        }
-        if let Fault::Start(node) = fault {
-            self.world.nodes.value_mut(&node).expect("nodes stay").trust();
         }
         Ok(())
     }

@@ -68,7 +68,8 @@ pub(super) async fn run(archive: &Archive, how: &How, globals: &Globals) -> Resu
 }
 
 async fn make(archive: &Archive, how: &How, globals: &Globals) -> Result<Manifest, CliError> {
-    let (node, layout) = newest(&operator(globals).await?).await?;
+    let manager = operator(globals).await?;
+    let (node, layout) = newest(&manager).await?;
     if layout.access().users.is_empty() {
         return Err(BackupError::NoAdmin.into());
     }
@@ -96,7 +97,9 @@ async fn make(archive: &Archive, how: &How, globals: &Globals) -> Result<Manifes
         scanned
     } else {
         let draft = archive.draft(number).await?.filter(|draft| !how.full || draft.needs().is_empty());
-        let made = by_snapshots(archive, (&client, node), number, draft.into_iter().chain(base).collect(), how).await;
+        let made =
+            by_snapshots(archive, (&client, &manager, node), number, draft.into_iter().chain(base).collect(), how)
+                .await;
         if matches!(made, Err(Interrupted::Archive(BackupError::Damaged { .. } | BackupError::DamagedIndex { .. }))) {
             archive.remove_draft(number).await;
         }
@@ -156,7 +159,7 @@ async fn by_scan(
 /// Builds on the first of `bases` that is of this cluster.
 async fn by_snapshots(
     archive: &Archive,
-    (client, mut node): (&Client, NodeId),
+    (client, manager, mut node): (&Client, &Client, NodeId),
     number: u32,
     mut bases: Vec<Manifest>,
     how: &How,
@@ -182,7 +185,7 @@ async fn by_snapshots(
                 }
             }
             Err(Interrupted::Cluster(error)) if error.is_retryable() && missing.is_empty() => {
-                (missing, failures) = (unavailable_buckets(client).await.ok_or(error)?, 0);
+                (missing, failures) = (unavailable_buckets(manager).await.ok_or(error)?, 0);
             }
             Err(error) => return Err(error),
         }

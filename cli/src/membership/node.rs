@@ -16,7 +16,7 @@ use quorate_client::{Client, ClientBuilder};
 use quorate_config::{Address, Config};
 use quorate_protocol::ProtocolVersion;
 use quorate_protocol::membership::layout::{
-    Layout, LayoutChange, LayoutRefusal, MemberChange, MemberRefusal, Membership, RECOVERY_JUMP_MIN, Rebuild, Site,
+    Layout, LayoutChange, MemberChange, MemberRefusal, Membership, RECOVERY_JUMP_MIN, Rebuild, Site,
 };
 use quorate_protocol::replica::Refusal;
 use quorate_ring::{NodeId, Weight, Zone};
@@ -298,9 +298,7 @@ async fn readmit(client: &Client, node: NodeId, secret: &Secret, output: Output)
     let rebuild = |layout: &Layout| {
         let address = layout.members().get(&node).map(|site| site.address.clone()).unwrap_or_default();
         match layout.is_going(node) && layout.is_given_up(node) {
-            true if layout.version() < ProtocolVersion::V20 => {
-                Err(LayoutRefusal::from(MemberRefusal::WasMember { node }).into())
-            }
+            true if layout.version() < ProtocolVersion::V20 => Err(MemberRefusal::WasMember { node }.into()),
             true => Ok(LayoutChange::Rebuild(Rebuild { node, address, claim: rand::random() })),
             // It needs nothing, and this changes nothing.
             false => Ok(LayoutChange::Pause(layout.is_paused())),

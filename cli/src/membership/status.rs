@@ -457,6 +457,7 @@ mod tests {
             hint_dropped_ms: None,
         };
         NodeFields {
+            provisional: false,
             version: "0.1.0".to_owned(),
             boot: 2,
             uptime_seconds: 3_700,

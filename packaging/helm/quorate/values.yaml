@@ -8,7 +8,7 @@ imagePullSecrets: []
 # How many pods there are. Each is one node. Before you lower it, run `quorate node remove` for the last pods.
 nodes: 3
 
-# Pod NAME-3 is node n3. A removed id cannot be used again, so a pod that comes back needs another one: {"3": n103}.
+# Pod NAME-3 is node n3. This gives a pod another id: {"3": n103}.
 nodeIds: {}
 
 tls:

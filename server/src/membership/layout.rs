@@ -9,7 +9,7 @@ use quorate_node::service::guard::needs_secret;
 use quorate_node::service::peer;
 use quorate_protocol::ProtocolVersion;
 use quorate_protocol::api::failure::Reason;
-use quorate_protocol::membership::layout::{BucketSpec, Layout, LayoutRefusal, possible};
+use quorate_protocol::membership::layout::{BucketSpec, ClearRefusal, Layout, LayoutRefusal, possible};
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::StoredPart;
 use quorate_ring::{NodeId, PlacementError, RingEpoch};
@@ -84,6 +84,11 @@ pub(crate) async fn change(
         None => Err(NotChanged::Disagreed { why: Reason::ShuttingDown.to_string() }),
         // Such a caller could not decode it.
         Some(Err(NotChanged::Refused(LayoutRefusal::Region(why)))) if version < ProtocolVersion::V19 => {
+            Err(NotChanged::Disagreed { why: why.to_string() })
+        }
+        Some(Err(NotChanged::Refused(LayoutRefusal::Clear(why @ ClearRefusal::StillServed { .. }))))
+            if version < ProtocolVersion::V20 =>
+        {
             Err(NotChanged::Disagreed { why: why.to_string() })
         }
         Some(changed) => changed,

@@ -47,6 +47,8 @@ pub(super) enum Command {
     Hold(Address, Address),
     Deliver(Address, Address),
     Inflict(Fault),
+    /// A start with the whole identity check.
+    StartUntrusted(NodeId),
     Show,
     Judge {
         at_rest: bool,
@@ -162,6 +164,7 @@ impl FromStr for Command {
                 Self::Show
             }
             "judge" => Self::Judge { at_rest: words.flag("at-rest") },
+            "restart-untrusted" => Self::StartUntrusted(words.node()?),
             _ => Self::Inflict(words.fault(name)?),
         };
         words.end()?;

@@ -33,12 +33,11 @@ def test_one_message_leads_to_the_next_until_a_lost_node_is_replaced(tmp_path):
         shop.start(3, "--auto")
         shop.logs(3, "is no member any more")
         shop.move_away(3)
-        shop.does_not_start(3, "nobody can take part under this id again", "--auto")
-        assert says(shop.log(3), "was a member before") or says(shop.log(3), "was given up as lost: nobody")
+        shop.does_not_start(3, "it can return only with --auto", "--init", "--join", shop.address(1))
         assert says(shop.log(3), "the cluster does not let this node in")
-        shop.join(5)
+        shop.join(3)
         kill(shop, 2)
-        shop.do("node replace n2 --with n5 --yes")
+        shop.do("node replace n2 --with n3 --yes")
 
 
 def test_a_node_with_the_only_copy_is_neither_rebuilt_nor_given_up(tmp_path):
@@ -47,7 +46,7 @@ def test_a_node_with_the_only_copy_is_neither_rebuilt_nor_given_up(tmp_path):
         kill(shop, 3)
         disk = shop.move_away(3)
         shop.start(3, "--auto")
-        shop.logs(3, "cannot be rebuilt: without its copies")
+        shop.logs(3, "had the only copy of some keys")
         for line in "node remove n3 --lost --yes", "node replace n3 --with n4 --yes":
             shop.refuses(line, "most copies of some keys would be lost")
         shop.refuses("node recover --accept-data-loss", "bucket single: .. no copy is left")
@@ -77,9 +76,8 @@ def test_recover_goes_on_from_one_disk_of_three(tmp_path):
         shop.rebuild(3)
         shop.logs(3, "quorate node recover")
         shop.do(f"{RECOVER} --lost n2 --lost n3")
-        assert shop.ended(3) != 0 and says(shop.log(3), "give the new node another one")
+        shop.until_ready()
         shop.join(4)
-        shop.join(5)
 
 
 def test_a_node_alone_gets_company_before_it_leaves(tmp_path):

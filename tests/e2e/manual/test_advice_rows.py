@@ -13,6 +13,7 @@ from pages import ROOT, read
 MEMBERS, PLACES = "tests/e2e/manual/test_advice_members.py", "tests/e2e/storage/test_backup_places.py"
 UNKNOWN, VALUES = "tests/e2e/consistency/test_unknown.py", "client/tests/client/values.rs"
 IN_PART = "tests/e2e/storage/test_backup_instant.py::test_a_bucket_or_prefix_is_restored_into_the_running_cluster"
+LOST_COPY = "tests/e2e/operations/test_availability.py::test_a_lost_copy_concerns_only_its_bucket"
 # Rows that another test provokes and cures.
 ELSEWHERE = {
     "the node no longer keeps the version": (
@@ -36,6 +37,12 @@ ELSEWHERE = {
         "tests/e2e/storage/test_backup_guards.py::test_a_restore_overwrites_only_when_told_to"
     ),
     "so it is not retired": "tests/e2e/storage/test_backup_guards.py::test_no_cluster_displaces_the_backups_of_another",
+    "has no keys of": LOST_COPY,
+    "may still serve the removed bucket": LOST_COPY,
+    "cannot be rebuilt: without its copies": (
+        "protocol/src/membership/layout/rebuild.rs"
+        "::a_node_is_not_rebuilt_where_that_could_lose_acknowledged_writes_or_is_a_mistake"
+    ),
     "the backup has no keys in": IN_PART,
     "name another target with --into": IN_PART,
     "somebody else has made backup": (

@@ -345,7 +345,7 @@ def test_scaling_up_down_and_up_again_restarts_no_pod(shop):
     shop.shell(down)
     assert shop.uids() == before
     shop.shell(up_again)
-    assert set(shop.members()) == {"n0", "n1", "n2", "n103"}
+    assert set(shop.members()) == {"n0", "n1", "n2", "n3"}
     assert shop.shell("kubectl exec quorate-3 -- quorate get greeting") == "hello"
     assert before.items() < shop.uids().items()
 
