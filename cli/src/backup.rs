@@ -154,7 +154,7 @@ enum BackupError {
     NotRetired(u32),
     #[error("{0}: say with --backup which one is to replace the data; nothing was changed")]
     Unclear(String),
-    #[error("{0}. It has all other buckets. For these, start their nodes and back up again, or use an earlier backup")]
+    #[error("{0}. It has all other buckets. To restore those, name it with --backup; for these, name an earlier one")]
     Partial(String),
     #[error("after the restore the cluster holds other values than the backup: has somebody else written to it?")]
     Differs,
@@ -227,10 +227,12 @@ pub(crate) async fn run(command: &BackupCommand, globals: &Globals) -> Result<Ex
             if which.backup.is_none() {
                 check_choice(&archive, &manifest, extract.replace || mode.overwrite).await?;
             }
+            let misses_some =
+                extract.bucket.as_ref().map_or(which.backup.is_none(), |it| manifest.missing.contains(it));
+            if let Some(lack) = manifest.lack().filter(|_| misses_some) {
+                return Err(BackupError::Partial(lack).into());
+            }
             if let Some(bucket) = &extract.bucket {
-                if let Some(lack) = manifest.lack().filter(|_| manifest.missing.contains(bucket)) {
-                    return Err(BackupError::Partial(lack).into());
-                }
                 let keys =
                     extract::run((&archive, &manifest), (bucket, extract), (*mode, secret.key()?), globals).await?;
                 print(std::slice::from_ref(&manifest), &BTreeMap::new(), globals.output)?;

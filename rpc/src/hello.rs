@@ -252,7 +252,7 @@ pub enum HelloRefusal {
     /// The caller was a member.
     #[error(
         "{node} is no member any more: it was removed, or given up as lost. Stop it; to use its machine again, join \
-         with a new id and an empty data directory"
+         with --auto and an empty data directory"
     )]
     FormerMember {
         /// The caller.

@@ -10,7 +10,6 @@ use std::time::Duration;
 use bytesize::ByteSize;
 use clap::Args;
 use futures::TryStreamExt;
-use futures::future::join_all;
 use quorate_client::{Client, Outline, Reason};
 use quorate_protocol::api::snapshot::HOLD_MICROS_MAX;
 use quorate_protocol::membership::layout::{Layout, Regions};
@@ -27,7 +26,7 @@ use crate::args::globals::{Globals, connect, operator};
 use crate::args::{numbers, one_of};
 use crate::error::CliError;
 use crate::error::exit::Exit;
-use crate::membership::layout::newest;
+use crate::membership::layout::{newest, not_serving};
 use crate::output;
 
 /// A backup that would have more layers is a full one: reading takes a page of memory for each.
@@ -202,9 +201,7 @@ async fn by_snapshots(
 /// The buckets of which some partition has no majority. None unless a backup can do without them.
 async fn unavailable_buckets(client: &Client) -> Option<Vec<BucketName>> {
     let (_, layout) = newest(client).await.ok().filter(|(_, it)| it.version() >= ProtocolVersion::V20)?;
-    let if_down =
-        async |node: &NodeId| (!client.status_of(*node).await.is_ok_and(|it| it.refusal.is_none())).then_some(*node);
-    let down = join_all(layout.members().keys().map(if_down)).await.into_iter().flatten().collect();
+    let down = not_serving(client, &layout).await;
     let unavailable = layout.buckets().values().filter(|bucket| !layout.loss(bucket, &down).most.is_empty());
     let names = Vec::from_iter(unavailable.map(|bucket| bucket.name.clone()));
     (1..layout.buckets().len()).contains(&names.len()).then_some(names)

@@ -1,15 +1,17 @@
 //! `quorate bucket`: lists, creates, changes, clears and removes buckets while the cluster runs.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use futures::future::join_all;
 use quorate_client::Client;
 use quorate_protocol::api::bucket::{BucketName, BucketProperties, Counts};
-use quorate_protocol::membership::layout::{BucketRefusal, BucketSpec, Clear, Layout, LayoutChange, LayoutRefusal};
+use quorate_protocol::membership::layout::{
+    BucketRefusal, BucketSpec, Clear, ClearRefusal, Layout, LayoutChange, LayoutRefusal,
+};
 use quorate_protocol::replica::record::WriteMode;
 use quorate_protocol::{BucketId, Scope, ScopedLevel};
-use quorate_ring::{Copies, InvalidCopies};
+use quorate_ring::{Copies, InvalidCopies, NodeId};
 use serde::Serialize;
 use tokio::time::timeout;
 
@@ -175,20 +177,9 @@ impl Wanted {
         self.over(BucketSpec { properties, copies, scope: Scope::Cluster }).change(layout, true)
     }
 
-    /// The copies that the change drops, in words, if it drops any.
     fn loss(&self, layout: &Layout) -> Result<Option<String>, LayoutRefusal> {
         let next = layout.changed(&self.set(layout)?)?;
-        let [old, new] = [layout, &next].map(|it| it.regions().spec(&it.buckets()[&self.name.id()]));
-        let kept_in = |region| new.copies.as_ref().map_or(0, |copies| copies.of(region));
-        let drops = new.properties.replicas < old.properties.replicas
-            || old.copies.iter().flat_map(Copies::iter).any(|(region, count)| kept_in(region) < count);
-        let risk = match new.properties.replicas {
-            1 => ". One lost disk then loses keys for good",
-            2 => ". One node that is down then stops quorum and linearizable",
-            _ => "",
-        };
-        let [old, new] = [old, new].map(|it| it.copies.map_or(it.properties.replicas.to_string(), |it| it.to_string()));
-        Ok(drops.then(|| format!("this drops copies of bucket {}: from {old} of each key to {new}{risk}", self.name)))
+        Ok(dropped_copies(layout, &next, &self.name))
     }
 
     fn set(&self, layout: &Layout) -> Result<LayoutChange, LayoutRefusal> {
@@ -230,14 +221,33 @@ pub(crate) async fn run(command: &BucketCommand, globals: &Globals) -> Result<Ex
     Ok(Exit::Ok)
 }
 
+/// The copies of a bucket that the next layout drops, in words, if it drops any.
+pub(super) fn dropped_copies(layout: &Layout, next: &Layout, name: &BucketName) -> Option<String> {
+    let [old, new] = [layout, next].map(|it| it.regions().spec(&it.buckets()[&name.id()]));
+    let kept_in = |region| new.copies.as_ref().map_or(0, |copies| copies.of(region));
+    let drops = new.properties.replicas < old.properties.replicas
+        || old.copies.iter().flat_map(Copies::iter).any(|(region, count)| kept_in(region) < count);
+    let risk = match new.properties.replicas {
+        1 => ". One lost disk then loses keys for good",
+        2 => ". One node that is down then stops quorum and linearizable",
+        _ => "",
+    };
+    let [old, new] = [old, new].map(|it| it.copies.map_or(it.properties.replicas.to_string(), |it| it.to_string()));
+    drops.then(|| format!("this drops copies of bucket {name}: from {old} of each key to {new}{risk}"))
+}
+
 /// Deletes all keys of a bucket, and the bucket too if it `removes`.
 async fn clear(client: &Client, target: &Target, removes: bool, globals: &Globals) -> Result<Exit, CliError> {
     let (name, key, (_, before)) = (&target.name, target.secret.key()?, newest(client).await?);
     let no_bucket = || LayoutError::from(LayoutRefusal::from(BucketRefusal::NoBucket { bucket: name.clone() }));
-    let change = |keyspace| LayoutChange::Clear(Clear { bucket: name.clone(), keyspace, removes });
-    before.changed(&change(before.keyspace(name.id()).ok_or_else(no_bucket)?)).map_err(LayoutError::from)?;
-    let plan = plan_of_clear(client, &before, (target, removes), globals).await;
+    let asked = Clear { bucket: name.clone(), keyspace: before.keyspace(name.id()).ok_or_else(no_bucket)?, removes };
+    let change = |keyspace| LayoutChange::Clear(Clear { keyspace, ..asked.clone() });
+    before.changed(&change(asked.keyspace)).map_err(LayoutError::from)?;
+    let (replicas, down) = (before.replica_nodes(), layout::not_serving(client, &before).await);
+    let plan = plan_of_clear(&(&replicas & &down), (target, removes), globals).await;
     if target.dry_run {
+        let refused = |node| LayoutError::from(LayoutRefusal::from(ClearRefusal::NotBegun { node }));
+        before.plan_clear(&asked, &(&replicas - &down)).map_err(refused)?;
         return output::dry_run(&plan, globals.output);
     }
     output::note(plan);
@@ -257,12 +267,7 @@ async fn clear(client: &Client, target: &Target, removes: bool, globals: &Global
     Ok(Exit::Ok)
 }
 
-async fn plan_of_clear(
-    client: &Client,
-    layout: &Layout,
-    (target, removes): (&Target, bool),
-    globals: &Globals,
-) -> String {
+async fn plan_of_clear(down: &BTreeSet<NodeId>, (target, removes): (&Target, bool), globals: &Globals) -> String {
     let (name, is_read) = (&target.name, target.dry_run || !target.yes);
     let count =
         async { connect(globals, None).await.ok()?.bucket(name.as_str()).keys().limit(COUNTED_MAX).count().await.ok() };
@@ -273,12 +278,8 @@ async fn plan_of_clear(
     };
     let what =
         if removes { format!("removes bucket {name} with {keys}") } else { format!("deletes {keys} of bucket {name}") };
-    let warning = async |node| {
-        client.status_of(node).await.err()?;
-        Some(format!("\n{node} does not answer. If it runs, what it takes at one or any until it is back is lost too"))
-    };
-    let warnings =
-        String::from_iter(join_all(layout.replica_nodes().into_iter().map(warning)).await.into_iter().flatten());
+    let warning = |node| format!("\n{node} does not answer. If it runs, what it alone takes meanwhile is lost too");
+    let warnings = String::from_iter(down.iter().map(warning));
     format!("this {what}, on all nodes. Only a backup brings them back{warnings}")
 }
 

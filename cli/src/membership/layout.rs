@@ -118,6 +118,12 @@ pub(crate) async fn newest(client: &Client) -> Result<(NodeId, Arc<Layout>), Lay
     newest.max_by_key(|(_, layout)| layout.epoch()).ok_or(LayoutError::Untold)
 }
 
+/// The members that do not answer, or serve no strict level.
+pub(crate) async fn not_serving(client: &Client, layout: &Layout) -> BTreeSet<NodeId> {
+    let if_down = async |node| (!client.status_of(node).await.is_ok_and(|it| it.refusal.is_none())).then_some(node);
+    join_all(layout.members().keys().copied().map(if_down)).await.into_iter().flatten().collect()
+}
+
 /// Has all nodes agree on a change of the newest layout, and returns the layout after it. No key has moved yet.
 pub(crate) async fn change(
     client: &Client,

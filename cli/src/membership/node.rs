@@ -300,6 +300,9 @@ async fn readmit(client: &Client, node: NodeId, secret: &Secret, output: Output)
         match layout.is_going(node) && layout.is_given_up(node) {
             true if layout.version() < ProtocolVersion::V20 => Err(MemberRefusal::WasMember { node }.into()),
             true => Ok(LayoutChange::Rebuild(Rebuild { node, address, claim: rand::random() })),
+            false if layout.is_given_up(node) && layout.generation(node) == Default::default() => {
+                Err(MemberRefusal::NoMember { node }.into())
+            }
             // It needs nothing, and this changes nothing.
             false => Ok(LayoutChange::Pause(layout.is_paused())),
         }

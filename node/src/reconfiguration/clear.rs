@@ -22,12 +22,11 @@ use std::sync::Arc;
 use futures::future::{join_all, try_join_all};
 use futures::stream::{self, FuturesUnordered, StreamExt};
 use quorate_protocol::api::message::NotChanged;
-use quorate_protocol::membership::layout::{Clear, ClearRefusal, Layout, LayoutRefusal};
-use quorate_protocol::membership::register;
+use quorate_protocol::membership::layout::{Clear, ClearPlan, ClearRefusal, Layout, LayoutRefusal};
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::StoredPart;
 use quorate_protocol::transaction::votes::Transaction;
-use quorate_protocol::{BucketId, KeyRecord, ProtocolVersion};
+use quorate_protocol::{BucketId, KeyRecord};
 use quorate_ring::NodeId;
 
 use super::layout::{agree, drop_parts};
@@ -55,7 +54,7 @@ pub(super) async fn run(node: &Node<impl Env>, clear: &Clear, closed: &Layout) -
     let refused = |refusal| NotChanged::from(LayoutRefusal::Clear(refusal));
     if !closed.is_retired(clear.keyspace) {
         let up = closed.members().keys().copied().filter(|member| node.is_up(*member)).collect();
-        plan(closed, clear, &up).map_err(|node| refused(ClearRefusal::NotBegun { node }))?;
+        closed.plan_clear(clear, &up).map_err(|node| refused(ClearRefusal::NotBegun { node }))?;
         advance(node, closed).await?;
         let spared = match resolve_everywhere(node, closed, clear).await {
             Ok(spared) => spared,
@@ -71,49 +70,18 @@ pub(super) async fn run(node: &Node<impl Env>, clear: &Clear, closed: &Layout) -
     let own = closed.keyspace(clear.bucket.id());
     let spared: BTreeSet<_> = node.layout().uninformed(clear.bucket.id()).collect();
     let awaited = |answered: &BTreeSet<_>| {
-        let mut keyspaces = keyspaces(closed).filter(|it| own.is_none_or(|own| own == *it));
-        keyspaces.find_map(|it| silent_quorum(closed, it, &(answered | &spared)))
+        let mut keyspaces = closed.groups_by_bucket().map(|(it, _)| it).filter(|it| own.is_none_or(|own| own == *it));
+        keyspaces.find_map(|it| closed.silent_quorum(it, &(answered | &spared)))
     };
     let answered = release_everywhere(node, closed, clear.keyspace, |it| awaited(it).is_none()).await;
     awaited(&answered).map_or(Ok(()), |node| Err(refused(ClearRefusal::NotConfirmed { node })))
 }
 
-fn keyspaces(layout: &Layout) -> impl Iterator<Item = BucketId> {
-    layout.groups_by_bucket().map(|(keyspace, _)| keyspace)
-}
-
-/// One of the silent replicas that could serve a keyspace by themselves.
-fn silent_quorum(layout: &Layout, keyspace: BucketId, answered: &BTreeSet<NodeId>) -> Option<NodeId> {
-    let in_region = || layout.silent_region(keyspace, answered).filter(|_| keyspace != register::BUCKET);
-    layout.silent_majority(keyspace, answered).or_else(in_region)
-}
-
-/// How a clear does without the silent members.
-#[derive(Default, PartialEq)]
-struct Plan {
-    /// The other keyspaces whose votes may all be on them, each with such a member.
-    unheard: BTreeMap<BucketId, NodeId>,
-    /// See [`Layout::spared`].
-    spared: BTreeSet<NodeId>,
-}
-
-/// Fails with a member that it needs.
-fn plan(layout: &Layout, clear: &Clear, answered: &BTreeSet<NodeId>) -> Result<Plan, NodeId> {
-    let others = keyspaces(layout).filter(|it| *it != clear.keyspace);
-    let unheard: BTreeMap<_, _> = others.filter_map(|it| Some((it, layout.silent_majority(it, answered)?))).collect();
-    let spared = if unheard.is_empty() { layout.spared(clear, answered) } else { BTreeSet::new() };
-    let can_search = layout.version() >= ProtocolVersion::V20 && !unheard.contains_key(&register::BUCKET);
-    let needed = unheard.values().next().copied().filter(|_| !can_search);
-    needed
-        .or_else(|| silent_quorum(layout, clear.keyspace, &(answered | &spared)))
-        .map_or(Ok(Plan { unheard, spared }), Err)
-}
-
 /// The second step. Returns the members that it has spared, or fails with one that it needs.
 async fn resolve_everywhere(node: &Node<impl Env>, layout: &Layout, clear: &Clear) -> Result<BTreeSet<NodeId>, NodeId> {
-    let is_enough = |answered: &BTreeSet<_>| plan(layout, clear, answered) == Ok(Plan::default());
+    let is_enough = |answered: &BTreeSet<_>| layout.plan_clear(clear, answered) == Ok(ClearPlan::default());
     let answered = release_everywhere(node, layout, clear.keyspace, is_enough).await;
-    let Plan { unheard, spared } = plan(layout, clear, &answered)?;
+    let ClearPlan { unheard, spared } = layout.plan_clear(clear, &answered)?;
     let Some(silent) = unheard.values().next().copied() else { return Ok(spared) };
     let others = &Vec::from_iter(unheard.into_keys());
     let search = |member: NodeId| async move {

@@ -35,6 +35,7 @@ use crate::{BucketId, BucketProperties, ProtocolVersion};
 
 mod bucket_spec;
 mod change;
+mod clear_plan;
 mod damage;
 mod encoding;
 mod guard;
@@ -49,6 +50,7 @@ mod upgrade;
 
 pub use bucket_spec::BucketSpec;
 pub use change::{BUCKETS_MAX, BucketRefusal, LayoutChange, LayoutRefusal, MemberChange, MemberRefusal};
+pub use clear_plan::ClearPlan;
 pub use damage::Damage;
 pub use guard::Objection;
 pub use keyspace::{Clear, ClearRefusal};

@@ -66,8 +66,8 @@ pub enum JoinError {
     Refused(#[from] NotChanged),
     /// A rebuild would give up keys.
     #[error(
-        "{node} had the only copy of some keys in: {buckets}. Mount its disk. If that is gone for good, `quorate bucket \
-         remove` gives up a bucket, and `quorate node recover --lost {node}` just those keys. {node} is rebuilt then"
+        "{node} had the only copy of some keys in: {buckets}. Mount its disk. If that is gone for good, `quorate node \
+         recover --lost {node} --accept-data-loss` gives up just those keys, and {node} is rebuilt"
     )]
     OnlyCopies {
         /// This node.

@@ -234,6 +234,16 @@ def test_a_lost_lock_is_told_and_its_writes_are_fenced(kv):
         eventually(lambda: first.left == 0)
 
 
+def test_a_watch_raises_in_an_outage_if_asked_to(tmp_path):
+    with Nodes(tmp_path, tls=False) as nodes, quorate.Client(f"{nodes.host()}:7400", connect_timeout=PATIENCE) as kv:
+        nodes.run("put", "leader", "first")
+        watch = kv.watch("leader", report_outages=True)
+        assert next(watch).value == b"first"
+        nodes.kill(2), nodes.kill(3)
+        with pytest.raises(quorate.Unavailable):
+            next(watch)
+
+
 def test_a_watch_is_resumed_and_closed_from_another_thread(kv):
     session = quorate.Session()
     kv.put("watched:a", 1)

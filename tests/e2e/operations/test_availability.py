@@ -80,8 +80,10 @@ def test_a_lost_copy_concerns_only_its_bucket(tmp_path):
         shop.do("backup prune backups --keep-last 1")
         listed = shop.json("backup", "list", "backups")["backups"]
         assert [(it["keys"], it["missing_buckets"]) for it in listed] == [(180, []), (60, ["scratch"])]
-        shop.refuses("backup restore backups --bucket scratch --replace", "has no keys of")
-        shop.refuses("bucket clear scratch --yes", "no key was deleted")
+        for options in "", "--bucket scratch --replace":
+            shop.refuses(f"backup restore backups {options}", "has no keys of")
+        for option in "--dry-run", "--yes":
+            shop.refuses(f"bucket clear scratch {option}", "no key was deleted")
         shop.do("bucket remove scratch --yes")
         shop.refuses("bucket create scratch", "may still serve the removed bucket")
         shop.start(3, "--auto")
@@ -110,7 +112,8 @@ def test_with_tls_a_removed_id_returns_once_it_is_readmitted(tmp_path):
         shop.start(4, "--auto")
         shop.logs(4, "quorate node readmit")
         shop.lose(4), shop.kill(3)
-        shop.do("node readmit n4")
+        shop.refuses("node readmit n9", "n9 is no member")
+        shop.do("node readmit n4"), shop.do("node readmit n4")
         shop.move(old, "n4")
         shop.start(4, "--auto", "--join", shop.address(1))
         shop.logs(4, "quarantined")

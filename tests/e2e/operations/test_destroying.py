@@ -36,6 +36,7 @@ def test_a_dry_run_names_the_loss_and_changes_nothing(tmp_path):
 def test_no_bucket_is_cleared_while_one_of_its_regions_can_go_on_alone(tmp_path):
     with regional(tmp_path) as nodes:
         nodes.run("put", "cart", "milk", "--level", "all")
+        assert "drops copies of bucket default" in nodes.run("region", "remove", "us", "--dry-run")
         nodes.kill(3)
         assert "no key was deleted" in nodes.run("bucket", "clear", "default", "--yes", code=6)
         assert nodes.run("get", "cart", "--level", "quorum") == "milk"

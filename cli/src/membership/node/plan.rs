@@ -12,6 +12,7 @@ use quorate_protocol::quorum::tally::Needed;
 use quorate_protocol::{Options, Scope};
 use quorate_ring::{NodeId, PartitionId, PreferenceList};
 
+use crate::membership::bucket::dropped_copies;
 use crate::membership::layout::{holds_keys, ranges};
 use crate::output::json;
 
@@ -58,6 +59,7 @@ pub(super) async fn describe(client: &Client, now: &Layout, next: &Layout) -> St
             Membership::Lost => loss(client, &routes, &up, *node).await,
         });
     }
+    lines.extend(now.buckets().values().filter_map(|bucket| dropped_copies(now, next, &bucket.name)));
     lines.extend(transfer(&routes, &serving, now));
     lines.extend(levels(&routes, &up, now.members().keys().copied().filter(|node| !up.contains(node))));
     lines.extend(local_levels(&routes, &up));

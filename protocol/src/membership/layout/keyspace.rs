@@ -20,8 +20,7 @@ use quorate_ring::NodeId;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use super::{BUCKETS_MAX, BucketRefusal, Buckets, Layout, LayoutRefusal, Placed};
-use crate::quorum::tally::Needed;
+use super::{BUCKETS_MAX, BucketRefusal, Buckets, Layout, LayoutRefusal};
 use crate::{BucketId, BucketName, BucketProperties, ProtocolVersion};
 
 /// A request to drop all keys of a bucket.
@@ -135,45 +134,6 @@ impl Layout {
     /// The name of a bucket that is among the last [`BUCKETS_MAX`] removed ones.
     pub fn removed_name(&self, bucket: BucketId) -> Option<&BucketName> {
         self.keyspaces.removed.iter().rev().find(|name| name.id() == bucket)
-    }
-
-    /// A replica of a keyspace's partition in which the nodes that have not `answered` are a majority. During a move the
-    /// old replicas count: they have all that was acknowledged, and every operation needs a majority of them.
-    pub fn silent_majority(&self, keyspace: BucketId, answered: &BTreeSet<NodeId>) -> Option<NodeId> {
-        self.placements(keyspace).find_map(|placed| {
-            let is_silent = |node| !answered.contains(&node) || placed.refilling.contains(&node);
-            let old = placed.homes.old();
-            old.iter().find(|node| is_silent(*node)).filter(|_| Needed::majority(&old).is_met(&old, is_silent))
-        })
-    }
-
-    fn placements(&self, keyspace: BucketId) -> impl Iterator<Item = &Placed> {
-        self.partitions().iter().filter_map(move |partition| self.of_part((keyspace, partition)))
-    }
-
-    /// The nodes that a removal can do without: each has the only copy of some keys, and has not `answered`. What they
-    /// still take goes with the bucket, as was asked.
-    pub fn spared(&self, clear: &Clear, answered: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
-        let all = || self.placements(clear.keyspace).map(|placed| placed.homes.old());
-        let may_spare = clear.removes && self.version >= ProtocolVersion::V20 && all().all(|old| old.len() == 1);
-        all().map(|old| old.as_slice()[0]).filter(|node| may_spare && !answered.contains(node)).collect()
-    }
-
-    /// The members that were [spared](Self::spared) when this bucket was removed. They must answer before it is created
-    /// again.
-    pub fn uninformed(&self, bucket: BucketId) -> impl Iterator<Item = NodeId> {
-        self.uninformed.get(&bucket).into_iter().flatten().copied().filter(|node| !self.is_given_up(*node))
-    }
-
-    /// Like [`Self::silent_majority`], within one region. That would go on taking writes at `local_quorum`.
-    pub fn silent_region(&self, keyspace: BucketId, answered: &BTreeSet<NodeId>) -> Option<NodeId> {
-        self.placements(keyspace).find_map(|placed| {
-            let old = placed.homes.old();
-            old.regions().find_map(|region| {
-                let [local, _] = old.in_region(region);
-                old.at(local).filter(|node| !answered.contains(node)).nth(usize::from(local.count() / 2))
-            })
-        })
     }
 
     /// The first step of a clear: its keyspace is closing. The same layout if it is so already, or the clear is done.

@@ -1,0 +1,80 @@
+//! Which members a clear or a removal needs, and how it does without the silent ones.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_ring::NodeId;
+
+use super::{Clear, Layout, Placed};
+use crate::membership::register;
+use crate::quorum::tally::Needed;
+use crate::{BucketId, ProtocolVersion};
+
+/// How a clear does without the silent members. The default: it needs none of them.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct ClearPlan {
+    /// The other keyspaces whose votes may all be on them, each with such a member.
+    pub unheard: BTreeMap<BucketId, NodeId>,
+    /// Those that have the only copies of a bucket that is removed.
+    pub spared: BTreeSet<NodeId>,
+}
+
+impl Layout {
+    /// Plans a clear in which only some members have `answered`.
+    ///
+    /// # Errors
+    /// A member that it needs.
+    pub fn plan_clear(&self, clear: &Clear, answered: &BTreeSet<NodeId>) -> Result<ClearPlan, NodeId> {
+        let others = self.groups_by_bucket().filter(|(it, _)| *it != clear.keyspace);
+        let unheard = BTreeMap::from_iter(others.filter_map(|(it, _)| Some((it, self.silent_majority(it, answered)?))));
+        let spared = if unheard.is_empty() { self.spared(clear, answered) } else { BTreeSet::new() };
+        let can_search = self.version >= ProtocolVersion::V20 && !unheard.contains_key(&register::BUCKET);
+        let for_others = unheard.values().next().copied().filter(|_| !can_search);
+        let needed = for_others.or_else(|| self.silent_quorum(clear.keyspace, &(answered | &spared)));
+        needed.map_or(Ok(ClearPlan { unheard, spared }), Err)
+    }
+
+    /// One of the silent replicas that could serve a keyspace by themselves.
+    pub fn silent_quorum(&self, keyspace: BucketId, answered: &BTreeSet<NodeId>) -> Option<NodeId> {
+        let in_region = || self.silent_region(keyspace, answered).filter(|_| keyspace != register::BUCKET);
+        self.silent_majority(keyspace, answered).or_else(in_region)
+    }
+
+    /// A replica of a keyspace's partition in which the nodes that have not `answered` are a majority. During a move
+    /// the old replicas count: they have all that was acknowledged, and every operation needs a majority of them.
+    pub fn silent_majority(&self, keyspace: BucketId, answered: &BTreeSet<NodeId>) -> Option<NodeId> {
+        self.placements(keyspace).find_map(|placed| {
+            let is_silent = |node| !answered.contains(&node) || placed.refilling.contains(&node);
+            let old = placed.homes.old();
+            old.iter().find(|node| is_silent(*node)).filter(|_| Needed::majority(&old).is_met(&old, is_silent))
+        })
+    }
+
+    fn placements(&self, keyspace: BucketId) -> impl Iterator<Item = &Placed> {
+        self.partitions().iter().filter_map(move |partition| self.of_part((keyspace, partition)))
+    }
+
+    /// The nodes that a removal can do without: each has the only copy of some keys, and has not `answered`. What they
+    /// still take goes with the bucket, as was asked.
+    fn spared(&self, clear: &Clear, answered: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+        let all = || self.placements(clear.keyspace).map(|placed| placed.homes.old());
+        let may_spare = clear.removes && self.version >= ProtocolVersion::V20 && all().all(|old| old.len() == 1);
+        all().map(|old| old.as_slice()[0]).filter(|node| may_spare && !answered.contains(node)).collect()
+    }
+
+    /// The members that the removal of this bucket has spared. They must answer before it is created
+    /// again.
+    pub fn uninformed(&self, bucket: BucketId) -> impl Iterator<Item = NodeId> {
+        self.uninformed.get(&bucket).into_iter().flatten().copied().filter(|node| !self.is_given_up(*node))
+    }
+
+    /// Like [`Self::silent_majority`], within one region. That would go on taking writes at `local_quorum`.
+    fn silent_region(&self, keyspace: BucketId, answered: &BTreeSet<NodeId>) -> Option<NodeId> {
+        self.placements(keyspace).find_map(|placed| {
+            let old = placed.homes.old();
+            old.regions().find_map(|region| {
+                let [local, _] = old.in_region(region);
+                old.at(local).filter(|node| !answered.contains(node)).nth(usize::from(local.count() / 2))
+            })
+        })
+    }
+}
