@@ -9,6 +9,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use futures::channel::oneshot;
 use futures::future::{Either, select};
@@ -16,7 +17,7 @@ use quorate_node::reconfiguration::layout;
 use quorate_node::{Env, Node, service};
 use quorate_protocol::api::failure::Outcome;
 use quorate_protocol::api::message::{CommitReply, CommitRequest, KeyPart, ReadRequest, WriteContext, WriteRequest};
-use quorate_protocol::membership::layout::{BucketSpec, Clear, LayoutChange};
+use quorate_protocol::membership::layout::{BucketSpec, Clear, Group, LayoutChange};
 use quorate_protocol::paxos::{Expect, Function};
 use quorate_protocol::replica::record::WriteMode;
 use quorate_protocol::transaction::votes::{KeyName, Part, Update};
@@ -292,6 +293,33 @@ fn no_value_returns_after_a_clear_and_transactions_stay_atomic() {
 #[ignore = "takes minutes: `make test-long`"]
 fn many_clears() {
     check_seeds(3_000);
+}
+
+/// Chance seldom stops the only copies of `kept` just between the answer of a transaction and its outcome.
+#[test]
+fn a_clear_keeps_the_votes_that_a_silent_bucket_needs() {
+    let (mut clears, mut commits) = (0, 0);
+    for seed in (2..200).step_by(4) {
+        let mut run = Run::new(seed, Traffic::Membership);
+        run.world.heal();
+        if run.random.chance(700) {
+            run.commit(1);
+        }
+        let end = run.world.now.after(DEADLINE_MICROS);
+        while run.told.borrow().outcomes.is_empty() && run.world.now < end {
+            run.world.run_until(run.world.now.after(100));
+        }
+        let layout = Arc::clone(run.world.layout());
+        let groups = layout.partitions().iter().map(|partition| Group::keeping(1, partition));
+        groups.flat_map(|group| &layout.of(group).homes).for_each(|holder| _ = run.world.crash(holder));
+        run.world.run_until(run.world.now.after(2 * DEADLINE_MICROS));
+        run.operate("gone", 2);
+        run.world.run_until(run.world.now.after(5 * DEADLINE_MICROS));
+        clears += u64::from(run.told.borrow().cleared == 2);
+        run.world.heal();
+        commits += run.check();
+    }
+    assert!(clears > 3 && commits > 10, "{clears} clears, {commits} commits");
 }
 
 fn check_seeds(seeds: u64) {

@@ -240,7 +240,7 @@ def test_a_watch_raises_in_an_outage_if_asked_to(tmp_path):
         watch = kv.watch("leader", report_outages=True)
         assert next(watch).value == b"first"
         nodes.kill(2), nodes.kill(3)
-        with pytest.raises(quorate.Unavailable):
+        with pytest.raises(quorate.NotApplied):
             next(watch)
 
 
