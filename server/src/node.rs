@@ -150,6 +150,11 @@ impl Server {
         if !self.store.is_writable() {
             return Some("the store takes no writes".to_owned());
         }
+        // An only copy is never replaced, and concerns just its bucket.
+        let has_others = |group| self.node.layout().get(group).is_some_and(|placed| placed.homes.len() > 1);
+        if quorate_node::repair::sync::unreadable(&self.node).into_iter().any(has_others) {
+            return Some("this node has damaged files: see `quorate status`".to_owned());
+        }
         // Being ready alone must not count once peers are back.
         (!is_served).then(|| self.node.check_ready().err())?.map(|why| why.to_string())
     }
