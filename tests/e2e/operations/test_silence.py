@@ -60,6 +60,20 @@ def test_a_wait_for_a_lock_reports_an_outage(shop):
             lock("cannot know whether the lock is free")
 
 
+def test_a_node_with_damage_is_not_ready_until_it_has_healed(shop):
+    shop.do("load - --level all", stdin="".join(f"noise:{it}\t{os.urandom(500).hex()}\n" for it in range(100)))
+    shop.stop(3), shop.kill(2)
+    table = max((shop.home / "n3").glob("db/*.sst"), key=lambda it: it.stat().st_size)
+    with open(table, "r+b") as file:
+        file.seek(table.stat().st_size // 2)
+        file.write(b"damage")
+    shop.start(3)
+    shop.comes_to_say("scrub", "heal once n2 is back")
+    assert "damaged files" in requests.get(f"http://{shop.host(3)}:9400/readyz").text
+    assert "n3 has damaged files" in shop.do("node ok-to-stop n1", code=6)
+    shop.start(2)
+
+
 def test_a_gateway_takes_more_watches_than_one_client(shop):
     with contextlib.ExitStack() as stack:
         for number in range(520):
