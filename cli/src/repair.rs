@@ -58,6 +58,13 @@ impl Job {
         }
     }
 
+    /// Returns the nodes that have missed the request, unless all have.
+    async fn ask_all(self, client: &Client, all: &[NodeId]) -> Result<Vec<NodeId>, Error> {
+        let asked = join_all(all.iter().map(|node| self.ask(client, *node))).await;
+        let missed = Vec::from_iter(all.iter().zip(&asked).filter(|(_, it)| it.is_err()).map(|(node, _)| *node));
+        asked.into_iter().find_map(Result::err).filter(|_| missed.len() == all.len()).map_or(Ok(missed), Err)
+    }
+
     /// True if the node has done the job since the command began. `asked` and `answered` count from then to this poll.
     fn is_done(
         self,
@@ -83,7 +90,7 @@ impl Job {
     fn later(self) -> &'static str {
         match self {
             Self::Sync => "it takes what it lacks when it is back",
-            Self::Scrub => "it reads everything when it starts",
+            Self::Scrub => "run the command again when it is back",
         }
     }
 }
@@ -135,12 +142,7 @@ pub(crate) async fn run(job: Job, globals: &Globals) -> Result<Exit, CliError> {
     let mut synced = BTreeMap::new();
     let mut down: Vec<NodeId> = Vec::new();
     let (mut damaged, mut blocked) = (BTreeSet::new(), BTreeSet::new());
-    let asked = join_all(all.iter().map(|node| job.ask(&client, *node))).await;
-    if asked.iter().all(Result::is_err)
-        && let Some(Err(error)) = asked.into_iter().next()
-    {
-        return Err(error.into());
-    }
+    let mut unasked = job.ask_all(&client, &all).await?;
     let (mut progress, mut damage) = (Progress::new(all.len()), DamageWatch::new());
     while synced.len() + down.len() < all.len() {
         damage.check(&client).await?;
@@ -155,6 +157,10 @@ pub(crate) async fn run(job: Job, globals: &Globals) -> Result<Exit, CliError> {
                 Err(_) => {
                     progress.display.note(format_args!("{node} does not answer: {}", job.later()));
                     down.push(node);
+                }
+                // It has started since.
+                Ok(_) if unasked.contains(&node) && job.ask(&client, node).await.is_ok() => {
+                    unasked.retain(|it| *it != node)
                 }
                 Ok(status) if job.is_done(&status, &all, &down, times) => {
                     let took = begun.elapsed();
