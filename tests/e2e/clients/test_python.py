@@ -244,6 +244,21 @@ def test_a_watch_raises_in_an_outage_if_asked_to(tmp_path):
             next(watch)
 
 
+def test_many_watches_become_one(kv):
+    def begins(watch):
+        with contextlib.suppress(quorate.NotApplied):
+            return next(watch).value == b"1"
+
+    kv.put("many:1", 1)
+    watches = [kv.watch("many:1", level="quorum") for _ in range(512)]
+    assert all(map(begins, watches))
+    with pytest.raises(quorate.NotApplied, match="keys or prefixes already"):
+        next(kv.watch("many:1"))
+    for watch in watches:
+        watch.close()
+    eventually(lambda: begins(kv.watch_prefix("many:")))
+
+
 def test_a_watch_is_resumed_and_closed_from_another_thread(kv):
     session = quorate.Session()
     kv.put("watched:a", 1)

@@ -4,7 +4,6 @@ One node runs behind a proxy, which loses and forges answers.
 """
 
 import base64
-import contextlib
 import itertools
 import re
 import time
@@ -180,16 +179,3 @@ def test_a_full_session_is_followed_by_another(shop):
     shop.do("get more", code=3)
     shop.do("put more v --session another")
     assert shop.do("get more --session another") == "v"
-
-
-def test_many_watches_become_one(shop):
-    def first_event(prefix):
-        answer = watches.enter_context(shop.http("GET", f"/v1/watch?prefix={prefix}", stream=True, timeout=60))
-        streams.append(answer.iter_content(None))  # a stream that is dropped closes its connection
-        return next(streams[-1]).decode()
-
-    streams = []
-    with contextlib.ExitStack() as watches:
-        assert any("keys or prefixes already" in first_event(f"key:{number}") for number in range(513))
-        watches.close()
-        eventually(lambda: "event: key" in first_event("key:"))

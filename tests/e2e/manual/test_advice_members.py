@@ -34,6 +34,7 @@ def test_one_message_leads_to_the_next_until_a_lost_node_is_replaced(tmp_path):
         shop.logs(3, "is no member any more")
         shop.move_away(3)
         shop.does_not_start(3, "it can return only with --auto", "--init", "--join", shop.address(1))
+        assert says(shop.log(3), "was a member before") or says(shop.log(3), "was given up as lost: ..")
         assert says(shop.log(3), "the cluster does not let this node in")
         shop.join(3)
         kill(shop, 2)

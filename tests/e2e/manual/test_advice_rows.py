@@ -37,7 +37,8 @@ ELSEWHERE = {
         "tests/e2e/storage/test_backup_guards.py::test_a_restore_overwrites_only_when_told_to"
     ),
     "so it is not retired": "tests/e2e/storage/test_backup_guards.py::test_no_cluster_displaces_the_backups_of_another",
-    "has no keys of": LOST_COPY,
+    "keys or prefixes already": "tests/e2e/clients/test_python.py::test_many_watches_become_one",
+    "It has all other buckets": LOST_COPY,
     "may still serve the removed bucket": LOST_COPY,
     "cannot be rebuilt: without its copies": (
         "protocol/src/membership/layout/rebuild.rs"

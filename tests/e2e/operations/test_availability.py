@@ -81,7 +81,7 @@ def test_a_lost_copy_concerns_only_its_bucket(tmp_path):
         listed = shop.json("backup", "list", "backups")["backups"]
         assert [(it["keys"], it["missing_buckets"]) for it in listed] == [(180, []), (60, ["scratch"])]
         for options in "", "--bucket scratch --replace":
-            shop.refuses(f"backup restore backups {options}", "has no keys of")
+            shop.refuses(f"backup restore backups {options}", "It has all other buckets")
         for option in "--dry-run", "--yes":
             shop.refuses(f"bucket clear scratch {option}", "no key was deleted")
         shop.do("bucket remove scratch --yes")
