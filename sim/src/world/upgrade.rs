@@ -138,6 +138,10 @@ impl World {
             let words = format!("{node} runs a binary below the cluster version {}", layout.version());
             self.census.violations.push(Violation::new("version-too-new", words));
         }
+        if layout.version() < ProtocolVersion::V19 && self.empty.keys().any(|node| layout.is_refilling(*node)) {
+            let words = "a node is rebuilt by a layout that cannot store its generation";
+            self.census.violations.push(Violation::new("version-too-new", words));
+        }
     }
 
     /// Checks that a node which acts by a layout has the data directory that the layout names.
