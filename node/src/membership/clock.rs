@@ -3,6 +3,7 @@
 //! **Promise.** One wrong clock among several members changes nothing: a node goes by the time that most of them show.
 //! Nothing is stored, so a wrong time does not survive a restart.
 
+use std::collections::BTreeSet;
 use std::sync::MutexGuard;
 
 use quorate_protocol::version::hlc::{AHEAD_MS_MAX, Hlc, HybridClock, MajorityTime};
@@ -30,6 +31,8 @@ pub struct ClusterClock {
     options: Options,
     hybrid: HybridClock,
     majority: MajorityTime,
+    /// Former members, whose last heartbeats may still arrive.
+    former: BTreeSet<NodeId>,
     /// This machine's clock disagrees with the majority, and `hear` has reported that.
     is_off: bool,
 }
@@ -68,7 +71,7 @@ impl ClusterClock {
     /// Notes that a peer's wall clock read `shown_ms`, at most `age_micros` ago. When this machine's clock begins to
     /// disagree with the majority, returns how many milliseconds it is ahead.
     pub fn hear(&mut self, peer: NodeId, shown_ms: u64, age_micros: u64, now: Moment) -> Option<i64> {
-        if age_micros > AGE_MICROS_MAX {
+        if age_micros > AGE_MICROS_MAX || self.former.contains(&peer) {
             return None;
         }
         let age_micros = if self.options.has(Defect::HeartbeatAgeIgnored) { 0 } else { age_micros };
@@ -77,6 +80,13 @@ impl ClusterClock {
         let is_off = ahead_ms.unsigned_abs() > AHEAD_MS_MAX;
         let was_off = std::mem::replace(&mut self.is_off, is_off);
         (is_off && !was_off).then_some(ahead_ms)
+    }
+
+    /// Drops the clocks of former members. No reading would ever correct them.
+    pub(crate) fn forget(&mut self, is_former: impl Fn(NodeId) -> bool) {
+        self.former.extend(self.majority.heard());
+        self.former.retain(|node| is_former(*node));
+        self.former.iter().for_each(|node| self.majority.forget(*node));
     }
 
     /// The next stamp.

@@ -293,6 +293,7 @@ async fn apply(node: &Node<impl Env>, layout: Arc<Layout>) -> Result<(), LearnEr
         check.region(neighbours(&layout, node.me()));
         check.members(layout.others(node.me()));
     });
+    node.clock().forget(|peer| layout.is_going(peer) && layout.is_given_up(peer));
     node.peers.set(&layout, &node.settings);
     node.env.connect(&node.peers.all());
     coordinator::move_operations(node);

@@ -111,11 +111,28 @@ impl MajorityTime {
         // Both the reading and the ticks are rounded down.
         let bounds = [offset.saturating_sub(1), offset.saturating_add_unsigned(age_micros.div_ceil(1_000) + 1)];
         let before = self.others.insert(node, bounds);
+        self.replace(before, Some(bounds));
+    }
+
+    /// The nodes whose clocks count.
+    pub fn heard(&self) -> impl Iterator<Item = NodeId> {
+        self.others.keys().copied()
+    }
+
+    /// The clock of a node counts no longer.
+    pub fn forget(&mut self, node: NodeId) {
+        let before = self.others.remove(&node);
+        self.replace(before, None);
+    }
+
+    fn replace(&mut self, before: Option<[i64; 2]>, bounds: Option<[i64; 2]>) {
         for (side, sorted) in self.sorted.iter_mut().enumerate() {
             if let Some(before) = before {
                 sorted.remove(sorted.partition_point(|other| *other < before[side]));
             }
-            sorted.insert(sorted.partition_point(|other| *other < bounds[side]), bounds[side]);
+            if let Some(bounds) = bounds {
+                sorted.insert(sorted.partition_point(|other| *other < bounds[side]), bounds[side]);
+            }
         }
         let ([least, most], count) = (&self.sorted, self.others.len());
         self.middle = (count > 1).then(|| (least[count / 2 - 1], most[count.div_ceil(2)]));
