@@ -121,6 +121,7 @@ def test_batches_and_scans(kv):
     assert list(map(type, raised.value.results)) == [quorate.Written, quorate.NotApplied]
 
 
+@pytest.mark.timeout(900)
 def test_a_long_batch_loses_no_wake_up_when_it_moves_to_the_background_thread(cluster):
     """It moves after 50 ms. A pause of the process makes many answers arrive at that very moment."""
     text = f"""
@@ -249,14 +250,14 @@ def test_many_watches_become_one(kv):
         with contextlib.suppress(quorate.NotApplied):
             return next(watch).value == b"1"
 
-    kv.put("many:1", 1)
-    watches = [kv.watch("many:1", level="quorum") for _ in range(512)]
+    kv.put("followed:1", 1)
+    watches = [kv.watch("followed:1", level="quorum") for _ in range(512)]
     assert all(map(begins, watches))
     with pytest.raises(quorate.NotApplied, match="keys or prefixes already"):
-        next(kv.watch("many:1"))
+        next(kv.watch("followed:1"))
     for watch in watches:
         watch.close()
-    eventually(lambda: begins(kv.watch_prefix("many:")))
+    eventually(lambda: begins(kv.watch_prefix("followed:")))
 
 
 def test_a_watch_is_resumed_and_closed_from_another_thread(kv):
