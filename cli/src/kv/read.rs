@@ -3,7 +3,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use clap::Args;
-use quorate_client::{KeyText, Read};
+use quorate_client::{KeyText, Level, Read};
 use quorate_protocol::Access;
 
 use super::{Prepared, Target};
@@ -28,6 +28,10 @@ pub(crate) struct Get {
     /// Exit with 5 if the key has several values.
     #[arg(long)]
     fail_on_siblings: bool,
+
+    /// Read at linearizable, and give an absent key a token that any write ends. Needs the right to write the key.
+    #[arg(long)]
+    pin: bool,
 }
 
 /// Show a key's concurrent values.
@@ -45,7 +49,10 @@ pub(crate) struct Siblings {
 
 /// Runs `get`.
 pub(crate) async fn get(command: &Get, globals: &Globals) -> Result<Exit, CliError> {
-    let (prepared, read) = read("get", &command.target, globals).await?;
+    let (prepared, read) = match command.pin {
+        true => read_pinned(&command.target, globals).await?,
+        false => read("get", &command.target, globals).await?,
+    };
     let printed = match globals.output {
         Output::Json => print_json(&prepared, &read),
         Output::Raw => print_single(&read),
@@ -90,6 +97,23 @@ pub(super) async fn read(
     let prepared = target.prepare(globals, None).await?;
     let result = prepared.bucket.get(&prepared.key).await;
     let read = prepared.answer(operation, Access::Read, result, Read::receipt)?;
+    Ok((prepared, read))
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("--pin reads at linearizable; leave out --level")]
+struct PinBelowLinearizable;
+
+async fn read_pinned(target: &Target, globals: &Globals) -> Result<(Prepared, Read), CliError> {
+    if target.level.is_some_and(|level| level != Level::Linearizable) {
+        return Err(CliError::usage(PinBelowLinearizable));
+    }
+    let prepared = Target { level: Some(Level::Linearizable.into()), ..target.clone() }.prepare(globals, None).await?;
+    let result = match prepared.bucket.pin(&prepared.key).await {
+        Ok(_) => prepared.bucket.get(&prepared.key).await,
+        Err(error) => Err(error),
+    };
+    let read = prepared.answer("get", Access::Read, result, Read::receipt)?;
     Ok((prepared, read))
 }
 
