@@ -208,6 +208,8 @@ impl Load {
         let progress = Progress::new(progress_path(&source.path), end);
         let start = if self.resume { progress.start().map_err(CliError::usage)? } else { FileOffset::default() };
         let client = connect(globals, Some(Outcome::NotApplied)).await?;
+        let exists = |name: &str| client.topology().buckets.iter().any(|bucket| bucket.name.as_str() == name);
+        survey.check_buckets(self.bucket().as_str(), exists).map_err(CliError::usage)?;
         let reading = self.describe(&source, survey, client.now(), globals.output)?;
         let putter = Putter {
             client,

@@ -80,6 +80,12 @@ pub(crate) enum SourceError {
          bucket. Nothing was stored"
     )]
     SeveralBuckets,
+    /// Some of the records' buckets do not exist.
+    #[error(
+        "no bucket is called {0}; `quorate bucket create` makes one, and a Redis client's SELECT 1 makes redis-1. \
+         Nothing was stored"
+    )]
+    NoBuckets(String),
 }
 
 /// The records of a file from a place on.

@@ -1,6 +1,6 @@
 //! The first pass over a file of records: it finds every wrong line, and what is allowed but probably not meant.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
@@ -17,6 +17,9 @@ use super::pieces::Piece;
 use super::source::{FileOffset, Placed, Source, SourceError};
 use super::tsv::{TsvError, escaped};
 
+/// More buckets than any cluster has.
+const BUCKETS_MAX: usize = 1 << 16;
+
 /// Keys that are remembered, to notice one that comes twice.
 const REMEMBERED_KEYS_MAX: usize = 1 << 20;
 
@@ -29,9 +32,8 @@ pub(super) struct Survey {
     pub(super) warnings: Vec<String>,
     /// Records that replace an earlier one, as far as their keys are remembered.
     pub(super) repeated: u64,
-    /// The first bucket that a record names.
-    bucket: Option<String>,
-    has_several_buckets: bool,
+    /// The buckets that records name, up to [`BUCKETS_MAX`].
+    buckets: BTreeSet<String>,
     has_record_without_bucket: bool,
     /// When the first record expires, in milliseconds since 1970, and the byte at which it begins.
     first_expiry: Option<(u64, u64)>,
@@ -107,7 +109,7 @@ impl Survey {
             survey.first_expiry = survey.first_expiry.into_iter().chain([(expiry_ms, records.cursor.begun)]).min();
             survey.last_expiry_ms = survey.last_expiry_ms.max(expiry_ms);
             match record.bucket {
-                Some(name) => survey.has_several_buckets |= *survey.bucket.get_or_insert_with(|| name.clone()) != name,
+                Some(name) => survey.buckets.extend((survey.buckets.len() < BUCKETS_MAX).then_some(name)),
                 None => survey.has_record_without_bucket = true,
             }
         }
@@ -155,19 +157,28 @@ impl Survey {
     /// # Errors
     /// They name several.
     pub(super) fn replaces_bucket(&self) -> Result<bool, SourceError> {
-        match (self.has_record_without_bucket, self.has_several_buckets) {
+        match (self.has_record_without_bucket, self.buckets.len() > 1) {
             (true, _) => Ok(false),
             (false, true) => Err(SourceError::SeveralBuckets),
             (false, false) => Ok(true),
         }
     }
 
+    /// Refuses a file for several buckets if one does not exist: its load would stop halfway.
+    pub(super) fn check_buckets(&self, default: &str, exists: impl Fn(&str) -> bool) -> Result<(), SourceError> {
+        let named = self.buckets.iter().map(String::as_str);
+        let all: BTreeSet<_> = named.chain(self.has_record_without_bucket.then_some(default)).collect();
+        let missing: Vec<_> =
+            all.iter().filter(|name| !exists(name)).take(16).map(|name| format!("{name:?}")).collect();
+        if all.len() < 2 || missing.is_empty() { Ok(()) } else { Err(SourceError::NoBuckets(missing.join(" or "))) }
+    }
+
     /// Where the records go, in words. `default` is for those that name no bucket.
     pub(super) fn destination(&self, source: &Source, default: &str) -> String {
-        match self.bucket.as_ref().filter(|_| !source.ignores_buckets) {
+        match self.buckets.first().filter(|_| !source.ignores_buckets) {
             None => format!("bucket {default}"),
             Some(_) if self.has_record_without_bucket => format!("the buckets that they name, else {default}"),
-            Some(_) if self.has_several_buckets => "the buckets that they name".to_owned(),
+            Some(_) if self.buckets.len() > 1 => "the buckets that they name".to_owned(),
             Some(name) => format!("bucket {name}"),
         }
     }
