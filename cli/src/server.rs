@@ -231,7 +231,7 @@ async fn serve(config: Config, command: &Server) -> Result<(), CliError> {
             standalone::advise(&config, error);
         }
     };
-    let listeners = quorate_gateway::Listeners::bind(&config).await.inspect_err(advise)?;
+    let listeners = quorate_gateway::Listeners::bind(&config, &quorate_rpc::net::Tcp).await.inspect_err(advise)?;
     let doors = listeners.addresses();
     let auto = command.bootstraps(&config);
     let may_found_again =
@@ -257,7 +257,7 @@ async fn serve(config: Config, command: &Server) -> Result<(), CliError> {
     if explains {
         standalone::introduce(&config, &listeners);
     }
-    listeners.serve(&node);
+    listeners.serve(&node, quorate_gateway::Harness::default());
     // Do not wait for the peers to accept the node: a service manager may start them one by one.
     let _nobody_may_listen = sd_notify::notify(&[NotifyState::Ready]);
     shutdown.await;

@@ -17,6 +17,7 @@ mod cached;
 mod clients;
 mod console;
 mod failure;
+mod harness;
 mod http;
 mod idempotency;
 mod pace;
@@ -32,9 +33,10 @@ use futures::future::join_all;
 use quorate_client::ScopedLevel;
 use quorate_config::{Config, Listener};
 use quorate_rpc::kv::ScopedDoors;
+use quorate_rpc::net::{self, Network};
 use quorate_server::{Running, ServeError};
-use tokio::net::TcpListener;
 
+pub use harness::{Bug, Harness, Threads};
 pub use http::read_any_request;
 pub use redis::{CallError, Said, call, import, is_collection_command, run_any_commands};
 pub use region_links::{RegionLink, region_links};
@@ -43,15 +45,13 @@ pub use region_links::{RegionLink, region_links};
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// The listeners of all gateways. They bind before the node starts, so an address in use changes nothing on disk.
-#[derive(Debug)]
 pub struct Listeners {
     redis: Vec<Bound>,
     http: Vec<Bound>,
 }
 
-#[derive(Debug)]
 struct Bound {
-    socket: TcpListener,
+    socket: Box<dyn net::Listener>,
     level: Option<ScopedLevel>,
     /// The address that the node advertises for it.
     address: String,
@@ -62,10 +62,10 @@ impl Listeners {
     ///
     /// # Errors
     /// [`ServeError::Listen`].
-    pub async fn bind(config: &Config) -> Result<Self, ServeError> {
+    pub async fn bind(config: &Config, network: &dyn Network) -> Result<Self, ServeError> {
         Ok(Self {
-            redis: bind(config, &config.redis.listeners).await?,
-            http: bind(config, &config.http.listeners).await?,
+            redis: bind(config, network, &config.redis.listeners).await?,
+            http: bind(config, network, &config.http.listeners).await?,
         })
     }
 
@@ -90,7 +90,7 @@ impl Listeners {
     }
 
     /// Serves in the background until the node stops.
-    pub fn serve(self, node: &Running) {
+    pub fn serve(self, node: &Running, harness: Harness) {
         if self.redis.is_empty() && self.http.is_empty() {
             return;
         }
@@ -100,16 +100,16 @@ impl Listeners {
                 tracing::info!(door, %address, at = level.map(tracing::field::display), "gateway is listening");
             }
         }
-        redis::serve(node, &clients, self.redis);
+        redis::serve(node, &clients, self.redis, harness);
         http::serve(node, &clients, self.http);
     }
 }
 
-async fn bind(config: &Config, listeners: &[Listener]) -> Result<Vec<Bound>, ServeError> {
+async fn bind(config: &Config, network: &dyn Network, listeners: &[Listener]) -> Result<Vec<Bound>, ServeError> {
     let mut bound = Vec::new();
     for Listener { address, level } in listeners {
         let failed = |source| ServeError::Listen { address: address.clone(), source };
-        let socket = TcpListener::bind(address.to_string()).await.map_err(failed)?;
+        let socket = network.listen(&address.to_string()).await.map_err(failed)?;
         let local = socket.local_addr().map_err(failed)?;
         let own = config.cluster.node(config.node.id).filter(|_| local.ip().is_unspecified());
         let named = own.map_or(address, |own| &own.address).to_string();

@@ -30,6 +30,7 @@ mod connections;
 mod databases;
 mod draft;
 mod entry_scan;
+mod error;
 mod eventual;
 mod expiry;
 mod extension;
@@ -75,10 +76,10 @@ use quorate_rpc::kv::{Local, ScopedDoors};
 use quorate_server::{GatewayConnection, Running};
 use tokio::time::Instant;
 
-use crate::Bound;
 use crate::cached::Cached;
 use crate::clients::Clients;
 use crate::pace::Pace;
+use crate::{Bound, Harness};
 
 pub(crate) use call::call_as;
 pub use call::{CallError, Said, call, is_collection_command};
@@ -90,6 +91,7 @@ const WHEN_PLAIN: &str = "-ERR this node speaks TLS only\r\n";
 /// What all Redis connections of a node share.
 struct Gateway {
     node: Running,
+    harness: Harness,
     /// With the rights of the node itself: to ask about the cluster, never about keys.
     client: Client,
     clients: Arc<Clients>,
@@ -120,10 +122,11 @@ struct Gateway {
 }
 
 /// Serves in the background until the node stops.
-pub(crate) fn serve(node: &Running, clients_with_hidden: &Arc<Clients>, listeners: Vec<Bound>) {
+pub(crate) fn serve(node: &Running, clients_with_hidden: &Arc<Clients>, listeners: Vec<Bound>, harness: Harness) {
     let clients = Arc::new(Clients::new(&node.showing_newest()));
     let gateway = Arc::new(Gateway {
         node: node.clone(),
+        harness,
         client: clients.of(&node.principal()),
         clients,
         clients_with_hidden: Arc::clone(clients_with_hidden),

@@ -1,7 +1,7 @@
 //! This machine's clocks.
 //!
 //! The `skew` fault shifts the wall clock, but not the ticks. Ticks and timers follow tokio's clock, so virtual time
-//! drives all of the node except its wall clock.
+//! drives the node. In a simulation it drives the wall clock too.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -14,12 +14,14 @@ use tokio::time::Instant;
 pub(crate) struct Clock {
     start: Instant,
     skew_ms: AtomicI64,
+    /// In a simulation, the time since 1970 at the start.
+    simulated: Option<Duration>,
 }
 
 impl Clock {
     /// Clocks that begin now, the wall clock being wrong by `skew_ms`.
-    pub(crate) fn start(skew_ms: i64) -> Self {
-        Self { start: Instant::now(), skew_ms: AtomicI64::new(skew_ms) }
+    pub(crate) fn start(skew_ms: i64, simulated: Option<Duration>) -> Self {
+        Self { start: Instant::now(), skew_ms: AtomicI64::new(skew_ms), simulated }
     }
 
     /// Moves the ticks forward.
@@ -40,7 +42,10 @@ impl Clock {
 
     /// Milliseconds since 1970 by this machine's clock, wrong by the skew.
     pub(crate) fn wall_ms(&self) -> u64 {
-        let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let since_epoch = match self.simulated {
+            Some(at_start) => at_start + self.start.elapsed(),
+            None => SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default(),
+        };
         let true_ms = u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX);
         true_ms.saturating_add_signed(self.skew_ms.load(Ordering::Relaxed))
     }

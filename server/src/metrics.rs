@@ -10,6 +10,7 @@ pub(crate) mod lag;
 mod pages;
 pub(crate) mod progress;
 mod read_repair;
+pub(crate) mod redis;
 mod repair;
 pub(crate) mod times;
 
@@ -68,6 +69,7 @@ pub(crate) struct Metrics {
     damaged_files: Gauge,
     disk: disk::Disk,
     pages: pages::Pages,
+    pub(crate) redis: redis::RedisMetrics,
     fsyncs: Counter,
     commits: Counter,
     commit_durations: Histogram,
@@ -144,6 +146,7 @@ impl Metrics {
             damaged_files: Gauge::default(),
             disk: disk::Disk::default(),
             pages: pages::Pages::default(),
+            redis: redis::RedisMetrics::new(),
             fsyncs: Counter::default(),
             commits: Counter::default(),
             commit_durations,
@@ -185,16 +188,20 @@ impl Metrics {
         {
             metrics.begin_at_zero(level);
         }
+        metrics.start_series();
+        metrics
+    }
+
+    fn start_series(&self) {
         for reason in [Dropped::Full, Dropped::Expired, Dropped::Refused] {
-            drop(metrics.hints_dropped.get_or_create(&DroppedLabels { reason }));
+            drop(self.hints_dropped.get_or_create(&DroppedLabels { reason }));
         }
         for reason in [WhyClosed::Place, WhyClosed::Memory, WhyClosed::Full] {
-            drop(metrics.connections_closed.get_or_create(&ClosedLabels { reason }));
+            drop(self.connections_closed.get_or_create(&ClosedLabels { reason }));
         }
         for kind in [MessageKind::Request, MessageKind::Reply, MessageKind::Cancel, MessageKind::Heartbeat] {
-            drop(metrics.peer_messages.get_or_create(&MessageLabels { kind }));
+            drop(self.peer_messages.get_or_create(&MessageLabels { kind }));
         }
-        metrics
     }
 
     fn register(&mut self) {
@@ -283,6 +290,7 @@ impl Metrics {
         r.register("damaged_files", "Damaged table files that are not replaced yet", self.damaged_files.clone());
         self.disk.register(r);
         self.pages.register(r);
+        self.redis.register(r);
         r.register("fsyncs", "Synced group commits since the start", self.fsyncs.clone());
         r.register("commits", "Records and hints committed since the start", self.commits.clone());
         r.register(

@@ -1,7 +1,7 @@
 //! The handle of a running node. The gateways are built on it.
 
 use std::fmt;
-use std::io::Write;
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::{Arc, PoisonError, Weak};
 use std::time::Duration;
@@ -30,20 +30,19 @@ use quorate_protocol::transaction::listing::{KeyRange, Listing};
 use quorate_protocol::{BucketProperties, ProtocolVersion, ScopedLevel};
 use quorate_ring::{NodeId, Region};
 use quorate_rpc::kv::{
-    KeyValueRequest, KeyValueResponse, LayoutRequest, Local, NotChanged, ReadRequest, TimeBounds, Topology,
+    Act, KeyValueRequest, KeyValueResponse, LayoutRequest, Local, NotChanged, ReadRequest, TimeBounds, Topology,
 };
 use quorate_rpc::login::{Login, LoginRefusal};
-use quorate_rpc::net::{Network, Stream};
+use quorate_rpc::net::{Listener, Network, Stream};
 use quorate_rpc::tarpc::ServerError;
 use quorate_rpc::tls::Accepted;
-use quorate_rpc::transport;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpListener;
 use tokio::time::timeout;
 
-use crate::admission::audit::Asker;
+use crate::admission::audit::{self, Asker};
 use crate::admission::connections::ConnectionSlot;
 use crate::membership::layout::{change, topology};
+use crate::metrics::redis::RedisMetrics;
 use crate::net::KvService;
 use crate::net::accept::{ACCEPT_PAUSE, HELLO_TIMEOUT, take_permit};
 use crate::node::Server;
@@ -59,6 +58,9 @@ enum Shown {
     All,
     Newest,
 }
+
+/// See [`Running::auditor`].
+pub type Auditor = Box<dyn Fn(&str) -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// A connection to a gateway.
 pub struct GatewayConnection {
@@ -81,6 +83,28 @@ impl Running {
     #[must_use]
     pub fn serving(&self, principal: Principal) -> Self {
         Self(KvService { asker: Arc::new(Asker { principal, from: None }), ..self.0.clone() }, self.1)
+    }
+
+    /// The same node, whose logs name this client of a gateway.
+    #[must_use]
+    pub fn on_behalf_of(&self, principal: Principal, from: SocketAddr) -> Self {
+        Self(KvService { asker: Arc::new(Asker { principal, from: Some(from) }), ..self.0.clone() }, self.1)
+    }
+
+    /// Returns a function that writes each stage of an act to the audit log.
+    pub fn auditor(&self, what: String) -> Auditor {
+        let (server, act) = (Arc::clone(&self.0.server), self.0.server.act(&self.0.asker, what));
+        Box::new(move |stage| Box::pin(audit::write(Arc::clone(&server), Act { outcome: stage.into(), ..act.clone() })))
+    }
+
+    /// Counts and logs a request that a gateway has denied itself.
+    pub fn note_denial(&self, reason: &Reason) {
+        self.0.note_refusal(reason);
+    }
+
+    /// What its Redis gateway counts.
+    pub fn redis_metrics(&self) -> &RedisMetrics {
+        &self.0.server.metrics.redis
     }
 
     /// The same node, for clients that see only the newest sibling. They never get one that it has hidden.
@@ -217,7 +241,7 @@ impl Running {
         move |bytes| share.take(bytes)
     }
 
-    /// Changes the layout with the rights of the node.
+    /// Changes the layout. The caller checks rights.
     pub fn change_layout(&self, wanted: LayoutChange) -> BoxFuture<'_, Result<Arc<Layout>, NotChanged>> {
         let (KvService { server, asker, version, .. }, layout) = (&self.0, self.layout());
         let request = LayoutRequest::new(wanted, layout.epoch(), server.peer_key.as_ref());
@@ -252,7 +276,7 @@ impl Running {
     /// use TLS and does not.
     pub async fn accept<F>(
         self,
-        listener: TcpListener,
+        listener: Box<dyn Listener>,
         [when_full, when_plain]: [&'static str; 2],
         serve: impl Fn(GatewayConnection) -> F + Send + Sync + 'static,
     ) where
@@ -260,7 +284,7 @@ impl Running {
     {
         let (server, serve) = (&self.0.server, Arc::new(serve));
         while let Some(accepted) = server.stopping.run_until_cancelled(listener.accept()).await {
-            let Ok((stream, caller)) =
+            let Ok((mut stream, caller)) =
                 accepted.inspect_err(|error| tracing::warn!(%error, "connection could not be accepted"))
             else {
                 tokio::time::sleep(ACCEPT_PAUSE).await;
@@ -269,14 +293,13 @@ impl Running {
             let mut permit = server.connections.enter(CallerKind::Newcomer, caller).await;
             if take_permit(server, CallerKind::Client, &mut permit).is_err() {
                 let when_full = if server.tls.is_some() { "" } else { when_full };
-                let _it_may_have_left = stream.into_std().and_then(|mut stream| stream.write(when_full.as_bytes()));
+                let _it_may_have_left = timeout(ACCEPT_PAUSE, stream.write_all(when_full.as_bytes())).await;
                 continue;
             }
-            let _its_first_read_tells = transport::prepare(&stream);
             let (slot, stopping) = (Arc::clone(permit.slot()), server.stopping.child_token());
             let (server, serve) = (Arc::clone(server), Arc::clone(&serve));
             let serving = async move {
-                match timeout(HELLO_TIMEOUT, server.encrypt(Box::new(stream), &slot)).await {
+                match timeout(HELLO_TIMEOUT, server.encrypt(stream, &slot)).await {
                     Ok(Some(Accepted::Encrypted(stream, shown))) => {
                         drop(serve(GatewayConnection { stream, visit: slot, shown }).await)
                     }

@@ -6,7 +6,6 @@
 //! - *Upon stop*: become unready and notify the peers. Then refuse new requests, finish those in flight within a grace
 //!   period, and close the store cleanly.
 
-use std::future::Future;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -99,8 +98,8 @@ pub struct ServeOptions {
     pub doors: ScopedDoors,
 }
 
-/// What a node runs on: by default this machine's TCP and the data directory of its configuration. Simulations
-/// replace both.
+/// What a node runs on: by default this machine's TCP and clock, and the data directory of its configuration.
+/// Simulations replace them.
 #[derive(Clone)]
 pub struct Surroundings {
     /// Where nodes and clients are reached. Metrics over HTTP are not part of it.
@@ -108,11 +107,13 @@ pub struct Surroundings {
     /// A disk in memory in place of the data directory. Each writer commits its own writes, so the node needs no
     /// committing thread.
     pub disk: Option<MemoryDisk>,
+    /// The time since 1970, for a wall clock that follows the runtime's from then on.
+    pub since_epoch: Option<Duration>,
 }
 
 impl Default for Surroundings {
     fn default() -> Self {
-        Self { network: Arc::new(Tcp), disk: None }
+        Self { network: Arc::new(Tcp), disk: None, since_epoch: None }
     }
 }
 
@@ -145,22 +146,6 @@ pub enum ServeError {
     /// The store failed while the node started or stopped.
     #[error("the store failed")]
     Store(#[from] StoreError),
-}
-
-/// Runs a node until `shutdown` resolves.
-///
-/// # Errors
-/// [`ServeError`] when it cannot start; nothing was served then. After serving, only when the store could not be
-/// closed; the next start then recovers it.
-pub async fn serve_in(
-    surroundings: Surroundings,
-    config: Config,
-    options: ServeOptions,
-    shutdown: impl Future<Output = ()>,
-) -> Result<(), ServeError> {
-    let node = start(surroundings, config, options).await?;
-    shutdown.await;
-    node.stop().await
 }
 
 /// Starts a node. It runs until [`Running::stop`].
@@ -232,7 +217,7 @@ async fn start_node(
 
 /// The first layout: that of a new data directory, or that of the member behind `--join`.
 async fn first_layout(
-    Surroundings { network, disk }: &Surroundings,
+    Surroundings { network, disk, .. }: &Surroundings,
     (config, options): (&Config, &ServeOptions),
     founding: &Layout,
     (listener, metrics_listener): (&dyn Listener, Option<&TcpListener>),
@@ -309,7 +294,7 @@ pub(crate) fn open(
     options: ServeOptions,
     first: Arc<Layout>,
 ) -> Result<Server, ServeError> {
-    let Surroundings { network, disk } = surroundings;
+    let Surroundings { network, disk, since_epoch } = surroundings;
     if let Some(bug) = options.defect {
         tracing::error!(%bug, does = bug.summary(), "this node has a planted bug and breaks its promises");
     }
@@ -342,7 +327,7 @@ pub(crate) fn open(
         identity,
         began: Default::default(),
     };
-    let (clock, links) = (Clock::start(options.initial_faults.skew_ms), Arc::default());
+    let (clock, links) = (Clock::start(options.initial_faults.skew_ms, since_epoch), Arc::default());
     let env = TokioEnv::new(clock, Arc::clone(&links), Arc::clone(&metrics));
     let node = quorate_node::Node::new(env, store.clone(), settings(&config, protocol), boot)?;
     node.expect_promises();

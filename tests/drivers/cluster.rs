@@ -5,14 +5,15 @@ use std::future::Future;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::{Arc, Once};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use quorate_client::{Client, Level, NodeId, Status};
 use quorate_config::{Config, SourceFile, Sources};
+use quorate_gateway::{Harness, Listeners};
 use quorate_rpc::hello::{Class, Hello, introduce};
 use quorate_rpc::net::{Network, Stream};
 use quorate_server::store::MemoryDisk;
-use quorate_server::{ServeOptions, Surroundings, serve_in};
+use quorate_server::{ServeOptions, Surroundings, start};
 use tokio::time::{Instant, sleep};
 
 use crate::network::Simulated;
@@ -30,6 +31,18 @@ const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Longest simulation, in virtual time.
 const DURATION_MAX: Duration = Duration::from_secs(300);
+
+/// Runs with gateways are long, so they take larger steps.
+const GATEWAY_STEP: Duration = Duration::from_millis(4);
+
+const GATEWAY_CONFIG: &str = r#"
+[[bucket]]
+name = "redis-1"
+[redis]
+address = "0.0.0.0:6379"
+level = "linearizable"
+redeliver = ["jobs"]
+"#;
 
 /// What the network does of itself.
 #[derive(Clone, Copy, Debug)]
@@ -82,6 +95,7 @@ impl Sometimes {
 #[derive(Clone)]
 pub(crate) struct Cluster {
     orders: Rc<RefCell<Vec<Order>>>,
+    disks: [MemoryDisk; 3],
 }
 
 /// What only who runs the simulation can do.
@@ -102,24 +116,34 @@ thread_local! {
 /// # Panics
 /// If the test or any task of a node does, or the test does not end.
 pub(crate) fn simulate<F: Future<Output = ()> + 'static>(weather: Weather, test: impl FnOnce(Cluster) -> F + 'static) {
+    run(weather, None, async |cluster| test(cluster).await);
+}
+
+/// The same with Redis gateways, and with wall clocks in virtual time.
+pub(crate) fn simulate_with_gateways(
+    weather: Weather,
+    harness: Rc<dyn Fn() -> Harness>,
+    test: impl AsyncFnOnce(Cluster) + 'static,
+) {
+    run(weather, Some(harness), test);
+}
+
+fn run(weather: Weather, harness: Option<Rc<dyn Fn() -> Harness>>, test: impl AsyncFnOnce(Cluster) + 'static) {
     println!("{weather:?}");
     count_panics();
     let mut builder = turmoil::Builder::new();
     let (least, most) = weather.latency_ms;
     builder.rng_seed(weather.seed).simulation_duration(DURATION_MAX).fail_rate(weather.fail_rate).repair_rate(0.2);
     builder.min_message_latency(Duration::from_millis(least)).max_message_latency(Duration::from_millis(most));
-    let mut sim = builder.build();
-    for node in NODES {
-        let disk = MemoryDisk::new();
-        sim.host(node.to_string(), move || {
-            let surroundings = Surroundings { network: Arc::new(Simulated), disk: Some(disk.clone()) };
-            async move {
-                let options = ServeOptions::default();
-                Ok(serve_in(surroundings, config(node), options, std::future::pending()).await?)
-            }
-        });
+    if harness.is_some() {
+        builder.tick_duration(GATEWAY_STEP).tcp_capacity(4_096);
     }
-    let cluster = Cluster { orders: Rc::default() };
+    let (mut sim, begun) = (builder.build(), UNIX_EPOCH.elapsed().unwrap());
+    let cluster = Cluster { orders: Rc::default(), disks: Default::default() };
+    for node in NODES {
+        let (disk, harness) = (cluster.disk(node).clone(), harness.clone());
+        sim.host(node.to_string(), move || serve(node, disk.clone(), harness.as_ref().map(|it| it()), begun));
+    }
     let orders = Rc::clone(&cluster.orders);
     sim.client(HERE, async move {
         cluster.until_settled().await;
@@ -142,6 +166,16 @@ pub(crate) fn simulate<F: Future<Output = ()> + 'static>(weather: Weather, test:
     }
 }
 
+async fn serve(node: NodeId, disk: MemoryDisk, harness: Option<Harness>, begun: Duration) -> turmoil::Result {
+    let config = config(node, harness.is_some());
+    let since_epoch = harness.as_ref().and(turmoil::sim_elapsed()).map(|elapsed| begun + elapsed);
+    let surroundings = Surroundings { network: Arc::new(Simulated), disk: Some(disk), since_epoch };
+    let listeners = Listeners::bind(&config, &Simulated).await?;
+    let node = start(surroundings, config, ServeOptions::default()).await?;
+    listeners.serve(&node, harness.unwrap_or_default());
+    std::future::pending().await
+}
+
 fn count_panics() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
@@ -154,12 +188,14 @@ fn count_panics() {
     PANICS.set(0);
 }
 
-fn config(node: NodeId) -> Config {
+fn config(node: NodeId, has_gateway: bool) -> Config {
     let mut text = "[cluster]\nid = \"test\"\nreplicas = 3\n".to_owned();
+    text.extend(has_gateway.then_some("partitions = 16\n"));
     for member in NODES {
         text += &format!("[[cluster.node]]\nid = \"{member}\"\naddress = \"{}\"\n", address(member));
     }
     text += &format!("[node]\nid = \"{node}\"\nlisten = \"0.0.0.0:7400\"\ndata_dir = \"none\"\n");
+    text.extend(has_gateway.then_some(GATEWAY_CONFIG));
     let file = SourceFile { path: PathBuf::from("test.toml"), text };
     let sources = Sources { file: Some(file), env: Vec::new(), set: Vec::new() };
     Config::from_sources(sources).unwrap_or_else(|errors| panic!("{errors}"))
@@ -257,6 +293,10 @@ impl Cluster {
     /// Starts it again.
     pub(crate) fn restart(&self, node: NodeId) {
         self.orders.borrow_mut().push(Order::Restart(node));
+    }
+
+    pub(crate) fn disk(&self, node: NodeId) -> &MemoryDisk {
+        &self.disks[node.0 as usize - 1]
     }
 
     /// From now on no link fails of itself.

@@ -6,7 +6,7 @@
 //! seeds, which it prints.
 //!
 //! ```text
-//!   host n1, n2, n3: quorate_server::serve_in      host test: quorate_client::Client, and raw calls
+//!   host n1, n2, n3: quorate_server::start         host test: quorate_client::Client, and raw calls
 //!          │  MemoryDisk, committed in place           │
 //!          └────────────── turmoil: links with latency, cuts, holds, loss; crashes ──────┘
 //! ```
@@ -19,6 +19,7 @@
 //! | answers do not come | `deadline` |
 //! | connections break in the middle of a request, processes end | `broken` |
 //! | all of it at random, judged by `quorate_checker` | `workload` |
+//! | Redis clients under random faults | `redis` |
 //!
 //! **What it rests on.** One thread runs a simulation. Nodes and clients take time from the runtime, whose clock is the
 //! simulation's, reach each other through `quorate_rpc::net::Network`, and commit in place. What threads of the system
@@ -29,8 +30,8 @@
 //!   does to one.
 //! - TCP: a lost segment is never sent again, so its connection stalls for good, where a real one recovers or breaks; a
 //!   lost attempt to connect is refused at once. Worse than the world, but for connections that are slow to recover.
-//! - The wall clock, which is the machine's and hardly moves during a run; deadlines as tarpc carries them, which are
-//!   measured by it until they arrive. The nodes' and clients' own deadlines decide before.
+//! - The wall clock of a client, which is the machine's, as is that of a node without gateways. Deadlines as tarpc
+//!   carries them are measured by it until they arrive. The nodes' and clients' own deadlines decide before.
 //! - Races between threads.
 //!
 //! **Repeating a run.** The seed fixes latencies, losses and the load, as long as the same messages are sent. The order
@@ -45,5 +46,6 @@ mod deadline;
 mod direct;
 mod network;
 mod partition;
+mod redis;
 mod slow_reader;
 mod workload;

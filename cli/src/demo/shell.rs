@@ -263,7 +263,7 @@ impl Shell {
             Ok(said) => Ok(Some(crate::kv::said_lines(&said))
                 .filter(|it| !it.is_empty())
                 .map_or("nothing".into(), |it| it.join("\n"))),
-            Err(CallError::Refused(why)) => Err(Failure::Conflict(why)),
+            Err(CallError::Refused(why) | CallError::Conflict(why)) => Err(Failure::Conflict(why)),
             Err(CallError::Failed(error)) => {
                 let access = if error.operation().verb.is_mutation() { Access::Write } else { Access::Read };
                 Err(self.failed(error, access, Some(target)))

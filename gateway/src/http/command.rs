@@ -108,8 +108,8 @@ fn name(request: &ApiRequest, words: &[Bytes]) -> Result<Option<IdempotencyKey>,
 
 fn problem(error: CallError, name: Option<IdempotencyKey>) -> Problem {
     match error {
-        CallError::Refused(text) if text.starts_with("ERR") => Problem::invalid(text),
-        CallError::Refused(text) => Problem::new(StatusCode::CONFLICT, text),
+        CallError::Refused(text) => Problem::invalid(text),
+        CallError::Conflict(text) => Problem::new(StatusCode::CONFLICT, text),
         CallError::Failed(error) => {
             let mut problem = Problem::from(judged(error, name));
             if name.is_none() && problem.0.operation.take().is_some() {

@@ -7,7 +7,7 @@ use quorate_protocol::quorum::level::{Access, majority};
 use quorate_rpc::kv::Local;
 
 use super::keys::{Keys, OnKeys, Shape};
-use super::reply::{Answer, Refusal, Reply, at_least, integer, option};
+use super::reply::{Answer, Error, Reply, at_least, integer, option};
 use super::table::{self, Command, Run};
 use super::{Gateway, glob};
 
@@ -62,8 +62,8 @@ fn resident_memory() -> String {
 /// on a connection at `all`.
 pub(super) fn wait(caller: &Keys, args: &[Bytes]) -> Answer {
     integer(&args[0])?;
-    integer(&args[1]).or(Err(Refusal::new("ERR timeout is not an integer or out of range")))?;
-    at_least(0, &args[1], "ERR timeout is negative")?;
+    integer(&args[1]).or(Err(Error::invalid("timeout is not an integer or out of range")))?;
+    at_least(0, &args[1], "timeout is negative")?;
     let layout = caller.gateway.node.layout();
     let copies = caller.gateway.rule(caller.bucket.name(), |bucket| {
         let level = caller.level.unwrap_or_else(|| layout.regions().level(bucket));
@@ -106,11 +106,11 @@ pub(super) fn command_info(args: &[Bytes]) -> Answer {
 }
 
 pub(super) fn command_keys(words: &[Bytes]) -> Answer {
-    table::named(&words[0]).ok_or(Refusal::new("ERR Invalid command specified"))?;
+    table::named(&words[0]).ok_or(Error::invalid("Invalid command specified"))?;
     let (command, args) =
-        table::find(words.to_vec()).or(Err(Refusal::new("ERR Invalid number of arguments specified for command")))?;
+        table::find(words.to_vec()).or(Err(Error::invalid("Invalid number of arguments specified for command")))?;
     match command.keys(&args) {
-        keys if keys.is_empty() && !command.is_script() => Err(Refusal::new("ERR The command has no key arguments")),
+        keys if keys.is_empty() && !command.is_script() => Err(Error::invalid("The command has no key arguments")),
         keys => Ok(Reply::Array(keys.into_iter().cloned().map(Reply::Bulk).collect())),
     }
 }
@@ -119,14 +119,14 @@ pub(super) fn command_docs(args: &[Bytes]) -> Answer {
     Ok(documented(asked(args)?.into_iter().flatten()))
 }
 
-fn names(args: &[Bytes]) -> Result<Vec<String>, Refusal> {
+fn names(args: &[Bytes]) -> Result<Vec<String>, Error> {
     if args.len() > NAMES_MAX {
-        return Err(format!("ERR ask for at most {NAMES_MAX} names at a time").into());
+        return Err(format!("ask for at most {NAMES_MAX} names at a time").into());
     }
     Ok(args.iter().map(|name| option(name)).collect())
 }
 
-fn asked(args: &[Bytes]) -> Result<Vec<Option<&'static Command>>, Refusal> {
+fn asked(args: &[Bytes]) -> Result<Vec<Option<&'static Command>>, Error> {
     if args.is_empty() {
         return Ok(table::below(None).map(Some).collect());
     }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::group_commit::Job;
 use super::keys::{Keys, OnKeys};
-use super::reply::{Answer, Refusal, integer, option};
+use super::reply::{Answer, Error, integer, option};
 use super::table::{Command, Run};
 use super::workspace::{Name, Workspace};
 
@@ -15,7 +15,7 @@ use super::workspace::{Name, Workspace};
 pub(super) type Within = fn(&mut Workspace, &[Bytes]) -> Answer;
 
 /// How long a command waits while its answer is nil. Zero is for ever, and None not at all.
-pub(super) type Timeout = fn(&[Bytes]) -> Result<Option<Duration>, Refusal>;
+pub(super) type Timeout = fn(&[Bytes]) -> Result<Option<Duration>, Error>;
 
 #[derive(Clone, Copy)]
 pub(super) struct Across {

@@ -13,11 +13,11 @@ use quorate_protocol::api::collection::score_text;
 use super::collections::bulks;
 use super::float;
 use super::parser::WORD_BYTES;
-use super::reply::{Answer, REPLY_BYTES_MAX, Refusal, Reply, SYNTAX, TOO_LONG, at_least, integer, option};
+use super::reply::{Answer, Error, REPLY_BYTES_MAX, Reply, SYNTAX, TOO_LONG, at_least, integer, option};
 use super::sorted::{score_of, with_scores, zrange};
 use super::workspace::Workspace;
 
-const NEGATIVE_LIMIT: &str = "ERR LIMIT can't be negative";
+const NEGATIVE_LIMIT: &str = "LIMIT can't be negative";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Operation {
@@ -52,7 +52,7 @@ fn or_zero(score: f64) -> f64 {
 }
 
 /// Keys of this kind, or sets.
-fn operands<'a>(space: &mut Workspace, kind: Kind, keys: &'a [Bytes]) -> Result<Vec<Operand<'a>>, Refusal> {
+fn operands<'a>(space: &mut Workspace, kind: Kind, keys: &'a [Bytes]) -> Result<Vec<Operand<'a>>, Error> {
     let operand = |key| {
         let cell = space.cell(key)?;
         let kind = if cell.kind() == Some(Set) { Set } else { kind };
@@ -62,7 +62,7 @@ fn operands<'a>(space: &mut Workspace, kind: Kind, keys: &'a [Bytes]) -> Result<
 }
 
 impl Operand<'_> {
-    fn read(&self, space: &mut Workspace, select: Select) -> Result<Members, Refusal> {
+    fn read(&self, space: &mut Workspace, select: Select) -> Result<Members, Error> {
         let words = space.cell(self.key)?.words(Query::new(self.kind, select))?;
         let score = |entry: &[Bytes]| self.weight * if self.kind == Set { 1.0 } else { score_of(entry) };
         Ok(words.chunks(self.kind.width()).map(|entry| (entry[0].clone(), score(entry))).collect())
@@ -74,7 +74,7 @@ fn combine(
     operation: Operation,
     mut operands: Vec<Operand<'_>>,
     aggregate: Aggregate,
-) -> Result<Members, Refusal> {
+) -> Result<Members, Error> {
     if operation != Operation::Diff {
         // Redis adds scores in this order too.
         operands.sort_by_key(|operand| operand.len);
@@ -119,8 +119,8 @@ fn counted(members: &Members, limit: u64) -> Reply {
 pub(super) fn of_sets(space: &mut Workspace, operation: Operation, output: Output, args: &[Bytes]) -> Answer {
     let (mut keys, mut limit) = (&args[usize::from(output != Output::Shown)..], 0);
     if output == Output::Counted {
-        let (count, options) = (at_least(1, &args[0], "ERR numkeys should be greater than 0")? as usize, keys);
-        keys = keys.get(..count).ok_or(Refusal::new("ERR Number of keys can't be greater than number of args"))?;
+        let (count, options) = (at_least(1, &args[0], "numkeys should be greater than 0")? as usize, keys);
+        keys = keys.get(..count).ok_or(Error::invalid("Number of keys can't be greater than number of args"))?;
         for pair in options[count..].chunks(2) {
             limit = at_least(0, pair.get(1).filter(|_| option(&pair[0]) == "limit").ok_or(SYNTAX)?, NEGATIVE_LIMIT)?;
         }
@@ -139,7 +139,7 @@ pub(super) fn of_sorted_sets(space: &mut Workspace, operation: Operation, output
     let rest = &args[usize::from(output == Output::Stored)..];
     let count = usize::try_from(integer(&rest[0])?).ok().filter(|count| *count > 0).ok_or_else(|| {
         let (stem, ending) = (["union", "inter", "diff"][operation as usize], ["", "store", "card"][output as usize]);
-        format!("ERR at least 1 input key is needed for 'z{stem}{ending}' command")
+        format!("at least 1 input key is needed for 'z{stem}{ending}' command")
     })?;
     let (keys, options) = rest[1..].split_at_checked(count).ok_or(SYNTAX)?;
     let (mut operands, mut options) = (operands(space, SortedSet, keys)?, options.iter());
@@ -149,7 +149,7 @@ pub(super) fn of_sorted_sets(space: &mut Workspace, operation: Operation, output
         match option(name).as_str() {
             "weights" if weighs && options.len() >= count => {
                 for (operand, word) in operands.iter_mut().zip(&mut options) {
-                    operand.weight = float::score(word).or(Err(Refusal::new("ERR weight value is not a float")))?;
+                    operand.weight = float::score(word).or(Err(Error::invalid("weight value is not a float")))?;
                 }
             }
             "aggregate" if weighs => {

@@ -32,7 +32,7 @@ use self::waiter::{Attempt, Waiter, Wants, is_nil};
 use super::Gateway;
 use super::connections::Listed;
 use super::keys::Keys;
-use super::reply::{Refusal, Reply};
+use super::reply::{Error, Reply};
 use super::table::Command;
 use super::workspace::Name;
 
@@ -95,7 +95,7 @@ pub(super) async fn run(
     command: &'static Command,
     args: Vec<Bytes>,
     timeout: Duration,
-) -> Result<(Reply, Option<Acknowledgement>), Refusal> {
+) -> Result<(Reply, Option<Acknowledgement>), Error> {
     let deadline = Instant::now().checked_add(timeout).filter(|_| !timeout.is_zero());
     let (waiter, answered) = Waiter::new(&caller, command, args).await?;
     let (place, rounds) = Place::join(waiter);

@@ -4,17 +4,17 @@ use std::time::UNIX_EPOCH;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
-use quorate_client::{Bucket, Error, Level};
+use quorate_client::{Bucket, Error as ClientError, Inapplicable, Level};
 use serde::ser::{Serialize, SerializeMap, Serializer};
 use tokio::time::{Instant, sleep};
 
 use super::cell::{Cell, Step};
 use super::entry_scan::Scan;
 use super::keys::{Does, OnKeys, counted, send, send_as};
-use super::reply::{Refusal, Reply};
+use super::reply::{Answer, Error, Reply};
 use super::table::{self, Run};
 use super::trial::{Version, newest, peek};
-use super::updates::{CONTENDED, RETRY_TIMEOUT, write_back};
+use super::updates::{RETRY_TIMEOUT, write_back};
 use crate::idempotency::IdempotencyKey;
 
 /// What a command answers. In JSON, bytes that are no text are `{"base64": ..}`.
@@ -36,22 +36,20 @@ pub enum CallError {
     /// Nothing was applied. The text is the error of Redis.
     #[error("{0}")]
     Refused(String),
+    /// The same, because of what the key holds.
+    #[error("{0}")]
+    Conflict(String),
     /// The cluster did not serve it.
     #[error(transparent)]
-    Failed(#[from] Error),
+    Failed(#[from] ClientError),
 }
 
-impl From<Refusal> for CallError {
-    fn from(refusal: Refusal) -> Self {
-        Self::Refused(refusal.to_string())
-    }
-}
-
-impl From<CallError> for Refusal {
-    fn from(error: CallError) -> Self {
-        match error {
-            CallError::Refused(text) => text.into(),
-            CallError::Failed(error) => error.into(),
+impl From<Error> for CallError {
+    fn from(refusal: Error) -> Self {
+        match &refusal {
+            Error::Request(failed, _) => Self::Failed(failed.error.clone()),
+            Error::Contended | Error::Inapplicable(Inapplicable::WrongType) => Self::Conflict(refusal.to_string()),
+            _ => Self::Refused(refusal.to_string()),
         }
     }
 }
@@ -77,7 +75,7 @@ pub(crate) async fn call_as(
     words: Vec<Bytes>,
     name: Option<IdempotencyKey>,
 ) -> Result<Said, CallError> {
-    const ONE_KEY: Refusal = Refusal::new("ERR only commands on one key run here, such as HSET cart:7 milk 1");
+    const ONE_KEY: Error = Error::invalid("only commands on one key run here, such as HSET cart:7 milk 1");
     let (command, args) = table::find(Some(words).filter(|words| !words.is_empty()).ok_or(ONE_KEY)?)?;
     let Run::Keys(on_keys) = command.run else { return Err(ONE_KEY.into()) };
     if on_keys.shape.split(&args).len() != 1 {
@@ -92,7 +90,7 @@ async fn run(
     key: &Bytes,
     args: &[Bytes],
     name: Option<IdempotencyKey>,
-) -> Result<Reply, CallError> {
+) -> Answer {
     let edit = match does {
         Does::Read | Does::Peek => None,
         Does::Query(plan) => return Box::pin(plan(args)?.begin(bucket, key)).await?.whole(args, drop).await,
@@ -100,20 +98,19 @@ async fn run(
         Does::Edit(plan) => plan(args).ok(),
         Does::Add(sign) => counted(sign, args).ok(),
         Does::Write | Does::Append | Does::Merge | Does::Rewrite if name.is_some() => {
-            let refusal = Refusal::new("ERR this command takes no Idempotency-Key: sent again, it is applied again");
-            return Err(refusal.into());
+            return Err(Error::invalid("this command takes no Idempotency-Key: sent again, it is applied again"));
         }
         Does::Write | Does::Append | Does::Merge | Does::Search | Does::Rewrite => {
             return Box::pin(update(bucket, step, key, args)).await;
         }
     };
     if let Some(edit) = edit {
-        return Ok(send_as(bucket, key, edit, name.and_then(IdempotencyKey::retried)).await?.0?);
+        return send_as(bucket, key, edit, name.and_then(IdempotencyKey::retried)).await?.0;
     }
     peek(bucket, key, |siblings| Ok(Cell::new(newest(siblings), now_ms(bucket))), |cell| step(cell, args)).await
 }
 
-async fn update(bucket: &Bucket, step: Step, key: &Bytes, args: &[Bytes]) -> Result<Reply, CallError> {
+async fn update(bucket: &Bucket, step: Step, key: &Bytes, args: &[Bytes]) -> Answer {
     let since = Instant::now();
     while since.elapsed() < RETRY_TIMEOUT {
         let (begun, mut version) = (Instant::now(), Version::read(bucket, key, true).await?);
@@ -125,15 +122,16 @@ async fn update(bucket: &Bucket, step: Step, key: &Bytes, args: &[Bytes]) -> Res
             }
         };
         let by_node = cell.by_node.take();
-        if write_back(bucket, key, version.token, cell).await? {
-            return Ok(answer?);
+        match write_back(bucket, key, version.token, cell).await {
+            Err(Error::Contended) => {}
+            written => return written.and(answer),
         }
         if let Some(edit) = by_node {
-            return Ok(send(&bucket.clone().level(Level::Linearizable), key, edit).await?.0?);
+            return send(&bucket.clone().level(Level::Linearizable), key, edit).await?.0;
         }
         sleep(begun.elapsed().mul_f64(rand::random())).await;
     }
-    Err(CONTENDED.into())
+    Err(Error::Contended)
 }
 
 fn now_ms(bucket: &Bucket) -> u64 {

@@ -17,7 +17,7 @@ use quorate_protocol::{Actor, Dot, Siblings};
 
 use super::changes::{Changes, TOO_MUCH, pieces};
 use super::parser::WORD_BYTES;
-use super::reply::{Answer, REPLY_BYTES_MAX, Refusal, Reply, TOO_LONG, integer};
+use super::reply::{Answer, Error, REPLY_BYTES_MAX, Reply, TOO_LONG, integer};
 use super::trial::{Trial, found};
 
 /// Most bytes of a collection that one cell's edits may process. They block the thread meanwhile.
@@ -27,9 +27,8 @@ const WORK_BYTES_MAX: usize = 32 << 20;
 const WORK_BYTES_BEFORE_TRIAL: usize = 512 << 10;
 const COPIED_BYTES_BEFORE_TRIAL: usize = 16 << 20;
 
-const READS_TOO_MUCH: Refusal = Refusal::new(
-    "ERR a command pops at most 1 MiB and reads at most 4 MiB at once; not applied: ask for less at a time",
-);
+const READS_TOO_MUCH: Error =
+    Error::invalid("a command pops at most 1 MiB and reads at most 4 MiB at once; not applied: ask for less at a time");
 
 /// The cost of one entry, counted in bytes.
 const ENTRY_WORK_BYTES: usize = 256;
@@ -52,7 +51,7 @@ pub(super) struct Cell {
     pub(super) is_hidden: bool,
     pub(super) trial: Option<Box<Trial>>,
     /// The first limit that a command has exceeded. Then nothing may be written.
-    pub(super) exceeded: Option<Refusal>,
+    pub(super) exceeded: Option<Error>,
     /// The memory of its commands.
     pub(super) logged: usize,
     /// About how many entries its commit copies or names.
@@ -109,7 +108,7 @@ impl Cell {
     }
 
     /// Its string.
-    pub(super) fn value(&mut self) -> Result<Option<Bytes>, Refusal> {
+    pub(super) fn value(&mut self) -> Result<Option<Bytes>, Error> {
         if self.kind().is_some() { Err(Inapplicable::WrongType.into()) } else { Ok(self.body.value().cloned()) }
     }
 
@@ -118,17 +117,17 @@ impl Cell {
     }
 
     /// Whether it has a collection of this kind. Another type is an error.
-    pub(super) fn holds(&mut self, kind: Kind) -> Result<bool, Refusal> {
+    pub(super) fn holds(&mut self, kind: Kind) -> Result<bool, Error> {
         if self.exists() && self.kind() != Some(kind) { Err(Inapplicable::WrongType.into()) } else { Ok(self.exists()) }
     }
 
-    pub(super) fn query(&mut self, query: Query) -> Result<Found, Refusal> {
+    pub(super) fn query(&mut self, query: Query) -> Result<Found, Error> {
         let mut found = self.query_some(query.clone())?;
         self.read_rest(query, &mut found).map(|()| found)
     }
 
     /// Completes an answer that was cut.
-    pub(super) fn read_rest(&mut self, query: Query, found: &mut Found) -> Result<(), Refusal> {
+    pub(super) fn read_rest(&mut self, query: Query, found: &mut Found) -> Result<(), Error> {
         if let Some((skip, count)) = found.rest.take() {
             found.words.extend(self.words(Query { skip, count, ..query })?);
         }
@@ -136,7 +135,7 @@ impl Cell {
     }
 
     /// Its answer may be cut.
-    pub(super) fn query_some(&mut self, query: Query) -> Result<Found, Refusal> {
+    pub(super) fn query_some(&mut self, query: Query) -> Result<Found, Error> {
         let is_costly = self.holds(query.kind)? && self.copied > COPIED_BYTES_BEFORE_TRIAL;
         if self.is_paged || (is_costly && self.trial.is_some()) {
             let tried = self.trial.get_or_insert_default().take(query::Step::Query(query));
@@ -147,7 +146,7 @@ impl Cell {
     }
 
     /// The words of all entries that a query selects, in as many steps as that takes.
-    pub(super) fn words(&mut self, mut query: Query) -> Result<Vec<Bytes>, Refusal> {
+    pub(super) fn words(&mut self, mut query: Query) -> Result<Vec<Bytes>, Error> {
         let (mut words, mut bytes) = (Vec::new(), 0);
         loop {
             let found = self.query_some(query.clone())?;
@@ -161,7 +160,7 @@ impl Cell {
         }
     }
 
-    pub(super) fn len(&mut self, kind: Kind) -> Result<u64, Refusal> {
+    pub(super) fn len(&mut self, kind: Kind) -> Result<u64, Error> {
         Ok(self.query(Query::all(kind).counting())?.len)
     }
 
@@ -171,7 +170,7 @@ impl Cell {
     }
 
     /// A second cell with all that it holds, for [`Self::replace`]. That reads no entries.
-    pub(super) fn fork(&mut self) -> Result<Self, Refusal> {
+    pub(super) fn fork(&mut self) -> Result<Self, Error> {
         let mut fork = Self::new(self.read().clone(), 0);
         if let Some(kind) = self.kind().filter(|_| self.is_paged) {
             // This also has the draft read its version.
@@ -184,7 +183,7 @@ impl Cell {
     }
 
     /// Replaces all that it holds.
-    pub(super) fn replace(&mut self, fork: Self) -> Result<(), Refusal> {
+    pub(super) fn replace(&mut self, fork: Self) -> Result<(), Error> {
         let Self { body, changes, is_paged, trial, logged, staged_entries, .. } = fork;
         let expires_ms = body.expires_ms().map(signed);
         match Collection::of(&body) {
@@ -204,7 +203,7 @@ impl Cell {
     }
 
     /// The same with a collection that does not expire, and may be empty.
-    pub(super) fn fill(&mut self, whole: Collection) -> Result<(), Refusal> {
+    pub(super) fn fill(&mut self, whole: Collection) -> Result<(), Error> {
         self.delete();
         if whole.bytes() > WORK_BYTES_BEFORE_TRIAL && self.trial.is_some() {
             (self.body, self.is_paged) = (without_entries(whole.kind, &Body::Tombstone), true);
@@ -266,7 +265,7 @@ impl Cell {
     }
 
     /// Applies a command that is known to change the collection and to leave an entry. That needs no trial.
-    pub(super) fn apply(&mut self, command: Command) -> Result<(), Refusal> {
+    pub(super) fn apply(&mut self, command: Command) -> Result<(), Error> {
         if !self.is_paged {
             return self.edit(Edit(command, Reply::Bulk)).map(drop);
         }
@@ -275,13 +274,13 @@ impl Cell {
         Ok(())
     }
 
-    fn edit_in_memory(&mut self, command: Command) -> Result<Bytes, Refusal> {
+    fn edit_in_memory(&mut self, command: Command) -> Result<Bytes, Error> {
         let entries = || Collection::of(&self.body).map_or(0, |found| found.entries().len());
         if self.work <= WORK_BYTES_MAX {
             self.work += self.bytes() + entries() * ENTRY_WORK_BYTES + 1;
         }
         if self.work > WORK_BYTES_MAX {
-            return Err(self.exceed(Refusal::new("ERR too many changes of a large collection in one transaction")));
+            return Err(self.exceed(Error::invalid("too many changes of a large collection in one transaction")));
         }
         let writer = |n| Writer::new(Dot { actor: Actor::Chain(Ballot::ZERO), n }, Hlc(n), None);
         let before = Siblings::empty().replaced(&self.body, writer(1));
@@ -298,7 +297,7 @@ impl Cell {
         Ok(edited.result)
     }
 
-    fn edit_in_trial(&mut self, kind: Kind, command: Command) -> Result<Bytes, Refusal> {
+    fn edit_in_trial(&mut self, kind: Kind, command: Command) -> Result<Bytes, Error> {
         let tried = self.trial.get_or_insert_default().take(query::Step::Command(command.clone()));
         let query::Answer::Edited { result, has_changed } = tried.map_err(|why| self.refusal(why))? else {
             return Err(Inapplicable::WrongType.into());
@@ -333,7 +332,7 @@ impl Cell {
         self.changes.iter_mut().for_each(Changes::note_empty);
     }
 
-    fn refusal(&mut self, why: Inapplicable) -> Refusal {
+    fn refusal(&mut self, why: Inapplicable) -> Error {
         match why {
             Inapplicable::TooLong => self.exceed(READS_TOO_MUCH),
             Inapplicable::CollectionFull => self.exceed(why.into()),
@@ -342,12 +341,12 @@ impl Cell {
     }
 
     /// Notes that a command is beyond a limit.
-    pub(super) fn exceed(&mut self, excess: Refusal) -> Refusal {
+    pub(super) fn exceed(&mut self, excess: Error) -> Error {
         self.exceeded.get_or_insert(excess).clone()
     }
 
     /// Why the cell cannot be written, if that is so.
-    pub(super) fn excess(&self) -> Option<Refusal> {
+    pub(super) fn excess(&self) -> Option<Error> {
         self.exceeded.clone().or_else(|| self.needs_bulk().then_some(TOO_MUCH))
     }
 

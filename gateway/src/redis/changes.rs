@@ -14,10 +14,10 @@ use quorate_protocol::limits::{COLLECTION_BYTES_MAX, COMMAND_ENTRIES_MAX, OPERAT
 
 use self::list::ListDiff;
 use super::collections::popped;
-use super::reply::Refusal;
+use super::reply::Error;
 
-pub(super) const TOO_MUCH: Refusal = Refusal::new(
-    "ERR the command changes too many entries of a large collection at once; not applied: change or remove them in \
+pub(super) const TOO_MUCH: Error = Error::invalid(
+    "the command changes too many entries of a large collection at once; not applied: change or remove them in \
      smaller steps",
 );
 

@@ -29,10 +29,11 @@ use self::subscriber::Mailbox;
 pub(super) use self::subscriber::{NO_REPLY, Subscriber, subscribe, unsubscribe};
 use super::keys::Keys;
 use super::peers::Message;
-use super::reply::{Answer, Refusal, Reply};
+use super::reply::{Answer, Error, Reply};
 use super::session::Session;
 use super::workspace::Workspace;
 use super::{Gateway, glob};
+use crate::failure::Kind::Denied;
 
 /// The memory of a message or a subscription, without its names and content.
 const ENTRY_BYTES: usize = 256;
@@ -78,16 +79,16 @@ impl Party {
         Self { principal: caller.principal.clone(), bucket }
     }
 
-    fn check(&self, gateway: &Gateway, right: Right, kind: Kind, name: &[u8]) -> Result<(), Refusal> {
+    fn check(&self, gateway: &Gateway, right: Right, kind: Kind, name: &[u8]) -> Result<(), Error> {
         check_length(name)?;
         let allowed = gateway.allows(&self.principal, (right, Some(&self.bucket), kind.prefix(name)));
-        allowed.map_err(|reason| format!("NOPERM {reason}").into())
+        allowed.map_err(|reason| Error::Gateway(Denied, format!("{reason}").into()))
     }
 }
 
-fn check_length(name: &[u8]) -> Result<(), Refusal> {
+fn check_length(name: &[u8]) -> Result<(), Error> {
     if name.len() > KEY_BYTES_MAX {
-        return Err(format!("ERR a channel or pattern has at most {KEY_BYTES_MAX} bytes").into());
+        return Err(format!("a channel or pattern has at most {KEY_BYTES_MAX} bytes").into());
     }
     Ok(())
 }
@@ -105,11 +106,11 @@ impl Kind {
 }
 
 impl Publication {
-    fn new(caller: &Keys, kind: Kind, args: &[Bytes]) -> Result<Self, Refusal> {
+    fn new(caller: &Keys, kind: Kind, args: &[Bytes]) -> Result<Self, Error> {
         let from = Party::of(caller);
         from.check(&caller.gateway, Right::Write, kind, &args[0])?;
         if args[1].len() > VALUE_BYTES_MAX {
-            return Err(Refusal::new("ERR a message has at most 1 MiB"));
+            return Err(Error::invalid("a message has at most 1 MiB"));
         }
         Ok(Self { from, kind, channel: args[0].clone(), message: Some(args[1].clone()) })
     }
@@ -162,7 +163,7 @@ pub(super) fn publish_within(space: &mut Workspace, kind: Kind, args: &[Bytes]) 
     let publication = Publication::new(&caller, kind, args)?;
     space.hold(publication.bytes())?;
     let counted = broadcast::send(&caller.gateway, &Publication { message: None, ..publication.clone() });
-    let count = caller.gateway.block_on(counted).map_err(|abort| space.abort(abort))?;
+    let count = space.wait(counted)?;
     space.after_commit.push(async move { broadcast::send_unanswered(&caller.gateway, &publication).await }.boxed());
     Ok(Reply::count(count))
 }
@@ -171,9 +172,7 @@ pub(super) fn publish_within(space: &mut Workspace, kind: Kind, args: &[Bytes]) 
 pub(super) async fn list(session: &Session, kind: Kind, args: &[Bytes]) -> Answer {
     if args.len() > 1 {
         let name = if kind == Kind::Shard { "SHARDCHANNELS" } else { "CHANNELS" };
-        return Err(
-            format!("ERR unknown subcommand or wrong number of arguments for '{name}'. Try PUBSUB HELP.").into()
-        );
+        return Err(format!("unknown subcommand or wrong number of arguments for '{name}'. Try PUBSUB HELP.").into());
     }
     args.iter().try_for_each(|pattern| check_length(pattern))?;
     let question = Message::Channels(session.principal.clone(), kind, args.first().cloned());

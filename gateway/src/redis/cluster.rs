@@ -17,7 +17,7 @@ use quorate_rpc::kv::{Local, ScopedDoors};
 
 use super::Gateway;
 use super::redirect::CUT_OFF;
-use super::reply::{Answer, Refusal, Reply};
+use super::reply::{Answer, Error, Reply};
 use super::session::Session;
 use crate::cached::with_timeout;
 
@@ -61,7 +61,7 @@ async fn addresses(gateway: &Gateway) -> Vec<(NodeId, ScopedDoors)> {
 }
 
 /// The nodes that listen at the level of this connection's listener.
-async fn masters(session: &Session) -> Result<Vec<Master>, Refusal> {
+async fn masters(session: &Session) -> Result<Vec<Master>, Error> {
     let gateway = &session.keys.gateway;
     let addresses = gateway.addresses.or(addresses(gateway)).await;
     let reached = addresses.iter().filter(|(node, _)| gateway.node.reaches(*node));
@@ -71,7 +71,7 @@ async fn masters(session: &Session) -> Result<Vec<Master>, Refusal> {
     let (ring, regions) = (gateway.client.ring(), gateway.client.regions());
     let table = gateway.rule(session.keys.bucket.name(), |rules| regions.table(&ring, rules));
     let table = table.flatten().filter(|_| !masters.is_empty());
-    let table = table.ok_or(Refusal::new("CLUSTERDOWN this node is no member, or the bucket does not exist"))?;
+    let table = table.ok_or(Error::verbatim("CLUSTERDOWN this node is no member, or the bucket does not exist"))?;
     for partition in ring.partitions().iter() {
         let index_of = |masters: &[Master], node| masters.iter().position(|master| master.node == node);
         let first = if is_cut_off && let Some(other) = session.other_master(partition)? {

@@ -10,10 +10,10 @@ use quorate_protocol::limits::QUERY_NAMES_MAX;
 use super::cell::{Cell, Edit};
 use super::float;
 use super::reads::{Asked, Read, Shown};
-use super::reply::{Answer, OK, REPLY_BYTES_MAX, Refusal, Reply, SYNTAX, TOO_LONG, integer};
+use super::reply::{Answer, Error, OK, REPLY_BYTES_MAX, Reply, SYNTAX, TOO_LONG, integer};
 use super::streams::unless_stream;
 
-pub(super) type Planned = Result<Edit, Refusal>;
+pub(super) type Planned = Result<Edit, Error>;
 
 /// The answer to a command whose result is a number.
 pub(super) fn number(result: Bytes) -> Reply {
@@ -72,9 +72,9 @@ pub(super) fn remove(kind: Kind, names: &[Bytes]) -> Planned {
     Ok(Edit(Command::Remove { kind, names: names.to_vec() }, number))
 }
 
-pub(super) fn hset(args: &[Bytes], name: &str, reply: fn(Bytes) -> Reply) -> Planned {
+pub(super) fn hset(args: &[Bytes], name: &'static str, reply: fn(Bytes) -> Reply) -> Planned {
     if args.len() % 2 == 1 {
-        return Err(Refusal::arity(name));
+        return Err(Error::Arity(name));
     }
     Ok(Edit(Command::put(Kind::Hash, args.to_vec()), reply))
 }
@@ -90,12 +90,12 @@ pub(super) fn hincrby(args: &[Bytes]) -> Planned {
 
 pub(super) fn hincrbyfloat(cell: &mut Cell, args: &[Bytes]) -> Answer {
     if float::score(&args[1]).is_ok_and(f64::is_infinite) {
-        return Err(Refusal::new("ERR value is NaN or Infinity"));
+        return Err(Error::invalid("value is NaN or Infinity"));
     }
     float::sum(b"0", &args[1])?;
     let found = unless_stream(cell.query(Query::new(Kind::Hash, Select::Named(args[..1].to_vec())))?)?;
     let old = found.words.get(1).cloned().unwrap_or(Bytes::from("0"));
-    float::sum(&old, b"0").or(Err(Refusal::new("ERR hash value is not a float")))?;
+    float::sum(&old, b"0").or(Err(Error::invalid("hash value is not a float")))?;
     let sum = Bytes::from(float::sum(&old, &args[1])?);
     cell.apply(Command::put(Kind::Hash, vec![args[0].clone(), sum.clone()])).map(|()| Reply::Bulk(sum))
 }
@@ -110,13 +110,13 @@ pub(super) fn sadd(args: &[Bytes]) -> Planned {
 }
 
 /// Pops as many as the only argument says, or one.
-pub(super) fn pop(kind: Kind, end: End, args: &[Bytes]) -> Result<Command, Refusal> {
+pub(super) fn pop(kind: Kind, end: End, args: &[Bytes]) -> Result<Command, Error> {
     let count = match args {
         [] => Some(1),
         [count] => integer(count).ok().and_then(|count| u64::try_from(count).ok()),
         _ => return Err(SYNTAX),
     };
-    let count = count.ok_or(Refusal::new("ERR value is out of range, must be positive"))?;
+    let count = count.ok_or(Error::invalid("value is out of range, must be positive"))?;
     Ok(Command::Pop { kind, end, count, seed: rand::random() })
 }
 
@@ -136,7 +136,7 @@ pub(super) fn push(end: End, args: &[Bytes]) -> Planned {
 /// `LPOP` and `RPOP`. A count of 0 makes no edit: see [`list_pop_step`].
 pub(super) fn list_pop(end: End, args: &[Bytes]) -> Planned {
     if args.len() > 1 || args == ["0"] {
-        return Err(Refusal::arity(if end == End::Front { "lpop" } else { "rpop" }));
+        return Err(Error::Arity(if end == End::Front { "lpop" } else { "rpop" }));
     }
     let all_popped = |result: Bytes| match popped(Kind::List, &result) {
         values if values.is_empty() => Reply::NilArray,

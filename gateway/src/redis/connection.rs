@@ -36,7 +36,7 @@ use super::keys::{Done, OnKeys, Shape};
 use super::output::Output;
 use super::parser::{Parsed, Parser, WORD_BYTES};
 use super::reads::Rest;
-use super::reply::{Answer, Refusal, Reply};
+use super::reply::{Answer, Error, Reply};
 use super::session::Session;
 use super::table::{self, Command, Run};
 
@@ -64,7 +64,7 @@ const TRANSFER_MAX: Duration = Duration::from_secs(30);
 /// How long commands wait for a node that has just started to reach its peers. Few libraries retry an error.
 const START_MAX: Duration = Duration::from_secs(2);
 
-const TOO_LARGE: Refusal = Refusal::new("ERR an argument has at most 1 MiB, and a command at most 16 MiB");
+const TOO_LARGE: Error = Error::invalid("an argument has at most 1 MiB, and a command at most 16 MiB");
 
 struct Connection {
     session: Session,
@@ -198,7 +198,7 @@ impl Connection {
             let begun = match parsed {
                 Ok(Parsed::Command(words)) => self.begin(stream, words, is_logged_in).await,
                 Ok(Parsed::TooLarge) => Err(TOO_LARGE),
-                Err(malformed) => Err(format!("ERR Protocol error: {malformed}").into()),
+                Err(malformed) => Err(format!("Protocol error: {malformed}").into()),
             };
             if let Err(refusal) = begun {
                 self.session.transaction.spoil();
@@ -216,7 +216,7 @@ impl Connection {
     }
 
     /// Starts a command. An error means that it was refused before it started.
-    async fn begin(&mut self, stream: &mut Stream, words: Vec<Bytes>, is_logged_in: bool) -> Result<(), Refusal> {
+    async fn begin(&mut self, stream: &mut Stream, words: Vec<Bytes>, is_logged_in: bool) -> Result<(), Error> {
         let (command, args) = table::find(words)?;
         if !is_logged_in && !command.needs_no_login() {
             return Err(Box::pin(self.session.not_logged_in()).await);
@@ -283,7 +283,7 @@ impl Connection {
     async fn block(
         &mut self,
         stream: &mut Stream,
-        mut run: BoxFuture<'static, Result<(Reply, Option<Acknowledgement>), Refusal>>,
+        mut run: BoxFuture<'static, Result<(Reply, Option<Acknowledgement>), Error>>,
     ) -> Answer {
         self.read_bytes = SHORT_READ_BYTES;
         poll_fn(|cx| {
@@ -365,9 +365,9 @@ impl Connection {
 fn answer_listener(command: &Command, args: &[Bytes]) -> Answer {
     match (command.name, args) {
         ("ping", [] | [_]) => Ok(Reply::Array(vec![Reply::bulk("pong"), Reply::Bulk(args.concat().into())])),
-        ("ping", _) => Err(Refusal::arity("ping")),
+        ("ping", _) => Err(Error::Arity("ping")),
         (name, _) => Err(format!(
-            "ERR Can't execute '{name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in \
+            "Can't execute '{name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in \
              this context"
         )
         .into()),

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::Gateway;
 use super::peers::Message;
-use super::reply::{Answer, Refusal, Reply, SYNTAX, integer, option, shown};
+use super::reply::{Answer, Error, Reply, SYNTAX, integer, option, shown};
 use super::session::Session;
 
 /// The ids of a node's connections begin at its number times this, so they differ within a cluster.
@@ -134,11 +134,11 @@ pub(super) async fn list(session: &mut Session, args: &[Bytes]) -> Answer {
             "normal" => Filter::Subscribed(false),
             "pubsub" => Filter::Subscribed(true),
             "master" | "replica" | "slave" => Filter::Ids(BTreeSet::new()),
-            _ => return Err(format!("ERR Unknown client type '{}'", shown(kind)).into()),
+            _ => return Err(format!("Unknown client type '{}'", shown(kind)).into()),
         },
         (Some("id"), [_, _, ..]) => {
             let ids: Result<_, _> = args[1..].iter().map(|id| integer(id)).collect();
-            Filter::Ids(ids.or(Err(Refusal::new("ERR Invalid client ID")))?)
+            Filter::Ids(ids.or(Err(Error::invalid("Invalid client ID")))?)
         }
         _ => return Err(SYNTAX),
     };

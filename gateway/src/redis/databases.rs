@@ -11,8 +11,9 @@ use tokio::time::{Instant, sleep};
 
 use super::Gateway;
 use super::keys::Keys;
-use super::reply::Refusal;
+use super::reply::Error;
 use super::workspace::Workspace;
+use crate::failure::Kind::{Denied, Unavailable};
 
 /// A change competes with those of other nodes, and with the steps of a move.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -20,7 +21,7 @@ const CHANGE_PAUSE: Duration = Duration::from_millis(200);
 
 impl Keys {
     /// The database of this number. If its bucket is `redis-` with the number, a user who may write there creates it.
-    pub(super) async fn open(&self, number: &[u8]) -> Result<usize, Refusal> {
+    pub(super) async fn open(&self, number: &[u8]) -> Result<usize, Error> {
         let db = self.gateway.database(number)?;
         let name = &self.gateway.node.config().redis.buckets[db];
         if name.as_str() == format!("redis-{db}") && self.may_write_all(db, "SELECT").is_ok() {
@@ -34,21 +35,22 @@ impl Keys {
     }
 
     /// Checks the right to do `what` to a whole database.
-    pub(super) fn may_write_all(&self, db: usize, what: &str) -> Result<(), Refusal> {
+    pub(super) fn may_write_all(&self, db: usize, what: &str) -> Result<(), Error> {
         let bucket = &self.gateway.node.config().redis.buckets[db];
         let allowed = self.gateway.allows(&self.principal, (Right::Write, Some(bucket), b""));
-        allowed
-            .map_err(|_denied| format!("NOPERM {what} needs the right to write all keys of the bucket {bucket}").into())
+        allowed.map_err(|_denied| {
+            Error::Gateway(Denied, format!("{what} needs the right to write all keys of the bucket {bucket}").into())
+        })
     }
 }
 
 impl Workspace {
     /// See [`Keys::open`].
-    pub(super) fn open(&mut self, number: &[u8]) -> Result<usize, Refusal> {
+    pub(super) fn open(&mut self, number: &[u8]) -> Result<usize, Error> {
         let caller = self.caller()?;
         caller.gateway.database(number)?;
         // Otherwise the commands behind it would go to the wrong database.
-        caller.gateway.block_on(caller.open(number)).and_then(|db| Ok(db?)).map_err(|abort| self.abort(abort))
+        self.wait(caller.open(number))?.map_err(|error| self.abort(error))
     }
 }
 
@@ -58,15 +60,18 @@ impl Gateway {
         &self,
         name: &BucketName,
         settings: impl Fn(BucketSpec) -> BucketSpec,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), Error> {
         let creation = |layout: &Layout| {
             let spec = |name| self.rule(name, |bucket| layout.regions().spec(bucket));
             let first = || spec(self.bucket_name(0)).or_else(|| spec(BucketName::DEFAULT)).expect("that always exists");
             spec(name.as_str()).is_none().then(|| settings(first()).change(layout, true))
         };
         self.change_layout(creation).await.map_err(|why| match why {
-            NotChanged::Refused(why) => format!("ERR the bucket {name} cannot be created: {why}").into(),
-            _ => format!("UNAVAILABLE the nodes did not agree in time to create the bucket {name}; not applied").into(),
+            NotChanged::Refused(why) => format!("the bucket {name} cannot be created: {why}").into(),
+            _ => Error::Gateway(
+                Unavailable,
+                format!("the nodes did not agree in time to create the bucket {name}; not applied").into(),
+            ),
         })
     }
 

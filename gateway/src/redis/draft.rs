@@ -14,8 +14,8 @@ use quorate_server::Reservation;
 
 use super::Gateway;
 use super::changes::TOO_MUCH;
+use super::reply::Error;
 use super::trial::Tried;
-use super::workspace::Abort;
 
 const READ_MICROS: u64 = 2_000_000;
 
@@ -28,7 +28,7 @@ pub(super) struct Draft {
     pub(super) copy: Option<quorate_server::Draft>,
     memory: Reservation,
     /// Why its answers mean nothing any more.
-    pub(super) failure: Option<Abort>,
+    pub(super) failure: Option<Error>,
 }
 
 impl Draft {
@@ -53,12 +53,12 @@ impl Draft {
         Err(Inapplicable::TooLong)
     }
 
-    async fn try_take(&mut self, step: &Step) -> Result<Tried, Abort> {
+    async fn try_take(&mut self, step: &Step) -> Result<Tried, Error> {
         let Self { gateway, name: (db, key), .. } = self;
         let copy = match &mut self.copy {
             Some(copy) => copy,
             none => {
-                let bucket = gateway.rule(gateway.bucket_name(*db), |rules| rules.id).ok_or(Abort::Conflict)?;
+                let bucket = gateway.rule(gateway.bucket_name(*db), |rules| rules.id).ok_or(Error::Contended)?;
                 let level = Some(Level::Linearizable.into());
                 let read = gateway.node.draft(ReadRequest {
                     bucket,
@@ -70,13 +70,13 @@ impl Draft {
                 });
                 let is_same =
                     |copy: &quorate_server::Draft| self.token.is_none() || self.token == copy.token.map(Token::from);
-                none.insert(read.await.ok().filter(is_same).ok_or(Abort::Conflict)?)
+                none.insert(read.await.ok().filter(is_same).ok_or(Error::Contended)?)
             }
         };
         let tried = gateway.node.take_step(copy, step).await;
         self.memory = Reservation::default();
         self.memory = gateway.reserve_memory(copy.bytes())?;
-        tried.map_err(|refusal| if refusal == TooLarge { TOO_MUCH.into() } else { Abort::Conflict })
+        tried.map_err(|refusal| if refusal == TooLarge { TOO_MUCH } else { Error::Contended })
     }
 }
 

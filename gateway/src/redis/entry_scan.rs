@@ -12,10 +12,9 @@ use quorate_client::{Bucket, Kind};
 use quorate_protocol::api::collection::query::{Found, Query, Select, Step, cursor};
 use quorate_protocol::limits::KEY_BYTES_MAX;
 
-use super::call::CallError;
 use super::cell::Cell;
 use super::keys::Keys;
-use super::reply::{Answer, Refusal, Reply, SYNTAX, integer, option};
+use super::reply::{Answer, Error, Reply, SYNTAX, integer, option};
 use super::sorted::score_of;
 use super::streams::unless_stream;
 use super::{float, glob, scan, trial};
@@ -33,14 +32,14 @@ pub(super) struct Scan<'a> {
     kind: Kind,
     cursor: u64,
     /// `COUNT` and `MATCH`. Redis checks them only if the key exists.
-    options: Result<(u64, Option<&'a Bytes>), Refusal>,
+    options: Result<(u64, Option<&'a Bytes>), Error>,
 }
 
 /// A reply, and its cursor with the name that it stands for.
 type Page = (Reply, Option<(u64, Bytes)>);
 
 impl<'a> Scan<'a> {
-    pub(super) fn new(kind: Kind, args: &'a [Bytes]) -> Result<Self, Refusal> {
+    pub(super) fn new(kind: Kind, args: &'a [Bytes]) -> Result<Self, Error> {
         let options = args[1..].chunks(2).try_fold((10, None), |(count, pattern), pair| {
             match (option(&pair[0]).as_str(), pair) {
                 ("match", [_, pattern]) => Ok((count, Some(pattern))),
@@ -58,14 +57,9 @@ impl<'a> Scan<'a> {
     }
 
     /// Reads a page, from a name on if that is known. Also returns how many values the key has.
-    pub(super) async fn send(
-        &self,
-        bucket: &Bucket,
-        key: &[u8],
-        from: Option<Bytes>,
-    ) -> Result<(Page, usize), CallError> {
+    pub(super) async fn send(&self, bucket: &Bucket, key: &[u8], from: Option<Bytes>) -> Result<(Page, usize), Error> {
         let (read, mut answers) = trial::send(bucket, key, vec![Step::Query(self.query(from))]).await?;
-        let found = trial::found(answers.swap_remove(0)).map_err(Refusal::from)?;
+        let found = trial::found(answers.swap_remove(0)).map_err(Error::from)?;
         Ok((self.page(&unless_stream(found)?)?, read.siblings().len()))
     }
 
@@ -79,7 +73,7 @@ impl<'a> Scan<'a> {
         Query { count: count + 1, ..Query::new(self.kind, select) }
     }
 
-    fn page(&self, found: &Found) -> Result<Page, Refusal> {
+    fn page(&self, found: &Found) -> Result<Page, Error> {
         let (count, pattern) = if found.len == 0 { (0, None) } else { self.options.clone()? };
         let mut entries: Vec<_> = found.words.chunks(self.kind.width()).collect();
         let (read, is_small) = (entries.len() as u64, found.len <= SMALL_ENTRIES_MAX);
@@ -89,7 +83,7 @@ impl<'a> Scan<'a> {
         entries.truncate(shown as usize);
         if let Some(pattern) = pattern {
             if pattern.len() * entries.iter().map(|entry| entry[0].len() + 1).sum::<usize>() > MATCH_WORK_MAX {
-                return Err(Refusal::new("ERR the pattern is too long for so large a page: lower COUNT"));
+                return Err(Error::invalid("the pattern is too long for so large a page: lower COUNT"));
             }
             entries.retain(|entry| glob::matches(pattern, &entry[0]));
         }

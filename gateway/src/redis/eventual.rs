@@ -9,7 +9,7 @@ use quorate_protocol::replica::record::WriteMode;
 
 use super::cell::{Edit, Step};
 use super::keys::{Keys, answer_of, is_inapplicable};
-use super::reply::{Refusal, Reply, integer};
+use super::reply::{Error, Reply, integer};
 
 /// How often a write removes an expired collection, before it leaves that to Paxos.
 const REMOVALS_MAX: usize = 3;
@@ -31,13 +31,13 @@ impl Keys {
         (is_eventual && rules.blind_writes && rules.write_mode == WriteMode::Mixed).then_some(level.base())
     }
 
-    async fn read_outline(&self, key: &Bytes, level: Level) -> Result<Read, Refusal> {
+    async fn read_outline(&self, key: &Bytes, level: Level) -> Result<Read, Error> {
         let query = self.bucket.query(key, Vec::new());
         Ok(if level == Level::Any { query.level(Level::One) } else { query }.await?.read)
     }
 
     /// See [`Does::Merge`](super::keys::Does::Merge). None if it has to be linearizable.
-    pub(super) async fn merge(&self, step: Step, key: &Bytes, args: &[Bytes]) -> Result<Option<Reply>, Refusal> {
+    pub(super) async fn merge(&self, step: Step, key: &Bytes, args: &[Bytes]) -> Result<Option<Reply>, Error> {
         let Some(level) = self.eventual_level() else { return Ok(None) };
         let read = self.read_outline(key, level).await?;
         let mut cell = self.gateway.cell(self.bucket.name(), read.siblings())?;
@@ -64,7 +64,7 @@ impl Keys {
     }
 
     /// Runs a command on a collection that may have expired. None if that is left to Paxos.
-    pub(super) async fn edit_eventually(&self, key: &Bytes, edit: &Edit) -> Result<Option<Reply>, Refusal> {
+    pub(super) async fn edit_eventually(&self, key: &Bytes, edit: &Edit) -> Result<Option<Reply>, Error> {
         let Some(level) = self.eventual_level() else { return Ok(None) };
         for _ in 0..REMOVALS_MAX {
             match self.bucket.edit(key, edit.0.clone()).unless_expired().await {

@@ -5,7 +5,7 @@ use quorate_client::Command;
 
 use super::cell::{Cell, Edit};
 use super::collections::number;
-use super::reply::{Answer, Refusal, Reply, integer, option, shown};
+use super::reply::{Answer, Error, Reply, integer, option, shown};
 
 /// The unit of a time argument.
 #[derive(Clone, Copy)]
@@ -26,7 +26,7 @@ impl Unit {
     }
 
     /// Converts a positive time argument to milliseconds since 1970.
-    pub(super) fn positive(self, cell: &Cell, number: &[u8], command: &str) -> Result<i64, Refusal> {
+    pub(super) fn positive(self, cell: &Cell, number: &[u8], command: &str) -> Result<i64, Error> {
         let number = integer(number)?;
         self.at_ms(cell, number).filter(|_| number > 0).ok_or_else(|| invalid(command))
     }
@@ -40,22 +40,22 @@ impl Unit {
     }
 }
 
-fn invalid(command: &str) -> Refusal {
-    format!("ERR invalid expire time in '{command}' command").into()
+fn invalid(command: &str) -> Error {
+    format!("invalid expire time in '{command}' command").into()
 }
 
 pub(super) fn expire(cell: &mut Cell, args: &[Bytes], unit: Unit, command: &str) -> Answer {
     let mut given = [false; 4];
     for word in &args[1..] {
         let index = ["nx", "xx", "gt", "lt"].iter().position(|name| *name == option(word));
-        given[index.ok_or_else(|| format!("ERR Unsupported option {}", shown(word)))?] = true;
+        given[index.ok_or_else(|| format!("Unsupported option {}", shown(word)))?] = true;
     }
     let [nx, xx, gt, lt] = given;
     if nx && (xx || gt || lt) {
-        return Err(Refusal::new("ERR NX and XX, GT or LT options at the same time are not compatible"));
+        return Err(Error::invalid("NX and XX, GT or LT options at the same time are not compatible"));
     }
     if gt && lt {
-        return Err(Refusal::new("ERR GT and LT options at the same time are not compatible"));
+        return Err(Error::invalid("GT and LT options at the same time are not compatible"));
     }
     let at_ms = unit.at_ms(cell, integer(&args[0])?).ok_or_else(|| invalid(command))?;
     if given == [false; 4] {

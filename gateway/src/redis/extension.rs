@@ -7,8 +7,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_client::{Body, Bucket, Cas, Change, Context, Expect, Fate, ScopedLevel, Write};
 
-use super::reply::{Answer, OK, Refusal, Reply, SYNTAX, integer, option, shown};
+use super::reply::{Answer, Error, OK, Reply, SYNTAX, integer, option, shown};
 use super::session::Session;
+use crate::failure::Kind::Conflict;
 use crate::idempotency::{IdempotencyKey, fitting, judged};
 use crate::session_token::SessionToken;
 
@@ -93,7 +94,9 @@ pub(super) async fn cas(session: &mut Session, args: &[Bytes]) -> Answer {
     session.keys.gateway.recent.note(&args[0]);
     match cas {
         Cas::Applied { token } => options.answer(Reply::bulk(token)),
-        Cas::Conflict { current } => Err(format!("CONFLICT {} is the key's token; not applied", current.token).into()),
+        Cas::Conflict { current } => {
+            Err(Error::Gateway(Conflict, format!("{} is the key's token; not applied", current.token).into()))
+        }
     }
 }
 
@@ -116,7 +119,7 @@ struct Options<'a> {
 }
 
 impl<'a> Options<'a> {
-    fn read(session: &Session, args: &'a [Bytes], allowed: &[&str]) -> Result<Self, Refusal> {
+    fn read(session: &Session, args: &'a [Bytes], allowed: &[&str]) -> Result<Self, Error> {
         let mut options = Self { bucket: session.keys.bucket.clone(), context: None, ttl: None, id: None, token: None };
         for pair in args.chunks(2) {
             let [name, value] = pair else { return Err(SYNTAX) };
@@ -124,7 +127,7 @@ impl<'a> Options<'a> {
                 u64::try_from(integer(value)?)
                     .ok()
                     .filter(|count| *count > 0)
-                    .ok_or(Refusal::new("ERR invalid expire time"))
+                    .ok_or(Error::invalid("invalid expire time"))
             };
             match option(name).as_str() {
                 name if !allowed.contains(&name) => return Err(SYNTAX),
@@ -141,7 +144,7 @@ impl<'a> Options<'a> {
         Ok(options)
     }
 
-    fn name(&self, Session { keys, .. }: &Session, body: &Body) -> Result<Option<IdempotencyKey>, Refusal> {
+    fn name(&self, Session { keys, .. }: &Session, body: &Body) -> Result<Option<IdempotencyKey>, Error> {
         let named = |id: &Bytes| {
             IdempotencyKey::new(
                 id,
@@ -150,7 +153,7 @@ impl<'a> Options<'a> {
                 keys.principal.user_name(),
             )
         };
-        self.id.map(|id| named(id).ok_or(Refusal::new("ERR the ID is empty"))).transpose()
+        self.id.map(|id| named(id).ok_or(Error::invalid("the ID is empty"))).transpose()
     }
 
     /// In a session, the next token follows the reply.
@@ -162,6 +165,6 @@ impl<'a> Options<'a> {
     }
 }
 
-fn parsed<T: FromStr<Err: Display>>(text: &str) -> Result<T, Refusal> {
-    text.parse().map_err(|error| format!("ERR {error}").into())
+fn parsed<T: FromStr<Err: Display>>(text: &str) -> Result<T, Error> {
+    text.parse().map_err(|error: T::Err| error.to_string().into())
 }

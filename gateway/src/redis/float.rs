@@ -4,26 +4,26 @@
 use rustc_apfloat::Float;
 use rustc_apfloat::ieee::X87DoubleExtended as Extended;
 
-use super::reply::Refusal;
+use super::reply::Error;
 
 /// Enough for the range of `f64`, the only one accepted. Thousands of digits would take tens of milliseconds.
 const TEXT_BYTES_MAX: usize = 400;
 
 const DECIMALS: usize = 17;
 
-pub(super) fn sum(value: &[u8], amount: &[u8]) -> Result<String, Refusal> {
-    let (value, amount) = read(value).zip(read(amount)).ok_or(Refusal::new("ERR value is not a valid float"))?;
+pub(super) fn sum(value: &[u8], amount: &[u8]) -> Result<String, Error> {
+    let (value, amount) = read(value).zip(read(amount)).ok_or(Error::invalid("value is not a valid float"))?;
     let sum = (value + amount).value;
     if !sum.is_finite() || sum.ilogb() >= f64::MAX_EXP {
-        return Err(Refusal::new("ERR increment would produce NaN or Infinity"));
+        return Err(Error::invalid("increment would produce NaN or Infinity"));
     }
     let digits = print(sum.abs());
     Ok(if sum.is_negative() && digits != "0" { format!("-{digits}") } else { digits })
 }
 
 /// An argument that has to be a score.
-pub(super) fn score(text: &[u8]) -> Result<f64, Refusal> {
-    read(text).and(quorate_protocol::api::collection::score(text)).ok_or(Refusal::new("ERR value is not a valid float"))
+pub(super) fn score(text: &[u8]) -> Result<f64, Error> {
+    read(text).and(quorate_protocol::api::collection::score(text)).ok_or(Error::invalid("value is not a valid float"))
 }
 
 /// A score, as C prints it with `%.17g`.

@@ -21,10 +21,11 @@ use tokio::sync::SetOnce;
 use super::group_commit::Job;
 use super::keys::{AT_ONCE_MAX, Does, Keys, OnKeys, Shape};
 use super::locks::{self, Lock};
-use super::reply::{Answer, OK, Refusal, SYNTAX, option};
+use super::reply::{Answer, Error, OK, SYNTAX, option};
 use super::session::Session;
 use super::strings::del;
 use super::workspace::{KEYS_MAX, Workspace};
+use crate::failure::Kind::Unknown;
 
 /// More keys take longer to delete than their bucket takes to clear.
 const FEW_KEYS: u64 = 1_024;
@@ -51,7 +52,7 @@ fn all_buckets(Keys { gateway, .. }: &Keys) -> Vec<usize> {
     (0..gateway.node.config().redis.buckets.len()).filter(exists).collect()
 }
 
-fn check(args: &[Bytes]) -> Result<(), Refusal> {
+fn check(args: &[Bytes]) -> Result<(), Error> {
     match args {
         [] => Ok(()),
         [mode] if matches!(option(mode).as_str(), "sync" | "async") => Ok(()),
@@ -71,7 +72,7 @@ async fn flush(Session { keys: caller, .. }: &Session, dbs: &[usize], args: &[By
             Job { run: Box::new(move |space| flush_within(space, &all, &[])), names: Vec::new(), has_script: false };
         match caller.transact(job).await {
             Err(refusal) if refusal.is_disk_full() => return delete_key_by_key(caller, dbs).await,
-            Err(refusal) if refusal.is_invalid() || refusal.to_string().starts_with("CONFLICT") => {}
+            Err(refusal) if refusal.is_refusal() => {}
             answer => return answer,
         }
     }
@@ -85,8 +86,8 @@ fn flush_within(space: &mut Workspace, dbs: &[usize], args: &[Bytes]) -> Answer 
         let mut keys = space.list(db, 0..SLOTS, b"")?;
         keys.extend(space.hidden(db));
         if keys.len() > KEYS_MAX {
-            return Err(space.abort(Refusal::from(format!(
-                "ERR a transaction has at most {KEYS_MAX} keys; not applied: flush outside MULTI and scripts"
+            return Err(space.abort(Error::from(format!(
+                "a transaction has at most {KEYS_MAX} keys; not applied: flush outside MULTI and scripts"
             ))));
         }
         for key in keys {
@@ -104,7 +105,7 @@ fn with_hidden(caller @ Keys { gateway, .. }: &Keys, db: usize) -> Keys {
 }
 
 /// Counts up to so many keys of each database.
-async fn count(caller: &Keys, dbs: &[usize], limit: u64) -> Result<u64, Refusal> {
+async fn count(caller: &Keys, dbs: &[usize], limit: u64) -> Result<u64, Error> {
     let mut count = 0;
     for &db in dbs {
         count += with_hidden(caller, db).bucket.keys().limit(limit).count().await?;
@@ -126,7 +127,9 @@ async fn clear(caller @ Keys { gateway, .. }: &Keys, dbs: &[usize]) -> Answer {
         let Some(keyspace) = gateway.node.layout().keyspace(bucket.id()) else { continue };
         let clear = LayoutChange::Clear(Clear { bucket: bucket.clone(), keyspace, removes: false });
         let cleared = gateway.change_layout(|_| Some(clear.clone())).await;
-        cleared.map_err(|why| format!("UNKNOWN the flush stopped at the bucket {bucket}; send it again: {why}"))?;
+        cleared.map_err(|why| {
+            Error::Gateway(Unknown, format!("the flush stopped at the bucket {bucket}; send it again: {why}").into())
+        })?;
     }
     Ok(OK)
 }
@@ -139,13 +142,15 @@ async fn delete_key_by_key(caller: &Keys, dbs: &[usize]) -> Answer {
         let keys = caller.bucket_for(None).keys().stream().take_until(Box::pin(failure.wait()));
         let mut deletes = keys.map(|key| async move { delete_key(caller, key?).await }).buffer_unordered(AT_ONCE_MAX);
         while let Some(deleted) = deletes.next().await {
-            may_be_partial |= deleted.as_ref().err().is_none_or(Refusal::is_unknown);
+            may_be_partial |= deleted.as_ref().err().is_none_or(Error::is_unknown);
             if let Err(refusal) = deleted {
                 let _first_counts = failure.set(refusal);
             }
         }
     }
-    failure.into_inner().map_or(Ok(OK), |refusal| Err(if may_be_partial { refusal.of_one_key() } else { refusal }))
+    failure
+        .into_inner()
+        .map_or(Ok(OK), |refusal| Err(if may_be_partial { Error::Partial(Box::new(refusal)) } else { refusal }))
 }
 
 async fn delete_key(caller: &Arc<Keys>, key: Bytes) -> Answer {

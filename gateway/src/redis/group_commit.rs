@@ -20,15 +20,14 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use quorate_client::ClientId;
 use tokio::sync::{Semaphore, oneshot};
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use super::keys::Keys;
 use super::locks::{self, Lock};
-use super::reply::{Answer, Refusal, Reply};
-use super::scripts::KILLED;
-use super::updates::{CONTENDED, RETRY_TIMEOUT, SHUTTING_DOWN};
-use super::workspace::{Abort, KEYS_MAX, Name, Workspace};
+use super::reply::{Answer, Error, Reply, SHUTTING_DOWN};
+use super::updates::RETRY_TIMEOUT;
+use super::workspace::{KEYS_MAX, Name, Workspace};
+use crate::Bug;
 
 /// A group takes no further transaction once it has so many, so many keys or bytes, or has run so long.
 const GROUP_MAX: usize = 256;
@@ -161,9 +160,8 @@ async fn work(caller: Arc<Keys>, id: u64) {
         let (count, result) = attempts.run(&caller, group(&waiting, size)).await;
         let answers = match result {
             Ok(answers) => answers,
-            Err(Abort::Conflict) if attempts.runs == 1 && !attempts.has_written => continue,
-            Err(Abort::Refused(_)) if attempts.runs == 1 => continue,
-            Err(Abort::Conflict) if attempts.may_retry() => {
+            Err(Error::Contended) if attempts.runs == 1 && !attempts.has_written => continue,
+            Err(Error::Contended) if attempts.may_retry() => {
                 // Writers that use no gateway take no lock.
                 if attempts.conflicts > 2 {
                     size = count.div_ceil(2);
@@ -171,16 +169,18 @@ async fn work(caller: Arc<Keys>, id: u64) {
                 }
                 continue;
             }
-            Err(Abort::Conflict) => vec![Err(CONTENDED); count],
-            Err(Abort::Refused(_)) if count > 1 => {
+            Err(Error::Contended) => vec![Err(Error::Contended); count],
+            Err(stopped @ Error::Stopped(_)) => {
+                waiting[..count].rotate_right(1);
+                vec![Err(stopped)]
+            }
+            Err(error) if error.is_refusal() && attempts.runs == 1 => continue,
+            Err(error) if error.is_refusal() && count > 1 => {
                 size = count / 2;
                 continue;
             }
-            Err(Abort::Stopped(refusal)) => {
-                waiting[..count].rotate_right(1);
-                vec![Err(refusal)]
-            }
-            Err(Abort::Refused(refusal) | Abort::Failed(refusal)) => vec![Err(refusal); count],
+            Err(error) if error.is_unknown() && caller.gateway.has(Bug::UnknownRunsAgain) => continue,
+            Err(error) => vec![Err(error); count],
         };
         (attempts, size) = (Attempts::default(), GROUP_MAX.min(size + 1 + size / 4));
         let answered = answers.len();
@@ -225,7 +225,7 @@ impl Attempts {
     }
 
     /// Runs the first transactions of a group, at least one, and commits them. Also returns how many it has run.
-    async fn run(&mut self, caller: &Arc<Keys>, group: &[Queued]) -> (usize, Result<Vec<Answer>, Abort>) {
+    async fn run(&mut self, caller: &Arc<Keys>, group: &[Queued]) -> (usize, Result<Vec<Answer>, Error>) {
         self.runs += 1;
         let jobs: Vec<_> = group.iter().map(|it| Arc::clone(&it.job)).collect();
         let (mut space, answers) = match self.execute(caller, jobs).await {
@@ -234,22 +234,22 @@ impl Attempts {
         };
         (self.used, self.has_written) = (space.names().cloned().collect(), space.has_written());
         // An endless script must not hold up a whole bucket.
-        if !matches!(space.aborted(), Some(Abort::Stopped(_))) {
+        if !matches!(space.check().err(), Some(Error::Stopped(_))) {
             self.listed.extend(space.listed());
         }
-        let committed = match space.aborted() {
+        let committed = match space.check().err() {
             // A stale version may have led a script beyond its limits.
-            Some(Abort::Stopped(why)) if self.runs == 1 && why != KILLED => {
-                space.validate().await.and(Err(Abort::Stopped(why)))
+            Some(Error::Stopped(why)) if self.runs == 1 && *why != Error::Killed => {
+                space.validate().await.and(Err(Error::Stopped(why)))
             }
             Some(abort) => Err(abort),
-            None if group[..answers.len()].iter().any(|it| it.answer.is_closed()) => Err(Abort::Conflict),
+            None if group[..answers.len()].iter().any(|it| it.answer.is_closed()) => Err(Error::Contended),
             None => space.commit().await,
         };
         (answers.len(), committed.map(|()| answers))
     }
 
-    async fn execute(&self, caller: &Arc<Keys>, jobs: Vec<Arc<Job>>) -> Result<(Workspace, Vec<Answer>), Abort> {
+    async fn execute(&self, caller: &Arc<Keys>, jobs: Vec<Arc<Job>>) -> Result<(Workspace, Vec<Answer>), Error> {
         let read: BTreeSet<_> = jobs
             .iter()
             .flat_map(|job| &job.names)
@@ -267,11 +267,13 @@ impl Attempts {
         let threads = &caller.gateway.queues.threads[usize::from(jobs.iter().any(|job| job.has_script))];
         let _thread = threads.acquire().await;
         space.now_ms = caller.gateway.node.now_ms();
-        let executed = spawn_blocking(move || {
+        let (done, executed) = oneshot::channel();
+        let run = move || {
             let answers = run_all(&mut space, &jobs);
-            (space, answers)
-        });
-        executed.await.or(Err(Refusal::new("ERR the node could not run the transaction; not applied").into()))
+            drop(done.send((space, answers)));
+        };
+        caller.gateway.harness.threads.run(Box::new(run)).await;
+        executed.await.or(Err(Error::invalid("the node could not run the transaction; not applied")))
     }
 }
 

@@ -6,8 +6,8 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_client::{
-    Body, Bucket, BucketProperties, Client, ClientId, Command, Counter, Error, Inapplicable, Kind, Level, OpId, Reason,
-    ScopedLevel, Sibling, Write, Written,
+    Body, Bucket, BucketProperties, Client, ClientId, Command, Counter, Error as ClientError, Inapplicable, Kind,
+    Level, OpId, Reason, ScopedLevel, Sibling, Write, Written,
 };
 use quorate_protocol::ProtocolVersion;
 use quorate_protocol::admission::users::Principal;
@@ -19,12 +19,12 @@ use quorate_server::{ConnectionSlot, Reservation, Unread};
 use super::cell::{Cell, Edit, Step};
 use super::collections::{Planned, number};
 use super::reads::{Asked, Rest};
-use super::reply::{Answer, NO_INTEGER, OK, Refusal, Reply};
+use super::reply::{Answer, Error, NO_INTEGER, OK, Reply};
 use super::shared::Blind;
 use super::strings::amount;
 use super::trial::{newest, peek};
-use super::updates::CONTENDED;
 use super::{Gateway, locks};
+use crate::failure::Kind::{Conflict, Overloaded};
 
 /// Keys of one command that are worked on at a time.
 pub(super) const AT_ONCE_MAX: usize = 32;
@@ -89,8 +89,8 @@ impl Shape {
         })
     }
 
-    pub(super) fn check(self, args: &[Bytes]) -> Result<(), Refusal> {
-        if self == Self::Pairs && args.len() % 2 == 1 { Err(Refusal::arity("mset")) } else { Ok(()) }
+    pub(super) fn check(self, args: &[Bytes]) -> Result<(), Error> {
+        if self == Self::Pairs && args.len() % 2 == 1 { Err(Error::Arity("mset")) } else { Ok(()) }
     }
 
     pub(super) fn join(self, mut replies: Vec<Reply>) -> Reply {
@@ -165,8 +165,10 @@ impl Keys {
     /// Runs a command on one key. Its answer counts as the connection's memory while it waits for earlier ones.
     pub(super) async fn run_held(self: &Arc<Self>, command: OnKeys, args: &[Bytes]) -> Done {
         let mut rest = None;
-        let answer = self.run(command, &args[0], &args[1..], &mut rest).await;
-        let answer = answer.map_err(|refusal| self.bucket.scoped(Level::Quorum).scope().named_in(&refusal).into());
+        let mut answer = self.run(command, &args[0], &args[1..], &mut rest).await;
+        if let Err(Error::Request(_, scope)) = &mut answer {
+            *scope = self.bucket.scoped(Level::Quorum).scope();
+        }
         let held = self.visit.hold(answer.as_ref().map_or(0, Reply::bytes));
         Done { answer, rest, _held: held }
     }
@@ -242,7 +244,7 @@ impl Keys {
         };
         let args = args.to_vec();
         let answer = Box::pin(self.update(key, Box::new(move |cell| step(cell, &args)), by_node)).await;
-        if answer == Err(CONTENDED) { atomically().await } else { answer }
+        if answer == Err(Error::Contended) { atomically().await } else { answer }
     }
 
     async fn read(&self, step: Step, key: &Bytes, args: &[Bytes]) -> Answer {
@@ -252,7 +254,7 @@ impl Keys {
 
     async fn peek(&self, step: Step, key: &Bytes, args: &[Bytes]) -> Answer {
         let cell = |siblings: &[Sibling]| self.gateway.cell(self.bucket.name(), siblings);
-        Ok(peek(&self.bucket_for(Some(key)), key, cell, |cell| step(cell, args)).await?)
+        peek(&self.bucket_for(Some(key)), key, cell, |cell| step(cell, args)).await
     }
 
     /// Sets `rest` if the reply is only the first page.
@@ -289,7 +291,7 @@ pub(super) fn counted(sign: i64, args: &[Bytes]) -> Planned {
 }
 
 /// Has a node run a command. Returns its answer, and whether it has changed the key linearizably.
-pub(super) async fn send(bucket: &Bucket, key: &[u8], edit: Edit) -> Result<(Answer, bool), Error> {
+pub(super) async fn send(bucket: &Bucket, key: &[u8], edit: Edit) -> Result<(Answer, bool), ClientError> {
     send_as(bucket, key, edit, None).await
 }
 
@@ -299,7 +301,7 @@ pub(super) async fn send_as(
     key: &[u8],
     Edit(command, reply): Edit,
     retried: Option<OpId>,
-) -> Result<(Answer, bool), Error> {
+) -> Result<(Answer, bool), ClientError> {
     answer_of(command.kind(), reply, retried.into_iter().fold(bucket.edit(key, command), Write::op_id).await)
 }
 
@@ -307,8 +309,8 @@ pub(super) async fn send_as(
 pub(super) fn answer_of(
     kind: Option<Kind>,
     reply: fn(Bytes) -> Reply,
-    written: Result<Written, Error>,
-) -> Result<(Answer, bool), Error> {
+    written: Result<Written, ClientError>,
+) -> Result<(Answer, bool), ClientError> {
     let error = match written {
         Ok(written) => {
             return Ok((Ok(reply(written.result().cloned().unwrap_or_default())), written.token().is_some()));
@@ -322,7 +324,7 @@ pub(super) fn answer_of(
     }
 }
 
-pub(super) fn is_inapplicable(error: &Error) -> bool {
+pub(super) fn is_inapplicable(error: &ClientError) -> bool {
     matches!(error.reason(), Some(Reason::Inapplicable { .. }))
         && error.outcome() == quorate_client::Outcome::NotApplied
 }
@@ -338,23 +340,24 @@ impl Gateway {
     }
 
     /// Reserves memory for cells and replies during their write. A command of a few bytes can make a large value.
-    pub(super) fn reserve_memory(&self, bytes: usize) -> Result<Reservation, Refusal> {
+    pub(super) fn reserve_memory(&self, bytes: usize) -> Result<Reservation, Error> {
         self.node
             .room(bytes)
-            .ok_or(Refusal::new("OVERLOADED too many large values are being changed; not applied, try again"))
+            .ok_or(Error::new(Overloaded, "too many large values are being changed; not applied, try again"))
     }
 
     /// What a read found, as one value.
-    pub(super) fn cell(&self, bucket: &str, siblings: &[Sibling]) -> Result<Cell, Refusal> {
+    pub(super) fn cell(&self, bucket: &str, siblings: &[Sibling]) -> Result<Cell, Error> {
         self.check_siblings(bucket, siblings.len())?;
         Ok(Cell::new(newest(siblings), self.node.now_ms()))
     }
 
     /// Refuses a key with several values, unless its bucket shows the newest.
-    pub(super) fn check_siblings(&self, bucket: &str, siblings: usize) -> Result<(), Refusal> {
+    pub(super) fn check_siblings(&self, bucket: &str, siblings: usize) -> Result<(), Error> {
         if siblings > 1 && self.rule(bucket, |rules| rules.show_newest) == Some(false) {
-            return Err(Refusal::new(
-                "CONFLICT the key has several values: QUORATE SIBLINGS shows them, QUORATE PUT with that context \
+            return Err(Error::new(
+                Conflict,
+                "the key has several values: QUORATE SIBLINGS shows them, QUORATE PUT with that context \
                  replaces them",
             ));
         }

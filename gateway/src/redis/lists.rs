@@ -7,18 +7,18 @@ use quorate_protocol::api::collection::query::Query;
 
 use super::cell::{Cell, Edit};
 use super::collections::{number, push};
-use super::reply::{Answer, Refusal, Reply, SYNTAX, at_least, integer, option};
+use super::reply::{Answer, Error, Reply, SYNTAX, at_least, integer, option};
 
 /// The entries of the first step of a search, and of the largest.
 const STEPS: (u64, u64) = (128, 32_768);
 
-const RANK_ZERO: Refusal = Refusal::new(
-    "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use negative to start from \
+const RANK_ZERO: Error = Error::invalid(
+    "RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use negative to start from \
      the end of the list",
 );
 
 /// The indexes of a value among so many entries from an end: at most `count`. Zero stands for no limit.
-fn find(cell: &mut Cell, value: &Bytes, (from, among): (End, u64), count: u64) -> Result<Vec<u64>, Refusal> {
+fn find(cell: &mut Cell, value: &Bytes, (from, among): (End, u64), count: u64) -> Result<Vec<u64>, Error> {
     let [among, count] = [among, count].map(|limit| if limit == 0 { u64::MAX } else { limit });
     let (mut indexes, mut skip) = (Vec::new(), 0_u64);
     loop {
@@ -47,8 +47,8 @@ pub(super) fn lpos(cell: &mut Cell, args: &[Bytes]) -> Answer {
     for pair in args[1..].chunks(2) {
         match (option(&pair[0]).as_str(), pair.get(1).ok_or(SYNTAX)?) {
             ("rank", word) => rank = Some(integer(word)?).filter(|rank| *rank != 0).ok_or(RANK_ZERO)?,
-            ("count", word) => count = Some(at_least(0, word, "ERR COUNT can't be negative")?),
-            ("maxlen", word) => among = at_least(0, word, "ERR MAXLEN can't be negative")?,
+            ("count", word) => count = Some(at_least(0, word, "COUNT can't be negative")?),
+            ("maxlen", word) => among = at_least(0, word, "MAXLEN can't be negative")?,
             _ => return Err(SYNTAX),
         }
     }

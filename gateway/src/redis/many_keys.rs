@@ -21,9 +21,9 @@ use quorate_protocol::transaction::bulk::Bulk;
 use super::group_commit::CONFLICTS_MIN;
 use super::keys::{AT_ONCE_MAX, Done, Keys, OnKeys, Shape};
 use super::locks::{self, Lock};
-use super::reply::{Answer, OK, REPLY_BYTES_MAX, Refusal, Reply, TOO_LONG};
-use super::updates::CONTENDED;
+use super::reply::{Answer, Error, OK, REPLY_BYTES_MAX, Reply, TOO_LONG};
 use super::workspace::{in_bulk, read_version};
+use crate::failure::Kind::Invalid;
 
 /// What a read has found of a key.
 struct Version {
@@ -50,13 +50,13 @@ impl Keys {
         if count == 1 || !self.is_linearizable() || is_refused {
             return self.run_key_by_key(command, args).await;
         }
-        let is_full = |refusal: &Refusal| command.shape == Shape::Sum && refusal.is_disk_full();
+        let is_full = |refusal: &Error| command.shape == Shape::Sum && refusal.is_disk_full();
         if count <= TRANSACTION_KEYS_MAX {
             match self.run_atomically(command, args.to_vec()).await {
                 Err(refusal)
-                    if refusal.is_invalid()
+                    if refusal.kind() == Invalid
                         || is_full(&refusal)
-                        || (refusal == CONTENDED && self.gateway.has_pages()) => {}
+                        || (refusal == Error::Contended && self.gateway.has_pages()) => {}
                 answer => return answer,
             }
         }
@@ -118,7 +118,7 @@ impl Keys {
                 lock.insert(Lock::new(&self.gateway)).take(&hashes).await;
             }
         }
-        Err(CONTENDED)
+        Err(Error::Contended)
     }
 
     async fn run_key_by_key(self: &Arc<Self>, command: OnKeys, args: &[Bytes]) -> Answer {
@@ -143,7 +143,7 @@ impl Keys {
                     while !may_be_partial && let Some(Done { answer, .. }) = answers.next().await {
                         may_be_partial = answer.err().is_none_or(|other| other.is_unknown());
                     }
-                    return Err(if may_be_partial { refusal.of_one_key() } else { refusal });
+                    return Err(if may_be_partial { Error::Partial(Box::new(refusal)) } else { refusal });
                 }
                 answer => answer?,
             };

@@ -9,7 +9,7 @@ use quorate_protocol::api::collection::query::{Query, Select};
 
 use super::collections::{list_pop, push, remove, sadd};
 use super::pops::{end, timeout};
-use super::reply::{Answer, OK, Refusal, Reply, SYNTAX, option};
+use super::reply::{Answer, Error, OK, Reply, SYNTAX, option};
 use super::workspace::Workspace;
 
 /// `LMOVE` and `BLMOVE`.
@@ -73,7 +73,7 @@ pub(super) fn copy(space: &mut Workspace, args: &[Bytes]) -> Answer {
         }
     }
     if target == (space.db, args[0].clone()) {
-        return Err(Refusal::new("ERR source and destination objects are the same"));
+        return Err(Error::invalid("source and destination objects are the same"));
     }
     let copies = space.cell(&args[0])?.exists() && (may_replace || !space.cell_in(target.clone())?.exists());
     if copies {
@@ -85,7 +85,7 @@ pub(super) fn copy(space: &mut Workspace, args: &[Bytes]) -> Answer {
 
 pub(super) fn msetnx(space: &mut Workspace, args: &[Bytes]) -> Answer {
     if args.len() % 2 == 1 {
-        return Err(Refusal::arity("msetnx"));
+        return Err(Error::Arity("msetnx"));
     }
     for key in args.iter().step_by(2) {
         if space.cell(key)?.exists() {

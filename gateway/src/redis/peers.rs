@@ -18,7 +18,7 @@ use super::Gateway;
 use super::channels::{Batch, Kind};
 use super::connections::Filter;
 use super::locks::Ticket;
-use super::reply::{REPLY_BYTES_MAX, Refusal, TOO_LONG};
+use super::reply::{Error, REPLY_BYTES_MAX, TOO_LONG};
 
 /// How long a gateway waits for an answer.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -81,7 +81,7 @@ impl Gateway {
     }
 
     /// The lists that the gateways answer, that of this one first. A peer that does not answer has an empty one.
-    pub(super) async fn ask_all<T: DeserializeOwned>(&self, message: &Message) -> Result<Vec<Vec<T>>, Refusal> {
+    pub(super) async fn ask_all<T: DeserializeOwned>(&self, message: &Message) -> Result<Vec<Vec<T>>, Error> {
         let (message, mut lists, mut bytes) = (message.encoded(), Vec::new(), 0);
         let ask = |peer| self.node.ask_gateway(peer, message.clone(), LIST_TIMEOUT);
         let mut answers: FuturesOrdered<_> = self.node.gateway_peers().into_iter().map(ask).collect();

@@ -8,24 +8,24 @@ use quorate_protocol::api::collection::score;
 
 use super::cell::Edit;
 use super::collections::{bulks, popped};
-use super::reply::{Answer, Refusal, Reply, SYNTAX, at_least, option};
+use super::reply::{Answer, Error, Reply, SYNTAX, at_least, option};
 use super::sorted::with_scores;
 use super::workspace::Workspace;
 
 /// A time-out in seconds.
-pub(super) fn timeout(word: &[u8]) -> Result<Option<Duration>, Refusal> {
-    let ms = (score(word).ok_or(Refusal::new("ERR timeout is not a float or out of range"))? * 1e3).ceil();
+pub(super) fn timeout(word: &[u8]) -> Result<Option<Duration>, Error> {
+    let ms = (score(word).ok_or(Error::invalid("timeout is not a float or out of range"))? * 1e3).ceil();
     if !(0.0..i64::MAX as f64).contains(&ms) {
-        return Err(Refusal::new("ERR timeout is negative"));
+        return Err(Error::invalid("timeout is negative"));
     }
     Ok(Some(Duration::from_millis(ms as u64)))
 }
 
-pub(super) fn last_timeout(args: &[Bytes]) -> Result<Option<Duration>, Refusal> {
+pub(super) fn last_timeout(args: &[Bytes]) -> Result<Option<Duration>, Error> {
     timeout(&args[args.len() - 1])
 }
 
-pub(super) fn end(kind: Kind, word: &[u8]) -> Result<End, Refusal> {
+pub(super) fn end(kind: Kind, word: &[u8]) -> Result<End, Error> {
     match (kind, option(word).as_str()) {
         (Kind::List, "left") | (Kind::SortedSet, "min") => Ok(End::Front),
         (Kind::List, "right") | (Kind::SortedSet, "max") => Ok(End::Back),
@@ -61,12 +61,12 @@ pub(super) fn pop_one(space: &mut Workspace, kind: Kind, end: End, args: &[Bytes
 
 /// `LMPOP` and `ZMPOP`. Their blocking forms have a time-out.
 pub(super) fn pop_many(space: &mut Workspace, kind: Kind, seconds: Option<&Bytes>, args: &[Bytes]) -> Answer {
-    let keys = at_least(1, &args[0], "ERR numkeys should be greater than 0")? as usize;
+    let keys = at_least(1, &args[0], "numkeys should be greater than 0")? as usize;
     let Some((keys, [side, options @ ..])) = args[1..].split_at_checked(keys) else { return Err(SYNTAX) };
     let (end, mut count) = (end(kind, side)?, None);
     for pair in options.chunks(2) {
         let word = pair.get(1).filter(|_| count.is_none() && option(&pair[0]) == "count").ok_or(SYNTAX)?;
-        count = Some(at_least(1, word, "ERR count should be greater than 0")?);
+        count = Some(at_least(1, word, "count should be greater than 0")?);
     }
     seconds.map(|word| timeout(word)).transpose()?;
     pop_first(space, keys, (kind, end, count.unwrap_or(1)), |items| {

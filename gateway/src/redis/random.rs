@@ -10,7 +10,7 @@ use rand::{Rng, SeedableRng};
 use super::cell::Cell;
 use super::collections::bulks;
 use super::parser::WORD_BYTES;
-use super::reply::{Answer, REPLY_BYTES_MAX, Refusal, Reply, SYNTAX, TOO_LONG, integer, option};
+use super::reply::{Answer, Error, REPLY_BYTES_MAX, Reply, SYNTAX, TOO_LONG, integer, option};
 use super::sorted::with_scores;
 use super::streams::unless_stream;
 
@@ -25,9 +25,9 @@ pub(super) fn entries(cell: &mut Cell, kind: Kind, args: &[Bytes]) -> Answer {
         return Ok(Reply::value(draw(cell, kind, 1)?.into_iter().next()));
     };
     if count == i64::MIN {
-        return Err(format!("ERR value is out of range, value must between -{0} and {0}", i64::MAX).into());
+        return Err(format!("value is out of range, value must between -{0} and {0}", i64::MAX).into());
     } else if args.len() == 2 && count.abs() > i64::MAX / 2 {
-        return Err(Refusal::new("ERR value is out of range"));
+        return Err(Error::invalid("value is out of range"));
     }
     match (kind, &args[1..]) {
         (_, []) => Ok(Reply::Array(bulks(draw(cell, kind, count)?.into_iter().step_by(kind.width())))),
@@ -40,7 +40,7 @@ pub(super) fn entries(cell: &mut Cell, kind: Kind, args: &[Bytes]) -> Answer {
 }
 
 /// The words of so many distinct entries. With a negative count they may repeat.
-fn draw(cell: &mut Cell, kind: Kind, count: i64) -> Result<Vec<Bytes>, Refusal> {
+fn draw(cell: &mut Cell, kind: Kind, count: i64) -> Result<Vec<Bytes>, Error> {
     let len = unless_stream(cell.query(Query::all(kind).counting())?)?.len as usize;
     let (mut random, wanted) = (StdRng::seed_from_u64(cell.random()), count.unsigned_abs() as usize);
     let ranks = match count {

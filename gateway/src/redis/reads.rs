@@ -5,20 +5,19 @@
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::{BoxStream, unfold};
-use quorate_client::{Bucket, Entries, Error, Reason};
+use quorate_client::{Bucket, Entries, Error as ClientError, Reason};
 use quorate_protocol::api::collection::query::{Found, Query};
 
-use super::call::CallError;
 use super::cell::Cell;
 use super::parser::WORD_BYTES;
-use super::reply::{Answer, REPLY_BYTES_MAX, Refusal, Reply};
+use super::reply::{Answer, Error, REPLY_BYTES_MAX, Reply};
 use super::streams::unless_stream;
 
-const TOO_MANY: Refusal = Refusal::new(
-    "ERR the answer would be larger than 32 MiB: page with HSCAN, SSCAN or ZSCAN, or ask for less at a time",
+const TOO_MANY: Error = Error::invalid(
+    "the answer would be larger than 32 MiB: page with HSCAN, SSCAN or ZSCAN, or ask for less at a time",
 );
 
-pub(super) type Asked = Result<Read, Refusal>;
+pub(super) type Asked = Result<Read, Error>;
 
 pub(super) struct Read(pub(super) Query, pub(super) Shown);
 
@@ -42,7 +41,7 @@ pub(super) struct Begun {
 /// The items of a reply behind its first page.
 pub(super) struct Rest {
     pub(super) items: usize,
-    pub(super) pages: BoxStream<'static, Result<Reply, Error>>,
+    pub(super) pages: BoxStream<'static, Result<Reply, ClientError>>,
 }
 
 impl Shown {
@@ -59,11 +58,11 @@ impl Read {
         self.1.reply(unless_stream(cell.query(self.0)?)?, args)
     }
 
-    pub(super) async fn begin(self, bucket: &Bucket, key: &[u8]) -> Result<Begun, CallError> {
+    pub(super) async fn begin(self, bucket: &Bucket, key: &[u8]) -> Result<Begun, Error> {
         let (width, mut pages) = (self.0.kind.width(), bucket.entries(key, self.0));
         let found = pages.next().await.expect("there is a first page").map_err(|error| match error.reason() {
-            Some(Reason::Inapplicable { why }) => Refusal::from(*why).into(),
-            _ => CallError::Failed(error),
+            Some(Reason::Inapplicable { why }) => Error::from(*why),
+            _ => error.into(),
         })?;
         Ok(Begun { found: unless_stream(found)?, pages, shown: self.1, width })
     }
@@ -76,20 +75,20 @@ impl Begun {
     }
 
     /// The reply in one piece. `hold` is told the memory of each page that waits for another.
-    pub(super) async fn whole(mut self, args: &[Bytes], mut hold: impl FnMut(usize)) -> Result<Reply, CallError> {
+    pub(super) async fn whole(mut self, args: &[Bytes], mut hold: impl FnMut(usize)) -> Result<Reply, Error> {
         let (mut bytes, mut counted) = (0, 0);
         while self.found.rest.is_some() {
             let more = self.found.words[counted..].iter().map(|word| word.len() + WORD_BYTES / 2).sum();
             (bytes, counted) = (bytes + more, self.found.words.len());
             if bytes > REPLY_BYTES_MAX {
-                return Err(TOO_MANY.into());
+                return Err(TOO_MANY);
             }
             hold(more);
             let page = Box::pin(self.pages.next()).await.expect("the last page was cut")?;
             self.found.words.extend(page.words);
             self.found.rest = page.rest;
         }
-        Ok(self.shown.reply(self.found, args)?)
+        self.shown.reply(self.found, args)
     }
 
     /// The same, but of a list of entries only the first page.
@@ -97,7 +96,7 @@ impl Begun {
         self,
         args: &[Bytes],
         hold: impl FnMut(usize),
-    ) -> Result<(Reply, Option<Rest>), CallError> {
+    ) -> Result<(Reply, Option<Rest>), Error> {
         let (Shown::Entries(list), Some((_, entries_left))) = (self.shown, self.found.rest) else {
             return Ok((self.whole(args, hold).await?, None));
         };

@@ -24,7 +24,7 @@ use tokio::time::sleep;
 
 use super::Gateway;
 use super::cluster::{Master, in_order};
-use super::reply::Refusal;
+use super::reply::Error;
 use super::session::Session;
 use crate::cached::with_timeout;
 use crate::clients::Clients;
@@ -38,8 +38,8 @@ const RECENT_MAX: usize = 24;
 /// The highest accepted probability that a client without a slot map names only this node's keys.
 const CHANCE_MAX: f64 = 1e-4;
 
-pub(super) const CUT_OFF: Refusal =
-    Refusal::new("CLUSTERDOWN this node is cut off from most others; not applied, ask another node");
+pub(super) const CUT_OFF: Error =
+    Error::verbatim("CLUSTERDOWN this node is cut off from most others; not applied, ask another node");
 
 /// What the gateway knows of the other members.
 #[derive(Default)]
@@ -95,7 +95,7 @@ impl Gateway {
 
 impl Session {
     /// Notes the first key of a command. Fails if the client should send the command to another node.
-    pub(super) fn route(&mut self, key: &[u8]) -> Result<(), Refusal> {
+    pub(super) fn route(&mut self, key: &[u8]) -> Result<(), Error> {
         let (gateway, recent, slot) = (&self.keys.gateway, &mut self.routing.recent, slot_of(key));
         let partition = gateway.partitions.of(slot);
         if !recent.contains(&partition) {
@@ -109,7 +109,7 @@ impl Session {
             return Ok(());
         }
         let Some(Master { host, port, .. }) = self.other_master(partition)? else { return Ok(()) };
-        Err(format!("MOVED {} {host}:{port}", slot.number()).into())
+        Err(Error::Verbatim(format!("MOVED {} {host}:{port}", slot.number()).into()))
     }
 
     /// An unreachable replica, if this node can neither read nor write the partition at the listener's level. One
@@ -117,7 +117,7 @@ impl Session {
     ///
     /// # Errors
     /// [`CUT_OFF`] if it knows the address of none.
-    pub(super) fn other_master(&self, partition: PartitionId) -> Result<Option<Master>, Refusal> {
+    pub(super) fn other_master(&self, partition: PartitionId) -> Result<Option<Master>, Error> {
         let (gateway, layout) = (&self.keys.gateway, self.keys.gateway.node.layout());
         let placed = gateway.rule(self.keys.bucket.name(), |rules| {
             let level = match self.listener_level {

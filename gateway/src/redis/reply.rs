@@ -3,27 +3,22 @@
 use std::borrow::Cow;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use quorate_client::{Error, Inapplicable, TransactionError};
 use quorate_protocol::paxos::state::number;
-use quorate_protocol::replica::Refusal::DiskFull;
 
+pub(super) use super::error::{Error, NO_INTEGER, SHUTTING_DOWN, SYNTAX, TOO_LONG};
 use super::parser::WORD_BYTES;
-use crate::failure::{Kind, may_be_applied};
 
 /// Most memory of one answer.
 pub(super) const REPLY_BYTES_MAX: usize = 32 << 20;
 
 pub(super) const OK: Reply = Reply::Status("OK");
-pub(super) const SYNTAX: Refusal = Refusal::new("ERR syntax error");
-pub(super) const NO_INTEGER: Refusal = Refusal::new("ERR value is not an integer or out of range");
-pub(super) const TOO_LONG: Refusal = Refusal::new("ERR the answer would be larger than 32 MiB: ask for less at a time");
 
-pub(super) type Answer = Result<Reply, Refusal>;
+pub(super) type Answer = Result<Reply, Error>;
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub(super) enum Reply {
     Status(&'static str),
-    Error(Refusal),
+    Error(Error),
     Integer(i64),
     Bulk(Bytes),
     /// Lines for people.
@@ -49,94 +44,6 @@ pub(super) enum Reply {
     BigNumber(String),
 }
 
-/// An error as the client reads it: a word in capitals, and a sentence.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Refusal(Cow<'static, str>);
-
-impl Refusal {
-    pub(super) const fn new(text: &'static str) -> Self {
-        Self(Cow::Borrowed(text))
-    }
-
-    /// The error of a write of several keys, if one key had this error.
-    pub(super) fn of_one_key(self) -> Self {
-        format!("UNKNOWN some keys may have been written; one failed: {}", self.0).into()
-    }
-
-    pub(super) fn is_unknown(&self) -> bool {
-        self.0.starts_with("UNKNOWN")
-    }
-
-    pub(super) fn is_disk_full(&self) -> bool {
-        self.0.contains(&DiskFull.to_string())
-    }
-
-    /// Whether no node would take it, now or later.
-    pub(super) fn is_invalid(&self) -> bool {
-        self.0.starts_with("ERR")
-    }
-
-    pub(super) fn arity(command: &str) -> Self {
-        format!("ERR wrong number of arguments for '{command}' command").into()
-    }
-}
-
-impl From<String> for Refusal {
-    fn from(text: String) -> Self {
-        Self(text.replace(['\r', '\n'], " ").into())
-    }
-}
-
-impl std::fmt::Display for Refusal {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-/// Of a command on a collection.
-impl From<Inapplicable> for Refusal {
-    fn from(why: Inapplicable) -> Self {
-        Self::new(match why {
-            Inapplicable::WrongType => "WRONGTYPE Operation against a key holding the wrong kind of value",
-            Inapplicable::NotANumber => "ERR hash value is not an integer",
-            Inapplicable::Overflow => "ERR increment or decrement would overflow",
-            Inapplicable::NoScore => "ERR resulting score is not a number (NaN)",
-            Inapplicable::NoSuchKey => "ERR no such key",
-            Inapplicable::NoSuchIndex => "ERR index out of range",
-            Inapplicable::TooLong => "ERR a command pops at most 1 MiB; not applied: pop fewer entries at a time",
-            why => return format!("ERR {why}").into(),
-        })
-    }
-}
-
-impl From<Error> for Refusal {
-    fn from(error: Error) -> Self {
-        let word = match Kind::of(&error) {
-            Kind::Unknown => &error.op().map_or_else(|| "UNKNOWN".to_owned(), |op| format!("UNKNOWN {op}")),
-            Kind::Unavailable => "UNAVAILABLE",
-            Kind::Overloaded => "OVERLOADED",
-            Kind::Conflict => "CONFLICT",
-            Kind::Invalid => "ERR",
-            Kind::NotLoggedIn => "NOAUTH",
-            Kind::Denied => "NOPERM",
-        };
-        format!("{word} {error}").into()
-    }
-}
-
-impl From<TransactionError> for Refusal {
-    fn from(error: TransactionError) -> Self {
-        match error {
-            TransactionError::Failed { error, id: Some(id) } if may_be_applied(&error) => {
-                format!("UNKNOWN {id} {error}").into()
-            }
-            TransactionError::Failed { error, .. } => error.into(),
-            TransactionError::Inapplicable { why, .. } => why.into(),
-            error => format!("CONFLICT {error}").into(),
-        }
-    }
-}
-
 impl Reply {
     pub(super) fn bulk(text: impl ToString) -> Self {
         Self::Bulk(text.to_string().into())
@@ -155,8 +62,7 @@ impl Reply {
         let content = match self {
             Self::Bulk(bytes) => bytes.len(),
             Self::Line(text) | Self::Text(text) | Self::BigNumber(text) => text.len(),
-            Self::Error(Refusal(text)) => text.len(),
-
+            Self::Error(Error::Gateway(_, text) | Error::Verbatim(text)) => text.len(),
             Self::Map(pairs) => pairs.iter().map(|(_, value)| value.bytes()).sum(),
             _ => self.items().iter().map(Self::bytes).sum(),
         };
@@ -166,7 +72,7 @@ impl Reply {
     pub(super) fn encode(&self, is_resp3: bool, out: &mut BytesMut) {
         match self {
             Self::Status(text) => line(b'+', text, out),
-            Self::Error(Refusal(text)) => line(b'-', text, out),
+            Self::Error(error) => line(b'-', &error.to_string(), out),
             Self::Integer(number) => head(b':', *number, out),
             Self::Bulk(bytes) => counted(b'$', bytes, out),
             Self::Text(text) if is_resp3 => counted(b'=', format!("txt:{text}").as_bytes(), out),
@@ -246,13 +152,13 @@ fn counted(mark: u8, bytes: &[u8], out: &mut BytesMut) {
 }
 
 /// An argument or a value that has to be an integer.
-pub(super) fn integer(word: &[u8]) -> Result<i64, Refusal> {
+pub(super) fn integer(word: &[u8]) -> Result<i64, Error> {
     number(word).or(Err(NO_INTEGER))
 }
 
 /// An argument that has to be an integer from `least` on.
-pub(super) fn at_least(least: u64, word: &[u8], error: &'static str) -> Result<u64, Refusal> {
-    number(word).ok().and_then(|it| u64::try_from(it).ok()).filter(|it| *it >= least).ok_or(Refusal::new(error))
+pub(super) fn at_least(least: u64, word: &[u8], error: &'static str) -> Result<u64, Error> {
+    number(word).ok().and_then(|it| u64::try_from(it).ok()).filter(|it| *it >= least).ok_or(Error::invalid(error))
 }
 
 /// The beginning of an argument, for an error.

@@ -26,7 +26,7 @@ use tokio::time::Instant;
 use super::cell::Cell;
 use super::glob;
 use super::keys::Keys;
-use super::reply::{Answer, REPLY_BYTES_MAX, Refusal, Reply, SYNTAX, TOO_LONG, integer, option};
+use super::reply::{Answer, Error, REPLY_BYTES_MAX, Reply, SYNTAX, TOO_LONG, integer, option};
 use super::session::Session;
 use super::strings::type_of;
 use super::trial::{newest, peek};
@@ -85,8 +85,8 @@ impl Cursors<u64> {
     }
 }
 
-pub(super) fn cursor(word: &[u8]) -> Result<u64, Refusal> {
-    std::str::from_utf8(word).ok().and_then(|cursor| cursor.parse().ok()).ok_or(Refusal::new("ERR invalid cursor"))
+pub(super) fn cursor(word: &[u8]) -> Result<u64, Error> {
+    std::str::from_utf8(word).ok().and_then(|cursor| cursor.parse().ok()).ok_or(Error::invalid("invalid cursor"))
 }
 
 /// The arguments of `SCAN`.
@@ -98,7 +98,7 @@ struct Options<'a> {
 }
 
 impl<'a> Options<'a> {
-    fn read(args: &'a [Bytes]) -> Result<Self, Refusal> {
+    fn read(args: &'a [Bytes]) -> Result<Self, Error> {
         let (cursor, mut pattern, mut count, mut wanted_type) = (cursor(&args[0])?, &b"*"[..], 10, None);
         for pair in args[1..].chunks(2) {
             let [name, value] = pair else { return Err(SYNTAX) };
@@ -204,7 +204,7 @@ impl Keys {
         Ok(Reply::Array(found))
     }
 
-    async fn count(&self) -> Result<u64, Refusal> {
+    async fn count(&self) -> Result<u64, Error> {
         let bucket = self.bucket_for(None);
         // This scan also checks that the caller may read the whole bucket.
         let first = bucket.keys().limit(FIRST_KEYS).count().await?;
@@ -218,7 +218,7 @@ impl Keys {
     }
 
     /// About `count` keys from the cursor on, and the next cursor.
-    async fn page(&self, cursor: u64, prefix: &[u8], count: usize) -> Result<(u64, Vec<Bytes>), Refusal> {
+    async fn page(&self, cursor: u64, prefix: &[u8], count: usize) -> Result<(u64, Vec<Bytes>), Error> {
         let mut after = self.gateway.cursors.name(&cursor);
         let is_forgotten = after.is_none() && cursor >= SLOTS.into();
         let (all, first) = (self.gateway.client.ring().partitions(), (cursor % u64::from(SLOTS)) as u16);
@@ -252,7 +252,7 @@ impl Keys {
     }
 
     /// The keys of a partition with the lowest hashes `from` one on, and the first hash that is left out.
-    async fn by_hash(&self, partition: u16, prefix: &[u8], from: u16) -> Result<(Option<u16>, Vec<Bytes>), Refusal> {
+    async fn by_hash(&self, partition: u16, prefix: &[u8], from: u16) -> Result<(Option<u16>, Vec<Bytes>), Error> {
         let mut keys = self.bucket_for(None).keys().partition(PartitionId(partition)).prefix(prefix).stream();
         let (mut found, mut count, mut next) = (BTreeMap::new(), 0, None);
         while let Some(key) = keys.try_next().await? {
@@ -281,16 +281,16 @@ impl Keys {
         prefix: &[u8],
         after: Option<Bytes>,
         limit: usize,
-    ) -> Result<(u16, Vec<Bytes>), Refusal> {
+    ) -> Result<(u16, Vec<Bytes>), Error> {
         let scan = self.bucket_for(None).keys().partition(PartitionId(partition)).prefix(prefix).limit(limit as u64);
         let (keys, mut held) = (after.into_iter().fold(scan, |scan, key| scan.after(key)).stream(), self.visit.hold(0));
         Ok((partition, keys.inspect_ok(|key| _ = held.grow(key.len())).try_collect().await?))
     }
 }
 
-fn checked(pattern: &[u8]) -> Result<&[u8], Refusal> {
+fn checked(pattern: &[u8]) -> Result<&[u8], Error> {
     if pattern.len() > KEY_BYTES_MAX {
-        return Err(format!("ERR a pattern has at most {KEY_BYTES_MAX} bytes").into());
+        return Err(format!("a pattern has at most {KEY_BYTES_MAX} bytes").into());
     }
     Ok(pattern)
 }

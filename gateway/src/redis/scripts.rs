@@ -25,11 +25,10 @@ use tokio::task::spawn_blocking;
 use super::Gateway;
 use super::keys::Keys;
 use super::peers::Message;
-use super::reply::{Answer, OK, Refusal, Reply, integer, option};
-use super::updates::SHUTTING_DOWN;
-use super::workspace::{Abort, Workspace};
+use super::reply::SHUTTING_DOWN;
+use super::reply::{Answer, Error, OK, Reply, integer, option};
+use super::workspace::Workspace;
 use cache::{Cache, Known};
-pub(super) use limits::KILLED;
 
 /// Most sandboxes that wait for a script.
 const IDLE_MAX: usize = 16;
@@ -37,7 +36,7 @@ const IDLE_MAX: usize = 16;
 /// Most threads that compile for `SCRIPT LOAD`.
 const COMPILERS: usize = 2;
 
-const NO_SCRIPT: Refusal = Refusal::new("NOSCRIPT No matching script. Please use EVAL.");
+const NO_SCRIPT: Error = Error::verbatim("NOSCRIPT No matching script. Please use EVAL.");
 
 pub(super) struct Scripts {
     cache: Mutex<Cache>,
@@ -70,7 +69,7 @@ impl Scripts {
     fn with_sandbox(&self, script: &Script, work: impl FnOnce(&mut Sandbox) -> Answer) -> Answer {
         let idle = self.idle.lock().pop();
         let mut sandbox = idle.unwrap_or_default();
-        let answer = sandbox.compile(script).map_err(Refusal::from).and_then(|()| work(&mut sandbox));
+        let answer = sandbox.compile(script).map_err(Error::from).and_then(|()| work(&mut sandbox));
         let (recycled, mut idle) = (sandbox.recycled(), self.idle.lock());
         if idle.len() < IDLE_MAX {
             idle.extend(recycled);
@@ -79,9 +78,9 @@ impl Scripts {
     }
 }
 
-impl From<InvalidScript> for Refusal {
+impl From<InvalidScript> for Error {
     fn from(why: InvalidScript) -> Self {
-        format!("ERR {why}").into()
+        why.to_string().into()
     }
 }
 
@@ -92,8 +91,8 @@ pub(super) fn eval(space: &mut Workspace, args: &[Bytes], access: Access) -> Ans
 
 pub(super) fn evalsha(space: &mut Workspace, args: &[Bytes], access: Access) -> Answer {
     let (sha, lists, caller) = (digest(&args[0]).ok_or(NO_SCRIPT)?, keys_and_arguments(args)?, space.caller()?);
-    let found = caller.gateway.block_on(find(&caller.gateway, &sha)).and_then(|found| found.map_err(Abort::Stopped));
-    let known = found.map_err(|abort| space.abort(abort))?.ok_or(NO_SCRIPT)?;
+    let found = space.wait(find(&caller.gateway, &sha))?;
+    let known = found.map_err(|error| space.abort(Error::Stopped(Box::new(error))))?.ok_or(NO_SCRIPT)?;
     run(space, known, lists, access)
 }
 
@@ -122,7 +121,7 @@ pub(super) async fn exists(Keys { gateway, .. }: &Keys, args: &[Bytes]) -> Answe
 /// It takes the right that `FLUSHDB` takes.
 pub(super) async fn flush(caller @ Keys { gateway, db, .. }: &Keys, args: &[Bytes]) -> Answer {
     if args.len() > 1 || args.iter().any(|mode| !matches!(option(mode).as_str(), "sync" | "async")) {
-        return Err(Refusal::new("ERR SCRIPT FLUSH only support SYNC|ASYNC option"));
+        return Err(Error::invalid("SCRIPT FLUSH only support SYNC|ASYNC option"));
     }
     caller.may_write_all(*db, "SCRIPT FLUSH")?;
     store::clear(gateway).await?;
@@ -131,7 +130,7 @@ pub(super) async fn flush(caller @ Keys { gateway, db, .. }: &Keys, args: &[Byte
 }
 
 pub(super) async fn kill(caller: &Keys, _: &[Bytes]) -> Answer {
-    limits::kill(caller).then_some(OK).ok_or(Refusal::new("NOTBUSY No scripts in execution right now."))
+    limits::kill(caller).then_some(OK).ok_or(Error::verbatim("NOTBUSY No scripts in execution right now."))
 }
 
 fn run(space: &mut Workspace, known: Arc<Known>, (keys, args): (&[Bytes], &[Bytes]), access: Access) -> Answer {
@@ -142,7 +141,7 @@ fn run(space: &mut Workspace, known: Arc<Known>, (keys, args): (&[Bytes], &[Byte
         store::keep_in_background(&caller.gateway, cached);
         let access = match (script.declares_writes(), access) {
             (Some(true), Access::Read) => {
-                return Err(Refusal::new("ERR Can not execute a script with write flag using *_ro command."));
+                return Err(Error::invalid("Can not execute a script with write flag using *_ro command."));
             }
             (Some(false), _) => Access::Read,
             _ => access,
@@ -154,12 +153,12 @@ fn run(space: &mut Workspace, known: Arc<Known>, (keys, args): (&[Bytes], &[Byte
         match result.map(host::to_client) {
             Ok(Reply::Error(refusal)) => Err(refusal),
             Ok(reply) => Ok(reply),
-            Err(stop) => Err(space.abort(Abort::Stopped(limits.explain(stop)))),
+            Err(stop) => Err(space.abort(limits.explain(stop))),
         }
     })
 }
 
-async fn find(gateway: &Gateway, sha: &str) -> Result<Option<Arc<Known>>, Refusal> {
+async fn find(gateway: &Gateway, sha: &str) -> Result<Option<Arc<Known>>, Error> {
     if let Some(known) = gateway.scripts.cache.lock().find(sha) {
         return Ok(Some(known));
     }
@@ -171,7 +170,7 @@ fn digest(word: &[u8]) -> Option<String> {
     (word.len() == 40 && word.iter().all(u8::is_ascii_hexdigit)).then(|| option(word))
 }
 
-fn keys_and_arguments(args: &[Bytes]) -> Result<(&[Bytes], &[Bytes]), Refusal> {
-    let count = usize::try_from(integer(&args[1])?).or(Err(Refusal::new("ERR Number of keys can't be negative")))?;
-    args[2..].split_at_checked(count).ok_or(Refusal::new("ERR Number of keys can't be greater than number of args"))
+fn keys_and_arguments(args: &[Bytes]) -> Result<(&[Bytes], &[Bytes]), Error> {
+    let count = usize::try_from(integer(&args[1])?).or(Err(Error::invalid("Number of keys can't be negative")))?;
+    args[2..].split_at_checked(count).ok_or(Error::invalid("Number of keys can't be greater than number of args"))
 }

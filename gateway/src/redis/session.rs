@@ -15,14 +15,15 @@ use super::channels::Subscriber;
 use super::connections::{Details, Listed};
 use super::keys::Keys;
 use super::redirect::Routing;
-use super::reply::{Answer, OK, Refusal, Reply, SYNTAX, integer, option, shown};
+use super::reply::{Answer, Error, OK, Reply, SYNTAX, integer, option, shown};
 use super::transaction::Transaction;
 use super::workspace::Workspace;
+use crate::failure::Kind::NotLoggedIn;
 
 /// The longest name of a connection.
 const NAME_BYTES_MAX: usize = 1_024;
 
-const WRONGPASS: Refusal = Refusal::new("WRONGPASS invalid username-password pair or user is disabled.");
+const WRONGPASS: Error = Error::verbatim("WRONGPASS invalid username-password pair or user is disabled.");
 
 pub(super) struct Session {
     /// Follows from `db`, the levels and the transaction.
@@ -90,11 +91,11 @@ impl Session {
     }
 
     /// The answer to a command that needs a login.
-    pub(super) async fn not_logged_in(&self) -> Refusal {
+    pub(super) async fn not_logged_in(&self) -> Error {
         let shown = if self.principal == Principal::Nobody { &self.shown } else { &Principal::Nobody };
         match self.keys.gateway.node.log_in(shown, None, &self.keys.visit).await {
-            Err(refusal @ LoginRefusal::Revoked) => format!("NOAUTH {refusal}").into(),
-            _ => Refusal::new("NOAUTH Authentication required."),
+            Err(refusal @ LoginRefusal::Revoked) => Error::Gateway(NotLoggedIn, format!("{refusal}").into()),
+            _ => Error::new(NotLoggedIn, "Authentication required."),
         }
     }
 
@@ -105,9 +106,9 @@ impl Session {
 
 impl Gateway {
     /// An argument that has to be an index of `redis.buckets`.
-    pub(super) fn database(&self, word: &[u8]) -> Result<usize, Refusal> {
+    pub(super) fn database(&self, word: &[u8]) -> Result<usize, Error> {
         let db = usize::try_from(integer(word)?).ok().filter(|db| *db < self.node.config().redis.buckets.len());
-        db.ok_or(Refusal::new("ERR DB index is out of range"))
+        db.ok_or(Error::invalid("DB index is out of range"))
     }
 
     /// Checks a right where no request to the node does so.
@@ -142,7 +143,7 @@ pub(super) fn ping(args: &[Bytes]) -> Answer {
     match args {
         [] => Ok(Reply::Status("PONG")),
         [text] => Ok(Reply::Bulk(text.clone())),
-        _ => Err(Refusal::arity("ping")),
+        _ => Err(Error::Arity("ping")),
     }
 }
 
@@ -161,7 +162,7 @@ pub(super) async fn auth(session: &mut Session, args: &[Bytes]) -> Answer {
     session.principal = match node.log_in(&session.shown, Some(&login), &session.keys.visit).await {
         Ok(principal) => principal,
         Err(LoginRefusal::Wrong) => return Err(WRONGPASS),
-        Err(refusal) => return Err(format!("WRONGPASS {refusal}").into()),
+        Err(refusal) => return Err(Error::Verbatim(format!("WRONGPASS {refusal}").into())),
     };
     session.renew_keys();
     Ok(OK)
@@ -170,8 +171,8 @@ pub(super) async fn auth(session: &mut Session, args: &[Bytes]) -> Answer {
 /// As a Redis without passwords.
 fn auth_without_users(args: &[Bytes]) -> Answer {
     match args {
-        [_] => Err(Refusal::new(
-            "ERR AUTH <password> called without any password configured for the default user. Are you sure your \
+        [_] => Err(Error::invalid(
+            "AUTH <password> called without any password configured for the default user. Are you sure your \
              configuration is correct?",
         )),
         [user, _] if user == "default" => Ok(OK),
@@ -184,15 +185,15 @@ pub(super) async fn hello(session: &mut Session, args: &[Bytes]) -> Answer {
     let is_resp3 = match args.first().map(|version| integer(version)) {
         None => session.is_resp3,
         Some(Ok(version @ (2 | 3))) => version == 3,
-        Some(Ok(_)) => return Err(Refusal::new("NOPROTO unsupported protocol version")),
-        Some(Err(_)) => return Err(Refusal::new("ERR Protocol version is not an integer or out of range")),
+        Some(Ok(_)) => return Err(Error::verbatim("NOPROTO unsupported protocol version")),
+        Some(Err(_)) => return Err(Error::invalid("Protocol version is not an integer or out of range")),
     };
     let mut options = args.get(1..).unwrap_or_default();
     while let [name, rest @ ..] = options {
         options = match (option(name).as_str(), rest) {
             ("auth", [_, _, behind @ ..]) => auth(session, &rest[..2]).await.map(|_| behind)?,
             ("setname", [_, behind @ ..]) => set_name(session, rest).map(|_| behind)?,
-            _ => return Err(format!("ERR Syntax error in HELLO option '{}'", shown(name)).into()),
+            _ => return Err(format!("Syntax error in HELLO option '{}'", shown(name)).into()),
         };
     }
     if !session.is_logged_in() {
@@ -251,18 +252,18 @@ pub(super) fn set_info(session: &mut Session, args: &[Bytes]) -> Answer {
     let field = match option(&args[0]).as_str() {
         "lib-name" => &mut details.library,
         "lib-ver" => &mut details.library_version,
-        _ => return Err(format!("ERR Unrecognized option '{}'", shown(&args[0])).into()),
+        _ => return Err(format!("Unrecognized option '{}'", shown(&args[0])).into()),
     };
     *field = checked_name(&shown(&args[0]), &args[1])?;
     Ok(OK)
 }
 
-fn checked_name(what: &str, name: &[u8]) -> Result<String, Refusal> {
+fn checked_name(what: &str, name: &[u8]) -> Result<String, Error> {
     if !name.iter().all(u8::is_ascii_graphic) {
-        return Err(format!("ERR {what} cannot contain spaces, newlines or special characters.").into());
+        return Err(format!("{what} cannot contain spaces, newlines or special characters.").into());
     }
     if name.len() > NAME_BYTES_MAX {
-        return Err(format!("ERR a client name has at most {NAME_BYTES_MAX} bytes").into());
+        return Err(format!("a client name has at most {NAME_BYTES_MAX} bytes").into());
     }
     Ok(String::from_utf8_lossy(name).into_owned())
 }

@@ -28,7 +28,7 @@ use tokio::time::Instant;
 
 use super::Gateway;
 use super::keys::{Keys, is_inapplicable};
-use super::reply::Refusal;
+use super::reply::{Error, SHUTTING_DOWN};
 
 /// If this many commands have shared a request, the next request waits briefly for their clients.
 const GATHER_FROM: usize = 8;
@@ -46,7 +46,7 @@ pub(super) enum Blind {
 }
 
 /// The sum after an addition. None after a write, and if the key holds nothing that the node can add this to.
-type Sum = Result<Option<i64>, Refusal>;
+type Sum = Result<Option<i64>, Error>;
 
 /// Commands share a request only if they agree in all these fields.
 #[derive(Clone, PartialEq, Eq, Hash)]
@@ -97,7 +97,7 @@ impl Keys {
         };
         match role {
             Ok(_first) => send(&self.gateway, &self.bucket, key, change).await,
-            Err(receiver) => receiver.await.unwrap_or(Err(Refusal::new("UNKNOWN the node is shutting down"))),
+            Err(receiver) => receiver.await.unwrap_or(Err(SHUTTING_DOWN)),
         }
     }
 

@@ -11,7 +11,7 @@ use super::cell::{Cell, Edit};
 use super::collections::{Planned, column, number, pop, popped};
 use super::float;
 use super::reads::{Asked, Read, Shown};
-use super::reply::{Answer, Refusal, Reply, SYNTAX, integer, option};
+use super::reply::{Answer, Error, Reply, SYNTAX, integer, option};
 
 pub(super) fn score_of(entry: &[Bytes]) -> f64 {
     score(&entry[1]).expect("a sorted set that was read has scores")
@@ -36,11 +36,11 @@ pub(super) fn zadd(mut args: &[Bytes], adds: bool) -> Planned {
     if args.is_empty() || args.len() % 2 == 1 {
         return Err(SYNTAX);
     } else if nx && xx {
-        return Err(Refusal::new("ERR XX and NX options at the same time are not compatible"));
+        return Err(Error::invalid("XX and NX options at the same time are not compatible"));
     } else if (nx && (gt || lt)) || (gt && lt) {
-        return Err(Refusal::new("ERR GT, LT, and/or NX options at the same time are not compatible"));
+        return Err(Error::invalid("GT, LT, and/or NX options at the same time are not compatible"));
     } else if adds && args.len() > 2 {
-        return Err(Refusal::new("ERR INCR option supports a single increment-element pair"));
+        return Err(Error::invalid("INCR option supports a single increment-element pair"));
     }
     let toward = gt.then_some(End::Back).or(lt.then_some(End::Front));
     let only = Only { if_present: (nx || xx).then_some(xx), toward };
@@ -53,7 +53,7 @@ pub(super) fn zadd(mut args: &[Bytes], adds: bool) -> Planned {
         return Ok(Edit(command, |sum| score(&sum).map_or(Reply::Nil, |sum| Reply::Double(float::printed(sum)))));
     }
     let entries = args.chunks(2).map(|pair| Ok([pair[1].clone(), score_text(float::score(&pair[0])?)]));
-    let words = entries.collect::<Result<Vec<_>, Refusal>>()?.into_flattened();
+    let words = entries.collect::<Result<Vec<_>, Error>>()?.into_flattened();
     Ok(Edit(Command::Put { kind: Kind::SortedSet, words, only, counts_changed }, number))
 }
 
@@ -78,7 +78,7 @@ pub(super) enum By {
     Member,
 }
 
-fn range(by: By, min: &Bytes, max: &Bytes) -> Result<Query, Refusal> {
+fn range(by: By, min: &Bytes, max: &Bytes) -> Result<Query, Error> {
     let select = match by {
         By::Rank => Select::Ranks(integer(min)?, integer(max)?),
         By::Score => Select::Scores(score_bound(min)?, score_bound(max)?),
@@ -90,17 +90,17 @@ fn range(by: By, min: &Bytes, max: &Bytes) -> Result<Query, Refusal> {
     Ok(Query::new(Kind::SortedSet, select))
 }
 
-fn score_bound(word: &[u8]) -> Result<Bound<Bytes>, Refusal> {
-    let text = |word| score(word).map(score_text).ok_or(Refusal::new("ERR min or max is not a float"));
+fn score_bound(word: &[u8]) -> Result<Bound<Bytes>, Error> {
+    let text = |word| score(word).map(score_text).ok_or(Error::invalid("min or max is not a float"));
     if let [b'(', rest @ ..] = word { text(rest).map(Bound::Excluded) } else { text(word).map(Bound::Included) }
 }
 
-fn name_bound(word: &Bytes) -> Result<Bound<Bytes>, Refusal> {
+fn name_bound(word: &Bytes) -> Result<Bound<Bytes>, Error> {
     match &word[..] {
         b"-" | b"+" => Ok(Bound::Unbounded),
         [b'(', ..] => Ok(Bound::Excluded(word.slice(1..))),
         [b'[', ..] => Ok(Bound::Included(word.slice(1..))),
-        _ => Err(Refusal::new("ERR min or max not valid string range item")),
+        _ => Err(Error::invalid("min or max not valid string range item")),
     }
 }
 
@@ -123,11 +123,11 @@ pub(super) fn zrange(args: &[Bytes], named: Option<(By, End)>) -> Asked {
     }
     let (by, from) = (by.unwrap_or(By::Rank), from.unwrap_or(End::Front));
     if by == By::Rank && count != -1 {
-        return Err(Refusal::new(
-            "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
+        return Err(Error::invalid(
+            "syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
         ));
     } else if by == By::Member && wants_scores {
-        return Err(Refusal::new("ERR syntax error, WITHSCORES not supported in combination with BYLEX"));
+        return Err(Error::invalid("syntax error, WITHSCORES not supported in combination with BYLEX"));
     }
     let min = usize::from(from == End::Back && by != By::Rank);
     let [skip, count] = [if by == By::Rank { 0 } else { skipped }, count].map(|n| n.try_into().unwrap_or(u64::MAX));

@@ -18,13 +18,13 @@ use quorate_protocol::api::collection::stream::HEAD as LAST_ID;
 
 use super::cell::Cell;
 use super::collections::{bulks, popped, remove};
-use super::reply::{Answer, OK, Refusal, Reply, SYNTAX, at_least, integer, option};
+use super::reply::{Answer, Error, OK, Reply, SYNTAX, at_least, integer, option};
 use super::workspace::Workspace;
 
 /// A trim with `~` removes multiples of the first number, and at most the second.
 const ROUGH_TRIM: (u64, u64) = (100, 5_000);
 
-const NO_ID: Refusal = Refusal::new("ERR Invalid stream ID specified as stream command argument");
+const NO_ID: Error = Error::invalid("Invalid stream ID specified as stream command argument");
 
 /// Milliseconds in the upper half, and a sequence number in the lower.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,7 +36,7 @@ impl Id {
     }
 
     /// `sequence` stands in for a missing one.
-    fn parse(word: &[u8], sequence: u64) -> Result<Self, Refusal> {
+    fn parse(word: &[u8], sequence: u64) -> Result<Self, Error> {
         let text = std::str::from_utf8(word).or(Err(NO_ID))?;
         let number = |text: &str| text.parse().or(Err(NO_ID));
         match text.split_once('-') {
@@ -46,14 +46,14 @@ impl Id {
     }
 
     /// The first or the last id of a range.
-    fn bound(word: &[u8], end: End) -> Result<Self, Refusal> {
+    fn bound(word: &[u8], end: End) -> Result<Self, Error> {
         let (sequence, step, name) = if end == End::Front { (0, 1, "start") } else { (u64::MAX, -1, "end") };
         match word {
             b"-" => Ok(Self(0)),
             b"+" => Ok(Self(u128::MAX)),
             [b'(', id @ ..] => {
                 let inner = Self::parse(id, sequence)?.0.checked_add_signed(step);
-                inner.map(Self).ok_or_else(|| format!("ERR invalid {name} ID for the interval").into())
+                inner.map(Self).ok_or_else(|| format!("invalid {name} ID for the interval").into())
             }
             id => Self::parse(id, sequence),
         }
@@ -73,7 +73,7 @@ impl Id {
 }
 
 /// The last id and the length of a stream. None if the key is absent.
-fn open(cell: &mut Cell) -> Result<Option<(Id, u64)>, Refusal> {
+fn open(cell: &mut Cell) -> Result<Option<(Id, u64)>, Error> {
     if !cell.holds(Hash)? {
         return Ok(None);
     }
@@ -105,7 +105,7 @@ pub(super) fn is_stream(cell: &mut Cell) -> bool {
 }
 
 /// What a command on a hash has found.
-pub(super) fn unless_stream(found: Found) -> Result<Found, Refusal> {
+pub(super) fn unless_stream(found: Found) -> Result<Found, Error> {
     if found.is_stream { Err(Inapplicable::WrongType.into()) } else { Ok(found) }
 }
 
@@ -113,7 +113,7 @@ fn between(first: Id, last: Id) -> Query {
     Query::new(Hash, Select::Names(Included(first.field()), Included(last.field())))
 }
 
-fn read(cell: &mut Cell, query: Query) -> Result<Vec<Reply>, Refusal> {
+fn read(cell: &mut Cell, query: Query) -> Result<Vec<Reply>, Error> {
     let entry = |pair: &[Bytes]| {
         let id = Id::parse(&pair[0], 0).or(Err(Inapplicable::WrongType))?;
         Ok(Reply::Array(vec![id.reply(), Reply::Array(bulks(popped(List, &pair[1])))]))
@@ -138,13 +138,13 @@ struct Options {
 
 impl Options {
     /// Also returns the arguments behind them.
-    fn parse(mut args: &[Bytes], is_add: bool) -> Result<(Self, &[Bytes]), Refusal> {
+    fn parse(mut args: &[Bytes], is_add: bool) -> Result<(Self, &[Bytes]), Error> {
         let mut options = Self::default();
         while let [name, rest @ ..] = args {
             args = match (option(name).as_str(), rest) {
                 ("maxlen" | "minid", [_, ..]) if options.keep.is_some() => {
-                    return Err(Refusal::new(
-                        "ERR syntax error, MAXLEN and MINID options at the same time are not compatible",
+                    return Err(Error::invalid(
+                        "syntax error, MAXLEN and MINID options at the same time are not compatible",
                     ));
                 }
                 (name @ ("maxlen" | "minid"), [sign, ..]) => {
@@ -155,14 +155,13 @@ impl Options {
                         _ => Keep::Newest(integer(&rest[at]).and(at_least(
                             0,
                             &rest[at],
-                            "ERR The MAXLEN argument must be >= 0.",
+                            "The MAXLEN argument must be >= 0.",
                         ))?),
                     });
                     &rest[at + 1..]
                 }
                 ("limit", [limit, rest @ ..]) => {
-                    options.limit =
-                        Some(integer(limit).and(at_least(0, limit, "ERR The LIMIT argument must be >= 0."))?);
+                    options.limit = Some(integer(limit).and(at_least(0, limit, "The LIMIT argument must be >= 0."))?);
                     rest
                 }
                 ("nomkstream", _) if is_add => {
@@ -173,16 +172,16 @@ impl Options {
                 _ => return Err(SYNTAX),
             };
         }
-        Err(Refusal::new(match (options.limit, options.keep) {
-            (Some(1..), None) => "ERR syntax error, LIMIT cannot be used without specifying a trimming strategy",
-            (_, None) if !is_add => "ERR syntax error, XTRIM must be called with a trimming strategy",
-            (Some(_), _) if !options.is_rough => "ERR syntax error, LIMIT cannot be used without the special ~ option",
+        Err(Error::invalid(match (options.limit, options.keep) {
+            (Some(1..), None) => "syntax error, LIMIT cannot be used without specifying a trimming strategy",
+            (_, None) if !is_add => "syntax error, XTRIM must be called with a trimming strategy",
+            (Some(_), _) if !options.is_rough => "syntax error, LIMIT cannot be used without the special ~ option",
             _ => return Ok((options, args)),
         }))
     }
 
     /// Returns how many entries it has removed.
-    fn trim(&self, cell: &mut Cell, len: u64) -> Result<u64, Refusal> {
+    fn trim(&self, cell: &mut Cell, len: u64) -> Result<u64, Error> {
         let mut count = match self.keep {
             None => 0,
             Some(Keep::Newest(kept)) => len.saturating_sub(kept),
@@ -203,7 +202,7 @@ impl Options {
 }
 
 pub(super) fn xadd(cell: &mut Cell, args: &[Bytes]) -> Answer {
-    let (options, [id, words @ ..]) = Options::parse(args, true)? else { return Err(Refusal::arity("xadd")) };
+    let (options, [id, words @ ..]) = Options::parse(args, true)? else { return Err(Error::Arity("xadd")) };
     // The entry gets the lowest free id between these.
     let (lowest, highest) = match &id[..] {
         b"*" => (Id::new(cell.now_ms.unsigned_abs(), 0), Id(u128::MAX)),
@@ -211,17 +210,17 @@ pub(super) fn xadd(cell: &mut Cell, args: &[Bytes]) -> Answer {
         id => (Id::parse(id, 0)?, Id::parse(id, 0)?),
     };
     if words.is_empty() || words.len() % 2 == 1 {
-        return Err(Refusal::arity("xadd"));
+        return Err(Error::Arity("xadd"));
     } else if highest == Id(0) {
-        return Err(Refusal::new("ERR The ID specified in XADD must be greater than 0-0"));
+        return Err(Error::invalid("The ID specified in XADD must be greater than 0-0"));
     }
     let Some((last, len)) = open(cell)?.or((!options.needs_stream).then_some((Id(0), 0))) else {
         return Ok(Reply::Nil);
     };
-    let exhausted = Refusal::new("ERR The stream has exhausted the last possible ID, unable to add more items");
+    let exhausted = Error::invalid("The stream has exhausted the last possible ID, unable to add more items");
     let id = lowest.max(Id(last.0.checked_add(1).ok_or(exhausted)?));
     if id > highest {
-        return Err(Refusal::new("ERR The ID specified in XADD is equal or smaller than the target stream top item"));
+        return Err(Error::invalid("The ID specified in XADD is equal or smaller than the target stream top item"));
     }
     let entry = Collection { kind: List, words: words.to_vec() }.value();
     cell.apply(Command::put(Hash, vec![LAST_ID, id.field(), id.field(), entry]))?;
@@ -252,7 +251,7 @@ pub(super) fn xsetid(cell: &mut Cell, args: &[Bytes]) -> Answer {
     }
     open(cell)?.ok_or(Inapplicable::NoSuchKey)?;
     if !cell.query(after(id).counting())?.ranks.is_empty() {
-        return Err(Refusal::new("ERR The ID specified in XSETID is smaller than the target stream top item"));
+        return Err(Error::invalid("The ID specified in XSETID is smaller than the target stream top item"));
     }
     cell.apply(Command::put(Hash, vec![LAST_ID, id.field()])).map(|()| OK)
 }
@@ -283,22 +282,22 @@ pub(super) struct Reading<'a> {
 }
 
 impl<'a> Reading<'a> {
-    pub(super) fn parse(mut args: &'a [Bytes]) -> Result<Self, Refusal> {
+    pub(super) fn parse(mut args: &'a [Bytes]) -> Result<Self, Error> {
         let (mut count, mut block) = (u64::MAX, None);
         while let [name, word, rest @ ..] = args {
             match option(name).as_str() {
                 "count" => count = u64::try_from(integer(word)?).ok().filter(|count| *count > 0).unwrap_or(u64::MAX),
                 "block" => {
-                    integer(word).or(Err(Refusal::new("ERR timeout is not an integer or out of range")))?;
-                    block = Some(Duration::from_millis(at_least(0, word, "ERR timeout is negative")?));
+                    integer(word).or(Err(Error::invalid("timeout is not an integer or out of range")))?;
+                    block = Some(Duration::from_millis(at_least(0, word, "timeout is negative")?));
                 }
                 "streams" if rest.len() % 2 == 1 => {
                     let (keys, ids) = args[1..].split_at(args.len() / 2);
                     return Ok(Self { count, block, keys, ids });
                 }
                 "streams" => {
-                    return Err(Refusal::new(
-                        "ERR Unbalanced XREAD list of streams: for each stream key an ID or '$' must be specified.",
+                    return Err(Error::invalid(
+                        "Unbalanced XREAD list of streams: for each stream key an ID or '$' must be specified.",
                     ));
                 }
                 _ => break,
@@ -309,7 +308,7 @@ impl<'a> Reading<'a> {
     }
 
     /// The id behind which each stream is read.
-    fn starts(&self, space: &mut Workspace) -> Result<Vec<Id>, Refusal> {
+    fn starts(&self, space: &mut Workspace) -> Result<Vec<Id>, Error> {
         let start = |(key, id): (&Bytes, &Bytes)| {
             let (last, _) = open(space.cell(key)?)?.unwrap_or_default();
             if id == "$" { Ok(last) } else { Id::parse(id, 0) }

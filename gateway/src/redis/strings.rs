@@ -7,7 +7,7 @@ use quorate_protocol::limits::VALUE_BYTES_MAX;
 use super::cell::{Cell, Edit};
 use super::collections::{first_popped, number};
 use super::expiry::Unit;
-use super::reply::{Answer, OK, Refusal, Reply, SYNTAX, integer, option};
+use super::reply::{Answer, Error, OK, Reply, SYNTAX, integer, option};
 use super::{float, streams};
 
 /// The options of `SET` and `GETEX`.
@@ -21,7 +21,7 @@ struct Options<'a> {
 }
 
 impl<'a> Options<'a> {
-    fn read(args: &'a [Bytes], is_set: bool) -> Result<Self, Refusal> {
+    fn read(args: &'a [Bytes], is_set: bool) -> Result<Self, Error> {
         let (mut options, mut args) = (Self::default(), args.iter());
         while let Some(name) = args.next().map(|word| option(word)) {
             let (field, argument) = match (name.as_str(), is_set) {
@@ -44,7 +44,7 @@ impl<'a> Options<'a> {
         Ok(options)
     }
 
-    fn expires_ms(&self, cell: &Cell, command: &str) -> Result<Option<i64>, Refusal> {
+    fn expires_ms(&self, cell: &Cell, command: &str) -> Result<Option<i64>, Error> {
         let given = self.expiry.as_ref().and_then(|(name, number)| Unit::named(name).zip(*number));
         given.map(|(unit, number)| unit.positive(cell, number, command)).transpose()
     }
@@ -153,14 +153,14 @@ pub(super) fn getrange(cell: &mut Cell, args: &[Bytes]) -> Answer {
 }
 
 pub(super) fn setrange(cell: &mut Cell, args: &[Bytes]) -> Answer {
-    let offset = usize::try_from(integer(&args[0])?).or(Err(Refusal::new("ERR offset is out of range")))?;
+    let offset = usize::try_from(integer(&args[0])?).or(Err(Error::invalid("offset is out of range")))?;
     if args[1].is_empty() { strlen(cell, args) } else { write_at(cell, offset, &args[1]) }
 }
 
 fn write_at(cell: &mut Cell, offset: usize, bytes: &[u8]) -> Answer {
     let (value, end) = (cell.value()?, offset.saturating_add(bytes.len()));
     if end > VALUE_BYTES_MAX {
-        return Err(Refusal::new("ERR string exceeds maximum allowed size (proto-max-bulk-len)"));
+        return Err(Error::invalid("string exceeds maximum allowed size (proto-max-bulk-len)"));
     }
     let mut value = value.unwrap_or_default().to_vec();
     value.resize(end.max(value.len()), 0);
@@ -170,15 +170,15 @@ fn write_at(cell: &mut Cell, offset: usize, bytes: &[u8]) -> Answer {
 }
 
 /// What `INCR` and `INCRBY` add, or with `sign` -1 `DECR` and `DECRBY`.
-pub(super) fn amount(sign: i64, args: &[Bytes]) -> Result<i64, Refusal> {
+pub(super) fn amount(sign: i64, args: &[Bytes]) -> Result<i64, Error> {
     let amount = args.first().map_or(Ok(1), |amount| integer(amount))?;
-    amount.checked_mul(sign).ok_or(Refusal::new("ERR decrement would overflow"))
+    amount.checked_mul(sign).ok_or(Error::invalid("decrement would overflow"))
 }
 
 pub(super) fn add<const SIGN: i64>(cell: &mut Cell, args: &[Bytes]) -> Answer {
     let amount = amount(SIGN, args)?;
     let sum = cell.value()?.map_or(Ok(0), |value| integer(&value))?.checked_add(amount);
-    let sum = sum.ok_or(Refusal::new("ERR increment or decrement would overflow"))?;
+    let sum = sum.ok_or(Error::invalid("increment or decrement would overflow"))?;
     cell.modify(sum.to_string());
     Ok(Reply::Integer(sum))
 }

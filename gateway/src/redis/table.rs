@@ -10,7 +10,7 @@ use smallvec::SmallVec;
 
 use super::across::{Across, KeySpec, Within};
 use super::keys::OnKeys;
-use super::reply::{Answer, OK, Refusal, SYNTAX, option, shown};
+use super::reply::{Answer, Error, OK, SYNTAX, option, shown};
 use super::session::Session;
 
 pub(super) struct Command {
@@ -130,11 +130,11 @@ pub(super) fn named(name: &[u8]) -> Option<&'static Command> {
 }
 
 /// The command that the first words name, and the other words. There are as many as it needs.
-pub(super) fn find(mut words: Vec<Bytes>) -> Result<(&'static Command, Vec<Bytes>), Refusal> {
+pub(super) fn find(mut words: Vec<Bytes>) -> Result<(&'static Command, Vec<Bytes>), Error> {
     let (count, name) = (words.len(), words.remove(0));
     let mut command = named(&name).filter(|_| !name.contains(&b'|')).ok_or_else(|| {
         format!(
-            "ERR unknown command '{}': COMMAND DOCS tells what Quorate has; it has no modules, functions, geo, \
+            "unknown command '{}': COMMAND DOCS tells what Quorate has; it has no modules, functions, geo, \
              bitmaps, HyperLogLog or consumer groups",
             shown(&name)
         )
@@ -144,10 +144,10 @@ pub(super) fn find(mut words: Vec<Bytes>) -> Result<(&'static Command, Vec<Bytes
         command = named(format!("{parent}|{}", option(&name)).as_bytes()).ok_or_else(|| {
             let known: Vec<_> =
                 below(Some(parent)).map(|known| known.name[parent.len() + 1..].to_uppercase()).collect();
-            format!("ERR unknown subcommand '{}': {} has {}", shown(&name), parent.to_uppercase(), known.join(", "))
+            format!("unknown subcommand '{}': {} has {}", shown(&name), parent.to_uppercase(), known.join(", "))
         })?;
     }
     let needed = usize::from(command.arity.unsigned_abs());
     let fits = if command.arity < 0 { count >= needed } else { count == needed };
-    if fits { Ok((command, words)) } else { Err(Refusal::arity(command.name)) }
+    if fits { Ok((command, words)) } else { Err(Error::Arity(command.name)) }
 }

@@ -13,7 +13,7 @@ use quorate_client::Token;
 
 use super::group_commit::Job;
 use super::parser::{COMMAND_BYTES_MAX, WORD_BYTES};
-use super::reply::{Answer, OK, REPLY_BYTES_MAX, Refusal, Reply, TOO_LONG};
+use super::reply::{Answer, Error, OK, REPLY_BYTES_MAX, Reply, TOO_LONG};
 use super::session::Session;
 use super::table::Command;
 use super::trial::Version;
@@ -51,13 +51,13 @@ impl Transaction {
 
     pub(super) fn queue(&mut self, db: usize, command: &'static Command, args: Vec<Bytes>) -> Answer {
         if !command.runs_within() {
-            return Err(Refusal::new("ERR Command not allowed inside a transaction"));
+            return Err(Error::invalid("Command not allowed inside a transaction"));
         }
         command.keys(&args).into_iter().try_for_each(|key| self.name(db, key).map(drop))?;
         let bytes = self.bytes + args.iter().map(|word| word.len() + WORD_BYTES).sum::<usize>();
         let queued = self.queued.get_or_insert_default();
         if queued.len() == COMMANDS_MAX || bytes > COMMAND_BYTES_MAX {
-            return Err(format!("ERR a transaction has at most {COMMANDS_MAX} commands and 16 MiB; {ADVICE}").into());
+            return Err(format!("a transaction has at most {COMMANDS_MAX} commands and 16 MiB; {ADVICE}").into());
         }
         queued.push((command, args));
         self.bytes = bytes;
@@ -65,11 +65,11 @@ impl Transaction {
     }
 
     /// Adds a key to the transaction. Returns the version at which it is watched.
-    fn name(&mut self, db: usize, key: &Bytes) -> Result<&mut Option<Token>, Refusal> {
+    fn name(&mut self, db: usize, key: &Bytes) -> Result<&mut Option<Token>, Error> {
         let name = (db, key.clone());
         if !self.keys.contains_key(&name) {
             if self.keys.len() == KEYS_MAX {
-                return Err(format!("ERR a transaction has at most {KEYS_MAX} keys; {ADVICE}").into());
+                return Err(format!("a transaction has at most {KEYS_MAX} keys; {ADVICE}").into());
             }
             self.bytes += key.len();
         }
@@ -80,7 +80,7 @@ impl Transaction {
 pub(super) async fn watch(session: &mut Session, keys: &[Bytes]) -> Answer {
     let transaction = &mut session.transaction;
     if transaction.is_open() {
-        return Err(Refusal::new("ERR WATCH inside MULTI is not allowed"));
+        return Err(Error::invalid("WATCH inside MULTI is not allowed"));
     }
     if !transaction.is_watching() {
         // An earlier `WATCH` may have failed, and clients send no `UNWATCH` then.
@@ -108,27 +108,27 @@ pub(super) fn unwatch(session: &mut Session, _: &[Bytes]) -> Answer {
 
 pub(super) fn multi(session: &mut Session, _: &[Bytes]) -> Answer {
     if session.transaction.is_open() {
-        return Err(Refusal::new("ERR MULTI calls can not be nested"));
+        return Err(Error::invalid("MULTI calls can not be nested"));
     }
     session.transaction.queued = Some(Vec::new());
     Ok(OK)
 }
 
 pub(super) fn discard(session: &mut Session, args: &[Bytes]) -> Answer {
-    if session.transaction.is_open() { unwatch(session, args) } else { Err(Refusal::new("ERR DISCARD without MULTI")) }
+    if session.transaction.is_open() { unwatch(session, args) } else { Err(Error::invalid("DISCARD without MULTI")) }
 }
 
 pub(super) async fn exec(session: &mut Session, args: &[Bytes]) -> Answer {
     if !args.is_empty() {
         end(session);
-        return Err(Refusal::new(
+        return Err(Error::verbatim(
             "EXECABORT Transaction discarded because of: wrong number of arguments for 'exec' command",
         ));
     }
-    let queued = session.transaction.queued.take().ok_or(Refusal::new("ERR EXEC without MULTI"))?;
+    let queued = session.transaction.queued.take().ok_or(Error::invalid("EXEC without MULTI"))?;
     let Transaction { keys, is_spoiled, .. } = end(session);
     if is_spoiled {
-        return Err(Refusal::new("EXECABORT Transaction discarded because of previous errors."));
+        return Err(Error::verbatim("EXECABORT Transaction discarded because of previous errors."));
     }
     let watched: Vec<_> = keys.into_iter().filter_map(|(name, token)| Some((name, token?))).collect();
     let mut names: BTreeMap<_, _> = watched.iter().map(|(name, _)| (name.clone(), true)).collect();

@@ -14,22 +14,21 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate_client::{Body, Bucket, Command, Error, Inapplicable, Level, Read, Sibling, Token};
+use quorate_client::{Body, Bucket, Command, Error as ClientError, Inapplicable, Level, Read, Sibling, Token};
 use quorate_protocol::api::collection::query::{Answer, Found, Query, Step};
 use quorate_protocol::api::validate::check_commands;
 use quorate_protocol::limits::STEPS_MAX;
 
-use super::call::CallError;
 use super::cell::Cell;
 use super::changes::TOO_MUCH;
 use super::draft::Draft;
-use super::reply::{Refusal, Reply};
+use super::reply::{Error, Reply};
 
 /// Most requests for the steps of one run.
 const ROUNDS_MAX: usize = 32;
 
-const TOO_DEPENDENT: Refusal =
-    Refusal::new("ERR the command takes too many steps here; not applied: send it with a Redis client");
+const TOO_DEPENDENT: Error =
+    Error::invalid("the command takes too many steps here; not applied: send it with a Redis client");
 
 pub(super) type Tried = Result<Answer, Inapplicable>;
 
@@ -100,11 +99,11 @@ pub(super) struct Version {
     trial: Option<Box<Trial>>,
     rounds: usize,
     /// Why a trial was given up.
-    excess: Option<Refusal>,
+    excess: Option<Error>,
 }
 
 impl Version {
-    pub(super) async fn read(bucket: &Bucket, key: &[u8], has_pages: bool) -> Result<Self, Error> {
+    pub(super) async fn read(bucket: &Bucket, key: &[u8], has_pages: bool) -> Result<Self, ClientError> {
         let read = bucket.query(key, Vec::new()).level(Level::Linearizable).await?.read;
         let trial = has_pages.then(|| Box::new(Trial { seed: rand::random(), ..Trial::default() }));
         let (siblings, body, is_hidden) = (read.siblings().len(), newest(read.siblings()), read.is_hidden());
@@ -120,7 +119,7 @@ impl Version {
     }
 
     /// Whether the run that has left this cell holds. If not, the caller runs again.
-    pub(super) async fn confirms(&mut self, bucket: &Bucket, key: &[u8], cell: &Cell) -> Result<bool, CallError> {
+    pub(super) async fn confirms(&mut self, bucket: &Bucket, key: &[u8], cell: &Cell) -> Result<bool, Error> {
         let excess = match cell.trial.as_ref().filter(|trial| trial.has_guessed) {
             Some(_) if self.rounds == ROUNDS_MAX => Some(TOO_DEPENDENT),
             Some(trial) if !trial.fits_a_request() => Some(TOO_MUCH),
@@ -138,10 +137,10 @@ impl Version {
                 return Ok(false);
             }
         }
-        Err(excess.into())
+        Err(excess)
     }
 
-    async fn try_out(&mut self, bucket: &Bucket, key: &[u8], steps: &[Step]) -> Result<(), Error> {
+    async fn try_out(&mut self, bucket: &Bucket, key: &[u8], steps: &[Step]) -> Result<(), ClientError> {
         let (read, answers) = send(&bucket.clone().level(Level::Linearizable), key, steps.to_vec()).await?;
         if token(&read) != self.token {
             self.move_to(&read);
@@ -161,21 +160,21 @@ impl Version {
 pub(super) async fn peek(
     bucket: &Bucket,
     key: &[u8],
-    cell: impl Fn(&[Sibling]) -> Result<Cell, Refusal>,
-    run: impl Fn(&mut Cell) -> Result<Reply, Refusal>,
-) -> Result<Reply, CallError> {
+    cell: impl Fn(&[Sibling]) -> Result<Cell, Error>,
+    run: impl Fn(&mut Cell) -> Result<Reply, Error>,
+) -> Result<Reply, Error> {
     let read = bucket.query(key, Vec::new()).await?.read;
     let mut first = cell(read.siblings())?;
     let answer = run(&mut first);
-    let Some(trial) = first.trial else { return Ok(answer?) };
+    let Some(trial) = first.trial else { return answer };
     let (read, answers) = Box::pin(send(bucket, key, trial.steps.clone())).await?;
     let mut second = cell(read.siblings())?;
     second.trial.get_or_insert_default().learn(&trial.steps, answers);
-    Ok(run(&mut second)?)
+    run(&mut second)
 }
 
 /// Has a node take steps, which may read as much as a transaction.
-pub(super) async fn send(bucket: &Bucket, key: &[u8], mut steps: Vec<Step>) -> Result<(Read, Vec<Tried>), Error> {
+pub(super) async fn send(bucket: &Bucket, key: &[u8], mut steps: Vec<Step>) -> Result<(Read, Vec<Tried>), ClientError> {
     // A single step is cut earlier, perhaps after one entry.
     if let [Step::Query(only)] = &steps[..] {
         steps.push(Step::Query(Query::all(only.kind).counting()));

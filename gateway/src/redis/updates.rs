@@ -20,7 +20,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join_all;
 use parking_lot::Mutex;
-use quorate_client::{Bucket, ClientId, Error, Level, Token, TransactionError};
+use quorate_client::{Bucket, ClientId, Error as ClientError, Level, Token, TransactionError};
 use quorate_protocol::api::failure::ReplicaStatus;
 use quorate_protocol::limits::COMMANDS_MAX;
 use quorate_protocol::replica::Refusal::DiskFull;
@@ -29,19 +29,14 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::Gateway;
-use super::call::CallError;
 use super::cell::{Cell, Edit};
 use super::keys::{Keys, send};
-use super::reply::{Answer, Refusal, Reply};
+use super::reply::{Answer, Error, Reply, SHUTTING_DOWN};
 use super::trial::Version;
-use crate::failure::Kind;
 use crate::pace::yield_if_due;
 
 /// How long an update is retried after conflicts.
 pub(super) const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
-pub(super) const CONTENDED: Refusal = Refusal::new("CONFLICT others kept changing the key; not applied");
-
-pub(super) const SHUTTING_DOWN: Refusal = Refusal::new("UNKNOWN the node is shutting down");
 
 /// A batch takes no further update once its replies and edits exceed this size.
 const BATCH_BYTES_MAX: usize = 1 << 20;
@@ -94,10 +89,10 @@ async fn work(gateway: Arc<Gateway>, bucket: Bucket, name: QueueKey) {
                 let by_node = updates.extract_if(.., |update| update.by_node.is_some()).map(async |mut update| {
                     let sent = send(&bucket, &name.1, update.by_node.take().expect("it has one")).await;
                     gateway.recent.note(&name.1);
-                    update.end(sent.map_err(Refusal::from).and_then(|(answer, _)| answer));
+                    update.end(sent.map_err(Error::from).and_then(|(answer, _)| answer));
                 });
                 join_all(by_node.collect::<Vec<_>>()).await;
-                updates.drain(..).for_each(|update| update.end(Err(CONTENDED)));
+                updates.drain(..).for_each(|update| update.end(Err(Error::Contended)));
             }
             Err(refusal) => updates.drain(..).for_each(|update| update.end(Err(refusal.clone()))),
         }
@@ -121,12 +116,12 @@ async fn run_batch(
     bucket: &Bucket,
     key: &Bytes,
     updates: &[Update],
-) -> Result<Option<Vec<Answer>>, Refusal> {
+) -> Result<Option<Vec<Answer>>, Error> {
     match try_batch(gateway, bucket, key, updates).await {
-        Err(CallError::Refused(_)) if updates.len() > 1 => {
+        Err(error) if error.is_refusal() && updates.len() > 1 => {
             Box::pin(run_batch(gateway, bucket, key, &updates[..1])).await
         }
-        Err(CallError::Refused(text)) => Ok(Some(vec![Err(text.into())])),
+        Err(error) if error.is_refusal() => Ok(Some(vec![Err(error)])),
         answers => Ok(answers?),
     }
 }
@@ -136,8 +131,8 @@ async fn try_batch(
     bucket: &Bucket,
     key: &Bytes,
     mut updates: &[Update],
-) -> Result<Option<Vec<Answer>>, CallError> {
-    let is_full = |error: &Error| error.replicas().iter().any(|it| it.status == ReplicaStatus::Refused(DiskFull));
+) -> Result<Option<Vec<Answer>>, Error> {
+    let is_full = |error: &ClientError| error.replicas().iter().any(|it| it.status == ReplicaStatus::Refused(DiskFull));
     let mut version = match Version::read(bucket, key, gateway.has_pages()).await {
         Err(error) if is_full(&error) && updates.iter().any(|update| update.by_node.is_some()) => return Ok(None),
         read => read?,
@@ -160,17 +155,18 @@ async fn try_batch(
     drop(version);
     let is_done = match write_back(bucket, key, token, cell).await {
         // The updates behind this batch were not sent, so they stay in the queue.
-        Err(CallError::Failed(error)) if Kind::of(&error) == Kind::Unknown => {
-            return Ok(Some(vec![Err(error.into()); answers.len()]));
+        Err(error) if error.is_unknown() => {
+            return Ok(Some(vec![Err(error); answers.len()]));
         }
-        written => written?,
+        Err(Error::Contended) => false,
+        written => written.map(|()| true)?,
     };
     gateway.recent.note(key);
     Ok(is_done.then_some(answers))
 }
 
 /// Applies the first updates to a cell.
-async fn apply(gateway: &Gateway, updates: &[Update], cell: &mut Cell) -> Result<(Vec<Answer>, Reservation), Refusal> {
+async fn apply(gateway: &Gateway, updates: &[Update], cell: &mut Cell) -> Result<(Vec<Answer>, Reservation), Error> {
     let (mut answers, mut bytes, mut reservation) = (Vec::new(), 0, Reservation::default());
     for update in updates {
         let begun = Instant::now();
@@ -188,21 +184,21 @@ async fn apply(gateway: &Gateway, updates: &[Update], cell: &mut Cell) -> Result
     Ok((answers, reservation))
 }
 
-/// Writes the cell's changes to the key. False if the key no longer has the token.
-pub(super) async fn write_back(bucket: &Bucket, key: &[u8], token: Token, cell: Cell) -> Result<bool, CallError> {
+/// Writes the cell's changes, if the key still has the token.
+pub(super) async fn write_back(bucket: &Bucket, key: &[u8], token: Token, cell: Cell) -> Result<(), Error> {
     if !cell.was_written {
-        return Ok(true);
+        return Ok(());
     }
     if cell.commands().is_none() {
-        return Ok(bucket.cas(key).expect(token).write(cell.into_body()).await?.is_applied());
+        let cas = bucket.cas(key).expect(token).write(cell.into_body()).await?;
+        return cas.is_applied().then_some(()).ok_or(Error::Contended);
     }
-    match cell.write(bucket.commit().check(key, token), key).await {
-        Ok(_) => Ok(true),
-        // The error has the operation id, which also resolves a single-key transaction.
-        Err(TransactionError::Failed { error, .. }) => Err(error.into()),
-        Err(TransactionError::Inapplicable { why, .. }) => Err(Refusal::from(why).into()),
-        Err(_conflict) => Ok(false),
-    }
+    cell.write(bucket.commit().check(key, token), key).await.map(drop).map_err(of_one_key)
+}
+
+/// Names the operation, and not the transaction: `QUORATE SETTLE` takes that.
+pub(super) fn of_one_key(failure: TransactionError) -> Error {
+    if let TransactionError::Failed { error, .. } = failure { error.into() } else { failure.into() }
 }
 
 impl Update {

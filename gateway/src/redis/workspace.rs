@@ -5,7 +5,7 @@
 //! **Rules.**
 //! - *Upon the first use of a key*: read it, unless the command replaces it unseen. A first run takes what the local
 //!   replica knows to be chosen. Otherwise read at `linearizable`.
-//! - *Upon a limit, or a read that fails*: the run is [aborted](Abort). Every further command fails.
+//! - *Upon a limit, or a read that fails*: the run is aborted. Every further command fails.
 //! - *Upon the commit*: check the token of each key that was used and each range that was listed, and
 //!   write the changed ones.
 //!
@@ -15,17 +15,17 @@ mod commit;
 mod listings;
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::iter;
-use quorate_client::{Answered, Commit, Error, Level, Reason, Sibling, Token};
+use quorate_client::{Answered, Commit, Level, Reason, Sibling, Token};
 use quorate_protocol::admission::users::Right;
 use quorate_protocol::transaction::listing::Listing;
 use quorate_server::Reservation;
-use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 pub(super) use self::commit::in_bulk;
@@ -34,11 +34,12 @@ use super::cell::Cell;
 use super::changes::TOO_MUCH;
 use super::draft::Draft;
 use super::keys::{AT_ONCE_MAX, Keys, OnKeys};
-use super::reply::{Answer, REPLY_BYTES_MAX, Refusal};
+use super::reply::{Answer, Error, REPLY_BYTES_MAX};
 use super::table::{Command, Run};
 use super::trial::{Trial, newest};
-use super::updates::{CONTENDED, RETRY_TIMEOUT};
-use crate::failure::Kind;
+use super::updates::RETRY_TIMEOUT;
+use crate::Bug;
+use crate::failure::Kind::Unavailable;
 
 /// Most keys of a transaction, and about the memory that each takes.
 pub(super) const KEYS_MAX: usize = 32_768;
@@ -55,53 +56,11 @@ const RESERVED_BYTES: usize = 64 << 10;
 
 pub(super) const ADVICE: &str = "to send more commands together, use a pipeline without MULTI";
 
-const HOLDS_TOO_MUCH: Refusal =
-    Refusal::new("ERR a transaction holds at most 32 MiB of values; not applied: use fewer keys at a time");
+const HOLDS_TOO_MUCH: Error =
+    Error::invalid("a transaction holds at most 32 MiB of values; not applied: use fewer keys at a time");
 
 /// The number of a bucket, and a key.
 pub(super) type Name = (usize, Bytes);
-
-/// Why a run has no result.
-#[derive(Clone, Debug)]
-pub(super) enum Abort {
-    /// A key has changed since it was read.
-    Conflict,
-    /// Not applied. The transactions that shared the run may succeed apart.
-    Refused(Refusal),
-    /// Not applied, because of the running transaction alone. That is not run again.
-    Stopped(Refusal),
-    /// The cluster has not served it.
-    Failed(Refusal),
-}
-
-impl From<Refusal> for Abort {
-    fn from(refusal: Refusal) -> Self {
-        Self::Refused(refusal)
-    }
-}
-
-impl From<Error> for Abort {
-    fn from(error: Error) -> Self {
-        Self::of(&error)(error.into())
-    }
-}
-
-impl Abort {
-    fn of(error: &Error) -> fn(Refusal) -> Self {
-        if matches!(Kind::of(error), Kind::Invalid | Kind::Denied | Kind::Conflict) {
-            Self::Refused
-        } else {
-            Self::Failed
-        }
-    }
-
-    fn refusal(&self) -> Refusal {
-        match self {
-            Self::Conflict => CONTENDED,
-            Self::Refused(refusal) | Self::Stopped(refusal) | Self::Failed(refusal) => refusal.clone(),
-        }
-    }
-}
 
 #[derive(Default)]
 pub(super) struct Workspace {
@@ -114,7 +73,7 @@ pub(super) struct Workspace {
     /// What is done after the commit, in this order, and before the answer.
     pub(super) after_commit: Vec<BoxFuture<'static, ()>>,
     /// Keys that were read ahead, and are not used yet.
-    unused: BTreeMap<Name, Result<Copy, Abort>>,
+    unused: BTreeMap<Name, Result<Copy, Error>>,
     copies: BTreeMap<Name, Copy>,
     /// The key ranges that were listed, each with the number of its bucket.
     listings: Vec<(usize, Arc<Listing>)>,
@@ -134,7 +93,7 @@ pub(super) struct Workspace {
     reserved_bytes: usize,
     reserved: Vec<Reservation>,
     copied: usize,
-    abort: Option<Abort>,
+    abort: Option<Error>,
 }
 
 struct Copy {
@@ -157,8 +116,8 @@ impl Workspace {
         }
     }
 
-    pub(super) fn caller(&self) -> Result<Arc<Keys>, Refusal> {
-        self.caller.clone().ok_or(Refusal::new("ERR this command needs a node"))
+    pub(super) fn caller(&self) -> Result<Arc<Keys>, Error> {
+        self.caller.clone().ok_or(Error::invalid("this command needs a node"))
     }
 
     /// Runs a command. If it fails it has changed nothing, or the run is aborted.
@@ -168,7 +127,7 @@ impl Workspace {
             (_, Run::Keys(on_keys)) => space.run_on_keys(on_keys, args),
             (_, Run::Across(across)) => (across.run)(space, args),
             (_, Run::Plain(run)) => run(args),
-            _ => Err(Refusal::new("ERR Command not allowed inside a transaction")),
+            _ => Err(Error::invalid("Command not allowed inside a transaction")),
         })
     }
 
@@ -196,26 +155,31 @@ impl Workspace {
     }
 
     /// Fails if the run is aborted. A script must then end, also within `pcall`.
-    pub(super) fn check(&self) -> Result<(), Refusal> {
-        self.abort.as_ref().map_or(Ok(()), |abort| Err(abort.refusal()))
+    pub(super) fn check(&self) -> Result<(), Error> {
+        self.abort.clone().map_or(Ok(()), Err)
     }
 
     /// Lets nothing of this run be applied. Returns the error of the first reason.
-    pub(super) fn abort(&mut self, abort: impl Into<Abort>) -> Refusal {
-        self.abort.get_or_insert(abort.into()).refusal()
+    pub(super) fn abort(&mut self, error: Error) -> Error {
+        self.abort.get_or_insert(error).clone()
     }
 
-    pub(super) fn aborted(&self) -> Option<Abort> {
-        self.abort.clone()
+    /// Blocks the thread until the work is done.
+    pub(super) fn wait<T>(&mut self, work: impl Future<Output = T>) -> Result<T, Error> {
+        self.caller()?.gateway.block_on(work).map_err(|error| self.abort(error))
     }
 
-    pub(super) fn cell(&mut self, key: &Bytes) -> Result<&mut Cell, Refusal> {
+    pub(super) fn has(&self, bug: Bug) -> bool {
+        self.caller.as_ref().is_some_and(|caller| caller.gateway.has(bug))
+    }
+
+    pub(super) fn cell(&mut self, key: &Bytes) -> Result<&mut Cell, Error> {
         self.cell_in((self.db, key.clone()))
     }
 
-    pub(super) fn cell_in(&mut self, name: Name) -> Result<&mut Cell, Refusal> {
+    pub(super) fn cell_in(&mut self, name: Name) -> Result<&mut Cell, Error> {
         if !self.copies.contains_key(&name) {
-            let mut copy = self.load(&name).map_err(|abort| self.abort(abort))?;
+            let mut copy = self.load(&name).map_err(|error| self.abort(error))?;
             copy.cell.now_ms = self.now_ms.cast_signed();
             self.has_phantom |= !self.agrees_with_listings(&name, copy.cell.exists());
             self.copies.insert(name.clone(), copy);
@@ -225,8 +189,9 @@ impl Workspace {
     }
 
     /// Whether a watched key still has this version.
-    pub(super) fn is_unchanged(&mut self, name: &Name, token: Token) -> Result<bool, Refusal> {
-        Ok(!self.cell_in(name.clone())?.was_written && self.copies[name].token == Some(token))
+    pub(super) fn is_unchanged(&mut self, name: &Name, token: Token) -> Result<bool, Error> {
+        let is_written = self.cell_in(name.clone())?.was_written && !self.has(Bug::WatchIgnoresGroup);
+        Ok(!is_written && self.copies[name].token == Some(token))
     }
 
     /// The keys that were used.
@@ -243,13 +208,13 @@ impl Workspace {
     }
 
     /// Reserves memory until the workspace is dropped.
-    pub(super) fn hold(&mut self, bytes: usize) -> Result<(), Refusal> {
+    pub(super) fn hold(&mut self, bytes: usize) -> Result<(), Error> {
         self.bytes += bytes;
         self.reserve(bytes)
     }
 
     /// The same for memory that has a limit of its own.
-    fn reserve(&mut self, bytes: usize) -> Result<(), Refusal> {
+    fn reserve(&mut self, bytes: usize) -> Result<(), Error> {
         let steps = (self.reserved_bytes + bytes) / RESERVED_BYTES - self.reserved_bytes / RESERVED_BYTES;
         self.reserved_bytes += bytes;
         if let Some(caller) = self.caller.as_ref().filter(|_| steps > 0) {
@@ -260,14 +225,16 @@ impl Workspace {
     }
 
     /// Reads keys side by side, before they are used.
-    pub(super) async fn read_ahead(&mut self, names: Vec<Name>) -> Result<(), Abort> {
+    pub(super) async fn read_ahead(&mut self, names: Vec<Name>) -> Result<(), Error> {
         let (caller, locally) = (&self.caller()?, self.reads_locally);
         let mut reads = iter(names)
             .map(|name| async move { (read(caller, &name, locally).await, name) })
             .buffer_unordered(AT_ONCE_MAX);
         while let Some((copy, name)) = reads.next().await {
-            if let Err(failed @ Abort::Failed(_)) = copy {
-                return Err(failed);
+            if let Err(error) = &copy
+                && !error.is_refusal()
+            {
+                return Err(error.clone());
             }
             self.hold_value(copy.as_ref().map_or(0, |copy| copy.cell.bytes()))?;
             self.unused.insert(name, copy);
@@ -276,7 +243,7 @@ impl Workspace {
     }
 
     /// The same, if possible as a snapshot. That holds up all writers if need be, also those that use no gateway.
-    pub(super) async fn read_snapshot(&mut self, names: Vec<Name>) -> Result<(), Abort> {
+    pub(super) async fn read_snapshot(&mut self, names: Vec<Name>) -> Result<(), Error> {
         let caller = self.caller()?;
         let get = |commit: Commit, (db, key): &Name| commit.bucket(caller.gateway.bucket_name(*db)).get(key);
         let Ok(mut found) = names.iter().fold(caller.bucket.commit().deadline(RETRY_TIMEOUT), get).await else {
@@ -297,9 +264,9 @@ impl Workspace {
         self.read_ahead(hidden).await
     }
 
-    fn load(&mut self, name: &Name) -> Result<Copy, Abort> {
+    fn load(&mut self, name: &Name) -> Result<Copy, Error> {
         if self.copies.len() == KEYS_MAX {
-            return Err(Refusal::from(format!("ERR a transaction has at most {KEYS_MAX} keys; not applied")).into());
+            return Err(format!("a transaction has at most {KEYS_MAX} keys; not applied").into());
         }
         self.reserve(KEY_BYTES + name.1.len())?;
         if let Some(copy) = self.unused.remove(name) {
@@ -312,11 +279,11 @@ impl Workspace {
         Ok(copy)
     }
 
-    fn hold_value(&mut self, bytes: usize) -> Result<(), Refusal> {
+    fn hold_value(&mut self, bytes: usize) -> Result<(), Error> {
         if bytes > 0 && self.bytes + bytes > REPLY_BYTES_MAX { Err(HOLDS_TOO_MUCH) } else { self.hold(bytes) }
     }
 
-    fn count_touched(&mut self) -> Result<(), Abort> {
+    fn count_touched(&mut self) -> Result<(), Error> {
         while let Some(Copy { cell, counted, .. }) = self.touched.pop().and_then(|name| self.copies.get_mut(&name)) {
             check_cell(cell)?;
             let (grown, logged) = (cell.bytes().saturating_sub(counted.0), cell.logged - counted.2);
@@ -325,30 +292,28 @@ impl Workspace {
             self.hold_value(grown)?;
             self.logged += logged;
             if self.logged > LOGGED_BYTES_MAX {
-                return Err(TOO_MUCH.into());
+                return Err(TOO_MUCH);
             }
             self.reserve(logged)?;
         }
         if self.copied > COPIED_BYTES_MAX {
-            return Err(
-                Refusal::from(format!("ERR a transaction copies at most 256 MiB; not applied: {ADVICE}")).into()
-            );
+            return Err(format!("a transaction copies at most 256 MiB; not applied: {ADVICE}").into());
         }
         Ok(())
     }
 }
 
-fn check_cell(cell: &Cell) -> Result<(), Abort> {
+fn check_cell(cell: &Cell) -> Result<(), Error> {
     let failure = cell.trial.as_ref().and_then(|trial| trial.draft.as_ref()?.lock().failure.clone());
-    failure.or_else(|| cell.exceeded.clone().map(Abort::Refused)).map_or(Ok(()), Err)
+    failure.or_else(|| cell.exceeded.clone()).map_or(Ok(()), Err)
 }
 
 /// Reads a key at `linearizable`, outside any workspace.
-pub(super) async fn read_version(caller: &Keys, name: &Name) -> Result<(Cell, Option<Token>), Refusal> {
-    read(caller, name, false).await.map(|copy| (copy.cell, copy.token)).map_err(|abort| abort.refusal())
+pub(super) async fn read_version(caller: &Keys, name: &Name) -> Result<(Cell, Option<Token>), Error> {
+    read(caller, name, false).await.map(|copy| (copy.cell, copy.token))
 }
 
-async fn read(caller: &Keys, name: &Name, locally: bool) -> Result<Copy, Abort> {
+async fn read(caller: &Keys, name: &Name, locally: bool) -> Result<Copy, Error> {
     if locally && let Some(copy) = read_locally(caller, name).await {
         return Ok(copy);
     }
@@ -381,7 +346,7 @@ async fn read_locally(caller @ Keys { gateway, .. }: &Keys, name @ (db, key): &N
     Some(Copy { may_be_stale: true, ..copy })
 }
 
-fn checked_copy(caller: &Keys, name: &Name, token: Option<Token>, siblings: &[Sibling]) -> Result<Copy, Abort> {
+fn checked_copy(caller: &Keys, name: &Name, token: Option<Token>, siblings: &[Sibling]) -> Result<Copy, Error> {
     caller.gateway.check_siblings(caller.gateway.bucket_name(name.0), siblings.len())?;
     Ok(copy(Some(caller), name, token, siblings))
 }
@@ -394,10 +359,14 @@ fn copy(caller: Option<&Keys>, name: &Name, token: Option<Token>, siblings: &[Si
 }
 
 impl Gateway {
+    pub(super) fn has(&self, bug: Bug) -> bool {
+        self.harness.bug == Some(bug)
+    }
+
     /// Waits on the thread of a workspace.
-    pub(super) fn block_on<T>(&self, work: impl Future<Output = T>) -> Result<T, Abort> {
+    pub(super) fn block_on<T>(&self, work: impl Future<Output = T>) -> Result<T, Error> {
         let mut result = None;
-        Handle::current().block_on(self.node.until_stopped(async { result = Some(work.await) }));
-        result.ok_or(Abort::Failed(Refusal::new("UNAVAILABLE the node is shutting down; not applied")))
+        self.harness.threads.wait(pin!(self.node.until_stopped(async { result = Some(work.await) })));
+        result.ok_or(Error::new(Unavailable, "the node is shutting down; not applied"))
     }
 }

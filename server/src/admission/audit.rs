@@ -1,4 +1,4 @@
-//! The audit log: who has asked this node to change the cluster, in `audit.jsonl` of its data directory.
+//! The audit log: who has asked this node to change the cluster or to flush, in `audit.jsonl` of its data directory.
 //!
 //! **Promise.** An act is on the disk before it is begun, and its outcome follows in a second line. If the disk does
 //! not take a line, the act goes on all the same: it may be what frees the disk. Each line also goes to the node's log.
@@ -67,10 +67,7 @@ impl Audit {
 impl Server {
     /// Returns a function that logs each stage of an administrator's command.
     pub(crate) fn auditor(&self, asker: &Asker, what: String) -> impl Fn(Stage) -> BoxFuture<'static, ()> + use<> {
-        let at = humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(self.node.now_ms())).to_string();
-        let from = asker.from.map_or_else(|| "a door".to_owned(), |from| from.to_string());
-        let (server, act) =
-            (self.node.env.server(), Act { at, who: asker.principal.to_string(), from, what, outcome: String::new() });
+        let (server, act) = (self.node.env.server(), self.act(asker, what));
         move |stage| {
             let outcome = match stage {
                 Stage::Begun => "begun",
@@ -80,9 +77,16 @@ impl Server {
             Box::pin(write(Arc::clone(&server), Act { outcome: outcome.to_owned(), ..act.clone() }))
         }
     }
+
+    /// An act that begins now, without an outcome.
+    pub(crate) fn act(&self, asker: &Asker, what: String) -> Act {
+        let at = humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(self.node.now_ms())).to_string();
+        let from = asker.from.map_or_else(|| "a door".to_owned(), |from| from.to_string());
+        Act { at, who: asker.principal.to_string(), from, what, outcome: String::new() }
+    }
 }
 
-async fn write(server: Arc<Server>, act: Act) {
+pub(crate) async fn write(server: Arc<Server>, act: Act) {
     tracing::info!(target: "audit", who = act.who, from = act.from, what = act.what, outcome = act.outcome, "audit");
     if let Ok(Err(error)) = tokio::task::spawn_blocking(move || server.audit.append(&act)).await {
         tracing::warn!(%error, "the audit log could not be written");

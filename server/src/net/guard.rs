@@ -69,13 +69,21 @@ impl KvService {
         call.check(&self.asker.principal, layout, self.server.now_s())
     }
 
+    /// Counts a refusal, and logs a denial now and then.
+    pub(crate) fn note_refusal(&self, reason: &Reason) {
+        self.server.metrics.access.refused(reason);
+        if !matches!(reason, Reason::OverQuota { .. })
+            && let Some(untold) = self.server.refusals.admit()
+        {
+            tracing::warn!(who = %self.asker.principal, %reason, untold, "request denied");
+        }
+    }
+
     /// Counts a refusal, and holds it back if it is for a quota.
     pub(crate) async fn refused(&self, mut reason: Reason) -> Reason {
-        self.server.metrics.access.refused(&reason);
+        self.note_refusal(&reason);
         if let Reason::OverQuota { retry_after_ms, .. } = &mut reason {
             guard::hold_back(&self.server.node, retry_after_ms, rand::random_range).await;
-        } else if let Some(untold) = self.server.refusals.admit() {
-            tracing::warn!(who = %self.asker.principal, %reason, untold, "request denied");
         }
         reason
     }

@@ -256,6 +256,7 @@ impl Store {
         let (engine, last) = disk.open(options).map_err(|error| directory::engine_failed(directory, error))?;
         let (mut store, opened) = Self::load(directory, None, engine, &last, options)?;
         store.commits_in_place = true;
+        store.shared.reserve.simulated.get_or_init(|| Arc::clone(&disk.is_full));
         store.shared.database.begin_compactions();
         *store.committer.lock() = Some(Committer::Callers);
         Ok((store, opened))

@@ -20,11 +20,12 @@ use quorate_protocol::api::collection::query::{Query, Select};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
+use crate::Bug;
 use crate::redis::Gateway;
 use crate::redis::collections::{push, remove};
 use crate::redis::group_commit::Job;
 use crate::redis::keys::Keys;
-use crate::redis::reply::{Answer, Refusal, Reply};
+use crate::redis::reply::{Answer, Error, Reply};
 use crate::redis::workspace::Workspace;
 
 const ACKNOWLEDGED_AFTER: Duration = Duration::from_secs(10);
@@ -55,7 +56,7 @@ pub(super) fn around(
     space: &mut Workspace,
     (lists, end): (&[Bytes], End),
     pop: impl FnOnce(&mut Workspace) -> Answer,
-) -> Result<(Reply, Option<Pending>), Refusal> {
+) -> Result<(Reply, Option<Pending>), Error> {
     let gateway = &space.caller()?.gateway;
     for (list, hash) in lists.iter().filter_map(|list| Some((list, gateway.pending_hash(list)?))) {
         let latest_ms = space.now_ms.saturating_sub(VISIBILITY_TIMEOUT.as_millis() as u64);
@@ -82,7 +83,8 @@ impl Pending {
         let (caller, names) = (Arc::new(caller.at_quorum_in(caller.db)), vec![((caller.db, hash.clone()), true)]);
         let run = move |space: &mut Workspace| space.cell(&hash)?.edit(remove(Hash, std::slice::from_ref(&field))?);
         tokio::spawn(async move {
-            if !matches!(timeout(ACKNOWLEDGED_AFTER, acknowledged).await, Ok(Err(_))) {
+            let is_closed = matches!(timeout(ACKNOWLEDGED_AFTER, acknowledged).await, Ok(Err(_)));
+            if !is_closed || caller.gateway.has(Bug::CloseAcknowledges) {
                 let _or_comes_again = caller.transact(Job { run: Box::new(run), names, has_script: false }).await;
             }
         });

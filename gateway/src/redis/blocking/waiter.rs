@@ -12,16 +12,14 @@ use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::{Instant, timeout_at};
 
 use super::redelivery::{self, Pending};
+use crate::Bug;
 use crate::redis::across::{Across, KeySpec};
 use crate::redis::group_commit::Job;
 use crate::redis::keys::Keys;
-use crate::redis::reply::{Answer, Refusal, Reply};
+use crate::redis::reply::{Answer, Error, Reply};
 use crate::redis::streams;
 use crate::redis::table::{Command, Run};
 use crate::redis::workspace::{Name, Workspace};
-
-/// How the errors begin after which nothing was applied, and a retry may succeed.
-const TRANSIENT: [&str; 3] = ["UNAVAILABLE", "OVERLOADED", "CONFLICT"];
 
 pub(super) struct Waiter {
     pub(super) caller: Arc<Keys>,
@@ -66,7 +64,7 @@ impl Waiter {
         caller: &Arc<Keys>,
         command: &'static Command,
         mut args: Vec<Bytes>,
-    ) -> Result<(Self, Receiver<Answer>), Refusal> {
+    ) -> Result<(Self, Receiver<Answer>), Error> {
         let (count, end) = (command.keys(&args).len(), args.len());
         let popped = if command.name.starts_with("bz") { Wants::SortedSet } else { Wants::List };
         let (wants, sources) = match command.run {
@@ -123,6 +121,9 @@ impl Waiter {
             if let Ok(answer) = timeout_at(deadline, &mut answered).await {
                 return answer.expect("an attempt that takes the sender answers");
             }
+            if self.caller.gateway.has(Bug::TimeoutAbandonsPop) {
+                return Ok(Reply::NilArray);
+            }
             self.answer.lock().await.take();
         }
         answered.await.unwrap_or(Ok(Reply::NilArray))
@@ -140,7 +141,7 @@ impl Waiter {
             Either::Right(_) => return Attempt::Over,
         };
         match answer {
-            Err(error) if may_retry && TRANSIENT.iter().any(|it| error.to_string().starts_with(it)) => Attempt::Failed,
+            Err(error) if may_retry && error.is_transient() => Attempt::Failed,
             answer if is_nil(&answer) => Attempt::Nil,
             answer => {
                 let _may_have_left = locked.take().map(|sender| sender.send(answer));

@@ -143,7 +143,7 @@ pub(in crate::redis) fn subscribe(session: &mut Session, kind: Kind, names: &[By
     names.iter().try_for_each(|name| party.check(&gateway, Right::Read, kind, name))?;
     let all = &mut gateway.channels.subscriptions.lock()[kind as usize];
     if kind == Kind::Pattern && all.len() + names.iter().filter(|it| !all.contains_key(*it)).count() > PATTERNS_MAX {
-        return Err(format!("ERR the subscribers of a node have at most {PATTERNS_MAX} different patterns").into());
+        return Err(format!("the subscribers of a node have at most {PATTERNS_MAX} different patterns").into());
     }
     let own = Subscriber::of(session);
     for name in names {

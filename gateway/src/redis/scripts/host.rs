@@ -8,7 +8,7 @@ use quorate_lua::{Host, Reply as Lua};
 use super::Access;
 use super::limits::Limits;
 use crate::redis::float;
-use crate::redis::reply::{Answer, Refusal, Reply};
+use crate::redis::reply::{Answer, Error, Reply};
 use crate::redis::table::{self, Command, Run};
 use crate::redis::workspace::Workspace;
 
@@ -41,18 +41,18 @@ impl Host for Commands<'_> {
 impl Commands<'_> {
     fn run(&mut self, words: Vec<Bytes>) -> Answer {
         let (command, args) = table::find(words).map_err(|refusal| {
-            Refusal::new(if refusal.to_string().starts_with("ERR wrong number") {
-                "ERR Wrong number of args calling Redis command from script"
+            Error::invalid(if matches!(refusal, Error::Arity(_)) {
+                "Wrong number of args calling Redis command from script"
             } else {
-                "ERR Unknown Redis command called from script"
+                "Unknown Redis command called from script"
             })
         })?;
         let parent = command.name.split('|').next().unwrap_or_default();
         if !command.runs_within() || command.is_script() || FORBIDDEN.contains(&parent) {
-            return Err(Refusal::new("ERR This Redis command is not allowed from script"));
+            return Err(Error::invalid("This Redis command is not allowed from script"));
         }
         if self.access == Access::Read && writes(command) {
-            return Err(Refusal::new("ERR Write commands are not allowed from read-only scripts."));
+            return Err(Error::invalid("Write commands are not allowed from read-only scripts."));
         }
         self.space.run(command, &args)
     }
@@ -104,7 +104,7 @@ pub(super) fn to_client(reply: Lua) -> Reply {
         Lua::Integer(integer) => Reply::Integer(integer),
         Lua::Bulk(bytes) => Reply::Bulk(bytes),
         Lua::Status(text) => Reply::Line(text),
-        Lua::Error(text) => Reply::Error(text.into()),
+        Lua::Error(text) => Reply::Error(Error::Verbatim(text.into())),
         Lua::Array(items) => Reply::Array(all(items)),
         Lua::Set(items) => Reply::Set(all(items)),
         Lua::Map(items) => Reply::Fields(all(items)),

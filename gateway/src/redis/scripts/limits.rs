@@ -7,17 +7,17 @@ use parking_lot::Mutex;
 use quorate_lua::{Monitor, Stop};
 use quorate_server::Reservation;
 
+use crate::failure::Kind::Overloaded;
 use crate::redis::keys::Keys;
-use crate::redis::reply::Refusal;
+use crate::redis::reply::Error;
 
 const TIME_MAX: Duration = Duration::from_secs(5);
 
 /// Memory is reserved in steps of this size. The first is free, so that large scripts cannot shut out small ones.
 const RESERVED_BYTES: usize = 2 << 20;
 
-const TOO_SLOW: Refusal = Refusal::new("ERR a script runs for at most 5 s; not applied");
-pub(in crate::redis) const KILLED: Refusal = Refusal::new("ERR Script killed by user with SCRIPT KILL; not applied");
-const NO_MEMORY: Refusal = Refusal::new("OVERLOADED running scripts use all the memory that they may; not applied");
+const TOO_SLOW: Error = Error::invalid("a script runs for at most 5 s; not applied");
+const NO_MEMORY: Error = Error::new(Overloaded, "running scripts use all the memory that they may; not applied");
 
 type Reserve = Box<dyn Fn(usize) -> Option<Reservation> + Send + Sync>;
 
@@ -32,7 +32,7 @@ pub(super) struct Running {
 pub(super) struct Limits {
     caller: Arc<Keys>,
     deadline: Mutex<Instant>,
-    stopped: OnceLock<Refusal>,
+    stopped: OnceLock<Error>,
 }
 
 impl Limits {
@@ -59,11 +59,11 @@ impl Limits {
         *self.deadline.lock() += by;
     }
 
-    pub(super) fn explain(&self, stop: Stop) -> Refusal {
-        self.stopped.get().cloned().unwrap_or_else(|| format!("ERR {stop}; not applied").into())
+    pub(super) fn explain(&self, stop: Stop) -> Error {
+        Error::Stopped(Box::new(self.stopped.get().cloned().unwrap_or_else(|| format!("{stop}; not applied").into())))
     }
 
-    fn check(&self, bytes: usize, reserved: &mut Vec<Reservation>) -> Result<(), Refusal> {
+    fn check(&self, bytes: usize, reserved: &mut Vec<Reservation>) -> Result<(), Error> {
         let gateway = &self.caller.gateway;
         while reserved.len() < bytes / RESERVED_BYTES {
             let reserve = gateway.scripts.running.memory.get_or_init(|| Box::new(gateway.node.memory_share()));
@@ -80,5 +80,5 @@ pub(super) fn kill(caller: &Keys) -> bool {
         .iter()
         .filter_map(Weak::upgrade)
         .filter(|limits| limits.caller.principal.user_name() == caller.principal.user_name());
-    own.filter(|limits| limits.stopped.set(KILLED).is_ok()).count() > 0
+    own.filter(|limits| limits.stopped.set(Error::Killed).is_ok()).count() > 0
 }

@@ -26,7 +26,7 @@ use tokio::time::sleep;
 use super::cache::Known;
 use crate::redis::Gateway;
 use crate::redis::keys::AT_ONCE_MAX;
-use crate::redis::reply::Refusal;
+use crate::redis::reply::Error;
 
 const BUCKET: &str = "redis-scripts";
 
@@ -49,7 +49,7 @@ impl Default for Store {
     }
 }
 
-pub(super) async fn keep(gateway: &Gateway, script: &Script) -> Result<(), Refusal> {
+pub(super) async fn keep(gateway: &Gateway, script: &Script) -> Result<(), Error> {
     let bucket = created(gateway).await?;
     for way in 0..WAYS {
         match bucket.cas(key(script.sha(), way)).expect(Expect::Absent).set(script.text().clone()).await? {
@@ -57,7 +57,7 @@ pub(super) async fn keep(gateway: &Gateway, script: &Script) -> Result<(), Refus
             _ => return Ok(()),
         }
     }
-    Err(Refusal::new("ERR too many scripts are loaded: run SCRIPT FLUSH, and pass what varies as arguments"))
+    Err(Error::invalid("too many scripts are loaded: run SCRIPT FLUSH, and pass what varies as arguments"))
 }
 
 pub(super) fn keep_in_background(gateway: &Arc<Gateway>, known: Arc<Known>) {
@@ -70,7 +70,7 @@ pub(super) fn keep_in_background(gateway: &Arc<Gateway>, known: Arc<Known>) {
     let (node, gateway) = (gateway.node.clone(), Arc::clone(gateway));
     let keep = async move {
         let (key, text) = (key(known.script.sha(), EVAL_WAY), known.script.text().clone());
-        let put = async { created(&gateway).await?.put(key, text).ttl(EVAL_TTL).await.map_err(Refusal::from) };
+        let put = async { created(&gateway).await?.put(key, text).ttl(EVAL_TTL).await.map_err(Error::from) };
         if let Err(error) = put.await {
             tracing::debug!(%error, "script could not be stored");
             sleep(PAUSE_AFTER_FAILURE).await;
@@ -81,7 +81,7 @@ pub(super) fn keep_in_background(gateway: &Arc<Gateway>, known: Arc<Known>) {
     tokio::spawn(async move { node.until_stopped(Box::pin(keep)).await });
 }
 
-pub(super) async fn find(gateway: &Gateway, sha: &str) -> Result<Option<Script>, Refusal> {
+pub(super) async fn find(gateway: &Gateway, sha: &str) -> Result<Option<Script>, Error> {
     let Some(bucket) = existing(gateway) else { return Ok(None) };
     let script = |text: &bytes::Bytes| Script::new(text).ok().filter(|script| script.sha() == sha);
     for way in 0..WAYS {
@@ -95,7 +95,7 @@ pub(super) async fn find(gateway: &Gateway, sha: &str) -> Result<Option<Script>,
     Ok(bucket.get(key(sha, EVAL_WAY)).await?.values().find_map(script))
 }
 
-pub(super) async fn clear(gateway: &Gateway) -> Result<(), Refusal> {
+pub(super) async fn clear(gateway: &Gateway) -> Result<(), Error> {
     let _earlier_writes_have_ended = gateway.scripts.store.writers.acquire_many(WRITERS).await;
     let Some(bucket) = &existing(gateway) else { return Ok(()) };
     let delete = |key| async move { bucket.delete(key).await.map(drop) };
@@ -111,7 +111,7 @@ fn existing(gateway: &Gateway) -> Option<Bucket> {
 }
 
 /// It has the replicas of database 0, in the same regions.
-async fn created(gateway: &Gateway) -> Result<Bucket, Refusal> {
+async fn created(gateway: &Gateway) -> Result<Bucket, Error> {
     let name: BucketName = BUCKET.parse().expect("it is a name");
     let settings = |first: BucketSpec| {
         let properties = BucketProperties::new(name.clone(), first.properties.replicas, WriteMode::Mixed);

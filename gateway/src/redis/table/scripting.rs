@@ -11,7 +11,7 @@ macro_rules! subcommand {
     ($name:literal, $arity:literal, $run:path) => {
         same($name, $arity, Run::Waits(|session, args| Box::pin($run(&session.keys, args)))).within(|space, args| {
             let caller = space.caller()?;
-            caller.gateway.block_on($run(&caller, args)).map_err(|abort| space.abort(abort))?
+            space.wait($run(&caller, args))?
         })
     };
 }

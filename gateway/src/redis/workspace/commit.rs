@@ -10,9 +10,10 @@ use quorate_protocol::limits::{TRANSACTION_VALUES_BYTES_MAX, V18_TRANSACTION_KEY
 use quorate_protocol::transaction::bulk::{Bulk, PIECE_ENTRIES_MAX};
 use quorate_protocol::transaction::votes::KeyName;
 
-use super::{Abort, Copy, Workspace, read};
-use crate::redis::call::CallError;
+use super::{Copy, Workspace, read};
+use crate::Bug;
 use crate::redis::keys::{AT_ONCE_MAX, Keys};
+use crate::redis::reply::Error;
 use crate::redis::updates::write_back;
 
 /// The deadline of a transaction whose keys are not all asked at once.
@@ -31,11 +32,14 @@ pub(in crate::redis) fn in_bulk(commit: Commit, bulk: Bulk, keys: usize, entries
 }
 
 impl Workspace {
-    pub(in crate::redis) async fn commit(&mut self) -> Result<(), Abort> {
+    pub(in crate::redis) async fn commit(&mut self) -> Result<(), Error> {
         let caller = self.caller()?;
         self.unused.clear();
+        if self.has(Bug::ListingNotChecked) {
+            self.listings.clear();
+        }
         if self.has_phantom {
-            return Err(Abort::Conflict);
+            return Err(Error::Contended);
         }
         // Among many keys, a second read would always find one that has expired. Votes do not.
         let holds_reads = self.copies.len() > PLAIN_KEYS_MAX && !self.reads_locally && caller.gateway.has_pages();
@@ -44,7 +48,7 @@ impl Workspace {
             self.write(&caller).await?;
             keys.iter().for_each(|key| caller.gateway.recent.note(key));
         } else if (self.copies.len() > 1 && !self.is_snapshot)
-            || self.copies.values().any(|copy| copy.may_be_stale)
+            || (self.copies.values().any(|copy| copy.may_be_stale) && !self.has(Bug::LocalReadTrusted))
             || !self.listings.is_empty()
         {
             self.validate().await?;
@@ -56,15 +60,15 @@ impl Workspace {
     }
 
     /// Checks that its keys and ranges are still as they were read. The workspace is empty afterwards.
-    pub(in crate::redis) async fn validate(&mut self) -> Result<(), Abort> {
+    pub(in crate::redis) async fn validate(&mut self) -> Result<(), Error> {
         let (caller, copies) = (&self.caller()?, std::mem::take(&mut self.copies));
         let reads = iter(copies).map(|(name, Copy { token, .. })| async move {
             let holds = token.is_none() || read(caller, &name, false).await?.token == token;
-            holds.then_some(()).ok_or(Abort::Conflict)
+            holds.then_some(()).ok_or(Error::Contended)
         });
         reads.buffer_unordered(AT_ONCE_MAX).try_collect::<()>().await?;
         for (_, listing) in std::mem::take(&mut self.listings) {
-            caller.gateway.node.still_holds(&listing).await.then_some(()).ok_or(Abort::Conflict)?;
+            caller.gateway.node.still_holds(&listing).await.then_some(()).ok_or(Error::Contended)?;
         }
         Ok(())
     }
@@ -83,7 +87,7 @@ impl Workspace {
         (is_needed && caller.gateway.has_pages()).then_some(Bulk { listings, copies: Vec::new() })
     }
 
-    async fn write(&mut self, caller: &Keys) -> Result<(), Abort> {
+    async fn write(&mut self, caller: &Keys) -> Result<(), Error> {
         let (mut commit, count) = (caller.bucket.commit().until_written(), self.copies.len());
         let (mut bulk, mut entries) = (self.bulk(caller), 0);
         for ((db, key), Copy { cell, token, .. }) in std::mem::take(&mut self.copies) {
@@ -95,13 +99,10 @@ impl Workspace {
                 ));
             }
             if let (1, Some(token), None) = (count, token, &bulk) {
-                return match write_back(&caller.bucket_in(db), &key, token, cell).await {
-                    Ok(is_applied) => is_applied.then_some(()).ok_or(Abort::Conflict),
-                    Err(CallError::Failed(error)) => Err(error.into()),
-                    Err(refused) => Err(Abort::Refused(refused.into())),
-                };
+                return write_back(&caller.bucket_in(db), &key, token, cell).await;
             }
             commit = token
+                .filter(|_| cell.was_written || !self.has(Bug::ReadNotChecked))
                 .into_iter()
                 .fold(commit.bucket(caller.gateway.bucket_name(db)), |it, token| it.check(&key, token));
             if cell.was_written {
@@ -115,11 +116,9 @@ impl Workspace {
             None => commit,
         };
         commit.await.map(drop).map_err(|failure| match failure {
-            TransactionError::Conflict { .. } | TransactionError::Aborted => Abort::Conflict,
             // Its operation id settles a transaction of one key.
             TransactionError::Failed { error, .. } if is_alone => error.into(),
-            TransactionError::Failed { ref error, .. } => Abort::of(error)(failure.into()),
-            _ => Abort::Refused(failure.into()),
+            failure => failure.into(),
         })
     }
 }

@@ -12,17 +12,18 @@ use quorate_protocol::replica::Refusal::TooLarge;
 use quorate_protocol::transaction::listing::{KeyRange, Listing};
 use quorate_ring::PartitionId;
 
-use super::{Abort, Name, Workspace};
+use super::{Name, Workspace};
+use crate::failure::Kind::{Denied, Overloaded, Unavailable};
 use crate::redis::keys::Keys;
-use crate::redis::reply::Refusal;
+use crate::redis::reply::Error;
 
-const TOO_MANY: Refusal = Refusal::new(
-    "ERR a transaction lists at most 32 MiB of keys, with those deleted lately; not applied: give the pattern a longer \
+const TOO_MANY: Error = Error::invalid(
+    "a transaction lists at most 32 MiB of keys, with those deleted lately; not applied: give the pattern a longer \
      prefix, or list outside MULTI and scripts",
 );
 
-const NOT_FINALIZED: Refusal =
-    Refusal::new("ERR a transaction can list keys only after `quorate upgrade finalize`; not applied");
+const NOT_FINALIZED: Error =
+    Error::invalid("a transaction can list keys only after `quorate upgrade finalize`; not applied");
 
 impl Workspace {
     /// The keys with a prefix that exist for the transaction, in those of these partitions that there are.
@@ -31,9 +32,9 @@ impl Workspace {
         db: usize,
         partitions: Range<u16>,
         prefix: &[u8],
-    ) -> Result<BTreeSet<Bytes>, Refusal> {
+    ) -> Result<BTreeSet<Bytes>, Error> {
         let caller = self.caller()?;
-        let listing = self.listing(&caller, db, &partitions, prefix).map_err(|abort| self.abort(abort))?;
+        let listing = self.listing(&caller, db, &partitions, prefix).map_err(|error| self.abort(error))?;
         let (mut keys, all) =
             (BTreeSet::from_iter(listing.existing().cloned()), caller.gateway.node.layout().partitions());
         for ((its_db, key), copy) in &mut self.copies {
@@ -65,14 +66,13 @@ impl Workspace {
         db: usize,
         wanted: &Range<u16>,
         prefix: &[u8],
-    ) -> Result<Arc<Listing>, Abort> {
+    ) -> Result<Arc<Listing>, Error> {
         let (layout, name) = (gateway.node.layout(), &gateway.node.config().redis.buckets[db]);
         gateway.has_pages().then_some(()).ok_or(NOT_FINALIZED)?;
         gateway
             .allows(principal, (Right::Read, Some(name), prefix))
-            .map_err(|why| Refusal::from(format!("NOPERM {why}")))?;
-        let bucket =
-            layout.keyspace(name.id()).ok_or_else(|| Refusal::from(format!("ERR there is no bucket {name}")))?;
+            .map_err(|why| Error::Gateway(Denied, format!("{why}").into()))?;
+        let bucket = layout.keyspace(name.id()).ok_or_else(|| Error::from(format!("there is no bucket {name}")))?;
         let only = layout.partitions().of_prefix(prefix);
         let is_wanted = |it: &PartitionId| wanted.contains(&it.0) && only.is_none_or(|only| only == *it);
         let partitions = layout.partitions().iter().filter(is_wanted).collect();
@@ -96,12 +96,12 @@ impl Workspace {
     }
 }
 
-fn not_listed(failure: Failure) -> Abort {
+fn not_listed(failure: Failure) -> Error {
     match &failure.reason {
-        Reason::Refused { refusal: TooLarge } => TOO_MANY.into(),
+        Reason::Refused { refusal: TooLarge } => TOO_MANY,
         // A transaction holds a key, or the layout has changed.
-        Reason::Held | Reason::TimedOut { .. } | Reason::Refused { .. } => Abort::Conflict,
-        Reason::Overloaded => Abort::Failed(format!("OVERLOADED {}; not applied", failure.reason).into()),
-        reason => Abort::Failed(format!("UNAVAILABLE the keys could not be listed: {reason}; not applied").into()),
+        Reason::Held | Reason::TimedOut { .. } | Reason::Refused { .. } => Error::Contended,
+        Reason::Overloaded => Error::Gateway(Overloaded, format!("{}; not applied", failure.reason).into()),
+        reason => Error::Gateway(Unavailable, format!("the keys could not be listed: {reason}; not applied").into()),
     }
 }

@@ -18,6 +18,7 @@ use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf, absolute};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use std::{io, thread};
 
@@ -83,6 +84,8 @@ pub(crate) struct Reserve {
     bytes_min: u64,
     space: Mutex<Space>,
     is_reached: AtomicBool,
+    /// Whether a disk in memory is full, which cannot be measured.
+    pub(crate) simulated: OnceLock<Arc<AtomicBool>>,
     /// About how many bytes a compaction would give back.
     garbage_bytes: AtomicU64,
     unmeasured_bytes: AtomicU64,
@@ -95,7 +98,7 @@ impl Reserve {
     }
 
     pub(crate) fn is_reached(&self) -> bool {
-        self.is_reached.load(Ordering::Relaxed)
+        self.simulated.get().map_or(&self.is_reached, Arc::as_ref).load(Ordering::Relaxed)
     }
 
     /// Checks that the reserve allows this change of a record. Counts the freed bytes as garbage.

@@ -7,10 +7,12 @@
 //! disk. But callers commit their own writes ([`crate::store::Store::open_in_memory`]), since threads do not follow a
 //! simulation's clock.
 //!
-//! **Deliberately missing.** Damage, a full disk, a crash that loses what was not synced: see the tests on real
+//! **Deliberately missing.** Damage, or a crash that loses what was not synced: see the tests on real
 //! directories, and the simulator.
 
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use rocksdb::Env;
 
@@ -24,7 +26,10 @@ pub(crate) const PATH: &str = "/memory";
 
 /// A disk in memory. Clones are the same disk.
 #[derive(Clone)]
-pub struct MemoryDisk(Env);
+pub struct MemoryDisk {
+    env: Env,
+    pub(crate) is_full: Arc<AtomicBool>,
+}
 
 impl MemoryDisk {
     /// An empty disk.
@@ -33,12 +38,17 @@ impl MemoryDisk {
     /// If RocksDB was built without its environment in memory.
     #[must_use]
     pub fn new() -> Self {
-        Self(Env::mem_env().expect("RocksDB has an environment in memory"))
+        Self { env: Env::mem_env().expect("RocksDB has an environment in memory"), is_full: Arc::default() }
+    }
+
+    /// Fills it up to the store's reserve, or frees that space.
+    pub fn set_full(&self, is_full: bool) {
+        self.is_full.store(is_full, Ordering::Relaxed);
     }
 
     /// Opens the database, with the node record as the store before left it, or that of a new node.
     pub(crate) fn open(&self, options: &StoreOptions) -> Result<(Engine, NodeRecord), rocksdb::Error> {
-        let engine = Engine::open_or_create_in(&self.0, Path::new(PATH), options)?;
+        let engine = Engine::open_or_create_in(&self.env, Path::new(PATH), options)?;
         let last = NodeRecord::load(&engine)?.unwrap_or_else(|| NodeRecord::new(fresh_nonce()));
         Ok((engine, last))
     }
