@@ -1,0 +1,167 @@
+//! Direct calls: a single-key Redis command without a connection, for HTTP, the command line and the demo's prompt.
+
+use std::time::UNIX_EPOCH;
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use bytes::Bytes;
+use quorate_client::{Bucket, Error as ClientError, Inapplicable, Level};
+use serde::ser::{Serialize, SerializeMap, Serializer};
+use tokio::time::{Instant, sleep};
+
+use super::data::entry_scan::Scan;
+use super::dispatch::one_key::{Method, OnKeys, counted};
+use super::table::{self, Run};
+use crate::idempotency::IdempotencyKey;
+use crate::redis::engine::cell::trial::{newest, peek, run_remotely};
+use crate::redis::engine::queue::RETRY_TIMEOUT;
+use crate::redis::engine::workspace::commit::write_back;
+use crate::redis::engine::{Cell, Step};
+use crate::redis::resp::{Answer, Error, Reply};
+
+/// What a command answers. In JSON, bytes that are no text are `{"base64": ..}`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Said {
+    /// Redis's nil.
+    Nothing,
+    /// A count, or a sum.
+    Number(i64),
+    /// A value, a score, or `OK`.
+    Bytes(Bytes),
+    /// Several of these. A field with its value is a list of two, and so is a member with its score.
+    List(Vec<Said>),
+}
+
+/// Why a command has failed.
+#[derive(Debug, thiserror::Error)]
+pub enum CallError {
+    /// Nothing was applied. The text is the error of Redis.
+    #[error("{0}")]
+    Refused(String),
+    /// The same, because of what the key holds.
+    #[error("{0}")]
+    Conflict(String),
+    /// The cluster did not serve it.
+    #[error(transparent)]
+    Failed(#[from] ClientError),
+}
+
+impl From<Error> for CallError {
+    fn from(refusal: Error) -> Self {
+        match &refusal {
+            Error::Request(failed, _) => Self::Failed(failed.error.clone()),
+            Error::Contended | Error::Inapplicable(Inapplicable::WrongType) => Self::Conflict(refusal.to_string()),
+            _ => Self::Refused(refusal.to_string()),
+        }
+    }
+}
+
+/// Whether a word names a command of hashes, sets, sorted sets or lists.
+#[must_use]
+pub fn is_collection_command(name: &str) -> bool {
+    table::named(name.as_bytes())
+        .is_some_and(|command| matches!(command.group(), "hash" | "set" | "sorted-set" | "list"))
+}
+
+/// Runs a Redis command that names one key, such as `HSET cart:7 milk 1`.
+///
+/// # Errors
+/// [`CallError`].
+pub async fn call(bucket: &Bucket, words: Vec<Bytes>) -> Result<Said, CallError> {
+    call_as(bucket, words, None).await
+}
+
+/// The same under a name. Only a command that a node runs as one operation can have one.
+pub(crate) async fn call_as(
+    bucket: &Bucket,
+    words: Vec<Bytes>,
+    name: Option<IdempotencyKey>,
+) -> Result<Said, CallError> {
+    const ONE_KEY: Error = Error::invalid("only commands on one key run here, such as HSET cart:7 milk 1");
+    let (command, args) = table::find(Some(words).filter(|words| !words.is_empty()).ok_or(ONE_KEY)?)?;
+    let Run::Keys(on_keys) = command.run else { return Err(ONE_KEY.into()) };
+    if on_keys.shape.split(&args).len() != 1 {
+        return Err(ONE_KEY.into());
+    }
+    Ok(run(bucket, on_keys, &args[0], &args[1..], name).await?.into())
+}
+
+async fn run(
+    bucket: &Bucket,
+    OnKeys { step, method, .. }: OnKeys,
+    key: &Bytes,
+    args: &[Bytes],
+    name: Option<IdempotencyKey>,
+) -> Answer {
+    let edit = match method {
+        Method::Read | Method::Peek => None,
+        Method::Query(plan) => return Box::pin(plan(args)?.begin(bucket, key)).await?.whole(args, drop).await,
+        Method::Scan(kind) => return Scan::new(kind, args)?.send(bucket, key, None).await.map(|((reply, _), _)| reply),
+        Method::Edit(plan) => plan(args).ok(),
+        Method::Add(sign) => counted(sign, args).ok(),
+        Method::Write | Method::Append | Method::Merge | Method::Rewrite if name.is_some() => {
+            return Err(Error::invalid("this command takes no Idempotency-Key: sent again, it is applied again"));
+        }
+        Method::Write | Method::Append | Method::Merge | Method::Search | Method::Rewrite => {
+            return Box::pin(update(bucket, step, key, args)).await;
+        }
+    };
+    if let Some(edit) = edit {
+        let (answer, retried) = (edit.answer(), name.and_then(IdempotencyKey::retried));
+        return answer(retried.into_iter().fold(bucket.edit(key, edit.0), quorate_client::Write::op_id).await);
+    }
+    peek(bucket, key, |siblings| Ok(Cell::new(newest(siblings), now_ms(bucket))), |cell| step(cell, args)).await
+}
+
+async fn update(bucket: &Bucket, step: Step, key: &Bytes, args: &[Bytes]) -> Answer {
+    let (since, bucket) = (Instant::now(), &bucket.clone().level(Level::Linearizable));
+    while since.elapsed() < RETRY_TIMEOUT {
+        let begun = Instant::now();
+        let (answer, token, mut cell) = run_remotely(bucket, key, now_ms(bucket), |cell| step(cell, args)).await?;
+        match (cell.native.take(), write_back(bucket, key, token, cell).await) {
+            (Some(edit), Err(Error::Contended)) => return edit.answer()(bucket.edit(key, edit.0).await),
+            (None, Err(Error::Contended)) => sleep(begun.elapsed().mul_f64(rand::random())).await,
+            (_, written) => return written.and(answer),
+        }
+    }
+    Err(Error::Contended)
+}
+
+fn now_ms(bucket: &Bucket) -> u64 {
+    bucket.now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
+}
+
+impl From<Reply> for Said {
+    fn from(reply: Reply) -> Self {
+        let list = |items: Vec<Reply>| Self::List(items.into_iter().map(Self::from).collect());
+        match reply {
+            Reply::Nil | Reply::NilArray => Self::Nothing,
+            Reply::Integer(number) => Self::Number(number),
+            Reply::Bulk(bytes) => Self::Bytes(bytes),
+            Reply::Status(text) => Self::Bytes(text.into()),
+            Reply::Text(text) | Reply::Double(text) => Self::Bytes(text.into()),
+            Reply::Array(items) | Reply::Set(items) => list(items),
+            Reply::Fields(items) | Reply::Pairs(items) => {
+                Self::List(items.chunks(2).map(|it| list(it.to_vec())).collect())
+            }
+            _ => unreachable!("no command on a key answers so"),
+        }
+    }
+}
+
+impl Serialize for Said {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match self {
+            Self::Nothing => serializer.serialize_none(),
+            Self::Number(number) => number.serialize(serializer),
+            Self::List(items) => items.serialize(serializer),
+            Self::Bytes(bytes) => {
+                if let Ok(text) = std::str::from_utf8(bytes) {
+                    return text.serialize(serializer);
+                }
+                let mut map = serializer.serialize_map(Some(1))?;
+                map.serialize_entry("base64", &BASE64_STANDARD.encode(bytes))?;
+                map.end()
+            }
+        }
+    }
+}

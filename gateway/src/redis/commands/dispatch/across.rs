@@ -1,0 +1,136 @@
+//! Commands across keys: each is a function of a workspace, and so atomic at every level.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::one_key::OnKeys;
+use crate::redis::commands::table::{Command, Run};
+use crate::redis::engine::{Caller, JobKind, Name, Workspace};
+use crate::redis::resp::{Answer, Error, integer, option};
+
+/// What a command does in a workspace, given all its arguments.
+pub(crate) type Within = fn(&mut Workspace, &[Bytes]) -> Answer;
+
+/// How long a command waits while its answer is nil. Zero is for ever, and None not at all.
+pub(crate) type Timeout = fn(&[Bytes]) -> Result<Option<Duration>, Error>;
+
+#[derive(Clone, Copy)]
+pub(crate) struct Across {
+    /// It never waits: that is how a blocking command runs within `MULTI` or a script.
+    pub(crate) run: Within,
+    pub(crate) keys: KeySpec,
+    pub(crate) writes: bool,
+    pub(crate) timeout: Option<Timeout>,
+}
+
+/// Which arguments are keys.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum KeySpec {
+    All,
+    AllButLast,
+    FirstTwo,
+    EveryOther,
+    /// As many as the argument at this index says, behind it.
+    Counted(usize),
+    /// The first, and then counted ones.
+    FirstAndCounted,
+    /// Half of those behind `STREAMS`.
+    Streams,
+}
+
+impl KeySpec {
+    /// Of arguments that are wrong, any of them.
+    pub(crate) fn of(self, args: &[Bytes]) -> Vec<&Bytes> {
+        match self {
+            Self::All => args.iter().collect(),
+            Self::AllButLast => args[..args.len() - 1].iter().collect(),
+            Self::FirstTwo => args[..2].iter().collect(),
+            Self::EveryOther => args.iter().step_by(2).collect(),
+            Self::Counted(at) => {
+                let count = integer(&args[at]).ok().and_then(|count| usize::try_from(count).ok());
+                args[at + 1..].iter().take(count.unwrap_or(0)).collect()
+            }
+            Self::FirstAndCounted => args[..1].iter().chain(Self::Counted(1).of(args)).collect(),
+            Self::Streams => {
+                let rest = args.iter().position(|word| option(word) == "streams").map_or(&[][..], |at| &args[at + 1..]);
+                rest[..rest.len() / 2].iter().collect()
+            }
+        }
+    }
+
+    /// The first and the last key and the step, as `COMMAND INFO` tells them; and whether those are not all.
+    pub(crate) fn positions(self) -> ([i64; 3], bool) {
+        match self {
+            Self::All => ([1, -1, 1], false),
+            Self::AllButLast => ([1, -2, 1], false),
+            Self::FirstTwo => ([1, 2, 1], false),
+            Self::EveryOther => ([1, -1, 2], false),
+            Self::FirstAndCounted => ([1, 1, 1], true),
+            Self::Counted(_) | Self::Streams => ([0; 3], true),
+        }
+    }
+}
+
+impl Command {
+    /// The keys that its arguments name.
+    pub(crate) fn keys<'a>(&self, args: &'a [Bytes]) -> Vec<&'a Bytes> {
+        match self.run {
+            Run::Keys(on_keys) => on_keys.shape.split(args).map(|part| &part[0]).collect(),
+            Run::Across(across) => across.keys.of(args),
+            _ => Vec::new(),
+        }
+    }
+}
+
+impl Caller {
+    /// Queues a command at once, as a transaction.
+    pub(crate) fn run_across(
+        self: &Arc<Self>,
+        command: &'static Command,
+        args: Vec<Bytes>,
+    ) -> impl Future<Output = Answer> + use<> {
+        let kind = if command.is_script() { JobKind::Script } else { JobKind::Commands };
+        self.transact(kind, self.declared(command, &args), move |space| space.run(command, &args))
+    }
+
+    /// The same for a command that could also run key by key.
+    pub(crate) async fn run_atomically(self: &Arc<Self>, command: OnKeys, args: Vec<Bytes>) -> Answer {
+        let names = self.declared_by(command, &args);
+        self.transact(JobKind::Commands, names, move |space| space.run_on_keys(command, &args)).await
+    }
+
+    /// The keys that a command names, each with whether it may read it.
+    pub(crate) fn declared(&self, command: &Command, args: &[Bytes]) -> Vec<(Name, bool)> {
+        match command.run {
+            Run::Keys(on_keys) => self.declared_by(on_keys, args),
+            _ => command.keys(args).into_iter().map(|key| ((self.db, key.clone()), true)).collect(),
+        }
+    }
+
+    fn declared_by(&self, command: OnKeys, args: &[Bytes]) -> Vec<(Name, bool)> {
+        let (now_ms, is_valid) = (self.gateway.node.now_ms(), command.shape.check(args).is_ok());
+        let is_blind = |args: &[Bytes]| command.is_blind(args, now_ms) && self.takes_blind_writes();
+        let declared = |part: &[Bytes]| ((self.db, part[0].clone()), is_valid && !is_blind(&part[1..]));
+        command.shape.split(args).map(declared).collect()
+    }
+}
+
+impl Workspace {
+    /// Runs a command. If it fails it has changed nothing, or the run is aborted.
+    pub(crate) fn run(&mut self, command: &Command, args: &[Bytes]) -> Answer {
+        self.checked(|space| match (command.within, command.run) {
+            (Some(run), _) => run(space, args),
+            (_, Run::Keys(on_keys)) => space.run_on_keys(on_keys, args),
+            (_, Run::Across(across)) => (across.run)(space, args),
+            (_, Run::Plain(run)) => run(args),
+            _ => Err(Error::invalid("Command not allowed inside a transaction")),
+        })
+    }
+
+    fn run_on_keys(&mut self, command: OnKeys, args: &[Bytes]) -> Answer {
+        command
+            .apply(args, |key, args| (command.step)(self.cell_for(key, |now_ms| command.is_blind(args, now_ms))?, args))
+    }
+}

@@ -1,0 +1,159 @@
+//! Commands that do the same to each of several keys: `MSET`, `MGET`, `DEL` and `EXISTS`.
+//!
+//! **Promise.** At `linearizable` each is atomic, with as many keys as a command can name. There are two exceptions: a
+//! cluster whose upgrade is not finalised has only small transactions, and a full disk may take deletes but no votes.
+//!
+//! Few keys share a workspace with other transactions. More need none: the writes are blind, and
+//! the reads keep only their replies.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bytes::Bytes;
+use futures::stream::iter;
+use futures::{StreamExt, TryStreamExt};
+use quorate_client::Command;
+use quorate_protocol::limits::TRANSACTION_KEYS_MAX;
+use quorate_protocol::paxos::Token;
+use quorate_protocol::transaction::bulk::Bulk;
+
+use super::one_key::{Done, OnKeys, Shape};
+use crate::failure::Kind::Invalid;
+use crate::redis::engine::locks::Lock;
+use crate::redis::engine::queue::CONFLICTS_MIN;
+use crate::redis::engine::workspace::commit::in_bulk;
+use crate::redis::engine::workspace::read_version;
+use crate::redis::engine::{AT_ONCE_MAX, Caller, locks};
+use crate::redis::resp::{Answer, Error, OK, REPLY_BYTES_MAX, Reply, TOO_LONG};
+
+/// What a read has found of a key.
+struct Version {
+    token: Token,
+    exists: bool,
+    expires_ms: Option<i64>,
+}
+
+impl Version {
+    /// Whether the key is unchanged, or has only gone when its time was over. Among many keys, one always has.
+    fn follows(&self, earlier: &Self, now_ms: u64) -> bool {
+        let has_expired = !self.exists && earlier.expires_ms.is_some_and(|at_ms| at_ms <= now_ms.cast_signed());
+        self.token == earlier.token
+            || (has_expired && self.token == Token { seq: earlier.token.seq + 1, ..earlier.token })
+    }
+}
+
+impl Caller {
+    /// Runs a command with several keys.
+    pub(crate) async fn run_many(self: &Arc<Self>, command: OnKeys, args: &[Bytes]) -> Answer {
+        command.shape.check(args)?;
+        let (count, is_refused) =
+            (command.shape.split(args).len(), command.shape == Shape::Pairs && !self.takes_blind_writes());
+        if count == 1 || !self.is_linearizable() || is_refused {
+            return self.run_key_by_key(command, args).await;
+        }
+        let is_full = |refusal: &Error| command.shape == Shape::Sum && refusal.is_disk_full();
+        if count <= TRANSACTION_KEYS_MAX {
+            match self.run_atomically(command, args.to_vec()).await {
+                Err(refusal)
+                    if refusal.kind() == Invalid
+                        || is_full(&refusal)
+                        || (refusal == Error::Contended && self.gateway.has_pages()) => {}
+                answer => return answer,
+            }
+        }
+        if !command.method.writes() {
+            return self.read_until_stable(command, args).await;
+        }
+        if self.gateway.has_pages() {
+            match self.write_in_bulk(command.shape, args).await {
+                Err(refusal) if is_full(&refusal) => {}
+                answer => return answer,
+            }
+        }
+        self.run_key_by_key(command, args).await
+    }
+
+    /// Sets pairs, or else deletes.
+    async fn write_in_bulk(&self, shape: Shape, args: &[Bytes]) -> Answer {
+        let (mut commit, mut deleted) = (self.bucket.commit().until_written(), BTreeSet::new());
+        for part in shape.split(args) {
+            commit = match part {
+                [key, value] => commit.put(key, value.clone()),
+                [key] if deleted.insert(key) => commit.edit(key, Command::Delete),
+                _ => commit,
+            };
+        }
+        let committed = in_bulk(commit, Bulk::default(), shape.split(args).len(), 0).await?;
+        let existed = deleted.iter().filter(|key| committed.number(key) == Some(1));
+        Ok(if shape == Shape::Pairs { OK } else { Reply::count(existed.count()) })
+    }
+
+    /// Reads all keys until none has changed since the time before. That is a snapshot.
+    async fn read_until_stable(&self, command: OnKeys, keys: &[Bytes]) -> Answer {
+        let (mut before, mut lock) = (Vec::new(), None);
+        for _ in 0..CONFLICTS_MIN {
+            let read = |index: usize| async move { read_version(self, &(self.db, keys[index].clone())).await };
+            let mut reads = iter(0..keys.len()).map(read).buffered(AT_ONCE_MAX);
+            let mut is_stable = !before.is_empty();
+            let (mut versions, mut replies, mut held) = (Vec::new(), Vec::new(), self.slot.hold(0));
+            while let Some((mut cell, token)) = reads.try_next().await? {
+                let reply = (command.step)(&mut cell, &[])?;
+                if held.grow(reply.bytes()) > REPLY_BYTES_MAX {
+                    return Err(TOO_LONG);
+                }
+                let version = Version {
+                    token: token.map(Into::into).unwrap_or_default(),
+                    exists: cell.exists(),
+                    expires_ms: cell.expires_ms(),
+                };
+                is_stable &=
+                    before.get(versions.len()).is_some_and(|it| version.follows(it, self.gateway.node.now_ms()));
+                versions.push(version);
+                replies.push(reply);
+            }
+            if is_stable {
+                return Ok(command.shape.join(replies));
+            }
+            if !std::mem::replace(&mut before, versions).is_empty() && lock.is_none() {
+                let hashes = Vec::from_iter(keys.iter().map(|key| locks::hash(self.bucket.name(), key)));
+                lock.insert(Lock::new(&self.gateway)).take(&hashes).await;
+            }
+        }
+        Err(Error::Contended)
+    }
+
+    async fn run_key_by_key(self: &Arc<Self>, command: OnKeys, args: &[Bytes]) -> Answer {
+        let mut parts: Vec<&[Bytes]> = command.shape.split(args).collect();
+        if command.method.writes() {
+            // Of a key that is named twice, the last counts.
+            parts.reverse();
+            parts.sort_by_key(|part| &part[0]);
+            parts.dedup_by_key(|part| &part[0]);
+        }
+        let run = |index: usize| self.run_held(command, parts[index]);
+        let has_failed = AtomicBool::new(false);
+        let begun = (0..parts.len()).map_while(|index| (!has_failed.load(Ordering::Relaxed)).then_some(index));
+        let mut answers = iter(begun).map(run).buffered(AT_ONCE_MAX);
+        let (mut replies, mut held) = (Vec::new(), self.slot.hold(0));
+        while let Some(Done { answer, .. }) = answers.next().await {
+            let reply = match answer {
+                Err(refusal) if command.method.writes() && parts.len() > 1 => {
+                    // Begin no further key. Those that have begun decide whether anything was written.
+                    has_failed.store(true, Ordering::Relaxed);
+                    let mut may_be_partial = !replies.is_empty() || refusal.is_unknown();
+                    while !may_be_partial && let Some(Done { answer, .. }) = answers.next().await {
+                        may_be_partial = answer.err().is_none_or(|other| other.is_unknown());
+                    }
+                    return Err(if may_be_partial { Error::Partial(Box::new(refusal)) } else { refusal });
+                }
+                answer => answer?,
+            };
+            if held.grow(reply.bytes()) > REPLY_BYTES_MAX {
+                return Err(TOO_LONG);
+            }
+            replies.push(reply);
+        }
+        Ok(command.shape.join(replies))
+    }
+}

@@ -1,0 +1,272 @@
+//! Key commands: each runs as a read, as a write, or linearizably if it is both.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_client::{
+    Body, Bucket, Command, Counter, Error as ClientError, Inapplicable, Kind, Level, Reason, Sibling, Written,
+};
+use quorate_protocol::api::bucket::Counts;
+use quorate_protocol::api::failure::Excess;
+use quorate_protocol::api::validate::check_commands;
+use quorate_server::Unread;
+
+use crate::redis::commands::data::collections::{Planned, number};
+use crate::redis::commands::data::reads::Asked;
+use crate::redis::commands::data::strings::amount;
+use crate::redis::engine::cell::trial::peek;
+use crate::redis::engine::coalescing::Blind;
+use crate::redis::engine::{Caller, Cell, Edit, JobKind, Step, locks};
+use crate::redis::resp::{Answer, Error, NO_INTEGER, OK, Reply, Rest, is_inapplicable};
+
+/// A command that does the same to each of its keys.
+#[derive(Clone, Copy)]
+pub(crate) struct OnKeys {
+    pub(crate) step: Step,
+    pub(crate) method: Method,
+    pub(crate) shape: Shape,
+}
+
+/// How a command reaches its key outside a transaction.
+#[derive(Clone, Copy)]
+pub(crate) enum Method {
+    Read,
+    /// Reads a key of any type, but no entries.
+    Peek,
+    /// Reads entries, or counts them.
+    Query(fn(&[Bytes]) -> Asked),
+    Scan(Kind),
+    Write,
+    /// Adds its argument times this. Nodes can do that in one request.
+    Add(i64),
+    /// Appends its argument. Nodes can do that too.
+    Append,
+    /// Changes a collection, which nodes do at any level. If the arguments make no such change, it only reads.
+    Edit(fn(&[Bytes]) -> Planned),
+    /// Deletes, or changes the expiry. That may need [no consensus](super::eventual).
+    Merge,
+    /// Reads entries in steps that depend on each other. That is a transaction.
+    Search,
+    /// The same, and changes them.
+    Rewrite,
+}
+
+impl Method {
+    pub(crate) fn writes(self) -> bool {
+        !matches!(self, Self::Read | Self::Peek | Self::Query(_) | Self::Scan(_) | Self::Search)
+    }
+}
+
+/// Which arguments are keys, and how their answers become one.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Shape {
+    /// The first.
+    One,
+    /// All; the answer is a list.
+    List,
+    /// All; the answer is a sum.
+    Sum,
+    /// Every other argument; the answer is OK.
+    Pairs,
+}
+
+impl Shape {
+    /// Each key, followed by its arguments.
+    pub(crate) fn split(self, args: &[Bytes]) -> std::slice::Chunks<'_, Bytes> {
+        args.chunks(match self {
+            Self::One => args.len(),
+            Self::List | Self::Sum => 1,
+            Self::Pairs => 2,
+        })
+    }
+
+    pub(crate) fn check(self, args: &[Bytes]) -> Result<(), Error> {
+        if self == Self::Pairs && args.len() % 2 == 1 { Err(Error::Arity("mset")) } else { Ok(()) }
+    }
+
+    pub(crate) fn join(self, mut replies: Vec<Reply>) -> Reply {
+        match self {
+            Self::One => replies.remove(0),
+            Self::List => Reply::Array(replies),
+            Self::Sum => Reply::count(replies.iter().filter(|reply| **reply == Reply::Integer(1)).count()),
+            Self::Pairs => OK,
+        }
+    }
+}
+
+impl OnKeys {
+    /// Whether it replaces a key with these arguments, whatever the key holds.
+    pub(crate) fn is_blind(self, args: &[Bytes], now_ms: u64) -> bool {
+        let mut cell = Cell::new(Body::Tombstone, now_ms);
+        matches!(self.method, Method::Write)
+            && (self.step)(&mut cell, args).is_ok()
+            && cell.was_written
+            && !cell.was_read
+    }
+
+    /// Applies a command, by doing `step` to each key with its arguments.
+    pub(crate) fn apply(self, args: &[Bytes], mut step: impl FnMut(&Bytes, &[Bytes]) -> Answer) -> Answer {
+        self.shape.check(args)?;
+        let replies = self.shape.split(args).map(|part| step(&part[0], &part[1..]));
+        Ok(self.shape.join(replies.collect::<Result<_, _>>()?))
+    }
+}
+
+/// The answer to a command on one key.
+pub(crate) struct Done {
+    pub(crate) answer: Answer,
+    pub(crate) rest: Option<Rest>,
+    _held: Unread,
+}
+
+impl Caller {
+    /// Runs a command on one key. Its answer counts as the connection's memory while it waits for earlier ones.
+    pub(crate) async fn run_held(self: &Arc<Self>, command: OnKeys, args: &[Bytes]) -> Done {
+        let mut rest = None;
+        let mut answer = self.run(command, &args[0], &args[1..], &mut rest).await;
+        if let Err(Error::Request(_, scope)) = &mut answer {
+            *scope = self.bucket.scoped(Level::Quorum).scope();
+        }
+        let held = self.slot.hold(answer.as_ref().map_or(0, Reply::bytes));
+        Done { answer, rest, _held: held }
+    }
+
+    async fn run(
+        self: &Arc<Self>,
+        command @ OnKeys { step, method, .. }: OnKeys,
+        key: &Bytes,
+        args: &[Bytes],
+        rest: &mut Option<Rest>,
+    ) -> Answer {
+        let atomically = || Box::pin(self.run_atomically(command, [std::slice::from_ref(key), args].concat()));
+        if !matches!(method, Method::Rewrite) && self.gateway.locks.may_have_any() {
+            let bucket = self.bucket.name();
+            Box::pin(self.gateway.locks.pass(if method.writes() {
+                locks::hash(bucket, key)
+            } else {
+                locks::reads(bucket)
+            }))
+            .await;
+        }
+        let native = match method {
+            Method::Search | Method::Rewrite => return atomically().await,
+            Method::Read => return self.read(step, key, args).await,
+            Method::Peek => return self.peek(step, key, args).await,
+            Method::Query(plan) => return Box::pin(self.query(plan(args), key, args, rest)).await,
+            Method::Scan(kind) => return Box::pin(self.scan_entries(kind, key, args)).await,
+            Method::Edit(plan) => {
+                let Ok(edit) = plan(args) else { return self.peek(step, key, args).await };
+                if check_commands(std::slice::from_ref(&edit.0)) == Err(Reason::Excess(Excess::CommandEntries)) {
+                    return atomically().await;
+                }
+                return Box::pin(self.edit(key, edit)).await;
+            }
+            Method::Merge => Box::pin(self.merge(step, key, args)).await?,
+            Method::Add(sign) if self.merges_counts() => return Box::pin(self.edit(key, counted(sign, args)?)).await,
+            Method::Add(sign) => self.change_blindly(key, Blind::Add(amount(sign, args)?)).await?.map(Reply::Integer),
+            Method::Append => match self.bucket.append(key, args[0].clone()).await {
+                Err(error) if is_inapplicable(&error) => None,
+                length => Some(Reply::count(length.inspect(|_| self.gateway.recent.note(key))?)),
+            },
+            Method::Write => {
+                // A dry run shows whether the command depends on the current value.
+                let mut trial = Cell::new(Body::Tombstone, self.gateway.node.now_ms());
+                let answer = step(&mut trial, args);
+                if !trial.was_read {
+                    if trial.was_written {
+                        self.change_blindly(key, Blind::Write(trial.into_body())).await?;
+                    }
+                    return answer;
+                }
+                None
+            }
+        };
+        if let Some(reply) = native {
+            return Ok(reply);
+        }
+        Box::pin(self.update(step, key, args)).await
+    }
+
+    /// Reads and writes a key, as a transaction. A node's own operation takes over where that cannot succeed.
+    async fn update(self: &Arc<Self>, step: Step, key: &Bytes, args: &[Bytes]) -> Answer {
+        let native = {
+            // The cell may become large, so drop it before the command waits.
+            let mut trial = Cell::new(Body::Tombstone, self.gateway.node.now_ms());
+            step(&mut trial, args).ok().and(trial.native)
+        };
+        let (has_fallback, name, args) = (native.is_some(), (self.db, key.clone()), args.to_vec());
+        let answer = self.transact(JobKind::Update { has_fallback }, vec![(name.clone(), true)], move |space| {
+            let cell = space.cell_in(name.clone())?;
+            // A compare-and-set that fails would load the entries.
+            if has_fallback && cell.is_paged() { Err(Error::Contended) } else { step(cell, &args) }
+        });
+        match (answer.await, native) {
+            (Err(error), Some(edit)) if error == Error::Contended || error.is_disk_full() => {
+                self.send(&self.bucket.clone().level(Level::Linearizable), key, edit).await
+            }
+            (answer, _) => answer,
+        }
+    }
+
+    async fn read(&self, step: Step, key: &Bytes, args: &[Bytes]) -> Answer {
+        let read = self.bucket_for(Some(key)).get(key).await?;
+        step(&mut self.gateway.cell(self.bucket.name(), read.siblings())?, args)
+    }
+
+    async fn peek(&self, step: Step, key: &Bytes, args: &[Bytes]) -> Answer {
+        let cell = |siblings: &[Sibling]| self.gateway.cell(self.bucket.name(), siblings);
+        peek(&self.bucket_for(Some(key)), key, cell, |cell| step(cell, args)).await
+    }
+
+    /// Sets `rest` if the reply is only the first page.
+    async fn query(&self, asked: Asked, key: &Bytes, args: &[Bytes], rest: &mut Option<Rest>) -> Answer {
+        let begun = asked?.begin(&self.bucket_for(Some(key)), key).await?;
+        self.gateway.check_siblings(self.bucket.name(), begun.siblings())?;
+        let mut held = Vec::new();
+        let (reply, more) = begun.streamed(args, |bytes| held.push(self.slot.hold(bytes))).await?;
+        *rest = more;
+        Ok(reply)
+    }
+
+    async fn edit(&self, key: &Bytes, edit: Edit) -> Answer {
+        if self.has_eventual_deletes()
+            && let Some(reply) = Box::pin(self.edit_eventually(key, &edit)).await?
+        {
+            return Ok(reply);
+        }
+        self.send(&self.bucket_for(Some(key)), key, edit).await
+    }
+
+    /// Has a node run a command.
+    async fn send(&self, bucket: &Bucket, key: &Bytes, edit: Edit) -> Answer {
+        let (answer, written) = (edit.answer(), bucket.edit(key, edit.0).await);
+        if written.as_ref().is_ok_and(|written| written.token().is_some()) {
+            self.gateway.recent.note(key);
+        }
+        answer(written)
+    }
+
+    pub(crate) fn merges_counts(&self) -> bool {
+        self.gateway.property(self.bucket.name(), |rules| rules.counts) == Some(Counts::Merge)
+    }
+}
+
+/// `INCR` and its like, as nodes run them at any level.
+pub(crate) fn counted(sign: i64, args: &[Bytes]) -> Planned {
+    Ok(Edit(Command::Add(Counter::Value, amount(sign, args)?), number))
+}
+
+impl Edit {
+    /// Returns the function that turns a node's result into the answer of Redis.
+    pub(crate) fn answer(&self) -> impl FnOnce(Result<Written, ClientError>) -> Answer + use<> {
+        let (is_string, reply) = (self.0.kind().is_none(), self.1);
+        move |written| match written {
+            Ok(written) => Ok(reply(written.result().cloned().unwrap_or_default())),
+            Err(error) => Err(match error.reason().filter(|_| is_inapplicable(&error)) {
+                Some(Reason::Inapplicable { why: Inapplicable::NotANumber }) if is_string => NO_INTEGER,
+                Some(Reason::Inapplicable { why }) => (*why).into(),
+                _ => error.into(),
+            }),
+        }
+    }
+}

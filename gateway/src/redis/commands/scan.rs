@@ -1,0 +1,243 @@
+//! Key scans: `SCAN`, `KEYS` and `DBSIZE`.
+//!
+//! **Promise.** That of Redis: a key that is there from the first `SCAN` to the last is returned, perhaps more than
+//! once, and the scan ends. This holds whichever nodes the calls go to.
+//!
+//! A cursor is a number, too short for a key. So a scan goes partition by partition, and the low bits of the cursor
+//! name the partition. Under the whole number the node remembers the last key. A node that does not know the number
+//! begins that partition again, in the order of the keys' hashes. A hash fits into the cursor, so every node can go on
+//! from there. Each such call reads all keys of the partition; for a partition of a usual size one call is enough.
+//!
+//! Within a transaction they list whole partitions, which its commit checks.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use futures::TryStreamExt;
+use futures::future::try_join_all;
+use quorate_client::Sibling;
+use quorate_protocol::limits::KEY_BYTES_MAX;
+use quorate_ring::{PartitionId, SLOTS};
+use tokio::time::Instant;
+
+use super::data::strings::type_of;
+use super::session::Session;
+use crate::pace::yield_if_due;
+use crate::redis::engine::cell::trial::{newest, peek};
+use crate::redis::engine::{Caller, Cell, Workspace};
+use crate::redis::resp::{Answer, Error, REPLY_BYTES_MAX, Reply, SYNTAX, TOO_LONG, glob, integer, option};
+
+/// Most keys that one call takes from one partition.
+const COUNT_MAX: usize = 16_384;
+
+/// `DBSIZE` reads this many keys before it asks the nodes for their counts.
+const FIRST_KEYS: u64 = 500;
+/// It reads all keys unless those counts are higher than this.
+const EXACT_KEYS_MAX: u64 = 10_000;
+
+/// Partitions that are read at a time where keys are few.
+const AT_ONCE_MAX: usize = 16;
+
+/// JavaScript counts exactly up to here.
+const CURSOR_MAX: u64 = 1 << 53;
+
+/// The high bits of a cursor are a hash if they are below this, and otherwise stand for a remembered key.
+const HASHES: u64 = 1 << u16::BITS;
+
+pub(crate) fn cursor(word: &[u8]) -> Result<u64, Error> {
+    std::str::from_utf8(word).ok().and_then(|cursor| cursor.parse().ok()).ok_or(Error::invalid("invalid cursor"))
+}
+
+/// The arguments of `SCAN`.
+struct Options<'a> {
+    cursor: u64,
+    pattern: &'a [u8],
+    count: usize,
+    wanted_type: Option<String>,
+}
+
+impl<'a> Options<'a> {
+    fn read(args: &'a [Bytes]) -> Result<Self, Error> {
+        let (cursor, mut pattern, mut count, mut wanted_type) = (cursor(&args[0])?, &b"*"[..], 10, None);
+        for pair in args[1..].chunks(2) {
+            let [name, value] = pair else { return Err(SYNTAX) };
+            match option(name).as_str() {
+                "match" => pattern = checked(value)?,
+                "count" => count = usize::try_from(integer(value)?).ok().filter(|count| *count > 0).ok_or(SYNTAX)?,
+                "type" => wanted_type = Some(option(value)),
+                _ => return Err(SYNTAX),
+            }
+        }
+        Ok(Self { cursor, pattern, count: count.min(COUNT_MAX), wanted_type })
+    }
+
+    fn wants(&self, its_type: &Reply) -> bool {
+        matches!(its_type, Reply::Status(name) if self.wanted_type.as_deref() == Some(*name))
+    }
+}
+
+pub(crate) async fn scan(session: &mut Session, args: &[Bytes]) -> Answer {
+    session.caller.scan(&Options::read(args)?).await
+}
+
+pub(crate) async fn keys(session: &mut Session, args: &[Bytes]) -> Answer {
+    session.caller.matching(&args[0]).await
+}
+
+pub(crate) async fn dbsize(session: &mut Session, _: &[Bytes]) -> Answer {
+    session.caller.count().await.map(Reply::count)
+}
+
+pub(crate) fn scan_within(space: &mut Workspace, args: &[Bytes]) -> Answer {
+    let (options, end) = (Options::read(args)?, space.caller()?.gateway.node.layout().partitions().count());
+    let (mut next, mut at_once, mut keys) = ((options.cursor % u64::from(SLOTS)) as u16, 1, Vec::new());
+    while next < end && keys.len() < options.count {
+        keys.extend(space.list(space.db, next..next + at_once, glob::prefix(options.pattern))?);
+        (next, at_once) = (next + at_once, 2 * at_once);
+    }
+    let mut found = Vec::new();
+    for key in keys.into_iter().filter(|key| glob::matches(options.pattern, key)) {
+        if options.wanted_type.is_none() || options.wants(&type_of(space.cell(&key)?, &[])?) {
+            found.push(Reply::Bulk(key));
+        }
+    }
+    Ok(Reply::Array(vec![Reply::bulk(if next < end { next } else { 0 }), Reply::Array(found)]))
+}
+
+pub(crate) fn keys_within(space: &mut Workspace, args: &[Bytes]) -> Answer {
+    let keys = space.list(space.db, 0..SLOTS, glob::prefix(checked(&args[0])?))?;
+    Ok(Reply::Array(keys.into_iter().filter(|key| glob::matches(&args[0], key)).map(Reply::Bulk).collect()))
+}
+
+pub(crate) fn dbsize_within(space: &mut Workspace, _: &[Bytes]) -> Answer {
+    Ok(Reply::count(space.list(space.db, 0..SLOTS, b"")?.len()))
+}
+
+impl Caller {
+    async fn scan(&self, options: &Options<'_>) -> Answer {
+        let (next, keys) = self.page(options.cursor, glob::prefix(options.pattern), options.count).await?;
+        let mut found = Vec::new();
+        for key in keys {
+            let begun = Instant::now();
+            let mut is_wanted = glob::matches(options.pattern, &key);
+            yield_if_due(begun).await;
+            if is_wanted && options.wanted_type.is_some() {
+                let cell = |siblings: &[Sibling]| Ok(Cell::new(newest(siblings), 0));
+                is_wanted =
+                    options.wants(&peek(&self.bucket_for(Some(&key)), &key, cell, |cell| type_of(cell, &[])).await?);
+            }
+            found.extend(is_wanted.then_some(Reply::Bulk(key)));
+        }
+        Ok(Reply::Array(vec![Reply::bulk(next), Reply::Array(found)]))
+    }
+
+    async fn matching(&self, pattern: &[u8]) -> Answer {
+        let mut keys = self.bucket_for(None).keys().prefix(glob::prefix(checked(pattern)?)).stream();
+        let (mut found, mut held) = (Vec::new(), self.slot.hold(0));
+        while let Some(key) = keys.try_next().await? {
+            let begun = Instant::now();
+            if glob::matches(pattern, &key) {
+                let key = Reply::Bulk(key);
+                if held.grow(key.bytes()) > REPLY_BYTES_MAX {
+                    return Err(TOO_LONG);
+                }
+                found.push(key);
+            }
+            yield_if_due(begun).await;
+        }
+        Ok(Reply::Array(found))
+    }
+
+    async fn count(&self) -> Result<u64, Error> {
+        let bucket = self.bucket_for(None);
+        // This scan also checks that the caller may read the whole bucket.
+        let first = bucket.keys().limit(FIRST_KEYS).count().await?;
+        if first < FIRST_KEYS {
+            return Ok(first);
+        }
+        Ok(match self.gateway.node.estimate_keys(bucket.name()).await {
+            Some(estimate) if estimate > EXACT_KEYS_MAX => estimate,
+            _ => bucket.keys().count().await?,
+        })
+    }
+
+    /// About `count` keys from the cursor on, and the next cursor.
+    async fn page(&self, cursor: u64, prefix: &[u8], count: usize) -> Result<(u64, Vec<Bytes>), Error> {
+        let mut after = self.gateway.cursors.get(&cursor);
+        let is_forgotten = after.is_none() && cursor >= SLOTS.into();
+        let (all, first) = (self.gateway.client.ring().partitions(), (cursor % u64::from(SLOTS)) as u16);
+        let mut partitions = match all.of_prefix(prefix) {
+            Some(PartitionId(only)) => only.max(first)..only + 1,
+            None => first..all.count(),
+        };
+        let (mut found, mut at_once, end) = (Vec::new(), 1, partitions.end);
+        if is_forgotten && partitions.contains(&first) {
+            let from = u16::try_from(cursor / u64::from(SLOTS)).unwrap_or(0);
+            let (next, keys) = self.by_hash(first, prefix, from).await?;
+            let within = |hash| u64::from(hash) * u64::from(SLOTS) + u64::from(first);
+            return Ok((next.map_or(((first + 1) % end).into(), within), keys));
+        }
+        while !partitions.is_empty() {
+            let read = |partition| self.of_partition(partition, prefix, after.take(), count);
+            let reads: Vec<_> = partitions.by_ref().take(at_once).map(read).collect();
+            for (partition, keys) in try_join_all(reads).await? {
+                let last = keys.get(count - 1).cloned();
+                found.extend(keys);
+                if let Some(last) = last {
+                    let slots = u64::from(SLOTS);
+                    let cursor = rand::random_range(HASHES..CURSOR_MAX / slots) * slots + u64::from(partition);
+                    self.gateway.cursors.insert(cursor, Bytes::copy_from_slice(&last), 1);
+                    return Ok((cursor, found));
+                }
+                if found.len() >= count {
+                    return Ok((((partition + 1) % end).into(), found));
+                }
+            }
+            at_once = (2 * at_once).min(AT_ONCE_MAX);
+        }
+        Ok((0, found))
+    }
+
+    /// The keys of a partition with the lowest hashes `from` one on, and the first hash that is left out.
+    async fn by_hash(&self, partition: u16, prefix: &[u8], from: u16) -> Result<(Option<u16>, Vec<Bytes>), Error> {
+        let mut keys = self.bucket_for(None).keys().partition(PartitionId(partition)).prefix(prefix).stream();
+        let (mut found, mut count, mut next) = (BTreeMap::new(), 0, None);
+        while let Some(key) = keys.try_next().await? {
+            let hash = u16::from_le_bytes(*blake3::hash(&key).as_bytes().first_chunk().expect("32 bytes"));
+            if hash < from || next.is_some_and(|next| hash >= next) {
+                continue;
+            }
+            let (alike, held) = found.entry(hash).or_insert_with(|| (Vec::new(), self.slot.hold(0)));
+            held.grow(key.len());
+            // The key itself would keep its whole page in memory.
+            alike.push(Bytes::copy_from_slice(&key));
+            count += 1;
+            if count > COUNT_MAX
+                && found.len() > 1
+                && let Some((hash, (alike, _held))) = found.pop_last()
+            {
+                (count, next) = (count - alike.len(), Some(hash));
+            }
+        }
+        Ok((next, found.into_values().flat_map(|(alike, _held)| alike).collect()))
+    }
+
+    async fn of_partition(
+        &self,
+        partition: u16,
+        prefix: &[u8],
+        after: Option<Bytes>,
+        limit: usize,
+    ) -> Result<(u16, Vec<Bytes>), Error> {
+        let scan = self.bucket_for(None).keys().partition(PartitionId(partition)).prefix(prefix).limit(limit as u64);
+        let (keys, mut held) = (after.into_iter().fold(scan, |scan, key| scan.after(key)).stream(), self.slot.hold(0));
+        Ok((partition, keys.inspect_ok(|key| _ = held.grow(key.len())).try_collect().await?))
+    }
+}
+
+fn checked(pattern: &[u8]) -> Result<&[u8], Error> {
+    if pattern.len() > KEY_BYTES_MAX {
+        return Err(format!("a pattern has at most {KEY_BYTES_MAX} bytes").into());
+    }
+    Ok(pattern)
+}

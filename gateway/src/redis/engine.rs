@@ -1,0 +1,170 @@
+//! The engine: what the connections of a node share. It knows no command.
+//!
+//! There is one way to read, change and commit: [`Caller::transact`] puts a function into a [`queue`]. That runs it on
+//! the [`Cell`]s of a [`Workspace`], commits, and after a conflict takes a [lock](locks) and runs it again.
+
+mod cache;
+mod caller;
+pub(crate) mod cell;
+pub(crate) mod coalescing;
+mod databases;
+pub(crate) mod locks;
+pub(crate) mod peers;
+pub(crate) mod queue;
+mod recent;
+pub(crate) mod scripts;
+pub(crate) mod workspace;
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::AtomicI64;
+
+use bytes::Bytes;
+use quorate_client::{BucketProperties, Client, NodeId, Reason, Sibling};
+use quorate_protocol::admission::users::{Principal, Right};
+use quorate_protocol::{BucketName, ProtocolVersion};
+use quorate_ring::Partitions;
+use quorate_rpc::kv::{Local, ScopedDoors};
+use quorate_server::{Reservation, Running};
+use tokio::time::Instant;
+
+use self::cache::Cache;
+pub(crate) use self::caller::Caller;
+use self::cell::trial::newest;
+pub(crate) use self::cell::{Cell, Edit, Step};
+pub(crate) use self::queue::JobKind;
+pub(crate) use self::workspace::{Name, Workspace};
+use super::resp::{Error, integer};
+use crate::cached::Cached;
+use crate::clients::Clients;
+use crate::failure::Kind::{Conflict, Overloaded, Unavailable};
+use crate::pace::Pace;
+use crate::{Bug, Harness};
+
+/// Keys of one command that are worked on at a time.
+pub(crate) const AT_ONCE_MAX: usize = 32;
+
+/// The gateway remembers at least this many recent cursors, and at most twice as many.
+const CURSORS_KEPT: usize = 4_096;
+
+/// What all Redis connections of a node share.
+pub(crate) struct Gateway {
+    pub(crate) node: Running,
+    harness: Harness,
+    /// With the rights of the node itself: to ask about the cluster, never about keys.
+    pub(crate) client: Client,
+    pub(crate) clients: Arc<Clients>,
+    /// Those of HTTP, which are shown every sibling.
+    pub(crate) clients_with_hidden: Arc<Clients>,
+    pub(crate) pace: Arc<Pace>,
+    queues: queue::Queues,
+    pub(crate) locks: locks::Locks,
+    pub(crate) connections: peers::connections::Connections,
+    channels: peers::channels::Channels,
+    pub(crate) scripts: scripts::Scripts,
+    /// Held while it changes the layout.
+    changing_layout: tokio::sync::Mutex<()>,
+    coalescing: coalescing::Coalescing,
+    pub(crate) recent: recent::Recent,
+    /// The last key of each `SCAN` cursor.
+    pub(crate) cursors: Cache<u64, Bytes, CURSORS_KEPT>,
+    /// By bucket, key and cursor.
+    pub(crate) entry_cursors: Cache<(String, blake3::Hash, u64), Bytes, CURSORS_KEPT>,
+    /// The addresses of all nodes that answer.
+    pub(crate) addresses: Cached<Vec<(NodeId, ScopedDoors)>>,
+    pub(crate) members: peers::members::Members,
+    pub(crate) partitions: Partitions,
+    pub(crate) started: Instant,
+    /// How many connections there have been.
+    last_connection: AtomicI64,
+}
+
+impl Gateway {
+    pub(crate) fn new(node: &Running, clients_with_hidden: &Arc<Clients>, harness: Harness) -> Self {
+        let clients = Arc::new(Clients::new(&node.showing_newest()));
+        Self {
+            node: node.clone(),
+            harness,
+            client: clients.of(&node.principal()),
+            clients,
+            clients_with_hidden: Arc::clone(clients_with_hidden),
+            pace: Arc::default(),
+            queues: Default::default(),
+            locks: Default::default(),
+            connections: Default::default(),
+            channels: Default::default(),
+            scripts: scripts::Scripts::new(),
+            changing_layout: Default::default(),
+            coalescing: Default::default(),
+            recent: Default::default(),
+            cursors: Cache::new(),
+            entry_cursors: Cache::new(),
+            addresses: Cached::default(),
+            members: Default::default(),
+            partitions: node.layout().partitions(),
+            started: Instant::now(),
+            last_connection: AtomicI64::new(0),
+        }
+    }
+
+    pub(crate) fn bucket_name(&self, db: usize) -> &str {
+        self.node.config().redis.buckets[db].as_str()
+    }
+
+    /// A property of a bucket. None if there is no such bucket.
+    pub(crate) fn property<T>(&self, bucket: &str, read: impl FnOnce(&BucketProperties) -> T) -> Option<T> {
+        self.node.layout().buckets().values().find(|rules| rules.name.as_str() == bucket).map(read)
+    }
+
+    /// Reserves memory for cells and replies during their write. A command of a few bytes can make a large value.
+    pub(crate) fn reserve_memory(&self, bytes: usize) -> Result<Reservation, Error> {
+        self.node
+            .room(bytes)
+            .ok_or(Error::new(Overloaded, "too many large values are being changed; not applied, try again"))
+    }
+
+    /// What a read found, as one value.
+    pub(crate) fn cell(&self, bucket: &str, siblings: &[Sibling]) -> Result<Cell, Error> {
+        self.check_siblings(bucket, siblings.len())?;
+        Ok(Cell::new(newest(siblings), self.node.now_ms()))
+    }
+
+    /// Refuses a key with several values, unless its bucket shows the newest.
+    pub(crate) fn check_siblings(&self, bucket: &str, siblings: usize) -> Result<(), Error> {
+        if siblings > 1 && self.property(bucket, |rules| rules.show_newest) == Some(false) {
+            return Err(Error::new(
+                Conflict,
+                "the key has several values: QUORATE SIBLINGS shows them, QUORATE PUT with that context \
+                 replaces them",
+            ));
+        }
+        Ok(())
+    }
+
+    /// Whether the cluster keeps large collections in pages.
+    pub(crate) fn has_pages(&self) -> bool {
+        self.node.layout().version() >= ProtocolVersion::V19
+    }
+
+    /// An argument that has to be an index of `redis.buckets`.
+    pub(crate) fn database(&self, word: &[u8]) -> Result<usize, Error> {
+        let db = usize::try_from(integer(word)?).ok().filter(|db| *db < self.node.config().redis.buckets.len());
+        db.ok_or(Error::invalid("DB index is out of range"))
+    }
+
+    /// Checks a right where no request to the node does so.
+    pub(crate) fn allows(&self, who: &Principal, need: (Right, Option<&BucketName>, &[u8])) -> Result<(), Reason> {
+        if *who == Principal::Anybody { Ok(()) } else { who.may(&self.node.layout(), self.node.now_ms() / 1_000, need) }
+    }
+
+    pub(crate) fn has(&self, bug: Bug) -> bool {
+        self.harness.bug == Some(bug)
+    }
+
+    /// Waits on the thread of a workspace.
+    pub(crate) fn block_on<T>(&self, work: impl Future<Output = T>) -> Result<T, Error> {
+        let mut result = None;
+        self.harness.threads.wait(pin!(self.node.until_stopped(async { result = Some(work.await) })));
+        result.ok_or(Error::new(Unavailable, "the node is shutting down; not applied"))
+    }
+}

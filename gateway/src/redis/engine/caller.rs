@@ -1,0 +1,78 @@
+//! Caller: on whose behalf a command runs, in which database and at which level.
+
+use std::borrow::Cow;
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
+use quorate_client::{Bucket, Client, Level, ScopedLevel};
+use quorate_protocol::ProtocolVersion;
+use quorate_protocol::admission::users::Principal;
+use quorate_server::ConnectionSlot;
+
+use super::Gateway;
+
+/// A connection's current bucket, level and login.
+pub(crate) struct Caller {
+    pub(crate) gateway: Arc<Gateway>,
+    /// The level in force; that of the bucket if absent.
+    pub(crate) level: Option<ScopedLevel>,
+    /// The client behind `bucket`. Each login has its own.
+    pub(crate) client: Client,
+    /// The [queue](super::queue) that has its unanswered transactions, if it has any.
+    pub(crate) queue: Mutex<Weak<u64>>,
+    /// The index of the bucket in `redis.buckets`.
+    pub(crate) db: usize,
+    pub(crate) principal: Principal,
+    /// At that level.
+    pub(crate) bucket: Bucket,
+    pub(crate) slot: Arc<ConnectionSlot>,
+}
+
+impl Caller {
+    pub(crate) fn new(
+        gateway: &Arc<Gateway>,
+        client: Client,
+        (principal, db): (&Principal, usize),
+        level: Option<ScopedLevel>,
+        slot: Arc<ConnectionSlot>,
+    ) -> Arc<Self> {
+        let bucket = level.into_iter().fold(client.bucket(gateway.bucket_name(db)), Bucket::at);
+        let (gateway, principal) = (Arc::clone(gateway), principal.clone());
+        Arc::new(Self { gateway, level, client, queue: Mutex::default(), db, principal, bucket, slot })
+    }
+
+    /// The same user with any client and database, at `quorum`.
+    pub(crate) fn at_quorum(&self, client: Client, db: usize) -> Arc<Self> {
+        Self::new(&self.gateway, client, (&self.principal, db), Some(Level::Quorum.into()), Arc::clone(&self.slot))
+    }
+
+    fn base_level(&self) -> Option<Level> {
+        self.level.map(ScopedLevel::base).or_else(|| self.gateway.property(self.bucket.name(), |it| it.level))
+    }
+
+    pub(crate) fn is_linearizable(&self) -> bool {
+        self.base_level() == Some(Level::Linearizable)
+    }
+
+    pub(crate) fn takes_blind_writes(&self) -> bool {
+        self.gateway.property(self.bucket.name(), |rules| rules.blind_writes) != Some(false)
+    }
+
+    /// One of `redis.buckets`, with the same rights.
+    pub(crate) fn bucket_in(&self, db: usize) -> Cow<'_, Bucket> {
+        if db == self.db {
+            Cow::Borrowed(&self.bucket)
+        } else {
+            Cow::Owned(self.client.bucket(self.gateway.bucket_name(db)))
+        }
+    }
+
+    /// The bucket, at the level for reading `key` now, or all keys if None. See [`super::recent`].
+    pub(crate) fn bucket_for(&self, key: Option<&[u8]>) -> Cow<'_, Bucket> {
+        let is_raised = self.level.is_none_or(|level| level == Level::Quorum)
+            && self.gateway.recent.has(key)
+            && self.gateway.node.layout().version() < ProtocolVersion::V19
+            && self.base_level() == Some(Level::Quorum);
+        if is_raised { Cow::Owned(self.bucket.clone().level(Level::Linearizable)) } else { Cow::Borrowed(&self.bucket) }
+    }
+}

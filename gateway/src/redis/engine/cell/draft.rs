@@ -1,0 +1,87 @@
+//! Drafts: how a workspace works on a collection whose entries lie in pages.
+//!
+//! The node keeps a private copy of the version that the workspace has read, and takes each step on it at once.
+
+use std::fmt;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_client::{Inapplicable, Level, Token};
+use quorate_protocol::api::collection::query::Step;
+use quorate_protocol::replica::Refusal::TooLarge;
+use quorate_rpc::kv::ReadRequest;
+use quorate_server::Reservation;
+
+use super::changes::TOO_MUCH;
+use super::trial::Tried;
+use crate::redis::engine::Gateway;
+use crate::redis::resp::Error;
+
+const READ_MICROS: u64 = 2_000_000;
+
+/// Unless it is given its copy, it reads one upon its first step.
+pub(crate) struct Draft {
+    gateway: Arc<Gateway>,
+    name: (usize, Bytes),
+    /// The version that the caller has read, with its own rights. Without one, the first step deletes the key.
+    token: Option<Token>,
+    pub(crate) copy: Option<quorate_server::Draft>,
+    memory: Reservation,
+    /// Why its answers mean nothing any more.
+    pub(crate) failure: Option<Error>,
+}
+
+impl Draft {
+    pub(crate) fn new(gateway: &Arc<Gateway>, name: (usize, Bytes), token: Option<Token>) -> Self {
+        Self { gateway: Arc::clone(gateway), name, token, copy: None, memory: Reservation::default(), failure: None }
+    }
+
+    /// A second one. It must have its copy.
+    pub(crate) fn fork(&self) -> Self {
+        let copy = self.copy.as_ref().map(|copy| self.gateway.node.fork(copy));
+        Self { copy, ..Self::new(&self.gateway, self.name.clone(), self.token) }
+    }
+
+    /// Blocks the thread while pages are fetched.
+    pub(crate) fn take(&mut self, step: &Step) -> Tried {
+        if self.failure.is_none() {
+            match Arc::clone(&self.gateway).block_on(self.try_take(step)).and_then(|taken| taken) {
+                Ok(tried) => return tried,
+                Err(abort) => self.failure = Some(abort),
+            }
+        }
+        Err(Inapplicable::TooLong)
+    }
+
+    async fn try_take(&mut self, step: &Step) -> Result<Tried, Error> {
+        let Self { gateway, name: (db, key), .. } = self;
+        let copy = match &mut self.copy {
+            Some(copy) => copy,
+            none => {
+                let bucket = gateway.property(gateway.bucket_name(*db), |rules| rules.id).ok_or(Error::Contended)?;
+                let level = Some(Level::Linearizable.into());
+                let read = gateway.node.draft(ReadRequest {
+                    bucket,
+                    key: key.clone(),
+                    level,
+                    seen: None,
+                    micros_left: READ_MICROS,
+                    shows_newest: true,
+                });
+                let is_same =
+                    |copy: &quorate_server::Draft| self.token.is_none() || self.token == copy.token.map(Token::from);
+                none.insert(read.await.ok().filter(is_same).ok_or(Error::Contended)?)
+            }
+        };
+        let tried = gateway.node.take_step(copy, step).await;
+        self.memory = Reservation::default();
+        self.memory = gateway.reserve_memory(copy.bytes())?;
+        tried.map_err(|refusal| if refusal == TooLarge { TOO_MUCH } else { Error::Contended })
+    }
+}
+
+impl fmt::Debug for Draft {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.name.fmt(f)
+    }
+}

@@ -1,0 +1,98 @@
+//! Databases: the buckets that `SELECT` chooses, and the changes of the layout that a gateway makes for its clients.
+
+use std::time::Duration;
+
+use quorate_client::BucketProperties;
+use quorate_protocol::BucketName;
+use quorate_protocol::admission::users::Right;
+use quorate_protocol::membership::layout::{BucketSpec, Layout, LayoutChange};
+use quorate_rpc::kv::NotChanged;
+use tokio::time::{Instant, sleep};
+
+use super::Gateway;
+use super::caller::Caller;
+use super::workspace::Workspace;
+use crate::failure::Kind::{Denied, Unavailable};
+use crate::redis::resp::Error;
+
+/// A change competes with those of other nodes, and with the steps of a move.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
+const CHANGE_PAUSE: Duration = Duration::from_millis(200);
+
+impl Caller {
+    /// The database of this number. If its bucket is `redis-` with the number, a user who may write there creates it.
+    pub(crate) async fn open(&self, number: &[u8]) -> Result<usize, Error> {
+        let db = self.gateway.database(number)?;
+        let name = &self.gateway.node.config().redis.buckets[db];
+        if name.as_str() == format!("redis-{db}") && self.may_write_all(db, "SELECT").is_ok() {
+            let like_first = |first: BucketSpec| BucketSpec {
+                properties: BucketProperties { id: name.id(), name: name.clone(), ..first.properties },
+                ..first
+            };
+            self.gateway.create_bucket(name, like_first).await?;
+        }
+        Ok(db)
+    }
+
+    /// Checks the right to do `what` to a whole database.
+    pub(crate) fn may_write_all(&self, db: usize, what: &str) -> Result<(), Error> {
+        let bucket = &self.gateway.node.config().redis.buckets[db];
+        let allowed = self.gateway.allows(&self.principal, (Right::Write, Some(bucket), b""));
+        allowed.map_err(|_denied| {
+            Error::Gateway(Denied, format!("{what} needs the right to write all keys of the bucket {bucket}").into())
+        })
+    }
+}
+
+impl Workspace {
+    /// See [`Caller::open`].
+    pub(crate) fn open(&mut self, number: &[u8]) -> Result<usize, Error> {
+        let caller = self.caller()?;
+        caller.gateway.database(number)?;
+        // Otherwise the commands behind it would go to the wrong database.
+        self.wait(caller.open(number))?.map_err(|error| self.abort(error))
+    }
+}
+
+impl Gateway {
+    /// Creates a bucket unless it exists. Its `settings` are made of those of database 0.
+    pub(crate) async fn create_bucket(
+        &self,
+        name: &BucketName,
+        settings: impl Fn(BucketSpec) -> BucketSpec,
+    ) -> Result<(), Error> {
+        let creation = |layout: &Layout| {
+            let spec = |name| self.property(name, |bucket| layout.regions().spec(bucket));
+            let first = || spec(self.bucket_name(0)).or_else(|| spec(BucketName::DEFAULT)).expect("that always exists");
+            spec(name.as_str()).is_none().then(|| settings(first()).change(layout, true))
+        };
+        self.change_layout(creation).await.map_err(|why| match why {
+            NotChanged::Refused(why) => format!("the bucket {name} cannot be created: {why}").into(),
+            _ => Error::Gateway(
+                Unavailable,
+                format!("the nodes did not agree in time to create the bucket {name}; not applied").into(),
+            ),
+        })
+    }
+
+    /// Makes a change with the rights of the node, as long as one is `wanted`.
+    pub(crate) async fn change_layout(
+        &self,
+        wanted: impl Fn(&Layout) -> Option<LayoutChange>,
+    ) -> Result<(), NotChanged> {
+        let (begun, wanted) = (Instant::now(), || wanted(&self.node.layout()));
+        while wanted().is_some() {
+            let _alone = self.changing_layout.lock().await;
+            let Some(change) = wanted() else { break };
+            if begun.elapsed() > CHANGE_TIMEOUT {
+                return Err(NotChanged::Disagreed { why: "no majority has answered in time".to_owned() });
+            }
+            match self.node.change_layout(change).await {
+                Ok(_) => break,
+                Err(refused @ NotChanged::Refused(_)) if wanted().is_some() => return Err(refused),
+                Err(_) => sleep(CHANGE_PAUSE.mul_f64(rand::random())).await,
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,311 @@
+//! Group commit: transactions that share keys wait in one queue, and commit together.
+//!
+//! **Promise.** Each is strictly serializable, and applied at most once.
+//!
+//! **Rules.**
+//! - *Upon a transaction*: it joins a queue of its login that has one of its declared keys, or else begins one.
+//!   But it follows an unanswered one of its connection into that queue, so that a pipeline keeps its order.
+//! - *An update* shares its queue only with the updates of its key. Their commit is a compare-and-set.
+//! - *A group* runs the first transactions of a queue, one after the other, in one [workspace](super::workspace).
+//! - *Upon a first run that is refused, or has a conflict in a read or an update*: it may have read stale versions.
+//!   Run again.
+//! - *Upon a conflict*: nothing was applied. Take an [advisory lock](super::locks) on the group's keys, and run again.
+//! - *Upon a refusal*: halve the group. So only a transaction that is refused by itself gets the error.
+//! - *Upon any other failure*: the whole group fails. It is not run again, because the outcome may be unknown.
+//! - *After a commit*: wait briefly for its clients. Otherwise they fall into two groups, which take turns.
+//! - A transaction whose caller has left before the commit is not applied.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use quorate_client::ClientId;
+use tokio::sync::{Semaphore, oneshot};
+use tokio::time::{Instant, sleep};
+
+use super::caller::Caller;
+use super::locks::{self, Lock};
+use super::workspace::{KEYS_MAX, Name, Workspace};
+use crate::Bug;
+use crate::redis::resp::{Answer, Error, Reply, SHUTTING_DOWN};
+
+/// A group takes no further transaction once it has so many, so many keys or bytes, or has run so long.
+const GROUP_MAX: usize = 256;
+const GROUP_KEYS: usize = 96;
+const GROUP_BYTES: usize = 1 << 20;
+const GROUP_TIME: Duration = Duration::from_millis(200);
+
+/// Updates run on the threads of the runtime.
+const UPDATES_TIME: Duration = Duration::from_millis(2);
+
+/// Longest wait between two groups. It is also at most a quarter of the time that the first has taken.
+const GATHER_MAX: Duration = Duration::from_millis(10);
+
+/// A group is given up only after so many conflicts, however long they take.
+pub(crate) const CONFLICTS_MIN: usize = 8;
+
+/// The threads for groups without scripts, and for those with any.
+const THREADS: [usize; 2] = [32, 16];
+
+/// How long a transaction runs again after conflicts.
+pub(crate) const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum JobKind {
+    /// It uses one key, and never blocks. With a fallback it ends upon a conflict.
+    Update {
+        has_fallback: bool,
+    },
+    Commands,
+    Script,
+}
+
+/// A transaction, as a function. It may be called several times.
+struct Job {
+    kind: JobKind,
+    run: Box<dyn Fn(&mut Workspace) -> Answer + Send + Sync>,
+    /// The keys that it declares, each with whether it may read it.
+    names: Vec<(Name, bool)>,
+}
+
+struct Queued {
+    /// See [`Caller::queue`].
+    _queue: Arc<u64>,
+    job: Arc<Job>,
+    answer: oneshot::Sender<Answer>,
+}
+
+pub(crate) struct Queues {
+    state: Mutex<State>,
+    threads: [Semaphore; 2],
+}
+
+/// A login, its bucket, whether it is for updates, and a key.
+type Route = (ClientId, usize, bool, Name);
+
+#[derive(Default)]
+struct State {
+    routes: HashMap<Route, u64>,
+    /// The new transactions of each queue, and the routes to it. One task works on each queue.
+    queues: HashMap<u64, (Vec<Queued>, Vec<Route>)>,
+    last: u64,
+}
+
+impl Default for Queues {
+    fn default() -> Self {
+        Self { state: Mutex::default(), threads: THREADS.map(Semaphore::new) }
+    }
+}
+
+impl Caller {
+    /// Queues a transaction at once. If the future is dropped before the commit begins, nothing is applied.
+    pub(crate) fn transact<F: Fn(&mut Workspace) -> Answer + Send + Sync + 'static>(
+        self: &Arc<Self>,
+        kind: JobKind,
+        names: Vec<(Name, bool)>,
+        run: F,
+    ) -> impl Future<Output = Answer> + use<F> {
+        let ((answer, answered), is_update) = (oneshot::channel(), matches!(kind, JobKind::Update { .. }));
+        let mut own = Vec::from_iter(names.iter().map(|it| (self.client.id(), self.db, is_update, it.0.clone())));
+        let mut pipeline = (!is_update).then(|| self.queue.lock());
+        let State { routes, queues, last } = &mut *self.gateway.queues.state.lock();
+        let routed = || own.iter().find_map(|route| routes.get(route)).copied().map(Arc::new);
+        let queue = pipeline.as_deref().and_then(Weak::upgrade).or_else(routed).unwrap_or_else(|| {
+            *last += 1;
+            tokio::spawn(self.gateway.pace.clone().run(Box::pin(work(Arc::clone(self), *last, is_update))));
+            Arc::new(*last)
+        });
+        pipeline.iter_mut().for_each(|it| **it = Arc::downgrade(&queue));
+        own.retain(|route| !routes.contains_key(route) && routes.insert(route.clone(), *queue).is_none());
+        let (new, its_routes) = queues.entry(*queue).or_default();
+        its_routes.extend(own);
+        let job = Arc::new(Job { kind, run: Box::new(run), names });
+        new.push(Queued { _queue: queue, job, answer });
+        async { answered.await.unwrap_or(Err(SHUTTING_DOWN)) }
+    }
+}
+
+impl Queues {
+    /// Waits for as many further transactions as were just answered, unless the queue has a single client.
+    async fn gather(&self, id: u64, answered: usize, at_most: Duration) {
+        let arrived = || self.state.lock().queues[&id].0.len();
+        let (expected, begun) = (arrived() + answered, Instant::now());
+        while expected > 1 && arrived() < expected && begun.elapsed() < at_most {
+            sleep(GATHER_MAX / 100).await;
+        }
+    }
+
+    /// Adds the new transactions of a queue, and drops the routes that none needs. False if the queue has ended.
+    fn refill(&self, id: u64, waiting: &mut Vec<Queued>) -> bool {
+        let State { routes, queues, .. } = &mut *self.state.lock();
+        let (new, its_routes) = queues.get_mut(&id).expect("only its task removes a queue");
+        waiting.append(new);
+        waiting.retain(|it| !it.answer.is_closed());
+        let needed: BTreeSet<_> = waiting.iter().flat_map(|it| &it.job.names).map(|(name, _)| name).collect();
+        its_routes.extract_if(.., |(.., name)| !needed.contains(&*name)).for_each(|route| _ = routes.remove(&route));
+        if waiting.is_empty() {
+            queues.remove(&id);
+        }
+        !waiting.is_empty()
+    }
+}
+
+/// The attempts at the head of a queue.
+#[derive(Default)]
+struct Attempts {
+    runs: usize,
+    lock: Option<Lock>,
+    conflicts: usize,
+    first_conflict: Option<Instant>,
+    /// The keys of the last run, and whether it has written.
+    used: Vec<Name>,
+    has_written: bool,
+    /// The buckets in which any run has listed keys.
+    listed: BTreeSet<usize>,
+}
+
+/// Works until the queue is empty.
+async fn work(caller: Arc<Caller>, id: u64, is_update: bool) {
+    let (mut waiting, mut size, mut attempts) = (Vec::new(), GROUP_MAX, Attempts::default());
+    while caller.gateway.queues.refill(id, &mut waiting) {
+        if attempts.take_turn(&caller, group(&waiting, size)).await && !caller.gateway.queues.refill(id, &mut waiting) {
+            return;
+        }
+        let begun = Instant::now();
+        let (count, result) = attempts.run(&caller, group(&waiting, size)).await;
+        let answers = match result {
+            Ok(answers) => answers,
+            Err(Error::Contended) if attempts.runs == 1 && (is_update || !attempts.has_written) => continue,
+            Err(Error::Contended) if attempts.may_retry() => {
+                let others = waiting.extract_if(.., |it| it.job.kind == JobKind::Update { has_fallback: true });
+                others.for_each(|it| _ = it.answer.send(Err(Error::Contended)));
+                // Writers that use no gateway take no lock.
+                if attempts.conflicts > 2 {
+                    size = count.div_ceil(2);
+                    sleep(begun.elapsed().mul_f64(rand::random()).min(RETRY_TIMEOUT / 20)).await;
+                }
+                continue;
+            }
+            Err(Error::Contended) => vec![Err(Error::Contended); count],
+            Err(stopped @ Error::Stopped(_)) => {
+                waiting[..count].rotate_right(1);
+                vec![Err(stopped)]
+            }
+            Err(error) if error.is_refusal() && attempts.runs == 1 => continue,
+            Err(error) if error.is_refusal() && count > 1 => {
+                size = count / 2;
+                continue;
+            }
+            Err(error) if error.is_unknown() && caller.gateway.has(Bug::UnknownRunsAgain) => continue,
+            Err(error) => vec![Err(error); count],
+        };
+        (attempts, size) = (Attempts::default(), GROUP_MAX.min(size + 1 + size / 4));
+        let answered = answers.len();
+        waiting.drain(..answered).map(|it| it.answer).zip(answers).for_each(|(to, answer)| _ = to.send(answer));
+        if waiting.is_empty() && !is_update {
+            caller.gateway.queues.gather(id, answered, GATHER_MAX.min(begun.elapsed() / 4)).await;
+        }
+    }
+}
+
+/// The transactions that run next.
+fn group(waiting: &[Queued], size: usize) -> &[Queued] {
+    let mut names = BTreeSet::new();
+    let fitting = waiting.iter().take(size).take_while(|&it| {
+        names.extend(it.job.names.iter().map(|(name, _)| name));
+        names.len() <= GROUP_KEYS
+    });
+    &waiting[..fitting.count().max(1)]
+}
+
+impl Attempts {
+    fn may_retry(&mut self) -> bool {
+        self.conflicts += 1;
+        self.first_conflict.get_or_insert_with(Instant::now).elapsed() < RETRY_TIMEOUT || self.conflicts < CONFLICTS_MIN
+    }
+
+    /// Locks the keys of a group if they are contended. Returns whether it has.
+    async fn take_turn(&mut self, Caller { gateway, .. }: &Caller, group: &[Queued]) -> bool {
+        if self.conflicts == 0 && !gateway.locks.may_have_any() {
+            return false;
+        }
+        let names: BTreeSet<_> =
+            group.iter().flat_map(|it| &it.job.names).map(|(name, _)| name).chain(&self.used).collect();
+        let buckets = self.listed.iter().map(|db| locks::whole(gateway.bucket_name(*db)));
+        let keys: Vec<_> =
+            names.into_iter().map(|(db, key)| locks::hash(gateway.bucket_name(*db), key)).chain(buckets).collect();
+        let is_contended = self.conflicts > 0 || gateway.locks.has(&keys);
+        if is_contended {
+            self.lock.get_or_insert_with(|| Lock::new(gateway)).take(&keys).await;
+        }
+        is_contended
+    }
+
+    /// Runs the first transactions of a group, at least one, and commits them. Also returns how many it has run.
+    async fn run(&mut self, caller: &Arc<Caller>, group: &[Queued]) -> (usize, Result<Vec<Answer>, Error>) {
+        self.runs += 1;
+        let jobs: Vec<_> = group.iter().map(|it| Arc::clone(&it.job)).collect();
+        let (mut space, answers) = match self.execute(caller, jobs).await {
+            Ok(executed) => executed,
+            Err(abort) => return (group.len(), Err(abort)),
+        };
+        (self.used, self.has_written) = (space.names().cloned().collect(), space.has_written());
+        // An endless script must not hold up a whole bucket.
+        if !matches!(space.check().err(), Some(Error::Stopped(_))) {
+            self.listed.extend(space.listed());
+        }
+        let committed = match space.check().err() {
+            // A stale version may have led a script beyond its limits.
+            Some(Error::Stopped(why)) if self.runs == 1 && *why != Error::Killed => {
+                space.validate().await.and(Err(Error::Stopped(why)))
+            }
+            Some(abort) => Err(abort),
+            None if group[..answers.len()].iter().any(|it| it.answer.is_closed()) => Err(Error::Contended),
+            None => space.commit().await,
+        };
+        (answers.len(), committed.map(|()| answers))
+    }
+
+    async fn execute(&self, caller: &Arc<Caller>, jobs: Vec<Arc<Job>>) -> Result<(Workspace, Vec<Answer>), Error> {
+        let read: BTreeSet<_> = jobs
+            .iter()
+            .flat_map(|job| &job.names)
+            .filter_map(|(name, reads)| reads.then_some(name))
+            .chain(&self.used)
+            .cloned()
+            .collect();
+        let (mut space, read) = (Workspace::new(caller), read.into_iter().take(KEYS_MAX).collect());
+        space.reads_locally = self.runs == 1;
+        if self.conflicts > 1 && !self.has_written {
+            space.read_snapshot(read).await?;
+        } else {
+            space.read_ahead(read).await?;
+        }
+        if let JobKind::Update { .. } = jobs[0].kind {
+            return Ok(run_all(space, caller, &jobs, UPDATES_TIME));
+        }
+        let threads = &caller.gateway.queues.threads[usize::from(jobs.iter().any(|job| job.kind == JobKind::Script))];
+        let _thread = threads.acquire().await;
+        let ((done, executed), own) = (oneshot::channel(), Arc::clone(caller));
+        let run = move || drop(done.send(run_all(space, &own, &jobs, GROUP_TIME)));
+        caller.gateway.harness.threads.run(Box::new(run)).await;
+        executed.await.or(Err(Error::invalid("the node could not run the transaction; not applied")))
+    }
+}
+
+fn run_all(mut space: Workspace, caller: &Caller, jobs: &[Arc<Job>], time_max: Duration) -> (Workspace, Vec<Answer>) {
+    space.now_ms = caller.gateway.node.now_ms();
+    let (begun, db, mut answers) = (Instant::now(), space.db, Vec::new());
+    for job in jobs {
+        space.db = db;
+        let answer = space.checked(&job.run);
+        let held = space.hold(answer.as_ref().map_or(0, Reply::bytes));
+        answers.push(answer);
+        let is_full = space.names().len() > GROUP_KEYS || space.bytes() > GROUP_BYTES;
+        if held.and(space.check()).is_err() || is_full || begun.elapsed() > time_max {
+            break;
+        }
+    }
+    (space, answers)
+}

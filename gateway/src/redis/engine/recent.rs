@@ -1,0 +1,52 @@
+//! Recent linearizable writes of this gateway. They matter until the upgrade from version 18 is finalised.
+//!
+//! In version 18 a read at `quorum` may miss such a write, until replicas learn that it was chosen. A Redis program
+//! does not know that `INCR` and `GET` run at different levels. So for a while its reads at `quorum` of such a key run
+//! at `linearizable`, which needs the same replicas. Keys that share a hash are only served more strictly.
+
+use std::hash::{BuildHasher, RandomState};
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use tokio::time::Instant;
+
+const HASHES: usize = 1 << 16;
+
+/// Far longer than replicas take to learn a chosen state, also on a busy machine.
+const RECENT_MS: u64 = 2_000;
+
+pub(crate) struct Recent {
+    /// For each hash, until when it counts, in milliseconds after `origin`.
+    until_ms: Box<[AtomicU64]>,
+    /// The latest of them.
+    any_until_ms: AtomicU64,
+    origin: Instant,
+    hasher: RandomState,
+}
+
+impl Default for Recent {
+    fn default() -> Self {
+        let until_ms = (0..HASHES).map(|_| AtomicU64::new(0)).collect();
+        Self { until_ms, any_until_ms: AtomicU64::new(0), origin: Instant::now(), hasher: RandomState::new() }
+    }
+}
+
+impl Recent {
+    pub(crate) fn note(&self, key: &[u8]) {
+        let until_ms = self.now_ms() + RECENT_MS;
+        self.of(key).fetch_max(until_ms, Ordering::Relaxed);
+        self.any_until_ms.fetch_max(until_ms, Ordering::Relaxed);
+    }
+
+    /// Whether it has this key; without one, whether it has any.
+    pub(crate) fn has(&self, key: Option<&[u8]>) -> bool {
+        self.now_ms() < key.map_or(&self.any_until_ms, |key| self.of(key)).load(Ordering::Relaxed)
+    }
+
+    fn of(&self, key: &[u8]) -> &AtomicU64 {
+        &self.until_ms[self.hasher.hash_one(key) as usize % HASHES]
+    }
+
+    fn now_ms(&self) -> u64 {
+        u64::try_from(self.origin.elapsed().as_millis()).unwrap_or(u64::MAX)
+    }
+}

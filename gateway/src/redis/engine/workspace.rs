@@ -1,0 +1,349 @@
+//! Workspace: the private copies of the keys that a transaction uses, as in optimistic concurrency control.
+//!
+//! **Promise.** Its commit applies all its writes at one moment at which all its reads held, or none.
+//!
+//! **Rules.**
+//! - *Upon the first use of a key*: read it, unless the command replaces it unseen. A first run takes what the local
+//!   replica knows to be chosen. Otherwise read at `linearizable`.
+//! - *Upon a limit, or a read that fails*: the run is aborted. Every further command fails.
+//! - *Upon the commit*: check the token of each key that was used and each range that was listed, and
+//!   write the changed ones.
+//!
+//! Commands run on a thread that may block. So a script can name a key at any time.
+
+pub(crate) mod commit;
+mod listings;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::future::BoxFuture;
+use futures::stream::iter;
+use quorate_client::{Answered, Commit, Level, Reason, Sibling, Token};
+use quorate_protocol::admission::users::Right;
+use quorate_protocol::transaction::listing::Listing;
+use quorate_server::Reservation;
+use tokio::time::Instant;
+
+use super::AT_ONCE_MAX;
+use super::caller::Caller;
+use super::cell::Cell;
+use super::cell::changes::TOO_MUCH;
+use super::cell::draft::Draft;
+use super::cell::trial::{Trial, newest};
+use super::queue::RETRY_TIMEOUT;
+use crate::Bug;
+use crate::redis::resp::{Answer, Error, REPLY_BYTES_MAX};
+
+/// Most keys of a transaction, and about the memory that each takes.
+pub(crate) const KEYS_MAX: usize = 32_768;
+const KEY_BYTES: usize = 1_024;
+
+/// Most memory of its commands on collections.
+const LOGGED_BYTES_MAX: usize = 64 << 20;
+
+/// Most bytes that the commands of a transaction copy.
+const COPIED_BYTES_MAX: usize = 256 << 20;
+
+/// Memory is reserved in steps of this size.
+const RESERVED_BYTES: usize = 64 << 10;
+
+pub(crate) const ADVICE: &str = "to send more commands together, use a pipeline without MULTI";
+
+const HOLDS_TOO_MUCH: Error =
+    Error::invalid("a transaction holds at most 32 MiB of values; not applied: use fewer keys at a time");
+
+/// The number of a bucket, and a key.
+pub(crate) type Name = (usize, Bytes);
+
+#[derive(Default)]
+pub(crate) struct Workspace {
+    /// The caller. Without one, as in fuzzing, every key is absent at first.
+    caller: Option<Arc<Caller>>,
+    /// The bucket of the commands.
+    pub(crate) db: usize,
+    /// The time of all commands, in milliseconds since 1970.
+    pub(crate) now_ms: u64,
+    /// What is done after the commit, in this order, and before the answer.
+    pub(crate) after_commit: Vec<BoxFuture<'static, ()>>,
+    /// Keys that were read ahead, and are not used yet.
+    unused: BTreeMap<Name, Result<Copy, Error>>,
+    copies: BTreeMap<Name, Copy>,
+    /// The key ranges that were listed, each with the number of its bucket.
+    listings: Vec<(usize, Arc<Listing>)>,
+    /// A key was not as they say. The run goes on, so that the next one knows its keys.
+    has_phantom: bool,
+    /// Its reads may be stale.
+    pub(crate) reads_locally: bool,
+    /// All keys were read at one moment.
+    is_snapshot: bool,
+    /// The keys of the running command.
+    touched: Vec<Name>,
+    /// The memory of its cells and replies.
+    bytes: usize,
+    /// The memory of its commands on collections.
+    logged: usize,
+    /// All its memory.
+    reserved_bytes: usize,
+    reserved: Vec<Reservation>,
+    copied: usize,
+    abort: Option<Error>,
+}
+
+struct Copy {
+    cell: Cell,
+    /// None if the key was replaced unseen.
+    token: Option<Token>,
+    /// It comes from the local replica alone.
+    may_be_stale: bool,
+    charged: Usage,
+}
+
+/// What the workspace has counted of a cell.
+#[derive(Default)]
+struct Usage {
+    peak_bytes: usize,
+    copied_bytes: usize,
+    logged_bytes: usize,
+}
+
+impl Workspace {
+    pub(crate) fn new(caller: &Arc<Caller>) -> Self {
+        Self {
+            caller: Some(Arc::clone(caller)),
+            db: caller.db,
+            now_ms: caller.gateway.node.now_ms(),
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn caller(&self) -> Result<Arc<Caller>, Error> {
+        self.caller.clone().ok_or(Error::invalid("this command needs a node"))
+    }
+
+    /// The cell of a key. It is not read if the command `is_blind`, and replaces whatever it holds.
+    pub(crate) fn cell_for(&mut self, key: &Bytes, is_blind: impl FnOnce(u64) -> bool) -> Result<&mut Cell, Error> {
+        let (name, caller) = ((self.db, key.clone()), self.caller.as_deref());
+        let is_new = !self.copies.contains_key(&name) && self.listings.is_empty();
+        if is_new && is_blind(self.now_ms) && caller.is_none_or(Caller::takes_blind_writes) {
+            self.unused.insert(name.clone(), Ok(copy(caller, &name, None, &[])));
+        }
+        self.cell_in(name)
+    }
+
+    /// Does work on cells, and checks the limits afterwards.
+    pub(crate) fn checked(&mut self, work: impl FnOnce(&mut Self) -> Answer) -> Answer {
+        let answer = self.check().and_then(|()| work(self));
+        if let Err(error) = self.count_touched() {
+            self.abort(error);
+        }
+        self.check().and(answer)
+    }
+
+    /// Fails if the run is aborted. A script must then end, also within `pcall`.
+    pub(crate) fn check(&self) -> Result<(), Error> {
+        self.abort.clone().map_or(Ok(()), Err)
+    }
+
+    /// Lets nothing of this run be applied. Returns the error of the first reason.
+    pub(crate) fn abort(&mut self, error: Error) -> Error {
+        self.abort.get_or_insert(error).clone()
+    }
+
+    /// Blocks the thread until the work is done.
+    pub(crate) fn wait<T>(&mut self, work: impl Future<Output = T>) -> Result<T, Error> {
+        self.caller()?.gateway.block_on(work).map_err(|error| self.abort(error))
+    }
+
+    pub(crate) fn has(&self, bug: Bug) -> bool {
+        self.caller.as_ref().is_some_and(|caller| caller.gateway.has(bug))
+    }
+
+    pub(crate) fn cell(&mut self, key: &Bytes) -> Result<&mut Cell, Error> {
+        self.cell_in((self.db, key.clone()))
+    }
+
+    pub(crate) fn cell_in(&mut self, name: Name) -> Result<&mut Cell, Error> {
+        if !self.copies.contains_key(&name) {
+            let mut copy = self.load(&name).map_err(|error| self.abort(error))?;
+            copy.cell.now_ms = self.now_ms.cast_signed();
+            self.has_phantom |= !self.agrees_with_listings(&name, copy.cell.exists());
+            self.copies.insert(name.clone(), copy);
+        }
+        self.touched.push(name.clone());
+        Ok(&mut self.copies.get_mut(&name).expect("it is loaded").cell)
+    }
+
+    /// Whether a watched key still has this version.
+    pub(crate) fn is_unchanged(&mut self, name: &Name, token: Token) -> Result<bool, Error> {
+        let is_written = self.cell_in(name.clone())?.was_written && !self.has(Bug::WatchIgnoresGroup);
+        Ok(!is_written && self.copies[name].token == Some(token))
+    }
+
+    /// The keys that were used.
+    pub(crate) fn names(&self) -> impl ExactSizeIterator<Item = &Name> {
+        self.copies.keys()
+    }
+
+    pub(crate) fn has_written(&self) -> bool {
+        self.copies.values().any(|copy| copy.cell.was_written)
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes + self.logged
+    }
+
+    /// Reserves memory until the workspace is dropped.
+    pub(crate) fn hold(&mut self, bytes: usize) -> Result<(), Error> {
+        self.bytes += bytes;
+        self.reserve(bytes)
+    }
+
+    /// The same for memory that has a limit of its own.
+    fn reserve(&mut self, bytes: usize) -> Result<(), Error> {
+        let steps = (self.reserved_bytes + bytes) / RESERVED_BYTES - self.reserved_bytes / RESERVED_BYTES;
+        self.reserved_bytes += bytes;
+        if let Some(caller) = self.caller.as_ref().filter(|_| steps > 0) {
+            let reserved = caller.gateway.reserve_memory(steps * RESERVED_BYTES).map_err(|it| self.abort(it))?;
+            self.reserved.push(reserved);
+        }
+        Ok(())
+    }
+
+    /// Reads keys side by side, before they are used.
+    pub(crate) async fn read_ahead(&mut self, names: Vec<Name>) -> Result<(), Error> {
+        let (caller, locally) = (&self.caller()?, self.reads_locally);
+        let mut reads = iter(names)
+            .map(|name| async move { (read(caller, &name, locally).await, name) })
+            .buffer_unordered(AT_ONCE_MAX);
+        while let Some((copy, name)) = reads.next().await {
+            if let Err(error) = &copy
+                && !error.is_refusal()
+            {
+                return Err(error.clone());
+            }
+            self.hold_value(copy.as_ref().map_or(0, |copy| copy.cell.bytes()))?;
+            self.unused.insert(name, copy);
+        }
+        Ok(())
+    }
+
+    /// The same, if possible as a snapshot. That holds up all writers if need be, also those that use no gateway.
+    pub(crate) async fn read_snapshot(&mut self, names: Vec<Name>) -> Result<(), Error> {
+        let caller = self.caller()?;
+        let get = |commit: Commit, (db, key): &Name| commit.bucket(caller.gateway.bucket_name(*db)).get(key);
+        let Ok(mut found) = names.iter().fold(caller.bucket.commit().deadline(RETRY_TIMEOUT), get).await else {
+            return self.read_ahead(names).await;
+        };
+        let mut hidden = Vec::new();
+        for name in names {
+            found = found.bucket(caller.gateway.bucket_name(name.0));
+            let Some(siblings) = found.siblings(&name.1) else {
+                hidden.push(name);
+                continue;
+            };
+            let copy = checked_copy(&caller, &name, found.token(&name.1), siblings);
+            self.hold_value(copy.as_ref().map_or(0, |copy| copy.cell.bytes()))?;
+            self.unused.insert(name, copy);
+        }
+        self.is_snapshot = hidden.is_empty();
+        self.read_ahead(hidden).await
+    }
+
+    fn load(&mut self, name: &Name) -> Result<Copy, Error> {
+        if self.copies.len() == KEYS_MAX {
+            return Err(format!("a transaction has at most {KEYS_MAX} keys; not applied").into());
+        }
+        self.reserve(KEY_BYTES + name.1.len())?;
+        if let Some(copy) = self.unused.remove(name) {
+            return copy;
+        }
+        let Some(caller) = &self.caller else { return Ok(copy(None, name, None, &[])) };
+        let copy = caller.gateway.block_on(read(caller, name, self.reads_locally))??;
+        self.is_snapshot = false;
+        self.hold_value(copy.cell.bytes())?;
+        Ok(copy)
+    }
+
+    fn hold_value(&mut self, bytes: usize) -> Result<(), Error> {
+        if bytes > 0 && self.bytes + bytes > REPLY_BYTES_MAX { Err(HOLDS_TOO_MUCH) } else { self.hold(bytes) }
+    }
+
+    fn count_touched(&mut self) -> Result<(), Error> {
+        while let Some(Copy { cell, charged, .. }) = self.touched.pop().and_then(|name| self.copies.get_mut(&name)) {
+            check_cell(cell)?;
+            let (grown, logged) = (cell.bytes().saturating_sub(charged.peak_bytes), cell.logged - charged.logged_bytes);
+            self.copied += cell.copied - charged.copied_bytes;
+            *charged =
+                Usage { peak_bytes: charged.peak_bytes + grown, copied_bytes: cell.copied, logged_bytes: cell.logged };
+            self.hold_value(grown)?;
+            self.logged += logged;
+            if self.logged > LOGGED_BYTES_MAX {
+                return Err(TOO_MUCH);
+            }
+            self.reserve(logged)?;
+        }
+        if self.copied > COPIED_BYTES_MAX {
+            return Err(format!("a transaction copies at most 256 MiB; not applied: {ADVICE}").into());
+        }
+        Ok(())
+    }
+}
+
+fn check_cell(cell: &Cell) -> Result<(), Error> {
+    let failure = cell.trial.as_ref().and_then(|trial| trial.draft.as_ref()?.lock().failure.clone());
+    failure.or_else(|| cell.exceeded.clone()).map_or(Ok(()), Err)
+}
+
+/// Reads a key at `linearizable`, outside any workspace.
+pub(crate) async fn read_version(caller: &Caller, name: &Name) -> Result<(Cell, Option<Token>), Error> {
+    read(caller, name, false).await.map(|copy| (copy.cell, copy.token))
+}
+
+async fn read(caller: &Caller, name: &Name, locally: bool) -> Result<Copy, Error> {
+    if locally && let Some(copy) = read_locally(caller, name).await {
+        return Ok(copy);
+    }
+    let begun = Instant::now();
+    loop {
+        match caller.bucket_in(name.0).query(&name.1, Vec::new()).level(Level::Linearizable).await {
+            Ok(Answered { read, .. }) => {
+                let mut copy = checked_copy(caller, name, read.token(), read.siblings())?;
+                copy.cell.is_hidden = read.is_hidden();
+                return Ok(copy);
+            }
+            // A long transaction may hold the key, or one whose coordinator has died.
+            Err(error)
+                if matches!(error.reason(), Some(Reason::Held | Reason::TimedOut { .. }))
+                    && begun.elapsed() < RETRY_TIMEOUT => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+}
+
+/// It leaves every refusal to a linearizable read.
+async fn read_locally(caller @ Caller { gateway, .. }: &Caller, name @ (db, key): &Name) -> Option<Copy> {
+    let bucket = &gateway.node.config().redis.buckets[*db];
+    gateway.allows(&caller.principal, (Right::Read, Some(bucket), key)).ok()?;
+    let (version, siblings) =
+        gateway.node.last_chosen(gateway.property(bucket.as_str(), |it| it.id)?, key.clone()).await?;
+    let copy = checked_copy(caller, name, version.token.map(Token::from), &siblings).ok()?;
+    if copy.cell.is_paged() {
+        copy.cell.trial.as_ref()?.draft.as_ref()?.lock().copy = Some(version);
+    }
+    Some(Copy { may_be_stale: true, ..copy })
+}
+
+fn checked_copy(caller: &Caller, name: &Name, token: Option<Token>, siblings: &[Sibling]) -> Result<Copy, Error> {
+    caller.gateway.check_siblings(caller.gateway.bucket_name(name.0), siblings.len())?;
+    Ok(copy(Some(caller), name, token, siblings))
+}
+
+fn copy(caller: Option<&Caller>, name: &Name, token: Option<Token>, siblings: &[Sibling]) -> Copy {
+    let mut cell = Cell::new(newest(siblings), 0);
+    let gateway = caller.map(|caller| &caller.gateway).filter(|gateway| gateway.has_pages());
+    cell.trial = gateway.map(|gateway| Trial::on(Draft::new(gateway, name.clone(), token)));
+    Copy { charged: Usage { peak_bytes: cell.bytes(), ..Usage::default() }, cell, token, may_be_stale: false }
+}

@@ -1,0 +1,138 @@
+//! The commit of a workspace: a second read if it has only read, a compare-and-set for one key, or else a transaction.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::stream::iter;
+use futures::{StreamExt, TryStreamExt};
+use quorate_client::{Bucket, Commit, Token, TransactionError};
+use quorate_protocol::limits::{TRANSACTION_VALUES_BYTES_MAX, V18_TRANSACTION_KEYS_MAX};
+use quorate_protocol::transaction::bulk::{Bulk, PIECE_ENTRIES_MAX};
+use quorate_protocol::transaction::votes::KeyName;
+
+use super::{Copy, Workspace, read};
+use crate::Bug;
+use crate::redis::engine::AT_ONCE_MAX;
+use crate::redis::engine::caller::Caller;
+use crate::redis::engine::cell::Cell;
+use crate::redis::resp::Error;
+
+/// The deadline of a transaction whose keys are not all asked at once.
+const LARGE_DEADLINE: Duration = Duration::from_secs(30);
+
+/// A transaction of more keys is a bulk transaction: its further round costs less than all names in each vote.
+const PLAIN_KEYS_MAX: usize = V18_TRANSACTION_KEYS_MAX;
+
+/// What the deadline of a bulk transaction allows for each key and each entry.
+const KEY_MS: u64 = 10;
+const ENTRY_MS: u64 = 1;
+
+/// Makes a transaction of so many keys and entries a bulk transaction.
+pub(crate) fn in_bulk(commit: Commit, bulk: Bulk, keys: usize, entries: u64) -> Commit {
+    commit.bulk(bulk).deadline(LARGE_DEADLINE + Duration::from_millis(keys as u64 * KEY_MS + entries * ENTRY_MS))
+}
+
+impl Workspace {
+    pub(crate) async fn commit(&mut self) -> Result<(), Error> {
+        let caller = self.caller()?;
+        self.unused.clear();
+        if self.has(Bug::ListingNotChecked) {
+            self.listings.clear();
+        }
+        if self.has_phantom {
+            return Err(Error::Contended);
+        }
+        // Among many keys, a second read would always find one that has expired. Votes do not.
+        let holds_reads = self.copies.len() > PLAIN_KEYS_MAX && !self.reads_locally && caller.gateway.has_pages();
+        if self.has_written() || holds_reads {
+            let keys = Vec::from_iter(self.names().map(|(_, key)| key.clone()));
+            self.write(&caller).await?;
+            keys.iter().for_each(|key| caller.gateway.recent.note(key));
+        } else if (self.copies.len() > 1 && !self.is_snapshot)
+            || (self.copies.values().any(|copy| copy.may_be_stale) && !self.has(Bug::LocalReadTrusted))
+            || !self.listings.is_empty()
+        {
+            self.validate().await?;
+        }
+        for work in std::mem::take(&mut self.after_commit) {
+            work.await;
+        }
+        Ok(())
+    }
+
+    /// Checks that its keys and ranges are still as they were read. The workspace is empty afterwards.
+    pub(crate) async fn validate(&mut self) -> Result<(), Error> {
+        let (caller, copies) = (&self.caller()?, std::mem::take(&mut self.copies));
+        let reads = iter(copies).map(|(name, Copy { token, .. })| async move {
+            let holds = token.is_none() || read(caller, &name, false).await?.token == token;
+            holds.then_some(()).ok_or(Error::Contended)
+        });
+        reads.buffer_unordered(AT_ONCE_MAX).try_collect::<()>().await?;
+        for (_, listing) in std::mem::take(&mut self.listings) {
+            caller.gateway.node.still_holds(&listing).await.then_some(()).ok_or(Error::Contended)?;
+        }
+        Ok(())
+    }
+
+    /// None if a plain transaction will do.
+    fn bulk(&self, caller: &Caller) -> Option<Bulk> {
+        // One round may not be able to rewrite the pages of many entries.
+        let is_large = |Copy { cell, .. }: &Copy| {
+            (cell.is_paged() && cell.staged_entries > PIECE_ENTRIES_MAX as u64) || cell.needs_bulk()
+        };
+        let is_needed = self.copies.len() > PLAIN_KEYS_MAX
+            || self.bytes() > TRANSACTION_VALUES_BYTES_MAX
+            || !self.listings.is_empty()
+            || self.copies.values().any(is_large);
+        let listings = self.listings.iter().map(|(_, listing)| Arc::clone(listing)).collect();
+        (is_needed && caller.gateway.has_pages()).then_some(Bulk { listings, copies: Vec::new() })
+    }
+
+    async fn write(&mut self, caller: &Caller) -> Result<(), Error> {
+        let (mut commit, count) = (caller.bucket.commit().until_written(), self.copies.len());
+        let (mut bulk, mut entries) = (self.bulk(caller), 0);
+        for ((db, key), Copy { cell, token, .. }) in std::mem::take(&mut self.copies) {
+            entries += cell.staged_entries;
+            if let Some((bulk, source)) = bulk.as_mut().zip(cell.source()) {
+                bulk.copies.push((
+                    KeyName { bucket: caller.gateway.node.config().redis.buckets[db].id(), key: key.clone() },
+                    source,
+                ));
+            }
+            if let (1, Some(token), None) = (count, token, &bulk) {
+                return write_back(&caller.bucket_in(db), &key, token, cell).await;
+            }
+            commit = token
+                .filter(|_| cell.was_written || !self.has(Bug::ReadNotChecked))
+                .into_iter()
+                .fold(commit.bucket(caller.gateway.bucket_name(db)), |it, token| it.check(&key, token));
+            if cell.was_written {
+                commit = cell.write(commit, &key);
+            }
+        }
+        let is_alone = count == 1 && bulk.is_none();
+        let commit = match bulk {
+            Some(bulk) => in_bulk(commit, bulk, count, entries),
+            None if count > AT_ONCE_MAX => commit.deadline(LARGE_DEADLINE),
+            None => commit,
+        };
+        commit.await.map(drop).map_err(if is_alone { of_one_key } else { Error::from })
+    }
+}
+
+/// Writes the cell's changes, if the key still has the token.
+pub(crate) async fn write_back(bucket: &Bucket, key: &[u8], token: Token, cell: Cell) -> Result<(), Error> {
+    if !cell.was_written {
+        return Ok(());
+    }
+    if cell.commands().is_none() {
+        let cas = bucket.cas(key).expect(token).write(cell.into_body()).await?;
+        return cas.is_applied().then_some(()).ok_or(Error::Contended);
+    }
+    cell.write(bucket.commit().check(key, token), key).await.map(drop).map_err(of_one_key)
+}
+
+/// Names the operation, and not the transaction: `QUORATE SETTLE` takes that.
+fn of_one_key(failure: TransactionError) -> Error {
+    if let TransactionError::Failed { error, .. } = failure { error.into() } else { failure.into() }
+}
