@@ -7,6 +7,7 @@
 //! |---|---|
 //! | who may import whom; which crate may name which library; what a pure crate may never reach | `imports.rs` |
 //! | the folders of the node, and the size of its seam | `node.rs` |
+//! | the folders of the Redis gateway | `redis.rs` |
 //! | words: impure calls in pure crates, leftovers, unwraps, sleeping tests | `words.rs` |
 //! | sizes of files, functions and lines, module docs | `sizes.rs` |
 //! | manifests, lint settings, one build for binary and tests | `manifests.rs` |
@@ -25,6 +26,7 @@ mod tidy {
     pub(crate) mod manifests;
     pub(crate) mod node;
     pub(crate) mod pages;
+    pub(crate) mod redis;
     pub(crate) mod sizes;
     pub(crate) mod source;
     pub(crate) mod tree;
@@ -33,7 +35,7 @@ mod tidy {
 
 use tidy::imports::Graph;
 use tidy::tree::{Tree, Violation};
-use tidy::{imports, links, manifests, node, pages, sizes, words};
+use tidy::{imports, links, manifests, node, pages, redis, sizes, words};
 
 /// Fails with one line per violation.
 #[track_caller]
@@ -45,6 +47,11 @@ fn none(violations: &[Violation]) {
 #[test]
 fn imports_go_strictly_downward() {
     none(&imports::not_downward(&Graph::of_workspace()));
+}
+
+#[test]
+fn the_folders_of_the_redis_gateway_import_in_one_direction() {
+    none(&redis::misshapen(&Tree::read().sources));
 }
 
 #[test]
