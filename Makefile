@@ -75,8 +75,9 @@ quick: prepare-lints ## check the uncommitted change, or all since the commit BA
 test: binary ## run the tests that need only what the build needs: those in Rust, with real processes too
 	$(FOR_TESTS) scripts/run-tests --release $(LOCKED) </dev/null
 
-test-slow: prepare ## run the two slowest tests in Rust: the search for all planted bugs, and 5,000 joins
-	$(CARGO_TEST) --no-fail-fast --lib --test movement -- --ignored every_planted_bug join_and_leave_move </dev/null
+test-slow: prepare ## run the slowest tests in Rust: the searches for all planted bugs, and 5,000 joins
+	$(CARGO_TEST) --no-fail-fast --lib --test movement --test drivers -- \
+		--ignored every_planted_bug join_and_leave_move </dev/null
 
 # A suite that fails does not hide the others. .ci/run names in DONE the targets that it makes itself.
 test-all: ## run both, and the end-to-end tests
@@ -94,6 +95,7 @@ test-doors: test-e2e
 test-long: binary model ## run what takes hours: all models, SEEDS of each workload, the catalogue, API and install
 	$(CARGO_TEST) --test movement -- --ignored sixty_clusters </dev/null
 	$(CARGO_TEST) --lib -- --ignored many_clears </dev/null
+	REDIS_SEEDS=1000..3000 $(CARGO_TEST) --test drivers redis:: </dev/null
 	scripts/simulate-workloads "$(BINARY)" $(SEEDS) "$(CARGO_TARGET_DIR)/failure" </dev/null
 	"$(BINARY)" sim --catalogue "$(CARGO_TARGET_DIR)/bug-catalogue.md" --trials 2 --seeds 2000 </dev/null
 	KILLS=200 POWER_FAILURES=20 $(MAKE) --no-print-directory test-e2e ARGS='-k test_crashes'

@@ -23,6 +23,8 @@ pub struct Redis {
     pub redeliver: Vec<String>,
     /// `redis.eventual_deletes`: whether deletes and expiry do without consensus at `local_quorum` and weak levels.
     pub eventual_deletes: bool,
+    /// `redis.flush_needs_admin`: whether a flush takes the right `admin` over its bucket, and not only `write`.
+    pub flush_needs_admin: bool,
 }
 
 /// The door for HTTP, with the console. Section `[http]`.
@@ -57,8 +59,9 @@ impl Redis {
             .or_unset("no lists")
             .unwrap_or_default();
         let eventual_deletes = table.key("eventual_deletes").or(false);
+        let flush_needs_admin = table.key("flush_needs_admin").or(false);
         table.finish();
-        Self { listeners, buckets, redeliver, eventual_deletes }
+        Self { listeners, buckets, redeliver, eventual_deletes, flush_needs_admin }
     }
 }
 

@@ -115,6 +115,7 @@ fn every_line_says_who_decided_it() {
     buckets = ["default", "redis-1", .., "redis-15"]  # default
     # redeliver is not set: no lists         # default
     eventual_deletes = false                 # default
+    flush_needs_admin = false                # default
 
     [http]
     # address is not set: not served         # default

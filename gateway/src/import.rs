@@ -9,8 +9,7 @@ use quorate_protocol::limits::VALUE_BYTES_MAX;
 use quorate_protocol::paxos::state::number;
 
 use crate::redis::resp::{REPLY_BYTES_MAX, Reply, WORD_BYTES};
-
-pub use super::data::streams::{stream_entry, stream_head};
+pub use crate::redis::{stream_entry, stream_head};
 
 const LINE_BYTES_MAX: u64 = 64 << 10;
 const DEPTH_MAX: usize = 8;

@@ -20,6 +20,7 @@ mod failure;
 mod harness;
 mod http;
 mod idempotency;
+pub mod import;
 mod pace;
 pub mod paging;
 mod redis;
@@ -38,7 +39,7 @@ use quorate_server::{Running, ServeError};
 
 pub use harness::{Bug, Harness, Threads};
 pub use http::read_any_request;
-pub use redis::{CallError, Said, call, import, is_collection_command, run_any_commands};
+pub use redis::{CallError, Said, call, is_collection_command, run_any_commands};
 pub use region_links::{RegionLink, region_links};
 
 /// Pause after a connection could not be accepted, as when descriptors have run out.

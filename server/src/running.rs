@@ -165,9 +165,13 @@ impl Running {
         Box::pin(Draft::read(&self.0.server.node, request))
     }
 
-    /// See [`Draft::last_chosen`].
+    /// See [`Draft::last_chosen`]. None on a full disk, whose replicas miss writes and cannot record the conflict.
     pub fn last_chosen(&self, bucket: BucketId, key: Bytes) -> BoxFuture<'_, Option<(Draft, Vec<Sibling>)>> {
-        Box::pin(Draft::last_chosen(&self.0.server.node, bucket, key))
+        let server = &self.0.server;
+        if !server.store.takes_values() {
+            return Box::pin(std::future::ready(None));
+        }
+        Box::pin(Draft::last_chosen(&server.node, bucket, key))
     }
 
     /// See [`Draft::take`].

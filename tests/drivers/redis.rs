@@ -10,6 +10,7 @@
 mod commands;
 mod connection;
 mod faults;
+mod full_disks;
 mod model;
 mod redelivery;
 mod threads;

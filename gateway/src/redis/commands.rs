@@ -13,5 +13,3 @@ mod scripts;
 pub(crate) mod session;
 pub(crate) mod table;
 mod transaction;
-
-pub mod import;

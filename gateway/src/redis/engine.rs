@@ -5,21 +5,23 @@
 
 mod cache;
 mod caller;
-pub(crate) mod cell;
-pub(crate) mod coalescing;
+mod cell;
+mod coalescing;
 mod databases;
-pub(crate) mod locks;
+mod locks;
 pub(crate) mod peers;
-pub(crate) mod queue;
+mod queue;
 mod recent;
 pub(crate) mod scripts;
-pub(crate) mod workspace;
+mod workspace;
 
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicI64;
+use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quorate_client::{BucketProperties, Client, NodeId, Reason, Sibling};
 use quorate_protocol::admission::users::{Principal, Right};
 use quorate_protocol::{BucketName, ProtocolVersion};
@@ -29,11 +31,15 @@ use quorate_server::{Reservation, Running};
 use tokio::time::Instant;
 
 use self::cache::Cache;
-pub(crate) use self::caller::Caller;
-use self::cell::trial::newest;
-pub(crate) use self::cell::{Cell, Edit, Step};
-pub(crate) use self::queue::JobKind;
-pub(crate) use self::workspace::{Name, Workspace};
+pub(crate) use self::caller::{Caller, audited};
+pub(crate) use self::cell::changes::popped;
+pub(crate) use self::cell::trial::{newest, peek, run_remotely};
+pub(crate) use self::cell::{Cell, Edit, Step, trial};
+pub(crate) use self::coalescing::Blind;
+pub(crate) use self::locks::{Lock, Target};
+pub(crate) use self::queue::{CONFLICTS_MIN, JobKind, RETRY_TIMEOUT};
+pub(crate) use self::workspace::commit::{in_bulk, write_back};
+pub(crate) use self::workspace::{ADVICE, KEYS_MAX, Name, Workspace, read_version};
 use super::resp::{Error, integer};
 use crate::cached::Cached;
 use crate::clients::Clients;
@@ -46,6 +52,12 @@ pub(crate) const AT_ONCE_MAX: usize = 32;
 
 /// The gateway remembers at least this many recent cursors, and at most twice as many.
 const CURSORS_KEPT: usize = 4_096;
+
+/// How long a command waits for a transaction that holds its key.
+const HELD_MAX: Duration = Duration::from_secs(60);
+
+/// If `TIME` is further ahead, the clock has stepped back.
+const AHEAD_MICROS_MAX: u64 = 1_000_000;
 
 /// What all Redis connections of a node share.
 pub(crate) struct Gateway {
@@ -77,6 +89,8 @@ pub(crate) struct Gateway {
     pub(crate) started: Instant,
     /// How many connections there have been.
     last_connection: AtomicI64,
+    /// The last answer to `TIME`.
+    last_micros: Mutex<u64>,
 }
 
 impl Gateway {
@@ -104,11 +118,16 @@ impl Gateway {
             partitions: node.layout().partitions(),
             started: Instant::now(),
             last_connection: AtomicI64::new(0),
+            last_micros: Mutex::new(0),
         }
     }
 
+    pub(crate) fn buckets(&self) -> &[BucketName] {
+        &self.node.config().redis.buckets
+    }
+
     pub(crate) fn bucket_name(&self, db: usize) -> &str {
-        self.node.config().redis.buckets[db].as_str()
+        self.buckets()[db].as_str()
     }
 
     /// A property of a bucket. None if there is no such bucket.
@@ -134,8 +153,7 @@ impl Gateway {
         if siblings > 1 && self.property(bucket, |rules| rules.show_newest) == Some(false) {
             return Err(Error::new(
                 Conflict,
-                "the key has several values: QUORATE SIBLINGS shows them, QUORATE PUT with that context \
-                 replaces them",
+                "the key has several values: QUORATE SIBLINGS shows them, QUORATE PUT with that context replaces them",
             ));
         }
         Ok(())
@@ -148,7 +166,7 @@ impl Gateway {
 
     /// An argument that has to be an index of `redis.buckets`.
     pub(crate) fn database(&self, word: &[u8]) -> Result<usize, Error> {
-        let db = usize::try_from(integer(word)?).ok().filter(|db| *db < self.node.config().redis.buckets.len());
+        let db = usize::try_from(integer(word)?).ok().filter(|db| *db < self.buckets().len());
         db.ok_or(Error::invalid("DB index is out of range"))
     }
 
@@ -159,6 +177,35 @@ impl Gateway {
 
     pub(crate) fn has(&self, bug: Bug) -> bool {
         self.harness.bug == Some(bug)
+    }
+
+    /// Microseconds since 1970 that no other call gets: they rise, and each member has its own remainder.
+    pub(crate) fn unique_micros(&self) -> u64 {
+        let (layout, mut last) = (self.node.layout(), self.last_micros.lock());
+        let (members, now) = (layout.members(), self.node.now_ms() * 1_000);
+        let least = if (now..now + AHEAD_MICROS_MAX).contains(&*last) { *last + 1 } else { now };
+        *last = least.next_multiple_of(members.len() as u64) + members.range(..self.node.id()).count() as u64;
+        *last
+    }
+
+    /// Whether a command runs again, because a long transaction holds its key.
+    pub(crate) fn waits_for_holder(&self, error: &Error, since: &mut Option<Instant>) -> bool {
+        let waits = error.is_held() && since.get_or_insert_with(Instant::now).elapsed() < HELD_MAX;
+        waits.then(|| self.node.redis_metrics().retry("held")).is_some()
+    }
+
+    /// Repeats a request as long as that is so.
+    pub(crate) async fn after_holders<T, E: Into<Error>, F: IntoFuture<Output = Result<T, E>>>(
+        &self,
+        request: impl Fn() -> F,
+    ) -> Result<T, Error> {
+        let mut since = None;
+        loop {
+            match request().await.map_err(E::into) {
+                Err(error) if self.waits_for_holder(&error, &mut since) => {}
+                result => return result,
+            }
+        }
     }
 
     /// Waits on the thread of a workspace.

@@ -62,7 +62,7 @@ pub(super) async fn run(cluster: &Cluster, seed: u64, tally: &Tally) -> Result<(
     }
     let until_ms = now_ms() + LOAD_MS;
     let clients = (0..CLIENTS).map(|id| client((id, SmallRng::from_rng(&mut random)), &mix, until_ms, &history, tally));
-    let load = join_all(clients);
+    let load = join(join_all(clients), join_all(NODES.map(|node| observe(node, until_ms, &history, tally))));
     let wakes = join_all(NODES.map(|node| is_woken(node, random.random_range(0..LOAD_MS), tally)));
     let (_, full, woken) = join3(load, faults::inject(cluster, seed, until_ms), wakes).await;
     let last = "MULTI;MGET k1 k2 k3;LRANGE l1 0 -1;LRANGE l2 0 -1;EXEC";
@@ -101,6 +101,15 @@ async fn client((id, mut random): (u64, SmallRng), mix: &[&str], until_ms: u64, 
             connection = Connection::open(NODES[random.random_range(0..3)], tally).await;
         }
         pause(random.random_range(0..100)).await;
+    }
+}
+
+/// No write holds it up, so it also reads at a node that is cut off.
+async fn observe(node: NodeId, until_ms: u64, history: &History, tally: &Tally) {
+    let reads = ["MGET k1 k2 k3", "MULTI;GET k1;EXEC", "MULTI;GET k2;EXEC"];
+    for read in reads.iter().cycle().take_while(|_| now_ms() < until_ms) {
+        record(&mut Connection::open(node, tally).await, read, history).await;
+        pause(400).await;
     }
 }
 

@@ -236,7 +236,7 @@ def test_channels_and_connections_need_rights(shop):
     listener("SUBSCRIBE", "secret")
     for words in "SUBSCRIBE news:1 secret", "PSUBSCRIBE new*", "PUBLISH news:1 x", "BLPOP secret 0":
         assert kim(*words.split()).startswith("-NOPERM"), words
-    assert [kim("MULTI"), kim("PUBLISH", "secret", 1), kim("EXEC")[0][:7]] == ["OK", "QUEUED", "-NOPERM"]
+    assert [kim("MULTI"), kim("PUBLISH", "secret", 1)[:7], kim("EXEC")[:10]] == ["OK", "-NOPERM", "-EXECABORT"]
     assert (kim("PUBSUB", "CHANNELS"), kim("PUBSUB", "NUMSUB", "secret")) == ([], ["secret", 0])
     assert [it["user"] for it in listed(kim)] == ["kim"]
     assert {it["user"] for it in listed(root)} == {"kim", "admin"}

@@ -93,8 +93,8 @@ pub(crate) fn config(gateway: &Gateway, args: &[Bytes]) -> Answer {
     Ok(Reply::Map(settings))
 }
 
-pub(crate) fn time(ms: u64) -> Answer {
-    Ok(Reply::Array(vec![Reply::bulk(ms / 1_000), Reply::bulk(ms % 1_000 * 1_000)]))
+pub(crate) fn time(micros: u64) -> Answer {
+    Ok(Reply::Array(vec![Reply::bulk(micros / 1_000_000), Reply::bulk(micros % 1_000_000)]))
 }
 
 pub(crate) fn command_count(_: &[Bytes]) -> Answer {

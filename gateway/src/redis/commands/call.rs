@@ -12,10 +12,7 @@ use super::data::entry_scan::Scan;
 use super::dispatch::one_key::{Method, OnKeys, counted};
 use super::table::{self, Run};
 use crate::idempotency::IdempotencyKey;
-use crate::redis::engine::cell::trial::{newest, peek, run_remotely};
-use crate::redis::engine::queue::RETRY_TIMEOUT;
-use crate::redis::engine::workspace::commit::write_back;
-use crate::redis::engine::{Cell, Step};
+use crate::redis::engine::{Cell, RETRY_TIMEOUT, Step, newest, peek, run_remotely, write_back};
 use crate::redis::resp::{Answer, Error, Reply};
 
 /// What a command answers. In JSON, bytes that are no text are `{"base64": ..}`.
@@ -46,11 +43,11 @@ pub enum CallError {
 }
 
 impl From<Error> for CallError {
-    fn from(refusal: Error) -> Self {
-        match &refusal {
+    fn from(error: Error) -> Self {
+        match &error {
             Error::Request(failed, _) => Self::Failed(failed.error.clone()),
-            Error::Contended | Error::Inapplicable(Inapplicable::WrongType) => Self::Conflict(refusal.to_string()),
-            _ => Self::Refused(refusal.to_string()),
+            Error::Contended | Error::Inapplicable(Inapplicable::WrongType) => Self::Conflict(error.to_string()),
+            _ => Self::Refused(error.to_string()),
         }
     }
 }

@@ -146,7 +146,7 @@ pub(crate) async fn nodes(session: &mut Session, _: &[Bytes]) -> Answer {
 pub(crate) async fn info(session: &mut Session, _: &[Bytes]) -> Answer {
     let gateway = &session.caller.gateway;
     let count = match masters(session).await {
-        Err(refusal) if refusal == CUT_OFF => gateway.client.nodes().len(),
+        Err(error) if error == CUT_OFF => gateway.client.nodes().len(),
         masters => masters?.len(),
     };
     let (epoch, is_cut_off) = (gateway.client.ring().epoch().0, gateway.is_cut_off());

@@ -4,3 +4,4 @@ pub(crate) mod across;
 mod eventual;
 pub(crate) mod many_keys;
 pub(crate) mod one_key;
+mod rights;

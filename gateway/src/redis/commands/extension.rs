@@ -33,15 +33,13 @@ pub(crate) fn level(session: &mut Session, args: &[Bytes]) -> Answer {
 
 pub(crate) async fn get(session: &mut Session, args: &[Bytes]) -> Answer {
     let options = Options::read(session, &args[1..], OF_READS)?;
-    let bucket = &options.bucket;
-    options.answer(Reply::value(
-        session.caller.gateway.cell(bucket.name(), bucket.get(&args[0]).await?.siblings())?.value()?,
-    ))
+    let read = session.caller.gateway.after_holders(|| options.bucket.get(&args[0])).await?;
+    options.answer(Reply::value(session.caller.gateway.cell(options.bucket.name(), read.siblings())?.value()?))
 }
 
 pub(crate) async fn siblings(session: &mut Session, args: &[Bytes]) -> Answer {
     let options = Options::read(session, &args[1..], OF_READS)?;
-    let read = options.bucket.get(&args[0]).await?;
+    let read = session.caller.gateway.after_holders(|| options.bucket.get(&args[0])).await?;
     options.answer(Reply::Map(vec![
         ("values", Reply::Array(read.values().cloned().map(Reply::Bulk).collect())),
         ("context", Reply::bulk(read.context())),
@@ -51,7 +49,7 @@ pub(crate) async fn siblings(session: &mut Session, args: &[Bytes]) -> Answer {
 
 pub(crate) async fn explain(session: &mut Session, args: &[Bytes]) -> Answer {
     let options = Options::read(session, &args[1..], OF_READS)?;
-    let read = options.bucket.get(&args[0]).await?;
+    let read = session.caller.gateway.after_holders(|| options.bucket.get(&args[0])).await?;
     let receipt = read.receipt();
     options.answer(Reply::Map(vec![
         ("level", Reply::bulk(read.level())),

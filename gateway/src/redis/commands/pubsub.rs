@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use futures::FutureExt;
 
 use super::session::Session;
 use crate::redis::engine::peers::Message;

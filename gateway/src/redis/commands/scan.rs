@@ -23,8 +23,7 @@ use tokio::time::Instant;
 use super::data::strings::type_of;
 use super::session::Session;
 use crate::pace::yield_if_due;
-use crate::redis::engine::cell::trial::{newest, peek};
-use crate::redis::engine::{Caller, Cell, Workspace};
+use crate::redis::engine::{Caller, Cell, Workspace, newest, peek};
 use crate::redis::resp::{Answer, Error, REPLY_BYTES_MAX, Reply, SYNTAX, TOO_LONG, glob, integer, option};
 
 /// Most keys that one call takes from one partition.
@@ -77,15 +76,16 @@ impl<'a> Options<'a> {
 }
 
 pub(crate) async fn scan(session: &mut Session, args: &[Bytes]) -> Answer {
-    session.caller.scan(&Options::read(args)?).await
+    let options = Options::read(args)?;
+    session.caller.gateway.after_holders(|| session.caller.scan(&options)).await
 }
 
 pub(crate) async fn keys(session: &mut Session, args: &[Bytes]) -> Answer {
-    session.caller.matching(&args[0]).await
+    session.caller.gateway.after_holders(|| session.caller.matching(&args[0])).await
 }
 
 pub(crate) async fn dbsize(session: &mut Session, _: &[Bytes]) -> Answer {
-    session.caller.count().await.map(Reply::count)
+    session.caller.gateway.after_holders(|| session.caller.count()).await.map(Reply::count)
 }
 
 pub(crate) fn scan_within(space: &mut Workspace, args: &[Bytes]) -> Answer {

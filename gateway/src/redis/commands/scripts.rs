@@ -16,10 +16,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_lua::Call;
 use tokio::task::spawn_blocking;
+use tokio::time::Instant;
 
 use crate::redis::engine::peers::Message;
 use crate::redis::engine::scripts::{Known, limits, store};
-use crate::redis::engine::{Caller, Gateway, Workspace};
+use crate::redis::engine::{Caller, Gateway, Workspace, audited};
 use crate::redis::resp::{Answer, Error, OK, Reply, SHUTTING_DOWN, integer, option};
 
 const NO_SCRIPT: Error = Error::verbatim("NOSCRIPT No matching script. Please use EVAL.");
@@ -64,13 +65,11 @@ pub(crate) async fn exists(Caller { gateway, .. }: &Caller, args: &[Bytes]) -> A
     Ok(Reply::Array(replies))
 }
 
-/// It takes the right that `FLUSHDB` takes.
-pub(crate) async fn flush(caller @ Caller { gateway, db, .. }: &Caller, args: &[Bytes]) -> Answer {
+pub(crate) async fn flush(caller @ Caller { gateway, .. }: &Caller, args: &[Bytes]) -> Answer {
     if args.len() > 1 || args.iter().any(|mode| !matches!(option(mode).as_str(), "sync" | "async")) {
         return Err(Error::invalid("SCRIPT FLUSH only support SYNC|ASYNC option"));
     }
-    caller.may_write_all(*db, "SCRIPT FLUSH")?;
-    store::clear(gateway).await?;
+    audited(vec![caller.node().auditor("flush the scripts".to_owned())], store::clear(gateway)).await?;
     gateway.ask_all::<()>(&Message::FlushScripts).await?;
     Ok(OK)
 }
@@ -94,10 +93,13 @@ fn run(space: &mut Workspace, known: Arc<Known>, (keys, args): (&[Bytes], &[Byte
         };
         let limits = &limits::Limits::begin(&caller);
         let call = Call { keys, args, seed: rand::random(), monitor: limits.monitor() };
+        let begun = Instant::now();
+        space.time_micros = None;
         let result = sandbox.run(script, call, &mut host::Commands { space, access, limits });
+        caller.gateway.node.redis_metrics().script(begun.elapsed());
         space.db = db;
         match result.map(host::to_client) {
-            Ok(Reply::Error(refusal)) => Err(refusal),
+            Ok(Reply::Error(error)) => Err(error),
             Ok(reply) => Ok(reply),
             Err(stop) => Err(space.abort(limits.explain(stop))),
         }

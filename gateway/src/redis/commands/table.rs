@@ -93,6 +93,15 @@ impl Command {
         self.within.is_some() || matches!(self.run, Run::Keys(_) | Run::Across(_) | Run::Plain(_))
     }
 
+    pub(crate) fn writes(&self) -> bool {
+        match self.run {
+            _ if matches!(self.name, "flushall" | "flushdb" | "publish" | "spublish") => true,
+            Run::Keys(on_keys) => on_keys.method.writes(),
+            Run::Across(across) => across.writes,
+            _ => false,
+        }
+    }
+
     pub(crate) fn is_script(&self) -> bool {
         self.name.starts_with("eval")
     }

@@ -10,11 +10,11 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_client::Token;
+use quorate_protocol::admission::users::Right;
 
 use super::session::Session;
 use super::table::Command;
-use crate::redis::engine::workspace::{ADVICE, KEYS_MAX};
-use crate::redis::engine::{JobKind, Name, Workspace};
+use crate::redis::engine::{ADVICE, Caller, JobKind, KEYS_MAX, Name, Workspace};
 use crate::redis::resp::{Answer, COMMAND_BYTES_MAX, Error, OK, REPLY_BYTES_MAX, Reply, TOO_LONG, WORD_BYTES};
 
 /// Most commands of a transaction.
@@ -30,6 +30,8 @@ pub(crate) struct Transaction {
     queued: Option<Queued>,
     /// The memory of both.
     pub(crate) bytes: usize,
+    /// The database of its last `SELECT`.
+    pub(crate) selected: Option<usize>,
     is_spoiled: bool,
 }
 
@@ -47,15 +49,18 @@ impl Transaction {
         self.is_spoiled |= self.is_open();
     }
 
-    pub(crate) fn queue(&mut self, db: usize, command: &'static Command, args: Vec<Bytes>) -> Answer {
+    pub(crate) fn queue(&mut self, caller: &Caller, command: &'static Command, args: Vec<Bytes>) -> Answer {
         if !command.runs_within() {
             return Err(Error::invalid("Command not allowed inside a transaction"));
         }
-        command.keys(&args).into_iter().try_for_each(|key| self.name(db, key).map(drop))?;
+        command.keys(&args).into_iter().try_for_each(|key| self.name(caller.db, key).map(drop))?;
         let bytes = self.bytes + args.iter().map(|word| word.len() + WORD_BYTES).sum::<usize>();
         let queued = self.queued.get_or_insert_default();
         if queued.len() == COMMANDS_MAX || bytes > COMMAND_BYTES_MAX {
             return Err(format!("a transaction has at most {COMMANDS_MAX} commands and 16 MiB; {ADVICE}").into());
+        }
+        if command.name == "select" {
+            self.selected = caller.gateway.database(&args[0]).ok().or(self.selected);
         }
         queued.push((command, args));
         self.bytes = bytes;
@@ -91,7 +96,11 @@ pub(crate) async fn watch(session: &mut Session, keys: &[Bytes]) -> Answer {
     for key in keys {
         let version = watched.name(session.db, key)?;
         if version.is_none() {
-            *version = Some(session.caller.bucket.token(key).await?);
+            let caller @ Caller { gateway, bucket, db, .. } = &*session.caller;
+            // Only a pinned token shows that an absent key was written and removed again.
+            let pins = caller.may(Right::Write, *db, key).is_ok();
+            let read = || async { if pins { bucket.pin(key).await } else { bucket.token(key).await } };
+            *version = Some(gateway.after_holders(read).await?);
         }
     }
     *transaction = Transaction { is_spoiled: was_spoiled, ..watched };
@@ -124,7 +133,7 @@ pub(crate) async fn exec(session: &mut Session, args: &[Bytes]) -> Answer {
         ));
     }
     let queued = session.transaction.queued.take().ok_or(Error::invalid("EXEC without MULTI"))?;
-    let Transaction { keys, is_spoiled, .. } = end(session);
+    let Transaction { keys, is_spoiled, selected, .. } = end(session);
     if is_spoiled {
         return Err(Error::verbatim("EXECABORT Transaction discarded because of previous errors."));
     }
@@ -134,8 +143,6 @@ pub(crate) async fn exec(session: &mut Session, args: &[Bytes]) -> Answer {
         names.entry(name).or_insert(reads);
     }
     let kind = if queued.iter().any(|(command, _)| command.is_script()) { JobKind::Script } else { JobKind::Commands };
-    let mut selects = queued.iter().rev().filter(|(command, _)| command.name == "select");
-    let selected = selects.find_map(|(_, args)| session.caller.gateway.database(&args[0]).ok());
     let reply =
         session.caller.transact(kind, Vec::from_iter(names), move |space| apply(space, &watched, &queued)).await?;
     if let Some(db) = selected.filter(|_| reply != Reply::NilArray) {

@@ -3,13 +3,16 @@
 use std::borrow::Cow;
 use std::sync::{Arc, Weak};
 
+use futures::future::join_all;
 use parking_lot::Mutex;
-use quorate_client::{Bucket, Client, Level, ScopedLevel};
+use quorate_client::{Bucket, Client, Level, Reason, ScopedLevel};
 use quorate_protocol::ProtocolVersion;
-use quorate_protocol::admission::users::Principal;
-use quorate_server::ConnectionSlot;
+use quorate_protocol::admission::users::{Principal, Right};
+use quorate_server::{Auditor, ConnectionSlot, Running};
 
 use super::Gateway;
+use crate::failure::Kind::{Denied, NotLoggedIn};
+use crate::redis::resp::Error;
 
 /// A connection's current bucket, level and login.
 pub(crate) struct Caller {
@@ -46,6 +49,25 @@ impl Caller {
         Self::new(&self.gateway, client, (&self.principal, db), Some(Level::Quorum.into()), Arc::clone(&self.slot))
     }
 
+    /// Whether it has a right over the keys with a prefix.
+    pub(crate) fn may(&self, right: Right, db: usize, prefix: &[u8]) -> Result<(), Reason> {
+        self.gateway.allows(&self.principal, (right, Some(&self.gateway.buckets()[db]), prefix))
+    }
+
+    /// The same for a command, which is denied otherwise.
+    pub(crate) fn require(&self, right: Right, db: usize, prefix: &[u8]) -> Result<(), Error> {
+        self.may(right, db, prefix).map_err(|reason| {
+            self.node().note_denial(&reason);
+            let kind = if reason == Reason::NotLoggedIn { NotLoggedIn } else { Denied };
+            Error::Gateway(kind, format!("{reason}; not applied").into())
+        })
+    }
+
+    /// The node, whose logs name this caller.
+    pub(crate) fn node(&self) -> Running {
+        self.gateway.node.on_behalf_of(self.principal.clone(), self.slot.caller())
+    }
+
     fn base_level(&self) -> Option<Level> {
         self.level.map(ScopedLevel::base).or_else(|| self.gateway.property(self.bucket.name(), |it| it.level))
     }
@@ -75,4 +97,13 @@ impl Caller {
             && self.base_level() == Some(Level::Quorum);
         if is_raised { Cow::Owned(self.bucket.clone().level(Level::Linearizable)) } else { Cow::Borrowed(&self.bucket) }
     }
+}
+
+/// Writes acts to the audit log before the work begins, and again with its outcome.
+pub(crate) async fn audited<T>(acts: Vec<Auditor>, work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    join_all(acts.iter().map(|log| log("begun"))).await;
+    let result = work.await;
+    let outcome = result.as_ref().map_or_else(|it| if it.is_unknown() { "unknown" } else { "not applied" }, |_| "done");
+    join_all(acts.iter().map(|log| log(outcome))).await;
+    result
 }

@@ -7,12 +7,13 @@ use quorate_protocol::BucketName;
 use quorate_protocol::admission::users::Right;
 use quorate_protocol::membership::layout::{BucketSpec, Layout, LayoutChange};
 use quorate_rpc::kv::NotChanged;
+use quorate_server::Running;
 use tokio::time::{Instant, sleep};
 
 use super::Gateway;
 use super::caller::Caller;
 use super::workspace::Workspace;
-use crate::failure::Kind::{Denied, Unavailable};
+use crate::failure::Kind::Unavailable;
 use crate::redis::resp::Error;
 
 /// A change competes with those of other nodes, and with the steps of a move.
@@ -23,8 +24,8 @@ impl Caller {
     /// The database of this number. If its bucket is `redis-` with the number, a user who may write there creates it.
     pub(crate) async fn open(&self, number: &[u8]) -> Result<usize, Error> {
         let db = self.gateway.database(number)?;
-        let name = &self.gateway.node.config().redis.buckets[db];
-        if name.as_str() == format!("redis-{db}") && self.may_write_all(db, "SELECT").is_ok() {
+        let name = &self.gateway.buckets()[db];
+        if name.as_str() == format!("redis-{db}") && self.may(Right::Write, db, b"").is_ok() {
             let like_first = |first: BucketSpec| BucketSpec {
                 properties: BucketProperties { id: name.id(), name: name.clone(), ..first.properties },
                 ..first
@@ -32,15 +33,6 @@ impl Caller {
             self.gateway.create_bucket(name, like_first).await?;
         }
         Ok(db)
-    }
-
-    /// Checks the right to do `what` to a whole database.
-    pub(crate) fn may_write_all(&self, db: usize, what: &str) -> Result<(), Error> {
-        let bucket = &self.gateway.node.config().redis.buckets[db];
-        let allowed = self.gateway.allows(&self.principal, (Right::Write, Some(bucket), b""));
-        allowed.map_err(|_denied| {
-            Error::Gateway(Denied, format!("{what} needs the right to write all keys of the bucket {bucket}").into())
-        })
     }
 }
 
@@ -55,6 +47,11 @@ impl Workspace {
 }
 
 impl Gateway {
+    /// Those whose buckets exist.
+    pub(crate) fn databases(&self) -> Vec<usize> {
+        (0..self.buckets().len()).filter(|db| self.property(self.bucket_name(*db), |_| ()).is_some()).collect()
+    }
+
     /// Creates a bucket unless it exists. Its `settings` are made of those of database 0.
     pub(crate) async fn create_bucket(
         &self,
@@ -66,7 +63,7 @@ impl Gateway {
             let first = || spec(self.bucket_name(0)).or_else(|| spec(BucketName::DEFAULT)).expect("that always exists");
             spec(name.as_str()).is_none().then(|| settings(first()).change(layout, true))
         };
-        self.change_layout(creation).await.map_err(|why| match why {
+        self.change_layout(&self.node, creation).await.map_err(|why| match why {
             NotChanged::Refused(why) => format!("the bucket {name} cannot be created: {why}").into(),
             _ => Error::Gateway(
                 Unavailable,
@@ -75,9 +72,10 @@ impl Gateway {
         })
     }
 
-    /// Makes a change with the rights of the node, as long as one is `wanted`.
+    /// Makes a change as long as one is `wanted`. The audit log names whom `node` serves.
     pub(crate) async fn change_layout(
         &self,
+        node: &Running,
         wanted: impl Fn(&Layout) -> Option<LayoutChange>,
     ) -> Result<(), NotChanged> {
         let (begun, wanted) = (Instant::now(), || wanted(&self.node.layout()));
@@ -87,7 +85,7 @@ impl Gateway {
             if begun.elapsed() > CHANGE_TIMEOUT {
                 return Err(NotChanged::Disagreed { why: "no majority has answered in time".to_owned() });
             }
-            match self.node.change_layout(change).await {
+            match node.change_layout(change).await {
                 Ok(_) => break,
                 Err(refused @ NotChanged::Refused(_)) if wanted().is_some() => return Err(refused),
                 Err(_) => sleep(CHANGE_PAUSE.mul_f64(rand::random())).await,

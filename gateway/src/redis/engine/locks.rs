@@ -7,24 +7,29 @@
 //! - *Upon a conflict, or a lock on one of its keys*: a transaction draws a ticket above all that its gateway knows,
 //!   and tells all gateways its keys. It runs when no lower ticket has any of them.
 //! - *Upon any other write of a locked key*: wait for the tickets that are known then.
-//! - A transaction that lists keys, or has thousands, locks their [`whole`] bucket.
+//! - A transaction that lists keys locks their prefix. Nobody locks a key that it may not read.
 //! - A lock ends unless its gateway renews it. Nobody waits longer than [`WAIT_MAX`], or [`LONG_WAIT_MAX`] for a lock
 //!   on many keys.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use quorate_client::NodeId;
+use quorate_protocol::admission::users::Right;
 use quorate_rpc::kv::Local;
+use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::Gateway;
+use super::caller::Caller;
 use super::peers::Message;
+use super::workspace::Name;
 
 const LEASE: Duration = Duration::from_millis(900);
 const WAIT_MAX: Duration = Duration::from_secs(2);
@@ -33,6 +38,7 @@ const LONG_WAIT_MAX: Duration = Duration::from_secs(30);
 /// A lock on more keys than the first number may take long. One on more than the second locks their buckets.
 const FEW_KEYS: usize = 256;
 const KEYS_MAX: usize = 16_384;
+const PREFIXES_MAX: usize = 64;
 
 /// The bits of a hash that stand for the key. The others stand for its bucket.
 const KEY_BITS: u64 = u64::MAX >> 24;
@@ -49,7 +55,8 @@ pub(crate) struct Locks {
 
 struct Known {
     keys: HashSet<u64>,
-    /// The [`whole`] bucket of each.
+    prefixes: Vec<Target>,
+    /// The buckets of both.
     buckets: HashSet<u64>,
     until: Instant,
     /// Waiters see it dropped.
@@ -60,22 +67,58 @@ struct Known {
 pub(crate) struct Lock {
     gateway: Arc<Gateway>,
     ticket: Ticket,
-    keys: watch::Sender<Vec<u64>>,
+    /// What all gateways are told.
+    message: watch::Sender<Bytes>,
 }
 
-/// The same on every node.
-pub(crate) fn hash(bucket: &str, key: &[u8]) -> u64 {
-    whole(bucket) | (digest(key) & KEY_BITS).max(2)
+/// What is locked. The key bits of its hash are 0 for a prefix, and 1 for the reads of a bucket.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Target {
+    hash: u64,
+    name: Bytes,
 }
 
-/// Stands for all keys of a bucket.
-pub(crate) fn whole(bucket: &str) -> u64 {
-    digest(bucket.as_bytes()) & !KEY_BITS
+impl Target {
+    pub(crate) fn key(bucket: &str, key: &Bytes) -> Self {
+        Self::new(bucket, (digest(key) & KEY_BITS).max(2), key)
+    }
+
+    pub(crate) fn prefix(bucket: &str, prefix: &Bytes) -> Self {
+        Self::new(bucket, 0, prefix)
+    }
+
+    pub(crate) fn reads(bucket: &str) -> Self {
+        Self::new(bucket, 1, &Bytes::new())
+    }
+
+    fn new(bucket: &str, key_bits: u64, name: &Bytes) -> Self {
+        Self { hash: digest(bucket.as_bytes()) & !KEY_BITS | key_bits, name: name.clone() }
+    }
 }
 
-/// Holds back the reads of a bucket, beside a lock on the [`whole`].
-pub(crate) fn reads(bucket: &str) -> u64 {
-    whole(bucket) | 1
+impl Caller {
+    /// What it locks for these keys and prefixes. If they are too many, it locks their buckets where it may.
+    pub(crate) fn lock_targets<'a>(
+        &self,
+        keys: impl Iterator<Item = (usize, &'a Bytes)>,
+        prefixes: &BTreeSet<Name>,
+    ) -> Vec<Target> {
+        let (may_read, bucket) = (|db, key| self.may(Right::Read, db, key).is_ok(), |db| self.gateway.bucket_name(db));
+        let keys = Vec::from_iter(keys.filter(|(db, key)| may_read(*db, key)));
+        let mut whole = BTreeSet::from_iter(keys.iter().map(|(db, _)| *db).chain(prefixes.iter().map(|(db, _)| *db)));
+        whole.retain(|db| (keys.len() > KEYS_MAX || prefixes.len() > PREFIXES_MAX) && may_read(*db, b""));
+        let keys = keys.into_iter().filter(|(db, _)| !whole.contains(db)).map(|(db, key)| Target::key(bucket(db), key));
+        let prefixes = prefixes.iter().take(PREFIXES_MAX).cloned().chain(whole.iter().map(|db| (*db, Bytes::new())));
+        keys.chain(prefixes.map(|(db, prefix)| Target::prefix(bucket(db), &prefix))).collect()
+    }
+}
+
+impl Gateway {
+    /// Waits for the locks before a ticket, or else for all that there are now.
+    pub(crate) async fn wait_for_locks(&self, ticket: Option<Ticket>, targets: &[Target]) {
+        let waited = self.locks.wait(ticket.unwrap_or_else(|| self.locks.next()), targets).await;
+        waited.inspect(|took| self.node.redis_metrics().lock_wait(*took));
+    }
 }
 
 fn digest(bytes: &[u8]) -> u64 {
@@ -83,31 +126,31 @@ fn digest(bytes: &[u8]) -> u64 {
 }
 
 impl Known {
-    fn covers(&self, key: u64) -> bool {
-        match key & KEY_BITS {
-            0 => self.buckets.contains(&key),
-            1 => self.keys.contains(&key),
-            _ => self.keys.contains(&key) || self.keys.contains(&(key & !KEY_BITS)),
+    /// Of keys it knows only hashes. So a prefix does not wait for them, which costs it at most a retry.
+    fn covers(&self, Target { hash, name }: &Target) -> bool {
+        let bucket = hash & !KEY_BITS;
+        let mut prefixes = self.prefixes.iter().filter(|it| it.hash == bucket).map(|it| &it.name);
+        match hash & KEY_BITS {
+            0 if name.is_empty() => self.buckets.contains(&bucket),
+            0 => self.keys.contains(&bucket) || prefixes.any(|it| name.starts_with(it) || it.starts_with(name)),
+            1 => self.keys.contains(hash),
+            _ => self.keys.contains(hash) || self.keys.contains(&bucket) || prefixes.any(|it| name.starts_with(it)),
         }
     }
 
     fn wait_max(&self) -> Duration {
-        if self.keys.len() > FEW_KEYS || !self.buckets.is_disjoint(&self.keys) { LONG_WAIT_MAX } else { WAIT_MAX }
+        let has_range = !self.prefixes.is_empty() || !self.buckets.is_disjoint(&self.keys);
+        if has_range || self.keys.len() > FEW_KEYS { LONG_WAIT_MAX } else { WAIT_MAX }
     }
 }
 
 impl Locks {
-    pub(crate) fn note(&self, ticket: Ticket, keys: Vec<u64>) {
+    pub(crate) fn note(&self, ticket: Ticket, keys: Vec<u64>, prefixes: Vec<Target>) {
         let (mut known, until) = (self.known.lock(), Instant::now() + LEASE);
-        let lock = known.entry(ticket).or_insert_with(|| Known {
-            keys: HashSet::new(),
-            buckets: HashSet::new(),
-            until,
-            ended: watch::Sender::new(()),
-        });
-        lock.buckets.extend(keys.iter().map(|key| key & !KEY_BITS));
-        lock.keys.extend(keys);
-        lock.until = until;
+        let (mut all, ended) = known.remove(&ticket).map(|lock| (lock.keys, lock.ended)).unwrap_or_default();
+        all.extend(keys);
+        let buckets = all.iter().map(|key| key & !KEY_BITS).chain(prefixes.iter().map(|it| it.hash)).collect();
+        known.insert(ticket, Known { keys: all, prefixes, buckets, until, ended });
         self.has_any.store(true, Ordering::Relaxed);
     }
 
@@ -120,62 +163,62 @@ impl Locks {
         self.has_any.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn has(&self, keys: &[u64]) -> bool {
+    pub(crate) fn has(&self, keys: &[Target]) -> bool {
         self.last_before(self.next(), keys, Instant::now()).is_some()
-    }
-
-    /// Waits for the locks that there are on a key now.
-    pub(crate) async fn pass(&self, key: u64) {
-        self.wait(self.next(), &[key]).await;
     }
 
     fn next(&self) -> Ticket {
         (self.known.lock().last_key_value().map_or(0, |((last, _), _)| last.saturating_add(1)), 0)
     }
 
-    /// The last lock for which one still waits who has `begun` then, and when to look again.
-    fn last_before(&self, ticket: Ticket, keys: &[u64], begun: Instant) -> Option<(Instant, watch::Receiver<()>)> {
+    /// The newest lock before `ticket` that blocks `keys`, and when the wait for it times out.
+    fn last_before(&self, ticket: Ticket, keys: &[Target], begun: Instant) -> Option<(Instant, watch::Receiver<()>)> {
         let (mut known, now) = (self.known.lock(), Instant::now());
         known.retain(|_, lock| now < lock.until);
         self.has_any.store(!known.is_empty(), Ordering::Relaxed);
         let (_, lock) = known
             .range(..ticket)
-            .rfind(|(_, lock)| now < begun + lock.wait_max() && keys.iter().any(|key| lock.covers(*key)))?;
+            .rfind(|(_, lock)| now < begun + lock.wait_max() && keys.iter().any(|key| lock.covers(key)))?;
         Some((lock.until.min(begun + lock.wait_max()), lock.ended.subscribe()))
     }
 
-    async fn wait(&self, ticket: Ticket, keys: &[u64]) {
-        let begun = Instant::now();
+    /// Returns how long it has waited, if at all.
+    async fn wait(&self, ticket: Ticket, keys: &[Target]) -> Option<Duration> {
+        let (begun, mut waited) = (Instant::now(), None);
         while let Some((until, mut ended)) = self.last_before(ticket, keys, begun) {
             let _looks_again = timeout_at(until, ended.changed()).await;
+            waited = Some(begun.elapsed());
         }
+        waited
     }
 }
 
 impl Lock {
     /// Draws a ticket.
     pub(crate) fn new(gateway: &Arc<Gateway>) -> Self {
-        let (ticket, keys) = ((gateway.locks.next().0, rand::random()), watch::Sender::new(Vec::new()));
+        let (ticket, message) = ((gateway.locks.next().0, rand::random()), watch::Sender::default());
         for node in gateway.node.gateway_peers().into_iter().chain([gateway.node.id()]) {
-            tokio::spawn(renew(Arc::clone(gateway), node, ticket, keys.subscribe()));
+            tokio::spawn(renew(Arc::clone(gateway), node, ticket, message.subscribe()));
         }
-        Self { gateway: Arc::clone(gateway), ticket, keys }
+        Self { gateway: Arc::clone(gateway), ticket, message }
     }
 
-    /// Waits for its turn at these keys.
-    pub(crate) async fn take(&self, keys: &[u64]) {
-        let (Self { gateway, ticket, .. }, mut keys) = (self, keys.to_vec());
-        if keys.len() > KEYS_MAX {
-            keys = Vec::from_iter(keys.iter().map(|key| key & !KEY_BITS).collect::<HashSet<_>>());
-        }
-        gateway.locks.note(*ticket, keys.clone());
-        self.keys.send_replace(keys.clone());
-        if keys.iter().any(|key| key & KEY_BITS == 0) {
+    /// Waits for its turn at these targets.
+    pub(crate) async fn take(&self, targets: &[Target]) {
+        let Self { ref gateway, ticket, .. } = *self;
+        let needs_name = |it: &&Target| it.hash & KEY_BITS == 0 && !it.name.is_empty();
+        let keys = targets.iter().filter(|it| !needs_name(it)).map(|it| it.hash).collect();
+        let message = match Vec::from_iter(targets.iter().filter(needs_name).cloned()) {
+            prefixes if prefixes.is_empty() => Message::Lock(ticket, keys).encoded(),
+            prefixes => Message::LockPrefixes(ticket, keys, prefixes).encoded(),
+        };
+        gateway.tell(gateway.node.id(), message.clone()).await;
+        self.message.send_replace(message.clone());
+        if targets.iter().any(|it| it.hash & KEY_BITS == 0) {
             // Any write would conflict, so it pays to wait until all gateways know.
-            let message = Message::Lock(*ticket, keys.clone());
-            join_all(gateway.node.gateway_peers().into_iter().map(|peer| gateway.ask(peer, &message))).await;
+            join_all(gateway.node.gateway_peers().into_iter().map(|peer| gateway.tell(peer, message.clone()))).await;
         }
-        gateway.locks.wait(*ticket, &keys).await;
+        gateway.wait_for_locks(Some(ticket), targets).await;
     }
 }
 
@@ -186,21 +229,12 @@ impl Drop for Lock {
 }
 
 /// Keeps one gateway informed. One message at a time, so that the last one unlocks.
-async fn renew(gateway: Arc<Gateway>, node: NodeId, ticket: Ticket, mut keys: watch::Receiver<Vec<u64>>) {
-    let is_here = node == gateway.node.id();
-    while !matches!(timeout(LEASE / 3, keys.changed()).await, Ok(Err(_))) {
-        let keys = keys.borrow_and_update().clone();
-        if is_here {
-            gateway.locks.note(ticket, keys);
-        } else {
-            gateway.ask(node, &Message::Lock(ticket, keys)).await;
-        }
+async fn renew(gateway: Arc<Gateway>, node: NodeId, ticket: Ticket, mut message: watch::Receiver<Bytes>) {
+    while !matches!(timeout(LEASE / 3, message.changed()).await, Ok(Err(_))) {
+        let message = message.borrow_and_update().clone();
+        gateway.tell(node, message).await;
     }
-    if is_here {
-        gateway.locks.forget(ticket);
-    } else {
-        gateway.ask(node, &Message::Unlock(ticket)).await;
-    }
+    gateway.tell(node, Message::Unlock(ticket).encoded()).await;
 }
 
 #[cfg(test)]
@@ -212,26 +246,25 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_lock_on_a_bucket_meets_those_on_its_keys_and_no_reads() {
+    async fn a_lock_on_a_prefix_meets_only_its_keys_and_no_reads() {
+        let [key, prefix] = [Target::key, Target::prefix].map(|of| move |db, name: &'static str| of(db, &name.into()));
         let locks = Locks::default();
-        locks.note((1, 1), vec![whole("a"), hash("b", b"k")]);
-        assert!(locks.has(&[hash("a", b"other")]) && locks.has(&[whole("b")]));
-        assert!(!locks.has(&[hash("b", b"other"), whole("c"), reads("a")]));
+        locks.note((1, 1), vec![prefix("a", "").hash, key("b", "k").hash], vec![prefix("c", "p:")]);
+        let met = [key("a", "k"), prefix("b", ""), key("c", "p:1"), prefix("c", "p"), prefix("c", "p:1")];
+        assert!(met.into_iter().all(|it| locks.has(&[it])));
+        assert!(!locks.has(&[key("b", "p:1"), key("c", "p"), prefix("c", "q"), prefix("d", ""), Target::reads("a")]));
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_write_waits_for_earlier_tickets_only_and_no_longer_than_their_lease() {
-        let locks = Locks::default();
-        locks.note((4, 9), vec![1, 2]);
-        assert!(locks.has(&[2, 3]) && !locks.has(&[3]));
-        let mut write = pin!(locks.pass(1));
+        let (locks, key) = (Locks::default(), [Target::key("a", &"k".into())]);
+        locks.note((4, 9), vec![key[0].hash], Vec::new());
+        let mut write = pin!(locks.wait(locks.next(), &key));
         assert!(poll!(&mut write).is_pending());
-        locks.note((5, 7), vec![1]);
+        locks.note((5, 7), vec![key[0].hash], Vec::new());
         locks.forget((4, 9));
         assert!(poll!(&mut write).is_ready());
-
-        let began = Instant::now();
-        locks.pass(1).await;
-        assert!((LEASE..WAIT_MAX).contains(&began.elapsed()) && !locks.may_have_any());
+        assert!(locks.wait(locks.next(), &key).await.is_some_and(|it| (LEASE..WAIT_MAX).contains(&it)));
+        assert!(!locks.may_have_any());
     }
 }

@@ -24,7 +24,7 @@ use self::broadcast::Batch;
 use self::channels::Kind;
 use self::connections::Filter;
 use super::Gateway;
-use super::locks::Ticket;
+use super::locks::{Target, Ticket};
 use crate::redis::resp::{Error, REPLY_BYTES_MAX, TOO_LONG};
 
 /// How long a gateway waits for an answer.
@@ -46,6 +46,8 @@ pub(crate) enum Message {
     Connections(Principal, Filter),
     /// Empties the cache of scripts.
     FlushScripts,
+    /// The same as `Lock`, with prefixes. Earlier releases ignore it.
+    LockPrefixes(Ticket, Vec<u64>, Vec<Target>),
 }
 
 impl Message {
@@ -64,7 +66,8 @@ fn encode(value: &impl Serialize) -> Bytes {
 impl GatewayInbox for Gateway {
     fn receive(&self, from: NodeId, message: &[u8]) -> Bytes {
         match postcard::from_bytes(message) {
-            Ok(Message::Lock(ticket, keys)) => self.locks.note(ticket, keys),
+            Ok(Message::Lock(ticket, keys)) => self.locks.note(ticket, keys, Vec::new()),
+            Ok(Message::LockPrefixes(ticket, keys, prefixes)) => self.locks.note(ticket, keys, prefixes),
             Ok(Message::Unlock(ticket)) => self.locks.forget(ticket),
             Ok(Message::Publish(batch)) => return encode(&batch.deliver(self, from)),
             Ok(Message::Channels(asker, kind, pattern)) => {
@@ -82,9 +85,12 @@ impl GatewayInbox for Gateway {
 }
 
 impl Gateway {
-    /// Returns the peer's answer, if one comes.
-    pub(crate) async fn ask(&self, peer: NodeId, message: &Message) -> Option<Bytes> {
-        self.node.ask_gateway(peer, message.encoded(), TIMEOUT).await
+    /// Sends a message to any gateway, also this one, and waits briefly for it to arrive.
+    pub(crate) async fn tell(&self, node: NodeId, message: Bytes) {
+        match node == self.node.id() {
+            true => _ = self.receive(node, &message),
+            false => _ = self.node.ask_gateway(node, message, TIMEOUT).await,
+        }
     }
 
     /// The lists that the gateways answer, that of this one first. A peer that does not answer has an empty one.

@@ -11,6 +11,7 @@
 //!   Run again.
 //! - *Upon a conflict*: nothing was applied. Take an [advisory lock](super::locks) on the group's keys, and run again.
 //! - *Upon a refusal*: halve the group. So only a transaction that is refused by itself gets the error.
+//! - *Upon a key that a long transaction holds*: nothing was applied. Run again.
 //! - *Upon any other failure*: the whole group fails. It is not run again, because the outcome may be unknown.
 //! - *After a commit*: wait briefly for its clients. Otherwise they fall into two groups, which take turns.
 //! - A transaction whose caller has left before the commit is not applied.
@@ -21,11 +22,12 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_client::ClientId;
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, sleep};
 
-use super::caller::Caller;
-use super::locks::{self, Lock};
+use super::caller::{Caller, audited};
+use super::locks::Lock;
 use super::workspace::{KEYS_MAX, Name, Workspace};
 use crate::Bug;
 use crate::redis::resp::{Answer, Error, Reply, SHUTTING_DOWN};
@@ -63,6 +65,7 @@ pub(crate) enum JobKind {
 
 /// A transaction, as a function. It may be called several times.
 struct Job {
+    caller: Arc<Caller>,
     kind: JobKind,
     run: Box<dyn Fn(&mut Workspace) -> Answer + Send + Sync>,
     /// The keys that it declares, each with whether it may read it.
@@ -87,8 +90,8 @@ type Route = (ClientId, usize, bool, Name);
 #[derive(Default)]
 struct State {
     routes: HashMap<Route, u64>,
-    /// The new transactions of each queue, and the routes to it. One task works on each queue.
-    queues: HashMap<u64, (Vec<Queued>, Vec<Route>)>,
+    /// Each queue, and the routes to it. One task works on each.
+    queues: HashMap<u64, (UnboundedSender<Queued>, Vec<Route>)>,
     last: u64,
 }
 
@@ -113,34 +116,35 @@ impl Caller {
         let routed = || own.iter().find_map(|route| routes.get(route)).copied().map(Arc::new);
         let queue = pipeline.as_deref().and_then(Weak::upgrade).or_else(routed).unwrap_or_else(|| {
             *last += 1;
-            tokio::spawn(self.gateway.pace.clone().run(Box::pin(work(Arc::clone(self), *last, is_update))));
+            let (sender, new) = unbounded_channel();
+            queues.insert(*last, (sender, Vec::new()));
+            tokio::spawn(self.gateway.pace.clone().run(Box::pin(work(Arc::clone(self), *last, new, is_update))));
             Arc::new(*last)
         });
         pipeline.iter_mut().for_each(|it| **it = Arc::downgrade(&queue));
         own.retain(|route| !routes.contains_key(route) && routes.insert(route.clone(), *queue).is_none());
-        let (new, its_routes) = queues.entry(*queue).or_default();
+        let (new, its_routes) = queues.get_mut(&queue).expect("a queue ends with its last transaction");
         its_routes.extend(own);
-        let job = Arc::new(Job { kind, run: Box::new(run), names });
-        new.push(Queued { _queue: queue, job, answer });
+        let job = Arc::new(Job { caller: Arc::clone(self), kind, run: Box::new(run), names });
+        let _node_may_have_stopped = new.send(Queued { _queue: queue, job, answer });
         async { answered.await.unwrap_or(Err(SHUTTING_DOWN)) }
     }
 }
 
-impl Queues {
-    /// Waits for as many further transactions as were just answered, unless the queue has a single client.
-    async fn gather(&self, id: u64, answered: usize, at_most: Duration) {
-        let arrived = || self.state.lock().queues[&id].0.len();
-        let (expected, begun) = (arrived() + answered, Instant::now());
-        while expected > 1 && arrived() < expected && begun.elapsed() < at_most {
-            sleep(GATHER_MAX / 100).await;
-        }
+/// Waits for as many further transactions as were just answered, unless the queue has a single client.
+async fn gather(new: &UnboundedReceiver<Queued>, answered: usize, at_most: Duration) {
+    let (expected, begun) = (new.len() + answered, Instant::now());
+    while expected > 1 && new.len() < expected && begun.elapsed() < at_most {
+        sleep(GATHER_MAX / 100).await;
     }
+}
 
+impl Queues {
     /// Adds the new transactions of a queue, and drops the routes that none needs. False if the queue has ended.
-    fn refill(&self, id: u64, waiting: &mut Vec<Queued>) -> bool {
+    fn refill(&self, id: u64, new: &mut UnboundedReceiver<Queued>, waiting: &mut Vec<Queued>) -> bool {
         let State { routes, queues, .. } = &mut *self.state.lock();
-        let (new, its_routes) = queues.get_mut(&id).expect("only its task removes a queue");
-        waiting.append(new);
+        let (_, its_routes) = queues.get_mut(&id).expect("only its task removes a queue");
+        waiting.extend(std::iter::from_fn(|| new.try_recv().ok()));
         waiting.retain(|it| !it.answer.is_closed());
         let needed: BTreeSet<_> = waiting.iter().flat_map(|it| &it.job.names).map(|(name, _)| name).collect();
         its_routes.extract_if(.., |(.., name)| !needed.contains(&*name)).for_each(|route| _ = routes.remove(&route));
@@ -161,23 +165,29 @@ struct Attempts {
     /// The keys of the last run, and whether it has written.
     used: Vec<Name>,
     has_written: bool,
-    /// The buckets in which any run has listed keys.
-    listed: BTreeSet<usize>,
+    /// The prefixes that any run has listed.
+    listed: BTreeSet<Name>,
+    held_since: Option<Instant>,
 }
 
 /// Works until the queue is empty.
-async fn work(caller: Arc<Caller>, id: u64, is_update: bool) {
+async fn work(caller: Arc<Caller>, id: u64, mut new: UnboundedReceiver<Queued>, is_update: bool) {
     let (mut waiting, mut size, mut attempts) = (Vec::new(), GROUP_MAX, Attempts::default());
-    while caller.gateway.queues.refill(id, &mut waiting) {
-        if attempts.take_turn(&caller, group(&waiting, size)).await && !caller.gateway.queues.refill(id, &mut waiting) {
+    let (queues, retry) = (&caller.gateway.queues, |cause| caller.gateway.node.redis_metrics().retry(cause));
+    while queues.refill(id, &mut new, &mut waiting) {
+        if attempts.take_turn(&caller, group(&waiting, size)).await && !queues.refill(id, &mut new, &mut waiting) {
             return;
         }
         let begun = Instant::now();
         let (count, result) = attempts.run(&caller, group(&waiting, size)).await;
         let answers = match result {
             Ok(answers) => answers,
-            Err(Error::Contended) if attempts.runs == 1 && (is_update || !attempts.has_written) => continue,
+            Err(Error::Contended) if attempts.runs == 1 && (is_update || !attempts.has_written) => {
+                retry("stale");
+                continue;
+            }
             Err(Error::Contended) if attempts.may_retry() => {
+                retry("conflict");
                 let others = waiting.extract_if(.., |it| it.job.kind == JobKind::Update { has_fallback: true });
                 others.for_each(|it| _ = it.answer.send(Err(Error::Contended)));
                 // Writers that use no gateway take no lock.
@@ -192,11 +202,12 @@ async fn work(caller: Arc<Caller>, id: u64, is_update: bool) {
                 waiting[..count].rotate_right(1);
                 vec![Err(stopped)]
             }
-            Err(error) if error.is_refusal() && attempts.runs == 1 => continue,
-            Err(error) if error.is_refusal() && count > 1 => {
-                size = count / 2;
+            Err(error) if error.is_refusal() && (attempts.runs == 1 || count > 1) => {
+                retry("refused");
+                size = if attempts.runs == 1 { size } else { count / 2 };
                 continue;
             }
+            Err(error) if caller.gateway.waits_for_holder(&error, &mut attempts.held_since) => continue,
             Err(error) if error.is_unknown() && caller.gateway.has(Bug::UnknownRunsAgain) => continue,
             Err(error) => vec![Err(error); count],
         };
@@ -204,7 +215,7 @@ async fn work(caller: Arc<Caller>, id: u64, is_update: bool) {
         let answered = answers.len();
         waiting.drain(..answered).map(|it| it.answer).zip(answers).for_each(|(to, answer)| _ = to.send(answer));
         if waiting.is_empty() && !is_update {
-            caller.gateway.queues.gather(id, answered, GATHER_MAX.min(begun.elapsed() / 4)).await;
+            gather(&new, answered, GATHER_MAX.min(begun.elapsed() / 4)).await;
         }
     }
 }
@@ -226,15 +237,13 @@ impl Attempts {
     }
 
     /// Locks the keys of a group if they are contended. Returns whether it has.
-    async fn take_turn(&mut self, Caller { gateway, .. }: &Caller, group: &[Queued]) -> bool {
+    async fn take_turn(&mut self, caller @ Caller { gateway, .. }: &Caller, group: &[Queued]) -> bool {
         if self.conflicts == 0 && !gateway.locks.may_have_any() {
             return false;
         }
         let names: BTreeSet<_> =
             group.iter().flat_map(|it| &it.job.names).map(|(name, _)| name).chain(&self.used).collect();
-        let buckets = self.listed.iter().map(|db| locks::whole(gateway.bucket_name(*db)));
-        let keys: Vec<_> =
-            names.into_iter().map(|(db, key)| locks::hash(gateway.bucket_name(*db), key)).chain(buckets).collect();
+        let keys = caller.lock_targets(names.into_iter().map(|(db, key)| (*db, key)), &self.listed);
         let is_contended = self.conflicts > 0 || gateway.locks.has(&keys);
         if is_contended {
             self.lock.get_or_insert_with(|| Lock::new(gateway)).take(&keys).await;
@@ -248,7 +257,7 @@ impl Attempts {
         let jobs: Vec<_> = group.iter().map(|it| Arc::clone(&it.job)).collect();
         let (mut space, answers) = match self.execute(caller, jobs).await {
             Ok(executed) => executed,
-            Err(abort) => return (group.len(), Err(abort)),
+            Err(error) => return (group.len(), Err(error)),
         };
         (self.used, self.has_written) = (space.names().cloned().collect(), space.has_written());
         // An endless script must not hold up a whole bucket.
@@ -260,9 +269,9 @@ impl Attempts {
             Some(Error::Stopped(why)) if self.runs == 1 && *why != Error::Killed => {
                 space.validate().await.and(Err(Error::Stopped(why)))
             }
-            Some(abort) => Err(abort),
+            Some(error) => Err(error),
             None if group[..answers.len()].iter().any(|it| it.answer.is_closed()) => Err(Error::Contended),
-            None => space.commit().await,
+            None => audited(std::mem::take(&mut space.acts).into_values().collect(), space.commit()).await,
         };
         (answers.len(), committed.map(|()| answers))
     }
@@ -275,7 +284,8 @@ impl Attempts {
             .chain(&self.used)
             .cloned()
             .collect();
-        let (mut space, read) = (Workspace::new(caller), read.into_iter().take(KEYS_MAX).collect());
+        let (mut space, read) = (Workspace::default(), read.into_iter().take(KEYS_MAX).collect());
+        space.begin(caller);
         space.reads_locally = self.runs == 1;
         if self.conflicts > 1 && !self.has_written {
             space.read_snapshot(read).await?;
@@ -283,22 +293,22 @@ impl Attempts {
             space.read_ahead(read).await?;
         }
         if let JobKind::Update { .. } = jobs[0].kind {
-            return Ok(run_all(space, caller, &jobs, UPDATES_TIME));
+            return Ok(run_all(space, &jobs, UPDATES_TIME));
         }
         let threads = &caller.gateway.queues.threads[usize::from(jobs.iter().any(|job| job.kind == JobKind::Script))];
         let _thread = threads.acquire().await;
-        let ((done, executed), own) = (oneshot::channel(), Arc::clone(caller));
-        let run = move || drop(done.send(run_all(space, &own, &jobs, GROUP_TIME)));
+        let (done, executed) = oneshot::channel();
+        let run = move || drop(done.send(run_all(space, &jobs, GROUP_TIME)));
         caller.gateway.harness.threads.run(Box::new(run)).await;
         executed.await.or(Err(Error::invalid("the node could not run the transaction; not applied")))
     }
 }
 
-fn run_all(mut space: Workspace, caller: &Caller, jobs: &[Arc<Job>], time_max: Duration) -> (Workspace, Vec<Answer>) {
-    space.now_ms = caller.gateway.node.now_ms();
-    let (begun, db, mut answers) = (Instant::now(), space.db, Vec::new());
+fn run_all(mut space: Workspace, jobs: &[Arc<Job>], time_max: Duration) -> (Workspace, Vec<Answer>) {
+    space.now_ms = jobs[0].caller.gateway.node.now_ms();
+    let (begun, mut answers) = (Instant::now(), Vec::new());
     for job in jobs {
-        space.db = db;
+        space.begin(&job.caller);
         let answer = space.checked(&job.run);
         let held = space.hold(answer.as_ref().map_or(0, Reply::bytes));
         answers.push(answer);

@@ -15,16 +15,18 @@ pub(crate) mod commit;
 mod listings;
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::iter;
-use quorate_client::{Answered, Commit, Level, Reason, Sibling, Token};
+use quorate_client::{Answered, Commit, Level, Sibling, Token};
 use quorate_protocol::admission::users::Right;
+use quorate_protocol::paxos;
 use quorate_protocol::transaction::listing::Listing;
-use quorate_server::Reservation;
+use quorate_server::{Auditor, Reservation};
 use tokio::time::Instant;
 
 use super::AT_ONCE_MAX;
@@ -66,6 +68,10 @@ pub(crate) struct Workspace {
     pub(crate) db: usize,
     /// The time of all commands, in milliseconds since 1970.
     pub(crate) now_ms: u64,
+    /// What `TIME` answers to the running transaction or script.
+    pub(crate) time_micros: Option<u64>,
+    /// Its flushes for the audit log, by client and databases.
+    pub(crate) acts: BTreeMap<(SocketAddr, Vec<usize>), Auditor>,
     /// What is done after the commit, in this order, and before the answer.
     pub(crate) after_commit: Vec<BoxFuture<'static, ()>>,
     /// Keys that were read ahead, and are not used yet.
@@ -110,13 +116,13 @@ struct Usage {
 }
 
 impl Workspace {
-    pub(crate) fn new(caller: &Arc<Caller>) -> Self {
-        Self {
-            caller: Some(Arc::clone(caller)),
-            db: caller.db,
-            now_ms: caller.gateway.node.now_ms(),
-            ..Self::default()
-        }
+    /// The next transaction of a group begins. Their callers have one login, but each its own connection.
+    pub(crate) fn begin(&mut self, caller: &Arc<Caller>) {
+        (self.caller, self.db, self.time_micros) = (Some(Arc::clone(caller)), caller.db, None);
+    }
+
+    pub(crate) fn time(&mut self) -> Result<u64, Error> {
+        self.caller().map(|caller| *self.time_micros.get_or_insert_with(|| caller.gateway.unique_micros()))
     }
 
     pub(crate) fn caller(&self) -> Result<Arc<Caller>, Error> {
@@ -179,7 +185,7 @@ impl Workspace {
     /// Whether a watched key still has this version.
     pub(crate) fn is_unchanged(&mut self, name: &Name, token: Token) -> Result<bool, Error> {
         let is_written = self.cell_in(name.clone())?.was_written && !self.has(Bug::WatchIgnoresGroup);
-        Ok(!is_written && self.copies[name].token == Some(token))
+        Ok(!is_written && self.copies[name].token.is_some_and(|now| is_same_version(token, now)))
     }
 
     /// The keys that were used.
@@ -292,6 +298,11 @@ impl Workspace {
     }
 }
 
+/// A Paxos register may begin without a write, to remember an operation that changed nothing.
+fn is_same_version(read: Token, now: Token) -> bool {
+    read == now || (read == paxos::Token::default().into() && paxos::Token::from(now).seq == 0)
+}
+
 fn check_cell(cell: &Cell) -> Result<(), Error> {
     let failure = cell.trial.as_ref().and_then(|trial| trial.draft.as_ref()?.lock().failure.clone());
     failure.or_else(|| cell.exceeded.clone()).map_or(Ok(()), Err)
@@ -306,29 +317,25 @@ async fn read(caller: &Caller, name: &Name, locally: bool) -> Result<Copy, Error
     if locally && let Some(copy) = read_locally(caller, name).await {
         return Ok(copy);
     }
+    let query = || caller.bucket_in(name.0).query(&name.1, Vec::new()).level(Level::Linearizable);
     let begun = Instant::now();
-    loop {
-        match caller.bucket_in(name.0).query(&name.1, Vec::new()).level(Level::Linearizable).await {
-            Ok(Answered { read, .. }) => {
-                let mut copy = checked_copy(caller, name, read.token(), read.siblings())?;
-                copy.cell.is_hidden = read.is_hidden();
-                return Ok(copy);
-            }
-            // A long transaction may hold the key, or one whose coordinator has died.
-            Err(error)
-                if matches!(error.reason(), Some(Reason::Held | Reason::TimedOut { .. }))
-                    && begun.elapsed() < RETRY_TIMEOUT => {}
-            Err(error) => return Err(error.into()),
+    let Answered { read, .. } = loop {
+        match caller.gateway.after_holders(query).await {
+            // The coordinator of a transaction on this key may have died.
+            Err(error) if error.is_timeout() && begun.elapsed() < RETRY_TIMEOUT => {}
+            answered => break answered?,
         }
-    }
+    };
+    let mut copy = checked_copy(caller, name, read.token(), read.siblings())?;
+    copy.cell.is_hidden = read.is_hidden();
+    Ok(copy)
 }
 
 /// It leaves every refusal to a linearizable read.
 async fn read_locally(caller @ Caller { gateway, .. }: &Caller, name @ (db, key): &Name) -> Option<Copy> {
-    let bucket = &gateway.node.config().redis.buckets[*db];
-    gateway.allows(&caller.principal, (Right::Read, Some(bucket), key)).ok()?;
-    let (version, siblings) =
-        gateway.node.last_chosen(gateway.property(bucket.as_str(), |it| it.id)?, key.clone()).await?;
+    caller.may(Right::Read, *db, key).ok()?;
+    let bucket = gateway.property(gateway.bucket_name(*db), |it| it.id)?;
+    let (version, siblings) = gateway.node.last_chosen(bucket, key.clone()).await?;
     let copy = checked_copy(caller, name, version.token.map(Token::from), &siblings).ok()?;
     if copy.cell.is_paged() {
         copy.cell.trial.as_ref()?.draft.as_ref()?.lock().copy = Some(version);

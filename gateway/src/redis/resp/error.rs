@@ -101,6 +101,10 @@ impl Error {
         matches!(cause, Some((Reason::Held, _) | (Reason::TimedOut { .. }, Verb::Scan)))
     }
 
+    pub(crate) fn is_timeout(&self) -> bool {
+        matches!(self.not_applied().and_then(ClientError::reason), Some(Reason::TimedOut { .. }))
+    }
+
     fn not_applied(&self) -> Option<&ClientError> {
         if let Self::Request(failed, _) = self { (!self.is_unknown()).then_some(&failed.error) } else { None }
     }

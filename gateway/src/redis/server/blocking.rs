@@ -5,6 +5,7 @@
 //! **Rules.**
 //! - *Upon a command*: join the queues, let the rounds under way end, and make the first attempt. If that finds
 //!   nothing, park. A change since the command joined starts a round.
+//! - *Upon a first attempt that finds an entry where older commands are parked*: leave it, start a round, begin again.
 //! - *Upon a change*, which the [`watches`] tell: run a round. It tries the parked commands of the key, the oldest
 //!   first, in batches that double. It stops at the first pop that finds nothing. Every `XREAD` is tried.
 //! - *Upon an attempt that the cluster has not served*: repeat the round. After [`FAILING_MAX`], tell the error.
@@ -28,7 +29,7 @@ use tokio::sync::{RwLock, Semaphore};
 use tokio::time::{Instant, sleep};
 
 use self::redelivery::Acknowledgement;
-use self::waiter::{Attempt, Waiter, Wants, is_nil};
+use self::waiter::{Attempt, DEFERRED, Waiter, Wants, is_nil};
 use crate::redis::commands::table::Command;
 use crate::redis::engine::peers::connections::Listed;
 use crate::redis::engine::{Caller, Gateway, Name};
@@ -97,11 +98,16 @@ pub(crate) async fn run(
 ) -> Result<(Reply, Option<Acknowledgement>), Error> {
     let deadline = Instant::now().checked_add(timeout).filter(|_| !timeout.is_zero());
     let (waiter, answered) = Waiter::new((waiters, &caller), command, args).await?;
-    let (place, rounds) = Place::join(waiter);
-    for round in rounds {
-        drop(round.read().await);
-    }
-    let mut answer = place.waiter.try_first().await;
+    let place = Place::join(waiter);
+    let mut answer = loop {
+        for round in place.rounds() {
+            drop(round.read().await);
+        }
+        match place.waiter.try_first(place.joined_at).await {
+            Ok(reply) if reply == DEFERRED => {}
+            answer => break answer,
+        }
+    };
     if is_nil(&answer) {
         place.park();
         listed.details.lock().is_blocked = true;
@@ -113,18 +119,20 @@ pub(crate) async fn run(
 }
 
 impl Place {
-    /// Also returns the locks of the rounds that come first.
-    fn join(waiter: Waiter) -> (Self, Vec<Arc<RwLock<()>>>) {
-        let (mut state, mut rounds) = (waiter.waiters.state.lock(), Vec::new());
+    fn join(waiter: Waiter) -> Self {
+        let waiter = Arc::new(waiter);
+        let mut state = waiter.waiters.state.lock();
         state.clock += 1;
-        for name in waiter.names() {
-            let queue = state.queues.entry(name).or_default();
-            queue.joined += 1;
-            rounds.extend((queue.is_served && waiter.wants != Wants::Stream).then(|| Arc::clone(&queue.round)));
-        }
-        let joined_at = state.clock;
-        drop(state);
-        (Self { waiter: Arc::new(waiter), joined_at }, rounds)
+        waiter.names().for_each(|name| state.queues.entry(name).or_default().joined += 1);
+        Self { waiter: Arc::clone(&waiter), joined_at: state.clock }
+    }
+
+    /// The locks of the rounds that come first.
+    fn rounds(&self) -> Vec<Arc<RwLock<()>>> {
+        let state = self.waiter.waiters.state.lock();
+        let queues =
+            self.waiter.names().filter(|_| self.waiter.wants != Wants::Stream).map(|name| &state.queues[&name]);
+        queues.filter(|queue| queue.is_served).map(|queue| Arc::clone(&queue.round)).collect()
     }
 
     fn park(&self) {
@@ -178,6 +186,12 @@ fn changed(waiters: &Arc<Waiters>, db: usize, keys: Option<Vec<Bytes>>) {
 }
 
 impl Waiters {
+    /// Starts a round if commands are parked at a key that have joined earlier. Returns whether there are any.
+    fn wake_older(self: &Arc<Self>, name: &Name, wants: Wants, joined_at: u64) -> bool {
+        let has_older = |queue: &&mut Queue| queue.parked.range((wants, 0)..(wants, joined_at)).next().is_some();
+        self.state.lock().queues.get_mut(name).filter(has_older).map(|queue| queue.wake(self, name)).is_some()
+    }
+
     /// Runs rounds until none is needed.
     async fn serve(&self, name: &Name, round: &RwLock<()>) {
         let mut failing_since: Option<Instant> = None;

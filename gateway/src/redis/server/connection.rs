@@ -201,10 +201,10 @@ impl Connection {
                 Ok(Parsed::TooLarge) => Err(TOO_LARGE),
                 Err(malformed) => Err(format!("Protocol error: {malformed}").into()),
             };
-            if let Err(refusal) = begun {
+            if let Err(error) = begun {
                 self.session.transaction.spoil();
                 self.finish().await;
-                self.answer(Err(refusal));
+                self.answer(Err(error));
             }
             consume_budget().await;
         }
@@ -222,6 +222,7 @@ impl Connection {
         if !is_logged_in && !command.needs_no_login() {
             return Err(Box::pin(self.session.not_logged_in()).await);
         }
+        self.session.caller.gateway.node.redis_metrics().command(command.name);
         self.session.listed.details.lock().last_command = Some((command.name, Instant::now()));
         if self.session.only_listens()
             && !command.name.ends_with("subscribe")
@@ -235,10 +236,12 @@ impl Connection {
         } else if let Some(key) = command.keys(&args).first() {
             self.session.route(key)?;
         }
+        let db = self.session.transaction.selected.unwrap_or(self.session.db);
+        self.session.caller.check_rights(db, command, &args)?;
         let bytes = args.iter().map(|word| word.len() + WORD_BYTES).sum::<usize>();
         let held = self.session.caller.slot.hold(RUNNING_BYTES + bytes);
         if self.session.transaction.is_open() && !command.is_never_queued() {
-            let queued = self.session.transaction.queue(self.session.db, command, args)?;
+            let queued = self.session.transaction.queue(&self.session.caller, command, args)?;
             self.answer(Ok(queued));
             return Ok(());
         }
@@ -317,13 +320,13 @@ impl Connection {
             self.finish().await;
         }
         if self.running.is_empty() && (self.input.is_empty() || self.session.caller.is_linearizable()) {
-            let done = self.session.caller.run_held(command, &args).await;
+            let done = self.session.caller.run_one(command, &args).await;
             return self.send(done.answer, done.rest);
         }
         let (caller, key) = (Arc::clone(&self.session.caller), args[0].clone());
         let mut run = Box::pin(async move {
             let _held = held;
-            caller.run_held(command, &args).await
+            caller.run_one(command, &args).await
         });
         // A read from the local replica may finish at the first poll.
         if self.running.is_empty()
@@ -352,6 +355,9 @@ impl Connection {
     }
 
     fn send(&mut self, answer: Answer, rest: Option<Rest>) {
+        if let Err(error) = &answer {
+            self.session.caller.gateway.node.redis_metrics().error(error.class());
+        }
         let before = self.output.bytes();
         self.take_pushes(usize::MAX);
         if answer != Ok(NO_REPLY) {

@@ -9,8 +9,7 @@ use quorate_protocol::limits::QUERY_NAMES_MAX;
 
 use super::reads::{Asked, Read, Shown};
 use super::streams::unless_stream;
-use crate::redis::engine::cell::changes::popped;
-use crate::redis::engine::{Cell, Edit};
+use crate::redis::engine::{Cell, Edit, popped};
 use crate::redis::resp::{Answer, Error, OK, REPLY_BYTES_MAX, Reply, SYNTAX, TOO_LONG, float, integer};
 
 pub(crate) type Planned = Result<Edit, Error>;

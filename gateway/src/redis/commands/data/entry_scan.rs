@@ -15,8 +15,7 @@ use quorate_protocol::limits::KEY_BYTES_MAX;
 use super::sorted::score_of;
 use super::streams::unless_stream;
 use crate::redis::commands::scan;
-use crate::redis::engine::cell::trial;
-use crate::redis::engine::{Caller, Cell};
+use crate::redis::engine::{Caller, Cell, trial};
 use crate::redis::resp::{Answer, Error, Reply, SYNTAX, float, glob, integer, option};
 
 /// A collection of up to so many entries is one page, as in Redis.

@@ -8,8 +8,7 @@ use quorate_protocol::api::collection::score;
 
 use super::collections::bulks;
 use super::sorted::with_scores;
-use crate::redis::engine::cell::changes::popped;
-use crate::redis::engine::{Edit, Workspace};
+use crate::redis::engine::{Edit, Workspace, popped};
 use crate::redis::resp::{Answer, Error, Reply, SYNTAX, at_least, option};
 
 /// A time-out in seconds.

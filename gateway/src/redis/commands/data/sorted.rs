@@ -9,8 +9,7 @@ use quorate_protocol::api::collection::{score, score_text};
 
 use super::collections::{Planned, column, number, pop};
 use super::reads::{Asked, Read, Shown};
-use crate::redis::engine::cell::changes::popped;
-use crate::redis::engine::{Cell, Edit};
+use crate::redis::engine::{Cell, Edit, popped};
 use crate::redis::resp::{Answer, Error, Reply, SYNTAX, float, integer, option};
 
 pub(crate) fn score_of(entry: &[Bytes]) -> f64 {

@@ -17,8 +17,7 @@ use quorate_protocol::api::collection::query::{Found, Query, Select};
 use quorate_protocol::api::collection::stream::HEAD as LAST_ID;
 
 use super::collections::{bulks, remove};
-use crate::redis::engine::cell::changes::popped;
-use crate::redis::engine::{Cell, Workspace};
+use crate::redis::engine::{Cell, Workspace, popped};
 use crate::redis::resp::{Answer, Error, OK, Reply, SYNTAX, at_least, integer, option};
 
 /// A trim with `~` removes multiples of the first number, and at most the second.

@@ -120,6 +120,9 @@ impl Caller {
 impl Workspace {
     /// Runs a command. If it fails it has changed nothing, or the run is aborted.
     pub(crate) fn run(&mut self, command: &Command, args: &[Bytes]) -> Answer {
+        if let Ok(caller) = self.caller() {
+            caller.check_rights(self.db, command, args).map_err(|denied| self.abort(denied))?;
+        }
         self.checked(|space| match (command.within, command.run) {
             (Some(run), _) => run(space, args),
             (_, Run::Keys(on_keys)) => space.run_on_keys(on_keys, args),

@@ -8,23 +8,20 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use futures::stream::iter;
-use futures::{StreamExt, TryStreamExt};
+use futures::{FutureExt, Stream, StreamExt, TryStreamExt};
 use quorate_client::Command;
+use quorate_protocol::api::validate::check_key;
 use quorate_protocol::limits::TRANSACTION_KEYS_MAX;
 use quorate_protocol::paxos::Token;
 use quorate_protocol::transaction::bulk::Bulk;
+use tokio::sync::SetOnce;
 
-use super::one_key::{Done, OnKeys, Shape};
+use super::one_key::{OnKeys, Shape};
 use crate::failure::Kind::Invalid;
-use crate::redis::engine::locks::Lock;
-use crate::redis::engine::queue::CONFLICTS_MIN;
-use crate::redis::engine::workspace::commit::in_bulk;
-use crate::redis::engine::workspace::read_version;
-use crate::redis::engine::{AT_ONCE_MAX, Caller, locks};
+use crate::redis::engine::{AT_ONCE_MAX, CONFLICTS_MIN, Caller, Lock, in_bulk, read_version};
 use crate::redis::resp::{Answer, Error, OK, REPLY_BYTES_MAX, Reply, TOO_LONG};
 
 /// What a read has found of a key.
@@ -49,16 +46,19 @@ impl Caller {
         command.shape.check(args)?;
         let (count, is_refused) =
             (command.shape.split(args).len(), command.shape == Shape::Pairs && !self.takes_blind_writes());
+        command
+            .shape
+            .split(args)
+            .try_for_each(|part| check_key(&part[0]))
+            .map_err(|why| format!("{why}; not applied"))?;
         if count == 1 || !self.is_linearizable() || is_refused {
             return self.run_key_by_key(command, args).await;
         }
-        let is_full = |refusal: &Error| command.shape == Shape::Sum && refusal.is_disk_full();
+        let is_full = |error: &Error| command.shape == Shape::Sum && command.method.writes() && error.is_disk_full();
         if count <= TRANSACTION_KEYS_MAX {
             match self.run_atomically(command, args.to_vec()).await {
-                Err(refusal)
-                    if refusal.kind() == Invalid
-                        || is_full(&refusal)
-                        || (refusal == Error::Contended && self.gateway.has_pages()) => {}
+                Err(error) if is_full(&error) => return self.run_key_by_key(command, args).await,
+                Err(error) if error.kind() == Invalid || (error == Error::Contended && self.gateway.has_pages()) => {}
                 answer => return answer,
             }
         }
@@ -66,8 +66,8 @@ impl Caller {
             return self.read_until_stable(command, args).await;
         }
         if self.gateway.has_pages() {
-            match self.write_in_bulk(command.shape, args).await {
-                Err(refusal) if is_full(&refusal) => {}
+            match self.gateway.after_holders(|| self.write_in_bulk(command.shape, args)).await {
+                Err(error) if is_full(&error) => {}
                 answer => return answer,
             }
         }
@@ -116,8 +116,8 @@ impl Caller {
                 return Ok(command.shape.join(replies));
             }
             if !std::mem::replace(&mut before, versions).is_empty() && lock.is_none() {
-                let hashes = Vec::from_iter(keys.iter().map(|key| locks::hash(self.bucket.name(), key)));
-                lock.insert(Lock::new(&self.gateway)).take(&hashes).await;
+                let targets = self.lock_targets(keys.iter().map(|key| (self.db, key)), &BTreeSet::new());
+                lock.insert(Lock::new(&self.gateway)).take(&targets).await;
             }
         }
         Err(Error::Contended)
@@ -131,24 +131,15 @@ impl Caller {
             parts.sort_by_key(|part| &part[0]);
             parts.dedup_by_key(|part| &part[0]);
         }
-        let run = |index: usize| self.run_held(command, parts[index]);
-        let has_failed = AtomicBool::new(false);
-        let begun = (0..parts.len()).map_while(|index| (!has_failed.load(Ordering::Relaxed)).then_some(index));
-        let mut answers = iter(begun).map(run).buffered(AT_ONCE_MAX);
+        let run = |index: usize| self.run_one(command, parts[index]);
+        if command.method.writes() && parts.len() > 1 {
+            let existed =
+                write_each(iter(0..parts.len()).map(|index| run(index).map(|done| done.answer)).boxed()).await?;
+            return Ok(if command.shape == Shape::Pairs { OK } else { Reply::count(existed) });
+        }
+        let mut answers = iter(0..parts.len()).map(run).buffered(AT_ONCE_MAX);
         let (mut replies, mut held) = (Vec::new(), self.slot.hold(0));
-        while let Some(Done { answer, .. }) = answers.next().await {
-            let reply = match answer {
-                Err(refusal) if command.method.writes() && parts.len() > 1 => {
-                    // Begin no further key. Those that have begun decide whether anything was written.
-                    has_failed.store(true, Ordering::Relaxed);
-                    let mut may_be_partial = !replies.is_empty() || refusal.is_unknown();
-                    while !may_be_partial && let Some(Done { answer, .. }) = answers.next().await {
-                        may_be_partial = answer.err().is_none_or(|other| other.is_unknown());
-                    }
-                    return Err(if may_be_partial { Error::Partial(Box::new(refusal)) } else { refusal });
-                }
-                answer => answer?,
-            };
+        while let Some(reply) = answers.next().await.map(|done| done.answer).transpose()? {
             if held.grow(reply.bytes()) > REPLY_BYTES_MAX {
                 return Err(TOO_LONG);
             }
@@ -156,4 +147,18 @@ impl Caller {
         }
         Ok(command.shape.join(replies))
     }
+}
+
+/// Runs writes side by side, and counts those that answer 1. After a failure none begins.
+pub(crate) async fn write_each(writes: impl Stream<Item: Future<Output = Answer>> + Unpin) -> Result<usize, Error> {
+    let (failure, mut may_be_partial, mut count) = (SetOnce::new(), false, 0);
+    let mut answers = writes.take_until(Box::pin(failure.wait())).buffer_unordered(AT_ONCE_MAX);
+    while let Some(answer) = answers.next().await {
+        may_be_partial |= answer.as_ref().err().is_none_or(Error::is_unknown);
+        match answer {
+            Ok(reply) => count += usize::from(reply == Reply::Integer(1)),
+            Err(error) => _ = failure.set(error),
+        }
+    }
+    failure.get().cloned().map_or(Ok(count), |it| Err(if may_be_partial { Error::Partial(Box::new(it)) } else { it }))
 }

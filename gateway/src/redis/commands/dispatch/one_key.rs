@@ -14,9 +14,7 @@ use quorate_server::Unread;
 use crate::redis::commands::data::collections::{Planned, number};
 use crate::redis::commands::data::reads::Asked;
 use crate::redis::commands::data::strings::amount;
-use crate::redis::engine::cell::trial::peek;
-use crate::redis::engine::coalescing::Blind;
-use crate::redis::engine::{Caller, Cell, Edit, JobKind, Step, locks};
+use crate::redis::engine::{Blind, Caller, Cell, Edit, JobKind, Step, Target, peek};
 use crate::redis::resp::{Answer, Error, NO_INTEGER, OK, Reply, Rest, is_inapplicable};
 
 /// A command that does the same to each of its keys.
@@ -121,12 +119,15 @@ pub(crate) struct Done {
 
 impl Caller {
     /// Runs a command on one key. Its answer counts as the connection's memory while it waits for earlier ones.
-    pub(crate) async fn run_held(self: &Arc<Self>, command: OnKeys, args: &[Bytes]) -> Done {
-        let mut rest = None;
-        let mut answer = self.run(command, &args[0], &args[1..], &mut rest).await;
-        if let Err(Error::Request(_, scope)) = &mut answer {
-            *scope = self.bucket.scoped(Level::Quorum).scope();
-        }
+    pub(crate) async fn run_one(self: &Arc<Self>, command: OnKeys, args: &[Bytes]) -> Done {
+        let (mut rest, mut held_since) = (None, None);
+        let answer = loop {
+            match self.run(command, &args[0], &args[1..], &mut rest).await {
+                Err(error) if self.gateway.waits_for_holder(&error, &mut held_since) => {}
+                Err(Error::Request(it, _)) => break Err(Error::Request(it, self.bucket.scoped(Level::Quorum).scope())),
+                answer => break answer,
+            }
+        };
         let held = self.slot.hold(answer.as_ref().map_or(0, Reply::bytes));
         Done { answer, rest, _held: held }
     }
@@ -141,14 +142,10 @@ impl Caller {
         let atomically = || Box::pin(self.run_atomically(command, [std::slice::from_ref(key), args].concat()));
         if !matches!(method, Method::Rewrite) && self.gateway.locks.may_have_any() {
             let bucket = self.bucket.name();
-            Box::pin(self.gateway.locks.pass(if method.writes() {
-                locks::hash(bucket, key)
-            } else {
-                locks::reads(bucket)
-            }))
-            .await;
+            let target = if method.writes() { Target::key(bucket, key) } else { Target::reads(bucket) };
+            Box::pin(self.gateway.wait_for_locks(None, &[target])).await;
         }
-        let native = match method {
+        let reply = match method {
             Method::Search | Method::Rewrite => return atomically().await,
             Method::Read => return self.read(step, key, args).await,
             Method::Peek => return self.peek(step, key, args).await,
@@ -181,7 +178,7 @@ impl Caller {
                 None
             }
         };
-        if let Some(reply) = native {
+        if let Some(reply) = reply {
             return Ok(reply);
         }
         Box::pin(self.update(step, key, args)).await

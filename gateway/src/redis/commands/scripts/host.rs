@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate_lua::{Host, Reply as Lua};
 
 use super::Access;
-use crate::redis::commands::table::{self, Command, Run};
+use crate::redis::commands::table;
 use crate::redis::engine::Workspace;
 use crate::redis::engine::scripts::limits::Limits;
 use crate::redis::resp::{Answer, Error, Reply, float};
@@ -33,14 +33,14 @@ impl Host for Commands<'_> {
 
     /// Any user can write these lines, so no level shows by default.
     fn log(&mut self, level: u8, line: &str) {
-        tracing::debug!(level, line, "script logs");
+        tracing::debug!(target: "quorate_gateway::redis::scripts::host", level, line, "script logs");
     }
 }
 
 impl Commands<'_> {
     fn run(&mut self, words: Vec<Bytes>) -> Answer {
-        let (command, args) = table::find(words).map_err(|refusal| {
-            Error::invalid(if matches!(refusal, Error::Arity(_)) {
+        let (command, args) = table::find(words).map_err(|error| {
+            Error::invalid(if matches!(error, Error::Arity(_)) {
                 "Wrong number of args calling Redis command from script"
             } else {
                 "Unknown Redis command called from script"
@@ -50,19 +50,10 @@ impl Commands<'_> {
         if !command.runs_within() || command.is_script() || FORBIDDEN.contains(&parent) {
             return Err(Error::invalid("This Redis command is not allowed from script"));
         }
-        if self.access == Access::Read && writes(command) {
+        if self.access == Access::Read && command.writes() {
             return Err(Error::invalid("Write commands are not allowed from read-only scripts."));
         }
         self.space.run(command, &args)
-    }
-}
-
-fn writes(command: &Command) -> bool {
-    match command.run {
-        _ if matches!(command.name, "flushall" | "flushdb" | "publish" | "spublish") => true,
-        Run::Keys(on_keys) => on_keys.method.writes(),
-        Run::Across(across) => across.writes,
-        _ => false,
     }
 }
 
@@ -72,7 +63,7 @@ fn to_script(reply: Reply, is_resp3: bool) -> Lua {
     match (reply, is_resp3) {
         (Reply::Status(text), _) => Lua::Status(text.into()),
         (Reply::Line(text), _) => Lua::Status(text),
-        (Reply::Error(refusal), _) => Lua::Error(refusal.to_string()),
+        (Reply::Error(error), _) => Lua::Error(error.to_string()),
         (Reply::Integer(integer), _) => Lua::Integer(integer),
         (Reply::Bulk(bytes), _) => Lua::Bulk(bytes),
         (Reply::Nil | Reply::NilArray, _) => Lua::Nil,

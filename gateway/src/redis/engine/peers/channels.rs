@@ -23,7 +23,6 @@ use serde::{Deserialize, Serialize};
 
 use super::broadcast;
 use super::subscriber::Mailbox;
-use crate::failure::Kind::Denied;
 use crate::redis::engine::Gateway;
 use crate::redis::engine::caller::Caller;
 use crate::redis::engine::workspace::Workspace;
@@ -69,14 +68,8 @@ pub(super) struct Publication {
 
 impl Party {
     pub(super) fn of(caller: &Caller) -> Self {
-        let bucket = caller.gateway.node.config().redis.buckets[caller.db].clone();
+        let bucket = caller.gateway.buckets()[caller.db].clone();
         Self { principal: caller.principal.clone(), bucket }
-    }
-
-    pub(super) fn check(&self, gateway: &Gateway, right: Right, kind: Kind, name: &[u8]) -> Result<(), Error> {
-        check_length(name)?;
-        let allowed = gateway.allows(&self.principal, (right, Some(&self.bucket), kind.prefix(name)));
-        allowed.map_err(|reason| Error::Gateway(Denied, format!("{reason}").into()))
     }
 }
 
@@ -89,7 +82,7 @@ pub(crate) fn check_length(name: &[u8]) -> Result<(), Error> {
 
 impl Kind {
     /// What all channels of a subscription begin with.
-    fn prefix(self, name: &[u8]) -> &[u8] {
+    pub(super) fn prefix(self, name: &[u8]) -> &[u8] {
         if self == Self::Pattern { glob::prefix(name) } else { name }
     }
 
@@ -101,12 +94,11 @@ impl Kind {
 
 impl Publication {
     fn new(caller: &Caller, kind: Kind, args: &[Bytes]) -> Result<Self, Error> {
-        let from = Party::of(caller);
-        from.check(&caller.gateway, Right::Write, kind, &args[0])?;
+        check_length(&args[0])?;
         if args[1].len() > VALUE_BYTES_MAX {
             return Err(Error::invalid("a message has at most 1 MiB"));
         }
-        Ok(Self { from, kind, channel: args[0].clone(), message: Some(args[1].clone()) })
+        Ok(Self { from: Party::of(caller), kind, channel: args[0].clone(), message: Some(args[1].clone()) })
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -137,7 +129,7 @@ impl Publication {
                     let Some(message) = &self.message else { continue };
                     let words = pattern.into_iter().chain([&self.channel, message]).cloned().map(Reply::Bulk);
                     mailbox.push([kind.word(["message", "pmessage", "smessage"])].into_iter().chain(words).collect());
-                } else if to.check(gateway, Right::Read, Kind::Channel, &self.channel).is_err() {
+                } else if gateway.allows(&to.principal, (Right::Read, Some(&to.bucket), &self.channel)).is_err() {
                     mailbox.close();
                 }
             }

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use quorate_protocol::admission::users::Right;
 use quorate_server::{ConnectionSlot, Unread};
 
-use super::channels::{ENTRY_BYTES, Kind, Party};
+use super::channels::{ENTRY_BYTES, Kind, Party, check_length};
 use super::connections::Listed;
 use crate::redis::engine::caller::Caller;
 use crate::redis::resp::{Answer, Reply};
@@ -110,7 +110,9 @@ impl Subscriber {
 
     pub(crate) fn subscribe(&mut self, caller: &Caller, kind: Kind, names: &[Bytes]) -> Answer {
         let (gateway, party) = (&caller.gateway, Arc::new(Party::of(caller)));
-        names.iter().try_for_each(|name| party.check(gateway, Right::Read, kind, name))?;
+        names
+            .iter()
+            .try_for_each(|name| check_length(name).and(caller.require(Right::Read, caller.db, kind.prefix(name))))?;
         let all = &mut gateway.channels.subscriptions.lock()[kind as usize];
         if kind == Kind::Pattern && all.len() + names.iter().filter(|it| !all.contains_key(*it)).count() > PATTERNS_MAX
         {

@@ -60,7 +60,7 @@ pub(crate) fn keep_in_background(gateway: &Arc<Gateway>, known: Arc<Known>) {
         let (key, text) = (key(known.script.sha(), EVAL_WAY), known.script.text().clone());
         let put = async { created(&gateway).await?.put(key, text).ttl(EVAL_TTL).await.map_err(Error::from) };
         if let Err(error) = put.await {
-            tracing::debug!(%error, "script could not be stored");
+            tracing::debug!(target: "quorate_gateway::redis::scripts::store", %error, "script could not be stored");
             sleep(PAUSE_AFTER_FAILURE).await;
             known.is_stored.store(false, Relaxed);
         }

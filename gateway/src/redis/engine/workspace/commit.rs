@@ -94,10 +94,7 @@ impl Workspace {
         for ((db, key), Copy { cell, token, .. }) in std::mem::take(&mut self.copies) {
             entries += cell.staged_entries;
             if let Some((bulk, source)) = bulk.as_mut().zip(cell.source()) {
-                bulk.copies.push((
-                    KeyName { bucket: caller.gateway.node.config().redis.buckets[db].id(), key: key.clone() },
-                    source,
-                ));
+                bulk.copies.push((KeyName { bucket: caller.gateway.buckets()[db].id(), key: key.clone() }, source));
             }
             if let (1, Some(token), None) = (count, token, &bulk) {
                 return write_back(&caller.bucket_in(db), &key, token, cell).await;

@@ -13,7 +13,7 @@ use quorate_protocol::transaction::listing::{KeyRange, Listing};
 use quorate_ring::PartitionId;
 
 use super::{Name, Workspace};
-use crate::failure::Kind::{Denied, Overloaded, Unavailable};
+use crate::failure::Kind::{Overloaded, Unavailable};
 use crate::redis::engine::caller::Caller;
 use crate::redis::resp::Error;
 
@@ -50,23 +50,21 @@ impl Workspace {
         keys.filter(|(_, listed)| listed.is_hidden).map(|(key, _)| key.clone())
     }
 
-    /// The buckets in which it has listed keys.
-    pub(crate) fn listed(&self) -> impl Iterator<Item = usize> {
-        self.listings.iter().map(|(db, _)| *db)
+    /// The prefixes that it has listed.
+    pub(crate) fn listed(&self) -> impl Iterator<Item = Name> {
+        self.listings.iter().map(|(db, listing)| (*db, listing.range.prefix.clone()))
     }
 
     fn listing(
         &mut self,
-        Caller { gateway, principal, .. }: &Caller,
+        caller @ Caller { gateway, .. }: &Caller,
         db: usize,
         wanted: &Range<u16>,
         prefix: &[u8],
     ) -> Result<Arc<Listing>, Error> {
-        let (layout, name) = (gateway.node.layout(), &gateway.node.config().redis.buckets[db]);
+        let (layout, name) = (gateway.node.layout(), &gateway.buckets()[db]);
         gateway.has_pages().then_some(()).ok_or(NOT_FINALIZED)?;
-        gateway
-            .allows(principal, (Right::Read, Some(name), prefix))
-            .map_err(|why| Error::Gateway(Denied, format!("{why}").into()))?;
+        caller.require(Right::Read, db, prefix)?;
         let bucket = layout.keyspace(name.id()).ok_or_else(|| Error::from(format!("there is no bucket {name}")))?;
         let only = layout.partitions().of_prefix(prefix);
         let is_wanted = |it: &PartitionId| wanted.contains(&it.0) && only.is_none_or(|only| only == *it);

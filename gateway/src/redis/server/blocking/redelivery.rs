@@ -61,6 +61,8 @@ pub(super) fn around(
         if !oldest.is_empty() && space.cell(list)?.holds(List).is_ok() {
             space.cell(list)?.edit(push(end, &oldest[1..])?)?;
             space.cell(&hash)?.edit(remove(Hash, &oldest[..1])?)?;
+            let node = gateway.node.clone();
+            space.after_commit.push(Box::pin(async move { node.redis_metrics().redelivery() }));
         }
     }
     let reply = pop(space)?;
@@ -68,7 +70,7 @@ pub(super) fn around(
     let Some(hash) = gateway.pending_hash(list) else { return Ok((reply, None)) };
     let field = Bytes::from(format!("{:020}-{:016x}", space.now_ms, rand::random::<u64>()));
     let kept = space.cell(&hash)?.apply(Command::put(Hash, vec![field.clone(), entry.clone()]));
-    kept.map_err(|refusal| space.abort(refusal))?;
+    kept.map_err(|error| space.abort(error))?;
     Ok((reply, Some(Pending { hash, field })))
 }
 

@@ -20,6 +20,9 @@ use crate::redis::commands::table::{Command, Run};
 use crate::redis::engine::{Caller, JobKind, Name, Workspace};
 use crate::redis::resp::{Answer, Error, Reply};
 
+/// The result of a first attempt that has left an entry to older commands. No client gets it.
+pub(super) const DEFERRED: Reply = Reply::Status("deferred");
+
 pub(super) struct Waiter {
     pub(super) waiters: Arc<Waiters>,
     pub(super) caller: Arc<Caller>,
@@ -93,12 +96,19 @@ impl Waiter {
         self.args[self.sources.clone()].iter().map(|key| (self.caller.db, key.clone()))
     }
 
-    pub(super) async fn try_first(self: &Arc<Self>) -> Answer {
+    pub(super) async fn try_first(self: &Arc<Self>, joined_at: u64) -> Answer {
         let _permit = self.waiters.arrivals.acquire().await;
-        self.transact(|waiter, space| space.run(waiter.command, &waiter.args)).await
+        let attempt = move |waiter: &Self, space: &mut Workspace| match waiter.first_filled(space)? {
+            Some(key) if waiter.waiters.wake_older(&(space.db, key.clone()), waiter.wants, joined_at) => Ok(DEFERRED),
+            _ => space.run(waiter.command, &waiter.args),
+        };
+        self.transact(attempt).await
     }
 
-    async fn transact(self: &Arc<Self>, attempt: fn(&Self, &mut Workspace) -> Answer) -> Answer {
+    async fn transact(
+        self: &Arc<Self>,
+        attempt: impl Fn(&Self, &mut Workspace) -> Answer + Send + Sync + 'static,
+    ) -> Answer {
         let (mut names, waiter) = (self.caller.declared(self.command, &self.args), Arc::clone(self));
         let end = match self.command.name {
             "blpop" => End::Front,
@@ -150,21 +160,25 @@ impl Waiter {
         }
     }
 
-    /// As in Redis, a key that has got another type meanwhile counts as empty.
-    fn run_again(&self, space: &mut Workspace) -> Answer {
-        let kind = match self.wants {
-            Wants::List => Kind::List,
-            Wants::SortedSet => Kind::SortedSet,
-            Wants::Stream => return self.read_again(space),
-        };
-        for key in &self.args[self.sources.clone()] {
+    /// The first of its keys that has an entry to pop.
+    fn first_filled(&self, space: &mut Workspace) -> Result<Option<&Bytes>, Error> {
+        let kind = if self.wants == Wants::List { Kind::List } else { Kind::SortedSet };
+        for key in self.args[self.sources.clone()].iter().filter(|_| self.wants != Wants::Stream) {
             if space.cell(key)?.holds(kind) == Ok(true) {
-                let mut args = self.args.clone();
-                args[self.sources.clone()].fill(key.clone());
-                return space.run(self.command, &args);
+                return Ok(Some(key));
             }
         }
-        Ok(Reply::NilArray)
+        Ok(None)
+    }
+
+    /// As in Redis, a key that has got another type meanwhile counts as empty.
+    fn run_again(&self, space: &mut Workspace) -> Answer {
+        let Some(key) = self.first_filled(space)? else {
+            return if self.wants == Wants::Stream { self.read_again(space) } else { Ok(Reply::NilArray) };
+        };
+        let mut args = self.args.clone();
+        args[self.sources.clone()].fill(key.clone());
+        space.run(self.command, &args)
     }
 
     fn read_again(&self, space: &mut Workspace) -> Answer {
