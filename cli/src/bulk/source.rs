@@ -81,10 +81,7 @@ pub(crate) enum SourceError {
     )]
     SeveralBuckets,
     /// Some of the records' buckets do not exist.
-    #[error(
-        "no bucket is called {0}; `quorate bucket create` makes one, and a Redis client's SELECT 1 makes redis-1. \
-         Nothing was stored"
-    )]
+    #[error("no bucket is called {0}; make each with `quorate bucket create NAME`. Nothing was stored")]
     NoBuckets(String),
 }
 

@@ -29,7 +29,7 @@ pub(crate) struct Get {
     #[arg(long)]
     fail_on_siblings: bool,
 
-    /// Read at linearizable, and give an absent key a token that any write ends. Needs the right to write the key.
+    /// Read at linearizable, and show a token that any write ends. For an absent key, that needs the right to write it.
     #[arg(long)]
     pin: bool,
 }
@@ -63,6 +63,7 @@ pub(crate) async fn get(command: &Get, globals: &Globals) -> Result<Exit, CliErr
     };
     if globals.output != Output::Json {
         note_unusual(&read);
+        read.token().filter(|_| command.pin).inspect(|token| output::note(format_args!("token {token}")));
     }
     prepared
         .end("read", printed, exit(read.siblings().len(), command.fail_on_siblings || globals.output == Output::Raw))

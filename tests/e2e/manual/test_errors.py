@@ -89,7 +89,8 @@ def test_each_exit_code_is_on_the_page():
 
 def test_each_first_word_of_a_redis_error_is_on_the_page():
     code = code_below("gateway/src/redis")
-    words = re.findall(r'"([A-Z]{3,}) [A-Z]?[a-z{]', code) + re.findall(r'Kind::\w+.* => "([A-Z]+)"', code)
+    words = re.findall(r'(?:[vV]erbatim|write_str)\(\s*(?:format!\()?"([A-Z]{3,}) ', code)
+    words += re.findall(r'Kind::\w+.* => "([A-Z]+)"', code)
     assert {f"`{word}`" for word in words} == set(first_column("first word"))
 
 

@@ -63,6 +63,7 @@ def test_watch_of_an_absent_key_overlooks_what_writes_nothing(shop, user, lines)
 def test_a_pinned_key_shows_a_write_that_has_left_no_trace(shop):
     watcher = shop.redis("app")
     tokens = {key: shop.json("get", key, "--pin", code=None)["token"] for key in ("quiet", "seat")}
+    assert f"token {tokens['quiet']}" in shop.run("get", "quiet", "--pin", code=3)
     shop.run("cas", "quiet", "--expect", f"token:{tokens['quiet']}", "--set", 1)
     assert watcher("WATCH", "watched") == "OK"
     fill(shop)
@@ -102,6 +103,7 @@ def test_commands_wait_for_a_large_rename(shop):
     [
         ("MSET a:1 new b:1 new", "NOPERM"),
         ("DEL a:1 r:absent", "NOPERM"),
+        ("MULTI; SET a:1 new; COPY a:absent r:1; EXEC", "NOPERM"),
         ("BLPOP r:empty 0", "NOPERM"),
         ("MULTI; SET a:1 new; PUBLISH b:news x; EXEC", "EXECABORT"),
         ("MULTI; SET a:1 new; SCRIPT FLUSH; EXEC", "EXECABORT"),
@@ -166,12 +168,13 @@ def test_an_operator_grants_writes_without_flushes(shop):
 
 
 def test_a_load_into_a_missing_database_stores_nothing(shop):
-    dump = "".join(f'{{"bucket":"{it}","key":"loaded","siblings":[{{"value":"v"}}]}}\n' for it in ("default", "redis-7"))
+    dump = "".join(f'{{"bucket":"{it}","key":"new","siblings":[{{"value":"v"}}]}}\n' for it in ("default", "redis-7"))
     assert 'no bucket is called "redis-7"' in shop.run("load", "-", stdin=dump, code=2)
     redis = shop.redis("app")
-    assert [redis("EXISTS", "loaded"), redis("SELECT", 7)] == [0, "OK"]
+    assert [redis("EXISTS", "new"), redis("SELECT", 7)] == [0, "OK"]
+    assert any("user app" in line and "create bucket redis-7" in line for line in shop.run("audit").splitlines())
     shop.run("load", "-", stdin=dump, node=1)
-    assert redis("GET", "loaded") == "v"
+    assert redis("GET", "new") == "v"
 
 
 def test_commands_errors_and_scripts_are_counted(shop):

@@ -30,7 +30,7 @@ impl Caller {
                 properties: BucketProperties { id: name.id(), name: name.clone(), ..first.properties },
                 ..first
             };
-            self.gateway.create_bucket(name, like_first).await?;
+            self.gateway.create_bucket(&self.node(), name, like_first).await?;
         }
         Ok(db)
     }
@@ -55,6 +55,7 @@ impl Gateway {
     /// Creates a bucket unless it exists. Its `settings` are made of those of database 0.
     pub(crate) async fn create_bucket(
         &self,
+        node: &Running,
         name: &BucketName,
         settings: impl Fn(BucketSpec) -> BucketSpec,
     ) -> Result<(), Error> {
@@ -63,7 +64,7 @@ impl Gateway {
             let first = || spec(self.bucket_name(0)).or_else(|| spec(BucketName::DEFAULT)).expect("that always exists");
             spec(name.as_str()).is_none().then(|| settings(first()).change(layout, true))
         };
-        self.change_layout(&self.node, creation).await.map_err(|why| match why {
+        self.change_layout(node, creation).await.map_err(|why| match why {
             NotChanged::Refused(why) => format!("the bucket {name} cannot be created: {why}").into(),
             _ => Error::Gateway(
                 Unavailable,

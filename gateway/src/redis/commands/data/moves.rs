@@ -5,6 +5,7 @@ use std::slice::from_ref;
 use bytes::Bytes;
 use quorate_client::Kind::{List, Set};
 use quorate_client::{End, Inapplicable};
+use quorate_protocol::admission::users::Right;
 use quorate_protocol::api::collection::query::{Query, Select};
 
 use super::collections::{list_pop, push, remove, sadd};
@@ -71,6 +72,9 @@ pub(crate) fn copy(space: &mut Workspace, args: &[Bytes]) -> Answer {
             "db" => target.0 = space.open(options.next().ok_or(SYNTAX)?)?,
             _ => return Err(SYNTAX),
         }
+    }
+    if let Ok(caller) = space.caller() {
+        caller.require(Right::Write, target.0, &target.1).map_err(|denied| space.abort(denied))?;
     }
     if target == (space.db, args[0].clone()) {
         return Err(Error::invalid("source and destination objects are the same"));

@@ -3,8 +3,8 @@
 //! **Promise.** At `linearizable` each is atomic, with as many keys as a command can name. There are two exceptions: a
 //! cluster whose upgrade is not finalised has only small transactions, and a full disk may take deletes but no votes.
 //!
-//! Few keys share a workspace with other transactions. More need none: the writes are blind, and
-//! the reads keep only their replies.
+//! Few keys share a workspace with other transactions. More need none: the writes are blind, and the reads keep only
+//! their replies.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -44,13 +44,9 @@ impl Caller {
     /// Runs a command with several keys.
     pub(crate) async fn run_many(self: &Arc<Self>, command: OnKeys, args: &[Bytes]) -> Answer {
         command.shape.check(args)?;
-        let (count, is_refused) =
-            (command.shape.split(args).len(), command.shape == Shape::Pairs && !self.takes_blind_writes());
-        command
-            .shape
-            .split(args)
-            .try_for_each(|part| check_key(&part[0]))
-            .map_err(|why| format!("{why}; not applied"))?;
+        let mut keys = command.shape.split(args).map(|part| &part[0]);
+        let (count, is_refused) = (keys.len(), command.shape == Shape::Pairs && !self.takes_blind_writes());
+        keys.try_for_each(|key| check_key(key)).map_err(|why| format!("{why}; not applied"))?;
         if count == 1 || !self.is_linearizable() || is_refused {
             return self.run_key_by_key(command, args).await;
         }

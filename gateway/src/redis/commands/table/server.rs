@@ -29,7 +29,7 @@ pub(super) const SERVER: &[Command] = &[
         .but("Has the few fields that clients ask for. Clients and memory are those of this node."),
     same("time", 1, Run::Session(|session, _| about::time(session.caller.gateway.unique_micros())))
         .within(|space, _| about::time(space.time()?))
-        .but("Its microseconds only make each answer unique. It stands still within a script."),
+        .but("Its microseconds only make it unique. It stands still within MULTI or a script."),
     same("wait", 3, Run::Session(|session, args| about::wait(&session.caller, args)))
         .within(|space, args| about::wait(&*space.caller()?, args))
         .but("Never waits. Tells how many replicas, less one, have any write acknowledged at the connection's level."),

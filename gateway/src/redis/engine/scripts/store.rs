@@ -105,6 +105,6 @@ async fn created(gateway: &Gateway) -> Result<Bucket, Error> {
         let properties = BucketProperties::new(name.clone(), first.properties.replicas, WriteMode::Mixed);
         BucketSpec { properties, copies: first.copies, scope: Scope::Cluster }
     };
-    gateway.create_bucket(&name, settings).await?;
+    gateway.create_bucket(&gateway.node, &name, settings).await?;
     Ok(gateway.client.bucket(BUCKET).level(Level::Linearizable))
 }
