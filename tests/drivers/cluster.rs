@@ -138,7 +138,7 @@ fn run(weather: Weather, harness: Option<Rc<dyn Fn() -> Harness>>, test: impl As
     if harness.is_some() {
         builder.tick_duration(GATEWAY_STEP).tcp_capacity(4_096);
     }
-    let (mut sim, begun) = (builder.build(), UNIX_EPOCH.elapsed().unwrap());
+    let (mut sim, begun) = (builder.build(), UNIX_EPOCH.elapsed().expect("it is after 1970"));
     let cluster = Cluster { orders: Rc::default(), disks: Default::default() };
     for node in NODES {
         let (disk, harness) = (cluster.disk(node).clone(), harness.clone());

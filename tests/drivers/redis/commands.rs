@@ -94,8 +94,8 @@ async fn client((id, mut random): (u64, SmallRng), mix: &[&str], until_ms: u64, 
         let (unique, seconds) = (format!("{id}.{count},"), format!("0.{:03}", random.random_range(1..400)));
         let names = ["$a", "$b", "$l", "$m", "$v", "$seconds", "$script"];
         let words = names.into_iter().zip([strings[0], strings[1], lists[0], lists[1], &unique, &seconds, SCRIPT]);
-        let commands =
-            words.fold(mix.choose(&mut random).unwrap().to_string(), |all, (name, it)| all.replace(name, it));
+        let form = mix.choose(&mut random).expect("there are commands").to_string();
+        let commands = words.fold(form, |all, (name, it)| all.replace(name, it));
         if !record(&mut connection, &commands, history).await {
             pause(200).await;
             connection = Connection::open(NODES[random.random_range(0..3)], tally).await;

@@ -41,7 +41,7 @@ impl Lockstep {
 
 impl Threads for Lockstep {
     fn run(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture<'static, ()> {
-        let mut random = self.0.lock().unwrap();
+        let mut random = self.0.lock().expect("nothing panics under it");
         let stall = random.random_ratio(1, 100).then(|| Duration::from_millis(random.random_range(0..2_500)));
         let ((resume, resumed), (suspended, has_suspended), runtime) = (channel(), channel(), Handle::current());
         let thread = thread::spawn(move || {
