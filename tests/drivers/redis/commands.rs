@@ -72,7 +72,10 @@ pub(super) async fn run(cluster: &Cluster, seed: u64, tally: &Tally) -> Result<(
     if woken.contains(&false) {
         return Err("a client goes on waiting beside its entry".to_owned());
     }
-    model::judge(history.take().into_iter().flat_map(|task| key_by_key(task, &full)).collect())
+    // Most deletes are atomic on a full disk too, and that search is far smaller.
+    let history = history.take();
+    model::judge(history.clone())
+        .or_else(|_| model::judge(history.into_iter().flat_map(|task| key_by_key(task, &full)).collect()))
 }
 
 /// Adds so many keys that the first flush clears the bucket.
