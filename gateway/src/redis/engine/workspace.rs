@@ -27,7 +27,7 @@ use quorate_protocol::admission::users::Right;
 use quorate_protocol::paxos;
 use quorate_protocol::transaction::listing::Listing;
 use quorate_server::{Auditor, Reservation};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::AT_ONCE_MAX;
 use super::caller::Caller;
@@ -331,11 +331,12 @@ async fn read(caller: &Caller, name: &Name, locally: bool) -> Result<Copy, Error
     Ok(copy)
 }
 
-/// It leaves every refusal to a linearizable read.
+/// It leaves every refusal to a linearizable read, and also a slow disk.
 async fn read_locally(caller @ Caller { gateway, .. }: &Caller, name @ (db, key): &Name) -> Option<Copy> {
     caller.may(Right::Read, *db, key).ok()?;
     let bucket = gateway.property(gateway.bucket_name(*db), |it| it.id)?;
-    let (version, siblings) = gateway.node.last_chosen(bucket, key.clone()).await?;
+    let patience = gateway.node.config().coordination.hedge_after;
+    let (version, siblings) = timeout(patience, gateway.node.last_chosen(bucket, key.clone())).await.ok()??;
     let copy = checked_copy(caller, name, version.token.map(Token::from), &siblings).ok()?;
     if copy.cell.is_paged() {
         copy.cell.trial.as_ref()?.draft.as_ref()?.lock().copy = Some(version);
