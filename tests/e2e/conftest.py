@@ -3,6 +3,7 @@
 import contextlib
 import json
 import os
+import random
 import shutil
 import subprocess
 import time
@@ -14,6 +15,15 @@ from resp import PATIENCE, Connection
 
 # Everything here is on loopback.
 os.environ["no_proxy"] = "*"
+
+WORKER = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
+NETWORKS = list(range(256 + WORKER, 255 * 256, int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", 1))))
+random.shuffle(NETWORKS)
+
+
+def own_network():
+    """The beginning of addresses on loopback that no other test of this run gets."""
+    return "127.{}.{}.".format(*divmod(NETWORKS.pop(), 256))
 
 
 class Cluster:

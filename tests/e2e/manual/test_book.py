@@ -1,14 +1,13 @@
 """Every shell command in the book is run against real nodes. `pages.py` says how a page is typed."""
 
 import os
-import random
 import re
 import shutil
 import subprocess
 
 import pytest
 
-from conftest import demo
+from conftest import demo, own_network
 from pages import BUILDS, ROOT, blocks, commands, read, type_page
 
 PAGES = ["README.md", *sorted(page.name for page in (ROOT / "docs").glob("*.md"))]
@@ -102,7 +101,7 @@ def home(tmp_path):
 @pytest.fixture
 def network():
     """The beginning of addresses on loopback that nobody else uses, so that the ports of a page are free."""
-    return f"127.{random.randrange(1, 255)}.{random.randrange(255)}."
+    return own_network()
 
 
 @pytest.mark.parametrize("name", WITH_A_DEMO)

@@ -3,7 +3,6 @@
 import contextlib
 import json
 import os
-import random
 import re
 import shutil
 import ssl
@@ -14,7 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import requests
 
-from conftest import eventually
+from conftest import eventually, own_network
 from resp import PATIENCE, Connection
 
 CONFIGURATION = """
@@ -37,7 +36,7 @@ class Nodes(contextlib.AbstractContextManager):
 
     def __init__(self, home, name="shop", tls=True, binary=None, started=True):
         self.home, self.name, self.tls, self.processes = home, name, tls, {}
-        self.network = f"127.{random.randrange(1, 255)}.{random.randrange(255)}."
+        self.network = own_network()
         self.authority = str(home / "tls/authority.pem")
         try:
             if tls:
