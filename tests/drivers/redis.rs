@@ -76,8 +76,9 @@ fn every_planted_bug_is_found() {
         Bug::TimeoutAbandonsPop,
         Bug::CloseAcknowledges,
     ] {
-        let mut seeds = (0..1_000).filter(|seed| (seed % REDELIVERY_EVERY == 0) == (bug == Bug::CloseAcknowledges));
-        let found = seeds.find_map(|seed| Some((seed, run(seed, Some(bug), &Tally::default()).err()?)));
+        let seeds = (0..1_000).filter(|seed| (seed % REDELIVERY_EVERY == 0) == (bug == Bug::CloseAcknowledges));
+        let mut failures = seeds.filter_map(|seed| Some((seed, run(seed, Some(bug), &Tally::default()).err()?)));
+        let found = failures.find(|(_, why)| why != model::UNDECIDED);
         let (seed, why) = found.unwrap_or_else(|| panic!("{bug:?} was not found"));
         println!("{bug:?} is found at seed {seed}: {}", why.lines().next().unwrap_or_default());
     }

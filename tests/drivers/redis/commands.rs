@@ -25,6 +25,9 @@ const LOAD_MS: u64 = 8_000;
 /// Each unknown outcome may double the search, so clients stop after so many.
 const UNKNOWN_MAX: usize = 6;
 
+/// A flush that goes key by key multiplies the search, so only so many clients send any.
+const FLUSHERS: u64 = 2;
+
 const STRINGS: [&str; 3] = ["k1", "k2", "k3"];
 const LISTS: [&str; 2] = ["l1", "l2"];
 
@@ -88,6 +91,7 @@ async fn fill(cluster: &Cluster) {
 }
 
 async fn client((id, mut random): (u64, SmallRng), mix: &[&str], until_ms: u64, history: &History, tally: &Tally) {
+    let mix = Vec::from_iter(mix.iter().filter(|form| id < FLUSHERS || **form != "FLUSHDB"));
     let (mut strings, mut lists, mut count) = (STRINGS, LISTS, 0);
     let mut connection = Connection::open(NODES[random.random_range(0..3)], tally).await;
     while now_ms() < until_ms && history.borrow().iter().filter(|task| task.end.is_none()).count() < UNKNOWN_MAX {

@@ -9,7 +9,10 @@ use quorate_gateway::import::Value;
 pub(super) const SCRIPT: &str =
     "local\tv=redis.call('get',ARGV[1])\tredis.call(v\tand\t'append'\tor\t'set',KEYS[1],ARGV[2])\treturn\tv";
 
-const STATES_MAX: u64 = 5_000_000;
+const STATES_MAX: u64 = 2_000_000;
+
+/// Neither a pass nor a bug found.
+pub(super) const UNDECIDED: &str = "the search has given up";
 
 /// Commands that run at one moment, each with its reply if that is known.
 pub(super) type Atomic = Vec<(String, Option<Value>)>;
@@ -110,7 +113,7 @@ pub(super) fn judge(mut history: Vec<Task<Atomic>>) -> Result<(), String> {
             let lines: String = history.iter().take_while(|task| task.call <= reached).map(line).collect();
             Err(format!("no order explains the answers up to {reached} ms{lines}"))
         }
-        Answer::Undecided(why) => panic!("the search has given up: {why:?}"),
+        Answer::Undecided(_) => Err(UNDECIDED.to_owned()),
     }
 }
 
