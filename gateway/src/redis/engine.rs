@@ -188,21 +188,23 @@ impl Gateway {
         *last
     }
 
-    /// Whether a command runs again, because a long transaction holds its key.
+    /// Whether a command runs again, because a long transaction holds its key. That may slow the replicas too.
     pub(crate) fn waits_for_holder(&self, error: &Error, since: &mut Option<Instant>) -> bool {
-        let waits = error.is_held() && since.get_or_insert_with(Instant::now).elapsed() < HELD_MAX;
+        let is_held = error.is_held() || (since.is_some() && error.is_timeout());
+        let waits = is_held && since.get_or_insert_with(Instant::now).elapsed() < HELD_MAX;
         waits.then(|| self.node.redis_metrics().retry("held")).is_some()
     }
 
-    /// Repeats a request as long as that is so.
+    /// Repeats a request as long as that is so, and briefly after a time-out: the holder's coordinator may have died.
     pub(crate) async fn after_holders<T, E: Into<Error>, F: IntoFuture<Output = Result<T, E>>>(
         &self,
         request: impl Fn() -> F,
     ) -> Result<T, Error> {
-        let mut since = None;
+        let (begun, mut since) = (Instant::now(), None);
         loop {
             match request().await.map_err(E::into) {
                 Err(error) if self.waits_for_holder(&error, &mut since) => {}
+                Err(error) if error.is_timeout() && begun.elapsed() < RETRY_TIMEOUT => {}
                 result => return result,
             }
         }

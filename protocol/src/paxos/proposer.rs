@@ -662,7 +662,7 @@ impl Proposer {
         reports.deadline(now);
         let reason = Reason::TimedOut { needed: self.needed(), answered: small(answered) };
         for waiting in over {
-            let reason = if waiting.is_blocked { &Reason::Held } else { &reason };
+            let reason = if self.holders.have_delayed(&waiting) { &Reason::Held } else { &reason };
             self.give_up(waiting, reason, &reports, out);
         }
         if self.queue.is_empty() {

@@ -1,6 +1,8 @@
 """Where a cluster could differ silently from one Redis server: time, `WATCH`, waiting, rights and the audit log."""
 
 import itertools
+import signal
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -92,8 +94,17 @@ def test_commands_wait_for_a_large_rename(shop):
         while not renamed.done():
             assert not str(reply := run(other, line)).startswith("-"), reply
 
-    with ThreadPoolExecutor(5) as pool:
+    def stutter():
+        """As on a busy machine, deadlines pass in the middle of a round."""
+        while not renamed.done():
+            for order in signal.SIGSTOP, signal.SIGCONT:
+                for process in shop.processes.values():
+                    process.send_signal(order)
+                time.sleep(0.05)  # waits for: the end of the pause, or of the work between two
+
+    with ThreadPoolExecutor(6) as pool:
         renamed = pool.submit(redis, "RENAME", "next", "board")
+        pool.submit(stutter)
         list(pool.map(repeat, ["SCARD board", "DBSIZE", "KEYS b*", "SCAN 0 MATCH b*"]))
     assert [renamed.result(), redis("DEL", "board")] == ["OK", 1]
 

@@ -27,7 +27,7 @@ use quorate_protocol::admission::users::Right;
 use quorate_protocol::paxos;
 use quorate_protocol::transaction::listing::Listing;
 use quorate_server::{Auditor, Reservation};
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 use super::AT_ONCE_MAX;
 use super::caller::Caller;
@@ -318,14 +318,7 @@ async fn read(caller: &Caller, name: &Name, locally: bool) -> Result<Copy, Error
         return Ok(copy);
     }
     let query = || caller.bucket_in(name.0).query(&name.1, Vec::new()).level(Level::Linearizable);
-    let begun = Instant::now();
-    let Answered { read, .. } = loop {
-        match caller.gateway.after_holders(query).await {
-            // The coordinator of a transaction on this key may have died.
-            Err(error) if error.is_timeout() && begun.elapsed() < RETRY_TIMEOUT => {}
-            answered => break answered?,
-        }
-    };
+    let Answered { read, .. } = Box::pin(caller.gateway.after_holders(query)).await?;
     let mut copy = checked_copy(caller, name, read.token(), read.siblings())?;
     copy.cell.is_hidden = read.is_hidden();
     Ok(copy)

@@ -97,12 +97,14 @@ impl Error {
 
     /// Not applied, because a transaction holds a key. A scan only times out then.
     pub(crate) fn is_held(&self) -> bool {
-        let cause = self.not_applied().and_then(|error| Some((error.reason()?, error.operation().verb)));
-        matches!(cause, Some((Reason::Held, _) | (Reason::TimedOut { .. }, Verb::Scan)))
+        let is_scan = |error: &ClientError| error.operation().verb == Verb::Scan;
+        self.not_applied().is_some_and(|it| it.reason() == Some(&Reason::Held) || (is_scan(it) && self.is_timeout()))
     }
 
+    /// Not applied, because the node or the gateway's client has run out of time.
     pub(crate) fn is_timeout(&self) -> bool {
-        matches!(self.not_applied().and_then(ClientError::reason), Some(Reason::TimedOut { .. }))
+        let cause = self.not_applied().map(|error| (error, error.reason()));
+        matches!(cause, Some((ClientError::TimedOut { .. }, _) | (_, Some(Reason::TimedOut { .. }))))
     }
 
     fn not_applied(&self) -> Option<&ClientError> {

@@ -77,6 +77,13 @@ pub(super) struct Holders {
     recovery_jobs: Vec<RecoveryJob>,
 }
 
+impl Holders {
+    /// Whether an operation waits for a transaction. A read still does during the round that releases the key.
+    pub(super) fn have_delayed(&self, waiting: &Waiting) -> bool {
+        waiting.is_blocked || (waiting.operation.change == Change::Identity && !self.blocking_since.is_empty())
+    }
+}
+
 impl Waiting {
     fn transaction(&self) -> Option<&Transaction> {
         if let Change::Vote(transaction, _) = &self.operation.change { Some(transaction) } else { None }
