@@ -16,6 +16,7 @@
 mod cached;
 mod clients;
 mod console;
+mod direct;
 mod failure;
 mod harness;
 mod http;

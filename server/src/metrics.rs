@@ -12,6 +12,7 @@ pub(crate) mod progress;
 mod read_repair;
 pub(crate) mod redis;
 mod repair;
+mod series;
 pub(crate) mod times;
 
 use std::collections::BTreeSet;
@@ -54,6 +55,7 @@ pub(crate) struct Metrics {
     registry: Registry,
     durations: Family<RequestLabels, Histogram, fn() -> Histogram>,
     requests: Family<RequestLabels, Counter>,
+    request_series: series::SeriesCache<RequestLabels, (Histogram, Counter)>,
     unknown: Family<LevelLabels, Counter>,
     failed: Family<LevelLabels, Counter>,
     repairs: Family<RepairLabels, Counter>,
@@ -131,6 +133,7 @@ impl Metrics {
             registry: Registry::with_prefix("quorate"),
             durations: Family::new_with_constructor(|| Histogram::new(DURATION_BOUNDS)),
             requests: Family::default(),
+            request_series: series::SeriesCache::new(),
             unknown: Family::default(),
             failed: Family::default(),
             repairs: Family::default(),
@@ -391,8 +394,11 @@ impl Metrics {
             self.writes_fenced.inc();
         }
         let labels = RequestLabels { op: OpLabel(op), level: LevelLabel::of(level), outcome: ended };
-        self.durations.get_or_create(&labels).observe(took.as_secs_f64());
-        self.requests.get_or_create(&labels).inc();
+        let find = || (self.durations.get_or_create_owned(&labels), self.requests.get_or_create_owned(&labels));
+        self.request_series.record(&labels, find, |(durations, requests)| {
+            durations.observe(took.as_secs_f64());
+            requests.inc();
+        });
         if let Ending::Failed(Failure { reason, .. }) = ending
             && (ended == Ended::Unknown || (reason.is_retryable() && !matches!(reason, Reason::OverQuota { .. })))
         {

@@ -14,9 +14,9 @@ use quorate_node::admission::memory::Reservation;
 use quorate_node::admission::quota;
 use quorate_node::env::Network as _;
 use quorate_node::message::{GatewayInbox, TaskRequest, TaskResponse};
-use quorate_node::service::Draft;
-use quorate_node::service::guard::NodeCall;
+use quorate_node::service::guard::{self, Guard, Leaving, Need, NodeCall};
 use quorate_node::service::scan::listing;
+use quorate_node::service::{self, Draft, Newest};
 use quorate_protocol::BucketId;
 use quorate_protocol::admission::users::Principal;
 use quorate_protocol::api::collection::query::{Answer, Step};
@@ -27,7 +27,7 @@ use quorate_protocol::paxos::state::Inapplicable;
 use quorate_protocol::quorum::level::InvalidLevel;
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::transaction::listing::{KeyRange, Listing};
-use quorate_protocol::{BucketProperties, ProtocolVersion, ScopedLevel};
+use quorate_protocol::{BucketProperties, ProtocolVersion, Scope, ScopedLevel};
 use quorate_ring::{NodeId, Region};
 use quorate_rpc::kv::{
     Act, KeyValueRequest, KeyValueResponse, LayoutRequest, Local, NotChanged, ReadRequest, TimeBounds, Topology,
@@ -158,6 +158,35 @@ impl Running {
     /// About how many keys a bucket has, for one question to each node. The caller checks rights.
     pub fn estimate_keys<'a>(&'a self, bucket: &'a str) -> BoxFuture<'a, Option<u64>> {
         Box::pin(async move { quota::estimate_keys(&self.0.server.node, bucket.parse().ok()?).await })
+    }
+
+    /// Runs [`service::read_newest`] within the rights and quotas of `principal`, as a client in this node's region.
+    pub fn read_newest<'a>(
+        &'a self,
+        principal: &'a Principal,
+        mut request: ReadRequest,
+        outlines: bool,
+    ) -> BoxFuture<'a, Result<Newest, Failure>> {
+        let (server, node) = (&self.0.server, &self.0.server.node);
+        let layout = &node.placement.map().layout;
+        let region = || layout.regions().of(node.me());
+        request.level = match request.level {
+            None => layout.buckets().get(&request.bucket).map(|bucket| layout.regions().level_for(bucket, region)),
+            Some(level) if level.scope() == Scope::Local => {
+                Some(ScopedLevel::new(level.base(), region().map_or(Scope::Local, Scope::Region)))
+            }
+            named => named,
+        };
+        if guard::is_free(principal, layout) {
+            return Box::pin(service::read_newest(node, request, outlines));
+        }
+        Box::pin(async move {
+            let guard = Guard { node, principal, now_s: server.now_s() };
+            let payers = guard.admit(Need::read(request.bucket, &request.key)).await?;
+            let found = service::read_newest(node, request, outlines).await?;
+            guard.release(&payers, Leaving::Read(found.body.value().map_or(0, Bytes::len), 0)).await?;
+            Ok(found)
+        })
     }
 
     /// Reads a key into a draft. The caller checks rights.

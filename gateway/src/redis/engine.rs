@@ -24,7 +24,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_client::{BucketProperties, Client, NodeId, Reason, Sibling};
 use quorate_protocol::admission::users::{Principal, Right};
-use quorate_protocol::{BucketName, ProtocolVersion};
+use quorate_protocol::{BucketId, BucketName, ProtocolVersion};
 use quorate_ring::Partitions;
 use quorate_rpc::kv::{Local, ScopedDoors};
 use quorate_server::{Reservation, Running};
@@ -86,6 +86,8 @@ pub(crate) struct Gateway {
     pub(crate) addresses: Cached<Vec<(NodeId, ScopedDoors)>>,
     pub(crate) members: peers::members::Members,
     pub(crate) partitions: Partitions,
+    /// Those of `redis.buckets`.
+    bucket_ids: Vec<BucketId>,
     pub(crate) started: Instant,
     /// How many connections there have been.
     last_connection: AtomicI64,
@@ -110,12 +112,13 @@ impl Gateway {
             scripts: scripts::Scripts::new(),
             changing_layout: Default::default(),
             coalescing: Default::default(),
-            recent: Default::default(),
+            recent: recent::Recent::new(node.layout().version() < ProtocolVersion::V19),
             cursors: Cache::new(),
             entry_cursors: Cache::new(),
             addresses: Cached::default(),
             members: Default::default(),
             partitions: node.layout().partitions(),
+            bucket_ids: node.config().redis.buckets.iter().map(BucketName::id).collect(),
             started: Instant::now(),
             last_connection: AtomicI64::new(0),
             last_micros: Mutex::new(0),

@@ -9,7 +9,7 @@ use quorate_protocol::limits::ANSWER_BYTES_MAX;
 use quorate_protocol::paxos::Token;
 use quorate_protocol::replica::key::Key;
 use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest};
-use quorate_protocol::{BucketId, Context, Defect, Level, ScopedLevel, Siblings, Tick};
+use quorate_protocol::{Body, BucketId, Context, Defect, Level, ScopedLevel, Siblings, Tick};
 
 use super::{bucket, deadline, keyspace, locate, open};
 use crate::admission::in_flight::{admit_level, admit_weak, reserve};
@@ -59,6 +59,34 @@ pub async fn read_without_outline(node: &Node<impl Env>, request: ReadRequest) -
     found.reply(node, false)
 }
 
+/// What a reader gets that needs no context.
+#[derive(Debug)]
+pub struct Newest {
+    /// The newest value, or a tombstone.
+    pub body: Body,
+    /// How many values the key has.
+    pub values: usize,
+    /// The version, at `linearizable`.
+    pub token: Option<Token>,
+}
+
+/// Like [`read`], for a gateway. With `outlines`, it reads no entries of collections.
+///
+/// # Errors
+/// As for [`read_observed`].
+pub async fn read_newest(node: &Node<impl Env>, request: ReadRequest, outlines: bool) -> Result<Newest, Failure> {
+    let mut found = find(node, request).await?;
+    if found.siblings.is_paged() && !outlines {
+        found.siblings = whole(node, found.key.stored(), found.siblings, found.deadline).await?;
+    }
+    found.check_size(node)?;
+    let (body, values) = found.siblings.newest(outlines);
+    if values > 1 {
+        node.env.observe(Event::Siblings(found.level));
+    }
+    Ok(Newest { body, values, token: found.token })
+}
+
 /// What a read has found, before any page is read.
 pub(super) struct Version {
     pub(super) key: Key,
@@ -98,15 +126,20 @@ pub(super) async fn find(node: &Node<impl Env>, request: ReadRequest) -> Result<
 }
 
 impl Version {
+    /// Checks that it fits into an answer, and tells admission control its size.
+    fn check_size(&self, node: &Node<impl Env>) -> Result<(), Failure> {
+        if self.siblings.bytes() > ANSWER_BYTES_MAX {
+            let reason = Reason::state_too_large(self.siblings.bytes(), ANSWER_BYTES_MAX);
+            return Err(Failure { reason, outcome: Outcome::NotApplied, replicas: self.receipt.replicas.clone() });
+        }
+        node.memory.large_requests.answered(&self.key, &self.siblings, self.begun);
+        Ok(())
+    }
+
     /// The reply. With `outlines`, it has no entries of collections.
     pub(super) fn reply(self, node: &Node<impl Env>, outlines: bool) -> Result<ReadReply, Failure> {
-        let Self { key, siblings, level, begun, seen, is_hidden, token, receipt, .. } = self;
-        if siblings.bytes() > ANSWER_BYTES_MAX {
-            let reason = Reason::state_too_large(siblings.bytes(), ANSWER_BYTES_MAX);
-            return Err(Failure { reason, outcome: Outcome::NotApplied, replicas: receipt.replicas });
-        }
-        node.memory.large_requests.answered(&key, &siblings, begun);
-
+        self.check_size(node)?;
+        let Self { key, siblings, level, seen, is_hidden, token, receipt, .. } = self;
         let is_partial = siblings.known().is_ahead() && !node.options().has(Defect::ReadContextNotPartial);
         let context = key.seal(&node.settings.seal, siblings.context(), is_partial);
         let unseen = unseen(&siblings, &seen);
@@ -192,8 +225,8 @@ pub(super) fn shown(node: &Node<impl Env>, level: ScopedLevel, siblings: &Siblin
 }
 
 fn shown_as(node: &Node<impl Env>, level: ScopedLevel, siblings: &Siblings, outlines: bool) -> Vec<Sibling> {
-    let (versions, now_ms) = (siblings.shown(outlines).into_iter(), node.earliest_ms());
-    let expiry = |at_ms: u64| Expiry { at_ms, left_ms: at_ms.saturating_sub(now_ms) };
+    let versions = siblings.shown(outlines).into_iter();
+    let expiry = |at_ms: u64| Expiry { at_ms, left_ms: at_ms.saturating_sub(node.earliest_ms()) };
     let shown: Vec<Sibling> = versions
         .filter_map(|(dot, version)| {
             let value = version.value()?.clone();

@@ -441,6 +441,9 @@ impl Siblings {
     /// The same. With `outlines`, an inline collection is its outline too.
     #[must_use]
     pub fn shown(&self, outlines: bool) -> SmallVec<[(Dot, Cow<'_, Version>); 1]> {
+        if let Some((dot, version)) = self.only_value() {
+            return SmallVec::from_buf([(dot, Cow::Borrowed(version))]);
+        }
         let mut shown: SmallVec<[_; 1]> =
             self.0.versions().into_iter().map(|(dot, it)| (dot, Cow::Borrowed(it))).collect();
         let places = &self.0.places;
@@ -458,6 +461,21 @@ impl Siblings {
         }
         shown.sort_by_key(|(dot, version)| (version.hlc, *dot));
         shown
+    }
+
+    /// The last of those values, or a tombstone; and how many there are.
+    #[must_use]
+    pub fn newest(&self, outlines: bool) -> (Body, usize) {
+        if let Some((_, version)) = self.only_value() {
+            return (version.body.clone(), 1);
+        }
+        let shown = self.shown(outlines);
+        (shown.last().map_or(Body::Tombstone, |(_, version)| version.body.clone()), shown.len())
+    }
+
+    /// Its value, if it holds one and nothing else.
+    fn only_value(&self) -> Option<(Dot, &Version)> {
+        self.live().next().filter(|(_, version)| self.live_count() == 1 && self.is_plain() && version.value().is_some())
     }
 
     /// Adds a dot that no version has: seen, and replaced already.

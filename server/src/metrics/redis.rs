@@ -7,6 +7,8 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 
+use super::series::SeriesCache;
+
 /// In seconds: from a short script to the longest wait for a lock.
 const BOUNDS: [f64; 11] = [0.000_1, 0.000_5, 0.002_5, 0.01, 0.05, 0.1, 0.25, 1.0, 2.5, 5.0, 30.0];
 
@@ -16,6 +18,7 @@ type Labelled = Family<[(&'static str, &'static str); 1], Counter>;
 #[derive(Debug)]
 pub struct RedisMetrics {
     commands: Labelled,
+    command_series: SeriesCache<&'static str, Counter>,
     errors: Labelled,
     retries: Labelled,
     lock_waits: Histogram,
@@ -33,6 +36,7 @@ impl RedisMetrics {
         };
         Self {
             commands: starting("command", &["get", "set"]),
+            command_series: SeriesCache::new(),
             errors: starting("error", &["ERR", "CONFLICT", "NOPERM", "OVERLOADED", "UNAVAILABLE", "UNKNOWN"]),
             retries: starting("cause", &["conflict", "held", "refused", "stale"]),
             lock_waits: Histogram::new(BOUNDS),
@@ -53,7 +57,8 @@ impl RedisMetrics {
 
     /// A client has sent a command.
     pub fn command(&self, name: &'static str) {
-        self.commands.get_or_create(&[("command", name)]).inc();
+        let find = || self.commands.get_or_create_owned(&[("command", name)]);
+        self.command_series.record(&name, find, |count| _ = count.inc());
     }
 
     /// A client has got an error.

@@ -1,10 +1,10 @@
 //! Command table: name, number of words, what runs, and how it differs from Redis. `COMMAND DOCS` returns this table,
 //! and the list in `docs/redis.md` is made from that.
 
-use std::collections::HashMap;
 use std::sync::LazyLock;
 
 use bytes::Bytes;
+use foldhash::HashMap;
 use futures::future::BoxFuture;
 use smallvec::SmallVec;
 

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::sync::{Arc, Weak};
 
+use bytes::Bytes;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use quorate_client::{Bucket, Client, Level, Reason, ScopedLevel};
@@ -11,6 +12,7 @@ use quorate_protocol::admission::users::{Principal, Right};
 use quorate_server::{Auditor, ConnectionSlot, Running};
 
 use super::Gateway;
+use crate::direct::DirectRead;
 use crate::failure::Kind::{Denied, NotLoggedIn};
 use crate::redis::resp::Error;
 
@@ -87,6 +89,12 @@ impl Caller {
         } else {
             Cow::Owned(self.client.bucket(self.gateway.bucket_name(db)))
         }
+    }
+
+    /// A read of a key at the connection's level.
+    pub(crate) fn direct_read<'a>(&'a self, db: usize, key: &'a Bytes) -> DirectRead<'a> {
+        let bucket = self.gateway.bucket_ids[db];
+        DirectRead { principal: &self.principal, bucket, key, level: self.level, outlines: false }
     }
 
     /// The bucket, at the level for reading `key` now, or all keys if None. See [`super::recent`].

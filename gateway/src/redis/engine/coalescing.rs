@@ -13,12 +13,12 @@
 //! - Nothing is shared under a quota, which counts requests.
 
 use std::cmp::Ordering;
-use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use foldhash::HashMap;
 use parking_lot::Mutex;
 use quorate_client::{Body, Bucket, ClientId, ScopedLevel};
 use quorate_protocol::admission::quota::Quota;
@@ -51,7 +51,7 @@ type Sum = Result<Option<i64>, Error>;
 /// Commands share a request only if they agree in all these fields.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(crate) struct QueueKey {
-    bucket: String,
+    db: usize,
     key: Bytes,
     login: ClientId,
     level: Option<ScopedLevel>,
@@ -79,13 +79,7 @@ impl Drop for First<'_> {
 impl Caller {
     pub(crate) async fn change_blindly(&self, key: &Bytes, change: Blind) -> Sum {
         let sign = if let Blind::Add(amount) = change { Some(amount.cmp(&0)) } else { None };
-        let name = QueueKey {
-            bucket: self.bucket.name().into(),
-            key: key.clone(),
-            login: self.client.id(),
-            level: self.level,
-            sign,
-        };
+        let name = QueueKey { db: self.db, key: key.clone(), login: self.client.id(), level: self.level, sign };
         let role = match self.gateway.coalescing.lock().entry(name) {
             Entry::Vacant(entry) => Ok(Some(First(self, entry.insert_entry(Vec::new()).key().clone()))),
             Entry::Occupied(_) if self.has_quota() => Ok(None),
@@ -112,11 +106,9 @@ impl Caller {
 /// Takes the waiting commands. If there are none, the next command runs by itself.
 fn next(queues: &Coalescing, name: &QueueKey) -> Option<Vec<Waiting>> {
     let mut queues = queues.lock();
-    let waiting = std::mem::take(queues.get_mut(name)?);
-    if waiting.is_empty() {
-        queues.remove(name);
-    }
-    Some(waiting).filter(|waiting| !waiting.is_empty())
+    let (name, waiting) = queues.remove_entry(name).filter(|(_, waiting)| !waiting.is_empty())?;
+    queues.insert(name, Vec::new());
+    Some(waiting)
 }
 
 /// Sends requests until no command waits.

@@ -16,10 +16,11 @@
 //! - *After a commit*: wait briefly for its clients. Otherwise they fall into two groups, which take turns.
 //! - A transaction whose caller has left before the commit is not applied.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use foldhash::HashMap;
 use parking_lot::Mutex;
 use quorate_client::ClientId;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
@@ -246,7 +247,7 @@ impl Attempts {
         let keys = caller.lock_targets(names.into_iter().map(|(db, key)| (*db, key)), &self.listed);
         let is_contended = self.conflicts > 0 || gateway.locks.has(&keys);
         if is_contended {
-            self.lock.get_or_insert_with(|| Lock::new(gateway)).take(&keys).await;
+            Box::pin(self.lock.get_or_insert_with(|| Lock::new(gateway)).take(&keys)).await;
         }
         is_contended
     }
@@ -271,7 +272,8 @@ impl Attempts {
             }
             Some(error) => Err(error),
             None if group[..answers.len()].iter().any(|it| it.answer.is_closed()) => Err(Error::Contended),
-            None => audited(std::mem::take(&mut space.acts).into_values().collect(), space.commit()).await,
+            None if space.acts.is_empty() => space.commit().await,
+            None => Box::pin(audited(std::mem::take(&mut space.acts).into_values().collect(), space.commit())).await,
         };
         (answers.len(), committed.map(|()| answers))
     }
@@ -288,7 +290,7 @@ impl Attempts {
         space.begin(caller);
         space.reads_locally = self.runs == 1;
         if self.conflicts > 1 && !self.has_written {
-            space.read_snapshot(read).await?;
+            Box::pin(space.read_snapshot(read)).await?;
         } else {
             space.read_ahead(read).await?;
         }

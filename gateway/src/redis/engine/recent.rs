@@ -23,23 +23,25 @@ pub(crate) struct Recent {
     hasher: RandomState,
 }
 
-impl Default for Recent {
-    fn default() -> Self {
-        let until_ms = (0..HASHES).map(|_| AtomicU64::new(0)).collect();
+impl Recent {
+    /// Unless it `is_needed`, it never has a key.
+    pub(super) fn new(is_needed: bool) -> Self {
+        let until_ms = (0..HASHES).filter(|_| is_needed).map(|_| AtomicU64::new(0)).collect();
         Self { until_ms, any_until_ms: AtomicU64::new(0), origin: Instant::now(), hasher: RandomState::new() }
     }
-}
 
-impl Recent {
     pub(crate) fn note(&self, key: &[u8]) {
-        let until_ms = self.now_ms() + RECENT_MS;
-        self.of(key).fetch_max(until_ms, Ordering::Relaxed);
-        self.any_until_ms.fetch_max(until_ms, Ordering::Relaxed);
+        if !self.until_ms.is_empty() {
+            for until_ms in [self.of(key), &self.any_until_ms] {
+                until_ms.fetch_max(self.now_ms() + RECENT_MS, Ordering::Relaxed);
+            }
+        }
     }
 
     /// Whether it has this key; without one, whether it has any.
     pub(crate) fn has(&self, key: Option<&[u8]>) -> bool {
-        self.now_ms() < key.map_or(&self.any_until_ms, |key| self.of(key)).load(Ordering::Relaxed)
+        let until_ms = || key.map_or(&self.any_until_ms, |key| self.of(key)).load(Ordering::Relaxed);
+        !self.until_ms.is_empty() && self.now_ms() < until_ms()
     }
 
     fn of(&self, key: &[u8]) -> &AtomicU64 {

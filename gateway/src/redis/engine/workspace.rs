@@ -327,8 +327,7 @@ async fn read(caller: &Caller, name: &Name, locally: bool) -> Result<Copy, Error
 /// It leaves every refusal to a linearizable read, and also a slow disk.
 async fn read_locally(caller @ Caller { gateway, .. }: &Caller, name @ (db, key): &Name) -> Option<Copy> {
     caller.may(Right::Read, *db, key).ok()?;
-    let bucket = gateway.property(gateway.bucket_name(*db), |it| it.id)?;
-    let patience = gateway.node.config().coordination.hedge_after;
+    let (bucket, patience) = (gateway.bucket_ids[*db], gateway.node.config().coordination.hedge_after);
     let (version, siblings) = timeout(patience, gateway.node.last_chosen(bucket, key.clone())).await.ok()??;
     let copy = checked_copy(caller, name, version.token.map(Token::from), &siblings).ok()?;
     if copy.cell.is_paged() {

@@ -148,11 +148,11 @@ impl Caller {
         let reply = match method {
             Method::Search | Method::Rewrite => return atomically().await,
             Method::Read => return self.read(step, key, args).await,
-            Method::Peek => return self.peek(step, key, args).await,
+            Method::Peek => return Box::pin(self.peek(step, key, args)).await,
             Method::Query(plan) => return Box::pin(self.query(plan(args), key, args, rest)).await,
             Method::Scan(kind) => return Box::pin(self.scan_entries(kind, key, args)).await,
             Method::Edit(plan) => {
-                let Ok(edit) = plan(args) else { return self.peek(step, key, args).await };
+                let Ok(edit) = plan(args) else { return Box::pin(self.peek(step, key, args)).await };
                 if check_commands(std::slice::from_ref(&edit.0)) == Err(Reason::Excess(Excess::CommandEntries)) {
                     return atomically().await;
                 }
@@ -206,6 +206,13 @@ impl Caller {
     }
 
     async fn read(&self, step: Step, key: &Bytes, args: &[Bytes]) -> Answer {
+        if !self.gateway.recent.has(Some(key))
+            && let Some(found) = self.direct_read(self.db, key).run(&self.gateway.node).await?
+        {
+            self.gateway.check_siblings(self.bucket.name(), found.values)?;
+            let now_ms = found.body.expires_ms().map_or(0, |_| self.gateway.node.now_ms());
+            return step(&mut Cell::new(found.body, now_ms), args);
+        }
         let read = self.bucket_for(Some(key)).get(key).await?;
         step(&mut self.gateway.cell(self.bucket.name(), read.siblings())?, args)
     }

@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use futures::stream::iter;
 use futures::{StreamExt, TryStreamExt};
-use quorate_client::{Bucket, Commit, Token, TransactionError};
+use quorate_client::{Bucket, Commit, Level, Token, TransactionError};
 use quorate_protocol::limits::{TRANSACTION_VALUES_BYTES_MAX, V18_TRANSACTION_KEYS_MAX};
 use quorate_protocol::transaction::bulk::{Bulk, PIECE_ENTRIES_MAX};
 use quorate_protocol::transaction::votes::KeyName;
 
-use super::{Copy, Workspace, read};
+use super::{Copy, Name, Workspace, read};
 use crate::Bug;
+use crate::direct::DirectRead;
 use crate::redis::engine::AT_ONCE_MAX;
 use crate::redis::engine::caller::Caller;
 use crate::redis::engine::cell::Cell;
@@ -46,7 +47,7 @@ impl Workspace {
         let holds_reads = self.copies.len() > PLAIN_KEYS_MAX && !self.reads_locally && caller.gateway.has_pages();
         if self.has_written() || holds_reads {
             let keys = Vec::from_iter(self.names().map(|(_, key)| key.clone()));
-            self.write(&caller).await?;
+            Box::pin(self.write(&caller)).await?;
             keys.iter().for_each(|key| caller.gateway.recent.note(key));
         } else if (self.copies.len() > 1 && !self.is_snapshot)
             || (self.copies.values().any(|copy| copy.may_be_stale) && !self.has(Bug::LocalReadTrusted))
@@ -63,11 +64,12 @@ impl Workspace {
     /// Checks that its keys and ranges are still as they were read. The workspace is empty afterwards.
     pub(crate) async fn validate(&mut self) -> Result<(), Error> {
         let (caller, copies) = (&self.caller()?, std::mem::take(&mut self.copies));
-        let reads = iter(copies).map(|(name, Copy { token, .. })| async move {
-            let holds = token.is_none() || read(caller, &name, false).await?.token == token;
-            holds.then_some(()).ok_or(Error::Contended)
-        });
-        reads.buffer_unordered(AT_ONCE_MAX).try_collect::<()>().await?;
+        let checks = copies.iter().filter_map(|(name, copy)| Some(check(caller, name, copy.token?)));
+        let mut checks = Vec::from_iter(checks);
+        match checks.len() {
+            1 => checks.remove(0).await?,
+            _ => iter(checks).buffer_unordered(AT_ONCE_MAX).try_collect().await?,
+        }
         for (_, listing) in std::mem::take(&mut self.listings) {
             caller.gateway.node.still_holds(&listing).await.then_some(()).ok_or(Error::Contended)?;
         }
@@ -94,7 +96,7 @@ impl Workspace {
         for ((db, key), Copy { cell, token, .. }) in std::mem::take(&mut self.copies) {
             entries += cell.staged_entries;
             if let Some((bulk, source)) = bulk.as_mut().zip(cell.source()) {
-                bulk.copies.push((KeyName { bucket: caller.gateway.buckets()[db].id(), key: key.clone() }, source));
+                bulk.copies.push((KeyName { bucket: caller.gateway.bucket_ids[db], key: key.clone() }, source));
             }
             if let (1, Some(token), None) = (count, token, &bulk) {
                 return write_back(&caller.bucket_in(db), &key, token, cell).await;
@@ -115,6 +117,17 @@ impl Workspace {
         };
         commit.await.map(drop).map_err(if is_alone { of_one_key } else { Error::from })
     }
+}
+
+/// Checks that a key still has the token.
+async fn check(caller: &Caller, name: &Name, token: Token) -> Result<(), Error> {
+    let level = Some(Level::Linearizable.into());
+    let direct = DirectRead { level, outlines: true, ..caller.direct_read(name.0, &name.1) };
+    let now = match direct.run(&caller.gateway.node).await {
+        Ok(Some(found)) => found.token.map(Token::from),
+        _ => Box::pin(read(caller, name, false)).await?.token,
+    };
+    (now == Some(token)).then_some(()).ok_or(Error::Contended)
 }
 
 /// Writes the cell's changes, if the key still has the token.

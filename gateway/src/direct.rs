@@ -1,0 +1,51 @@
+//! Direct reads: a gateway asks its own node, without a client, a context or a receipt.
+
+use bytes::Bytes;
+use quorate_client::{Error, Operation, Outcome, Reason, ScopedLevel, Subject, Verb};
+use quorate_protocol::admission::users::Principal;
+use quorate_protocol::api::failure::Failure;
+use quorate_protocol::{BucketId, BucketName};
+use quorate_rpc::kv::{Local, ReadRequest};
+use quorate_server::{Newest, Running};
+
+/// The default deadline of a client, in microseconds.
+const DEADLINE: u64 = 2_000_000;
+
+/// A read of the newest value of a key.
+pub(crate) struct DirectRead<'a> {
+    pub(crate) principal: &'a Principal,
+    pub(crate) bucket: BucketId,
+    pub(crate) key: &'a Bytes,
+    pub(crate) level: Option<ScopedLevel>,
+    /// It needs no entries of collections.
+    pub(crate) outlines: bool,
+}
+
+impl DirectRead<'_> {
+    /// None if it has failed with time left. A client then takes over, with its retries and its errors.
+    pub(crate) async fn run(&self, node: &Running) -> Result<Option<Newest>, Error> {
+        let &Self { principal, bucket, key, level, outlines } = self;
+        let request =
+            ReadRequest { bucket, key: key.clone(), level, seen: None, micros_left: DEADLINE, shows_newest: true };
+        match node.read_newest(principal, request, outlines).await {
+            Err(failure @ Failure { reason: Reason::TimedOut { .. } | Reason::Held, .. }) => {
+                Err(self.failed(node, failure))
+            }
+            found => Ok(found.ok()),
+        }
+    }
+
+    fn failed(&self, node: &Running, failure: Failure) -> Error {
+        let layout = node.layout();
+        let rules = layout.buckets().get(&self.bucket);
+        let operation = Box::new(Operation {
+            verb: Verb::Get,
+            subject: Subject::Key(self.key.clone()),
+            bucket: rules.map(|it| it.name.to_string()).filter(|name| name != BucketName::DEFAULT),
+            level: self.level.map(ScopedLevel::base).or(rules.map(|it| it.level)),
+            op: None,
+            was_sent_before: false,
+        });
+        Error::Failed { operation, coordinator: node.id(), failure: Box::new(failure), outcome: Outcome::NotApplied }
+    }
+}
