@@ -156,6 +156,21 @@ pub struct Difference {
     pub usage: [Usage; 2],
 }
 
+/// What one record adds to its tree and to the index.
+#[derive(Clone, Copy, Debug)]
+pub struct Footprint {
+    summary: Summary,
+    counts: KeyCounts,
+}
+
+impl Footprint {
+    /// That of a key's record.
+    #[must_use]
+    pub fn of(key: &[u8], record: &KeyRecord) -> Self {
+        Self { summary: Summary::of(key, record), counts: KeyCounts::of(key, record) }
+    }
+}
+
 /// What one write adds to a tree. All sums wrap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Delta {
@@ -241,11 +256,17 @@ impl Difference {
     /// Between a key's record before and after a change. None if neither shows it.
     #[must_use]
     pub fn between(key: &[u8], before: &KeyRecord, after: &KeyRecord, options: Options) -> Option<Self> {
+        Self::of(key, [&Footprint::of(key, before), &Footprint::of(key, after)], after, options)
+    }
+
+    /// The same from the footprints of both records.
+    #[must_use]
+    pub fn of(key: &[u8], footprints: [&Footprint; 2], after: &KeyRecord, options: Options) -> Option<Self> {
         let has_value = || after.eventual.live().any(|(_, version)| version.value().is_some());
         let updates_leaf = !options.has(Defect::LeafNotUpdated) || has_value();
-        let summaries = [before, after].map(|record| Summary::of(key, record));
+        let summaries = footprints.map(|it| it.summary);
         let sum = if updates_leaf { summaries[1].print.wrapping_sub(summaries[0].print) } else { 0 };
-        let each = [before, after].map(|record| KeyCounts::of(key, record));
+        let each = footprints.map(|it| it.counts);
         let (counts, usage) = (each[1].less(each[0]), each.map(KeyCounts::usage));
         (summaries[0] != summaries[1] || counts != KeyCounts::default()).then(|| Self {
             delta: Delta { leaf: leaf(key), sum, counts },

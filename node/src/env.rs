@@ -106,8 +106,9 @@ pub trait Disk {
 
     /// Reads records and queues writes. The disk may commit those before it returns, so the caller holds no key lock.
     fn access<T>(&self, work: impl FnOnce(&mut Self::Tables<'_>) -> Result<T, Self::Error>) -> Result<T, Refusal>;
-    /// Brings a key's record into the disk's cache. The read that follows reports any error.
-    fn fetch(&self, key: &StorageKey) -> impl Future<Output = ()>;
+    /// Reads a key's durable record, and its size in bytes. It only brings a large one into the disk's cache. The read
+    /// that follows reports any error.
+    fn fetch(&self, key: &StorageKey) -> impl Future<Output = Result<Option<(KeyRecord, usize)>, NotCached>>;
     /// Reads the first `count_max` durable entries in some sorted spans of a part's index. None while it has no index.
     fn read_index(
         &self,

@@ -289,6 +289,8 @@ defects! {
         "A write is acknowledged before it is durable."
     UnsyncedStateShown "unsynced-state-shown"
         "A read shows a state that its replica can still lose."
+    StaleRecordCached "stale-record-cached"
+        "A replica caches a record that it has read from its disk, although the key was written meanwhile."
     FullDiskAcknowledged "full-disk-acknowledged"
         "A replica whose disk is full acknowledges a write that it could not store."
     CleanStopAfterFullDisk "clean-stop-after-full-disk"

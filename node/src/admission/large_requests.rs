@@ -29,7 +29,6 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::env::{Disk, Event};
 use crate::replica::disk_latency;
-use crate::replica::loading::is_in_memory;
 use crate::task::{lock, wait};
 use crate::{Env, Node};
 
@@ -180,9 +179,9 @@ pub(crate) async fn of_key(
     key: &Key,
     own: usize,
     is_change: bool,
-    deadline: Tick,
+    (now, deadline): (Tick, Tick),
 ) -> Result<Option<QueueEntry>, Failure> {
-    let stored = match size(node, key.stored()) {
+    let stored = match size(node, key.stored(), now) {
         Some(bytes) => bytes,
         None => Box::pin(size_on_disk(node, key.stored())).await,
     };
@@ -209,7 +208,7 @@ pub(crate) async fn of_transaction(
     let keys = transaction.keys.iter().map(|name| node.locate(name.bucket, &name.key));
     let (mut stored, mut on_disk) = (0, Vec::new());
     for key in keys {
-        match if stored > queue.window_bytes { Some(0) } else { size(node, &key) } {
+        match if stored > queue.window_bytes { Some(0) } else { size(node, &key, node.now()) } {
             Some(bytes) => stored += bytes,
             None => on_disk.push(async move { size_on_disk(node, &key).await }),
         }
@@ -233,13 +232,10 @@ pub(crate) fn is_busy(node: &Node<impl Env>) -> bool {
 }
 
 /// About how many bytes a key holds, if this node knows that without a disk read.
-fn size(node: &Node<impl Env>, key: &StorageKey) -> Option<usize> {
-    let (queue, now) = (&node.memory.large_requests, node.now());
+fn size(node: &Node<impl Env>, key: &StorageKey, now: Tick) -> Option<usize> {
+    let queue = &node.memory.large_requests;
     let noted = queue.sizes(now).and_then(|sizes| sizes.get(&hash(key.bucket(), key.key())).copied());
-    if let Some((bytes, _)) = noted.filter(|(_, at)| now.since(*at) < SIZE_MICROS) {
-        return Some(bytes);
-    }
-    is_in_memory(node, key).then(|| read_size(node, key))
+    noted.filter(|(_, at)| now.since(*at) < SIZE_MICROS).map(|(bytes, _)| bytes).or_else(|| read_size(node, key, false))
 }
 
 /// The same for any other key. A slow disk is not waited for: the key then counts as small.
@@ -247,17 +243,18 @@ async fn size_on_disk(node: &Node<impl Env>, key: &StorageKey) -> usize {
     node.loads.note_cold(key);
     let slow = node.layout().of_part(key.part()).and_then(|placed| disk_latency::slow(node, placed.homes.as_slice()));
     let until = node.now().after(node.settings.timing.hedge_after);
-    let is_loaded = slow != Some(node.me()) && wait(node, disk_latency::timed(node, node.disk.fetch(key)), until).await;
-    if is_loaded { read_size(node, key) } else { 0 }
+    let is_loaded = slow != Some(node.me())
+        && wait(node, disk_latency::timed(node, node.storage.fetch(&node.disk, key)), until).await;
+    is_loaded.then(|| read_size(node, key, true)).flatten().unwrap_or(0)
 }
 
-fn read_size(node: &Node<impl Env>, key: &StorageKey) -> usize {
+fn read_size(node: &Node<impl Env>, key: &StorageKey, may_wait: bool) -> Option<usize> {
     let queue = &node.memory.large_requests;
-    let bytes = node.with_record(key, |records, store| records.bytes(store, key)).unwrap_or(0);
+    let bytes = node.disk.access(|disk| Ok(node.storage.value_bytes(disk, key, may_wait))).ok()??;
     if queue.is_large(bytes) {
         queue.note((key.bucket(), key.key()), bytes, node.now());
     }
-    bytes
+    Some(bytes)
 }
 
 async fn wait_in_queue(node: &Node<impl Env>, weight: Weight, deadline: Tick) -> Result<QueueEntry, Failure> {

@@ -1,8 +1,8 @@
 //! Record loading: a request whose record is not in memory waits for the disk alone, without a lock or a thread.
 //!
 //! **Rules.**
-//! - *Upon a request for such a record*: change nothing, and take a [`Load`]. The disk brings the record into its
-//!   cache. Then serve the request as if it had just arrived: nothing that was read before the wait is used.
+//! - *Upon a request for such a record*: change nothing, and take a [`Load`]. Read the record, and cache it unless
+//!   its table was written meanwhile. Then serve the request as if it had just arrived.
 //! - *Upon a request for a key that others wait for*: queue behind them. So a key's requests keep their order, and
 //!   share one read.
 //! - *Upon a record that has left the cache again*: read it under the lock, so that every request makes progress.
@@ -95,7 +95,7 @@ impl Load {
             let _dropped = before.await;
         }
         if self.before.take().is_none() || !is_in_memory(node, &self.key) {
-            disk_latency::timed(node, node.disk.fetch(&self.key)).await;
+            disk_latency::timed(node, node.storage.fetch(&node.disk, &self.key)).await;
         }
     }
 }
@@ -122,7 +122,7 @@ pub(crate) fn is_in_memory(node: &Node<impl Env>, key: &StorageKey) -> bool {
 /// Loads a record for a background task. No request waits for that task.
 pub(crate) async fn load(node: &Node<impl Env>, key: &StorageKey) {
     if !is_in_memory(node, key) {
-        node.disk.fetch(key).await;
+        node.storage.fetch(&node.disk, key).await;
     }
 }
 

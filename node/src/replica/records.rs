@@ -17,12 +17,13 @@
 //!   Volatile state applies on top of either.
 //! - An absent record and the default record are the same thing.
 
+mod chains;
 mod slots;
 
 use std::ops::Deref;
 use std::sync::Arc;
 
-use quorate_anti_entropy::Difference;
+use quorate_anti_entropy::merkle::{Difference, Footprint};
 use quorate_anti_entropy::tombstones::{Purged, Retired};
 use quorate_protocol::pages::{Pager, Shape};
 use quorate_protocol::paxos::volatile::Volatile;
@@ -111,6 +112,8 @@ pub trait RecordStore {
 pub struct Records {
     slots: Slots,
     sweep: u32,
+    /// Counts writes and wipes.
+    writes: u64,
     pub(super) is_closed: bool,
     /// The dots of keys that this node does not replicate.
     pub(crate) fallback: Fallback,
@@ -119,9 +122,9 @@ pub struct Records {
 }
 
 impl Records {
-    /// An empty table with a cache of about so many bytes.
-    pub(crate) fn within(cache_bytes: usize) -> Self {
-        Self { slots: Slots::within(cache_bytes), ..Self::default() }
+    /// An empty table with a cache of about so many bytes, which hashes keys with `seed`.
+    pub(crate) fn within(cache_bytes: usize, seed: u64) -> Self {
+        Self { slots: Slots::within(cache_bytes, seed), ..Self::default() }
     }
 
     /// Applies `transition` to the key's latest record, and writes the change together with the key's volatile state.
@@ -146,6 +149,7 @@ impl Records {
         };
         self.slots.update(key, |slot| {
             let (held, pending, may_hold) = (slot.volatile(), slot.pending, holding(slot.held));
+            let footprint = slot.footprint.filter(|_| slot.written.is_some());
             let stored = slot.load(store)?;
             let mut record = stored.clone();
             held.apply(&mut record);
@@ -169,10 +173,13 @@ impl Records {
                 }
             }
             store.admit_change(key, stored, &record)?;
-            let (seq, bytes) =
-                store.write(key, [stored, &record], Difference::between(key.key(), stored, &record, options))?;
+            let before = footprint.unwrap_or_else(|| Footprint::of(key.key(), stored));
+            let after = Footprint::of(key.key(), &record);
+            let difference = Difference::of(key.key(), [&before, &after], &record, options);
+            let (seq, bytes) = store.write(key, [stored, &record], difference)?;
+            self.writes += 1;
             notify(store, Some(seq));
-            slot.queued(seq, record, bytes);
+            slot.queued(seq, record, bytes, Some(after));
             Ok((result, Some(seq)))
         })
     }
@@ -318,7 +325,12 @@ impl Records {
         key: &StorageKey,
         read: impl FnOnce(&StorageKey) -> Result<(KeyRecord, usize), E>,
     ) -> bool {
-        self.slots.update(key, |slot| slot.preload(read))
+        self.slots.update(key, |slot| slot.preload(read).is_some())
+    }
+
+    /// A number that stays the same as long as the disk has the key's last record. None while a write is pending.
+    pub(crate) fn disk_version(&self, key: &StorageKey) -> Option<u64> {
+        (!self.slots.is_pending(key)).then_some(self.writes)
     }
 
     /// A key's record as of the last sync.
@@ -361,11 +373,19 @@ impl Records {
         self.slots.update(key, |slot| Ok(slot.load(store)?.paxos.accepted.clone()))
     }
 
-    /// About how many bytes a key's values have.
-    pub(crate) fn bytes<S: RecordStore>(&mut self, store: &mut S, key: &StorageKey) -> Result<usize, S::Error> {
+    /// About how many bytes a key's values have. None if `read` has failed.
+    pub(crate) fn bytes<E>(
+        &mut self,
+        key: &StorageKey,
+        read: impl FnOnce(&StorageKey) -> Result<(KeyRecord, usize), E>,
+    ) -> Option<usize> {
+        let capacity = self.slots.capacity();
         self.slots.update(key, |slot| {
-            let KeyRecord { eventual, paxos, .. } = slot.load(store)?;
-            Ok(eventual.bytes().max(paxos.accepted.as_ref().map_or(0, |last| last.state.siblings.bytes())))
+            let KeyRecord { eventual, paxos, .. } = slot.preload(read)?;
+            let bytes = eventual.bytes().max(paxos.accepted.as_ref().map_or(0, |last| last.state.siblings.bytes()));
+            // A large request may have to wait.
+            slot.release(capacity);
+            Some(bytes)
         })
     }
 
@@ -375,7 +395,7 @@ impl Records {
         bucket: BucketId,
         partition: PartitionId,
     ) -> impl Iterator<Item = (&StorageKey, &KeyRecord)> {
-        let slots = self.slots.of_part(bucket, partition).filter(|slot| slot.pending.is_some());
+        let slots = self.slots.pending().filter(move |slot| slot.key.part() == (bucket, partition));
         slots.filter_map(|slot| Some((&slot.key, slot.written.as_ref()?)))
     }
 
@@ -398,18 +418,21 @@ impl Records {
             let is_shown = |record: &KeyRecord| record.paxos.accepted_at() <= record.paxos.decided.max(learnt);
             slot.pending.take_if(|last| *last == seq).is_some() && slot.written.as_ref().is_some_and(is_shown)
         });
+        self.slots.evict();
         is_shown && notifies_after_sync(options)
     }
 
     /// Forgets the keys of a part that the disk drops, with their pending writes.
     pub fn forget(&mut self, bucket: BucketId, partition: PartitionId) {
-        self.slots.forget(bucket, partition);
+        self.slots.forget((bucket, partition));
+        self.writes += 1;
         self.reservations.end_part((bucket, partition));
     }
 
     /// Counts a sweep. Returns at most `count_max` keys whose volatile state is due for write-back.
     pub fn sweep(&mut self, rest: Rest, count_max: usize) -> Vec<StorageKey> {
         self.sweep += 1;
+        self.slots.evict();
         let sweeps = if self.slots.held() <= HELD_MAX / 2 { rest.sweeps_with_room } else { rest.sweeps };
         let mut due = self.slots.held_keys(|held| self.sweep - held.since >= sweeps);
         due.truncate(count_max);

@@ -24,7 +24,7 @@ use quorate_protocol::pages::{Pager, WorkingSet};
 use quorate_protocol::paxos::Ballot;
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::{StorageKey, StoredPart};
-use quorate_protocol::{KeyEpoch, KeyRecord, Options};
+use quorate_protocol::{Defect, KeyEpoch, KeyRecord, Options};
 use quorate_ring::NodeId;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -35,7 +35,7 @@ pub use self::trees::{Count, checkpoint, keep_checkpointing};
 use super::metadata::{Metadata, NodeRecord, Reserved};
 use super::pages::{Pages, has_outdated_state};
 use super::records::{Keeping, RecordStore, Records, Rest};
-use crate::env::{CopyCursor, Disk, PageWrite, Tables, Write};
+use crate::env::{CopyCursor, Disk, NotCached, PageWrite, Tables, Write};
 use crate::replica::watchers::Watchers;
 use crate::replica::write_queue::WriteSeq;
 use crate::task::lock;
@@ -99,7 +99,7 @@ impl Storage {
     pub fn new(loaded: Loaded, (stripes, cache_bytes): (usize, usize), seed: u64, options: Options) -> Self {
         assert!(stripes.is_power_of_two(), "a mask chooses the stripe");
         Self {
-            stripes: (0..stripes).map(|_| Records::within(cache_bytes / stripes).into()).collect(),
+            stripes: (0..stripes).map(|_| Records::within(cache_bytes / stripes, seed).into()).collect(),
             seed,
             trees: Trees::new(loaded.journal.trees, loaded.journal.changes).into(),
             wiping: Mutex::default(),
@@ -151,6 +151,22 @@ impl Storage {
     /// Whether a request for this key would not wait for the disk.
     pub fn is_in_memory(&self, disk: &mut impl Tables, key: &StorageKey) -> bool {
         self.records(key).preload(key, |key| self.read(key, || disk.read_cached(key)))
+    }
+
+    /// About how many bytes a key's values have. None if that would wait for the disk, unless it `may_wait`.
+    pub(crate) fn value_bytes(&self, disk: &mut impl Tables, key: &StorageKey, may_wait: bool) -> Option<usize> {
+        let read = || if may_wait { disk.read_record(key).or(Err(NotCached)) } else { disk.read_cached(key) };
+        self.records(key).bytes(key, |key| self.read(key, read))
+    }
+
+    /// Reads a key's record without a lock, and caches it unless a write may have outdated it.
+    pub(crate) async fn fetch(&self, disk: &impl Disk, key: &StorageKey) {
+        let version = |records: &Records| records.disk_version(key).filter(|_| !self.is_wiping(key.part()));
+        let before = version(&self.records(key));
+        let (fetched, mut records) = (disk.fetch(key).await, self.records(key));
+        if (before.is_some() && version(&records) == before) || self.options.has(Defect::StaleRecordCached) {
+            records.preload(key, |key| self.read(key, || fetched));
+        }
     }
 
     fn read<E>(

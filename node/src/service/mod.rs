@@ -92,7 +92,11 @@ fn open(node: &Node<impl Env>, key: &Key, sealed: &SealedContext) -> Result<Cont
 
 /// Lets a large request wait in the admission queue. A read at `one` does not, because it rarely needs another node.
 /// Nor does an eventual write, which must begin before its client retries it.
-async fn queue_if_large(node: &Node<impl Env>, request: &Request<Key>) -> Result<Option<QueueEntry>, Failure> {
+async fn queue_if_large(
+    node: &Node<impl Env>,
+    request: &Request<Key>,
+    now: Tick,
+) -> Result<Option<QueueEntry>, Failure> {
     let Request { key, level, deadline, operation } = request;
     if !large_requests::is_busy(node)
         || *level == Level::One
@@ -101,6 +105,6 @@ async fn queue_if_large(node: &Node<impl Env>, request: &Request<Key>) -> Result
         return Ok(None);
     }
     let own = operation.values().map(Bytes::len).sum();
-    let entry = large_requests::of_key(node, key, own, operation.op().is_some(), *deadline).await;
+    let entry = large_requests::of_key(node, key, own, operation.op().is_some(), (now, *deadline)).await;
     entry.map_err(|failure| failure.of(operation.attempt()))
 }

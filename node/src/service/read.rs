@@ -111,7 +111,7 @@ pub(super) async fn find(node: &Node<impl Env>, request: ReadRequest) -> Result<
     admit_level(node, level)?;
     let (mut permit, _counted) = (permit.with_memory(node, 0)?, node.memory.large_requests.reading());
     let request = Request { key: key.clone(), level, deadline, operation: Operation::Read { seen: seen.clone() } };
-    permit.queue_entry = super::queue_if_large(node, &request).await?;
+    permit.queue_entry = super::queue_if_large(node, &request, begun).await?;
     let answer = coordinator::run(node, request, permit).await;
     let answer = answer.map_err(|failure| Failure { outcome: Outcome::NotApplied, ..failure });
     node.env.observe(Event::Answered(Op::Get, level, begun, Ending::of(&answer)));

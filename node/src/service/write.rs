@@ -60,7 +60,7 @@ struct Pending {
 pub async fn write(node: &Node<impl Env>, request: WriteRequest) -> Answer {
     let begun = {
         let mut checked = check_write(node, &request)?;
-        checked.permit.queue_entry = super::queue_if_large(node, &checked.request).await?;
+        checked.permit.queue_entry = super::queue_if_large(node, &checked.request, checked.pending.begun).await?;
         begin(node, checked, request, Origin::Direct)
     };
     begun.await
@@ -121,7 +121,7 @@ pub async fn write_many(node: &Node<impl Env>, requests: Vec<WriteRequest>) -> V
 /// It says whether the change may have been applied.
 pub async fn change(node: &Node<impl Env>, request: ChangeRequest) -> Result<ChangeReply, Failure> {
     let Checked { request, mut permit, mut pending } = check_change(node, request)?;
-    permit.queue_entry = super::queue_if_large(node, &request).await?;
+    permit.queue_entry = super::queue_if_large(node, &request, pending.begun).await?;
     let reply =
         coordinator::run(node, request, permit).await.and_then(|response| pending.changed(node, response.into_done()));
     let is_conflict = matches!(reply, Ok(ChangeReply { changed: Changed::Conflict { .. }, .. }));

@@ -316,6 +316,12 @@ impl Siblings {
         self.0.live.len()
     }
 
+    /// The number of its live versions and inline fields.
+    #[must_use]
+    pub fn items(&self) -> usize {
+        self.0.live.len() + self.0.places.0.len() + self.0.known.ahead.len()
+    }
+
     /// Most bytes that it takes on disk and wire.
     #[must_use]
     pub fn bytes(&self) -> usize {

@@ -32,7 +32,7 @@ use crate::store::membership::metadata::NodeRecord;
 /// Ranges of keys that are read at a time. Further ones wait.
 pub(super) const RANGE_READS_MAX: usize = 16;
 
-/// Records that are read from the disk at a time, each on a thread. Further ones wait.
+/// Threads that read records from the disk at a time. Further reads wait.
 pub(super) const POINT_READS_MAX: usize = 64;
 
 /// A store that threads share.
@@ -63,7 +63,7 @@ impl Store {
     }
 
     /// The same for a short read. A disk in memory does it in place.
-    async fn point_read<T: Send + 'static>(
+    pub(super) async fn point_read<T: Send + 'static>(
         self: &Arc<Self>,
         read: impl FnOnce(&Self) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, StoreError> {
@@ -89,10 +89,8 @@ impl Disk for SharedStore {
         Ok(self.keep_layout(layout).map(drop)?)
     }
 
-    async fn fetch(&self, key: &StorageKey) {
-        let key = key.clone();
-        let read = move |store: &Store| Ok(store.shared.database.open()?.record(key.as_bytes()).map(drop)?);
-        let _the_next_read_tells = self.point_read(read).await;
+    async fn fetch(&self, key: &StorageKey) -> Result<Option<(KeyRecord, usize)>, NotCached> {
+        self.fetch_record(key).await
     }
 
     async fn read_index(&self, part: StoredPart, spans: Vec<Span>, count_max: usize) -> Option<Vec<Entry>> {

@@ -36,6 +36,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use quorate_protocol::membership::incarnation::Position;
@@ -43,9 +44,10 @@ use quorate_protocol::replica::key::PREFIX_BYTES;
 use quorate_ring::NodeId;
 use rocksdb::properties::PropName;
 use rocksdb::{
-    BlockBasedIndexType, BlockBasedOptions, BoundColumnFamily, Cache, ColumnFamilyDescriptor, DB, DBCompressionType,
-    DBPinnableSlice, DBRawIterator, DBRecoveryMode, DataBlockIndexType, Env, ErrorKind, FlushOptions, LiveFile,
-    LogLevel, Options, ReadOptions, ReadTier, Snapshot, WriteBatch, WriteOptions, properties,
+    BlockBasedIndexType, BlockBasedOptions, BlockBasedTablePinningTier, BoundColumnFamily, Cache,
+    ColumnFamilyDescriptor, DB, DBCompressionType, DBPinnableSlice, DBRawIterator, DBRecoveryMode, DataBlockIndexType,
+    Env, ErrorKind, FlushOptions, LiveFile, LogLevel, Options, ReadOptions, ReadTier, Snapshot, WriteBatch,
+    WriteOptions, properties,
 };
 
 use super::commit::throttle::Backlog;
@@ -82,11 +84,16 @@ const TABLES: [&str; 5] = [RECORDS, META, HINTS, INDEX, PAGES];
 /// key that is not in the memtable searches the memtable first.
 const MEMTABLE_BLOOM: f64 = 0.02;
 
-/// Bytes of a table block before compression. A few dozen small records: little index, and lz4 finds something to
-/// compress.
-const BLOCK_BYTES: usize = 8 << 10;
-/// Neighbouring pages are unrelated, so a read of one should bring few others.
-const PAGE_BLOCK_BYTES: usize = 4 << 10;
+/// Bytes of a table block before compression. A read of one record or page checks and decompresses all of it.
+const BLOCK_BYTES: usize = 4 << 10;
+
+/// Files of records have whole indexes and filters, which stay in the block cache, until they are this many times as
+/// large as that. With records of 200 bytes those take a tenth of it then.
+const WHOLE_INDEX_FACTOR: u64 = 8;
+
+/// Later files have them in small blocks, which the cache can evict. A read then makes two more searches.
+const PARTITIONED_INDEX: &str = "{index_type=kTwoLevelIndexSearch;partition_filters=true}";
+
 /// A false positive in about a hundred lookups of absent keys.
 const BLOOM_BITS_PER_KEY: f64 = 10.0;
 /// Entries per slot of a block's hash index; it spares point reads most of the search within the block.
@@ -264,6 +271,7 @@ pub(crate) struct Engine {
     /// The block cache.
     blocks: Cache,
     memtable_bytes: u64,
+    has_partitioned_index: AtomicBool,
     reads: ReadOptions,
     cached_reads: ReadOptions,
     synced: WriteOptions,
@@ -346,6 +354,7 @@ impl Engine {
             db,
             blocks,
             memtable_bytes: options.memtable_bytes as u64,
+            has_partitioned_index: AtomicBool::new(false),
             reads: ReadOptions::default(),
             cached_reads,
             synced: writes(false),
@@ -367,6 +376,16 @@ impl Engine {
             .iter()
             .filter_map(|name| self.db.cf_handle(name))
             .try_for_each(|table| self.db.set_options_cf(&table, &begin))
+    }
+
+    /// Partitions the indexes of further files, once whole ones would crowd the block cache.
+    pub(super) fn fit_index(&self, options: &StoreOptions) {
+        let is_large = || self.table_bytes(&self.records()) / WHOLE_INDEX_FACTOR > options.block_cache_bytes as u64;
+        if !self.has_partitioned_index.load(Ordering::Relaxed) && is_large() {
+            // It fails on a full disk, where no file is written either.
+            let is_set = self.db.set_options(&[("block_based_table_factory", PARTITIONED_INDEX)]).is_ok();
+            self.has_partitioned_index.store(is_set, Ordering::Relaxed);
+        }
     }
 
     /// The table files that hold current data.
@@ -671,7 +690,7 @@ fn settings(options: &StoreOptions) -> Options {
 fn table_settings(name: &str, cache: &Cache, options: &StoreOptions) -> Options {
     let mut blocks = BlockBasedOptions::default();
     blocks.set_block_cache(cache);
-    blocks.set_block_size(if name == PAGES { PAGE_BLOCK_BYTES } else { BLOCK_BYTES });
+    blocks.set_block_size(BLOCK_BYTES);
     // The index is read by ranges only.
     let has_point_reads = name != INDEX;
     if has_point_reads {
@@ -679,9 +698,13 @@ fn table_settings(name: &str, cache: &Cache, options: &StoreOptions) -> Options 
         blocks.set_data_block_index_type(DataBlockIndexType::BinaryAndHash);
     }
     blocks.set_data_block_hash_ratio(BLOCK_HASH_RATIO);
-    // In small blocks. The filter of a large file is larger than a shard of the cache: it would be read with each key.
-    blocks.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
-    blocks.set_partition_filters(true);
+    if name == RECORDS {
+        // The filter of a large file is larger than a shard of the cache: unpinned, it would be read with each key.
+        blocks.set_unpartitioned_pinning_tier(BlockBasedTablePinningTier::All);
+    } else {
+        blocks.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
+        blocks.set_partition_filters(true);
+    }
     blocks.set_cache_index_and_filter_blocks(true);
     blocks.set_pin_l0_filter_and_index_blocks_in_cache(true);
     // An insert searches from the last insert of its partition, not from the top of the memtable.

@@ -132,6 +132,7 @@ pub struct Store {
     range_reads: Arc<Semaphore>,
     /// And those that read single records.
     point_reads: Arc<Semaphore>,
+    fetches: records::fetch::Fetches,
     snapshots: snapshot::Snapshots,
     /// Callers commit.
     commits_in_place: bool,
@@ -293,7 +294,7 @@ impl Store {
             copies,
             journal: index::replay_journal(&database),
         };
-        let cache = (Self::STRIPES, options.block_cache_bytes);
+        let cache = (Self::STRIPES, options.record_cache_bytes());
         let storage = Arc::new(Storage::new(loaded, cache, rand::random(), options.rules));
         let opened = Opened {
             storage: Arc::clone(&storage),
@@ -332,6 +333,7 @@ impl Store {
             upkeep: Mutex::default(),
             snapshots: snapshot::Snapshots::default(),
             commits_in_place: false,
+            fetches: Default::default(),
             point_reads: Arc::new(Semaphore::new(disk::POINT_READS_MAX)),
             range_reads: Arc::new(Semaphore::new(disk::RANGE_READS_MAX)),
             shared,

@@ -62,3 +62,10 @@ impl Default for StoreOptions {
         }
     }
 }
+
+impl StoreOptions {
+    /// The memory for decoded records. Blocks hold more records in a byte, so they get most of a large machine.
+    pub(super) fn record_cache_bytes(&self) -> usize {
+        self.block_cache_bytes.min(512 << 20).max(self.block_cache_bytes / 6)
+    }
+}

@@ -1,6 +1,7 @@
-//! Records: their [`encoding`], and reads in key order ([`scan`], [`range`]).
+//! Records: their [`encoding`], reads that miss the caches ([`fetch`]), and reads in key order ([`scan`], [`range`]).
 
 pub(crate) mod encoding;
+pub(crate) mod fetch;
 pub(crate) mod pages;
 pub(crate) mod range;
 pub(crate) mod scan;

@@ -7,7 +7,7 @@ use futures::channel::oneshot;
 use quorate_anti_entropy::index::{Entry, Span};
 use quorate_anti_entropy::merkle::KeyCounts;
 use quorate_anti_entropy::{Found, Hint, HintLoad};
-use quorate_node::env::{Clock, Disk, Page, Walk};
+use quorate_node::env::{Clock, Disk, NotCached, Page, Tables, Walk};
 use quorate_node::message::RangeRequest;
 use quorate_node::replica::write_queue::WriteSeq;
 use quorate_node::service::scan::page::{Fill, HeldKey, HeldPage};
@@ -60,11 +60,13 @@ impl Disk for Handle {
     }
 
     /// The disk of the first node is ten times as slow as the others.
-    async fn fetch(&self, _: &StorageKey) {
+    async fn fetch(&self, key: &StorageKey) -> Result<Option<(KeyRecord, usize)>, NotCached> {
+        let read = self.access(|disk| disk.read_record(key));
         let micros = self.with(|node, env| {
             env.random.between(0, env.options.node.read_micros_max / if node.id == NodeId(1) { 1 } else { 10 })
         });
         self.sleep_until(self.now().after(micros)).await;
+        read.or(Err(NotCached))
     }
 
     async fn read_index(&self, _: StoredPart, spans: Vec<Span>, count_max: usize) -> Option<Vec<Entry>> {
@@ -116,7 +118,7 @@ impl Disk for Handle {
         let (mut count, record) = self
             .with(|node, _| node.node().storage.begin_count(part, || node.disk.durable().records.get(&key).cloned()));
         if self.options.node.read_micros_max > 0 {
-            self.fetch(&key.stored()).await;
+            let _takes_time = self.fetch(&key.stored()).await;
         }
         record.inspect(|record| count.add(key.stored().key(), record));
         self.with(|node, env| node.access(env, |storage, disk| storage.end_count(disk, count, true)));

@@ -1,29 +1,31 @@
-//! Record cache: a small table in which a lookup touches little memory.
+//! Record cache: decoded records, within a number of bytes.
 //!
-//! **Promise.** Pending writes and volatile state are never evicted. Other records are, by the *clock* algorithm: the
-//! hand evicts a record that was not used since it last passed.
+//! **Promise.** *Dirty* slots, those with a pending write or volatile state, keep that. Other records are evicted by
+//! the *clock* algorithm: the hand evicts a record that was not used since it last passed.
 //!
-//! A table has some hundreds of keys at most. A lookup scans an array of their short hashes.
+//! A table may have millions of records, so only the hand walks them. A wipe begins a new *generation*, in which the
+//! records of earlier ones count as absent.
 
+use quorate_anti_entropy::merkle::Footprint;
 use quorate_protocol::paxos::volatile::Volatile;
-use quorate_protocol::replica::key::StorageKey;
-use quorate_protocol::{BucketId, KeyRecord};
-use quorate_ring::PartitionId;
-use xxhash_rust::xxh3::xxh3_64;
+use quorate_protocol::replica::key::{StorageKey, StoredPart};
+use quorate_protocol::{KeyRecord, Siblings};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::chains::Chains;
 use crate::replica::records::RecordStore;
 use crate::replica::write_queue::WriteSeq;
 
-/// The range of a table's capacity: its decoded records, apart from pending writes. A write that has become durable
-/// counts from the next load on. A larger table would take too long to scan.
-const CAPACITY_MIN: usize = 64;
-const CAPACITY_MAX: usize = 512;
+/// The least capacity of a table, apart from pending writes.
+const CAPACITY_MIN: usize = 256 << 10;
 
-/// Tags that a lookup compares at once.
-const LANES: usize = 32;
+/// A record that takes more than this part of a table stays only for its request.
+const LARGE_PART: usize = 4;
 
-/// Largest record, in bytes as it is stored, that is kept decoded.
-const CACHED_BYTES_MAX: usize = 4 << 10;
+/// The memory of a record beyond its stored bytes: for its slot or its Paxos state, each with one set of siblings; and
+/// for each further sibling, entry of a collection, or remembered operation.
+const STATE_BYTES: usize = 896;
+const ITEM_BYTES: usize = 320;
 
 /// A key's volatile state.
 #[derive(Clone, Copy, Debug)]
@@ -41,22 +43,50 @@ pub(super) struct Slot {
     pub(super) written: Option<KeyRecord>,
     pub(super) pending: Option<WriteSeq>,
     pub(super) held: Option<Held>,
+    /// That of `written`, if a write has computed it.
+    pub(super) footprint: Option<Footprint>,
+    /// The memory of `written`.
+    bytes: u32,
+    generation: u64,
+    /// Its index in [`Slots::dirty`], while it is dirty.
+    dirty_at: usize,
     evict_when_durable: bool,
     was_used: bool,
     is_preloaded: bool,
 }
 
 impl Slot {
+    fn new(key: StorageKey, generation: u64) -> Self {
+        let (written, pending, held, footprint, bytes, dirty_at) = Default::default();
+        let (evict_when_durable, was_used, is_preloaded) = Default::default();
+        Self {
+            key,
+            written,
+            pending,
+            held,
+            footprint,
+            bytes,
+            generation,
+            dirty_at,
+            evict_when_durable,
+            was_used,
+            is_preloaded,
+        }
+    }
+
     /// The record as it was written last, durable or not.
     pub(super) fn load<S: RecordStore>(&mut self, store: &mut S) -> Result<&KeyRecord, S::Error> {
-        self.was_used = self.written.is_some() && !std::mem::take(&mut self.is_preloaded);
+        self.was_used = !std::mem::take(&mut self.is_preloaded) && self.written.is_some();
         self.read(|key| store.record(key))
     }
 
     /// The same ahead of a request. It does not count as a use.
-    pub(super) fn preload<E>(&mut self, read: impl FnOnce(&StorageKey) -> Result<(KeyRecord, usize), E>) -> bool {
+    pub(super) fn preload<E>(
+        &mut self,
+        read: impl FnOnce(&StorageKey) -> Result<(KeyRecord, usize), E>,
+    ) -> Option<&KeyRecord> {
         self.is_preloaded |= self.written.is_none();
-        self.read(read).is_ok()
+        self.read(read).ok()
     }
 
     fn read<E>(&mut self, read: impl FnOnce(&StorageKey) -> Result<(KeyRecord, usize), E>) -> Result<&KeyRecord, E> {
@@ -64,7 +94,8 @@ impl Slot {
             Some(written) => Ok(written),
             absent @ None => {
                 let (record, bytes) = read(&self.key)?;
-                self.evict_when_durable = bytes > CACHED_BYTES_MAX;
+                (self.bytes, self.footprint, self.evict_when_durable) =
+                    (memory(&self.key, &record, bytes), None, false);
                 Ok(absent.insert(record))
             }
         }
@@ -72,10 +103,11 @@ impl Slot {
 
     /// Notes a pending write, which includes the volatile state. The first eventual write of a key is not cached: a
     /// bulk load or a rebalancing would evict the keys that are in use.
-    pub(super) fn queued(&mut self, seq: WriteSeq, record: KeyRecord, bytes: usize) {
-        let is_new = self.written.as_ref().is_some_and(KeyRecord::is_empty) && record.paxos.accepted.is_none();
-        (self.written, self.evict_when_durable) = (Some(record), is_new || bytes > CACHED_BYTES_MAX);
-        (self.pending, self.held) = (Some(seq), None);
+    pub(super) fn queued(&mut self, seq: WriteSeq, record: KeyRecord, bytes: usize, footprint: Option<Footprint>) {
+        self.evict_when_durable =
+            self.written.as_ref().is_some_and(KeyRecord::is_empty) && record.paxos.accepted.is_none();
+        (self.bytes, self.footprint) = (memory(&self.key, &record, bytes), footprint);
+        (self.written, self.pending, self.held) = (Some(record), Some(seq), None);
     }
 
     /// What memory holds beyond the last write.
@@ -83,64 +115,87 @@ impl Slot {
         self.held.map_or_else(Volatile::default, |held| held.volatile)
     }
 
-    /// Whether its record is only cached.
-    fn is_cached(&self) -> bool {
-        self.written.is_some() && self.pending.is_none()
+    /// Lets a large record go although no request has used it.
+    pub(super) fn release(&mut self, capacity: usize) {
+        self.is_preloaded &= self.bytes as usize <= capacity / LARGE_PART;
     }
+
+    #[inline]
+    fn usage(&self) -> Usage {
+        let is_cached = self.written.is_some() && self.pending.is_none();
+        Usage {
+            cached_bytes: if is_cached { self.bytes as usize } else { 0 },
+            is_held: self.held.is_some(),
+            is_dirty: self.held.is_some() || self.pending.is_some(),
+        }
+    }
+}
+
+/// About how much memory a record takes that is stored in so many bytes.
+fn memory(key: &StorageKey, record: &KeyRecord, stored_bytes: usize) -> u32 {
+    let of = |siblings: &Siblings| STATE_BYTES + siblings.items().saturating_sub(1) * ITEM_BYTES;
+    let paxos =
+        record.paxos.accepted.as_ref().map_or(0, |it| of(&it.state.siblings) + it.state.once.len() * ITEM_BYTES);
+    u32::try_from(stored_bytes.saturating_add(key.key().len() + of(&record.eventual) + paxos)).unwrap_or(u32::MAX)
+}
+
+/// What a slot adds to the counts of its table.
+#[derive(Clone, Copy)]
+struct Usage {
+    /// Zero unless its record can be evicted.
+    cached_bytes: usize,
+    is_held: bool,
+    is_dirty: bool,
 }
 
 /// The slots of some keys, in no order.
 #[derive(Debug, Default)]
 pub(super) struct Slots {
-    /// One for each slot.
-    tags: Vec<Tag>,
     slots: Vec<Slot>,
+    /// Finds them by the hash of their key.
+    chains: Chains,
+    /// Secret, so that clients cannot choose keys that share a chain.
+    seed: u64,
+    /// The index of each dirty slot.
+    dirty: Vec<usize>,
     /// How many slots have volatile state.
     held: usize,
-    /// How many have a record that can be evicted.
-    cached: usize,
+    cached_bytes: usize,
+    bytes_max: usize,
+    generation: u64,
     /// Where the last eviction search stopped.
     hand: usize,
-    /// Its capacity beyond the least.
-    extra: usize,
-}
-
-/// A key's partition, and a short hash of it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Tag(u32);
-
-impl Tag {
-    fn of(key: &StorageKey) -> Self {
-        Self(u32::from(key.partition().0) << 16 | (xxh3_64(key.as_bytes()) >> 48) as u32)
-    }
-
-    fn is_of(self, partition: PartitionId) -> bool {
-        self.0 >> 16 == u32::from(partition.0)
-    }
+    /// The slot that was used last. A request uses its slot several times.
+    last: usize,
 }
 
 impl Slots {
-    /// A table whose records take about `bytes` if all are of the largest size.
-    pub(super) fn within(bytes: usize) -> Self {
-        Self { extra: (bytes / CACHED_BYTES_MAX).clamp(CAPACITY_MIN, CAPACITY_MAX) - CAPACITY_MIN, ..Self::default() }
+    /// A table whose records take about `bytes_max`.
+    pub(super) fn within(bytes_max: usize, seed: u64) -> Self {
+        Self { bytes_max, seed, ..Self::default() }
+    }
+
+    #[inline]
+    pub(super) fn capacity(&self) -> usize {
+        self.bytes_max.max(CAPACITY_MIN)
     }
 
     /// Works on a key's slot, which is empty if nothing is known of the key.
     pub(super) fn update<T>(&mut self, key: &StorageKey, work: impl FnOnce(&mut Slot) -> T) -> T {
-        let mut at = self.find(key);
-        if at.is_none_or(|at| self.slots[at].written.is_none()) {
-            self.evict();
-            // Eviction may have moved the slot.
-            at = at.and_then(|_| self.find(key));
-        }
-        let at = at.unwrap_or_else(|| self.add(key));
-        self.update_at(at, work)
+        let is_ready = |at: &usize| self.slots[*at].written.is_some() && self.slots[*at].generation == self.generation;
+        self.last = self.find(key).filter(is_ready).unwrap_or_else(|| self.prepare(key));
+        self.update_at(self.last, work)
     }
 
     /// A key's volatile state.
     pub(super) fn volatile(&self, key: &StorageKey) -> Volatile {
         let at = (self.held > 0).then(|| self.find(key)).flatten();
         at.map_or_else(Volatile::default, |at| self.slots[at].volatile())
+    }
+
+    /// Whether a key has a pending write.
+    pub(super) fn is_pending(&self, key: &StorageKey) -> bool {
+        self.find(key).is_some_and(|at| self.slots[at].pending.is_some())
     }
 
     /// How many keys have volatile state.
@@ -150,90 +205,119 @@ impl Slots {
 
     /// The keys whose volatile state passes `is_wanted`, sorted.
     pub(super) fn held_keys(&self, is_wanted: impl Fn(Held) -> bool) -> Vec<StorageKey> {
-        let held = self.iter().filter(|slot| slot.held.is_some()).take(self.held);
         let mut keys: Vec<_> =
-            held.filter(|slot| slot.held.is_some_and(&is_wanted)).map(|slot| slot.key.clone()).collect();
+            self.dirty().filter(|slot| slot.held.is_some_and(&is_wanted)).map(|slot| slot.key.clone()).collect();
         keys.sort();
         keys
     }
 
-    /// The slots of a bucket's keys in a partition.
-    pub(super) fn of_part(&self, bucket: BucketId, partition: PartitionId) -> impl Iterator<Item = &Slot> {
-        let slots = self.tags.iter().zip(&self.slots).filter(move |(tag, _)| tag.is_of(partition));
-        slots.map(|(_, slot)| slot).filter(move |slot| slot.key.bucket() == bucket)
-    }
-
     /// The slots that have a pending write.
     pub(super) fn pending(&self) -> impl Iterator<Item = &Slot> {
-        self.slots.iter().filter(|slot| slot.pending.is_some())
+        self.dirty().filter(|slot| slot.pending.is_some())
     }
 
-    /// Removes the slots of a bucket's keys in a partition.
-    pub(super) fn forget(&mut self, bucket: BucketId, partition: PartitionId) {
-        let gone: Vec<StorageKey> = self.of_part(bucket, partition).map(|slot| slot.key.clone()).collect();
-        gone.iter().for_each(|key| self.update(key, |slot| (slot.written, slot.held) = (None, None)));
+    /// Removes the slots of a part, and the cached records of all others.
+    pub(super) fn forget(&mut self, part: StoredPart) {
+        let gone: Vec<_> = self.dirty().filter(|slot| slot.key.part() == part).map(|slot| slot.key.clone()).collect();
+        for key in &gone {
+            self.update(key, |slot| (slot.written, slot.pending, slot.held) = (None, None, None));
+        }
+        self.generation += 1;
     }
 
-    fn iter(&self) -> impl Iterator<Item = &Slot> {
-        self.slots.iter()
+    /// Evicts records until the table is within its capacity.
+    pub(super) fn evict(&mut self) {
+        let generation = self.generation;
+        while self.cached_bytes > self.capacity() {
+            self.hand = (self.hand + 1) % self.slots.len();
+            self.update_at(self.hand, |slot| {
+                if slot.pending.is_none() && (!std::mem::take(&mut slot.was_used) || slot.generation != generation) {
+                    slot.written = None;
+                }
+            });
+        }
+    }
+
+    fn dirty(&self) -> impl Iterator<Item = &Slot> {
+        self.dirty.iter().map(|at| &self.slots[*at])
+    }
+
+    fn hash(&self, key: &StorageKey) -> u32 {
+        // The low bits have chosen the table.
+        (xxh3_64_with_seed(key.as_bytes(), self.seed) >> 32) as u32
     }
 
     fn find(&self, key: &StorageKey) -> Option<usize> {
-        let wanted = Tag::of(key);
-        // Without an early exit, the compiler uses vector instructions.
-        let has_tag = |tags: &[Tag]| tags.iter().fold(false, |found, tag| found | (*tag == wanted));
-        let chunks = self.tags.chunks(LANES).enumerate().filter(|(_, tags)| has_tag(tags));
-        let mut candidates = chunks.flat_map(|(chunk, tags)| chunk * LANES..chunk * LANES + tags.len());
-        candidates.find(|at| self.tags[*at] == wanted && self.slots[*at].key == *key)
+        if self.slots.get(self.last).is_some_and(|slot| slot.key == *key) {
+            return Some(self.last);
+        }
+        self.chains.with_hash(self.hash(key)).find(|at| self.slots[*at].key == *key)
     }
 
-    fn add(&mut self, key: &StorageKey) -> usize {
-        self.tags.push(Tag::of(key));
-        let key = key.clone();
-        self.slots.push(Slot {
-            key,
-            written: None,
-            pending: None,
-            held: None,
-            evict_when_durable: false,
-            was_used: false,
-            is_preloaded: false,
-        });
-        self.slots.len() - 1
+    /// Makes room for a key's record, and gives it a slot of this generation.
+    fn prepare(&mut self, key: &StorageKey) -> usize {
+        self.evict();
+        let Some(at) = self.find(key) else {
+            self.chains.push(self.hash(key));
+            self.slots.push(Slot::new(key.clone(), self.generation));
+            return self.slots.len() - 1;
+        };
+        let slot = &mut self.slots[at];
+        if std::mem::replace(&mut slot.generation, self.generation) != self.generation && slot.pending.is_none() {
+            self.cached_bytes -= slot.usage().cached_bytes;
+            slot.written = None;
+        }
+        at
     }
 
     fn update_at<T>(&mut self, at: usize, work: impl FnOnce(&mut Slot) -> T) -> T {
         let slot = &mut self.slots[at];
-        let (was_held, was_cached) = (slot.held.is_some(), slot.is_cached());
+        let before = slot.usage();
         let result = work(slot);
-        if slot.evict_when_durable && slot.is_cached() {
-            slot.written = None;
-        }
-        self.held = self.held + usize::from(slot.held.is_some()) - usize::from(was_held);
-        self.cached = self.cached + usize::from(slot.is_cached()) - usize::from(was_cached);
-        if slot.written.is_none() && slot.held.is_none() {
-            self.tags.swap_remove(at);
-            self.slots.swap_remove(at);
-        }
+        self.recount(at, before);
         result
     }
 
-    /// Evicts records until another one fits.
-    fn evict(&mut self) {
-        while self.cached >= CAPACITY_MIN + self.extra {
-            self.hand = (self.hand + 1) % self.slots.len();
-            self.update_at(self.hand, |slot| {
-                if slot.is_cached() && !std::mem::take(&mut slot.was_used) {
-                    slot.written = None;
-                }
-            });
+    /// After a slot has changed: drops what is not to be cached, and corrects the counts.
+    fn recount(&mut self, at: usize, before: Usage) {
+        let (large_bytes, slot) = (self.capacity() / LARGE_PART, &mut self.slots[at]);
+        let is_spent = slot.evict_when_durable || (slot.bytes as usize > large_bytes && !slot.is_preloaded);
+        if is_spent && slot.pending.is_none() {
+            slot.written = None;
+        }
+        let (after, dirty_at, has_record) = (slot.usage(), slot.dirty_at, slot.written.is_some());
+        self.held = self.held + usize::from(after.is_held) - usize::from(before.is_held);
+        self.cached_bytes = self.cached_bytes - before.cached_bytes + after.cached_bytes;
+        if after.is_dirty && !before.is_dirty {
+            slot.dirty_at = self.dirty.len();
+            self.dirty.push(at);
+        } else if before.is_dirty && !after.is_dirty {
+            self.dirty.swap_remove(dirty_at);
+            self.dirty.get(dirty_at).inspect(|moved| self.slots[**moved].dirty_at = dirty_at);
+        }
+        if !has_record && !after.is_dirty {
+            self.remove(at);
+        }
+    }
+
+    fn remove(&mut self, at: usize) {
+        self.chains.swap_remove(at);
+        self.slots.swap_remove(at);
+        if let Some(moved) = self.slots.get(at).filter(|slot| slot.usage().is_dirty) {
+            self.dirty[moved.dirty_at] = at;
         }
     }
 }
 
 #[cfg(test)]
 pub(super) mod tests {
+    use quorate_protocol::BucketId;
+    use quorate_ring::PartitionId;
+
     use super::*;
+
+    /// The memory of a record of 100 bytes.
+    const SMALL: usize = STATE_BYTES + 108;
 
     pub(crate) fn key(n: usize) -> StorageKey {
         StorageKey::new(PartitionId(0), BucketId(u32::from(!n.is_multiple_of(2))), &n.to_be_bytes())
@@ -244,14 +328,14 @@ pub(super) mod tests {
     }
 
     pub(crate) fn queue(slots: &mut Slots, n: usize, seq: WriteSeq, bytes: usize) {
-        slots.update(&key(n), |slot| slot.queued(seq, KeyRecord::default(), bytes));
+        slots.update(&key(n), |slot| slot.queued(seq, KeyRecord::default(), bytes, None));
     }
 
     /// Also marks the record as used.
     fn is_cached(slots: &mut Slots, n: usize) -> bool {
         slots.update(&key(n), |slot| {
             slot.was_used = true;
-            slot.is_cached()
+            slot.usage().cached_bytes > 0
         })
     }
 
@@ -260,12 +344,31 @@ pub(super) mod tests {
         slots.update(&key(n), |slot| slot.pending = None);
     }
 
-    /// Checks the tags and counters against the slots.
-    fn audit(slots: &Slots) {
-        assert!(slots.iter().map(|slot| Tag::of(&slot.key)).eq(slots.tags.iter().copied()));
-        assert_eq!(slots.iter().filter(|slot| slot.held.is_some()).count(), slots.held);
-        assert_eq!(slots.iter().filter(|slot| slot.is_cached()).count(), slots.cached);
-        assert!(slots.cached <= CAPACITY_MIN);
+    /// Checks the indexes and counters against the slots.
+    fn audit(table: &Slots) {
+        let slots = || table.slots.iter();
+        assert!(slots().enumerate().all(|(at, slot)| table.find(&slot.key) == Some(at)));
+        assert_eq!(slots().filter(|slot| slot.held.is_some()).count(), table.held);
+        assert_eq!(slots().map(|slot| slot.usage().cached_bytes).sum::<usize>(), table.cached_bytes);
+        assert_eq!(slots().filter(|slot| slot.usage().is_dirty).count(), table.dirty.len());
+        assert!(table.dirty().enumerate().all(|(at, slot)| slot.usage().is_dirty && slot.dirty_at == at));
+    }
+
+    #[test]
+    fn any_order_of_changes_keeps_the_table_whole() {
+        let mut slots = Slots::default();
+        for step in 0..20_000_u64 {
+            let drawn = xxh3_64_with_seed(&step.to_le_bytes(), 0) as usize;
+            let (n, bytes) = (drawn % 200, (drawn >> 20) % 5_000);
+            match (drawn >> 40) % 200 {
+                0 => slots.forget(key(n).part()),
+                1..40 => hold(&mut slots, n),
+                40..80 => queue(&mut slots, n, WriteSeq(step), bytes),
+                80..120 => _ = is_cached(&mut slots, n),
+                _ => keep(&mut slots, n, bytes),
+            }
+            audit(&slots);
+        }
     }
 
     #[test]
@@ -274,9 +377,9 @@ pub(super) mod tests {
         queue(&mut slots, 0, WriteSeq(7), 100);
         (1..=2).for_each(|n| keep(&mut slots, n, 100));
         hold(&mut slots, 1);
-        for n in 3..5 * CAPACITY_MIN {
+        for n in 3..5 * CAPACITY_MIN / SMALL {
             keep(&mut slots, n, 100);
-            assert!(is_cached(&mut slots, 2));
+            assert!(is_cached(&mut slots, 2) && slots.cached_bytes <= CAPACITY_MIN + SMALL);
             audit(&slots);
         }
         assert!(slots.update(&key(0), |slot| slot.written.is_some() && slot.pending == Some(WriteSeq(7))));
@@ -285,9 +388,10 @@ pub(super) mod tests {
 
     #[test]
     fn more_memory_keeps_more_records() {
-        let mut slots = Slots::within(200 * CACHED_BYTES_MAX);
-        (0..1_000).for_each(|n| keep(&mut slots, n, 100));
-        assert_eq!((0..1_000).filter(|n| slots.find(&key(*n)).is_some()).count(), 200);
+        let mut slots = Slots::within(3_000 * SMALL, 7);
+        (0..5_000).for_each(|n| keep(&mut slots, n, 100));
+        slots.evict();
+        assert_eq!((0..5_000).filter(|n| slots.find(&key(*n)).is_some()).count(), 3_000);
     }
 
     #[test]
@@ -296,17 +400,27 @@ pub(super) mod tests {
         (0..6).for_each(|n| keep(&mut slots, n, 100));
         (0..2).for_each(|n| hold(&mut slots, n));
         (2..4).for_each(|n| queue(&mut slots, n, WriteSeq(1), 100));
-        slots.forget(BucketId(0), PartitionId(0));
-        assert!((0..6).filter(|n| slots.find(&key(*n)).is_some()).eq([1, 3, 5]));
+        slots.forget(key(0).part());
+        assert!((0..6).filter(|n| slots.update(&key(*n), |slot| slot.written.is_some())).eq([3]));
+        assert_eq!(slots.held_keys(|_| true), [key(1)]);
         audit(&slots);
     }
 
     #[test]
     fn a_large_record_is_here_only_while_it_is_on_its_way() {
         let mut slots = Slots::default();
-        queue(&mut slots, 0, WriteSeq(1), CACHED_BYTES_MAX + 1);
-        assert!(slots.iter().any(|slot| slot.written.is_some()));
+        queue(&mut slots, 0, WriteSeq(1), CAPACITY_MIN);
+        assert!(slots.slots.iter().any(|slot| slot.written.is_some()));
         slots.update(&key(0), |slot| slot.pending = None);
+        assert!(slots.slots.is_empty());
+    }
+
+    #[test]
+    fn a_large_record_stays_from_its_load_to_its_request() {
+        let mut slots = Slots::default();
+        slots.update(&key(0), |slot| _ = slot.preload(|_| Ok::<_, ()>((KeyRecord::default(), 2 * CAPACITY_MIN))));
+        assert!(is_cached(&mut slots, 0));
+        slots.update(&key(0), |slot| slot.release(CAPACITY_MIN));
         assert!(slots.slots.is_empty());
     }
 }

@@ -38,6 +38,7 @@ impl Upkeep {
         let (mut jobs, began) = (Jobs::default(), Instant::now());
         shared.reserve.measure(&shared.database);
         self.repeat("disk-space", shared, move |shared| {
+            shared.database.fit_index();
             shared.database.begin_compactions_if_due(began.elapsed(), shared.tally.read().bytes);
             shared.reserve.measure(&shared.database);
         })?;

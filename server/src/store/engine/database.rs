@@ -166,6 +166,11 @@ impl Database {
         }
     }
 
+    /// See [`Engine::fit_index`].
+    pub(crate) fn fit_index(&self) {
+        self.engine.load().iter().for_each(|engine| engine.fit_index(&self.options));
+    }
+
     pub(crate) fn compacts(&self) -> bool {
         self.compacts.load(Ordering::Relaxed)
     }
