@@ -214,6 +214,7 @@ pub fn taking(reply: ReplicaReply, ours: Ballot, epoch: RingEpoch, options: Opti
         ReplicaReply::Stored
         | ReplicaReply::Refused(_)
         | ReplicaReply::Undecided { .. }
+        | ReplicaReply::Same
         | ReplicaReply::Recalled { .. } => return Taking::LeftOut,
     };
     let PaxosReply::View(view) = *reply else { return Taking::LeftOut };

@@ -12,6 +12,7 @@
 //!   again.
 //! - *Upon `Read`*: answer with the whole sibling set. Tell a strict read if that may lack a linearizable write
 //!   ([`crate::quorum::undecided`]).
+//! - *Upon `QuorumRead`*: the same, but answer `Same` if the sibling set has the request's digest.
 //! - *Upon `Replicate` in a bucket of linearizable writes only*: refuse versions that Paxos did not make. Repairs of
 //!   Paxos versions pass.
 //! - *Upon a Paxos message*: see [`crate::paxos`].
@@ -72,6 +73,16 @@ pub enum ReplicaRequest {
         /// The write.
         write: Box<Announcement>,
     },
+    /// From cluster version 20 on: the strict `Read` for a client.
+    QuorumRead {
+        /// Answer only at this ring epoch.
+        epoch: RingEpoch,
+        /// Reads of its level [resolve undecided replies](crate::quorum::undecided). So the replica may forget that a
+        /// state was chosen, even after it has shown it.
+        resolves: bool,
+        /// The [digest](Siblings::digest) of what the coordinator's own replica has answered.
+        digest: Option<u64>,
+    },
 }
 
 impl ReplicaRequest {
@@ -85,7 +96,7 @@ impl ReplicaRequest {
     #[must_use]
     pub fn is_mutation(&self) -> bool {
         match self {
-            Self::Read { .. } | Self::Announce { .. } => false,
+            Self::Read { .. } | Self::QuorumRead { .. } | Self::Announce { .. } => false,
             Self::Replicate { .. } => true,
             Self::Paxos { request, .. } => request.is_mutation(),
         }
@@ -95,7 +106,7 @@ impl ReplicaRequest {
     #[must_use]
     pub fn is_slow(&self) -> bool {
         match self {
-            Self::Read { .. } | Self::Announce { .. } => false,
+            Self::Read { .. } | Self::QuorumRead { .. } | Self::Announce { .. } => false,
             Self::Replicate { .. } => true,
             Self::Paxos { request, .. } => matches!(request, PaxosRequest::Accept { .. }),
         }
@@ -105,7 +116,7 @@ impl ReplicaRequest {
     #[must_use]
     pub fn bytes(&self) -> usize {
         match self {
-            Self::Read { .. } => 0,
+            Self::Read { .. } | Self::QuorumRead { .. } => 0,
             Self::Announce { write, .. } => write.context.bytes() + 3 * DOT_BYTES,
             Self::Replicate { delta, .. } => delta.bytes(),
             Self::Paxos { request, .. } => request.bytes(),
@@ -115,7 +126,7 @@ impl ReplicaRequest {
     /// Whether an answer says what the replica holds, or that it holds nothing.
     fn reads_state(&self) -> bool {
         match self {
-            Self::Read { .. } | Self::Announce { .. } => true,
+            Self::Read { .. } | Self::QuorumRead { .. } | Self::Announce { .. } => true,
             Self::Paxos { request, .. } => matches!(request, PaxosRequest::Read { .. } | PaxosRequest::Prepare { .. }),
             Self::Replicate { .. } => false,
         }
@@ -125,7 +136,7 @@ impl ReplicaRequest {
         match self {
             Self::Read { strict } | Self::Replicate { strict, .. } => *strict,
             Self::Paxos { request: PaxosRequest::Learn { .. }, .. } => None,
-            Self::Paxos { epoch, .. } | Self::Announce { epoch, .. } => Some(*epoch),
+            Self::Paxos { epoch, .. } | Self::Announce { epoch, .. } | Self::QuorumRead { epoch, .. } => Some(*epoch),
         }
     }
 }
@@ -133,7 +144,7 @@ impl ReplicaRequest {
 impl fmt::Display for ReplicaRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Read { .. } => f.write_str("Read"),
+            Self::Read { .. } | Self::QuorumRead { .. } => f.write_str("Read"),
             Self::Announce { write, .. } => write!(f, "Announce {}", write.dot),
             Self::Replicate { delta, .. } => write!(f, "Replicate {}", delta.context()),
             Self::Paxos { request, .. } => write!(f, "{request}"),
@@ -141,7 +152,7 @@ impl fmt::Display for ReplicaRequest {
     }
 }
 
-/// What a replica answers. Everything it says is durable there.
+/// What a replica answers. Everything it says is durable there, except that a Paxos state was chosen.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum ReplicaReply {
     /// To `Read`: the sibling set.
@@ -169,6 +180,8 @@ pub enum ReplicaReply {
         /// The other attempts.
         recalled: Box<Recalled>,
     },
+    /// To `QuorumRead`: in place of the `State` that has its digest.
+    Same,
 }
 
 /// What a replica knows of a key that another one holds as deleted.
@@ -257,7 +270,7 @@ impl ReplicaReply {
             Self::State { siblings } | Self::Undecided { siblings } => siblings.bytes(),
             Self::Recalled { siblings, recalled, .. } => siblings.bytes() + 2 * DOT_BYTES * recalled.attempts.len(),
             Self::Paxos(reply) => reply.bytes(),
-            Self::Stored | Self::Refused(_) => 0,
+            Self::Stored | Self::Same | Self::Refused(_) => 0,
         }
     }
 }
@@ -271,6 +284,7 @@ impl fmt::Display for ReplicaReply {
                 write!(f, "{}", Self::found(siblings.clone(), *is_undecided))?;
                 recalled.attempts.iter().try_for_each(|(dot, _)| write!(f, ", recalls {dot}"))
             }
+            Self::Same => f.write_str("Same"),
             Self::Stored => f.write_str("Stored"),
             Self::Paxos(reply) => write!(f, "{reply}"),
             Self::Refused(refusal) => write!(f, "{refusal}"),
@@ -291,12 +305,17 @@ pub fn apply(
         return ReplicaReply::Refused(refusal);
     }
     match request {
-        ReplicaRequest::Read { strict: Some(_) }
+        ReplicaRequest::Read { strict: Some(_) } | ReplicaRequest::QuorumRead { .. }
             if partition.version >= ProtocolVersion::V19 && record.may_hide_write(options) =>
         {
             ReplicaReply::Undecided { siblings: record.eventual.clone() }
         }
-        ReplicaRequest::Read { .. } => ReplicaReply::State { siblings: record.eventual.clone() },
+        ReplicaRequest::QuorumRead { digest: digest @ Some(_), .. } if record.eventual.digest() == *digest => {
+            ReplicaReply::Same
+        }
+        ReplicaRequest::Read { .. } | ReplicaRequest::QuorumRead { .. } => {
+            ReplicaReply::State { siblings: record.eventual.clone() }
+        }
         ReplicaRequest::Announce { write, .. } => {
             let is_undecided = record.may_hide_write(options) && !options.has(Defect::WriteMissesChosen);
             ReplicaReply::found(write.lacking(&record.eventual), is_undecided)

@@ -543,6 +543,12 @@ fn the_bytes_of_version_20_are_frozen() {
     line(lines, "announce", &ReplicaRequest::Announce { epoch: RingEpoch(1), write: Box::new(write) });
     let recalled = Box::new(Recalled { attempts: vec![(dot, 300)], forgot_micros_ago: Some(9) });
     line(lines, "recalled", &ReplicaReply::Recalled { siblings: delta(), is_undecided: true, recalled });
+    line(
+        lines,
+        "digest read",
+        &ReplicaRequest::QuorumRead { epoch: RingEpoch(1), resolves: true, digest: delta().digest() },
+    );
+    line(lines, "same", &ReplicaReply::Same);
     let add = [Command::put(Kind::Set, vec!["m".into()])];
     let added = Siblings::empty().edited(&add, Writer::new(dots[1], Hlc(5), None), 0, &Pager::none());
     line(lines, "an entry that was counted as new", &added.expect("it applies").after);

@@ -91,7 +91,14 @@ impl<'a, E: Env> Effects<'a, E> {
                         Served { lacks_pages: true, .. } => {
                             self.defer(task, Work::Request(task.key.clone(), None, request))
                         }
-                        Served { reply, after, .. } => self.local_reply(task, reply, after),
+                        Served { reply, after, .. } => {
+                            if let (ReplicaRequest::QuorumRead { .. }, ReplicaReply::State { siblings }) =
+                                (&request, &reply)
+                            {
+                                task.local = Some(siblings.clone());
+                            }
+                            self.local_reply(task, reply, after)
+                        }
                     });
                 } else if node.is_up(to) {
                     self.send(task, to, request);
@@ -248,7 +255,10 @@ impl<'a, E: Env> Effects<'a, E> {
         }
     }
 
-    fn send(&mut self, task: &Task<E::Trace>, to: NodeId, request: ReplicaRequest) {
+    fn send(&mut self, task: &Task<E::Trace>, to: NodeId, mut request: ReplicaRequest) {
+        if let ReplicaRequest::QuorumRead { digest, .. } = &mut request {
+            *digest = task.local.as_ref().and_then(Siblings::digest);
+        }
         let (deadline, is_awaited) = (self.deadline(task), !is_notice(&request));
         let call =
             ReplicaCall { bucket: task.key.stored().bucket(), key: task.key.name().clone(), micros_left: 0, request };

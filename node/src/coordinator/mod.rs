@@ -23,6 +23,7 @@
 //! - *Upon a read that needs a round*: propose a change that does nothing. If the session has seen more than the state
 //!   that comes of it, try again a few times: a write at a weaker level may be on its way.
 //! - *Upon the hedge timer of a read, and a spent budget*: put the hedge off, unless a replica has stalled.
+//! - *Upon a strict read that the local replica has answered*: send peers its digest. `Same` counts as that answer.
 //! - *Upon an undecided reply to a strict read or write*: read the key at `linearizable` for it (`resolve`).
 
 pub(crate) mod commit_tracker;
@@ -626,12 +627,13 @@ impl<E: Env> Running<E> {
 
     fn step(&mut self, effects: &mut Effects<'_, E>, mut input: Input, out: &mut Outboxes) {
         let Self { task, machine, .. } = self;
-        if let Input::Reply { reply, .. } = &mut input {
+        if let Input::Reply { from, reply } = &mut input {
             let (memory, bytes) = (&effects.node.memory, reply.bytes());
             if memory.large_requests.is_large(bytes) {
                 memory.large_requests.note((task.key.stored().bucket(), task.key.name()), bytes, effects.node.now());
             }
             task.held.take(memory, reply, bytes, (task.kind == Kind::Propose).then(|| task.location.homes.len()));
+            task.expand(*from == effects.node.me(), reply);
         }
         let proposer = if let Machine::Propose(proposer, ..) = machine { Some(&**proposer) } else { None };
         effects.observe(task, Step::Input(proposer, &input));

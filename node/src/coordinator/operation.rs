@@ -3,7 +3,7 @@
 use quorate_protocol::machine::{Input, Timer};
 use quorate_protocol::replica::key::Key;
 use quorate_protocol::replica::{Refusal, ReplicaReply};
-use quorate_protocol::{Dot, OpId, ScopedLevel, Tick};
+use quorate_protocol::{Dot, OpId, ScopedLevel, Siblings, Tick};
 use quorate_ring::NodeId;
 use smallvec::SmallVec;
 
@@ -52,6 +52,8 @@ pub struct Task<T> {
     pub(super) begin_by: Option<Tick>,
     /// Its operation id and its announced dot, until it has used that.
     pub(super) reserved: Option<(OpId, Dot)>,
+    /// What the local replica has answered to a read. Peers are sent its digest.
+    pub(super) local: Option<Siblings>,
     /// Its memory.
     pub(super) held: Held,
     /// The timers to cancel when it ends.
@@ -68,7 +70,32 @@ impl<T: Default> Task<T> {
         deadline: Tick,
     ) -> Self {
         let (trace, held, timers) = Default::default();
-        Self { id, kind, key, level, trace, location, deadline, begin_by: None, reserved: None, held, timers }
+        Self {
+            id,
+            kind,
+            key,
+            level,
+            trace,
+            location,
+            deadline,
+            begin_by: None,
+            reserved: None,
+            local: None,
+            held,
+            timers,
+        }
+    }
+
+    /// Puts the local replica's versions in place of `Same`. It keeps them only if they have fit into memory.
+    pub(super) fn expand(&mut self, is_local: bool, reply: &mut ReplicaReply) {
+        match reply {
+            ReplicaReply::Same => {
+                let state = self.local.clone().map(|siblings| ReplicaReply::State { siblings });
+                *reply = state.unwrap_or(ReplicaReply::Refused(Refusal::Overloaded));
+            }
+            ReplicaReply::Refused(Refusal::Overloaded) if is_local => self.local = None,
+            _ => {}
+        }
     }
 }
 

@@ -63,6 +63,7 @@ fn read(node: &Node<impl Env>, request: &Request<Key>, location: &Location, seen
         level: request.level.base(),
         epoch,
         since: location.partition.since,
+        version: location.partition.version,
         quorum,
         preferred,
         down: node.down(&location.homes),

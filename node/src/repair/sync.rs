@@ -541,7 +541,7 @@ pub(crate) async fn versions(
     let siblings = match served.reply {
         ReplicaReply::State { siblings } | ReplicaReply::Undecided { siblings } => siblings,
         ReplicaReply::Refused(refusal) => return Err(refusal),
-        ReplicaReply::Stored | ReplicaReply::Paxos(_) | ReplicaReply::Recalled { .. } => {
+        ReplicaReply::Stored | ReplicaReply::Paxos(_) | ReplicaReply::Same | ReplicaReply::Recalled { .. } => {
             unreachable!("a read is answered with a state")
         }
     };

@@ -4,7 +4,8 @@
 //!
 //! | answer | waits for |
 //! |---|---|
-//! | a state, shown to an eventual read | nothing: it is durable. If more was learnt since, the write of that |
+//! | a state, shown to a read of a majority | nothing: it is durable, at least as an accepted state |
+//! | the same to any other eventual read | nothing: it is durable. If more was learnt since, the write of that |
 //! | *stored* | the write, unless the bucket gave that up for its weak levels; a hint waits in any bucket |
 //! | *promised*, *accepted* | the key's last write: the answer shows it |
 //! | a view, a rejection, *learned*, the reply to an announcement | nothing: safety does not depend on them |
@@ -24,7 +25,7 @@ use crate::{Env, Node};
 /// Whether a reply says something that must be durable.
 pub(super) fn waits(reply: &ReplicaReply, request: &ReplicaRequest, terms: &Terms) -> bool {
     let needs_sync = match reply {
-        ReplicaReply::State { .. } | ReplicaReply::Undecided { .. } => true,
+        ReplicaReply::State { .. } | ReplicaReply::Undecided { .. } | ReplicaReply::Same => true,
         ReplicaReply::Stored => {
             let is_strict = matches!(request, ReplicaRequest::Replicate { strict: Some(_), .. });
             return stored_waits(is_strict || terms.is_hint, terms.syncs_weak, terms.options);

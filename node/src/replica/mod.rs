@@ -209,7 +209,9 @@ impl Records {
         let checks_purged = records::checks_purged(terms.options);
         let terms = &terms.with(store.purged().past());
         let served = match request {
-            ReplicaRequest::Read { .. } => self.serve_read(store, key, request, terms, notes),
+            ReplicaRequest::Read { .. } | ReplicaRequest::QuorumRead { .. } => {
+                self.serve_read(store, key, request, terms, notes)
+            }
             // No client is shown this, and a write may cover what a crash takes back. So it waits for no sync.
             ReplicaRequest::Announce { .. } => self
                 .latest(store, key)
@@ -275,7 +277,10 @@ impl Records {
         notes: &mut Notes,
     ) -> Result<Served, S::Error> {
         let mut durable = self.readable(store, key, terms)?;
-        if self.held(key).shows_more_than(&durable) {
+        let held = self.held(key);
+        if held.shows_more_than(&durable) && matches!(request, ReplicaRequest::QuorumRead { resolves: true, .. }) {
+            held.apply(&mut durable);
+        } else if held.shows_more_than(&durable) {
             // The read returns a chosen Paxos state, so that state must survive a crash from now on. If the write
             // fails, the read returns the durable record.
             let written = self.apply_request(store, key, request, terms, Keeping::OnDisk, notes);
@@ -343,7 +348,10 @@ pub(crate) fn brought(request: &ReplicaRequest) -> Option<&Siblings> {
         ReplicaRequest::Paxos { request: PaxosRequest::Learn { state, .. }, .. } => {
             state.as_ref().map(|state| &state.siblings)
         }
-        ReplicaRequest::Read { .. } | ReplicaRequest::Announce { .. } | ReplicaRequest::Paxos { .. } => None,
+        ReplicaRequest::Read { .. }
+        | ReplicaRequest::QuorumRead { .. }
+        | ReplicaRequest::Announce { .. }
+        | ReplicaRequest::Paxos { .. } => None,
     }
 }
 

@@ -313,6 +313,13 @@ fn reads_at_quorum_see_a_linearizable_put_and_do_not_go_back() {
     holds(&scenario, 29_391, &[Mark::ChainReadFast, Mark::ChainReadRepaired, Mark::BlockingRepair]);
 }
 
+/// A replica shows the put from memory, and then forgets that it was chosen.
+#[test]
+fn reads_at_quorum_do_not_go_back_after_a_crash() {
+    let scenario = Scenario { prelude: AFTER_A_PUT, ..learns(&[&[Put(10)], &[EventualGet, EventualGet]]) };
+    holds(&Scenario { crash: Some(Crash::Restart), ..scenario }, 1, &[Mark::ChainReadFast]);
+}
+
 #[test]
 fn a_read_at_quorum_sees_a_put_whose_state_the_next_one_has_replaced() {
     let scenario = Scenario { prelude: AFTER_A_PUT, ..Scenario::new(&[&[Put(10), Delete], &[EventualGet]]) };

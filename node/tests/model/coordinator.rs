@@ -125,6 +125,7 @@ impl Move<'_> {
             level,
             epoch,
             since: placed.since,
+            version: self.scenario.version,
             quorum: ReadQuorum::of(level, placed.homes.clone(), epoch, options).expect("a level of reads"),
             preferred: preferred(&placed.homes, node(me)),
             down: nobody(),
@@ -226,6 +227,7 @@ impl Move<'_> {
     fn loss_matters(&self, message: &Envelope, reply: ReplicaReply) -> bool {
         let counts = match &reply {
             ReplicaReply::Recalled { .. } => unreachable!("no write of this model is announced"),
+            ReplicaReply::Same => unreachable!("no read of this model has a digest"),
             ReplicaReply::Stored => true,
             ReplicaReply::Paxos(reply) => matches!(**reply, quorate_protocol::paxos::PaxosReply::Accepted { .. }),
             ReplicaReply::State { .. } | ReplicaReply::Undecided { .. } | ReplicaReply::Refused(_) => false,

@@ -42,6 +42,7 @@ pub(crate) fn first_layout(scenario: &Scenario) -> Layout {
 pub(crate) fn strict_epoch(request: &ReplicaRequest) -> Option<RingEpoch> {
     match request {
         ReplicaRequest::Announce { .. } => unreachable!("no write of this model is announced"),
+        ReplicaRequest::QuorumRead { epoch, .. } => Some(*epoch),
         ReplicaRequest::Read { strict } | ReplicaRequest::Replicate { strict, .. } => *strict,
         ReplicaRequest::Paxos { epoch, .. } => Some(*epoch),
     }

@@ -368,10 +368,11 @@ impl World {
 
     /// Takes to the disk what a request has changed there, unless memory is enough.
     fn keep(&mut self, at: usize, request: &ReplicaRequest) {
-        let is_written_by_paxos = matches!(request, ReplicaRequest::Paxos { .. });
+        let may_stay =
+            matches!(request, ReplicaRequest::Paxos { .. } | ReplicaRequest::QuorumRead { resolves: true, .. });
         // The ceiling is what was promised at the time of the crash: the least that is safe.
         let ceiling = self.records[at].paxos.promised;
-        if !is_written_by_paxos || Volatile::between(&self.stored[at], &self.records[at], ceiling).is_none() {
+        if !may_stay || Volatile::between(&self.stored[at], &self.records[at], ceiling).is_none() {
             self.stored[at] = self.records[at].clone();
         }
     }
@@ -521,7 +522,9 @@ impl World {
         let floor = self.floors[message.to].max(self.gone[message.to].past().promised);
         match &message.request {
             ReplicaRequest::Announce { .. } => unreachable!("no write of this model is announced"),
-            ReplicaRequest::Read { .. } | ReplicaRequest::Paxos { request: PaxosRequest::Read { .. }, .. } => true,
+            ReplicaRequest::Read { .. }
+            | ReplicaRequest::QuorumRead { .. }
+            | ReplicaRequest::Paxos { request: PaxosRequest::Read { .. }, .. } => true,
             ReplicaRequest::Replicate { delta, .. } => !record.eventual.clone().merge(delta),
             ReplicaRequest::Paxos { request: PaxosRequest::Prepare { ballot, .. }, .. } => {
                 *ballot <= record.paxos.promised.max(floor)

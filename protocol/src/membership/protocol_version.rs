@@ -28,7 +28,7 @@ impl ProtocolVersion {
     /// Adds the cluster version, discovery, rebuilding a node under its name, the notice that a node stops, and the
     /// reply that makes strict reads see linearizable writes.
     pub const V19: Self = Self(19);
-    /// Adds the announcement of a write's dot, by which a retry supersedes its earlier attempts.
+    /// Adds the announcement of a write's dot, by which a retry supersedes its earlier attempts; and digest reads.
     pub const V20: Self = Self(20);
 
     /// The oldest that this binary speaks. Clients of it are served for good.

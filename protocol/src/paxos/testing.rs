@@ -179,6 +179,7 @@ impl Cluster {
         let (after, before): (Vec<_>, Vec<_>) = homes.iter().partition(|node| node.0 >= me);
         let plan = ReadPlan {
             me: NodeId(me),
+            version: crate::ProtocolVersion::NEWEST,
             level: Level::Linearizable,
             epoch: EPOCH,
             since: EPOCH,

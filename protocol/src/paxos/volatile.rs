@@ -11,7 +11,7 @@
 //! - *Upon a promise above the ceiling, or anything else that changes the record*: write the record, with what was in
 //!   memory for it.
 //! - *Upon an eventual read or an acknowledgement that shows what was learnt*: write it first. Such readers count on
-//!   what they were shown.
+//!   what they were shown. A read of a majority [does not](crate::quorum::undecided).
 //! - *Upon promises that come near the ceiling*: raise it, durably, and go on in memory up to the old one meanwhile.
 //! - *Upon a start*: what the predecessor had as its ceiling is the floor. After a clean stop, which writes everything,
 //!   there is none.

@@ -21,9 +21,10 @@
 //!
 //! Sources: Dynamo (SOSP'07) §4.5 and §5; DDIA chapter 9, figure 9-6; Cassandra's blocking read repair.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use quorate_ring::{NodeId, RingEpoch};
+use smallvec::SmallVec;
 
 use super::read_repair::Repair;
 use super::report::Reports;
@@ -31,6 +32,7 @@ use crate::api::failure::{Failure, Outcome, Reason, Receipt, ReplicaStatus};
 use crate::defect::Defect;
 use crate::ids::Tick;
 use crate::machine::{Effect, Input, Outbox, Timer};
+use crate::membership::protocol_version::ProtocolVersion;
 use crate::notes::Mark;
 use crate::options::Options;
 use crate::quorum::level::Level;
@@ -51,6 +53,8 @@ pub struct ReadPlan {
     pub epoch: RingEpoch,
     /// The ring epoch at which the key's replicas last changed.
     pub since: RingEpoch,
+    /// The cluster version.
+    pub version: ProtocolVersion,
     /// Who must answer.
     pub quorum: ReadQuorum,
     /// The replicas in the order in which to ask them.
@@ -87,10 +91,11 @@ pub struct ReadAnswer {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Read {
     plan: ReadPlan,
-    replies: BTreeMap<NodeId, Siblings>,
+    /// Sorted by node.
+    replies: SmallVec<[(NodeId, Siblings); 2]>,
     tally: Tally,
     /// Set once enough replies are in at a strict level: who holds the merge.
-    holders: Option<Holders>,
+    holders: Option<Box<Holders>>,
     /// Replicas with an unanswered repair.
     repairing: BTreeSet<NodeId>,
     reports: Reports,
@@ -114,7 +119,7 @@ impl Read {
     pub fn new(plan: ReadPlan, now: Tick) -> Self {
         let homes = plan.quorum.homes().clone();
         Self {
-            replies: BTreeMap::new(),
+            replies: SmallVec::new(),
             tally: plan.quorum.tally(plan.options),
             holders: None,
             repairing: BTreeSet::new(),
@@ -135,7 +140,11 @@ impl Read {
     /// only other regions could tell it what is chosen.
     #[must_use]
     pub fn needs_chosen(&self) -> bool {
-        !self.answered && self.holders.is_none() && !self.plan.quorum.needed().is_local(self.plan.quorum.homes())
+        !self.answered && self.holders.is_none() && !self.is_local()
+    }
+
+    fn is_local(&self) -> bool {
+        self.plan.quorum.needed().is_local(self.plan.quorum.homes())
     }
 
     /// True when no input can lead to anything any more.
@@ -168,7 +177,7 @@ impl Read {
     }
 
     fn start(&mut self, now: Tick, out: &mut Out) {
-        for node in self.plan.down.clone() {
+        for &node in &self.plan.down {
             self.reports.down(node, now);
             self.tally.no(node);
         }
@@ -223,34 +232,54 @@ impl Read {
 
     /// Asks up to `count` further replicas, in order of preference.
     fn ask(&mut self, count: usize, out: &mut Out) {
-        let next: Nodes = self.unasked().take(count).collect();
-        for node in next {
+        for _ in 0..count {
+            let Some(node) = self.unasked().next() else { return };
             self.reports.asked(node);
-            out.push(Effect::Send {
-                to: node,
-                request: ReplicaRequest::Read { strict: self.plan.quorum.strict_epoch() },
-            });
+            out.push(Effect::Send { to: node, request: self.request() });
         }
+    }
+
+    fn request(&self) -> ReplicaRequest {
+        match self.plan.quorum.strict_epoch() {
+            Some(epoch) if self.plan.version >= ProtocolVersion::V20 => {
+                ReplicaRequest::QuorumRead { epoch, resolves: !self.is_local(), digest: None }
+            }
+            strict => ReplicaRequest::Read { strict },
+        }
+    }
+
+    fn repair(&self) -> Repair {
+        Repair::decide(self.replies.iter().map(|(node, siblings)| (node, siblings)))
+    }
+
+    /// What all replicas have answered, unless they differ.
+    fn agreed(&self) -> Option<&Siblings> {
+        let ((_, first), others) = self.replies.split_first()?;
+        others.iter().all(|(_, other)| other == first).then_some(first)
     }
 
     fn state(&mut self, now: Tick, from: NodeId, siblings: Siblings, out: &mut Out) {
         self.reports.answered(from, now);
         self.tally.yes(from);
-        self.replies.insert(from, siblings);
+        let at = self.replies.partition_point(|(node, _)| *node < from);
+        match self.replies.get_mut(at).filter(|(node, _)| *node == from) {
+            Some((_, earlier)) => *earlier = siblings,
+            None => self.replies.insert(at, (from, siblings)),
+        }
         if self.answered {
             return self.repair_behind(out);
         }
-        if self.holders.is_some() { self.offer(now, from, out) } else { self.advance(now, out) }
+        if self.holders.is_some() { self.offer(now, self.replies[at].clone(), out) } else { self.advance(now, out) }
     }
 
     /// A further reply while a strict read is repairing: that replica holds the merge already, or is sent it.
     ///
     /// The merge itself stays what it was. Enlarging it would make acknowledgements of the smaller one count for the
     /// larger.
-    fn offer(&mut self, now: Tick, from: NodeId, out: &mut Out) {
+    fn offer(&mut self, now: Tick, (from, mut held): (NodeId, Siblings), out: &mut Out) {
         let Some(holders) = &mut self.holders else { return };
         let checks_late_reply = !self.plan.options.has(Defect::RepairEnlargedMidway);
-        if checks_late_reply && self.replies[&from].clone().merge(&holders.merged) {
+        if checks_late_reply && held.merge(&holders.merged) {
             let merged = holders.merged.clone();
             out.sometimes(Mark::BlockingRepair);
             self.reports.stale(from);
@@ -271,8 +300,12 @@ impl Read {
             }
             Progress::Met => {}
         }
-        let repair = Repair::decide(&self.replies);
-        if is_behind_session(repair.merged.context(), &self.plan.seen, self.plan.options) {
+        let is_behind = |found: &Siblings| is_behind_session(found.context(), &self.plan.seen, self.plan.options);
+        if let Some(agreed) = self.agreed().filter(|it| !is_behind(it)) {
+            return self.succeed(now, agreed.clone(), 1, out);
+        }
+        let repair = self.repair();
+        if is_behind(&repair.merged) {
             return self.ask_for_more(out);
         }
         if self.is_strict() && !self.plan.options.has(Defect::NoSynchronousRepair) {
@@ -299,7 +332,7 @@ impl Read {
         for node in &repair.fresh {
             tally.yes(*node);
         }
-        self.holders = Some(Holders { merged: repair.merged.clone(), tally, versions: repair.versions });
+        self.holders = Some(Box::new(Holders { merged: repair.merged.clone(), tally, versions: repair.versions }));
         for node in repair.stale {
             out.sometimes(Mark::BlockingRepair);
             self.reports.stale(node);
@@ -311,7 +344,7 @@ impl Read {
     fn send_repair(&mut self, node: NodeId, merged: &Siblings, out: &mut Out) {
         self.repairing.insert(node);
         // From now on counted as holding it, so that no further repair sends it again.
-        self.replies.entry(node).or_default().merge(merged);
+        self.replies.iter_mut().filter(|(other, _)| *other == node).for_each(|(_, held)| _ = held.merge(merged));
         let strict = self.plan.quorum.strict_epoch();
         let delta = merged.clone();
         out.push(Effect::Send { to: node, request: ReplicaRequest::Replicate { strict, delta } });
@@ -332,7 +365,7 @@ impl Read {
 
     /// Answers a strict read with what enough replicas hold.
     fn succeed_with_merge(&mut self, now: Tick, out: &mut Out) {
-        let Some(Holders { merged, versions, .. }) = &self.holders else { return };
+        let Some(Holders { merged, versions, .. }) = self.holders.as_deref() else { return };
         let (merged, versions) = (merged.clone(), *versions);
         self.succeed(now, merged, versions, out);
         self.repair_behind(out);
@@ -380,10 +413,10 @@ impl Read {
 
     /// Sends the merge of all replies to each replica that answered with less.
     fn repair_behind(&mut self, out: &mut Out) {
-        if self.replies.values().is_sorted_by(|one, next| one == next) {
+        if self.agreed().is_some() {
             return;
         }
-        let repair = Repair::decide(&self.replies);
+        let repair = self.repair();
         for node in repair.stale {
             out.sometimes(Mark::BackgroundRepair);
             self.reports.stale(node);
@@ -398,7 +431,7 @@ impl Read {
             siblings.expire(self.plan.now_ms);
         }
         if versions > 1 {
-            for node in Repair::decide(&self.replies).stale {
+            for node in self.repair().stale {
                 self.reports.stale(node);
             }
         }

@@ -3,8 +3,6 @@
 //! **Promise.** What is sent is the merge of everything seen, so a replica that stores it holds at least what any
 //! replier held; it is never an older or partial version of it. A replica whose answer equals the merge is left alone.
 
-use std::collections::BTreeMap;
-
 use quorate_ring::NodeId;
 
 use crate::version::siblings::Siblings;
@@ -25,9 +23,9 @@ pub struct Repair {
 impl Repair {
     /// Compares replies.
     #[must_use]
-    pub fn decide(replies: &BTreeMap<NodeId, Siblings>) -> Self {
+    pub fn decide<'a>(replies: impl IntoIterator<Item = (&'a NodeId, &'a Siblings)> + Clone) -> Self {
         let mut distinct: Vec<&Siblings> = Vec::new();
-        for siblings in replies.values() {
+        for (_, siblings) in replies.clone() {
             if !distinct.contains(&siblings) {
                 distinct.push(siblings);
             }
@@ -36,13 +34,17 @@ impl Repair {
         for siblings in distinct.iter().skip(1) {
             merged.merge(siblings);
         }
-        let (fresh, stale) = replies.keys().partition(|node| replies[node] == merged);
+        let nodes =
+            |is_fresh| replies.clone().into_iter().filter(|it| (*it.1 == merged) == is_fresh).map(|it| *it.0).collect();
+        let (fresh, stale) = (nodes(true), nodes(false));
         Self { merged, fresh, stale, versions: distinct.len() }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use bytes::Bytes;
 
     use super::*;

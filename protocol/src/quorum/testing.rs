@@ -199,6 +199,7 @@ impl Replicas {
         let rest = homes.iter().filter(|node| node.0 != me);
         ReadPlan {
             me: NodeId(me),
+            version: crate::ProtocolVersion::NEWEST,
             level,
             epoch: EPOCH,
             since: EPOCH,

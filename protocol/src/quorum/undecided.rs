@@ -12,7 +12,8 @@
 //!
 //! **Why.** A majority has accepted each chosen state, and whatever these replicas accept later extends it. So one of
 //! any majority shows the state's versions, or answers `Undecided`. For the same reason that replica needs no read
-//! repair: a later strict read finds the state again.
+//! repair: a later strict read finds the state again. And a replica may show such a read a state that it knows to be
+//! chosen in memory only: after a crash it answers `Undecided`.
 
 use std::collections::BTreeMap;
 

@@ -402,6 +402,7 @@ impl Write {
                 ReplicaReply::State { .. }
                 | ReplicaReply::Undecided { .. }
                 | ReplicaReply::Recalled { .. }
+                | ReplicaReply::Same
                 | ReplicaReply::Stored
                 | ReplicaReply::Refused(_)
                 | ReplicaReply::Paxos(_),

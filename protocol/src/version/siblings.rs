@@ -29,6 +29,7 @@
 //! Consistent Stores* (DAIS'14); Almeida, Shoker, Baquero, *Delta State Replicated Data Types* (2018).
 
 mod crdt;
+mod digest;
 mod edit;
 mod encoding;
 mod forest;

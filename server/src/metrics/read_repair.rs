@@ -47,6 +47,7 @@ impl Repairs {
             ReplicaReply::Paxos(reply) => matches!(**reply, PaxosReply::Accepted { .. }),
             ReplicaReply::State { .. }
             | ReplicaReply::Undecided { .. }
+            | ReplicaReply::Same
             | ReplicaReply::Recalled { .. }
             | ReplicaReply::Refused(_) => false,
         };

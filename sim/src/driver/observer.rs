@@ -32,6 +32,7 @@ impl Observer for Handle {
                 let only_reads = matches!(
                     request,
                     ReplicaRequest::Read { .. }
+                        | ReplicaRequest::QuorumRead { .. }
                         | ReplicaRequest::Announce { .. }
                         | ReplicaRequest::Paxos { request: PaxosRequest::Read { .. }, .. }
                 );

@@ -31,7 +31,9 @@ impl Node {
         }
         let is_too_new = match payload {
             Payload::Question(_, question) => question.since() > self.binary(),
-            Payload::Replica { request: ReplicaRequest::Announce { .. }, .. } => self.binary() < ProtocolVersion::V20,
+            Payload::Replica {
+                request: ReplicaRequest::Announce { .. } | ReplicaRequest::QuorumRead { .. }, ..
+            } => self.binary() < ProtocolVersion::V20,
             _ => false,
         };
         if is_too_new && sender.remembers == Some(self.identity().run) && sender.knows_binary == self.binary() {
