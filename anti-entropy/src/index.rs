@@ -13,7 +13,6 @@ use std::ops::Range;
 use bytes::Bytes;
 use quorate_protocol::KeyRecord;
 use quorate_protocol::replica::key::{PREFIX_BYTES, StoredPart, after_prefix, prefix};
-use smallvec::SmallVec;
 
 use crate::merkle::{LEAVES, leaf, print};
 use crate::sync::Listed;
@@ -70,9 +69,7 @@ impl Summary {
 pub fn changes(stored: &[u8], [before, after]: [Summary; 2], mut change: impl FnMut(&[u8], Option<&[u8]>)) {
     let (part, key) = stored.split_at(PREFIX_BYTES);
     let mut change = |kind: u8, order: &[u8], value: Option<&[u8]>| {
-        let mut bytes = SmallVec::<[u8; 64]>::new();
-        [&[kind], part, order, key].into_iter().for_each(|piece| bytes.extend_from_slice(piece));
-        change(&bytes, value);
+        change(&[&[kind], part, order, key].concat(), value);
     };
     if before.listing() != after.listing() {
         change(PRINTS, &leaf(key).to_be_bytes(), after.listing().as_ref().map(|value| &value[..]));

@@ -23,6 +23,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use quorate_protocol::admission::quota::Usage;
+use quorate_protocol::encoding::encode;
 use quorate_protocol::replica::key::StoredPart;
 use quorate_protocol::{Actor, BucketId, Context, Defect, Dot, KeyRecord, Options, Version};
 use quorate_ring::PartitionId;
@@ -41,8 +42,8 @@ const DEPTH: u8 = 3;
 /// Leaves of one partition's tree. With a hundred million keys in 256 partitions, a leaf has a hundred.
 pub const LEAVES: u16 = FAN_OUT.pow(DEPTH as u32);
 
-/// Size of the stack buffer for a fingerprint's input. A record with a few versions needs no allocation.
-const TYPICAL_BYTES: usize = 512;
+/// The usual size of a fingerprint's input, at most.
+const TYPICAL_BYTES: usize = 256;
 
 /// Results up to this size, such as counts, do not count among the bytes of a key.
 const SHORT_RESULT_BYTES: usize = 256;
@@ -122,17 +123,12 @@ pub fn print(key: &[u8], record: &KeyRecord) -> u64 {
     // A dot identifies a version, so the value is not hashed. Some replicas may have dropped an expiring one already.
     let stays = |(dot, version): (Dot, &Version)| version.body.expires_ms().is_none().then_some(dot);
     let live: SmallVec<[Dot; 4]> = versions.live().filter_map(stays).collect();
-    let items = versions.item_dots().fold(0, |sum: u64, dot| sum.wrapping_add(dot.n));
-    let items = versions.roots().fold(items, |sum, root| sum.wrapping_add(root.id.0 as u64));
-    let input = (key, record.paxos.accepted_at(), versions.known(), &live[..], items);
-    let mut buffer = [0; TYPICAL_BYTES];
-    let print = match postcard::to_slice(&input, &mut buffer) {
-        Ok(bytes) => xxh3_64(bytes),
-        Err(_more_than_typical) => {
-            xxh3_64(&postcard::to_stdvec(&input).expect("a record holds no sequence of unknown length"))
-        }
-    };
-    print ^ missed
+    let items = || versions.item_dots().map(|dot| dot.n).chain(versions.roots().map(|root| root.id.0 as u64));
+    let items = if versions.is_plain() { 0 } else { items().fold(0, u64::wrapping_add) };
+    let mut bytes = encode(&key.len(), Vec::with_capacity(TYPICAL_BYTES)).expect("it is a number");
+    bytes.extend_from_slice(key);
+    let bytes = encode(&(record.paxos.accepted_at(), versions.known(), &live[..], items), bytes);
+    xxh3_64(&bytes.expect("a record holds no sequence of unknown length")) ^ missed
 }
 
 /// A hash of the eventual writes that a replica has seen of a key; 0 if its Paxos state has seen no others.

@@ -215,6 +215,7 @@ pub fn taking(reply: ReplicaReply, ours: Ballot, epoch: RingEpoch, options: Opti
         | ReplicaReply::Refused(_)
         | ReplicaReply::Undecided { .. }
         | ReplicaReply::Same
+        | ReplicaReply::NothingNew
         | ReplicaReply::Recalled { .. } => return Taking::LeftOut,
     };
     let PaxosReply::View(view) = *reply else { return Taking::LeftOut };

@@ -76,7 +76,7 @@ pub struct Node<E: Env> {
     pub(crate) epoch_floor: KeyEpoch,
     pub(crate) provisional_epochs: ProvisionalEpochs,
     pub(crate) announcements: Announcements,
-    undecided: Mutex<Undecided>,
+    undecided: Undecided,
 
     logins: Mutex<Logins>,
     /// The client requests in flight.
@@ -242,7 +242,7 @@ impl<E: Env> Node<E> {
             logins: Logins::new(boot.secret).into(),
             epoch_floor: boot.epoch_floor,
             announcements,
-            undecided: Mutex::default(),
+            undecided: Undecided::default(),
             in_flight: InFlight::new(settings.requests_max),
             memory: Budget::new(settings.request_memory),
             meters: Mutex::default(),
@@ -288,8 +288,8 @@ impl<E: Env> Node<E> {
     }
 
     /// Keys for which the replica has accepted a Paxos state without knowing that it is chosen.
-    pub fn undecided(&self) -> MutexGuard<'_, Undecided> {
-        lock(&self.undecided)
+    pub fn undecided(&self) -> &Undecided {
+        &self.undecided
     }
 
     /// Verified passwords, and failed logins.

@@ -21,6 +21,7 @@ pub mod bounded;
 pub mod client;
 mod compat;
 pub mod defect;
+pub mod encoding;
 pub mod ids;
 pub mod limits;
 pub mod machine;

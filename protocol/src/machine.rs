@@ -58,7 +58,7 @@ pub enum Input {
     /// Begin. Given once, first.
     Start,
     /// To `Mint`: the write has its dot. Its durability follows as a `Reply` from this node.
-    Minted(Minted),
+    Minted(Box<Minted>),
     /// To `Mint`: the write got no dot and changed nothing.
     MintRefused(MintRefusal),
     /// A replica answered; from this node itself, the local store did.
@@ -99,7 +99,7 @@ pub struct Drawn {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum MintRefusal {
     /// The key has too many live versions.
-    TooManySiblings(TooManySiblings),
+    TooManySiblings(Box<TooManySiblings>),
     /// The write's context would have more than [`CONTEXT_LEN_MAX`](crate::limits::CONTEXT_LEN_MAX) entries.
     ContextTooLong,
     /// The key's versions would have so many bytes together, more than [`Options`](crate::Options) allow.
@@ -130,7 +130,7 @@ pub enum Effect<A> {
     /// Give the write a dot. A home replica stores the write in its record; a fallback keeps no record.
     Mint {
         /// The write.
-        mint: Mint,
+        mint: Box<Mint>,
         /// What this node is to the key.
         role: Role,
     },

@@ -42,7 +42,7 @@ use crate::paxos::message::{PaxosReply, PaxosRequest};
 use crate::quorum::announce::{Announcement, Recalled};
 use crate::replica::record::{KeyRecord, PartitionRecord, Role, WriteMode};
 use crate::version::context::{Actor, DOT_BYTES};
-use crate::version::siblings::{Known, Siblings};
+use crate::version::siblings::Siblings;
 
 /// What a coordinator asks of a replica, about one key.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -171,7 +171,7 @@ pub enum ReplicaReply {
         /// As in `State`.
         siblings: Siblings,
     },
-    /// To the `Announce` of a retry. That of a first attempt gets `State` or `Undecided`.
+    /// To the `Announce` of a retry. That of a first attempt gets `State`, `Undecided` or `NothingNew`.
     Recalled {
         /// What the coordinator lacks.
         siblings: Siblings,
@@ -182,6 +182,8 @@ pub enum ReplicaReply {
     },
     /// To `QuorumRead`: in place of the `State` that has its digest.
     Same,
+    /// To `Announce`: in place of an empty `State`.
+    NothingNew,
 }
 
 /// What a replica knows of a key that another one holds as deleted.
@@ -270,7 +272,7 @@ impl ReplicaReply {
             Self::State { siblings } | Self::Undecided { siblings } => siblings.bytes(),
             Self::Recalled { siblings, recalled, .. } => siblings.bytes() + 2 * DOT_BYTES * recalled.attempts.len(),
             Self::Paxos(reply) => reply.bytes(),
-            Self::Stored | Self::Same | Self::Refused(_) => 0,
+            Self::Stored | Self::Same | Self::NothingNew | Self::Refused(_) => 0,
         }
     }
 }
@@ -284,6 +286,7 @@ impl fmt::Display for ReplicaReply {
                 write!(f, "{}", Self::found(siblings.clone(), *is_undecided))?;
                 recalled.attempts.iter().try_for_each(|(dot, _)| write!(f, ", recalls {dot}"))
             }
+            Self::NothingNew => f.write_str("State {}"),
             Self::Same => f.write_str("Same"),
             Self::Stored => f.write_str("Stored"),
             Self::Paxos(reply) => write!(f, "{reply}"),
@@ -318,7 +321,10 @@ pub fn apply(
         }
         ReplicaRequest::Announce { write, .. } => {
             let is_undecided = record.may_hide_write(options) && !options.has(Defect::WriteMissesChosen);
-            ReplicaReply::found(write.lacking(&record.eventual), is_undecided)
+            match write.lacking(&record.eventual) {
+                None if !is_undecided && !write.is_retry => ReplicaReply::NothingNew,
+                lacking => ReplicaReply::found(lacking.unwrap_or_default(), is_undecided),
+            }
         }
         ReplicaRequest::Replicate { delta, .. } => {
             if !delta.is_well_formed() {
@@ -347,7 +353,8 @@ fn store(record: &mut KeyRecord, delta: &Siblings, options: Options) -> bool {
     if !keeps_tombstones && !delta.has_value() {
         return false;
     }
-    let must_merge = *record.eventual.known() != Known::default() && !options.has(Defect::RepairOverwrites);
+    let must_merge =
+        (!record.eventual.is_empty() || record.eventual.known().is_ahead()) && !options.has(Defect::RepairOverwrites);
     if must_merge {
         record.eventual.merge(delta)
     } else {

@@ -61,6 +61,7 @@ impl Places {
     }
 
     /// Whether a place is among them.
+    #[inline]
     pub fn contains(self, place: usize) -> bool {
         self.0 & 1 << place != 0
     }
@@ -71,7 +72,14 @@ impl Places {
         Places(self.0 & others.0)
     }
 
+    /// All other places.
+    #[must_use]
+    pub fn others(self) -> Self {
+        Places(!self.0)
+    }
+
     /// How many there are.
+    #[inline]
     pub fn count(self) -> u8 {
         u8::try_from(self.0.count_ones()).expect("there are sixteen")
     }
@@ -202,11 +210,13 @@ impl PreferenceList {
     }
 
     /// Whether the node is home to the partition.
+    #[inline]
     pub fn contains(&self, node: NodeId) -> bool {
         self.nodes.contains(&node)
     }
 
     /// The place of a node in the list, from 0; none if the node is not in it.
+    #[inline]
     pub fn position(&self, node: NodeId) -> Option<usize> {
         self.iter().position(|home| home == node)
     }

@@ -9,7 +9,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 
 use bytes::{Bytes, BytesMut};
-use postcard::ser_flavors::Flavor;
+pub use quorate_protocol::encoding::encode;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -77,40 +77,6 @@ pub enum CodecError {
 impl From<CodecError> for std::io::Error {
     fn from(error: CodecError) -> Self {
         Self::new(std::io::ErrorKind::InvalidData, error)
-    }
-}
-
-/// Appends a value to `bytes`.
-///
-/// # Errors
-/// The value cannot be represented.
-pub fn encode(value: &impl Serialize, bytes: Vec<u8>) -> postcard::Result<Vec<u8>> {
-    postcard::serialize_with_flavor(value, Appended(bytes))
-}
-
-/// Most of what is written are numbers of a few bytes. A call of `memcpy` would cost more than they do.
-struct Appended(Vec<u8>);
-
-impl Flavor for Appended {
-    type Output = Vec<u8>;
-
-    #[inline]
-    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
-        self.0.push(byte);
-        Ok(())
-    }
-
-    #[inline]
-    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
-        match bytes.len() {
-            ..=10 => bytes.iter().for_each(|byte| self.0.push(*byte)),
-            _ => self.0.extend_from_slice(bytes),
-        }
-        Ok(())
-    }
-
-    fn finalize(self) -> postcard::Result<Vec<u8>> {
-        Ok(self.0)
     }
 }
 

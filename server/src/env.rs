@@ -96,10 +96,7 @@ impl Network for TokioEnv {
 
     fn send(&self, Outgoing { to, call, deadline, from, is_awaited, is_cold }: Outgoing) {
         let reply = ReplyTo::new(to, is_awaited.then(|| (self.server(), from)));
-        match self.links.peer(to) {
-            Some(link) => link.send(Queued { call, deadline, reply, is_cold }),
-            None => reply.down(),
-        }
+        self.links.send(to, Queued { call, deadline, reply, is_cold });
     }
 
     async fn ask(&self, peer: NodeId, request: TaskRequest, micros: u64) -> Result<TaskResponse, NoAnswer> {

@@ -549,6 +549,7 @@ fn the_bytes_of_version_20_are_frozen() {
         &ReplicaRequest::QuorumRead { epoch: RingEpoch(1), resolves: true, digest: delta().digest() },
     );
     line(lines, "same", &ReplicaReply::Same);
+    line(lines, "nothing new", &ReplicaReply::NothingNew);
     let add = [Command::put(Kind::Set, vec!["m".into()])];
     let added = Siblings::empty().edited(&add, Writer::new(dots[1], Hlc(5), None), 0, &Pager::none());
     line(lines, "an entry that was counted as new", &added.expect("it applies").after);

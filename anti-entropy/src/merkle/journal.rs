@@ -38,7 +38,8 @@ enum Entry {
 
 impl Entry {
     fn add_to(&self, journal: &mut Vec<u8>, part: StoredPart) {
-        *journal = postcard::to_extend(&(part, self), std::mem::take(journal)).expect("memory takes bytes");
+        *journal =
+            quorate_protocol::encoding::encode(&(part, self), std::mem::take(journal)).expect("memory takes bytes");
     }
 
     fn whole(tree: &Tree) -> Self {

@@ -39,7 +39,7 @@ pub(super) enum Work {
 pub(super) struct Faulted {
     pub(super) fetcher: Fetcher,
     /// The write that it was to give a dot. Without one, it is the step of a proposer.
-    pub(super) mint: Option<Mint>,
+    pub(super) mint: Option<Box<Mint>>,
 }
 
 /// The queue to the task that serves them.

@@ -25,7 +25,7 @@ use crate::admission::in_flight::Permit;
 use crate::admission::memory::Reservation;
 use crate::coordinator::request::Response;
 use crate::env::{Disk, Event, Step};
-use crate::membership::{lag, stalls};
+use crate::membership::lag;
 use crate::message::ReplicaCall;
 use crate::replica::loading::Load;
 use crate::replica::pages::fetch::Fetcher;
@@ -56,7 +56,9 @@ pub(super) struct Caller {
 pub(super) struct Effects<'a, E: Env> {
     pub(super) node: &'a Node<E>,
     /// Requests that leave when the shard's lock is released.
-    pub(super) outgoing: SmallVec<[Outgoing; 2]>,
+    outgoing: &'a mut SmallVec<[Outgoing; 4]>,
+    /// When the step began. One reading of the clock serves all of it.
+    pub(super) now: Tick,
     /// Where the write that was just begun must go instead.
     pub(super) forward: Option<Forward>,
     shard: usize,
@@ -66,8 +68,13 @@ pub(super) struct Effects<'a, E: Env> {
 }
 
 impl<'a, E: Env> Effects<'a, E> {
-    pub(super) fn new(node: &'a Node<E>, shard: usize, timers: &'a mut Timers) -> Self {
-        Self { node, outgoing: SmallVec::new(), forward: None, shard, timers, answer_memory: Default::default() }
+    pub(super) fn new(
+        node: &'a Node<E>,
+        shard: usize,
+        timers: &'a mut Timers,
+        outgoing: &'a mut SmallVec<[Outgoing; 4]>,
+    ) -> Self {
+        Self { node, outgoing, now: node.now(), forward: None, shard, timers, answer_memory: Default::default() }
     }
 
     /// Carries out one effect, and adds its immediate results to `ready`. Returns the answer, if the effect is one.
@@ -87,7 +94,7 @@ impl<'a, E: Env> Effects<'a, E> {
                 {
                     ready.extend(self.defer(task, Work::Request(task.key.clone(), Some(load), request)));
                 } else if to == node.me() {
-                    ready.extend(match replica::serve(node, task.key.stored(), &request, false) {
+                    ready.extend(match replica::serve_at(node, (task.key.stored(), &request), false, self.now) {
                         Served { lacks_pages: true, .. } => {
                             self.defer(task, Work::Request(task.key.clone(), None, request))
                         }
@@ -100,7 +107,7 @@ impl<'a, E: Env> Effects<'a, E> {
                             self.local_reply(task, reply, after)
                         }
                     });
-                } else if node.is_up(to) {
+                } else if node.peers.begin_request(to, (!is_notice(&request)).then_some(self.now)) {
                     self.send(task, to, request);
                 } else {
                     ready.push(Input::PeerDown(to));
@@ -119,7 +126,8 @@ impl<'a, E: Env> Effects<'a, E> {
             Effect::DrawBallot { seen } => {
                 let drawn = lock(&node.ballots).fresh_two(task.location.partition.epoch, seen);
                 ready.push(drawn.map_or(Input::BallotRefused, |(ballot, next)| {
-                    Input::Drawn(Drawn { now_ms: node.earliest_ms(), ballot, next, hlc: node.stamp() })
+                    let (now, mut clock) = (node.moment_at(self.now), node.clock());
+                    Input::Drawn(Drawn { now_ms: clock.earliest_ms(now), ballot, next, hlc: clock.stamp(now) })
                 }));
             }
             Effect::Finish(answer) => return Some(answer),
@@ -132,7 +140,7 @@ impl<'a, E: Env> Effects<'a, E> {
         &self,
         task: &mut Task<E::Trace>,
         ready: &mut Ready,
-        (mut mint, role): (Mint, Role),
+        (mut mint, role): (Box<Mint>, Role),
         mut fetcher: Fetcher,
     ) {
         match dots::assign(self.node, &task.key, (role, task.level.base()), &mut mint, task.begin_by, &mut fetcher.set)
@@ -142,7 +150,7 @@ impl<'a, E: Env> Effects<'a, E> {
                 task.held.bytes += minted.delta.bytes() + mint.basis.found.as_ref().map_or(0, Siblings::bytes);
                 task.reserved = None;
                 // The reply of the local replica comes after the dot.
-                ready.insert(0, Input::Minted(minted));
+                ready.insert(0, Input::Minted(Box::new(minted)));
                 if after.is_some() || role == Role::Home {
                     ready.extend(self.local_reply(task, ReplicaReply::Stored, after));
                 }
@@ -216,17 +224,18 @@ impl<'a, E: Env> Effects<'a, E> {
     }
 
     /// Cancels the timers of an operation that has ended, and gives up a dot that it has not used.
-    pub(super) fn end(&mut self, mut task: Task<E::Trace>) {
+    pub(super) fn end(&mut self, task: &mut Task<E::Trace>) {
         for (at, timer) in &task.timers {
             self.timers.remove(&(*at, task.id.number, *timer));
         }
         task.reserved.inspect(|reserved| dots::release(self.node, task.key.stored(), *reserved));
-        self.observe(&mut task, Step::Ended);
+        self.observe(task, Step::Ended);
     }
 
     /// Takes the next timer that is due, with the number of its operation.
     pub(super) fn take_due(&mut self) -> Option<(u64, Timer)> {
-        self.timers.first().filter(|(at, ..)| *at <= self.node.now())?;
+        self.timers.first().filter(|(at, ..)| *at <= self.now)?;
+        self.now = self.node.now();
         self.timers.pop_first().map(|(_, number, timer)| (number, timer))
     }
 
@@ -250,7 +259,7 @@ impl<'a, E: Env> Effects<'a, E> {
     /// When a request of an operation is of no use any more.
     fn deadline(&self, task: &Task<E::Trace>) -> Tick {
         match task.kind {
-            Kind::Propose => task.deadline.max(self.node.now().after(PROPOSER_MICROS_MIN)),
+            Kind::Propose => task.deadline.max(self.now.after(PROPOSER_MICROS_MIN)),
             Kind::Read | Kind::Write | Kind::LinearizableRead => task.deadline,
         }
     }
@@ -262,9 +271,6 @@ impl<'a, E: Env> Effects<'a, E> {
         let (deadline, is_awaited) = (self.deadline(task), !is_notice(&request));
         let call =
             ReplicaCall { bucket: task.key.stored().bucket(), key: task.key.name().clone(), micros_left: 0, request };
-        if is_awaited {
-            stalls::asked(self.node, to);
-        }
         let is_cold = self.node.loads.was_cold(task.key.stored());
         self.outgoing.push(Outgoing { to, call, deadline, from: task.id, is_awaited, is_cold });
     }

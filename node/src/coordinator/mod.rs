@@ -213,19 +213,19 @@ impl<E: Env> Coordinator<E> {
             return self.propose(effects, &request.key, Waiter::Change(caller), own_proposal(change, request.deadline));
         }
         let location = effects.node.placement.location(&request.key);
-        let plan = match plan(effects.node, &request, &location, origin) {
+        let plan = match plan(effects.node, &request, &location, origin, effects.now) {
             Ok(Plan::Forward(replica, needed)) => return effects.forward(caller, replica, needed),
             Ok(plan) => plan,
             Err(failure) => return effects.answer(caller, Err(failure.of(request.operation.attempt()))),
         };
-        let (now, Request { key, level, deadline, operation }) = (effects.node.now(), request);
+        let (now, Request { key, level, deadline, operation }) = (effects.now, request);
         let machine = match (plan, operation) {
-            (Plan::Linearizable(plan), Operation::Read { seen }) => {
+            (Plan::Linearizable(machine), Operation::Read { seen }) => {
                 let read = PendingRead { reader: Reader::Caller(caller), seen, began: now, rounds: 0 };
-                Machine::Linearizable(Box::new(LinearizableRead::new(plan, now)), Some(read))
+                Machine::Linearizable(machine, Some(read))
             }
-            (Plan::Read(plan), _) => Machine::Read(Box::new(Read::new(plan, now)), Some(caller)),
-            (Plan::Write(plan), _) => Machine::Write(Box::new(Write::new(plan, now)), Some(caller)),
+            (Plan::Read(machine), _) => Machine::Read(machine, Some(caller)),
+            (Plan::Write(machine), _) => Machine::Write(machine, Some(caller)),
             _ => unreachable!("only reads look"),
         };
         self.start(effects, key, (location, level, deadline), machine);
@@ -261,7 +261,7 @@ impl<E: Env> Coordinator<E> {
         if let Machine::Propose(proposer, ..) = machine {
             let out = &mut self.out.propose;
             effects.with_pages(task, fetcher, |pager| {
-                proposer.resume(node.now(), fetched.is_ok(), &node.confirmed(), out, pager)
+                proposer.resume(effects.now, fetched.is_ok(), &node.confirmed(), out, pager)
             });
         } else if let Some(mint) = mint.filter(|_| fetched.is_ok() && task.location.partition.role == Role::Home) {
             effects.mint(task, &mut ready, (mint, Role::Home), fetcher);
@@ -270,7 +270,7 @@ impl<E: Env> Coordinator<E> {
         } else {
             ready.push(Input::MintRefused(MintRefusal::Store(Refusal::Overloaded)));
         }
-        self.run_with(effects, operation, ready);
+        self.run_with(effects, operation, &mut ready);
         self.resume(effects);
     }
 
@@ -303,23 +303,21 @@ impl<E: Env> Coordinator<E> {
 
     /// Restarts a read under a new number, so that replies still in flight do not count.
     fn restart_read(&mut self, effects: &mut Effects<'_, E>, operation: Running<E>) {
-        let Running { task, machine, .. } = operation;
-        let (seen, now) = (machine.seen(), effects.node.now());
+        let Running { mut task, machine, .. } = operation;
+        let (seen, now) = (machine.seen(), effects.now);
         let request = Request {
             key: task.key.clone(),
             level: task.level,
             deadline: task.deadline,
             operation: Operation::Read { seen },
         };
-        let plan = plan(effects.node, &request, &task.location, Origin::Direct);
+        let plan = plan(effects.node, &request, &task.location, Origin::Direct, now);
         let aim = (task.location.clone(), task.level, task.deadline);
         let key = task.key.clone();
-        effects.end(task);
+        effects.end(&mut task);
         let machine = match (machine, plan) {
-            (Machine::Read(_, caller), Ok(Plan::Read(plan))) => Machine::Read(Box::new(Read::new(plan, now)), caller),
-            (Machine::Linearizable(_, read), Ok(Plan::Linearizable(plan))) => {
-                Machine::Linearizable(Box::new(LinearizableRead::new(plan, now)), read)
-            }
+            (Machine::Read(_, caller), Ok(Plan::Read(machine))) => Machine::Read(machine, caller),
+            (Machine::Linearizable(_, read), Ok(Plan::Linearizable(machine))) => Machine::Linearizable(machine, read),
             (Machine::Read(_, caller), Err(failure)) => return reply(effects, caller, Err(failure)),
             (Machine::Linearizable(_, Some(read)), Err(failure)) => {
                 return read.reader.answer(effects, &mut self.resolved, Err(failure));
@@ -354,17 +352,17 @@ impl<E: Env> Coordinator<E> {
 
     /// Lets an operation do all that it can do now.
     fn run(&mut self, effects: &mut Effects<'_, E>, operation: Box<Running<E>>) {
-        self.run_with(effects, operation, Ready::new());
+        self.run_with(effects, operation, &mut Ready::new());
     }
 
     /// The same with inputs that wait for it.
-    fn run_with(&mut self, effects: &mut Effects<'_, E>, mut operation: Box<Running<E>>, mut ready: Ready) {
+    fn run_with(&mut self, effects: &mut Effects<'_, E>, mut operation: Box<Running<E>>, ready: &mut Ready) {
         loop {
-            self.carry_out(effects, &mut operation, &mut ready);
+            self.carry_out(effects, &mut operation, ready);
             if !ready.is_empty() {
                 operation.step(effects, ready.remove(0), &mut self.out);
             } else if operation.is_done() {
-                return self.end(effects, *operation);
+                return self.end(effects, &mut operation);
             } else if operation.undecided.begins_read() {
                 self.resolve(effects, &operation.task);
             } else if operation.has_answered()
@@ -506,7 +504,7 @@ impl<E: Env> Coordinator<E> {
             resend_micros: effects.node.settings.timing.resend_after + 2 * effects.node.farthest(&location.homes),
             options: effects.node.options(),
         };
-        let now = effects.node.now();
+        let now = effects.now;
         let proposer = Proposer::new(plan, now);
         let id = effects.id(self.number());
         let mut task =
@@ -540,7 +538,7 @@ impl<E: Env> Coordinator<E> {
                     if is_behind && read.rounds + 1 < ROUNDS_MAX {
                         return Some(PendingRead { rounds: read.rounds + 1, ..*read });
                     }
-                    let micros = effects.node.now().since(read.began);
+                    let micros = effects.now.since(read.began);
                     read.reader.answer(
                         effects,
                         &mut self.resolved,
@@ -565,7 +563,7 @@ impl<E: Env> Coordinator<E> {
         None
     }
 
-    fn end(&mut self, effects: &mut Effects<'_, E>, operation: Running<E>) {
+    fn end(&mut self, effects: &mut Effects<'_, E>, operation: &mut Running<E>) {
         let Running { task, machine, .. } = operation;
         let Machine::Propose(proposer, ..) = machine else { return effects.end(task) };
         self.proposers.remove(&task.key);
@@ -616,10 +614,10 @@ impl<E: Env> Running<E> {
             // A new replica may not know yet that the write was replaced, or its key purged.
             Machine::Write(write, ..) if write.delta().is_some_and(|delta| is_replaced(effects, task, delta)) => {}
             // If the new replicas cannot meet the level, the write goes on with the old ones.
-            Machine::Write(write, _) => _ = write.moved(effects.node.now(), moved, &mut out.write),
+            Machine::Write(write, _) => _ = write.moved(effects.now, moved, &mut out.write),
             Machine::Propose(proposer, _, tracker) => {
                 tracker.on_move(moved.homes.iter().filter(|replica| *replica != effects.node.me()));
-                proposer.moved(effects.node.now(), moved, &mut out.propose);
+                proposer.moved(effects.now, moved, &mut out.propose);
             }
             Machine::Read(..) | Machine::Linearizable(..) => {}
         }
@@ -630,7 +628,7 @@ impl<E: Env> Running<E> {
         if let Input::Reply { from, reply } = &mut input {
             let (memory, bytes) = (&effects.node.memory, reply.bytes());
             if memory.large_requests.is_large(bytes) {
-                memory.large_requests.note((task.key.stored().bucket(), task.key.name()), bytes, effects.node.now());
+                memory.large_requests.note((task.key.stored().bucket(), task.key.name()), bytes, effects.now);
             }
             task.held.take(memory, reply, bytes, (task.kind == Kind::Propose).then(|| task.location.homes.len()));
             task.expand(*from == effects.node.me(), reply);
@@ -642,7 +640,7 @@ impl<E: Env> Running<E> {
 
     /// Gives its machine an input whose memory is already reserved.
     fn feed(&mut self, effects: &mut Effects<'_, E>, input: Input, out: &mut Outboxes) {
-        let now = effects.node.now();
+        let now = effects.now;
         let input = if let Machine::Write(write, _) = &mut self.machine { write.recall(now, input) } else { input };
         let needs_chosen = match &self.machine {
             Machine::Read(read, _) => read.needs_chosen(),
@@ -725,7 +723,7 @@ fn submit<E: Env>(
     waiters.insert(ticket, waiter);
     effects.observe(task, Step::Submitted(proposer, ticket));
     task.deadline = task.deadline.max(proposal.deadline);
-    let (node, now) = (effects.node, effects.node.now());
+    let (node, now) = (effects.node, effects.now);
     let patience = |micros| if has_late_replica(node, task, now) { micros / 8 } else { 2 * micros };
     proposer.set_patience(node.settings.timing.stall_after.map(patience));
     proposer.submit(now, ticket, proposal, node.down(&task.location.homes), out);

@@ -4,16 +4,17 @@ use std::sync::atomic::Ordering;
 
 use quorate_protocol::api::failure::{Failure, Reason};
 use quorate_protocol::ids::Series;
+use quorate_protocol::paxos::read::LinearizableRead;
 use quorate_protocol::quorum::announce::Announcement;
-use quorate_protocol::quorum::read::ReadPlan;
+use quorate_protocol::quorum::read::{Read, ReadPlan};
 use quorate_protocol::quorum::route::{Route, route};
 use quorate_protocol::quorum::size::{ReadQuorum, WriteQuorum};
-use quorate_protocol::quorum::write::WritePlan;
+use quorate_protocol::quorum::write::{Write, WritePlan};
 use quorate_protocol::replica::key::Key;
 use quorate_protocol::replica::record::Role;
 use quorate_protocol::replica::{Edit, Mint, Refusal, Seen};
 use quorate_protocol::version::hlc::Hlc;
-use quorate_protocol::{Body, Context, Defect, Level, Scope, ScopedLevel};
+use quorate_protocol::{Body, Context, Defect, Level, Scope, ScopedLevel, Tick};
 use quorate_ring::{NodeId, PreferenceList, Region};
 
 use super::Origin;
@@ -27,9 +28,9 @@ use crate::{Env, Node};
 
 /// How a request is served.
 pub(super) enum Plan {
-    Read(ReadPlan),
-    Write(WritePlan),
-    Linearizable(ReadPlan),
+    Read(Box<Read>),
+    Write(Box<Write>),
+    Linearizable(Box<LinearizableRead>),
     Forward(NodeId, u8),
 }
 
@@ -39,25 +40,34 @@ pub(super) fn plan(
     request: &Request<Key>,
     location: &Location,
     origin: Origin<'_>,
+    now: Tick,
 ) -> Result<Plan, Failure> {
     match &request.operation {
         Operation::Change { .. } | Operation::Own(_) => unreachable!("a change goes to its key's proposer"),
-        Operation::Read { seen } => read(node, request, location, seen),
-        Operation::Write { .. } | Operation::Edit { .. } => write(node, request, location, origin),
+        Operation::Read { seen } => read(node, request, location, seen, now),
+        Operation::Write { .. } | Operation::Edit { .. } => write(node, request, location, origin, now),
     }
 }
 
-fn read(node: &Node<impl Env>, request: &Request<Key>, location: &Location, seen: &Context) -> Result<Plan, Failure> {
+fn read(
+    node: &Node<impl Env>,
+    request: &Request<Key>,
+    location: &Location,
+    seen: &Context,
+    now: Tick,
+) -> Result<Plan, Failure> {
     let (me, options, epoch, timing) = (node.me(), node.options(), location.partition.epoch, &node.settings.timing);
     let quorum = ReadQuorum::of(level_of(node, request), location.homes.clone(), epoch, options)
         .map_err(Reason::InvalidLevel)?;
     let is_linearizable = request.level == Level::Linearizable;
-    let mut preferred = disk_latency::preferred(node, &location.homes);
+    let mut preferred = disk_latency::preferred(node, &location.homes, now);
     if quorum.needed().is_local(&location.homes) {
         preferred.sort_by_key(|replica| !quorum.needed().includes(&location.homes, *replica));
     }
     let spares_some = !request.level.base().is_strict() && usize::from(quorum.needed().count()) < location.homes.len();
     let to_quorum = node.nearest_quorum(&location.homes, quorum.needed());
+    let moment = node.moment_at(now);
+    let now_ms = node.clock().earliest_ms(moment);
     let plan = ReadPlan {
         me,
         level: request.level.base(),
@@ -71,11 +81,15 @@ fn read(node: &Node<impl Env>, request: &Request<Key>, location: &Location, seen
         repair_behind: !is_linearizable && spares_some && node.env.chance(node.settings.read_repair_chance),
         hedge_after_micros: timing.hedge_after + to_quorum,
         resend_micros: timing.resend_after + 2 * node.farthest(&location.homes),
-        now_ms: node.earliest_ms(),
+        now_ms,
         deadline: request.deadline,
         options,
     };
-    Ok(if is_linearizable { Plan::Linearizable(plan) } else { Plan::Read(plan) })
+    Ok(if is_linearizable {
+        Plan::Linearizable(Box::new(LinearizableRead::new(plan, now)))
+    } else {
+        Plan::Read(Box::new(Read::new(plan, now)))
+    })
 }
 
 fn write(
@@ -83,6 +97,7 @@ fn write(
     request: &Request<Key>,
     location: &Location,
     origin: Origin<'_>,
+    now: Tick,
 ) -> Result<Plan, Failure> {
     let (me, options, epoch, timing) = (node.me(), node.options(), location.partition.epoch, &node.settings.timing);
     let quorum = WriteQuorum::of(level_of(node, request), location.homes.clone(), epoch, options)
@@ -105,7 +120,7 @@ fn write(
     let (is_slow, was_forwarded) = (matches!(origin, Origin::SlowDisk), matches!(origin, Origin::Forwarded));
     match route((me, location.partition.role), lacks_writes || is_slow, &quorum, &down, was_forwarded) {
         Route::Here(role) if role == Role::Home || (!needs_record && may_keep_hints()) => {
-            let plan = WritePlan {
+            let mut plan = WritePlan {
                 me,
                 role,
                 level: request.level.base(),
@@ -122,7 +137,8 @@ fn write(
                 search_micros: timing.stall_after,
                 options,
             };
-            announced(node, &request.key, location, plan).map(Plan::Write)
+            announce(node, &request.key, location, &mut plan, now)?;
+            Ok(Plan::Write(Box::new(Write::new(plan, now))))
         }
         Route::Forward(replica) => {
             Ok(Plan::Forward(responsive(node, location, nearby.as_ref(), replica), quorum.needed().count()))
@@ -132,12 +148,18 @@ fn write(
 }
 
 /// Reserves the dot of a write that announces it, unless too few replicas are up. Its operation must then start.
-fn announced(node: &Node<impl Env>, key: &Key, location: &Location, plan: WritePlan) -> Result<WritePlan, Failure> {
-    let WritePlan { mint, level, quorum, down, .. } = &plan;
+fn announce(
+    node: &Node<impl Env>,
+    key: &Key,
+    location: &Location,
+    plan: &mut WritePlan,
+    now: Tick,
+) -> Result<(), Failure> {
+    let WritePlan { mint, level, quorum, down, .. } = &*plan;
     let is_reachable = || quorum.needed().is_met(quorum.homes(), |replica| !down.contains(&replica));
     let Some(op) = mint.op.filter(|_| dots::announces(mint, *level, location.partition.version) && is_reachable())
     else {
-        return Ok(plan);
+        return Ok(());
     };
     let (is_retry, is_command) = (plan.attempt.is_retry(), mint.edit.is_some());
     let series = if is_command { Series::COMMANDS } else { quorum.series(*level) };
@@ -146,9 +168,10 @@ fn announced(node: &Node<impl Env>, key: &Key, location: &Location, plan: WriteP
         refusal => Reason::Refused { refusal },
     })?;
     let begin_by = plan.begin_by.map_or(plan.deadline, |at| at.min(plan.deadline));
-    let (begins_within_micros, needs_values) = (begin_by.since(node.now()), is_retry || is_command);
+    let (begins_within_micros, needs_values) = (begin_by.since(now), is_retry || is_command);
     let announcement = Announcement { op, dot, context, begins_within_micros, is_retry, needs_values };
-    Ok(WritePlan { announcement: Some(Box::new(announcement)), begin_by: Some(begin_by), ..plan })
+    (plan.announcement, plan.begin_by) = (Some(Box::new(announcement)), Some(begin_by));
+    Ok(())
 }
 
 /// The level of a request. Its region holds at every coordinator.

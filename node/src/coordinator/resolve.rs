@@ -6,7 +6,6 @@ use std::collections::VecDeque;
 use quorate_protocol::api::failure::Failure;
 use quorate_protocol::paxos::operation::Done;
 use quorate_protocol::paxos::proposer::Proposer;
-use quorate_protocol::paxos::read::LinearizableRead;
 use quorate_protocol::{Context, Level, Siblings, Tick};
 
 use super::effects::{Caller, Effects};
@@ -61,12 +60,13 @@ impl<E: Env> Coordinator<E> {
         // It ends first, so that the operation can say what it was waiting for.
         let deadline = Tick(task.deadline.0.saturating_sub(1));
         let request = Request::linearizable_read(task.key.clone(), deadline);
-        let Ok(Plan::Linearizable(plan)) = plan(effects.node, &request, &task.location, Origin::Direct) else {
+        let Ok(Plan::Linearizable(machine)) = plan(effects.node, &request, &task.location, Origin::Direct, effects.now)
+        else {
             unreachable!("any key can be read at linearizable")
         };
-        let began = effects.node.now();
+        let began = effects.now;
         let read = PendingRead { reader: Reader::Operation(task.id.number), seen: Context::empty(), began, rounds: 0 };
-        let machine = Machine::Linearizable(Box::new(LinearizableRead::new(plan, began)), Some(read));
+        let machine = Machine::Linearizable(machine, Some(read));
         self.start(effects, request.key, (task.location.clone(), Level::Linearizable.into(), deadline), machine);
     }
 

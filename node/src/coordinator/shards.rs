@@ -16,6 +16,7 @@ use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::{Key, StorageKey};
 use quorate_protocol::{Level, Tick};
 use quorate_ring::NodeId;
+use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::deferred::Faulted;
@@ -187,9 +188,8 @@ fn step<E: Env, T>(
     let Shards { shards, next_timer, is_earlier } = &node.shards;
     let mut locked = lock(&shards[shard]);
     let (coordinator, timers) = &mut *locked;
-    let mut effects = Effects::new(node, shard, timers);
-    let result = work(coordinator, &mut effects);
-    let outgoing = effects.outgoing;
+    let mut outgoing = SmallVec::new();
+    let result = work(coordinator, &mut Effects::new(node, shard, timers, &mut outgoing));
     let at = timers.first().map_or(NEVER, |(at, ..)| at.0);
     drop(locked);
     if at < next_timer.load(Ordering::Relaxed) && at < next_timer.fetch_min(at, Ordering::Relaxed) {
@@ -198,7 +198,7 @@ fn step<E: Env, T>(
     if node.peers.has_far() {
         relay::send(node, outgoing);
     } else {
-        outgoing.into_iter().for_each(|request| node.env.send(request));
+        outgoing.drain(..).for_each(|request| node.env.send(request));
     }
     result
 }

@@ -95,10 +95,11 @@ impl ClusterClock {
     }
 
     /// Advances the hybrid clock to the stamps of received versions, except those that are too far ahead.
-    pub fn follow(&mut self, sent: &Siblings, now: Moment) {
-        let now_ms = self.now_ms(now);
+    pub fn follow(&mut self, sent: &Siblings, now: impl Fn() -> Moment) {
         for hlc in sent.stamps() {
-            let _ = self.hybrid.observe(hlc, now_ms);
+            if !self.hybrid.observe_past(hlc) {
+                let _ = self.hybrid.observe(hlc, self.now_ms(now()));
+            }
         }
     }
 }
@@ -118,31 +119,40 @@ impl<E: Env> Node<E> {
     pub fn time_bounds_at(&self, now: Moment) -> Option<(u64, u64)> {
         let clock = self.clock();
         (clock.has_heard() || self.layout().members().len() == 1)
-            .then(|| (clock.earliest_ms(now), clock.latest_ms(now)))
+            .then(|| clock.majority.bounds_ms(now.tick, now.wall_ms))
     }
 
     /// What this machine's clocks show.
     pub fn moment(&self) -> Moment {
-        Moment { tick: self.env.now(), wall_ms: self.env.wall_ms() }
+        self.moment_at(self.now())
+    }
+
+    /// The same with a tick that was just read.
+    pub(crate) fn moment_at(&self, tick: Tick) -> Moment {
+        Moment { tick, wall_ms: self.env.wall_ms() }
     }
 
     /// [`ClusterClock::now_ms`] at this moment.
     pub fn now_ms(&self) -> u64 {
-        self.clock().now_ms(self.moment())
+        let now = self.moment();
+        self.clock().now_ms(now)
     }
 
     /// [`ClusterClock::earliest_ms`] at this moment.
     pub fn earliest_ms(&self) -> u64 {
-        self.clock().earliest_ms(self.moment())
+        let now = self.moment();
+        self.clock().earliest_ms(now)
     }
 
     /// [`ClusterClock::latest_ms`] at this moment.
     pub fn latest_ms(&self) -> u64 {
-        self.clock().latest_ms(self.moment())
+        let now = self.moment();
+        self.clock().latest_ms(now)
     }
 
     /// [`ClusterClock::stamp`] at this moment.
     pub fn stamp(&self) -> Hlc {
-        self.clock().stamp(self.moment())
+        let now = self.moment();
+        self.clock().stamp(now)
     }
 }

@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use arc_swap::ArcSwap;
-use quorate_protocol::ProtocolVersion;
 use quorate_protocol::membership::layout::Layout;
+use quorate_protocol::{ProtocolVersion, Tick};
 use quorate_ring::NodeId;
 
 use crate::membership::distance::Distance;
@@ -140,6 +140,14 @@ impl Peers {
     /// One of them.
     pub fn get(&self, id: NodeId) -> Option<Arc<Peer>> {
         self.by_id.load().get(&id).cloned()
+    }
+
+    /// Whether a peer takes a request. If so, notes since when its answer is awaited, if it is.
+    pub(crate) fn begin_request(&self, id: NodeId, awaited_since: Option<Tick>) -> bool {
+        let peers = self.by_id.load();
+        let Some(peer) = peers.get(&id).filter(|peer| peer.is_up()) else { return false };
+        awaited_since.inspect(|now| peer.stall.asked(*now));
+        true
     }
 
     pub(super) fn with_stall<T>(&self, id: NodeId, work: impl FnOnce(&Stall) -> T) -> Option<T> {

@@ -33,6 +33,13 @@ pub(crate) struct Stall {
 }
 
 impl Stall {
+    /// The peer has a request that it must answer.
+    pub(super) fn asked(&self, now: Tick) {
+        if self.asked_at.load(Relaxed) == 0 {
+            self.asked_at.store(now.0, Relaxed);
+        }
+    }
+
     /// The peer has answered, or the failure detector has changed its verdict.
     pub(super) fn end(&self) {
         self.asked_at.store(0, Relaxed);
@@ -41,12 +48,8 @@ impl Stall {
 }
 
 /// Notes a request that the peer must answer.
-pub(crate) fn asked(node: &Node<impl Env>, peer: NodeId) {
-    node.peers.with_stall(peer, |stall| {
-        if stall.asked_at.load(Relaxed) == 0 {
-            stall.asked_at.store(node.now().0, Relaxed);
-        }
-    });
+fn asked(node: &Node<impl Env>, peer: NodeId) {
+    node.peers.with_stall(peer, |stall| stall.asked(node.now()));
 }
 
 /// Notes that the peer has answered.

@@ -211,7 +211,7 @@ impl Source {
                 let _layout_stays = node.placement.map();
                 // This node may have left and come back meanwhile, and the versions may hold a value that was purged.
                 node.partition(key.part()).filter(|it| it.since == self.since).ok_or(Refusal::Stranger)?;
-                replica::serve_with(node, key, request, true, &mut fetcher.set)
+                replica::serve_with(node, key, request, true, &mut fetcher.set, node.now())
             };
             match served.reply {
                 _ if served.lacks_pages => {}

@@ -442,8 +442,14 @@ impl<E: Env> Puller<'_, E> {
         let bytes = fetched.reply.bytes() as u64;
         let Some(request) = self.session.take(&key, fetched) else { return Ok(()) };
         node.env.observe(Event::Mark(Mark::Pulled));
-        let mut served =
-            replica::serve_with(node, &node.locate(bucket, &listed.key), &request, true, &mut Fetcher::new(node).set);
+        let mut served = replica::serve_with(
+            node,
+            &node.locate(bucket, &listed.key),
+            &request,
+            true,
+            &mut Fetcher::new(node).set,
+            node.now(),
+        );
         drop(layout_stays);
         if served.lacks_pages {
             match Box::pin(super::pages::pull(node, &key, (self.peer, asked.since), &request)).await {
@@ -541,7 +547,11 @@ pub(crate) async fn versions(
     let siblings = match served.reply {
         ReplicaReply::State { siblings } | ReplicaReply::Undecided { siblings } => siblings,
         ReplicaReply::Refused(refusal) => return Err(refusal),
-        ReplicaReply::Stored | ReplicaReply::Paxos(_) | ReplicaReply::Same | ReplicaReply::Recalled { .. } => {
+        ReplicaReply::Stored
+        | ReplicaReply::Paxos(_)
+        | ReplicaReply::Same
+        | ReplicaReply::NothingNew
+        | ReplicaReply::Recalled { .. } => {
             unreachable!("a read is answered with a state")
         }
     };

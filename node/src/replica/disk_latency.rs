@@ -128,7 +128,7 @@ pub(crate) fn slow(node: &Node<impl Env>, replicas: &[NodeId]) -> Option<NodeId>
 
 /// Some replicas in the order in which a read asks them: by distance, a slow one last in its region, then
 /// stalled ones.
-pub(crate) fn preferred(node: &Node<impl Env>, replicas: impl IntoIterator<Item = NodeId>) -> Vec<NodeId> {
+pub(crate) fn preferred(node: &Node<impl Env>, replicas: impl IntoIterator<Item = NodeId>, now: Tick) -> Vec<NodeId> {
     let mut replicas = Vec::from_iter(replicas);
     node.env.sort_by_distance(&mut replicas);
     if let Some(slow) = slow(node, &replicas) {
@@ -137,7 +137,6 @@ pub(crate) fn preferred(node: &Node<impl Env>, replicas: impl IntoIterator<Item 
     if node.peers.has_far() {
         replicas.sort_by_cached_key(|replica| node.peers.distance(*replica));
     }
-    let now = node.now();
     let is_late = |replica: &NodeId| *replica != node.me() && stalls::is_late(node, *replica, now);
     if replicas.iter().any(is_late) {
         replicas.sort_by_cached_key(is_late);

@@ -42,12 +42,22 @@ use crate::{Env, Node};
 
 /// Serves one request, of this node's own coordinator or of a peer. A switch to a newer layout waits meanwhile.
 pub fn serve(node: &Node<impl Env>, key: &StorageKey, request: &ReplicaRequest, is_hint: bool) -> Served {
+    serve_at(node, (key, request), is_hint, node.now())
+}
+
+/// The same for a caller that has read the clock since the request came.
+pub(crate) fn serve_at(
+    node: &Node<impl Env>,
+    (key, request): (&StorageKey, &ReplicaRequest),
+    is_hint: bool,
+    now: Tick,
+) -> Served {
     if delta_of_command(request).is_some() && node.storage.pages.is_far_behind(key, Shape::of(node.options())) {
         return Served::refused(Refusal::Overloaded);
     }
     let mut set = WorkingSet::new(false, node.options());
     set.fails_fast = all_brought(request).any(Siblings::is_paged) && node.storage.pages.is_catching_up(key);
-    serve_with(node, key, request, is_hint, &mut set)
+    serve_with(node, key, request, is_hint, &mut set, now)
 }
 
 /// Serves a request that [lacked pages](Served::lacks_pages), and fetches them until a deadline.
@@ -65,7 +75,7 @@ pub(crate) async fn serve_fetching(
     let mut fetcher = if is_catching_up { Fetcher::local(node) } else { Fetcher::new(node) };
     loop {
         fetcher.set.fails_fast = is_state && pages.is_catching_up(key);
-        let served = serve_with(node, key, request, is_hint, &mut fetcher.set);
+        let served = serve_with(node, key, request, is_hint, &mut fetcher.set, node.now());
         if !served.lacks_pages {
             return served;
         }
@@ -92,6 +102,7 @@ pub(crate) fn serve_with(
     request: &ReplicaRequest,
     is_hint: bool,
     set: &mut WorkingSet,
+    now: Tick,
 ) -> Served {
     // The sender of a hint would delete what may be its only copy.
     let is_weak = || (request.is_weak() && !is_hint) || node.options().has(Defect::ProvisionalReplicaVotes);
@@ -102,7 +113,7 @@ pub(crate) fn serve_with(
         return Served::refused(Refusal::Malformed);
     }
     if let Some(sent) = brought(request) {
-        node.clock().follow(sent, node.moment());
+        node.clock().follow(sent, || node.moment());
     }
     let map = node.placement.map();
     let Some(bucket) = map.bucket(key.part()) else { return Served::refused(Refusal::UnknownBucket) };
@@ -122,7 +133,7 @@ pub(crate) fn serve_with(
     let (mut served, ahead_bytes) = served.unwrap_or_else(|refusal| (Served::refused(refusal), 0));
     served.lacks_pages = set.fault.is_some() && matches!(served.reply, ReplicaReply::Refused(_));
     if let ReplicaRequest::Announce { write, .. } = request
-        && let Some(recalled) = node.announcements.note(key, write, partition.since, node.now())
+        && let Some(recalled) = node.announcements.note(key, write, partition.since, now)
     {
         served.reply = served.reply.recalling(recalled);
     }
@@ -132,7 +143,7 @@ pub(crate) fn serve_with(
     node.observe_marks(notes.take());
     node.env.observe(Event::Served(key, request, &terms, &served.reply));
     if let Some(left) = served.left {
-        node.undecided().note(key, left, node.now());
+        node.undecided().note(key, left, now);
     }
     if !is_hint && key.bucket() != register::BUCKET {
         node.client_load.note();
@@ -207,7 +218,8 @@ impl Records {
         notes: &mut Notes,
     ) -> Served {
         let checks_purged = records::checks_purged(terms.options);
-        let terms = &terms.with(store.purged().past());
+        let is_paxos = matches!(request, ReplicaRequest::Paxos { .. });
+        let terms = if is_paxos { &terms.with(store.purged().past()) } else { terms };
         let served = match request {
             ReplicaRequest::Read { .. } | ReplicaRequest::QuorumRead { .. } => {
                 self.serve_read(store, key, request, terms, notes)

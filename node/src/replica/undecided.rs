@@ -14,11 +14,19 @@
 //! Source: Cassandra's automatic repair of uncommitted Paxos state (CEP-14).
 
 use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use quorate_protocol::paxos::PaxosRequest;
 use quorate_protocol::replica::key::StorageKey;
 use quorate_protocol::{BucketId, Tick};
 use quorate_ring::{NodeId, PartitionId, PreferenceList};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::task::lock;
+
+/// Locks over which the keys are spread.
+const TABLES: usize = 32;
 
 /// How long a coordinator has time to say that a state is chosen, in microseconds.
 const AFTER: u64 = 2_000_000;
@@ -63,64 +71,75 @@ impl Left {
 /// Keys with an accepted state that is not known to be chosen, or with open votes.
 #[derive(Debug, Default)]
 pub struct Undecided {
-    /// When each key was noted, or was last due.
-    since: BTreeMap<StorageKey, Tick>,
-    has_overflowed: bool,
+    /// When each key was noted, or was last due. The key's hash chooses the table.
+    tables: [Mutex<BTreeMap<StorageKey, Tick>>; TABLES],
+    count: AtomicUsize,
+    has_overflowed: AtomicBool,
 }
 
 impl Undecided {
     /// Notes the state of a key at `now`.
-    pub fn note(&mut self, key: &StorageKey, left: Left, now: Tick) {
+    pub fn note(&self, key: &StorageKey, left: Left, now: Tick) {
+        let mut table = lock(&self.tables[xxh3_64(key.as_bytes()) as usize % TABLES]);
         if left == Left::Nothing {
-            self.since.remove(key);
-        } else if let Some(since) = self.since.get_mut(key) {
+            table.remove(key).inspect(|_| _ = self.count.fetch_sub(1, Ordering::Relaxed));
+        } else if let Some(since) = table.get_mut(key) {
             *since = if left == Left::AtWork { now } else { *since };
-        } else if self.since.len() < KEYS_MAX {
-            self.since.insert(key.clone(), now);
+        } else if self.len() < KEYS_MAX {
+            table.insert(key.clone(), now);
+            self.count.fetch_add(1, Ordering::Relaxed);
         } else {
-            self.has_overflowed = true;
+            self.has_overflowed.store(true, Ordering::Relaxed);
         }
     }
 
     /// Forgets the keys of dropped parts. This node would never learn that they are decided.
-    pub fn dropped(&mut self, parts: &[(BucketId, PartitionId)]) {
-        self.since.retain(|key, _| !parts.contains(&key.part()));
+    pub fn dropped(&self, parts: &[(BucketId, PartitionId)]) {
+        for key in self.keys(|key, _| parts.contains(&key.part())) {
+            self.note(&key, Left::Nothing, Tick(0));
+        }
     }
 
     /// The keys that are to be finished now, by this node's [`rank`] for each. A key without one waits.
-    pub fn due(&mut self, now: Tick, rank: impl Fn(&StorageKey) -> Option<usize>) -> Vec<StorageKey> {
-        let is_due = |key: &StorageKey, since: Tick| {
-            let waited = now.since(since);
-            waited >= AFTER && rank(key).is_some_and(|rank| waited >= AFTER + AFTER_RANK * rank as u64)
-        };
-        let due = self.since.iter_mut().filter(|(key, since)| is_due(key, **since));
-        due.map(|(key, since)| {
-            *since = now;
-            key.clone()
+    pub fn due(&self, now: Tick, rank: impl Fn(&StorageKey) -> Option<usize>) -> Vec<StorageKey> {
+        self.keys(|key, since| {
+            let waited = now.since(*since);
+            let is_due = waited >= AFTER && rank(key).is_some_and(|rank| waited >= AFTER + AFTER_RANK * rank as u64);
+            *since = if is_due { now } else { *since };
+            is_due
         })
-        .collect()
     }
 
     /// All keys, unless the table is full and so may lack some.
     pub(crate) fn all(&self) -> Option<Vec<StorageKey>> {
-        (self.since.len() < KEYS_MAX).then(|| self.since.keys().cloned().collect())
+        (self.len() < KEYS_MAX).then(|| self.keys(|_, _| true))
+    }
+
+    /// Some keys, sorted.
+    fn keys(&self, is_wanted: impl Fn(&StorageKey, &mut Tick) -> bool) -> Vec<StorageKey> {
+        let mut keys = Vec::new();
+        for table in self.tables.iter().take_while(|_| !self.is_empty()) {
+            keys.extend(lock(table).iter_mut().filter_map(|(key, since)| is_wanted(key, since).then(|| key.clone())));
+        }
+        keys.sort();
+        keys
     }
 
     /// Number of keys remembered.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.since.len()
+        self.count.load(Ordering::Relaxed)
     }
 
     /// Whether no key is remembered.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.since.is_empty()
+        self.len() == 0
     }
 
     /// Whether the table has overflowed since the last call.
-    pub fn take_overflow(&mut self) -> bool {
-        std::mem::take(&mut self.has_overflowed)
+    pub fn take_overflow(&self) -> bool {
+        self.has_overflowed.swap(false, Ordering::Relaxed)
     }
 }
 
@@ -132,7 +151,7 @@ mod tests {
     #[test]
     fn a_key_whose_record_was_dropped_is_not_due() {
         let keys = [0, 1].map(|partition| StorageKey::new(PartitionId(partition), BucketId(0), b"k"));
-        let mut undecided = Undecided::default();
+        let undecided = Undecided::default();
         keys.iter().for_each(|key| undecided.note(key, Left::AtWork, Tick(0)));
         undecided.dropped(&[(BucketId(0), PartitionId(0))]);
         assert_eq!(undecided.due(Tick(AFTER), |_| Some(0)), keys[1..]);
@@ -141,9 +160,9 @@ mod tests {
     #[test]
     fn a_key_is_due_later_on_each_further_replica_and_again_if_it_stays_undecided() {
         let key = StorageKey::new(PartitionId(0), BucketId(0), b"k");
-        let mut undecided = Undecided::default();
+        let undecided = Undecided::default();
         undecided.note(&key, Left::AtWork, Tick(0));
-        let mut is_due = |at, rank| !undecided.due(Tick(at), |_| rank).is_empty();
+        let is_due = |at, rank| !undecided.due(Tick(at), |_| rank).is_empty();
         assert!(!is_due(AFTER - 1, Some(0)) && !is_due(AFTER, Some(1)) && !is_due(10 * AFTER, None));
         assert!(is_due(AFTER + AFTER_RANK, Some(1)));
         assert!(!is_due(2 * AFTER, Some(0)) && is_due(2 * AFTER + AFTER_RANK, Some(0)));

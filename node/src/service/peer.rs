@@ -115,7 +115,7 @@ pub async fn replica(node: &Node<impl Env>, calls: &[ReplicaCall], is_background
         } else if bytes > ANSWER_BYTES_MAX && brought(&call.request).is_none() {
             Served::refused(Refusal::Overloaded)
         } else {
-            replica::serve(node, key, &call.request, is_background)
+            replica::serve_at(node, (key, &call.request), is_background, began.after(spent))
         };
         bytes += reply.bytes();
         faulted.extend(lacks_pages.then_some(index));

@@ -69,7 +69,7 @@ fn plan(
     let homes: BTreeMap<_, _> =
         request.partitions.iter().copied().map(homes).collect::<Option<_>>().ok_or(Refusal::Malformed)?;
     let nodes: BTreeSet<NodeId> = homes.values().flatten().collect();
-    let mut preferred = disk_latency::preferred(node, nodes.iter().copied());
+    let mut preferred = disk_latency::preferred(node, nodes.iter().copied(), node.now());
     if let Some(region) = level.scope().region() {
         preferred.sort_by_key(|replica| layout.regions().of(*replica) != Some(region));
     }

@@ -226,7 +226,9 @@ impl Move<'_> {
     /// Whether whoever lacks this answer can do something that one who has it cannot.
     fn loss_matters(&self, message: &Envelope, reply: ReplicaReply) -> bool {
         let counts = match &reply {
-            ReplicaReply::Recalled { .. } => unreachable!("no write of this model is announced"),
+            ReplicaReply::Recalled { .. } | ReplicaReply::NothingNew => {
+                unreachable!("no write of this model is announced")
+            }
             ReplicaReply::Same => unreachable!("no read of this model has a digest"),
             ReplicaReply::Stored => true,
             ReplicaReply::Paxos(reply) => matches!(**reply, quorate_protocol::paxos::PaxosReply::Accepted { .. }),
@@ -468,7 +470,7 @@ impl Move<'_> {
                 match effect {
                     Effect::Mint { mint, .. } => {
                         let minted = self.mint(at, &mint);
-                        write.step(Tick(0), Input::Minted(minted), &mut out);
+                        write.step(Tick(0), Input::Minted(Box::new(minted)), &mut out);
                         let me = self.world.history[at].expect("it has begun").client;
                         // Where nodes crash, the disk is too slow to count.
                         if self.scenario.crash.is_none() {

@@ -93,16 +93,8 @@ pub enum Fault {
 /// The pages of one piece of work. They stay from one attempt to the next, whatever caches do.
 #[derive(Clone, Debug, Default)]
 pub struct WorkingSet {
-    read: BTreeMap<PageId, Arc<Page>>,
-    read_bytes: usize,
-    made: BTreeMap<PageId, Arc<Page>>,
-    /// A page that was made twice counts twice. So what an edit adds does not depend on earlier ones.
-    made_bytes: usize,
-    /// What earlier pieces of work have made, and no disk has.
-    kept: BTreeMap<PageId, Arc<Page>>,
-    kept_bytes: usize,
-    /// How much of that was still needed when it was last checked.
-    needed_bytes: usize,
+    /// Most work needs none.
+    pages: Option<Box<Pages>>,
     /// Why the last attempt has failed.
     pub fault: Option<Fault>,
     /// Whether the cluster version allows pages.
@@ -115,35 +107,51 @@ pub struct WorkingSet {
     pub merged: Option<Arc<Joined>>,
 }
 
+#[derive(Clone, Debug, Default)]
+struct Pages {
+    read: BTreeMap<PageId, Arc<Page>>,
+    read_bytes: usize,
+    made: BTreeMap<PageId, Arc<Page>>,
+    /// A page that was made twice counts twice. So what an edit adds does not depend on earlier ones.
+    made_bytes: usize,
+    /// What earlier pieces of work have made, and no disk has.
+    kept: BTreeMap<PageId, Arc<Page>>,
+    kept_bytes: usize,
+    /// How much of that was still needed when it was last checked.
+    needed_bytes: usize,
+}
+
 impl WorkingSet {
     /// One without pages.
     #[must_use]
+    #[inline]
     pub fn new(may_page: bool, options: Options) -> Self {
         Self { may_page, options, ..Self::default() }
     }
 
     /// Adds a page.
     pub fn insert(&mut self, page: Arc<Page>) {
-        let memory = page.memory();
-        self.read_bytes += if self.read.insert(page.id(), page).is_none() { memory } else { 0 };
+        let (memory, pages) = (page.memory(), self.pages.get_or_insert_default());
+        pages.read_bytes += if pages.read.insert(page.id(), page).is_none() { memory } else { 0 };
     }
 
     /// The memory of its pages.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        self.read_bytes + self.made_bytes + self.kept_bytes
+        self.pages.as_ref().map_or(0, |it| it.read_bytes + it.made_bytes + it.kept_bytes)
     }
 
     /// Prepares for further work on the result: keeps the pages that were made, and forgets those that were read.
     /// Whenever the kept pages have doubled, it drops those that the result's roots no longer need.
     pub fn keep_made(&mut self, roots: impl IntoIterator<Item = PageId>) {
-        self.kept.extend(std::mem::take(&mut self.made));
-        self.kept_bytes += std::mem::take(&mut self.made_bytes);
-        (self.read, self.read_bytes) = (BTreeMap::new(), 0);
-        if self.kept_bytes > 2 * self.needed_bytes {
-            self.kept = under(&self.kept, roots).into_iter().map(|page| (page.id(), page)).collect();
-            self.kept_bytes = self.kept.values().map(|page| page.memory()).sum();
-            self.needed_bytes = self.kept_bytes;
+        let Some(pages) = self.pages.as_deref_mut() else { return };
+        pages.kept.extend(std::mem::take(&mut pages.made));
+        pages.kept_bytes += std::mem::take(&mut pages.made_bytes);
+        (pages.read, pages.read_bytes) = (BTreeMap::new(), 0);
+        if pages.kept_bytes > 2 * pages.needed_bytes {
+            pages.kept = under(&pages.kept, roots).into_iter().map(|page| (page.id(), page)).collect();
+            pages.kept_bytes = pages.kept.values().map(|page| page.memory()).sum();
+            pages.needed_bytes = pages.kept_bytes;
         }
     }
 
@@ -163,8 +171,8 @@ impl WorkingSet {
         let pager = Pager { source, set: RefCell::new(std::mem::take(self)), misses: Cell::new(0) };
         let result = work(&pager);
         *self = pager.set.into_inner();
-        if self.fault.is_some() {
-            (self.made, self.made_bytes) = (BTreeMap::new(), 0);
+        if let Some(pages) = self.pages.as_mut().filter(|_| self.fault.is_some()) {
+            (pages.made, pages.made_bytes) = (BTreeMap::new(), 0);
         }
         self.fault.is_none().then_some(result)
     }
@@ -215,7 +223,9 @@ impl Pager<'_> {
             set.fault = Some(Fault::TooLarge);
             return None;
         }
-        if let Some(page) = set.made.get(&id).or_else(|| set.read.get(&id)).or_else(|| set.kept.get(&id)) {
+        if let Some(pages) = &set.pages
+            && let Some(page) = pages.made.get(&id).or_else(|| pages.read.get(&id)).or_else(|| pages.kept.get(&id))
+        {
             return Some(Arc::clone(page));
         }
         match &set.fault {
@@ -263,17 +273,18 @@ impl Pager<'_> {
 
     pub(super) fn add_made(&self, page: Arc<Page>) {
         let mut set = self.set.borrow_mut();
-        set.made_bytes += page.memory();
-        set.made.insert(page.id(), page);
+        let pages = set.pages.get_or_insert_default();
+        pages.made_bytes += page.memory();
+        pages.made.insert(page.id(), page);
     }
 
     /// The pages that this work has made, as far as these roots need them.
     pub fn made_under(&self, roots: impl IntoIterator<Item = PageId>) -> Vec<Arc<Page>> {
-        under(&self.set.borrow().made, roots)
+        self.set.borrow().pages.as_ref().map_or_else(Vec::new, |pages| under(&pages.made, roots))
     }
 
     pub(crate) fn made_bytes(&self) -> usize {
-        self.set.borrow().made_bytes
+        self.set.borrow().pages.as_ref().map_or(0, |pages| pages.made_bytes)
     }
 
     pub(crate) fn merged(&self) -> Option<Arc<Joined>> {

@@ -45,15 +45,10 @@ pub struct Announcement {
 }
 
 impl Announcement {
-    /// What a replica that holds these versions sends back.
-    pub(crate) fn lacking(&self, held: &Siblings) -> Siblings {
-        if self.context.includes(held.context()) && !held.known().is_ahead() {
-            Siblings::empty()
-        } else if held.is_plain() && !self.needs_values {
-            held.outline()
-        } else {
-            held.clone()
-        }
+    /// What a replica that holds these versions sends back. None if the coordinator lacks nothing.
+    pub(crate) fn lacking(&self, held: &Siblings) -> Option<Siblings> {
+        let lacks = !self.context.includes(held.context()) || held.known().is_ahead();
+        lacks.then(|| if held.is_plain() && !self.needs_values { held.outline() } else { held.clone() })
     }
 }
 

@@ -113,7 +113,9 @@ impl Reports {
     /// All reports, in ring order.
     #[must_use]
     pub fn list(&self) -> Vec<ReplicaReport> {
-        self.homes.iter().filter_map(|node| self.of(node).cloned()).collect()
+        let mut list = Vec::with_capacity(self.homes.len());
+        list.extend(self.homes.iter().filter_map(|node| self.of(node).cloned()));
+        list
     }
 
     fn of(&self, node: NodeId) -> Option<&ReplicaReport> {

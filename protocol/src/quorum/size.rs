@@ -132,7 +132,7 @@ impl ReadQuorum {
     #[must_use]
     pub fn fewest(&self, preferred: &[NodeId]) -> usize {
         let is_enough = |count: &usize| self.needed().is_met(self.homes(), |node| preferred[..*count].contains(&node));
-        (1..preferred.len()).find(is_enough).unwrap_or(preferred.len())
+        (usize::from(self.needed().count()).max(1)..preferred.len()).find(is_enough).unwrap_or(preferred.len())
     }
 
     /// The replicas, in ring order.

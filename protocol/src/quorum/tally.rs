@@ -130,7 +130,11 @@ impl Needed {
 
     /// Whether those replicas are enough for which `takes_part` is true.
     pub fn is_met(self, homes: &PreferenceList, takes_part: impl Fn(NodeId) -> bool) -> bool {
-        let [old, new] = self.counted(homes, indexes(homes, takes_part));
+        self.is_met_by(homes, indexes(homes, takes_part))
+    }
+
+    fn is_met_by(self, homes: &PreferenceList, places: Places) -> bool {
+        let [old, new] = self.counted(homes, places);
         old >= self.counts[0] && new >= self.counts[1]
     }
 }
@@ -236,15 +240,11 @@ impl Tally {
         let one_list_suffices = !protects_weak_writes(self.options) && self.needed.count() == 1;
         if (has_old_quorum && has_new_quorum) || (one_list_suffices && !self.is_empty()) {
             Progress::Met
-        } else if !self.needed.is_met(&self.homes, |node| !self.has_refused(node)) {
+        } else if !self.needed.is_met_by(&self.homes, self.no.others()) {
             Progress::Lost
         } else {
             Progress::Pending
         }
-    }
-
-    fn has_refused(&self, node: NodeId) -> bool {
-        self.homes.position(node).is_some_and(|index| self.no.contains(index))
     }
 }
 

@@ -95,9 +95,12 @@ impl Replicas {
         });
         match mint(record, me, fresh, write, self.options, &mut Notes::default(), &Pager::none()) {
             Ok(minted) if role == Role::Home => {
-                vec![Input::Minted(minted), Input::Reply { from: me, reply: crate::replica::ReplicaReply::Stored }]
+                vec![
+                    Input::Minted(Box::new(minted)),
+                    Input::Reply { from: me, reply: crate::replica::ReplicaReply::Stored },
+                ]
             }
-            Ok(minted) => vec![Input::Minted(minted)],
+            Ok(minted) => vec![Input::Minted(Box::new(minted))],
             Err(refusal) => vec![Input::MintRefused(refusal)],
         }
     }

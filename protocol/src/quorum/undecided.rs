@@ -36,6 +36,7 @@ pub struct UndecidedReplies {
 impl UndecidedReplies {
     /// What the operation's machine hears of an input, unless that is held back. A machine that `needs_chosen` states
     /// no longer, or never did, gets the replica's versions as they are.
+    #[inline]
     pub fn filter(&mut self, input: Input, needs_chosen: bool) -> Option<Input> {
         let Input::Reply { from, reply: ReplicaReply::Undecided { siblings } } = input else { return Some(input) };
         let reply = match self.chosen.as_deref() {
@@ -51,6 +52,7 @@ impl UndecidedReplies {
     }
 
     /// Whether the coordinator has to begin the linearizable read now. That is so at most once.
+    #[inline]
     pub fn begins_read(&mut self) -> bool {
         !self.held.is_empty() && !std::mem::replace(&mut self.has_begun, true)
     }

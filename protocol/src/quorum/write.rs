@@ -212,7 +212,7 @@ impl Write {
         }
         match input {
             Input::Start => self.start(now, out),
-            Input::Minted(minted) => self.minted(now, minted, out),
+            Input::Minted(minted) => self.minted(now, *minted, out),
             Input::MintRefused(refusal) => self.mint_refused(refusal, out),
             Input::Reply { from, reply } => self.reply(now, from, reply, out),
             Input::PeerDown(node) => {
@@ -293,7 +293,7 @@ impl Write {
     fn is_met_with_hints(&self) -> bool {
         let homes = self.plan.quorum.homes();
         let needed = self.plan.quorum.needed().max(Needed::majority(homes));
-        self.counts_hints() && needed.is_met(homes, |node| self.acks.has(node) || self.hints_kept.contains(&node))
+        needed.is_met(homes, |node| self.acks.has(node) || self.hints_kept.contains(&node))
     }
 
     fn needed(&self) -> u8 {
@@ -309,7 +309,7 @@ impl Write {
 
     fn mint(&mut self, out: &mut Out) {
         self.phase = Phase::Minting;
-        out.push(Effect::Mint { mint: self.plan.mint.clone(), role: self.plan.role });
+        out.push(Effect::Mint { mint: Box::new(self.plan.mint.clone()), role: self.plan.role });
     }
 
     fn mint_refused(&mut self, refusal: MintRefusal, out: &mut Out) {
@@ -318,7 +318,7 @@ impl Write {
         }
         self.phase = Phase::Refused;
         let cause = match refusal {
-            MintRefusal::TooManySiblings(too_many) => WriteFailureCause::TooManySiblings(too_many),
+            MintRefusal::TooManySiblings(too_many) => WriteFailureCause::TooManySiblings(*too_many),
             MintRefusal::ContextTooLong => {
                 let len_max = u32::try_from(CONTEXT_LEN_MAX).expect("a few thousand");
                 WriteFailureCause::Reason(Reason::ContextTooLong { len_max })
@@ -385,7 +385,8 @@ impl Write {
         let index = self.unanswered.iter().position(|node| *node == from).filter(|_| reply != ReplicaReply::Stored);
         let is_of_read = index.map(|index| self.unanswered.swap_remove(index)).is_some();
         match (reply, &self.phase) {
-            (ReplicaReply::State { siblings }, Phase::Reading(_)) => self.found(now, from, siblings, out),
+            (ReplicaReply::State { siblings }, Phase::Reading(_)) => self.found(now, from, Some(siblings), out),
+            (ReplicaReply::NothingNew, Phase::Reading(_)) => self.found(now, from, None, out),
             (_, Phase::Replicating { .. }) if is_of_read => {}
             (ReplicaReply::Stored, Phase::Replicating { .. }) => {
                 self.acks.yes(from);
@@ -403,6 +404,7 @@ impl Write {
                 | ReplicaReply::Undecided { .. }
                 | ReplicaReply::Recalled { .. }
                 | ReplicaReply::Same
+                | ReplicaReply::NothingNew
                 | ReplicaReply::Stored
                 | ReplicaReply::Refused(_)
                 | ReplicaReply::Paxos(_),
@@ -478,7 +480,9 @@ impl Write {
                 let context = context.clone();
                 self.succeed(now, context, false, out);
             }
-            Progress::Pending | Progress::Lost if self.hints_asked.is_empty() && self.is_met_with_hints() => {
+            Progress::Pending | Progress::Lost
+                if self.counts_hints() && self.hints_asked.is_empty() && self.is_met_with_hints() =>
+            {
                 out.sometimes(Mark::HintCounted);
                 let context = context.clone();
                 self.succeed(now, context, true, out);

@@ -48,6 +48,7 @@ impl StorageKey {
 
     /// The partition it lies in.
     #[must_use]
+    #[inline]
     pub fn partition(&self) -> PartitionId {
         PartitionId(u16::from_be_bytes(
             self.0[..2].try_into().expect("a prefix begins with two bytes of the partition"),
@@ -56,12 +57,14 @@ impl StorageKey {
 
     /// Its bucket and partition.
     #[must_use]
+    #[inline]
     pub fn part(&self) -> (BucketId, PartitionId) {
         (self.bucket(), self.partition())
     }
 
     /// The bucket it lies in.
     #[must_use]
+    #[inline]
     pub fn bucket(&self) -> BucketId {
         let bytes = self.0[2..PREFIX_BYTES].try_into().expect("a prefix ends with four bytes of the bucket");
         BucketId(u32::from_be_bytes(bytes))
@@ -69,12 +72,14 @@ impl StorageKey {
 
     /// The key as its client knows it.
     #[must_use]
+    #[inline]
     pub fn key(&self) -> &[u8] {
         &self.0[PREFIX_BYTES..]
     }
 
     /// As it is stored.
     #[must_use]
+    #[inline]
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
@@ -116,6 +121,7 @@ impl Key {
 
     /// Its bucket, as it was when the request came.
     #[must_use]
+    #[inline]
     pub fn bucket(&self) -> &BucketProperties {
         &self.0.bucket
     }

@@ -295,11 +295,11 @@ impl Minting<'_> {
         if beside + 1 > *siblings_max {
             notes.sometimes(Mark::SiblingLimitReached);
             let (context, is_partial) = (self.held.context().clone(), self.held.known().is_ahead());
-            return Err(MintRefusal::TooManySiblings(TooManySiblings {
+            return Err(MintRefusal::TooManySiblings(Box::new(TooManySiblings {
                 siblings_max: *siblings_max,
                 context,
                 is_partial,
-            }));
+            })));
         }
         let delta = self.held.for_replacing(self.pager).replacing(seen, body, self.writer);
         let applied = self.store(delta.map_err(MintRefusal::Inapplicable)?, sends_all, notes)?;

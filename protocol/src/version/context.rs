@@ -122,12 +122,14 @@ impl TryFrom<Claimed> for Context {
 impl Context {
     /// The context without any dot.
     #[must_use]
+    #[inline]
     pub fn empty() -> Self {
         Self::default()
     }
 
     /// True when it contains no dot.
     #[must_use]
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.vector.0.is_empty() && self.cloud.is_empty()
     }
@@ -143,7 +145,7 @@ impl Context {
     pub fn includes(&self, other: &Self) -> bool {
         // The dot above our vector is in no cloud of ours, so the contiguous parts compare alone.
         other.vector.0.iter().all(|(actor, n)| self.vector.at(*actor) >= *n)
-            && other.cloud.iter().all(|dot| self.covers(*dot))
+            && (other.cloud.is_empty() || other.cloud.iter().all(|dot| self.covers(*dot)))
     }
 
     /// True when it has `first` and the following dots of its actor, up to the number `last`.
@@ -255,6 +257,7 @@ impl Context {
 
     /// Number of actors and exceptions, the measure of how large the context is.
     #[must_use]
+    #[inline]
     pub fn len(&self) -> usize {
         self.vector.0.len() + self.cloud.len()
     }
@@ -267,6 +270,7 @@ impl Context {
 
     /// Most bytes that it takes on disk and wire.
     #[must_use]
+    #[inline]
     pub fn bytes(&self) -> usize {
         /// The lengths of its two parts.
         const LENGTHS_BYTES: usize = 10;

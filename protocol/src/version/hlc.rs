@@ -75,6 +75,13 @@ impl HybridClock {
         self.highest
     }
 
+    /// Follows a stamp unless it is of a later millisecond than this clock. That needs no wall clock.
+    pub fn observe_past(&mut self, stamp: Hlc) -> bool {
+        let is_past = stamp.ms() <= self.highest.ms();
+        self.highest = if is_past { self.highest.max(stamp) } else { self.highest };
+        is_past
+    }
+
     /// Follows a stamp seen from elsewhere, with the wall clock at `now_ms`.
     ///
     /// # Errors

@@ -18,7 +18,6 @@
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
-use smallvec::SmallVec;
 
 use crate::ids::BucketId;
 use crate::version::context::Context;
@@ -115,7 +114,7 @@ impl ContextSeal {
         let mut bytes = Vec::with_capacity(HEADER_BYTES + context.bytes());
         bytes.resize(HEADER_BYTES, 0);
         bytes[0] = VERSION;
-        let mut bytes = postcard::to_extend(context, bytes).expect("a context always encodes");
+        let mut bytes = crate::encoding::encode(context, bytes).expect("a context always encodes");
         if keyspace != bucket {
             bytes.extend(keyspace.0.to_be_bytes());
         }
@@ -160,10 +159,7 @@ impl ContextSeal {
 
     fn tag(&self, bucket: BucketId, key: &[u8], payload: &[u8]) -> [u8; TAG_BYTES] {
         // In one piece: a `Hasher` has two kilobytes.
-        let mut input = SmallVec::<[u8; 128]>::new();
-        for part in [&[VERSION][..], &bucket.0.to_be_bytes(), &(key.len() as u64).to_be_bytes(), key, payload] {
-            input.extend_from_slice(part);
-        }
+        let input = [&[VERSION][..], &bucket.0.to_be_bytes(), &(key.len() as u64).to_be_bytes(), key, payload].concat();
         *blake3::keyed_hash(&self.key, &input).as_bytes().first_chunk().expect("a hash is longer than a tag")
     }
 }

@@ -253,6 +253,7 @@ impl Siblings {
 
     /// Whether it has nothing but versions: no entry of a collection, no count, and no trace of either.
     #[must_use]
+    #[inline]
     pub fn is_plain(&self) -> bool {
         self.0.places.is_empty() && self.0.known.ahead.is_empty() && self.0.paged.is_none()
     }
@@ -279,7 +280,8 @@ impl Siblings {
 
     /// The times of its versions, and of the newest entry and count.
     pub fn stamps(&self) -> impl Iterator<Item = Hlc> {
-        self.live().map(|(_, version)| version.hlc).chain(self.0.shown().map(|(_, (hlc, _))| hlc).max())
+        let of_items = if self.is_plain() { None } else { self.0.shown().map(|(_, (hlc, _))| hlc).max() };
+        self.live().map(|(_, version)| version.hlc).chain(of_items)
     }
 
     /// The stamp of a write that comes after all of this, when its coordinator's clock shows `hlc`.
@@ -332,8 +334,13 @@ impl Siblings {
             let media_type = version.body.media_type().map_or(0, |_| MediaType::BYTES_MAX + 2);
             VERSION_BYTES + version.value().map_or(0, Bytes::len) + media_type
         });
-        let paged = self.0.paged.as_ref().map_or(0, |paged| paged.bytes() + self.carried_bytes());
-        values.sum::<usize>() + paged + self.0.known.bytes() + self.0.places.bytes() + 6
+        let paged = || self.0.paged.as_ref().map_or(0, |paged| paged.bytes() + self.carried_bytes());
+        let rest = if self.is_plain() {
+            self.context().bytes()
+        } else {
+            paged() + self.0.known.bytes() + self.0.places.bytes()
+        };
+        values.sum::<usize>() + rest + 6
     }
 
     /// The same dots and context without any value: what a writer needs to count on, not what a reader is shown.
@@ -357,9 +364,11 @@ impl Siblings {
     /// Whether a value is live that has not expired at this time.
     #[must_use]
     pub fn has_value_at(&self, now_ms: u64) -> bool {
-        let has_expired = self.0.expired(now_ms);
-        self.live().any(|(_, version)| version.value().is_some() && !version.has_expired(now_ms))
-            || self.0.shown().any(|(kind, _)| !has_expired(&Place::expiring_with(kind)))
+        let has_item = || {
+            let has_expired = self.0.expired(now_ms);
+            self.0.shown().any(|(kind, _)| !has_expired(&Place::expiring_with(kind)))
+        };
+        self.live().any(|(_, version)| version.value().is_some() && !version.has_expired(now_ms)) || has_item()
     }
 
     /// Whether a value is live.
@@ -552,7 +561,8 @@ impl Content {
 
     /// Whether it has seen an item of `other` and holds it no more.
     fn has_removed_of(&self, other: &Self) -> bool {
-        other.places.not_in(&self.places).any(|(place, (dot, _), _)| self.known.covers(place, *dot))
+        !other.places.is_empty()
+            && other.places.not_in(&self.places).any(|(place, (dot, _), _)| self.known.covers(place, *dot))
     }
 
     /// Whether merging `other` in changes nothing.
@@ -633,6 +643,7 @@ impl Content {
     }
 
     /// A date does not hold if the key was replaced after it was set, and has got entries since.
+    #[inline]
     fn collection_expires_ms(&self) -> Option<u64> {
         self.places.0.get(&Place::Expiry)?;
         let is_followed = |hlc: &Hlc| self.shown().any(|(_, (written, _))| written >= *hlc);

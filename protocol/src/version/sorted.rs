@@ -44,8 +44,12 @@ impl<K: Ord, V> SortedMap<K, V> {
         self.iter().map(|(_, value)| value)
     }
 
+    #[inline]
     pub(crate) fn get(&self, key: &K) -> Option<&V> {
-        self.find(key).ok().map(|at| &self.0[at].1)
+        match &self.0[..] {
+            [(only, value)] => (only == key).then_some(value),
+            entries => self.find(key).ok().map(|at| &entries[at].1),
+        }
     }
 
     pub(crate) fn insert(&mut self, key: K, value: V) {

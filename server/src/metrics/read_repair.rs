@@ -48,6 +48,7 @@ impl Repairs {
             ReplicaReply::State { .. }
             | ReplicaReply::Undecided { .. }
             | ReplicaReply::Same
+            | ReplicaReply::NothingNew
             | ReplicaReply::Recalled { .. }
             | ReplicaReply::Refused(_) => false,
         };

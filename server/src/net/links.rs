@@ -308,6 +308,15 @@ impl Links {
         nodes.sort_by_key(|id| failure_detector::distance(by_node.get(id).map(|link| link.rtt_micros())));
     }
 
+    /// See [`Link::send`].
+    #[inline]
+    pub(crate) fn send(&self, to: NodeId, outgoing: Queued) {
+        match self.by_node.load().get(&to) {
+            Some(link) => link.send(outgoing),
+            None => outgoing.reply.down(),
+        }
+    }
+
     /// One of them.
     pub(crate) fn peer(&self, node: NodeId) -> Option<Arc<Link>> {
         self.by_node.load().get(&node).cloned()

@@ -32,9 +32,6 @@ use crate::store::membership::metadata::NodeRecord;
 /// Ranges of keys that are read at a time. Further ones wait.
 pub(super) const RANGE_READS_MAX: usize = 16;
 
-/// Threads that read records from the disk at a time. Further reads wait.
-pub(super) const POINT_READS_MAX: usize = 64;
-
 /// A store that threads share.
 #[derive(Clone)]
 pub(crate) struct SharedStore(pub(crate) Arc<Store>);
@@ -67,7 +64,7 @@ impl Store {
         self: &Arc<Self>,
         read: impl FnOnce(&Self) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, StoreError> {
-        let permit = Arc::clone(&self.point_reads).acquire_owned().await;
+        let permit = Arc::clone(&self.fetches.threads).acquire_owned().await;
         let read = move |store: &Self| {
             // Held until the read ends, even if the caller has left.
             let _permit = permit;

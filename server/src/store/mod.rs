@@ -131,7 +131,6 @@ pub struct Store {
     /// Limits the threads that read ranges of keys.
     range_reads: Arc<Semaphore>,
     /// And those that read single records.
-    point_reads: Arc<Semaphore>,
     fetches: records::fetch::Fetches,
     snapshots: snapshot::Snapshots,
     /// Callers commit.
@@ -334,7 +333,6 @@ impl Store {
             snapshots: snapshot::Snapshots::default(),
             commits_in_place: false,
             fetches: Default::default(),
-            point_reads: Arc::new(Semaphore::new(disk::POINT_READS_MAX)),
             range_reads: Arc::new(Semaphore::new(disk::RANGE_READS_MAX)),
             shared,
             directory: directory.to_owned(),

@@ -139,7 +139,7 @@ impl Disk for Handle {
         after: Option<PageId>,
         count_max: usize,
     ) -> Result<Vec<PageId>, Refusal> {
-        self.fetch(key).await;
+        let _takes_time = self.fetch(key).await;
         let follows = |id: &PageId| Some(*id) > after;
         Ok(self.with(|node, _| node.disk.durable().page_ids(Key::of(key)).filter(follows).take(count_max).collect()))
     }

@@ -47,6 +47,7 @@ impl Write {
     }
 
     /// Takes out of a reply what its replica remembers of other attempts. The driver calls this before any other step.
+    #[inline]
     pub fn recall(&mut self, now: Tick, input: Input) -> Input {
         let Input::Reply { from, reply: ReplicaReply::Recalled { siblings, is_undecided, recalled } } = input else {
             return input;
@@ -113,9 +114,9 @@ impl Write {
     }
 
     /// Counts a replica's reply.
-    pub(super) fn found(&mut self, now: Tick, from: NodeId, siblings: Siblings, out: &mut Out) {
+    pub(super) fn found(&mut self, now: Tick, from: NodeId, siblings: Option<Siblings>, out: &mut Out) {
         let Phase::Reading(round) = &mut self.phase else { return };
-        if !siblings.is_empty() {
+        if let Some(siblings) = siblings.filter(|it| !it.is_empty()) {
             round.replies.insert(from, siblings);
         }
         round.tally.yes(from);

@@ -118,7 +118,7 @@ impl Known {
         let knows = |(place, ahead)| {
             self.ahead.get(place).unwrap_or(&self.seen).includes(ahead) || self.at(place).includes(ahead)
         };
-        self.seen.includes(&other.seen) && other.ahead.iter().all(knows)
+        self.seen.includes(&other.seen) && (other.ahead.is_empty() || other.ahead.iter().all(knows))
     }
 
     /// Whether a field has seen more than the key.

@@ -208,6 +208,9 @@ impl Siblings {
 
 fn replaced(known: Known, places: Places, body: &Body, writer: Writer) -> Siblings {
     let Writer { dot, hlc, op, options, .. } = writer;
+    if places.is_empty() && !known.is_ahead() && body.media_type().is_none() {
+        return Siblings::delta(known.seen, dot, Version { body: body.clone(), hlc, op });
+    }
     let notes_counts = !options.has(Defect::DeleteDropsGone);
     let places = if notes_counts { places } else { Places::default() };
     let pager = Pager::none();

@@ -31,6 +31,9 @@ enum Field {
 
 impl From<Decoded> for Content {
     fn from(Decoded(known, live, fields): Decoded) -> Self {
+        if fields.is_empty() {
+            return Self { known, live, places: super::Places::default(), paged: None };
+        }
         let mut paged = None;
         let places = fields.into_iter().filter_map(|field| match field {
             Field::Value(items) => Some((Place::Value, items)),

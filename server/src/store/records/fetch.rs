@@ -11,11 +11,14 @@ use parking_lot::Mutex;
 use quorate_node::env::NotCached;
 use quorate_protocol::KeyRecord;
 use quorate_protocol::replica::key::StorageKey;
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
 
 use super::encoding;
 use crate::clock::micros;
 use crate::store::Store;
+
+/// Threads that read records or pages at a time. Further reads wait.
+const THREADS_MAX: usize = 64;
 
 /// Most reads that share a thread.
 const BATCH_MAX: usize = 16;
@@ -28,11 +31,17 @@ const RECORD_BYTES_MAX: usize = 32 << 10;
 
 type Fetched = Result<Option<(KeyRecord, usize)>, NotCached>;
 
-#[derive(Default)]
 pub(crate) struct Fetches {
+    pub(crate) threads: Arc<Semaphore>,
     /// Each batch of them has a task, which is about to take it.
     waiting: Mutex<Vec<(StorageKey, oneshot::Sender<Fetched>)>>,
     average_micros: AtomicU64,
+}
+
+impl Default for Fetches {
+    fn default() -> Self {
+        Self { threads: Arc::new(Semaphore::new(THREADS_MAX)), waiting: Mutex::default(), average_micros: 0.into() }
+    }
 }
 
 impl Fetches {
@@ -64,7 +73,7 @@ impl Store {
         }
         let mut waiting = self.fetches.waiting.lock();
         if waiting.len().is_multiple_of(BATCH_MAX) {
-            let (permit, store) = (Arc::clone(&self.point_reads).try_acquire_owned().ok()?, Arc::clone(self));
+            let (permit, store) = (Arc::clone(&self.fetches.threads).try_acquire_owned().ok()?, Arc::clone(self));
             tokio::spawn(async move {
                 tokio::task::yield_now().await;
                 tokio::task::spawn_blocking(move || {
