@@ -1,7 +1,7 @@
 //! Postcard encoding for the request path: the same bytes as `postcard::to_stdvec`, in fewer instructions.
 
 use postcard::ser_flavors::Flavor;
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 
 /// Appends a value to `bytes`.
 ///
@@ -9,6 +9,16 @@ use serde::Serialize;
 /// The value cannot be represented.
 pub fn encode(value: &impl Serialize, bytes: Vec<u8>) -> postcard::Result<Vec<u8>> {
     postcard::serialize_with_flavor(value, Appended(bytes))
+}
+
+/// A number that is mostly small. Below 128 it is one byte, and postcard writes that without a call.
+pub(crate) struct Small(pub(crate) u64);
+
+impl Serialize for Small {
+    #[inline(always)]
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        if self.0 < 128 { serializer.serialize_u8(self.0 as u8) } else { serializer.serialize_u64(self.0) }
+    }
 }
 
 struct Appended(Vec<u8>);
@@ -34,5 +44,17 @@ impl Flavor for Appended {
 
     fn finalize(self) -> postcard::Result<Vec<u8>> {
         Ok(self.0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn numbers_have_the_bytes_that_postcard_gives_them() {
+        for number in [0, 127, 128, 255, 256, u64::MAX] {
+            assert_eq!(encode(&(Small(number), number), Vec::new()), postcard::to_stdvec(&(number, number)));
+        }
     }
 }

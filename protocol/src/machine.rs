@@ -236,6 +236,12 @@ impl<A> Outbox<A> {
         self.effects.clear();
     }
 
+    /// Whether a branch was recorded.
+    #[must_use]
+    pub fn has_marks(&self) -> bool {
+        self.notes != Notes::default()
+    }
+
     /// Takes the marks.
     pub fn marks(&mut self) -> Vec<Mark> {
         self.notes.take()

@@ -287,7 +287,7 @@ impl fmt::Display for ReplicaReply {
                 recalled.attempts.iter().try_for_each(|(dot, _)| write!(f, ", recalls {dot}"))
             }
             Self::NothingNew => f.write_str("State {}"),
-            Self::Same => f.write_str("Same"),
+            Self::Same => f.write_str("State (same)"),
             Self::Stored => f.write_str("Stored"),
             Self::Paxos(reply) => write!(f, "{reply}"),
             Self::Refused(refusal) => write!(f, "{refusal}"),

@@ -129,17 +129,17 @@ impl Write {
         Self { batch_sent_at: Some(sent_at), ..self.op_id(op) }
     }
 
-    async fn run(self) -> Result<Written, Error> {
-        let again = (self.command.is_some() && self.removes_expired).then(|| Box::new(self.clone()));
-        let sent = self.send().await;
+    async fn send_and_expire(self) -> Result<Written, Error> {
+        let sent = Box::pin(self.clone().send()).await;
         // Only Paxos may expire a collection: the coordinator may have missed a later expiry.
         let has_expired = |error: &Error| {
             error.outcome() == Outcome::NotApplied
                 && error.reason() == Some(&Reason::Inapplicable { why: Inapplicable::Expired })
         };
-        match again.filter(|_| sent.as_ref().is_err_and(has_expired)) {
-            Some(again) => Box::pin(again.level(Level::Linearizable).send()).await,
-            None => sent,
+        if sent.as_ref().is_err_and(has_expired) {
+            Box::pin(self.level(Level::Linearizable).send()).await
+        } else {
+            sent
         }
     }
 
@@ -194,7 +194,11 @@ impl IntoFuture for Write {
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        self.run().boxed()
+        if self.command.is_some() && self.removes_expired {
+            self.send_and_expire().boxed()
+        } else {
+            self.send().boxed()
+        }
     }
 }
 

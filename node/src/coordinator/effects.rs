@@ -181,7 +181,9 @@ impl<'a, E: Env> Effects<'a, E> {
 
     /// Takes a state machine's next effect, and reports its marks.
     pub(super) fn next<A>(&self, out: &mut Outbox<A>) -> Option<Effect<A>> {
-        self.node.observe_marks(out.marks());
+        if out.has_marks() {
+            self.node.observe_marks(out.marks());
+        }
         out.pop()
     }
 
@@ -228,6 +230,7 @@ impl<'a, E: Env> Effects<'a, E> {
         for (at, timer) in &task.timers {
             self.timers.remove(&(*at, task.id.number, *timer));
         }
+        self.node.loads.note_warm(task.key.stored());
         task.reserved.inspect(|reserved| dots::release(self.node, task.key.stored(), *reserved));
         self.observe(task, Step::Ended);
     }
@@ -243,7 +246,7 @@ impl<'a, E: Env> Effects<'a, E> {
         OperationId { shard: self.shard, number }
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn observe(&self, task: &mut Task<E::Trace>, step: Step<'_>) {
         self.node.env.observe(Event::Operation(task, step));
     }

@@ -528,11 +528,11 @@ impl<E: Env> Coordinator<E> {
         &mut self,
         effects: &mut Effects<'_, E>,
         waiter: Waiter,
-        answer: Result<Done, Failure>,
+        answer: Result<Box<Done>, Failure>,
     ) -> Option<PendingRead> {
         match waiter {
-            Waiter::Change(caller) => effects.answer(caller, answer.map(|done| Response::Decided(Box::new(done)))),
-            Waiter::Read(read) => match answer {
+            Waiter::Change(caller) => effects.answer(caller, answer.map(Response::Decided)),
+            Waiter::Read(read) => match answer.map(|done| *done) {
                 Ok(Done { state, receipt, .. }) => {
                     let is_behind = is_behind_session(state.siblings.context(), &read.seen, effects.node.options());
                     if is_behind && read.rounds + 1 < ROUNDS_MAX {

@@ -45,10 +45,12 @@ impl Reader {
 impl Waiter {
     /// A read that shares its round may be shown a state between two changes. An operation gets the state at the end of
     /// the round instead: it may send it to replicas, which hold versions of chosen states only.
-    pub(super) fn shown(&self, done: Done, proposer: &Proposer) -> Done {
+    pub(super) fn shown(&self, done: Box<Done>, proposer: &Proposer) -> Box<Done> {
         let is_operation = matches!(self, Self::Read(read) if matches!(read.reader, Reader::Operation(_)));
         match proposer.chosen() {
-            Some(chosen) if is_operation && !done.state.siblings.is_empty() => Done { state: chosen.clone(), ..done },
+            Some(chosen) if is_operation && !done.state.siblings.is_empty() => {
+                Box::new(Done { state: chosen.clone(), ..*done })
+            }
             _ => done,
         }
     }

@@ -210,6 +210,12 @@ impl Placement {
         RingEpoch(map.layout.epoch().0 - u64::from(lags))
     }
 
+    /// See [`Node::key`].
+    pub(crate) fn key(&self, map: &Map, bucket: BucketId, name: Bytes) -> Option<Key> {
+        let stored = self.locate(map, bucket, &name);
+        Some(Key::new(Arc::clone(map.bucket(stored.part())?), name, stored))
+    }
+
     #[inline]
     fn locate(&self, map: &Map, bucket: BucketId, key: &[u8]) -> StorageKey {
         match &self.overrides {
@@ -237,9 +243,7 @@ impl<E: Env> Node<E> {
 
     /// A key with its bucket, if that exists.
     pub fn key(&self, bucket: BucketId, name: Bytes) -> Option<Key> {
-        let map = self.placement.map();
-        let stored = self.placement.locate(&map, bucket, &name);
-        Some(Key::new(Arc::clone(map.bucket(stored.part())?), name, stored))
+        self.placement.key(&self.placement.map(), bucket, name)
     }
 
     /// Whether this node may store hints of a key. The values of a bucket stay in its regions.

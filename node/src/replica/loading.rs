@@ -50,7 +50,16 @@ impl Loads {
         self.has_cold.store(true, Ordering::Relaxed);
     }
 
-    /// Forgets those keys: by now they are in the caches, or not in use.
+    /// Notes that an operation has had the replicas load a key.
+    pub(crate) fn note_warm(&self, key: &StorageKey) {
+        if self.has_cold.load(Ordering::Relaxed) {
+            let mut cold = lock(&self.cold);
+            cold.remove(&xxh3_64(key.as_bytes()));
+            self.has_cold.store(!cold.is_empty(), Ordering::Relaxed);
+        }
+    }
+
+    /// Forgets all cold keys: by now they are in the caches, or not in use.
     pub(super) fn forget_cold(&self) {
         self.has_cold.store(false, Ordering::Relaxed);
         lock(&self.cold).clear();

@@ -325,7 +325,7 @@ impl Records {
         key: &StorageKey,
         read: impl FnOnce(&StorageKey) -> Result<(KeyRecord, usize), E>,
     ) -> bool {
-        self.slots.update(key, |slot| slot.preload(read).is_some())
+        self.slots.has_record(key) || self.slots.update(key, |slot| slot.preload(read).is_some())
     }
 
     /// A number that stays the same as long as the disk has the key's last record. None while a write is pending.

@@ -71,7 +71,9 @@ fn check_horizon(node: &Node<impl Env>, id: BucketId, op: OpId, margin_ms: u64) 
 /// A key that a client names.
 fn locate(node: &Node<impl Env>, id: BucketId, name: &Bytes) -> Result<Key, Failure> {
     check_key(name)?;
-    node.key(keyspace(node, id)?, name.clone()).ok_or_else(|| Refusal::UnknownBucket.into())
+    let map = node.placement.map();
+    let keyspace = map.layout.keyspace(id).ok_or_else(|| unknown(node, id))?;
+    node.placement.key(&map, keyspace, name.clone()).ok_or_else(|| Refusal::UnknownBucket.into())
 }
 
 /// The tick by which a request must be answered.

@@ -317,7 +317,7 @@ fn reads_at_quorum_see_a_linearizable_put_and_do_not_go_back() {
 #[test]
 fn reads_at_quorum_do_not_go_back_after_a_crash() {
     let scenario = Scenario { prelude: AFTER_A_PUT, ..learns(&[&[Put(10)], &[EventualGet, EventualGet]]) };
-    holds(&Scenario { crash: Some(Crash::Restart), ..scenario }, 1, &[Mark::ChainReadFast]);
+    holds(&Scenario { crash: Some(Crash::Restart), ..scenario }, 198_614, &[Mark::ChainReadFast]);
 }
 
 #[test]

@@ -299,7 +299,7 @@ impl Move<'_> {
         slot.proposer = (!proposer.is_idle() || proposer.is_sticky()).then(|| Shared::new(proposer));
         for (ticket, answer) in answers {
             let (at, sending) = (usize::try_from(ticket.0 / 2).expect("few operations"), ticket.0 % 2 == 1);
-            self.proposed(at, sending, answer);
+            self.proposed(at, sending, answer.map(|done| *done));
         }
     }
 

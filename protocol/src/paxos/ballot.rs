@@ -10,14 +10,16 @@
 use std::fmt;
 
 use quorate_ring::{NodeId, RingEpoch};
-use serde::{Deserialize, Serialize};
+use serde::ser::SerializeStruct;
+use serde::{Deserialize, Serialize, Serializer};
 
 use crate::defect::Defect;
+use crate::encoding::Small;
 use crate::ids::BootId;
 use crate::options::Options;
 
 /// A proposal number. Compares by ring epoch, counter, node, boot, in this order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Deserialize)]
 pub struct Ballot {
     /// The ring epoch it was proposed under.
     pub epoch: RingEpoch,
@@ -44,6 +46,18 @@ pub struct TooFarAhead {
     pub ballot: Ballot,
     /// The last counter given out here.
     pub last: u64,
+}
+
+/// As a derived one, but faster: a linearizable write encodes some sixty ballots.
+impl Serialize for Ballot {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut fields = serializer.serialize_struct("Ballot", 4)?;
+        fields.serialize_field("epoch", &Small(self.epoch.0))?;
+        fields.serialize_field("counter", &self.counter)?;
+        fields.serialize_field("node", &Small(self.node.0))?;
+        fields.serialize_field("boot", &Small(self.boot.0.into()))?;
+        fields.end()
+    }
 }
 
 impl Ballot {

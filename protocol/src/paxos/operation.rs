@@ -107,7 +107,7 @@ pub struct Done {
 }
 
 /// One operation's answer.
-pub type Answer = (Ticket, Result<Done, Failure>);
+pub type Answer = (Ticket, Result<Box<Done>, Failure>);
 
 /// The result of applying one operation to a state.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

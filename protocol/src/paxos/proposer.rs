@@ -554,7 +554,7 @@ impl Proposer {
             }
             let (receipt, sent) = (self.receipt(now, &waiting), waiting.sent || waiting.operation.tainted);
             let Step { decision, next: state, context, .. } = step;
-            out.push(Effect::Finish((ticket, Ok(Done { decision, state, context, sent, receipt }))));
+            out.push(Effect::Finish((ticket, Ok(Box::new(Done { decision, state, context, sent, receipt })))));
         }
         self.schedule_next_round(now, (answered, self.reports.elapsed(now)), out);
     }

@@ -154,7 +154,7 @@ impl Cluster {
                     continue;
                 }
                 Some(Effect::Finish((ticket, answer))) => {
-                    assert!(answers.insert(ticket, answer).is_none(), "answered once");
+                    assert!(answers.insert(ticket, answer.map(|done| *done)).is_none(), "answered once");
                     continue;
                 }
                 Some(other) => panic!("a proposer does not ask for {other}"),

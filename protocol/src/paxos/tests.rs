@@ -229,7 +229,7 @@ impl World {
                 Effect::SetTimer { timer: Timer::Deadline, .. } if self.random.chance(80) => {}
                 Effect::SetTimer { timer: Timer::Resend, .. } if self.step > STEPS + 400 => {}
                 Effect::SetTimer { timer, .. } => self.events.push(Event::Input { of, input: Input::Timer(timer) }),
-                Effect::Finish((ticket, answer)) => self.answered(me, ticket, answer),
+                Effect::Finish((ticket, answer)) => self.answered(me, ticket, answer.map(|done| *done)),
                 Effect::KeepHint { .. } => {}
                 Effect::Mint { .. } => panic!("not for a proposer"),
             }

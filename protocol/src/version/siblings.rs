@@ -294,6 +294,9 @@ impl Siblings {
     /// The size of its collection, with the notes of removed counts.
     #[must_use]
     pub fn collection_bytes(&self) -> usize {
+        if self.is_plain() {
+            return 0;
+        }
         self.0
             .places
             .size(|_| true)
@@ -518,6 +521,10 @@ impl Siblings {
         if self.is_paged() || other.is_paged() {
             return self != other && self.merge_paged(other);
         }
+        if self.is_plain() && other.is_plain() && self.0.is_overwritten_by(&other.0) {
+            *self = other.clone();
+            return true;
+        }
         if Arc::ptr_eq(&self.0, &other.0) || self.0.contains(&other.0) {
             return false;
         }
@@ -576,6 +583,13 @@ impl Content {
     fn is_replaced_by(&self, other: &Self) -> bool {
         let is_taken = |(dot, version)| !self.knows(dot) || self.live.get(dot) == Some(version);
         other.known.includes(&self.known) && other.live.iter().all(is_taken) && !self.has_removed_of(other)
+    }
+
+    /// The usual case of that, between plain sets: `other` is one new write, which has seen all of this.
+    fn is_overwritten_by(&self, other: &Self) -> bool {
+        other.live.len() == 1
+            && other.live.keys().all(|dot| !self.known.seen.covers(*dot))
+            && other.known.seen.includes(&self.known.seen)
     }
 
     fn merge(&mut self, other: &Self) {

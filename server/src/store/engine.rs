@@ -91,8 +91,9 @@ const BLOCK_BYTES: usize = 4 << 10;
 /// large as that. With records of 200 bytes those take a tenth of it then.
 const WHOLE_INDEX_FACTOR: u64 = 8;
 
-/// Later files have them in small blocks, which the cache can evict. A read then makes two more searches.
-const PARTITIONED_INDEX: &str = "{index_type=kTwoLevelIndexSearch;partition_filters=true}";
+/// Later files have them in small blocks, which the cache can evict. A read then makes two more searches. Larger
+/// blocks of records halve the index.
+const PARTITIONED_INDEX: &str = "{index_type=kTwoLevelIndexSearch;partition_filters=true;block_size=8192}";
 
 /// A false positive in about a hundred lookups of absent keys.
 const BLOOM_BITS_PER_KEY: f64 = 10.0;
@@ -690,7 +691,7 @@ fn settings(options: &StoreOptions) -> Options {
 fn table_settings(name: &str, cache: &Cache, options: &StoreOptions) -> Options {
     let mut blocks = BlockBasedOptions::default();
     blocks.set_block_cache(cache);
-    blocks.set_block_size(BLOCK_BYTES);
+    blocks.set_block_size(if name == RECORDS || name == PAGES { BLOCK_BYTES } else { 2 * BLOCK_BYTES });
     // The index is read by ranges only.
     let has_point_reads = name != INDEX;
     if has_point_reads {

@@ -66,7 +66,8 @@ impl Disk for Handle {
             env.random.between(0, env.options.node.read_micros_max / if node.id == NodeId(1) { 1 } else { 10 })
         });
         self.sleep_until(self.now().after(micros)).await;
-        read.or(Err(NotCached))
+        // As a small record, so that it stays cached until its next write.
+        Ok(read.or(Err(NotCached))?.map(|(record, _)| (record, 0)))
     }
 
     async fn read_index(&self, _: StoredPart, spans: Vec<Span>, count_max: usize) -> Option<Vec<Entry>> {

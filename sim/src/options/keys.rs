@@ -138,7 +138,7 @@ impl Traffic {
             return Some(Self::Scan);
         }
         if (Defect::LeftoverTakenForChosen..=Defect::NewerLayoutIgnored).contains(&bug)
-            || bug == Defect::NodeTwiceOnPreferenceList
+            || matches!(bug, Defect::NodeTwiceOnPreferenceList | Defect::StaleRecordCached)
         {
             return Some(Self::Membership);
         }

@@ -133,7 +133,7 @@ impl Parser {
     /// The first line without its end, and its length with it.
     fn line<'a>(&mut self, input: &'a [u8]) -> Result<Option<(&'a [u8], usize)>, Malformed> {
         let input = &input[..input.len().min(LINE_BYTES_MAX + 1)];
-        let Some(further) = input[self.searched..].iter().position(|byte| *byte == b'\n') else {
+        let Some(further) = memchr::memchr(b'\n', &input[self.searched..]) else {
             self.searched = input.len();
             return if input.len() > LINE_BYTES_MAX { Err(Malformed::LongLine) } else { Ok(None) };
         };

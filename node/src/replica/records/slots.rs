@@ -182,9 +182,17 @@ impl Slots {
 
     /// Works on a key's slot, which is empty if nothing is known of the key.
     pub(super) fn update<T>(&mut self, key: &StorageKey, work: impl FnOnce(&mut Slot) -> T) -> T {
-        let is_ready = |at: &usize| self.slots[*at].written.is_some() && self.slots[*at].generation == self.generation;
-        self.last = self.find(key).filter(is_ready).unwrap_or_else(|| self.prepare(key));
+        if !self.has_record(key) {
+            self.last = self.prepare(key);
+        }
         self.update_at(self.last, work)
+    }
+
+    /// Whether it has a key's record. If so, that is the slot that was used last.
+    pub(super) fn has_record(&mut self, key: &StorageKey) -> bool {
+        let Some(at) = self.find(key) else { return false };
+        self.last = at;
+        self.slots[at].written.is_some() && self.slots[at].generation == self.generation
     }
 
     /// A key's volatile state.

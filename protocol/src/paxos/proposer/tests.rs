@@ -436,7 +436,7 @@ fn a_rival_that_goes_on_during_each_wait_does_not_starve_a_proposer() {
     let mut effects = VecDeque::from(out.drain());
     loop {
         let input = match effects.pop_front().expect("it is not answered yet") {
-            Effect::Finish((_, answer)) => return assert!(is_applied(&answer)),
+            Effect::Finish((_, answer)) => return assert!(is_applied(&answer.map(|done| *done))),
             Effect::DrawBallot { seen } => Input::Drawn(cluster.draw(NodeId(1), seen)),
             Effect::Send { to, request } => cluster.ask(to, &request),
             Effect::SetTimer { timer: Timer::Retry, .. } => {

@@ -52,3 +52,23 @@ fn a_small_record_takes_at_most_400_bytes_of_disk_after_compaction() {
     assert!((128..=RECORD_BYTES_MAX).contains(&per_record), "{per_record} bytes for a record");
     assert_eq!(property("estimated_records"), RECORDS);
 }
+
+#[test]
+fn whole_indexes_stay_in_the_block_cache_only_while_they_fit() {
+    let (place, options) = (TestStore::new(), StoreOptions { block_cache_bytes: 4 << 20, ..small() });
+    let (store, _) = Store::open(place.path(), &expected(), Init::Fresh, &options).expect("empty");
+    for index in 0..RECORDS {
+        let (_, commit) = queue_bump(&store, &index.to_string()).expect("below the limit");
+        (index % 100 == 99).then(|| commit.wait().expect("the disk has space"));
+    }
+    let pinned_bytes = |block_cache_bytes| {
+        store.shared.database.open().expect("open").fit_index(&StoreOptions { block_cache_bytes, ..small() });
+        store.compact().expect("the disk has space");
+        assert_eq!(durable_count(&store, "7"), 1);
+        store.forget_blocks();
+        store.properties().into_iter().find(|(name, _)| *name == "block_cache_bytes").expect("it exists").1
+    };
+    // The filter alone has ten bits for each record.
+    assert!(pinned_bytes(4 << 20) > RECORDS);
+    assert!(pinned_bytes(1 << 10) < RECORDS / 2);
+}
