@@ -120,8 +120,9 @@ fix: prepare-lints ## format, and apply what Clippy can
 	cargo clippy --workspace --all-targets --release --fix --allow-dirty --allow-staged $(QUIET) </dev/null
 	cargo fmt --all </dev/null
 
-bench: binary ## measure; ARGS go to the command; RIVAL='command' runs another store's load in between and compares
-	@"$(BINARY)" bench --suite $(ARGS) $${RIVAL:+--rival "$$RIVAL"} </dev/null
+bench: prepare ## measure the binary of `install`; ARGS go to the command; RIVAL='command' compares another store
+	@fastest=$$(scripts/build-fastest $(LOCKED) $(QUIET)); \
+		"$$fastest" bench --suite $(ARGS) $${RIVAL:+--rival "$$RIVAL"} </dev/null
 
 report: binary ## compare three levels under faults, and check the report in a browser; kept in the target directory
 	@scripts/prepare --browser </dev/null
