@@ -128,7 +128,9 @@ impl Applied<'_> {
     /// Whether it replaces an earlier one at a place. False within if it only may.
     fn replaces(&self, earlier: &Self, place: &Place) -> Option<bool> {
         if self.minted.is_some_and(|it| it.supersedes.contains(&earlier.dot)) {
-            return Some(true);
+            // A retried command spares all that it has found and that is newer, also its own earlier attempt.
+            let is_spared = self.is_retry && self.past.covers(place, earlier.dot) && earlier.hlc >= self.hlc;
+            return (!is_spared).then_some(true);
         }
         // Announced dots are not applied in the order of their numbers.
         let is_later = earlier.dot == self.dot
