@@ -20,9 +20,10 @@ use tokio_util::task::TaskTracker;
 use crate::clock;
 use crate::metrics::Metrics;
 use crate::metrics::events::Trace;
-use crate::net::links::{self, Links, Queued, ReplyTo, context};
+use crate::net::links::{self, Links, Queued, ReplyTo};
 use crate::node::Server;
 use crate::store::SharedStore;
+use crate::wire::{PeerRequest, PeerResponse};
 
 /// The environment of a real node.
 pub(crate) struct TokioEnv {
@@ -96,7 +97,7 @@ impl Network for TokioEnv {
 
     fn send(&self, Outgoing { to, call, deadline, from, is_awaited, is_cold }: Outgoing) {
         let reply = ReplyTo::new(to, is_awaited.then(|| (self.server(), from)));
-        self.links.send(to, Queued { call, deadline, reply, is_cold });
+        self.links.send(to, from.shard, Queued { call, deadline, reply, is_cold });
     }
 
     async fn ask(&self, peer: NodeId, request: TaskRequest, micros: u64) -> Result<TaskResponse, NoAnswer> {
@@ -114,7 +115,11 @@ impl Network for TokioEnv {
         // A deadline that has passed here has passed on the replica's clock too.
         request.begin_by = request.begin_by.map(|begin_by| connection.tick_at(Tick(begin_by)));
         request.level = request.level.map(|level| level.for_version(connection.version));
-        link.answer(connection.calls.forward(context(Duration::from_micros(request.micros_left)), request)).await
+        let within = Duration::from_micros(request.micros_left);
+        match link.answer(connection.any_lane().call(PeerRequest::Forward { request }, within)).await? {
+            PeerResponse::Forward(answer) => Ok(answer),
+            _ => Err(NoAnswer::Broken),
+        }
     }
 
     fn sort_by_distance(&self, nodes: &mut [NodeId]) {

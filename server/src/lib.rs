@@ -24,6 +24,7 @@ pub mod store;
 #[cfg(test)]
 mod tests;
 pub mod wire;
+mod until;
 mod write_back;
 
 pub use admission::connections::{ConnectionSlot, Unread};

@@ -32,8 +32,7 @@ impl Sizes {
         let bytes = |size: ByteSize| usize::try_from(size.as_u64()).unwrap_or(usize::MAX);
         // The other half is for the page cache, which holds table files compressed, and for peaks.
         let half = || ByteSize::b(available_bytes(Path::new("/")) / 2).max(Node::MEMORY_MIN);
-        let cores = config.node.worker_threads.unwrap_or(thread::available_parallelism().map_or(1, NonZero::get));
-        let sizes = Self::within(bytes(config.node.memory.unwrap_or_else(half)), cores);
+        let sizes = Self::within(bytes(config.node.memory.unwrap_or_else(half)), cores(config));
         Self {
             requests: config.node.request_memory.map_or(sizes.requests, bytes),
             block_cache: config.store.block_cache.map_or(sizes.block_cache, bytes),
@@ -57,6 +56,11 @@ impl Sizes {
             compactions: (cores / 2).clamp(2, 4).min(memory / (256 * MIB)),
         }
     }
+}
+
+/// The cores that a node may use.
+pub(crate) fn cores(config: &Config) -> usize {
+    config.node.worker_threads.unwrap_or_else(|| thread::available_parallelism().map_or(1, NonZero::get))
 }
 
 /// The least of the machine's memory, and the limits of this process's cgroup and all its parents, of version 1 or 2.

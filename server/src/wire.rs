@@ -16,10 +16,6 @@ use serde::{Deserialize, Serialize};
 /// ones wait, the listener refuses them.
 pub const IN_FLIGHT_MAX: usize = 4_096;
 
-/// What a [`PeerClient`] calls through. A call takes half the memory of the client's, two kilobytes less, which is
-/// copied several times.
-pub type PeerChannel = tarpc::client::Channel<PeerRequest, PeerResponse>;
-
 /// The sender's state, which travels with messages between nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Header {

@@ -28,7 +28,13 @@ use quorate_ring::NodeId;
 pub const NEWCOMERS_MAX: usize = 128;
 
 /// Connections of one other node: one for requests, one for hints, and what is left of those that broke silently.
-pub const OF_A_NODE_MAX: usize = 4;
+const OF_A_NODE: usize = 4;
+
+/// Most lanes of a node to all its peers together, unless it has more peers.
+const LANES_MAX: usize = 16;
+
+/// Connections of one other node that has the most [`lanes`].
+pub const OF_A_NODE_MAX: usize = OF_A_NODE - 1 + LANES_MAX / 2;
 
 /// Connections of operators, who ask something and leave.
 pub const OPERATORS_MAX: usize = 16;
@@ -129,7 +135,13 @@ fn oldest_of_busiest_address(open: impl Iterator<Item = (u64, Activity)>) -> Opt
     by_address.into_values().max().map(|(_, Reverse(oldest))| oldest)
 }
 
+/// How many sockets a node opens for its requests to each peer: over all peers, one for each core.
+#[must_use]
+pub fn lanes(cores: usize, peers: usize) -> usize {
+    (cores.min(LANES_MAX) / peers.max(2)).max(1)
+}
+
 /// Connections that are not of clients, at most.
 pub fn others_max(members: usize) -> usize {
-    NEWCOMERS_MAX + OF_A_NODE_MAX * members + OPERATORS_MAX + SCRAPERS_MAX
+    NEWCOMERS_MAX + OF_A_NODE * members + LANES_MAX + OPERATORS_MAX + SCRAPERS_MAX
 }

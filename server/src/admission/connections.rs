@@ -2,11 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-use futures::{pending, poll};
 use parking_lot::Mutex;
 use quorate_node::admission::connections;
 use quorate_node::admission::connections::{Activity, CallerKind, Full, Network, others_max};
@@ -18,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::clock::micros;
 use crate::metrics::{Metrics, WhyClosed};
+use crate::until::run_until;
 
 /// Most evicted connections that are still open. Beyond that, new ones wait.
 pub(crate) const LEAVING_MAX: usize = 32;
@@ -207,14 +207,9 @@ impl ConnectionSlot {
         self.eviction.cancelled().await;
     }
 
-    /// Runs `work` until the connection is evicted or the node stops. It must be all that its task does: it registers
-    /// the task's waker once, and not for each request.
-    pub(crate) async fn until_evicted(&self, stopping: &CancellationToken, mut work: Pin<&mut impl Future>) {
-        let (mut evicted, mut stopped) = (pin!(self.evicted()), pin!(stopping.cancelled()));
-        let _checked_below = (poll!(&mut evicted), poll!(&mut stopped));
-        while !self.eviction.is_cancelled() && poll!(&mut work).is_pending() && !stopping.is_cancelled() {
-            pending!();
-        }
+    /// Runs `work` until the connection is evicted or the node stops.
+    pub(crate) async fn until_evicted(&self, stopping: &CancellationToken, work: Pin<&mut impl Future>) {
+        run_until(stopping.run_until_cancelled(self.evicted()), work).await;
     }
 
     /// Begins a request. The token marks the connection as busy. Keep the reservation until the answer is written.

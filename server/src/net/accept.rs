@@ -6,10 +6,12 @@
 //! connections.
 
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
+use futures::future::select;
 use quorate_config::Config;
 use quorate_node::admission::connections::{CallerKind, Full};
 use quorate_node::service::guard::NodeCall;
@@ -41,6 +43,7 @@ use crate::net::counted::Sent;
 use crate::net::faults::Faulty;
 use crate::net::{AdminService, KvService, PeerService, serve_calls};
 use crate::node::Server;
+use crate::until::run_until;
 use crate::wire;
 
 /// How long a caller may take to introduce itself.
@@ -77,11 +80,7 @@ pub(crate) async fn run(server: Arc<Server>, listener: Box<dyn Listener>) {
 
 async fn connection(server: Arc<Server>, stream: Connection, caller: SocketAddr, permit: Permit) {
     let slot = Arc::clone(permit.slot());
-    tokio::select! {
-        () = attend(&server, stream, caller, permit) => {}
-        () = slot.evicted() => {}
-        () = server.stopping.cancelled() => {}
-    }
+    slot.until_evicted(&server.stopping, pin!(attend(&server, stream, caller, permit))).await;
 }
 
 async fn attend(server: &Arc<Server>, stream: Connection, caller: SocketAddr, mut permit: Permit) {
@@ -318,22 +317,17 @@ async fn serve(server: &Arc<Server>, stream: Connection, served: Served, slot: &
             let transport = Faulty::new(transport, server.faults.link(from), Sent::new(&server.metrics));
             let service =
                 PeerService { server: Arc::clone(server), from, incarnation, has_answered_ping: Arc::default() };
-            tokio::select! {
-                // In this order: the node must not serve further requests of a replaced incarnation.
-                biased;
-                () = handshake::replaced(server, from, incarnation) => {}
-                () = has_left(server, from, version) => {}
-                () = serve_calls(transport, slot, wire::IN_FLIGHT_MAX, |request| service.begin(request)) => {}
-            }
+            // The node must not serve further requests of a replaced incarnation.
+            let (replaced, left) = (handshake::replaced(server, from, incarnation), has_left(server, from, version));
+            let calls = pin!(serve_calls(transport, slot, wire::IN_FLIGHT_MAX, |request| service.begin(request)));
+            run_until(select(pin!(replaced), pin!(left)), calls).await;
         }
         Served::Caller { class, principal, by, version } => {
             let asker = Arc::new(Asker { principal, from: Some(slot.caller()) });
             let connected = by.map_or(Principal::Anybody, Principal::Node);
-            tokio::select! {
-                () = serve_caller(server, stream, (class, version), Arc::clone(&asker), slot) => {}
-                () = logged_out(server, class, &asker.principal) => {}
-                () = logged_out(server, class, &connected) => {}
-            }
+            let [user, node] = [&asker.principal, &connected].map(|it| logged_out(server, class, it));
+            let calls = pin!(serve_caller(server, stream, (class, version), Arc::clone(&asker), slot));
+            run_until(select(pin!(user), pin!(node)), calls).await;
         }
     }
 }

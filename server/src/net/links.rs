@@ -1,28 +1,35 @@
-//! Peer links: a connection and a request queue for each other member.
+//! Peer links: a connection to each other member.
 //!
 //! **Promise.** A request to a peer is answered once: by its reply, or by `PeerDown` as soon as the peer is known not
 //! to answer. Nothing waits for a peer that is down, requests wait in a bounded queue, and answers are no more than
 //! requests.
 //!
 //! A peer is *up* while it is connected, has answered a heartbeat, and gives signs of life. The link replaces a
-//! connection that stays silent for long. It batches requests: all that wait after its task has yielded share a
-//! message. Reads travel apart from mutations, so that they do not wait for a sync.
+//! connection that stays silent for long.
+//!
+//! A connection has one or more *lanes*, each a socket with its own task at both ends. So a large machine uses several
+//! cores for one peer. The requests of a coordinator shard take one lane, and keep their order.
 
+mod batching;
 mod connection;
 mod heartbeat;
+mod lane;
 mod pump;
 mod reply;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 #[cfg(test)]
 pub(crate) use connection::dial;
-pub(crate) use connection::{ask, context};
-use heartbeat::Signs;
+pub(crate) use connection::ask;
+use lane::Lane;
+pub(crate) use lane::Queued;
 use parking_lot::Mutex;
 use quorate_node::admission::memory::Memory;
 use quorate_node::membership::failure_detector;
@@ -36,14 +43,13 @@ use quorate_protocol::membership::remote_clock::RemoteClock;
 use quorate_protocol::{ProtocolVersion, Tick};
 use quorate_ring::{NodeId, PreferenceList, RingEpoch};
 use quorate_rpc::kv::PeerTrouble;
-use quorate_rpc::tarpc::client::RpcError;
 pub(crate) use reply::ReplyTo;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::membership::layout;
 use crate::node::Server;
-use crate::wire::{Header, PeerChannel, PeerClient, ReplicaCall};
+use crate::wire::Header;
 
 /// How often hinted handoff checks for new hints.
 const HINTS_EVERY: Duration = Duration::from_millis(250);
@@ -52,37 +58,47 @@ const HINTS_EVERY: Duration = Duration::from_millis(250);
 /// decode it once for every member.
 const SUCCESSORS: usize = 4;
 
-/// A request on its way to a peer.
-pub(crate) struct Queued {
-    pub(crate) call: ReplicaCall,
-    pub(crate) deadline: Tick,
-    pub(crate) reply: ReplyTo,
-    pub(crate) is_cold: bool,
-}
-
 /// A connection to one incarnation of a peer. The remote clock bound ends with it.
 pub(crate) struct Connection {
-    pub(crate) calls: PeerClient,
-    /// The same, for calls that are made for every request.
-    channel: PeerChannel,
+    /// At least one.
+    lanes: Vec<Arc<Lane>>,
     /// The peer's incarnation.
     pub(crate) incarnation: IncarnationId,
     /// It carries no message of a later version.
     pub(crate) version: ProtocolVersion,
     clock: Mutex<RemoteClock>,
-    signs: Arc<Signs>,
     /// A second connection for hints and anti-entropy, opened on first use.
     bulk: tokio::sync::Mutex<Option<Arc<Connection>>>,
 }
 
+impl Drop for Connection {
+    fn drop(&mut self) {
+        self.close();
+    }
+}
+
 impl Connection {
+    /// The lane for calls that are not batched.
+    pub(crate) fn lane(&self) -> &Lane {
+        &self.lanes[0]
+    }
+
+    /// A lane for a forwarded request, which needs no order.
+    pub(crate) fn any_lane(&self) -> &Lane {
+        if let [only] = &self.lanes[..] { only } else { &self.lanes[rand::random_range(..self.lanes.len())] }
+    }
+
+    fn close(&self) {
+        self.lanes.iter().for_each(|lane| lane.close());
+    }
+
     /// What the peer's clock shows at least when this node's shows `at`.
     pub(crate) fn tick_at(&self, at: Tick) -> u64 {
         self.clock.lock().at_least(at).0
     }
 }
 
-/// The connection to one peer, and the queue in front of it.
+/// The connection to one peer, and what is known of it.
 pub(crate) struct Link {
     /// Its entry in the node's peer table.
     pub(crate) member: Arc<Peer>,
@@ -90,9 +106,7 @@ pub(crate) struct Link {
     up: watch::Sender<bool>,
     trouble: Mutex<Option<PeerTrouble>>,
     rtt_micros: AtomicU64,
-    queue: mpsc::Sender<Queued>,
-    /// The other end, until the link is started.
-    waiting: Mutex<Option<mpsc::Receiver<Queued>>>,
+    is_started: AtomicBool,
     /// The newest ring epoch that the peer has reported.
     epoch: AtomicU64,
     /// This node's ring epoch at its last heartbeat to the peer.
@@ -112,14 +126,12 @@ pub(crate) struct Link {
 
 impl Link {
     fn new(server: &Server, member: Arc<Peer>) -> Self {
-        let (queue, waiting) = mpsc::channel(server.config.peer.queue_max);
         Self {
             member,
             up: watch::Sender::new(false),
             trouble: Mutex::new(Some(PeerTrouble::NotYetConnected)),
             rtt_micros: AtomicU64::new(0),
-            queue,
-            waiting: Mutex::new(Some(waiting)),
+is_started: false.into(),
             epoch: AtomicU64::new(0),
             beat_epoch: AtomicU64::new(0),
             ended: server.stopping.child_token(),
@@ -132,8 +144,8 @@ impl Link {
     }
 
     /// Keeps a peer connected and delivers its hints, until it is no member or the node stops.
-    fn start(self: Arc<Self>, server: Arc<Server>, queue: mpsc::Receiver<Queued>) {
-        tokio::spawn(connection::keep(Arc::clone(&server), Arc::clone(&self), queue));
+    fn start(self: Arc<Self>, server: Arc<Server>) {
+        tokio::spawn(connection::keep(Arc::clone(&server), Arc::clone(&self)));
         tokio::spawn(self.ended.clone().run_until_cancelled_owned(async move {
             let poll = async {
                 loop {
@@ -196,29 +208,28 @@ impl Link {
     }
 
     /// Waits for the answer to a call, but not for a peer that is down.
-    pub(crate) async fn answer<T>(&self, call: impl Future<Output = Result<T, RpcError>>) -> Result<T, NoAnswer> {
+    pub(crate) async fn answer<T>(&self, call: impl Future<Output = Result<T, NoAnswer>>) -> Result<T, NoAnswer> {
         let mut up = self.watch();
         tokio::select! {
             biased;
-            answered = call => answered.map_err(connection::no_answer),
+            answered = call => answered,
             _ = up.wait_for(|is_up| !is_up) => Err(NoAnswer::Broken),
         }
     }
 
     /// Sends a request, or answers it at once with `PeerDown` or `Overloaded`.
-    pub(crate) fn send(&self, outgoing: Queued) {
-        if !self.is_up() {
+    fn send(&self, shard: usize, mut outgoing: Queued) {
+        let connection = self.connection.load();
+        let Some(Connection { lanes, .. }) = connection.as_deref().filter(|_| self.is_up()) else {
             return outgoing.reply.down();
-        }
+        };
         let (bytes, is_far) = (outgoing.call.bytes(), self.member.distance.is_far());
         let reserved = if is_far { self.far_memory.take_shared(bytes) } else { self.memory.take(bytes) };
         let Some(reservation) = reserved else {
             return outgoing.reply.overloaded();
         };
-        let outgoing = Queued { reply: outgoing.reply.holding(reservation), ..outgoing };
-        if let Err(mpsc::error::TrySendError::Full(outgoing)) = self.queue.try_send(outgoing) {
-            outgoing.reply.overloaded();
-        }
+        outgoing.reply.reservation = reservation;
+        lanes[shard % lanes.len()].send(outgoing);
     }
 
     /// Notes that this node has accepted a handshake of the peer.
@@ -289,8 +300,8 @@ impl Links {
     /// Starts all links that are not started yet.
     pub(crate) fn start(server: &Arc<Server>) {
         for link in server.links.all() {
-            if let Some(queue) = link.waiting.lock().take() {
-                Arc::clone(&link).start(Arc::clone(server), queue);
+            if !link.is_started.swap(true, Ordering::Relaxed) {
+                link.start(Arc::clone(server));
             }
         }
     }
@@ -310,9 +321,9 @@ impl Links {
 
     /// See [`Link::send`].
     #[inline]
-    pub(crate) fn send(&self, to: NodeId, outgoing: Queued) {
+    pub(crate) fn send(&self, to: NodeId, shard: usize, outgoing: Queued) {
         match self.by_node.load().get(&to) {
-            Some(link) => link.send(outgoing),
+            Some(link) => link.send(shard, outgoing),
             None => outgoing.reply.down(),
         }
     }

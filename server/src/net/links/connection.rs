@@ -6,34 +6,24 @@ use std::time::Duration;
 
 use backon::{BackoffBuilder, ExponentialBuilder};
 use futures::FutureExt;
-use parking_lot::Mutex;
+use futures::future::try_join_all;
+use quorate_node::admission::connections::lanes;
 use quorate_node::membership::failure_detector::FailureDetector;
 use quorate_node::message::{NoAnswer, TaskRequest, TaskResponse};
 use quorate_node::snapshot::message::Request;
 use quorate_protocol::membership::handshake::Unwelcome;
-use quorate_protocol::membership::incarnation::IncarnationId;
 use quorate_protocol::membership::remote_clock::RemoteClock;
 use quorate_protocol::{ProtocolVersion, Tick};
 use quorate_ring::NodeId;
 use quorate_rpc::hello::{Caller, Class, Hello, HelloError, HelloRefusal, Host, NotWelcome, introduce_node, negotiate};
 use quorate_rpc::kv::PeerTrouble;
 use quorate_rpc::net::{Stream, UnknownHost};
-use quorate_rpc::tarpc::client::{self, RpcError};
-use quorate_rpc::transport::framed_under;
-use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::heartbeat::Signs;
-use super::{Connection, Link, Queued, pump};
+use super::{Connection, Link, heartbeat, pump};
 use crate::membership::{handshake, identity, layout, split_brain};
-use crate::net::counted::Sent;
-use crate::net::faults::Faulty;
 use crate::node::Server;
-use crate::wire::{IN_FLIGHT_MAX, PeerClient};
-
-/// Calls that wait to be written to one connection, beside the [`IN_FLIGHT_MAX`] under way. Beyond, callers wait, and
-/// their deadlines decide.
-const WAITING_MAX: usize = 4_096;
+use crate::sizes::cores;
 
 /// How often to ask a peer that could not remember this process.
 const GREET_EVERY: Duration = Duration::from_secs(2);
@@ -42,26 +32,27 @@ const GREET_EVERY: Duration = Duration::from_secs(2);
 const FAR_CONNECT_FACTOR: u32 = 3;
 
 /// Keeps a peer connected until the node stops.
-pub(super) async fn keep(server: Arc<Server>, link: Arc<Link>, mut queue: mpsc::Receiver<Queued>) {
+pub(super) async fn keep(server: Arc<Server>, link: Arc<Link>) {
     loop {
         let connection = tokio::select! {
             connection = dial_until_welcome(&server, &link) => Arc::new(connection),
-            () = turn_away(&mut queue) => return,
             () = link.ended.cancelled() => return,
         };
         link.member.set_version(connection.version);
         link.connection.store(Some(Arc::clone(&connection)));
         let trouble = tokio::select! {
-            trouble = pump::run(&server, &link, &connection, &mut queue) => trouble,
+            trouble = heartbeat::run(&server, &link, &connection) => trouble,
             never = greet_until_remembered(&server, &link) => match never {},
             () = handshake::replaced(&server, link.member.id, connection.incarnation) => PeerTrouble::Broken,
             () = link.ended.cancelled() => {
                 link.connection.store(None);
+connection.close();
                 let trouble = if server.stopping.is_cancelled() { PeerTrouble::Broken } else { PeerTrouble::NoMember };
                 return link.went_down(trouble, server.node.now());
             }
         };
         link.connection.store(None);
+connection.close();
         link.went_down(trouble, server.node.now());
     }
 }
@@ -75,11 +66,19 @@ async fn greet_until_remembered(server: &Server, link: &Link) -> Infallible {
     std::future::pending().await
 }
 
-/// Answers queued requests with `PeerDown`, also those of operations that saw the peer up a moment ago.
-async fn turn_away(queue: &mut mpsc::Receiver<Queued>) {
-    while let Some(outgoing) = queue.recv().await {
-        outgoing.reply.down();
+/// Opens the connection for requests, with all its lanes. A node of an earlier version takes only one.
+async fn dial_lanes(server: &Server, link: &Link) -> Result<Connection, PeerTrouble> {
+    let dial = || dial(server, link.member.id, &link.member.address, Class::Peer);
+    let mut first = dial().await?;
+    let peers = server.links.by_node.load().len();
+    let count = if first.version >= ProtocolVersion::V20 { lanes(cores(&server.config), peers) } else { 1 };
+    for mut further in try_join_all((1..count).map(|_| dial())).await? {
+        if further.incarnation != first.incarnation {
+            return Err(PeerTrouble::Broken);
+        }
+        first.lanes.append(&mut further.lanes);
     }
+    Ok(first)
 }
 
 async fn dial_until_welcome(server: &Server, link: &Link) -> Connection {
@@ -91,7 +90,7 @@ async fn dial_until_welcome(server: &Server, link: &Link) -> Connection {
         .with_jitter();
     let mut waits = builder.build();
     loop {
-        match dial(server, link.member.id, &link.member.address, Class::Peer).await {
+        match dial_lanes(server, link).await {
             Ok(connection) => return connection,
             Err(trouble) => {
                 if link.trouble().as_ref() != Some(&trouble) {
@@ -132,7 +131,8 @@ pub(crate) async fn dial(server: &Server, to: NodeId, address: &str, class: Clas
         topology: server.node.layout().origin(),
         login: None,
     };
-    let is_far = server.links.peer(to).is_some_and(|link| link.member.distance.is_far());
+    let link = server.links.peer(to).ok_or(PeerTrouble::NoMember)?;
+    let is_far = link.member.distance.is_far();
     let within = server.config.peer.connect_timeout * if is_far { FAR_CONNECT_FACTOR } else { 1 };
     let greeted = greet(server, address, &hello, within).await.map_err(|error| trouble(server, to, error));
     if let Err(PeerTrouble::Refused(refusal)) = &greeted {
@@ -142,8 +142,10 @@ pub(crate) async fn dial(server: &Server, to: NodeId, address: &str, class: Clas
     let heard = server.node.now();
     handshake::accept(server, to, remembers, standing).await.map_err(PeerTrouble::Refused)?;
     // Before this node may serve: its readiness waits for every peer that has answered.
-    server.links.peer(to).inspect(|link| _ = link.member.update(FailureDetector::greeted));
-    let connection = connection(server, to, (standing.run, version), stream, RemoteClock::new(Tick(tick), heard));
+    link.member.update(FailureDetector::greeted);
+    let (incarnation, clock) = (standing.run, RemoteClock::new(Tick(tick), heard).into());
+    let lanes = vec![pump::start(server.node.env.server(), link, incarnation, stream)];
+    let connection = Connection { lanes, incarnation, version, clock, bulk: None.into() };
     if is_remembered {
         catch_up(server, to, &connection).await;
         server.node.identity.update(|check| check.heard(to, true));
@@ -158,7 +160,7 @@ async fn catch_up(server: &Server, peer: NodeId, connection: &Connection) {
         return;
     }
     let (header, within) = (layout::header(server, server.node.epoch()), server.config.peer.connect_timeout);
-    if let Ok((_, header)) = connection.calls.ask(context(within), TaskRequest::Ping, header).await {
+    if let Ok((_, header)) = connection.lane().ask(TaskRequest::Ping, header, within).await {
         let _a_full_disk_still_serves_reads = layout::hear(&server.node.env.server(), peer, &header).await;
     }
 }
@@ -182,32 +184,6 @@ fn trouble(server: &Server, peer: NodeId, error: NotWelcome) -> PeerTrouble {
     }
 }
 
-/// Makes calls to another node over a greeted stream.
-pub(super) fn connection(
-    server: &Server,
-    to: NodeId,
-    (incarnation, version): (IncarnationId, ProtocolVersion),
-    stream: Stream,
-    clock: RemoteClock,
-) -> Connection {
-    let signs = Signs::new();
-    let transport = framed_under(stream, Arc::clone(&signs));
-    let transport = Faulty::new(transport, server.faults.link(to), Sent::new(&server.metrics));
-    let mut config = client::Config::default();
-    config.max_in_flight_requests = IN_FLIGHT_MAX;
-    config.pending_request_buffer = WAITING_MAX;
-    let channel = client::new(config, transport).spawn();
-    Connection {
-        calls: PeerClient::from(channel.clone()),
-        incarnation,
-        version,
-        channel,
-        clock: Mutex::new(clock),
-        signs,
-        bulk: None.into(),
-    }
-}
-
 /// Greets a peer in the newest version that both speak, unless that is below the cluster version.
 async fn greet(
     server: &Server,
@@ -226,13 +202,6 @@ async fn greet(
     let trouble: fn(&NotWelcome) -> Option<&HelloError> =
         |error| if let NotWelcome::Trouble(trouble) = error { Some(trouble) } else { None };
     negotiate(server.node.layout().version(), dial, trouble).await
-}
-
-/// The deadline of a call, as tarpc carries it.
-pub(crate) fn context(left: Duration) -> quorate_rpc::tarpc::context::Context {
-    let mut context = quorate_rpc::tarpc::context::current();
-    context.deadline = std::time::Instant::now() + left;
-    context
 }
 
 /// Sends a task's request to a peer. Bulk traffic has its own connection, so that it does not delay other requests.
@@ -266,7 +235,8 @@ pub(crate) async fn ask(
         // The peer has restarted with an older binary since the task checked its version.
         return Err(NoAnswer::Unreachable);
     }
-    let answered = link.answer(connection.calls.ask(context(within), request, link.header(server))).await;
+    let lane = if matches!(request, TaskRequest::Propose(_)) { connection.any_lane() } else { connection.lane() };
+    let answered = link.answer(lane.ask(request, link.header(server), within)).await;
     if is_bulk && answered.is_err() {
         main.bulk.lock().await.take_if(|bulk| Arc::ptr_eq(bulk, &connection));
     }
@@ -285,13 +255,3 @@ async fn bulk(server: &Server, link: &Link, main: &Connection) -> Result<Arc<Con
     bulk.clone().ok_or(NoAnswer::Unreachable)
 }
 
-/// What it means to the node that a call has failed.
-pub(super) fn no_answer(error: RpcError) -> NoAnswer {
-    tracing::debug!(%error, "a call to a peer got no answer");
-    match error {
-        // The peer has not served the call: it has too many, or the call was never sent.
-        RpcError::Server(_) | RpcError::Send(_) => NoAnswer::Overloaded,
-        RpcError::DeadlineExceeded => NoAnswer::TimedOut,
-        RpcError::Shutdown | RpcError::Channel(_) => NoAnswer::Broken,
-    }
-}

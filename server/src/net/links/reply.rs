@@ -17,19 +17,13 @@ pub(crate) struct ReplyTo {
     from: NodeId,
     asker: Option<(Arc<Server>, OperationId)>,
     /// The request's memory, until the answer.
-    reservation: Reservation,
+    pub(super) reservation: Reservation,
 }
 
 impl ReplyTo {
     /// Expects the answer of `from`. A notification has no `asker`.
     pub(crate) fn new(from: NodeId, asker: Option<(Arc<Server>, OperationId)>) -> Self {
         Self { from, asker, reservation: Reservation::default() }
-    }
-
-    /// Holds the request's reservation until the answer.
-    pub(super) fn holding(mut self, reservation: Reservation) -> Self {
-        self.reservation = reservation;
-        self
     }
 
     /// Whether an operation waits for the answer.
