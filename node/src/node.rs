@@ -1,7 +1,7 @@
 //! The node: the state that its mechanisms share. It dies with the process; what survives is behind [`Env::Disk`].
 
 use std::collections::BTreeMap;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, Weak};
 
 use quorate_anti_entropy::{HandoffOptions, HintLimits};
@@ -11,7 +11,7 @@ use quorate_protocol::membership::layout::Layout;
 use quorate_protocol::membership::protocol_version::Versions;
 use quorate_protocol::membership::rebalance::Rebalancer;
 use quorate_protocol::notes::Mark;
-use quorate_protocol::paxos::{Ballots, Confirmation, Confirmed};
+use quorate_protocol::paxos::{Ballot, Ballots, Confirmation, Confirmed};
 use quorate_protocol::version::sealed::ContextSeal;
 use quorate_protocol::{BootId, ClientId, KeyEpoch, OpId, Options, ProtocolVersion, Tick};
 use quorate_ring::{NodeId, PlacementError};
@@ -42,7 +42,7 @@ use crate::replica::metadata::NodeRecord;
 use crate::replica::storage::Storage;
 use crate::replica::undecided::Undecided;
 use crate::snapshot::Snapshots;
-use crate::task::{ClientLoad, Signal, lock};
+use crate::task::{ClientLoad, Signal, lock, update};
 use crate::transaction::recovery::Transactions;
 
 /// The notes of announced dots may take an eighth as much memory as requests, and at least this.
@@ -62,7 +62,7 @@ pub struct Node<E: Env> {
     pub peers: Peers,
     /// Whether the peers accept this data directory.
     pub identity: Identity,
-    pub(crate) clock: Mutex<ClusterClock>,
+    pub(crate) clock: ClusterClock,
     pub(crate) readiness: Mutex<Readiness>,
 
     /// What the replica keeps in memory of its disk. The disk reports each commit to it.
@@ -93,7 +93,8 @@ pub struct Node<E: Env> {
 
     /// The operations that this node coordinates.
     pub shards: Shards<E>,
-    pub(crate) ballots: Mutex<Ballots>,
+    /// As at the start, and their last counter since.
+    ballots: (Ballots, AtomicU64),
     confirmed: RwLock<Confirmed>,
     pub(crate) transactions: Transactions,
     pub(crate) snapshots: Snapshots,
@@ -231,7 +232,7 @@ impl<E: Env> Node<E> {
             peers,
             identity: Identity::new(identity, boot.last.is_refused()),
             provisional_epochs: ProvisionalEpochs::new(boot.storage.incarnation),
-            clock: ClusterClock::new(options).into(),
+            clock: ClusterClock::new(options),
             readiness: Mutex::default(),
             storage: boot.storage,
             loads: Arc::default(),
@@ -250,7 +251,7 @@ impl<E: Env> Node<E> {
             client_load: ClientLoad::default(),
             gateway: Mutex::default(),
             shards: Shards::new(settings.shards),
-            ballots: boot.last.ballots(id, options).into(),
+            ballots: (boot.last.ballots(id, options), 0.into()),
             confirmed: RwLock::default(),
             transactions: Transactions::default(),
             snapshots: Snapshots::default(),
@@ -290,6 +291,14 @@ impl<E: Env> Node<E> {
     /// Keys for which the replica has accepted a Paxos state without knowing that it is chosen.
     pub fn undecided(&self) -> &Undecided {
         &self.undecided
+    }
+
+    /// Draws or follows ballots. `change` may be called again.
+    pub(crate) fn with_ballots<T>(&self, change: impl Fn(&mut Ballots) -> T) -> T {
+        update(&self.ballots.1, |counter| {
+            let mut ballots = self.ballots.0.clone().above(Ballot { counter, ..Ballot::ZERO });
+            (change(&mut ballots), ballots.last())
+        })
     }
 
     /// Verified passwords, and failed logins.

@@ -56,6 +56,17 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// Changes a number without a lock. `change` returns its result and the new number, and may be called again.
+pub(crate) fn update<T>(number: &AtomicU64, change: impl Fn(u64) -> (T, u64)) -> T {
+    loop {
+        let old = number.load(Ordering::Relaxed);
+        let (result, new) = change(old);
+        if new == old || number.compare_exchange(old, new, Ordering::Relaxed, Ordering::Relaxed).is_ok() {
+            return result;
+        }
+    }
+}
+
 /// An async mutex that a task cannot keep by locking it in a loop.
 #[derive(Debug, Default)]
 pub(crate) struct FairMutex<T> {

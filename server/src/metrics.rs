@@ -5,6 +5,7 @@
 mod admission;
 mod disk;
 pub(crate) mod events;
+pub(crate) mod histogram;
 mod labels;
 pub(crate) mod lag;
 mod pages;
@@ -28,7 +29,6 @@ use prometheus_client::encoding::text::{encode, encode_registry};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
-use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 use quorate_anti_entropy::MerkleTrees;
 use quorate_node::env::{Ending, Op};
@@ -40,6 +40,7 @@ use quorate_rpc::delay::Delays;
 use quorate_rpc::kv::{PartitionStatus, PeerStatus};
 pub(crate) use read_repair::Repairs;
 
+use crate::metrics::histogram::Histogram;
 use crate::store::{PROPERTIES, Store};
 
 /// Bucket bounds of request durations, in seconds: from a local read to a total deadline.

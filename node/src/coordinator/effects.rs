@@ -124,9 +124,9 @@ impl<'a, E: Env> Effects<'a, E> {
             }
             Effect::SetTimer { timer, at } => self.set_timer(task, timer, at),
             Effect::DrawBallot { seen } => {
-                let drawn = lock(&node.ballots).fresh_two(task.location.partition.epoch, seen);
+                let drawn = node.with_ballots(|ballots| ballots.fresh_two(task.location.partition.epoch, seen));
                 ready.push(drawn.map_or(Input::BallotRefused, |(ballot, next)| {
-                    let (now, mut clock) = (node.moment_at(self.now), node.clock());
+                    let (now, clock) = (node.moment_at(self.now), node.clock());
                     Input::Drawn(Drawn { now_ms: clock.earliest_ms(now), ballot, next, hlc: clock.stamp(now) })
                 }));
             }

@@ -74,7 +74,6 @@ use crate::membership::stalls;
 use crate::replica::Served;
 use crate::replica::loading::is_in_memory;
 use crate::replica::pages::fetch::Fetcher;
-use crate::task::lock;
 use crate::{Env, Node, replica};
 
 /// Rounds after which a read gives up on what its session has seen: it is a write at a weaker level, which a majority
@@ -575,7 +574,7 @@ impl<E: Env> Coordinator<E> {
             self.prepared.insert(task.key.clone(), prepared);
         }
         // A restarted replica rejects ballots below its promise floor. The next proposer of any key draws above it.
-        lock(&effects.node.ballots).follow(proposer.seen());
+        effects.node.with_ballots(|ballots| ballots.follow(proposer.seen()));
         effects.end(task);
     }
 }

@@ -4,13 +4,15 @@
 //! Nothing is stored, so a wrong time does not survive a restart.
 
 use std::collections::BTreeSet;
-use std::sync::MutexGuard;
+use std::sync::Mutex;
+use std::sync::atomic::AtomicU64;
 
-use quorate_protocol::version::hlc::{AHEAD_MS_MAX, Hlc, HybridClock, MajorityTime};
+use arc_swap::ArcSwap;
+use quorate_protocol::version::hlc::{AHEAD_MS_MAX, Hlc, HybridClock, MajorityTime, TimeEstimate};
 use quorate_protocol::{Defect, Options, Siblings, Tick};
 use quorate_ring::NodeId;
 
-use crate::task::lock;
+use crate::task::{lock, update};
 use crate::{Env, Node};
 
 /// A peer's clock reading is ignored if it took longer to arrive: it says too little.
@@ -25,11 +27,18 @@ pub struct Moment {
     pub wall_ms: u64,
 }
 
-/// The time of day, as this node tells it.
+/// The time of day, as this node tells it. Only heartbeats take a lock.
 #[derive(Debug, Default)]
 pub struct ClusterClock {
     options: Options,
-    hybrid: HybridClock,
+    /// The state of the [`HybridClock`].
+    highest: AtomicU64,
+    readings: Mutex<Readings>,
+    estimate: ArcSwap<TimeEstimate>,
+}
+
+#[derive(Debug, Default)]
+struct Readings {
     majority: MajorityTime,
     /// Former members, whose last heartbeats may still arrive.
     former: BTreeSet<NodeId>,
@@ -47,67 +56,71 @@ impl ClusterClock {
     /// Milliseconds since 1970, by the clocks of most members.
     #[must_use]
     pub fn now_ms(&self, now: Moment) -> u64 {
-        self.majority.now_ms(now.tick, now.wall_ms)
+        self.estimate.load().now_ms(now.tick, now.wall_ms)
     }
 
     /// A lower bound of the time of day, by the known clocks. A value that expires by then has surely expired.
     #[must_use]
     pub fn earliest_ms(&self, now: Moment) -> u64 {
-        self.majority.bounds_ms(now.tick, now.wall_ms).0
+        self.estimate.load().bounds_ms(now.tick, now.wall_ms).0
     }
 
     /// An upper bound of the time of day. A lifetime counted from it does not end early.
     #[must_use]
     pub fn latest_ms(&self, now: Moment) -> u64 {
-        self.majority.bounds_ms(now.tick, now.wall_ms).1
-    }
-
-    /// Whether there is a reading from any peer.
-    #[must_use]
-    pub fn has_heard(&self) -> bool {
-        self.majority.has_heard()
+        self.estimate.load().bounds_ms(now.tick, now.wall_ms).1
     }
 
     /// Notes that a peer's wall clock read `shown_ms`, at most `age_micros` ago. When this machine's clock begins to
     /// disagree with the majority, returns how many milliseconds it is ahead.
-    pub fn hear(&mut self, peer: NodeId, shown_ms: u64, age_micros: u64, now: Moment) -> Option<i64> {
-        if age_micros > AGE_MICROS_MAX || self.former.contains(&peer) {
+    pub fn hear(&self, peer: NodeId, shown_ms: u64, age_micros: u64, now: Moment) -> Option<i64> {
+        let Readings { majority, former, is_off: was_off } = &mut *lock(&self.readings);
+        if age_micros > AGE_MICROS_MAX || former.contains(&peer) {
             return None;
         }
         let age_micros = if self.options.has(Defect::HeartbeatAgeIgnored) { 0 } else { age_micros };
-        self.majority.hear(peer, shown_ms, age_micros, now.tick);
+        majority.hear(peer, shown_ms, age_micros, now.tick);
+self.estimate.store(majority.estimate().into());
         let ahead_ms = now.wall_ms.cast_signed().saturating_sub(self.now_ms(now).cast_signed());
         let is_off = ahead_ms.unsigned_abs() > AHEAD_MS_MAX;
-        let was_off = std::mem::replace(&mut self.is_off, is_off);
+        let was_off = std::mem::replace(was_off, is_off);
         (is_off && !was_off).then_some(ahead_ms)
     }
 
     /// Drops the clocks of former members. No reading would ever correct them.
-    pub(crate) fn forget(&mut self, is_former: impl Fn(NodeId) -> bool) {
-        self.former.extend(self.majority.heard());
-        self.former.retain(|node| is_former(*node));
-        self.former.iter().for_each(|node| self.majority.forget(*node));
+    pub(crate) fn forget(&self, is_former: impl Fn(NodeId) -> bool) {
+        let Readings { majority, former, .. } = &mut *lock(&self.readings);
+        former.extend(majority.heard());
+        former.retain(|node| is_former(*node));
+        former.iter().for_each(|node| majority.forget(*node));
+self.estimate.store(majority.estimate().into());
     }
 
     /// The next stamp.
-    pub fn stamp(&mut self, now: Moment) -> Hlc {
-        self.hybrid.tick(self.majority.now_ms(now.tick, now.wall_ms), self.options)
+    pub fn stamp(&self, now: Moment) -> Hlc {
+        let now_ms = self.now_ms(now);
+        self.update(|hybrid| hybrid.tick(now_ms, self.options))
     }
 
     /// Advances the hybrid clock to the stamps of received versions, except those that are too far ahead.
-    pub fn follow(&mut self, sent: &Siblings, now: impl Fn() -> Moment) {
+    pub fn follow(&self, sent: &Siblings, now: impl Fn() -> Moment) {
         for hlc in sent.stamps() {
-            if !self.hybrid.observe_past(hlc) {
-                let _ = self.hybrid.observe(hlc, self.now_ms(now()));
-            }
+            self.update(|hybrid| hybrid.observe_past(hlc) || hybrid.observe(hlc, self.now_ms(now())).is_ok());
         }
+    }
+
+    fn update<T>(&self, change: impl Fn(&mut HybridClock) -> T) -> T {
+        update(&self.highest, |highest| {
+            let mut hybrid = HybridClock { highest: Hlc(highest) };
+            (change(&mut hybrid), hybrid.highest.0)
+        })
     }
 }
 
 impl<E: Env> Node<E> {
     /// The cluster clock, which heartbeats feed.
-    pub fn clock(&self) -> MutexGuard<'_, ClusterClock> {
-        lock(&self.clock)
+    pub fn clock(&self) -> &ClusterClock {
+ &self.clock
     }
 
     /// The earliest and latest time of day, for clients. This machine's clock alone counts only in a cluster of one.
@@ -117,9 +130,9 @@ impl<E: Env> Node<E> {
 
     /// [`Node::time_bounds`] when this machine's clocks show `now`.
     pub fn time_bounds_at(&self, now: Moment) -> Option<(u64, u64)> {
-        let clock = self.clock();
-        (clock.has_heard() || self.layout().members().len() == 1)
-            .then(|| clock.majority.bounds_ms(now.tick, now.wall_ms))
+        let estimate = **self.clock.estimate.load();
+(estimate != TimeEstimate::Unheard || self.layout().members().len() == 1)
+            .then(|| estimate.bounds_ms(now.tick, now.wall_ms))
     }
 
     /// What this machine's clocks show.
@@ -134,25 +147,21 @@ impl<E: Env> Node<E> {
 
     /// [`ClusterClock::now_ms`] at this moment.
     pub fn now_ms(&self) -> u64 {
-        let now = self.moment();
-        self.clock().now_ms(now)
+        self.clock.now_ms(self.moment())
     }
 
     /// [`ClusterClock::earliest_ms`] at this moment.
     pub fn earliest_ms(&self) -> u64 {
-        let now = self.moment();
-        self.clock().earliest_ms(now)
+        self.clock.earliest_ms(self.moment())
     }
 
     /// [`ClusterClock::latest_ms`] at this moment.
     pub fn latest_ms(&self) -> u64 {
-        let now = self.moment();
-        self.clock().latest_ms(now)
+        self.clock.latest_ms(self.moment())
     }
 
     /// [`ClusterClock::stamp`] at this moment.
     pub fn stamp(&self) -> Hlc {
-        let now = self.moment();
-        self.clock().stamp(now)
+        self.clock.stamp(self.moment())
     }
 }

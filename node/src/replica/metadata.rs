@@ -214,6 +214,11 @@ impl Metadata {
         self.promises.durable()
     }
 
+    /// How far promises may be given from memory.
+    pub(crate) fn promises(&self) -> Ceiling {
+        self.promises
+    }
+
     /// Raises the ceiling for a new ring epoch, before the first promise needs it.
     pub fn expect_promises<E>(&mut self, epoch: RingEpoch, write: impl FnOnce(&NodeRecord) -> Result<(), E>) {
         self.promise_ceiling(Ballot { epoch, ..self.promise_floor }, write);

@@ -16,7 +16,9 @@ use std::ops::Deref;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, RwLock};
 
+use arc_swap::ArcSwap;
 use quorate_anti_entropy::Difference;
+use quorate_protocol::paxos::volatile::Ceiling;
 use quorate_anti_entropy::merkle::journal::Replay;
 use quorate_anti_entropy::tombstones::Purged;
 use quorate_protocol::membership::incarnation::{IncarnationId, Sighting};
@@ -74,6 +76,8 @@ pub struct Storage {
     purged: RwLock<Purged>,
     purged_changes: Mutex<purged::Changes>,
     metadata: Mutex<Metadata>,
+    /// A copy from there, so that most promises take no lock.
+    promises: ArcSwap<Ceiling>,
     pub(crate) copies: Mutex<BTreeMap<StoredPart, CopyCursor>>,
     /// What is held under the prefixes that have a size quota.
     pub prefixes: Prefixes,
@@ -106,6 +110,7 @@ impl Storage {
             is_wiping: AtomicBool::new(false),
             purged_changes: purged::Changes::new(loaded.incarnation, &loaded.purged).into(),
             purged: loaded.purged.into(),
+promises: ArcSwap::from_pointee(loaded.metadata.promises()),
             metadata: loaded.metadata.into(),
             copies: loaded.copies.into(),
             prefixes: Prefixes::new(loaded.journal.prefixes),
@@ -218,7 +223,9 @@ impl Storage {
 
     /// Notes that a node record is durable. This process may now use the numbers that it reserves.
     pub fn reserved(&self, reserved: Reserved) {
-        lock(&self.metadata).reserved(reserved);
+let mut metadata = lock(&self.metadata);
+metadata.reserved(reserved);
+self.promises.store(metadata.promises().into());
     }
 
     /// Records that the data directory has passed the identity check, unless that is recorded already.
@@ -332,6 +339,8 @@ impl<D: Tables> RecordStore for Access<'_, D> {
     }
 
     fn promise_ceiling(&mut self, promised: Ballot) -> Ballot {
+let mut copy = **self.storage.promises.load();
+if copy.extend(promised).is_none() { return copy.durable(); }
         lock(&self.storage.metadata).promise_ceiling(promised, |record| self.disk.write(Write::Node(record)).map(drop))
     }
 

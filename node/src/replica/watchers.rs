@@ -12,7 +12,8 @@
 //! The node notes no changes before its first watch.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard};
 
 use bytes::Bytes;
 use futures::channel::oneshot;
@@ -178,16 +179,26 @@ type Listener = oneshot::Sender<News<Bytes>>;
 
 /// The watches of a node, shared between its tasks and the thread that commits.
 #[derive(Debug)]
-pub struct Watchers(pub(crate) Mutex<Watched<Listener>>);
+pub struct Watchers {
+    watched: Mutex<Watched<Listener>>,
+    /// Until the first watch, changes take no lock here. Its client reads the keys afterwards, under their locks.
+    is_used: AtomicBool,
+}
 
 impl Watchers {
     pub(crate) fn new(incarnation: IncarnationId, options: Options) -> Self {
-        Self(Watched::new(incarnation.0, options).into())
+        Self { watched: Watched::new(incarnation.0, options).into(), is_used: false.into() }
+    }
+
+    /// Locks the table for a watch.
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Watched<Listener>> {
+        self.is_used.store(true, Ordering::SeqCst);
+        lock(&self.watched)
     }
 
     /// Wakes the watches of a key that readers may find changed.
     pub fn changed(&self, key: &StorageKey) {
-        self.notify(|watched| watched.changed(key));
+        if self.is_used.load(Ordering::SeqCst) { self.notify(|watched| watched.changed(key)); }
     }
 
     /// Wakes all watches: keys have other replicas, which may have seen other changes.
@@ -197,11 +208,11 @@ impl Watchers {
 
     /// How many watches wait.
     pub fn waiting(&self) -> usize {
-        lock(&self.0).waiting()
+        lock(&self.watched).waiting()
     }
 
     fn notify(&self, change: impl FnOnce(&mut Watched<Listener>) -> Vec<(Listener, News<Bytes>)>) {
-        let woken = change(&mut lock(&self.0));
+        let woken = change(&mut lock(&self.watched));
         // A client that has left asks another node, or does not care.
         woken.into_iter().for_each(|(listener, news)| _ = listener.send(news));
     }

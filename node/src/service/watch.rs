@@ -13,7 +13,6 @@ use quorate_protocol::client::watch::News;
 use super::keyspace;
 use crate::admission::in_flight::admit_weak;
 use crate::replica::watchers::{WatchId, Watchers};
-use crate::task::lock;
 use crate::{Env, Node};
 
 /// The longest poll, whatever the client asks for: a day.
@@ -28,7 +27,7 @@ pub async fn watch(node: &Node<impl Env>, request: NewsRequest) -> Result<News<B
     admit_weak(node)?;
     let followed = Followed { bucket: keyspace(node, followed.bucket)?, ..followed };
     let (listener, news) = oneshot::channel();
-    let asked = lock(&node.storage.watchers.0).ask(followed.clone(), since, listener);
+    let asked = node.storage.watchers.lock().ask(followed.clone(), since, listener);
     let waiting = match asked {
         Ok(id) => Waiting { watchers: &node.storage.watchers, followed, id },
         Err(news) => return Ok(news),
@@ -54,7 +53,7 @@ struct Waiting<'a> {
 
 impl Waiting<'_> {
     fn give_up(&self) -> Option<News<Bytes>> {
-        lock(&self.watchers.0).give_up(&self.followed, self.id)
+        self.watchers.lock().give_up(&self.followed, self.id)
     }
 }
 

@@ -120,6 +120,12 @@ impl Ballots {
         Self { last: self.last.max(floor.counter), ..self }
     }
 
+    /// The highest counter that was given out or followed.
+    #[must_use]
+    pub fn last(&self) -> u64 {
+        self.last
+    }
+
     /// Draws above `seen` from now on, unless no honest proposer has reached that.
     pub fn follow(&mut self, seen: Ballot) {
         if seen.counter <= self.last.saturating_add(COUNTER_JUMP_MAX) && seen.counter < COUNTER_MAX {

@@ -63,7 +63,8 @@ pub struct TooFarAhead {
 /// The highest stamp given out or followed so far.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct HybridClock {
-    highest: Hlc,
+    /// That stamp.
+    pub highest: Hlc,
 }
 
 impl HybridClock {
@@ -107,8 +108,6 @@ pub struct MajorityTime {
     others: BTreeMap<NodeId, [i64; 2]>,
     /// Each kind of bound in order. Sorting them at each heartbeat would grow with the square of the members.
     sorted: [Vec<i64>; 2],
-    /// Between which two of them the time lies; anywhere if there are fewer.
-    middle: Option<(i64, i64)>,
 }
 
 impl MajorityTime {
@@ -141,33 +140,48 @@ impl MajorityTime {
                 sorted.insert(sorted.partition_point(|other| *other < bounds[side]), bounds[side]);
             }
         }
-        let ([least, most], count) = (&self.sorted, self.others.len());
-        self.middle = (count > 1).then(|| (least[count / 2 - 1], most[count.div_ceil(2)]));
     }
 
-    /// Whether any other clock was heard.
+    /// What these readings say of the time.
     #[must_use]
-    pub fn has_heard(&self) -> bool {
-        !self.others.is_empty()
+    pub fn estimate(&self) -> TimeEstimate {
+        let ([least, most], count) = (&self.sorted, self.others.len());
+        match count {
+            0 => TimeEstimate::Unheard,
+            1 => TimeEstimate::OneOther([least[0], most[0]]),
+            _ => TimeEstimate::Between(least[count / 2 - 1], most[count.div_ceil(2)]),
+        }
     }
+}
 
+/// The result of a [`MajorityTime`], as offsets to this process's ticks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum TimeEstimate {
+    /// No other clock was heard.
+    #[default]
+    Unheard,
+    /// The least and the most that the only other clock shows.
+    OneOther([i64; 2]),
+    /// The time lies between these.
+    Between(i64, i64),
+}
+
+impl TimeEstimate {
     /// The earliest and the latest that the time can be, this node's own clock showing `own_ms`: of two clocks either
     /// may be wrong. With more it is known.
     #[must_use]
     pub fn bounds_ms(&self, now: Tick, own_ms: u64) -> (u64, u64) {
         let known = self.now_ms(now, own_ms);
-        let only = self.others.values().next().filter(|_| self.middle.is_none());
-        match only.map(|bounds| bounds.map(|offset| offset.wrapping_add(ms(now)).cast_unsigned())) {
-            Some([least, most]) => (known.min(most), known.max(least)),
-            None => (known, known),
-        }
+        let Self::OneOther(bounds) = self else { return (known, known) };
+        let [least, most] = bounds.map(|offset| offset.wrapping_add(ms(now)).cast_unsigned());
+        (known.min(most), known.max(least))
     }
 
     /// Milliseconds since 1970, this node's own clock showing `own_ms`: the median. Of two in the middle neither is
     /// known to be right, and what lies between them is as good, so the node stays as near to its own clock as it can.
     #[must_use]
     pub fn now_ms(&self, now: Tick, own_ms: u64) -> u64 {
-        let Some((low, high)) = self.middle else { return own_ms };
+        let Self::Between(low, high) = *self else { return own_ms };
         let at = |offset: i64| offset.wrapping_add(ms(now)).cast_unsigned();
         own_ms.clamp(at(low), at(high))
     }
@@ -193,26 +207,26 @@ mod tests {
     #[test]
     fn one_wrong_clock_among_three_changes_nothing() {
         let mut time = MajorityTime::default();
-        assert_eq!(time.now_ms(Tick(0), 5_000), 5_000, "there is no other");
+        assert_eq!(time.estimate().now_ms(Tick(0), 5_000), 5_000, "there is no other");
         time.hear(NodeId(2), 1_000, 0, Tick(0));
-        assert_eq!(time.now_ms(Tick(0), 5_000), 5_000, "of two clocks either may be wrong");
-        assert_eq!(time.bounds_ms(Tick(0), 5_000), (1_001, 5_000));
-        assert_eq!(time.bounds_ms(Tick(1_000_000), 500), (500, 1_999));
+        assert_eq!(time.estimate().now_ms(Tick(0), 5_000), 5_000, "of two clocks either may be wrong");
+        assert_eq!(time.estimate().bounds_ms(Tick(0), 5_000), (1_001, 5_000));
+        assert_eq!(time.estimate().bounds_ms(Tick(1_000_000), 500), (500, 1_999));
         time.hear(NodeId(3), 1_002, 0, Tick(0));
-        assert_eq!(time.now_ms(Tick(0), 5_000), 1_003);
-        assert_eq!(time.bounds_ms(Tick(0), 5_000), (1_003, 1_003));
-        assert_eq!(time.now_ms(Tick(7_000_000), 12_000), 8_003, "they go on while nothing is heard of them");
-        assert_eq!(time.now_ms(Tick(0), 1_001), 1_001);
+        assert_eq!(time.estimate().now_ms(Tick(0), 5_000), 1_003);
+        assert_eq!(time.estimate().bounds_ms(Tick(0), 5_000), (1_003, 1_003));
+        assert_eq!(time.estimate().now_ms(Tick(7_000_000), 12_000), 8_003, "they go on while nothing is heard of them");
+        assert_eq!(time.estimate().now_ms(Tick(0), 1_001), 1_001);
         time.hear(NodeId(2), 9_000_000, 0, Tick(0));
-        assert_eq!(time.now_ms(Tick(0), 1_001), 1_001, "another one's is wrong");
+        assert_eq!(time.estimate().now_ms(Tick(0), 1_001), 1_001, "another one's is wrong");
     }
 
     #[test]
     fn slow_heartbeats_do_not_pull_a_right_clock_back() {
         let mut time = MajorityTime::default();
         (2..=3).for_each(|node| time.hear(NodeId(node), 1_000, 300_000, Tick(0)));
-        assert_eq!(time.now_ms(Tick(0), 1_300), 1_300);
-        assert_eq!(time.now_ms(Tick(0), 9_000), 1_301, "a wrong one is still corrected");
+        assert_eq!(time.estimate().now_ms(Tick(0), 1_300), 1_300);
+        assert_eq!(time.estimate().now_ms(Tick(0), 9_000), 1_301, "a wrong one is still corrected");
     }
 
     #[test]

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
-use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 
+use crate::metrics::histogram::Histogram;
 use super::series::SeriesCache;
 
 /// In seconds: from a short script to the longest wait for a lock.

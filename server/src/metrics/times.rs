@@ -1,6 +1,6 @@
 //! Histograms of times from microseconds to seconds, fine enough to draw a distribution again from what was scraped.
 
-use prometheus_client::metrics::histogram::Histogram;
+use crate::metrics::histogram::Histogram;
 
 /// Ten bounds a decade, evenly on a logarithmic scale, in nanoseconds of the first decade. Reports draw latencies with
 /// the same ones.

@@ -37,11 +37,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use prometheus_client::metrics::histogram::Histogram;
 use quorate_node::replica::write_queue::WriteSeq;
 use quorate_protocol::replica::key::{after_prefix, prefix};
 use rocksdb::WriteBatch;
 
+use crate::metrics::histogram::Histogram;
 use self::queue::{Batch, Change, Write};
 use super::Shared;
 use super::engine::database::NotOpened;

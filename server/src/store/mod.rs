@@ -73,7 +73,6 @@ pub(crate) use format1::convert;
 pub use membership::peers::PeerError;
 pub use options::StoreOptions;
 use parking_lot::Mutex;
-use prometheus_client::metrics::histogram::Histogram;
 use quorate_anti_entropy::HintLoad;
 pub use quorate_node::env::{Page, PageLimit, Walk};
 use quorate_node::replica::records::{Keeping, Records, Rest};
@@ -91,6 +90,7 @@ pub use records::encoding::{RecordError, read_any_record};
 pub use repair::hints::PartitionHints;
 use tokio::sync::Semaphore;
 
+use crate::metrics::histogram::Histogram;
 use self::commit::{garbage, queue, reserve, upkeep};
 use self::directory::{identity, witness};
 use self::engine::{database, memory};

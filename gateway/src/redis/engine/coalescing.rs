@@ -14,12 +14,14 @@
 
 use std::cmp::Ordering;
 use std::collections::hash_map::Entry;
+use std::hash::BuildHasher;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use foldhash::HashMap;
-use parking_lot::Mutex;
+use foldhash::fast::FixedState;
+use parking_lot::{Mutex, MutexGuard};
 use quorate_client::{Body, Bucket, ClientId, ScopedLevel};
 use quorate_protocol::admission::quota::Quota;
 use tokio::sync::oneshot;
@@ -29,6 +31,9 @@ use tokio::time::Instant;
 use super::Gateway;
 use super::caller::Caller;
 use crate::redis::resp::{Error, SHUTTING_DOWN, is_inapplicable};
+
+/// Locks over which the keys are spread.
+const SHARDS: usize = 32;
 
 /// If this many commands have shared a request, the next request waits briefly for their clients.
 const GATHER_FROM: usize = 8;
@@ -60,7 +65,14 @@ pub(crate) struct QueueKey {
 }
 
 /// For each running request, the commands that wait for the next.
-pub(crate) type Coalescing = Mutex<HashMap<QueueKey, Vec<Waiting>>>;
+#[derive(Default)]
+pub(crate) struct Coalescing([Mutex<HashMap<QueueKey, Vec<Waiting>>>; SHARDS]);
+
+impl Coalescing {
+    fn lock(&self, name: &QueueKey) -> MutexGuard<'_, HashMap<QueueKey, Vec<Waiting>>> {
+        self.0[FixedState::default().hash_one(&name.key) as usize % SHARDS].lock()
+    }
+}
 
 type Waiting = (Blind, oneshot::Sender<Sum>);
 
@@ -80,7 +92,7 @@ impl Caller {
     pub(crate) async fn change_blindly(&self, key: &Bytes, change: Blind) -> Sum {
         let sign = if let Blind::Add(amount) = change { Some(amount.cmp(&0)) } else { None };
         let name = QueueKey { db: self.db, key: key.clone(), login: self.client.id(), level: self.level, sign };
-        let role = match self.gateway.coalescing.lock().entry(name) {
+        let role = match self.gateway.coalescing.lock(&name).entry(name) {
             Entry::Vacant(entry) => Ok(Some(First(self, entry.insert_entry(Vec::new()).key().clone()))),
             Entry::Occupied(_) if self.has_quota() => Ok(None),
             Entry::Occupied(mut waiting) => {
@@ -95,7 +107,7 @@ impl Caller {
         }
     }
 
-    fn has_quota(&self) -> bool {
+    pub(super) fn has_quota(&self) -> bool {
         let layout = self.gateway.node.layout();
         let user = self.principal.user_name().and_then(|name| layout.access().users.get(name));
         user.is_some_and(|user| user.quota != Quota::default())
@@ -105,7 +117,7 @@ impl Caller {
 
 /// Takes the waiting commands. If there are none, the next command runs by itself.
 fn next(queues: &Coalescing, name: &QueueKey) -> Option<Vec<Waiting>> {
-    let mut queues = queues.lock();
+    let mut queues = queues.lock(name);
     let (name, waiting) = queues.remove_entry(name).filter(|(_, waiting)| !waiting.is_empty())?;
     queues.insert(name, Vec::new());
     Some(waiting)
@@ -125,7 +137,7 @@ async fn work(gateway: Arc<Gateway>, bucket: Bucket, name: QueueKey, mut waiting
             }
         }
         if answered >= GATHER_FROM {
-            gather(answered, || gateway.coalescing.lock().get(&name).map_or(0, Vec::len)).await;
+            gather(answered, || gateway.coalescing.lock(&name).get(&name).map_or(0, Vec::len)).await;
         }
         let Some(more) = next(&gateway.coalescing, &name) else { return };
         waiting = more;
