@@ -2,7 +2,8 @@
 //!
 //! **Promise.** Changes are synced in the order in which they were made, several at a time (group commit). A crash
 //! keeps every synced change and any prefix of the others: a torn last batch is a shorter prefix, which the log's
-//! checksums make it. Whoever waits for a change to be durable is told once, when it is, or when it never will be.
+//! checksums make it. Of the records that follow it may keep those of some partitions, as after a parallel commit.
+//! Whoever waits for a change to be durable is told once, when it is, or when it never will be.
 //!
 //! *Upon a sync that finds the disk full*: nothing is taken any more until there is room. What is not synced is kept in
 //! memory and synced then. Of the changes whose sync failed the log may have some: a crash finds them there, and none
@@ -356,11 +357,24 @@ impl<W> Disk<W> {
         self.log += 1;
     }
 
-    /// The process is gone. Keeps a prefix of what was not synced; returns how many changes were lost.
+    /// The process is gone. Keeps some of what was not synced; returns how many changes were lost.
     pub(crate) fn crash(&mut self, random: &mut Random) -> usize {
         let in_log = |(seq, _): &&(WriteSeq, Change)| self.failed.is_none_or(|upto| *seq <= upto);
-        self.keep(random.index(self.queue.writes().take_while(in_log).count() + 1));
-        let lost = self.queue.len();
+        let logged = self.queue.writes().take_while(in_log).count();
+        let (prefix, share) = (random.index(logged + 1), self.queue.last().0 % 3);
+        self.keep(prefix);
+        let mut lost = self.queue.len();
+        for (_, change) in self.queue.take(logged - prefix) {
+            match &change {
+                Change::Record(key, .., pages) if *pages == PageChange::default() => {
+                    if u64::from(key.partition().0) % 3 == share {
+                        self.durable.apply(&change);
+                        (self.log, lost) = (self.log + 1, lost - 1);
+                    }
+                }
+                _ => break,
+            }
+        }
         self.forget_unsynced();
         lost
     }

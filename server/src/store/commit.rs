@@ -9,7 +9,7 @@
 //! - *Upon waking*: take everything queued, up to a batch's limits. What arrives during one sync makes the next batch.
 //! - *Upon a batch with [`SHARED_MIN`] or more waiters*: gather for the next one as long as this one took,
 //!   [`GATHER_MAX`] at most. Under load, each write waits a little longer for its batch and less for the processor. An
-//!   idle node commits at once.
+//!   idle node commits at once, and so does one with enough cores for a [`parallel`] commit.
 //! - *Upon flushes or compactions that fall behind*: pause before each batch ([`throttle`]).
 //! - *Upon a synced batch*: drop its overlay entries, notify the waiters, then record the latencies.
 //! - *Upon a full disk*: reopen the database read-only, fail all waiters, and take no more writes. The batch and all
@@ -27,6 +27,7 @@
 //! Sources: Rebello et al., *Can Applications Recover from fsync Failures?* (ATC'20).
 
 pub(crate) mod garbage;
+pub(crate) mod parallel;
 pub(crate) mod queue;
 pub(crate) mod reserve;
 pub(crate) mod throttle;
@@ -42,7 +43,7 @@ use quorate_protocol::replica::key::{after_prefix, prefix};
 use rocksdb::WriteBatch;
 
 use crate::metrics::histogram::Histogram;
-use self::queue::{Batch, Change, Write};
+use self::queue::{Batch, Change, Entry, Write};
 use super::Shared;
 use super::engine::database::NotOpened;
 use super::engine::stall::NoSpace;
@@ -121,7 +122,7 @@ pub(super) fn start(shared: Arc<Shared>) -> std::io::Result<JoinHandle<()>> {
         let mut throttle = throttle::Throttle::default();
         while let Some(batch) = shared.queue.take_batch(gather_until) {
             throttle.before_write(&shared, batch.size_bytes);
-            let (waiters, begun) = (batch.waiters, Instant::now());
+            let (waiters, begun) = (if shared.commit_threads > 1 { 0 } else { batch.waiters }, Instant::now());
             if commit(&shared, batch) {
                 let took = begun.elapsed();
                 (gather_until, retry_after) = (begun + took + gathering(waiters, took), RETRY_AFTER_MIN);
@@ -222,7 +223,7 @@ fn note_position(shared: &Shared, batch: &Batch) {
 
 /// A batch was not written.
 #[derive(Debug, thiserror::Error)]
-enum WriteError {
+pub(super) enum WriteError {
     #[error(transparent)]
     NoSpace(#[from] NoSpace),
     #[error(transparent)]
@@ -245,7 +246,7 @@ impl WriteError {
 }
 
 /// Writes the batch and returns once it is synced.
-fn write(shared @ Shared { database, .. }: &Shared, batch: &Batch) -> Result<(), WriteError> {
+pub(super) fn write(shared @ Shared { database, .. }: &Shared, batch: &Batch) -> Result<(), WriteError> {
     if batch.writes.is_empty() {
         return Ok(());
     }
@@ -274,25 +275,41 @@ fn write_once(shared @ Shared { database, .. }: &Shared, batch: &Batch) -> Resul
     if batch.writes.iter().any(|(_, write)| write.change.pages().is_some()) {
         database.create_pages(engine)?;
     }
-    while !engine.try_write(changes(shared, engine, batch))? {
+    if let Some(shares) = parallel::divide(batch, shared.commit_threads) {
+        let empty = || WriteBatch::with_capacity_bytes(batch.size_bytes / shares.len());
+        return parallel::write_all(&shares, &|share| write_synced(engine, || with_writes(shared, engine, share, empty())));
+    }
+    write_synced(engine, || {
+        let mut changes = WriteBatch::with_capacity_bytes(batch.size_bytes);
+        if batch.is_repeated {
+            index::drop_journal_from(shared, engine, batch.writes[0].0, &mut changes);
+        }
+        let mut changes = with_writes(shared, engine, &Vec::from_iter(&batch.writes), changes);
+        pages::add_batch(engine, batch, &mut changes);
+        changes
+    })
+}
+
+fn write_synced(engine: &Engine, changes: impl Fn() -> WriteBatch) -> Result<(), WriteError> {
+    while !engine.try_write(changes())? {
         if !engine.is_stopped() {
             // RocksDB only throttles writes. Let it choose the delay.
-            return Ok(engine.write(changes(shared, engine, batch))?);
+            return Ok(engine.write(changes())?);
         }
         stall::wait_out(engine)?;
     }
     Ok(())
 }
 
-fn changes(shared @ Shared { database, .. }: &Shared, engine: &Engine, batch: &Batch) -> WriteBatch {
-    let mut changes = WriteBatch::with_capacity_bytes(batch.size_bytes);
+/// Adds all that some writes change, except pages.
+fn with_writes(shared: &Shared, engine: &Engine, writes: &[&Entry], mut changes: WriteBatch) -> WriteBatch {
     // Rewrites go first: they read the state from before this batch.
-    for (_, write) in &batch.writes {
+    for (_, write) in writes {
         if let Change::Rewrite(page) = &write.change {
-            page.add_to(&mut changes, database);
+            page.add_to(&mut changes, &shared.database);
         }
     }
-    for (_, write) in &batch.writes {
+    for (_, write) in writes {
         match &write.change {
             Change::Record { key, value: Some(value), .. } => changes.put(key.as_bytes(), value),
             Change::Record { key, value: None, .. } => changes.delete(key.as_bytes()),
@@ -319,8 +336,7 @@ fn changes(shared @ Shared { database, .. }: &Shared, engine: &Engine, batch: &B
             }
         }
     }
-    pages::add_batch(engine, batch, &mut changes);
-    index::add_batch(shared, engine, batch, &mut changes);
+    index::add_writes(shared, engine, writes, &mut changes);
     changes
 }
 

@@ -670,7 +670,7 @@ fn settings(options: &StoreOptions) -> Options {
     settings.set_paranoid_checks(true);
     settings.set_enable_pipelined_write(false);
     settings.set_unordered_write(false);
-    settings.set_allow_concurrent_memtable_write(false);
+    settings.set_allow_concurrent_memtable_write(options.commit_threads() > 1);
     settings.set_manual_wal_flush(false);
     settings.set_atomic_flush(true);
     settings.set_max_total_wal_size(options.wal_bytes_max);

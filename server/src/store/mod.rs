@@ -179,6 +179,7 @@ pub(crate) struct Shared {
     /// The format of the directory has an index.
     wants_index: AtomicBool,
     rules: Options,
+    commit_threads: usize,
     tally: commit::Tally,
     /// This start.
     boot: BootId,
@@ -322,6 +323,7 @@ impl Store {
             hints,
             wants_index: AtomicBool::new(false),
             rules: options.rules,
+commit_threads: options.commit_threads(),
             tally: commit::Tally::default(),
             boot: record.boot,
             position: AtomicU64::new(at.0),

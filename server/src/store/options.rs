@@ -22,6 +22,8 @@ pub struct StoreOptions {
     pub table_bytes: u64,
     /// Compactions that run at a time, at most six. One more thread flushes.
     pub compactions_max: u64,
+    /// The cores that the node may use. With many, several threads write a large batch.
+    pub cores: usize,
     /// Files that RocksDB keeps open; below the process's own limit, which sockets share.
     pub open_files_max: i32,
     /// Writes queued or being synced before further ones are refused as overloaded.
@@ -50,6 +52,7 @@ impl Default for StoreOptions {
             wal_bytes_max: 256 << 20,
             table_bytes: 64 << 20,
             compactions_max: 1,
+cores: 1,
             open_files_max: 512,
             pending_writes_max: 32_768,
             pending_bytes_max: 64 << 20,
@@ -64,6 +67,8 @@ impl Default for StoreOptions {
 }
 
 impl StoreOptions {
+pub(super) fn commit_threads(&self) -> usize { super::commit::parallel::threads(self.cores) }
+
     /// The memory for decoded records. Blocks hold more records in a byte, so they get most of a large machine.
     pub(super) fn record_cache_bytes(&self) -> usize {
         self.block_cache_bytes.min(512 << 20).max(self.block_cache_bytes / 6)

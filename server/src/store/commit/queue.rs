@@ -243,13 +243,18 @@ pub(crate) struct Write {
     pub(crate) entered: Instant,
 }
 
+/// A write with its number.
+pub(crate) type Entry = (WriteSeq, Write);
+
 /// What one log write, and one sync, takes to the disk.
 #[derive(Default)]
 pub(crate) struct Batch {
-    pub(crate) writes: Vec<(WriteSeq, Write)>,
+    pub(crate) writes: Vec<Entry>,
     pub(crate) size_bytes: usize,
     /// How many waited when it was taken.
     pub(crate) waiters: usize,
+    /// It begins with a batch that has found the disk full. The log may have some of that.
+    pub(crate) is_repeated: bool,
 }
 
 /// A caller that waits for a write.
@@ -298,6 +303,7 @@ struct State {
     pending: Pending,
     /// The committing thread sleeps.
     idle: bool,
+    has_held_back: bool,
 }
 
 impl State {
@@ -327,7 +333,7 @@ impl Queue {
     pub(crate) fn new(options: &StoreOptions) -> Self {
         let queue = quorate_node::replica::write_queue::Queue::new(options.rules);
         Self {
-            state: Mutex::new(State { queue, is_closed: false, pending: Pending::default(), idle: false }),
+            state: Mutex::new(State { queue, is_closed: false, pending: Pending::default(), idle: false, has_held_back: false }),
             work: Condvar::new(),
             refusing: AtomicBool::new(false),
             pending_writes_max: options.pending_writes_max,
@@ -444,7 +450,8 @@ impl Queue {
                 break;
             }
         }
-        Batch { size_bytes, waiters: state.queue.waiters(), writes: state.queue.take(count).collect() }
+let is_repeated = std::mem::take(&mut state.has_held_back);
+        Batch { size_bytes, is_repeated, waiters: state.queue.waiters(), writes: state.queue.take(count).collect() }
     }
 
     /// Records that `batch` is synced. Returns its waiters.
@@ -458,6 +465,7 @@ impl Queue {
     /// Puts `batch` back at the front, and refuses further writes. Notifies the waiters that nothing of it is durable.
     pub(crate) fn hold_back(&self, batch: Batch) {
         let mut state = self.state.lock();
+state.has_held_back = true;
         let (waiters, verdict) = state.queue.hold_back(batch.writes.into_iter());
         self.refusing.store(true, Ordering::Relaxed);
         drop(state);

@@ -27,7 +27,7 @@ use quorate_protocol::BootId;
 use quorate_protocol::replica::key::{PREFIX_BYTES, StoredPart, after_prefix, prefix};
 use rocksdb::{Snapshot, WriteBatch};
 
-use crate::store::commit::queue::{Batch, Change};
+use crate::store::commit::queue::{self, Change};
 use crate::store::directory::identity::{replace_file, sync_directory};
 use crate::store::engine::database::{Database, NotOpened};
 use crate::store::engine::{Engine, Table, bounded};
@@ -50,21 +50,26 @@ fn journal_key(boot: BootId, seq: WriteSeq) -> Vec<u8> {
     [JOURNAL, &boot.0.to_be_bytes(), &seq.0.to_be_bytes()].concat()
 }
 
-/// Adds what a batch changes in the table, if there is one.
-pub(crate) fn add_batch(shared: &Shared, engine: &Engine, batch: &Batch, changes: &mut WriteBatch) {
-    let Some((table, (first, _))) = engine.index().zip(batch.writes.first()) else { return };
+/// Removes what a failed batch may have left in the journal, so that no entry counts twice when it is written again.
+pub(crate) fn drop_journal_from(shared: &Shared, engine: &Engine, first: WriteSeq, changes: &mut WriteBatch) {
+    let [from, until] = [first, WriteSeq(u64::MAX)].map(|seq| journal_key(shared.boot, seq));
+    engine.index().inspect(|table| changes.delete_range_cf(table, from, until));
+}
+
+/// Adds what some writes change in the table, if there is one.
+pub(crate) fn add_writes(shared: &Shared, engine: &Engine, writes: &[&queue::Entry], changes: &mut WriteBatch) {
+    let Some((table, (first, _))) = engine.index().zip(writes.first()) else { return };
     // It goes first: it reads the state from before this batch.
-    if batch.writes.iter().any(|(_, write)| matches!(write.change, Change::FillIndex)) {
+    if writes.iter().any(|(_, write)| matches!(write.change, Change::FillIndex)) {
         let _the_cursor_stays = add_page(&shared.database, engine, &table, changes);
     }
-    // A batch that found the disk full is written again under the same keys, so no entry counts twice.
     let (mut entries, mut first) = (Vec::new(), *first);
     let store = |changes: &mut WriteBatch, first, entries: Vec<u8>| {
         if !entries.is_empty() {
             changes.put_cf(&table, journal_key(shared.boot, first), entries);
         }
     };
-    for (seq, write) in &batch.writes {
+    for (seq, write) in writes {
         match &write.change {
             Change::Record { key, difference: Some(difference), entries: further, .. } => {
                 add_key(&table, key.as_bytes(), difference.summaries, changes);

@@ -7,11 +7,13 @@ use quorate_anti_entropy::index::{due_by, of_part};
 use quorate_anti_entropy::merkle::{MerkleTrees, Tree};
 use quorate_node::env::Tables;
 use quorate_protocol::membership::protocol_version::ProtocolVersion;
+use quorate_protocol::replica::key::StorageKey;
+use quorate_ring::PartitionId;
 use rocksdb::WriteBatch;
 
-use super::{TestStore, expected, key, put_large, queue_large, small};
+use super::{TestStore, expected, key, put_large, queue_large, small, stalled, write_large};
 use crate::store::repair::index;
-use crate::store::{Committer, Durability, Init, Store, commit, engine};
+use crate::store::{Committer, Durability, Init, Store, StoreOptions, commit, engine};
 
 const KEYS: usize = 1_500;
 
@@ -135,5 +137,39 @@ fn a_record_that_is_not_cached_never_counts_as_absent() {
         assert!(disk.read_cached(&key).is_err());
         let read = disk.read_record(&key).expect("readable");
         assert!(read.is_some() && disk.read_cached(&key).ok() == Some(read));
+    }
+}
+
+#[test]
+fn a_batch_that_several_threads_write_counts_once_even_if_it_is_repeated() {
+    let place = TestStore::new();
+    let options = StoreOptions { cores: 8, ..small() };
+    let store = stalled(&place, &options);
+    let (shared, name) = (&store.shared, |n: u16| StorageKey::new(PartitionId(n % 8), key("").bucket(), &n.to_be_bytes()));
+    let engine = shared.database.open().expect("open");
+    index::create_empty(&engine, &options).expect("writable");
+    shared.wants_index.store(true, Ordering::Relaxed);
+    let take = || shared.queue.take_queued().expect("there are writes");
+    drop(store.wipe(&Vec::from_iter((0..8).map(|n| name(n).part()))).expect("the store takes writes"));
+    assert!(commit::commit(shared, take()));
+
+    for (round, is_repeated) in [(1, false), (2, true)] {
+        for n in (0..500).chain(0..500) {
+            drop(store.update(&name(n), Durability::Buffered, |record| write_large(record, 1, 9)).expect("taken"));
+        }
+        if is_repeated {
+            let (batch, before) = (take(), engine.position().0);
+            commit::write(shared, &batch).expect("the disk has space");
+            assert_eq!(engine.position().0 - before, 2 * 1_000 + 4, "each share has a row of the journal");
+            shared.queue.hold_back(batch);
+            shared.queue.resume();
+        }
+        assert!(commit::commit(shared, take()));
+        let stored = index::replay_journal(&shared.database).trees;
+        for key in (0..500).map(name) {
+            let (record, _) = (&**shared).read_record(&key).expect("readable").expect("written");
+            assert_eq!(record.own.map(|own| own.n), Some(2 * round));
+            assert_eq!(stored.copy(key.part()), store.with_trees(|trees| trees.copy(key.part())));
+        }
     }
 }
