@@ -23,8 +23,8 @@ mod sizes;
 pub mod store;
 #[cfg(test)]
 mod tests;
-pub mod wire;
 mod until;
+pub mod wire;
 mod write_back;
 
 pub use admission::connections::{ConnectionSlot, Unread};

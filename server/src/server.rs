@@ -436,7 +436,7 @@ fn store_options(config: &Config, sizes: Sizes, shares: Shares, rules: Options) 
         memtable_bytes: write_buffer,
         table_bytes: sizes.table_file as u64,
         compactions_max: sizes.compactions as u64,
-cores: cores(config),
+        cores: cores(config),
         pending_bytes_max: sizes.commit_queue,
         pending_writes_max: config.store.commit_queue_max,
         batch_writes_max: config.store.commit_batch_max,

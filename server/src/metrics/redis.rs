@@ -6,8 +6,8 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::registry::Registry;
 
-use crate::metrics::histogram::Histogram;
 use super::series::SeriesCache;
+use crate::metrics::histogram::Histogram;
 
 /// In seconds: from a short script to the longest wait for a lock.
 const BOUNDS: [f64; 11] = [0.000_1, 0.000_5, 0.002_5, 0.01, 0.05, 0.1, 0.25, 1.0, 2.5, 5.0, 30.0];

@@ -25,11 +25,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
+pub(crate) use connection::ask;
 #[cfg(test)]
 pub(crate) use connection::dial;
-pub(crate) use connection::ask;
 use lane::Lane;
-pub(crate) use lane::Queued;
+pub(crate) use lane::{Queued, context};
 use parking_lot::Mutex;
 use quorate_node::admission::memory::Memory;
 use quorate_node::membership::failure_detector;
@@ -131,7 +131,7 @@ impl Link {
             up: watch::Sender::new(false),
             trouble: Mutex::new(Some(PeerTrouble::NotYetConnected)),
             rtt_micros: AtomicU64::new(0),
-is_started: false.into(),
+            is_started: false.into(),
             epoch: AtomicU64::new(0),
             beat_epoch: AtomicU64::new(0),
             ended: server.stopping.child_token(),

@@ -42,7 +42,6 @@ use quorate_node::replica::write_queue::WriteSeq;
 use quorate_protocol::replica::key::{after_prefix, prefix};
 use rocksdb::WriteBatch;
 
-use crate::metrics::histogram::Histogram;
 use self::queue::{Batch, Change, Entry, Write};
 use super::Shared;
 use super::engine::database::NotOpened;
@@ -52,6 +51,7 @@ use super::error::StoreError;
 use super::records::pages;
 use super::repair::hints::Hints;
 use super::repair::{hints, index};
+use crate::metrics::histogram::Histogram;
 
 /// The thread gathers the next batch only if this one had so many waiters. With fewer, the delay costs more than it
 /// saves. A peer's message counts as one waiter.
@@ -277,7 +277,9 @@ fn write_once(shared @ Shared { database, .. }: &Shared, batch: &Batch) -> Resul
     }
     if let Some(shares) = parallel::divide(batch, shared.commit_threads) {
         let empty = || WriteBatch::with_capacity_bytes(batch.size_bytes / shares.len());
-        return parallel::write_all(&shares, &|share| write_synced(engine, || with_writes(shared, engine, share, empty())));
+        return parallel::write_all(&shares, &|share| {
+            write_synced(engine, || with_writes(shared, engine, share, empty()))
+        });
     }
     write_synced(engine, || {
         let mut changes = WriteBatch::with_capacity_bytes(batch.size_bytes);

@@ -90,13 +90,13 @@ pub use records::encoding::{RecordError, read_any_record};
 pub use repair::hints::PartitionHints;
 use tokio::sync::Semaphore;
 
-use crate::metrics::histogram::Histogram;
 use self::commit::{garbage, queue, reserve, upkeep};
 use self::directory::{identity, witness};
 use self::engine::{database, memory};
 use self::membership::{incarnations, metadata, peers};
 use self::records::{pages, range, scan};
 use self::repair::{copy, hints, index, tombstones};
+use crate::metrics::histogram::Histogram;
 use crate::metrics::times;
 use crate::wire::RangeRequest;
 
@@ -286,14 +286,8 @@ impl Store {
         let (at, copies) = (engine.position(), copy::load(&engine));
         let database = database::Database::new(engine, path.clone(), options)
             .map_err(|error| directory::not_opened(directory, error))?;
-        let loaded = Loaded {
-            metadata,
-            incarnation: runs.current(),
-            peers,
-            purged,
-            copies,
-            journal: index::replay_journal(&database),
-        };
+        let journal = index::replay_journal(&database);
+        let loaded = Loaded { metadata, incarnation: runs.current(), peers, purged, copies, journal };
         let cache = (Self::STRIPES, options.record_cache_bytes());
         let storage = Arc::new(Storage::new(loaded, cache, rand::random(), options.rules));
         let opened = Opened {
@@ -323,7 +317,7 @@ impl Store {
             hints,
             wants_index: AtomicBool::new(false),
             rules: options.rules,
-commit_threads: options.commit_threads(),
+            commit_threads: options.commit_threads(),
             tally: commit::Tally::default(),
             boot: record.boot,
             position: AtomicU64::new(at.0),

@@ -52,7 +52,7 @@ impl Default for StoreOptions {
             wal_bytes_max: 256 << 20,
             table_bytes: 64 << 20,
             compactions_max: 1,
-cores: 1,
+            cores: 1,
             open_files_max: 512,
             pending_writes_max: 32_768,
             pending_bytes_max: 64 << 20,
@@ -67,7 +67,9 @@ cores: 1,
 }
 
 impl StoreOptions {
-pub(super) fn commit_threads(&self) -> usize { super::commit::parallel::threads(self.cores) }
+    pub(super) fn commit_threads(&self) -> usize {
+        super::commit::parallel::threads(self.cores)
+    }
 
     /// The memory for decoded records. Blocks hold more records in a byte, so they get most of a large machine.
     pub(super) fn record_cache_bytes(&self) -> usize {

@@ -41,18 +41,18 @@ pub(super) async fn keep(server: Arc<Server>, link: Arc<Link>) {
         link.member.set_version(connection.version);
         link.connection.store(Some(Arc::clone(&connection)));
         let trouble = tokio::select! {
-            trouble = heartbeat::run(&server, &link, &connection) => trouble,
-            never = greet_until_remembered(&server, &link) => match never {},
-            () = handshake::replaced(&server, link.member.id, connection.incarnation) => PeerTrouble::Broken,
-            () = link.ended.cancelled() => {
-                link.connection.store(None);
-connection.close();
-                let trouble = if server.stopping.is_cancelled() { PeerTrouble::Broken } else { PeerTrouble::NoMember };
-                return link.went_down(trouble, server.node.now());
-            }
-        };
+                    trouble = heartbeat::run(&server, &link, &connection) => trouble,
+                    never = greet_until_remembered(&server, &link) => match never {},
+                    () = handshake::replaced(&server, link.member.id, connection.incarnation) => PeerTrouble::Broken,
+                    () = link.ended.cancelled() => {
+                        link.connection.store(None);
+        connection.close();
+                        let trouble = if server.stopping.is_cancelled() { PeerTrouble::Broken } else { PeerTrouble::NoMember };
+                        return link.went_down(trouble, server.node.now());
+                    }
+                };
         link.connection.store(None);
-connection.close();
+        connection.close();
         link.went_down(trouble, server.node.now());
     }
 }
@@ -254,4 +254,3 @@ async fn bulk(server: &Server, link: &Link, main: &Connection) -> Result<Arc<Con
     }
     bulk.clone().ok_or(NoAnswer::Unreachable)
 }
-

@@ -129,4 +129,3 @@ async fn hear_beat(server: &Arc<Server>, link: &Link, connection: &Connection, p
     }
     link.answered(connection.incarnation, &server.node.sync_now);
 }
-

@@ -62,6 +62,13 @@ struct Queue {
     waker: Option<Waker>,
 }
 
+/// The deadline of a call, as tarpc carries it.
+pub(crate) fn context(left: Duration) -> context::Context {
+    let mut context = context::current();
+    context.deadline = std::time::Instant::now() + left;
+    context
+}
+
 fn wake(mut queue: MutexGuard<'_, Queue>) {
     let waker = queue.waker.take();
     drop(queue);
@@ -138,9 +145,7 @@ impl Lane {
 
     /// Gives a message its id and deadline.
     pub(super) fn request(&self, message: PeerRequest, within: Duration) -> Request<PeerRequest> {
-        let mut context = context::current();
-        context.deadline = std::time::Instant::now() + within;
-        Request { context, id: self.next_id.fetch_add(1, Ordering::Relaxed), message }
+        Request { context: context(within), id: self.next_id.fetch_add(1, Ordering::Relaxed), message }
     }
 
     /// Ends the pump, which fails all that is not answered.

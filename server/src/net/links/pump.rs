@@ -60,8 +60,18 @@ pub(super) fn start(server: Arc<Server>, link: Arc<Link>, incarnation: Incarnati
     let socket = framed_under(stream, Arc::clone(&lane.signs));
     let socket = Faulty::new(socket, server.faults.link(link.member.id), Sent::new(&server.metrics));
     let (taken, notifications, unsent, batches, calls) = Default::default();
-    let pump =
-        Pump { server, link, incarnation, lane: Arc::clone(&lane), socket, taken, notifications, unsent, batches, calls };
+    let pump = Pump {
+        server,
+        link,
+        incarnation,
+        lane: Arc::clone(&lane),
+        socket,
+        taken,
+        notifications,
+        unsent,
+        batches,
+        calls,
+    };
     tokio::spawn(pump.run());
     lane
 }
@@ -77,7 +87,8 @@ impl Drop for Pump {
 
 impl Pump {
     async fn run(mut self) {
-        let (lane, mut yields, batch_max) = (Arc::clone(&self.lane), Yields::default(), self.server.config.peer.batch_max);
+        let (lane, mut yields, batch_max) =
+            (Arc::clone(&self.lane), Yields::default(), self.server.config.peer.batch_max);
         loop {
             if let Err(error) = poll_fn(|cx| self.poll(cx)).await {
                 return tracing::debug!(peer = %self.link.member.id, %error, "connection ended");
@@ -160,7 +171,9 @@ impl Pump {
 
     /// Fails a message that the peer has not served. The connection still works.
     fn refuse(&mut self, id: u64, refusal: &Refusal) {
-        let _it_may_have_left = self.calls.remove(&id).map(|caller| caller.send(Err(NoAnswer::Overloaded)));
+        if let Some(caller) = self.calls.remove(&id) {
+            let _it_may_have_left = caller.send(Err(NoAnswer::Overloaded));
+        }
         self.take_batch(id).into_iter().flatten().for_each(|to| to.answer(ReplicaReply::Refused(refusal.clone())));
     }
 

@@ -20,16 +20,14 @@ const SECOND: Duration = Duration::from_secs(1);
 
 type Far = Transport<ClientMessage<PeerRequest>, Response<PeerResponse>, DuplexStream>;
 
-    /// A write of one of the largest values.
-    fn large(server: &Server) -> Queued {
-        let dot = Dot { actor: Actor::Node { node: N1, epoch: KeyEpoch(1) }, n: 1 };
-        let version = Version { body: Body::Value(vec![0; VALUE_BYTES_MAX].into()), hlc: Hlc(1), op: None };
-        let request =
-            ReplicaRequest::Replicate { strict: None, delta: Siblings::delta(Context::empty(), dot, version) };
-        let call = ReplicaCall { bucket: BucketId(0), key: "k".into(), micros_left: 0, request };
-        Queued { call, deadline: server.node.now().after(60_000_000), reply: ReplyTo::new(N2, None), is_cold: false }
-    }
-
+/// A write of one of the largest values.
+fn large(server: &Server) -> Queued {
+    let dot = Dot { actor: Actor::Node { node: N1, epoch: KeyEpoch(1) }, n: 1 };
+    let version = Version { body: Body::Value(vec![0; VALUE_BYTES_MAX].into()), hlc: Hlc(1), op: None };
+    let request = ReplicaRequest::Replicate { strict: None, delta: Siblings::delta(Context::empty(), dot, version) };
+    let call = ReplicaCall { bucket: BucketId(0), key: "k".into(), micros_left: 0, request };
+    Queued { call, deadline: server.node.now().after(60_000_000), reply: ReplyTo::new(N2, None), is_cold: false }
+}
 
 /// A link that is up, and the far end of each lane.
 fn connect<const LANES: usize>(server: &Arc<Server>) -> (Arc<Link>, Connection, [DuplexStream; LANES]) {
@@ -52,26 +50,25 @@ async fn a_peer_that_reads_large_messages_slowly_is_up_and_one_that_stops_is_dow
     let server = &cluster.start(N1).server;
     let (link, connection, [mut far]) = connect(server);
     (0..8).for_each(|_| connection.lane().send(large(server)));
-        let slow_reader = async {
-            let mut piece = vec![0; PIECE_BYTES];
-            for _ in 0..50 {
-                far.read_exact(&mut piece).await.expect("there is more");
-                assert!(link.is_up());
-                // waits for: its next read, less than a heartbeat later
-                sleep(server.config.peer.heartbeat_interval * 4 / 5).await;
-            }
-            let stopped = Instant::now();
-            link.watch().wait_for(|up| !up).await.expect("the node runs");
-            stopped.elapsed()
-        };
-        let noticed_after = tokio::select! {
-            after = slow_reader => after,
-            trouble = heartbeat::run(server, &link, &connection) => panic!("{trouble}"),
-        };
-        let config = &server.config.peer;
-        assert!(noticed_after <= config.heartbeat_timeout + config.heartbeat_interval, "{noticed_after:?}");
-    }
-
+    let slow_reader = async {
+        let mut piece = vec![0; PIECE_BYTES];
+        for _ in 0..50 {
+            far.read_exact(&mut piece).await.expect("there is more");
+            assert!(link.is_up());
+            // waits for: its next read, less than a heartbeat later
+            sleep(server.config.peer.heartbeat_interval * 4 / 5).await;
+        }
+        let stopped = Instant::now();
+        link.watch().wait_for(|up| !up).await.expect("the node runs");
+        stopped.elapsed()
+    };
+    let noticed_after = tokio::select! {
+        after = slow_reader => after,
+        trouble = heartbeat::run(server, &link, &connection) => panic!("{trouble}"),
+    };
+    let config = &server.config.peer;
+    assert!(noticed_after <= config.heartbeat_timeout + config.heartbeat_interval, "{noticed_after:?}");
+}
 
 #[tokio::test(start_paused = true)]
 async fn one_lane_that_is_silent_or_broken_ends_the_connection() {

@@ -333,7 +333,13 @@ impl Queue {
     pub(crate) fn new(options: &StoreOptions) -> Self {
         let queue = quorate_node::replica::write_queue::Queue::new(options.rules);
         Self {
-            state: Mutex::new(State { queue, is_closed: false, pending: Pending::default(), idle: false, has_held_back: false }),
+            state: Mutex::new(State {
+                queue,
+                is_closed: false,
+                pending: Pending::default(),
+                idle: false,
+                has_held_back: false,
+            }),
             work: Condvar::new(),
             refusing: AtomicBool::new(false),
             pending_writes_max: options.pending_writes_max,
@@ -450,7 +456,7 @@ impl Queue {
                 break;
             }
         }
-let is_repeated = std::mem::take(&mut state.has_held_back);
+        let is_repeated = std::mem::take(&mut state.has_held_back);
         Batch { size_bytes, is_repeated, waiters: state.queue.waiters(), writes: state.queue.take(count).collect() }
     }
 
@@ -465,7 +471,7 @@ let is_repeated = std::mem::take(&mut state.has_held_back);
     /// Puts `batch` back at the front, and refuses further writes. Notifies the waiters that nothing of it is durable.
     pub(crate) fn hold_back(&self, batch: Batch) {
         let mut state = self.state.lock();
-state.has_held_back = true;
+        state.has_held_back = true;
         let (waiters, verdict) = state.queue.hold_back(batch.writes.into_iter());
         self.refusing.store(true, Ordering::Relaxed);
         drop(state);

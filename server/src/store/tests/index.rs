@@ -145,7 +145,8 @@ fn a_batch_that_several_threads_write_counts_once_even_if_it_is_repeated() {
     let place = TestStore::new();
     let options = StoreOptions { cores: 8, ..small() };
     let store = stalled(&place, &options);
-    let (shared, name) = (&store.shared, |n: u16| StorageKey::new(PartitionId(n % 8), key("").bucket(), &n.to_be_bytes()));
+    let (shared, name) =
+        (&store.shared, |n: u16| StorageKey::new(PartitionId(n % 8), key("").bucket(), &n.to_be_bytes()));
     let engine = shared.database.open().expect("open");
     index::create_empty(&engine, &options).expect("writable");
     shared.wants_index.store(true, Ordering::Relaxed);
