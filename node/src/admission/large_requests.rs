@@ -200,8 +200,7 @@ pub(crate) async fn of_transaction(
     transaction: &Transaction,
     deadline: Tick,
 ) -> Result<Option<QueueEntry>, Failure> {
-    // A bulk transaction works on few keys at a time, and would fill the window for minutes.
-    if !is_busy(node) || transaction.is_bulk() {
+    if !is_busy(node) {
         return Ok(None);
     }
     let queue = &node.memory.large_requests;

@@ -80,7 +80,7 @@ impl ClusterClock {
         }
         let age_micros = if self.options.has(Defect::HeartbeatAgeIgnored) { 0 } else { age_micros };
         majority.hear(peer, shown_ms, age_micros, now.tick);
-self.estimate.store(majority.estimate().into());
+        self.estimate.store(majority.estimate().into());
         let ahead_ms = now.wall_ms.cast_signed().saturating_sub(self.now_ms(now).cast_signed());
         let is_off = ahead_ms.unsigned_abs() > AHEAD_MS_MAX;
         let was_off = std::mem::replace(was_off, is_off);
@@ -93,7 +93,7 @@ self.estimate.store(majority.estimate().into());
         former.extend(majority.heard());
         former.retain(|node| is_former(*node));
         former.iter().for_each(|node| majority.forget(*node));
-self.estimate.store(majority.estimate().into());
+        self.estimate.store(majority.estimate().into());
     }
 
     /// The next stamp.
@@ -120,7 +120,7 @@ self.estimate.store(majority.estimate().into());
 impl<E: Env> Node<E> {
     /// The cluster clock, which heartbeats feed.
     pub fn clock(&self) -> &ClusterClock {
- &self.clock
+        &self.clock
     }
 
     /// The earliest and latest time of day, for clients. This machine's clock alone counts only in a cluster of one.
@@ -131,7 +131,7 @@ impl<E: Env> Node<E> {
     /// [`Node::time_bounds`] when this machine's clocks show `now`.
     pub fn time_bounds_at(&self, now: Moment) -> Option<(u64, u64)> {
         let estimate = **self.clock.estimate.load();
-(estimate != TimeEstimate::Unheard || self.layout().members().len() == 1)
+        (estimate != TimeEstimate::Unheard || self.layout().members().len() == 1)
             .then(|| estimate.bounds_ms(now.tick, now.wall_ms))
     }
 

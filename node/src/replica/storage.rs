@@ -18,12 +18,12 @@ use std::sync::{Mutex, MutexGuard, RwLock};
 
 use arc_swap::ArcSwap;
 use quorate_anti_entropy::Difference;
-use quorate_protocol::paxos::volatile::Ceiling;
 use quorate_anti_entropy::merkle::journal::Replay;
 use quorate_anti_entropy::tombstones::Purged;
 use quorate_protocol::membership::incarnation::{IncarnationId, Sighting};
 use quorate_protocol::pages::{Pager, WorkingSet};
 use quorate_protocol::paxos::Ballot;
+use quorate_protocol::paxos::volatile::Ceiling;
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::{StorageKey, StoredPart};
 use quorate_protocol::{Defect, KeyEpoch, KeyRecord, Options};
@@ -110,7 +110,7 @@ impl Storage {
             is_wiping: AtomicBool::new(false),
             purged_changes: purged::Changes::new(loaded.incarnation, &loaded.purged).into(),
             purged: loaded.purged.into(),
-promises: ArcSwap::from_pointee(loaded.metadata.promises()),
+            promises: ArcSwap::from_pointee(loaded.metadata.promises()),
             metadata: loaded.metadata.into(),
             copies: loaded.copies.into(),
             prefixes: Prefixes::new(loaded.journal.prefixes),
@@ -223,9 +223,9 @@ promises: ArcSwap::from_pointee(loaded.metadata.promises()),
 
     /// Notes that a node record is durable. This process may now use the numbers that it reserves.
     pub fn reserved(&self, reserved: Reserved) {
-let mut metadata = lock(&self.metadata);
-metadata.reserved(reserved);
-self.promises.store(metadata.promises().into());
+        let mut metadata = lock(&self.metadata);
+        metadata.reserved(reserved);
+        self.promises.store(metadata.promises().into());
     }
 
     /// Records that the data directory has passed the identity check, unless that is recorded already.
@@ -339,8 +339,10 @@ impl<D: Tables> RecordStore for Access<'_, D> {
     }
 
     fn promise_ceiling(&mut self, promised: Ballot) -> Ballot {
-let mut copy = **self.storage.promises.load();
-if copy.extend(promised).is_none() { return copy.durable(); }
+        let mut copy = **self.storage.promises.load();
+        if copy.extend(promised).is_none() {
+            return copy.durable();
+        }
         lock(&self.storage.metadata).promise_ceiling(promised, |record| self.disk.write(Write::Node(record)).map(drop))
     }
 

@@ -198,7 +198,9 @@ impl Watchers {
 
     /// Wakes the watches of a key that readers may find changed.
     pub fn changed(&self, key: &StorageKey) {
-        if self.is_used.load(Ordering::SeqCst) { self.notify(|watched| watched.changed(key)); }
+        if self.is_used.load(Ordering::SeqCst) {
+            self.notify(|watched| watched.changed(key));
+        }
     }
 
     /// Wakes all watches: keys have other replicas, which may have seen other changes.

@@ -1,13 +1,18 @@
 //! Client transactions: admission and replies. [`crate::transaction::commit`] decides their outcome.
 
+use std::future::ready;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use quorate_protocol::api::failure::Failure;
 use quorate_protocol::api::message::{CommitReply, CommitRequest, KeyPart, KeyReply, OutcomeReply, SettleRequest};
 use quorate_protocol::api::outcome::UnknownWhy;
 use quorate_protocol::limits::TRANSACTION_READ_BYTES_MAX;
+use quorate_protocol::pages::Pager;
 use quorate_protocol::paxos::operation::ISSUED_AHEAD_MS_MAX;
+use quorate_protocol::paxos::{Expect, Token};
 use quorate_protocol::transaction::bulk::Bulk;
 use quorate_protocol::transaction::key_names::{KeyNames, Role};
 use quorate_protocol::transaction::votes::{KeyName, Part, Transaction};
@@ -19,7 +24,8 @@ use super::{bucket, check_horizon, deadline, unknown};
 use crate::admission::in_flight::{Permit, admit, admit_level, reserve};
 use crate::admission::large_requests;
 use crate::admission::memory::PROPOSER_BYTES;
-use crate::coordinator::request::WritePolicy;
+use crate::coordinator::request::{Request, WritePolicy};
+use crate::coordinator::run_own;
 use crate::env::{Ending, Event, Op};
 use crate::transaction::commit::{Commit, FAR_KEYS_AT_ONCE, KeyAnswer, Resolution};
 use crate::transaction::coordinator;
@@ -32,11 +38,17 @@ const READ_BYTES: usize = 64 * 1024;
 /// The work of one key's two rounds, expressed in bytes of a value.
 const KEY_BYTES: usize = 8 * 1024;
 
+/// The time for the second read of keys that do not vote: microseconds, and multiples of the time for the votes.
+const REREAD_MICROS_MIN: u64 = 20_000;
+const REREAD_FACTOR: u64 = 3;
+
 /// A transaction that has passed all checks.
 #[derive(Debug)]
 pub struct Checked {
     commit: Commit,
     bulk: Option<(Staging, Arc<Bulk>)>,
+    /// See [`Bulk::reads`].
+    reads: Vec<(KeyName, Token)>,
     begun: Tick,
     deadline: Tick,
     until_written: bool,
@@ -77,6 +89,8 @@ pub fn check_commit<E: Env>(node: &Node<E>, request: CommitRequest) -> Result<Ch
             + TRANSACTION_READ_BYTES_MAX.min(reads * READ_BYTES);
         let work_bytes = values + keys.len() * (names + KEY_BYTES);
         let _permit = permit.with_memory(node, names + values + size_of_val(&parts[..]))?;
+        let (read, tokens): (Vec<_>, Vec<_>) = bulk.iter().flat_map(|bulk| &bulk.reads).cloned().unzip();
+        let reads = in_keyspaces(node, &read)?.into_iter().zip(tokens).collect();
         let bulk = bulk.map(|bulk| (Staging::take(&bulk, &named, &mut parts, node.options()), bulk));
         let keys = KeyNames::from_iter(keys).kept_by(if bulk.is_some() { Role::Primary } else { Role::Peer });
         let commit = Commit { transaction: Arc::new(Transaction { id, since_ms, keys }), parts, attempt };
@@ -84,6 +98,7 @@ pub fn check_commit<E: Env>(node: &Node<E>, request: CommitRequest) -> Result<Ch
         Ok(Checked {
             commit,
             bulk,
+            reads,
             begun,
             deadline,
             until_written,
@@ -99,8 +114,13 @@ pub fn check_commit<E: Env>(node: &Node<E>, request: CommitRequest) -> Result<Ch
 /// Commits a transaction. This goes on after the `answer`, and must be run to its end even if the client leaves.
 pub async fn commit<E: Env>(node: &Node<E>, checked: Checked, answer: impl FnOnce(Result<CommitReply, Failure>)) {
     let (level, begun) = (Level::Linearizable.into(), checked.begun);
-    let entry =
-        large_requests::of_transaction(node, checked.work_bytes, &checked.commit.transaction, checked.deadline).await;
+    let (transaction, reads) = (&checked.commit.transaction, &checked.reads);
+    // A bulk transaction works on few keys at a time, and would fill the window for minutes. One with reads is short.
+    let entry = if transaction.is_bulk() && reads.is_empty() {
+        Ok(None)
+    } else {
+        large_requests::of_transaction(node, checked.work_bytes, transaction, checked.deadline).await
+    };
     let _held = match entry.and_then(|entry| Ok((entry, reserve(node, checked.further_bytes)?))) {
         Ok(held) => held,
         Err(failure) => return answer(Err(failure.of(checked.commit.attempt))),
@@ -124,9 +144,24 @@ pub async fn commit<E: Env>(node: &Node<E>, checked: Checked, answer: impl FnOnc
             Resolution::Aborted(why) => CommitReply::Aborted(why),
         }));
     };
-    let holds = |bulk| Box::pin(listings_hold(node, bulk, &checked.commit.transaction));
+    let admitted = node.now();
+    let holds = |bulk| {
+        Box::pin(async move { reads_hold(node, reads, admitted).await && listings_hold(node, bulk, transaction).await })
+    };
     let bulk = checked.bulk.as_ref().map(|(staging, bulk)| (staging, holds(bulk)));
     coordinator::commit(node, &checked.commit, bulk, checked.deadline, checked.until_written, reply).await;
+}
+
+/// Reads keys again, while the transaction holds those that it writes. Two that have read each other's keys would wait
+/// for ever, so it gives up after a few times as long as its votes took.
+async fn reads_hold(node: &Node<impl Env>, reads: &[(KeyName, Token)], begun: Tick) -> bool {
+    let deadline = node.now().after(REREAD_MICROS_MIN + REREAD_FACTOR * node.now().since(begun));
+    let holds = |(KeyName { bucket, key }, token): &(KeyName, Token)| {
+        let (read, expect) = (Request::linearizable_read(node.locate(*bucket, key), deadline), Expect::Token(*token));
+        async move { run_own(node, read).await.is_ok_and(|it| it.into_state().meets(&expect, &Pager::none())) }
+    };
+    node.options().has(Defect::ReadKeyNotCompared)
+        || FuturesUnordered::from_iter(reads.iter().map(holds)).all(ready).await
 }
 
 /// Lists the key ranges of a transaction again, while it holds its keys.

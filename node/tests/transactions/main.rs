@@ -138,6 +138,24 @@ fn a_bulk_transaction_is_sent_twice_and_asked_about() {
     holds(&bulk(&[TWO], 1, &[Commit(0), Job::Retry(0), Ask(0)]), 16_782);
 }
 
+/// Each reads what the other writes.
+const SKEW: &[&[(u8, bool)]] = &[&[(1, true), (2, true), (0, false)], &[(0, true), (1, false)]];
+
+#[test]
+fn a_key_that_is_read_again_after_the_votes_needs_no_vote() {
+    const FIRST: Job = Job::Reread { which: 0, after_votes: true };
+    const SECOND: Job = Job::Reread { which: 1, after_votes: true };
+    holds(&bulk(SKEW, 0, &[FIRST, SECOND, Settle(0), Get(2), Increment(0)]), 1);
+    holds(&bulk(SKEW, 0, &[FIRST, Commit(1), Settle(0), Snapshot]), 2);
+}
+
+/// So a transaction that its votes alone commit must hold the keys that it reads.
+#[test]
+fn a_second_read_before_the_votes_allows_write_skew() {
+    let jobs = &[Job::Reread { which: 0, after_votes: false }, Commit(1)];
+    assert_eq!(explore(&scenario(SKEW, &[], jobs)).0, Some("one order"));
+}
+
 #[test]
 fn each_planted_bug_breaks_a_rule() {
     breaks(m29(), Defect::ReadKeyNotHeld, "one order");

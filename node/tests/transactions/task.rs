@@ -30,7 +30,12 @@ use crate::world::Scenario;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Job {
     Commit(usize),
-    /// The same, sent again.
+    /// The same, but the keys that it only reads do not vote: it reads them again after the votes, or else before.
+    Reread {
+        which: usize,
+        after_votes: bool,
+    },
+    /// The same as `Commit`, sent again.
     Retry(usize),
     /// The request of a dead coordinator to one key.
     LateVote(usize, usize),
@@ -166,6 +171,7 @@ async fn run(scenario: &Scenario, place: usize, registers: &Replay<'_>) {
     match scenario.jobs[place] {
         Job::Commit(which) => send(registers, &of(which)).await,
         Job::Retry(which) => send(registers, &commit(scenario, which, Attempt(1))).await,
+        Job::Reread { which, after_votes } => reread(registers, of(which), after_votes).await,
         Job::LateVote(which, part) => {
             let Commit { transaction, parts, .. } = of(which);
             alone(
@@ -233,6 +239,29 @@ async fn send(registers: &Replay<'_>, commit: &Commit) {
         }
     });
     rest.await;
+}
+
+async fn reread(registers: &Replay<'_>, Commit { transaction, parts, attempt }: Commit, after_votes: bool) {
+    let (writes, reads): (Vec<_>, Vec<_>) = transaction.keys.iter().zip(parts).partition(|it| it.1.update.is_some());
+    let (keys, parts): (Vec<_>, _) = writes.into_iter().unzip();
+    let keys = KeyNames::from_iter(keys).kept_by(transaction.keys.role().clone());
+    let commit = Commit { transaction: Arc::new(Transaction { keys, ..*transaction }), parts, attempt };
+    let validate = async {
+        for (key, _) in &reads {
+            if registers.change(key, None, Change::Identity).await?.siblings.iter().any(|it| number_of(it) != 0) {
+                return Err(Objection::No(Aborted::Conflict(0)));
+            }
+        }
+        Ok(())
+    };
+    if after_votes {
+        let (resolution, rest) = bulk::commit(registers, &commit, validate).await;
+        let outcome = |it| Told::Outcome(matches!(it, Resolution::Committed(_)));
+        registers.progress.borrow_mut().told = Some(resolution.map_or(Told::Nothing, outcome));
+        rest.await;
+    } else if validate.await.is_ok() {
+        send(registers, &commit).await;
+    }
 }
 
 async fn read(registers: &Replay<'_>, from: u64) -> Told {

@@ -114,7 +114,11 @@ impl Scenario {
 
     /// The transaction that a job is told about.
     fn transaction_of(&self, place: usize) -> Option<usize> {
-        if let Job::Commit(which) | Job::Retry(which) | Job::Ask(which) = self.jobs[place] { Some(which) } else { None }
+        if let Job::Commit(which) | Job::Retry(which) | Job::Ask(which) | Job::Reread { which, .. } = self.jobs[place] {
+            Some(which)
+        } else {
+            None
+        }
     }
 
     /// What anybody has heard of a transaction.

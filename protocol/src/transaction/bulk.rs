@@ -12,6 +12,7 @@ use super::listing::Listing;
 use super::votes::KeyName;
 use crate::api::collection::{Command, Kind};
 use crate::limits::{COLLECTION_BYTES_MAX, COMMAND_ENTRIES_MAX, COMMANDS_MAX};
+use crate::paxos::Token;
 use crate::{Options, Siblings};
 
 /// Most entries of a piece. Each may rewrite two paths of pages.
@@ -22,6 +23,8 @@ pub const PIECE_ENTRIES_MAX: usize = 2 * COMMAND_ENTRIES_MAX;
 pub struct Bulk {
     /// It commits only if these still hold, but for its own keys.
     pub listings: Vec<Arc<Listing>>,
+    /// And only if these further keys, as its client names them, still have their tokens. They do not vote.
+    pub reads: Vec<(KeyName, Token)>,
     /// Keys, as its client names them, that become a copy before their commands are applied.
     pub copies: Vec<(KeyName, Source)>,
 }

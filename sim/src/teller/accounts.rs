@@ -9,7 +9,7 @@ use quorate_protocol::api::message::{CommitReply, KeyReply, OutcomeReply, WriteC
 use quorate_protocol::paxos::{Change, Expect, Function, PaxosState, Token};
 use quorate_protocol::transaction::bulk::Bulk;
 use quorate_protocol::transaction::listing::KeyRange;
-use quorate_protocol::transaction::votes::{Part, Update};
+use quorate_protocol::transaction::votes::{KeyName, Part, Update};
 use quorate_protocol::version::context::{Actor, Context, Dot};
 use quorate_protocol::{Attempt, Body, Level, OpId, Outcome, Tick};
 
@@ -139,7 +139,15 @@ impl Teller {
             parts.push((*key, Part { expect: Some(Expect::Token(read.1)), update }));
             reads.push(read);
         }
-        self.transact(parts, reads.clone(), None).await.then_some(reads)
+        let writes = parts.iter().filter(|(_, part)| part.update.is_some()).count();
+        let bulk = ((1..parts.len()).contains(&writes) && self.may_use_bulk()).then(|| {
+            let only_read = parts.iter().zip(&reads).filter(|((_, part), _)| part.update.is_none());
+            let reads =
+                only_read.map(|((key, _), read)| (KeyName { bucket: BUCKET, key: key.name() }, read.1)).collect();
+            parts.retain(|(_, part)| part.update.is_some());
+            Bulk { reads, ..Bulk::default() }
+        });
+        self.transact(parts, reads.clone(), bulk).await.then_some(reads)
     }
 
     /// Reads all keys and writes one. Only a listing checks that the others have not changed.
@@ -155,7 +163,7 @@ impl Teller {
             reads.extend(self.read(other).await.filter(is_checked));
         }
         Some(
-            self.transact(vec![(key, part)], reads, Some(Bulk { listings: vec![listing.into()], copies: Vec::new() }))
+            self.transact(vec![(key, part)], reads, Some(Bulk { listings: vec![listing.into()], ..Bulk::default() }))
                 .await,
         )
     }

@@ -7,6 +7,7 @@ use futures::stream::iter;
 use futures::{StreamExt, TryStreamExt};
 use quorate_client::{Bucket, Commit, Level, Token, TransactionError};
 use quorate_protocol::limits::{TRANSACTION_VALUES_BYTES_MAX, V18_TRANSACTION_KEYS_MAX};
+use quorate_protocol::paxos;
 use quorate_protocol::transaction::bulk::{Bulk, PIECE_ENTRIES_MAX};
 use quorate_protocol::transaction::votes::KeyName;
 
@@ -87,12 +88,33 @@ impl Workspace {
             || !self.listings.is_empty()
             || self.copies.values().any(is_large);
         let listings = self.listings.iter().map(|(_, listing)| Arc::clone(listing)).collect();
-        (is_needed && caller.gateway.has_pages()).then_some(Bulk { listings, copies: Vec::new() })
+        (is_needed && caller.gateway.has_pages()).then_some(Bulk { listings, ..Bulk::default() })
+    }
+
+    /// Takes out the keys that were only read, if a second read of them is cheaper than their votes. That adds round
+    /// trips, and holds up no writer. So it is for a first run, within one region. A quota counts the keys that vote.
+    fn take_reads(&mut self, caller @ Caller { gateway, .. }: &Caller) -> Vec<(KeyName, paxos::Token)> {
+        let reads = self.copies.values().filter(|copy| !copy.cell.was_written).count();
+        let is_cheaper = 3 * reads >= self.copies.len() && self.reads_locally && gateway.has_pages();
+        if !is_cheaper || caller.has_quota() || !gateway.node.layout().regions().is_empty() {
+            return Vec::new();
+        }
+        let (mut taken, is_checked) = (Vec::new(), !self.has(Bug::ReadNotChecked));
+        self.copies.retain(|(db, key), Copy { cell, token, .. }| {
+            let name = || KeyName { bucket: gateway.bucket_ids[*db], key: key.clone() };
+            taken.extend(token.filter(|_| !cell.was_written && is_checked).map(|token| (name(), token.into())));
+            cell.was_written
+        });
+        taken
     }
 
     async fn write(&mut self, caller: &Caller) -> Result<(), Error> {
         let (mut commit, count) = (caller.bucket.commit().until_written(), self.copies.len());
         let (mut bulk, mut entries) = (self.bulk(caller), 0);
+        let reads = if bulk.is_none() { self.take_reads(caller) } else { Vec::new() };
+        if !reads.is_empty() {
+            bulk = Some(Bulk { reads, ..Bulk::default() });
+        }
         for ((db, key), Copy { cell, token, .. }) in std::mem::take(&mut self.copies) {
             entries += cell.staged_entries;
             if let Some((bulk, source)) = bulk.as_mut().zip(cell.source()) {
