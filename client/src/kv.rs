@@ -6,6 +6,7 @@ pub(crate) mod context;
 pub(crate) mod fate;
 pub(crate) mod get;
 pub(crate) mod key_text;
+mod local;
 mod pin;
 pub(crate) mod query;
 pub(crate) mod scan;

@@ -290,7 +290,7 @@ impl Inner {
             candidates.sort_by_key(|link| snapshot.regions.of(link.node) != Some(region));
         }
         let is_far = snapshot.is_far(candidates[0].node, level);
-        let driven = drive((request, info.level, is_far), &candidates, self, budget, draw).await;
+        let driven = drive((request, info.level, is_far), &candidates, self, budget, draw, None).await;
         let receipt = driven.result.as_ref().ok().and_then(R::receipt);
         // A failure carries no ring epoch, and a stale ring may have caused it.
         let has_failed = driven

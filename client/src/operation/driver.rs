@@ -459,7 +459,7 @@ impl<R> Driven<R> {
 }
 
 /// Sends `request` to the candidates, in order and as often as it takes. Ends by the budget's deadline. `is_far`
-/// says that it may wait for another region.
+/// says that it may wait for another region. With a `first_failure`, the caller has made the first attempt itself.
 ///
 /// # Panics
 /// If there is no candidate.
@@ -469,6 +469,7 @@ pub(crate) async fn drive<R: Request>(
     inner: &Inner,
     budget: Budget,
     seed: u64,
+    mut first_failure: Option<Box<Failure>>,
 ) -> Driven<R::Reply> {
     let nodes = candidates.iter().map(|link| link.node).collect();
     let silence_micros = inner.options.silence_micros.saturating_mul(request.timeouts() as u64);
@@ -502,7 +503,7 @@ pub(crate) async fn drive<R: Request>(
                     let link =
                         *candidates.iter().find(|link| link.node == to).expect("the machine sends to candidates");
                     log.sent.push(Sent { link, at: now, is_in_flight: true });
-                    let sent = Box::pin(send(link, request, inner, (attempt, begin_by), budget));
+                    let sent = Box::pin(send(link, request, inner, (attempt, begin_by), budget, first_failure.take()));
                     in_flight.push(sent.map(move |result| (sending, result)));
                 }
                 ClientEffect::SetTimer(timer, at) => timers.set(timer, at),
@@ -563,7 +564,11 @@ async fn send<R: Request>(
     inner: &Inner,
     (attempt, begin_by): (Attempt, Option<Tick>),
     budget: Budget,
+    known_failure: Option<Box<Failure>>,
 ) -> SendResult<R::Reply> {
+    if let Some(failure) = known_failure {
+        return SendResult::Failure(*failure);
+    }
     let channel = match link.live() {
         Some(channel) => channel,
         None if budget.micros_left() == 0 => return SendResult::TooLate,

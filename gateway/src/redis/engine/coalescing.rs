@@ -171,7 +171,7 @@ fn coalesce(waiting: &mut Vec<Waiting>) -> Option<(usize, Blind)> {
 
 async fn send(gateway: &Gateway, bucket: &Bucket, key: &Bytes, change: Blind) -> Sum {
     let (sum, is_linearizable) = match change {
-        Blind::Write(body) => (None, bucket.write(key, body).await?.token().is_some()),
+        Blind::Write(body) => (None, bucket.write_here(key, body).await?.is_some()),
         Blind::Add(amount) => match bucket.incr(key, amount).await {
             Err(error) if is_inapplicable(&error) => (None, false),
             sum => (Some(sum?), true),
