@@ -42,6 +42,9 @@ use crate::replica::write_queue::WriteSeq;
 /// as much if all keys have the maximum length.
 const HELD_MAX: usize = 256;
 
+/// Further keys that may hold a promise alone. Its `Accept` soon writes it, and a full table then adds no sync.
+const PROMISES_MAX: usize = 32;
+
 /// Where a change of a record is kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Keeping {
@@ -142,6 +145,7 @@ impl Records {
     ) -> Result<(T, Option<WriteSeq>), S::Error> {
         store.admit()?;
         let (holding, since) = (self.holding(), self.sweep);
+        let holds_promise = !self.is_closed && self.slots.held() < HELD_MAX + PROMISES_MAX;
         let notify = |store: &mut S, pending: Option<WriteSeq>| {
             if pending.is_none() || !notifies_after_sync(options) {
                 store.shows(key);
@@ -162,6 +166,7 @@ impl Records {
                 slot.held = None;
                 return Ok((result, pending));
             }
+            let may_hold = may_hold || (holds_promise && record.paxos.decided == stored.paxos.decided);
             if keeping == Keeping::InMemoryIfSafe && may_hold {
                 let ceiling = store.promise_ceiling(record.paxos.promised);
                 if let Some(volatile) = Volatile::between(stored, &record, ceiling) {

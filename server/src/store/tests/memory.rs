@@ -4,7 +4,7 @@ use quorate_protocol::paxos::Ballot;
 use quorate_protocol::{BootId, KeyRecord};
 use quorate_ring::{NodeId, RingEpoch};
 
-use super::{bump, durable_count, key, queue_bump, small};
+use super::{Accepted, Keeping, Options, Records, Volatile, bump, durable_count, key, queue_bump, small};
 use crate::store::{MemoryDisk, Store};
 
 #[test]
@@ -50,4 +50,22 @@ fn writes_are_durable_when_their_call_returns() {
     let (_, commit) = queue_bump(&store, "k").expect("taken");
     assert_eq!((durable_count(&store, "k"), store.pending().writes), (1, 0));
     commit.wait().expect("it is there");
+}
+
+#[test]
+fn a_table_that_is_full_of_decisions_still_holds_a_promise() {
+    let (store, _) = Store::open_in_memory(&MemoryDisk::new(), &small()).expect("an empty disk");
+    let (mut records, ballot) = (Records::default(), Ballot { counter: 1, ..Ballot::ZERO });
+    let mut is_held = |name: &str, act: &dyn Fn(&mut KeyRecord)| {
+        let (key, options) = (key(name), Options::default());
+        let changed =
+            store.with(&key, |_, host| records.change(host, &key, Keeping::InMemoryIfSafe, options, |it, _| act(it)));
+        store.queued(changed).expect("open");
+        records.held(&key) != Volatile::default()
+    };
+    let is_full = (0..1_000).any(|n| {
+        is_held(&n.to_string(), &|it| it.paxos.accepted = Some(Accepted { ballot, state: Default::default() }.into()));
+        !is_held(&n.to_string(), &|it| it.paxos.decided = ballot)
+    });
+    assert!(is_full && is_held("further", &|it| it.paxos.promised = ballot));
 }
