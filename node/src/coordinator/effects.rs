@@ -70,11 +70,11 @@ pub(super) struct Effects<'a, E: Env> {
 impl<'a, E: Env> Effects<'a, E> {
     pub(super) fn new(
         node: &'a Node<E>,
-        shard: usize,
+        (shard, now): (usize, Tick),
         timers: &'a mut Timers,
         outgoing: &'a mut SmallVec<[Outgoing; 4]>,
     ) -> Self {
-        Self { node, outgoing, now: node.now(), forward: None, shard, timers, answer_memory: Default::default() }
+        Self { node, outgoing, now, forward: None, shard, timers, answer_memory: Default::default() }
     }
 
     /// Carries out one effect, and adds its immediate results to `ready`. Returns the answer, if the effect is one.

@@ -62,7 +62,7 @@ use self::effects::{Caller, Effects, Ready};
 use self::plan::{Plan, plan};
 use self::resolve::{Reader, Resolved};
 pub(crate) use self::shards::{Forward, Origin, begin, run_own};
-pub use self::shards::{Shards, deliver, move_operations, run, run_timers, stopped};
+pub use self::shards::{Shards, deliver, deliver_replies, move_operations, run, run_timers, stopped};
 use crate::admission::memory::Held;
 use crate::coordinator::commit_tracker::CommitTracker;
 use crate::coordinator::operation::{Kind, Task};

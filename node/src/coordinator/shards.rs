@@ -12,8 +12,8 @@ use futures::channel::oneshot;
 use quorate_protocol::api::failure::{Failure, Outcome, Reason};
 use quorate_protocol::machine::Input;
 use quorate_protocol::paxos::proposer::Proposer;
-use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::{Key, StorageKey};
+use quorate_protocol::replica::{Refusal, ReplicaReply};
 use quorate_protocol::{Level, Tick};
 use quorate_ring::NodeId;
 use smallvec::SmallVec;
@@ -28,6 +28,9 @@ use crate::coordinator::request::{Request, Response};
 use crate::membership::stalls;
 use crate::task::{Signal, lock, wait};
 use crate::{Env, Node};
+
+/// So many replies take well below a millisecond, the resolution of timers.
+const REPLIES_PER_READING: usize = 16;
 
 /// No timer is set.
 const NEVER: u64 = u64::MAX;
@@ -142,10 +145,27 @@ pub fn stopped() -> Failure {
 
 /// Gives an operation an input, unless it has ended. The caller must hold no lock that the operation could need.
 pub fn deliver(node: &Node<impl Env>, to: OperationId, input: Input) {
-    if let Input::Reply { from, .. } = input {
-        stalls::answered(node, from);
+    match input {
+        Input::Reply { from, reply } => deliver_replies(node, from, [(to, reply)]),
+        input => step(node, to.shard, |coordinator, effects| coordinator.deliver(effects, to.number, input)),
     }
-    step(node, to.shard, |coordinator, effects| coordinator.deliver(effects, to.number, input));
+}
+
+/// The same for the replies in one message. They share a reading of the clock.
+pub fn deliver_replies(
+    node: &Node<impl Env>,
+    from: NodeId,
+    replies: impl IntoIterator<Item = (OperationId, ReplicaReply)>,
+) {
+    let mut now = Tick(0);
+    for (index, (to, reply)) in replies.into_iter().enumerate() {
+        if index.is_multiple_of(REPLIES_PER_READING) {
+            stalls::answered(node, from);
+            now = node.now();
+        }
+        let input = Input::Reply { from, reply };
+        step_at(node, (to.shard, now), |coordinator, effects| coordinator.deliver(effects, to.number, input));
+    }
 }
 
 /// Repeats a step that has missed pages, unless its operation has ended.
@@ -185,11 +205,20 @@ fn step<E: Env, T>(
     shard: usize,
     work: impl FnOnce(&mut Coordinator<E>, &mut Effects<'_, E>) -> T,
 ) -> T {
+    step_at(node, (shard, node.now()), work)
+}
+
+/// The same for a caller that has read the clock since its input came.
+fn step_at<E: Env, T>(
+    node: &Node<E>,
+    (shard, now): (usize, Tick),
+    work: impl FnOnce(&mut Coordinator<E>, &mut Effects<'_, E>) -> T,
+) -> T {
     let Shards { shards, next_timer, is_earlier } = &node.shards;
     let mut locked = lock(&shards[shard]);
     let (coordinator, timers) = &mut *locked;
     let mut outgoing = SmallVec::new();
-    let result = work(coordinator, &mut Effects::new(node, shard, timers, &mut outgoing));
+    let result = work(coordinator, &mut Effects::new(node, (shard, now), timers, &mut outgoing));
     let at = timers.first().map_or(NEVER, |(at, ..)| at.0);
     drop(locked);
     if at < next_timer.load(Ordering::Relaxed) && at < next_timer.fetch_min(at, Ordering::Relaxed) {

@@ -23,7 +23,7 @@ use crate::node::Server;
 use crate::wire::ReplicaCall;
 
 /// Three nodes that see each other.
-pub(super) async fn three(settings: &[&str]) -> [TestNode; 3] {
+pub(crate) async fn three(settings: &[&str]) -> [TestNode; 3] {
     let mut cluster = TestCluster::of(3, settings).await;
     let nodes = [N1, N2, N3].map(|node| cluster.start(node));
     nodes.iter().for_each(TestNode::connect);

@@ -2,7 +2,7 @@
 
 mod background;
 mod buckets;
-mod chain;
+pub(crate) mod chain;
 mod comparing;
 mod coordinator;
 mod defects;

@@ -197,15 +197,14 @@ impl Pump {
         let peer = self.link.member.id;
         self.server.node.storage.peers.note_position(peer, self.incarnation, header.position);
         self.link.acts_by(header.epoch);
-        let deliver = || waiting.into_iter().zip(replies).for_each(|(to, reply)| to.answer(reply));
         if header.layout.is_none() {
-            return deliver();
+            return ReplyTo::answer_all(&self.server, peer, waiting, replies);
         }
         let server = Arc::clone(&self.server);
         tokio::spawn(async move {
             // Before the answers: they may be refusals of what was asked by an earlier layout.
             let _answers_count = layout::hear(&server, peer, &header).await;
-            deliver();
+            ReplyTo::answer_all(&server, peer, waiting, replies);
         });
     }
 }

@@ -37,6 +37,12 @@ impl ReplyTo {
         self.give(Input::Reply { from, reply });
     }
 
+    /// Passes on the answers of one message.
+    pub(super) fn answer_all(server: &Server, from: NodeId, waiting: Vec<Self>, replies: Vec<ReplicaReply>) {
+        let awaited = waiting.into_iter().zip(replies).filter_map(|(mut to, reply)| Some((to.asker.take()?.1, reply)));
+        coordinator::deliver_replies(&server.node, from, awaited);
+    }
+
     /// The peer does not answer.
     pub(crate) fn down(self) {
         drop(self);

@@ -2,17 +2,19 @@
 
 use futures::{SinkExt, StreamExt};
 use quorate_node::message::TaskRequest;
+use quorate_node::service;
 use quorate_protocol::limits::VALUE_BYTES_MAX;
 use quorate_protocol::replica::ReplicaRequest;
 use quorate_protocol::version::hlc::Hlc;
-use quorate_protocol::{Actor, Body, BucketId, Context, Dot, KeyEpoch, Siblings, Version};
+use quorate_protocol::{Actor, Body, BucketId, Context, Dot, KeyEpoch, Level, Siblings, Version};
 use quorate_rpc::tarpc::{ClientMessage, Response};
 use quorate_rpc::transport::{Transport, framed};
 use tokio::io::{AsyncReadExt, DuplexStream, duplex};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::*;
-use crate::tests::{N1, N2, TestCluster};
+use crate::tests::chain::three;
+use crate::tests::{N1, N2, TestCluster, put};
 use crate::wire::{PeerRequest, PeerResponse, Pong, ReplicaCall};
 
 const PIECE_BYTES: usize = 64 << 10;
@@ -107,4 +109,15 @@ async fn a_dropped_call_is_cancelled_and_one_that_timed_out_behind_a_full_socket
     // waits for: all that is sent
     assert_eq!(far.take_until(sleep(SECOND)).map(id).collect::<Vec<_>>().await, [Ok(0), Ok(1), Err(0)]);
     assert_eq!(ask(SECOND).await.err(), Some(NoAnswer::Broken));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_with_many_cores_writes_over_several_lanes() {
+    let nodes = three(&["node.worker_threads=16"]).await;
+    let server = &nodes[0].server;
+    let connection = server.links.peer(N2).and_then(|link| link.connection()).expect("it is up");
+    for key in 0..64 {
+        service::write(&server.node, put(key.to_string().leak(), "v", Level::All)).await.expect("all are there");
+    }
+    assert_eq!(connection.lanes.iter().filter(|lane| !lane.ended.is_cancelled()).count(), 8);
 }
