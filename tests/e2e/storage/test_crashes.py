@@ -24,6 +24,7 @@ KILLS, POWER_FAILURES = int(os.environ.get("KILLS", 5)), int(os.environ.get("POW
 pytestmark = pytest.mark.timeout(300 + 20 * max(KILLS, POWER_FAILURES))
 
 ALL = (1, 2, 3)
+EIGHT_CORES = "--set=node.worker_threads=8"
 EXT4_IOC_SHUTDOWN, NO_LOG_FLUSH = 0x8004587D, 2
 
 
@@ -70,6 +71,15 @@ def write(redis, prefix, acknowledged):
                 acknowledged[key] = value
 
 
+def write_many(redis, prefix, acknowledged):
+    with contextlib.closing(redis), contextlib.suppress(OSError, AssertionError):
+        redis("QUORATE", "LEVEL", "quorum")
+        for number in itertools.count():
+            pairs = {f"{prefix}:{number}:{index}": str(number) for index in range(250)}
+            if redis("MSET", *itertools.chain(*pairs.items())) == "OK":
+                acknowledged.update(pairs)
+
+
 def start(shop, *options):
     """Each node's gateway has another level. Writes at `one` may depend on a single disk."""
     for node, level in zip(ALL, ("one", "quorum", "linearizable"), strict=True):
@@ -77,12 +87,12 @@ def start(shop, *options):
     shop.until_ready()
 
 
-def crash_under_load(shop, crash, name):
+def crash_under_load(shop, crash, name, write=write, writers=6):
     """Returns what was acknowledged."""
     acknowledged = {}
-    with ThreadPoolExecutor(6) as pool:
+    with ThreadPoolExecutor(writers) as pool:
         try:
-            for writer, node in enumerate(ALL * 2):
+            for writer, node in enumerate(ALL * (writers // 3)):
                 pool.submit(write, shop.redis(node=node), f"{name}:{writer}", acknowledged)
             eventually(lambda: len(acknowledged) > 100)
             time.sleep(random.uniform(0, 0.6))  # before, during or after the preallocation of the log
@@ -117,6 +127,21 @@ def test_kills_lose_nothing(tmp_path):
 
 def test_power_failures_lose_nothing(disk):
     survives(disk, cut_power, POWER_FAILURES)
+
+
+def test_power_failures_amid_parallel_commits_lose_nothing(disk, tmp_path, monkeypatch):
+    """Nodes believe in eight cores. Slow syncs and long `MSET`s make batches that they divide."""
+    library, acknowledged = tmp_path / "slow-sync.so", {}
+    source = b"#include <unistd.h>\nint fdatasync(int file) { usleep(40000); return fsync(file); }"
+    subprocess.run(["cc", "-shared", "-fPIC", "-xc", "-o", library, "-"], input=source, check=True)
+    monkeypatch.setenv("LD_PRELOAD", str(library))
+    with Nodes(disk, tls=False, started=False) as shop:
+        start(shop, "--init", EIGHT_CORES)
+        subprocess.run(["sync", "--file-system", disk], check=True)
+        for number in range(POWER_FAILURES):
+            acknowledged |= crash_under_load(shop, cut_power, number, write_many, 30)
+            start(shop, EIGHT_CORES)
+        assert not lost(shop, acknowledged)
 
 
 def test_without_syncs_a_power_failure_loses_writes(disk, tmp_path, monkeypatch):
