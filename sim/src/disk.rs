@@ -361,18 +361,20 @@ impl<W> Disk<W> {
     pub(crate) fn crash(&mut self, random: &mut Random) -> usize {
         let in_log = |(seq, _): &&(WriteSeq, Change)| self.failed.is_none_or(|upto| *seq <= upto);
         let logged = self.queue.writes().take_while(in_log).count();
-        let (prefix, share) = (random.index(logged + 1), self.queue.last().0 % 3);
+        let prefix = random.index(logged + 1);
         self.keep(prefix);
-        let mut lost = self.queue.len();
+        // The first change that is lost takes its share with it.
+        let (mut lost, mut lost_share, shares) = (self.queue.len(), None, 1 + self.queue.last().0 % 3);
         for (_, change) in self.queue.take(logged - prefix) {
-            match &change {
+            let share = match &change {
                 Change::Record(key, .., pages) if *pages == PageChange::default() => {
-                    if u64::from(key.partition().0) % 3 == share {
-                        self.durable.apply(&change);
-                        (self.log, lost) = (self.log + 1, lost - 1);
-                    }
+                    u64::from(key.partition().0) % shares
                 }
                 _ => break,
+            };
+            if share != *lost_share.get_or_insert(share) {
+                self.durable.apply(&change);
+                (self.log, lost) = (self.log + 1, lost - 1);
             }
         }
         self.forget_unsynced();
@@ -403,8 +405,8 @@ mod tests {
     }
 
     #[test]
-    fn a_crash_keeps_what_is_synced_and_a_prefix_of_the_rest() {
-        let mut random = Random::of(1, "crash");
+    fn a_crash_keeps_what_is_synced_and_a_prefix_of_each_share() {
+        let (mut random, mut found) = (Random::of(1, "crash"), BTreeSet::new());
         for _ in 0..50 {
             let mut disk = disk();
             write(&mut disk, 0..1);
@@ -412,9 +414,11 @@ mod tests {
             write(&mut disk, 1..5);
             let lost = disk.crash(&mut random);
             let kept: Vec<u8> = disk.durable().records.keys().map(|key| key.0).collect();
-            assert_eq!(kept, (0..5 - u8::try_from(lost).expect("at most 4")).collect::<Vec<u8>>());
-            assert_eq!(disk.current(), disk.durable());
+            assert_eq!((kept.len(), disk.current()), (5 - lost, disk.durable()));
+            found.insert(kept);
         }
+        let expected = [&[0, 1, 2, 3][..], &[0, 1, 2, 3, 4], &[0, 1, 2, 4], &[0, 1, 3, 4], &[0, 2, 3]];
+        assert_eq!(Vec::from_iter(found), expected);
     }
 
     #[test]
@@ -423,16 +427,16 @@ mod tests {
         let mut found = BTreeMap::<usize, u32>::new();
         for _ in 0..50 {
             let mut disk = disk();
-            write(&mut disk, 0..4);
+            write(&mut disk, 0..3);
             assert_eq!(disk.hold_back(WriteSeq(2)), (vec![], Err(Full)));
-            assert!(!disk.takes_writes() && disk.durable().records.is_empty() && disk.current().records.len() == 4);
+            assert!(!disk.takes_writes() && disk.durable().records.is_empty() && disk.current().records.len() == 3);
             let mut crashed = disk.clone();
             crashed.crash(&mut random);
             assert!(crashed.takes_writes());
             *found.entry(crashed.current().records.len()).or_default() += 1;
             assert!(disk.resume() && disk.takes_writes(), "a sync is to be scheduled");
-            disk.synced(WriteSeq(4));
-            assert_eq!(disk.durable().records.len(), 4);
+            disk.synced(WriteSeq(3));
+            assert_eq!(disk.durable().records.len(), 3);
         }
         let found: Vec<_> = found.into_keys().collect();
         assert_eq!(found, [0, 1, 2], "what was behind the batch never came to the log");

@@ -160,8 +160,7 @@ async fn reads_hold(node: &Node<impl Env>, reads: &[(KeyName, Token)], begun: Ti
         let (read, expect) = (Request::linearizable_read(node.locate(*bucket, key), deadline), Expect::Token(*token));
         async move { run_own(node, read).await.is_ok_and(|it| it.into_state().meets(&expect, &Pager::none())) }
     };
-    node.options().has(Defect::ReadKeyNotCompared)
-        || FuturesUnordered::from_iter(reads.iter().map(holds)).all(ready).await
+    FuturesUnordered::from_iter(reads.iter().map(holds)).all(ready).await
 }
 
 /// Lists the key ranges of a transaction again, while it holds its keys.

@@ -12,6 +12,7 @@ async fn among_the_silent() -> TestNode {
     for peer in [N2, N3] {
         let peer = n1.server.links.peer(peer).expect("a member");
         peer.answered(quorate_protocol::membership::incarnation::IncarnationId(1), &n1.server.node.sync_now);
+        peer.connect_to_nothing();
         peer.member.update(|detector| detector.compared(n1.server.node.now()));
     }
     n1

@@ -33,7 +33,7 @@ const FAR_CONNECT_FACTOR: u32 = 3;
 
 /// Keeps a peer connected until the node stops.
 pub(super) async fn keep(server: Arc<Server>, link: Arc<Link>) {
-    loop {
+    while !link.ended.is_cancelled() {
         let connection = tokio::select! {
             connection = dial_until_welcome(&server, &link) => Arc::new(connection),
             () = link.ended.cancelled() => return,
@@ -41,16 +41,13 @@ pub(super) async fn keep(server: Arc<Server>, link: Arc<Link>) {
         link.member.set_version(connection.version);
         link.connection.store(Some(Arc::clone(&connection)));
         let trouble = tokio::select! {
-                    trouble = heartbeat::run(&server, &link, &connection) => trouble,
-                    never = greet_until_remembered(&server, &link) => match never {},
-                    () = handshake::replaced(&server, link.member.id, connection.incarnation) => PeerTrouble::Broken,
-                    () = link.ended.cancelled() => {
-                        link.connection.store(None);
-        connection.close();
-                        let trouble = if server.stopping.is_cancelled() { PeerTrouble::Broken } else { PeerTrouble::NoMember };
-                        return link.went_down(trouble, server.node.now());
-                    }
-                };
+            trouble = heartbeat::run(&server, &link, &connection) => trouble,
+            never = greet_until_remembered(&server, &link) => match never {},
+            () = handshake::replaced(&server, link.member.id, connection.incarnation) => PeerTrouble::Broken,
+            () = link.ended.cancelled() => {
+                if server.stopping.is_cancelled() { PeerTrouble::Broken } else { PeerTrouble::NoMember }
+            }
+        };
         link.connection.store(None);
         connection.close();
         link.went_down(trouble, server.node.now());

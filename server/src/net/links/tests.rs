@@ -45,6 +45,15 @@ fn connect<const LANES: usize>(server: &Arc<Server>) -> (Arc<Link>, Connection, 
     (link, Connection { lanes, incarnation, version: ProtocolVersion::NEWEST, clock, bulk: None.into() }, far)
 }
 
+impl Link {
+    /// Gives it a connection whose requests wait for ever.
+    pub(crate) fn connect_to_nothing(&self) {
+        let (lanes, clock) = (vec![Lane::new(64).into()], RemoteClock::new(Tick(0), Tick(0)).into());
+        let (incarnation, version) = (IncarnationId(1), ProtocolVersion::NEWEST);
+        self.connection.store(Some(Connection { lanes, incarnation, version, clock, bulk: None.into() }.into()));
+    }
+}
+
 /// Its answer to the heartbeat is still to come, behind the large values.
 #[tokio::test(start_paused = true)]
 async fn a_peer_that_reads_large_messages_slowly_is_up_and_one_that_stops_is_down_in_time() {
