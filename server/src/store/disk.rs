@@ -208,7 +208,11 @@ impl Disk for SharedStore {
     async fn load_hints(&self, peer: NodeId, after: u64, count_max: usize) -> Vec<(u64, Found)> {
         let read = move |store: &Store| store.hints(peer, after, count_max);
         let page = if self.commits_in_place { read(self) } else { self.blocking(read).await };
-        let page = page.inspect_err(|error| tracing::error!(%peer, %error, "hints could not be loaded"));
+        let page = page.inspect_err(|error| {
+            if !matches!(error, StoreError::Reopening) {
+                tracing::error!(%peer, %error, "hints could not be loaded");
+            }
+        });
         let found = |bytes: &[u8]| {
             let hint =
                 postcard::from_bytes(bytes).inspect_err(|error| tracing::error!(%peer, %error, "hint is damaged"));
