@@ -13,6 +13,7 @@ use quorate_protocol::limits::TRANSACTION_READ_BYTES_MAX;
 use quorate_protocol::pages::Pager;
 use quorate_protocol::paxos::operation::ISSUED_AHEAD_MS_MAX;
 use quorate_protocol::paxos::{Expect, Token};
+use quorate_protocol::replica::key::StorageKey;
 use quorate_protocol::transaction::bulk::Bulk;
 use quorate_protocol::transaction::key_names::{KeyNames, Role};
 use quorate_protocol::transaction::votes::{KeyName, Part, Transaction};
@@ -27,6 +28,7 @@ use crate::admission::memory::PROPOSER_BYTES;
 use crate::coordinator::request::{Request, WritePolicy};
 use crate::coordinator::run_own;
 use crate::env::{Ending, Event, Op};
+use crate::replica::loading::is_in_memory;
 use crate::transaction::commit::{Commit, FAR_KEYS_AT_ONCE, KeyAnswer, Resolution};
 use crate::transaction::coordinator;
 use crate::transaction::staging::Staging;
@@ -146,21 +148,34 @@ pub async fn commit<E: Env>(node: &Node<E>, checked: Checked, answer: impl FnOnc
     };
     let admitted = node.now();
     let holds = |bulk| {
-        Box::pin(async move { reads_hold(node, reads, admitted).await && listings_hold(node, bulk, transaction).await })
+        Box::pin(async move {
+            reads_hold(node, transaction, reads, admitted).await && listings_hold(node, bulk, transaction).await
+        })
     };
     let bulk = checked.bulk.as_ref().map(|(staging, bulk)| (staging, holds(bulk)));
     coordinator::commit(node, &checked.commit, bulk, checked.deadline, checked.until_written, reply).await;
 }
 
 /// Reads keys again, while the transaction holds those that it writes. Two that have read each other's keys would wait
-/// for ever, so it gives up after a few times as long as its votes took.
-async fn reads_hold(node: &Node<impl Env>, reads: &[(KeyName, Token)], begun: Tick) -> bool {
+/// for ever. So the older gives up if its own replica shows that, and either one after a short time.
+async fn reads_hold(node: &Node<impl Env>, own: &Transaction, reads: &[(KeyName, Token)], begun: Tick) -> bool {
     let deadline = node.now().after(REREAD_MICROS_MIN + REREAD_FACTOR * node.now().since(begun));
     let holds = |(KeyName { bucket, key }, token): &(KeyName, Token)| {
         let (read, expect) = (Request::linearizable_read(node.locate(*bucket, key), deadline), Expect::Token(*token));
-        async move { run_own(node, read).await.is_ok_and(|it| it.into_state().meets(&expect, &Pager::none())) }
+        async move {
+            !has_younger_writer(node, &read.key, own)
+                && run_own(node, read).await.is_ok_and(|it| it.into_state().meets(&expect, &Pager::none()))
+        }
     };
     FuturesUnordered::from_iter(reads.iter().map(holds)).all(ready).await
+}
+
+/// An older writer does not count: this replica may only lack its outcome.
+fn has_younger_writer(node: &Node<impl Env>, key: &StorageKey, own: &Transaction) -> bool {
+    let accepted = || node.with_record(key, |records, store| records.accepted(store, key)).ok().flatten();
+    is_in_memory(node, key)
+        && accepted()
+            .is_some_and(|it| it.state.votes.iter().any(|vote| vote.writes() && own.is_older(&vote.transaction)))
 }
 
 /// Lists the key ranges of a transaction again, while it holds its keys.
