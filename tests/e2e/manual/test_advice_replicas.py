@@ -67,7 +67,7 @@ def test_a_paused_node_is_resumed(shop):
 
 def test_a_node_that_has_started_alone_gets_its_peers(shop):
     with down(shop, 2, 3):
-        shop.restart(1)
+        shop.restart(1, "--set=node.serve_alone=false")
         said = shop.comes_to_say("put early v --level one --timeout 1s", "the coordinating replica")
         assert "waits for its peers to accept its data directory" in " ".join(said.split())
     shop.do("get early --level all", code=3)
