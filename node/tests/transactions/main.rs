@@ -146,7 +146,7 @@ fn a_key_that_is_read_again_after_the_votes_needs_no_vote() {
     const FIRST: Job = Job::Reread { which: 0, after_votes: true };
     const SECOND: Job = Job::Reread { which: 1, after_votes: true };
     holds(&bulk(SKEW, 0, &[FIRST, SECOND, Settle(0), Get(2), Increment(0)]), 13_652);
-    holds(&bulk(SKEW, 0, &[FIRST, Commit(1), Settle(0), Snapshot]), 2);
+    holds(&bulk(SKEW, 0, &[FIRST, Commit(1), Settle(0), Snapshot]), 21_567);
 }
 
 /// So a transaction that its votes alone commit must hold the keys that it reads.
