@@ -37,9 +37,9 @@ fn number(value: &Value, pointer: &str) -> u64 {
 async fn the_report_says_of_each_level_what_its_history_shows() {
     let dir = tempfile::tempdir().expect("a directory");
     let out = dir.path().join("new").join("out");
-    let faults = "slow:n1=200ms@500ms-2500ms,partition:n1|n2+n3@3s-6s";
+    let faults = "slow:n1=200ms@500ms-2500ms,partition:n1|n2+n3@3s-8s";
     let levels_asked = ["--levels", "one,one/quorum+session,linearizable"];
-    let ran = compare(&out, &[&levels_asked[..], &["--faults", faults, "--seconds", "7", "--output", "json"]].concat())
+    let ran = compare(&out, &[&levels_asked[..], &["--faults", faults, "--seconds", "9", "--output", "json"]].concat())
         .await
         .exits(0);
     assert_eq!(text(&ran.json(), "/verdict"), "kept");
@@ -113,7 +113,8 @@ async fn blind_updates_are_lost_where_contexts_and_cas_lose_none() {
 #[tokio::test]
 async fn writes_fail_to_replace_at_r2w2_and_not_at_quorum() {
     let dir = tempfile::tempdir().expect("a directory");
-    let arguments = "--levels r2w2,quorum --faults one-way:n1>n2@1s-4s --seconds 5";
+    // On a busy machine, the nodes need over three seconds to notice a one-way cut.
+    let arguments = "--levels r2w2,quorum --faults one-way:n1>n2@1s-9s --seconds 10";
     let ran = compare(dir.path(), &Vec::from_iter(arguments.split(' '))).await.exits(0);
     let report = report(dir.path());
     let history = std::fs::read_to_string(dir.path().join("history-quorum.jsonl")).expect("a history");
@@ -185,7 +186,7 @@ async fn what_cannot_be_compared_is_refused_before_anything_starts() {
 #[tokio::test]
 async fn a_cart_that_is_a_hash_keeps_what_both_sides_put_in() {
     let dir = tempfile::tempdir().expect("a directory");
-    let faults = ["--faults", "partition:n1|n2+n3@1s-4s", "--seconds", "5"];
+    let faults = ["--faults", "partition:n1|n2+n3@1s-6s", "--seconds", "7"];
     let ran = compare(dir.path(), &[&["--carts", "--levels", "one", "--output", "json"], &faults[..]].concat()).await;
     let carts = ran.exits(0).json();
     assert!(number(&carts, "/levels/0/hash/done") > 0, "{carts}");

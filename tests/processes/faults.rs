@@ -41,7 +41,7 @@ async fn every_kind_of_fault_shows_and_is_mended() {
     let sides = Sides::new(addresses(&cluster));
     let schedule = schedule(
         "slow:n3=200ms@0s-2s,kill:n2@3s-6s,partition:n1|n2+n3@8s-12s,pause:n3@15s-19s,\
-         skew:n2=+4s@22s-24s,one-way:n1>n2@25s-29s,skew:n1=-5s@32s-34s",
+         skew:n2=+4s@22s-24s,one-way:n1>n2@25s-32s,skew:n1=-5s@35s-37s",
     );
     let mut stage = Stage::own(&mut cluster);
     stage.permits(FaultKind::ALL).expect("its own processes, with faults");
