@@ -22,7 +22,7 @@ pub struct Peer {
     /// `peer.reconnect_max`: the longest pause between attempts to reconnect. At least `reconnect_min`. A peer that
     /// returns may go unnoticed for that long.
     pub reconnect_max: Duration,
-    /// `peer.queue_max`: requests that may wait for or be under way to one peer; further ones are answered
+    /// `peer.queue_max`: requests that may wait for or be under way on one connection; further ones are answered
     /// `Overloaded`. Each holds its value in memory.
     pub queue_max: usize,
     /// `peer.batch_max`: requests that share one message. At most `queue_max`. More save work per request under load;

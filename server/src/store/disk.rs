@@ -64,7 +64,7 @@ impl Store {
         self: &Arc<Self>,
         read: impl FnOnce(&Self) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, StoreError> {
-        let permit = Arc::clone(&self.fetches.threads).acquire_owned().await;
+        let permit = Arc::clone(&self.shared.fetches.threads).acquire_owned().await;
         let read = move |store: &Self| {
             // Held until the read ends, even if the caller has left.
             let _permit = permit;
@@ -261,9 +261,11 @@ impl Tables for &Shared {
     }
 
     fn read_cached(&mut self, key: &StorageKey) -> Result<Option<(KeyRecord, usize)>, NotCached> {
-        let database = self.database.open_part(key.part()).or(Err(NotCached))?;
-        let stored = database.cached_record(key.as_bytes()).or(Err(NotCached))?;
-        stored.map(|bytes| Ok((encoding::decode(&bytes).or(Err(NotCached))?, bytes.len()))).transpose()
+        self.fetches.probe(|| {
+            let database = self.database.open_part(key.part()).or(Err(NotCached))?;
+            let stored = database.cached_record(key.as_bytes()).or(Err(NotCached))?;
+            stored.map(|bytes| Ok((encoding::decode(&bytes).or(Err(NotCached))?, bytes.len()))).transpose()
+        })
     }
 
     fn read_page(&mut self, key: &StorageKey, id: PageId) -> Option<Bytes> {

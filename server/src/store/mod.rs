@@ -130,8 +130,6 @@ pub struct Store {
     upkeep: Mutex<upkeep::Upkeep>,
     /// Limits the threads that read ranges of keys.
     range_reads: Arc<Semaphore>,
-    /// And those that read single records.
-    fetches: records::fetch::Fetches,
     snapshots: snapshot::Snapshots,
     /// Callers commit.
     commits_in_place: bool,
@@ -164,6 +162,7 @@ impl Committer {
 pub(crate) struct Shared {
     database: database::Database,
     queue: queue::Queue,
+    fetches: records::fetch::Fetches,
     /// Locked during each commit, and while a snapshot holds the commits.
     commit_gate: Mutex<()>,
     reserve: reserve::Reserve,
@@ -312,6 +311,7 @@ impl Store {
             database,
             queue: queue::Queue::new(options),
             commit_gate: Mutex::default(),
+            fetches: Default::default(),
             storage,
             nonce: last.nonce,
             hints,
@@ -328,7 +328,6 @@ impl Store {
             upkeep: Mutex::default(),
             snapshots: snapshot::Snapshots::default(),
             commits_in_place: false,
-            fetches: Default::default(),
             range_reads: Arc::new(Semaphore::new(disk::RANGE_READS_MAX)),
             shared,
             directory: directory.to_owned(),

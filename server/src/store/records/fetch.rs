@@ -2,6 +2,8 @@
 //!
 //! While the page cache answers them, waking a thread costs more than a read. So the reads of one turn of the runtime
 //! share a thread. While the disk is slower, each has its own.
+//!
+//! A request first probes the block cache in its own thread. While most probes miss, it saves that lookup.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -29,6 +31,16 @@ const FAST_MICROS: u64 = 100;
 /// A larger record stays in the block cache: nothing has reserved memory for a copy.
 const RECORD_BYTES_MAX: usize = 32 << 10;
 
+/// A miss adds one point, and a hit takes three. So points gather while more than three probes in four miss.
+const HIT_POINTS: u64 = 3;
+const POINTS_MAX: u64 = 64;
+
+/// From half of those points on, only one request in so many probes.
+const PROBE_EVERY: u64 = 16;
+
+/// All probe while so many threads read: the disk may have stalled, and cached records must not wait for it.
+const BUSY_THREADS: usize = 8;
+
 type Fetched = Result<Option<(KeyRecord, usize)>, NotCached>;
 
 pub(crate) struct Fetches {
@@ -36,15 +48,41 @@ pub(crate) struct Fetches {
     /// Each batch of them has a task, which is about to take it.
     waiting: Mutex<Vec<(StorageKey, oneshot::Sender<Fetched>)>>,
     average_micros: AtomicU64,
+    miss_points: AtomicU64,
+    skipped: AtomicU64,
 }
 
 impl Default for Fetches {
     fn default() -> Self {
-        Self { threads: Arc::new(Semaphore::new(THREADS_MAX)), waiting: Mutex::default(), average_micros: 0.into() }
+        Self {
+            threads: Arc::new(Semaphore::new(THREADS_MAX)),
+            waiting: Mutex::default(),
+            average_micros: 0.into(),
+            miss_points: 0.into(),
+            skipped: 0.into(),
+        }
     }
 }
 
 impl Fetches {
+    /// Looks a record up in the block cache, unless that would probably miss.
+    pub(crate) fn probe(&self, lookup: impl FnOnce() -> Fetched) -> Fetched {
+        let points = self.miss_points.load(Ordering::Relaxed);
+        if 2 * points >= POINTS_MAX
+            && self.average_micros.load(Ordering::Relaxed) < FAST_MICROS
+            && self.threads.available_permits() > THREADS_MAX - BUSY_THREADS
+            && !self.skipped.fetch_add(1, Ordering::Relaxed).is_multiple_of(PROBE_EVERY)
+        {
+            return Err(NotCached);
+        }
+        let found = lookup();
+        let next = if found.is_ok() { points.saturating_sub(HIT_POINTS) } else { POINTS_MAX.min(points + 1) };
+        if next != points {
+            self.miss_points.store(next, Ordering::Relaxed);
+        }
+        found
+    }
+
     fn measure(&self, begun: Instant, reads: usize) {
         // Capped, because a thread may have lost its processor.
         let each = (micros(begun.elapsed()) / reads as u64).min(4 * FAST_MICROS);
@@ -60,7 +98,7 @@ impl Store {
         let key = key.clone();
         let read = move |store: &Self| {
             let (begun, fetched) = (Instant::now(), store.read_small(&key));
-            store.fetches.measure(begun, 1);
+            store.shared.fetches.measure(begun, 1);
             Ok(fetched)
         };
         Box::pin(self.point_read(read)).await.unwrap_or(Err(NotCached))
@@ -68,12 +106,13 @@ impl Store {
 
     /// None if the disk is slow, or no thread is free.
     fn join_batch(self: &Arc<Self>, key: &StorageKey) -> Option<oneshot::Receiver<Fetched>> {
-        if self.commits_in_place || self.fetches.average_micros.load(Ordering::Relaxed) >= FAST_MICROS {
+        if self.commits_in_place || self.shared.fetches.average_micros.load(Ordering::Relaxed) >= FAST_MICROS {
             return None;
         }
-        let mut waiting = self.fetches.waiting.lock();
+        let mut waiting = self.shared.fetches.waiting.lock();
         if waiting.len().is_multiple_of(BATCH_MAX) {
-            let (permit, store) = (Arc::clone(&self.fetches.threads).try_acquire_owned().ok()?, Arc::clone(self));
+            let (permit, store) =
+                (Arc::clone(&self.shared.fetches.threads).try_acquire_owned().ok()?, Arc::clone(self));
             tokio::spawn(async move {
                 tokio::task::yield_now().await;
                 tokio::task::spawn_blocking(move || {
@@ -88,13 +127,13 @@ impl Store {
     }
 
     fn read_batch(&self) {
-        let mut waiting = self.fetches.waiting.lock();
+        let mut waiting = self.shared.fetches.waiting.lock();
         let count = waiting.len().min(BATCH_MAX);
         let batch = Vec::from_iter(waiting.drain(..count));
         drop(waiting);
         let begun = Instant::now();
         let fetched = Vec::from_iter(batch.iter().map(|(key, _)| self.read_small(key)));
-        self.fetches.measure(begun, count);
+        self.shared.fetches.measure(begun, count);
         // All at once, so that the runtime wakes once.
         batch.into_iter().zip(fetched).for_each(|((_, sender), fetched)| drop(sender.send(fetched)));
     }
@@ -104,5 +143,34 @@ impl Store {
         let Some(bytes) = database.record(key.as_bytes()).or(Err(NotCached))? else { return Ok(None) };
         let record = (bytes.len() <= RECORD_BYTES_MAX).then(|| encoding::decode(&bytes).ok()).flatten();
         Ok(Some((record.ok_or(NotCached)?, bytes.len())))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// How many of 320 requests look into the cache.
+    fn lookups(fetches: &Fetches, found: &Fetched) -> usize {
+        let mut count = 0;
+        for _ in 0..320 {
+            let _ = fetches.probe(|| {
+                count += 1;
+                found.clone()
+            });
+        }
+        count
+    }
+
+    #[test]
+    fn probes_stop_while_they_miss_and_return_with_hits_or_a_stalled_disk() {
+        let (fetches, hit, miss) = (Fetches::default(), Ok(None), Err(NotCached));
+        lookups(&fetches, &miss);
+        assert_eq!(lookups(&fetches, &miss), 20);
+        let stalled = fetches.threads.try_acquire_many(8).expect("all are free");
+        assert_eq!(lookups(&fetches, &miss), 320);
+        drop(stalled);
+        lookups(&fetches, &hit);
+        assert_eq!(lookups(&fetches, &hit), 320);
     }
 }
