@@ -12,6 +12,7 @@
 //! | sizes of files, functions and lines, module docs | `sizes.rs` |
 //! | manifests, lint settings, one build for binary and tests | `manifests.rs` |
 //! | links of pages, and the tests that they name | `links.rs` |
+//! | lists of levels that cannot be made from their table | `levels.rs` |
 //! | the length of README, the table of contents | `pages.rs` |
 //! | what all of them read: the files, and Rust without comments and strings | `tree.rs`, `source.rs` |
 //!
@@ -22,6 +23,7 @@
 
 mod tidy {
     pub(crate) mod imports;
+    pub(crate) mod levels;
     pub(crate) mod links;
     pub(crate) mod manifests;
     pub(crate) mod node;
@@ -35,7 +37,7 @@ mod tidy {
 
 use tidy::imports::Graph;
 use tidy::tree::{Tree, Violation};
-use tidy::{imports, links, manifests, node, pages, redis, sizes, words};
+use tidy::{imports, levels, links, manifests, node, pages, redis, sizes, words};
 
 /// Fails with one line per violation.
 #[track_caller]
@@ -153,4 +155,9 @@ fn pages_are_short_and_listed() {
 #[test]
 fn links_lead_to_files_and_name_tests_that_are_there() {
     none(&links::broken(&Tree::read().texts));
+}
+
+#[test]
+fn every_list_of_levels_follows_their_table() {
+    none(&levels::unlisted(&quorate_protocol::quorum::ladder::LEVELS));
 }

@@ -83,18 +83,18 @@ pub fn changes(stored: &[u8], [before, after]: [Summary; 2], mut change: impl Fn
     }
 }
 
-fn at(kind: u8, (bucket, partition): StoredPart, order: &[u8]) -> Vec<u8> {
+pub(crate) fn at(kind: u8, (bucket, partition): StoredPart, order: &[u8]) -> Vec<u8> {
     [&[kind], &prefix(partition, bucket)[..], order].concat()
 }
 
-fn all(kind: u8, part: StoredPart) -> Span {
+pub(crate) fn all(kind: u8, part: StoredPart) -> Span {
     at(kind, part, &[])..after_prefix(&at(kind, part, &[])).expect("a letter has a successor")
 }
 
-/// All entries of a part.
+/// All entries of a part, with its change log.
 #[must_use]
-pub fn of_part(part: StoredPart) -> [Span; 3] {
-    [DUE, PRINTS, UNFINISHED].map(|kind| all(kind, part))
+pub fn of_part(part: StoredPart) -> [Span; 4] {
+    [DUE, crate::change_log::LOG, PRINTS, UNFINISHED].map(|kind| all(kind, part))
 }
 
 /// The keys of some leaves, which are sorted.

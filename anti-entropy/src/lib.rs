@@ -7,6 +7,7 @@
 //! - [`sync`]: anti-entropy sync, in which a replica compares trees with a peer and pulls what it lacks;
 //! - [`tombstones`]: tombstone garbage collection.
 
+pub mod change_log;
 pub mod handoff;
 pub mod hint;
 pub mod index;

@@ -201,6 +201,8 @@ pub enum Taking {
     Nothing,
     /// This replica may lack it, but cannot copy it now.
     LeftOut,
+    /// The same, because it is a newer Paxos state that is undecided.
+    Undecided,
 }
 
 /// What a replica that has accepted a state at `ours` does with another one's answer to [`Listed::request`].
@@ -228,7 +230,7 @@ pub fn taking(reply: ReplicaReply, ours: Ballot, epoch: RingEpoch, options: Opti
     } else if view.accepted <= ours || is_ignored {
         Taking::Nothing
     } else {
-        Taking::LeftOut
+        Taking::Undecided
     }
 }
 

@@ -3,7 +3,7 @@
 //! A level is a text of the history. What follows a `+` (`quorum+session`) adds promises of other kinds:
 //! [`split_session`] takes it off. A level that is not ours counts no copies and promises nothing.
 
-use crate::history::{Action, History, Operation};
+use crate::history::{Action, History, Nanos, Operation};
 
 /// What a level promises, as far as linearizability is concerned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -28,7 +28,8 @@ impl Promise {
 
     /// What an operation promises.
     pub fn of(history: &History, operation: &Operation) -> Self {
-        operation.level.map_or(Self::Linearizable, |level| Self::of_level(history.names.word_text(level)))
+        let level = operation.level.map(|level| history.names.word_text(level));
+        level.map_or(Self::Linearizable, |level| Self::of_level(counted_as(level, Access::of(operation))))
     }
 }
 
@@ -60,7 +61,7 @@ pub fn split_session(level: &str) -> (&str, bool) {
 /// not ours, or impossible with so many. A hint counts at `any`, and answers no read: such a write is at no home
 /// replica for certain.
 pub fn copies(level: &str, access: Access, replicas: u8) -> Option<u8> {
-    let copies = match level {
+    let copies = match counted_as(level, access) {
         "any" => return None,
         "one" => 1,
         "quorum" | "each_quorum" | "linearizable" => majority(replicas),
@@ -75,7 +76,24 @@ pub fn copies(level: &str, access: Access, replicas: u8) -> Option<u8> {
 
 /// Whether a blind write at a level, without `+session`, reads a majority before it writes.
 pub(crate) fn reads_before_writing(level: &str) -> bool {
-    Promise::of_level(level) == Promise::Strict || level.starts_with("local_quorum")
+    Promise::of_level(counted_as(level, Access::Write)) == Promise::Strict || level.starts_with("local_quorum")
+}
+
+/// The level whose copies count: `within:T` writes as `quorum` does, and may read as `one` does.
+pub(crate) fn counted_as(level: &str, access: Access) -> &str {
+    match access {
+        _ if !level.starts_with("within:") => level,
+        Access::Read => "one",
+        Access::Write => "quorum",
+    }
+}
+
+/// The T of `within:T`.
+#[must_use]
+pub fn bound(level: &str) -> Option<Nanos> {
+    let time = level.strip_prefix("within:")?;
+    let units = [("ms", 1), ("s", 1_000), ("min", 60_000), ("m", 60_000), ("h", 3_600_000)];
+    units.iter().find_map(|(unit, ms)| time.strip_suffix(unit)?.parse::<Nanos>().ok()?.checked_mul(ms * 1_000_000))
 }
 
 /// The region of a level such as `local_quorum@eu`, without `+session`.

@@ -17,6 +17,7 @@
 //! - [`timeline`]: a few operations, drawn.
 
 mod by_key;
+mod causal_order;
 pub mod causality;
 pub mod convergence;
 pub mod dots;

@@ -36,6 +36,7 @@ use self::promise::Judgement;
 use self::report::{Cost, Fault, Grade, Level, Report, Run, Window};
 use crate::gamma::{self, Score};
 use crate::history::{History, Nanos, Operation};
+use crate::level::Access;
 use crate::prediction::Delays;
 pub use crate::prediction::regions::Site;
 use crate::promises::Facts;
@@ -61,7 +62,7 @@ pub struct LevelName {
 impl LevelName {
     /// The name as part of a file name or an anchor.
     pub fn slug(&self) -> String {
-        self.to_string().replace('/', "+")
+        self.to_string().replace('/', "+").replace("within:", "within-")
     }
 
     /// The name of the history's file.
@@ -174,6 +175,8 @@ pub fn measure(history: &History, subject: &Subject) -> Level {
         lost_updates: updates::lost(measured),
         lost_writes: judgement.lost_writes(),
         failed_to_replace: unreplaced::of(measured),
+        missed_causes: missed_causes(measured, &facts),
+        answered_alone: regions::answered_alone(measured, subject),
         siblings: siblings::of(measured),
         conflicts: outcomes::conflicts(measured),
         availability: outcomes::availability(measured),
@@ -204,6 +207,17 @@ fn invalid(subject: &Subject, ok: u64) -> Vec<String> {
     }
     invalid.extend(subject.invalid.iter().cloned());
     invalid
+}
+
+/// Reads that have missed a write which happened before them, whether their level promises otherwise or not.
+fn missed_causes(measured: Measured<'_>, facts: &Facts) -> report::Rate {
+    let history = measured.history;
+    let found = facts.allowing(history, |allow| crate::causal_order::check(history, &|_| true, allow));
+    let count = found.violations.iter().filter(|it| it.missed.is_some_and(|(read, _)| measured.has(read))).count();
+    report::Rate::of(
+        count as u64,
+        found.judged.min(regions::answered(measured, Access::Read).count() as u64).max(count as u64),
+    )
 }
 
 fn cost(subject: &Subject, ok: u64) -> Cost {

@@ -39,6 +39,7 @@ pub struct Promise {
     /// For reads: whether they are monotonic across clients, among those that say so.
     pub monotonic: bool,
     /// For writes: whether consensus chose it. Monotonic reads owe it, and it replaces all earlier such writes.
+    /// Of a read: it owes such writes without being monotonic.
     pub chosen: bool,
 }
 
@@ -53,12 +54,22 @@ pub fn check(
     promise: &dyn Fn(usize, &Operation) -> Promise,
     allow: &Allowances<'_>,
 ) -> Judgement {
+    check_within(history, (replicas, 0), promise, allow)
+}
+
+/// The same for reads that owe only what was acknowledged more than `bound` before they began.
+pub(crate) fn check_within(
+    history: &History,
+    (replicas, bound): (u32, Nanos),
+    promise: &dyn Fn(usize, &Operation) -> Promise,
+    allow: &Allowances<'_>,
+) -> Judgement {
     assert!(replicas <= COPIES_MAX, "a debt has a bit for each number of copies");
     let mut judgement = Judgement::default();
     ByKey::new(history).for_each(|key| {
         let lineage = Lineage::new(key);
         let promise_of = |index: usize| promise(index, &history.operations[index]);
-        Sweep::new(history, &lineage, allow).run(replicas, &promise_of, &mut judgement);
+        Sweep::new(history, &lineage, allow).run((replicas, bound), &promise_of, &mut judgement);
     });
     judgement
 }
@@ -79,7 +90,7 @@ fn owed_by_copies(copies: u32) -> Debts {
 /// The debts that a read must pay.
 fn debts(promise: Promise, replicas: u32) -> Debts {
     let met = if promise.copies == 0 { 0 } else { 1 << replicas.saturating_sub(promise.copies) };
-    met | if promise.monotonic { MONOTONIC | CHOSEN } else { 0 }
+    met | if promise.monotonic { MONOTONIC | CHOSEN } else { 0 } | if promise.chosen { CHOSEN } else { 0 }
 }
 
 /// Something became owed: a write was acknowledged, or a read showed values.
@@ -127,7 +138,7 @@ impl<'a> Sweep<'a> {
         }
     }
 
-    fn run(mut self, replicas: u32, promise: &dyn Fn(usize) -> Promise, judgement: &mut Judgement) {
+    fn run(mut self, (replicas, bound): (u32, Nanos), promise: &dyn Fn(usize) -> Promise, judgement: &mut Judgement) {
         let lineage = self.lineage;
         let mut causes: Vec<(Nanos, Cause)> = Vec::new();
         for node in lineage.nodes().filter(|node| lineage.node(*node).acked) {
@@ -143,7 +154,7 @@ impl<'a> Sweep<'a> {
         causes.sort_by_key(|cause| cause.0);
         let mut causes = causes.into_iter().peekable();
         for read in &lineage.reads {
-            while let Some((_, cause)) = causes.next_if(|cause| cause.0 < read.call) {
+            while let Some((_, cause)) = causes.next_if(|cause| cause.0 < read.call.saturating_sub(bound)) {
                 self.take(&cause);
             }
             let debts = debts(promise(read.op), replicas);

@@ -6,6 +6,8 @@
 //! - `overlap`: a read and a write are at levels whose counts add up to more than N; reads at `quorum` and `all` never
 //!   go back.
 //! - `regions`: reads and writes at `local_quorum@R` meet each other, and those at `each_quorum` and `all`.
+//! - `bound`: reads at `within:T` meet the strict and linearizable writes that were acknowledged more than T before.
+//! - `causal-order`: reads at strict levels. Each has seen the writes of its key that happened before it.
 //! - `sessions`: reads at a level with `+session`: read-your-writes, monotonic reads.
 //! - `siblings`: any level below `linearizable`, or final states. Nothing is invented, lost or back again.
 //! - `causality`: writes below `linearizable` say what they covered. None replaced what had replaced it, nor what its
@@ -35,9 +37,9 @@ use serde_json::Value;
 use crate::dots::Sighting;
 use crate::finding::{Allowances, Judgement, Violation};
 use crate::history::{History, Nanos, Operation, Outcome};
-use crate::level::{Access, Promise, copies, is_count, region, split_session};
+use crate::level::{Access, Promise, bound, copies, is_count, region, split_session};
 use crate::sessions::{self, Guarantee};
-use crate::{causality, convergence, dots, durability, once, overlap, replacement, siblings, tokens};
+use crate::{causal_order, causality, convergence, dots, durability, once, overlap, replacement, siblings, tokens};
 
 /// Most home replicas that the overlap check can count.
 pub const REPLICAS_MAX: u8 = 62;
@@ -226,6 +228,7 @@ pub fn judge(history: &History, facts: &Facts) -> Vec<Judged> {
             let replicas = u32::from(facts.replicas.unwrap_or(REPLICAS_ASSUMED));
             checks.push(Judged::new("overlap", overlap::check(history, replicas, &promise, allow)));
             checks.extend(where_said("regions", of_regions(history, allow)));
+            checks.extend(where_said("bound", of_bounds(history, allow)));
             checks.extend(of_sessions(history, allow));
             checks.push(Judged::new("causality", causality::check(history)));
         }
@@ -244,6 +247,9 @@ pub fn judge(history: &History, facts: &Facts) -> Vec<Judged> {
         if weak {
             checks.extend(where_said("replacement", replacement::check(history, facts, allow)));
             checks.extend(where_said("session-order", replacement::check_sessions(history, facts, allow)));
+            let is_strict =
+                |it: &Operation| Promise::of(history, it) == Promise::Strict || facts.promise(history, it).chosen;
+            checks.extend(where_said("causal-order", causal_order::check(history, &is_strict, allow)));
         }
     });
     checks.extend(where_said("counters", once::counters(history)));
@@ -272,6 +278,25 @@ fn of_regions(history: &History, allow: &Allowances<'_>) -> Judgement {
             ..overlap::Promise::default()
         };
         let Judgement { judged, violations } = overlap::check(history, 1, &promise, allow);
+        all.judged += judged;
+        all.violations.extend(violations);
+    }
+    all
+}
+
+fn of_bounds(history: &History, allow: &Allowances<'_>) -> Judgement {
+    let (mut all, bound_of) = (Judgement::default(), |operation: &Operation| bound(level(history, operation)?.0));
+    for bound in BTreeSet::from_iter(history.operations.iter().filter_map(bound_of)) {
+        let promise = |_: usize, it: &Operation| {
+            let [meets, chosen] = match Access::of(it) {
+                Access::Read => [bound_of(it) == Some(bound); 2],
+                Access::Write => {
+                    [Promise::Strict, Promise::Linearizable].map(|promise| promise == Promise::of(history, it))
+                }
+            };
+            overlap::Promise { copies: meets.into(), monotonic: false, chosen }
+        };
+        let Judgement { judged, violations } = overlap::check_within(history, (1, bound), &promise, allow);
         all.judged += judged;
         all.violations.extend(violations);
     }

@@ -26,9 +26,9 @@ use crate::compare::Compare;
 use crate::demo::Demo;
 use crate::import::Import;
 use crate::kv::{
-    CallCommand, CasCommand, CountCommand, Del, EntriesCommand, ExpireCommand, Get, IncrCommand, Keys, LockCommand,
-    LogCommand, Mget, Mput, OutcomeCommand, PersistCommand, Put, Scan, Siblings, SnapshotCommand, TtlCommand,
-    TxnCommand, WatchCommand,
+    CallCommand, CasCommand, CountCommand, Del, EntriesCommand, ExpireCommand, FeedCommand, Get, IncrCommand, Keys,
+    LockCommand, LogCommand, Mget, Mput, OutcomeCommand, PersistCommand, Put, Scan, Siblings, SnapshotCommand,
+    TtlCommand, TxnCommand, WatchCommand,
 };
 use crate::membership::bucket::BucketCommand;
 use crate::membership::node::NodeCommand;
@@ -85,6 +85,7 @@ pub(crate) enum Command {
     Keys(Keys),
     Count(CountCommand),
     Watch(WatchCommand),
+    Feed(FeedCommand),
     Lock(LockCommand),
     Load(Load),
     Dump(Dump),
@@ -168,7 +169,7 @@ mod tests {
         assert!(
             error
                 .to_string()
-                .contains("\"two\" is not a level; write any, one, quorum, all, linearizable or rXwY such as r2w1"),
+                .contains("\"two\" is not a level; write any, one, within:T (within:2s), local_quorum, rXwY (r2w1)"),
             "{error}"
         );
         assert_eq!(refusal("quorate cas k --expect nothing --set v").exit_code(), 2);

@@ -13,6 +13,7 @@
 //!   what was written before stays.
 
 mod cart;
+mod ladder;
 mod stores;
 mod table;
 
@@ -82,14 +83,14 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(50);
 /// With --store, other stores get the same work and faults. Each is judged only by what it promises.
 ///
 /// With --regions, the clients of each region are measured apart, beside a prediction from the round trips. The
-/// defaults are then: --levels one,local_quorum,quorum,each_quorum,linearizable --faults cut --seconds 30 --clients 70
-/// --keys 50 --rate 50 --timeout 2s.
+/// defaults are then: --levels one,one+session,within:2s,local_quorum,r2w2,quorum,linearizable --faults cut
+/// --seconds 30 --clients 70 --keys 50 --rate 50 --timeout 2s. ladder.svg shows all levels in one picture.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Compare {
     /// The levels, in order: a level, or READ/WRITE such as one/quorum; `+session` behind either gives each client a
     /// session [default: one,quorum,linearizable].
     #[arg(long, value_delimiter = ',', value_name = "LEVEL,..")]
-    #[arg(default_value_if("regions", IsPresent, "one,local_quorum,quorum,each_quorum,linearizable"))]
+    #[arg(default_value_if("regions", IsPresent, "one,one+session,within:2s,local_quorum,r2w2,quorum,linearizable"))]
     levels: Option<Vec<Levels>>,
 
     #[command(flatten)]
@@ -529,7 +530,9 @@ fn write(report: &Report, stores: &Stores, out: &Path) -> Result<PathBuf, Failur
         .expect("a report has text keys and plain values");
     let (data, drawn) = (out.join("report.json"), out.join("report.html"));
     std::fs::write(&data, &json).map_err(written(&data))?;
-    std::fs::write(&drawn, page::render(&json)).map_err(written(&drawn))?;
+    let (picture, ladder) = (out.join("ladder.svg"), ladder::draw(report));
+    ladder.iter().try_for_each(|svg| std::fs::write(&picture, svg)).map_err(written(&picture))?;
+    std::fs::write(&drawn, page::render_with_ladder(&json, &ladder.unwrap_or_default())).map_err(written(&drawn))?;
     Ok(drawn)
 }
 

@@ -133,7 +133,7 @@ impl OperationFields {
 /// The exit code of a failed operation: first whether it may have happened, then whose fault it was.
 pub(crate) fn exit_of(error: &quorate_client::Error) -> Exit {
     match (error.outcome(), error.reason()) {
-        _ if matches!(error, quorate_client::Error::Invalid { .. }) => Exit::Usage,
+        _ if matches!(error, quorate_client::Error::Invalid { .. } | quorate_client::Error::Feed { .. }) => Exit::Usage,
         (Outcome::Unknown, _) => Exit::Unknown,
         (Outcome::NotApplied, Some(reason)) if reason.is_denial() => Exit::Denied,
         (Outcome::NotApplied, Some(Reason::TooManySiblings { .. } | Reason::Inapplicable { .. } | Reason::Settled)) => {

@@ -108,6 +108,7 @@ fn run(command: Command, globals: &Globals) -> Result<ExitCode, CliError> {
         Command::Scan(command) => with_runtime(kv::scan(&command, globals)),
         Command::Keys(command) => with_runtime(kv::keys(&command, globals)),
         Command::Count(command) => with_runtime(kv::count(&command, globals)),
+        Command::Feed(command) => with_runtime(kv::feed(&command, globals)),
         Command::Watch(command) => with_runtime(kv::watch(&command, globals)),
         Command::Load(command) => with_runtime(bulk::load::run(command, globals)),
         Command::Dump(command) => with_runtime(bulk::dump::run(command, globals)),

@@ -16,6 +16,7 @@ use crate::error::Error;
 use crate::kv::batch;
 use crate::kv::change::{Change, Compare};
 use crate::kv::fate::AskFate;
+use crate::kv::feed::Feed;
 use crate::kv::get::{Get, Read};
 use crate::kv::query::{Ask, Entries};
 use crate::kv::scan::Scan;
@@ -139,6 +140,12 @@ impl Bucket {
     /// Reads a key.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Get {
         Get::new(self.target(key))
+    }
+
+    /// Reads at `quorum` in place of `within:T`, for those who were told of a change: no node may tell of it again.
+    pub(crate) fn read_without_bound(&self, key: &[u8]) -> Get {
+        let (get, level) = (self.get(key), self.settings.level.unwrap_or(Level::Quorum));
+        if self.scoped(level).scope().bound().is_some() { get.level(level).scope(Scope::Cluster) } else { get }
     }
 
     /// For gateways: reads a key, and takes steps on a copy of it.
@@ -307,6 +314,11 @@ impl Bucket {
 
     fn target(&self, key: impl AsRef<[u8]>) -> Target {
         self.target_of(Bytes::copy_from_slice(key.as_ref()))
+    }
+
+    /// The bucket's change feed.
+    pub fn feed(&self) -> Feed {
+        Feed::new(self.clone())
     }
 
     pub(crate) fn target_of(&self, key: Bytes) -> Target {

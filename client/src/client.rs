@@ -346,7 +346,7 @@ impl Client {
     /// # Errors
     /// As [`Client::status_of`].
     pub async fn doors_of(&self, node: NodeId) -> Result<Doors, Error> {
-        let ScopedDoors { redis, http } = self.scoped_doors_of(node).await?.without_scopes();
+        let ScopedDoors { redis, http } = self.scoped_doors_of(node).await?.for_client_of(ProtocolVersion::V18);
         let redis = redis.into_iter().map(|(level, address)| (level.map(|level| level.base()), address));
         Ok(Doors { redis: redis.collect(), http })
     }

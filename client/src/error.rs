@@ -293,6 +293,14 @@ pub enum Error {
         /// What was asked.
         operation: Box<Operation>,
     },
+    /// The bucket has no change feed, or the cursor is not of it.
+    #[error("{problem}")]
+    Feed {
+        /// The operation.
+        operation: Box<Operation>,
+        /// What is wrong.
+        problem: crate::FeedProblem,
+    },
 }
 
 /// A node that could not be reached, and why.
@@ -322,6 +330,7 @@ impl Error {
             | Self::SessionFull { operation }
             | Self::TooManyWrites { operation, .. }
             | Self::TooManyWatches { operation }
+            | Self::Feed { operation, .. }
             | Self::Unreadable { operation, .. }
             | Self::VersionGone { operation }
             | Self::UnknownNode { operation } => operation,
@@ -339,6 +348,7 @@ impl Error {
             | Self::SessionFull { .. }
             | Self::TooManyWrites { .. }
             | Self::TooManyWatches { .. }
+            | Self::Feed { .. }
             | Self::VersionGone { .. }
             | Self::UnknownNode { .. } => self.operation().outcome_unsent(),
         }
@@ -357,6 +367,7 @@ impl Error {
             Self::Invalid { .. }
             | Self::SessionFull { .. }
             | Self::TooManyWatches { .. }
+            | Self::Feed { .. }
             | Self::Unreadable { .. }
             | Self::UnknownNode { .. } => false,
         }

@@ -4,6 +4,7 @@ pub(crate) mod batch;
 pub(crate) mod change;
 pub(crate) mod context;
 pub(crate) mod fate;
+pub(crate) mod feed;
 pub(crate) mod get;
 pub(crate) mod key_text;
 mod local;

@@ -56,6 +56,8 @@ pub use error::{ConnectError, Error, FailedSeed, Operation, SeedError, Subject, 
 pub use kv::change::{Cas, Change, Changed, Compare, Current, Expect, Expecting, InFull};
 pub use kv::context::{Context, ContextTextError};
 pub use kv::fate::{AskFate, Fate};
+pub use kv::feed::cursor::{Cursor, FeedProblem};
+pub use kv::feed::{Feed, FeedEvent, FeedPage};
 pub use kv::get::{Conflict, Get, Read};
 pub use kv::key_text::KeyText;
 #[doc(hidden)]
@@ -70,14 +72,17 @@ pub use net::topology::InvalidTopology;
 pub use operation::clock::DEADLINE_MAX;
 pub use quorate_protocol::api::collection::{Collection, Command, Counter, End, Kind, Only, Outline};
 pub use quorate_protocol::api::failure::{Outcome, Reason, Receipt, ReplicaReport, ReplicaStatus};
+pub use quorate_protocol::api::feed::{InvalidShare, Share};
+pub use quorate_protocol::api::staleness::{Staleness, StalenessBound};
 pub use quorate_protocol::client::retry::AttemptOptions;
 pub use quorate_protocol::paxos::state::Inapplicable;
 pub use quorate_protocol::transaction::log::Unreadable;
 pub use quorate_protocol::{
     Body, BucketProperties, ClientId, Dot, Level, MediaType, OpId, OpIdTextError, Scope, ScopedLevel,
 };
-pub use quorate_ring::{NodeId, Region};
+pub use quorate_ring::{NodeId, PartitionId, Region};
 pub use quorate_rpc::kv::{Doors, Expiry, NotAppliedWhy, PartitionStatus, Sibling, Status, Topology, UnknownWhy};
+pub use session::barrier::{Barrier, InvalidBarrier};
 pub use session::{LineProblem, SESSION_KEYS_MAX, Session, SessionTextError};
 pub use transaction::Transaction;
 pub use transaction::commit::{Commit, Committed, TransactionError, TransactionId, TransactionIdTextError};

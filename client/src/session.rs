@@ -22,6 +22,8 @@
 //!
 //! Sources: Terry et al., *Session Guarantees for Weakly Consistent Replicated Data* (1994).
 
+pub(crate) mod barrier;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
@@ -32,6 +34,7 @@ use parking_lot::Mutex;
 use quorate_protocol::SealedContext;
 use quorate_protocol::api::validate::check_key;
 
+use self::barrier::Barrier;
 use crate::kv::context::{from_text, to_text};
 
 /// Most keys that a session remembers: some ten megabytes at usual sizes.
@@ -64,8 +67,17 @@ struct Entry {
     seen: Option<SealedContext>,
     /// The key had no value then.
     is_gone: bool,
+    /// The strongest barrier that has passed since `seen` changed.
+    published: Option<Barrier>,
     /// Whose turn it is.
     queue: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl Entry {
+    fn note(&mut self, seen: SealedContext, is_there: bool) {
+        self.published = self.published.filter(|_| self.seen.as_ref() == Some(&seen));
+        (self.seen, self.is_gone) = (Some(seen), !is_there);
+    }
 }
 
 /// The session remembers [`SESSION_KEYS_MAX`] other keys.
@@ -118,7 +130,7 @@ impl Session {
         let mut memory = self.memory.lock();
         memory.queue(bucket, key, SESSION_KEYS_MAX)?;
         let entry = memory.entry(bucket, key).expect("it was just entered");
-        (entry.seen, entry.is_gone) = (Some(seen), !is_there);
+        entry.note(seen, is_there);
         Ok(())
     }
 
@@ -187,7 +199,7 @@ impl Turn {
         let entry = memory.entry(&self.bucket, &self.key).expect("a key stays while it is somebody's turn");
         // An outcome that only the client remembers has no context.
         if !seen.as_bytes().is_empty() {
-            (entry.seen, entry.is_gone) = (Some(seen), !is_there);
+            entry.note(seen, is_there);
         }
     }
 }

@@ -259,10 +259,7 @@ fn bucket_levels_must_be_possible() {
         "level_above_bucket",
         errors_with("[[bucket]]\nname = \"carts\"\nreplicas = 2\nlevel = \"r1w3\"\n")
     );
-    insta::assert_snapshot!(errors_with("[[bucket]]\nname = \"carts\"\nlevel = \"eventual\"\n"), @r#"
-    q.toml:17:9: bucket[0].level cannot be the text "eventual"
-      write one, quorum, local_quorum, each_quorum, all, linearizable or rXwY, in quotes, such as "quorum" or "r2w1"
-    "#);
+    insta::assert_snapshot!("level_unknown", errors_with("[[bucket]]\nname = \"carts\"\nlevel = \"eventual\"\n"));
 }
 
 #[test]

@@ -12,6 +12,7 @@ mod command;
 mod connection;
 mod entries;
 mod faults;
+mod feed;
 mod json;
 mod kv;
 mod load;
@@ -19,6 +20,7 @@ mod login;
 mod many;
 mod origin;
 mod problem;
+mod publish;
 mod request;
 mod ring;
 mod runtime;
@@ -79,7 +81,7 @@ struct Gateway {
         kv::get, kv::put, kv::delete, many::scan, many::batch, transaction::commit, command::run, entries::entries,
         client_id::new_client, watch::watch, ring::replicas, cluster::cluster,
         cluster::events, ring::ring, ring::repair, faults::list, faults::set, faults::heal, faults::pause,
-        workload::run, cluster::metrics, cluster::healthz, cluster::readyz,
+        feed::get, feed::post, publish::publish, workload::run, cluster::metrics, cluster::healthz, cluster::readyz,
     ),
     components(schemas(Problem, workload::Probe)),
     modifiers(&Everywhere),
@@ -118,6 +120,8 @@ fn routes() -> Router {
         .route("/v1/command", post(command::run))
         .route("/v1/entries/{bucket}/{*key}", get(entries::entries))
         .route("/v1/clients", post(client_id::new_client))
+        .route("/v1/feed", get(feed::get).post(feed::post))
+        .route("/v1/publish", post(publish::publish))
         .route("/v1/watch", get(watch::watch))
         .route("/v1/replicas/{bucket}/{*key}", get(ring::replicas))
         .route("/v1/cluster", get(cluster::cluster))

@@ -14,7 +14,7 @@ const KEYS_MAX: usize = 32;
 
 /// `new`, or the text of a session in base64url.
 #[derive(Clone, Debug)]
-pub(crate) struct SessionToken(Session);
+pub(crate) struct SessionToken(pub(crate) Session);
 
 impl SessionToken {
     /// The bucket, with operations that belong to this session.

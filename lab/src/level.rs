@@ -66,6 +66,9 @@ impl Levels {
     /// Whether a read that begins after an acknowledged write must show it, with so many home replicas: by overlapping
     /// quorums.
     pub fn overlaps(self, replicas: u8) -> bool {
+        if self.read.scope().bound().is_some() {
+            return self.write == Level::All;
+        }
         let both = [self.read, self.write];
         if both.iter().any(|level| matches!(level.scope(), Scope::Local | Scope::Region(_))) {
             let is_one_region = self.read == self.write && self.read.scope().region().is_some();
@@ -87,6 +90,7 @@ impl Levels {
     pub fn name_of(self, access: Access) -> String {
         let level = match access {
             Access::Read => self.read,
+            Access::Write if self.write.scope().bound().is_some() => Level::Quorum.into(),
             Access::Write => self.write,
         };
         format!("{level}{}", if self.session { SESSION } else { "" })

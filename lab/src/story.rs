@@ -21,7 +21,9 @@
 pub mod record;
 
 mod actor;
+mod album;
 mod blind_write;
+mod bounded_staleness;
 mod distance;
 mod history;
 mod last_write_wins;
@@ -75,6 +77,10 @@ pub enum Story {
     LastWriteWins,
     /// Two writes in a row, and two at once.
     BlindWrite,
+    /// Causal order across two keys.
+    Album,
+    /// A bound in a region that is cut off.
+    BoundedStaleness,
 }
 
 /// A story could not be played to its end.
@@ -104,7 +110,7 @@ impl fmt::Display for Story {
 
 impl Story {
     /// All of them, in the order in which they are best read.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 14] = [
         Self::StaleRead,
         Self::QuorumIsNotEnough,
         Self::BlindWrite,
@@ -116,6 +122,8 @@ impl Story {
         Self::TwoPhaseCommit,
         Self::Distance,
         Self::RegionCutOff,
+        Self::Album,
+        Self::BoundedStaleness,
         Self::LastWriteWins,
     ];
 
@@ -133,6 +141,8 @@ impl Story {
             Self::TwoPhaseCommit => "a coordinator dies between the phases: two-phase commit blocks, ours does not",
             Self::Distance => "the price of linearizability grows with the round trip between regions",
             Self::RegionCutOff => "in a region that is cut off, carts go on and a lock is refused",
+            Self::Album => "an album names a photo that is not there yet, unless it was published",
+            Self::BoundedStaleness => "a region that is cut off answers for two seconds, and then refuses",
             Self::LastWriteWins => "timestamps lose writes that version vectors keep",
         }
     }
@@ -143,6 +153,8 @@ impl Story {
         let plain = match self {
             Self::Distance => return vec![local, Level::Quorum.into(), Level::Linearizable.into()],
             Self::RegionCutOff => return vec![local],
+            Self::BoundedStaleness => return vec![Level::One.into(), "within:2s".parse().expect("a level")],
+            Self::Album => vec![Level::One, Level::Quorum],
             Self::StaleRead => vec![Level::One, Level::Quorum, Level::Linearizable],
             Self::QuorumIsNotEnough | Self::BlindWrite => {
                 vec![Level::Counts { r: 2, w: 2 }, Level::Quorum, Level::Linearizable]
@@ -159,13 +171,19 @@ impl Story {
 
     fn regions(self) -> RegionSpec {
         match self {
-            Self::Distance | Self::RegionCutOff => "eu=1,us=1,ap=1".parse().expect("three regions"),
+            Self::Distance | Self::RegionCutOff | Self::BoundedStaleness => {
+                "eu=1,us=1,ap=1".parse().expect("three regions")
+            }
             _ => RegionSpec::default(),
         }
     }
 
     fn notice(self) -> Notice {
-        if matches!(self, Self::Partition | Self::RegionCutOff) { Notice::Soon } else { Notice::Never }
+        if matches!(self, Self::Partition | Self::RegionCutOff | Self::BoundedStaleness) {
+            Notice::Soon
+        } else {
+            Notice::Never
+        }
     }
 }
 
@@ -202,6 +220,8 @@ impl StoryCluster {
             Story::Partition => partition::play(stage, level).await,
             Story::QuorumIsNotEnough => quorum_is_not_enough::play(stage, level).await,
             Story::BlindWrite => blind_write::play(stage, level).await,
+            Story::Album => album::play(stage, level).await,
+            Story::BoundedStaleness => bounded_staleness::play(stage, scoped).await,
             Story::Distance => distance::play(stage, scoped).await,
             Story::RegionCutOff => region_cut_off::play(stage, scoped).await,
             Story::LastWriteWins => last_write_wins::play(stage, level).await,

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_anti_entropy::change_log::LogWrite;
 use quorate_anti_entropy::index::{Entry, Span};
 use quorate_anti_entropy::merkle::KeyCounts;
 use quorate_anti_entropy::tombstones::{PartId, Purge, Purged};
@@ -14,6 +15,7 @@ use quorate_anti_entropy::{Difference, Found, Hint, HintLoad, Removed};
 use quorate_protocol::api::failure::Failure;
 use quorate_protocol::api::message::{WriteReply, WriteRequest};
 use quorate_protocol::api::snapshot::SnapshotId;
+use quorate_protocol::api::staleness::Staleness;
 use quorate_protocol::machine::Input;
 use quorate_protocol::membership::incarnation::Sighting;
 use quorate_protocol::membership::layout::{Group, Layout};
@@ -151,6 +153,9 @@ pub trait Disk {
     /// Frees the space of a wiped part in the background. It `held` so much, if it was counted.
     fn reclaim_space(&self, part: StoredPart, held: Option<KeyCounts>);
 
+    /// Whether the free space is near the reserve, or within it.
+    fn is_short_of_space(&self) -> bool;
+
     /// Waits until a write is durable.
     fn durable(&self, seq: WriteSeq) -> impl Future<Output = Result<(), Refusal>>;
     /// Waits until all writes so far are durable.
@@ -214,13 +219,14 @@ pub trait Tables {
     fn read_page(&mut self, key: &StorageKey, id: PageId) -> Option<Bytes>;
 
     /// Queues a record, atomically with its pages, its changes to the index and the Merkle journal, and further
-    /// `entries` of that journal. Returns its size in bytes.
+    /// `entries` of that journal. If it `is_logged`, the change log gets an entry too. Returns its size in bytes.
     fn write_record(
         &mut self,
         key: &StorageKey,
         record: &KeyRecord,
         difference: Option<Difference>,
         entries: Vec<u8>,
+        is_logged: bool,
         pages: PageWrite<'_>,
     ) -> Result<(WriteSeq, usize), Self::Error>;
     /// Queues any other write.
@@ -244,6 +250,8 @@ pub enum Write<'a> {
     Tree(&'a [u8]),
     /// The Merkle journal begins with this write: earlier entries are removed.
     Checkpoint(WriteSeq),
+    /// The change log of a part begins, ends or is trimmed.
+    Log(StoredPart, &'a LogWrite),
     /// How far the scrub is.
     Scrub(ScrubCursor),
     /// How far a new replica has copied a part.
@@ -347,6 +355,8 @@ pub enum Event<'a, T> {
     Overloaded,
     /// A client got several siblings of a key.
     Siblings(ScopedLevel),
+    /// A read at `within:T` is answered alone, or is about to run at `quorum`.
+    Bounded(Staleness),
     /// A page of a scan has this many keys.
     Scanned(ScopedLevel, usize),
     /// A linearizable write has left a collection of this many bytes.

@@ -25,6 +25,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::admission::quota::Held;
 use crate::env::Page;
+use crate::repair::sync::poll::{PollRequest, Polled};
+use crate::service::feed::replica::{ChangedKeys, ChangesRequest};
 use crate::service::scan::page::{HeldKey, HeldPage};
 use crate::snapshot;
 use crate::transaction::commit::KeyResponse;
@@ -99,6 +101,10 @@ pub enum TaskRequest {
     Runs(OpId),
     /// Resolve the transactions that have a vote in this part, and a key in one of these keyspaces.
     Resolve(StoredPart, Vec<BucketId>),
+    /// What have you logged since my checkpoints?
+    Poll(PollRequest),
+    /// Which keys does this consumer of a feed need next?
+    Changes(Box<ChangesRequest>),
 }
 
 /// A request about the pages of one key.
@@ -147,7 +153,7 @@ impl TaskRequest {
             Self::Snapshot(..) | Self::Relay(_) | Self::Backlog | Self::Pages(..) | Self::Runs(_) => {
                 ProtocolVersion::V19
             }
-            Self::Resolve(..) => ProtocolVersion::V20,
+            Self::Resolve(..) | Self::Poll(_) | Self::Changes(_) => ProtocolVersion::V20,
             Self::Store(layout) => layout.version(),
             Self::MarkDirectory(_) | Self::Stopping(_) | Self::Reached | Self::Prints(..) | Self::DiskLatency(_) => {
                 ProtocolVersion::V19
@@ -214,6 +220,10 @@ pub enum TaskResponse {
     Gateway(Bytes),
     /// Whether the node commits or recovers the transaction now.
     Runs(bool),
+    /// The answer for each partition.
+    Poll(Vec<Polled>),
+    /// The answer for the first partitions, as far as they fit.
+    Changes(Vec<Result<ChangedKeys, Refusal>>),
 }
 
 impl TaskResponse {
@@ -243,6 +253,8 @@ impl TaskResponse {
                 page.iter().flat_map(|page| &page.entries).map(|it| size_of_val(it) + it.key.len()).sum()
             }
             Self::Copy(page) => page.entries.iter().map(Copied::bytes).sum(),
+            Self::Poll(polled) => polled.iter().map(Polled::bytes).sum(),
+            Self::Changes(changes) => changes.iter().flatten().map(ChangedKeys::bytes).sum(),
             Self::Sums(sums) => size_of_val(sums.as_slice()),
             Self::Purged(purged) | Self::PurgedPage(PurgedPage { keys: purged, .. }) => {
                 purged.parts.iter().map(|(.., epochs)| epochs.len()).sum()

@@ -3,10 +3,12 @@
 pub mod bucket;
 pub mod collection;
 pub mod failure;
+pub mod feed;
 pub mod media_type;
 pub mod message;
 pub mod outcome;
 pub mod range;
 pub mod since;
 pub mod snapshot;
+pub mod staleness;
 pub mod validate;

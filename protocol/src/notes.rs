@@ -32,6 +32,12 @@ marks! {
     TreesJoined,
     /// A sweep deleted pages.
     PagesSwept,
+    /// A consumer of a change feed went on at another replica, without a reset.
+    FeedFailedOver,
+    /// A consumer's position was not in the replica's change log any more.
+    FeedPositionGone,
+    /// A replica answered a read at `within:T` alone.
+    AnsweredAlone,
     /// A replica was asked to store what it already held.
     RedundantReplicate,
     /// A replica refused a message of another ring epoch.

@@ -13,6 +13,7 @@
 //! Sources: Dynamo (SOSP'07) §4.5 to §4.7; Riak KV; DDIA chapter 5, "Leaderless Replication".
 
 pub mod announce;
+pub mod ladder;
 pub mod level;
 pub mod read;
 pub mod read_repair;

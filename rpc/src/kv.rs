@@ -8,13 +8,15 @@ use futures::future::BoxFuture;
 use quorate_protocol::admission::quota::{Payer, Usage};
 use quorate_protocol::admission::users::Principal;
 use quorate_protocol::api::failure::{Failure, Reason};
+use quorate_protocol::api::feed::{FeedReply, FeedRequest};
 pub use quorate_protocol::api::message::*;
 use quorate_protocol::api::snapshot::{SnapshotId, SnapshotReply, SnapshotRequest};
+use quorate_protocol::api::staleness::Staleness;
 use quorate_protocol::client::watch::News;
 use quorate_protocol::membership::layout::{Group, Layout, LayoutChange, Regions};
 use quorate_protocol::membership::protocol_version::Versions;
 use quorate_protocol::replica::Refusal;
-use quorate_protocol::{BucketId, BucketProperties, Level, Scope, ScopedLevel};
+use quorate_protocol::{BucketId, BucketProperties, Level, ProtocolVersion, ScopedLevel};
 use quorate_ring::{NodeId, PartitionId, Region, RingEpoch, RingSpec};
 use serde::{Deserialize, Serialize};
 
@@ -264,10 +266,10 @@ pub struct ScopedDoors {
 }
 
 impl ScopedDoors {
-    /// Only the listeners that a caller of version 18 can decode.
+    /// Only the listeners that a caller of this version can decode.
     #[must_use]
-    pub fn without_scopes(mut self) -> Self {
-        self.redis.retain(|(level, _)| level.is_none_or(|level| level.scope() == Scope::Cluster));
+    pub fn for_client_of(mut self, version: ProtocolVersion) -> Self {
+        self.redis.retain(|(level, _)| level.is_none_or(|level| level.scope().since() <= version));
         self
     }
 }
@@ -372,6 +374,10 @@ pub trait KeyValue {
     async fn lag() -> BTreeMap<Region, u64>;
     /// Reads parts of a collection. Since version 19.
     async fn query(request: QueryRequest) -> Result<QueryReply, Failure>;
+    /// The next page of a change feed; none if the bucket has no feed. Since version 20.
+    async fn feed(request: FeedRequest) -> Result<Option<FeedReply>, Failure>;
+    /// As `read`, and says how a read at `within:T` was answered. Since version 20.
+    async fn read_bounded(request: ReadRequest) -> Result<(ReadReply, Option<Staleness>), Failure>;
 }
 
 /// Refuses a call whose answer has no place for a [`Failure`]. The reason goes into the text: tarpc writes the kind of

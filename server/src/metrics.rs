@@ -5,6 +5,7 @@
 mod admission;
 mod disk;
 pub(crate) mod events;
+pub(crate) mod feed;
 pub(crate) mod histogram;
 mod labels;
 pub(crate) mod lag;
@@ -34,6 +35,7 @@ use quorate_anti_entropy::MerkleTrees;
 use quorate_node::env::{Ending, Op};
 use quorate_protocol::api::failure::{Failure, Reason};
 use quorate_protocol::paxos::state::Inapplicable;
+use quorate_protocol::quorum::ladder::LEVELS;
 use quorate_protocol::{Level, ScopedLevel};
 use quorate_ring::NodeId;
 use quorate_rpc::delay::Delays;
@@ -63,6 +65,7 @@ pub(crate) struct Metrics {
     stale: Family<LevelLabels, Counter>,
     conflicts: Family<LevelLabels, Counter>,
     scanned: Family<LevelLabels, Counter>,
+    bounded_reads: Family<[(&'static str, &'static str); 1], Counter>,
     large_collections: Counter,
     peer_up: Family<PeerLabels, Gauge>,
     hints_stored: Family<LevelLabels, Counter>,
@@ -141,6 +144,7 @@ impl Metrics {
             stale: Family::default(),
             conflicts: Family::default(),
             scanned: Family::default(),
+            bounded_reads: Family::default(),
             large_collections: Counter::default(),
             peer_up: Family::default(),
             hints_stored: Family::default(),
@@ -186,10 +190,7 @@ impl Metrics {
             in_flight: Gauge::default(),
         };
         metrics.register();
-        for level in levels
-            .chain([Level::Any, Level::One, Level::Quorum, Level::All, Level::Linearizable])
-            .collect::<BTreeSet<_>>()
-        {
+        for level in levels.chain(LEVELS.iter().filter_map(|(name, _)| name.parse().ok())).collect::<BTreeSet<_>>() {
             metrics.begin_at_zero(level);
         }
         metrics.start_series();
@@ -221,6 +222,7 @@ impl Metrics {
         r.register("stale_replies", "Replicas that answered a read with less than others", self.stale.clone());
         r.register("conflicts", "Reads that found siblings", self.conflicts.clone());
         r.register("large_collections", "Changes that left a collection of 64 KiB", self.large_collections.clone());
+        r.register("bounded_reads", "Reads at within:T: local, or why not", self.bounded_reads.clone());
         r.register("keys_scanned", "Keys that scans have found", self.scanned.clone());
         r.register(
             "hints_stored",

@@ -496,6 +496,7 @@ impl Server {
         self.metrics.refresh(&self.store, self.node.layout().epoch().0, self.node.undecided().len(), peers);
         let valid_s = self.tls.as_ref().map(|tls| tls.expires_s().cast_signed() - self.now_s().cast_signed());
         crate::metrics::lag::render(self)
+            + &crate::metrics::feed::render(self)
             + &split_brain::render(self)
             + &self.metrics.render(&progress::peers(self), &progress::partitions(self), valid_s)
     }

@@ -4,6 +4,9 @@
 //! adds. Both are released, and never change.
 //! What version 20 adds is in `golden/wire-20.txt`; `QUORATE_WRITE_GOLDEN=1` writes that file anew.
 
+#[path = "wire/feed.rs"]
+mod feed;
+
 use std::fmt::Write as _;
 use std::sync::Arc;
 
@@ -333,6 +336,11 @@ fn read() -> ReadRequest {
     }
 }
 
+fn empty_read() -> ReadReply {
+    let (siblings, context) = (Vec::new(), SealedContext::from_bytes(key()));
+    ReadReply { siblings, context, token: None, unseen: 0, is_hidden: false, staleness: None, receipt: receipt() }
+}
+
 fn client_messages(lines: &mut String) {
     line(lines, "read", &KeyValueRequest::Read { request: read() });
     let expiry = Some(Expiry { at_ms: 1_700_000_030_000, left_ms: 30_000 });
@@ -345,7 +353,7 @@ fn client_messages(lines: &mut String) {
         media_type: "text/plain".to_owned().try_into().ok(),
     };
     let (siblings, token) = (vec![sibling.clone()], Some(token()));
-    let reply = ReadReply { siblings, context: sealed(), token, unseen: 2, is_hidden: false, receipt: receipt() };
+    let reply = ReadReply { siblings, context: sealed(), token, unseen: 2, ..empty_read() };
     line(lines, "read reply", &KeyValueResponse::Read(Ok(reply)));
     line(lines, "write", &KeyValueRequest::Write { request: write_request() });
     let reply = WriteReply {
@@ -553,6 +561,7 @@ fn the_bytes_of_version_20_are_frozen() {
     let add = [Command::put(Kind::Set, vec!["m".into()])];
     let added = Siblings::empty().edited(&add, Writer::new(dots[1], Hlc(5), None), 0, &Pager::none());
     line(lines, "an entry that was counted as new", &added.expect("it applies").after);
+    feed::messages(lines, &finalized);
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/wire-20.txt");
     if std::env::var_os("QUORATE_WRITE_GOLDEN").is_some() {
         std::fs::write(path, &lines).expect("the golden file can be written");
@@ -657,9 +666,7 @@ fn queries(lines: &mut String) {
     let found =
         Answer::Found(Found { len: 300, ranks: 2..7, words: vec![key()], rest: Some((1, 4)), is_stream: false });
     let answers = vec![Ok(found), Ok(Answer::Edited { result: key(), has_changed: true }), Err(Inapplicable::TooLong)];
-    let context = SealedContext::from_bytes(key());
-    let read =
-        ReadReply { siblings: Vec::new(), context, token: None, unseen: 0, is_hidden: false, receipt: receipt() };
+    let read = empty_read();
     line(lines, "query reply", &KeyValueResponse::Query(Ok(QueryReply { read, answers, pin: Some(9) })));
 }
 

@@ -22,6 +22,9 @@ pub const RARE: [Mark; 4] = [Mark::AcceptDirty, Mark::StateTooLarge, Mark::Expir
 pub const OF_PAGES: [Mark; 5] =
     [Mark::PagesFetched, Mark::CaughtUp, Mark::TreeCopied, Mark::TreesJoined, Mark::PagesSwept];
 
+/// Branches that only the workloads `feed` and `staleness` reach.
+pub const OF_FEEDS: [Mark; 3] = [Mark::FeedFailedOver, Mark::FeedPositionGone, Mark::AnsweredAlone];
+
 /// How often what happened, in one run or in many.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tally {
@@ -88,7 +91,10 @@ impl Campaign {
 
     /// Branches that no run took, although random runs can.
     pub fn missing_marks(&self) -> Vec<Mark> {
-        let usual = Mark::ALL.iter().copied().filter(|mark| !RARE.contains(mark) && !OF_PAGES.contains(mark));
+        let usual = Mark::ALL
+            .iter()
+            .copied()
+            .filter(|mark| !RARE.contains(mark) && !OF_PAGES.contains(mark) && !OF_FEEDS.contains(mark));
         usual.filter(|mark| !self.tally.marks.contains_key(mark)).collect()
     }
 

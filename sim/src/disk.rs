@@ -18,6 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use quorate_anti_entropy::change_log::{self, LogWrite};
 use quorate_anti_entropy::index::{self, Summary};
 use quorate_anti_entropy::merkle::journal::Replay;
 use quorate_anti_entropy::merkle::{Tree, journal};
@@ -25,6 +26,7 @@ use quorate_anti_entropy::tombstones::Purged;
 use quorate_anti_entropy::{Difference, Hint, HintLoad, MerkleTrees};
 use quorate_node::env::{CopyCursor, PageWrite, ScrubCursor};
 use quorate_node::replica::write_queue::{Full, Queue, Subject, WriteSeq};
+use quorate_protocol::api::feed::LogPosition;
 use quorate_protocol::membership::generation::Generation;
 use quorate_protocol::membership::incarnation::{Incarnations, Position, Sighting};
 use quorate_protocol::membership::layout::Layout;
@@ -73,7 +75,9 @@ pub(crate) struct Image {
 /// One atomic change.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Change {
-    Record(Key, Box<KeyRecord>, Option<Box<(Difference, Vec<u8>)>>, PageChange),
+    /// With the number of its write, if it goes into the change log.
+    Record(Key, Box<KeyRecord>, Option<Box<(Difference, Vec<u8>)>>, Option<WriteSeq>, PageChange),
+    Log(LogWrite),
     Pages(Key, PageChange),
     Tree(WriteSeq, Vec<u8>),
     Checkpoint(WriteSeq),
@@ -115,7 +119,13 @@ impl Image {
             Change::Tree(seq, entry) => _ = self.journal.insert((self.node.own.boot, *seq), entry.clone()),
             Change::Checkpoint(seq) => self.journal.retain(|at, _| *at >= (self.node.own.boot, *seq)),
             Change::Pages(key, pages) => self.change_pages(*key, pages),
-            Change::Record(key, record, difference, pages) => {
+            Change::Log(LogWrite { remove, put, .. }) => {
+                self.index.retain(|row, _| !remove.as_ref().is_some_and(|span| span.contains(row)));
+                self.index.extend(put.clone());
+            }
+            Change::Record(key, record, difference, logged, pages) => {
+                let position = logged.map(|WriteSeq(write)| LogPosition { boot: self.node.own.boot, write });
+                self.index.extend(position.map(|it| (change_log::entry(key.stored().part(), it), key.name().to_vec())));
                 self.change_pages(*key, pages);
                 if let Some((difference, entries)) = difference.as_deref() {
                     self.change_index(*key, difference.summaries);
@@ -400,7 +410,7 @@ mod tests {
 
     fn write(disk: &mut Disk<u32>, keys: std::ops::Range<u8>) {
         for key in keys {
-            disk.write(Change::Record(Key(key), Box::default(), None, PageChange::default()));
+            disk.write(Change::Record(Key(key), Box::default(), None, None, PageChange::default()));
         }
     }
 

@@ -62,7 +62,6 @@ use quorate_ring::{NodeId, RingEpoch};
 
 pub(crate) use self::durable::Waiter;
 use self::executor::Executor;
-#[cfg(test)]
 pub(crate) use self::executor::SimNode;
 use self::peers::Link;
 use self::service::Forwarded;
@@ -377,6 +376,10 @@ impl Node {
         if options.has_regions() {
             self.spawn(async |node| coordinator::relay::run(node).await);
             self.spawn(async |node| lag::run(node).await);
+        }
+        if options.traffic.has_feed() {
+            self.spawn(async |node| quorate_node::replica::change_log::retention::run(node).await);
+            self.spawn(async |node| sync::poll::schedule::run(node).await);
         }
         if options.node.recounts {
             self.start_recounts();

@@ -30,7 +30,13 @@ pub struct Violation {
 
 /// Kinds of violation that a history alone does not show: what was wrong was not an answer, nor what a replica held, or
 /// values must be read as sets and counters to see it.
-const BEYOND_HISTORY: [&str; 59] = [
+const BEYOND_HISTORY: [&str; 65] = [
+    "feed-skipped",
+    "feed-went-back",
+    "feed-missed",
+    "feed-reset",
+    "bound-broken",
+    "never-local",
     "retry-replaced-successor",
     "stamp-wrong",
     "applied-out-of-order",

@@ -30,7 +30,8 @@
 //! - logins, users, quotas, and the places of connections: `quorate-node` has these rules, but no run uses them;
 //! - an older binary: it is the same code, which is sent and stores nothing of a later version;
 //! - the questions of a node with an empty data directory: a round of them takes no time;
-//! - creating, clearing and removing buckets, except in the tests of `world/clear.rs`;
+//! - creating, clearing and removing buckets, except in `world/clear.rs` and `world/feed.rs`;
+//! - of a change feed: listings of several pages, and how a client waits. The barrier of a session;
 //! - of a recovery: transactions, `--lost` while a surviving member is down, and given-up nodes that start again;
 //! - of the clients' cluster time: transactions, and a client or gateway that starts before its node has heard two
 //!   peers. Only the workload `clock` asks for the time. Elsewhere clients use their own clocks, as in release 0.1.0;

@@ -372,6 +372,8 @@ fn show_question(question: &TaskRequest) -> String {
         }
         TaskRequest::Gateway(_) => "gateway?".to_owned(),
         TaskRequest::Runs(_) => "do you run the transaction?".to_owned(),
+        TaskRequest::Poll(poll) => format!("polls from {:?}", poll.from),
+        TaskRequest::Changes(it) => format!("changes after {:?}?", it.partitions),
         TaskRequest::Backlog => "backlog?".to_owned(),
         TaskRequest::Sums(_) => "compares".to_owned(),
         TaskRequest::Keys(..) => "keys?".to_owned(),
@@ -425,6 +427,8 @@ fn show_answer(answer: &TaskResponse) -> String {
         }
         TaskResponse::Gateway(_) => "gateway".to_owned(),
         TaskResponse::Runs(runs) => format!("runs it: {runs}"),
+        TaskResponse::Poll(polled) => format!("polled {polled:?}"),
+        TaskResponse::Changes(changes) => format!("changes {changes:?}"),
         TaskResponse::Backlog(_) => "backlog".to_owned(),
         TaskResponse::Usage(_) => "usage".to_owned(),
         TaskResponse::Sums(_) => "sums".to_owned(),

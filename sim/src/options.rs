@@ -367,7 +367,11 @@ fn node(seed: u64, traffic: Traffic) -> NodeOptions {
         sync_micros_max,
         hedge_after_micros: random.pick(&[500, 2_000, 20_000, 200_000]),
         hint_after_micros: random.pick(&[50_000, 300_000, 1_000_000]),
-        hints_max: if traffic == Traffic::Repair { 0 } else { random.pick(&[4, 10_000, 10_000]) },
+        hints_max: if traffic == Traffic::Repair || (traffic.has_feed() && seed.is_multiple_of(2)) {
+            0
+        } else {
+            random.pick(&[4, 10_000, 10_000])
+        },
         hint_batch_max: random.pick(&[1, 4, 64]),
         hint_age_ms_max: random.pick(&[1_000, 3_600_000, 3_600_000]),
         siblings_max: random.pick(&[3, 8, 16]),
@@ -384,7 +388,7 @@ fn node(seed: u64, traffic: Traffic) -> NodeOptions {
         has_journal: Random::of(seed, "index").chance(500),
         hedges: Random::of(seed, "hedges").chance(400),
         is_large: Random::of(seed, "large").chance(400),
-        has_index: Random::of(seed, "index").chance(750),
+        has_index: Random::of(seed, "index").chance(750) || traffic.has_feed(),
         recounts: Random::of(seed, "recounts").chance(150),
         read_micros_max: [500, 5_000, 50_000].get(Random::of(seed, "slow reads").index(12)).copied().unwrap_or(0),
     }

@@ -106,6 +106,9 @@ fn play(world: &mut World, violations: &mut Vec<Violation>, facts: &mut Facts) {
         violations.extend(world.complete_upgrade());
     }
     violations.extend(moved(world));
+    if world.options.traffic.has_feed() {
+        return violations.extend(world.judge_feed());
+    }
     if world.options.traffic.has_tellers() {
         if world.options.traffic == Traffic::Types {
             // The last read is to find also what one replica alone has acknowledged.
@@ -166,7 +169,7 @@ fn chaos(world: &mut World) {
     for (at, kind, fault) in fault::schedule(world.options.seed, &nodes, &world.options.faults, chaos_micros) {
         world.plan(begin.after(at), kind, fault);
     }
-    if world.options.has_moves {
+    if world.options.has_moves && !world.options.traffic.has_feed() {
         world.plan_moves(begin, chaos_micros);
     }
     if world.options.traffic.has_upgrade(world.options.seed) {
@@ -178,6 +181,8 @@ fn chaos(world: &mut World) {
     let end = begin.after(chaos_micros);
     if world.options.traffic.has_tellers() {
         world.open_desks(operations, end);
+    } else if world.options.traffic.has_feed() {
+        world.begin_feed(operations, end);
     } else {
         world.work(operations, end);
     }
@@ -558,6 +563,7 @@ mod tests {
             world.nodes.value_mut(&home).expect("nodes stay").disk.write_synced(Change::Record(
                 Key(0),
                 Box::new(record),
+                None,
                 None,
                 PageChange::default(),
             ));

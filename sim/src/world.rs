@@ -14,6 +14,7 @@ mod clear;
 mod cluster_time;
 mod crash_point;
 mod fault;
+mod feed;
 mod moves;
 mod operator;
 mod recovery;
@@ -34,10 +35,10 @@ use quorate_protocol::membership::layout::{Group, Layout, Membership, Site};
 use quorate_protocol::membership::register;
 use quorate_protocol::membership::remote_clock::RemoteClock;
 use quorate_protocol::notes::Notes;
-use quorate_protocol::paxos::Ballot;
+use quorate_protocol::paxos::{Ballot, Token};
 use quorate_protocol::quorum::tally::Needed;
 use quorate_protocol::replica::record::WriteMode;
-use quorate_protocol::{BucketProperties, Level, ProtocolVersion, Tick};
+use quorate_protocol::{BucketProperties, Context, Level, ProtocolVersion, Tick};
 use quorate_ring::{Member, NodeId, Partitions, PlacementTable, PreferenceList, RingEpoch, RingSpec, Weight};
 
 use self::agenda::Agenda;
@@ -110,6 +111,8 @@ enum Event {
     },
     /// It reads a key again.
     ReadFollowed,
+    /// The clients of a run with a change feed take a step.
+    Feed,
     /// A teller has waited for long enough, if it still waits for this.
     Teller((u8, u64)),
 }
@@ -158,6 +161,9 @@ pub(crate) struct World {
     scans: Scans,
     follower: Follower,
     tellers: Tellers,
+    feed: Option<Box<feed::FeedRun>>,
+    /// In such a run, what each chosen state has seen.
+    chosen_states: BTreeMap<(Key, Token), Context>,
     pub(crate) trace: Trace,
     /// Answers that ended since the last look, by client: whether they were good.
     pub(crate) done: Vec<(u8, bool)>,
@@ -214,6 +220,8 @@ impl World {
             scans: Scans::default(),
             follower: Follower::default(),
             tellers: Tellers::default(),
+            feed: None,
+            chosen_states: BTreeMap::new(),
             trace: Trace::new(keeps_trace),
             done: Vec::new(),
             workload: None,
@@ -295,6 +303,7 @@ impl World {
             Event::Scan { scanner, asked } => self.scan_on(scanner, asked),
             Event::Follow { node, question } => self.ask_for_news_again(node, question),
             Event::ReadFollowed => self.read_followed(),
+            Event::Feed => self.step_feed(),
             Event::Teller(call) => self.tell(call, None),
         }
     }
@@ -512,7 +521,9 @@ impl World {
             if key == Key::REGISTER {
                 return self.chosen(&chosen);
             }
-            if !self.options.traffic.has_tellers() {
+            if self.options.traffic.has_feed() {
+                self.chosen_states.entry((key, chosen.token())).or_insert_with(|| chosen.siblings.context().clone());
+            } else if !self.options.traffic.has_tellers() {
                 self.census.violations.extend(self.recorder.chosen(key, &chosen));
             } else {
                 self.tellers.books.borrow_mut().accounts.chosen(key, &chosen, self.now);
@@ -653,6 +664,7 @@ impl World {
             | Event::Disaster
             | Event::Recover
             | Event::CheckRegions
+            | Event::Feed
             | Event::Teller(_)
             | Event::ReadFollowed => false,
         };
@@ -685,7 +697,11 @@ pub(crate) fn site(membership: Membership) -> Site {
 /// The layout that a run begins with: a real ring places its keys.
 fn first_layout(options: &Options, nodes: &[NodeId]) -> Layout {
     let (name, replicas) = (BucketName::default_bucket(), options.replicas);
-    let bucket = BucketProperties { id: BUCKET, name, replicas, ..register::bucket() };
+    let bucket = match options.traffic.has_feed() {
+        // After a clear, its keys have no rules of their own.
+        true => BucketProperties::new(name, replicas, WriteMode::Mixed),
+        false => BucketProperties { id: BUCKET, name, replicas, ..register::bucket() },
+    };
     let count = if options.has_ring { u16::try_from(options.keys.len()).expect("few keys") } else { PARTITIONS };
     let partitions = Partitions::new(count).expect("a power of two");
     let spec = RingSpec::new(EPOCH, partitions, nodes.iter().map(|node| Member::new(*node)).collect());

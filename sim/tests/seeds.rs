@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::thread;
 
 use quorate_protocol::Defect;
-use quorate_sim::campaign::{Campaign, OF_PAGES};
+use quorate_sim::campaign::{Campaign, OF_FEEDS, OF_PAGES};
 use quorate_sim::options::{Limits, Options, Traffic};
 use quorate_sim::run::{Report, simulate};
 use quorate_sim::shrink::shrink;
@@ -152,6 +152,20 @@ fn a_late_holder_of_a_lock_overwrites_nothing() {
 #[test]
 fn the_last_state_of_every_key_is_told() {
     hold(Traffic::Watch, SEEDS);
+}
+
+#[test]
+fn a_consumer_of_the_feed_ends_with_the_bucket() {
+    hold(Traffic::Feed, SEEDS / 5);
+}
+
+#[test]
+fn no_read_is_staler_than_it_claims() {
+    hold(Traffic::Staleness, SEEDS / 5);
+    for mark in OF_FEEDS {
+        let event = format!("marks {mark}");
+        assert!(some_run_has(Traffic::Staleness, |line| line.contains(&event)), "no run {event}");
+    }
 }
 
 /// Every replica and every read shows of a collection what the operations that it knows of say.

@@ -196,6 +196,18 @@ async fn a_story_is_drawn_for_any_terminal_and_written_as_a_page() {
 }
 
 #[tokio::test]
+async fn only_a_bound_ends_the_stale_reads_of_a_region_that_is_cut_off() {
+    let told = told("bounded-staleness").await;
+    assert_eq!(each(&told, "stale_reads"), [("one", &json!(2)), ("within:2s", &json!(1))]);
+}
+
+#[tokio::test]
+async fn only_the_photo_that_was_not_published_is_missed() {
+    let told = told("album").await;
+    assert_eq!(each(&told, "stale_reads"), [("one", &json!(1)), ("quorum", &json!(0))]);
+}
+
+#[tokio::test]
 async fn stories_are_listed_and_others_refused() {
     let listed: Ran = run(&["story"]).await.exits(0);
     for name in [
@@ -211,10 +223,12 @@ async fn stories_are_listed_and_others_refused() {
         "distance",
         "region-cut-off",
         "last-write-wins",
+        "album",
+        "bounded-staleness",
     ] {
         assert!(listed.text().lines().any(|line| line.starts_with(name) && line.len() <= 100), "{listed}");
     }
     let json = run(&["story", "--list", "--output", "json"]).await.exits(0).json();
-    assert_eq!(json["stories"].as_array().map(Vec::len), Some(12));
+    assert_eq!(json["stories"].as_array().map(Vec::len), Some(14));
     run(&["story", "no-such"]).await.exits(2).says("possible values");
 }

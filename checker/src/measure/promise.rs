@@ -193,7 +193,8 @@ impl Judgement {
 /// What a level promises, each in a word.
 fn promised(LevelName { read, write, session }: &LevelName, replicas: u8) -> Vec<&'static str> {
     use level::Promise::{Linearizable, Strict, Weak};
-    let (reads, writes) = (level::Promise::of_level(read), level::Promise::of_level(write));
+    let (reads, writes) =
+        (level::Promise::of_level(read), level::Promise::of_level(level::counted_as(write, Access::Write)));
     let counts = copies(read, Access::Read, replicas).zip(copies(write, Access::Write, replicas));
     // Replicas learn after the answer what was chosen: weak reads may lag behind linearizable writes.
     let meets = reads != Weak || writes != Linearizable;
@@ -212,6 +213,8 @@ fn promised(LevelName { read, write, session }: &LevelName, replicas: u8) -> Vec
         ("overlap", overlaps || meets_local(read, write) || meets_local(write, read)),
         ("local-overlap", is_local(read) && read == write),
         ("replacement", is_regional || (reads != Weak && writes != Weak)),
+        ("bounded-staleness", level::bound(read).is_some() && writes != Weak),
+        ("causal-order", reads == Strict && writes != Weak),
         ("monotonic-reads", monotonic),
         ("session", *session),
         ("linearizable", linearizable),

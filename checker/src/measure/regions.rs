@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::numbers::percent;
-use super::report::{Fault, Region, RegionPrediction};
+use super::report::{Fault, Rate, Region, RegionPrediction};
 use super::{Measured, Site, Subject, freshness, latency, outcomes};
 use crate::history::{KeyId, Nanos, Operation, Outcome};
 use crate::level::Access;
@@ -13,11 +13,7 @@ use crate::replacement::replaces_all;
 
 pub(super) fn of(all: Measured<'_>, subject: &Subject) -> Vec<Region> {
     let predictor = Predictor::new(all, subject);
-    let faults = Vec::from_iter(subject.faults.iter().filter_map(lasted));
-    let is_calm = |operation: &&Operation| {
-        let (due, end) = (Measured::due(operation), operation.end.unwrap_or(Nanos::MAX));
-        faults.iter().all(|fault| end < fault.start || fault.end <= due)
-    };
+    let is_calm = |operation: &&Operation| is_calm(subject, operation);
     let region = |(here, site): (usize, &Site)| {
         let measured = Measured { clients: Some(&site.clients), ..all };
         Region {
@@ -35,6 +31,21 @@ pub(super) fn of(all: Measured<'_>, subject: &Subject) -> Vec<Region> {
         }
     };
     subject.regions.iter().enumerate().map(region).collect()
+}
+
+/// Whether an operation lies between faults.
+fn is_calm(subject: &Subject, operation: &Operation) -> bool {
+    let (due, end) = (Measured::due(operation), operation.end.unwrap_or(Nanos::MAX));
+    subject.faults.iter().filter_map(lasted).all(|fault| end < fault.start || fault.end <= due)
+}
+
+/// The reads at `within:T` between faults, and those that asked one replica. A level that always fell back to `quorum`
+/// would keep its promise too.
+pub(super) fn answered_alone(measured: Measured<'_>, subject: &Subject) -> Rate {
+    let has_bound = crate::level::bound(&subject.level.read).is_some();
+    let reads = Vec::from_iter(answered(measured, Access::Read).filter(|read| has_bound && is_calm(subject, read)));
+    let alone = reads.iter().filter(|read| read.detail.as_ref().is_some_and(|it| it.asked.len() == 1));
+    Rate::of(alone.count() as u64, reads.len() as u64)
 }
 
 fn lasted(fault: &Fault) -> Option<std::ops::Range<Nanos>> {
@@ -92,7 +103,12 @@ impl<'a> Predictor<'a> {
 
     fn asked(&self, operation: &Operation, here: usize) -> Option<Vec<usize>> {
         let access = Access::of(operation);
-        self.model.asked(self.level(access), access, here, Some(operation.call))
+        let asked = |level, at| self.model.asked(level, access, here, Some(at));
+        // A bound holds in a region that had a majority so long before.
+        if let Some(bound) = crate::level::bound(self.level(access)) {
+            asked("quorum", operation.call).or_else(|| asked("quorum", operation.call.saturating_sub(bound)))?;
+        }
+        asked(self.level(access), operation.call)
     }
 
     /// Whether a read comes before the last acknowledged write of its key in every region that it asks.
@@ -104,7 +120,7 @@ impl<'a> Predictor<'a> {
     }
 }
 
-fn answered(measured: Measured<'_>, access: Access) -> impl Iterator<Item = &Operation> {
+pub(super) fn answered(measured: Measured<'_>, access: Access) -> impl Iterator<Item = &Operation> {
     measured.operations().filter(move |operation| operation.outcome == Outcome::Ok && Access::of(operation) == access)
 }
 

@@ -98,6 +98,10 @@ pub struct Level {
     pub lost_writes: Rate,
     #[serde(default)]
     pub failed_to_replace: Rate,
+    /// Reads, and those that missed a write which happened before them.
+    pub missed_causes: Rate,
+    /// Reads at `within:T` between faults, and those that one replica answered alone.
+    pub answered_alone: Rate,
     pub siblings: Siblings,
     pub conflicts: Rate,
     pub operations: Operations,

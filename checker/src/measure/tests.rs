@@ -189,12 +189,13 @@ fn a_level_promises_what_the_table_says() {
         ("r2w2", vec!["every-level", "overlap"]),
         ("one/all", vec!["every-level", "overlap"]),
         ("one/quorum", vec!["every-level"]),
-        ("quorum", vec!["every-level", "overlap", "replacement", "monotonic-reads"]),
+        ("quorum", vec!["every-level", "overlap", "replacement", "causal-order", "monotonic-reads"]),
         ("one+session", vec!["every-level", "session"]),
         ("linearizable", vec!["every-level", "overlap", "replacement", "monotonic-reads", "linearizable"]),
         ("linearizable/quorum", vec!["every-level", "overlap", "replacement"]),
         ("r2w2/linearizable", vec!["every-level"]),
-        ("quorum/linearizable", vec!["every-level", "overlap", "replacement", "monotonic-reads"]),
+        ("quorum/linearizable", vec!["every-level", "overlap", "replacement", "causal-order", "monotonic-reads"]),
+        ("within:2s", vec!["every-level", "bounded-staleness"]),
         ("one/any", vec!["every-level"]),
     ];
     for (name, promised) in table {

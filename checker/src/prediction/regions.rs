@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use crate::history::Nanos;
-use crate::level::{Access, copies, reads_before_writing};
+use crate::level::{Access, copies, counted_as, reads_before_writing};
 
 /// One region of a run.
 #[derive(Clone, Debug)]
@@ -64,7 +64,9 @@ impl Model<'_> {
 
     /// How long a blind write reads before it is sent.
     pub(crate) fn first_round(&self, level: &str, from: usize) -> Nanos {
-        self.latency(level, Access::Read, from).filter(|_| reads_before_writing(level)).unwrap_or(0)
+        self.latency(counted_as(level, Access::Write), Access::Read, from)
+            .filter(|_| reads_before_writing(level))
+            .unwrap_or(0)
     }
 
     /// When a message arrives.

@@ -53,6 +53,9 @@ pub(super) struct Manifest {
     /// The copies by region and the scopes of those buckets.
     #[serde(default, skip_serializing_if = "Regions::is_empty")]
     pub(super) regions: Regions,
+    /// For how many milliseconds those with a change feed keep its entries.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) feeds: Vec<(quorate_protocol::BucketName, u64)>,
     pub(super) access: Access,
     /// Of all that it holds.
     pub(super) sum: Sum,

@@ -122,6 +122,11 @@ fn empty(client: &Client, layout: &Layout, number: u32) -> Manifest {
         epoch: layout.epoch(),
         partitions: layout.partitions(),
         buckets: layout.buckets().values().cloned().collect(),
+        feeds: layout
+            .buckets()
+            .values()
+            .filter_map(|it| Some((it.name.clone(), layout.feed(it.id)?.keep_ms)))
+            .collect(),
         regions: Regions { nodes: [].into(), ..layout.regions().clone() },
         access: layout.access().clone(),
         sum: Sum::default(),

@@ -108,6 +108,13 @@ pub(super) async fn run(
     let source = (Reader::new(archive, &manifest.layers), manifest.sum.keys);
     let (written, left_out) = write(&client, source, Some, &opened, (again, layout.version())).await?;
     read_back(&client, &opened, b"", written).await?;
+    for (bucket, keep_ms) in &manifest.feeds {
+        if layout.version() < ProtocolVersion::V20 {
+            note(format_args!("bucket {bucket} gets no change feed: that needs `quorate upgrade finalize`"));
+        } else {
+            change(crate::membership::bucket::feed_change(bucket, *keep_ms)).await?;
+        }
+    }
     for bucket in buckets {
         change(LayoutChange::SetBucket(bucket.properties)).await?;
     }
@@ -147,7 +154,7 @@ pub(super) fn fitted(mut bucket: BucketSpec, layout: &Layout) -> Result<BucketSp
             "bucket {name} keeps the replicas that it has here: too few nodes for {copies} of the backup"
         ));
     }
-    if bucket.scope != Scope::Cluster && layout.version() < ProtocolVersion::V19 {
+    if bucket.scope.since() > layout.version() {
         note(format_args!("bucket {name} gets the level quorum: {} needs `quorate upgrade finalize`", bucket.level()));
         bucket.scope = Scope::Cluster;
     }

@@ -1,4 +1,4 @@
-//! A report in thirteen lines: a row per question, a column per level. Below it, why a level was judged as it was.
+//! A report as a table: a row per question, a column per level. Below it, why a level was judged as it was.
 
 use quorate_checker::Overall;
 use quorate_checker::measure::report::{Grade, Level, Quantiles, Rate, Region, Report};
@@ -12,8 +12,10 @@ const NOT_PROMISED: &str = "no*";
 /// A row: what is asked, and a level's answer.
 type Row = (&'static str, fn(&Level) -> String);
 
-/// With the headings they are thirteen lines.
-const ROWS: [Row; 12] = [
+/// Further levels get another table, so that lines fit a terminal.
+const COLUMNS_MAX: usize = 4;
+
+const ROWS: [Row; 13] = [
     ("its own promise", |level| promise(level.verdict).to_owned()),
     ("linearizable", |level| linearizable(level).to_owned()),
     ("stale reads", |level| share(&level.staleness.reads)),
@@ -21,6 +23,7 @@ const ROWS: [Row; 12] = [
     ("own write missed / went back", |level| {
         pair(share(&level.sessions.read_your_writes), share(&level.sessions.monotonic_reads))
     }),
+    ("effects read before their cause", |level| share(&level.missed_causes)),
     ("lost updates", |level| share(&level.lost_updates)),
     ("writes that failed to replace", |level| {
         format!("{} of {}", level.failed_to_replace.count, level.failed_to_replace.judged)
@@ -38,13 +41,23 @@ const ROWS: [Row; 12] = [
 
 /// The table, and the sentences that belong to it.
 pub(super) fn of(report: &Report) -> String {
-    let names: Vec<String> = report.levels.iter().map(|level| format!("#{}", level.name)).collect();
+    let tables = Vec::from_iter(report.levels.chunks(COLUMNS_MAX).map(|levels| of_levels(levels).to_string()));
+    explained(&tables.join("\n\n"), report)
+}
+
+fn of_levels(levels: &[Level]) -> Columns {
+    let names: Vec<String> = levels.iter().map(|level| format!("#{}", level.name)).collect();
     let headings: Vec<&str> = std::iter::once("").chain(names.iter().map(String::as_str)).collect();
     let mut table = Columns::new(&headings);
     for (question, answer) in ROWS {
-        table.row(std::iter::once(question.to_owned()).chain(report.levels.iter().map(answer)));
+        table.row(std::iter::once(question.to_owned()).chain(levels.iter().map(answer)));
     }
-    explained(&table, report)
+    if levels.iter().any(|level| level.answered_alone.judged > 0) {
+        let alone =
+            |level: &Level| level.answered_alone.percent.map_or_else(|| "-".to_owned(), |it| format!("{it:.1}%"));
+        table.row(std::iter::once("reads answered alone".to_owned()).chain(levels.iter().map(alone)));
+    }
+    table
 }
 
 /// The same for several stores. They are too many for columns, so each has a row.
@@ -77,7 +90,7 @@ pub(super) fn of_stores(report: &Report) -> String {
     explained(&table, report)
 }
 
-fn explained(table: &Columns, report: &Report) -> String {
+fn explained(table: &impl std::fmt::Display, report: &Report) -> String {
     let mut sentences: Vec<String> = report.levels.iter().flat_map(sentences).collect();
     if report.levels.iter().any(|it| it.verdict == Grade::Undecided || linearizable(it) == "undecided") {
         sentences
@@ -172,7 +185,7 @@ fn share(rate: &Rate) -> String {
 }
 
 /// Few are more than none: what is not zero is not shown as zero.
-fn percent(percent: Option<f64>) -> String {
+pub(super) fn percent(percent: Option<f64>) -> String {
     match percent {
         None => "-".to_owned(),
         Some(share) if share > 0.0 && share < 0.01 => "<0.01%".to_owned(),
@@ -185,7 +198,7 @@ fn number(number: Option<f64>) -> String {
     number.map_or_else(|| "-".to_owned(), |number| format!("{number:.1}"))
 }
 
-fn time(nanos: Option<u64>) -> String {
+pub(super) fn time(nanos: Option<u64>) -> String {
     nanos.map_or_else(|| "-".to_owned(), |nanos| Micros(nanos / 1_000).to_string())
 }
 
@@ -200,14 +213,14 @@ mod tests {
     }
 
     #[test]
-    fn thirteen_lines_tell_what_each_level_gave() {
+    fn fourteen_lines_tell_what_each_level_gave() {
         let mut report = example();
         report.levels.truncate(2);
         for level in &mut report.levels {
             (level.verdict, level.invalid) = (Grade::Kept, Vec::new());
         }
         let text = of(&report);
-        assert_eq!(text.lines().count(), 13);
+        assert_eq!(text.lines().count(), 14);
         insta::assert_snapshot!(text, @r#"
                                                            one                  r2w2
         its own promise                                   kept                  kept
@@ -215,6 +228,7 @@ mod tests {
         stale reads                                      3.23%                    0%
           behind, p50 / most                     29ms / 6318ms                 - / -
         own write missed / went back             0.90% / 1.13%            0% / 0.18%
+        effects read before their cause                      -                     -
         lost updates                                     3.97%                    0%
         writes that failed to replace               84 of 2400            12 of 2400
         siblings made / cas conflicts              118 / 3.09%            37 / 2.88%

@@ -35,6 +35,7 @@ pub(super) fn read(read: &Read) -> String {
         }
     };
     lines.push(reached(read.receipt(), Access::Read, read.level().scope()) + &at(read.token()));
+    lines.extend(read.staleness().map(|how| format!("  {} {how}", read.receipt().coordinator)));
     lines.join("\n")
 }
 
@@ -90,6 +91,7 @@ pub(super) fn siblings(read: &Read) -> String {
     lines.extend(read.siblings().iter().map(sibling));
     lines.push(format!("  context {}", read.context()));
     lines.push(reached(read.receipt(), Access::Read, read.level().scope()) + &at(read.token()));
+    lines.extend(read.staleness().map(|how| format!("  {} {how}", read.receipt().coordinator)));
     lines.join("\n")
 }
 

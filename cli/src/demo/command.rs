@@ -37,7 +37,7 @@ outcome OP-ID --key K [--settle]     what became of an operation; --settle: a li
                  options: --level L  --bucket B  --explain  --via n2 (ask that node and no other);
                  of put and del also --context C, --concurrent, --fence TOKEN (of a lock); of put and cas --ttl 30s
                  cas and incr are linearizable and take no level; they and put and del take --op-id OP-ID, to retry
-                 levels: any (writes only), one, local_quorum, quorum, each_quorum, all, linearizable, rXwY such as r2w1
+                 levels: any (writes only), one, within:2s, local_quorum, r2w1, quorum, each_quorum, all, linearizable
 level L          the level of commands that name none; `level` alone shows it
 
 kill n2          SIGKILL, as in a crash            restart n2       start it on its own data, wait until it is back
@@ -628,8 +628,8 @@ mod tests {
         assert_eq!(refused("put a b --context c1.eA --concurrent"), "--context and --concurrent exclude each other");
         assert_eq!(
             refused("get a --level two"),
-            "\"two\" is not a level; write any, one, quorum, all, linearizable or rXwY such as r2w1; with regions also \
-             local_quorum or each_quorum"
+            "\"two\" is not a level; write any, one, within:T (within:2s), local_quorum, rXwY (r2w1), quorum, \
+             each_quorum, all or linearizable"
         );
         assert!(refused("kill 2").starts_with("\"2\" is no node: a node id begins with `n`, as in `n1`"));
         assert_eq!(refused("slow n3 200"), "\"200\" is no time; write 200ms or 3s");

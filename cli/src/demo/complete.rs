@@ -21,8 +21,6 @@ pub(super) struct Offers {
     is_empty: Cell<bool>,
 }
 
-const LEVELS: [&str; 7] = ["any", "one", "local_quorum", "quorum", "each_quorum", "all", "linearizable"];
-
 /// Most keys that are remembered.
 const KEYS_MAX: usize = 1_000;
 
@@ -60,7 +58,11 @@ impl Offers {
             ("help", "") => self.next(&[]),
             ("level", "") | (_, "--level") => {
                 let named = self.regions.iter().map(|region| format!("local_quorum@{region}"));
-                LEVELS.map(str::to_owned).into_iter().chain(named).collect()
+                quorate_protocol::quorum::ladder::LEVELS
+                    .map(|(_, example)| example.to_owned())
+                    .into_iter()
+                    .chain(named)
+                    .collect()
             }
             ("region" | "cut" | "add", "") => self.regions.clone(),
             ("kill" | "restart" | "latency", "") => [&self.nodes[..], &self.regions].concat(),

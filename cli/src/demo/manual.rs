@@ -106,11 +106,7 @@ pub(super) const ENTRIES: &[Entry] = &[
 
 /// What follows each option, and what it does.
 const OPTIONS: &[(&str, &str, &str)] = &[
-    (
-        "--level",
-        "L",
-        "any (writes only), one, local_quorum, quorum, each_quorum, all, linearizable, or rXwY such as r2w1",
-    ),
+    ("--level", "L", "any (writes only), one, within:2s, local_quorum, r2w1, quorum, each_quorum, all or linearizable"),
     ("--bucket", "B", "the bucket the key is in"),
     ("--explain", "", "tell what each replica did"),
     ("--via", "n2", "ask that node and no other"),

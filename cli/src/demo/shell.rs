@@ -197,7 +197,15 @@ impl Shell {
 
     async fn read(&self, operation: &'static str, target: &Target, tell: fn(&quorate_client::Read) -> String) -> Reply {
         let bucket = self.bucket(target);
-        let read = bucket.get(&target.key).await;
+        let mut read = bucket.get(&target.key).await;
+        if let Ok(found) = &read
+            && (found.staleness(), bucket.name()) == (Some(quorate_client::Staleness::NoFeed), "default")
+            && self.cluster.enable_feed().await.is_ok()
+        {
+            crate::output::note("within:T needs a change feed: the demo has turned it on for the bucket default");
+            quorate_lab::cluster::until_local(&self.client, found.level(), &target.key).await;
+            read = bucket.get(&target.key).await;
+        }
         let story = self.story(operation, Access::Read, target, read.as_ref().map(quorate_client::Read::receipt));
         Reply {
             story,

@@ -1,5 +1,5 @@
 //! `get`, `put`, `del`, `siblings`, `cas`, `incr`, `expire`, `persist`, `ttl`, `outcome`: one request about one key.
-//! Many keys at once: `batch.rs`, `scan.rs`. Whenever they change: `watch.rs`. A command
+//! Many keys at once: `batch.rs`, `scan.rs`. Whenever they change: `watch.rs`, `feed.rs`. A command
 //! that runs while it holds a lock: `lock.rs`. Several keys, all or none: `transaction.rs`. A log: `log.rs`.
 //!
 //! - *Upon a wrong key, value, level, context or session*: exit 2, and nothing was sent.
@@ -37,6 +37,7 @@ mod change;
 mod entries;
 mod expiry;
 mod fate;
+mod feed;
 mod lock;
 mod log;
 mod read;
@@ -52,6 +53,7 @@ pub(crate) use change::{CasCommand, ExpectText, ExpectTextError, Found, IncrComm
 pub(crate) use entries::{EntriesCommand, entries, readable};
 pub(crate) use expiry::{ExpireCommand, PersistCommand, TtlCommand, expire, expires_in, left, persist, ttl};
 pub(crate) use fate::{FateInWords, OutcomeCommand, outcome};
+pub(crate) use feed::{FeedCommand, feed};
 pub(crate) use lock::{LockCommand, lock};
 pub(crate) use log::{LogCommand, log};
 pub(crate) use read::{Get, Siblings, get, siblings};
@@ -159,6 +161,12 @@ impl Prepared {
             output::note(self.story(operation, access, result.as_ref().map(receipt)).trim_end());
         }
         result.map_err(|error| CliError::Client(Box::new(error), self.bucket.scoped(Level::Quorum).scope()))
+    }
+
+    fn explain_staleness(&self, read: &quorate_client::Read) {
+        if let Some(how) = read.staleness().filter(|_| self.explain) {
+            output::note(format_args!("  {} {how}", read.receipt().coordinator));
+        }
     }
 
     /// Ends a command that had an answer, once it was printed or could not be: keeps the session, if there is one, and

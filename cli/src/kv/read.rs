@@ -98,6 +98,7 @@ pub(super) async fn read(
     let prepared = target.prepare(globals, None).await?;
     let result = prepared.bucket.get(&prepared.key).await;
     let read = prepared.answer(operation, Access::Read, result, Read::receipt)?;
+    prepared.explain_staleness(&read);
     Ok((prepared, read))
 }
 
@@ -115,6 +116,7 @@ async fn read_pinned(target: &Target, globals: &Globals) -> Result<(Prepared, Re
         Err(error) => Err(error),
     };
     let read = prepared.answer("get", Access::Read, result, Read::receipt)?;
+    prepared.explain_staleness(&read);
     Ok((prepared, read))
 }
 

@@ -75,15 +75,19 @@ impl WatchCommand {
         if let Some(key) = &self.key {
             return Ok(bucket.watch(text::key(key, self.key_base64).map_err(CliError::usage)?));
         }
-        let prefix = self.prefix.clone().unwrap_or_default();
-        let prefix = if self.key_base64 {
-            text::from_base64("prefix", &prefix).map_err(CliError::usage)?
-        } else {
-            Bytes::from(prefix)
-        };
-        Range { prefix: prefix.clone(), after: None }.check().map_err(CliError::usage)?;
-        Ok(bucket.watch_prefix(prefix))
+        Ok(bucket.watch_prefix(prefix_of(self.prefix.as_deref(), self.key_base64)?))
     }
+}
+
+pub(super) fn prefix_of(given: Option<&str>, is_base64: bool) -> Result<Bytes, CliError> {
+    let given = given.unwrap_or_default();
+    let prefix = if is_base64 {
+        text::from_base64("prefix", given).map_err(CliError::usage)?
+    } else {
+        Bytes::from(given.to_owned())
+    };
+    Range { prefix: prefix.clone(), after: None }.check().map_err(CliError::usage)?;
+    Ok(prefix)
 }
 
 /// Runs `watch`.
@@ -113,7 +117,7 @@ pub(crate) async fn watch(command: &WatchCommand, globals: &Globals) -> Result<E
         let update = match update.transpose() {
             Ok(update) => update,
             Err(error) if error.is_retryable() => {
-                output::note(format_args!("warning: cannot know whether keys have changed; still trying: {error}"));
+                note_outage(&error);
                 is_in_outage = true;
                 continue;
             }
@@ -137,11 +141,19 @@ pub(crate) async fn watch(command: &WatchCommand, globals: &Globals) -> Result<E
     Ok(Exit::Ok)
 }
 
+pub(super) fn note_outage(error: &quorate_client::Error) {
+    output::note(format_args!("warning: cannot know whether keys have changed; still trying: {error}"));
+}
+
+/// A line for each value, or the key alone if it has none.
+pub(super) fn print_text(read: &Read, lines: &mut Lines) -> std::io::Result<()> {
+    if read.siblings().is_empty() { lines.text(&[read.key()]) } else { lines.values(read) }
+}
+
 fn print(read: &Read, lines: &mut Lines, output: Output) -> Result<(), CliError> {
     let printed = match output {
         Output::Json => lines.json(&WatchFields::new(read)),
-        Output::Table | Output::Raw if read.siblings().is_empty() => lines.text(&[read.key()]),
-        Output::Table | Output::Raw => lines.values(read),
+        Output::Table | Output::Raw => print_text(read, lines),
     };
     printed.and_then(|()| lines.flush()).map_err(|source| CliError::Stdout { source })?;
     if output == Output::Table && read.unseen() > 1 {

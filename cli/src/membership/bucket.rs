@@ -1,13 +1,14 @@
 //! `quorate bucket`: lists, creates, changes, clears and removes buckets while the cluster runs.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use quorate_client::Client;
 use quorate_protocol::api::bucket::{BucketName, BucketProperties, Counts};
 use quorate_protocol::membership::layout::{
-    BucketRefusal, BucketSpec, Clear, ClearRefusal, Layout, LayoutChange, LayoutRefusal,
+    BucketRefusal, BucketSpec, Clear, ClearRefusal, Feed, FeedChange, Layout, LayoutChange, LayoutRefusal,
 };
 use quorate_protocol::replica::record::WriteMode;
 use quorate_protocol::{BucketId, Scope, ScopedLevel};
@@ -115,6 +116,10 @@ struct Wanted {
     /// How INCRBY, HINCRBY and ZINCRBY count below linearizable: linearizable, or merge.
     #[arg(long, value_name = "HOW")]
     counts: Option<Counts>,
+
+    /// Keep a change feed for so long, such as 24h; or off. `quorate feed` and local reads at within:T need it.
+    #[arg(long, value_name = "TIME", value_parser = retention)]
+    feed: Option<Duration>,
     #[command(flatten)]
     secret: Secret,
 }
@@ -128,6 +133,20 @@ fn replicas(text: &str) -> Result<Replicas, InvalidCopies> {
         Ok(count) => Ok(Replicas(count, None)),
         Err(_) => text.parse().map(|copies: Copies| Replicas(copies.total(), Some(copies))),
     }
+}
+
+fn retention(text: &str) -> Result<Duration, String> {
+    if text == "off" {
+        return Ok(Duration::ZERO);
+    }
+    let time = humantime::parse_duration(text).map_err(|error| format!("{error}; write a time such as 24h, or off"))?;
+    let is_allowed = u64::try_from(time.as_millis()).is_ok_and(|ms| Feed::KEEP_MS.contains(&ms));
+    is_allowed.then_some(time).ok_or_else(|| LayoutRefusal::FeedRetention.to_string())
+}
+
+/// The request that keeps a bucket's feed for so long.
+pub(crate) fn feed_change(bucket: &BucketName, keep_ms: u64) -> LayoutChange {
+    LayoutChange::Feed(FeedChange { bucket: bucket.clone(), keep_ms, nonce: rand::random() })
 }
 
 #[derive(Serialize)]
@@ -150,6 +169,8 @@ struct BucketFields {
     counts: Counts,
     #[serde(skip_serializing_if = "Option::is_none")]
     regions: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    feed_ms: Option<u64>,
 }
 
 impl Wanted {
@@ -179,7 +200,27 @@ impl Wanted {
 
     fn loss(&self, layout: &Layout) -> Result<Option<String>, LayoutRefusal> {
         let next = layout.changed(&self.set(layout)?)?;
-        Ok(dropped_copies(layout, &next, &self.name))
+        let drops_feed = self.feed == Some(Duration::ZERO) && layout.feed(self.name.id()).is_some();
+        let feed =
+            drops_feed.then(|| format!("this drops the change feed of bucket {}: its consumers stop", self.name));
+        Ok(dropped_copies(layout, &next, &self.name).into_iter().chain(feed).reduce(|one, other| one + "\n" + &other))
+    }
+
+    /// Changes the properties, and then the feed. It changes neither if the feed would be refused.
+    async fn apply(
+        &self,
+        client: &Client,
+        change: impl Fn(&Layout) -> Result<LayoutChange, LayoutRefusal>,
+    ) -> Result<Arc<Layout>, CliError> {
+        let (key, feed) = (self.secret.key()?, self.feed.map(|time| feed_change(&self.name, time.as_millis() as u64)));
+        let checked = |now: &Layout| {
+            let change = change(now)?;
+            feed.iter().try_for_each(|feed| now.changed(&change)?.changed(feed).map(drop))?;
+            Ok(change)
+        };
+        let next = layout::change(client, key.as_ref(), checked).await?;
+        let Some(feed) = feed.filter(|feed| next.changed(feed).as_ref() != Ok(&next)) else { return Ok(next) };
+        Ok(layout::change(client, key.as_ref(), |_| Ok(feed.clone())).await?)
     }
 
     fn set(&self, layout: &Layout) -> Result<LayoutChange, LayoutRefusal> {
@@ -201,7 +242,7 @@ pub(crate) async fn run(command: &BucketCommand, globals: &Globals) -> Result<Ex
         Action::Remove(target) => return clear(&client, target, true, globals).await,
         Action::Create(wanted) => {
             let change = |layout: &Layout| Ok(wanted.created(layout));
-            (layout::change(&client, wanted.secret.key()?.as_ref(), change).await?, Some(&wanted.name))
+            (wanted.apply(&client, change).await?, Some(&wanted.name))
         }
         Action::Set { wanted, dry_run } => {
             let loss = wanted.loss(&newest(&client).await?.1).map_err(LayoutError::from)?;
@@ -210,12 +251,16 @@ pub(crate) async fn run(command: &BucketCommand, globals: &Globals) -> Result<Ex
             }
             loss.into_iter().for_each(output::note);
             let change = |layout: &Layout| wanted.set(layout);
-            (layout::change(&client, wanted.secret.key()?.as_ref(), change).await?, Some(&wanted.name))
+            (wanted.apply(&client, change).await?, Some(&wanted.name))
         }
     };
     let shown = layout.buckets().values().filter(|bucket| only.is_none_or(|only| bucket.name == *only));
     for bucket in shown.clone() {
-        crate::args::globals::note_empty_region(&client, layout.regions().level(bucket).scope().region());
+        let (scope, name) = (layout.regions().level(bucket).scope(), &bucket.name);
+        crate::args::globals::note_empty_region(&client, scope.region());
+        if scope.bound().is_some() && layout.feed(bucket.id).is_none() {
+            output::note(format_args!("warning: reads run at quorum until `quorate bucket set {name} --feed 1h`"));
+        }
     }
     print_list(&layout, shown, globals.output)?;
     Ok(Exit::Ok)
@@ -298,6 +343,7 @@ fn print_list<'a>(
         fsync_before_ack: bucket.fsync_before_ack,
         show_newest: bucket.show_newest,
         counts: bucket.counts,
+        feed_ms: layout.feed(bucket.id).map(|feed| feed.keep_ms),
         regions: layout.regions().copies.get(&bucket.id).map(Copies::to_string),
     };
     let mut buckets: Vec<BucketFields> = buckets.map(fields).collect();
@@ -315,6 +361,7 @@ fn print_list<'a>(
         "fsync before ack",
         "show newest",
         "counts",
+        "feed",
     ]);
     for bucket in buckets {
         table.row([
@@ -327,6 +374,9 @@ fn print_list<'a>(
             bucket.fsync_before_ack.to_string(),
             bucket.show_newest.to_string(),
             bucket.counts.to_string(),
+            bucket
+                .feed_ms
+                .map_or("off".to_owned(), |ms| humantime::format_duration(Duration::from_millis(ms)).to_string()),
         ]);
     }
     output::print(table)?;

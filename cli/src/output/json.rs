@@ -5,7 +5,7 @@
 #![doc = include_str!("json-fields.txt")]
 //! ```
 
-use quorate_client::{Cas, Changed, Context, Current, Error, Fate, OpId, Read, Subject, Token, Written};
+use quorate_client::{Cas, Changed, Context, Current, Error, Fate, OpId, Read, Staleness, Subject, Token, Written};
 use quorate_protocol::Outcome;
 use quorate_protocol::api::failure::{Receipt, ReplicaReport, ReplicaStatus};
 use quorate_ring::NodeId;
@@ -34,6 +34,10 @@ pub(crate) struct ReadFields {
     context: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     token: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    staleness: Option<&'static str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    behind_ms: Option<u64>,
     receipt: ReceiptFields,
 }
 
@@ -131,6 +135,8 @@ pub(crate) struct SiblingFields {
     expires_ms: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     outline: Option<OutlineFields>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    content_type: Option<String>,
 }
 
 /// A collection that is too large for a value.
@@ -228,6 +234,8 @@ impl ReadFields {
             siblings: read.siblings().iter().map(SiblingFields::from).collect(),
             context: read.context().to_string(),
             token: read.token().map(|token| token.to_string()),
+            staleness: read.staleness().map(Staleness::name),
+            behind_ms: read.staleness().and_then(Staleness::behind_ms),
             receipt: ReceiptFields { level: read.level().to_string(), ..read.receipt().into() },
         }
     }
@@ -316,6 +324,7 @@ impl From<&Sibling> for SiblingFields {
             written_ms: sibling.hlc.ms(),
             operation_id: sibling.op.map(|op| op.to_string()),
             expires_ms: sibling.expiry.map(|expiry| expiry.at_ms),
+            content_type: sibling.media_type.as_ref().map(|it| it.as_str().to_owned()),
             outline: sibling.outline().map(|it| OutlineFields {
                 r#type: it.kind.name(),
                 entries: it.entries,

@@ -254,7 +254,8 @@ impl Drawing<'_> {
         self.canvas.put(first, 0, name, Ink::Plain);
         let mut operations: Vec<(usize, &Operation)> =
             played(run).filter(|(_, operation)| operation.client == client).collect();
-        operations.sort_by_key(|(_, operation)| operation.call);
+        // The arrow needs the free line right above its read.
+        operations.sort_by_key(|(at, operation)| (arrow.is_none_or(|(read, _)| read != *at), operation.call));
         for (at, operation) in operations {
             let is_wrong = arrow.is_some_and(|(read, _)| read == at);
             let row = (first..self.canvas.height()).find(|row| self.fits(*row, operation, is_wrong));

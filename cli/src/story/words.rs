@@ -64,6 +64,26 @@ const DISTANCE: Words = Words {
     read_on: "DDIA chapter 9, \"linearizability and network delays\"; docs/regions.md",
 };
 
+const ALBUM: Words = Words {
+    scene: "Messages from n1 to n3 are lost. A stores the photo cat through n1, and then names it in the album \
+        through n2. B asks n3 for the album, and then for the photo. At one, A adds dog too, but publishes its \
+        session before it writes the album.",
+    moral: "At one, B saw an effect before its cause: the album had reached n3, and the photo had not. A session \
+        alone does not help, because it protects only its own client. session.publish() brought the second photo to \
+        every replica first; the writer paid, and B still read one copy. quorum is causal by itself: all that a \
+        client has written or read is on a majority before it goes on.",
+    read_on: "DDIA chapter 9, \"ordering and causality\"; docs/levels.md",
+};
+
+const BOUNDED_STALENESS: Words = Words {
+    scene: "n1 is in eu, n2 in us and n3 in ap. R in ap reads a price. Then ap is cut off, and W in eu raises the \
+        price at quorum. R reads at once, again after more than two seconds, and when the link is back.",
+    moral: "Both levels answered from n3 alone, without crossing an ocean. At one, n3 shows the old price for as long \
+        as the cut lasts, and R cannot tell. At within:2s, n3 knew when it had last synced with a majority. It \
+        answered while that was under two seconds ago; then it tried quorum, and refused. W never waited for ap.",
+    read_on: "DDIA chapter 5, \"problems with replication lag\"; docs/levels.md",
+};
+
 const REGION_CUT_OFF: Words = Words {
     scene: "n1 is in eu, n2 in us and n3 in ap, which is cut off. A in eu and B in ap add to one cart, and each \
         asks for a free lock. A releases it at once. When the link is back, C merges the carts at each_quorum, and \
@@ -153,6 +173,8 @@ pub(super) fn words(story: Story) -> Words {
         Story::BlindWrite => BLIND_WRITE,
         Story::Partition => PARTITION,
         Story::Distance => DISTANCE,
+        Story::Album => ALBUM,
+        Story::BoundedStaleness => BOUNDED_STALENESS,
         Story::RegionCutOff => REGION_CUT_OFF,
         Story::LastWriteWins => LAST_WRITE_WINS,
     }

@@ -8,6 +8,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use quorate_protocol::api::collection::Outline;
 use quorate_protocol::api::failure::Receipt;
+use quorate_protocol::api::staleness::Staleness;
 use quorate_protocol::{Access, Level, Scope, ScopedLevel, SealedContext};
 use quorate_rpc::kv::{ReadReply, ReadRequest, ScannedValue, Sibling};
 
@@ -101,14 +102,15 @@ pub struct Read {
     unseen: u64,
     is_hidden: bool,
     scope: Scope,
+    staleness: Option<Staleness>,
     receipt: Receipt,
 }
 
 impl Read {
     pub(crate) fn new(key: Bytes, scope: Scope, reply: ReadReply) -> Self {
         let token = reply.token.map(Token::from);
-        let ReadReply { siblings, context, unseen, is_hidden, receipt, .. } = reply;
-        Self { key, siblings, context: context.into(), token, unseen, is_hidden, scope, receipt }
+        let ReadReply { siblings, context, unseen, is_hidden, staleness, receipt, .. } = reply;
+        Self { key, siblings, context: context.into(), token, unseen, is_hidden, scope, staleness, receipt }
     }
 
     /// A key that a scan found. It carries the receipt of its page.
@@ -118,7 +120,15 @@ impl Read {
         Self::new(
             key,
             scope,
-            ReadReply { siblings, context, token, unseen: 0, is_hidden: false, receipt: receipt.clone() },
+            ReadReply {
+                siblings,
+                context,
+                token,
+                unseen: 0,
+                is_hidden: false,
+                staleness: None,
+                receipt: receipt.clone(),
+            },
         )
     }
 
@@ -188,6 +198,11 @@ impl Read {
     #[doc(hidden)]
     pub fn is_hidden(&self) -> bool {
         self.is_hidden
+    }
+
+    /// At `within:T`, how far behind the answer can be, or why the read ran at `quorum`.
+    pub fn staleness(&self) -> Option<Staleness> {
+        self.staleness
     }
 
     /// What was reached: level, replicas, repairs, times.

@@ -169,7 +169,7 @@ impl Watch {
     /// All keys with what they hold.
     fn list(&self) -> Items<Read> {
         let pages = if self.is_key {
-            let get = self.bucket.get(&self.name).into_future().into_stream();
+            let get = self.bucket.read_without_bound(&self.name).into_future().into_stream();
             get.try_filter(|read| ready(!read.siblings().is_empty())).map(|read| vec![read]).boxed()
         } else {
             self.bucket.scan().prefix(&self.name).pages().boxed()
@@ -303,7 +303,7 @@ impl RunningWatch {
 
     /// Reads a key. `tries` counts the reads in a row in which it seemed lost.
     fn read(&self, key: Bytes, tries: u32) -> BoxFuture<'static, Event> {
-        let get = self.watch.bucket.get(&key).session(&self.session);
+        let get = self.watch.bucket.read_without_bound(&key).session(&self.session);
         let (reads, host) = (Arc::clone(&self.reads), self.watch.host.clone());
         async move {
             let _permit = reads.acquire().await;
@@ -451,7 +451,7 @@ fn later(pause: Duration, event: Event) -> BoxFuture<'static, Event> {
 }
 
 /// How long to wait after a failure. Many watches that all come back at once would keep a node overloaded.
-fn pause_after(error: &Error) -> Duration {
+pub(super) fn pause_after(error: &Error) -> Duration {
     if is_overloaded(error) { rand::random_range(RETRY_PAUSE..OVERLOADED_PAUSE_MAX) } else { RETRY_PAUSE }
 }
 

@@ -126,11 +126,20 @@ pub(crate) trait KeyRead: Request {
 
 impl KeyRead for ReadRequest {
     fn message(self) -> KeyValueRequest {
-        KeyValueRequest::Read { request: self }
+        match self.level.and_then(|level| level.scope().bound()) {
+            Some(_) => KeyValueRequest::ReadBounded { request: self },
+            None => KeyValueRequest::Read { request: self },
+        }
     }
 
     fn answer(response: KeyValueResponse) -> Option<Result<ReadReply, Failure>> {
-        if let KeyValueResponse::Read(answer) = response { Some(answer) } else { None }
+        match response {
+            KeyValueResponse::Read(answer) => Some(answer),
+            KeyValueResponse::ReadBounded(answer) => {
+                Some(answer.map(|(reply, staleness)| ReadReply { staleness, ..reply }))
+            }
+            _ => None,
+        }
     }
 }
 

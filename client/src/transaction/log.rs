@@ -147,7 +147,7 @@ impl Log {
     /// [`LogError`]: it is trimmed, or could not be read.
     pub async fn read(&self, from: u64) -> Result<Vec<Entry>, LogError> {
         let get = |key: Bytes, level| async move {
-            Ok::<_, Error>(self.bucket.get(key).level(level).await?.values().cloned().collect())
+            Ok::<_, Error>(self.bucket.read_without_bound(&key).level(level).await?.values().cloned().collect())
         };
         let level = self.bucket.settings.level.unwrap_or(Level::Linearizable);
         let page = log::read(get, &self.name, (from, level), self.bucket.inner.options.options).await?;

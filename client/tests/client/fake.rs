@@ -10,7 +10,9 @@ use futures::StreamExt;
 use quorate_client::{Client, ClientBuilder, Level, NodeId, OpId, Outcome, Receipt, Sibling, Status, Topology};
 use quorate_protocol::admission::quota::{Payer, Usage};
 use quorate_protocol::api::failure::{Failure, Reason};
+use quorate_protocol::api::feed::{FeedReply, FeedRequest};
 use quorate_protocol::api::snapshot::{SnapshotId, SnapshotReply, SnapshotRequest};
+use quorate_protocol::api::staleness::Staleness;
 use quorate_protocol::client::watch::News;
 use quorate_protocol::membership::layout::Layout;
 use quorate_protocol::pages::Pager;
@@ -371,6 +373,18 @@ impl KeyValue for Server {
         None
     }
 
+    async fn feed(self, _: tarpc::context::Context, _: FeedRequest) -> Result<Option<FeedReply>, Failure> {
+        Ok(None)
+    }
+
+    async fn read_bounded(
+        self,
+        context: tarpc::context::Context,
+        request: ReadRequest,
+    ) -> Result<(ReadReply, Option<Staleness>), Failure> {
+        Ok((self.read(context, request).await?, Some(Staleness::NoFeed)))
+    }
+
     async fn regions(self, _: tarpc::context::Context) -> quorate_protocol::membership::layout::Regions {
         Default::default()
     }
@@ -606,6 +620,7 @@ impl Store {
             token: chain.map(|chain| chain.token()),
             unseen: 0,
             is_hidden: false,
+            staleness: None,
             receipt,
         }
     }

@@ -1,7 +1,7 @@
 // Small parts that several pages use.
 
 /** In the order that gives each the mark that it has in a comparison report. */
-export const LEVELS = ["one", "quorum", "linearizable", "all", "local_quorum", "each_quorum"];
+export const LEVELS = ["one", "quorum", "linearizable", "all", "local_quorum", "each_quorum", "within:2s"];
 
 export const total = (numbers) => numbers.reduce((sum, number) => sum + number, 0);
 

@@ -12,6 +12,7 @@ use futures::future::{join, join_all};
 use futures::stream::unfold;
 use quorate_client::{BucketProperties, Level, NodeId, Scope, ScopedLevel, Status};
 use quorate_protocol::membership::layout::Site;
+use quorate_protocol::quorum::ladder;
 use quorate_ring::Copies;
 use quorate_rpc::kv::Local;
 use quorate_server::METRICS_MEDIA_TYPE;
@@ -154,16 +155,22 @@ impl Gateway {
         self.client.refresh().await;
         let layout = self.node.layout();
         let regions = layout.regions();
-        let scopes = [self.node.region().map(|_| Scope::Local), (!regions.nodes.is_empty()).then_some(Scope::Each)];
-        let mut levels = Vec::from([Level::One, Level::Quorum, Level::All, Level::Linearizable].map(ScopedLevel::from));
-        levels.extend(scopes.into_iter().flatten().map(|scope| ScopedLevel::new(Level::Quorum, scope)));
+        let is_shown = |bucket: &BucketProperties, level: &ScopedLevel| match level.scope() {
+            Scope::Local => self.node.region().is_some(),
+            Scope::Each => !regions.nodes.is_empty(),
+            Scope::Within(_) => layout.feed(bucket.id).is_some(),
+            _ => !matches!(level.base(), Level::Any | Level::Counts { .. }),
+        };
         let copies = |bucket| regions.copies.get(&bucket).into_iter().flat_map(Copies::iter);
         let health = |bucket: &BucketProperties| BucketHealth {
             name: bucket.name.to_string(),
             replicas: bucket.replicas,
             copies: copies(bucket.id).map(|(region, count)| (region.to_string(), count)).collect(),
             level: regions.level(bucket).to_string(),
-            available: levels.iter().map(|level| (level.to_string(), self.node.available(bucket, *level))).collect(),
+            available: ladder::examples()
+                .filter(|level| is_shown(bucket, level))
+                .map(|level| (level.to_string(), self.node.available(bucket, level)))
+                .collect(),
         };
         let at_ms = self.node.now_ms();
         let members = join_all(layout.members().iter().map(|(node, site)| self.member(*node, site))).await;

@@ -91,6 +91,7 @@ pub(super) struct Done {
         ("Quorate-Session" = String, description = "If the request had one: for the next request."),
         ("ETag" = String, description = "At `linearizable`: the token for `If-Match`."),
         ("Quorate-Ttl-Ms" = u64, description = "How long the value is still there, if it expires."),
+        ("Quorate-Staleness" = String, description = "At `within:T`: `local; behind-ms=N`, or why it ran at `quorum`."),
         ("Server-Timing" = String, description = "Which replica took how long."),
     )),
     (status = 300, description = "Concurrent writes have left several values. `Accept` chooses the form.",
@@ -134,6 +135,10 @@ impl Reading {
                 _ => (StatusCode::MULTIPLE_CHOICES, Json(Item::from(&read))).into_response(),
             };
             describe(response.headers_mut(), read.context(), read.token(), read.level(), read.receipt());
+            if let Some(how) = read.staleness() {
+                let behind = how.behind_ms().map(|ms| format!("; behind-ms={ms}")).unwrap_or_default();
+                response.headers_mut().insert("quorate-staleness", header(format_args!("{}{behind}", how.name())));
+            }
             add_session(response.headers_mut(), self.session);
             Ok(response)
         })

@@ -57,11 +57,11 @@ pub(super) struct KeyPath<'a> {
 #[derive(IntoParams)]
 #[into_params(parameter_in = Header)]
 pub(super) struct Named {
-    /// `any` (writes only), `one`, `quorum`, `all`, `linearizable`, or counts such as `r2w1`. With regions also
-    /// `local_quorum` or `each_quorum`. `?level=` does the same. Without either, the level of the listener or of the
-    /// bucket counts.
-    #[param(rename = "Quorate-Level", value_type = Option<String>, nullable = false)]
-    #[param(pattern = "^(any|one|(local_|each_)?quorum|all|linearizable|r[1-7]w[1-7])$", example = "quorum")]
+    /// `any` (writes only), `one`, `quorum`, `all`, `linearizable`, counts such as `r2w1`, or a bound such as
+    /// `within:2s`. With regions also `local_quorum` or `each_quorum`. `?level=` does the same. Without either, the
+    /// level of the listener or of the bucket counts.
+    #[param(rename = "Quorate-Level", value_type = Option<String>, nullable = false, example = "quorum")]
+    #[param(pattern = "^(any|one|(local_|each_)?quorum|all|linearizable|r[1-7]w[1-7]|within:[0-9]+(ms|s|m|min|h))$")]
     level: Option<ScopedLevel>,
 }
 

@@ -91,6 +91,9 @@ pub(super) async fn run(request: ApiRequest) -> Result<Response, Problem> {
     if regions.copies.contains_key(&bucket.id) {
         levels.extend([Scope::Local, Scope::Each].map(|scope| ScopedLevel::new(Level::Quorum, scope)));
     }
+    if gateway.node.layout().feed(bucket.id).is_some() {
+        levels.extend(quorate_protocol::quorum::ladder::examples().filter(|level| level.scope().bound().is_some()));
+    }
     for level in levels.iter().copied() {
         let bucket = gateway.client.default_bucket().level(level.base()).deadline(DEADLINE);
         let (regions, key) = (Arc::clone(&regions), format!("{prefix}{level}"));

@@ -17,6 +17,12 @@ use super::spec::Facts;
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages say it")]
 pub enum ClusterError {
+    /// The nodes have not agreed on a change feed.
+    #[error("the change feed, which within:T needs, could not be turned on")]
+    NoFeed {
+        /// The last failure.
+        source: Box<dyn std::error::Error + Send + Sync>,
+    },
     #[error("cannot {doing} {}", path.display())]
     File { doing: &'static str, path: PathBuf, source: io::Error },
     #[error("cannot take {count} ports on 127.0.0.1")]

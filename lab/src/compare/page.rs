@@ -45,7 +45,13 @@ const FILES: [(&str, &str); 26] = [
 
 /// The page that shows a report, given as JSON in the format of `docs/report-format.md`.
 pub fn render(report_json: &str) -> String {
-    let mut page = TEMPLATE.to_owned();
+    render_with_ladder(report_json, "")
+}
+
+/// The same with the picture of all levels, as SVG.
+#[must_use]
+pub fn render_with_ladder(report_json: &str, ladder: &str) -> String {
+    let mut page = TEMPLATE.replace("LADDER_SVG", ladder);
     for (name, text) in FILES {
         let style = (format!("<link rel=\"stylesheet\" href=\"{name}\">"), format!("<style>\n{text}</style>"));
         let script = (format!("<script src=\"{name}\"></script>"), format!("<script>\n{text}</script>"));

@@ -63,6 +63,9 @@ pub(super) async fn on<T>(
     match place {
         WhichCluster::Own(spec) => {
             let mut cluster = Cluster::start(ClusterSpec::clone(spec)).await?;
+            if level.read.scope().bound().is_some() {
+                cluster.enable_feed().await?;
+            }
             let seeds = cluster.seeds();
             let setup = Setup::prepare(plan, level, Some(&mut cluster), &seeds).await?;
             let done = work(setup).await?;
@@ -136,6 +139,9 @@ impl<'a> Setup<'a> {
             homes.push(home);
         }
         let keys = plan.key_names(&prefix);
+        if level.read.scope().bound().is_some() {
+            crate::cluster::until_local(&observer, level.read, &keys[0]).await;
+        }
         let contexts = Contexts { seal: ContextSeal::new(&topology.cluster, None), bucket: bucket.id };
         let (cluster, replicas) = (topology.cluster.clone(), bucket.replicas);
         Ok(Self {

@@ -164,6 +164,13 @@ impl Stage {
         opened.ok().map(|vector| vector.to_string())
     }
 
+    /// Turns the change feed on, and waits until every node answers alone at a level with a bound.
+    pub(super) async fn until_local(&self, level: ScopedLevel, key: &str) -> Result<(), StoryError> {
+        self.cluster.enable_feed().await?;
+        crate::cluster::until_local(&self.client, level, key).await;
+        Ok(())
+    }
+
     /// The moment at which the preparations are over. A drawing begins there, so a little is waited for what was
     /// before.
     pub(super) async fn curtain(&self) -> Duration {
@@ -200,10 +207,16 @@ impl Stage {
 
     /// Cuts the region of a node off, and waits until all have noticed.
     pub(super) async fn cut_off(&mut self, node: NodeId) -> Result<(), StoryError> {
+        self.begin_cut(node).await?;
+        self.until_noticed().await
+    }
+
+    /// The same without waiting for the nodes to notice.
+    pub(super) async fn begin_cut(&mut self, node: NodeId) -> Result<(), StoryError> {
         let region = self.cluster.regions().of(node).expect("the story has regions");
         self.cluster.change_faults(|faults| faults.cut_off(region)).await?;
         self.began("cut", region.to_string());
-        self.until_noticed().await
+        Ok(())
     }
 
     /// Puts all regions a round trip apart.

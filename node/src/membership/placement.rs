@@ -270,6 +270,7 @@ impl<E: Env> Node<E> {
         if self.placement.map().layout.version() < layout.version() {
             self.announcements.forgot(self.now());
         }
+        self.storage.follow_feeds(layout);
         let before = self.placement.map.swap(Arc::new(Map { dropping: dropping.iter().copied().collect(), ..map }));
         self.env.observe(Event::LayoutSwitched(&before.layout, layout, dropping));
         while Arc::strong_count(&before) > 1 {

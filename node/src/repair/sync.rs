@@ -5,6 +5,7 @@
 //! most records by a [bulk copy](copy).
 
 pub mod copy;
+pub mod poll;
 pub mod scope;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -179,6 +180,7 @@ async fn pull(node: &Node<impl Env>, peer: NodeId, how: How) -> Result<bool, Int
     if session.needs_purged() {
         tombstones::pull_purged(node, peer).await?;
     }
+    let heads = poll::Heads::ask(node, peer, &layout).await;
     let mut puller = Puller { node, peer, session, written: None };
     let (may_clean, mut differing) = (puller.session.needs_purged(), Vec::new());
     loop {
@@ -205,6 +207,7 @@ async fn pull(node: &Node<impl Env>, peer: NodeId, how: How) -> Result<bool, Int
         let taken = puller.pull_chosen(part).await;
         puller.skip_damaged(part, taken)?;
     }
+    heads.note(node, peer, &puller.session).await;
     let SyncOutcome { is_whole, complete, taken, to_clean } = puller.session.end();
     let must_be_durable = !node.options().has(Defect::TakenNotSynced);
     // Reads show only what is durable.
@@ -284,7 +287,7 @@ impl<E: Env> Puller<'_, E> {
                 }
             }
             while !left.is_empty() {
-                self.fetch(part, &mut left).await?;
+                self.fetch(part.0, &mut left).await?;
             }
             if !page.more {
                 return Ok(());
@@ -310,7 +313,7 @@ impl<E: Env> Puller<'_, E> {
                 load_all(node, some.iter().map(|it| StorageKey::new(part.1, part.0, &it.key)).collect()).await;
                 let mut left: VecDeque<_> = some.iter().filter_map(|it| self.if_differs(part, it.clone())).collect();
                 while !left.is_empty() {
-                    self.fetch(part, &mut left).await?;
+                    self.fetch(part.0, &mut left).await?;
                 }
             }
             if !more {
@@ -335,7 +338,7 @@ impl<E: Env> Puller<'_, E> {
         while let Some(page) = search.next(node, pick).await? {
             let mut left = VecDeque::from(page);
             while !left.is_empty() {
-                self.fetch(part, &mut left).await?;
+                self.fetch(part.0, &mut left).await?;
             }
         }
         Ok(())
@@ -366,18 +369,19 @@ impl<E: Env> Puller<'_, E> {
     }
 
     /// Pulls the next batch of records. Keys that need another request go back into `left`.
-    async fn fetch(&mut self, part: StoredPart, left: &mut VecDeque<Listed>) -> Result<(), Interrupted> {
+    async fn fetch(&mut self, bucket: BucketId, left: &mut VecDeque<Listed>) -> Result<(), Interrupted> {
         const DID_NOT_FIT: ReplicaReply = ReplicaReply::Refused(Refusal::Overloaded);
-        let asked = self.before_asking(part).await?;
         let (mut batch, mut calls, mut bytes) = (Vec::new(), Vec::new(), 0);
         while batch.len() < BATCH_MAX
             && bytes < BATCH_BYTES_MAX
             && let Some(listed) = left.pop_front()
         {
+            let part = self.node.locate(bucket, &listed.key).part();
+            let asked = self.before_asking(part).await?;
             let (micros_left, request) = (self.node.settings.timing.answer_within, listed.request(asked.epoch));
-            calls.push(ReplicaCall { bucket: part.0, key: listed.key.clone(), micros_left, request });
+            calls.push(ReplicaCall { bucket, key: listed.key.clone(), micros_left, request });
             bytes = listed.bytes.saturating_add(bytes);
-            batch.push(listed);
+            batch.push((listed, part, asked));
         }
         let TaskResponse::Replica(replies) = ask(self.node, self.peer, TaskRequest::Replica(Calls(calls))).await?
         else {
@@ -387,7 +391,7 @@ impl<E: Env> Puller<'_, E> {
             return Err(Interrupted::Refused(Refusal::Overloaded));
         }
         let mut throttle = Throttle::new(self.node.now());
-        for (listed, mut reply) in batch.into_iter().zip(replies) {
+        for ((listed, part, asked), mut reply) in batch.into_iter().zip(replies) {
             throttle.next(self.node).await;
             if reply == ReplicaReply::Refused(Refusal::TooLarge) && !listed.has_paxos_state {
                 reply = self

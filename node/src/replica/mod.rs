@@ -5,6 +5,7 @@
 
 pub(crate) mod acknowledgement;
 pub mod announcements;
+pub mod change_log;
 pub mod disk_latency;
 pub mod dots;
 pub(crate) mod fallback;
@@ -320,13 +321,15 @@ impl Records {
                 Ok(Served::now(apply(&mut record, &terms.partition, request, terms.options, notes)))
             }
             PaxosRequest::Prepare { .. } | PaxosRequest::Accept { .. } | PaxosRequest::Learn { .. } => {
-                if let (PaxosRequest::Learn { ballot, state: None }, true) = (paxos, is_replica)
+                let writes_learnt = matches!(paxos, PaxosRequest::Learn { .. }) && store.is_followed(key);
+                if let (PaxosRequest::Learn { ballot, state: None }, true) = (paxos, is_replica && !writes_learnt)
                     && let Some(has_open_votes) = self.learn(store, key, *ballot)?
                 {
                     let reply = ReplicaReply::Paxos(Box::new(PaxosReply::Learned));
                     return Ok(Served { left: Some(Left::after(paxos, has_open_votes)), ..Served::now(reply) });
                 }
-                let served = self.apply_request(store, key, request, terms, Keeping::InMemoryIfSafe, notes)?;
+                let keeping = if writes_learnt { Keeping::OnDisk } else { Keeping::InMemoryIfSafe };
+                let served = self.apply_request(store, key, request, terms, keeping, notes)?;
                 Ok(Served { left: served.left.filter(|_| is_replica), ..served })
             }
         }

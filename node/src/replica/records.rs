@@ -102,6 +102,11 @@ pub trait RecordStore {
     ) -> Result<(WriteSeq, usize), Self::Error>;
     /// Reports a change that readers see without a write, for [`Watchers`](crate::replica::watchers::Watchers).
     fn shows(&mut self, key: &StorageKey);
+    /// Whether the key's [change log](crate::replica::change_log) has a reader, who waits for learnt states.
+    fn is_followed(&self, _key: &StorageKey) -> bool {
+        false
+    }
+
     /// Reads the summary of purged tombstones.
     fn purged(&self) -> impl Deref<Target = Purged>;
     /// Reserves ballots above `promised` on the disk. Returns the durable ceiling: promises below it need no write.

@@ -21,6 +21,7 @@ use quorate_anti_entropy::Difference;
 use quorate_anti_entropy::merkle::journal::Replay;
 use quorate_anti_entropy::tombstones::Purged;
 use quorate_protocol::membership::incarnation::{IncarnationId, Sighting};
+use quorate_protocol::membership::layout::Layout;
 use quorate_protocol::pages::{Pager, WorkingSet};
 use quorate_protocol::paxos::Ballot;
 use quorate_protocol::paxos::volatile::Ceiling;
@@ -34,6 +35,7 @@ pub use self::incarnations::PeerIncarnations;
 pub use self::prefixes::{Prefixes, count_prefix};
 use self::trees::Trees;
 pub use self::trees::{Count, checkpoint, keep_checkpointing};
+use super::change_log::{self, ChangeLogs};
 use super::metadata::{Metadata, NodeRecord, Reserved};
 use super::pages::{Pages, has_outdated_state};
 use super::records::{Keeping, RecordStore, Records, Rest};
@@ -89,6 +91,7 @@ pub struct Storage {
     pub peers: PeerIncarnations,
     /// Clients that wait for keys to change.
     pub watchers: Watchers,
+    pub(crate) logs: ChangeLogs,
     /// The record of a key that has none. A clone of it needs no allocation.
     absent: KeyRecord,
     options: Options,
@@ -111,6 +114,7 @@ impl Storage {
             purged_changes: purged::Changes::new(loaded.incarnation, &loaded.purged).into(),
             purged: loaded.purged.into(),
             promises: ArcSwap::from_pointee(loaded.metadata.promises()),
+            logs: ChangeLogs::new(loaded.metadata.record().boot),
             metadata: loaded.metadata.into(),
             copies: loaded.copies.into(),
             prefixes: Prefixes::new(loaded.journal.prefixes),
@@ -130,6 +134,11 @@ impl Storage {
 
     fn lock_all(&self) -> Vec<MutexGuard<'_, Records>> {
         self.stripes.iter().map(lock).collect()
+    }
+
+    /// Logs the changes of the buckets that have a feed in this layout. No write is under way meanwhile.
+    pub(crate) fn follow_feeds(&self, layout: &Layout) {
+        self.logs.follow(layout, || self.lock_all());
     }
 
     /// Works on the record of a key, under its lock.
@@ -204,6 +213,7 @@ impl Storage {
         for &(bucket, partition) in parts {
             stripes.iter_mut().for_each(|records| records.forget(bucket, partition));
             lock(&self.trees).empty((bucket, partition));
+            self.logs.with((bucket, partition), |log| log.wiped(seq));
             self.prefixes.wipe((bucket, partition));
             lock(&self.pages.garbage).wipe((bucket, partition));
         }
@@ -307,12 +317,15 @@ impl<D: Tables> RecordStore for Access<'_, D> {
         difference: Option<Difference>,
     ) -> Result<(WriteSeq, usize), D::Error> {
         let entries = difference.map(|it| self.storage.prefixes.entries(key, it.usage)).unwrap_or_default();
+        let has_log = self.storage.logs.with(key.part(), |_| ()).is_some();
+        let is_logged = has_log && change_log::is_logged(before, record, self.storage.options);
         let written = if before.is_paged() || record.is_paged() {
             let pages = &self.storage.pages;
             let (new, freed) =
                 pages.compare((self.disk, self.set), key, [before, record]).ok_or(Refusal::Overloaded)?;
             let mut garbage = lock(&pages.garbage);
-            let write = |pages: PageWrite<'_>| self.disk.write_record(key, record, difference, entries, pages);
+            let write =
+                |pages: PageWrite<'_>| self.disk.write_record(key, record, difference, entries, is_logged, pages);
             let written = garbage.write(key, (&new, freed, has_outdated_state(record)), write)?;
             if !garbage.keys.is_empty() {
                 pages.collect_now.raise();
@@ -321,8 +334,11 @@ impl<D: Tables> RecordStore for Access<'_, D> {
             pages.cache.written(written.0, new);
             written
         } else {
-            self.disk.write_record(key, record, difference, entries, PageWrite::default())?
+            self.disk.write_record(key, record, difference, entries, is_logged, PageWrite::default())?
         };
+        if has_log {
+            self.storage.logs.with(key.part(), |log| log.written(written.0, is_logged.then_some(key)));
+        }
         if let Some(difference) = difference {
             lock(&self.storage.trees).change(key.part(), difference);
             self.storage.prefixes.change(key, difference.usage);
@@ -332,6 +348,10 @@ impl<D: Tables> RecordStore for Access<'_, D> {
 
     fn shows(&mut self, key: &StorageKey) {
         self.storage.watchers.changed(key);
+    }
+
+    fn is_followed(&self, key: &StorageKey) -> bool {
+        self.storage.logs.with(key.part(), change_log::PartLog::is_followed) == Some(true)
     }
 
     fn purged(&self) -> impl Deref<Target = Purged> {

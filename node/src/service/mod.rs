@@ -10,7 +10,9 @@
 //!
 //! These functions run in their caller's task. [`peer`] serves the requests of other nodes.
 
+mod bounded;
 mod draft;
+pub mod feed;
 pub mod guard;
 pub mod peer;
 mod query;

@@ -10,7 +10,7 @@ use quorate_protocol::replica::key::StorageKey;
 use quorate_protocol::replica::{Refusal, ReplicaReply};
 use quorate_ring::NodeId;
 
-use super::{relay, scan};
+use super::{feed, relay, scan};
 use crate::admission::quota;
 use crate::env::Event;
 use crate::membership::lag;
@@ -90,6 +90,10 @@ pub async fn answer(node: &Node<impl Env>, from: NodeId, request: TaskRequest) -
         TaskRequest::Gateway(message) => {
             let gateway = lock(&node.gateway).as_ref().and_then(Weak::upgrade);
             Ok(TaskResponse::Gateway(gateway.map(|it| it.receive(from, &message)).unwrap_or_default()))
+        }
+        TaskRequest::Poll(request) => Box::pin(sync::poll::answer(node, request)).await.map(TaskResponse::Poll),
+        TaskRequest::Changes(request) => {
+            Box::pin(feed::replica::answer(node, *request)).await.map(TaskResponse::Changes)
         }
         TaskRequest::Runs(id) => Ok(TaskResponse::Runs(node.transactions.running.has(id))),
         TaskRequest::Backlog => Ok(TaskResponse::Backlog(lag::backlog(node, from).await)),

@@ -5,14 +5,15 @@ use quorate_protocol::api::failure::{Failure, Outcome, Reason, Receipt};
 use quorate_protocol::api::message::{
     Expiry, ReadReply, ReadRequest, ScanReply, ScanRequest, ScannedKey, ScannedValue, Sibling,
 };
+use quorate_protocol::api::staleness::Staleness;
 use quorate_protocol::limits::ANSWER_BYTES_MAX;
 use quorate_protocol::paxos::Token;
 use quorate_protocol::replica::key::Key;
 use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest};
 use quorate_protocol::{Body, BucketId, Context, Defect, Level, ScopedLevel, Siblings, Tick};
 
-use super::{bucket, deadline, keyspace, locate, open};
-use crate::admission::in_flight::{admit_level, admit_weak, reserve};
+use super::{bounded, bucket, deadline, keyspace, locate, open};
+use crate::admission::in_flight::{Permit, admit_level, admit_weak, reserve};
 use crate::coordinator::request::{Operation, Request, Response};
 use crate::env::{Ending, Event, Op};
 use crate::message::{RangeRequest, ReplicaCall};
@@ -98,6 +99,7 @@ pub(super) struct Version {
     is_hidden: bool,
     pub(super) token: Option<Token>,
     receipt: Receipt,
+    staleness: Option<Staleness>,
 }
 
 /// Reads a key at its level.
@@ -108,11 +110,21 @@ pub(super) async fn find(node: &Node<impl Env>, request: ReadRequest) -> Result<
     let seen = request.seen.as_ref().map_or(Ok(Context::empty()), |sealed| open(node, &key, sealed))?;
     let level = request.level.unwrap_or_else(|| node.placement.default_level(key.bucket()));
     let deadline = deadline(node, begun, request.micros_left);
-    admit_level(node, level)?;
     let (mut permit, _counted) = (permit.with_memory(node, 0)?, node.memory.large_requests.reading());
-    let request = Request { key: key.clone(), level, deadline, operation: Operation::Read { seen: seen.clone() } };
-    permit.queue_entry = super::queue_if_large(node, &request, begun).await?;
-    let answer = coordinator::run(node, request, permit).await;
+    let mut staleness = None;
+    let answer = 'answer: {
+        if let Some(bound) = level.scope().bound() {
+            let (how, local) = Box::pin(bounded::read(node, (&key, &seen), bound, (begun, deadline))).await;
+            node.env.observe(Event::Bounded(*staleness.insert(how)));
+            if let Some(answer) = local {
+                break 'answer Ok(Response::Read(answer));
+            }
+        }
+        admit_level(node, level)?;
+        let request = Request { key: key.clone(), level, deadline, operation: Operation::Read { seen: seen.clone() } };
+        permit.queue_entry = super::queue_if_large(node, &request, begun).await?;
+        coordinator::run(node, request, permit).await
+    };
     let answer = answer.map_err(|failure| Failure { outcome: Outcome::NotApplied, ..failure });
     node.env.observe(Event::Answered(Op::Get, level, begun, Ending::of(&answer)));
     let (siblings, token, receipt) = match answer? {
@@ -122,7 +134,24 @@ pub(super) async fn find(node: &Node<impl Env>, request: ReadRequest) -> Result<
     };
     let is_hidden = hides && siblings.is_hidden();
     let siblings = if is_hidden { siblings.without_hidden() } else { siblings };
-    Ok(Version { key, siblings, deadline, level, begun, seen, is_hidden, token, receipt })
+    Ok(Version { key, siblings, deadline, level, begun, seen, is_hidden, token, receipt, staleness })
+}
+
+/// Reads a key at `quorum` for a request that was admitted already. The answer covers what was `seen`.
+pub(super) async fn at_quorum(
+    node: &Node<impl Env>,
+    key: Key,
+    seen: Context,
+    deadline: Tick,
+) -> Result<ReadReply, Failure> {
+    let (level, begun) = (Level::Quorum.into(), node.now());
+    let request = Request { key: key.clone(), level, deadline, operation: Operation::Read { seen } };
+    let Response::Read(answer) = coordinator::run(node, request, Permit::default()).await? else {
+        unreachable!("a quorum read finds siblings")
+    };
+    let (siblings, receipt) = (whole(node, key.stored(), answer.siblings, deadline).await?, answer.receipt);
+    let (seen, is_hidden, token, staleness) = (siblings.context().clone(), false, None, None);
+    Version { key, siblings, deadline, level, begun, seen, is_hidden, token, receipt, staleness }.reply(node, false)
 }
 
 impl Version {
@@ -139,7 +168,7 @@ impl Version {
     /// The reply. With `outlines`, it has no entries of collections.
     pub(super) fn reply(self, node: &Node<impl Env>, outlines: bool) -> Result<ReadReply, Failure> {
         self.check_size(node)?;
-        let Self { key, siblings, level, seen, is_hidden, token, receipt, .. } = self;
+        let Self { key, siblings, level, seen, is_hidden, token, receipt, staleness, .. } = self;
         let is_partial = siblings.known().is_ahead() && !node.options().has(Defect::ReadContextNotPartial);
         let context = key.seal(&node.settings.seal, siblings.context(), is_partial);
         let unseen = unseen(&siblings, &seen);
@@ -149,6 +178,7 @@ impl Version {
             token,
             unseen,
             is_hidden,
+            staleness,
             receipt,
         })
     }

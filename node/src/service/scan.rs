@@ -187,11 +187,18 @@ async fn ask(
     }
     match node.env.ask(to, TaskRequest::Range(request), deadline.since(node.now())).await {
         Ok(TaskResponse::Range(page)) => Ok(page),
-        Ok(TaskResponse::Refused(refusal)) => Err(ReplicaStatus::Refused(refusal)),
-        Ok(_) => Err(ReplicaStatus::Refused(Refusal::Malformed)),
-        Err(NoAnswer::TimedOut) => Err(ReplicaStatus::TimedOut),
-        Err(NoAnswer::Overloaded) => Err(ReplicaStatus::Refused(Refusal::Overloaded)),
-        Err(NoAnswer::Unreachable | NoAnswer::Broken) => Err(ReplicaStatus::Down),
+        other => Err(status_of(other)),
+    }
+}
+
+/// Why a peer has not given the response that was asked for.
+pub(super) fn status_of(answer: Result<TaskResponse, NoAnswer>) -> ReplicaStatus {
+    match answer {
+        Ok(TaskResponse::Refused(refusal)) => ReplicaStatus::Refused(refusal),
+        Ok(_) => ReplicaStatus::Refused(Refusal::Malformed),
+        Err(NoAnswer::TimedOut) => ReplicaStatus::TimedOut,
+        Err(NoAnswer::Overloaded) => ReplicaStatus::Refused(Refusal::Overloaded),
+        Err(NoAnswer::Unreachable | NoAnswer::Broken) => ReplicaStatus::Down,
     }
 }
 

@@ -214,7 +214,7 @@ impl Move<'_> {
         let request = match taking(reply, self.world.records[by].paxos.accepted_at(), epoch, self.scenario.options()) {
             Taking::Apply(request) => request,
             Taking::Nothing => return true,
-            Taking::LeftOut => return false,
+            Taking::LeftOut | Taking::Undecided => return false,
         };
         let (reply, record) = self.world.served(self.scenario, by, &request, &mut notes);
         if record != *self.world.records[by] {

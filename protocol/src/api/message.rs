@@ -12,6 +12,7 @@ use crate::api::collection::{Collection, Command, Kind, Outline};
 use crate::api::failure::{Failure, Outcome, Reason, Receipt};
 pub use crate::api::outcome::{NotAppliedWhy, OutcomeReply, UnknownWhy};
 use crate::api::range::{Followed, Range};
+use crate::api::staleness::Staleness;
 use crate::bounded::{at_most, at_most_while};
 use crate::client::op_ids::CONFIRMATIONS_MAX;
 use crate::client::watch::Position;
@@ -103,6 +104,9 @@ pub struct ReadReply {
     /// The key has values that the request does not want [shown](ReadRequest::shows_newest). Only within a node.
     #[serde(skip)]
     pub is_hidden: bool,
+    /// How a read at `within:T` was answered. On the wire it travels beside the reply.
+    #[serde(skip)]
+    pub staleness: Option<Staleness>,
     /// What was reached.
     pub receipt: Receipt,
 }

@@ -38,6 +38,7 @@ mod change;
 mod clear_plan;
 mod damage;
 mod encoding;
+mod feed;
 mod guard;
 mod keyspace;
 mod majority;
@@ -52,6 +53,7 @@ pub use bucket_spec::BucketSpec;
 pub use change::{BUCKETS_MAX, BucketRefusal, LayoutChange, LayoutRefusal, MemberChange, MemberRefusal};
 pub use clear_plan::ClearPlan;
 pub use damage::Damage;
+pub use feed::{Feed, FeedChange};
 pub use guard::Objection;
 pub use keyspace::{Clear, ClearRefusal};
 pub use rebuild::{Rebuild, RebuildRefusal};
@@ -126,6 +128,8 @@ pub struct Layout {
     regions: Regions,
     /// For a removed bucket, the nodes that had its only copies and did not hear of the removal. Since version 20.
     uninformed: BTreeMap<BucketId, BTreeSet<NodeId>>,
+    /// Since version 20.
+    feeds: BTreeMap<BucketId, Feed>,
 }
 
 /// What others must know of a member.
@@ -220,6 +224,11 @@ impl Placed {
     pub fn is_newcomer(&self, node: NodeId) -> bool {
         let is_added = self.next.is_some() && self.homes.contains(node) && !self.homes.old().contains(node);
         is_added || self.refilling.contains(&node)
+    }
+
+    /// Whether this node is a replica that holds all that it has acknowledged, and is not being filled.
+    pub fn is_intact(&self, node: NodeId) -> bool {
+        self.homes.contains(node) && !self.is_newcomer(node)
     }
 
     /// Whether the other replicas can refill those that have lost their data. They must know all that a majority has

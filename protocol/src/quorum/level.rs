@@ -23,6 +23,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+use super::ladder::AllLevels;
 use super::scope::Scope;
 
 /// How many replicas must take part before an operation is answered.
@@ -60,10 +61,7 @@ pub enum Access {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
 pub enum InvalidLevel {
     /// The text names no level.
-    #[error(
-        "{text:?} is not a level; write any, one, quorum, all, linearizable or rXwY such as r2w1; with regions also \
-         local_quorum or each_quorum"
-    )]
+    #[error("{text:?} is not a level; {}", advice(text))]
     Unknown {
         /// What was written.
         text: String,
@@ -91,6 +89,14 @@ pub enum InvalidLevel {
         /// What was written.
         text: String,
     },
+}
+
+fn advice(text: &str) -> String {
+    if text.starts_with("within") {
+        "write within:T with a whole number of ms, s, min or h, from 1ms to 24h, such as within:2s".to_owned()
+    } else {
+        format!("write {AllLevels}")
+    }
 }
 
 impl Level {

@@ -5,6 +5,7 @@
 //! | `local_quorum` in R | the replicas in R, or all if R has none | `local_quorum` in R, `each_quorum`, `all` |
 //! | `quorum` | all replicas | `quorum`, `each_quorum`, `all`, `linearizable` |
 //! | `each_quorum` | the replicas in each region | all of these |
+//! | `within:T` | all replicas, up to T earlier | those of `quorum`, if they are older than T |
 //!
 //! The request names its region, so a failover never changes what its level means. No other level has a scope: with
 //! local consensus, two regions could each give out one lock.
@@ -15,10 +16,11 @@ use std::str::FromStr;
 use quorate_ring::Region;
 use serde::{Deserialize, Serialize};
 
+use crate::api::staleness::StalenessBound;
 use crate::{InvalidLevel, Level, ProtocolVersion};
 
-/// Among which replicas [`Level::Quorum`] needs a majority. Other levels ignore it. In a bucket without regions, all
-/// scopes mean the same.
+/// Among which replicas [`Level::Quorum`] needs a majority. Other levels ignore it. In a bucket without regions, only
+/// `Within` differs from `Cluster`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Scope {
@@ -31,6 +33,8 @@ pub enum Scope {
     Region(Region),
     /// Those in each region: `each_quorum`.
     Each,
+    /// All replicas, but a read may rely on what they held so long ago: `within:2s`. Since version 20.
+    Within(StalenessBound),
 }
 
 impl Scope {
@@ -39,6 +43,7 @@ impl Scope {
         match text {
             "local_quorum" => Some(Self::Local),
             "each_quorum" => Some(Self::Each),
+            _ if text.starts_with("within:") => StalenessBound::parse(&text["within:".len()..]).map(Self::Within),
             _ => text.strip_prefix("local_quorum@")?.parse().ok().map(Self::Region),
         }
     }
@@ -50,6 +55,28 @@ impl Scope {
         // The last one: a key comes before the level.
         let Some((operation, why)) = text.rsplit_once(" at quorum: ") else { return text };
         format!("{operation} at {}: {why}", ScopedLevel::new(Level::Quorum, self))
+    }
+
+    /// The bound that it names.
+    #[must_use]
+    pub fn bound(self) -> Option<StalenessBound> {
+        if let Self::Within(bound) = self { Some(bound) } else { None }
+    }
+
+    /// Whether it counts replicas by region.
+    #[must_use]
+    pub fn is_regional(self) -> bool {
+        matches!(self, Self::Local | Self::Region(_) | Self::Each)
+    }
+
+    /// The first protocol version that has it.
+    #[must_use]
+    pub fn since(self) -> ProtocolVersion {
+        match self {
+            Self::Cluster => ProtocolVersion::V18,
+            Self::Local | Self::Region(_) | Self::Each => ProtocolVersion::V19,
+            Self::Within(_) => ProtocolVersion::V20,
+        }
     }
 
     /// The region that it names.
@@ -94,7 +121,7 @@ impl ScopedLevel {
     /// The same for a node that speaks `version`. A cluster with a node of 18 has no regions, so nothing is lowered.
     #[must_use]
     pub fn for_version(self, version: ProtocolVersion) -> Self {
-        if version < ProtocolVersion::V19 { self.level.into() } else { self }
+        if version < self.scope.since() { self.level.into() } else { self }
     }
 
     /// As [`Level::describe`].
@@ -106,6 +133,10 @@ impl ScopedLevel {
                 if it has none: a read sees the writes at local_quorum in that region, at each_quorum and at all, and \
                 may miss any other"
                 .to_owned(),
+            Scope::Within(bound) => format!(
+                "a read sees every write acknowledged at quorum or above more than {bound} before: one replica answers \
+                 if it can prove that, which needs a change feed; other reads, and all writes, run at quorum"
+            ),
             Scope::Each => "a majority of the replicas in each region answers: as quorum, and it meets local_quorum \
                 in every region; one unreachable region makes the operation fail"
                 .to_owned(),
@@ -131,6 +162,7 @@ impl fmt::Display for ScopedLevel {
             Scope::Cluster => self.level.fmt(f),
             Scope::Local => f.write_str("local_quorum"),
             Scope::Region(region) => write!(f, "local_quorum@{region}"),
+            Scope::Within(bound) => write!(f, "within:{bound}"),
             Scope::Each => f.write_str("each_quorum"),
         }
     }

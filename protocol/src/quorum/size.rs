@@ -44,7 +44,7 @@ impl StrictQuorum {
 
     /// A majority in a scope.
     fn in_scope(scope: Scope, homes: PreferenceList, epoch: RingEpoch, options: Options) -> Result<Self, InvalidLevel> {
-        if scope == Scope::Cluster {
+        if !scope.is_regional() {
             return Ok(Self::majority(homes, epoch, options));
         }
         Ok(Self { needed: Needed::in_scope(scope, &homes, options)?, homes, scope, epoch })
@@ -226,7 +226,7 @@ impl WriteQuorum {
             Scope::Cluster if level == Level::All => {
                 Needed::in_scope(Scope::Each, homes, Options::default()).expect("it names no region")
             }
-            Scope::Cluster => Needed::majority(homes),
+            Scope::Cluster | Scope::Within(_) => Needed::majority(homes),
             Scope::Local | Scope::Region(_) | Scope::Each => self.needed(),
         }
     }

@@ -58,7 +58,7 @@ impl Needed {
         let of_all = Self::majority(homes);
         match scope {
             Scope::Local if homes.has_regions() => Err(InvalidLevel::NoRegion),
-            Scope::Local | Scope::Cluster => Ok(of_all),
+            Scope::Local | Scope::Cluster | Scope::Within(_) => Ok(of_all),
             Scope::Region(region) => {
                 let needs_both = !options.has(Defect::EmptyHalfIsMet) || homes.regions().all(|it| it != region);
                 let among = if needs_both { homes.local(region) } else { homes.in_region(region) };

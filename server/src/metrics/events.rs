@@ -45,6 +45,7 @@ impl Observer for TokioEnv {
             }
             Event::Overloaded => _ = metrics.overloaded.inc(),
             Event::Siblings(level) => metrics.conflict(level),
+            Event::Bounded(how) => _ = metrics.bounded_reads.get_or_create(&[("answer", how.name())]).inc(),
             Event::Scanned(level, keys) => metrics.scanned(level, keys),
             Event::Collection(bytes) => metrics.collection_left(bytes),
             Event::Minted(.., minted) => metrics.collection_left(minted.collection_bytes),

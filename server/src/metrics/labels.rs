@@ -3,6 +3,7 @@
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue, LabelValueEncoder};
 use quorate_node::env::Op;
 use quorate_protocol::api::failure::Outcome;
+use quorate_protocol::api::staleness::StalenessBound;
 use quorate_protocol::{Scope, ScopedLevel};
 
 /// Which operation a request was.
@@ -43,16 +44,20 @@ impl From<Outcome> for Ended {
 pub(super) struct LevelLabel(ScopedLevel);
 
 impl LevelLabel {
-    /// Leaves out the region: clients may name any, and each would make new series.
+    /// Leaves out the region and the bound: clients may name any, and each would make new series.
     pub(super) fn of(level: ScopedLevel) -> Self {
-        Self(level.scope().region().map_or(level, |_| ScopedLevel::new(level.base(), Scope::Local)))
+        Self(match level.scope() {
+            Scope::Region(_) => ScopedLevel::new(level.base(), Scope::Local),
+            Scope::Within(_) => ScopedLevel::new(level.base(), Scope::Within(StalenessBound::MAX)),
+            _ => level,
+        })
     }
 }
 
 impl EncodeLabelValue for LevelLabel {
     fn encode(&self, encoder: &mut LabelValueEncoder) -> Result<(), std::fmt::Error> {
         use std::fmt::Write;
-        write!(encoder, "{}", self.0)
+        if self.0.scope().bound().is_some() { encoder.write_str("within") } else { write!(encoder, "{}", self.0) }
     }
 }
 

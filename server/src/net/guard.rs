@@ -13,7 +13,8 @@ type Answer = Result<Response, ServerError>;
 
 fn need(request: &Call) -> Need<'_> {
     match request {
-        Call::Read { request } => Need::read(request.bucket, &request.key),
+        Call::Feed { request } => Need::read(request.bucket, &request.prefix),
+        Call::Read { request } | Call::ReadBounded { request } => Need::read(request.bucket, &request.key),
         Call::Query { request } => Need::query(request),
         Call::Scan { request } => Need::read(request.bucket, &request.range.prefix),
         Call::Copy { bucket, key } => Need::read(*bucket, key),
@@ -54,9 +55,11 @@ impl KvService {
         let leaving = match (&followed, &answer) {
             (Some(followed), _) => Leaving::News(followed),
             (_, Response::Scan(Ok(page))) => Leaving::Read(answer.bytes(), page.keys.len()),
-            (_, Response::Read(Ok(_)) | Response::Query(Ok(_)) | Response::Copy(Ok(_))) => {
-                Leaving::Read(answer.bytes(), 0)
-            }
+            (_, Response::Feed(Ok(Some(page)))) => Leaving::Read(answer.bytes(), page.events.len()),
+            (
+                _,
+                Response::Read(Ok(_)) | Response::ReadBounded(Ok(_)) | Response::Query(Ok(_)) | Response::Copy(Ok(_)),
+            ) => Leaving::Read(answer.bytes(), 0),
             _ => Leaving::Other(answer.bytes()),
         };
         let Err(reason) = guard().release(&payers, leaving).await else { return Ok(answer) };
@@ -93,6 +96,8 @@ impl KvService {
 fn withheld(answer: Response) -> fn(Failure) -> Response {
     match answer {
         Response::Scan(_page) => |failure| Response::Scan(Err(failure)),
+        Response::Feed(_) => |failure| Response::Feed(Err(failure)),
+        Response::ReadBounded(_) => |failure| Response::ReadBounded(Err(failure)),
         Response::Query(_) => |failure| Response::Query(Err(failure)),
         Response::Copy(_) => |failure| Response::Copy(Err(failure)),
         Response::News(_) => |failure| Response::News(Err(failure)),
@@ -111,6 +116,8 @@ fn refusal(request: &Call, reason: Reason) -> Answer {
         Call::Outcome { .. } => Response::Outcome(Err(failure)),
         Call::Commit { request } => Response::Commit(Err(failure.of(request.attempt))),
         Call::Settle { .. } => Response::Settle(Err(failure)),
+        Call::Feed { .. } => Response::Feed(Err(failure)),
+        Call::ReadBounded { .. } => Response::ReadBounded(Err(failure)),
         Call::Query { .. } => Response::Query(Err(failure)),
         Call::Scan { .. } => Response::Scan(Err(failure)),
         Call::News { .. } => Response::News(Err(failure)),

@@ -13,7 +13,9 @@ use quorate_node::service::guard::NodeCall;
 use quorate_node::{coordinator, service, snapshot};
 use quorate_protocol::admission::quota::{Payer, Usage};
 use quorate_protocol::api::failure::{Failure, Reason};
+use quorate_protocol::api::feed::{FeedReply, FeedRequest};
 use quorate_protocol::api::snapshot::{SnapshotId, SnapshotReply, SnapshotRequest};
+use quorate_protocol::api::staleness::Staleness;
 use quorate_protocol::client::watch::News;
 use quorate_protocol::membership::generation::Generation;
 use quorate_protocol::membership::layout::{Group, Layout, Regions};
@@ -64,6 +66,9 @@ impl KvService {
             (Ok(node), KeyValueRequest::Read { request }) if self.version >= ProtocolVersion::V19 => {
                 service::read(node, request).map(|answer| Ok(KeyValueResponse::Read(answer))).boxed()
             }
+            (Ok(node), KeyValueRequest::ReadBounded { request }) => service::read(node, request)
+                .map(|answer| Ok(KeyValueResponse::ReadBounded(answer.map(bounded))))
+                .boxed(),
             (Ok(node), KeyValueRequest::Query { request }) => {
                 service::query(node, request).map(|answer| Ok(KeyValueResponse::Query(answer))).boxed()
             }
@@ -111,6 +116,14 @@ impl KeyValue for KvService {
             return Box::pin(service::read_without_outline(self.serving()?, request)).await;
         }
         Box::pin(service::read(self.serving()?, request)).await
+    }
+
+    async fn read_bounded(self, _: Context, request: ReadRequest) -> Result<(ReadReply, Option<Staleness>), Failure> {
+        Box::pin(service::read(self.serving()?, request)).await.map(bounded)
+    }
+
+    async fn feed(self, _: Context, request: FeedRequest) -> Result<Option<FeedReply>, Failure> {
+        Box::pin(service::feed::page(self.serving()?, request)).await
     }
 
     async fn query(self, _: Context, request: QueryRequest) -> Result<QueryReply, Failure> {
@@ -172,8 +185,7 @@ impl KeyValue for KvService {
     }
 
     async fn doors(self, _: Context) -> ScopedDoors {
-        let doors = self.server.doors.clone();
-        if self.version < ProtocolVersion::V19 { doors.without_scopes() } else { doors }
+        self.server.doors.clone().for_client_of(self.version)
     }
 
     async fn versions(self, _: Context) -> Versions {
@@ -193,7 +205,7 @@ impl KeyValue for KvService {
     }
 
     async fn regions(self, _: Context) -> Regions {
-        self.server.node.layout().regions().clone()
+        self.server.node.layout().regions().for_client_of(self.version)
     }
 
     async fn lag(self, _: Context) -> BTreeMap<quorate_ring::Region, u64> {
@@ -256,6 +268,10 @@ impl KeyValue for KvService {
     async fn confirm(self, _: Context, ConfirmRequest { client, confirmed }: ConfirmRequest) {
         self.server.node.confirm(client, &confirmed);
     }
+}
+
+fn bounded(reply @ ReadReply { staleness, .. }: ReadReply) -> (ReadReply, Option<Staleness>) {
+    (reply, staleness)
 }
 
 /// Serves a watch, until the node stops.

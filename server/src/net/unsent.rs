@@ -66,7 +66,7 @@ impl Weighed for KeyValueResponse {
         match self {
             Self::Partitions(partitions) => size_of_val(&partitions[..]),
             Self::MoveProgress(progress) => progress.held.len() * size_of::<[u64; 3]>(),
-            Self::Read(Ok(reply)) => read(reply),
+            Self::Read(Ok(reply)) | Self::ReadBounded(Ok((reply, _))) => read(reply),
             Self::Query(Ok(reply)) => {
                 read(&reply.read) + reply.answers.iter().flatten().map(Answer::bytes).sum::<usize>()
             }
@@ -80,6 +80,7 @@ impl Weighed for KeyValueResponse {
                 };
                 found + context_bytes(&reply.context, reply.session.as_ref())
             }
+            Self::Feed(page) => page.iter().flatten().flat_map(|page| &page.events).map(|(_, it)| it.bytes()).sum(),
             Self::Scan(Ok(page)) => page.keys.iter().map(ScannedKey::bytes).sum(),
             Self::Commit(Ok(reply)) => reply.bytes(),
             Self::Snapshot(answer) => answer.as_ref().map_or(0, |reply| reply.bytes()),
@@ -96,6 +97,7 @@ impl Weighed for KeyValueResponse {
             | Self::Versions(_)
             | Self::News(Err(_))
             | Self::Scan(Err(_))
+            | Self::ReadBounded(Err(_))
             | Self::WriteMany(Err(_))
             | Self::Change(Err(_))
             | Self::Commit(Err(_))
@@ -119,6 +121,8 @@ impl Weighed for KeyValueResponse {
         match self {
             Self::Read(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
             Self::Query(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
+            Self::Feed(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
+            Self::ReadBounded(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
             Self::Scan(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
             Self::Snapshot(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
             Self::Metrics(text) => text.clear(),

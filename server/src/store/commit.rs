@@ -326,7 +326,7 @@ fn with_writes(shared: &Shared, engine: &Engine, writes: &[&Entry], mut changes:
             }),
             // These are done before or after.
             Change::FilesGone { .. } | Change::Reopen | Change::Rewrite(_) | Change::Pages { .. } => {}
-            Change::Tree(_) | Change::Checkpoint(_) | Change::FillIndex | Change::ClearIndex => {}
+            Change::Tree(_) | Change::Checkpoint(_) | Change::FillIndex | Change::ClearIndex | Change::Log { .. } => {}
             Change::Node { .. }
             | Change::Peer { .. }
             | Change::Layout { .. }
@@ -363,6 +363,10 @@ fn after_sync(shared: &Shared, seq: WriteSeq, write: &Write) {
             let bytes = shared.hints.forget(*target, *seq);
             shared.reserve.note_garbage(bytes);
             shared.garbage.note_hint(bytes);
+        }
+        Change::Log { part, write } => {
+            shared.reserve.note_garbage(write.freed_bytes);
+            shared.garbage.note(*part, write.freed_bytes);
         }
         Change::Node { reserved, .. } => shared.storage.reserved(*reserved),
         Change::Wipe { parts, since } => {

@@ -177,6 +177,10 @@ impl Disk for SharedStore {
         true
     }
 
+    fn is_short_of_space(&self) -> bool {
+        self.shared.reserve.is_near()
+    }
+
     fn has_damage(&self) -> bool {
         Store::has_damage(self)
     }
@@ -278,11 +282,12 @@ impl Tables for &Shared {
         record: &KeyRecord,
         difference: Option<Difference>,
         entries: Vec<u8>,
+        is_logged: bool,
         pages: PageWrite<'_>,
     ) -> Result<(WriteSeq, usize), StoreError> {
         let value = (!record.is_empty()).then(|| encoding::encode(record));
         let bytes = value.as_ref().map_or(0, Vec::len);
-        let change = Change::Record { key: key.clone(), value, difference, entries, pages: pages.into() };
+        let change = Change::Record { key: key.clone(), value, difference, entries, is_logged, pages: pages.into() };
         let (seq, _commit) = self.queue.push(change, Durability::Buffered)?;
         Ok((seq, bytes))
     }
@@ -314,6 +319,7 @@ impl Tables for &Shared {
                 return Err(StoreError::DiskFull);
             }
             Write::Pages(key, pages) => Change::Pages { key: key.clone(), pages: pages.into() },
+            Write::Log(part, write) => Change::Log { part, write: write.clone() },
             Write::Scrub(cursor) => Change::Scrub { value: encode(&cursor) },
             Write::Wipe(parts) => Change::Wipe { parts: parts.to_vec(), since: self.database.damages.names() },
         })

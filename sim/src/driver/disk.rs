@@ -76,10 +76,14 @@ impl Disk for Handle {
         if self.options.node.recounts && self.chance(0.3) {
             return None;
         }
-        self.with(|node, _| {
+        let entries = self.with(|node, _| {
             let entries = spans.into_iter().flat_map(|span| node.disk.durable().index.range(span)).take(count_max);
             Some(entries.map(|(key, value)| (key.clone(), value.clone())).collect())
-        })
+        });
+        if self.options.traffic.has_feed() {
+            self.wait_for_pages().await;
+        }
+        entries
     }
 
     async fn walk<T: Send + 'static>(
@@ -89,7 +93,9 @@ impl Disk for Handle {
     ) -> Result<Page<T>, Refusal> {
         let (key, stored) = (Key::in_part(walk.part), Key::in_part(walk.part).stored());
         let record = self.with(|node, _| node.disk.durable().records.get(&key).cloned());
-        let record = record.filter(|record| !record.is_empty() && walk.wants(stored.key()));
+        let record = record.filter(|record| {
+            !record.is_empty() && walk.wants(stored.key()) && walk.after.as_deref() < Some(stored.key())
+        });
         let entries = record.and_then(|record| pick(stored.key(), record)).map(|(entry, _)| entry);
         Ok(Page { entries: entries.into_iter().collect(), more: false })
     }
@@ -154,6 +160,10 @@ impl Disk for Handle {
     }
 
     fn reclaim_space(&self, _: StoredPart, _: Option<KeyCounts>) {}
+
+    fn is_short_of_space(&self) -> bool {
+        self.with(|node, _| node.disk.is_at_reserve)
+    }
 
     async fn mark_directory(&self, version: ProtocolVersion) -> Result<(), Refusal> {
         self.write(|node| Change::Node(NodeRecord { version, ..node.disk.current().node.clone() }))?;

@@ -65,6 +65,7 @@ impl Node {
                 | Change::Pages(..)
                 | Change::Purged(_)
                 | Change::Copy(..)
+                | Change::Log(_)
                 | Change::Scrub(_)
                 | Change::Tree(..)
                 | Change::Checkpoint(_) => {}

@@ -57,6 +57,11 @@ struct Lent {
 }
 
 impl Handle {
+    /// The clock of the run, which no node can read.
+    pub(crate) fn true_time(&self) -> Tick {
+        self.with(|_, env| env.run)
+    }
+
     /// Works on the node.
     pub(super) fn with<T>(&self, work: impl FnOnce(&mut Node, &mut Env<'_>) -> T) -> T {
         let mut lent = self.lent.borrow_mut();
@@ -150,6 +155,8 @@ fn timing(options: &Options) -> Timing {
     let heartbeats = match options.traffic {
         _ if options.is_scripted => 1,
         _ if !options.node.compares => 8,
+        Traffic::Staleness => 12,
+        Traffic::Feed => 1 + options.seed % 3,
         Traffic::Linearizable | Traffic::Mixed | Traffic::Once => 1 + options.seed % 8,
         _ => 1,
     };

@@ -91,10 +91,12 @@ impl Tables for DiskHost<'_> {
         record: &KeyRecord,
         difference: Option<Difference>,
         entries: Vec<u8>,
+        is_logged: bool,
         pages: PageWrite<'_>,
     ) -> Result<(WriteSeq, usize), Refusal> {
         let difference = difference.filter(|_| self.options.has_index).map(|it| Box::new((it, entries)));
-        let change = Change::Record(Key::of(key), Box::new(record.clone()), difference, pages.into());
+        let logged = is_logged.then(|| WriteSeq(self.disk.queue().last().0 + 1));
+        let change = Change::Record(Key::of(key), Box::new(record.clone()), difference, logged, pages.into());
         Ok((self.push(change)?, self.record_bytes()))
     }
 
@@ -116,6 +118,7 @@ impl Tables for DiskHost<'_> {
                 return Err(Refusal::DiskFull);
             }
             Write::Pages(key, pages) => Change::Pages(Key::of(key), pages.into()),
+            Write::Log(_, write) => Change::Log(write.clone()),
             Write::Scrub(cursor) => Change::Scrub(cursor),
             Write::Tree(_) => return Ok(self.disk.queue().last()),
             Write::Wipe(parts) => {

@@ -52,6 +52,10 @@ pub enum Traffic {
     Backup,
     /// Keys of every kind or transactions, with copies by region. Clients use local levels, and regions change.
     Regions,
+    /// Writes of every kind, moves and clears, while a consumer keeps a copy by the change feed.
+    Feed,
+    /// The same, and clients read at `within:T`.
+    Staleness,
 }
 
 impl Traffic {
@@ -76,6 +80,8 @@ impl Traffic {
         Self::Clock,
         Self::Backup,
         Self::Regions,
+        Self::Feed,
+        Self::Staleness,
     ];
 
     /// Draws the traffic of a run: those from `Repair` on have to be asked for.
@@ -103,7 +109,8 @@ impl Traffic {
         matches!(
             self,
             Self::Membership | Self::Scan | Self::Lock | Self::Watch | Self::Upgrade | Self::Recovery | Self::Regions
-        ) || Random::of(seed, "has moves").chance(if self.has_tellers() { 300 } else { MOVES_PERMILLE })
+        ) || self.has_feed()
+            || Random::of(seed, "has moves").chance(if self.has_tellers() { 300 } else { MOVES_PERMILLE })
     }
 
     /// Whether a run has only counters, changed at `one`, while nodes crash and messages are late: resets race there.
@@ -130,6 +137,11 @@ impl Traffic {
     /// Whether [tellers](crate::teller) do the work, in place of the usual clients.
     pub(crate) fn has_tellers(self) -> bool {
         matches!(self, Self::Transactions | Self::Log | Self::Types)
+    }
+
+    /// Whether the bucket has a change feed. Such a run has clients of its own.
+    pub(crate) fn has_feed(self) -> bool {
+        matches!(self, Self::Feed | Self::Staleness)
     }
 
     /// Under which traffic a planted bug shows; `None` if none is better than all in turn.
@@ -181,6 +193,12 @@ impl Traffic {
         if (Defect::LocalIsCoordinators..=Defect::RelayAcksForRegion).contains(&bug) {
             return Some(Self::Regions);
         }
+        if (Defect::LearntNotLogged..=Defect::TrimUnnoticed).contains(&bug) && bug != Defect::HeadAfterSync {
+            return Some(Self::Feed);
+        }
+        if (Defect::LearntNotLogged..=Defect::UndecidedAnsweredAlone).contains(&bug) {
+            return Some(Self::Staleness);
+        }
         let is_of_consensus = (Defect::CleanJudgedByReplier..=Defect::PromiseNotSynced).contains(&bug);
         (!is_of_consensus).then_some(Self::Eventual)
     }
@@ -200,7 +218,7 @@ impl Traffic {
             Self::Eventual | Self::Linearizable | Self::Once | Self::Regions => super::OPERATIONS,
             Self::Transactions | Self::Log => 70,
             Self::Types if self.only_counts(seed) => super::OPERATIONS,
-            Self::Types | Self::Recovery => 120,
+            Self::Types | Self::Recovery | Self::Feed | Self::Staleness => 120,
             _ => MIXED_OPERATIONS * u32::try_from(keys).expect("few keys"),
         }
     }
@@ -277,6 +295,7 @@ pub(super) fn draw(seed: u64, traffic: Traffic, replicas: u8) -> Vec<KeyOptions>
         Traffic::Log => &[8, 8, 8, 16],
         Traffic::Recovery | Traffic::Regions => &[1, 2, 4, 8],
         Traffic::Types => &[1, 1, 2],
+        Traffic::Feed | Traffic::Staleness => &[2],
         _ => &[4, 6, 8, 10],
     };
     let count = random.pick(counts);
@@ -307,7 +326,7 @@ fn key(random: &mut Random, traffic: Traffic, replicas: u8, has_moves: bool) -> 
         Traffic::Eventual | Traffic::Batch => random.pick(&EVENTUAL),
         Traffic::Linearizable | Traffic::Log | Traffic::Backup => Workload::Chain,
         Traffic::Transactions => random.pick(&[Workload::Chain, Workload::Increment, Workload::Mixed]),
-        Traffic::Types => Workload::Mixed,
+        Traffic::Types | Traffic::Feed | Traffic::Staleness => Workload::Mixed,
         Traffic::Lock => random.pick(&[Workload::Chain, Workload::Chain, Workload::Mixed]),
         Traffic::Mixed => random.pick(&[Workload::Mixed, Workload::Mixed, Workload::Mixed, Workload::Chain]),
         Traffic::Once => random.pick(&[Workload::Increment, Workload::Increment, Workload::Chain]),
@@ -380,7 +399,7 @@ mod tests {
             let modes = keys(*traffic).filter(|key| key.write_mode == WriteMode::LinOnly);
             assert!(modes.clone().all(|key| matches!(key.workload, Workload::Chain | Workload::Increment)));
             let is_eventual = matches!(traffic, Traffic::Eventual | Traffic::Batch | Traffic::Types | Traffic::Regions);
-            assert_eq!(modes.count() > 0, !is_eventual);
+            assert_eq!(modes.count() > 0, !is_eventual && !traffic.has_feed());
         }
     }
 }

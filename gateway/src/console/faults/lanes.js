@@ -13,6 +13,7 @@ const PROMISES = {
   linearizable: "acts like a single copy",
   local_quorum: "waits for a majority in its own region",
   each_quorum: "waits for a majority in every region",
+  "within:2s": "reads one replica, at most 2 s behind",
 };
 
 /** Words, and a path around the pen's position, `r` wide to each side. */

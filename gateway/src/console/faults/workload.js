@@ -11,11 +11,12 @@ export const TICKS = 50;
 export const SLOW_MS = 200;
 const BEST_FIRST = ["ok", "slow", "stale", "unknown", "refused"];
 
-/** The levels that a workload compares. With regions there are two more. */
+/** The levels that a workload compares. With regions there are two more, and one with a change feed. */
 export function compared() {
   if (workload.lanes.length > 0) return [...new Set(workload.lanes.map(({ level }) => level))];
-  const { copies } = live.cluster.buckets.find(({ name }) => name === "default");
-  return ["one", "quorum", "linearizable", ...(Object.keys(copies).length > 0 ? ["local_quorum", "each_quorum"] : [])];
+  const { copies, available } = live.cluster.buckets.find(({ name }) => name === "default");
+  const regional = Object.keys(copies).length > 0 ? ["local_quorum", "each_quorum"] : [];
+  return ["one", "quorum", "linearizable", ...regional, ...("within:2s" in available ? ["within:2s"] : [])];
 }
 
 /** `stream` is set while it runs. `ending` says why it ended, unless the user stopped it. */

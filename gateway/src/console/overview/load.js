@@ -8,7 +8,8 @@ const OUTCOMES = { ok: "Done", conflict: "Conflict", not_applied: "Not applied",
 
 export function load(history) {
   const reported = history.flatMap(({ nodes }) => nodes.flatMap(({ report }) => Object.keys(report?.load ?? {})));
-  const series = [...new Set([...LEVELS, ...reported.sort()])]
+  // Load is counted for all bounds together.
+  const series = [...new Set([...LEVELS.map((level) => level.replace(/:.*/, "")), ...reported.sort()])]
     .map((level, index) => ({ level, index, steps: stepsOf(history, level) }))
     .filter(({ steps }) => steps.some(({ rate }) => rate > 0));
   if (series.length === 0) return empty("No requests seen yet. Send some, or start the workload on the Faults page.");

@@ -1,7 +1,6 @@
 //! Server introspection: `INFO`, `CONFIG GET`, `COMMAND`, `TIME` and `WAIT`.
 
 use bytes::Bytes;
-use quorate_protocol::Scope;
 use quorate_protocol::limits::VALUE_BYTES_MAX;
 use quorate_protocol::quorum::level::{Access, majority};
 use quorate_rpc::kv::Local;
@@ -68,7 +67,7 @@ pub(crate) fn wait(caller: &Caller, args: &[Bytes]) -> Answer {
     let copies = caller.gateway.property(caller.bucket.name(), |bucket| {
         let level = caller.level.unwrap_or_else(|| layout.regions().level(bucket));
         // A quorum of a region is at least that of the smallest.
-        let by_region = layout.regions().copies.get(&bucket.id).filter(|_| level.scope() != Scope::Cluster);
+        let by_region = layout.regions().copies.get(&bucket.id).filter(|_| level.scope().is_regional());
         let replicas = by_region.and_then(|copies| copies.iter().map(|(_, count)| count).min());
         let replicas = replicas.unwrap_or(bucket.replicas);
         level.base().needed(Access::Write, replicas).unwrap_or(0).min(majority(replicas))

@@ -6,6 +6,14 @@ const FORMAT = 1;
 
 const SECTIONS = [
   [
+    "ladder",
+    "Ladder",
+    "All levels in one picture",
+    "An anomaly that a level did not show here may still be possible. ladder.svg has the same picture.",
+    () =>
+      html("div", { class: "scroll" }, document.getElementById("ladder-picture").content.firstChild.cloneNode(true)),
+  ],
+  [
     "verdicts",
     "Verdicts",
     "What each level kept",
@@ -64,7 +72,11 @@ const SECTIONS = [
 
 /** Those that the report has something for. */
 function sectionsOf({ levels }) {
-  return SECTIONS.filter(([id]) => id !== "regions" || levels.some((level) => level.regions?.length > 0));
+  const has = {
+    ladder: document.getElementById("ladder-picture").content.childElementCount > 0,
+    regions: levels.some((level) => level.regions?.length > 0),
+  };
+  return SECTIONS.filter(([id]) => has[id] ?? true);
 }
 
 /** The answer, in one sentence. */

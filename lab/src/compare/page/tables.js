@@ -85,6 +85,7 @@ const KEPT_COLUMNS = [
     [["failed_to_replace/count", count]],
     ({ failed_to_replace: { judged } }) => (judged === 0 ? "none judged" : `of ${count(judged)}`),
   ],
+  ["Effect before", "its cause", [["missed_causes/percent", percent]], null],
   ["Siblings", "made", [["siblings/made", count]], null],
   ["cas", "conflicts", [["conflicts/percent", percent]], null],
   ["Γ", "max", [["gamma/ns/max", duration]], null],

@@ -17,8 +17,10 @@
 //!
 //! If this node cannot store a record, it abandons the sync, and no group counts as pulled.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use quorate_anti_entropy::sync::{Taking, taking};
 use quorate_anti_entropy::{Ask, Listed, MerkleTrees, Part, Pull};
 use quorate_protocol::membership::layout::{Buckets, Group, Layout};
@@ -29,6 +31,8 @@ use quorate_protocol::replica::record::{PartitionRecord, Role};
 use quorate_protocol::replica::{ReplicaReply, ReplicaRequest};
 use quorate_protocol::{BucketId, Options};
 use quorate_ring::{NodeId, PartitionId};
+
+use crate::replica::change_log::UNFINISHED_MAX;
 
 /// The groups that one node pulls from another.
 #[derive(Debug)]
@@ -73,6 +77,8 @@ pub fn offered(listed: Listed, role: Role) -> Listed {
 pub struct SyncSession {
     scope: Scope,
     pull: Pull,
+    /// Keys whose newer Paxos state is undecided at the peer.
+    undecided: BTreeMap<StoredPart, BTreeSet<Bytes>>,
     options: Options,
 }
 
@@ -118,7 +124,7 @@ impl SyncSession {
         let partitions = scope.buckets.iter().map(|(bucket, buckets)| (*bucket, scope.partitions(*buckets)));
         let mut pull = Pull::new(partitions.collect());
         let ask = pull.start();
-        (Self { scope, pull, options }, ask)
+        (Self { scope, pull, undecided: BTreeMap::new(), options }, ask)
     }
 
     /// Whether this node must pull the peer's purge summary before any record.
@@ -152,7 +158,10 @@ impl SyncSession {
         match taking {
             Taking::Apply(request) => return Some(request),
             Taking::Nothing => {}
-            Taking::LeftOut => self.leave_out(key.part()),
+            Taking::Undecided if self.undecided.get(&key.part()).is_none_or(|keys| keys.len() < UNFINISHED_MAX) => {
+                self.undecided.entry(key.part()).or_default().insert(Bytes::copy_from_slice(key.key()));
+            }
+            Taking::LeftOut | Taking::Undecided => self.leave_out(key.part()),
         }
         None
     }
@@ -162,10 +171,16 @@ impl SyncSession {
         self.pull.leave_out(bucket, partition);
     }
 
+    /// The keys of a part whose undecided state was left out. None if anything else was.
+    pub(super) fn exceptions(&self, part: StoredPart) -> Option<BTreeSet<Bytes>> {
+        (!self.pull.has_left_out_of(part.0, part.1)).then(|| self.undecided.get(&part).cloned().unwrap_or_default())
+    }
+
     /// The result, when nothing is left to ask and every record that was asked for has come.
     #[must_use]
     pub fn end(self) -> SyncOutcome {
-        let Self { scope, pull, .. } = self;
+        let Self { scope, mut pull, undecided, .. } = self;
+        undecided.into_keys().for_each(|(bucket, partition)| pull.leave_out(bucket, partition));
         let is_complete = |group: &Group| {
             let mut of_group = scope.buckets.iter().filter(|(_, buckets)| *buckets == group.buckets);
             of_group.all(|(bucket, _)| !pull.has_left_out_of(*bucket, group.partition))

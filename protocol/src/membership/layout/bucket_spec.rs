@@ -44,6 +44,14 @@ impl BucketSpec {
 }
 
 impl Regions {
+    /// The same for a client that speaks only `version`. It takes `within:T` for `quorum`.
+    #[must_use]
+    pub fn for_client_of(&self, version: crate::ProtocolVersion) -> Self {
+        let mut regions = self.clone();
+        regions.scopes.retain(|_, scope| scope.since() <= version);
+        regions
+    }
+
     /// All settings of a bucket.
     pub fn spec(&self, bucket: &BucketProperties) -> BucketSpec {
         let (copies, scope) = (self.copies.get(&bucket.id).cloned(), self.level(bucket).scope());

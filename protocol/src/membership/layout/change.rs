@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::{
-    Clear, ClearRefusal, Group, Layout, Membership, Placed, Rebuild, RebuildRefusal, RegionChange, RegionRefusal, Site,
-    UpgradeBlocker, possible,
+    Clear, ClearRefusal, FeedChange, Group, Layout, Membership, Placed, Rebuild, RebuildRefusal, RegionChange,
+    RegionRefusal, Site, UpgradeBlocker, possible,
 };
 use crate::admission::users::{AccessChange, AccessRefusal};
 use crate::api::bucket::{BucketName, BucketProperties, InvalidBucket};
@@ -60,6 +60,8 @@ pub enum LayoutChange {
     MoveRate(u64),
     /// Regions change.
     Region(RegionChange),
+    /// Sets the change feed of a bucket. Since version 20.
+    Feed(FeedChange),
 }
 
 impl LayoutChange {
@@ -75,6 +77,8 @@ impl LayoutChange {
             | Self::Abort
             | Self::Access(_)
             | Self::RaiseEpoch(_) => ProtocolVersion::V18,
+            Self::Feed(_) => ProtocolVersion::V20,
+            Self::Region(RegionChange::Place { bucket, .. }) => bucket.scope.since().max(ProtocolVersion::V19),
             Self::Finalize(_) | Self::Rebuild(_) | Self::Clear(_) | Self::MoveRate(_) | Self::Region(_) => {
                 ProtocolVersion::V19
             }
@@ -109,6 +113,12 @@ pub enum LayoutRefusal {
     /// Regions do not change, or could not keep their copies. Since version 19.
     #[error(transparent)]
     Region(#[from] RegionRefusal),
+    /// The cluster version has no change feeds. Since version 20.
+    #[error("a bucket can have a change feed, or the level within:T, only after `quorate upgrade finalize`")]
+    NoFeeds,
+    /// Only upon [`LayoutChange::Feed`].
+    #[error("a change feed keeps its entries for 1s to 366 days")]
+    FeedRetention,
 }
 
 /// A requested change of the members.
@@ -312,6 +322,7 @@ impl Layout {
             // It may leave a region with too few nodes.
             LayoutChange::Recover { lost, jump } => return Ok(self.recovered(lost, *jump)?),
             LayoutChange::MoveRate(rate) => self.with_move_rate(*rate)?,
+            LayoutChange::Feed(change) => self.with_feed(change)?,
             LayoutChange::Abort => self.aborted()?,
             LayoutChange::Access(change) => self.with_access(change)?,
             LayoutChange::RaiseEpoch(floor) => {

@@ -3,7 +3,7 @@
 //! ```text
 //! version 18:                      origin | epoch | .. | epoch_floor
 //! version 19: RESERVED | version | origin | epoch | .. | epoch_floor | rebuilt | keyspaces | move_rate | regions
-//! later:      the same | uninformed
+//! later:      the same | uninformed | feeds
 //! ```
 //!
 //! Nothing is appended to a layout of 18: a node of 18 would ignore it, and drop it with the next change.
@@ -44,6 +44,7 @@ impl Serialize for Layout {
             move_rate,
             regions,
             uninformed,
+            feeds,
         } = self;
         let body = (epoch, members, headroom, gone, groups, buckets, is_paused, members_before, access, epoch_floor);
         if *version == ProtocolVersion::V18 {
@@ -54,7 +55,7 @@ impl Serialize for Layout {
             if *version == ProtocolVersion::V19 {
                 all.serialize(serializer)
             } else {
-                (all, uninformed).serialize(serializer)
+                (all, (uninformed, feeds)).serialize(serializer)
             }
         }
     }
@@ -89,7 +90,7 @@ impl<'de> Visitor<'de> for AnyVersion {
         let keyspaces = if is_versioned { next(&mut parts)? } else { Default::default() };
         let move_rate = if is_versioned { next(&mut parts)? } else { None };
         let (regions, lists): (_, ListRegions) = if is_versioned { next(&mut parts)? } else { Default::default() };
-        let uninformed = if version >= ProtocolVersion::V20 { next(&mut parts)? } else { BTreeMap::new() };
+        let (uninformed, feeds) = if version >= ProtocolVersion::V20 { next(&mut parts)? } else { Default::default() };
         let layout = Layout {
             version,
             origin,
@@ -108,6 +109,7 @@ impl<'de> Visitor<'de> for AnyVersion {
             move_rate,
             regions,
             uninformed,
+            feeds,
         };
         lists.add_to(layout).ok_or_else(|| de::Error::custom("a layout has regions that do not fit its replicas"))
     }

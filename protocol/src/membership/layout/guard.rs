@@ -46,6 +46,7 @@ impl LayoutChange {
         match self {
             Self::CreateBucket(bucket) | Self::SetBucket(bucket) => Some(&bucket.name),
             Self::Region(RegionChange::Place { bucket, .. }) => Some(&bucket.properties.name),
+            Self::Feed(change) => Some(&change.bucket),
             Self::Clear(clear) => Some(&clear.bucket),
             _ => None,
         }
@@ -83,6 +84,8 @@ impl fmt::Display for LayoutChange {
                 f.write_str("accept the loss of data, and go on without")?;
                 lost.iter().try_for_each(|node| write!(f, " {node}"))
             }
+            Self::Feed(it) if it.keep_ms == 0 => write!(f, "turn off the change feed of bucket {}", it.bucket),
+            Self::Feed(it) => write!(f, "keep a change feed of bucket {} for {} s", it.bucket, it.keep_ms / 1_000),
             Self::MoveRate(0) => f.write_str("lift the limit on the rate of moves"),
             Self::MoveRate(rate) => write!(f, "limit moves to {rate} bytes a second"),
             Self::Abort => f.write_str("abort the changes of members"),

@@ -177,12 +177,14 @@ impl Layout {
             next.uninformed.retain(|id, _| self.removed_name(*id).is_some());
             next.uninformed.extend((!spared.is_empty()).then_some((bucket.id, spared)));
             next.buckets.remove(&bucket.id);
+            next.feeds.remove(&bucket.id);
             next.regions.copies.remove(&bucket.id);
             next.regions.scopes.remove(&bucket.id);
             next.groups.remove(&Buckets::Changing(bucket.id));
             Arc::make_mut(&mut next.access).quotas.remove(&bucket.name);
         } else {
             next.begin_keyspace(bucket.id);
+            next.renew_feed(bucket.id);
         }
         Some(next)
     }

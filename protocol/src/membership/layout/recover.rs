@@ -105,6 +105,7 @@ impl Layout {
             // Leaving members are needed.
             site.membership = if self.is_lost(*node, lost) { Membership::Lost } else { Membership::Stays };
         }
+        self.feeds.keys().for_each(|bucket| next.renew_feed(*bucket));
         let since = next.epoch;
         let ring = possible(next.ring()).map_err(|_nobody| MemberRefusal::NobodyIsLeft)?;
         for (group, placed) in self.iter() {

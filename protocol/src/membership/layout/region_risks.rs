@@ -69,7 +69,7 @@ impl Layout {
         for bucket in self.buckets.values() {
             let (name, scope) = (|| bucket.name.clone(), self.regions.level(bucket).scope());
             let Some(copies) = self.regions.copies.get(&bucket.id) else {
-                warnings.extend((regions > 1 || scope != Scope::Cluster).then(|| RegionWarning::NotByRegion(name())));
+                warnings.extend((regions > 1 || scope.is_regional()).then(|| RegionWarning::NotByRegion(name())));
                 continue;
             };
             let few = Vec::from_iter(copies.iter().filter(|(_, count)| *count < 3).map(|(region, _)| region));

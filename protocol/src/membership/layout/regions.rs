@@ -261,6 +261,9 @@ impl Layout {
         // Each step begins at this ring epoch, so that all of them together make one layout.
         let (mut next, step) = (self.clone(), |next: Self| Self { epoch: self.epoch, ..next });
         match change {
+            RegionChange::Place { bucket, .. } if bucket.scope.since() > self.version => {
+                return Err(LayoutRefusal::NoFeeds);
+            }
             RegionChange::Place { bucket, is_new } => next = step(next.with_spec(bucket, *is_new)?),
             RegionChange::Join { node, site, region } => {
                 let Site { address, zone, weight, .. } = site.clone();

@@ -52,7 +52,12 @@ impl Layout {
     #[must_use]
     pub fn for_client_of(&self, version: ProtocolVersion) -> Self {
         let rebuilt = if version < ProtocolVersion::V19 { BTreeMap::new() } else { self.rebuilt.clone() };
-        Self { version: version.min(self.version), rebuilt, ..self.clone() }
+        Self {
+            version: version.min(self.version),
+            rebuilt,
+            regions: self.regions.for_client_of(version),
+            ..self.clone()
+        }
     }
 
     /// The members that an upgrade waits for: all that were not given up as lost.

@@ -19,6 +19,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use quorate_anti_entropy::Difference;
+use quorate_anti_entropy::change_log::LogWrite;
 use quorate_anti_entropy::tombstones::PartId;
 use quorate_node::replica::metadata::Reserved;
 use quorate_node::replica::write_queue::{Full, Subject, WriteSeq};
@@ -137,10 +138,14 @@ pub(crate) enum Change {
         value: Option<Vec<u8>>,
         difference: Option<Difference>,
         entries: Vec<u8>,
+        /// Its key goes into the change log.
+        is_logged: bool,
         pages: PageChange,
     },
     /// Pages of a key change without its record.
     Pages { key: StorageKey, pages: PageChange },
+    /// A change log begins, ends or is trimmed.
+    Log { part: StoredPart, write: LogWrite },
     /// An entry of the Merkle journal.
     Tree(Vec<u8>),
     /// The entries of that journal before this write are removed.
@@ -201,6 +206,7 @@ impl Change {
             )),
             Self::Record { .. }
             | Self::Pages { .. }
+            | Self::Log { .. }
             | Self::Tree(_)
             | Self::Checkpoint(_)
             | Self::FillIndex
@@ -216,6 +222,7 @@ impl Change {
 
     fn size_bytes(&self) -> usize {
         let payload = match self {
+            Self::Log { write, .. } => write.put.as_ref().map_or(0, |(_, value)| value.len()),
             Self::Tree(entry) => entry.len(),
             Self::Checkpoint(_) | Self::FillIndex | Self::ClearIndex => 0,
             Self::Record { key, value, pages, .. } => {

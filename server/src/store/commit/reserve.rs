@@ -118,6 +118,12 @@ impl Reserve {
         Ok(())
     }
 
+    /// Whether it is reached, or less than its own size is left beside it.
+    pub(crate) fn is_near(&self) -> bool {
+        let Space { reserve_bytes, room_bytes, .. } = *self.space.lock();
+        self.is_reached() || room_bytes < reserve_bytes
+    }
+
     /// Whether a hint with this write may be kept.
     pub(crate) fn admit_hint(&self, delta: &Siblings) -> Result<(), StoreError> {
         if self.is_reached() && refuses_hint(delta) { Err(StoreError::DiskFull) } else { Ok(()) }

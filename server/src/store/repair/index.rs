@@ -1,4 +1,5 @@
 //! Repair index on disk: the table `index`, with the [entries](quorate_anti_entropy::index) and the Merkle [journal].
+//! The [change logs](change_log) lie there too, and end whenever the table is emptied.
 //!
 //! ```text
 //! | c |                                 ->  the first record that is not in the index yet
@@ -19,11 +20,13 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 use std::{fs, io, thread};
 
+use quorate_anti_entropy::change_log;
 use quorate_anti_entropy::index::{self, Entry, Span, Summary};
 use quorate_anti_entropy::merkle::journal;
 use quorate_anti_entropy::merkle::journal::Replay;
 use quorate_node::replica::write_queue::WriteSeq;
 use quorate_protocol::BootId;
+use quorate_protocol::api::feed::LogPosition;
 use quorate_protocol::replica::key::{PREFIX_BYTES, StoredPart, after_prefix, prefix};
 use rocksdb::{Snapshot, WriteBatch};
 
@@ -70,7 +73,15 @@ pub(crate) fn add_writes(shared: &Shared, engine: &Engine, writes: &[&queue::Ent
         }
     };
     for (seq, write) in writes {
+        if let Change::Record { key, is_logged: true, .. } = &write.change {
+            let position = LogPosition { boot: shared.boot, write: seq.0 };
+            changes.put_cf(&table, change_log::entry(key.part(), position), key.key());
+        }
         match &write.change {
+            Change::Log { write, .. } => {
+                write.remove.iter().for_each(|it| changes.delete_range_cf(&table, &it.start, &it.end));
+                write.put.iter().for_each(|(row, value)| changes.put_cf(&table, row, value));
+            }
             Change::Record { key, difference: Some(difference), entries: further, .. } => {
                 add_key(&table, key.as_bytes(), difference.summaries, changes);
                 journal::add_change(&mut entries, key.part(), difference.delta);

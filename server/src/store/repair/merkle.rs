@@ -5,6 +5,7 @@
 use std::num::Wrapping;
 use std::time::{Duration, Instant};
 
+use quorate_anti_entropy::change_log;
 use quorate_anti_entropy::index::{Summary, changes, of_part};
 use quorate_node::env::ScrubCursor;
 use quorate_protocol::replica::Refusal;
@@ -55,11 +56,13 @@ impl Store {
         }
         self.queued(counted)?;
         let Some(table) = index::complete(database, &engine, &snapshot, part) else { return Ok(()) };
+        let log = change_log::all(part);
         // Damage is noted, and heals by itself.
         let checked = of_part(part).into_iter().try_for_each(|span| {
             let entries = snapshot.raw_iterator_cf_opt(&table, bounded(Some(span.end)));
             self.read_all(&engine, (entries, &span.start), rest, |key, value| {
-                missing -= hash(key, value);
+                // A change log does not follow from the records.
+                missing -= if span.start == log.start { 0 } else { hash(key, value) };
                 Ok(())
             })
         });

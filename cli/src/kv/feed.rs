@@ -1,0 +1,159 @@
+//! `feed`: prints the change feed of a bucket, and saves the cursor after each page that is printed.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use quorate_client::{Cursor, Feed, FeedEvent, FeedPage, FeedProblem, Share};
+use quorate_protocol::api::bucket::BucketName;
+use quorate_text::Limits;
+use serde::Serialize;
+
+use super::scan::Lines;
+use super::watch::{note_outage, prefix_of, print_text};
+use crate::args::globals::{Globals, Output, connect};
+use crate::bulk::resume::replace;
+use crate::error::CliError;
+use crate::error::exit::Exit;
+use crate::output::json::ScanFields;
+use crate::{output, process};
+
+/// Enough for seven replicas of the most partitions.
+const LIMITS: Limits = Limits { line_bytes_max: 4 << 20, bytes_max: 4 << 20 };
+
+/// Print every change, from a cursor on.
+///
+/// The bucket needs a change feed: `quorate bucket set NAME --feed 24h`. The last state of every key that has changed
+/// is printed at least once, as `watch` prints it; states in between may be skipped. Without a cursor, and after a gap,
+/// all keys are listed. A program needs --output json, which says where such a listing begins and ends.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct FeedCommand {
+    /// The bucket.
+    #[arg(long, value_name = "BUCKET", default_value_t = BucketName::default_bucket())]
+    bucket: BucketName,
+
+    /// Go on from the cursor in this file, and save it there after each page.
+    #[arg(long, value_name = "FILE")]
+    cursor: Option<PathBuf>,
+
+    /// Only keys with this prefix.
+    #[arg(long, value_name = "PREFIX")]
+    prefix: Option<String>,
+
+    /// The prefix is given as base64.
+    #[arg(long)]
+    key_base64: bool,
+
+    /// Only a share of the partitions: four consumers take 0/4, 1/4, 2/4 and 3/4.
+    #[arg(long, value_name = "INDEX/COUNT", default_value_t = Share::ALL)]
+    share: Share,
+
+    /// Without a cursor, list no keys: print only later changes.
+    #[arg(long)]
+    skip_existing: bool,
+
+    /// End once everything up to now is printed, or fail after five seconds without a majority.
+    #[arg(long)]
+    once: bool,
+}
+
+#[derive(Serialize)]
+#[serde(tag = "event", rename_all = "lowercase")]
+enum Line {
+    Key {
+        partition: u16,
+        #[serde(flatten)]
+        found: ScanFields,
+    },
+    Reset {
+        partition: u16,
+    },
+    Listed {
+        partition: u16,
+    },
+    /// The end of a page. A program that must not lose what waits in its pipe stores this cursor itself.
+    Cursor {
+        cursor: String,
+        up_to_date: bool,
+    },
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("cannot go on from the file {}: restore it, or remove it", path.display())]
+struct NoCursor {
+    path: PathBuf,
+    source: FeedProblem,
+}
+
+/// Runs `feed`.
+pub(crate) async fn feed(command: &FeedCommand, globals: &Globals) -> Result<Exit, CliError> {
+    let cursor = command.cursor.as_deref().map(load).transpose()?.flatten();
+    let (prefix, client) = (prefix_of(command.prefix.as_deref(), command.key_base64)?, connect(globals, None).await?);
+    let feed = client.bucket(command.bucket.as_str()).feed().prefix(prefix).share(command.share).report_outages();
+    let feed = if command.skip_existing { feed.skip_existing() } else { feed };
+    // The first listing is no gap, and a later one is noted once.
+    let (mut is_listing, mut is_in_outage) = (cursor.is_none(), false);
+    let mut pages = cursor.into_iter().fold(feed, Feed::after).pages();
+    let (mut signals, mut lines) = (process::signals()?, Lines::new(globals.output));
+    loop {
+        let page = tokio::select! {
+            page = pages.next() => page.expect("it ends only after an error"),
+            _ = signals.next() => return Ok(Exit::Ok),
+        };
+        let page = match page {
+            Err(error) if error.is_retryable() && !command.once => {
+                note_outage(&error);
+                is_in_outage = true;
+                continue;
+            }
+            page => page?,
+        };
+        if page.events.iter().any(|it| matches!(it, FeedEvent::Reset(_))) && !std::mem::replace(&mut is_listing, true) {
+            output::note(
+                "warning: the cursor has no position in some partitions, so all their keys are listed; to find the \
+                 deleted ones, a program needs the events `reset` and `listed` of --output json",
+            );
+        }
+        print(&page, &mut lines, globals.output).map_err(|source| CliError::Stdout { source })?;
+        if let Some(path) = &command.cursor {
+            let saved = replace(path, format!("{}\n", page.cursor).as_bytes());
+            saved.map_err(|source| CliError::Unwritable { path: path.clone(), source })?;
+        }
+        is_listing &= !page.is_up_to_date;
+        if page.is_up_to_date && command.once {
+            return Ok(Exit::Ok);
+        }
+        if page.is_up_to_date && std::mem::take(&mut is_in_outage) {
+            output::note("up to date again");
+        }
+    }
+}
+
+/// None if there is no such file.
+fn load(path: &Path) -> Result<Option<Cursor>, CliError> {
+    match quorate_text::read_to_string(path, LIMITS) {
+        Ok(text) => {
+            text.parse().map(Some).map_err(|source| CliError::usage(NoCursor { path: path.to_owned(), source }))
+        }
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(source) => Err(CliError::Unreadable { path: path.to_owned(), source }),
+    }
+}
+
+fn print(page: &FeedPage, lines: &mut Lines, output: Output) -> io::Result<()> {
+    for event in &page.events {
+        match event {
+            FeedEvent::Key(_, read) if output != Output::Json => print_text(read, lines)?,
+            _ if output != Output::Json => {}
+            FeedEvent::Key(partition, read) => {
+                lines.json(&Line::Key { partition: partition.0, found: ScanFields::new(read) })?
+            }
+            FeedEvent::Reset(partition) => lines.json(&Line::Reset { partition: partition.0 })?,
+            FeedEvent::Listed(partition) => lines.json(&Line::Listed { partition: partition.0 })?,
+        }
+    }
+    if output == Output::Json {
+        lines.json(&Line::Cursor { cursor: page.cursor.to_string(), up_to_date: page.is_up_to_date })?;
+    }
+    lines.flush()
+}

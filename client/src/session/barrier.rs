@@ -1,0 +1,107 @@
+//! The causal barrier of a session: it brings all that the session has seen to every reader of a local level.
+//!
+//! It reads each key that is new since the last barrier, in the session, at a level that meets every such reader. That
+//! read repairs before it answers.
+//!
+//! Such a read is content with a replica that has only accepted a linearizable write, which a local read does not show.
+//! So for a key with such a write, the barrier then asks the replicas as those readers would.
+
+use std::collections::BTreeSet;
+use std::str::FromStr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_protocol::{Actor, Level, Scope, SealedContext};
+use tokio::time::{Instant, sleep};
+
+use super::Session;
+use crate::bucket::at_once;
+use crate::{Bucket, Error, Reason};
+
+/// The time for a read repair, before the barrier looks again.
+const REPAIR_PAUSE: Duration = Duration::from_millis(5);
+
+/// The level of a barrier, which decides for whom it holds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Barrier {
+    /// For readers at `local_quorum`. It needs a majority in each region.
+    EachQuorum,
+    /// For readers at any level. It needs every replica.
+    #[default]
+    All,
+}
+
+/// The text names no level of a barrier.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("a session publishes at all, or at each_quorum for readers at local_quorum")]
+pub struct InvalidBarrier;
+
+impl FromStr for Barrier {
+    type Err = InvalidBarrier;
+
+    fn from_str(text: &str) -> Result<Self, InvalidBarrier> {
+        match text {
+            "all" => Ok(Self::All),
+            "each_quorum" => Ok(Self::EachQuorum),
+            _ => Err(InvalidBarrier),
+        }
+    }
+}
+
+impl Session {
+    /// A causal barrier: whoever reads a write that follows it then sees all that this session had written or read.
+    ///
+    /// It covers the session's keys of all buckets. `through` gives only the client and the deadline of each read.
+    ///
+    /// # Errors
+    /// A key has not reached enough replicas. The next barrier tries it again.
+    pub async fn publish(&self, through: &Bucket, barrier: Barrier) -> Result<(), Error> {
+        let mut due = Vec::new();
+        for (name, keys) in &self.memory.lock().keys {
+            for (key, entry) in keys.iter().filter(|(_, entry)| entry.published < Some(barrier)) {
+                let bucket = Bucket { name: Arc::clone(name), ..through.clone() };
+                due.extend(entry.seen.clone().map(|seen| self.clone().publish_key(bucket, key.clone(), seen, barrier)));
+            }
+        }
+        // No reader can miss a key of a bucket that was removed.
+        let counts = |error: &Error| !matches!(error.reason(), Some(Reason::UnknownBucket { .. }));
+        at_once(due.into_iter()).await.into_iter().filter_map(Result::err).find(counts).map_or(Ok(()), Err)
+    }
+
+    async fn publish_key(self, bucket: Bucket, key: Bytes, seen: SealedContext, barrier: Barrier) -> Result<(), Error> {
+        // In a copy: the program has not seen what these reads find, so its next write must not replace that.
+        let read = |level, scope| {
+            let copy = Self::new();
+            copy.remember(&bucket.name, &key, seen.clone(), true).expect("it is empty");
+            bucket.get(&key).session(&copy).level(level).scope(scope)
+        };
+        let found = read(if barrier == Barrier::All { Level::All } else { Level::Quorum }, Scope::Each).await?;
+        let is_linearizable =
+            seen.peek().is_none_or(|it| it.each_actor().any(|actor| matches!(actor, Actor::Chain(_))));
+        let snapshot = bucket.inner.snapshot.load_full();
+        let mut behind =
+            BTreeSet::from_iter(found.receipt().replicas.iter().filter(|_| is_linearizable).map(|it| it.node));
+        if barrier == Barrier::EachQuorum {
+            let regions =
+                BTreeSet::from_iter(std::mem::take(&mut behind).into_iter().filter_map(|it| snapshot.regions.of(it)));
+            for region in regions {
+                read(Level::Quorum, Scope::Region(region)).await?;
+            }
+        }
+        let (r, begun) = (snapshot.bucket(&bucket.name).map_or(1, |it| it.replicas), Instant::now());
+        while !behind.is_empty() {
+            let left = bucket.settings.deadline.saturating_sub(begun.elapsed());
+            let found = read(Level::Counts { r, w: 1 }, Scope::Cluster).deadline(left).await?;
+            behind.retain(|node| found.receipt().replicas.iter().any(|it| it.node == *node && it.stale));
+            if !behind.is_empty() {
+                sleep(REPAIR_PAUSE).await;
+            }
+        }
+        if let Some(entry) = self.memory.lock().entry(&bucket.name, &key).filter(|it| it.seen == Some(seen)) {
+            entry.published = entry.published.max(Some(barrier));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,263 @@
+//! Change logs: in a bucket with a feed, a replica logs each key whose eventual view changes on its disk.
+//!
+//! **Promise.** A reader gets every key that has changed above its position, or learns that the position is gone.
+//!
+//! **Rules.**
+//! - *Upon a write of a record*: log its key in the same batch, if the eventual view differs.
+//! - *Upon a part without a log*, at an intact replica: begin one, above all positions so far.
+//! - *Upon a reader*: write learnt Paxos states at once, for a minute. Without readers they wait for the write-back.
+//!
+//! [`quorate_anti_entropy::change_log`] has the format, and [`retention`] removes old entries.
+
+pub(crate) mod checkpoint;
+pub mod retention;
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+
+use arc_swap::ArcSwap;
+use bytes::Bytes;
+use quorate_anti_entropy::change_log::{self as rows, ENTRY_BYTES, Extent, LogWrite};
+use quorate_anti_entropy::index::{self, Entry, Span};
+use quorate_protocol::api::feed::LogPosition;
+use quorate_protocol::membership::layout::Layout;
+use quorate_protocol::replica::Refusal;
+use quorate_protocol::replica::key::{StorageKey, StoredPart};
+use quorate_protocol::{BootId, BucketId, Defect, KeyRecord, Options};
+use quorate_ring::{NodeId, PartitionId};
+
+use self::checkpoint::Checkpoint;
+use super::loading::load_all;
+use super::write_queue::WriteSeq;
+use crate::env::{Disk, Tables, Write};
+use crate::task::{Signal, lock};
+use crate::{Env, Node};
+
+/// Most unfinished keys that a part may have, to get or to pass on a checkpoint.
+pub(crate) const UNFINISHED_MAX: usize = 256;
+
+/// How long a log counts as followed after its last reader, in microseconds.
+const FOLLOWED_FOR: u64 = 60_000_000;
+
+/// The logs of all buckets with a feed, by keyspace.
+#[derive(Debug)]
+pub(crate) struct ChangeLogs {
+    boot: BootId,
+    buckets: ArcSwap<BTreeMap<BucketId, Arc<BucketLogs>>>,
+    /// Otherwise a write tests only this.
+    has_any: AtomicBool,
+    /// A bucket has had a read at `within:T`.
+    pub(crate) poll_now: Signal,
+}
+
+/// What a replica keeps in memory of one feed.
+#[derive(Debug)]
+pub(crate) struct BucketLogs {
+    pub(crate) keyspace: BucketId,
+    pub(crate) feed: u64,
+    boot: BootId,
+    parts: Box<[PartLog]>,
+    /// The least bound that a read has named since the poller last looked, in microseconds.
+    pub(crate) least_bound: AtomicU64,
+    size: Mutex<retention::LogSize>,
+}
+
+/// What it keeps in memory of one log.
+#[derive(Debug, Default)]
+pub(crate) struct PartLog {
+    /// The last queued write of the part, with an entry or without.
+    last: AtomicU64,
+    /// Bytes of entries that the stored extent lacks.
+    fresh_bytes: AtomicU64,
+    /// The log was there when the node last looked.
+    exists: AtomicBool,
+    /// A tick, or 0.
+    followed_until: AtomicU64,
+    /// Held while the log begins, ends or is trimmed.
+    upkeep: futures::lock::Mutex<()>,
+    pub(crate) checkpoints: Mutex<BTreeMap<NodeId, Checkpoint>>,
+}
+
+/// Some entries of a log, and the part's unfinished keys, from one snapshot.
+#[derive(Debug)]
+pub(crate) struct Tail {
+    pub(crate) entries: Vec<(LogPosition, Bytes)>,
+    /// The position after them.
+    pub(crate) end: LogPosition,
+    /// Whether more entries follow.
+    pub(crate) more: bool,
+    /// None if they were not wanted or are too many, or more entries follow.
+    pub(crate) unfinished: Option<Vec<Bytes>>,
+}
+
+/// Whether a write gets an entry. The purge of a tombstone needs none.
+pub(super) fn is_logged(before: &KeyRecord, after: &KeyRecord, options: Options) -> bool {
+    let logs_learnt = !options.has(Defect::LearntNotLogged) || before.paxos.decided == after.paxos.decided;
+    before.eventual != after.eventual && (!after.eventual.is_empty() || before.eventual.has_value()) && logs_learnt
+}
+
+impl ChangeLogs {
+    pub(super) fn new(boot: BootId) -> Self {
+        Self { boot, buckets: ArcSwap::default(), has_any: false.into(), poll_now: Signal::default() }
+    }
+
+    /// Takes over the feeds of a layout. If they differ, it does so under the guard of `stop_writes`.
+    pub(super) fn follow<G>(&self, layout: &Layout, stop_writes: impl FnOnce() -> G) {
+        let feeds = layout.feeds().filter(|(_, feed)| feed.keep_ms > 0);
+        let wanted = BTreeMap::from_iter(feeds.map(|(keyspace, feed)| (keyspace, feed.id)));
+        if self.all().values().map(|logs| (&logs.keyspace, &logs.feed)).eq(&wanted) {
+            return;
+        }
+        let logs = wanted.iter().map(|(&keyspace, &feed)| {
+            let new = |_| {
+                let parts = layout.partitions().iter().map(|_| PartLog::default()).collect();
+                let (least_bound, size) = (u64::MAX.into(), Mutex::default());
+                Arc::new(BucketLogs { keyspace, feed, boot: self.boot, parts, least_bound, size })
+            };
+            (keyspace, self.of(keyspace, feed).unwrap_or_else(new))
+        });
+        let (logs, _no_writes) = (Arc::new(logs.collect()), stop_writes());
+        self.buckets.store(logs);
+        self.has_any.store(!wanted.is_empty(), Ordering::Release);
+    }
+
+    pub(crate) fn all(&self) -> Arc<BTreeMap<BucketId, Arc<BucketLogs>>> {
+        self.buckets.load_full()
+    }
+
+    /// The logs of a feed, while that is the keyspace's current one.
+    pub(crate) fn of(&self, keyspace: BucketId, feed: u64) -> Result<Arc<BucketLogs>, Refusal> {
+        self.buckets.load().get(&keyspace).filter(|logs| logs.feed == feed).cloned().ok_or(Refusal::UnknownBucket)
+    }
+
+    #[inline]
+    pub(crate) fn with_bucket<T>(&self, keyspace: BucketId, work: impl FnOnce(&BucketLogs) -> T) -> Option<T> {
+        self.has_any.load(Ordering::Acquire).then(|| self.buckets.load().get(&keyspace).map(|logs| work(logs)))?
+    }
+
+    #[inline]
+    pub(super) fn with<T>(&self, (keyspace, partition): StoredPart, work: impl FnOnce(&PartLog) -> T) -> Option<T> {
+        self.with_bucket(keyspace, |logs| logs.parts.get(usize::from(partition.0)).map(work))?
+    }
+}
+
+impl PartLog {
+    /// Notes a queued write, with the key of its entry if it has one.
+    pub(super) fn written(&self, seq: WriteSeq, entry: Option<&StorageKey>) {
+        self.last.fetch_max(seq.0, Ordering::AcqRel);
+        entry.inspect(|key| _ = self.fresh_bytes.fetch_add((ENTRY_BYTES + key.key().len()) as u64, Ordering::Relaxed));
+    }
+
+    pub(super) fn wiped(&self, seq: WriteSeq) {
+        self.written(seq, None);
+        self.exists.store(false, Ordering::Release);
+        self.fresh_bytes.store(0, Ordering::Relaxed);
+        lock(&self.checkpoints).clear();
+    }
+
+    pub(super) fn is_followed(&self) -> bool {
+        self.followed_until.load(Ordering::Relaxed) > 0
+    }
+}
+
+impl BucketLogs {
+    /// The partition must be one of the layout.
+    pub(crate) fn part(&self, partition: PartitionId) -> &PartLog {
+        &self.parts[usize::from(partition.0)]
+    }
+
+    /// The position of the last write of a part. That may not be durable yet.
+    pub(crate) fn head(&self, partition: PartitionId) -> LogPosition {
+        LogPosition { boot: self.boot, write: self.part(partition).last.load(Ordering::Acquire) }
+    }
+
+    /// Begins the log of a part, unless it has one. Returns its head.
+    pub(crate) async fn open(&self, node: &Node<impl Env>, partition: PartitionId) -> Result<LogPosition, Refusal> {
+        let (log, part) = (self.part(partition), (self.keyspace, partition));
+        if !log.exists.load(Ordering::Acquire) {
+            let _alone = log.upkeep.lock().await;
+            if !log.exists.load(Ordering::Acquire) {
+                node.disk.durable(WriteSeq(self.head(partition).write)).await?;
+                let found = Extent::read(part, &read_rows(node, part, vec![rows::header(part)], 2).await?);
+                if found.as_ref().is_none_or(|(feed, _)| *feed != self.feed) {
+                    self.begin(node, partition, found.map_or(0, |(_, extent)| extent.bytes()))?;
+                }
+                log.exists.store(true, Ordering::Release);
+            }
+        }
+        Ok(self.head(partition))
+    }
+
+    fn begin(&self, node: &Node<impl Env>, partition: PartitionId, freed_bytes: u64) -> Result<(), Refusal> {
+        let part = (self.keyspace, partition);
+        let WriteSeq(write) =
+            write_rows(node, part, self.feed, &LogWrite::replace(part, Some(self.feed), freed_bytes))?;
+        let boot = if node.options().has(Defect::OldLogContinued) { BootId(0) } else { self.boot };
+        let seq = write_rows(node, part, self.feed, &Extent::new(LogPosition { boot, write }).trim(part, 0))?;
+        self.part(partition).written(seq, None);
+        Ok(())
+    }
+
+    /// As [`Self::open`], for a reader that waits for changes: learnt states must not stay in memory.
+    pub(crate) async fn follow(&self, node: &Node<impl Env>, partition: PartitionId) -> Result<LogPosition, Refusal> {
+        let (part, until) = ((self.keyspace, partition), node.now().after(FOLLOWED_FOR));
+        if self.part(partition).followed_until.swap(until.0, Ordering::Relaxed) == 0
+            && node.storage.with_trees(|trees| trees.counts(part.0, part.1).undecided) > 0
+        {
+            let held = read_rows(node, part, vec![index::unfinished(part)], 4 * UNFINISHED_MAX).await?;
+            let keys = Vec::from_iter(held.iter().map(|row| StorageKey::new(partition, part.0, index::key(row))));
+            load_all(node, keys.clone()).await;
+            node.disk.access(|disk| keys.iter().try_for_each(|key| node.storage.write_held(disk, key)))?;
+        }
+        self.open(node, partition).await
+    }
+
+    /// The first entries above a position. None if the log does not reach back to it.
+    pub(crate) async fn read(
+        &self,
+        node: &Node<impl Env>,
+        (partition, from): (PartitionId, LogPosition),
+        count_max: usize,
+        with_unfinished: bool,
+    ) -> Result<Option<Tail>, Refusal> {
+        let (part, head) = ((self.keyspace, partition), self.head(partition));
+        node.disk.durable(WriteSeq(head.write)).await?;
+        let mut spans = vec![rows::header(part), rows::above(part, from)];
+        spans.extend(with_unfinished.then(|| index::unfinished(part)));
+        let found = read_rows(node, part, spans, 2 + count_max + UNFINISHED_MAX + 1).await?;
+        let Some((_, extent)) = Extent::read(part, &found).filter(|(feed, _)| *feed == self.feed) else {
+            self.part(partition).exists.store(false, Ordering::Release);
+            return Ok(None);
+        };
+        if (from < extent.start && !node.options().has(Defect::TrimUnnoticed)) || from.boot > head.boot {
+            return Ok(None);
+        }
+        let entry = |(row, key): &Entry| Some((rows::position(row)?, Bytes::copy_from_slice(key)));
+        let entries = Vec::from_iter(found[2..].iter().take(count_max).map_while(entry));
+        let (rest, last) = (&found[2 + entries.len()..], entries.last().map_or(from, |(position, _)| *position));
+        let more = rest.first().and_then(entry).is_some();
+        let unfinished = (with_unfinished && !more && rest.len() <= UNFINISHED_MAX)
+            .then(|| rest.iter().map(|row| Bytes::copy_from_slice(index::key(row))).collect());
+        Ok(Some(Tail { entries, end: if more { last } else { last.max(head) }, more, unfinished }))
+    }
+}
+
+/// Refuses while the index is being built.
+async fn read_rows(
+    node: &Node<impl Env>,
+    part: StoredPart,
+    spans: Vec<Span>,
+    count_max: usize,
+) -> Result<Vec<Entry>, Refusal> {
+    node.disk.read_index(part, spans, count_max).await.ok_or(Refusal::Overloaded)
+}
+
+/// Changes a log, unless its bucket has another feed by now.
+fn write_rows(node: &Node<impl Env>, part: StoredPart, feed: u64, write: &LogWrite) -> Result<WriteSeq, Refusal> {
+    let map = node.placement.map();
+    if !map.layout.feeds().any(|(keyspace, current)| (keyspace, current.id) == (part.0, feed)) {
+        return Err(Refusal::UnknownBucket);
+    }
+    node.disk.access(|disk| disk.write(Write::Log(part, write)))
+}

@@ -1,0 +1,319 @@
+//! Change feed: any node builds a consumer's next page, from the change logs of the replicas and from reads.
+//!
+//! **Promise.** A consumer gets the last state of every key that has changed since its cursor, at least once. Each
+//! state is that of a read at `quorum`, so no key goes back. A gap is announced by a reset.
+//!
+//! **Rules**, for each partition.
+//! - Follow one intact [`replica`] in whose log the consumer has a position. *Upon a failure*: try the next one.
+//! - Read each key that it names, with its record as the session. The position moves only past keys that were read.
+//! - *Upon the end of its log*: take its checkpoints as positions in the logs of the other replicas.
+//! - *Upon no position that is of use*: drop them all. The next page announces a reset, and takes a replica's head. It
+//!   lists the keys of that replica and those of a scan at `quorum`.
+//!
+//! A reset always follows a page without positions. So a consumer that repeats a page never continues a listing whose
+//! marks a later reset has replaced.
+
+pub mod replica;
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+
+use bytes::Bytes;
+use futures::future::{Either, join_all, select};
+use futures::{StreamExt, stream};
+use quorate_protocol::api::failure::{Failure, Reason, ReplicaReport, ReplicaStatus};
+use quorate_protocol::api::feed::{FeedItem, FeedReply, FeedRequest, PAGE_KEYS, PartitionProgress, Progress, Stall};
+use quorate_protocol::api::message::ReadReply;
+use quorate_protocol::api::range::Range;
+use quorate_protocol::membership::layout::{Layout, Placed};
+use quorate_protocol::notes::Mark;
+use quorate_protocol::quorum::tally::Needed;
+use quorate_protocol::replica::Refusal;
+use quorate_protocol::{Context, Defect, Level, Tick};
+use quorate_ring::{NodeId, PartitionId};
+
+use self::replica::{ChangedKey, ChangedKeys, ChangesRequest, reaches_majority};
+use super::{deadline, keyspace, read, scan};
+use crate::admission::in_flight::{admit_weak, reserve};
+use crate::env::Event;
+use crate::message::{NoAnswer, RangeRequest, TaskRequest, TaskResponse};
+use crate::reconfiguration::layout::tell;
+use crate::task::AT_ONCE_MAX;
+use crate::{Env, Node};
+
+/// A page takes no further key beyond so many bytes.
+const PAGE_BYTES: usize = 2 << 20;
+
+/// What a key counts as whose size the followed replica does not know.
+const UNKNOWN_BYTES: usize = 32 << 10;
+
+/// Keys that a page reads at a time.
+const READS_MAX: usize = 256;
+
+/// After so many failures in a row of the only replica with a position, a partition is reset.
+const FAILURES_MAX: u8 = 100;
+
+/// One partition while its page is built.
+struct Partition {
+    progress: PartitionProgress,
+    /// The followed replica and its answer.
+    next: Option<(NodeId, ChangedKeys)>,
+    /// What the first of those keys hold.
+    found: Vec<FeedItem>,
+    stall: Option<(Option<Bytes>, Failure)>,
+}
+
+/// Builds the next page. None if the bucket has no feed.
+///
+/// # Errors
+/// The request is refused, or this node reaches the majority of no partition.
+pub async fn page(node: &Node<impl Env>, request: FeedRequest) -> Result<Option<FeedReply>, Failure> {
+    let (begun, _permit) = (node.now(), admit_weak(node)?);
+    node.serves()?;
+    let FeedRequest { bucket, prefix, progress, from_now, keys_max, micros_left } = request;
+    Range { prefix: prefix.clone(), after: None }.check()?;
+    if node.layout().feed(bucket).is_none_or(|feed| ![0, feed.id].contains(&progress.feed)) {
+        // The consumer may know a newer layout.
+        tell(node).await;
+    }
+    let (keyspace, layout) = (keyspace(node, bucket)?, node.layout());
+    let Some(feed) = layout.feed(bucket).map(|feed| feed.id) else { return Ok(None) };
+    let time = deadline(node, begun, micros_left).since(begun);
+    let keys_max = keys_max.clamp(1, PAGE_KEYS);
+    let ask = ChangesRequest { keyspace, feed, prefix, from_now, keys_max, partitions: Vec::new() };
+    let mut all = Vec::from_iter(progress.partitions.into_iter().map(|mut it| {
+        it.positions.retain(|_| progress.feed == feed);
+        Partition { progress: it, next: None, found: Vec::new(), stall: None }
+    }));
+    ask_replicas(node, &layout, &ask, &mut all, begun.after(time / 2)).await?;
+    let listings = Vec::from_iter(all.iter_mut().filter(|it| !from_now && !it.progress.is_following()));
+    let mut scans = Vec::new();
+    listings.into_iter().for_each(|it| scans.push(it.add_scanned(node, &ask, begun.after(time / 4 * 3))));
+    join_all(scans).await;
+    read_keys(node, &ask, &mut all, begun.after(time / 8 * 7)).await?;
+    let stall = all.iter().find_map(|it| {
+        let (key, failure) = it.stall.clone()?;
+        Some(Stall { coordinator: node.me(), partition: it.progress.partition, key, failure })
+    });
+    if let Some(stall) = stall.as_ref().filter(|_| from_now) {
+        return Err(stall.failure.clone());
+    }
+    // Those that got no turn come first in the next page.
+    all.sort_by_key(|it| it.stall.is_some() || !it.found.is_empty());
+    let (mut events, mut is_up_to_date) = (Vec::new(), true);
+    all.iter_mut().for_each(|it| is_up_to_date &= it.advance(node, from_now, &mut events));
+    let progress = Progress { feed, partitions: all.into_iter().map(|it| it.progress).collect() };
+    Ok(Some(FeedReply { events, progress, is_up_to_date, stall }))
+}
+
+/// Chooses a replica for each partition, and asks it for the next keys.
+async fn ask_replicas(
+    node: &Node<impl Env>,
+    layout: &Layout,
+    ask: &ChangesRequest,
+    all: &mut [Partition],
+    until: Tick,
+) -> Result<(), Failure> {
+    let mut by_replica = BTreeMap::<NodeId, Vec<usize>>::new();
+    let mut order = Vec::from_iter(0..all.len());
+    order.sort_by_key(|index| all[*index].progress.listing.is_none());
+    let mut listings = 0;
+    for index in order {
+        let it = &mut all[index];
+        let placed = layout.of_part((ask.keyspace, it.progress.partition)).ok_or(Refusal::UnknownBucket)?;
+        if let Some(replica) = it.choose(node, placed) {
+            let lists = !ask.from_now && !it.progress.is_following();
+            listings += usize::from(lists);
+            if !lists || listings <= AT_ONCE_MAX {
+                by_replica.entry(replica).or_default().push(index);
+            }
+        }
+    }
+    if let Some((_, failure)) = all.first().and_then(|it| it.stall.clone())
+        && all.iter().all(|it| it.stall.is_some())
+    {
+        return Err(failure);
+    }
+    let (keys_max, mut asked) = (ask.keys_max.div_ceil(by_replica.len().max(1) as u32), Vec::new());
+    for (replica, indexes) in &mut by_replica {
+        indexes.sort_unstable();
+        let partitions = indexes.iter().map(|index| all[*index].progress.clone()).collect();
+        asked.push(ask_one(node, *replica, ChangesRequest { partitions, keys_max, ..ask.clone() }, until));
+    }
+    for (answers, (replica, indexes)) in join_all(asked).await.into_iter().zip(by_replica) {
+        let answers = match answers {
+            Ok(answers) => answers.into_iter().map(|it| it.map_err(ReplicaStatus::Refused)).collect(),
+            Err(status) => vec![Err(status); indexes.len()],
+        };
+        indexes.into_iter().zip(answers).for_each(|(index, answer)| all[index].hear(node, replica, answer));
+    }
+    Ok(())
+}
+
+async fn ask_one(
+    node: &Node<impl Env>,
+    replica: NodeId,
+    request: ChangesRequest,
+    until: Tick,
+) -> Result<Vec<Result<ChangedKeys, Refusal>>, ReplicaStatus> {
+    if replica == node.me() {
+        return match select(pin!(replica::answer(node, request)), pin!(node.env.sleep_until(until))).await {
+            Either::Left((answers, _)) => answers.map_err(ReplicaStatus::Refused),
+            Either::Right(_) => Err(ReplicaStatus::Waiting),
+        };
+    }
+    match node.env.ask(replica, TaskRequest::Changes(Box::new(request)), until.since(node.now())).await {
+        Ok(TaskResponse::Changes(answers)) => Ok(answers),
+        Err(NoAnswer::TimedOut) => Err(ReplicaStatus::Waiting),
+        other => Err(scan::status_of(other)),
+    }
+}
+
+/// Reads the keys that fit into the page and into the time. A partition stops at its first failure.
+async fn read_keys(
+    node: &Node<impl Env>,
+    ask: &ChangesRequest,
+    all: &mut [Partition],
+    until: Tick,
+) -> Result<(), Failure> {
+    let (mut wanted, mut bytes) = (Vec::new(), 0);
+    for (index, it) in all.iter().enumerate() {
+        for key in it.next.iter().flat_map(|(_, next)| &next.keys) {
+            if bytes < PAGE_BYTES {
+                bytes += key.bytes;
+                wanted.push((index, key.clone()));
+            }
+        }
+    }
+    let (_memory, last_start) = (reserve(node, 2 * bytes)?, node.now().after(until.since(node.now()) / 3));
+    let read = |(index, ChangedKey { key, seen, .. })| async move {
+        let seen = if node.options().has(Defect::FeedReadSkipsReplica) { Context::empty() } else { seen };
+        let found: Result<ReadReply, Failure> = match node.key(ask.keyspace, key.clone()) {
+            Some(key) => read::at_quorum(node, key, seen, until).await,
+            None => Err(Refusal::UnknownBucket.into()),
+        };
+        (index, key, found)
+    };
+    let mut wanted = wanted.into_iter();
+    let in_time = std::iter::from_fn(move || wanted.next().filter(|_| node.now() <= last_start));
+    let (mut reads, mut bytes) = (stream::iter(in_time).map(read).buffered(READS_MAX), 0);
+    while let Some((index, key, found)) = reads.next().await {
+        let it: &mut Partition = &mut all[index];
+        match found {
+            _ if it.stall.is_some() => {}
+            Err(failure) => it.stall = Some((Some(key), failure)),
+            Ok(found) => {
+                let item = FeedItem::Key(key, Box::new(found));
+                if bytes > 0 && bytes + item.bytes() > 2 * PAGE_BYTES {
+                    break;
+                }
+                bytes += item.bytes();
+                it.found.push(item);
+            }
+        }
+    }
+    Ok(())
+}
+
+impl Partition {
+    /// The replica to ask, if this page can ask one.
+    fn choose(&mut self, node: &Node<impl Env>, placed: &Placed) -> Option<NodeId> {
+        let mut usable = Vec::from_iter(placed.homes.iter().filter(|it| placed.is_intact(*it) && node.is_up(*it)));
+        if usable.is_empty() || !reaches_majority(node, placed) {
+            let down = |node| ReplicaReport { status: ReplicaStatus::Down, ..ReplicaReport::not_asked(node) };
+            let reason =
+                Reason::Unreachable { needed: Needed::majority(&placed.homes).count(), alive: usable.len() as u8 };
+            let replicas = node.down(&placed.homes).into_iter().map(down).collect();
+            self.stall = Some((None, Failure { replicas, ..reason.into() }));
+            return None;
+        }
+        let PartitionProgress { positions, listing, failures, .. } = &mut self.progress;
+        if positions.is_empty() && listing.is_none() {
+            node.env.sort_by_distance(&mut usable);
+            return Some(usable[usize::from(*failures) % usable.len()]);
+        }
+        let Some(first) = positions.iter().position(|(replica, _)| usable.contains(replica)) else {
+            (*positions, *listing) = (Vec::new(), None);
+            return None;
+        };
+        if first > 0 {
+            node.env.observe(Event::Mark(Mark::FeedFailedOver));
+            positions.rotate_left(first);
+        }
+        positions.retain(|(replica, _)| placed.homes.contains(*replica));
+        Some(positions[0].0)
+    }
+
+    fn hear(&mut self, node: &Node<impl Env>, replica: NodeId, answer: Result<ChangedKeys, ReplicaStatus>) {
+        let PartitionProgress { positions, failures, .. } = &mut self.progress;
+        *failures = if answer.is_ok() { 0 } else { failures.wrapping_add(1) };
+        match answer {
+            Ok(next) if next.end.is_some() => self.next = Some((replica, next)),
+            Ok(_) => {
+                node.env.observe(Event::Mark(Mark::FeedPositionGone));
+                positions.retain(|(other, _)| *other != replica);
+            }
+            Err(status) => {
+                // The other replicas serve, and the consumer has no position there.
+                if positions.len() == 1 && *failures >= FAILURES_MAX {
+                    positions.clear();
+                }
+                positions.sort_by_key(|(other, _)| *other == replica);
+                let replicas = vec![ReplicaReport { status, ..ReplicaReport::not_asked(replica) }];
+                self.stall =
+                    Some((None, Failure { replicas, ..Reason::Unavailable { needed: 1, answered: 0 }.into() }));
+            }
+        }
+    }
+
+    /// Adds to a listing the keys that the followed replica lacks. The consumer would drop them otherwise.
+    async fn add_scanned(&mut self, node: &Node<impl Env>, ask: &ChangesRequest, until: Tick) {
+        let Some((replica, mut next)) = self.next.take() else { return };
+        let request = RangeRequest {
+            epoch: node.epoch(),
+            bucket: ask.keyspace,
+            partitions: vec![self.progress.partition],
+            range: Range { prefix: ask.prefix.clone(), after: self.progress.listing.clone() },
+            with_values: false,
+            keys_max: if next.more { next.keys.len() as u32 } else { ask.keys_max.div_ceil(AT_ONCE_MAX as u32) },
+        };
+        let reserve = |bytes| reserve(node, bytes / AT_ONCE_MAX);
+        let page = match Box::pin(scan::page(node, request, (Level::Quorum.into(), false), until, reserve)).await {
+            Ok(page) => page,
+            Err(failure) => return self.stall = Some((None, failure)),
+        };
+        let own_end = next.keys.last().filter(|_| next.more).map(|last| last.key.clone());
+        let end = own_end.into_iter().chain(page.next).min();
+        // With the end, so that the listing gets past deleted keys.
+        let scanned = page.keys.into_iter().map(|(key, _)| key).chain(end.clone());
+        next.keys.extend(scanned.map(|key| ChangedKey { key, bytes: UNKNOWN_BYTES, ..ChangedKey::default() }));
+        next.keys.retain(|it| end.as_ref().is_none_or(|end| it.key <= end));
+        next.keys.sort_by(|a, b| a.key.cmp(&b.key));
+        next.keys.dedup_by(|a, b| a.key == b.key);
+        self.next = Some((replica, ChangedKeys { more: end.is_some(), ..next }));
+    }
+
+    /// Moves past the keys that were read, and adds their events. True if the log has no more.
+    fn advance(&mut self, node: &Node<impl Env>, from_now: bool, events: &mut Vec<(PartitionId, FeedItem)>) -> bool {
+        let Some((replica, ChangedKeys { keys, more, end: Some(end), checkpoints })) = self.next.take() else {
+            return false;
+        };
+        let (progress, mut items) = (&mut self.progress, std::mem::take(&mut self.found));
+        let (read, has_all, follows) = (&keys[..items.len()], items.len() == keys.len(), progress.is_following());
+        if follows || from_now {
+            let reached = if has_all { Some(end) } else { read.iter().rev().find_map(|it| it.position) };
+            reached.into_iter().for_each(|position| progress.advance(replica, position));
+            if has_all || node.options().has(Defect::CheckpointBeforeEnd) {
+                checkpoints.into_iter().for_each(|(peer, position)| progress.advance(peer, position));
+            }
+        } else if has_all || !read.is_empty() {
+            items.retain(|item| matches!(item, FeedItem::Key(_, found) if !found.siblings.is_empty()));
+            items.splice(..0, progress.listing.is_none().then_some(FeedItem::Reset));
+            progress.advance(replica, end);
+            progress.listing = read.last().filter(|_| more || !has_all).map(|last| last.key.clone());
+            items.extend(progress.listing.is_none().then_some(FeedItem::Listed));
+        }
+        events.extend(items.into_iter().map(|item| (progress.partition, item)));
+        follows && has_all && !more
+    }
+}

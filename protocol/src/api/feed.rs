@@ -1,0 +1,188 @@
+//! Change feed: the cursor that a consumer keeps, and the pages that it gets. `quorate_node::service::feed` has the
+//! rules.
+
+use std::fmt;
+use std::str::FromStr;
+
+use bytes::Bytes;
+use quorate_ring::{NodeId, PartitionId, REPLICAS_MAX, SLOTS};
+use serde::{Deserialize, Serialize};
+
+use super::failure::Failure;
+use super::message::ReadReply;
+use crate::bounded::at_most;
+use crate::{BootId, BucketId};
+
+/// About how many keys a page has at most.
+pub const PAGE_KEYS: u32 = 2_048;
+
+/// A position in the change logs of one node. It grows with each write and each start, also after a rebuild.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct LogPosition {
+    /// The process.
+    pub boot: BootId,
+    /// The number of its write.
+    pub write: u64,
+}
+
+/// How far a consumer is. Consumers store it, so the order of all fields below is a stored format.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Progress {
+    /// The [feed](crate::membership::layout::Feed::id) that the positions belong to.
+    pub feed: u64,
+    /// The next page begins with the first of them.
+    #[serde(deserialize_with = "at_most::<_, _, { SLOTS as usize }>")]
+    pub partitions: Vec<PartitionProgress>,
+}
+
+/// How far a consumer is in one partition.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct PartitionProgress {
+    /// The partition.
+    pub partition: PartitionId,
+    /// It has all that each of these replicas had logged by then, and follows the first. Without any, a reset is due.
+    #[serde(deserialize_with = "at_most::<_, _, { REPLICAS_MAX as usize }>")]
+    pub positions: Vec<(NodeId, LogPosition)>,
+    /// After a reset: the keys above this one are still to be listed.
+    pub listing: Option<Bytes>,
+    /// In how many pages in a row the followed replica has failed.
+    pub failures: u8,
+}
+
+impl PartitionProgress {
+    /// That of a consumer that has nothing.
+    #[must_use]
+    pub fn new(partition: PartitionId) -> Self {
+        Self { partition, positions: Vec::new(), listing: None, failures: 0 }
+    }
+
+    /// The position in one replica's log.
+    #[must_use]
+    pub fn at(&self, replica: NodeId) -> Option<LogPosition> {
+        self.positions.iter().find(|(node, _)| *node == replica).map(|(_, position)| *position)
+    }
+
+    /// Moves that position forward.
+    pub fn advance(&mut self, replica: NodeId, to: LogPosition) {
+        match self.positions.iter_mut().find(|(node, _)| *node == replica) {
+            Some((_, position)) => *position = to.max(*position),
+            None => self.positions.push((replica, to)),
+        }
+        self.positions.truncate(REPLICAS_MAX.into());
+    }
+
+    /// Whether it reads a log, and no listing is due or under way.
+    #[must_use]
+    pub fn is_following(&self) -> bool {
+        self.listing.is_none() && !self.positions.is_empty()
+    }
+}
+
+/// Which partitions one of several consumers follows: `1/4` is the second quarter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Share {
+    index: u16,
+    count: u16,
+}
+
+/// The text or the numbers name no share.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("a share is INDEX/COUNT, with an index below the count: four consumers take 0/4, 1/4, 2/4 and 3/4")]
+pub struct InvalidShare;
+
+impl Share {
+    /// All partitions.
+    pub const ALL: Self = Self { index: 0, count: 1 };
+
+    /// The share of the consumer with this index, counted from 0.
+    ///
+    /// # Errors
+    /// The index is not below the count.
+    pub fn new(index: u16, count: u16) -> Result<Self, InvalidShare> {
+        (index < count).then_some(Self { index, count }).ok_or(InvalidShare)
+    }
+
+    /// Whether a partition belongs to it.
+    #[must_use]
+    pub fn has(self, partition: PartitionId) -> bool {
+        partition.0.checked_rem(self.count) == Some(self.index)
+    }
+}
+
+impl FromStr for Share {
+    type Err = InvalidShare;
+
+    fn from_str(text: &str) -> Result<Self, InvalidShare> {
+        let (index, count) = text.split_once('/').ok_or(InvalidShare)?;
+        Self::new(index.parse().or(Err(InvalidShare))?, count.parse().or(Err(InvalidShare))?)
+    }
+}
+
+impl fmt::Display for Share {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.index, self.count)
+    }
+}
+
+/// A request for the next page. The node does not wait for changes.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct FeedRequest {
+    /// The bucket.
+    pub bucket: BucketId,
+    /// Only keys that begin so.
+    pub prefix: Bytes,
+    /// That of the last page. A new consumer names its partitions, without positions.
+    pub progress: Progress,
+    /// A new consumer wants no listing, only later changes.
+    pub from_now: bool,
+    /// About how many keys to return, at most [`PAGE_KEYS`].
+    pub keys_max: u32,
+    /// Microseconds until the client stops waiting.
+    pub micros_left: u64,
+}
+
+/// A page of the feed.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct FeedReply {
+    /// The events.
+    pub events: Vec<(PartitionId, FeedItem)>,
+    /// How far the consumer is after them.
+    pub progress: Progress,
+    /// It has reached the end of every log that it follows.
+    pub is_up_to_date: bool,
+    /// A partition that cannot go on now.
+    pub stall: Option<Stall>,
+}
+
+/// Why a partition cannot go on.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Stall {
+    /// The node that has tried.
+    pub coordinator: NodeId,
+    /// The partition.
+    pub partition: PartitionId,
+    /// The key that could not be read, if that is the cause.
+    pub key: Option<Bytes>,
+    /// The failure.
+    pub failure: Failure,
+}
+
+/// An event of one partition.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum FeedItem {
+    /// What a read at `quorum` has found.
+    Key(Bytes, Box<ReadReply>),
+    /// Changes may be missing. All keys follow.
+    Reset,
+    /// Those were all.
+    Listed,
+}
+
+impl FeedItem {
+    /// Roughly how many bytes it takes.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        let Self::Key(key, read) = self else { return 0 };
+        key.len() + read.context.as_bytes().len() + read.siblings.iter().map(|it| it.value.len()).sum::<usize>()
+    }
+}

@@ -1,0 +1,70 @@
+//! Change feeds in the layout: which buckets have one, and how long replicas keep its entries.
+
+use std::ops::RangeInclusive;
+
+use serde::{Deserialize, Serialize};
+
+use super::{BucketRefusal, Layout, LayoutRefusal, digest};
+use crate::{BucketId, BucketName, ProtocolVersion};
+
+/// The change feed of a bucket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Feed {
+    /// Changes whenever cursors lose their meaning: when the feed is turned on or off, and upon a clear or a recovery.
+    pub id: u64,
+    /// How long replicas keep an entry. 0 once the feed is turned off: they must still remove their logs.
+    pub keep_ms: u64,
+}
+
+impl Feed {
+    /// How long entries may be kept: a second to a year.
+    pub const KEEP_MS: RangeInclusive<u64> = 1_000..=366 * 86_400_000;
+}
+
+/// A request to turn a feed on or off, or to change how long it keeps entries.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct FeedChange {
+    /// The bucket.
+    pub bucket: BucketName,
+    /// As in [`Feed`].
+    pub keep_ms: u64,
+    /// A random number, so that a restored cluster does not continue the cursors of the lost one.
+    pub nonce: u64,
+}
+
+impl Layout {
+    /// The feed of a bucket, if it is on.
+    pub fn feed(&self, bucket: BucketId) -> Option<Feed> {
+        self.feeds.get(&bucket).copied().filter(|feed| feed.keep_ms > 0)
+    }
+
+    /// The feeds that are on or were, each with its keyspace.
+    pub fn feeds(&self) -> impl Iterator<Item = (BucketId, Feed)> {
+        self.feeds.iter().filter_map(|(bucket, feed)| Some((self.keyspace(*bucket)?, *feed)))
+    }
+
+    pub(super) fn with_feed(&self, FeedChange { bucket, keep_ms, nonce }: &FeedChange) -> Result<Self, LayoutRefusal> {
+        if self.buckets.get(&bucket.id()).is_none_or(|known| known.name != *bucket) {
+            return Err(BucketRefusal::NoBucket { bucket: bucket.clone() }.into());
+        }
+        let (known, keep_ms) = (self.feed(bucket.id()), *keep_ms);
+        if known.map_or(0, |feed| feed.keep_ms) == keep_ms {
+            return Ok(self.clone());
+        }
+        if self.version < ProtocolVersion::V20 {
+            return Err(LayoutRefusal::NoFeeds);
+        }
+        if keep_ms > 0 && !Feed::KEEP_MS.contains(&keep_ms) {
+            return Err(LayoutRefusal::FeedRetention);
+        }
+        let id = known.filter(|_| keep_ms > 0).map_or_else(|| digest(&(nonce, self.epoch)), |feed| feed.id);
+        let mut next = Self { epoch: self.next_epoch(), ..self.clone() };
+        next.feeds.insert(bucket.id(), Feed { id, keep_ms });
+        Ok(next)
+    }
+
+    /// Resets the consumers of a bucket: its keys have changed without entries.
+    pub(super) fn renew_feed(&mut self, bucket: BucketId) {
+        self.feeds.entry(bucket).and_modify(|feed| feed.id = digest(&(feed.id, self.epoch)));
+    }
+}

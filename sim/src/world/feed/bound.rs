@@ -1,0 +1,100 @@
+//! The judge of bounded staleness. It holds each read to the age that it claims, which is less than its bound.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use quorate_anti_entropy::tombstones::Purged;
+use quorate_node::service;
+use quorate_protocol::api::staleness::Staleness;
+use quorate_protocol::paxos::Token;
+use quorate_protocol::{BucketId, Context, ScopedLevel, Tick};
+use quorate_ring::NodeId;
+
+use super::{DEADLINE_MICROS, World, open};
+use crate::call::Request;
+use crate::driver::SimNode;
+use crate::judge::Violation;
+use crate::message::Key;
+
+/// What an acknowledged write obliges later reads to have seen.
+#[derive(Debug)]
+pub(super) enum Owed {
+    Seen(Context),
+    /// All of the state with this version. That of a transaction is chosen after the acknowledgement.
+    Version(Token),
+}
+
+#[derive(Debug)]
+struct Read {
+    node: NodeId,
+    key: Key,
+    found: (Context, BucketId),
+    /// It claims to have all that was acknowledged before.
+    as_of: Tick,
+    how: Staleness,
+}
+
+/// What clients were told.
+#[derive(Debug, Default)]
+pub(super) struct Ledger {
+    /// Writes that were acknowledged, at any level.
+    pub(super) written: u64,
+    owed: Vec<(Tick, (Key, BucketId), Owed)>,
+    reads: Vec<Read>,
+}
+
+impl Ledger {
+    pub(super) fn owe(&mut self, node: &SimNode, key: (Key, BucketId), owed: Owed) {
+        self.owed.push((node.env.true_time(), key, owed));
+    }
+
+    pub(super) fn judge(&self, purged: &Purged, chosen: &BTreeMap<(Key, Token), Context>) -> Option<Violation> {
+        self.owed.iter().find_map(|(at, (key, keyspace), owed)| {
+            let stored = key.within(*keyspace);
+            let owed = purged.left_in(match owed {
+                Owed::Seen(seen) => seen,
+                Owed::Version(token) => chosen.range((stored, *token)..).next().filter(|(it, _)| it.0 == stored)?.1,
+            });
+            let misses =
+                |(seen, its): &(Context, BucketId)| its < keyspace || (its == keyspace && !seen.includes(&owed));
+            let Read { node, found: (seen, _), as_of, how, .. } =
+                self.reads.iter().find(|read| read.key == *key && read.as_of > *at && misses(&read.found))?;
+            let (as_of, at) = (as_of.0, at.0);
+            let words =
+                format!("{node} shows {seen} of {key} as of {as_of}us ({how}); {owed} was acknowledged at {at}us");
+            Some(Violation::new("bound-broken", words))
+        })
+    }
+}
+
+pub(super) fn read(world: &mut World, ledger: &Rc<RefCell<Ledger>>, at: NodeId, key: Key, level: &str) {
+    let (level, ledger, begun) = (level.parse::<ScopedLevel>().expect("a level"), Rc::clone(ledger), world.now);
+    let Request::Read(request) = Request::read(key, level, None, DEADLINE_MICROS) else { unreachable!("it is a read") };
+    world.spawn(at, async move |node| {
+        let Ok(reply) = service::read(node, request).await else { return };
+        let (how, bound) = reply.staleness.zip(level.scope().bound()).expect("the level has a bound");
+        let behind = if let Staleness::Local { behind_micros } = how { behind_micros.min(bound.micros()) } else { 0 };
+        let as_of = Tick(begun.0.saturating_sub(behind));
+        ledger.borrow_mut().reads.push(Read { node: at, key, found: open(key, &reply.context), as_of, how });
+    });
+}
+
+impl World {
+    /// Once nothing is wrong, a replica answers alone for longer than a Merkle sync could prove.
+    pub(super) fn judge_local_reads(&mut self) -> Option<Violation> {
+        let (ledger, key) = (self.with_feed(|run, _| Rc::clone(&run.ledger)), Key(0));
+        let (replica, mut in_a_row) = (self.up().find(|node| self.placed(key).is_intact(*node))?, 0);
+        for _ in 0..60 {
+            let before = ledger.borrow().reads.len();
+            read(self, &ledger, replica, key, "within:2s");
+            self.run_until(self.now.after(500_000));
+            let is_local = ledger.borrow().reads.get(before).is_some_and(|it| it.how.behind_ms().is_some());
+            in_a_row = if is_local { in_a_row + 1 } else { 0 };
+            if in_a_row == 10 {
+                return None;
+            }
+        }
+        Some(Violation::new("never-local", format!("reads of {key} at {replica} keep falling back to quorum")))
+    }
+}

@@ -1,0 +1,209 @@
+//! A consumer that keeps a copy of the bucket. It sleeps, and dies before it has saved its cursor.
+//!
+//! No value may return to its copy, and the copy must end equal to the bucket. After each page, every position of its
+//! cursor is checked against that replica's disk: a later write would hide a change that was skipped.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+use bytes::Bytes;
+use quorate_anti_entropy::change_log::{self, Extent};
+use quorate_node::service;
+use quorate_protocol::api::feed::{FeedItem, FeedReply, FeedRequest, PAGE_KEYS, PartitionProgress, Progress};
+use quorate_protocol::{BucketId, Context, Level, Tick};
+use quorate_ring::{NodeId, PartitionId};
+
+use super::{DEADLINE_MICROS, World, open};
+use crate::call::values;
+use crate::judge::Violation;
+use crate::message::{BUCKET, Key};
+use crate::options::Options;
+use crate::random::Random;
+
+#[derive(Debug, Default)]
+pub(super) struct Consumer {
+    progress: Progress,
+    /// The answer to the last request, once it has come.
+    answer: Rc<RefCell<Option<Option<FeedReply>>>>,
+    /// When it asks next.
+    due: Tick,
+    /// The only node that it asks.
+    via: Option<NodeId>,
+    is_up_to_date: bool,
+    copy: BTreeMap<Key, Row>,
+    /// All that it was shown of each key in each keyspace.
+    seen: BTreeMap<Key, Context>,
+}
+
+#[derive(Debug, Default)]
+struct Row {
+    values: BTreeSet<Bytes>,
+    /// It has not been listed since the last reset.
+    is_marked: bool,
+    replaced: BTreeSet<Bytes>,
+}
+
+fn key_in(partition: PartitionId) -> Key {
+    Key::in_part((BUCKET, partition))
+}
+
+impl Consumer {
+    pub(super) fn new(options: &Options) -> Self {
+        let partitions = Key::of_clients(options).map(|key| PartitionProgress::new(key.partition())).collect();
+        Self { progress: Progress { feed: 0, partitions }, ..Self::default() }
+    }
+
+    /// Takes the page that has come, and asks a node for the next. It has faults while there is `chaos`.
+    pub(super) fn step(&mut self, world: &mut World, node: NodeId, mut chaos: Option<&mut Random>) {
+        let mut happens = |permille| chaos.as_mut().is_some_and(|random| random.chance(permille));
+        if let Some(answer) = self.answer.take() {
+            self.due = world.now.after(if happens(10) { 4_000_000 } else { 0 });
+            if let Some(page) = answer {
+                let broken = self.take(world, page, !happens(100));
+                world.census.violations.extend(broken.filter(|_| world.census.violations.is_empty()));
+            }
+        }
+        if world.now >= self.due {
+            (self.due, self.answer) = (world.now.after(DEADLINE_MICROS), Rc::default());
+            let request = FeedRequest {
+                bucket: BUCKET,
+                prefix: Bytes::new(),
+                progress: self.progress.clone(),
+                from_now: false,
+                keys_max: if happens(300) { 1 } else { PAGE_KEYS },
+                micros_left: if happens(500) { DEADLINE_MICROS / 10 } else { DEADLINE_MICROS },
+            };
+            let answer = Rc::clone(&self.answer);
+            world.spawn(self.via.unwrap_or(node), async move |node| {
+                answer.replace(Some(service::feed::page(node, request).await.ok().flatten()));
+            });
+        }
+    }
+
+    fn take(&mut self, world: &mut World, page: FeedReply, saves_cursor: bool) -> Option<Violation> {
+        let mut feeds = world.layouts.values().flat_map(|layout| layout.feeds());
+        let (keyspace, _) = feeds.find(|(_, feed)| feed.id == page.progress.feed).expect("a layout has the feed");
+        for (partition, item) in page.events {
+            let (key, stored) = (key_in(partition), key_in(partition).within(keyspace));
+            let (row, seen) = (self.copy.entry(key).or_default(), self.seen.entry(stored).or_default());
+            let values = match item {
+                FeedItem::Reset => {
+                    row.is_marked = true;
+                    continue;
+                }
+                FeedItem::Listed if !row.is_marked => continue,
+                FeedItem::Listed => {
+                    // A listing does not say which delete it has seen.
+                    world.nodes.values().for_each(|node| seen.merge(node.view(stored).eventual.context()));
+                    BTreeSet::new()
+                }
+                FeedItem::Key(_, read) => {
+                    seen.merge(&open(key, &read.context).0);
+                    values(&read.siblings).into_iter().collect()
+                }
+            };
+            world.trace.say(world.now, format_args!("the consumer has {values:?} of {key}, and has seen {seen}"));
+            if let Some(value) = values.intersection(&row.replaced).next() {
+                return Some(Violation::new("feed-went-back", format!("{key} holds {value:?} again")));
+            }
+            row.replaced.extend(&row.values - &values);
+            (row.values, row.is_marked) = (values, false);
+        }
+        if !saves_cursor {
+            return None;
+        }
+        if self.progress != page.progress {
+            world.trace.say(world.now, format_args!("the consumer saves {:?}", page.progress));
+        }
+        (self.progress, self.is_up_to_date) = (page.progress, page.is_up_to_date);
+        self.progress.partitions.iter().filter(|it| it.is_following()).find_map(|it| self.skipped(world, keyspace, it))
+    }
+
+    /// A change that a replica holds, and that its log would not bring any more.
+    fn skipped(&self, world: &World, keyspace: BucketId, progress: &PartitionProgress) -> Option<Violation> {
+        let (part, key) = ((keyspace, progress.partition), key_in(progress.partition));
+        let seen = &self.seen[&key.within(keyspace)];
+        progress.positions.iter().find_map(|(replica, position)| {
+            let disk = world.nodes[replica].disk.durable();
+            let header = disk.index.range(change_log::header(part)).map(|(row, value)| (row.clone(), value.clone()));
+            let (feed, extent) = Extent::read(part, &Vec::from_iter(header))?;
+            let is_usable =
+                [feed, disk.node.layout.feed(BUCKET)?.id] == [self.progress.feed; 2] && *position >= extent.start;
+            let is_at_end = disk.index.range(change_log::above(part, *position)).next().is_none();
+            let held = world.recorder.purged.left_in(disk.records.get(&key.within(keyspace))?.eventual.context());
+            (is_usable && is_at_end && !seen.includes(&held)).then(|| {
+                let words = format!("the cursor is past {held} of {key} at {replica}; the consumer has seen {seen}");
+                Violation::new("feed-skipped", words)
+            })
+        })
+    }
+
+    /// A key of which the copy differs from a replica that it should equal.
+    fn missed(&self, world: &World, keys: &[Key], cut_off: Option<NodeId>) -> Option<Violation> {
+        let (keyspace, away) = (world.layout().keyspace(BUCKET)?, world.away());
+        keys.iter().find_map(|key| {
+            let copy = self.copy.get(key).map(|row| row.values.clone()).unwrap_or_default();
+            world.placed(*key).homes.iter().filter(|it| !away.contains(it) && Some(*it) != cut_off).find_map(
+                |replica| {
+                    let held = world.nodes[&replica].view(key.within(keyspace)).eventual;
+                    let held =
+                        BTreeSet::from_iter(held.visible().into_iter().filter_map(|(_, it)| it.value().cloned()));
+                    let words = format!("the consumer stays at {copy:?} of {key}, and {replica} holds {held:?}");
+                    (held != copy || (cut_off.is_none() && !self.is_up_to_date))
+                        .then(|| Violation::new("feed-missed", words))
+                },
+            )
+        })
+    }
+}
+
+impl World {
+    /// The copy comes to equal the bucket.
+    pub(super) fn judge_copy(&mut self) -> Option<Violation> {
+        self.until_equal(&Vec::from_iter(Key::of_clients(&self.options)), None)
+    }
+
+    fn until_equal(&mut self, keys: &[Key], cut_off: Option<NodeId>) -> Option<Violation> {
+        let end = self.now.after(40_000_000);
+        loop {
+            let missed = self.with_feed(|run, world| run.consumer.missed(world, keys, cut_off))?;
+            if self.now >= end {
+                return Some(missed);
+            }
+            self.run_until(self.now.after(500_000));
+        }
+    }
+
+    /// The cursor gets a position at every replica. The next write arrives though the followed one is cut off.
+    pub(super) fn judge_failover(&mut self) -> Option<Violation> {
+        let (key, away) = (Key(0), self.away());
+        let homes = Some(self.placed(key).homes.clone()).filter(|it| it.len() >= 3 && away.is_empty())?;
+        let positions = |world: &mut Self| {
+            world.with_feed(|run, _| {
+                let mut partitions = run.consumer.progress.partitions.iter();
+                partitions.find(|it| it.partition == key.partition()).expect("it follows all").positions.clone()
+            })
+        };
+        let has_checkpoints = (0..10).any(|_| {
+            self.run_until(self.now.after(DEADLINE_MICROS));
+            positions(self).len() == homes.len()
+        });
+        if !has_checkpoints {
+            return Some(Violation::new(
+                "feed-reset",
+                format!("the cursor lacks a replica of {key}, and may need a reset"),
+            ));
+        }
+        let followed = positions(self)[0].0;
+        let others = Vec::from_iter(homes.iter().filter(|it| *it != followed));
+        others.iter().for_each(|other| self.separate(followed, *other));
+        let via = self.up().find(|node| !homes.contains(*node)).unwrap_or(others[0]);
+        self.with_feed(|run, world| {
+            run.consumer.via = Some(via);
+            run.write(world, others[0], key, Level::Quorum);
+        });
+        self.run_until(self.now.after(DEADLINE_MICROS));
+        self.until_equal(&[key], Some(followed))
+    }
+}
