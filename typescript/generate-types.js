@@ -8,7 +8,7 @@ import { json } from "node:stream/consumers";
 const { components } = /** @type {{ components: { schemas: Record<string, Schema> } }} */ (await json(process.stdin));
 
 /** Grows by each schema that these refer to. */
-const wanted = new Set(["Answered", "Applied", "Item", "NewClient", "Problem", "Transaction", "Words"]);
+const wanted = new Set(["Answered", "Applied", "FeedPage", "Item", "NewClient", "Problem", "Transaction", "Words"]);
 
 /** @type {(schema: Schema, indent: string) => string} */
 function comment({ description }, indent) {

@@ -14,7 +14,7 @@ from ._collections import Hash, List, Log, Set, SortedSet
 from ._iterators import Items
 from ._locks import Lock
 from ._modes import Async, Blocking
-from ._native import Committed, Lease, Read, Session, Token, Written
+from ._native import Committed, FeedEvent, FeedPage, Lease, Read, Session, Token, Written
 from ._transactions import AsyncTransaction, Commit, Transaction
 from .errors import (
     BatchError,
@@ -33,7 +33,7 @@ from .errors import (
 __version__: str = _version("quorate")
 __all__ = [
     "Async", "AsyncClient", "AsyncTransaction", "BatchError", "Blocking", "Cas", "Client", "Commit", "Committed",
-    "Conflict", "ConnectError", "Denied", "Error", "Fenced", "Hash", "Items", "Lease", "List", "Lock", "LockLost",
-    "LockTaken", "Log", "NotApplied", "OutcomeUnknown", "Read", "Session", "Set", "Siblings", "SortedSet", "Token",
-    "Transaction", "Written",
+    "Conflict", "ConnectError", "Denied", "Error", "FeedEvent", "FeedPage", "Fenced", "Hash", "Items", "Lease", "List",
+    "Lock", "LockLost", "LockTaken", "Log", "NotApplied", "OutcomeUnknown", "Read", "Session", "Set", "Siblings",
+    "SortedSet", "Token", "Transaction", "Written",
 ]

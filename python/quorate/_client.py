@@ -14,7 +14,7 @@ from ._collections import Hash, List, Log, Set, SortedSet
 from ._iterators import Items
 from ._locks import Lock
 from ._modes import Async, Blocking, Handle, Key, Mode, T, Time, Value, block, operation
-from ._native import Read, Session, Token, Written
+from ._native import FeedPage, Read, Session, Token, Written
 from ._transactions import AsyncTransaction, Commit, Transaction
 from .errors import BatchError, Conflict, Error
 
@@ -120,7 +120,10 @@ class _Client(Handle[Mode]):
         With a `session` it reads its own writes at any level. With the token of a lock as `fence` it is linearizable,
         and a write raises `Fenced` once a later holder has written the key. `via` names the only node to ask.
         """
-        return self._view(self._bucket.using(level, timeout, session, fence, via))
+        view = self._view(self._bucket.using(level, timeout, session, fence, via))
+        if session is not None:
+            session._bind(view._publish)  # type: ignore[arg-type]  # It blocks or is awaited, as the view does.
+        return view
 
     @operation
     async def close(self) -> None:
@@ -276,6 +279,25 @@ class _Client(Handle[Mode]):
     ) -> Items[Mode, Read]:
         """As `watch`, for all keys that begin with `prefix`."""
         return Items(self._mode, lambda: self._at(level).watch(prefix, True, resume, report_outages))
+
+    def feed(
+        self,
+        cursor: str | None = None,
+        *,
+        prefix: Key = b"",
+        share: str = "0/1",
+        skip_existing: bool = False,
+        report_outages: bool = False,
+    ) -> Items[Mode, FeedPage]:
+        """The bucket's change feed, page by page: the last state of every key that has changed since `cursor`.
+
+        Without a cursor it lists all keys first, unless `skip_existing`. `share="0/4"` is a quarter of the partitions.
+        """
+        return Items(self._mode, lambda: self._bucket.feed(prefix, cursor, share, skip_existing, report_outages))
+
+    @operation
+    async def _publish(self, session: Session, level: str) -> None:
+        await self._mode.run(self._bucket.publish(session, level))
 
     def lock(
         self,

@@ -22,6 +22,38 @@ class Token:
 class Session:
     """What a program has seen of each key. `Session(str(session))` goes on with it, also in another process."""
     def __new__(cls, text: str | None = None) -> Self: ...
+    def _bind(self, publisher: object) -> None: ...
+    def publish(self, level: Literal["all", "each_quorum"] = "all") -> Any:
+        """A causal barrier: whoever reads a later write then sees all that this session has written or read.
+
+        `each_quorum` is enough for readers at `local_quorum`. With an `AsyncClient`, await it.
+        """
+
+@final
+class FeedPage:
+    """Some events of a change feed, and the cursor behind them."""
+    @property
+    def events(self) -> list[FeedEvent]:
+        """There may be none, and the cursor still moves."""
+    @property
+    def cursor(self) -> str:
+        """Save it after the effects of the events."""
+    @property
+    def up_to_date(self) -> bool:
+        """There is no further change for now."""
+
+@final
+class FeedEvent:
+    """One event of a change feed."""
+    @property
+    def kind(self) -> Literal["key", "reset", "listed"]:
+        """All keys of the partition follow `reset`. At `listed`, drop those that did not."""
+    @property
+    def partition(self) -> int:
+        """The partition that it is about."""
+    @property
+    def read(self) -> Read:
+        """Of the kind `key`: what the key holds now. It has no values if it was deleted."""
 
 @final
 class Read:
@@ -44,6 +76,9 @@ class Read:
     @property
     def token(self) -> Token:
         """For `cas`. Raises `ValueError` below `linearizable`."""
+    @property
+    def behind(self) -> float | None:
+        """At `within:T`, if one replica has answered alone: by how many seconds it can be behind."""
     @property
     def ttl(self) -> float | None:
         """Seconds until the value expires, if it does."""
@@ -166,6 +201,10 @@ class Bucket:
     def keys(self, range: _Range) -> Call[Stream[bytes]]: ...
     def count(self, prefix: Key) -> Call[int]: ...
     def watch(self, key: Key, is_prefix: bool, resume: Session | None, report_outages: bool) -> Call[Stream[Read]]: ...
+    def feed(
+        self, prefix: Key, cursor: str | None, share: str, skip_existing: bool, report_outages: bool
+    ) -> Call[Stream[FeedPage]]: ...
+    def publish(self, session: Session, barrier: str) -> Call[None]: ...
     def follow(self, log: Key, start: int, report_outages: bool) -> Call[Stream[tuple[int, bytes]]]: ...
     def lock(
         self, name: Key, ttl: Time, wait: Time | None, holder: Value | None, permits: int | None

@@ -132,7 +132,10 @@ impl Token {
 
 /// What a program has seen of each key. `Session(str(session))` goes on with it, also in another process.
 #[pyclass(frozen, module = "quorate")]
-pub(crate) struct Session(PerProcess<quorate_client::Session>);
+pub(crate) struct Session(PerProcess<quorate_client::Session>, Publisher);
+
+/// The method that publishes a session, of the last client that was given it. That client knows its mode.
+type Publisher = parking_lot::Mutex<Option<Py<PyAny>>>;
 
 impl Session {
     pub(crate) fn shared(&self) -> PyResult<quorate_client::Session> {
@@ -145,7 +148,18 @@ impl Session {
     #[new]
     #[pyo3(signature = (text=None))]
     fn new(text: Option<Parsed<quorate_client::Session>>) -> Self {
-        Self(PerProcess::new(text.map(|text| text.0).unwrap_or_default()))
+        Self(PerProcess::new(text.map(|text| text.0).unwrap_or_default()), Publisher::default())
+    }
+
+    fn _bind(&self, publisher: Py<PyAny>) {
+        let _dropped_without_the_lock = self.1.lock().replace(publisher);
+    }
+
+    #[pyo3(signature = (level="all"))]
+    fn publish(this: &Bound<'_, Self>, level: &str) -> PyResult<Py<PyAny>> {
+        let publisher = this.get().1.lock().as_ref().map(|it| it.clone_ref(this.py()));
+        let unused = || PyValueError::new_err("no client has this session yet: call `kv.using(session=...)` first");
+        publisher.ok_or_else(unused)?.call1(this.py(), (this, level))
     }
 
     fn __str__(&self) -> PyResult<String> {

@@ -9,13 +9,16 @@ use futures::stream::try_unfold;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::PyTuple;
-use quorate_client::{Body, Cas, Context, LogError, NodeId, OpId, Scan, ScopedLevel, TransactionId, Update};
+use quorate_client::{
+    Barrier, Body, Cas, Context, Cursor, LogError, NodeId, OpId, Scan, ScopedLevel, Share, TransactionId, Update,
+};
 
 use crate::arguments::{Data, Expected, Parsed, Session, Time, Token, With};
 use crate::call::{Call, Value};
 use crate::collection::{self, each};
 use crate::connection::Connection;
 use crate::error::Failure;
+use crate::feed::FeedPage;
 use crate::lease::Lease;
 use crate::process::PerProcess;
 use crate::results::{Committed, Item, Read, Written, was_applied};
@@ -234,6 +237,27 @@ impl Bucket {
             // The session counts an update as seen once it is taken from the watch.
             Ok(Stream::new(reads, 1))
         })
+    }
+
+    fn feed(
+        &self,
+        prefix: Data,
+        cursor: Option<Parsed<Cursor>>,
+        share: Parsed<Share>,
+        skip_existing: bool,
+        report_outages: bool,
+    ) -> PyResult<Call> {
+        self.call(move |bucket| async move {
+            let feed = bucket.feed().prefix(prefix.0).share(share.0).with(cursor, |it, cursor| it.after(cursor.0));
+            let feed = if skip_existing { feed.skip_existing() } else { feed };
+            let feed = if report_outages { feed.report_outages() } else { feed };
+            Ok(Stream::new(feed.pages().map_ok(FeedPage), 1))
+        })
+    }
+
+    fn publish(&self, session: &Session, barrier: Parsed<Barrier>) -> PyResult<Call> {
+        let session = session.shared()?;
+        self.call(move |bucket| async move { Ok(session.publish(&bucket, barrier.0).await?) })
     }
 
     fn follow(&self, log: Data, start: u64, report_outages: bool) -> PyResult<Call> {

@@ -9,6 +9,7 @@ mod call;
 mod collection;
 mod connection;
 mod error;
+mod feed;
 mod lease;
 mod process;
 mod results;
@@ -24,6 +25,8 @@ mod _native {
     use crate::bucket::Bucket;
     #[pymodule_export]
     use crate::call::{Call, Completions};
+    #[pymodule_export]
+    use crate::feed::{FeedEvent, FeedPage};
     #[pymodule_export]
     use crate::lease::Lease;
     #[pymodule_export]

@@ -87,6 +87,11 @@ impl Read {
     }
 
     #[getter]
+    fn behind(&self) -> Option<f64> {
+        Some(std::time::Duration::from_millis(self.0.staleness()?.behind_ms()?).as_secs_f64())
+    }
+
+    #[getter]
     fn ttl(&self) -> Option<f64> {
         self.0.ttl().map(|ttl| ttl.as_secs_f64())
     }

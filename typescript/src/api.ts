@@ -13,6 +13,17 @@ export type Applied = {
   transaction: string;
 };
 
+/** Some events of a change feed. */
+export type FeedPage = {
+  /** For the next request. Save it after the effects of the events. */
+  cursor: string;
+  events: Array<FeedEvent>;
+  /** Why some partition has not gone on. Pause before the next request. */
+  stalled?: string | null;
+  /** There is no further change for now. */
+  up_to_date: boolean;
+};
+
 /** A key with what it holds. */
 export type Item = {
   /** A write with this context replaces these values. */
@@ -75,6 +86,11 @@ export type StepResult = Item & {
   number?: number | null;
 };
 
+export type FeedEvent = Item & {
+  event: FeedEventKind;
+  partition: number;
+};
+
 /** One of a key's values. */
 export type StoredValue = {
   content_type?: string | null;
@@ -110,5 +126,8 @@ export type Step = {
 export type Word = string | number | {
   base64: string;
 };
+
+/** `key` has what a key holds. All keys of the partition follow `reset`. At `listed`, drop those that did not. */
+export type FeedEventKind = "key" | "reset" | "listed";
 
 export type StepKind = "check" | "get" | "put" | "delete" | "incr" | "append" | "push";

@@ -1,5 +1,6 @@
 // The client and its buckets: sessions, and the operations on several keys.
 import type { Applied, Step, StepResult, Transaction } from "./api.js";
+import { type FeedOptions, type FeedPage, pages } from "./feed.js";
 import { type ChangeOptions, Keys, type Options, pathOf } from "./keys.js";
 import { type ConnectOptions, Nodes, duration } from "./nodes.js";
 import { type Data, type Read, either, percentEncoded } from "./read.js";
@@ -50,6 +51,11 @@ export class Bucket extends Keys {
     const which = "key" in keys ? `key=${percentEncoded(keys.key)}` : `prefix=${percentEncoded(keys.prefix)}`;
     const path = `/v1/watch?bucket=${percentEncoded(this.name)}&${which}`;
     return follow(this.retries.nodes, this, path, { ...options, ...this.#completed(options) });
+  }
+
+  /** The bucket's change feed, page by page: the last state of every key that has changed since the cursor. */
+  feed(options: FeedOptions = {}): AsyncGenerator<FeedPage> {
+    return pages(this.retries, this.name, options);
   }
 
   #completed({ level = this.defaults.level, timeoutMs = this.defaults.timeoutMs }: Options): Options {

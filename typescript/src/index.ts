@@ -2,6 +2,7 @@
 export type * as api from "./api.js";
 export { Bucket, Client, type ClientOptions } from "./client.js";
 export { Conflict, NotApplied, OutcomeUnknown, QuorateError, Siblings } from "./errors.js";
+export type { FeedEvent, FeedOptions, FeedPage } from "./feed.js";
 export type { Cas, ChangeOptions, Keys, Level, Options, PutOptions, ValueOptions, Written } from "./keys.js";
 export type { Data, Read, Sibling } from "./read.js";
 export { Session } from "./session.js";

@@ -16,6 +16,7 @@ export type Level =
   | "all"
   | "linearizable"
   | `r${number}w${number}`
+  | `within:${number}${"ms" | "s" | "min" | "h"}`
   | "local_quorum"
   | `local_quorum@${string}`
   | "each_quorum";
@@ -64,15 +65,18 @@ export class Keys {
     session?: Session,
   ) {
     this.#session = session;
+    session?.bind(retries);
   }
 
   async get(key: Data, options: Options = {}): Promise<Read> {
     const answer = await this.#send(key, { kind: "read", path: this.#path(key) }, options);
-    if (answer.response.status === 300) return readOf(answer.json());
+    const behind = answer.header("quorate-staleness")?.match(/behind-ms=(\d+)/)?.[1];
+    const behindMs = behind === undefined ? undefined : Number(behind);
+    if (answer.response.status === 300) return readOf(answer.json(), behindMs);
     const [{ context, token }, ttl] = [written(answer), answer.header("quorate-ttl-ms")];
     const expiresMs = ttl === undefined ? undefined : Date.now() + Number(ttl);
     const only = { bytes: answer.body, contentType: answer.header("content-type"), expiresMs };
-    return new Read(toBytes(key), answer.response.ok ? [only] : [], context, token);
+    return new Read(toBytes(key), answer.response.ok ? [only] : [], context, token, behindMs);
   }
 
   async put(key: Data, value: Data, options: PutOptions = {}): Promise<Written> {

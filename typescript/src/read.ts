@@ -25,6 +25,8 @@ export class Read {
     readonly context: string,
     /** At `linearizable`: the key's version, for `cas`. */
     readonly token?: string,
+    /** At `within:T`, if one replica has answered alone: by how much it can be behind. */
+    readonly behindMs?: number,
   ) {}
 
   get key(): string {
@@ -77,9 +79,9 @@ export function percentEncoded(data: Data): string {
   return Array.from(toBytes(data), encoded).join("");
 }
 
-export function readOf(item: Item): Read {
+export function readOf(item: Item, behindMs?: number): Read {
   const siblings = (item.siblings ?? []).map(siblingOf);
-  return new Read(either(item.key, item.key_base64), siblings, item.context ?? "", item.token ?? undefined);
+  return new Read(either(item.key, item.key_base64), siblings, item.context ?? "", item.token ?? undefined, behindMs);
 }
 
 export function siblingOf(stored: StoredValue): Sibling {

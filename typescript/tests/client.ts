@@ -268,3 +268,32 @@ test("an operation that waits too long for its turn is never sent", async () => 
   release();
   assert.deepEqual([await first, await client.incr("turn")], [1, 2]);
 });
+
+test("a feed goes on from its cursor, and refuses a damaged one", async () => {
+  const fed = kv.bucket("fed");
+  const drain = async (cursor?: string) => {
+    const found: Record<string, string[]> = {};
+    for await (const page of fed.feed({ cursor, timeoutMs: 60_000 })) {
+      for (const event of page.events) if (event.kind === "key") found[String(event.read.key)] = [...event.read.values];
+      if (page.upToDate) return { found, cursor: page.cursor };
+    }
+    throw new Error("the feed has ended");
+  };
+  await Promise.all(["a", "b"].map((key) => fed.put(key, "1", { level: "all" })));
+  const { found, cursor } = await drain();
+  assert.deepEqual(found, { a: ["1"], b: ["1"] });
+  await fed.delete("a", { level: "all" });
+  assert.deepEqual((await drain(cursor)).found.a, []);
+  await assert.rejects(drain(cursor.slice(0, -3)), /damaged/);
+});
+
+test("a published write is read alone within a bound", { timeout: 60_000 }, async () => {
+  const [session, fed] = [new Session(), kv.bucket("fed")];
+  await fed.session(session).put("photo", "cat", { level: "one" });
+  await session.publish();
+  for (let behindMs; behindMs === undefined; ) {
+    const read = await fed.get("photo", { level: "within:1min" });
+    assert.equal(read.value, "cat");
+    behindMs = read.behindMs;
+  }
+});
