@@ -35,5 +35,6 @@ def test_the_code_of_a_page_prints_what_its_comments_say(cluster, page):
 
 
 def test_the_client_behind_a_faulty_fetch(cluster):
+    cluster.create_bucket("fed", "--feed", "1h")
     environment = os.environ | {"QUORATE_HTTP": ",".join(map(cluster.url, (1, 2, 3)))}
     subprocess.check_call(["node", installed_package() / "client.js"], env=environment)

@@ -41,6 +41,11 @@ REQUESTS = {
         "!bucket create locks --write-mode lin_only --level one; bucket create locks --write-mode lin_only"
     ),
     "siblings_max cannot be": "!bucket set default --siblings-max 129; bucket set default --siblings-max 128",
+    "has no change feed": "!feed --bucket lin --once; bucket set lin --feed 24h; feed --bucket lin --once",
+    "a change feed keeps its entries for": "!bucket set default --feed 400days; bucket set default --feed 366days",
+    "the cursor belongs to": (
+        "bucket set default --feed 1h; feed --once --cursor c; !feed --once --cursor c --prefix k; feed --once"
+    ),
     "no user is called": "!user set ann --allow read:lin; user add ann; user set ann --allow read:lin",
     "there is a user .. already": "user add bob; !user add bob --allow read:lin; user set bob --allow read:lin",
     "a user's name has 1 to 64": "!user add Eve; user add eve",

@@ -12,6 +12,7 @@ ERRORS = {
     "cli/src/server.rs": "SetUpError",
     "client/src/transaction/commit.rs": "TransactionError",
     "client/src/error.rs": "Error ConnectError SeedError",
+    "client/src/kv/feed/cursor.rs": "FeedProblem",
     "client/src/kv/get.rs": "Conflict",
     "client/src/net/link.rs": "LinkError",
     "client/src/types/lock.rs": "LockError",

@@ -120,6 +120,18 @@ def versions(nodes):
     return status["cluster_version"], {(node["protocol"], node["data_format"]) for node in status["nodes"]}
 
 
+def a_feed_has_old_keys_and_the_writes_of_old_clients(nodes):
+    nodes.run("bucket", "set", "default", "--feed", "1h")
+    feed = "feed --prefix old --cursor cursor --once".split()
+    assert "old\tvalue\n" in nodes.run(*feed)
+    nodes.run("put", "old:client", "new", "--level", "all", binary=OLD)
+    assert "old:client\tnew\n" in nodes.run(*feed)
+    eventually(lambda: nodes.json("get", "old", "--level", "within:10s")["staleness"] == "local")
+    nodes.run("bucket", "create", "bounded", "--level", "within:2s", "--feed", "1h")
+    nodes.run("put", "key", "value", "--bucket", "bounded", binary=OLD)
+    assert nodes.run("get", "key", "--bucket", "bounded", binary=OLD) == "value"
+
+
 def test_nodes_are_upgraded_and_go_back_and_are_finalised_while_clients_work(tmp_path):
     with Nodes(tmp_path, binary=OLD) as nodes:
         login = nodes.user("app", "write:default")
@@ -139,11 +151,15 @@ def test_nodes_are_upgraded_and_go_back_and_are_finalised_while_clients_work(tmp
             assert [redis("BLPOP", "q", 1), redis("LRANGE", "q", 0, -1)] == [["q", "a"], ["c"]]
             if OLD_PROTOCOL == 18:
                 assert "regions only after" in nodes.run("region", "add", "eu", "n1", "--yes", code=2)
+            if OLD_PROTOCOL < 20:
+                assert "only after" in nodes.run("bucket", "set", "default", "--feed", "1h", code=2)
+                assert nodes.json("get", "old", "--level", "within:2s")["staleness"] == "no_feed"
             with counting(nodes.redis("app"), "hits:finalize"):
                 nodes.run("upgrade", "finalize")
             assert versions(nodes) == FINALISED
             nodes.run("upgrade", "finalize")
             nodes.run(*LARGE_TRANSACTION)
+            a_feed_has_old_keys_and_the_writes_of_old_clients(nodes)
             # An operator's old command line reads the layout, and changes it.
             nodes.run("bucket", "create", "later", binary=OLD)
             assert "later" in nodes.run("bucket", "list", binary=OLD)
