@@ -207,6 +207,12 @@ def test_watches_and_writes_go_on_without_their_node(everybody, cluster, key):
             update = kv("next")
             state[update["key"].removeprefix(key)] = update["values"]
 
+    def is_refused(kv, name):
+        """A client that has given up on a slow node cannot know that it refused too."""
+        with pytest.raises((NotApplied, OutcomeUnknown)) as error:
+            kv("put", name, "refused", level="all", timeout_ms=5_000)
+        return error.type is NotApplied and not values(kv, name)
+
     writer, states = everybody["rust"], {client: {} for client in everybody}
     for name in "ab":
         writer("put", key + name, "1", level="linearizable")
@@ -219,8 +225,7 @@ def test_watches_and_writes_go_on_without_their_node(everybody, cluster, key):
         eventually(lambda: not any(cluster.is_ready("all", node) for node in (2, 3)))
         for client, kv in everybody.items():
             see(kv, states[client], {"b": ["1"], "c": ["2"]})
-            with pytest.raises(NotApplied):
-                kv("put", client + key, "refused", level="all")
+            assert any(is_refused(kv, f"{client}{attempt}{key}") for attempt in range(10)), client
             kv("put", client + key, "taken")
             assert values(kv, client + key) == {"taken"}, client
 
