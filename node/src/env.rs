@@ -17,7 +17,7 @@ use quorate_protocol::api::message::{WriteReply, WriteRequest};
 use quorate_protocol::api::snapshot::SnapshotId;
 use quorate_protocol::api::staleness::Staleness;
 use quorate_protocol::machine::Input;
-use quorate_protocol::membership::incarnation::Sighting;
+use quorate_protocol::membership::incarnation::{Position, Sighting};
 use quorate_protocol::membership::layout::{Group, Layout};
 use quorate_protocol::notes::Mark;
 use quorate_protocol::pages::{self, PageId};
@@ -155,6 +155,9 @@ pub trait Disk {
 
     /// Whether the free space is near the reserve, or within it.
     fn is_short_of_space(&self) -> bool;
+
+    /// How much the data directory holds, as of the last sync.
+    fn position(&self) -> Position;
 
     /// Waits until a write is durable.
     fn durable(&self, seq: WriteSeq) -> impl Future<Output = Result<(), Refusal>>;

@@ -21,8 +21,8 @@ for page in quorate.Client(sys.argv[1]).bucket("users").feed(cursor):
                 db.execute("UPDATE users SET listed = 0 WHERE part = ?", [part])
             elif event.kind == "listed":
                 db.execute("DELETE FROM users WHERE part = ? AND NOT listed", [part])
-            elif event.read.kind == "value" and (values := event.read.values):
-                db.execute("REPLACE INTO users VALUES (?, ?, ?, 1)", [part, event.read.key, values[-1]])
+            elif event.kind == "key" and event.read.kind == "value" and (values := event.read.values):
+                db.execute("REPLACE INTO users VALUES (?, ?, ?, 1)", [part, event.key, values[-1]])
             else:
-                db.execute("DELETE FROM users WHERE part = ? AND key = ?", [part, event.read.key])
+                db.execute("DELETE FROM users WHERE part = ? AND key = ?", [part, event.key])
         db.execute("REPLACE INTO feed VALUES (1, ?)", [page.cursor])

@@ -46,11 +46,14 @@ class FeedPage:
 class FeedEvent:
     """One event of a change feed."""
     @property
-    def kind(self) -> Literal["key", "reset", "listed"]:
+    def kind(self) -> Literal["key", "reset", "listed", "too_large"]:
         """All keys of the partition follow `reset`. At `listed`, drop those that did not."""
     @property
     def partition(self) -> int:
         """The partition that it is about."""
+    @property
+    def key(self) -> bytes | None:
+        """The key, of the kinds `key` and `too_large`. No read can return the siblings of the latter."""
     @property
     def read(self) -> Read:
         """Of the kind `key`: what the key holds now. It has no values if it was deleted."""

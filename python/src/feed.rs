@@ -44,13 +44,26 @@ impl FeedEvent {
             Event::Key(..) => "key",
             Event::Reset(_) => "reset",
             Event::Listed(_) => "listed",
+            Event::TooLarge(..) => "too_large",
         }
     }
 
     #[getter]
     fn partition(&self) -> u16 {
-        let (Event::Key(partition, _) | Event::Reset(partition) | Event::Listed(partition)) = self.0;
+        let (Event::Key(partition, _)
+        | Event::TooLarge(partition, _)
+        | Event::Reset(partition)
+        | Event::Listed(partition)) = self.0;
         partition.0
+    }
+
+    #[getter]
+    fn key(&self) -> Option<&[u8]> {
+        match &self.0 {
+            Event::Key(_, read) => Some(read.key()),
+            Event::TooLarge(_, key) => Some(key),
+            Event::Reset(_) | Event::Listed(_) => None,
+        }
     }
 
     #[getter]

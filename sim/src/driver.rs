@@ -319,7 +319,7 @@ impl Node {
         let mut runs = Incarnations::clone(&last.runs);
         // No two processes of a node start at one time, also not on copies of a disk.
         runs.0.push(Run { id: IncarnationId(env.now.0 + 1), began_at: self.disk.position() });
-        let record = NodeRecord { own: ledger.record().clone(), runs: Rc::new(runs), ..last.clone() };
+        let record = NodeRecord { own: ledger.record().clone(), runs: Rc::new(runs.clone()), ..last.clone() };
         self.disk.write_synced(Change::Node(record));
         // An older binary refuses the directory, and the operator goes back to the newer one.
         let binary = self.installed.max(last.version);
@@ -327,7 +327,7 @@ impl Node {
         let peers = last.known.keys().map(|peer| (*peer, last.known[peer])).collect();
         let loaded = Loaded {
             metadata: ledger,
-            incarnation: self.identity().run,
+            runs,
             peers,
             purged,
             copies: self.disk.durable().copies.clone(),

@@ -26,7 +26,13 @@ export interface FeedOptions {
 }
 
 /** `key` has what a key holds. All keys of the partition follow `reset`. At `listed`, drop those that did not. */
-export type FeedEvent = { partition: number } & ({ kind: "key"; read: Read } | { kind: "reset" } | { kind: "listed" });
+export type FeedEvent = { partition: number } & (
+  | { kind: "key"; read: Read }
+  | { kind: "reset" }
+  | { kind: "listed" }
+  // No read can return the siblings of this key.
+  | { kind: "too_large"; key: Read["key"] }
+);
 
 export interface FeedPage {
   /** There may be none, and the cursor still moves. */
@@ -68,5 +74,6 @@ export async function* pages(retries: Retries, bucket: string, options: FeedOpti
 }
 
 function eventOf({ event: kind, partition, ...item }: api.FeedEvent): FeedEvent {
+  if (kind === "too_large") return { kind, partition, key: readOf(item).key };
   return kind === "key" ? { kind, partition, read: readOf(item) } : { kind, partition };
 }

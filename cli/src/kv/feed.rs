@@ -15,7 +15,7 @@ use crate::args::globals::{Globals, Output, connect};
 use crate::bulk::resume::replace;
 use crate::error::CliError;
 use crate::error::exit::Exit;
-use crate::output::json::ScanFields;
+use crate::output::json::{KeyFields, ScanFields};
 use crate::{output, process};
 
 /// Enough for seven replicas of the most partitions.
@@ -58,12 +58,17 @@ pub(crate) struct FeedCommand {
 }
 
 #[derive(Serialize)]
-#[serde(tag = "event", rename_all = "lowercase")]
+#[serde(tag = "event", rename_all = "snake_case")]
 enum Line {
     Key {
         partition: u16,
         #[serde(flatten)]
         found: ScanFields,
+    },
+    TooLarge {
+        partition: u16,
+        #[serde(flatten)]
+        key: KeyFields,
     },
     Reset {
         partition: u16,
@@ -144,6 +149,13 @@ fn print(page: &FeedPage, lines: &mut Lines, output: Output) -> io::Result<()> {
     for event in &page.events {
         match event {
             FeedEvent::Key(_, read) if output != Output::Json => print_text(read, lines)?,
+            FeedEvent::TooLarge(_, key) if output != Output::Json => output::note(format_args!(
+                "warning: left out \"{}\": no read can return its siblings until a put replaces them",
+                key.escape_ascii()
+            )),
+            FeedEvent::TooLarge(partition, key) => {
+                lines.json(&Line::TooLarge { partition: partition.0, key: KeyFields::new(key) })?
+            }
             _ if output != Output::Json => {}
             FeedEvent::Key(partition, read) => {
                 lines.json(&Line::Key { partition: partition.0, found: ScanFields::new(read) })?

@@ -82,6 +82,8 @@ pub enum FeedEvent {
     Reset(PartitionId),
     /// Those were all. Drop the partition's keys that have not come since its last reset.
     Listed(PartitionId),
+    /// The siblings of this key are too large for any read. It comes again once a write replaces them.
+    TooLarge(PartitionId, Bytes),
 }
 
 impl Feed {
@@ -152,7 +154,7 @@ impl Feed {
             Some(cursor) => cursor.source.check(&source).map(|()| cursor.progress.clone()).map_err(refused)?,
             None => {
                 let partitions = range.partitions(all).into_iter().filter(|it| share.has(*it));
-                Progress { feed: 0, partitions: partitions.map(PartitionProgress::new).collect() }
+                Progress { partitions: partitions.map(PartitionProgress::new).collect(), ..Progress::default() }
             }
         };
         // A different one each time, so that a node that is cut off from some partitions does not hold them up.
@@ -169,6 +171,7 @@ impl Feed {
     fn page_of(&self, source: Source, FeedReply { events, progress, is_up_to_date, stall }: FeedReply) -> FeedPage {
         let events = events.into_iter().map(|(partition, item)| match item {
             FeedItem::Key(key, read) => FeedEvent::Key(partition, Read::new(key, Scope::Cluster, *read)),
+            FeedItem::TooLarge(key) => FeedEvent::TooLarge(partition, key),
             FeedItem::Reset => FeedEvent::Reset(partition),
             FeedItem::Listed => FeedEvent::Listed(partition),
         });

@@ -61,12 +61,14 @@ pub(super) struct FeedEvent {
 }
 
 /// `key` has what a key holds. All keys of the partition follow `reset`. At `listed`, drop those that did not.
+/// `too_large` names a key whose siblings no read can return.
 #[derive(Serialize, ToSchema)]
-#[serde(rename_all = "lowercase")]
+#[serde(rename_all = "snake_case")]
 pub(super) enum FeedEventKind {
     Key,
     Reset,
     Listed,
+    TooLarge,
 }
 
 /// Read a change feed
@@ -124,6 +126,7 @@ async fn page(request: &ApiRequest, cursor: Option<Cursor>) -> Result<Response, 
     }
     let events = page.events.iter().map(|event| match event {
         Event::Key(partition, read) => (FeedEventKind::Key, partition, Item::from(read)),
+        Event::TooLarge(partition, key) => (FeedEventKind::TooLarge, partition, Item::named(key)),
         Event::Reset(partition) => (FeedEventKind::Reset, partition, Item::default()),
         Event::Listed(partition) => (FeedEventKind::Listed, partition, Item::default()),
     });

@@ -20,7 +20,7 @@ use arc_swap::ArcSwap;
 use quorate_anti_entropy::Difference;
 use quorate_anti_entropy::merkle::journal::Replay;
 use quorate_anti_entropy::tombstones::Purged;
-use quorate_protocol::membership::incarnation::{IncarnationId, Sighting};
+use quorate_protocol::membership::incarnation::{IncarnationId, Incarnations, Sighting};
 use quorate_protocol::membership::layout::Layout;
 use quorate_protocol::pages::{Pager, WorkingSet};
 use quorate_protocol::paxos::Ballot;
@@ -53,8 +53,8 @@ const PAGE_CACHE_BYTES_MAX: usize = 256 << 20;
 pub struct Loaded {
     /// The node metadata, with this start counted and synced.
     pub metadata: Metadata,
-    /// This process.
-    pub incarnation: IncarnationId,
+    /// All starts on this data directory, with this one.
+    pub runs: Incarnations,
     /// The last accepted incarnation of each peer.
     pub peers: BTreeMap<NodeId, Sighting>,
     /// The summary of purged tombstones.
@@ -87,6 +87,8 @@ pub struct Storage {
     pub(crate) pages: Pages,
     /// The incarnation of this process.
     pub(crate) incarnation: IncarnationId,
+    /// All incarnations on this data directory.
+    pub(crate) runs: Incarnations,
     /// The accepted incarnations of peers.
     pub peers: PeerIncarnations,
     /// Clients that wait for keys to change.
@@ -111,7 +113,7 @@ impl Storage {
             trees: Trees::new(loaded.journal.trees, loaded.journal.changes).into(),
             wiping: Mutex::default(),
             is_wiping: AtomicBool::new(false),
-            purged_changes: purged::Changes::new(loaded.incarnation, &loaded.purged).into(),
+            purged_changes: purged::Changes::new(loaded.runs.current(), &loaded.purged).into(),
             purged: loaded.purged.into(),
             promises: ArcSwap::from_pointee(loaded.metadata.promises()),
             logs: ChangeLogs::new(loaded.metadata.record().boot),
@@ -119,9 +121,10 @@ impl Storage {
             copies: loaded.copies.into(),
             prefixes: Prefixes::new(loaded.journal.prefixes),
             pages: Pages::new(cache_bytes.min(PAGE_CACHE_BYTES_MAX) / 2, options),
-            incarnation: loaded.incarnation,
+            incarnation: loaded.runs.current(),
             peers: PeerIncarnations::new(loaded.peers),
-            watchers: Watchers::new(loaded.incarnation, options),
+            watchers: Watchers::new(loaded.runs.current(), options),
+            runs: loaded.runs,
             absent: KeyRecord::default(),
             options,
         }

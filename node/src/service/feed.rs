@@ -10,6 +10,9 @@
 //! - *Upon no position that is of use*: drop them all. The next page announces a reset, and takes a replica's head. It
 //!   lists the keys of that replica and those of a scan at `quorum`.
 //!
+//! A node that holds less than the cursor remembers of it drops all positions. Its peers have accepted its data
+//! directory, so they were rolled back too.
+//!
 //! A reset always follows a page without positions. So a consumer that repeats a page never continues a listing whose
 //! marks a later reset has replaced.
 
@@ -25,6 +28,8 @@ use quorate_protocol::api::failure::{Failure, Reason, ReplicaReport, ReplicaStat
 use quorate_protocol::api::feed::{FeedItem, FeedReply, FeedRequest, PAGE_KEYS, PartitionProgress, Progress, Stall};
 use quorate_protocol::api::message::ReadReply;
 use quorate_protocol::api::range::Range;
+use quorate_protocol::limits::STATE_BYTES_MAX;
+use quorate_protocol::membership::incarnation::Sighting;
 use quorate_protocol::membership::layout::{Layout, Placed};
 use quorate_protocol::notes::Mark;
 use quorate_protocol::quorum::tally::Needed;
@@ -35,7 +40,7 @@ use quorate_ring::{NodeId, PartitionId};
 use self::replica::{ChangedKey, ChangedKeys, ChangesRequest, reaches_majority};
 use super::{deadline, keyspace, read, scan};
 use crate::admission::in_flight::{admit_weak, reserve};
-use crate::env::Event;
+use crate::env::{Disk, Event};
 use crate::message::{NoAnswer, RangeRequest, TaskRequest, TaskResponse};
 use crate::reconfiguration::layout::tell;
 use crate::task::AT_ONCE_MAX;
@@ -81,8 +86,9 @@ pub async fn page(node: &Node<impl Env>, request: FeedRequest) -> Result<Option<
     let time = deadline(node, begun, micros_left).since(begun);
     let keys_max = keys_max.clamp(1, PAGE_KEYS);
     let ask = ChangesRequest { keyspace, feed, prefix, from_now, keys_max, partitions: Vec::new() };
-    let mut all = Vec::from_iter(progress.partitions.into_iter().map(|mut it| {
-        it.positions.retain(|_| progress.feed == feed);
+    let continues = progress.feed == feed && !is_rolled_back(node, &progress);
+    let mut all = Vec::from_iter(progress.partitions.iter().cloned().map(|mut it| {
+        it.positions.retain(|_| continues);
         Partition { progress: it, next: None, found: Vec::new(), stall: None }
     }));
     ask_replicas(node, &layout, &ask, &mut all, begun.after(time / 2)).await?;
@@ -102,8 +108,22 @@ pub async fn page(node: &Node<impl Env>, request: FeedRequest) -> Result<Option<
     all.sort_by_key(|it| it.stall.is_some() || !it.found.is_empty());
     let (mut events, mut is_up_to_date) = (Vec::new(), true);
     all.iter_mut().for_each(|it| is_up_to_date &= it.advance(node, from_now, &mut events));
-    let progress = Progress { feed, partitions: all.into_iter().map(|it| it.progress).collect() };
-    Ok(Some(FeedReply { events, progress, is_up_to_date, stall }))
+    let partitions = Vec::from_iter(all.into_iter().map(|it| it.progress));
+    // The cursor of an idle feed stays the same.
+    let is_idle = continues && events.is_empty() && partitions == progress.partitions;
+    let directories = if is_idle { progress.directories } else { directories(node, &layout) };
+    Ok(Some(FeedReply { events, progress: Progress { feed, partitions, directories }, is_up_to_date, stall }))
+}
+
+fn is_rolled_back(node: &Node<impl Env>, progress: &Progress) -> bool {
+    let own = progress.directories.iter().find(|(member, _)| *member == node.me());
+    own.is_some_and(|(_, seen)| !seen.accepts(node.storage.runs.since(seen.run), node.options()))
+}
+
+fn directories(node: &Node<impl Env>, layout: &Layout) -> Vec<(NodeId, Sighting)> {
+    let own = Sighting { run: node.storage.incarnation, position: node.disk.position() };
+    let peers = layout.members().keys().filter_map(|&peer| Some((peer, node.storage.peers.sighting(peer)?)));
+    peers.chain([(node.me(), own)]).collect()
 }
 
 /// Chooses a replica for each partition, and asks it for the next keys.
@@ -180,30 +200,33 @@ async fn read_keys(
     for (index, it) in all.iter().enumerate() {
         for key in it.next.iter().flat_map(|(_, next)| &next.keys) {
             if bytes < PAGE_BYTES {
-                bytes += key.bytes;
+                bytes += key.bytes.min(STATE_BYTES_MAX);
                 wanted.push((index, key.clone()));
             }
         }
     }
     let (_memory, last_start) = (reserve(node, 2 * bytes)?, node.now().after(until.since(node.now()) / 3));
-    let read = |(index, ChangedKey { key, seen, .. })| async move {
+    let read = |(index, ChangedKey { key, seen, bytes, .. })| async move {
         let seen = if node.options().has(Defect::FeedReadSkipsReplica) { Context::empty() } else { seen };
         let found: Result<ReadReply, Failure> = match node.key(ask.keyspace, key.clone()) {
             Some(key) => read::at_quorum(node, key, seen, until).await,
             None => Err(Refusal::UnknownBucket.into()),
         };
-        (index, key, found)
+        match found {
+            Ok(found) => (index, Ok(FeedItem::Key(key, Box::new(found)))),
+            Err(failure) if is_too_large(&failure, bytes) => (index, Ok(FeedItem::TooLarge(key))),
+            Err(failure) => (index, Err((Some(key), failure))),
+        }
     };
     let mut wanted = wanted.into_iter();
     let in_time = std::iter::from_fn(move || wanted.next().filter(|_| node.now() <= last_start));
     let (mut reads, mut bytes) = (stream::iter(in_time).map(read).buffered(READS_MAX), 0);
-    while let Some((index, key, found)) = reads.next().await {
+    while let Some((index, found)) = reads.next().await {
         let it: &mut Partition = &mut all[index];
         match found {
             _ if it.stall.is_some() => {}
-            Err(failure) => it.stall = Some((Some(key), failure)),
-            Ok(found) => {
-                let item = FeedItem::Key(key, Box::new(found));
+            Err(stall) => it.stall = Some(stall),
+            Ok(item) => {
                 if bytes > 0 && bytes + item.bytes() > 2 * PAGE_BYTES {
                     break;
                 }
@@ -213,6 +236,15 @@ async fn read_keys(
         }
     }
     Ok(())
+}
+
+/// Whether a key cannot be read until a write replaces its siblings. One stale replica does not prove that: the
+/// followed one may have logged that write already.
+fn is_too_large(failure: &Failure, followed_bytes: usize) -> bool {
+    let refused = failure.replicas.iter().filter(|it| it.status == ReplicaStatus::Refused(Refusal::TooLarge)).count();
+    matches!(failure.reason, Reason::TooLarge { .. })
+        || 2 * refused > failure.replicas.len()
+        || (refused > 0 && followed_bytes > STATE_BYTES_MAX)
 }
 
 impl Partition {
@@ -307,7 +339,7 @@ impl Partition {
                 checkpoints.into_iter().for_each(|(peer, position)| progress.advance(peer, position));
             }
         } else if has_all || !read.is_empty() {
-            items.retain(|item| matches!(item, FeedItem::Key(_, found) if !found.siblings.is_empty()));
+            items.retain(|item| !matches!(item, FeedItem::Key(_, found) if found.siblings.is_empty()));
             items.splice(..0, progress.listing.is_none().then_some(FeedItem::Reset));
             progress.advance(replica, end);
             progress.listing = read.last().filter(|_| more || !has_all).map(|last| last.key.clone());

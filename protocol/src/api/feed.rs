@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::failure::Failure;
 use super::message::ReadReply;
 use crate::bounded::at_most;
+use crate::membership::incarnation::Sighting;
 use crate::{BootId, BucketId};
 
 /// About how many keys a page has at most.
@@ -33,6 +34,9 @@ pub struct Progress {
     /// The next page begins with the first of them.
     #[serde(deserialize_with = "at_most::<_, _, { SLOTS as usize }>")]
     pub partitions: Vec<PartitionProgress>,
+    /// How much the members' data directories held by then. One that holds less was rolled back.
+    #[serde(deserialize_with = "at_most::<_, _, { SLOTS as usize }>")]
+    pub directories: Vec<(NodeId, Sighting)>,
 }
 
 /// How far a consumer is in one partition.
@@ -176,6 +180,8 @@ pub enum FeedItem {
     Reset,
     /// Those were all.
     Listed,
+    /// The siblings of this key are too large for any read.
+    TooLarge(Bytes),
 }
 
 impl FeedItem {

@@ -14,6 +14,7 @@ use quorate_node::replica::write_queue::WriteSeq;
 use quorate_node::service::scan::page::HeldPage;
 use quorate_node::snapshot::message::{DiskAnswer, DiskCall};
 use quorate_protocol::api::snapshot::SnapshotId;
+use quorate_protocol::membership::incarnation::Position;
 use quorate_protocol::membership::layout::Layout;
 use quorate_protocol::pages::PageId;
 use quorate_protocol::replica::Refusal;
@@ -175,6 +176,10 @@ impl Disk for SharedStore {
             Err(error) => tracing::warn!(%error, "a damaged file is not replaced yet"),
         }
         true
+    }
+
+    fn position(&self) -> Position {
+        Store::position(self)
     }
 
     fn is_short_of_space(&self) -> bool {

@@ -286,7 +286,7 @@ impl Store {
         let database = database::Database::new(engine, path.clone(), options)
             .map_err(|error| directory::not_opened(directory, error))?;
         let journal = index::replay_journal(&database);
-        let loaded = Loaded { metadata, incarnation: runs.current(), peers, purged, copies, journal };
+        let loaded = Loaded { metadata, runs: runs.clone(), peers, purged, copies, journal };
         let cache = (Self::STRIPES, options.record_cache_bytes());
         let storage = Arc::new(Storage::new(loaded, cache, rand::random(), options.rules));
         let opened = Opened {

@@ -5,6 +5,7 @@ use quorate_node::repair::sync::poll::{PollRequest, Polled};
 use quorate_node::service::feed::replica::{ChangedKey, ChangedKeys, ChangesRequest};
 use quorate_protocol::api::feed::{FeedItem, FeedReply, FeedRequest, LogPosition, PartitionProgress, Progress, Stall};
 use quorate_protocol::api::staleness::Staleness;
+use quorate_protocol::membership::incarnation::{IncarnationId, Position, Sighting};
 use quorate_protocol::membership::layout::{FeedChange, Layout, LayoutChange};
 use quorate_protocol::{BootId, BucketId, Context, ScopedLevel};
 use quorate_ring::{NodeId, PartitionId, RingEpoch};
@@ -20,11 +21,13 @@ pub(super) fn messages(lines: &mut String, layout: &Layout) {
     let positions = vec![(NodeId(4), at)];
     let partitions =
         vec![PartitionProgress { partition, positions: positions.clone(), listing: Some(key()), failures: 5 }];
-    let (progress, from_now, keys_max) = (Progress { feed: 6, partitions: partitions.clone() }, true, 8);
+    let directories = vec![(NodeId(2), Sighting { run: IncarnationId(6), position: Position(7) })];
+    let (progress, from_now, keys_max) = (Progress { feed: 6, partitions: partitions.clone(), directories }, true, 8);
     let request =
         FeedRequest { bucket: keyspace, prefix: key(), progress: progress.clone(), from_now, keys_max, micros_left: 9 };
     line(lines, "feed", &KeyValueRequest::Feed { request });
-    let events = vec![(partition, FeedItem::Reset), (partition, FeedItem::Listed)];
+    let events =
+        vec![(partition, FeedItem::Reset), (partition, FeedItem::Listed), (partition, FeedItem::TooLarge(key()))];
     let stall = Some(Stall { coordinator: NodeId(4), partition, key: Some(key()), failure: failure() });
     line(lines, "page", &KeyValueResponse::Feed(Ok(Some(FeedReply { events, progress, is_up_to_date: true, stall }))));
     let request = ChangesRequest { keyspace, feed: 6, prefix: key(), from_now, keys_max, partitions };

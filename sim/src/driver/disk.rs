@@ -13,6 +13,7 @@ use quorate_node::replica::write_queue::WriteSeq;
 use quorate_node::service::scan::page::{Fill, HeldKey, HeldPage};
 use quorate_node::snapshot::message::{DiskAnswer, DiskCall};
 use quorate_protocol::api::snapshot::SnapshotId;
+use quorate_protocol::membership::incarnation::Position;
 use quorate_protocol::membership::layout::Layout;
 use quorate_protocol::pages::PageId;
 use quorate_protocol::replica::Refusal;
@@ -160,6 +161,10 @@ impl Disk for Handle {
     }
 
     fn reclaim_space(&self, _: StoredPart, _: Option<KeyCounts>) {}
+
+    fn position(&self) -> Position {
+        self.with(|node, _| node.disk.position())
+    }
 
     fn is_short_of_space(&self) -> bool {
         self.with(|node, _| node.disk.is_at_reserve)

@@ -5,7 +5,10 @@ import contextlib
 import importlib
 import itertools
 import json
+import os
 import random
+import shutil
+import signal
 import sqlite3
 import subprocess
 import sys
@@ -105,6 +108,37 @@ def test_neither_a_scrub_nor_a_crash_of_all_nodes_resets_a_cursor(nodes, bucket)
             step(node)
     nodes.until_ready()
     assert copy.drain() == {"old": b"1", "new": b"2"} and not copy.resets
+
+
+@pytest.mark.parametrize("was_running", [False, True])
+def test_a_rollback_of_all_data_directories_resets_a_cursor(tmp_path, was_running):
+    def each(*steps):
+        for step, node in itertools.product(steps, (1, 2, 3)):
+            step(node)
+        nodes.until_ready()
+
+    def save(node):
+        shutil.copytree(tmp_path / f"n{node}", tmp_path / f"old{node}")
+
+    def pause(node):
+        nodes.processes[node].send_signal(signal.SIGSTOP)
+        os.waitpid(nodes.processes[node].pid, os.WUNTRACED)
+
+    with Nodes(tmp_path, tls=False) as nodes, connect(nodes, level="all") as kv:
+        nodes.run("bucket", "create", "users", "--feed", "1h")
+        copy = Copy(bucket := kv.bucket("users"))
+        bucket.put("kept", "1")
+        copy.drain()
+        if was_running:
+            each(pause, save, lambda node: nodes.processes[node].send_signal(signal.SIGCONT))
+        else:
+            each(nodes.stop, save, nodes.start)
+        for key in "kept", "undone":
+            eventually(lambda key=key: "stored" in nodes.run("put", key, 2, "--bucket=users", "--level=all", code=None))
+        assert copy.drain() == {"kept": b"2", "undone": b"2"}
+        each(nodes.lose, lambda node: (tmp_path / f"old{node}").rename(tmp_path / f"n{node}"), nodes.start)
+        assert copy.drain() == {"kept": b"1"} and copy.resets
+        assert copy.drain() == {"kept": b"1"} and not copy.resets
 
 
 def test_every_kind_of_write_is_fed(nodes, name, bucket):

@@ -2,6 +2,7 @@
 
 import contextlib
 import itertools
+import json
 
 import pytest
 
@@ -122,9 +123,21 @@ def test_siblings_that_no_message_can_carry_are_replaced(shop):
     # The client retries until its deadline, and names only the last failure.
     reads = (shop.do(f"get huge --level all --output raw --timeout {seconds}s", code=None) for seconds in range(3, 17))
     assert any("has more siblings of this key than one message can carry" in said for said in reads)
+    shop.do("bucket set default --feed 1h")
+    shop.do("put {huge}neighbour v")
+
+    def fed():
+        lines = shop.do("feed --once --cursor huge.cursor --output json", code=None).splitlines()
+        events = [json.loads(line) for line in lines if line.startswith('{"event"')]
+        told.update((it["key"], it["event"]) for it in events if "key" in it)
+        return told.get("huge"), told.get("{huge}neighbour")
+
+    told = {}
+    eventually(lambda: fed() == ("too_large", "key"))
 
     def replace():
         is_stored = shop.do("put huge merged", code=None).startswith("stored")
         return is_stored and shop.do("get huge --level all --output raw", code=None) == "merged"
 
     eventually(replace)
+    eventually(lambda: fed() == ("key", "key"))

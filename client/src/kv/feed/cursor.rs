@@ -92,12 +92,13 @@ impl FromStr for Cursor {
 mod tests {
     use quorate_protocol::BootId;
     use quorate_protocol::api::feed::{LogPosition, PartitionProgress};
+    use quorate_protocol::membership::incarnation::{IncarnationId, Position, Sighting};
     use quorate_ring::{NodeId, PartitionId};
 
     use super::*;
 
     /// Consumers store it, so every later release must read it.
-    const STORED: &str = "feed1.AWMIAWIBcAABBQEBAQIDBAEBawBlOz9kjt1-cA";
+    const STORED: &str = "feed1.AWMIAWIBcAABBQEBAQIDBAEBawABAgYHY6rmo64ZLXM";
 
     #[test]
     fn a_stored_cursor_is_read_and_no_changed_or_cut_one() {
@@ -105,7 +106,8 @@ mod tests {
         partition.advance(NodeId(2), LogPosition { boot: BootId(3), write: 4 });
         let source =
             Source { cluster: "c".into(), partitions: 8, bucket: "b".into(), prefix: "p".into(), share: Share::ALL };
-        let cursor = Cursor { source, progress: Progress { feed: 5, partitions: vec![partition] } };
+        let directories = vec![(NodeId(2), Sighting { run: IncarnationId(6), position: Position(7) })];
+        let cursor = Cursor { source, progress: Progress { feed: 5, partitions: vec![partition], directories } };
         assert_eq!((cursor.to_string().as_str(), format!("{STORED}\r\n").parse()), (STORED, Ok(cursor)));
         for at in 0..STORED.len() {
             let changed = [&STORED[..at], if &STORED[at..=at] == "A" { "B" } else { "A" }, &STORED[at + 1..]].concat();

@@ -43,7 +43,11 @@ impl PeerIncarnations {
 
     /// A peer's last accepted incarnation.
     pub fn incarnation(&self, node: NodeId) -> Option<IncarnationId> {
-        lock(&self.0).get(&node).map(|peer| peer.sighting.run)
+        self.sighting(node).map(|sighting| sighting.run)
+    }
+
+    pub(crate) fn sighting(&self, node: NodeId) -> Option<Sighting> {
+        lock(&self.0).get(&node).map(|peer| peer.sighting)
     }
 
     /// Accepts or refuses a peer's incarnation. `asked` is the peer's report on an earlier one. Returns the write that

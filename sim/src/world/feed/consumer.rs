@@ -51,7 +51,7 @@ fn key_in(partition: PartitionId) -> Key {
 impl Consumer {
     pub(super) fn new(options: &Options) -> Self {
         let partitions = Key::of_clients(options).map(|key| PartitionProgress::new(key.partition())).collect();
-        Self { progress: Progress { feed: 0, partitions }, ..Self::default() }
+        Self { progress: Progress { partitions, ..Progress::default() }, ..Self::default() }
     }
 
     /// Takes the page that has come, and asks a node for the next. It has faults while there is `chaos`.
@@ -92,6 +92,7 @@ impl Consumer {
                     row.is_marked = true;
                     continue;
                 }
+                FeedItem::TooLarge(_) => unreachable!("the values of this workload are small"),
                 FeedItem::Listed if !row.is_marked => continue,
                 FeedItem::Listed => {
                     // A listing does not say which delete it has seen.
