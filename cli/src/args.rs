@@ -133,7 +133,7 @@ pub(crate) fn rate<const MOST: u32>(text: &str) -> Result<f64, InvalidRate<MOST>
 
 fn versions() -> String {
     let (release, wire) = (env!("CARGO_PKG_VERSION"), quorate_rpc::hello::PROTOCOL_VERSION);
-    let (disk, backup) = (quorate_server::store::FORMAT, crate::backup::FORMAT);
+    let (disk, backup) = (quorate_server::store::FORMAT, quorate_backup::FORMAT);
     format!("{release}\nprotocol {wire}, data directory format {disk}, backup format {backup}")
 }
 

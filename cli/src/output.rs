@@ -5,6 +5,7 @@
 
 pub(crate) mod explain;
 pub(crate) mod json;
+pub(crate) mod metrics;
 pub(crate) mod progress;
 pub(crate) mod retry;
 pub(crate) mod text;

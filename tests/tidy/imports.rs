@@ -42,6 +42,7 @@ const LEVELS: &[(&str, u8)] = &[
     ("quorate-node", 2),
     ("quorate-text", 2),
     ("quorate-lua", 2),
+    ("quorate-backup", 2),
     ("quorate-anti-entropy", 1),
     ("quorate-protocol", 0),
     ("quorate-ring", 0),

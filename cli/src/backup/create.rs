@@ -5,11 +5,15 @@
 //! *Upon damage in the backups that it builds on*: make a full one.
 
 use std::num::NonZeroU64;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use bytesize::ByteSize;
 use clap::Args;
 use futures::TryStreamExt;
+use futures::future::OptionFuture;
+use quorate_backup::layers::{self, Reader, Sum};
+use quorate_backup::pass::{self, Interrupted, Source};
+use quorate_backup::{Archive, ArchiveError, FORMAT, Manifest, compaction};
 use quorate_client::{Client, Outline, Reason};
 use quorate_protocol::api::snapshot::HOLD_MICROS_MAX;
 use quorate_protocol::membership::layout::{Layout, Regions};
@@ -17,9 +21,6 @@ use quorate_protocol::{BucketName, Level, ProtocolVersion};
 use quorate_ring::NodeId;
 use tokio::time::sleep;
 
-use super::archive::{Archive, FORMAT, Layer, Manifest};
-use super::layers::{self, Reader, Sum};
-use super::pass::{self, Interrupted};
 use super::snapshot::Snapshot;
 use super::{BackupError, scan};
 use crate::args::globals::{Globals, connect, operator};
@@ -28,9 +29,7 @@ use crate::error::CliError;
 use crate::error::exit::Exit;
 use crate::membership::layout::{newest, not_serving};
 use crate::output;
-
-/// A backup that would have more layers is a full one: reading takes a page of memory for each.
-const LAYERS_MAX: usize = 32;
+use crate::output::progress::Display;
 
 /// How long nodes may hold their commits at first, in microseconds. It doubles with every second failure.
 const HOLD_MICROS_MIN: u64 = 250_000;
@@ -46,13 +45,16 @@ const CALL_WITHIN: Duration = Duration::from_secs(30);
 pub(super) struct How {
     /// Store everything, so that no earlier backup is needed.
     #[arg(long)]
-    full: bool,
+    pub(super) full: bool,
     /// The level to read at. `all` also finds every write at `one`, but needs every node.
     #[arg(long, default_value = "quorum", value_parser = one_of(&[Level::Quorum, Level::All]))]
-    level: Level,
+    pub(super) level: Level,
     /// Fetch at most this many bytes of keys and values in a second, such as 50MB [default: no limit].
     #[arg(long, value_name = "SIZE", value_parser = numbers::rate)]
-    bytes_per_second: Option<ByteSize>,
+    pub(super) bytes_per_second: Option<ByteSize>,
+    /// Whether to read a sample of the earlier files too.
+    #[arg(skip)]
+    pub(super) samples: bool,
 }
 
 pub(super) async fn run(archive: &Archive, how: &How, globals: &Globals) -> Result<Manifest, CliError> {
@@ -75,18 +77,28 @@ async fn make(archive: &Archive, how: &How, globals: &Globals) -> Result<Manifes
     let mut patient = globals.clone();
     patient.timeout.get_or_insert(CALL_WITHIN);
     let client = connect(&patient, None).await?;
-    let last = archive.numbers().await?.pop();
-    let mut before = match last.filter(|_| !how.full) {
-        Some(last) => Some(archive.manifest(last).await?),
-        None => None,
+    let last = archive.last().await?;
+    // Also before a full backup, so that a forgotten or wrong key is refused.
+    let mut before = match OptionFuture::from(last.map(|last| archive.manifest(last))).await.transpose() {
+        Err(refusal @ (ArchiveError::Encrypted(_) | ArchiveError::WrongKey(_))) => return Err(refusal.into()),
+        _ if how.full => None,
+        read => read?,
     };
     if let Some(Manifest { number, cluster, .. }) = before.take_if(|it| it.cluster != client.topology().cluster) {
         output::note(format_args!("warning: backup {number} in this place is of another cluster, {cluster}"));
     }
-    let base = before.filter(|before| before.partitions == layout.partitions() && is_worth_keeping(&before.layers));
+    let has_same_key = |it: &Manifest| it.recipient == archive.recipient();
+    let mut base = before.filter(|it| {
+        has_same_key(it) && it.partitions == layout.partitions() && compaction::is_worth_keeping(&it.layers)
+    });
     let number = last.unwrap_or(0) + 1;
+    if let Some(base) = &mut base {
+        compaction::run(archive, base, number).await?;
+    }
     let manifest = if layout.version() < ProtocolVersion::V19 {
-        let Some(scanned) = by_scan(archive, &client, empty(&client, &layout, number), base, how.level).await? else {
+        let Some(scanned) =
+            by_scan(archive, &client, empty(archive, &client, &layout, number), base, how.level).await?
+        else {
             if newest(&operator(globals).await?).await?.1.version() < ProtocolVersion::V19 {
                 return Err(CliError::usage(Reason::NoCollection));
             }
@@ -95,11 +107,12 @@ async fn make(archive: &Archive, how: &How, globals: &Globals) -> Result<Manifes
         };
         scanned
     } else {
-        let draft = archive.draft(number).await?.filter(|draft| !how.full || draft.needs().is_empty());
+        let draft =
+            archive.draft(number).await?.filter(has_same_key).filter(|draft| !how.full || draft.needs().is_empty());
         let made =
             by_snapshots(archive, (&client, &manager, node), number, draft.into_iter().chain(base).collect(), how)
                 .await;
-        if matches!(made, Err(Interrupted::Archive(BackupError::Damaged { .. } | BackupError::DamagedIndex { .. }))) {
+        if matches!(made, Err(Interrupted::Archive(ArchiveError::Damaged { .. } | ArchiveError::DamagedIndex { .. }))) {
             archive.remove_draft(number).await;
         }
         made.map_err(|interrupted| match interrupted {
@@ -113,12 +126,15 @@ async fn make(archive: &Archive, how: &How, globals: &Globals) -> Result<Manifes
 }
 
 /// The manifest of a backup that begins now, and has no keys yet.
-fn empty(client: &Client, layout: &Layout, number: u32) -> Manifest {
+fn empty(archive: &Archive, client: &Client, layout: &Layout, number: u32) -> Manifest {
+    let now = client.now();
     Manifest {
         format: FORMAT,
         number,
         cluster: client.topology().cluster.clone(),
-        begun: humantime::format_rfc3339_seconds(client.now()).to_string(),
+        begun: humantime::format_rfc3339_seconds(now).to_string(),
+        begun_ms: now.duration_since(UNIX_EPOCH).ok().map(|it| it.as_millis() as u64 + 1),
+        recipient: archive.recipient(),
         epoch: layout.epoch(),
         partitions: layout.partitions(),
         buckets: layout.buckets().values().cloned().collect(),
@@ -153,10 +169,12 @@ async fn by_scan(
         (base.map(|it| it.layers).unwrap_or_default(), scan::all(client, &empty.buckets, b"", level));
     let mut has_outline = false;
     let now = now.inspect_ok(|entry| has_outline |= entry.values.iter().any(|value| Outline::of(value).is_some()));
-    let (layer, sum) = layers::write(archive, empty.number, Reader::new(archive, &layers), now).await?;
+    let (before, mut display) = (Reader::new(archive, &layers), Display::new("keys", None));
+    let (layer, sum) = layers::write(archive, empty.number, before, now, &mut |keys| display.at(keys, "")).await?;
+    display.end();
     layers.push(layer);
     let manifest = Manifest { sum, layers, fetched_keys: sum.keys, ..empty };
-    layers::verify(archive, &manifest).await?;
+    super::verify(archive, &manifest).await?;
     Ok((!has_outline).then_some(manifest))
 }
 
@@ -167,15 +185,20 @@ async fn by_snapshots(
     number: u32,
     mut bases: Vec<Manifest>,
     how: &How,
-) -> Result<Manifest, Interrupted> {
+) -> Result<Manifest, Interrupted<quorate_client::Error>> {
     let rate = how.bytes_per_second.and_then(|size| NonZeroU64::new(size.as_u64()));
     let (mut failures, mut furthest, mut missing) = (0, None, Vec::new());
     loop {
         let (hold_micros, reached) = (HOLD_MICROS_MAX.min(HOLD_MICROS_MIN << (failures / 2)), furthest);
         let attempt = async {
-            let snapshot = Snapshot::begin(client, node, (how.level, hold_micros), &missing, rate).await?;
-            bases = vec![built_on(&bases, &snapshot, empty(client, &snapshot.layout, number))];
-            let passed = pass::run(archive, &snapshot, &mut bases[0], &mut furthest).await;
+            let snapshot = Snapshot::begin(client, node, (how.level, hold_micros), &missing, rate)
+                .await
+                .map_err(Interrupted::Cluster)?;
+            bases = vec![built_on(&bases, &snapshot, empty(archive, client, &snapshot.layout, number))];
+            let mut display = Display::new("keys", None);
+            let passed =
+                pass::run(archive, &snapshot, &mut bases[0], &mut furthest, &mut |keys| display.at(keys, "")).await;
+            display.end();
             snapshot.end().await;
             passed
         };
@@ -189,7 +212,7 @@ async fn by_snapshots(
                 }
             }
             Err(Interrupted::Cluster(error)) if error.is_retryable() && missing.is_empty() => {
-                (missing, failures) = (unavailable_buckets(manager).await.ok_or(error)?, 0);
+                (missing, failures) = (unavailable_buckets(manager).await.ok_or(Interrupted::Cluster(error))?, 0);
             }
             Err(error) => return Err(error),
         }
@@ -199,7 +222,7 @@ async fn by_snapshots(
         node = nodes.iter().find(|next| **next > node).or(nodes.first()).copied().unwrap_or(node);
     }
     let manifest = Manifest { missing, ..bases.swap_remove(0) };
-    archive.read_back(&manifest).await?;
+    archive.read_back(&manifest, how.samples).await?;
     Ok(manifest)
 }
 
@@ -214,7 +237,7 @@ async fn unavailable_buckets(client: &Client) -> Option<Vec<BucketName>> {
 
 fn built_on(bases: &[Manifest], snapshot: &Snapshot, empty: Manifest) -> Manifest {
     let is_comparable = |base: &&Manifest| {
-        base.index.as_ref().is_some_and(|index| snapshot.directories.iter().any(|it| index.directories.contains(it)))
+        base.index.as_ref().is_some_and(|index| snapshot.directories().iter().any(|it| index.directories.contains(it)))
     };
     let Some(Manifest { number, sum, layers, index, fetched_keys, .. }) = bases.iter().find(is_comparable).cloned()
     else {
@@ -225,11 +248,4 @@ fn built_on(bases: &[Manifest], snapshot: &Snapshot, empty: Manifest) -> Manifes
         output::note(format_args!("backup {number} goes on after {fetched_keys} keys"));
     }
     Manifest { sum, layers, index, fetched_keys, ..empty }
-}
-
-/// Not once the changes have grown larger than what they were made to.
-fn is_worth_keeping(layers: &[Layer]) -> bool {
-    let (full, changes) = layers.split_at(layers.partition_point(|layer| layer.backup == layers[0].backup));
-    let bytes = |layers: &[Layer]| layers.iter().map(Layer::bytes).sum::<u64>();
-    layers.len() < LAYERS_MAX && bytes(changes) <= bytes(full)
 }

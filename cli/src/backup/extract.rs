@@ -1,21 +1,23 @@
-//! Partial restore: puts one bucket or prefix of a backup into a running cluster.
+//! Partial restore: puts one bucket, a prefix or some keys of a backup into a running cluster.
 //!
 //! It writes keys, and creates the bucket if there is none. It changes no other bucket, no user and no quota.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
-use clap::Args;
+use clap::{ArgGroup, Args};
 use futures::TryStreamExt;
-use quorate_client::{Client, Error, Read};
+use quorate_backup::layers::{Entry, Reader};
+use quorate_backup::{Archive, Layer, Manifest, collections};
+use quorate_client::{Bucket, Client, Error, Read};
 use quorate_protocol::api::validate::check_key;
 use quorate_protocol::limits::SIBLINGS_MAX;
 use quorate_protocol::membership::layout::{BucketSpec, LayoutChange};
 use quorate_protocol::{Body, BucketName, BucketProperties, Level};
 use quorate_rpc::proof::PeerKey;
 
-use super::archive::{Archive, Layer, Manifest};
-use super::layers::{Entry, Reader};
 use super::restore::{self, BATCH_RECORDS, Mode, PATIENCE};
-use super::{BackupError, collections, resume};
+use super::{BackupError, missing, resume};
 use crate::args::globals::{Globals, connect, operator};
 use crate::bulk::put::has_expired;
 use crate::error::CliError;
@@ -23,22 +25,106 @@ use crate::membership::layout::{self, newest};
 use crate::output::{Count, note};
 
 #[derive(Clone, Debug, Args)]
+#[command(group = ArgGroup::new("part").multiple(true).args(["bucket", "prefix", "key"]))]
 pub(super) struct Extract {
     /// Restore only this bucket. The cluster may be in use, and may be the one that was backed up.
     #[arg(long, value_name = "NAME")]
-    pub(super) bucket: Option<BucketName>,
-    /// Restore only the keys that begin with this.
-    #[arg(long, requires = "bucket")]
+    bucket: Option<BucketName>,
+    /// Restore only the keys that begin with this. Without --bucket, they are in `default`.
+    #[arg(long)]
     prefix: Option<String>,
+    /// Restore only this key; may be repeated.
+    #[arg(long, conflicts_with_all = ["prefix", "again"])]
+    key: Vec<String>,
+    /// Restore only the keys that have no value now. Clients may go on writing.
+    #[arg(long, requires = "part", conflicts_with_all = ["replace", "again"])]
+    only_missing: bool,
     /// Put the keys into this bucket, which is created if necessary [default: the same].
-    #[arg(long, value_name = "NAME", requires = "bucket")]
+    #[arg(long, value_name = "NAME", requires = "part")]
     into: Option<BucketName>,
     /// Give the keys this prefix in place of --prefix.
-    #[arg(long, value_name = "PREFIX", requires = "bucket")]
+    #[arg(long, value_name = "PREFIX", requires = "part")]
     into_prefix: Option<String>,
-    /// First delete all keys of the bucket or prefix that is restored into.
-    #[arg(long, requires = "bucket", conflicts_with = "again")]
+    /// First delete the bucket's keys, those of the prefix, or those named, in the target.
+    #[arg(long, requires = "part", conflicts_with = "again")]
     pub(super) replace: bool,
+}
+
+impl Extract {
+    /// None if everything is restored.
+    pub(super) fn bucket(&self) -> Option<BucketName> {
+        self.bucket
+            .clone()
+            .or_else(|| (self.prefix.is_some() || !self.key.is_empty()).then(|| "default".parse().expect("a name")))
+    }
+
+    /// Whether clients may write the target meanwhile. Then it is not read back.
+    pub(super) fn is_key_by_key(&self) -> bool {
+        self.only_missing || !self.key.is_empty()
+    }
+
+    fn prefix(&self) -> &str {
+        self.prefix.as_deref().unwrap_or_default()
+    }
+
+    fn target_prefix(&self) -> &str {
+        self.into_prefix.as_deref().unwrap_or(self.prefix())
+    }
+
+    /// The name that a key gets, if it is restored.
+    fn renamed(&self, key: &[u8]) -> Option<Bytes> {
+        let is_named = self.key.is_empty() || self.key.iter().any(|it| it.as_bytes() == key);
+        let rest = key.strip_prefix(self.prefix().as_bytes()).filter(|_| is_named)?;
+        Some([self.target_prefix().as_bytes(), rest].concat().into())
+    }
+
+    /// Reads all pages once before anything is deleted. Returns how many keys there are to restore.
+    async fn count(&self, mut reader: Reader, source: &BucketProperties, client: &Client) -> Result<u64, CliError> {
+        let (mut count, mut absent) = (0, BTreeSet::from_iter(self.key.iter().map(String::as_bytes)));
+        while let Some(entry) = reader.next().await? {
+            if let Some(key) = self.renamed(&entry.name.2).filter(|_| entry.name.0 == source.id) {
+                check_key(&key).map_err(CliError::usage)?;
+                collections::verify(&reader.archive, &entry).await?;
+                if entry.values.iter().any(|value| !has_expired(value, client.now())) {
+                    count += 1;
+                    absent.remove(&entry.name.2[..]);
+                }
+            }
+        }
+        match absent.pop_first().or((count == 0).then_some(self.prefix().as_bytes())).map(String::from_utf8_lossy) {
+            Some(absent) => Err(BackupError::NothingThere(format!("{}/{absent}", source.name)).into()),
+            None => Ok(count),
+        }
+    }
+
+    /// Checks that the target is empty, or empties it.
+    async fn make_room(&self, client: &Client, target: &BucketProperties, dry_run: bool) -> Result<(), CliError> {
+        let (level, name, prefix) = (restore::level_of(target), &target.name, self.target_prefix());
+        let bucket =
+            &client.bucket(name.as_str()).level(level).scope(restore::scope_of(client, target)).deadline(PATIENCE);
+        for key in self.key.iter().map(|key| format!("{prefix}{key}")) {
+            if bucket.get(&key).await?.siblings().is_empty() {
+                continue;
+            }
+            if !self.replace {
+                return Err(BackupError::Occupied(format!("{name}/{key}")).into());
+            }
+            note(format_args!("--replace deletes {name}/{key}"));
+            if !dry_run {
+                restore::replace(bucket, level, key.as_bytes(), vec![Body::Tombstone]).await?;
+            }
+        }
+        let keys = client.bucket(name.as_str()).keys().prefix(prefix).level(Level::Quorum);
+        if self.key.is_empty() && self.replace {
+            note(format_args!("--replace deletes {} in {name}/{prefix}", Count(keys.count().await?, "key")));
+            if !dry_run {
+                delete_all(bucket, level, prefix).await?;
+            }
+        } else if self.key.is_empty() && keys.limit(1).count().await? > 0 {
+            return Err(BackupError::Occupied(format!("{name}/{prefix}")).into());
+        }
+        Ok(())
+    }
 }
 
 /// Returns how many keys it has restored.
@@ -53,42 +139,24 @@ pub(super) async fn run(
     if layout.access().users.is_empty() {
         return Err(BackupError::NoAdmin.into());
     }
-    let (prefix, into) = (extract.prefix.as_deref().unwrap_or_default(), extract.into.as_ref().unwrap_or(name));
-    let into_prefix = extract.into_prefix.as_deref().unwrap_or(prefix);
+    let (prefix, into_prefix) = (extract.prefix(), extract.target_prefix());
+    let into = extract.into.as_ref().unwrap_or(name);
     let nothing = || BackupError::NothingThere(format!("{name}/{prefix}"));
     let source = manifest.buckets.iter().find(|bucket| bucket.name == *name).ok_or_else(nothing)?;
     let layers: Vec<Layer> = manifest.layers.iter().map(|layer| layer.of_bucket(source.id)).collect();
-    let renamed = |Entry { name: (bucket, _, key), .. }: &Entry| {
-        let rest = key.strip_prefix(prefix.as_bytes()).filter(|_| *bucket == source.id)?;
-        Some(Bytes::from([into_prefix.as_bytes(), rest].concat()))
-    };
-    // Read all pages once before anything is deleted.
-    let (mut reader, mut count) = (Reader::new(archive, &layers), 0);
-    while let Some(entry) = reader.next().await? {
-        if let Some(key) = renamed(&entry) {
-            check_key(&key).map_err(CliError::usage)?;
-            collections::verify(archive, &entry).await?;
-            count += u64::from(entry.values.iter().any(|value| !has_expired(value, client.now())));
-        }
-    }
-    if count == 0 {
-        return Err(nothing().into());
-    }
+    let count = extract.count(Reader::new(archive, &layers), source, &client).await?;
     let change = async |change: LayoutChange| layout::change(&manager, key.as_ref(), |_| Ok(change.clone())).await;
     let existing = layout.buckets().values().find(|bucket| bucket.name == *into);
-    let pick = |entry: Entry| Some(Entry { name: (into.id(), entry.name.1, renamed(&entry)?), ..entry });
+    let pick = |entry: Entry| {
+        let key = extract.renamed(&entry.name.2).filter(|_| entry.name.0 == source.id)?;
+        Some(Entry { name: (into.id(), entry.name.1, key), ..entry })
+    };
     let target = if let Some(target) = existing {
-        let keys = client.bucket(into.as_str()).keys().prefix(into_prefix).level(Level::Quorum);
-        if extract.replace {
-            note(format_args!("--replace deletes {} in {into}/{into_prefix}", Count(keys.count().await?, "key")));
-        } else if !again && keys.limit(1).count().await? > 0 {
-            return Err(BackupError::Occupied(format!("{into}/{into_prefix}")).into());
+        if !again && !extract.only_missing {
+            extract.make_room(&client, target, dry_run).await?;
         } else if again && !overwrite {
             let target = (std::slice::from_ref(target), into_prefix);
             resume::check_keys(&client, Reader::new(archive, &layers), &pick, target).await?;
-        }
-        if extract.replace && !dry_run {
-            delete_all(&client, target, into_prefix).await?;
         }
         target.clone()
     } else {
@@ -101,25 +169,25 @@ pub(super) async fn run(
         }
         open.properties
     };
-    if dry_run {
+    if dry_run && !(extract.only_missing && existing.is_some()) {
         return Ok(count);
     }
-    let targets = [target];
-    let (written, left_out) =
-        restore::write(&client, (Reader::new(archive, &layers), count), pick, &targets, (again, layout.version()))
-            .await?;
+    let (targets, records) = ([target], (Reader::new(archive, &layers), count));
+    let (count, written) = if extract.is_key_by_key() {
+        (missing::restore(&restore::putter(&client, &targets[0]), records, &pick, dry_run).await?, None)
+    } else {
+        (count, Some(restore::write(&client, records, pick, &targets, (again, layout.version())).await?))
+    };
     if existing.is_none() {
         let created = BucketProperties { siblings_max: source.siblings_max, ..targets[0].clone() };
         change(LayoutChange::SetBucket(created)).await?;
     }
+    let Some((written, left_out)) = written else { return Ok(count) };
     restore::read_back(&client, &targets, into_prefix.as_bytes(), written).await?;
     if left_out.is_empty() { Ok(count) } else { Err(BackupError::LeftOut(left_out.join(", ")).into()) }
 }
 
-async fn delete_all(client: &Client, target: &BucketProperties, prefix: &str) -> Result<(), Error> {
-    let level = restore::level_of(target);
-    let bucket =
-        &client.bucket(target.name.as_str()).level(level).scope(restore::scope_of(client, target)).deadline(PATIENCE);
+async fn delete_all(bucket: &Bucket, level: Level, prefix: &str) -> Result<(), Error> {
     let reads = bucket.scan().prefix(prefix).level(Level::Quorum).finishing().stream();
     let delete = |read: Read| async move { restore::replace(bucket, level, read.key(), vec![Body::Tombstone]).await };
     reads.try_for_each_concurrent(BATCH_RECORDS, delete).await

@@ -13,6 +13,8 @@ use bytes::Bytes;
 use clap::Args;
 use futures::TryStreamExt;
 use futures::future::{join_all, try_join_all};
+use quorate_backup::layers::{Entry, Reader, Sum};
+use quorate_backup::{Archive, Manifest};
 use quorate_client::{Bucket, Client, Error, Expect, Sibling};
 use quorate_protocol::admission::users::{AccessChange, UserName};
 use quorate_protocol::api::validate::check_body;
@@ -25,8 +27,6 @@ use quorate_rpc::proof::PeerKey;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::archive::{Archive, Manifest};
-use super::layers::{self, Entry, Reader, Sum};
 use super::{BackupError, collections, resume, scan};
 use crate::args::globals::{Globals, connect, operator};
 use crate::bulk::Record;
@@ -57,7 +57,7 @@ pub(super) struct Mode {
     /// With --again: replace the values that differ from the backup's, even newer ones.
     #[arg(long, requires = "again")]
     pub(super) overwrite: bool,
-    /// Check the backup and the target, say what would be deleted, and change nothing.
+    /// Check the backup and the target, say what would be deleted or come back, and change nothing.
     #[arg(long)]
     pub(super) dry_run: bool,
 }
@@ -82,7 +82,7 @@ pub(super) async fn run(
     check_cluster(&client, &layout, manifest, again).await?;
     let buckets = manifest.buckets.iter().map(|bucket| fitted(manifest.regions.spec(bucket), &layout));
     let buckets = buckets.collect::<Result<Vec<_>, _>>()?;
-    layers::verify(archive, manifest).await?;
+    super::verify(archive, manifest).await?;
     if again && !overwrite {
         let begun = Vec::from_iter(manifest.buckets.iter().filter_map(|it| layout.buckets().get(&it.id)).cloned());
         resume::check_access(layout.access(), &manifest.access)?;
@@ -173,6 +173,12 @@ pub(super) fn level_of(bucket: &BucketProperties) -> Level {
     if bucket.write_mode == WriteMode::LinOnly { Level::Linearizable } else { Level::Quorum }
 }
 
+pub(super) fn putter(client: &Client, bucket: &BucketProperties) -> Putter {
+    let level = Some(ScopedLevel::new(level_of(bucket), scope_of(client, bucket)));
+    let (client, bucket) = (client.clone(), Arc::from(bucket.name.as_str()));
+    Putter { client, bucket, level, give_up_after: PATIENCE, stop: CancellationToken::new() }
+}
+
 /// Checks that the keys with a prefix have the sum that [`write()`] has returned.
 pub(super) async fn read_back(
     client: &Client,
@@ -198,12 +204,7 @@ pub(super) async fn write(
     buckets: &[BucketProperties],
     (again, version): (bool, ProtocolVersion),
 ) -> Result<(Written, Vec<String>), CliError> {
-    let putter = |bucket: &BucketProperties| {
-        let level = Some(ScopedLevel::new(level_of(bucket), scope_of(client, bucket)));
-        let (client, name) = (client.clone(), Arc::from(bucket.name.as_str()));
-        (bucket.id, Putter { client, bucket: name, level, give_up_after: PATIENCE, stop: CancellationToken::new() })
-    };
-    let putters: BTreeMap<BucketId, Putter> = buckets.iter().map(putter).collect();
+    let putters = BTreeMap::from_iter(buckets.iter().map(|it| (it.id, putter(client, it))));
     let (mut written, mut batches, mut count, mut left_out) = (Written::default(), JoinSet::new(), 0, Vec::new());
     let (mut display, mut next) = (Display::new("keys restored", Some(keys)), reader.find_map(&pick).await?);
     while let Some(bucket) = next.as_ref().map(|entry| entry.name.0) {
@@ -213,7 +214,7 @@ pub(super) async fn write(
         {
             next = reader.find_map(&pick).await?;
             if version >= ProtocolVersion::V19 && entry.values.iter().any(collections::is_large) {
-                collections::restore(&reader.archive, &putters[&bucket], &entry).await?;
+                collections::restore(&reader.archive, &putters[&bucket], &entry, false).await?;
                 count += u64::from(written.large.insert((bucket, entry.name.2)));
                 continue;
             }

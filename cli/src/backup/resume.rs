@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use futures::TryStreamExt;
 use futures::stream::try_unfold;
+use quorate_backup::Archive;
+use quorate_backup::layers::{Entry, Reader};
 use quorate_client::{Bucket, Client, KeyText, Sibling};
 use quorate_protocol::admission::users::{Access, UserName};
 use quorate_protocol::{BucketProperties, Level};
 
-use super::archive::Archive;
-use super::layers::{Entry, Reader};
 use super::restore::PATIENCE;
 use super::{BackupError, collections};
 use crate::error::CliError;

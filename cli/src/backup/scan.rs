@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt, stream};
+use quorate_backup::layers::Entry;
 use quorate_client::{Client, Error, Read, Scan, Sibling};
 use quorate_protocol::{BucketId, BucketProperties, Level};
 use quorate_ring::PartitionId;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
-use super::layers::Entry;
 use crate::error::CliError;
 
 /// Partitions that are read at a time.

@@ -6,6 +6,7 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_backup::pass::Source;
 use quorate_client::{Client, Error};
 use quorate_protocol::api::snapshot::{KeyPage, Query, Selection, SnapshotId, SnapshotReply, SnapshotRequest, Sums};
 use quorate_protocol::membership::layout::Layout;
@@ -26,7 +27,7 @@ pub(super) struct Snapshot {
     pub(super) layout: Arc<Layout>,
     /// The number under which nodes store the keys of each bucket.
     stored_as: BTreeMap<BucketId, BucketId>,
-    pub(super) directories: Vec<u64>,
+    directories: Vec<u64>,
     bytes_per_second: Option<NonZeroU64>,
     /// When the rate allows the next page.
     next_page: Cell<Instant>,
@@ -62,28 +63,6 @@ impl Snapshot {
         })
     }
 
-    pub(super) async fn sums(&self, part: StoredPart, known: Option<u64>) -> Result<Sums, Error> {
-        let Some(part) = self.stored(part) else { return Ok(Sums::Unknown) };
-        let reply = self.call(SnapshotRequest::Read(part, Query::Sums(known))).await?;
-        if let SnapshotReply::Sums(sums) = reply { Ok(sums) } else { unreachable!("{OTHER_REPLY}") }
-    }
-
-    pub(super) async fn page(&self, part: StoredPart, selection: Selection) -> Result<KeyPage<Vec<Body>>, Error> {
-        let Some(part) = self.stored(part) else { return Ok(KeyPage::default()) };
-        let (asked, reply) = (Instant::now(), self.call(SnapshotRequest::Read(part, Query::Page(selection))).await?);
-        if let Some(rate) = self.bytes_per_second {
-            let takes = Duration::from_micros(reply.bytes() as u64 * 1_000_000 / rate);
-            self.next_page.set(self.next_page.get().max(asked) + takes);
-            sleep_until(self.next_page.get()).await;
-        }
-        if let SnapshotReply::Page(page) = reply { Ok(page) } else { unreachable!("{OTHER_REPLY}") }
-    }
-
-    /// Each bucket in each partition.
-    pub(super) fn parts(&self) -> impl Iterator<Item = StoredPart> {
-        self.stored_as.keys().flat_map(|bucket| self.layout.partitions().iter().map(|partition| (*bucket, partition)))
-    }
-
     /// None if the bucket is gone.
     fn stored(&self, (bucket, partition): StoredPart) -> Option<StoredPart> {
         Some((*self.stored_as.get(&bucket)?, partition))
@@ -95,5 +74,34 @@ impl Snapshot {
 
     async fn call(&self, request: SnapshotRequest) -> Result<SnapshotReply, Error> {
         self.client.cluster_snapshot(self.node, self.id, request).await
+    }
+}
+
+impl Source for Snapshot {
+    type Error = Error;
+
+    fn directories(&self) -> &[u64] {
+        &self.directories
+    }
+
+    async fn sums(&self, part: StoredPart, known: Option<u64>) -> Result<Sums, Error> {
+        let Some(part) = self.stored(part) else { return Ok(Sums::Unknown) };
+        let reply = self.call(SnapshotRequest::Read(part, Query::Sums(known))).await?;
+        if let SnapshotReply::Sums(sums) = reply { Ok(sums) } else { unreachable!("{OTHER_REPLY}") }
+    }
+
+    async fn page(&self, part: StoredPart, selection: Selection) -> Result<KeyPage<Vec<Body>>, Error> {
+        let Some(part) = self.stored(part) else { return Ok(KeyPage::default()) };
+        let (asked, reply) = (Instant::now(), self.call(SnapshotRequest::Read(part, Query::Page(selection))).await?);
+        if let Some(rate) = self.bytes_per_second {
+            let takes = Duration::from_micros(reply.bytes() as u64 * 1_000_000 / rate);
+            self.next_page.set(self.next_page.get().max(asked) + takes);
+            sleep_until(self.next_page.get()).await;
+        }
+        if let SnapshotReply::Page(page) = reply { Ok(page) } else { unreachable!("{OTHER_REPLY}") }
+    }
+
+    fn parts(&self) -> impl Iterator<Item = StoredPart> {
+        self.stored_as.keys().flat_map(|bucket| self.layout.partitions().iter().map(|partition| (*bucket, partition)))
     }
 }

@@ -114,7 +114,7 @@ pub(super) async fn run(command: &Check, globals: &Globals) -> Result<Exit, CliE
     let mut report = Report::new(command, &levels, &metrics)?;
     let mut signals = process::signals()?;
     if let Some(address) = options.metrics_address {
-        output::note(format_args!("metrics: http://{}/metrics", metrics.serve(address).await?));
+        output::metrics::serve(metrics.registry(), address).await?;
     }
     let probe = Probe { options, client, operator, levels, stop: CancellationToken::new() };
     let second_signal = async {

@@ -1,25 +1,15 @@
-//! The probe's metrics, and their endpoint. Every series exists from the start, so that alerts can compare it with 0.
+//! The probe's metrics. Every series exists from the start, so that alerts can compare it with 0.
 
-use std::io;
-use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Router;
-use axum::http::header::CONTENT_TYPE;
-use axum::routing::get;
-use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 use quorate_checker::staleness::BOUNDS;
 use quorate_lab::level::Levels;
-use quorate_server::{METRICS_MEDIA_TYPE, spawn_http};
-use tokio::net::TcpListener;
 
 use super::ROUND_MAX;
-use crate::error::CliError;
 
 type Labels = Vec<(&'static str, String)>;
 
@@ -45,13 +35,6 @@ pub(super) struct Series {
     pub(super) staleness: Histogram,
 }
 
-#[derive(Debug, thiserror::Error)]
-#[error("cannot serve metrics at {address}: {error}")]
-struct ListenError {
-    address: SocketAddr,
-    error: io::Error,
-}
-
 impl Metrics {
     pub(super) fn new() -> Self {
         let [rounds, operations, reads, stale] = std::array::from_fn(|_| Family::default());
@@ -75,22 +58,7 @@ impl Metrics {
         Series { kept, broken, undecided, ok, not_applied, unknown, reads, stale, staleness }
     }
 
-    /// Serves `/metrics` until the process ends. Returns the address, with its port.
-    pub(super) async fn serve(self, address: SocketAddr) -> Result<SocketAddr, CliError> {
-        let refused = |error| CliError::usage(ListenError { address, error });
-        let listener = TcpListener::bind(address).await.map_err(refused)?;
-        let address = listener.local_addr().map_err(refused)?;
-        let registry = Arc::new(self.registry());
-        let render = move || {
-            let mut text = String::new();
-            encode(&mut text, &registry).expect("a string takes any text");
-            std::future::ready(([(CONTENT_TYPE, METRICS_MEDIA_TYPE)], text))
-        };
-        spawn_http(listener, Router::new().route("/metrics", get(render)), Box::pin(std::future::pending()));
-        Ok(address)
-    }
-
-    fn registry(self) -> Registry {
+    pub(super) fn registry(self) -> Registry {
         let mut registry = Registry::with_prefix("quorate_probe");
         registry.register("rounds", "Rounds of the probe, by the verdict on their history", self.rounds);
         registry.register("operations", "Operations of the probe; a cas conflict is not applied", self.operations);

@@ -11,39 +11,39 @@ use quorate_protocol::{Body, BucketId};
 use quorate_ring::PartitionId;
 use serde::{Deserialize, Serialize};
 
-use super::archive::{Archive, Layer, Manifest, Page, manifest_file};
-use super::{BackupError, collections};
-use crate::error::CliError;
-use crate::output::progress::Display;
+use crate::archive::manifest_file;
+use crate::{Archive, ArchiveError, Layer, Manifest, Page, Progress, collections};
 
 /// A page ends with the record that makes it this long.
-pub(super) const PAGE_BYTES: usize = 4 << 20;
+pub(crate) const PAGE_BYTES: usize = 4 << 20;
 
 /// One key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Entry {
+pub struct Entry {
     /// Records are in this order.
-    pub(super) name: (BucketId, PartitionId, Bytes),
+    pub name: (BucketId, PartitionId, Bytes),
     /// Its siblings, oldest first. None if it was deleted since the layer before.
-    pub(super) values: Vec<Body>,
+    pub values: Vec<Body>,
 }
 
 /// Some records in a few bytes, whatever their order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Sum {
-    pub(super) keys: u64,
+pub struct Sum {
+    /// How many have values.
+    pub keys: u64,
     /// The sum of the hashes of all values, each with its key.
     hashes: u64,
 }
 
 impl Sum {
     /// Takes out some records, and adds others.
-    pub(super) fn replace(&mut self, old: Self, new: Self) {
+    pub(crate) fn replace(&mut self, old: Self, new: Self) {
         self.keys = self.keys.wrapping_sub(old.keys).wrapping_add(new.keys);
         self.hashes = self.hashes.wrapping_sub(old.hashes).wrapping_add(new.hashes);
     }
 
-    pub(super) fn add(&mut self, Entry { name: (bucket, _, key), values }: &Entry) {
+    /// Adds a record.
+    pub fn add(&mut self, Entry { name: (bucket, _, key), values }: &Entry) {
         self.keys += u64::from(!values.is_empty());
         for value in values {
             let hash = blake3::hash(&postcard::to_stdvec(&(bucket, key, value)).expect("records can be written"));
@@ -54,8 +54,9 @@ impl Sum {
 }
 
 /// Reads the keys that some layers hold together.
-pub(super) struct Reader {
-    pub(super) archive: Archive,
+pub struct Reader {
+    /// Where they lie.
+    pub archive: Archive,
     layers: Vec<Unread>,
 }
 
@@ -66,7 +67,8 @@ struct Unread {
 }
 
 impl Reader {
-    pub(super) fn new(archive: &Archive, layers: &[Layer]) -> Self {
+    /// Begins at the first key.
+    pub fn new(archive: &Archive, layers: &[Layer]) -> Self {
         let unread = |Layer { backup, pages, .. }: &Layer| Unread {
             backup: *backup,
             pages: pages.clone().into(),
@@ -76,43 +78,43 @@ impl Reader {
     }
 
     /// The next record that `pick` returns.
-    pub(super) async fn find_map(
-        &mut self,
-        pick: impl Fn(Entry) -> Option<Entry>,
-    ) -> Result<Option<Entry>, BackupError> {
-        while let Some(entry) = self.next().await? {
-            if let Some(picked) = pick(entry) {
+    pub async fn find_map(&mut self, pick: impl Fn(Entry) -> Option<Entry>) -> Result<Option<Entry>, ArchiveError> {
+        while let Some(entry) = self.next_change().await? {
+            if !entry.values.is_empty()
+                && let Some(picked) = pick(entry)
+            {
                 return Ok(Some(picked));
             }
         }
         Ok(None)
     }
 
-    pub(super) async fn next(&mut self) -> Result<Option<Entry>, BackupError> {
-        loop {
-            for Unread { backup, pages, entries } in &mut self.layers {
-                if entries.is_empty()
-                    && let Some(page) = pages.pop_front()
-                {
-                    *entries = self.archive.page(*backup, &page).await?.into();
-                }
-            }
-            let first = self.layers.iter().filter_map(|layer| Some(&layer.entries.front()?.name)).min().cloned();
-            let Some(first) = first else { return Ok(None) };
-            let mut last = None;
-            for layer in self.layers.iter_mut().filter(|layer| layer.entries.front().is_some_and(|it| it.name == first))
+    /// The next record with values.
+    pub async fn next(&mut self) -> Result<Option<Entry>, ArchiveError> {
+        self.find_map(Some).await
+    }
+
+    /// The next record, which may be that of a deleted key.
+    pub(crate) async fn next_change(&mut self) -> Result<Option<Entry>, ArchiveError> {
+        for Unread { backup, pages, entries } in &mut self.layers {
+            if entries.is_empty()
+                && let Some(page) = pages.pop_front()
             {
-                last = layer.entries.pop_front();
-            }
-            if let Some(entry) = last.filter(|entry| !entry.values.is_empty()) {
-                return Ok(Some(entry));
+                *entries = self.archive.page(*backup, &page).await?.into();
             }
         }
+        let first = self.layers.iter().filter_map(|layer| Some(&layer.entries.front()?.name)).min().cloned();
+        let Some(first) = first else { return Ok(None) };
+        let mut last = None;
+        for layer in self.layers.iter_mut().filter(|layer| layer.entries.front().is_some_and(|it| it.name == first)) {
+            last = layer.entries.pop_front();
+        }
+        Ok(last)
     }
 }
 
 /// Writes the pages of one layer.
-pub(super) struct Writer {
+pub(crate) struct Writer {
     archive: Archive,
     layer: Layer,
     page: Vec<Entry>,
@@ -120,7 +122,7 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    pub(super) fn new(archive: &Archive, backup: u32) -> Self {
+    pub(crate) fn new(archive: &Archive, backup: u32) -> Self {
         Self {
             archive: archive.clone(),
             layer: Layer { backup, pages: Vec::new(), collections: Vec::new() },
@@ -130,7 +132,7 @@ impl Writer {
     }
 
     /// Adds the next record in their order.
-    pub(super) async fn push(&mut self, entry: Entry) -> Result<(), BackupError> {
+    pub(crate) async fn push(&mut self, entry: Entry) -> Result<(), ArchiveError> {
         let values: usize = entry.values.iter().filter_map(Body::value).map(Bytes::len).sum();
         self.bytes += size_of::<Entry>() + entry.name.2.len() + values;
         self.page.push(entry);
@@ -138,17 +140,17 @@ impl Writer {
     }
 
     /// Lists pages to which the next record refers.
-    pub(super) fn refer_to(&mut self, pages: Vec<Page>) {
+    pub(crate) fn refer_to(&mut self, pages: Vec<Page>) {
         self.layer.collections.extend(pages);
     }
 
     /// Stores all records so far.
-    pub(super) async fn flush(&mut self) -> Result<Layer, BackupError> {
+    pub(crate) async fn flush(&mut self) -> Result<Layer, ArchiveError> {
         self.end_page().await?;
         Ok(self.layer.clone())
     }
 
-    async fn end_page(&mut self) -> Result<(), BackupError> {
+    async fn end_page(&mut self) -> Result<(), ArchiveError> {
         if std::mem::take(&mut self.bytes) > 0 {
             self.layer.pages.push(self.archive.add_page(self.layer.backup, &std::mem::take(&mut self.page)).await?);
         }
@@ -157,14 +159,15 @@ impl Writer {
 }
 
 /// Stores a layer with what `now` has otherwise than `before`. Returns it, and the sum of `now`.
-pub(super) async fn write(
+pub async fn write<E: From<ArchiveError>>(
     archive: &Archive,
     backup: u32,
     mut before: Reader,
-    mut now: impl Stream<Item = Result<Entry, CliError>> + Unpin,
-) -> Result<(Layer, Sum), CliError> {
+    mut now: impl Stream<Item = Result<Entry, E>> + Unpin,
+    progress: Progress<'_>,
+) -> Result<(Layer, Sum), E> {
     let (mut layer, mut sum) = (Writer::new(archive, backup), Sum::default());
-    let (mut old, mut new, mut display) = (before.next().await?, now.try_next().await?, Display::new("keys", None));
+    let (mut old, mut new) = (before.next().await?, now.try_next().await?);
     loop {
         let order = match (&old, &new) {
             (Some(old), Some(new)) => old.name.cmp(&new.name),
@@ -179,23 +182,20 @@ pub(super) async fn write(
             let entry = is.or(was.map(|gone| Entry { values: Vec::new(), ..gone })).expect("one of them is there");
             layer.push(entry).await?;
         }
-        display.at(sum.keys, "");
+        progress(sum.keys);
     }
-    display.end();
     Ok((layer.flush().await?, sum))
 }
 
 /// Reads all of a backup, and compares it with what the cluster had shown.
-pub(super) async fn verify(archive: &Archive, manifest: &Manifest) -> Result<(), BackupError> {
+pub async fn verify(archive: &Archive, manifest: &Manifest, progress: Progress<'_>) -> Result<(), ArchiveError> {
     let (mut reader, mut sum) = (Reader::new(archive, &manifest.layers), Sum::default());
-    let mut display = Display::new("keys checked", Some(manifest.sum.keys));
     while let Some(entry) = reader.next().await? {
         collections::verify(archive, &entry).await?;
         sum.add(&entry);
-        display.at(sum.keys, "");
+        progress(sum.keys);
     }
-    display.end();
-    let differs = || BackupError::Damaged { file: manifest_file(manifest.number), what: "not the sum of its pages" };
+    let differs = || ArchiveError::Damaged { file: manifest_file(manifest.number), what: "not the sum of its pages" };
     (sum == manifest.sum).then_some(()).ok_or_else(differs)
 }
 
@@ -212,7 +212,7 @@ mod tests {
     /// Against a map, with values so large that layers have several pages.
     #[tokio::test]
     async fn layers_hold_what_was_there_last_and_store_only_what_has_changed() {
-        let (archive, mut random) = (Archive::in_memory(), SmallRng::seed_from_u64(7));
+        let (archive, mut random) = (crate::tests::in_memory(""), SmallRng::seed_from_u64(7));
         let (mut held, mut layers) = (BTreeMap::new(), Vec::new());
         for (backup, changes) in (1..).zip([200, 60, 0, 1, 60, 200]) {
             for _ in 0..changes {
@@ -229,8 +229,9 @@ mod tests {
                 };
             }
             let now: Vec<Entry> = held.clone().into_iter().map(|(name, values)| Entry { name, values }).collect();
-            let scanned = iter(now.clone().into_iter().map(Ok));
-            let (layer, sum) = write(&archive, backup, Reader::new(&archive, &layers), scanned).await.expect("stored");
+            let scanned = iter(now.clone().into_iter().map(Ok::<_, ArchiveError>));
+            let (layer, sum) =
+                write(&archive, backup, Reader::new(&archive, &layers), scanned, &mut drop).await.expect("stored");
             assert!(changes > 1 || layer.pages.len() <= changes, "it stores what has not changed");
             layers.push(layer);
             let (mut reader, mut read) = (Reader::new(&archive, &layers), Vec::new());

@@ -18,9 +18,9 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::BackupError;
-use super::archive::{Archive, Pack};
-use super::layers::{PAGE_BYTES, Sum};
+use crate::layers::{PAGE_BYTES, Sum};
+use crate::manifest::Pack;
+use crate::{Archive, ArchiveError};
 
 /// Leaves of a branch.
 const BRANCH_LEAVES: u16 = 64;
@@ -30,16 +30,16 @@ const READS_AT_ONCE: usize = 8;
 
 /// What a manifest says of its index.
 #[derive(Clone, Default, Serialize, Deserialize)]
-pub(super) struct Index {
+pub struct Index {
     /// The data directories that it was read from.
-    pub(super) directories: BTreeSet<u64>,
-    pub(super) packs: Vec<Pack>,
+    pub directories: BTreeSet<u64>,
+    pub(crate) packs: Vec<Pack>,
     root: Option<Link>,
 }
 
 /// Where a block lies.
 #[derive(Clone, Copy, Serialize, Deserialize)]
-pub(super) struct Link {
+pub(crate) struct Link {
     /// Of the fingerprints below it, if all are known.
     sum: Option<u64>,
     pack: usize,
@@ -50,25 +50,25 @@ pub(super) struct Link {
 
 /// What the layers hold of a key.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
-pub(super) struct Indexed {
-    pub(super) print: Option<u64>,
+pub(crate) struct Indexed {
+    pub(crate) print: Option<u64>,
     /// Of its values.
-    pub(super) sum: Sum,
+    pub(crate) sum: Sum,
 }
 
-pub(super) type Root = BTreeMap<StoredPart, Link>;
+pub(crate) type Root = BTreeMap<StoredPart, Link>;
 type Links = BTreeMap<u16, Link>;
 
 /// The blocks of one part that differ from the cluster.
 #[derive(Default)]
-pub(super) struct Subtree {
+pub(crate) struct Subtree {
     top: Links,
     branches: BTreeMap<u16, Links>,
-    pub(super) leaves: BTreeMap<u16, BTreeMap<Bytes, Indexed>>,
+    pub(crate) leaves: BTreeMap<u16, BTreeMap<Bytes, Indexed>>,
 }
 
 /// The sum of the fingerprints below a link that may be absent.
-pub(super) fn sum_of(link: Option<&Link>) -> Option<u64> {
+pub(crate) fn sum_of(link: Option<&Link>) -> Option<u64> {
     link.map_or(Some(0), |link| link.sum)
 }
 
@@ -77,17 +77,17 @@ fn total(mut sums: impl Iterator<Item = Option<u64>>) -> Option<u64> {
 }
 
 impl Index {
-    pub(super) async fn root(&self, archive: &Archive) -> Result<Root, BackupError> {
+    pub(crate) async fn root(&self, archive: &Archive) -> Result<Root, ArchiveError> {
         self.block(archive, self.root).await
     }
 
     /// Reads the leaves of a part whose sums differ from `now`.
-    pub(super) async fn differing(
+    pub(crate) async fn differing(
         &self,
         archive: &Archive,
         part: Option<Link>,
         now: &BTreeMap<u16, Option<u64>>,
-    ) -> Result<Subtree, BackupError> {
+    ) -> Result<Subtree, ArchiveError> {
         let differs = |link: Option<&Link>, sum: Option<u64>| sum.is_none() || sum != sum_of(link);
         let below = |branch: u16| now.range(branch * BRANCH_LEAVES..=branch * BRANCH_LEAVES + (BRANCH_LEAVES - 1));
         let top: Links = self.block(archive, part).await?;
@@ -101,12 +101,30 @@ impl Index {
         Ok(Subtree { leaves: self.blocks(archive, &links, wanted).await?, top, branches })
     }
 
+    /// Copies the live blocks that backups from `first` on have written into new packs. A block links only to its own
+    /// pack or to earlier ones, so no other block is read.
+    pub(crate) async fn compact(&self, archive: &Archive, first: u32, backup: u32) -> Result<Self, ArchiveError> {
+        let kept = self.packs.partition_point(|pack| pack.backup < first);
+        let moved = |links: &Links| links.iter().filter(|(_, link)| link.pack >= kept).map(|(at, _)| *at).collect();
+        let mut writer = Writer::new(archive, backup, self.clone()).await?;
+        writer.index.packs.truncate(kept);
+        writer.is_changed = kept < self.packs.len();
+        for (part, link) in writer.root.clone().into_iter().filter(|(_, link)| link.pack >= kept) {
+            let top: Links = self.block(archive, Some(link)).await?;
+            let branches: BTreeMap<u16, Links> = self.blocks(archive, &top, moved(&top)).await?;
+            let links: Links = branches.values().flatten().map(|(leaf, link)| (*leaf, *link)).collect();
+            let leaves = self.blocks(archive, &links, moved(&links)).await?;
+            writer.write(part, Subtree { top, branches, leaves }).await?;
+        }
+        writer.flush().await
+    }
+
     async fn blocks<T: DeserializeOwned + Default>(
         &self,
         archive: &Archive,
         links: &Links,
         wanted: BTreeSet<u16>,
-    ) -> Result<BTreeMap<u16, T>, BackupError> {
+    ) -> Result<BTreeMap<u16, T>, ArchiveError> {
         let read = |at| async move { Ok((at, self.block(archive, links.get(&at).copied()).await?)) };
         stream::iter(wanted).map(read).buffer_unordered(READS_AT_ONCE).try_collect().await
     }
@@ -115,9 +133,9 @@ impl Index {
         &self,
         archive: &Archive,
         link: Option<Link>,
-    ) -> Result<T, BackupError> {
+    ) -> Result<T, ArchiveError> {
         let Some(Link { pack, offset, bytes, checksum, .. }) = link else { return Ok(T::default()) };
-        let unlisted = || BackupError::DamagedIndex { file: format!("pack {pack}"), what: "missing" };
+        let unlisted = || ArchiveError::DamagedIndex { file: format!("pack {pack}"), what: "missing" };
         let pack = self.packs.get(pack).ok_or_else(unlisted)?;
         let block = archive.pack_range(pack, offset..offset.saturating_add(bytes)).await?;
         let decoded = (xxh3_64(&block) == checksum).then(|| postcard::from_bytes(&block).ok());
@@ -126,24 +144,24 @@ impl Index {
 }
 
 /// Adds blocks to an index.
-pub(super) struct Writer {
+pub(crate) struct Writer {
     archive: Archive,
     backup: u32,
-    pub(super) index: Index,
-    pub(super) root: Root,
+    pub(crate) index: Index,
+    pub(crate) root: Root,
     is_changed: bool,
     /// The pack that is being filled.
     pack: Vec<u8>,
 }
 
 impl Writer {
-    pub(super) async fn new(archive: &Archive, backup: u32, index: Index) -> Result<Self, BackupError> {
+    pub(crate) async fn new(archive: &Archive, backup: u32, index: Index) -> Result<Self, ArchiveError> {
         let root = index.root(archive).await?;
         Ok(Self { archive: archive.clone(), backup, index, root, is_changed: false, pack: Vec::new() })
     }
 
     /// Replaces some blocks of a part. They can be read after [`Writer::flush`].
-    pub(super) async fn write(&mut self, part: StoredPart, subtree: Subtree) -> Result<(), BackupError> {
+    pub(crate) async fn write(&mut self, part: StoredPart, subtree: Subtree) -> Result<(), ArchiveError> {
         let Subtree { mut top, mut branches, leaves } = subtree;
         for (leaf, keys) in leaves {
             set(branches.entry(leaf / BRANCH_LEAVES).or_default(), leaf, self.add(&keys, |key| key.print));
@@ -161,7 +179,7 @@ impl Writer {
     }
 
     /// Stores all blocks so far.
-    pub(super) async fn flush(&mut self) -> Result<Index, BackupError> {
+    pub(crate) async fn flush(&mut self) -> Result<Index, ArchiveError> {
         if std::mem::take(&mut self.is_changed) {
             self.index.root = self.add(&self.root.clone(), |link| link.sum);
             self.end_pack().await?;
@@ -182,9 +200,9 @@ impl Writer {
         Some(Link { sum, pack, offset, bytes: encoded.len() as u64, checksum: xxh3_64(&encoded) })
     }
 
-    async fn end_pack(&mut self) -> Result<(), BackupError> {
+    async fn end_pack(&mut self) -> Result<(), ArchiveError> {
         if !self.pack.is_empty() {
-            self.index.packs.push(self.archive.add_pack(self.backup, std::mem::take(&mut self.pack).into()).await?);
+            self.index.packs.push(self.archive.add_pack(self.backup, std::mem::take(&mut self.pack)).await?);
         }
         Ok(())
     }

@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::TryStreamExt;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::client::HttpError;
 use object_store::local::LocalFileSystem;
@@ -23,8 +24,7 @@ use object_store::prefix::PrefixStore;
 use object_store::{ClientConfigKey, Error, ObjectStore, ObjectStoreExt, PutMode, Result, RetryConfig};
 use tokio::time::{Instant, sleep};
 
-use super::BackupError;
-use crate::output;
+use crate::{ArchiveError, Note};
 
 /// For how long one request is repeated.
 const PATIENCE: Duration = Duration::from_secs(10 * 60);
@@ -39,34 +39,41 @@ const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// Retries that are left to the library, which resumes a broken download with them.
 const QUICK_RETRIES: usize = 2;
 
-pub(super) struct Place {
+pub(crate) struct Place {
     store: Box<dyn ObjectStore>,
     /// The same S3 store, to which each file is sent with its checksum.
     with_checksums: Option<Box<dyn ObjectStore>>,
     needs_checksums: AtomicBool,
     has_answered: AtomicBool,
+    pub(crate) note: Note,
 }
 
 impl Place {
-    pub(super) fn new(store: impl ObjectStore) -> Self {
-        Self { store: Box::new(store), with_checksums: None, needs_checksums: false.into(), has_answered: false.into() }
+    pub(crate) fn new(store: impl ObjectStore, note: Note) -> Self {
+        Self {
+            store: Box::new(store),
+            with_checksums: None,
+            needs_checksums: false.into(),
+            has_answered: false.into(),
+            note,
+        }
     }
 
     /// A directory is made if `may_make`, for its owner alone.
-    pub(super) async fn open(place: &str, may_make: bool) -> Result<Self, BackupError> {
+    pub(crate) async fn open(place: &str, may_make: bool, note: Note) -> Result<Self, ArchiveError> {
         if let Some(rest) = place.strip_prefix("s3://") {
             let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
             if bucket.is_empty() {
-                return Err(BackupError::NoPlace(place.to_owned()));
+                return Err(ArchiveError::NoPlace(place.to_owned()));
             }
             // Earlier releases percent-encoded some characters of the prefix. Their backups stay where they are.
             let encoded = Path::from(prefix);
-            let earlier = Self::in_s3(bucket, &encoded)?;
+            let earlier = Self::in_s3(bucket, &encoded, note)?;
             return match Path::parse(prefix) {
                 Ok(written) if written != encoded => match earlier.list().await {
                     Ok(files) if !files.is_empty() => Ok(earlier),
                     Err(error) if may_pass(&error) => Err(error.into()),
-                    _ => Self::in_s3(bucket, &written),
+                    _ => Self::in_s3(bucket, &written, note),
                 },
                 _ => Ok(earlier),
             };
@@ -76,11 +83,12 @@ impl Place {
         }
         let store = LocalFileSystem::new_with_prefix(place).ok().filter(|_| std::path::Path::new(place).is_dir());
         Ok(Self::new(
-            store.ok_or_else(|| BackupError::NoPlace(place.to_owned()))?.with_fsync(true).with_automatic_cleanup(true),
+            store.ok_or_else(|| ArchiveError::NoPlace(place.to_owned()))?.with_fsync(true).with_automatic_cleanup(true),
+            note,
         ))
     }
 
-    fn in_s3(bucket: &str, prefix: &Path) -> Result<Self, BackupError> {
+    fn in_s3(bucket: &str, prefix: &Path, note: Note) -> Result<Self, ArchiveError> {
         let retry = RetryConfig { max_retries: QUICK_RETRIES, ..RetryConfig::default() };
         // Some stores lack the request that deletes many files.
         let mut builder =
@@ -93,59 +101,69 @@ impl Place {
         }
         let build = |builder: AmazonS3Builder| -> Result<Self> {
             let with_checksums = builder.clone().with_checksum_algorithm(Checksum::SHA256).build()?;
-            let place = Self::new(PrefixStore::new(builder.build()?, prefix.clone()));
+            let place = Self::new(PrefixStore::new(builder.build()?, prefix.clone()), note);
             Ok(Self { with_checksums: Some(Box::new(PrefixStore::new(with_checksums, prefix.clone()))), ..place })
         };
         build(builder.clone()).or_else(|_| {
             // If this succeeds, it was the root certificates. Such a client trusts no server over TLS.
             let place =
                 build(builder.with_config(AmazonS3ConfigKey::Client(ClientConfigKey::NoSystemCertificates), "true"))?;
-            if is_plain { Ok(place) } else { Err(BackupError::NoRootCertificates) }
+            if is_plain { Ok(place) } else { Err(ArchiveError::NoRootCertificates) }
         })
     }
 
     /// The names of the files at the top.
-    pub(super) async fn list(&self) -> Result<Vec<String>> {
+    pub(crate) async fn list(&self) -> Result<Vec<String>> {
         Ok(self.list_in("").await?.into_keys().collect())
     }
 
+    /// Whether `file` is the only manifest of an S3 store above `offset`. A directory has no such shortcut.
+    pub(crate) async fn is_last(&self, offset: &str, file: &str) -> Result<bool> {
+        if self.with_checksums.is_none() {
+            return Ok(false);
+        }
+        let offset = Path::from(offset);
+        let later: Vec<_> = self.with_retries(|| self.store.list_with_offset(None, &offset).try_collect()).await?;
+        Ok(later.iter().map(|it| it.location.as_ref()).filter(|name| name.ends_with(".json")).eq([file]))
+    }
+
     /// The names and sizes of the files in a directory.
-    pub(super) async fn list_in(&self, directory: &str) -> Result<BTreeMap<String, u64>> {
+    pub(crate) async fn list_in(&self, directory: &str) -> Result<BTreeMap<String, u64>> {
         let directory = (!directory.is_empty()).then(|| Path::from(directory));
         let files = self.with_retries(|| self.store.list_with_delimiter(directory.as_ref())).await?.objects;
         Ok(files.iter().filter_map(|file| Some((file.location.filename()?.to_owned(), file.size))).collect())
     }
 
     /// The names of the directories at the top.
-    pub(super) async fn directories(&self) -> Result<Vec<String>> {
+    pub(crate) async fn directories(&self) -> Result<Vec<String>> {
         let directories = self.with_retries(|| self.store.list_with_delimiter(None)).await?.common_prefixes;
         Ok(directories.iter().filter_map(|directory| Some(directory.filename()?.to_owned())).collect())
     }
 
-    pub(super) async fn delete(&self, file: &str) -> Result<()> {
+    pub(crate) async fn delete(&self, file: &str) -> Result<()> {
         match self.with_retries(|| async { self.store.delete(&Path::from(file)).await }).await {
             Err(Error::NotFound { .. }) => Ok(()),
             deleted => deleted,
         }
     }
 
-    pub(super) async fn read_range(&self, file: &str, range: Range<u64>) -> Result<Bytes> {
+    pub(crate) async fn read_range(&self, file: &str, range: Range<u64>) -> Result<Bytes> {
         self.with_retries(|| async { self.store.get_range(&Path::from(file), range.clone()).await }).await
     }
 
-    pub(super) async fn read(&self, file: &str) -> Result<Option<Bytes>> {
+    pub(crate) async fn read(&self, file: &str) -> Result<Option<Bytes>> {
         match self.with_retries(|| async { self.store.get(&Path::from(file)).await?.bytes().await }).await {
             Err(Error::NotFound { .. }) => Ok(None),
             found => found.map(Some),
         }
     }
 
-    pub(super) async fn write(&self, file: &str, bytes: &Bytes) -> Result<()> {
+    pub(crate) async fn write(&self, file: &str, bytes: &Bytes) -> Result<()> {
         self.put(file, bytes, PutMode::Overwrite).await
     }
 
     /// Writes a file unless there is one. Returns whether the file then holds these bytes.
-    pub(super) async fn create(&self, file: &str, bytes: &Bytes) -> Result<bool> {
+    pub(crate) async fn create(&self, file: &str, bytes: &Bytes) -> Result<bool> {
         let Err(error) = self.put(file, bytes, PutMode::Create).await else { return Ok(true) };
         if may_pass(&error) {
             return Err(error);
@@ -183,7 +201,7 @@ impl Place {
             };
             if pause == PAUSE_MIN {
                 let patience = humantime::format_duration(patience);
-                output::note(format_args!("the S3 store fails; trying again for up to {patience}: {error}"));
+                (self.note)(format_args!("the S3 store fails; trying again for up to {patience}: {error}"));
             }
             sleep(pause).await;
             pause = (2 * pause).min(PAUSE_MAX);
@@ -223,13 +241,13 @@ mod tests {
     #[tokio::test]
     async fn a_place_without_a_bucket_is_refused_before_any_request() {
         for place in ["s3://", "s3:///backups"] {
-            assert!(matches!(Place::open(place, true).await, Err(BackupError::NoPlace(_))));
+            assert!(matches!(Place::open(place, true, |_| ()).await, Err(ArchiveError::NoPlace(_))));
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_store_that_has_answered_is_waited_for_long_and_no_store_for_ever() {
-        let place = Place::new(InMemory::new());
+        let place = Place::new(InMemory::new(), |_| ());
         let refused = || async {
             let source = HttpError::new(HttpErrorKind::Connect, io::Error::from(io::ErrorKind::ConnectionRefused));
             Err::<(), _>(Error::Generic { store: "S3", source: source.into() })

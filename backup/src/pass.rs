@@ -13,12 +13,9 @@ use quorate_protocol::api::snapshot::{KeyPage, QUERY_LEN_MAX, Selection, Snapsho
 use quorate_protocol::replica::key::StoredPart;
 use tokio::time::Instant;
 
-use super::archive::{Archive, Manifest};
-use super::index::{self, Indexed, Subtree, sum_of};
-use super::layers::{self, Entry, Sum};
-use super::snapshot::Snapshot;
-use super::{BackupError, collections};
-use crate::output::progress::Display;
+use crate::index::{self, Indexed, Subtree, sum_of};
+use crate::layers::{self, Entry, Sum};
+use crate::{Archive, ArchiveError, Manifest, Progress, collections};
 
 /// Parts that are compared at a time.
 const PARTS_AT_ONCE: usize = 4;
@@ -30,13 +27,41 @@ const KEYS_AT_ONCE: usize = QUERY_LEN_MAX / 4;
 const DRAFT_AFTER_MIN: Duration = Duration::from_secs(2);
 const DRAFT_AFTER_MAX: Duration = Duration::from_secs(30);
 
+/// All keys of a cluster, as of one instant.
+pub trait Source {
+    /// Why it cannot be read any more.
+    type Error;
+
+    /// The data directories that it is read from.
+    fn directories(&self) -> &[u64];
+
+    /// Each bucket in each partition.
+    fn parts(&self) -> impl Iterator<Item = StoredPart>;
+
+    /// The sums of a part's leaves, unless their total is the `known` one.
+    fn sums(&self, part: StoredPart, known: Option<u64>) -> impl Future<Output = Result<Sums, Self::Error>>;
+
+    /// Some keys of a part.
+    fn page(
+        &self,
+        part: StoredPart,
+        selection: Selection,
+    ) -> impl Future<Output = Result<KeyPage<Vec<Body>>, Self::Error>>;
+}
+
 /// Why a pass has ended early.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum Interrupted {
-    #[error(transparent)]
-    Cluster(#[from] quorate_client::Error),
-    #[error(transparent)]
-    Archive(#[from] BackupError),
+#[derive(Debug)]
+pub enum Interrupted<E> {
+    /// The snapshot is lost.
+    Cluster(E),
+    /// The files cannot be read or written.
+    Archive(ArchiveError),
+}
+
+impl<E> From<ArchiveError> for Interrupted<E> {
+    fn from(error: ArchiveError) -> Self {
+        Self::Archive(error)
+    }
 }
 
 /// What may have changed in one part.
@@ -55,30 +80,31 @@ struct Fetched {
     until: Option<Bytes>,
 }
 
-struct Pass<'a> {
+struct Pass<'a, S> {
     archive: &'a Archive,
-    snapshot: &'a Snapshot,
+    snapshot: &'a S,
     /// Without the layer of this pass.
     manifest: Manifest,
     layer: layers::Writer,
     index: index::Writer,
-    display: Display,
+    progress: Progress<'a>,
 }
 
 /// Brings a manifest up to a snapshot. Raises `furthest` to the last part that is done.
 ///
 /// # Errors
 /// After a failure of the cluster the manifest has the work so far, and is saved as a draft.
-pub(super) async fn run(
+pub async fn run<S: Source>(
     archive: &Archive,
-    snapshot: &Snapshot,
+    snapshot: &S,
     manifest: &mut Manifest,
     furthest: &mut Option<StoredPart>,
-) -> Result<(), Interrupted> {
+    progress: Progress<'_>,
+) -> Result<(), Interrupted<S::Error>> {
     let index = index::Writer::new(archive, manifest.number, manifest.index.clone().unwrap_or_default()).await?;
-    let (layer, display) = (layers::Writer::new(archive, manifest.number), Display::new("keys", None));
-    let mut pass = Pass { archive, snapshot, manifest: manifest.clone(), layer, index, display };
-    pass.index.index.directories.extend(&snapshot.directories);
+    let layer = layers::Writer::new(archive, manifest.number);
+    let mut pass = Pass { archive, snapshot, manifest: manifest.clone(), layer, index, progress };
+    pass.index.index.directories.extend(snapshot.directories());
     let ended = pass.all_parts(furthest).await;
     if !matches!(ended, Err(Interrupted::Archive(_))) {
         *manifest = pass.flush().await?;
@@ -86,12 +112,11 @@ pub(super) async fn run(
             archive.save_draft(manifest).await?;
         }
     }
-    pass.display.end();
     ended
 }
 
-impl Pass<'_> {
-    async fn all_parts(&mut self, furthest: &mut Option<StoredPart>) -> Result<(), Interrupted> {
+impl<S: Source> Pass<'_, S> {
+    async fn all_parts(&mut self, furthest: &mut Option<StoredPart>) -> Result<(), Interrupted<S::Error>> {
         let present = self.snapshot.parts();
         let parts = Vec::from_iter(BTreeSet::from_iter(present.chain(self.index.root.keys().copied())));
         let (mut saved, mut save_after) = (Instant::now(), DRAFT_AFTER_MIN);
@@ -114,9 +139,10 @@ impl Pass<'_> {
     }
 
     /// Compares the sums of a part, and then the fingerprints in the leaves that differ. Fetches the first page.
-    async fn compare(&self, part: StoredPart) -> Result<Option<(Changes, Option<Fetched>)>, Interrupted> {
+    async fn compare(&self, part: StoredPart) -> Result<Option<(Changes, Option<Fetched>)>, Interrupted<S::Error>> {
         let link = self.index.root.get(&part);
-        let sums = match if link.is_some() { self.snapshot.sums(part, sum_of(link)).await? } else { Sums::Unknown } {
+        let sums = if link.is_some() { self.snapshot.sums(part, sum_of(link)).await } else { Ok(Sums::Unknown) };
+        let sums = match sums.map_err(Interrupted::Cluster)? {
             Sums::Unchanged => return Ok(None),
             Sums::Unknown => None,
             Sums::Leaves(leaves) => Some(BTreeMap::from_iter(leaves)),
@@ -128,7 +154,8 @@ impl Pass<'_> {
         let mut next = (!is_whole).then_some((0, None));
         while let Some((first, after)) = next {
             let leaves = subtree.leaves.range(first..).map(|(leaf, _)| *leaf).collect();
-            let page = self.snapshot.page(part, Selection::Leaves { leaves, after }).await?;
+            let page =
+                self.snapshot.page(part, Selection::Leaves { leaves, after }).await.map_err(Interrupted::Cluster)?;
             next = page.keys.last().filter(|_| page.more).map(|last| (last.leaf, Some(last.key.clone())));
             for SnapshotKey { key, leaf, print, .. } in page.keys {
                 let stored = subtree.leaves.get(&leaf).and_then(|keys| keys.get(&key)?.print);
@@ -144,7 +171,11 @@ impl Pass<'_> {
         Ok(Some((changes, first)))
     }
 
-    async fn next_page(&self, changes: &Changes, after: Option<Bytes>) -> Result<Option<Fetched>, Interrupted> {
+    async fn next_page(
+        &self,
+        changes: &Changes,
+        after: Option<Bytes>,
+    ) -> Result<Option<Fetched>, Interrupted<S::Error>> {
         let (last_asked, selection) = if changes.is_whole {
             (None, Selection::After(after))
         } else if changes.keys.is_empty() {
@@ -153,12 +184,12 @@ impl Pass<'_> {
             let asked = Vec::from_iter(changes.keys.keys().take(KEYS_AT_ONCE).cloned());
             (asked.last().cloned(), Selection::Keys(asked))
         };
-        let page = self.snapshot.page(changes.part, selection).await?;
+        let page = self.snapshot.page(changes.part, selection).await.map_err(Interrupted::Cluster)?;
         let until = page.keys.last().filter(|_| page.more).map(|last| last.key.clone()).or(last_asked);
         Ok(Some(Fetched { page, until }))
     }
 
-    async fn fetch(&mut self, changes: &mut Changes, mut next: Option<Fetched>) -> Result<(), Interrupted> {
+    async fn fetch(&mut self, changes: &mut Changes, mut next: Option<Fetched>) -> Result<(), Interrupted<S::Error>> {
         while let Some(Fetched { page, until }) = next {
             changes.is_whole &= page.more;
             self.manifest.fetched_keys += page.keys.len() as u64;
@@ -168,13 +199,13 @@ impl Pass<'_> {
                 self.store(changes, found).await?;
             }
             self.delete_up_to(changes, until.as_ref()).await?;
-            self.display.at(self.manifest.fetched_keys, "");
+            (self.progress)(self.manifest.fetched_keys);
             next = self.next_page(changes, until).await?;
         }
         Ok(())
     }
 
-    async fn delete_up_to(&mut self, changes: &mut Changes, end: Option<&Bytes>) -> Result<(), Interrupted> {
+    async fn delete_up_to(&mut self, changes: &mut Changes, end: Option<&Bytes>) -> Result<(), Interrupted<S::Error>> {
         while let Some(first) = changes.keys.first_entry().filter(|first| end.is_none_or(|end| first.key() <= end)) {
             let (key, leaf) = first.remove_entry();
             // An absent key has the fingerprint 0.
@@ -183,7 +214,11 @@ impl Pass<'_> {
         Ok(())
     }
 
-    async fn store(&mut self, changes: &mut Changes, found: SnapshotKey<Vec<Body>>) -> Result<(), Interrupted> {
+    async fn store(
+        &mut self,
+        changes: &mut Changes,
+        found: SnapshotKey<Vec<Body>>,
+    ) -> Result<(), Interrupted<S::Error>> {
         let SnapshotKey { key, leaf, print, content: values } = found;
         let mut entry = Entry { name: (changes.part.0, changes.part.1, key.clone()), values };
         let pages = collections::save((self.archive, self.manifest.number), self.snapshot, &mut entry).await?;
@@ -202,7 +237,7 @@ impl Pass<'_> {
     }
 
     /// Stores what is still in memory. Returns the manifest of the work so far.
-    async fn flush(&mut self) -> Result<Manifest, BackupError> {
+    async fn flush(&mut self) -> Result<Manifest, ArchiveError> {
         let mut manifest = self.manifest.clone();
         manifest.layers.retain(|layer| layer.backup != manifest.number || !layer.pages.is_empty());
         manifest.layers.push(self.layer.flush().await?);

@@ -1,0 +1,334 @@
+//! The files of backups. Only a draft is ever changed.
+//!
+//! ```text
+//!   000007.json                 the manifest, written last; behind it a line with its BLAKE3 hash
+//!   000007.draft                the manifest of the work so far, until the backup is whole
+//!   000007/<BLAKE3 hash>        a page: records in order, in postcard, compressed by LZ4
+//!   000007/<BLAKE3 hash>.index  a pack: blocks of the index, in postcard
+//! ```
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use bytes::Bytes;
+use futures::{StreamExt, stream};
+use parking_lot::Mutex;
+use rand::seq::SliceRandom;
+use tokio::sync::OnceCell;
+
+use crate::encryption::{self, CHUNK_BYTES, MAGIC};
+use crate::layers::Entry;
+use crate::manifest::{Pack, hash};
+use crate::place::Place;
+use crate::{ArchiveError, Identities, Layer, Manifest, Note, Page};
+
+/// `create` and `list` read about so many bytes of earlier files, chosen at random.
+const SAMPLE_BYTES: u64 = 8 << 20;
+
+/// Manifests that are read at a time.
+const READS_AT_ONCE: usize = 8;
+
+/// Decrypted chunks of packs that are kept.
+const CHUNKS_MAX: usize = 512;
+
+/// A place with backups.
+#[derive(Clone)]
+pub struct Archive {
+    pub(crate) place: Arc<Place>,
+    identities: Arc<Identities>,
+    cache: Arc<Mutex<Cache>>,
+}
+
+#[derive(Default)]
+struct Cache {
+    /// The last backup that was added from here.
+    added: Option<u32>,
+    chunks: BTreeMap<(String, u64), Arc<OnceCell<Bytes>>>,
+}
+
+impl Archive {
+    /// Opens a place. A directory is made if `may_make`, for its owner alone.
+    pub async fn open(place: &str, may_make: bool, identities: Identities, note: Note) -> Result<Self, ArchiveError> {
+        Ok(Self::new(Arc::new(Place::open(place, may_make, note).await?), identities))
+    }
+
+    pub(crate) fn new(place: Arc<Place>, identities: Identities) -> Self {
+        Self { place, identities: identities.into(), cache: Arc::default() }
+    }
+
+    pub(crate) fn note(&self, text: std::fmt::Arguments<'_>) {
+        (self.place.note)(text);
+    }
+
+    /// The public key with which new files are encrypted.
+    pub fn recipient(&self) -> Option<String> {
+        self.identities.recipient()
+    }
+
+    /// The number of the last backup. Lists no files before the last one that was added from here.
+    pub async fn last(&self) -> Result<Option<u32>, ArchiveError> {
+        let added = self.cache.lock().added.take();
+        match added {
+            Some(it) if self.place.is_last(&format!("{it:06}."), &manifest_file(it)).await? => Ok(added),
+            _ => Ok(self.numbers().await?.pop()),
+        }
+    }
+
+    /// The last backup that holds no write from after a time.
+    pub async fn last_before(&self, time: SystemTime) -> Result<Option<Manifest>, ArchiveError> {
+        let newest_first = self.numbers().await?.into_iter().rev();
+        let mut all = stream::iter(newest_first).map(|number| self.manifest(number)).buffered(READS_AT_ONCE);
+        while let Some(read) = all.next().await {
+            match read {
+                Ok(manifest) if manifest.instant() <= time => return Ok(Some(manifest)),
+                Ok(_) | Err(ArchiveError::NoBackup) => {}
+                Err(damage @ ArchiveError::Damaged { .. }) => self.note(format_args!("warning: {damage}")),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(None)
+    }
+
+    /// The numbers of all backups, in order.
+    pub async fn numbers(&self) -> Result<Vec<u32>, ArchiveError> {
+        let files = self.place.list().await?;
+        let number = |name: &str| name.strip_suffix(".json")?.parse().ok();
+        let mut numbers: Vec<u32> = files.iter().filter_map(|file| number(file)).collect();
+        numbers.sort_unstable();
+        Ok(numbers)
+    }
+
+    /// What `keep` returns of some manifests, and the numbers of the damaged ones, of which it warns.
+    pub async fn read_all<T>(
+        &self,
+        numbers: Vec<u32>,
+        keep: fn(Manifest) -> T,
+    ) -> Result<(Vec<T>, BTreeSet<u32>), ArchiveError> {
+        let (mut all, mut damaged) = (Vec::new(), BTreeSet::new());
+        let read = |number| async move { (number, self.manifest(number).await) };
+        let mut reads = stream::iter(numbers).map(read).buffered(READS_AT_ONCE);
+        while let Some((number, read)) = reads.next().await {
+            match read {
+                // It was pruned meanwhile.
+                Err(ArchiveError::NoBackup) => {}
+                Err(damage @ ArchiveError::Damaged { .. }) => {
+                    self.note(format_args!("warning: {damage}. It stays until you delete that file"));
+                    damaged.insert(number);
+                }
+                read => all.push(keep(read?)),
+            }
+        }
+        Ok((all, damaged))
+    }
+
+    /// For each of these backups that needs a missing or damaged page: what is wrong. Compares the sizes of all pages,
+    /// and reads a sample.
+    pub async fn find_damage(&self, manifests: &[Manifest]) -> Result<BTreeMap<u32, String>, ArchiveError> {
+        let mut needed = BTreeMap::<u32, BTreeSet<&Page>>::new();
+        for (backup, page) in manifests.iter().flat_map(Manifest::pages) {
+            needed.entry(backup).or_default().insert(page);
+        }
+        let (mut damaged, mut present) = (BTreeMap::new(), Vec::new());
+        for (backup, pages) in needed {
+            let sizes = self.place.list_in(&format!("{backup:06}")).await?;
+            for page in pages {
+                match sizes.get(&page.hash) {
+                    Some(bytes) if *bytes == page.bytes => present.push((backup, page)),
+                    size => _ = damaged.insert((backup, page), size.map_or("missing", |_| "damaged")),
+                }
+            }
+        }
+        present.shuffle(&mut rand::rng());
+        let mut sampled = 0;
+        while let Some((backup, page)) = present.pop().filter(|_| sampled < SAMPLE_BYTES) {
+            // A store may refuse to read what it has archived. That is no damage.
+            if let Err(ArchiveError::Damaged { what, .. }) = self.page(backup, page).await {
+                damaged.insert((backup, page), what);
+            }
+            sampled += page.bytes;
+        }
+        let told =
+            |(backup, page)| damaged.get(&(backup, page)).map(|it| format!("{} is {it}", page_file(backup, page)));
+        Ok(manifests.iter().filter_map(|it| Some((it.number, it.pages().find_map(told)?))).collect())
+    }
+
+    /// Reads one manifest.
+    pub async fn manifest(&self, number: u32) -> Result<Manifest, ArchiveError> {
+        self.read_manifest(manifest_file(number)).await
+    }
+
+    /// What an interrupted backup has left, if that can be used.
+    pub async fn draft(&self, number: u32) -> Result<Option<Manifest>, ArchiveError> {
+        match self.read_manifest(draft_file(number)).await {
+            Err(error @ ArchiveError::Store(_)) => Err(error),
+            read => Ok(read.ok()),
+        }
+    }
+
+    pub(crate) async fn save_draft(&self, manifest: &Manifest) -> Result<(), ArchiveError> {
+        Ok(self.place.write(&draft_file(manifest.number), &manifest.encode(&self.identities)).await?)
+    }
+
+    /// Empties the draft if the store forbids deleting it.
+    pub async fn remove_draft(&self, number: u32) {
+        let file = draft_file(number);
+        if self.place.read(&file).await.is_ok_and(|draft| draft.is_some()) && self.place.delete(&file).await.is_err() {
+            let _only_takes_space = self.place.write(&file, &Bytes::new()).await;
+        }
+    }
+
+    pub(crate) async fn remove_manifest(&self, number: u32) -> Result<(), ArchiveError> {
+        Ok(self.place.delete(&manifest_file(number)).await?)
+    }
+
+    /// Deletes the pages, packs and drafts of some backups. Files with other names stay.
+    pub(crate) async fn remove_files(&self, is_unused: impl Fn(u32) -> bool) -> Result<(), ArchiveError> {
+        let is_unused = |name: &str| name.parse().is_ok_and(|it| name == format!("{it:06}") && is_unused(it));
+        let mut files = self.place.list().await?;
+        files.retain(|file| file.strip_suffix(".draft").is_some_and(is_unused));
+        for directory in self.place.directories().await?.into_iter().filter(|name| is_unused(name)) {
+            let is_ours = |name: &String| blake3::Hash::from_hex(name.trim_end_matches(".index")).is_ok();
+            let names = self.place.list_in(&directory).await?.into_keys().filter(is_ours);
+            files.extend(names.map(|name| format!("{directory}/{name}")));
+        }
+        for file in files {
+            self.place.delete(&file).await?;
+        }
+        Ok(())
+    }
+
+    async fn read_manifest(&self, file: String) -> Result<Manifest, ArchiveError> {
+        let bytes = self.place.read(&file).await?.ok_or(ArchiveError::NoBackup)?;
+        Manifest::decode(&file, &bytes, &self.identities)
+    }
+
+    /// Makes a backup visible, unless there is one with its number.
+    pub async fn add(&self, manifest: &Manifest) -> Result<(), ArchiveError> {
+        let is_ours = self.place.create(&manifest_file(manifest.number), &manifest.encode(&self.identities)).await?;
+        *self.cache.lock() = Cache { added: is_ours.then_some(manifest.number), ..Cache::default() };
+        is_ours.then_some(()).ok_or(ArchiveError::Overtaken(manifest.number))
+    }
+
+    pub(crate) async fn add_page(&self, backup: u32, entries: &[Entry]) -> Result<Page, ArchiveError> {
+        let bytes = lz4_flex::compress_prepend_size(&postcard::to_stdvec(entries).expect("records can be written"));
+        let bytes = self.identities.encrypt(bytes);
+        let buckets = entries.first().zip(entries.last()).map(|(first, last)| (first.name.0, last.name.0));
+        let page = Page { hash: hash(&bytes), bytes: bytes.len() as u64, buckets };
+        self.place.write(&page_file(backup, &page), &bytes).await?;
+        Ok(page)
+    }
+
+    pub(crate) async fn page(&self, backup: u32, page: &Page) -> Result<Vec<Entry>, ArchiveError> {
+        let file = page_file(backup, page);
+        let damaged = |what| ArchiveError::Damaged { file: file.clone(), what };
+        let bytes = self.place.read(&file).await?.ok_or_else(|| damaged("missing"))?;
+        let bytes = Some(bytes).filter(|bytes| hash(bytes) == page.hash).ok_or_else(|| damaged("damaged"))?;
+        let bytes = if bytes.starts_with(MAGIC) { self.identities.decrypt(&file, &bytes)? } else { bytes };
+        let plain = lz4_flex::decompress_size_prepended(&bytes).ok();
+        plain.and_then(|plain| postcard::from_bytes(&plain).ok()).ok_or_else(|| damaged("damaged"))
+    }
+
+    pub(crate) async fn add_pack(&self, backup: u32, bytes: Vec<u8>) -> Result<Pack, ArchiveError> {
+        let bytes = self.identities.encrypt(bytes);
+        let pack = Pack { backup, hash: hash(&bytes), bytes: bytes.len() as u64 };
+        self.place.write(&pack.file(), &bytes).await?;
+        Ok(pack)
+    }
+
+    /// Some plain bytes of a pack of a backup that has this archive's recipient.
+    pub(crate) async fn pack_range(&self, pack: &Pack, range: Range<u64>) -> Result<Bytes, ArchiveError> {
+        if self.identities.is_empty() {
+            return self.stored_range(pack, range).await;
+        }
+        let mut plain = Vec::new();
+        for chunk in range.start / CHUNK_BYTES..range.end.div_ceil(CHUNK_BYTES) {
+            let [from, to] = [range.start, range.end].map(|at| at.saturating_sub(chunk * CHUNK_BYTES).min(CHUNK_BYTES));
+            let bytes = self.chunk(pack, chunk).await?;
+            plain.extend_from_slice(bytes.get(from as usize..to as usize).ok_or_else(|| pack.damaged("damaged"))?);
+        }
+        Ok(plain.into())
+    }
+
+    async fn chunk(&self, pack: &Pack, chunk: u64) -> Result<Bytes, ArchiveError> {
+        let cell = {
+            let chunks = &mut self.cache.lock().chunks;
+            if chunks.len() >= CHUNKS_MAX {
+                chunks.clear();
+            }
+            Arc::clone(chunks.entry((pack.hash.clone(), chunk)).or_default())
+        };
+        let decrypt = || async {
+            let mut pieces = Vec::new();
+            for range in encryption::ranges(chunk, pack.bytes) {
+                pieces.push((range.start, self.stored_range(pack, range).await?));
+            }
+            self.identities.decrypt_chunk(chunk, pieces).ok_or_else(|| pack.damaged("damaged"))
+        };
+        cell.get_or_try_init(decrypt).await.cloned()
+    }
+
+    /// Reads all files of a backup's index.
+    pub async fn check_index(&self, manifest: &Manifest) -> Result<(), ArchiveError> {
+        for pack in manifest.packs() {
+            self.check_pack(pack).await?;
+        }
+        Ok(())
+    }
+
+    async fn stored_range(&self, pack: &Pack, range: Range<u64>) -> Result<Bytes, ArchiveError> {
+        let read = self.place.read_range(&pack.file(), range).await;
+        if read.is_err() {
+            // The file may be missing, or too short.
+            self.check_pack(pack).await?;
+        }
+        Ok(read?)
+    }
+
+    pub(crate) async fn check_pack(&self, pack: &Pack) -> Result<(), ArchiveError> {
+        let bytes = self.place.read(&pack.file()).await?.ok_or_else(|| pack.damaged("missing"))?;
+        (hash(&bytes) == pack.hash).then_some(()).ok_or_else(|| pack.damaged("damaged"))
+    }
+
+    /// Reads the files that a backup has written. Of the earlier files that it needs, checks the sizes of all pages,
+    /// and reads a sample if it `samples`.
+    pub async fn read_back(&self, manifest: &Manifest, samples: bool) -> Result<(), ArchiveError> {
+        enum File<'a> {
+            Page(&'a Page),
+            Pack(&'a Pack),
+        }
+        let mut files: Vec<_> = manifest.packs().map(|pack| (pack.backup, pack.bytes, File::Pack(pack))).collect();
+        for Layer { backup, pages, collections } in manifest.layers.iter().filter(|layer| layer.bytes() > 0) {
+            let sizes = self.place.list_in(&format!("{backup:06}")).await?;
+            for page in pages.iter().chain(collections).filter(|page| sizes.get(&page.hash) != Some(&page.bytes)) {
+                self.page(*backup, page).await?;
+            }
+            files.extend(pages.iter().chain(collections).map(|page| (*backup, page.bytes, File::Page(page))));
+        }
+        files.shuffle(&mut rand::rng());
+        let mut sampled = 0;
+        for (backup, bytes, file) in files {
+            let is_earlier = backup != manifest.number;
+            match file {
+                _ if is_earlier && (!samples || sampled >= SAMPLE_BYTES) => {}
+                File::Page(page) => drop(self.page(backup, page).await?),
+                File::Pack(pack) => self.check_pack(pack).await?,
+            }
+            sampled += if is_earlier { bytes } else { 0 };
+        }
+        Ok(())
+    }
+}
+
+fn draft_file(number: u32) -> String {
+    format!("{number:06}.draft")
+}
+
+pub(crate) fn manifest_file(number: u32) -> String {
+    format!("{number:06}.json")
+}
+
+fn page_file(backup: u32, page: &Page) -> String {
+    format!("{backup:06}/{}", page.hash)
+}

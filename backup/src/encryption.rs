@@ -1,0 +1,111 @@
+//! Encryption: each page, pack and manifest is encrypted in the format of [age](https://age-encryption.org/v1).
+
+use std::io::{self, Read, Seek, SeekFrom};
+use std::ops::Range;
+use std::str::FromStr;
+
+use age::secrecy::ExposeSecret;
+use age::x25519::Identity;
+use age::{DecryptError, Decryptor};
+use bytes::Bytes;
+
+use crate::ArchiveError;
+
+/// No plain page begins so: it would have 760 MB.
+pub(crate) const MAGIC: &[u8] = b"age-encryption.org/";
+
+/// age encrypts in chunks of this size, and adds a tag to each.
+pub(crate) const CHUNK_BYTES: u64 = 64 << 10;
+const TAG_BYTES: u64 = 16;
+
+/// More than the header of a file with one recipient.
+const HEADER_BYTES_MAX: u64 = 1 << 10;
+
+/// The keys of an identity file. The first encrypts, and all decrypt. Without any, backups are plain.
+#[derive(Clone, Default)]
+pub struct Identities(Vec<Identity>);
+
+impl FromStr for Identities {
+    type Err = ArchiveError;
+
+    fn from_str(text: &str) -> Result<Self, ArchiveError> {
+        let lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
+        let keys: Option<Vec<_>> = lines.map(|line| line.parse().ok()).collect();
+        keys.filter(|keys| !keys.is_empty()).map(Self).ok_or(ArchiveError::NoIdentity)
+    }
+}
+
+impl Identities {
+    /// The text of an identity file with a new key.
+    #[must_use]
+    pub fn generate() -> String {
+        format!("{}\n", Identity::generate().to_string().expose_secret())
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(crate) fn recipient(&self) -> Option<String> {
+        self.0.first().map(|key| key.to_public().to_string())
+    }
+
+    pub(crate) fn encrypt(&self, plain: Vec<u8>) -> Bytes {
+        let encrypted = self.0.first().map(|key| age::encrypt(&key.to_public(), &plain).expect("it writes to memory"));
+        encrypted.unwrap_or(plain).into()
+    }
+
+    pub(crate) fn decrypt(&self, file: &str, bytes: &[u8]) -> Result<Bytes, ArchiveError> {
+        let (mut plain, file) = (Vec::new(), file.to_owned());
+        match self.open(bytes).and_then(|mut reader| Ok(reader.read_to_end(&mut plain)?)) {
+            Ok(_) => Ok(plain.into()),
+            Err(DecryptError::NoMatchingKeys) if self.0.is_empty() => Err(ArchiveError::Encrypted(file)),
+            Err(DecryptError::NoMatchingKeys) => Err(ArchiveError::WrongKey(file)),
+            Err(_) => Err(ArchiveError::Damaged { file, what: "damaged" }),
+        }
+    }
+
+    /// Decrypts one chunk from the [`ranges`] of its file, each with its offset. None if they are damaged.
+    pub(crate) fn decrypt_chunk(&self, chunk: u64, pieces: Vec<(u64, Bytes)>) -> Option<Bytes> {
+        let (mut reader, mut plain) = (self.open(Sparse { pieces, at: 0 }).ok()?, Vec::new());
+        // A seek to the very start of a chunk would read the end of the file.
+        if let Some(before) = (chunk * CHUNK_BYTES).checked_sub(1) {
+            reader.seek(SeekFrom::Start(before)).and_then(|_| reader.read_exact(&mut [0])).ok()?;
+        }
+        reader.take(CHUNK_BYTES).read_to_end(&mut plain).ok().map(|_| plain.into())
+    }
+
+    fn open<R: Read>(&self, file: R) -> Result<age::stream::StreamReader<R>, DecryptError> {
+        Decryptor::new(file)?.decrypt(self.0.iter().map(|key| key as &dyn age::Identity))
+    }
+}
+
+/// What [`Identities::decrypt_chunk`] needs of a file.
+pub(crate) fn ranges(chunk: u64, file_bytes: u64) -> impl Iterator<Item = Range<u64>> {
+    let [start, end] = [chunk.saturating_sub(1), chunk + 1].map(|it| it * (CHUNK_BYTES + TAG_BYTES));
+    (start > 0).then_some(0..HEADER_BYTES_MAX).into_iter().chain(Some(start..file_bytes.min(end + HEADER_BYTES_MAX)))
+}
+
+/// A file of which only some pieces are in memory. It seems to end where a piece does.
+struct Sparse {
+    pieces: Vec<(u64, Bytes)>,
+    at: u64,
+}
+
+impl Read for Sparse {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let rest = self.pieces.iter().find_map(|(start, bytes)| bytes.get(self.at.checked_sub(*start)? as usize..));
+        rest.unwrap_or_default().read(buffer).inspect(|count| self.at += *count as u64)
+    }
+}
+
+impl Seek for Sparse {
+    fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
+        self.at = match to {
+            SeekFrom::Start(at) => at,
+            SeekFrom::Current(by) => self.at.saturating_add_signed(by),
+            SeekFrom::End(_) => return Err(io::ErrorKind::Unsupported.into()),
+        };
+        Ok(self.at)
+    }
+}

@@ -1,0 +1,36 @@
+//! What can be wrong with the files of backups.
+
+/// Why a place with backups cannot be read or written.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "each variant has its message")]
+pub enum ArchiveError {
+    #[error("{0} is no directory and no s3://BUCKET/PREFIX")]
+    NoPlace(String),
+    #[error("the place of the backups cannot be used")]
+    Store(#[from] object_store::Error),
+    #[error("this machine has no root certificates: install ca-certificates, or name a file of them in SSL_CERT_FILE")]
+    NoRootCertificates,
+    #[error("there is no such backup; `quorate backup list` shows those that there are")]
+    NoBackup,
+    #[error(
+        "{file} is {what}: this backup cannot be restored; `quorate backup list` shows the others, and --backup \
+         chooses one"
+    )]
+    Damaged { file: String, what: &'static str },
+    #[error("{file} has backup format {found}, and this version reads formats up to {}", crate::FORMAT)]
+    OtherFormat { file: String, found: u32 },
+    #[error("somebody else has made backup {0} meanwhile; this one is given up")]
+    Overtaken(u32),
+    #[error("that cluster has made the newest backup, {0}, so it is not retired; nothing was deleted")]
+    NotRetired(u32),
+    #[error("{file} is {what}: a restore does not need it, but no later backup can build on it")]
+    DamagedIndex { file: String, what: &'static str },
+    #[error("{0} is encrypted: name the file with its key in --identity; nothing was written")]
+    Encrypted(String),
+    #[error("{0} is encrypted with another key than those of --identity; nothing was written")]
+    WrongKey(String),
+    #[error(
+        "the file of --identity must hold lines that begin with AGE-SECRET-KEY-1; `quorate backup keygen` makes one"
+    )]
+    NoIdentity,
+}
