@@ -8,7 +8,10 @@ import { json } from "node:stream/consumers";
 const { components } = /** @type {{ components: { schemas: Record<string, Schema> } }} */ (await json(process.stdin));
 
 /** Grows by each schema that these refer to. */
-const wanted = new Set(["Answered", "Applied", "FeedPage", "Item", "NewClient", "Problem", "Transaction", "Words"]);
+const wanted = new Set([
+  ...["Answered", "Applied", "FeedPage", "Item", "NewClient", "Problem", "Transaction", "Words"],
+  ...["Entries", "LogPage", "Outcomes", "Page", "Previewed", "Settled", "Unsettled"],
+]);
 
 /** @type {(schema: Schema, indent: string) => string} */
 function comment({ description }, indent) {

@@ -121,7 +121,7 @@ impl Pruner {
         Ok(gone)
     }
 
-    /// Keeps the newest backup that has keys and can be read to its end. If all are damaged, what is left of them stays.
+    /// Keeps the newest backup that has keys and can be read to its end. If all are damaged, they all stay.
     async fn keep_one_that_restores(
         &mut self,
         newest_first: &[&Summary],

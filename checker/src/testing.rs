@@ -1,7 +1,7 @@
 //! Histories for tests, written one short line per operation.
 
 use rand_xoshiro::SplitMix64;
-use rand_xoshiro::rand_core::{RngCore, SeedableRng};
+use rand_xoshiro::rand_core::{Rng, SeedableRng};
 
 use crate::history::{Action, Detail, FinalState, FinalVersion, History, Nanos, Operation, Outcome, Seen, ValueId};
 

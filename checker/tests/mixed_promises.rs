@@ -10,7 +10,7 @@ use quorate_checker::{
     Limits, Overall, causality, check_promises, convergence, dots, durability, overlap, sessions, siblings, tokens,
 };
 use rand_xoshiro::SplitMix64;
-use rand_xoshiro::rand_core::{RngCore, SeedableRng};
+use rand_xoshiro::rand_core::{Rng, SeedableRng};
 
 const HISTORIES: u64 = 20_000;
 const SEED: u64 = 7_061_122;

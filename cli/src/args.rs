@@ -13,6 +13,7 @@ use std::fmt;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Parser, Subcommand};
 
+use crate::activity::{SlowCommand, TopCommand};
 use crate::admission::{AuditCommand, CertCommand, QuotaCommand, UserCommand};
 use crate::args::completions::{Completions, Manual};
 use crate::args::globals::Globals;
@@ -91,6 +92,8 @@ pub(crate) enum Command {
     Dump(Dump),
     Import(Import),
     Status(StatusCommand),
+    Slow(SlowCommand),
+    Top(TopCommand),
     #[command(visible_alias = "repair")]
     Sync(SyncCommand),
     Scrub(ScrubCommand),

@@ -135,7 +135,7 @@ enum BackupError {
     Differs,
     #[error("all is restored but these collections, which are beyond the size limit: {0}")]
     LeftOut(String),
-    #[error("the backup has no keys in {0}, or only expired ones")]
+    #[error("the backup has no keys in {0}, or only expired ones; --at or --backup chooses an earlier one")]
     NothingThere(String),
     #[error(
         "there are keys in {0} already: name another target with --into, keep them with --only-missing, or have \
@@ -179,7 +179,7 @@ impl From<ArchiveError> for CliError {
 pub(crate) async fn run(command: &BackupCommand, globals: &Globals) -> Result<Exit, CliError> {
     let (manifests, said) = match &command.what {
         What::Create { place, how, service, rule } => {
-            return service::run(&place.open(true).await?, (how, rule.into()), service, globals).await;
+            return service::run(place, (how, rule.into()), service, globals).await;
         }
         What::Keygen { file } => return options::generate_key(file, globals.output),
         What::List { place } => return list(&place.open(false).await?, globals.output).await,

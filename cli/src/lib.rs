@@ -11,6 +11,7 @@
 //! - `kv/`: commands on keys, including scans, watches, locks, transactions and logs.
 //! - `bulk/`: `load` and `dump`.
 //! - `import/`: `import`, from Redis.
+//! - `activity.rs`: `slow` and `top`.
 //! - `admission/`: `cert`, `user`, `quota` and `audit`.
 //! - `membership/`: `node`, `region`, `bucket`, `ring`, `status` and `upgrade`.
 //! - `repair.rs`: `sync` and `scrub`.
@@ -35,6 +36,7 @@ use self::args::{completions, help};
 use self::membership::{bucket, node, region, ring, status, upgrade};
 use self::server::config;
 
+mod activity;
 mod admission;
 mod args;
 mod backup;
@@ -122,6 +124,8 @@ fn run(command: Command, globals: &Globals) -> Result<ExitCode, CliError> {
         Command::Bucket(command) => with_runtime(bucket::run(&command, globals)),
         Command::User(command) => with_runtime(admission::user(command, globals)),
         Command::Quota(command) => with_runtime(admission::quota(&command, globals)),
+        Command::Slow(command) => with_runtime(activity::slow(&command, globals)),
+        Command::Top(command) => with_runtime(activity::top(&command, globals)),
         Command::Audit(_) => with_runtime(admission::audit(globals)),
         Command::Cert(command) => admission::cert(&command, globals),
         Command::Backup(command) => with_runtime(backup::run(&command, globals)),

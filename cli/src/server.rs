@@ -3,6 +3,7 @@
 //! - *Upon SIGTERM or SIGINT*: the node turns unready, tells its peers, finishes what it is doing, marks its store as
 //!   closed cleanly, and the process ends with 0.
 //! - *Upon a second one*: the process ends at once, as after a crash; acknowledged writes are safe all the same.
+//! - *Upon SIGHUP*: [`reload`].
 //! - *Upon the end of stdin, with `--exit-with-stdin`*: as upon SIGTERM. A parent that holds the other end of the pipe
 //!   takes its nodes with it however it ends, by SIGKILL too.
 //!
@@ -13,6 +14,7 @@ mod certificate;
 pub(crate) mod config;
 pub(crate) mod diagnostics;
 pub(crate) mod planted;
+mod reload;
 pub(crate) mod settings;
 mod standalone;
 
@@ -36,6 +38,7 @@ use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::ParseError;
+use tracing_subscriber::prelude::*;
 
 use crate::error::CliError;
 use crate::error::exit::Exit;
@@ -53,7 +56,7 @@ const CLIENTS_WAIT: Duration = Duration::from_secs(4);
 /// Run one node.
 ///
 /// Without --config it listens on loopback, also for Redis and HTTP, and keeps its data in ~/.local/share/quorate. The
-/// same command starts it again. SIGTERM or Ctrl-C stops it.
+/// same command starts it again. SIGTERM or Ctrl-C stops it, and SIGHUP reloads its settings.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Server {
     #[command(flatten)]
@@ -154,7 +157,7 @@ enum SetUpError {
 /// not start, or had to stop.
 pub(crate) fn run(command: &Server) -> Result<Exit, CliError> {
     let config = command.settings.read()?;
-    start_logging(&config.log)?;
+    let set_filter = start_logging(&config.log)?;
     check_exposure(&config, command.insecure)?;
     let is_founding = (command.init || command.bootstraps(&config)) && command.seed(&config).is_none();
     if is_founding && lists_nobody_to_ask(&config) && !command.init && !command.is_standalone() {
@@ -174,7 +177,7 @@ pub(crate) fn run(command: &Server) -> Result<Exit, CliError> {
         builder.worker_threads(threads);
     }
     let runtime = builder.enable_all().build().map_err(|source| CliError::failure(SetUpError::Runtime { source }))?;
-    runtime.block_on(serve(config, command))?;
+    runtime.block_on(serve(config, command, set_filter))?;
     Ok(Exit::Ok)
 }
 
@@ -204,7 +207,9 @@ fn check_exposure(config: &Config, is_allowed: bool) -> Result<(), CliError> {
     Ok(())
 }
 
-async fn serve(config: Config, command: &Server) -> Result<(), CliError> {
+async fn serve(config: Config, command: &Server, set_filter: SetFilter) -> Result<(), CliError> {
+    let no_signals = |source| CliError::failure(SetUpError::Signals { source });
+    let hang_up = signal(SignalKind::hangup()).map_err(no_signals)?;
     if let Some(member) = &command.join {
         if command.plan {
             let plan = node::plan_of_join(&config, member).await?;
@@ -246,9 +251,7 @@ async fn serve(config: Config, command: &Server) -> Result<(), CliError> {
         defect,
         doors,
     };
-    let shutdown =
-        shutdown(command.exit_with_stdin).map_err(|source| CliError::failure(SetUpError::Signals { source }))?;
-    let mut shutdown = pin!(shutdown);
+    let mut shutdown = pin!(shutdown(command.exit_with_stdin).map_err(no_signals)?);
     let start = quorate_server::start(quorate_server::Surroundings::default(), config.clone(), options);
     let node = tokio::select! {
         node = start => node.inspect_err(advise)?,
@@ -260,7 +263,9 @@ async fn serve(config: Config, command: &Server) -> Result<(), CliError> {
     listeners.serve(&node, quorate_gateway::Harness::default());
     // Do not wait for the peers to accept the node: a service manager may start them one by one.
     let _nobody_may_listen = sd_notify::notify(&[NotifyState::Ready]);
+    let reloading = tokio::spawn(reload::run(hang_up, command.settings.clone(), node.clone(), set_filter));
     shutdown.await;
+    reloading.abort();
     let _nobody_may_listen = sd_notify::notify(&[NotifyState::Stopping]);
     Ok(node.stop().await?)
 }
@@ -328,27 +333,34 @@ async fn end_at_once_upon_another(mut terminate: Signal, mut interrupt: Signal) 
     process::exit(Exit::Failure.code().into());
 }
 
-fn start_logging(log: &Log) -> Result<(), CliError> {
+fn filter_of(log: &Log) -> Result<EnvFilter, CliError> {
     let from_environment = std::env::var("RUST_LOG").ok().filter(|filter| !filter.is_empty());
     let (origin, filter) = match from_environment {
         Some(filter) => ("RUST_LOG", filter),
         None => ("log.filter", log.filter.to_string()),
     };
-    let filter = filter_over_defaults(&filter)
-        .map_err(|source| CliError::new(Exit::Usage, SetUpError::Filter { origin, source }))?;
-    let subscriber = tracing_subscriber::fmt().with_env_filter(filter).with_writer(io::stderr);
-    match log.format {
-        LogFormat::Text => {
-            subscriber.with_ansi(io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none()).init()
-        }
-        LogFormat::Json => subscriber.json().flatten_event(true).init(),
-    }
-    Ok(())
+    filter_over_defaults(&filter).map_err(|source| CliError::new(Exit::Usage, SetUpError::Filter { origin, source }))
 }
 
-/// Later directives win, so the filter can name tarpc itself.
+type SetFilter = Box<dyn Fn(EnvFilter) + Send>;
+
+fn start_logging(log: &Log) -> Result<SetFilter, CliError> {
+    let (filter, handle) = tracing_subscriber::reload::Layer::new(filter_of(log)?);
+    // The node outlives its terminal, and must not panic then.
+    let lines = tracing_subscriber::fmt::layer().with_writer(io::stderr).log_internal_errors(false);
+    let lines = match log.format {
+        LogFormat::Text => {
+            lines.with_ansi(io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none()).boxed()
+        }
+        LogFormat::Json => lines.json().flatten_event(true).boxed(),
+    };
+    tracing_subscriber::registry().with(lines).with(filter).init();
+    Ok(Box::new(move |filter| handle.reload(filter).expect("the subscriber is never dropped")))
+}
+
+/// Later directives win, so the filter can name tarpc itself. A reload answers at any general level.
 fn filter_over_defaults(filter: &str) -> Result<EnvFilter, ParseError> {
-    EnvFilter::builder().parse(format!("tarpc=off,{filter}"))
+    EnvFilter::builder().parse(format!("tarpc=off,quorate_cli::server::reload=info,{filter}"))
 }
 
 #[cfg(test)]

@@ -22,6 +22,7 @@ use quorate_protocol::membership::protocol_version::Versions;
 use quorate_protocol::transaction::votes::KeyName;
 use quorate_protocol::{BucketId, BucketProperties, ClientId, Level, OpId, ProtocolVersion, Scope};
 use quorate_ring::{NodeId, Ring};
+use quorate_rpc::activity::Activity;
 use quorate_rpc::kv::{
     Act, ConfirmRequest, Doors, LayoutRequest, MoveProgress, NotChanged, PartitionStatus, ScopedDoors, Sibling, Status,
     Topology,
@@ -47,6 +48,7 @@ use crate::operation::clock::{Budget, Clock, micros};
 use crate::operation::{DEFAULT_BUCKET, Settings, operation};
 use crate::session::Session;
 use crate::transaction::Transaction;
+use crate::transaction::commit::UnknownTransactions;
 use crate::transaction::commit::{Commit, TransactionError};
 use crate::transaction::log::Log;
 use crate::types::collection::{Hash, List, Set, SortedSet};
@@ -95,6 +97,7 @@ pub(crate) struct Inner {
     pub(crate) lanes: Mutex<RequestSlots>,
     /// Those of transactions, under another id: nothing is ever confirmed along them.
     pub(crate) transaction_lanes: Mutex<RequestSlots>,
+    pub(crate) unknown_transactions: Mutex<UnknownTransactions>,
     pub(crate) unknown_writes: Mutex<UnknownWrites<KeyName>>,
     /// Whose turn it is to settle those of a key.
     pub(crate) settling: Session,
@@ -141,6 +144,7 @@ impl Client {
             refreshing: tokio::sync::Mutex::new(()),
             client,
             lanes: Mutex::new(RequestSlots::new(client, options.options)),
+            unknown_transactions: Mutex::default(),
             transaction_lanes: Mutex::new(RequestSlots::new(of_transactions, options.options)),
             updates: Session::new(),
             unknown_writes: Mutex::new(UnknownWrites::new(options.options)),
@@ -148,8 +152,16 @@ impl Client {
             announces: AtomicBool::new(false),
             watches: Arc::new(Semaphore::new(WATCHES_MAX)),
         };
-        let settings =
-            Settings { level, scope: Scope::Cluster, deadline, session: None, via, fence: None, new_op: None };
+        let settings = Settings {
+            level,
+            scope: Scope::Cluster,
+            deadline,
+            session: None,
+            via,
+            fence: None,
+            new_op: None,
+            drafts: None,
+        };
         Self { inner: Arc::new(inner), default_bucket: Arc::from(DEFAULT_BUCKET), settings }
     }
 
@@ -450,6 +462,18 @@ impl Client {
         let ask = async |channel: Arc<Channel>, left| match channel.version {
             ProtocolVersion::V18 => Ok(BTreeMap::new()),
             _ => channel.calls.lag(call_context(left)).await,
+        };
+        self.ask(Verb::Status, node, ask).await
+    }
+
+    /// A node's slow log and top keys. None from a node of an earlier release.
+    ///
+    /// # Errors
+    /// As [`Client::status_of`].
+    pub async fn activity_of(&self, node: NodeId) -> Result<Option<Result<Activity, Failure>>, Error> {
+        let ask = async |channel: Arc<Channel>, left| match channel.version < ProtocolVersion::V20 {
+            true => Ok(None),
+            false => channel.calls.activity(call_context(left)).await.map(Some),
         };
         self.ask(Verb::Status, node, ask).await
     }

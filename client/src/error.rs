@@ -301,6 +301,18 @@ pub enum Error {
         /// What is wrong.
         problem: crate::FeedProblem,
     },
+    /// The cluster is below version 20.
+    #[error("{operation}: a scan with an end, or backwards, needs an upgraded cluster: see `quorate upgrade`")]
+    NeedsUpgrade {
+        /// What was asked.
+        operation: Box<Operation>,
+    },
+    /// A collection of a transaction was used after the end of its try.
+    #[error("{operation}: the transaction has ended: use its collections only within its function. not applied")]
+    TransactionEnded {
+        /// What was asked.
+        operation: Box<Operation>,
+    },
 }
 
 /// A node that could not be reached, and why.
@@ -331,6 +343,8 @@ impl Error {
             | Self::TooManyWrites { operation, .. }
             | Self::TooManyWatches { operation }
             | Self::Feed { operation, .. }
+            | Self::NeedsUpgrade { operation }
+            | Self::TransactionEnded { operation }
             | Self::Unreadable { operation, .. }
             | Self::VersionGone { operation }
             | Self::UnknownNode { operation } => operation,
@@ -349,14 +363,28 @@ impl Error {
             | Self::TooManyWrites { .. }
             | Self::TooManyWatches { .. }
             | Self::Feed { .. }
+            | Self::NeedsUpgrade { .. }
+            | Self::TransactionEnded { .. }
             | Self::VersionGone { .. }
             | Self::UnknownNode { .. } => self.operation().outcome_unsent(),
         }
     }
 
-    /// True when the same request may succeed a little later. A write whose outcome is unknown is retried safely only
-    /// under its own name: give [`crate::Write::op_id`] what [`Error::op`] says.
+    /// True when it is safe to send the request again, and that may succeed. If its outcome is unknown, send it under
+    /// its operation id: give [`crate::Write::op_id`] what [`Error::op`] says.
     pub fn is_retryable(&self) -> bool {
+        self.is_transient() && !self.may_apply_twice()
+    }
+
+    /// No key remembers the id of an eventual command.
+    fn may_apply_twice(&self) -> bool {
+        self.outcome() == Outcome::Unknown
+            && self.operation().verb == Verb::Edit
+            && self.op().is_some_and(|op| op.is_eventual())
+    }
+
+    /// True when its cause may pass, whether or not it is safe to send the request again.
+    pub fn is_transient(&self) -> bool {
         match self {
             Self::Failed { failure, .. } => failure.reason.is_retryable(),
             Self::Unreachable { .. }
@@ -368,6 +396,8 @@ impl Error {
             | Self::SessionFull { .. }
             | Self::TooManyWatches { .. }
             | Self::Feed { .. }
+            | Self::NeedsUpgrade { .. }
+            | Self::TransactionEnded { .. }
             | Self::Unreadable { .. }
             | Self::UnknownNode { .. } => false,
         }
@@ -424,9 +454,7 @@ impl Error {
             (Some(Reason::NotDeleted), _) => {
                 Some("read the key; if it is still to be deleted, ask for that as a new operation")
             }
-            (_, Outcome::Unknown)
-                if self.operation().verb == Verb::Edit && self.op().is_some_and(|op| op.is_eventual()) =>
-            {
+            _ if self.may_apply_twice() => {
                 Some("read the key to see what became of it: sent again, it may be applied twice")
             }
             (_, Outcome::Unknown) if self.op().is_some_and(|op| op.is_eventual()) => {

@@ -82,10 +82,13 @@ pub use quorate_protocol::{
 };
 pub use quorate_ring::{NodeId, PartitionId, Region};
 pub use quorate_rpc::kv::{Doors, Expiry, NotAppliedWhy, PartitionStatus, Sibling, Status, Topology, UnknownWhy};
+pub use quorate_rpc::trace::{InvalidTraceParent, TraceParent};
 pub use session::barrier::{Barrier, InvalidBarrier};
 pub use session::{LineProblem, SESSION_KEYS_MAX, Session, SessionTextError};
 pub use transaction::Transaction;
 pub use transaction::commit::{Commit, Committed, TransactionError, TransactionId, TransactionIdTextError};
+#[doc(hidden)]
+pub use transaction::drafts::Drafts;
 pub use transaction::log::{Consumer, Entry, Follow, Log, LogError};
 pub use types::collection::{Hash, List, Set, SortedSet};
 pub use types::lock::{Lease, Lock, LockError};

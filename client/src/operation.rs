@@ -28,6 +28,7 @@ use crate::operation::clock::Budget;
 use crate::operation::driver::{Driven, Ended, KeyRead, Request, drive};
 use crate::operation::ids::Issued;
 use crate::session::{Full, Session, Turn};
+use crate::transaction::drafts::Drafts;
 
 /// The bucket that every cluster has.
 pub(crate) const DEFAULT_BUCKET: &str = "default";
@@ -46,6 +47,8 @@ pub(crate) struct Settings {
     pub(crate) fence: Option<Token>,
     /// An id that the caller has made for its one write, and has never sent.
     pub(crate) new_op: Option<Arc<OpId>>,
+    /// Commands and queries of collections belong to this transaction.
+    pub(crate) drafts: Option<Arc<Drafts>>,
 }
 
 impl Settings {

@@ -4,6 +4,7 @@
 //! has changed. Only that proves the reads consistent, so the check also runs before the caller's error is returned.
 
 pub(crate) mod commit;
+pub(crate) mod drafts;
 pub(crate) mod log;
 
 use std::collections::BTreeMap;
@@ -25,6 +26,8 @@ use crate::kv::get::Read;
 use crate::kv::value::IntoBytes;
 use crate::operation::clock::Budget;
 use crate::transaction::commit::{Commit, Name, TransactionError, incremented};
+use crate::transaction::drafts::Drafts;
+use crate::{Hash, List, Set, SortedSet};
 
 /// After a conflict the client backs off in proportion to the time of the try. The factor doubles at most this often.
 const DOUBLINGS_MAX: u32 = 6;
@@ -34,6 +37,8 @@ const DOUBLINGS_MAX: u32 = 6;
 pub struct Transaction {
     pub(crate) commit: Commit,
     read: BTreeMap<Name, Read>,
+    drafts: Arc<Drafts>,
+    reports_contention: bool,
     budget: Budget,
 }
 
@@ -52,7 +57,9 @@ impl Transaction {
         let name = self.commit.name(key);
         if !self.read.contains_key(&name) {
             let get = self.commit.bucket.get(&name.1).level(Level::Linearizable);
-            self.read.insert(name.clone(), get.deadline(self.budget.total_left()).await?);
+            let read = get.deadline(self.budget.total_left()).await?;
+            self.drafts.with(name.clone(), |draft| draft.saw(read.token()));
+            self.read.insert(name.clone(), read);
         }
         Ok(&self.read[&name])
     }
@@ -63,6 +70,9 @@ impl Transaction {
     /// It could not be read, has siblings, or holds a collection that is too large for a value.
     pub async fn get(&mut self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>, TransactionError> {
         let name = self.commit.name(key);
+        if self.drafts.with(name.clone(), |draft| draft.is_edited()) == Some(true) {
+            return Err(TransactionError::Inapplicable { key: name.1, why: Inapplicable::WrongType });
+        }
         let function = match self.commit.parts.get(&name).and_then(|(part, _)| part.update.clone()) {
             Some(Update::Write(body)) => return Ok(body.value().cloned()),
             Some(Update::Modify(function)) => Some(function),
@@ -99,8 +109,7 @@ impl Transaction {
 
     /// Puts a value that expires after this time.
     pub fn put_for(&mut self, key: impl AsRef<[u8]>, value: impl IntoBytes, ttl: Duration) -> &mut Self {
-        self.commit.update(key, Update::Write(Body::Value(value.into_bytes())), Some(ttl));
-        self
+        self.update(key, Update::Write(Body::Value(value.into_bytes())), Some(ttl))
     }
 
     /// Deletes a key.
@@ -110,8 +119,7 @@ impl Transaction {
 
     /// Puts or deletes, see [`Bucket::write`].
     pub fn write(&mut self, key: impl AsRef<[u8]>, body: Body) -> &mut Self {
-        self.commit.update(key, Update::Write(body), None);
-        self
+        self.update(key, Update::Write(body), None)
     }
 
     /// Adds to a number. Concurrent changes of the key conflict only if this transaction reads it.
@@ -129,24 +137,83 @@ impl Transaction {
         self.modify(log, Function::Log(LogChange::Push(vec![entry.into_bytes()])))
     }
 
-    fn modify(&mut self, key: impl AsRef<[u8]>, function: Function) -> &mut Self {
-        self.commit.update(key, Update::Modify(function), None);
+    /// The hash under a key, within this transaction. Each of its calls counts as a read of the key.
+    pub fn hash(&self, key: impl AsRef<[u8]>) -> Hash {
+        self.collections().hash(key)
+    }
+
+    /// The set under a key, within this transaction. Each of its calls counts as a read of the key.
+    pub fn set(&self, key: impl AsRef<[u8]>) -> Set {
+        self.collections().set(key)
+    }
+
+    /// The sorted set under a key, within this transaction. Each of its calls counts as a read of the key.
+    pub fn sorted_set(&self, key: impl AsRef<[u8]>) -> SortedSet {
+        self.collections().sorted_set(key)
+    }
+
+    /// The list under a key, within this transaction. Each of its calls counts as a read of the key.
+    pub fn list(&self, key: impl AsRef<[u8]>) -> List {
+        self.collections().list(key)
+    }
+
+    /// See [`Drafts::enter`].
+    #[doc(hidden)]
+    pub fn collections(&self) -> Bucket {
+        self.drafts.enter(&self.commit.bucket).deadline(self.budget.total_left())
+    }
+
+    /// If conflicts use up its time, it fails with [`TransactionError::Contended`], and not with the last conflict.
+    pub fn report_contention(&mut self) -> &mut Self {
+        self.reports_contention = true;
         self
+    }
+
+    fn update(&mut self, key: impl AsRef<[u8]>, update: Update, ttl: Option<Duration>) -> &mut Self {
+        self.drafts.with(self.commit.name(&key), |draft| draft.note(&update));
+        self.commit.update(key, update, ttl);
+        self
+    }
+
+    fn modify(&mut self, key: impl AsRef<[u8]>, function: Function) -> &mut Self {
+        self.update(key, Update::Modify(function), None)
     }
 
     /// Commits what it has written, or only checks what it has read.
     async fn end(mut self, writes: bool) -> Result<(), TransactionError> {
+        let mut tokens = Vec::new();
+        for (name, draft) in self.drafts.end() {
+            if draft.has_changed {
+                return Err(TransactionError::Conflict { key: name.1 });
+            }
+            tokens.extend(draft.token.map(|token| (name.clone(), token)));
+            if draft.is_edited() && draft.is_plain && writes {
+                return Err(TransactionError::Inapplicable { key: name.1, why: Inapplicable::WrongType });
+            }
+            if draft.is_edited() {
+                // The commands begin with that delete.
+                if self
+                    .commit
+                    .parts
+                    .get(&name)
+                    .is_some_and(|(part, _)| part.update == Some(Update::Write(Body::Tombstone)))
+                {
+                    self.commit.parts.remove(&name);
+                }
+                self.bucket(&name.0).commit.update(name.1, Update::Modify(Function::Edit(draft.commands)), None);
+            }
+        }
         if !writes {
             self.commit = Commit::new(self.commit.bucket);
         }
-        if self.commit.parts.is_empty() && self.read.len() <= 1 {
+        if self.commit.parts.is_empty() && tokens.len() <= 1 {
             return Ok(());
         }
         // A read-only commit must not seem old: the coordinator would lock its keys, which costs writes.
         self.commit.since_ms = self.commit.since_ms.filter(|_| !self.commit.parts.is_empty());
-        for (name, read) in self.read {
+        for (name, token) in tokens {
             let (Part { expect, .. }, _) = self.commit.parts.entry(name).or_default();
-            *expect = read.token().map(|token| Expect::Token(token.into()));
+            *expect = Some(Expect::Token(token.into()));
         }
         self.commit.run(self.budget).await?;
         Ok(())
@@ -165,10 +232,20 @@ pub(crate) async fn run<T, E: From<TransactionError>>(
     let mut conflicts = 0;
     loop {
         let began = Instant::now();
-        let mut transaction = Transaction { commit: bucket.commit(), read: BTreeMap::new(), budget };
+        let mut transaction = Transaction {
+            commit: bucket.commit(),
+            read: BTreeMap::new(),
+            drafts: Drafts::new(),
+            reports_contention: false,
+            budget,
+        };
         transaction.commit.since_ms = since_ms;
         let decided = decide(&mut transaction).await;
+        let reports_contention = transaction.reports_contention;
         let conflict = match transaction.end(decided.is_ok()).await {
+            Err(TransactionError::Conflict { key }) if reports_contention => {
+                TransactionError::Contended { key, tries: conflicts + 1 }
+            }
             Err(conflict @ TransactionError::Conflict { .. }) => conflict,
             Err(error) if decided.is_ok() => return Err(error.into()),
             Ok(()) | Err(_) => return decided,

@@ -1,5 +1,7 @@
 //! The configuration as a whole: read, checked, queried, shown.
 
+use std::collections::BTreeSet;
+
 use quorate_protocol::BucketProperties;
 use quorate_protocol::membership::layout::{Layout, Regions};
 use quorate_ring::{Member, RingEpoch, RingSpec};
@@ -13,6 +15,7 @@ use crate::error::{ConfigError, ConfigErrors, Problem};
 use crate::hints::Hints;
 use crate::layer::{Sources, merge_sources};
 use crate::log::Log;
+use crate::monitor::{Monitor, Trace};
 use crate::node::Node;
 use crate::origin::Origin;
 use crate::peer::Peer;
@@ -44,6 +47,10 @@ pub struct Config {
     pub http: Http,
     /// `[log]`: logging.
     pub log: Log,
+    /// `[monitor]`: the slow log, and metrics by bucket.
+    pub monitor: Monitor,
+    /// `[trace]`: distributed tracing.
+    pub trace: Trace,
     /// `[[bucket]]`: `default` first, then in the order declared; numbers and names differ.
     pub buckets: Vec<BucketProperties>,
     /// The regions of nodes and buckets, with which a cluster is founded.
@@ -72,8 +79,8 @@ impl Config {
         let mut table = decoder.table("", "", root);
         let [cluster, node, tls, store, peer] =
             ["cluster", "node", "tls", "store", "peer"].map(|name| table.subtable(name));
-        let [coordination, hints, redis, http, log] =
-            ["coordination", "hints", "redis", "http", "log"].map(|name| table.subtable(name));
+        let [coordination, hints, redis, http, log, monitor, trace] =
+            ["coordination", "hints", "redis", "http", "log", "monitor", "trace"].map(|name| table.subtable(name));
         let buckets = table.subtables("bucket");
         table.finish();
 
@@ -94,6 +101,8 @@ impl Config {
             redis: Redis::read(decoder_ref, redis),
             http: Http::read(decoder_ref, http),
             log: Log::read(decoder_ref, log),
+            monitor: Monitor::read(decoder_ref, monitor),
+            trace: Trace::read(decoder_ref, trace),
             buckets: bucket::read_all(decoder_ref, buckets, &cluster, &mut regions),
             regions,
             cluster,
@@ -137,6 +146,17 @@ impl Config {
     /// Who decided the value of a key such as `peer.queue_max` or `cluster.node[0].id`; `None` if there is no such key.
     pub fn origin(&self, path: &str) -> Option<&Origin> {
         self.effective.iter().find_map(|table| table.line(path)).map(|line| &line.origin)
+    }
+
+    /// The keys that have another value in `other`.
+    pub fn differences(&self, other: &Self) -> BTreeSet<String> {
+        let [ours, theirs] = [self, other].map(|config| {
+            BTreeSet::from_iter(
+                config.effective.iter().flat_map(EffectiveTable::lines).map(|it| (&it.path[..], it.to_string())),
+            )
+        });
+        let secret = (self.cluster.secret != other.cluster.secret).then_some("cluster.secret");
+        ours.symmetric_difference(&theirs).map(|(path, _)| *path).chain(secret).map(str::to_owned).collect()
     }
 
     /// The whole effective configuration as TOML, each line with a comment on who decided it.

@@ -17,6 +17,7 @@ use crate::address::{Address, ClusterId, Secret};
 use crate::doors::Listener;
 use crate::layer::{Item, Shape};
 use crate::log::{LogFilter, LogFormat};
+use crate::monitor::Endpoint;
 
 pub(crate) const MILLISECOND: Duration = Duration::from_millis(1);
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
@@ -161,6 +162,7 @@ texts! {
         \"quorum\" or \"r2w1\"",
     Counts: "\"linearizable\" or \"merge\"",
     WriteMode: "\"mixed\" or \"lin_only\"",
+    Endpoint: "the URL of an OTLP/HTTP receiver, in quotes, such as \"http://127.0.0.1:4318\"",
     LogFormat: "\"text\" or \"json\"",
     LogFilter: "a level (off, error, warn, info, debug or trace), or levels per module, in quotes, such as \"info\" \
         or \"info,quorate_server=debug\"; a word alone must be a level",

@@ -17,6 +17,7 @@ const FILES: &[(&str, &str)] = &[
     ("/console/web/scales.js", include_str!("../web/scales.js")),
     ("/console/web/theme.js", include_str!("../web/theme.js")),
     ("/console/web/units.js", include_str!("../web/units.js")),
+    ("/console/activity.js", include_str!("console/activity.js")),
     ("/console/api.js", include_str!("console/api.js")),
     ("/console/console.css", include_str!("console/console.css")),
     ("/console/console.js", include_str!("console/console.js")),

@@ -6,6 +6,8 @@
 //!   request: reads paths, queries and headers        json, problem: what answers look like
 //! ```
 
+mod activity;
+mod change;
 mod client_id;
 mod cluster;
 mod command;
@@ -24,6 +26,7 @@ mod publish;
 mod request;
 mod ring;
 mod runtime;
+mod settle;
 mod transaction;
 mod watch;
 mod workload;
@@ -79,6 +82,7 @@ struct Gateway {
     ),
     paths(
         kv::get, kv::put, kv::delete, many::scan, many::batch, transaction::commit, command::run, entries::entries,
+        command::preview, change::change, change::read_log, settle::settle, activity::activity,
         client_id::new_client, watch::watch, ring::replicas, cluster::cluster,
         cluster::events, ring::ring, ring::repair, faults::list, faults::set, faults::heal, faults::pause,
         feed::get, feed::post, publish::publish, workload::run, cluster::metrics, cluster::healthz, cluster::readyz,
@@ -119,6 +123,11 @@ fn routes() -> Router {
         .route("/v1/transaction", post(transaction::commit))
         .route("/v1/command", post(command::run))
         .route("/v1/entries/{bucket}/{*key}", get(entries::entries))
+        .route("/v1/preview", post(command::preview))
+        .route("/v1/change", post(change::change))
+        .route("/v1/log/{bucket}/{*key}", get(change::read_log))
+        .route("/v1/settle", post(settle::settle))
+        .route("/v1/activity", get(activity::activity))
         .route("/v1/clients", post(client_id::new_client))
         .route("/v1/feed", get(feed::get).post(feed::post))
         .route("/v1/publish", post(publish::publish))

@@ -13,6 +13,7 @@
 //! A gateway's connections share the connection and memory limits of the node's other clients ([`Running::accept`]).
 //! They are encrypted if those are, and the same users log in.
 
+pub mod activity;
 mod cached;
 mod clients;
 mod console;

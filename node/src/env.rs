@@ -12,7 +12,7 @@ use quorate_anti_entropy::index::{Entry, Span};
 use quorate_anti_entropy::merkle::KeyCounts;
 use quorate_anti_entropy::tombstones::{PartId, Purge, Purged};
 use quorate_anti_entropy::{Difference, Found, Hint, HintLoad, Removed};
-use quorate_protocol::api::failure::Failure;
+use quorate_protocol::api::failure::{Failure, Receipt};
 use quorate_protocol::api::message::{WriteReply, WriteRequest};
 use quorate_protocol::api::snapshot::SnapshotId;
 use quorate_protocol::api::staleness::Staleness;
@@ -26,7 +26,8 @@ use quorate_protocol::paxos::proposer::{PreparedBallot, Proposer};
 use quorate_protocol::replica::key::{StorageKey, StoredPart};
 use quorate_protocol::replica::record::Role;
 use quorate_protocol::replica::{Mint, Minted, Refusal, ReplicaReply, ReplicaRequest};
-use quorate_protocol::{KeyRecord, ProtocolVersion, ScopedLevel, Tick};
+use quorate_protocol::transaction::votes::Transaction;
+use quorate_protocol::{BucketId, KeyRecord, ProtocolVersion, ScopedLevel, Siblings, Tick};
 use quorate_ring::{NodeId, PartitionId, PreferenceList, RingEpoch};
 
 use crate::coordinator::operation::{AfterSync, Outgoing, Task};
@@ -353,7 +354,9 @@ pub enum Event<'a, T> {
     Mark(Mark),
 
     /// A client's request that arrived at this tick has ended.
-    Answered(Op, ScopedLevel, Tick, Ending<'a>),
+    Answered(Op, ScopedLevel, Tick, Ending<'a>, &'a Detail<'a>),
+    /// The same, of a write that this node has forwarded. The replica has reported it too.
+    Forwarded(Op, ScopedLevel, Tick, Ending<'a>, &'a Detail<'a>),
     /// Admission control has refused a request.
     Overloaded,
     /// A client got several siblings of a key.
@@ -441,6 +444,29 @@ pub enum Op {
     Cas,
     Modify,
     Commit,
+}
+
+/// What a request was about, and what it met.
+#[derive(Clone, Copy, Debug)]
+pub struct Detail<'a> {
+    /// The keyspace of `key`.
+    pub keyspace: BucketId,
+    /// Its key, or the prefix of a scan. Of a transaction: the key of its conflict, or else the first.
+    pub key: &'a [u8],
+    /// What `--explain` shows.
+    pub receipt: Option<&'a Receipt>,
+    /// What a read has found.
+    pub found: Option<&'a Siblings>,
+    /// The size of what a write has stored.
+    pub bytes: usize,
+    /// A transaction, and when it left the admission queue.
+    pub transaction: Option<(&'a Transaction, Tick)>,
+}
+
+impl<'a> Detail<'a> {
+    pub(crate) fn new(keyspace: BucketId, key: &'a [u8], receipt: Option<&'a Receipt>) -> Self {
+        Self { keyspace, key, receipt, found: None, bytes: 0, transaction: None }
+    }
 }
 
 /// How a request has ended.

@@ -9,7 +9,7 @@ use quorate_anti_entropy::tombstones::PartId;
 use quorate_anti_entropy::{Leaves, Listed, Part};
 use quorate_protocol::admission::quota::Usage;
 use quorate_protocol::api::failure::Failure;
-use quorate_protocol::api::range::Range;
+use quorate_protocol::api::range::{Range, RangeEnd};
 use quorate_protocol::api::snapshot::SnapshotId;
 use quorate_protocol::bounded::at_most;
 use quorate_protocol::membership::incarnation::IncarnationId;
@@ -105,6 +105,8 @@ pub enum TaskRequest {
     Poll(PollRequest),
     /// Which keys does this consumer of a feed need next?
     Changes(Box<ChangesRequest>),
+    /// As `Range`, with an end.
+    RangeTo(RangeEnd, Box<RangeRequest>),
 }
 
 /// A request about the pages of one key.
@@ -153,7 +155,7 @@ impl TaskRequest {
             Self::Snapshot(..) | Self::Relay(_) | Self::Backlog | Self::Pages(..) | Self::Runs(_) => {
                 ProtocolVersion::V19
             }
-            Self::Resolve(..) | Self::Poll(_) | Self::Changes(_) => ProtocolVersion::V20,
+            Self::Resolve(..) | Self::Poll(_) | Self::Changes(_) | Self::RangeTo(..) => ProtocolVersion::V20,
             Self::Store(layout) => layout.version(),
             Self::MarkDirectory(_) | Self::Stopping(_) | Self::Reached | Self::Prints(..) | Self::DiskLatency(_) => {
                 ProtocolVersion::V19

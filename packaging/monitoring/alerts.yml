@@ -99,6 +99,19 @@ groups:
             The probe is down, or has judged no round at one level for 15 minutes. A broken promise would go unseen.
           description: >-
             Start the probe, or read in its log why the level is not judged.
+      - alert: QuorateBackupOld
+        expr: >-
+          time() - quorate_backup_last_success_timestamp_seconds > 2 * quorate_backup_interval_seconds or
+          up{job="quorate-backup"} == 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            The last good backup is older than two intervals, or the backup service is down. Newer writes are in no
+            backup.
+          description: >-
+            Start the service, or read in its log why backups fail. If each takes that long, choose a longer `--every`.
       - alert: QuorateDiskFillsUp
         expr: >-
           quorate_disk_room_bytes < 0.15 * quorate_disk_size_bytes or predict_linear(quorate_disk_room_bytes[1h], 4 *
@@ -225,8 +238,7 @@ groups:
           summary: >-
             More than 1% of the requests at one level take longer than half a second.
           description: >-
-            Look at `quorate_commit_duration_seconds` for the disks, and at `quorate_peer_delay_seconds` for the
-            network.
+            Run `quorate slow` and `quorate top`. Look at `quorate_peer_delay_seconds` for the network.
       - alert: QuorateSlowDisk
         expr: >-
           histogram_quantile(0.99, rate(quorate_commit_duration_seconds_bucket[5m])) > 0.1

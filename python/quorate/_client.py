@@ -16,7 +16,7 @@ from ._locks import Lock
 from ._modes import Async, Blocking, Handle, Key, Mode, T, Time, Value, block, operation
 from ._native import FeedPage, Read, Session, Token, Written
 from ._transactions import AsyncTransaction, Commit, Transaction
-from .errors import BatchError, Conflict, Error
+from .errors import BatchError, Conflict, Error, OutcomeUnknown
 
 Merge: TypeAlias = Callable[[list[bytes]], Value]
 Pairs: TypeAlias = Mapping[str, Value] | Mapping[bytes, Value] | Iterable[tuple[Key, Value]]
@@ -114,13 +114,16 @@ class _Client(Handle[Mode]):
         session: Session | None = None,
         fence: Token | None = None,
         via: str | None = None,
+        traceparent: str | None = None,
     ) -> Self:
         """A client with other options, and the same connections.
 
         With a `session` it reads its own writes at any level. With the token of a lock as `fence` it is linearizable,
         and a write raises `Fenced` once a later holder has written the key. `via` names the only node to ask.
+        The nodes continue the trace of `traceparent`, the W3C header.
         """
-        view = self._view(self._bucket.using(level, timeout, session, fence, via))
+        bucket = self._bucket.using(level, timeout, session, fence, via)
+        view = self._view(bucket if traceparent is None else bucket.traced(traceparent))
         if session is not None:
             session._bind(view._publish)  # type: ignore[arg-type]  # It blocks or is awaited, as the view does.
         return view
@@ -184,13 +187,17 @@ class _Client(Handle[Mode]):
         while True:
             read = await self._mode.run(bucket.read(key))
             value = _native.encoded(change(_merged(read, merge)))
-            if read.level != "linearizable":
-                await self._mode.run(bucket.put(key, value, read.context, ttl, None))
-                return value
-            if Cas(*await self._mode.run(bucket.cas(key, value, read.token, ttl, None))):
-                return value
+            try:
+                if read.level != "linearizable":
+                    await self._mode.run(bucket.put(key, value, read.context, ttl, None))
+                    return value
+                if Cas(*await self._mode.run(bucket.cas(key, value, read.token, ttl, None))):
+                    return value
+            except OutcomeUnknown as error:
+                error.retryable = False
+                raise
             if time.monotonic() > end:
-                raise Conflict(f"others kept changing {key!r} until the timeout. not applied")
+                raise Conflict(f"others kept changing {key!r} until the timeout. not applied")._with(retryable=True)
 
     @operation
     async def cas(
@@ -246,39 +253,71 @@ class _Client(Handle[Mode]):
     async def put_many(self, pairs: Pairs, *, level: str | None = None) -> builtins.list[Written]:
         """Writes many keys at once. It is no transaction: `BatchError` tells the outcome of each if any fails."""
         listed = [(key, value) for key, value in (pairs.items() if isinstance(pairs, Mapping) else pairs)]
-        return _all_of(await self._mode.run(self._at(level).put_many(listed)))
+        results = await self._mode.run(self._at(level).put_many(listed))
+        for unknown in (it for it in results if isinstance(it, OutcomeUnknown)):
+            unknown._mode = self._mode
+        return _all_of(results)
 
     @operation
-    async def count(self, prefix: Key = "", *, level: str | None = None) -> int:
+    async def count(
+        self, prefix: Key = "", *, after: Key | None = None, before: Key | None = None, level: str | None = None
+    ) -> int:
         """The number of keys that begin with `prefix`."""
-        return await self._mode.run(self._at(level).count(prefix))
+        return await self._mode.run(self._at(level).count((prefix, after, before, False, None)))
 
     def scan(
-        self, prefix: Key = "", *, after: Key | None = None, limit: int | None = None, level: str | None = None
+        self,
+        prefix: Key = "",
+        *,
+        after: Key | None = None,
+        before: Key | None = None,
+        reverse: bool = False,
+        limit: int | None = None,
+        level: str | None = None,
     ) -> Items[Mode, Read]:
-        """Reads the keys that begin with `prefix`, in byte order. It is no snapshot."""
-        return Items(self._mode, lambda: self._at(level).scan((prefix, after, limit)))
+        """Reads the keys with `prefix`, above `after` and below `before`, in byte order. It is no snapshot."""
+        return Items(self._mode, lambda: self._at(level).scan((prefix, after, before, reverse, limit)))
 
     def keys(
-        self, prefix: Key = "", *, after: Key | None = None, limit: int | None = None, level: str | None = None
+        self,
+        prefix: Key = "",
+        *,
+        after: Key | None = None,
+        before: Key | None = None,
+        reverse: bool = False,
+        limit: int | None = None,
+        level: str | None = None,
     ) -> Items[Mode, bytes]:
         """As `scan`, without the values."""
-        return Items(self._mode, lambda: self._at(level).keys((prefix, after, limit)))
+        return Items(self._mode, lambda: self._at(level).keys((prefix, after, before, reverse, limit)))
 
     def watch(
-        self, key: Key, *, level: str | None = None, resume: Session | None = None, report_outages: bool = False
+        self,
+        key: Key,
+        *,
+        level: str | None = None,
+        resume: Session | None = None,
+        report_outages: bool = False,
+        on_up_to_date: Callable[[], object] | None = None,
     ) -> Items[Mode, Read]:
         """What a key holds, and again whenever that changes. It skips what `resume` has seen, and adds to that.
 
-        With `report_outages` it raises once no node could read the key for five seconds.
+        With `report_outages` it raises once no node could read the key for five seconds. The iteration calls
+        `on_up_to_date` once it has yielded all that was there: at the start, and after each rescan.
         """
-        return Items(self._mode, lambda: self._at(level).watch(key, False, resume, report_outages))
+        return Items(self._mode, lambda: self._at(level).watch(key, False, resume, report_outages), on_up_to_date)
 
     def watch_prefix(
-        self, prefix: Key, *, level: str | None = None, resume: Session | None = None, report_outages: bool = False
+        self,
+        prefix: Key,
+        *,
+        level: str | None = None,
+        resume: Session | None = None,
+        report_outages: bool = False,
+        on_up_to_date: Callable[[], object] | None = None,
     ) -> Items[Mode, Read]:
         """As `watch`, for all keys that begin with `prefix`."""
-        return Items(self._mode, lambda: self._at(level).watch(prefix, True, resume, report_outages))
+        return Items(self._mode, lambda: self._at(level).watch(prefix, True, resume, report_outages), on_up_to_date)
 
     def feed(
         self,

@@ -2,17 +2,23 @@
 
 import math
 from collections.abc import Mapping
-from typing import Any, ClassVar, cast
+from typing import Any, ClassVar, Protocol, cast
 
 from . import _native
 from ._iterators import Items
 from ._modes import Handle, Key, Mode, Value, operation
 
 
+class Keys(Protocol):
+    """A bucket, or one within a transaction."""
+
+    def collection(self, key: Key, name: str, arguments: tuple[object, ...]) -> _native.Call[Any]: ...
+
+
 class _Typed(Handle[Mode]):
     _kind: ClassVar[str]
 
-    def __init__(self, mode: type[Mode], bucket: _native.Bucket, key: Key) -> None:
+    def __init__(self, mode: type[Mode], bucket: Keys, key: Key) -> None:
         self._mode, self._bucket, self._key = mode, bucket, key
 
     def __repr__(self) -> str:
@@ -208,6 +214,7 @@ class Log(_Typed[Mode]):
     """Entries with positions that have no gaps."""
 
     _kind = "log"
+    _bucket: _native.Bucket
 
     @operation
     async def push(self, entry: Value, *more: Value) -> int:

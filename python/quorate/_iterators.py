@@ -1,6 +1,6 @@
 """The iterator of scans, watches, collections and logs."""
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Generic
 
 from . import _native
@@ -10,8 +10,13 @@ from ._modes import Async, Blocking, Handle, Mode, T, block
 class Items(Handle[Mode], Generic[Mode, T]):
     """Use it in `for`, or with an `AsyncClient` in `async for`. A wait that is cancelled loses no item."""
 
-    def __init__(self, mode: type[Mode], begin: Callable[[], _native.Call[_native.Stream[T]]]) -> None:
-        self._mode, self._begin = mode, begin
+    def __init__(
+        self,
+        mode: type[Mode],
+        begin: Callable[[], _native.Call[_native.Stream[T]]],
+        on_up_to_date: Callable[[], object] | None = None,
+    ) -> None:
+        self._mode, self._begin, self._on_up_to_date = mode, begin, on_up_to_date
         self._stream: _native.Stream[T] | None = None
         self._is_closed = False
 
@@ -27,7 +32,10 @@ class Items(Handle[Mode], Generic[Mode, T]):
             if (stream := self._stream) is None:
                 stream = await self._mode.run(self._begin())
                 self._stream = self._stream or stream
-            elif (item := stream.take()) is not None:
+            elif (item := stream.take()) is True:
+                if self._on_up_to_date and isinstance(called := self._on_up_to_date(), Awaitable):
+                    await called
+            elif item is not None:
                 return item
             elif not await self._mode.run(stream.fill()):
                 self.close()

@@ -11,6 +11,7 @@ from datetime import timedelta
 from typing import Any, Concatenate, Generic, ParamSpec, Protocol, Self, TypeAlias, TypeVar, cast, overload
 
 from . import _native
+from .errors import OutcomeUnknown
 
 Key: TypeAlias = str | bytes
 Value: TypeAlias = str | bytes | bytearray | int
@@ -45,7 +46,11 @@ class Async:
             waiters.futures.pop(number, None)
             call.cancel()
             raise
-        return call.result()
+        try:
+            return call.result()
+        except OutcomeUnknown as error:
+            error._mode = Async
+            raise
 
 
 class _Waiters:

@@ -4,9 +4,11 @@ import copy
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
-from typing import Self, TypeVar
+from dataclasses import dataclass
+from typing import Any, Self, TypeVar
 
 from . import _native
+from ._collections import Hash, List, Set, SortedSet
 from ._modes import Async, Blocking, Handle, Key, Mode, T, Time, Value, operation
 from ._native import Change
 from .errors import NotApplied
@@ -77,6 +79,15 @@ class Commit(_Writer[Mode]):
         return await self._mode.run(self._bucket.settle_commit(self._changes, op_id))
 
 
+@dataclass
+class _Within:
+    native: _native.Transaction
+    bucket: str
+
+    def collection(self, key: Key, name: str, arguments: tuple[object, ...]) -> _native.Call[Any]:
+        return self.native.collection(self.bucket, key, name, arguments)
+
+
 class _Try(_Writer[Mode]):
     def __init__(self, native: _native.Transaction, name: str) -> None:
         self._native, self._name = native, name
@@ -95,6 +106,22 @@ class _Try(_Writer[Mode]):
         """A key as it was before this transaction, with all its siblings."""
         return await self._mode.run(self._native.read(self._name, key))
 
+    def hash(self, key: Key) -> Hash[Mode]:
+        """The hash under a key, within this transaction. Each of its calls counts as a read of the key."""
+        return Hash(self._mode, _Within(self._native, self._name), key)
+
+    def set(self, key: Key) -> Set[Mode]:
+        """The set under a key, within this transaction. Each of its calls counts as a read of the key."""
+        return Set(self._mode, _Within(self._native, self._name), key)
+
+    def sorted_set(self, key: Key) -> SortedSet[Mode]:
+        """The sorted set under a key, within this transaction. Each of its calls counts as a read of the key."""
+        return SortedSet(self._mode, _Within(self._native, self._name), key)
+
+    def list(self, key: Key) -> List[Mode]:
+        """The list under a key, within this transaction. Each of its calls counts as a read of the key."""
+        return List(self._mode, _Within(self._native, self._name), key)
+
 
 class Transaction(_Try[Blocking]):
     """What `Client.transaction` passes to its function."""
@@ -103,7 +130,7 @@ class Transaction(_Try[Blocking]):
 
 
 class AsyncTransaction(_Try[Async]):
-    """What `AsyncClient.transaction` passes to its function. Await its reads, but not its writes."""
+    """What `AsyncClient.transaction` passes to its function. Await its reads and the calls of its collections."""
 
     _mode = Async
 
@@ -124,7 +151,8 @@ async def run(kind: type[Try], bucket: _native.Bucket, decide: Callable[[Try], A
                 raise
         else:
             if time.monotonic() > end:
-                raise NotApplied(f"the transaction's function ran beyond the timeout of {bucket.timeout}s. not applied")
+                late = f"the transaction's function ran beyond the timeout of {bucket.timeout}s. not applied"
+                raise NotApplied(late)._with(retryable=True)
             if (again := await wait(native.end(True))) is None:
                 return result
         native = again

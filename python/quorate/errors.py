@@ -1,16 +1,20 @@
 """What an operation raises. The class says whether it may have been applied."""
 
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, Self
 
 
 class Error(Exception):
     """The base of all errors of the store. A wrong argument raises `TypeError` or `ValueError` instead."""
 
     retryable: bool = False
-    """Whether the same request may succeed a little later."""
+    """Whether it is safe to make the call again, and that may succeed. After `OutcomeUnknown`, pass its `op_id`."""
     retry_after: float | None = None
     """Seconds to wait, if a quota was reached."""
+
+    def _with(self, *, retryable: bool) -> Self:
+        self.retryable = retryable
+        return self
 
 
 class NotApplied(Error):
@@ -18,9 +22,33 @@ class NotApplied(Error):
 
 
 class OutcomeUnknown(Error):
-    """The operation may have been applied, or may still be. Repeat it with `op_id`, or `settle` it."""
+    """The operation may have been applied, or may still be. `settle` it, or repeat it with `op_id`."""
 
     op_id: str
+    _unsettled: Any = None
+    _mode: Any = None
+
+    def settle(self) -> Any:
+        """Whether it was applied. If not, it never will be. Await this if an `AsyncClient` has raised the error.
+
+        Raises this error again while too few replicas answer. Nothing can stop an eventual write, so one that has not
+        arrived stays unknown: repeat it with `op_id`.
+        """
+        from ._modes import Blocking, block
+
+        async def ask() -> bool:
+            if self._unsettled is None:
+                raise self from ValueError("this error has no client: ask `settle(key, op_id)` of one")
+            try:
+                return bool(await (self._mode or Blocking).run(self._unsettled.settle()))
+            except Error as cause:
+                raise self from cause
+
+        return block(ask()) if self._mode in (None, Blocking) else ask()
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Its client stays in this process."""
+        return type(self), self.args, self.__dict__ | {"_unsettled": None}
 
 
 class ConnectError(NotApplied):

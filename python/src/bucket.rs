@@ -4,18 +4,19 @@ use std::fmt::Display;
 use std::num::NonZeroU16;
 use std::sync::Arc;
 
-use futures::TryStreamExt;
 use futures::stream::try_unfold;
+use futures::{TryFutureExt, TryStreamExt};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::PyTuple;
 use quorate_client::{
-    Barrier, Body, Cas, Context, Cursor, LogError, NodeId, OpId, Scan, ScopedLevel, Share, TransactionId, Update,
+    Barrier, Body, Cas, Context, Cursor, LogError, NodeId, OpId, Scan, ScopedLevel, Share, TraceParent, TransactionId,
+    Update,
 };
 
 use crate::arguments::{Data, Expected, Parsed, Session, Time, Token, With};
 use crate::call::{Call, Value};
-use crate::collection::{self, each};
+use crate::collection::{self, Keys, each};
 use crate::connection::Connection;
 use crate::error::Failure;
 use crate::feed::FeedPage;
@@ -30,8 +31,8 @@ pub(crate) const SCANNED_AT_ONCE: usize = 256;
 
 /// The id of an earlier call that this one retries.
 type Retried<T = OpId> = Option<Parsed<T>>;
-/// A prefix, the key after which to begin, and a limit.
-type Range = (Data, Option<Data>, Option<u64>);
+/// A prefix, the keys above and below which to scan, whether backwards, and a limit.
+type Range = (Data, Option<Data>, Option<Data>, bool, Option<u64>);
 
 #[pyclass(frozen, module = "quorate._native")]
 pub(crate) struct Bucket {
@@ -42,6 +43,15 @@ pub(crate) struct Bucket {
     session: Option<Arc<PerProcess<quorate_client::Session>>>,
     fence: Option<Token>,
     via: Option<Parsed<NodeId>>,
+    parent: Option<TraceParent>,
+}
+
+/// What a watch yields.
+#[derive(IntoPyObject)]
+#[expect(clippy::large_enum_variant, reason = "nearly all are keys")]
+enum Watched {
+    Key(Read),
+    UpToDate(bool),
 }
 
 impl Bucket {
@@ -50,7 +60,7 @@ impl Bucket {
         &self,
         work: impl FnOnce(quorate_client::Bucket) -> F + Send + 'static,
     ) -> PyResult<Call> {
-        self.retry(Retried::<OpId>::None, work)
+        self.retry(Retried::<OpId>::None, |bucket| work(bucket).map_err(Failure::without_retry))
     }
 
     fn retry<T: Value, F: Future<Output = Result<T, Failure>> + Send>(
@@ -59,7 +69,7 @@ impl Bucket {
         work: impl FnOnce(quorate_client::Bucket) -> F + Send + 'static,
     ) -> PyResult<Call> {
         let session = self.session.as_ref().map(|session| session.get("session").cloned()).transpose()?;
-        let Self { level, timeout, fence, via, .. } = *self;
+        let Self { level, timeout, fence, via, parent, .. } = *self;
         let (client, name, op) = (self.connection.client(), Arc::clone(&self.name), op.map(|op| op.0));
         Ok(Call::new(async move {
             let bucket = client.await.map_err(|failure| failure.of_unsent_retry(op))?.bucket(&name);
@@ -69,7 +79,9 @@ impl Bucket {
                 .with(session, |it, session| it.session(&session))
                 .with(fence, |it, fence| it.fence(fence.0))
                 .with(via, |it, via| it.via(via.0));
-            work(bucket).await.map_err(|failure| failure.of_retry(op))
+            TraceParent::within(parent, work(bucket.clone()))
+                .await
+                .map_err(|failure| failure.of_retry(op).sent_by(&bucket))
         }))
     }
 
@@ -93,7 +105,7 @@ impl Bucket {
     #[new]
     fn new(settings: &Bound<'_, PyAny>, timeout: Time) -> PyResult<Self> {
         let (connection, name) = (Arc::new(Connection::new(settings)?), "default".into());
-        Ok(Self { connection, name, level: None, timeout, session: None, fence: None, via: None })
+        Ok(Self { connection, name, level: None, timeout, session: None, fence: None, via: None, parent: None })
     }
 
     #[getter]
@@ -125,7 +137,12 @@ impl Bucket {
             session: session.or_else(|| self.session.clone()),
             fence: fence.or(self.fence),
             via: via.or(self.via),
+            parent: self.parent,
         })
+    }
+
+    fn traced(&self, parent: Parsed<TraceParent>) -> PyResult<Self> {
+        Ok(Self { parent: Some(parent.0), ..self.using(None, None, None, None, None, None)? })
     }
 
     fn connect(&self) -> PyResult<Call> {
@@ -171,7 +188,11 @@ impl Bucket {
     fn put_many(&self, pairs: Vec<(Data, Data)>) -> PyResult<Call> {
         self.call(|bucket| async move {
             let writes = bucket.write_many(each(pairs, |(key, value)| (key.0, value.0))).await;
-            Ok(each(writes, |it| it.map(Written).map_err(Failure::from).map_or_else(Item::Failed, Item::Written)))
+            Ok(each(writes, |it| {
+                it.map(Written)
+                    .map_err(|error| Failure::from(error).sent_by(&bucket))
+                    .map_or_else(Item::Failed, Item::Written)
+            }))
         })
     }
 
@@ -210,7 +231,7 @@ impl Bucket {
     }
 
     fn collection(&self, key: Data, name: &str, arguments: &Bound<'_, PyTuple>) -> PyResult<Call> {
-        collection::call(self, key, name, arguments)
+        collection::call(&Keys::Of(self), key, name, arguments)
     }
 
     fn scan(&self, range: Range) -> PyResult<Call> {
@@ -221,8 +242,8 @@ impl Bucket {
         self.call(|it| async move { Ok(Stream::new(within(it.keys(), range).stream().map_ok(Data), SCANNED_AT_ONCE)) })
     }
 
-    fn count(&self, prefix: Data) -> PyResult<Call> {
-        self.call(|bucket| async move { Ok(bucket.keys().prefix(prefix.0).count().await?) })
+    fn count(&self, range: Range) -> PyResult<Call> {
+        self.call(|bucket| async move { Ok(within(bucket.keys(), range).count().await?) })
     }
 
     fn watch(&self, key: Data, is_prefix: bool, resume: Option<&Session>, report_outages: bool) -> PyResult<Call> {
@@ -230,10 +251,9 @@ impl Bucket {
         self.call(move |bucket| async move {
             let watch = if is_prefix { bucket.watch_prefix(key.0) } else { bucket.watch(key.0) };
             let watch = if report_outages { watch.report_outages() } else { watch };
-            let reads =
-                watch.with(resume, |it, session| it.session(&session)).stream().try_filter_map(|update| async {
-                    Ok(if let Update::Key(read) = update { Some(Read(read)) } else { None })
-                });
+            let reads = watch.with(resume, |it, session| it.session(&session)).stream().map_ok(|update| {
+                if let Update::Key(read) = update { Watched::Key(Read(read)) } else { Watched::UpToDate(true) }
+            });
             // The session counts an update as seen once it is taken from the watch.
             Ok(Stream::new(reads, 1))
         })
@@ -313,6 +333,7 @@ async fn write(
     Ok(Written(write.with(context, |it, context| it.context(&context.0)).with(op, |it, op| it.op_id(op.0)).await?))
 }
 
-fn within<T: Send + 'static>(scan: Scan<T>, (prefix, after, limit): Range) -> Scan<T> {
+fn within<T: Send + 'static>(scan: Scan<T>, (prefix, after, before, reverse, limit): Range) -> Scan<T> {
+    let scan = if reverse { scan.reverse() } else { scan }.with(before, |it, before| it.before(before.0));
     scan.prefix(prefix.0).with(after, |it, after| it.after(after.0)).with(limit, Scan::limit)
 }

@@ -4,22 +4,49 @@ use futures::TryStreamExt;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::PyTuple;
-use quorate_client::{Bytes, End};
+use quorate_client::{Bytes, End, TraceParent};
 
 use crate::arguments::Data;
 use crate::bucket::{Bucket, SCANNED_AT_ONCE};
-use crate::call::Call;
+use crate::call::{Call, Value};
+use crate::error::Failure;
 use crate::stream::Stream;
+use crate::transaction::Transaction;
+
+/// Whose collections are meant.
+pub(crate) enum Keys<'a> {
+    Of(&'a Bucket),
+    /// Those of a bucket, within a transaction.
+    Within(&'a Transaction, String),
+}
+
+impl Keys<'_> {
+    fn call<T: Value, F: Future<Output = Result<T, Failure>> + Send>(
+        &self,
+        work: impl FnOnce(quorate_client::Bucket) -> F + Send + 'static,
+    ) -> PyResult<Call> {
+        match self {
+            Self::Of(bucket) => bucket.call(work),
+            Self::Within(transaction, bucket) => {
+                let entered = transaction.collections(bucket.clone())?;
+                Ok(Call::new(async {
+                    let (bucket, parent) = entered.await?;
+                    TraceParent::within(parent, work(bucket)).await
+                }))
+            }
+        }
+    }
+}
 
 /// Each row has a type of key, a method with its arguments, and what it returns.
 macro_rules! commands {
     ($it:ident: $($kind:ident.$name:ident($($argument:ident: $type:ty),*) => $result:expr,)*) => {
-        pub(crate) fn call(bucket: &Bucket, key: Data, name: &str, arguments: &Bound<'_, PyTuple>) -> PyResult<Call> {
+        pub(crate) fn call(keys: &Keys, key: Data, name: &str, arguments: &Bound<'_, PyTuple>) -> PyResult<Call> {
             let mut next = (0..).map(|index| arguments.get_item(index));
             match name {
                 $(concat!(stringify!($kind), ".", stringify!($name)) => {
                     $(let $argument: $type = next.next().expect("the indexes have no end")?.extract()?;)*
-                    bucket.call(move |bucket| async move {
+                    keys.call(move |bucket| async move {
                         let $it = bucket.$kind(key.0);
                         Ok($result)
                     })

@@ -1,13 +1,17 @@
 //! Errors of the Rust client as exceptions of `quorate.errors`.
 
 use std::fmt::Display;
+use std::sync::Arc;
 
 use pyo3::prelude::*;
 use quorate_client::{
-    Conflict, ConnectError, Error, Inapplicable, LockError, LogError, Outcome, Reason, TransactionError,
+    Bucket, Conflict, ConnectError, Error, Inapplicable, LockError, LogError, Outcome, Reason, TransactionError,
 };
 
 use crate::arguments::Data;
+use crate::call::Call;
+use crate::process::PerProcess;
+use crate::results::was_applied;
 
 /// An exception that can be made without the GIL.
 #[derive(Clone)]
@@ -15,6 +19,21 @@ pub(crate) struct Failure {
     class: &'static str,
     message: String,
     attributes: Box<Attributes>,
+    /// The error, if its outcome is unknown.
+    unknown: Option<Box<Error>>,
+}
+
+/// An unknown outcome, and the client that can settle it.
+#[pyclass(frozen, module = "quorate._native")]
+#[derive(Clone)]
+pub(crate) struct Unsettled(Arc<PerProcess<(Error, Bucket)>>);
+
+#[pymethods]
+impl Unsettled {
+    fn settle(&self) -> PyResult<Call> {
+        let (error, bucket) = self.0.get("error")?.clone();
+        Ok(Call::new(async move { was_applied(error.settle(&bucket).await?) }))
+    }
 }
 
 #[derive(Clone, Default, IntoPyObject)]
@@ -24,11 +43,13 @@ struct Attributes {
     retry_after: Option<f64>,
     values: Vec<Data>,
     context: Option<String>,
+    #[pyo3(item("_unsettled"))]
+    unsettled: Option<Unsettled>,
 }
 
 impl Failure {
     pub(crate) fn new(class: &'static str, message: impl Display) -> Self {
-        Self { class, message: message.to_string(), attributes: Box::default() }
+        Self { class, message: message.to_string(), attributes: Box::default(), unknown: None }
     }
 
     pub(crate) fn panicked() -> Self {
@@ -50,6 +71,20 @@ impl Failure {
         if let Some(id) = id.filter(|_| self.class == "OutcomeUnknown") {
             self.attributes.op_id = Some(id.to_string());
         }
+        self
+    }
+
+    /// Lets it be settled through the client of a bucket.
+    pub(crate) fn sent_by(mut self, bucket: &Bucket) -> Self {
+        if let Some(error) = self.unknown.take() {
+            self.attributes.unsettled = Some(Unsettled(PerProcess::new((*error, bucket.clone())).into()));
+        }
+        self
+    }
+
+    /// The failure of a call that takes no `op_id`: sent again, it could be applied twice.
+    pub(crate) fn without_retry(mut self) -> Self {
+        self.attributes.retryable &= self.class != "OutcomeUnknown";
         self
     }
 
@@ -93,10 +128,11 @@ impl From<Error> for Failure {
             retryable: error.is_retryable(),
             retry_after: error.retry_after().map(|after| after.as_secs_f64()),
             values: Vec::new(),
+            unsettled: None,
             context: error.context().map(|context| context.to_string()),
         });
         let message = error.advice().map_or_else(|| error.to_string(), |advice| format!("{error}; {advice}"));
-        Self { class, message, attributes }
+        Self { class, message, attributes, unknown: is_unknown.then(|| error.into()) }
     }
 }
 
@@ -129,7 +165,7 @@ impl From<TransactionError> for Failure {
             }
             TransactionError::Siblings(conflict) => conflict.into(),
             TransactionError::Conflict { .. } => Self::new("Conflict", error),
-            TransactionError::Aborted => Self::new("Conflict", error).retryable(),
+            TransactionError::Aborted | TransactionError::Contended { .. } => Self::new("Conflict", error).retryable(),
             _ => Self::new("NotApplied", error),
         }
     }

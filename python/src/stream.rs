@@ -3,12 +3,14 @@
 //! Waiting for an item and taking it are two steps, so a cancelled wait loses none.
 
 use std::collections::VecDeque;
+use std::pin::pin;
 use std::sync::Arc;
 
 use futures::StreamExt;
-use futures::stream::{AbortHandle, BoxStream, Fuse, abortable};
+use futures::stream::{AbortHandle, BoxStream, Fuse, abortable, poll_fn};
 use parking_lot::Mutex;
 use pyo3::prelude::*;
+use quorate_client::TraceParent;
 
 use crate::call::{Answer, Call, Value, answer};
 use crate::error::Failure;
@@ -25,11 +27,12 @@ struct Items {
 
 impl Stream {
     /// Takes at most `at_once` items of the source in one wait.
-    pub(crate) fn new<T: Value, E: Into<Failure>>(
+    pub(crate) fn new<T: Value, E: Into<Failure> + 'static>(
         source: impl futures::Stream<Item = Result<T, E>> + Send + 'static,
         at_once: usize,
     ) -> Self {
-        let (source, end) = abortable(source);
+        let (parent, mut source) = (TraceParent::current(), source.boxed());
+        let (source, end) = abortable(poll_fn(move |cx| pin!(TraceParent::within(parent, source.next())).poll(cx)));
         let source = source.map(|item| answer(item.map_err(Into::into))).ready_chunks(at_once).boxed().fuse().into();
         Self(PerProcess::new(Arc::new(Items { source, end, ready: Mutex::default() })))
     }

@@ -4,12 +4,14 @@ use std::sync::Arc;
 
 use pyo3::exceptions::PyRuntimeError;
 use pyo3::prelude::*;
-use quorate_client::{Bucket, Bytes, Commit, Expect};
+use pyo3::types::PyTuple;
+use quorate_client::{Bucket, Bytes, Commit, Expect, TraceParent};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{Mutex, oneshot};
 
 use crate::arguments::{Data, Expected, Time};
 use crate::call::Call;
+use crate::collection::{self, Keys};
 use crate::error::Failure;
 use crate::process::PerProcess;
 use crate::results::{Read, values};
@@ -87,10 +89,14 @@ pub(crate) fn commit(bucket: &Bucket, changes: Vec<(String, Change)>) -> Commit 
 
 type Reply<T> = oneshot::Sender<Result<T, Failure>>;
 
+/// The collections of a bucket within a try, and its trace.
+type Entered = (Bucket, Option<TraceParent>);
+
 enum Step {
     Get(String, Bytes, Reply<Option<Data>>),
     Read(String, Bytes, Reply<Read>),
     Change(String, Change),
+    Collections(String, Reply<Entered>),
     /// Whether to commit.
     End(bool),
 }
@@ -106,11 +112,12 @@ pub(crate) struct Transaction(PerProcess<(UnboundedSender<Step>, Tries)>);
 impl Transaction {
     pub(crate) async fn begin(bucket: Bucket) -> Result<Option<Self>, Failure> {
         let (sender, tries) = unbounded_channel();
-        tokio::spawn(async move {
+        tokio::spawn(TraceParent::within(TraceParent::current(), async move {
             let each = sender.clone();
             let ended = bucket.transaction(async move |transaction| serve(transaction, each.clone()).await).await;
-            let _python_may_have_left = sender.send(ended.map(|()| None));
-        });
+            let _python_may_have_left =
+                sender.send(ended.map(|()| None).map_err(|it| it.without_retry().sent_by(&bucket)));
+        }));
         Self::next(Arc::new(Mutex::new(tries))).await
     }
 
@@ -122,6 +129,15 @@ impl Transaction {
     fn send(&self, step: Step) -> PyResult<()> {
         let sent = self.0.get("transaction")?.0.send(step).ok();
         sent.ok_or_else(|| PyRuntimeError::new_err("the transaction has ended: use it only within its function"))
+    }
+
+    pub(crate) fn collections(
+        &self,
+        bucket: String,
+    ) -> PyResult<impl Future<Output = Result<Entered, Failure>> + use<>> {
+        let (reply, answer) = oneshot::channel();
+        self.send(Step::Collections(bucket, reply))?;
+        Ok(async { answer.await.ok().ok_or_else(abandoned)? })
     }
 
     fn ask<T: crate::call::Value>(&self, step: impl FnOnce(Reply<T>) -> Step) -> PyResult<Call> {
@@ -139,6 +155,10 @@ impl Transaction {
 
     fn read(&self, bucket: String, key: Data) -> PyResult<Call> {
         self.ask(|reply| Step::Read(bucket, key.0, reply))
+    }
+
+    fn collection(&self, bucket: String, key: Data, name: &str, arguments: &Bound<'_, PyTuple>) -> PyResult<Call> {
+        collection::call(&Keys::Within(self, bucket), key, name, arguments)
     }
 
     fn change(&self, bucket: String, change: Change) -> PyResult<()> {
@@ -162,6 +182,7 @@ fn abandoned() -> Failure {
 /// Hands a try to Python, and runs its steps.
 async fn serve(transaction: &mut quorate_client::Transaction, tries: UnboundedSender<Next>) -> Result<(), Failure> {
     let (sender, mut steps) = unbounded_channel();
+    transaction.report_contention();
     drop(tries.send(Ok(Some(sender))));
     loop {
         match steps.recv().await {
@@ -181,6 +202,9 @@ async fn serve(transaction: &mut quorate_client::Transaction, tries: UnboundedSe
                     Action::Push(entry) => transaction.push(key, entry),
                     Action::Check(_) | Action::Get => unreachable!("only a commit has these"),
                 };
+            }
+            Some(Step::Collections(bucket, reply)) => {
+                drop(reply.send(Ok((transaction.bucket(&bucket).collections(), TraceParent::current()))))
             }
             Some(Step::End(true)) => return Ok(()),
             Some(Step::End(false)) | None => return Err(abandoned()),

@@ -10,6 +10,7 @@ use quorate_protocol::admission::users::Principal;
 use quorate_protocol::api::failure::{Failure, Reason};
 use quorate_protocol::api::feed::{FeedReply, FeedRequest};
 pub use quorate_protocol::api::message::*;
+use quorate_protocol::api::range::RangeEnd;
 use quorate_protocol::api::snapshot::{SnapshotId, SnapshotReply, SnapshotRequest};
 use quorate_protocol::api::staleness::Staleness;
 use quorate_protocol::client::watch::News;
@@ -20,9 +21,11 @@ use quorate_protocol::{BucketId, BucketProperties, Level, ProtocolVersion, Scope
 use quorate_ring::{NodeId, PartitionId, Region, RingEpoch, RingSpec};
 use serde::{Deserialize, Serialize};
 
+use crate::activity::Activity;
 use crate::hello::HelloRefusal;
 use crate::proof::{PeerKey, Proof, Side};
 use crate::tls::TlsTrouble;
+use crate::trace::TraceParent;
 
 /// A client's requests under way on one connection, counted until their answers are written. The client lets further
 /// ones wait, the node refuses them: more would only wait for each other.
@@ -378,6 +381,30 @@ pub trait KeyValue {
     async fn feed(request: FeedRequest) -> Result<Option<FeedReply>, Failure>;
     /// As `read`, and says how a read at `within:T` was answered. Since version 20.
     async fn read_bounded(request: ReadRequest) -> Result<(ReadReply, Option<Staleness>), Failure>;
+    /// As `scan`, with the end of the range. Since version 20.
+    async fn scan_to(request: ScanRequest, end: RangeEnd) -> Result<ScanReply, Failure>;
+    /// Its slow log and its top keys. Since version 20.
+    async fn activity() -> Result<Activity, Failure>;
+    /// Another call, encoded, as part of a trace. It gets the response of that call. Since version 20.
+    async fn traced(parent: TraceParent, call: Bytes);
+}
+
+impl KeyValueRequest {
+    /// Whether it reads or writes keys, and does not wait for changes.
+    #[must_use]
+    pub fn is_traceable(&self) -> bool {
+        let reads = matches!(self, Self::Read { .. } | Self::ReadBounded { .. } | Self::Query { .. });
+        let writes = matches!(self, Self::Write { .. } | Self::WriteMany { .. } | Self::Change { .. });
+        reads || writes || matches!(self, Self::Scan { .. } | Self::ScanTo { .. } | Self::Commit { .. })
+    }
+
+    /// The call as part of a trace, unless it is too large for that: only a commit may have a longer frame.
+    #[must_use]
+    pub fn traced(self, parent: TraceParent) -> Self {
+        let call = self.is_traceable().then(|| postcard::to_stdvec(&self).ok()).flatten();
+        call.filter(|it| it.len() < crate::transport::CLIENT_FRAME_BYTES_MAX / 2)
+            .map_or(self, |call| Self::Traced { parent, call: call.into() })
+    }
 }
 
 /// Refuses a call whose answer has no place for a [`Failure`]. The reason goes into the text: tarpc writes the kind of

@@ -22,6 +22,7 @@
 //! since which [version](quorate_protocol::membership::protocol_version) a connection may carry it. Golden tests hold
 //! the bytes, and those of a release never change.
 
+pub mod activity;
 pub mod admin;
 pub mod codec;
 pub mod delay;
@@ -34,6 +35,7 @@ pub mod net;
 pub mod proof;
 pub mod shared_flush;
 pub mod tls;
+pub mod trace;
 pub mod transport;
 
 pub use tarpc;

@@ -20,13 +20,18 @@ use tokio_util::task::TaskTracker;
 use crate::clock;
 use crate::metrics::Metrics;
 use crate::metrics::events::Trace;
+use crate::monitor::Monitor;
 use crate::net::links::{self, Links, Queued, ReplyTo};
 use crate::node::Server;
 use crate::store::SharedStore;
+use crate::trace::{Kind, Tracer};
 use crate::wire::{PeerRequest, PeerResponse};
 
 /// The environment of a real node.
 pub(crate) struct TokioEnv {
+    pub(crate) me: NodeId,
+    pub(crate) monitor: Monitor,
+    pub(crate) tracer: Tracer,
     pub(crate) clock: clock::Clock,
     pub(crate) metrics: Arc<Metrics>,
     /// Work after an answer: late acknowledgements, hints, repairs. The process waits for it before it stops.
@@ -36,8 +41,9 @@ pub(crate) struct TokioEnv {
 }
 
 impl TokioEnv {
-    pub(crate) fn new(clock: clock::Clock, links: Arc<Links>, metrics: Arc<Metrics>) -> Self {
-        Self { clock, metrics, background: TaskTracker::new(), links, server: OnceLock::new() }
+    pub(crate) fn new(me: NodeId, clock: clock::Clock, links: Arc<Links>, metrics: Arc<Metrics>) -> Self {
+        let (monitor, tracer) = Default::default();
+        Self { me, monitor, tracer, clock, metrics, background: TaskTracker::new(), links, server: OnceLock::new() }
     }
 
     /// Names the server that owns the node, before anything runs.
@@ -58,7 +64,10 @@ impl Env for TokioEnv {
         let me = server.node.me();
         let is_durable = server.store.listen(seq, || {
             let (server, then) = (Arc::clone(&server), then.take().expect("asked once"));
+            let span =
+                task.trace.spans.as_ref().and_then(|it| it.at(me)).map(|it| it.child("disk sync", Kind::Internal));
             Box::new(move |synced| {
+                drop(span);
                 coordinator::deliver(&server.node, operation, then.input(me, synced.map_err(Refusal::from)));
             })
         });
@@ -97,7 +106,8 @@ impl Network for TokioEnv {
 
     fn send(&self, Outgoing { to, call, deadline, from, is_awaited, is_cold }: Outgoing) {
         let reply = ReplyTo::new(to, is_awaited.then(|| (self.server(), from)));
-        self.links.send(to, from.shard, Queued { call, deadline, reply, is_cold });
+        let span = self.tracer.is_on().then(|| self.tracer.outgoing.take(from, to, &call.request)).flatten();
+        self.links.send(to, from.shard, Queued { call, deadline, reply, is_cold, span });
     }
 
     async fn ask(&self, peer: NodeId, request: TaskRequest, micros: u64) -> Result<TaskResponse, NoAnswer> {

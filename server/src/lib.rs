@@ -14,6 +14,7 @@ mod clock;
 mod env;
 mod membership;
 mod metrics;
+mod monitor;
 mod net;
 mod node;
 mod running;
@@ -23,6 +24,7 @@ mod sizes;
 pub mod store;
 #[cfg(test)]
 mod tests;
+mod trace;
 mod until;
 pub mod wire;
 mod write_back;

@@ -7,8 +7,9 @@ mod disk;
 pub(crate) mod events;
 pub(crate) mod feed;
 pub(crate) mod histogram;
-mod labels;
+pub(crate) mod labels;
 pub(crate) mod lag;
+mod monitor;
 mod pages;
 pub(crate) mod progress;
 mod read_repair;
@@ -55,6 +56,7 @@ const ROUND_BOUNDS: [f64; 7] = [0.0, 1.0, 2.0, 3.0, 5.0, 8.0, 16.0];
 /// Everything the node counts.
 #[derive(Debug)]
 pub(crate) struct Metrics {
+    pub(crate) monitor: monitor::MonitorMetrics,
     registry: Registry,
     durations: Family<RequestLabels, Histogram, fn() -> Histogram>,
     requests: Family<RequestLabels, Counter>,
@@ -134,6 +136,7 @@ impl Metrics {
     /// The store fills `commit_durations`.
     pub(crate) fn new(levels: impl Iterator<Item = Level>, commit_durations: Histogram) -> Self {
         let mut metrics = Self {
+            monitor: Default::default(),
             registry: Registry::with_prefix("quorate"),
             durations: Family::new_with_constructor(|| Histogram::new(DURATION_BOUNDS)),
             requests: Family::default(),
@@ -388,11 +391,7 @@ impl Metrics {
 
     /// A request was answered.
     pub(crate) fn answered(&self, op: Op, level: ScopedLevel, ending: Ending<'_>, took: Duration) {
-        let ended = match ending {
-            Ending::Ok => Ended::Ok,
-            Ending::Conflict => Ended::Conflict,
-            Ending::Failed(failure) => failure.outcome.into(),
-        };
+        let ended = Ended::of(ending);
         if let Ending::Failed(Failure { reason: Reason::Inapplicable { why: Inapplicable::LockLost }, .. }) = ending {
             self.writes_fenced.inc();
         }

@@ -27,6 +27,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::admission::audit::Audit;
 use crate::admission::connections::Connections;
+use crate::admission::descriptors::Shares;
 use crate::env::TokioEnv;
 use crate::membership::split_brain::SplitBrain;
 use crate::metrics::Metrics;
@@ -66,6 +67,8 @@ pub(crate) struct Server {
     pub(crate) doors: ScopedDoors,
     pub(crate) links: Arc<Links>,
     pub(crate) faults: FaultTable,
+    /// The open files that it has claimed at its start.
+    pub(crate) shares: Shares,
     pub(crate) faults_enabled: bool,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) started: Instant,
@@ -110,6 +113,7 @@ impl Server {
         self.spawn(|server| async move { disk_latency::run(&server.node).await });
         self.spawn(|server| async move { retention::run(&server.node).await });
         self.spawn(|server| async move { sync::poll::schedule::run(&server.node).await });
+        self.spawn(|server| async move { server.keep_monitoring().await });
         self.spawn(|server| async move { lag::run(&server.node).await });
         self.spawn(|server| async move { scrub::repair_damage(&server.node).await });
     }
@@ -125,6 +129,8 @@ impl Server {
     pub(crate) fn into_shared(self) -> Arc<Self> {
         let server = Arc::new(self);
         server.node.env.attach(&server);
+        server.node.env.monitor.configure(&server.config.monitor);
+        server.node.env.tracer.configure(&server.config.trace, &server);
         Links::set(&server, &server.node.peers.all());
         server.spawn(|server| async move { coordinator::run_timers(&server.node).await });
         server.spawn(|server| async move { coordinator::run_deferred(&server.node).await });

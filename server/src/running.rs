@@ -3,6 +3,7 @@
 use std::fmt;
 use std::net::SocketAddr;
 use std::pin::pin;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError, Weak};
 use std::time::Duration;
 
@@ -29,6 +30,7 @@ use quorate_protocol::replica::Refusal;
 use quorate_protocol::transaction::listing::{KeyRange, Listing};
 use quorate_protocol::{BucketProperties, ProtocolVersion, Scope, ScopedLevel};
 use quorate_ring::{NodeId, Region};
+use quorate_rpc::activity::SlowRequest;
 use quorate_rpc::kv::{
     Act, KeyValueRequest, KeyValueResponse, LayoutRequest, Local, NotChanged, ReadRequest, TimeBounds, Topology,
 };
@@ -46,7 +48,8 @@ use crate::metrics::redis::RedisMetrics;
 use crate::net::KvService;
 use crate::net::accept::{ACCEPT_PAUSE, HELLO_TIMEOUT, take_permit};
 use crate::node::Server;
-use crate::server::{ServeError, stop};
+use crate::server::{NEWCOMERS, ServeError, stop};
+use crate::trace::Scope as TaskScope;
 
 /// A node that was started. Clones are the same node.
 #[derive(Clone)]
@@ -150,6 +153,58 @@ impl Running {
         &self.0.server.config
     }
 
+    /// Whether [`Self::reconfigure`] changes this key of the configuration.
+    pub fn can_change(key: &str) -> bool {
+        key.starts_with("monitor.")
+            || key.starts_with("trace.")
+            || matches!(key, "node.requests_in_flight_max" | "node.connections_max")
+    }
+
+    /// Takes over those settings.
+    pub fn reconfigure(&self, config: &Config) {
+        let (server, wanted) = (&self.0.server, config.node.connections_max);
+        server.node.env.monitor.configure(&config.monitor);
+        server.node.env.tracer.configure(&config.trace, server);
+        server.node.in_flight.set_limit(config.node.requests_in_flight_max);
+        let clients = server.shares.room_for(wanted, server.config.cluster.nodes.len() + NEWCOMERS);
+        if clients < wanted {
+            tracing::warn!(clients, "node.connections_max needs more open files (ulimit -Hn, or LimitNOFILE=)");
+        }
+        server.connections.set_clients_max(clients);
+    }
+
+    /// How many clients may be connected.
+    pub fn connections_max(&self) -> usize {
+        self.0.server.connections.clients_max()
+    }
+
+    /// The threshold of the slow log.
+    #[inline]
+    pub fn slow_after(&self) -> Duration {
+        Duration::from_micros(self.0.server.node.env.monitor.slow_after.load(Ordering::Relaxed))
+    }
+
+    /// Adds a gateway's command to the slow log, which gives it its id and its time.
+    pub fn log_slow(&self, entry: SlowRequest) {
+        self.0.server.log_slow(entry);
+    }
+
+    /// The slow log, as `principal` may see it.
+    pub fn slow_log(&self, principal: &Principal) -> Vec<SlowRequest> {
+        self.0.server.activity(principal).slow
+    }
+
+    /// Empties the slow log. The caller checks rights.
+    pub fn reset_slow_log(&self) {
+        self.0.server.node.env.monitor.slow.lock().clear();
+    }
+
+    /// Whether it has a collector of traces.
+    #[inline]
+    pub fn is_tracing(&self) -> bool {
+        self.0.server.node.env.tracer.is_on()
+    }
+
     /// Its current layout: members, buckets and the replicas of keys.
     pub fn layout(&self) -> Arc<Layout> {
         self.0.server.node.layout()
@@ -177,16 +232,18 @@ impl Running {
             }
             named => named,
         };
+        let span = self.is_tracing().then(|| node.env.tracer.of_client(None)).flatten();
         if guard::is_free(principal, layout) {
-            return Box::pin(service::read_newest(node, request, outlines));
+            return TaskScope { asker: None, span }.run(Box::pin(service::read_newest(node, request, outlines)));
         }
-        Box::pin(async move {
+        let asker = principal.user_name().map(|_| Arc::new(Asker { principal: principal.clone(), from: None }));
+        TaskScope { asker, span }.run(Box::pin(async move {
             let guard = Guard { node, principal, now_s: server.now_s() };
             let payers = guard.admit(Need::read(request.bucket, &request.key)).await?;
             let found = service::read_newest(node, request, outlines).await?;
             guard.release(&payers, Leaving::Read(found.body.value().map_or(0, Bytes::len), 0)).await?;
             Ok(found)
-        })
+        }))
     }
 
     /// Reads a key into a draft. The caller checks rights.

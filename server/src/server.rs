@@ -64,7 +64,7 @@ const REMEMBER_EVERY: Duration = Duration::from_secs(1);
 const CONNECT_WITHIN: Duration = Duration::from_secs(2);
 
 /// Nodes that may join while this one runs, for which it keeps connections free.
-const NEWCOMERS: usize = 8;
+pub(crate) const NEWCOMERS: usize = 8;
 
 /// Layout changes that a node works on at a time. Further ones wait.
 const LAYOUT_CHANGES_MAX: usize = 64;
@@ -328,7 +328,7 @@ pub(crate) fn open(
         began: Default::default(),
     };
     let (clock, links) = (Clock::start(options.initial_faults.skew_ms, since_epoch), Arc::default());
-    let env = TokioEnv::new(clock, Arc::clone(&links), Arc::clone(&metrics));
+    let env = TokioEnv::new(config.node.id, clock, Arc::clone(&links), Arc::clone(&metrics));
     let node = quorate_node::Node::new(env, store.clone(), settings(&config, protocol), boot)?;
     node.expect_promises();
     Ok(Server {
@@ -346,6 +346,7 @@ pub(crate) fn open(
         audit: if disk.is_some() { Audit::default() } else { Audit::in_directory(&config.node.data_dir) },
         connections: Connections::new(shares.clients, members, sizes.requests / 2, Arc::clone(&metrics)),
         faults: FaultTable::new(options.initial_faults),
+        shares,
         faults_enabled: options.enable_faults,
         doors: options.doors,
         metrics,
@@ -497,6 +498,7 @@ impl Server {
         let valid_s = self.tls.as_ref().map(|tls| tls.expires_s().cast_signed() - self.now_s().cast_signed());
         crate::metrics::lag::render(self)
             + &crate::metrics::feed::render(self)
+            + &self.metrics.monitor.render(&self.node.layout(), self.node.env.monitor.by_bucket.load(Ordering::Relaxed))
             + &split_brain::render(self)
             + &self.metrics.render(&progress::peers(self), &progress::partitions(self), valid_s)
     }

@@ -4,6 +4,8 @@
 //! adds. Both are released, and never change.
 //! What version 20 adds is in `golden/wire-20.txt`; `QUORATE_WRITE_GOLDEN=1` writes that file anew.
 
+#[path = "wire/activity.rs"]
+mod activity;
 #[path = "wire/feed.rs"]
 mod feed;
 
@@ -366,7 +368,7 @@ fn client_messages(lines: &mut String) {
     };
     line(lines, "write reply", &KeyValueResponse::Write(Ok(reply)));
     line(lines, "write failure", &KeyValueResponse::Write(Err(failure())));
-    let range = Range { prefix: key(), after: None };
+    let range = Range { prefix: key(), ..Range::default() };
     let scan = ScanRequest {
         finishes: false,
         bucket: BucketId(0),
@@ -428,7 +430,7 @@ fn peer_messages(lines: &mut String) {
         epoch: RingEpoch(300),
         bucket: BucketId(0),
         partitions: vec![PartitionId(9), PartitionId(300)],
-        range: Range { prefix: Bytes::new(), after: Some(key()) },
+        range: Range { prefix: Bytes::new(), after: Some(key()), ..Range::default() },
         with_values: false,
         keys_max: 300,
     };
@@ -562,6 +564,7 @@ fn the_bytes_of_version_20_are_frozen() {
     let added = Siblings::empty().edited(&add, Writer::new(dots[1], Hlc(5), None), 0, &Pager::none());
     line(lines, "an entry that was counted as new", &added.expect("it applies").after);
     feed::messages(lines, &finalized);
+    activity::messages(lines);
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/wire-20.txt");
     if std::env::var_os("QUORATE_WRITE_GOLDEN").is_some() {
         std::fs::write(path, &lines).expect("the golden file can be written");

@@ -373,6 +373,7 @@ fn show_question(question: &TaskRequest) -> String {
         TaskRequest::Gateway(_) => "gateway?".to_owned(),
         TaskRequest::Runs(_) => "do you run the transaction?".to_owned(),
         TaskRequest::Poll(poll) => format!("polls from {:?}", poll.from),
+        TaskRequest::RangeTo(end, it) => format!("keys of {:?} after {:?}, {end:?}?", it.partitions, it.range.after),
         TaskRequest::Changes(it) => format!("changes after {:?}?", it.partitions),
         TaskRequest::Backlog => "backlog?".to_owned(),
         TaskRequest::Sums(_) => "compares".to_owned(),

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use quorate_checker::history::{Action, History, Nanos, Operation, Outcome};
 use quorate_checker::level::Promise;
 use quorate_protocol::api::message::{ScanReply, ScanRequest};
-use quorate_protocol::api::range::Range;
+use quorate_protocol::api::range::{Order, Range, RangeEnd};
 use quorate_protocol::{Level, Tick};
 
 use crate::call::values;
@@ -34,6 +34,10 @@ pub(crate) struct Scanned {
     keys_max: u32,
     began: Tick,
     ended: Option<Tick>,
+    end: RangeEnd,
+    /// The keys that the end leaves out.
+    beyond: Vec<Key>,
+    /// The last key so far.
     after: Option<Bytes>,
     found: Vec<(Key, Option<Vec<Bytes>>)>,
 }
@@ -43,6 +47,7 @@ pub(crate) struct Scanned {
 pub(crate) struct Scanner {
     random: Random,
     levels: Vec<Level>,
+    keys: Vec<Key>,
     /// Counts what it asks.
     asked: u64,
     scan: Option<Scanned>,
@@ -55,7 +60,7 @@ impl Scanner {
         if Key::of_clients(options).all(|key| options.is_linearizable(key)) {
             levels.extend([Level::Linearizable; 4]);
         }
-        Self { random, levels, asked: 0, scan: None }
+        Self { random, levels, keys: Key::of_clients(options).collect(), asked: 0, scan: None }
     }
 
     /// Whether an alarm or an answer belongs to its last question.
@@ -75,19 +80,25 @@ impl Scanner {
     }
 
     /// What it asks next, and the number of that question.
-    pub(crate) fn ask(&mut self, now: Tick, micros_left: u64) -> (ScanRequest, u64) {
+    pub(crate) fn ask(&mut self, now: Tick, micros_left: u64, has_ends: bool) -> (ScanRequest, u64) {
         let (random, levels) = (&mut self.random, &self.levels);
+        // The time stands in for a draw.
+        let order = if has_ends && now.0 % 2 == 1 { Order::Descending } else { Order::Ascending };
+        let before = self.keys.get(now.0 as usize / 2 % (3 * self.keys.len() + 1)).filter(|_| has_ends);
         let scan = self.scan.get_or_insert_with(|| Scanned {
             level: random.pick(levels),
             with_values: random.chance(700),
             keys_max: random.pick(&[1, 2, 3, 100]),
             began: now,
             ended: None,
+            end: RangeEnd { before: before.map(|key| key.name()), order },
+            beyond: self.keys.iter().copied().filter(|key| before.is_some_and(|end| key >= end)).collect(),
             after: None,
             found: Vec::new(),
         });
         self.asked += 1;
-        let range = Range { after: scan.after.clone(), ..Range::default() };
+        let mut range = Range { end: scan.end.clone(), ..Range::default() };
+        scan.after.iter().for_each(|last| range.resume(last.clone()));
         let (level, with_values, keys_max) = (Some(scan.level.into()), scan.with_values, scan.keys_max);
         let (bucket, partition, finishes) = (BUCKET, None, false);
         (
@@ -152,7 +163,9 @@ fn judge_one(recorder: &Recorder, by_key: &ByKey<'_>, scan: &Scanned) -> Vec<Vio
     let (began, ended) = (nanos(scan.began), nanos(scan.ended.unwrap_or(scan.began)));
     let which = format!("the scan at {} from {}ms to {}ms", scan.level, began / 1_000_000, ended / 1_000_000);
     let mut violations = Vec::new();
-    if !scan.found.is_sorted_by(|a, b| a.0 < b.0) {
+    let is_within = |name: &[u8]| scan.end.before.as_deref().is_none_or(|end| name < end);
+    let names = Vec::from_iter(scan.found.iter().map(|(key, _)| key.name()));
+    if !names.is_sorted_by(|a, b| scan.end.order.of(a, b).is_lt()) || !names.iter().all(|name| is_within(name)) {
         let found: Vec<String> = scan.found.iter().map(|(key, _)| key.to_string()).collect();
         violations.push(Violation::new("scan-out-of-order", format!("{which} found {}", found.join(" "))));
     }
@@ -174,6 +187,7 @@ fn judge_one(recorder: &Recorder, by_key: &ByKey<'_>, scan: &Scanned) -> Vec<Vio
             }
             // It is there, and could not be read.
             Some((_, None)) => {}
+            None if scan.beyond.iter().any(|it| it.to_string() == *key) => {}
             None => {
                 if let Some(put) = was_there(recorder, operations, scan.level, (began, ended)) {
                     let words = format!("{which} did not find {key}, although #{put} was acknowledged before it");

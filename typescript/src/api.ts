@@ -56,6 +56,8 @@ export type Problem = {
   current?: Array<StoredValue> | null;
   /** What happened, for people. */
   detail: string;
+  /** True if a later holder of the lock has written the key. */
+  fenced?: boolean | null;
   /** How many replicas the level needs. */
   needed?: number | null;
   /** If the outcome is unknown: send the request again with this as `Idempotency-Key`. */
@@ -70,7 +72,7 @@ export type Problem = {
   retryable?: boolean | null;
   status: number;
   title: string;
-  /** With 412: the key's token. */
+  /** With 412, or of a preview: the key's token. */
   token?: string | null;
 };
 
@@ -80,6 +82,52 @@ export type Transaction = {
 
 /** The words of a command. */
 export type Words = Array<Word>;
+
+export type Entries = {
+  /** How many entries the whole collection has. */
+  count: number;
+  entries: Array<Entry>;
+  /** If there are more entries: what to give as `cursor`, to any node. */
+  next?: string | null;
+  /** `hash`, `set`, `zset` or `list`. */
+  type: string;
+};
+
+export type LogPage = {
+  /** Their positions have no gaps. There are none only at the end of the log. */
+  entries: Array<StoredValue>;
+};
+
+export type Outcomes = {
+  /** One for each operation, in their order. */
+  results: Array<Outcome>;
+};
+
+export type Page = {
+  items: Array<Item>;
+  /** If there may be more keys: what to give as `after`, or with `reverse` as `before`, percent-encoded already. */
+  next?: string | null;
+};
+
+export type Previewed = {
+  result: unknown;
+  /** The version that was read: the transaction must check it. */
+  token: string;
+};
+
+export type Settled = {
+  /** If false, it never will be. */
+  applied: boolean;
+};
+
+export type Unsettled = {
+  /** Its key, or all keys of a transaction. */
+  keys: Array<KeyName>;
+  /** That of the 504, or the operation id that was sent as `Idempotency-Key`. */
+  operation: string;
+  /** Whether it was a transaction. The operation of a 504 says that itself. */
+  transaction?: boolean;
+};
 
 export type StepResult = Item & {
   /** The sum of `incr`, the length after `append`, the position of `push`. */
@@ -111,6 +159,7 @@ export type Step = {
   bucket?: string | null;
   /** What `incr` adds; 1 if absent. */
   by?: number | null;
+  command?: null | Words;
   content_type?: string | null;
   if_match?: string | null;
   if_none_match?: string | null;
@@ -127,7 +176,33 @@ export type Word = string | number | {
   base64: string;
 };
 
-/** `key` has what a key holds. All keys of the partition follow `reset`. At `listed`, drop those that did not. */
-export type FeedEventKind = "key" | "reset" | "listed";
+/** An entry of a collection. Bytes that are not text stand in the field that ends in `_base64`. */
+export type Entry = {
+  /** The field of a hash, or the member of a set or a sorted set. */
+  name?: string | null;
+  name_base64?: string | null;
+  /** In a sorted set. It is a text, because it may be `inf` or `-inf`. */
+  score?: string | null;
+  /** In a hash or a list. */
+  value?: string | null;
+  value_base64?: string | null;
+};
 
-export type StepKind = "check" | "get" | "put" | "delete" | "incr" | "append" | "push";
+export type Outcome = Item & {
+  problem?: null | Problem;
+  /** What the operation would have been answered alone. */
+  status: number;
+};
+
+export type KeyName = {
+  /** `default` if absent. */
+  bucket?: string | null;
+  key?: string | null;
+  key_base64?: string | null;
+};
+
+/** `key` has what a key holds. All keys of the partition follow `reset`. At `listed`, drop those that did not.
+ * `too_large` names a key whose siblings no read can return. */
+export type FeedEventKind = "key" | "reset" | "listed" | "too_large";
+
+export type StepKind = "check" | "get" | "put" | "delete" | "incr" | "append" | "push" | "command";

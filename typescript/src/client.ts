@@ -1,10 +1,16 @@
 // The client and its buckets: sessions, and the operations on several keys.
-import type { Applied, Step, StepResult, Transaction } from "./api.js";
+import type { Applied, Item, Previewed, Step, StepResult, Transaction, Words } from "./api.js";
+import { putMany, readMany } from "./batch.js";
+import { type Pairs, listOf } from "./collections.js";
+import { NotApplied } from "./errors.js";
 import { type FeedOptions, type FeedPage, pages } from "./feed.js";
-import { type ChangeOptions, Keys, type Options, pathOf } from "./keys.js";
+import { type ChangeOptions, Keys, type Options, type Written, pathOf } from "./keys.js";
+import { type LockOptions, type Work, withLock } from "./lock.js";
+import { Log } from "./log.js";
 import { type ConnectOptions, Nodes, duration } from "./nodes.js";
-import { type Data, type Read, either, percentEncoded } from "./read.js";
+import { type Data, type Read, either, percentEncoded, readOf } from "./read.js";
 import { Retries, TIMEOUT_MS } from "./retry.js";
+import { type ScanOptions, items } from "./scan.js";
 import { Session } from "./session.js";
 import { type Decide, transact } from "./transaction.js";
 import { type WatchOptions, follow } from "./watch.js";
@@ -25,13 +31,64 @@ export class Bucket extends Keys {
     return new Keys(this.retries, this.name, this.defaults, session);
   }
 
+  /** Reads many keys at once. Throws `BatchError` if some fail. */
+  async readMany(keys: Data[], options: Options = {}): Promise<Read[]> {
+    if (!Array.isArray(keys)) throw new NotApplied("pass a list of keys, not one key");
+    return readMany(this.retries, this, keys, this.#completed(options));
+  }
+
+  /** Writes many keys at once. It is no transaction: `BatchError` tells the outcome of each if some fail. */
+  putMany(pairs: Pairs<Data>, options: Options = {}): Promise<Written[]> {
+    return putMany(this, listOf(pairs), options);
+  }
+
+  /** Reads the keys that begin with `prefix`, in byte order. It is no snapshot. */
+  async *scan(prefix: Data = "", options: ScanOptions = {}): AsyncGenerator<Read> {
+    for await (const item of this.#items(prefix, true, options)) yield readOf(item);
+  }
+
+  /** As `scan`, but only the keys, as text. */
+  async *keys(prefix: Data = "", options: ScanOptions = {}): AsyncGenerator<string> {
+    for await (const item of this.#items(prefix, false, options)) yield readOf(item).key;
+  }
+
+  async count(prefix: Data = "", options: ScanOptions = {}): Promise<number> {
+    let count = 0;
+    for (const all = this.#items(prefix, false, options); !(await all.next()).done; ) count++;
+    return count;
+  }
+
+  /** Runs `work` while it holds a lock, and renews that. Throws `LockLost` if it was lost before the end. */
+  lock<T>(name: Data, work: Work<T>, options: LockOptions = {}): Promise<T> {
+    return withLock(this, name, work, options);
+  }
+
+  /** The log under a key. Its end is read at `linearizable`, unless a level is named. */
+  log(key: Data, options: Options = {}): Log {
+    const { level = "linearizable", timeoutMs } = this.#completed(options);
+    const read = { kind: "read", headers: { "quorate-level": level }, timeoutMs } as const;
+    return new Log({
+      change: (name, words) => this.change(name, key, words, options),
+      read: async (at) => (await this.retries.send({ ...read, path: `${this.path(key, "log")}?from=${at}` })).json(),
+      watch: (signal) => this.watch({ key }, { level, timeoutMs, signal }),
+    });
+  }
+
+  /** @internal */
+  async preview(earlier: Words[], command: Words, { timeoutMs }: Options): Promise<Previewed> {
+    const [path, body] = [`/v1/preview?bucket=${percentEncoded(this.name)}`, JSON.stringify({ earlier, command })];
+    return (await this.retries.send({ kind: "read", method: "POST", path, body, timeoutMs })).json();
+  }
+
   /** Applies all steps or none, in one request. Throws `Conflict` if a check does not hold. */
   async commit(steps: Step[], options: ChangeOptions = {}): Promise<StepResult[]> {
     if (steps.length === 0) return [];
+    if (this.#completed(options).fence) throw new NotApplied("a transaction takes no fence: have it read the lock");
     const operations = steps.map((step) => ({ ...step, bucket: step.bucket ?? this.name }));
     const answer = await this.retries.send({
       kind: steps.every(({ op }) => op === "get" || op === "check") ? "read" : "commit",
       keys: operations.flatMap((step) => pathOfStep(step) ?? []),
+      names: () => operations.map(({ bucket, key, key_base64 }) => ({ bucket, key, key_base64 })),
       method: "POST",
       path: "/v1/transaction",
       body: JSON.stringify({ operations } satisfies Transaction),
@@ -58,8 +115,14 @@ export class Bucket extends Keys {
     return pages(this.retries, this.name, options);
   }
 
-  #completed({ level = this.defaults.level, timeoutMs = this.defaults.timeoutMs }: Options): Options {
-    return { level, timeoutMs };
+  #items(prefix: Data, withValues: boolean, options: ScanOptions): AsyncGenerator<Item> {
+    const path = `/v1/kv/${percentEncoded(this.name)}?prefix=${percentEncoded(prefix)}&values=${withValues}`;
+    return items(this.retries, path, { ...options, ...this.#completed(options) });
+  }
+
+  #completed(options: Options): Options {
+    const { level = this.defaults.level, timeoutMs = this.defaults.timeoutMs, fence = this.defaults.fence } = options;
+    return { level, timeoutMs, fence };
   }
 }
 
@@ -75,7 +138,7 @@ function pathOfStep({ bucket, key, key_base64 }: Step & { bucket: string }): str
 /** The bucket `default` of a cluster. It connects on first use, and needs no closing. */
 export class Client extends Bucket {
   /** `urls` are the HTTP addresses of nodes, as a list or with commas. They are tried in this order. */
-  constructor(urls: string | string[], { level, timeoutMs, concurrency, ...connect }: ClientOptions = {}) {
-    super(new Retries(new Nodes(urls, connect), concurrency), "default", { level, timeoutMs });
+  constructor(urls: string | string[], { level, timeoutMs, fence, concurrency, ...connect }: ClientOptions = {}) {
+    super(new Retries(new Nodes(urls, connect), concurrency), "default", { level, timeoutMs, fence });
   }
 }

@@ -5,7 +5,7 @@ import type { Problem } from "./api.js";
 export abstract class QuorateError extends Error {
   /** What the last node said, if one has answered. */
   readonly problem?: Problem;
-  /** Whether it may succeed a little later. */
+  /** Whether it is safe to make the call again, and that may succeed. After `OutcomeUnknown`, pass its `operation`. */
   readonly retryable: boolean;
 
   constructor(message: string, details: { problem?: Problem; retryable?: boolean; cause?: unknown } = {}) {
@@ -20,7 +20,7 @@ export class NotApplied extends QuorateError {
   override name = "NotApplied";
 }
 
-/** A check of a transaction did not hold. */
+/** A check of a transaction did not hold, or others kept changing its keys until the timeout. */
 export class Conflict extends NotApplied {
   override name = "Conflict";
 }
@@ -30,9 +30,39 @@ export class Siblings extends NotApplied {
   override name = "Siblings";
 }
 
-/** It may have been applied, or may be later. To retry, make the same call with the option `operation`. */
+/** The login was refused, or the user lacks the right. Its `name` is that of its base. */
+export class Denied extends NotApplied {}
+
+/** A later holder of the lock has written the key. */
+export class Fenced extends NotApplied {
+  override name = "Fenced";
+}
+
+/** Another holder still had the lock when the wait ended. */
+export class LockTaken extends NotApplied {
+  override name = "LockTaken";
+}
+
+/** The lock was lost before its function ended, so another holder may have run at the same time. */
+export class LockLost extends QuorateError {
+  override name = "LockLost";
+}
+
+/** Some keys of a batch have failed. */
+export class BatchError<T = unknown> extends QuorateError {
+  override name = "BatchError";
+
+  /** `results` has a result or an error for each key, in their order. */
+  constructor(readonly results: (T | QuorateError)[]) {
+    const errors = results.filter((result) => result instanceof QuorateError);
+    super(`${errors.length} of ${results.length} keys failed; the first: ${errors[0]?.message}`);
+  }
+}
+
+/** It may have been applied, or may be later. `settle` it, or make the same call with the option `operation`. */
 export class OutcomeUnknown extends QuorateError {
   override name = "OutcomeUnknown";
+  #settle?: (timeoutMs?: number) => Promise<boolean>;
 
   constructor(
     readonly operation: string,
@@ -40,4 +70,27 @@ export class OutcomeUnknown extends QuorateError {
   ) {
     super(`operation ${operation} may have been applied; its last attempt: ${last.message}`, last);
   }
+
+  /**
+   * Whether it was applied. If not, it never will be.
+   * Throws this error again while too few replicas answer, and always for an eventual write that has not arrived.
+   */
+  async settle({ timeoutMs }: { timeoutMs?: number } = {}): Promise<boolean> {
+    if (!this.#settle) throw this;
+    return this.#settle(timeoutMs).catch((cause) => Promise.reject(Object.assign(this, { cause })));
+  }
+
+  /** @internal */
+  settlesBy(settle: (timeoutMs?: number) => Promise<boolean>): void {
+    this.#settle = settle;
+  }
+}
+
+/** Throws the error of a call that takes no `operation`: made again, it could be applied twice. */
+export function withoutRetry(error: unknown): never {
+  throw error instanceof OutcomeUnknown ? Object.assign(error, { retryable: false }) : error;
+}
+
+export function outOfTime(what: string, tries: number, { message, problem }: Conflict): Conflict {
+  return new Conflict(`the ${what} ran out of time after try ${tries}: ${message}`, { problem, retryable: true });
 }

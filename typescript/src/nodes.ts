@@ -1,6 +1,6 @@
 // Nodes: their addresses, the login, which of them is asked now, and single HTTP exchanges.
 import type { NewClient, Problem } from "./api.js";
-import { Conflict, NotApplied } from "./errors.js";
+import { Conflict, Denied, Fenced, NotApplied } from "./errors.js";
 import { Greeting } from "./ids.js";
 import { toBase64, toText } from "./read.js";
 
@@ -11,6 +11,8 @@ export interface ConnectOptions {
   attemptTimeoutMs?: number;
   /** In place of the global one, for example to send a client certificate. */
   fetch?: (url: string, init: RequestInit) => Promise<Response>;
+  /** Gives the W3C header of the active span. The nodes then continue its trace. */
+  traceparent?: () => string | undefined;
 }
 
 export type Fields = Record<string, string | undefined>;
@@ -55,10 +57,11 @@ export class Nodes {
   readonly attemptTimeoutMs: number;
   readonly #authorization?: string;
   readonly #fetch: ConnectOptions["fetch"];
+  readonly #traceparent: ConnectOptions["traceparent"];
   #current = 0;
   #greeting?: Greeting;
 
-  constructor(urls: string | string[], { login, attemptTimeoutMs = 2_000, fetch }: ConnectOptions) {
+  constructor(urls: string | string[], { login, attemptTimeoutMs = 2_000, fetch, traceparent }: ConnectOptions) {
     this.urls = (typeof urls === "string" ? urls.split(",") : urls).map((url) => url.trim().replace(/\/+$/, ""));
     if (this.urls.length === 0 || !this.urls.every((url) => /^https?:\/\/[^\s@?#]+$/.test(url) && new URL(url))) {
       throw new NotApplied("give the HTTP addresses of one or more nodes, as in http://127.0.0.1:8400");
@@ -70,6 +73,7 @@ export class Nodes {
       login && ("token" in login ? `Bearer ${login.token}` : `Basic ${toBase64(`${login.user}:${login.password}`)}`);
     this.attemptTimeoutMs = duration("attemptTimeoutMs", attemptTimeoutMs);
     this.#fetch = fetch;
+    this.#traceparent = traceparent;
   }
 
   /** The node that gets all requests, until it fails. */
@@ -102,7 +106,7 @@ export class Nodes {
   }
 
   open(url: string, { method, path, headers, body }: Request, signal: AbortSignal): Promise<Response> {
-    const all = headersOf({ ...headers, authorization: this.#authorization });
+    const all = headersOf({ ...headers, authorization: this.#authorization, traceparent: this.#traceparent?.() });
     // Some frameworks put a cache behind the global `fetch`.
     const init: RequestInit = { method, headers: all, body: body as BodyInit, signal, cache: "no-store" };
     return (this.#fetch ?? fetch)(url + path, init);
@@ -124,7 +128,8 @@ export function duration(name: string, ms: number): number {
 
 export function refusal(problem: Problem): NotApplied {
   const retryable = problem.retryable ?? [408, 429, 503].includes(problem.status);
-  return new (problem.status === 412 ? Conflict : NotApplied)(problem.detail, { problem, retryable });
+  const kind = { 401: Denied, 403: Denied, 412: Conflict }[problem.status] ?? (problem.fenced ? Fenced : NotApplied);
+  return new kind(problem.detail, { problem, retryable });
 }
 
 /** What an exchange has thrown, as the error of a read. For a write, `retry.ts` decides the outcome. */

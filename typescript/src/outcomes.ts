@@ -58,6 +58,13 @@ export class Outcomes {
     }
   }
 
+  /** Whether a noted operation was applied. None if there is no note, or its key has forgotten it. */
+  async settle(operation: string, timeoutMs: number): Promise<boolean | undefined> {
+    const note = this.#notes.get(operation);
+    if (note && !note.outcome) await this.#settleAll([note.key], timeoutMs);
+    return note?.outcome && note.outcome !== "not applied";
+  }
+
   async #retry(call: Timed, operation: string, note: Note): Promise<Answer> {
     const end = performance.now() + call.timeoutMs;
     if (!note.outcome) {

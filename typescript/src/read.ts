@@ -50,7 +50,7 @@ export class Read {
   }
 
   #data({ bytes, contentType }: Sibling): Uint8Array {
-    if (contentType === OUTLINE) throw new NotApplied(`"${this.key}" is a large collection: read it with /v1/entries`);
+    if (contentType === OUTLINE) throw new NotApplied(`"${this.key}" is a large collection: use .hash() or the like`);
     return bytes;
   }
 }

@@ -6,6 +6,7 @@
 // - A write tells its node a deadline. An eventual one is sent again only after it: a copy that began later would
 //   replace newer writes.
 // - Only the answer to the last attempt counts: an attempt is aborted before the next one is sent.
+import type { Settled, Unsettled } from "./api.js";
 import { NotApplied, OutcomeUnknown } from "./errors.js";
 import { type OperationId, OperationIds } from "./ids.js";
 import { type Answer, type Nodes, type Request, duration, failure, headersOf } from "./nodes.js";
@@ -20,13 +21,15 @@ const NODE_SHARE = 0.8;
 /** An operation ends early after so many rounds in which every node was unavailable. */
 const ROUNDS_MAX = 3;
 
-/** A `write` may be eventual. A `change` is linearizable. */
-export type Kind = "read" | "write" | "change" | "commit";
+/** A `write` may be eventual. A `change` is linearizable. A `merge` is an eventual command, and is sent once. */
+export type Kind = "read" | "write" | "change" | "commit" | "merge";
 
 export interface Call extends Request {
   kind: Kind;
   /** Of a `change` or a `commit`: the path of each key. */
   keys?: string[];
+  /** The keys by which an unknown outcome is settled. */
+  names?: () => Unsettled["keys"];
   timeoutMs?: number;
   operation?: string;
 }
@@ -44,6 +47,28 @@ export class Retries {
   }
 
   async send(call: Call): Promise<Answer> {
+    try {
+      return await this.#queued(call);
+    } catch (error) {
+      if (error instanceof OutcomeUnknown && call.kind !== "merge") {
+        error.settlesBy((timeoutMs) => this.settle(call, error.operation, timeoutMs));
+      }
+      throw error;
+    }
+  }
+
+  /** Whether a call was applied under an operation id. If not, it never will be. */
+  async settle(call: Omit<Call, "path">, operation: string, timeoutMs = TIMEOUT_MS): Promise<boolean> {
+    const noted = await this.#outcomes.settle(operation, duration("timeoutMs", timeoutMs));
+    if (noted !== undefined) return noted;
+    const unsettled: Unsettled = { operation, keys: call.names?.() ?? [], transaction: call.kind === "commit" };
+    const ofWrite = { "quorate-level": call.headers?.["quorate-level"], "quorate-attempt": "2" };
+    const request = { path: "/v1/settle", headers: call.kind === "write" ? ofWrite : {} };
+    const body = JSON.stringify(unsettled);
+    return (await this.#attempt({ kind: "read", method: "POST", ...request, body }, timeoutMs)).json<Settled>().applied;
+  }
+
+  async #queued(call: Call): Promise<Answer> {
     const timeoutMs = duration("timeoutMs", call.timeoutMs ?? TIMEOUT_MS);
     // The queue's refusal would say "not applied" of an operation that may have been.
     if (call.operation !== undefined) return this.#begin(call, timeoutMs);
@@ -63,12 +88,17 @@ export class Retries {
     const end = performance.now() + timeoutMs;
     // One silent node leaves time for another.
     const attemptMs = Math.min(nodes.attemptTimeoutMs, timeoutMs / Math.min(nodes.urls.length, 2));
-    const attempts = new Attempts(nodes, call, call.kind === "read" ? undefined : this.#ids[call.kind]);
+    const ids = call.kind === "read" ? undefined : this.#ids[call.kind === "merge" ? "write" : call.kind];
+    const attempts = new Attempts(nodes, call, ids);
     for (let failures = 0, unavailable = 0; ; failures++) {
       const [url, round] = [nodes.current, Math.floor(failures / nodes.urls.length)];
       const result = await attempts.next(url, Math.min(attemptMs * (round + 1), end - performance.now()));
       if (!(result instanceof NotApplied)) return result;
       const status = result.problem?.status;
+      if (call.kind === "merge" && attempts.unknown) {
+        nodes.failed(url);
+        throw attempts.error(result);
+      }
       if (!result.retryable || (status === 429 && !attempts.unknown)) throw attempts.error(result);
       if (status !== 409 && status !== 429) nodes.failed(url);
       unavailable = !attempts.unknown && (status === 503 || isUnsent(result)) ? unavailable + 1 : 0;
@@ -116,7 +146,7 @@ class Attempts {
     const id = this.unknown ?? ids.issue(greeting);
     const headers = {
       ...this.call.headers,
-      "idempotency-key": id.text,
+      "idempotency-key": this.call.kind === "merge" ? undefined : id.text,
       "quorate-attempt": this.unknown ? "2" : "1",
       "quorate-deadline": String(greeting.nowMs + Math.floor(leftMs * NODE_SHARE)),
     };
@@ -128,7 +158,7 @@ class Attempts {
       const error = failure(url, thrown);
       const { problem } = error;
       if (problem?.outcome === "not_applied") {
-        if (problem.status === 409 || problem.status === 412) this.unknown = undefined;
+        if (problem.status === 409 || problem.status === 412 || problem.settled) this.unknown = undefined;
       } else if (!isUnsent(error)) {
         this.unknown = { ...id, text: problem?.operation ?? id.text };
         if (!problem && this.call.kind === "write") await sleep(end - performance.now());

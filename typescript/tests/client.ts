@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Client, type ClientOptions, Conflict, NotApplied, OutcomeUnknown, Session, Siblings } from "quorate";
+import { Fenced, LockLost } from "quorate";
 
 const urls = process.env.QUORATE_HTTP ?? "";
 const patient = { timeoutMs: 60_000, attemptTimeoutMs: 20_000 };
@@ -296,4 +297,30 @@ test("a published write is read alone within a bound", { timeout: 60_000 }, asyn
     assert.equal(read.value, "cat");
     behindMs = read.behindMs;
   }
+});
+
+test("a write or a transaction whose answer is lost settles as applied", async () => {
+  const calls = [(it: Client) => it.hash("lost").incr("n"), (it: Client) => it.transaction((tx) => tx.incr("lost:n"))];
+  for (const call of calls) {
+    const error = await call(faulty([loseAnswer, refuse(403)])).catch((it) => it);
+    assert.ok(error instanceof OutcomeUnknown && (await error.settle(patient)));
+  }
+});
+
+test("a call of a collection that is not awaited fails its transaction", async () => {
+  await assert.rejects(kv.transaction((tx) => void tx.hash("eager").set("a", 1)), /await each call/);
+  await assert.rejects(kv.transaction((tx) => Promise.all([tx.hash("eager").len(), tx.delete("eager")])), /await each/);
+  assert.equal(await kv.hash("eager").len(), 0);
+});
+
+test("a holder learns that it has lost its lock, and is fenced off a collection", async () => {
+  let old = "";
+  const lost = kv.lock("job", async ({ token, signal }) => {
+    old = token;
+    await kv.delete("job", { level: "linearizable" });
+    if (!signal.aborted) await new Promise((resolve) => signal.addEventListener("abort", resolve));
+  }, { ttlMs: 1_500 });
+  await assert.rejects(lost, LockLost);
+  await kv.lock("job", ({ token }) => kv.hash("work", { fence: token }).set("a", 1));
+  await assert.rejects(kv.hash("work", { fence: old }).set("a", 2), Fenced);
 });

@@ -2,7 +2,7 @@
 
 use quorate_checker::history::{Action, History, Nanos, Outcome, Seen, ValueId};
 use rand_xoshiro::SplitMix64;
-use rand_xoshiro::rand_core::{RngCore, SeedableRng};
+use rand_xoshiro::rand_core::{Rng, SeedableRng};
 
 use crate::script::Script;
 

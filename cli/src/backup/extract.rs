@@ -13,6 +13,7 @@ use quorate_client::{Bucket, Client, Error, Read};
 use quorate_protocol::api::validate::check_key;
 use quorate_protocol::limits::SIBLINGS_MAX;
 use quorate_protocol::membership::layout::{BucketSpec, LayoutChange};
+use quorate_protocol::transaction::log::Tail;
 use quorate_protocol::{Body, BucketName, BucketProperties, Level};
 use quorate_rpc::proof::PeerKey;
 
@@ -33,7 +34,7 @@ pub(super) struct Extract {
     /// Restore only the keys that begin with this. Without --bucket, they are in `default`.
     #[arg(long)]
     prefix: Option<String>,
-    /// Restore only this key; may be repeated.
+    /// Restore only this key, or this log; may be repeated.
     #[arg(long, conflicts_with_all = ["prefix", "again"])]
     key: Vec<String>,
     /// Restore only the keys that have no value now. Clients may go on writing.
@@ -73,7 +74,8 @@ impl Extract {
 
     /// The name that a key gets, if it is restored.
     fn renamed(&self, key: &[u8]) -> Option<Bytes> {
-        let is_named = self.key.is_empty() || self.key.iter().any(|it| it.as_bytes() == key);
+        let is_named = self.key.is_empty()
+            || self.key.iter().any(|it| it.as_bytes() == key || Tail::is_chunk_key(it.as_bytes(), key));
         let rest = key.strip_prefix(self.prefix().as_bytes()).filter(|_| is_named)?;
         Some([self.target_prefix().as_bytes(), rest].concat().into())
     }

@@ -16,6 +16,7 @@ use super::restore::PATIENCE;
 use crate::bulk::put::{Putter, has_expired};
 use crate::error::CliError;
 use crate::output::progress::Display;
+use crate::output::{Count, note};
 
 /// Keys that are restored at a time.
 const AT_ONCE: usize = 64;
@@ -47,6 +48,9 @@ pub(super) async fn restore(
         display.at(done, "");
     }
     display.end();
+    if done > restored {
+        note(format_args!("left alone, with a value or expired: {}", Count(done - restored, "key")));
+    }
     Ok(restored)
 }
 

@@ -38,7 +38,8 @@ pub(super) struct Which {
     #[arg(long, value_name = "NUMBER", value_parser = numbers::positive)]
     pub(super) backup: Option<NonZeroU32>,
     /// The last backup before this time: '10 minutes ago', or 2027-01-31T14:05:00+01:00.
-    #[arg(long, value_name = "TIME", conflicts_with = "backup", value_parser = |text: &str| past(text, SystemTime::now()))]
+    #[arg(long, value_name = "TIME", conflicts_with = "backup")]
+    #[arg(value_parser = |text: &str| past(text, SystemTime::now()))]
     at: Option<SystemTime>,
 }
 
@@ -65,6 +66,11 @@ impl From<&Keep> for Rule {
 }
 
 impl Place {
+    /// The bytes of the file of --identity, unless it is a pipe, which can be read only once.
+    pub(super) fn identity(&self) -> Option<Vec<u8>> {
+        std::fs::read(self.identity.as_ref().filter(|it| it.is_file())?).ok()
+    }
+
     pub(super) async fn open(&self, may_make: bool) -> Result<Archive, CliError> {
         let identities = match &self.identity {
             None => Identities::default(),

@@ -14,6 +14,7 @@ use quorate_backup::{Archive, Manifest};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::create::{self, How};
+use super::options::Place;
 use super::{BackupError, note_each, prune, report};
 use crate::args::globals::Globals;
 use crate::error::CliError;
@@ -46,7 +47,11 @@ fn period(text: &str) -> Result<Duration, &'static str> {
 }
 
 struct Job<'a> {
-    archive: &'a Archive,
+    place: &'a Place,
+    archive: Archive,
+    /// With which the archive was opened.
+    identity: Option<Vec<u8>>,
+    rule: Rule,
     how: &'a How,
     globals: &'a Globals,
     pruner: Option<Pruner>,
@@ -56,14 +61,25 @@ struct Job<'a> {
 }
 
 pub(super) async fn run(
-    archive: &Archive,
+    place: &Place,
     (how, rule): (&How, Rule),
     options: &Options,
     globals: &Globals,
 ) -> Result<Exit, CliError> {
-    let pruner = rule.is_given().then(|| Pruner::new(archive, rule));
-    let mut job =
-        Job { archive, how, globals, pruner, runs: 0, sample_due: Instant::now(), last_good_s: Gauge::default() };
+    let (identity, archive) = (place.identity(), place.open(true).await?);
+    let pruner = rule.is_given().then(|| Pruner::new(&archive, rule));
+    let mut job = Job {
+        place,
+        archive,
+        identity,
+        rule,
+        how,
+        globals,
+        pruner,
+        runs: 0,
+        sample_due: Instant::now(),
+        last_good_s: Gauge::default(),
+    };
     let Some(every) = options.every else { return job.once().await.map(|()| Exit::Ok) };
     if !rule.is_given() {
         note("warning: no backup is ever deleted; add a rule, such as --keep-within 2h --keep-daily 30");
@@ -71,14 +87,22 @@ pub(super) async fn run(
     let mut signals = crate::process::signals()?;
     tokio::select! {
         refused = job.repeat(every, options.metrics_address) => refused,
-        _ = signals.next() => Ok(Exit::Ok),
+        _ = signals.next() => {
+            note("stopped by a signal: no more backups are made");
+            Ok(Exit::Ok)
+        }
     }
 }
 
 impl Job<'_> {
     async fn once(&mut self) -> Result<(), CliError> {
+        let identity = self.place.identity();
+        if identity != self.identity {
+            (self.archive, self.identity) = (self.place.open(true).await?, identity);
+            self.pruner = self.rule.is_given().then(|| Pruner::new(&self.archive, self.rule));
+        }
         let samples = Instant::now() >= self.sample_due;
-        let made = create::run(self.archive, &How { samples, ..self.how.clone() }, self.globals).await?;
+        let made = create::run(&self.archive, &How { samples, ..self.how.clone() }, self.globals).await?;
         if samples {
             self.sample_due = Instant::now() + SAMPLE_EVERY;
         }

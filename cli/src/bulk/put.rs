@@ -152,7 +152,7 @@ impl Putter {
             }
             let wait = backoff(retries).max(error.retry_after().unwrap_or_default());
             let too_late = self.stop.is_cancelled() || began.elapsed() + wait >= self.give_up_after;
-            if too_late || !error.is_retryable() {
+            if too_late || !error.is_transient() {
                 let outcome = if unknown.is_some() { Outcome::Unknown } else { error.outcome() };
                 return Err(Failed { outcome, error, began });
             }

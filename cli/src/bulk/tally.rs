@@ -65,7 +65,7 @@ impl Tally {
         if self.stopped.is_none() && failed.concerns_all() {
             self.stopped = Some(Stopped::Refused);
         }
-        if self.stopped.is_none() && failed.error.is_retryable() && failed.began >= self.last_stored {
+        if self.stopped.is_none() && failed.error.is_transient() && failed.began >= self.last_stored {
             self.stopped = Some(Stopped::NothingStored);
         }
         let is_worse = |worst: &Failed| worst.outcome == Outcome::NotApplied && failed.outcome == Outcome::Unknown;

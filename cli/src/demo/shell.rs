@@ -272,6 +272,7 @@ impl Shell {
                 .filter(|it| !it.is_empty())
                 .map_or("nothing".into(), |it| it.join("\n"))),
             Err(CallError::Refused(why) | CallError::Conflict(why)) => Err(Failure::Conflict(why)),
+            Err(fenced @ CallError::Fenced) => Err(Failure::Conflict(fenced.to_string())),
             Err(CallError::Failed(error)) => {
                 let access = if error.operation().verb.is_mutation() { Access::Write } else { Access::Read };
                 Err(self.failed(error, access, Some(target)))

@@ -48,7 +48,9 @@ pub(crate) async fn call(command: CallCommand, globals: &Globals) -> Result<Exit
     let bucket = command.level.into_iter().fold(client.bucket(command.bucket.as_str()), quorate_client::Bucket::at);
     let said = match quorate_gateway::call(&bucket, command.words.into_iter().map(Bytes::from).collect()).await {
         Ok(said) => said,
-        Err(refused @ (CallError::Refused(_) | CallError::Conflict(_))) => return Err(CliError::usage(refused)),
+        Err(refused @ (CallError::Refused(_) | CallError::Conflict(_) | CallError::Fenced)) => {
+            return Err(CliError::usage(refused));
+        }
         // It takes no name to be retried under.
         Err(CallError::Failed(error)) => return Err(CliError::new(crate::error::exit_of(&error), error)),
     };

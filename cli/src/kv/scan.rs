@@ -13,7 +13,7 @@ use quorate_client::{Bucket, Client, Error, Items, Read, Verb};
 use quorate_protocol::ScopedLevel;
 use quorate_protocol::api::bucket::BucketName;
 use quorate_protocol::api::failure::Reason;
-use quorate_protocol::api::range::Range;
+use quorate_protocol::api::range::{Order, Range, RangeEnd};
 use serde::Serialize;
 
 use crate::args::globals::{Globals, Output, connect};
@@ -92,6 +92,12 @@ struct Part {
     #[arg(long, value_name = "KEY")]
     after: Option<String>,
 
+    /// Only keys below this one. It need not exist.
+    #[arg(long, value_name = "KEY")]
+    before: Option<String>,
+    /// The greatest key first. To continue such a listing, give its last key as --before.
+    #[arg(long)]
+    reverse: bool,
     /// Print this many keys at most.
     #[arg(long, value_name = "COUNT")]
     limit: Option<u64>,
@@ -115,6 +121,8 @@ impl Wanted {
     pub(crate) fn of<T: Send + 'static>(&self, scan: quorate_client::Scan<T>) -> quorate_client::Scan<T> {
         let scan = scan.prefix(&self.range.prefix);
         let scan = self.range.after.iter().fold(scan, |scan, after| scan.after(after));
+        let scan = self.range.end.before.iter().fold(scan, |scan, before| scan.before(before));
+        let scan = if self.range.end.order == Order::Descending { scan.reverse() } else { scan };
         self.limit.iter().fold(scan, |scan, limit| scan.limit(limit.saturating_add(1)))
     }
 
@@ -130,8 +138,10 @@ impl Which {
             if self.key_base64 { from_base64(what, text) } else { Ok(Bytes::copy_from_slice(text.as_bytes())) }
         };
         let prefix = bytes("prefix", &self.prefix).map_err(CliError::usage)?;
-        let after = part.and_then(|part| part.after.as_ref()).map(|after| bytes("key", after)).transpose();
-        let range = Range { prefix, after: after.map_err(CliError::usage)? };
+        let key = |text: Option<&String>| text.map(|text| bytes("key", text)).transpose().map_err(CliError::usage);
+        let order = if part.is_some_and(|part| part.reverse) { Order::Descending } else { Order::Ascending };
+        let end = RangeEnd { before: key(part.and_then(|part| part.before.as_ref()))?, order };
+        let range = Range { prefix, after: key(part.and_then(|part| part.after.as_ref()))?, end };
         let limit = part.and_then(|part| part.limit);
         Wanted { range, limit }.checked().map_err(CliError::usage)
     }
@@ -263,7 +273,7 @@ async fn print<T>(
     }
     lines.flush().map_err(|source| CliError::Stdout { source })?;
     if let Some(last) = last.filter(|_| is_cut || failed.is_some()) {
-        go_on(&last, printed, output);
+        go_on(&last, printed, wanted.range.end.order, output);
     }
     failed.map_or(Ok(exit), |error| Err(error.into()))
 }
@@ -278,24 +288,16 @@ pub(super) fn failed_key(error: &Error, output: Output, lines: &mut Lines) -> io
 }
 
 /// Says how to go on behind the last key.
-fn go_on(last: &Bytes, printed: u64, output: Output) {
-    /// What `--output json` puts on stderr.
-    #[derive(Serialize)]
-    struct Rest {
-        printed: u64,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        after: Option<String>,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        after_base64: Option<String>,
-    }
-    let (after, after_base64) = text_or_base64(last);
+fn go_on(last: &Bytes, printed: u64, order: Order, output: Output) {
+    let bound = if order == Order::Ascending { "after" } else { "before" };
+    let (text, base64) = text_or_base64(last);
     if output == Output::Json {
-        let rest = Rest { printed, after, after_base64 };
-        return output::note(serde_json::to_string(&rest).expect("plain fields serialise"));
+        let (suffix, key) = (if text.is_some() { "" } else { "_base64" }, serde_json::json!(text.or(base64)));
+        return output::note(format_args!(r#"{{"printed":{printed},"{bound}{suffix}":{key}}}"#));
     }
-    let how = match (after, after_base64) {
-        (Some(text), _) => format!("--after={}", quoted(&text)),
-        (None, text) => format!("--key-base64 --after={}", text.unwrap_or_default()),
+    let how = match (text, base64) {
+        (Some(text), _) => format!("--{bound}={}", quoted(&text)),
+        (None, text) => format!("--key-base64 --{bound}={}", text.unwrap_or_default()),
     };
     output::note(format_args!("{} printed; to go on: {how}", output::Count(printed, "key")));
 }

@@ -45,6 +45,10 @@ pub(crate) struct WatchCommand {
     #[arg(long, value_name = "PREFIX", group = "keys")]
     prefix: Option<String>,
 
+    /// Whenever all that was there is printed, print an empty line, or in JSON the event `up_to_date`.
+    #[arg(long)]
+    mark_up_to_date: bool,
+
     /// KEY or prefix is given as base64.
     #[arg(long)]
     key_base64: bool,
@@ -86,7 +90,7 @@ pub(super) fn prefix_of(given: Option<&str>, is_base64: bool) -> Result<Bytes, C
     } else {
         Bytes::from(given.to_owned())
     };
-    Range { prefix: prefix.clone(), after: None }.check().map_err(CliError::usage)?;
+    Range { prefix: prefix.clone(), ..Range::default() }.check().map_err(CliError::usage)?;
     Ok(prefix)
 }
 
@@ -132,8 +136,14 @@ pub(crate) async fn watch(command: &WatchCommand, globals: &Globals) -> Result<E
                 (left, is_saved) = (left.map(|left| left - 1), false);
             }
             Some(Update::UpToDate) if command.once => break,
-            Some(Update::UpToDate) if std::mem::take(&mut is_in_outage) => output::note("up to date again"),
-            Some(_) => {}
+            Some(Update::UpToDate) => {
+                if std::mem::take(&mut is_in_outage) {
+                    output::note("up to date again");
+                }
+                if command.mark_up_to_date {
+                    output::print(if globals.output == Output::Json { r#"{"event":"up_to_date"}"# } else { "" })?;
+                }
+            }
             None => break,
         }
     }

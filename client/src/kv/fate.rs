@@ -16,9 +16,10 @@ use quorate_protocol::transaction::votes::KeyName;
 use quorate_protocol::{Access, Level, OpId};
 use quorate_rpc::kv::{NotAppliedWhy, OutcomeReply, UnknownWhy};
 
-use crate::error::{Error, Verb};
+use crate::error::{Error, Subject, Verb};
 use crate::kv::token::Token;
-use crate::operation::Target;
+use crate::operation::{DEFAULT_BUCKET, Target};
+use crate::{Bucket, Outcome, TransactionError};
 
 /// A query for the outcome of an operation on a key, to be sent by `.await`.
 #[derive(Clone, Debug)]
@@ -52,6 +53,44 @@ impl From<OutcomeReply> for Fate {
             OutcomeReply::NotApplied(why) => Self::NotApplied(why),
             OutcomeReply::Unknown(why) => Self::Unknown(why),
         }
+    }
+}
+
+impl Error {
+    /// Finds out whether the operation was applied, and makes sure that it will not be later. An eventual write that
+    /// has not arrived stays unknown. `through` is any bucket of the client that has sent it.
+    ///
+    /// # Errors
+    /// Too few replicas have answered. Settle it again later.
+    pub async fn settle(&self, through: &Bucket) -> Result<Fate, Self> {
+        let operation = self.operation();
+        let Some(op) = self.op().filter(|_| self.outcome() == Outcome::Unknown) else {
+            let is_unknown = self.outcome() == Outcome::Unknown;
+            return Ok(if is_unknown {
+                Fate::Unknown(UnknownWhy::Forgotten)
+            } else {
+                Fate::NotApplied(NotAppliedWhy::Settled)
+            });
+        };
+        if let Some((commit, id)) = through.commit().with_keys_of(op) {
+            return commit.outcome(id).await;
+        }
+        let bucket = Bucket { name: operation.bucket.as_deref().unwrap_or(DEFAULT_BUCKET).into(), ..through.clone() };
+        match &operation.subject {
+            Subject::Key(key) if operation.verb != Verb::Commit => bucket.outcome(key, op).settle().await,
+            _ => Ok(Fate::Unknown(UnknownWhy::Forgotten)),
+        }
+    }
+}
+
+impl TransactionError {
+    /// As [`Error::settle`].
+    ///
+    /// # Errors
+    /// Too few replicas have answered. Settle it again later.
+    pub async fn settle(&self, through: &Bucket) -> Result<Fate, Error> {
+        let Self::Failed { error, .. } = self else { return Ok(Fate::NotApplied(NotAppliedWhy::Settled)) };
+        error.settle(through).await
     }
 }
 

@@ -141,7 +141,7 @@ impl Feed {
         let operation = || self.operation(Subject::Keys(self.prefix.clone()));
         let invalid = |reason| Error::Invalid { operation: operation(), reason: Box::new(reason) };
         let refused = |problem| Error::Feed { operation: operation(), problem };
-        let range = Range { prefix: prefix.clone(), after: None };
+        let range = Range { prefix: prefix.clone(), ..Range::default() };
         range.check().map_err(invalid)?;
         let (snapshot, info) = inner.bucket(name, budget).await.map_err(invalid)?;
         if settings.via.is_some_and(|via| !snapshot.links.contains_key(&via)) {

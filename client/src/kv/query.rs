@@ -160,7 +160,18 @@ impl Drop for Entries {
 
 impl Target {
     /// Sends steps. Also returns the pin, if the node keeps one.
-    pub(crate) async fn ask(
+    pub(crate) fn ask(
+        &self,
+        steps: Vec<Step>,
+        paging: Paging,
+    ) -> impl Future<Output = Result<(Answered, Option<(NodeId, u64)>), Error>> {
+        match self.settings.drafts.as_ref().filter(|_| !steps.is_empty()) {
+            Some(drafts) => Box::pin(drafts.ask(self, steps, paging)).left_future(),
+            None => self.send_steps(steps, paging).right_future(),
+        }
+    }
+
+    pub(crate) async fn send_steps(
         &self,
         steps: Vec<Step>,
         paging: Paging,

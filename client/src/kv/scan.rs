@@ -16,20 +16,29 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::FutureExt;
 use futures::stream::{self, BoxStream, Stream, StreamExt};
 use quorate_protocol::api::failure::{Outcome, Reason, Receipt};
-use quorate_protocol::api::range::Range;
-use quorate_protocol::{Access, Level, Scope};
+use quorate_protocol::api::range::{Order, Range};
+use quorate_protocol::client::retry::Nature;
+use quorate_protocol::replica::Refusal;
+use quorate_protocol::{Access, Attempt, Level, ProtocolVersion, Scope, ScopedLevel};
 use quorate_ring::PartitionId;
-use quorate_rpc::kv::{ScanReply, ScanRequest, ScannedKey, ScannedValue};
+use quorate_rpc::kv::{KeyValueRequest, KeyValueResponse, ScanReply, ScanRequest, ScannedKey, ScannedValue};
+use tarpc::client::RpcError;
 
 use crate::bucket::Bucket;
 use crate::error::{Error, Subject, Verb};
 use crate::kv::get::Read;
+use crate::net::link::Channel;
+use crate::operation::driver::{CallResult, Request};
 use crate::operation::{check_level, operation};
 
 /// Default number of keys in a page.
 const PAGE_KEYS: u32 = 1_000;
+
+/// How a cluster below version 20 refuses a range with an end.
+const TOO_OLD: Reason = Reason::Refused { refusal: Refusal::Malformed };
 
 /// A scan builder: of keys with what they hold ([`Read`]), or of keys alone ([`Bytes`]).
 ///
@@ -107,6 +116,18 @@ impl<T: Send + 'static> Scan<T> {
         self
     }
 
+    /// Only keys below this one, in byte order. There need not be such a key.
+    pub fn before(mut self, key: impl AsRef<[u8]>) -> Self {
+        self.range.end.before = Some(Bytes::copy_from_slice(key.as_ref()));
+        self
+    }
+
+    /// The greatest key first. To go on later, begin [`before`](Self::before) the last key.
+    pub fn reverse(mut self) -> Self {
+        self.range.end.order = Order::Descending;
+        self
+    }
+
     /// Only so many keys, at least one.
     pub fn limit(mut self, keys: u64) -> Self {
         self.limit = Some(keys);
@@ -164,7 +185,7 @@ impl<T: Send + 'static> Scan<T> {
         }
         let items = keys.into_iter().map(|key| self.item(key, &receipt)).collect();
         let goes_on = next.is_some() && self.limit != Some(0);
-        self.range.after = next;
+        next.into_iter().for_each(|last| self.range.resume(last));
         Some((items, goes_on.then_some(self)))
     }
 
@@ -215,7 +236,12 @@ impl<T: Send + 'static> Scan<T> {
         let of_one = self.partition.or_else(|| partitions.of_prefix(&self.range.prefix));
         let partition = of_one.unwrap_or_else(|| partitions.of_key(from));
         let page = inner.run(&request, (&snapshot, &info), partition, settings.via, budget).await;
-        page.map_err(|ended| ended.into_error(operation(level), budget))
+        page.map_err(|ended| match ended.into_error(operation(level), budget) {
+            error if self.range.has_end() && error.reason() == Some(&TOO_OLD) => {
+                Error::NeedsUpgrade { operation: operation(level) }
+            }
+            error => error,
+        })
     }
 }
 
@@ -245,5 +271,41 @@ impl<T> Stream for Items<T> {
 impl<T> std::fmt::Debug for Items<T> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Items")
+    }
+}
+
+impl Request for ScanRequest {
+    type Reply = ScanReply;
+
+    fn level(&self) -> Option<ScopedLevel> {
+        self.level
+    }
+
+    fn nature(&self) -> Nature {
+        Nature::Read
+    }
+
+    fn sent_as(&self, _: Attempt, _: Option<u64>, micros_left: u64) -> Self {
+        Self { micros_left, ..self.clone() }
+    }
+
+    fn call(mut self, channel: &Channel, left: Duration) -> impl Future<Output = CallResult<ScanReply>> + Send {
+        channel.adapt(&mut self.level);
+        let request = match self.range.has_end() {
+            true => KeyValueRequest::ScanTo { end: self.range.end.clone(), request: self },
+            false => KeyValueRequest::Scan { request: self },
+        };
+        channel.direct.send(left, request).map(|answer| match answer? {
+            KeyValueResponse::Scan(answer) | KeyValueResponse::ScanTo(answer) => Ok(answer),
+            _ => Err(RpcError::Shutdown),
+        })
+    }
+
+    fn check_version(&self, version: ProtocolVersion) -> Result<(), Reason> {
+        if self.range.has_end() && version < ProtocolVersion::V20 { Err(TOO_OLD) } else { Ok(()) }
+    }
+
+    fn receipt(reply: &ScanReply) -> Option<&Receipt> {
+        Some(&reply.receipt)
     }
 }

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use futures::TryFutureExt;
 use futures::future::Either;
+use quorate_protocol::ProtocolVersion;
 use quorate_rpc::kv::{KeyValueRequest, KeyValueResponse, Local};
+use quorate_rpc::trace::TraceParent;
 use tarpc::client::stub::Stub;
 use tarpc::client::{Channel, RpcError};
 use tarpc::context::Context;
@@ -15,7 +17,7 @@ use crate::net::link::call_context;
 /// Where calls go.
 #[derive(Clone, Debug)]
 pub(crate) enum Calls {
-    Remote(Channel<KeyValueRequest, KeyValueResponse>),
+    Remote(Channel<KeyValueRequest, KeyValueResponse>, ProtocolVersion),
     Local(Arc<dyn Local>),
 }
 
@@ -27,7 +29,9 @@ impl Calls {
         request: KeyValueRequest,
     ) -> impl Future<Output = Result<KeyValueResponse, RpcError>> + Send {
         match self {
-            Self::Remote(channel) => Either::Left(Box::pin(channel.call(call_context(left), request))),
+            Self::Remote(channel, version) => {
+                Either::Left(Box::pin(channel.call(call_context(left), traced(request, *version))))
+            }
             Self::Local(node) => Either::Right(node.call(request).map_err(RpcError::Server)),
         }
     }
@@ -39,8 +43,15 @@ impl Stub for Calls {
 
     async fn call(&self, context: Context, request: KeyValueRequest) -> Result<KeyValueResponse, RpcError> {
         match self {
-            Self::Remote(channel) => channel.call(context, request).await,
+            Self::Remote(channel, version) => channel.call(context, traced(request, *version)).await,
             Self::Local(node) => node.call(request).await.map_err(RpcError::Server),
         }
     }
+}
+
+fn traced(request: KeyValueRequest, version: ProtocolVersion) -> KeyValueRequest {
+    TraceParent::current()
+        .filter(|_| version >= ProtocolVersion::V20)
+        .into_iter()
+        .fold(request, KeyValueRequest::traced)
 }

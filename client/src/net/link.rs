@@ -171,7 +171,7 @@ impl Channel {
         config.max_in_flight_requests = IN_FLIGHT_MAX;
         config.pending_request_buffer = WAITING_MAX;
         let started = tarpc::client::new(config, transport::framed(stream));
-        let channel = Self { version, ..Self::new(Calls::Remote(started.client), tick, settings.clock) };
+        let channel = Self { version, ..Self::new(Calls::Remote(started.client, version), tick, settings.clock) };
         let closes = ClosesOnDrop(Arc::clone(&channel.open));
         let dispatch = started.dispatch;
         tokio::spawn(async move {
@@ -358,7 +358,7 @@ impl Link {
     /// Waits until the node stops answering on a connection. A long poll alone would not notice that.
     pub(crate) async fn until_silent(self: &Arc<Self>, channel: &Arc<Channel>) {
         let silence = channel.silence.get_or_init(|| {
-            if matches!(channel.direct, Calls::Remote(_)) {
+            if matches!(channel.direct, Calls::Remote(..)) {
                 tokio::spawn(send_heartbeats(Arc::downgrade(channel)));
             }
             watch::Sender::default()

@@ -35,7 +35,7 @@ use quorate_protocol::{Attempt, Level, ProtocolVersion, ScopedLevel, SealedConte
 use quorate_ring::NodeId;
 use quorate_rpc::kv::{
     ChangeReply, ChangeRequest, Changed, CommitReply, CommitRequest, KeyValueRequest, KeyValueResponse, OutcomeReply,
-    OutcomeRequest, ReadReply, ReadRequest, ScanReply, ScanRequest, SettleRequest, WriteReply, WriteRequest,
+    OutcomeRequest, ReadReply, ReadRequest, SettleRequest, WriteReply, WriteRequest,
 };
 use smallvec::SmallVec;
 use tarpc::client::RpcError;
@@ -398,31 +398,6 @@ impl Request for SettleRequest {
 
     fn receipt(_: &OutcomeReply) -> Option<&Receipt> {
         None
-    }
-}
-
-impl Request for ScanRequest {
-    type Reply = ScanReply;
-
-    fn level(&self) -> Option<ScopedLevel> {
-        self.level
-    }
-
-    fn nature(&self) -> Nature {
-        Nature::Read
-    }
-
-    fn sent_as(&self, _: Attempt, _: Option<u64>, micros_left: u64) -> Self {
-        Self { micros_left, ..self.clone() }
-    }
-
-    fn call(mut self, channel: &Channel, left: Duration) -> impl Future<Output = CallResult<ScanReply>> + Send {
-        channel.adapt(&mut self.level);
-        channel.calls.scan(call_context(left), self)
-    }
-
-    fn receipt(reply: &ScanReply) -> Option<&Receipt> {
-        Some(&reply.receipt)
     }
 }
 

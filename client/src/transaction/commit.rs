@@ -3,7 +3,7 @@
 //! **Promise.** All of it is applied or nothing, once, however often it is sent. Transactions and linearizable
 //! operations have one order that keeps to real time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::future::IntoFuture;
 use std::str::FromStr;
@@ -43,6 +43,16 @@ pub(crate) type Name = (Arc<str>, Bytes);
 
 /// Pause before a transaction is tried again that has found a log full.
 const LOG_FULL_PAUSE: Duration = Duration::from_millis(5);
+
+/// Of so many keys, a client remembers the transactions whose outcome is unknown.
+const UNKNOWN_KEYS_MAX: usize = 16_384;
+
+/// Those transactions with their keys, oldest first.
+#[derive(Debug, Default)]
+pub(crate) struct UnknownTransactions {
+    all: VecDeque<(TransactionId, Vec<Name>)>,
+    keys: usize,
+}
 
 /// A transaction, to be sent by `.await`.
 ///
@@ -185,7 +195,27 @@ impl Commit {
         let keys = commit.keys(Verb::Settle, budget).await?;
         let request = SettleRequest { id: id.op, keys, micros_left: 0 };
         let sent = commit.send(&request, Verb::Settle, budget).await?;
+        let sent = sent.inspect_err(|_| commit.remember(id));
         sent.map(Fate::from).map_err(|ended| ended.into_error(commit.operation(Verb::Settle, None), budget))
+    }
+
+    /// Keeps its keys for [`Error::settle`].
+    fn remember(&self, id: TransactionId) {
+        let UnknownTransactions { all, keys } = &mut *self.bucket.inner.unknown_transactions.lock();
+        all.push_back((id, self.parts.keys().cloned().collect()));
+        *keys += self.parts.len();
+        while *keys > UNKNOWN_KEYS_MAX
+            && let Some((_, names)) = all.pop_front()
+        {
+            *keys -= names.len();
+        }
+    }
+
+    /// With the keys of a remembered transaction, and its id.
+    pub(crate) fn with_keys_of(self, op: OpId) -> Option<(Self, TransactionId)> {
+        let (id, names) =
+            self.bucket.inner.unknown_transactions.lock().all.iter().rfind(|(id, _)| id.op == op)?.clone();
+        Some((Self { parts: names.into_iter().map(|name| (name, Default::default())).collect(), ..self }, id))
     }
 
     pub(crate) fn name(&self, key: impl AsRef<[u8]>) -> Name {
@@ -324,6 +354,7 @@ impl Commit {
                 Err(ended) => {
                     let error = ended.into_error(self.operation(verb, Some(op)), budget);
                     let id = (error.outcome() == Outcome::Unknown).then_some(TransactionId { op, digest });
+                    id.inspect(|id| self.remember(*id));
                     return Err(TransactionError::Failed { error, id });
                 }
             }
@@ -484,9 +515,25 @@ pub enum TransactionError {
         /// Its id, if it may have been applied: for [`Commit::retry`] and [`Commit::outcome`].
         id: Option<TransactionId>,
     },
+    /// Every try has met a conflict. See [`Transaction::report_contention`](crate::Transaction::report_contention).
+    #[error("the transaction ran out of time after try {tries}: others kept changing {}. not applied", KeyText(key))]
+    Contended {
+        /// The key of the last conflict.
+        key: Bytes,
+        /// How often it was tried.
+        tries: u32,
+    },
 }
 
 impl TransactionError {
+    /// True when nothing was applied, and the transaction may succeed if it is run again.
+    pub fn is_retryable(&self) -> bool {
+        match self {
+            Self::Failed { error, .. } => error.is_retryable() && error.outcome() == Outcome::NotApplied,
+            _ => matches!(self, Self::Aborted | Self::Contended { .. }),
+        }
+    }
+
     /// What is known of its effect.
     pub fn outcome(&self) -> Outcome {
         if let Self::Failed { error, .. } = self { error.outcome() } else { Outcome::NotApplied }

@@ -75,7 +75,7 @@ impl LogError {
             Self::Failed(error) | Self::NotCommitted(TransactionError::Failed { error, .. }) => {
                 error.is_retryable() || error.outcome() == Outcome::Unknown
             }
-            Self::NotCommitted(error) => matches!(error, TransactionError::Conflict { .. } | TransactionError::Aborted),
+            Self::NotCommitted(error) => matches!(error, TransactionError::Conflict { .. }) || error.is_retryable(),
             Self::Unreadable { .. } => false,
         }
     }
@@ -111,17 +111,24 @@ impl Log {
     /// # Errors
     /// As for any linearizable change.
     pub async fn push_all(&self, entries: impl IntoIterator<Item = impl IntoBytes>) -> Result<u64, Error> {
-        let push = LogChange::Push(entries.into_iter().map(IntoBytes::into_bytes).collect());
-        let (target, end) = (self.bucket.target_of(self.name.clone()), Instant::now() + self.bucket.settings.deadline);
-        let checked = check_function(&self.name, &Function::Log(push.clone()));
-        checked.map_err(|reason| target.invalid(Verb::Push, None, reason))?;
+        let entries = Vec::from_iter(entries.into_iter().map(IntoBytes::into_bytes));
+        let end = Instant::now() + self.bucket.settings.deadline;
         let is_full = |error: &Error| error.reason() == Some(&Reason::Inapplicable { why: Inapplicable::LogFull });
         loop {
-            match Change::of_log(target.clone(), push.clone()).await {
+            match self.push_once(entries.clone())?.await {
                 Err(error) if is_full(&error) && Instant::now() < end => sleep(PAUSE).await,
                 pushed => return pushed,
             }
         }
+    }
+
+    /// One attempt to push, for a gateway whose caller has the operation id.
+    #[doc(hidden)]
+    pub fn push_once(&self, entries: Vec<Bytes>) -> Result<Change<u64>, Error> {
+        let (target, push) = (self.bucket.target_of(self.name.clone()), LogChange::Push(entries));
+        let checked = check_function(&self.name, &Function::Log(push.clone()));
+        checked.map_err(|reason| target.invalid(Verb::Push, None, reason))?;
+        Ok(Change::of_log(target, push))
     }
 
     /// Removes the entries before a position, and waits until their space is given back.

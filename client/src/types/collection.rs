@@ -312,6 +312,11 @@ impl Target {
     }
 
     async fn edit<T>(&self, command: Command, read: impl FnOnce(&Bytes) -> Option<T>) -> Result<T, Error> {
+        if let Some(drafts) = &self.settings.drafts {
+            let (result, coordinator) = Box::pin(drafts.edit(self, command)).await?;
+            return read(&result)
+                .ok_or_else(|| Error::Unreadable { operation: self.operation(Verb::Get, None, None), coordinator });
+        }
         let written = Write::edit(self.clone(), command).await?;
         written.result().and_then(read).ok_or_else(|| Error::Unreadable {
             operation: self.operation(Verb::Edit, None, Some(written.op())),

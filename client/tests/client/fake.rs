@@ -11,6 +11,7 @@ use quorate_client::{Client, ClientBuilder, Level, NodeId, OpId, Outcome, Receip
 use quorate_protocol::admission::quota::{Payer, Usage};
 use quorate_protocol::api::failure::{Failure, Reason};
 use quorate_protocol::api::feed::{FeedReply, FeedRequest};
+use quorate_protocol::api::range::RangeEnd;
 use quorate_protocol::api::snapshot::{SnapshotId, SnapshotReply, SnapshotRequest};
 use quorate_protocol::api::staleness::Staleness;
 use quorate_protocol::client::watch::News;
@@ -376,6 +377,16 @@ impl KeyValue for Server {
     async fn feed(self, _: tarpc::context::Context, _: FeedRequest) -> Result<Option<FeedReply>, Failure> {
         Ok(None)
     }
+
+    async fn scan_to(self, _: context::Context, _: ScanRequest, _: RangeEnd) -> Result<ScanReply, Failure> {
+        Err(quorate_protocol::replica::Refusal::Malformed.into())
+    }
+
+    async fn activity(self, _: context::Context) -> Result<quorate_rpc::activity::Activity, Failure> {
+        Ok(Default::default())
+    }
+
+    async fn traced(self, _: context::Context, _: quorate_client::TraceParent, _: Bytes) {}
 
     async fn read_bounded(
         self,

@@ -7,6 +7,7 @@
 //   refresh()        fetches what it shows, about once a second
 //   actions          `data-click="x"` calls `actions.x(element, event)`; so do data-input, -keydown and -submit
 
+import * as activity from "./activity.js";
 import * as api from "./api.js";
 import * as faults from "./faults.js";
 import * as keys from "./keys.js";
@@ -15,7 +16,7 @@ import * as overview from "./overview.js";
 import * as ring from "./ring.js";
 import { drawWith, patch, redraw } from "./screen.js";
 
-const PAGES = new Map(Object.entries({ overview, ring, keys, faults, api }));
+const PAGES = new Map(Object.entries({ overview, ring, keys, activity, faults, api }));
 const byId = (id) => document.getElementById(id);
 
 let page = null;

@@ -6,7 +6,7 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use quorate_client::Body;
 use quorate_protocol::bounded::at_most;
-use quorate_protocol::limits::{COMMAND_ENTRIES_MAX, VALUE_BYTES_MAX};
+use quorate_protocol::limits::{COMMAND_ENTRIES_MAX, STEPS_MAX, VALUE_BYTES_MAX};
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
@@ -14,7 +14,7 @@ use utoipa::ToSchema;
 
 use super::json::one_of;
 use super::problem::Problem;
-use super::request::{ApiRequest, Attempted, InSession, Named};
+use super::request::{ApiRequest, Attempted, Fenced, InSession, Named};
 use crate::idempotency::{IdempotencyKey, fitting, judged};
 use crate::redis::{CallError, Said, call_as};
 
@@ -22,7 +22,7 @@ use crate::redis::{CallError, Said, call_as};
 const WORDS_MAX: usize = 2 * COMMAND_ENTRIES_MAX + 8;
 
 /// Most bytes of a request: its words may be base64.
-const BYTES_MAX: usize = 2 * VALUE_BYTES_MAX;
+pub(super) const BYTES_MAX: usize = 2 * VALUE_BYTES_MAX;
 
 /// The words of a command.
 #[derive(Deserialize, ToSchema)]
@@ -31,7 +31,7 @@ pub(super) struct Words(#[serde(deserialize_with = "at_most::<_, _, WORDS_MAX>")
 
 #[derive(Deserialize, ToSchema)]
 #[serde(untagged, remote = "Self")]
-enum Word {
+pub(super) enum Word {
     Text(String),
     Whole(i64),
     Fraction(f64),
@@ -53,6 +53,18 @@ impl<'de> Deserialize<'de> for Word {
     }
 }
 
+impl Words {
+    pub(super) fn bytes(self) -> Result<Vec<Bytes>, Problem> {
+        let bytes = |word| match word {
+            Word::Text(text) => Ok(Bytes::from(text)),
+            Word::Whole(number) => Ok(number.to_string().into()),
+            Word::Fraction(number) => Ok(format!("{number:?}").into()),
+            Word::Bytes { base64 } => one_of("word", None, Some(base64)),
+        };
+        self.0.into_iter().map(bytes).collect()
+    }
+}
+
 /// The significant digits of a number.
 fn digits(number: &str) -> String {
     number.split(['e', 'E']).next().unwrap_or_default().replace(['-', '.'], "").trim_matches('0').to_owned()
@@ -71,7 +83,7 @@ pub(super) struct Answered {
 /// This is how hashes, sets, sorted sets and lists are read and changed. A command that cannot merge is linearizable at
 /// every level.
 #[utoipa::path(post, path = "/v1/command", tag = "Keys", request_body = Words,
-    params(Named, InSession, Attempted,
+    params(Named, InSession, Attempted, Fenced,
         ("Idempotency-Key" = Option<String>, Header, nullable = false,
             description = "A unique text, or an operation id: a count or a change of a collection is then linearizable \
                            and applied once."),
@@ -80,23 +92,58 @@ pub(super) struct Answered {
         (status = 409, description = "The key holds another type. Nothing was applied.", body = Problem),
         (status = 504, description = "It may have been applied.", body = Problem)))]
 pub(super) async fn run(request: ApiRequest, body: axum::body::Body) -> Result<Response, Problem> {
-    let (Words(words), _held) = request.json(body, BYTES_MAX).await?;
-    request.head.takes(&["bucket"])?;
-    let bytes = |word| match word {
-        Word::Text(text) => Ok(Bytes::from(text)),
-        Word::Whole(number) => Ok(number.to_string().into()),
-        Word::Fraction(number) => Ok(format!("{number:?}").into()),
-        Word::Bytes { base64 } => one_of("word", None, Some(base64)),
-    };
-    let words = words.into_iter().map(bytes).collect::<Result<Vec<_>, _>>()?;
+    let (words, _held) = request.json::<Words>(body, BYTES_MAX).await?;
+    request.head.takes(&["bucket", "fence"])?;
+    let words = words.bytes()?;
     let name = name(&request, &words)?;
     let (bucket, session) = request.bucket_in_session(&request.bucket_name()?)?;
-    let result = call_as(&fitting(bucket, name), words, name).await.map_err(|error| problem(error, name))?;
+    let result =
+        call_as(&fitting(request.fenced(bucket)?, name), words, name).await.map_err(|error| problem(error, name))?;
     Ok((session.map(|token| [("quorate-session", token.to_string())]), Json(Answered { result })).into_response())
 }
 
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct Preview {
+    /// What the transaction has done to the key so far.
+    #[serde(default, deserialize_with = "at_most::<_, _, STEPS_MAX>")]
+    earlier: Vec<Words>,
+    command: Words,
+}
+
+#[derive(Serialize, ToSchema)]
+pub(super) struct Previewed {
+    #[schema(value_type = Value)]
+    result: Said,
+    /// The version that was read: the transaction must check it.
+    token: String,
+}
+
+/// Try a command of a transaction
+///
+/// Answers a command on a collection as if the earlier ones had run. It reads at `linearizable`, and changes nothing.
+#[utoipa::path(post, path = "/v1/preview", tag = "Keys", request_body = Preview,
+    params(("bucket" = Option<String>, Query, nullable = false, description = "`default` if absent.")),
+    responses((status = 200, description = "Its answer.", body = Previewed)))]
+pub(super) async fn preview(request: ApiRequest, body: axum::body::Body) -> Result<Json<Previewed>, Problem> {
+    let (Preview { earlier, command }, _held) = request.json(body, BYTES_MAX).await?;
+    request.head.takes(&["bucket"])?;
+    let earlier = earlier.into_iter().map(Words::bytes).collect::<Result<_, _>>()?;
+    let (answer, token) =
+        crate::redis::preview(&request.bucket(&request.bucket_name()?)?, earlier, command.bytes()?).await;
+    match (answer, token.map(|token| token.to_string())) {
+        (Ok(result), Some(token)) => Ok(Json(Previewed { result, token })),
+        (Ok(_), None) => Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, "the key changed while it was read")),
+        (Err(error), token) => {
+            let mut problem = problem(error, None);
+            problem.0.token = token;
+            Err(problem)
+        }
+    }
+}
+
 /// The same text with other words names another command.
-fn name(request: &ApiRequest, words: &[Bytes]) -> Result<Option<IdempotencyKey>, Problem> {
+pub(super) fn name(request: &ApiRequest, words: &[Bytes]) -> Result<Option<IdempotencyKey>, Problem> {
     let Some(key) = request.head.header::<String>("idempotency-key")? else { return Ok(None) };
     let digests = Body::Value(words.iter().flat_map(|word| *blake3::hash(word).as_bytes()).collect());
     let (now_ms, user) = (request.gateway().node.now_ms(), request.caller.principal.user_name());
@@ -106,10 +153,15 @@ fn name(request: &ApiRequest, words: &[Bytes]) -> Result<Option<IdempotencyKey>,
     Ok(Some(name.counted(request.head.attempted()?.attempt)))
 }
 
-fn problem(error: CallError, name: Option<IdempotencyKey>) -> Problem {
+pub(super) fn problem(error: CallError, name: Option<IdempotencyKey>) -> Problem {
     match error {
         CallError::Refused(text) => Problem::invalid(text),
         CallError::Conflict(text) => Problem::new(StatusCode::CONFLICT, text),
+        CallError::Fenced => {
+            let mut problem = Problem::new(StatusCode::CONFLICT, error);
+            problem.0.fenced = Some(true);
+            problem
+        }
         CallError::Failed(error) => {
             let mut problem = Problem::from(judged(error, name));
             if name.is_none() && problem.0.operation.take().is_some() {

@@ -20,6 +20,7 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use quorate_client::TraceParent;
 use quorate_protocol::admission::users::Principal;
 use quorate_rpc::net::Stream;
 use quorate_server::{ConnectionSlot, Unread};
@@ -29,7 +30,7 @@ use super::kv::Reading;
 use super::login::Logins;
 use super::origin;
 use super::problem::Problem;
-use super::request::ApiRequest;
+use super::request::{ApiRequest, header};
 use super::runtime::{Joining, SharedTimer};
 
 const HEAD_BYTES_MAX: usize = 64 << 10;
@@ -64,7 +65,9 @@ async fn route(mut request: Request<Incoming>, routes: &Router, logins: &Logins)
     // The node first evicts connections that have no login, or only an open event stream.
     let _busy = (caller.principal != Principal::Nobody).then(|| caller.visit.asks());
     request.extensions_mut().insert(caller);
-    let Ok(response) = routes.clone().call(request).await;
+    // As the W3C asks, a malformed header is ignored.
+    let parent = header(request.headers(), "traceparent").and_then(|it| it.to_str().ok()?.parse().ok());
+    let Ok(response) = TraceParent::within(parent, routes.clone().call(request)).await;
     Ok(response)
 }
 
@@ -77,7 +80,9 @@ fn answer(
     logins: &Logins,
 ) -> impl Future<Output = Result<Response, Problem>> {
     let path = request.uri().path();
-    let reader = (request.method() == Method::GET && names_key(path)).then(|| logins.known(path, request.headers()));
+    let is_traced = logins.anonymous.gateway.node.is_tracing() && header(request.headers(), "traceparent").is_some();
+    let reader = (request.method() == Method::GET && !is_traced && names_key(path))
+        .then(|| logins.known(path, request.headers()));
     let Some(caller) = reader.flatten() else { return Box::pin(route(request, routes, logins)).left_future() };
     let reading = origin::check(&request, caller.gateway.node.config())
         .and_then(|()| Reading::of(ApiRequest::new(&mut request.into_parts().0, caller)));

@@ -19,7 +19,7 @@ use utoipa::{IntoParams, IntoResponses, ToSchema};
 
 use super::json::{Item, StoredValue};
 use super::problem::Problem;
-use super::request::{ApiRequest, Attempted, Head, InSession, KeyPath, Named, parsed};
+use super::request::{ApiRequest, Attempted, Fenced, Head, InSession, KeyPath, Named, parsed};
 use crate::idempotency::{IdempotencyKey, fitting, judged};
 use crate::session_token::SessionToken;
 
@@ -147,14 +147,14 @@ impl Reading {
 
 /// Write a key
 #[utoipa::path(put, path = "/v1/kv/{bucket}/{key}", tag = "Keys", responses(Answers),
-    params(KeyPath, Named, InSession, Conditions, Attempted,
+    params(KeyPath, Named, InSession, Conditions, Attempted, Fenced,
         ("ttl" = Option<String>, Query, description = "The value expires after this time.", example = "30s")),
     request_body(content = Raw, content_type = "application/octet-stream",
         description = "The value. Any content type is taken, and stored with it."),
 )]
 pub(super) async fn put(request: ApiRequest, body: axum::body::Body) -> Result<Response, Problem> {
     let (value, _held) = request.read(body, VALUE_BYTES_MAX).await?;
-    request.head.takes(&["ttl"])?;
+    request.head.takes(&["ttl", "fence"])?;
     write(&request, Body::Value(value).typed(media_type(request.head.header("content-type")?)?)).await
 }
 
@@ -163,11 +163,11 @@ pub(super) async fn put(request: ApiRequest, body: axum::body::Body) -> Result<R
     delete,
     path = "/v1/kv/{bucket}/{key}",
     tag = "Keys",
-    params(KeyPath, Named, InSession, Conditions, Attempted),
+    params(KeyPath, Named, InSession, Conditions, Attempted, Fenced),
     responses(Answers)
 )]
 pub(super) async fn delete(request: ApiRequest) -> Result<Response, Problem> {
-    request.head.takes(&[])?;
+    request.head.takes(&["fence"])?;
     write(&request, Body::Tombstone).await
 }
 
@@ -178,10 +178,9 @@ async fn write(request: &ApiRequest, body: Body) -> Result<Response, Problem> {
     );
     let (bucket, session) = request.bucket_in_session(&bucket)?;
     if let (Some(name), None) = (&mut options.op, &options.expect) {
-        let of_bucket = || request.gateway().properties(bucket.name()).map(|properties| properties.level);
-        *name = name.at(request.level()?.map_or_else(of_bucket, |level| Ok(level.base()))?);
+        *name = name.at(request.level_in(bucket.name())?);
     }
-    let written = options.write(bucket.clone(), &key, body).await;
+    let written = options.write(request.fenced(bucket.clone())?, &key, body).await;
     let Done { context, token, receipt } = written.map_err(|problem| problem.through(&bucket))?;
     let mut response = StatusCode::NO_CONTENT.into_response();
     describe(response.headers_mut(), &context, token, bucket.scoped(receipt.level), &receipt);

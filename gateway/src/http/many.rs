@@ -35,7 +35,7 @@ const AT_ONCE_MAX: usize = 16;
 #[derive(Serialize, ToSchema)]
 pub(super) struct Page {
     items: Vec<Item>,
-    /// If there may be more keys: what to give as `after`, percent-encoded already.
+    /// If there may be more keys: what to give as `after`, or with `reverse` as `before`, percent-encoded already.
     #[serde(skip_serializing_if = "Option::is_none")]
     next: Option<String>,
 }
@@ -49,13 +49,15 @@ pub(super) struct Page {
         ("bucket" = String, Path, example = "default"),
         ("prefix" = Option<String>, Query, description = "Only keys that begin so."),
         ("after" = Option<String>, Query, description = "Only keys above this one."),
+        ("before" = Option<String>, Query, description = "Only keys below this one."),
+        ("reverse" = Option<bool>, Query, description = "`true`: the greatest key first."),
         ("limit" = Option<u16>, Query, description = "Most keys, 100 by default.", minimum = 1, maximum = 1000),
         ("values" = Option<bool>, Query, description = "`false`: the keys alone."),
         Named,
     ),
 )]
 pub(super) async fn scan(request: ApiRequest) -> Result<Json<Page>, Problem> {
-    request.head.takes(&["prefix", "after", "limit", "values"])?;
+    request.head.takes(&["prefix", "after", "before", "reverse", "limit", "values"])?;
     let bucket = request.bucket(&request.head.key_path().bucket)?;
     if request.head.query("values")?.unwrap_or(true) {
         page(&request, bucket.scan(), |read| (Item::from(&read), read.key().clone())).await
@@ -74,6 +76,8 @@ async fn page<T: Send + 'static>(
         return Err(Problem::invalid(format_args!("limit is from 1 to {KEYS_MAX}")));
     }
     let scan = scan.prefix(request.head.query_bytes("prefix").unwrap_or_default()).limit(limit as u64);
+    let scan = request.head.query_bytes("before").into_iter().fold(scan, Scan::before);
+    let scan = if request.head.query("reverse")?.unwrap_or(false) { scan.reverse() } else { scan };
     let mut found = request.head.query_bytes("after").into_iter().fold(scan, Scan::after).stream();
     let (mut items, mut held) = (Vec::new(), request.caller.visit.hold(0));
     while let Some((item, key)) = found.next().await.transpose()?.map(item) {

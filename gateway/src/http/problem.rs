@@ -6,7 +6,7 @@ use axum::Json;
 use axum::http::StatusCode;
 use axum::http::header::{CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::response::{IntoResponse, Response};
-use quorate_client::{Bucket, Error, Level, Reason};
+use quorate_client::{Bucket, Error, Inapplicable, Level, Reason};
 use serde::Serialize;
 use utoipa::openapi::{Content, OpenApi, Ref, ResponseBuilder};
 use utoipa::{Modify, ToSchema};
@@ -27,7 +27,7 @@ pub(super) struct Fields {
     /// What happened, for people.
     detail: String,
     /// `not_applied`, or `unknown`: it may have been applied.
-    outcome: &'static str,
+    pub(super) outcome: &'static str,
     /// What to do about it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) advice: Option<&'static str>,
@@ -52,7 +52,13 @@ pub(super) struct Fields {
     /// With 412: what the key holds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) current: Option<Vec<StoredValue>>,
-    /// With 412: the key's token.
+    /// True if a later holder of the lock has written the key.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) fenced: Option<bool>,
+    /// True if the operation was settled: no attempt of it was applied, or ever will be.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    settled: Option<bool>,
+    /// With 412, or of a preview: the key's token.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) token: Option<String>,
 }
@@ -97,10 +103,13 @@ impl From<Error> for Problem {
             (fields.needed, fields.answered) = (Some(*needed), Some(*answered));
             fields.replicas = Some(error.replicas().iter().map(ToString::to_string).collect());
         }
+        let is_because = |why| error.reason() == Some(&Reason::Inapplicable { why });
+        fields.fenced = is_because(Inapplicable::LockLost).then_some(true);
+        fields.settled = (error.reason() == Some(&Reason::Settled) && !may_be_applied(&error)).then_some(true);
         fields.advice = error.advice();
         fields.retry_after_ms = error.retry_after().and_then(|wait| wait.as_millis().try_into().ok());
         let needs_new_id = matches!(error.reason(), Some(Reason::OpIdTooOld { .. })) && !may_be_applied(&error);
-        fields.retryable = (error.is_retryable() || needs_new_id).then_some(true);
+        fields.retryable = (error.is_retryable() || needs_new_id || is_because(Inapplicable::LogFull)).then_some(true);
         if may_be_applied(&error) {
             (fields.outcome, fields.operation) = ("unknown", error.op().map(|op| op.to_string()));
             if error.is_retryable() {

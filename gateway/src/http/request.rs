@@ -15,7 +15,7 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode, Uri};
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use percent_encoding::percent_decode;
-use quorate_client::{Bucket, BucketProperties, Client, Reason, ScopedLevel};
+use quorate_client::{Bucket, BucketProperties, Client, Level, Reason, ScopedLevel, Token};
 use quorate_server::Unread;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
@@ -72,6 +72,15 @@ pub(super) struct InSession {
     /// `new`, or this header of the last answer. A read then shows what the session has written or read, at any level.
     #[param(rename = "Quorate-Session", value_type = Option<String>, nullable = false)]
     token: Option<SessionToken>,
+}
+
+/// The fencing token of a write.
+#[derive(IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct Fenced {
+    /// The token of a lock. The write is linearizable, and gets 409 once a later holder has written the key.
+    #[param(value_type = Option<String>, nullable = false, pattern = r"^([0-9]+\.){4}[0-9]+$")]
+    fence: Option<Token>,
 }
 
 /// What a client that fails over says of each attempt.
@@ -194,6 +203,21 @@ impl ApiRequest {
         let InSession { token } = self.head.session()?;
         let bucket = self.with_level_and_deadline(self.caller.client.bucket(name))?;
         Ok((token.iter().fold(bucket, SessionToken::enter), token))
+    }
+
+    /// The bucket, with the fencing token of this request.
+    pub(super) fn fenced(&self, bucket: Bucket) -> Result<Bucket, Problem> {
+        let Fenced { fence } = Fenced { fence: self.head.query("fence")? };
+        Ok(fence.into_iter().fold(bucket, Bucket::fence))
+    }
+
+    /// The level at which this request writes to a bucket.
+    pub(super) fn level_in(&self, bucket: &str) -> Result<Level, Problem> {
+        if self.head.query_bytes("fence").is_some() {
+            return Ok(Level::Linearizable);
+        }
+        let of_bucket = || self.gateway().properties(bucket).map(|properties| properties.level);
+        self.level()?.map_or_else(of_bucket, |level| Ok(level.base()))
     }
 
     fn with_level_and_deadline(&self, bucket: Bucket) -> Result<Bucket, Problem> {

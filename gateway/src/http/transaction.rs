@@ -12,6 +12,7 @@ use quorate_protocol::transaction::votes::{KeyName, digest};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::command::{Words, problem};
 use super::json::{Item, StoredValue, one_of};
 use super::kv::{expected, media_type, ttl};
 use super::problem::Problem;
@@ -42,6 +43,7 @@ enum StepKind {
     Incr,
     Append,
     Push,
+    Command,
 }
 
 /// The fields mean what the headers and parameters of a single request mean.
@@ -56,6 +58,8 @@ struct Step {
     /// What is put, appended or pushed. Of `check`: the only value that the key must have.
     value: Option<String>,
     value_base64: Option<String>,
+    /// Of `command`: a Redis command that changes the collection under this key, with that key.
+    command: Option<Words>,
     /// What `incr` adds; 1 if absent.
     by: Option<i64>,
     content_type: Option<String>,
@@ -123,7 +127,11 @@ pub(super) async fn commit(request: ApiRequest, body: axum::body::Body) -> Resul
 }
 
 /// Completes an operation id with the digest of the keys, in the order that a commit gives them.
-fn transaction_id(request: &ApiRequest, op: OpId, names: &[(String, Bytes)]) -> Result<TransactionId, Problem> {
+pub(super) fn transaction_id(
+    request: &ApiRequest,
+    op: OpId,
+    names: &[(String, Bytes)],
+) -> Result<TransactionId, Problem> {
     let named = |(bucket, key): &(String, Bytes)| {
         Ok(KeyName { bucket: request.gateway().properties(bucket)?.id, key: key.clone() })
     };
@@ -137,7 +145,9 @@ impl Step {
         let is_put = self.op == StepKind::Put;
         let takes_value = is_put || matches!(self.op, StepKind::Check | StepKind::Append | StepKind::Push);
         let is_of_put = self.ttl.is_some() || self.content_type.is_some();
-        if (has_value && !takes_value) || (is_of_put && !is_put) || (self.by.is_some() && self.op != StepKind::Incr) {
+        let has_other = (self.by.is_some() && self.op != StepKind::Incr)
+            || (self.command.is_some() && self.op != StepKind::Command);
+        if (has_value && !takes_value) || (is_of_put && !is_put) || has_other {
             return Err(Problem::invalid("an operation has a field that is not for its kind"));
         }
         let (expect, value) =
@@ -154,6 +164,13 @@ impl Step {
                     Some(ttl) => commit.write_for(key, body, ttl),
                     None => commit.write(key, body),
                 }
+            }
+            StepKind::Command => {
+                let words = self.command.map(Words::bytes).transpose()?.unwrap_or_default();
+                let edit =
+                    Some(crate::redis::edit_of(words).map_err(|error| problem(error, None))?).filter(|it| it.0 == key);
+                commit
+                    .edit(key, edit.ok_or_else(|| Problem::invalid("a command must name the key of its operation"))?.1)
             }
             StepKind::Delete => commit.delete(key),
             StepKind::Incr => commit.incr(key, self.by.unwrap_or(1)),

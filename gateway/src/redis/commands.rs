@@ -11,5 +11,6 @@ mod pubsub;
 mod scan;
 mod scripts;
 pub(crate) mod session;
+pub(crate) mod slowlog;
 pub(crate) mod table;
 mod transaction;

@@ -114,6 +114,11 @@ pub(crate) fn hear(node: &Node<impl Env>, from: NodeId, micros: u64) {
     node.disk_latency.may_be_slow.store(reported.values().any(|(micros, _)| *micros >= SLOW_MIN), Ordering::Relaxed);
 }
 
+/// This node's figure, in microseconds.
+pub fn own(node: &Node<impl Env>) -> u64 {
+    lock(&node.disk_latency.reported).get(&node.me()).map_or(0, |(micros, _)| *micros)
+}
+
 /// The one slow replica among those that are up, if there is one.
 pub(crate) fn slow(node: &Node<impl Env>, replicas: &[NodeId]) -> Option<NodeId> {
     if !node.disk_latency.may_be_slow.load(Ordering::Relaxed) {

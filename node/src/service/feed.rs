@@ -76,7 +76,7 @@ pub async fn page(node: &Node<impl Env>, request: FeedRequest) -> Result<Option<
     let (begun, _permit) = (node.now(), admit_weak(node)?);
     node.serves()?;
     let FeedRequest { bucket, prefix, progress, from_now, keys_max, micros_left } = request;
-    Range { prefix: prefix.clone(), after: None }.check()?;
+    Range { prefix: prefix.clone(), ..Range::default() }.check()?;
     if node.layout().feed(bucket).is_none_or(|feed| ![0, feed.id].contains(&progress.feed)) {
         // The consumer may know a newer layout.
         tell(node).await;
@@ -305,7 +305,7 @@ impl Partition {
             epoch: node.epoch(),
             bucket: ask.keyspace,
             partitions: vec![self.progress.partition],
-            range: Range { prefix: ask.prefix.clone(), after: self.progress.listing.clone() },
+            range: Range { prefix: ask.prefix.clone(), after: self.progress.listing.clone(), ..Range::default() },
             with_values: false,
             keys_max: if next.more { next.keys.len() as u32 } else { ask.keys_max.div_ceil(AT_ONCE_MAX as u32) },
         };

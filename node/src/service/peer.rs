@@ -51,6 +51,10 @@ pub async fn answer(node: &Node<impl Env>, from: NodeId, request: TaskRequest) -
         TaskRequest::Ping => Ok(TaskResponse::Done),
         TaskRequest::Replica(Calls(calls)) => Ok(TaskResponse::Replica(replica(node, &calls, true).await)),
         TaskRequest::Range(request) => scan::held(node, request).await.map(TaskResponse::Range),
+        TaskRequest::RangeTo(end, mut request) => {
+            request.range.end = end;
+            scan::held(node, *request).await.map(TaskResponse::Range)
+        }
         TaskRequest::Sums(parts) => sync::sums(node, from, &parts).map(TaskResponse::Sums),
         TaskRequest::Keys(request) => sync::keys(node, request).await.map(TaskResponse::Keys),
         TaskRequest::Versions(bucket, key, after) => sync::versions(node, bucket, &key, after).await,

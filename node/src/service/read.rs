@@ -15,7 +15,7 @@ use quorate_protocol::{Body, BucketId, Context, Defect, Level, ScopedLevel, Sibl
 use super::{bounded, bucket, deadline, keyspace, locate, open};
 use crate::admission::in_flight::{Permit, admit_level, admit_weak, reserve};
 use crate::coordinator::request::{Operation, Request, Response};
-use crate::env::{Ending, Event, Op};
+use crate::env::{Detail, Ending, Event, Op};
 use crate::message::{RangeRequest, ReplicaCall};
 use crate::replica::pages::fetch::{whole, whole_within};
 use crate::service::peer;
@@ -126,12 +126,16 @@ pub(super) async fn find(node: &Node<impl Env>, request: ReadRequest) -> Result<
         coordinator::run(node, request, permit).await
     };
     let answer = answer.map_err(|failure| Failure { outcome: Outcome::NotApplied, ..failure });
-    node.env.observe(Event::Answered(Op::Get, level, begun, Ending::of(&answer)));
-    let (siblings, token, receipt) = match answer? {
+    let about = |receipt| Detail::new(key.stored().bucket(), key.name(), receipt);
+    let failed =
+        |failure: &_| node.env.observe(Event::Answered(Op::Get, level, begun, Ending::Failed(failure), &about(None)));
+    let (siblings, token, receipt) = match answer.inspect_err(failed)? {
         Response::Read(answer) => (answer.siblings, None, answer.receipt),
         Response::State { state, receipt } => (state.siblings.clone(), Some(state.token()), receipt),
         Response::Written(_) | Response::Decided(_) => unreachable!("a read finds something"),
     };
+    let detail = Detail { found: Some(&siblings), ..about(Some(&receipt)) };
+    node.env.observe(Event::Answered(Op::Get, level, begun, Ending::Ok, &detail));
     let is_hidden = hides && siblings.is_hidden();
     let siblings = if is_hidden { siblings.without_hidden() } else { siblings };
     Ok(Version { key, siblings, deadline, level, begun, seen, is_hidden, token, receipt, staleness })
@@ -219,9 +223,11 @@ pub async fn scan(node: &Node<impl Env>, request: ScanRequest) -> Result<ScanRep
     partitions.retain(|partition| only.map_or_else(|| exists(*partition), |only| *partition == only));
     let level = request.level.unwrap_or_else(|| node.placement.default_level(&bucket));
     let deadline = deadline(node, begun, request.micros_left);
+    let prefix = range.prefix.clone();
     let request = RangeRequest { epoch: node.epoch(), bucket: keyspace, partitions, range, with_values, keys_max };
     let page = page(node, request, (level, finishes && with_values), deadline, |bytes| reserve(node, bytes)).await;
-    node.env.observe(Event::Answered(Op::Scan, level, begun, Ending::of(&page)));
+    let detail = Detail::new(keyspace, &prefix, page.as_ref().ok().map(|page| &page.receipt));
+    node.env.observe(Event::Answered(Op::Scan, level, begun, Ending::of(&page), &detail));
     let mut page = page?;
     if shows_newest && bucket.show_newest {
         page.keys.retain(|(_, found)| !found.as_ref().is_ok_and(|found| found.is_hidden));

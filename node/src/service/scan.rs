@@ -9,7 +9,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use quorate_protocol::api::failure::{Failure, Reason, ReplicaStatus};
 use quorate_protocol::replica::Refusal;
-use quorate_protocol::{BucketId, Context, Level, ScopedLevel, Tick};
+use quorate_protocol::{BucketId, Context, Level, ProtocolVersion, ScopedLevel, Tick};
 use quorate_ring::NodeId;
 
 use crate::coordinator::request::{Operation, Request};
@@ -39,6 +39,9 @@ pub async fn page<M>(
 ) -> Result<ScanPage, Failure> {
     node.serves_if(|| !level.base().is_strict() && !finishes)?;
     request.range.check().map_err(Failure::refused)?;
+    if request.range.has_end() && node.layout().version() < ProtocolVersion::V20 {
+        return Err(Refusal::Malformed.into());
+    }
     if request.keys_max == 0 {
         return Err(Failure::refused(Reason::LimitOfZero));
     }
@@ -82,6 +85,7 @@ fn plan(
         homes,
         down: node.down(nodes.iter().copied()),
         preferred,
+        order: request.range.end.order,
         keys_max: request.keys_max,
         hedge_after: node.settings.timing.hedge_after.saturating_mul(HEDGE_FACTOR)
             + if level.scope().region().is_none() { node.farthest(node.peer_ids()) } else { 0 },
@@ -185,7 +189,12 @@ async fn ask(
     if to == node.me() {
         return read_own(node, request).await.map_err(ReplicaStatus::Refused);
     }
-    match node.env.ask(to, TaskRequest::Range(request), deadline.since(node.now())).await {
+    let request = if request.range.has_end() {
+        TaskRequest::RangeTo(request.range.end.clone(), request.into())
+    } else {
+        TaskRequest::Range(request)
+    };
+    match node.env.ask(to, request, deadline.since(node.now())).await {
         Ok(TaskResponse::Range(page)) => Ok(page),
         other => Err(status_of(other)),
     }

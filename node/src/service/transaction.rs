@@ -7,7 +7,9 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use quorate_protocol::api::failure::Failure;
-use quorate_protocol::api::message::{CommitReply, CommitRequest, KeyPart, KeyReply, OutcomeReply, SettleRequest};
+use quorate_protocol::api::message::{
+    Aborted, CommitReply, CommitRequest, KeyPart, KeyReply, OutcomeReply, SettleRequest,
+};
 use quorate_protocol::api::outcome::UnknownWhy;
 use quorate_protocol::limits::TRANSACTION_READ_BYTES_MAX;
 use quorate_protocol::pages::Pager;
@@ -17,7 +19,7 @@ use quorate_protocol::replica::key::StorageKey;
 use quorate_protocol::transaction::bulk::Bulk;
 use quorate_protocol::transaction::key_names::{KeyNames, Role};
 use quorate_protocol::transaction::votes::{KeyName, Part, Transaction};
-use quorate_protocol::{Defect, Level, OpId, Tick};
+use quorate_protocol::{BucketId, Defect, Level, OpId, Tick};
 
 use super::read::shown;
 use super::scan::listing::still_holds;
@@ -27,7 +29,7 @@ use crate::admission::large_requests;
 use crate::admission::memory::PROPOSER_BYTES;
 use crate::coordinator::request::{Request, WritePolicy};
 use crate::coordinator::run_own;
-use crate::env::{Ending, Event, Op};
+use crate::env::{Detail, Ending, Event, Op};
 use crate::replica::loading::is_in_memory;
 use crate::transaction::commit::{Commit, FAR_KEYS_AT_ONCE, KeyAnswer, Resolution};
 use crate::transaction::coordinator;
@@ -137,16 +139,20 @@ pub async fn commit<E: Env>(node: &Node<E>, checked: Checked, answer: impl FnOnc
         let siblings = siblings.filter(|it| !(it.is_hidden() && hides(index))).map(|it| shown(node, level, &it));
         Some(KeyReply { token, result, siblings })
     };
+    let admitted = node.now();
     let reply = |resolution: Result<Resolution, Failure>| {
         let ending =
             if let Ok(Resolution::Aborted(_)) = resolution { Ending::Conflict } else { Ending::of(&resolution) };
-        node.env.observe(Event::Answered(Op::Commit, level, begun, ending));
+        let index = if let Ok(Resolution::Aborted(Aborted::Conflict(index))) = resolution { index } else { 0 };
+        let (keyspace, key) =
+            transaction.keys.iter().nth(index).map_or((BucketId(0), Bytes::new()), |it| (it.bucket, it.key.clone()));
+        let detail = Detail { transaction: Some((transaction, admitted)), ..Detail::new(keyspace, &key, None) };
+        node.env.observe(Event::Answered(Op::Commit, level, begun, ending, &detail));
         answer(resolution.map(|resolution| match resolution {
             Resolution::Committed(keys) => CommitReply::Committed(keys.into_iter().enumerate().map(of_key).collect()),
             Resolution::Aborted(why) => CommitReply::Aborted(why),
         }));
     };
-    let admitted = node.now();
     let holds = |bulk| {
         Box::pin(async move {
             reads_hold(node, transaction, reads, admitted).await && listings_hold(node, bulk, transaction).await

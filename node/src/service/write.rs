@@ -4,7 +4,7 @@ use std::pin::pin;
 
 use futures::FutureExt;
 use futures::future::{Either, join, join_all};
-use quorate_protocol::api::failure::{Failure, Outcome, Reason};
+use quorate_protocol::api::failure::{Failure, Outcome, Reason, Receipt};
 use quorate_protocol::api::message::{
     ChangeReply, ChangeRequest, Changed, Edit, OutcomeReply, OutcomeRequest, WriteContext, WriteReply, WriteRequest,
 };
@@ -25,7 +25,7 @@ use crate::admission::in_flight::{Permit, admit, admit_level, admit_weak};
 use crate::coordinator::forwarding::unanswered;
 use crate::coordinator::request::{Extras, Operation, Request, Response, WritePolicy};
 use crate::coordinator::{Forward, Origin};
-use crate::env::{Ending, Event, Op};
+use crate::env::{Detail, Ending, Event, Op};
 use crate::membership::stalls;
 use crate::replica::disk_latency;
 use crate::replica::loading::Load;
@@ -51,6 +51,8 @@ struct Pending {
     op: Op,
     level: ScopedLevel,
     begun: Tick,
+    /// See [`Detail::bytes`].
+    bytes: usize,
 }
 
 /// Puts or deletes one key, or applies a command to it.
@@ -125,7 +127,11 @@ pub async fn change(node: &Node<impl Env>, request: ChangeRequest) -> Result<Cha
     let reply =
         coordinator::run(node, request, permit).await.and_then(|response| pending.changed(node, response.into_done()));
     let is_conflict = matches!(reply, Ok(ChangeReply { changed: Changed::Conflict { .. }, .. }));
-    pending.ended(node, if is_conflict { Ending::Conflict } else { Ending::of(&reply) });
+    pending.ended(
+        node,
+        if is_conflict { Ending::Conflict } else { Ending::of(&reply) },
+        reply.as_ref().ok().map(|it| &it.receipt),
+    );
     reply
 }
 
@@ -196,7 +202,7 @@ async fn load_and_write<E: Env>(
             }
             if node.now() >= deadline {
                 let failure = Failure::refused(Reason::Overloaded).of(asked.attempt);
-                checked.pending.ended(node, Ending::Failed(&failure));
+                checked.pending.ended(node, Ending::Failed(&failure), None);
                 return Err(failure);
             }
         }
@@ -217,7 +223,7 @@ fn begin_loaded<'a, E: Env>(
     match coordinator::begin(node, request, permit, origin) {
         Ok(answer) => Either::Left(answer.map(move |answer| {
             let reply = answer.and_then(|response| pending.written(node, response));
-            pending.ended(node, Ending::of(&reply));
+            pending.ended(node, Ending::of(&reply), reply.as_ref().ok().map(|it| &it.receipt));
             reply
         })),
         // Boxed: it is rare, and would enlarge every write.
@@ -239,11 +245,15 @@ async fn forward<E: Env>(
     let give_up_from =
         request.begin_by.filter(|_| gains_from_hedge(&request, pending.level.base(), announces)).map(Tick);
     let call = node.env.forward(replica, WriteRequest { micros_left: deadline.since(node.now()), ..request });
-    stalls::forwarded(node, replica, give_up_from, call).await.unwrap_or_else(|no_answer| {
+    let report = |answer: &Answer| {
+        let detail = pending.detail(answer.as_ref().ok().map(|it| &it.receipt));
+        node.env.observe(Event::Forwarded(pending.op, pending.level, pending.begun, Ending::of(answer), &detail));
+    };
+    stalls::forwarded(node, replica, give_up_from, call).await.inspect(report).unwrap_or_else(|no_answer| {
         let (layout, took) = (node.layout(), node.now().since(pending.begun));
         let homes = &layout.of(layout.group(pending.key.bucket(), pending.key.stored().partition())).homes;
         let failure = unanswered(no_answer, is_retry, (replica, needed), homes, took, node.options());
-        pending.ended(node, Ending::Failed(&failure));
+        pending.ended(node, Ending::Failed(&failure), None);
         Err(failure)
     })
 }
@@ -316,7 +326,13 @@ fn check<E: Env>(
     let attempt = operation.attempt();
     let refused = |failure: Failure| {
         let failure = failure.of(attempt);
-        node.env.observe(Event::Answered(op, level, begun, Ending::Failed(&failure)));
+        node.env.observe(Event::Answered(
+            op,
+            level,
+            begun,
+            Ending::Failed(&failure),
+            &Detail::new(key.stored().bucket(), key.name(), None),
+        ));
         failure
     };
     let operation = operation.admit(level.base(), extras, WritePolicy::of(key.bucket()), || node.latest_ms());
@@ -326,9 +342,10 @@ fn check<E: Env>(
         since::check_commands(node.layout().version(), change.commands()).map_err(|reason| refused(reason.into()))?;
     }
     admit_level(node, level).map_err(refused)?;
-    let permit = permit.with_memory(node, operation.values().map(|value| value.len()).sum()).map_err(refused)?;
+    let bytes = operation.values().map(|value| value.len()).sum();
+    let permit = permit.with_memory(node, bytes).map_err(refused)?;
     let request = Request { key: key.clone(), level, deadline: deadline(node, begun, micros_left), operation };
-    Ok(Checked { request, permit, pending: Pending { key, session, is_session_partial, op, level, begun } })
+    Ok(Checked { request, permit, pending: Pending { key, session, is_session_partial, op, level, begun, bytes } })
 }
 
 impl Pending {
@@ -340,6 +357,7 @@ impl Pending {
         }
         let done = response.into_done();
         let bytes = done.state.siblings.collection_bytes();
+        self.bytes = self.bytes.max(bytes);
         let ChangeReply { changed, token, context, session, receipt } = self.changed(node, done)?;
         let Changed::Applied { result } = changed else {
             // The client has used this operation id before, for a compare-and-set.
@@ -380,7 +398,11 @@ impl Pending {
         (self.key.seal(&node.settings.seal, context, is_partial), session)
     }
 
-    fn ended(&self, node: &Node<impl Env>, ending: Ending<'_>) {
-        node.env.observe(Event::Answered(self.op, self.level, self.begun, ending));
+    fn ended(&self, node: &Node<impl Env>, ending: Ending<'_>, receipt: Option<&Receipt>) {
+        node.env.observe(Event::Answered(self.op, self.level, self.begun, ending, &self.detail(receipt)));
+    }
+
+    fn detail<'a>(&'a self, receipt: Option<&'a Receipt>) -> Detail<'a> {
+        Detail { bytes: self.bytes, ..Detail::new(self.key.stored().bucket(), self.key.name(), receipt) }
     }
 }

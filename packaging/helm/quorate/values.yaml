@@ -44,11 +44,19 @@ networkPolicy:
 backup:
   enabled: false
   schedule: "17 3 * * *"
+  # Such as 1min: a Deployment makes a backup this often, in place of the CronJob. Its metrics are on port 9402.
+  every: ""
   # Where backups go: either s3://BUCKET/PREFIX, or a PersistentVolumeClaim that exists.
   s3: ""
   claimName: ""
   # After each backup, delete all but so many, and those that they need. 0 deletes none.
   keepLast: 0
+  # Or also keep those of this time, such as 2h, and the last one of each of so many hours and days.
+  keepWithin: ""
+  keepHourly: 0
+  keepDaily: 0
+  # A Secret with backup.key, the file of `quorate backup keygen`. Backups are then encrypted.
+  identitySecretName: ""
   # Make backups that need no earlier one. Required if a lifecycle rule of the store deletes old files.
   full: false
   # A Secret whose keys become the environment: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION, AWS_ENDPOINT.

@@ -1,5 +1,8 @@
 //! Key ranges: which keys a scan reads, and which a watch follows.
 
+use std::cmp::Ordering;
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use quorate_ring::{PartitionId, Partitions};
 use serde::{Deserialize, Serialize};
@@ -16,16 +19,65 @@ pub struct Range {
     pub prefix: Bytes,
     /// Only keys above this one, in byte order. It need not exist.
     pub after: Option<Bytes>,
+    /// Its upper end and its direction. Only calls of version 20 carry them, beside the range.
+    #[serde(skip)]
+    pub end: RangeEnd,
+}
+
+/// Where a range ends, and whether it is read from there.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct RangeEnd {
+    /// Only keys below this one. It need not exist.
+    pub before: Option<Bytes>,
+    /// The order of the keys.
+    pub order: Order,
+}
+
+/// The order of a scan.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum Order {
+    /// Byte order.
+    #[default]
+    Ascending,
+    /// The greatest key first.
+    Descending,
+}
+
+impl Order {
+    /// `Less` if `a` comes first.
+    #[must_use]
+    pub fn of(self, a: &[u8], b: &[u8]) -> Ordering {
+        if self == Self::Ascending { a.cmp(b) } else { b.cmp(a) }
+    }
+
+    /// Takes the entry of a map that comes first.
+    pub fn pop<K: Ord, V>(self, map: &mut BTreeMap<K, V>) -> Option<(K, V)> {
+        if self == Self::Ascending { map.pop_first() } else { map.pop_last() }
+    }
 }
 
 impl Range {
     /// Refuses a range that no key can be in.
     ///
     /// # Errors
-    /// The prefix or `after` is longer than a key may be.
+    /// The prefix or a bound is longer than a key may be.
     pub fn check(&self) -> Result<(), Reason> {
         check_length(Sized::Prefix, self.prefix.len())?;
-        check_length(Sized::Key, self.after.as_ref().map_or(0, Bytes::len))
+        check_length(Sized::Key, self.after.iter().chain(&self.end.before).map(Bytes::len).max().unwrap_or(0))
+    }
+
+    /// Whether it needs version 20.
+    #[must_use]
+    pub fn has_end(&self) -> bool {
+        self.end != RangeEnd::default()
+    }
+
+    /// Leaves out this key, and all that come before it.
+    pub fn resume(&mut self, last: Bytes) {
+        match self.end.order {
+            Order::Ascending => self.after = Some(last),
+            Order::Descending => self.end.before = Some(last),
+        }
     }
 
     /// The least byte string that can be in it, and the least one above that is not; `None` if all are.
@@ -33,7 +85,8 @@ impl Range {
     pub fn bounds(&self) -> (Vec<u8>, Option<Vec<u8>>) {
         // The least byte string above a key is the key with a zero byte behind it.
         let after = self.after.as_ref().map(|after| [after, &[0][..]].concat()).unwrap_or_default();
-        (after.max(self.prefix.to_vec()), after_prefix(&self.prefix))
+        let end = after_prefix(&self.prefix).into_iter().chain(self.end.before.as_deref().map(<[u8]>::to_vec)).min();
+        (after.max(self.prefix.to_vec()), end)
     }
 
     /// The partitions that can have keys of it: one, if the prefix contains a whole tag.

@@ -504,7 +504,7 @@ impl Proposer {
         if is_late && !self.plan.options.has(Defect::LateAcceptCounts) {
             return;
         }
-        self.reports.answered(from, now);
+        self.reports.accepted(from, now);
         accepting.tally.yes(from);
         let is_early = self.plan.options.has(Defect::VoteToldEarly) && accepting.proposal.state.votes.is_held();
         if accepting.tally.progress() != Progress::Met && !is_early {

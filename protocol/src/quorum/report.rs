@@ -58,6 +58,12 @@ impl Reports {
         self.set_status(node, ReplicaStatus::Answered, now);
     }
 
+    /// The replica has accepted a proposal. That is what the proposer waits for, so its time replaces the promise's.
+    pub fn accepted(&mut self, node: NodeId, now: Tick) {
+        let micros = self.elapsed(now);
+        self.change(node, |report| (report.status, report.micros) = (ReplicaStatus::Answered, micros));
+    }
+
     /// The replica cannot be reached.
     pub fn down(&mut self, node: NodeId, now: Tick) {
         self.set_status(node, ReplicaStatus::Down, now);

@@ -122,6 +122,14 @@ impl Tail {
         [name, format!("/log/{}/{start}", self.id).as_bytes()].concat().into()
     }
 
+    /// Whether `key` has the form of a chunk of the log `name`.
+    #[must_use]
+    pub fn is_chunk_key(name: &[u8], key: &[u8]) -> bool {
+        let rest =
+            key.strip_prefix(name).and_then(|it| str::from_utf8(it).ok()?.strip_prefix("/log/")?.split_once('/'));
+        rest.is_some_and(|(_, start)| start.parse::<u64>().is_ok())
+    }
+
     /// The chunks that are to be copied.
     pub fn full_chunks(&self, options: Options) -> impl Iterator<Item = Self> {
         let len = chunk_len(options);

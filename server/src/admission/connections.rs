@@ -33,7 +33,9 @@ pub(crate) const REQUEST_BYTES: usize = 4 << 10;
 #[derive(Debug)]
 pub(crate) struct Connections {
     open: Mutex<Open>,
-    clients_max: usize,
+    clients_max: AtomicUsize,
+    /// The highest limit so far. `sockets` has permits for it.
+    clients_peak: AtomicUsize,
     bytes_max: usize,
     /// What all of them hold.
     bytes: AtomicUsize,
@@ -77,12 +79,23 @@ impl Connections {
         let sockets = clients_max + others_max(members) + LEAVING_MAX;
         Arc::new(Self {
             open: Mutex::default(),
-            clients_max,
+            clients_max: clients_max.into(),
+            clients_peak: clients_max.into(),
             bytes_max,
             bytes: AtomicUsize::new(0),
             sockets: Arc::new(Semaphore::new(sockets)),
             metrics,
         })
+    }
+
+    pub(crate) fn clients_max(&self) -> usize {
+        self.clients_max.load(Ordering::Relaxed)
+    }
+
+    /// Changes the limit. Clients beyond a lower one stay connected.
+    pub(crate) fn set_clients_max(&self, limit: usize) {
+        self.sockets.add_permits(limit.saturating_sub(self.clients_peak.fetch_max(limit, Ordering::Relaxed)));
+        self.clients_max.store(limit, Ordering::Relaxed);
     }
 
     /// Takes a slot for a new connection. Waits only for evicted connections to close.
@@ -115,7 +128,7 @@ impl Connections {
         let slots = open.by_kind.entry(kind).or_default();
         let now = Instant::now();
         let open = slots.iter().map(|(number, slot)| (*number, slot.activity(now)));
-        let leaves = connections::choose_eviction(kind, self.clients_max, open)?;
+        let leaves = connections::choose_eviction(kind, self.clients_max(), open)?;
         let Some(slot) = leaves.and_then(|number| slots.remove(&number)) else { return Ok(()) };
         slot.eviction.cancel();
         self.metrics.connection_closed(WhyClosed::Place);

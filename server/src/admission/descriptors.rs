@@ -59,6 +59,12 @@ impl Shares {
         Ok(Self { tables: tables_max.min(limit - shares.clients - rest(members)), ..shares })
     }
 
+    /// How many of so many clients fit beside the store's files. Raises the process's limit for them.
+    pub(crate) fn room_for(self, clients: usize, members: usize) -> usize {
+        let others = self.tables + rest(members);
+        clients.min(self.clients.max(raise(others + clients).saturating_sub(others)))
+    }
+
     fn of(limit: usize, clients_max: usize, members: usize) -> Result<Self, TooFewFiles> {
         let needed = TABLES_MIN + CLIENTS_MIN.min(clients_max) + rest(members);
         let spare = limit.checked_sub(needed).ok_or(TooFewFiles { limit, needed })?;

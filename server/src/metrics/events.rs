@@ -1,4 +1,4 @@
-//! The node's [`Observer`]: turns its events into metrics and log lines.
+//! The node's [`Observer`]: turns its events into metrics, log lines, spans and the slow log.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -14,12 +14,16 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 use super::{Dropped, Repairs};
 use crate::env::TokioEnv;
 use crate::membership::layout::log_change;
+use crate::monitor::Answered;
 use crate::node::Server;
+use crate::trace::Scope;
+use crate::trace::operation::Spans;
 
 /// What is kept with an operation.
 #[derive(Debug, Default)]
 pub(crate) struct Trace {
     repairs: Repairs,
+    pub(crate) spans: Option<Box<Spans>>,
     /// The process waits for the operation before it stops.
     background: Option<TaskTrackerToken>,
 }
@@ -40,8 +44,11 @@ impl Observer for TokioEnv {
             Event::Mark(Mark::PagesFetched) => _ = metrics.pages.fetches.inc(),
             Event::Mark(Mark::CaughtUp) => _ = metrics.pages.catch_ups.inc(),
             Event::Mark(Mark::TreeCopied) => _ = metrics.pages.copies.inc(),
-            Event::Answered(op, level, begun, ending) => {
-                metrics.answered(op, level, ending, Duration::from_micros(self.clock.tick().since(begun)));
+            Event::Answered(op, level, begun, ending, detail) => {
+                self.answered(&Answered { op, level, begun, micros: self.clock.tick().since(begun), ending, detail })
+            }
+            Event::Forwarded(op, level, begun, ending, detail) => {
+                self.explain(&Answered { op, level, begun, micros: self.clock.tick().since(begun), ending, detail })
             }
             Event::Overloaded => _ = metrics.overloaded.inc(),
             Event::Siblings(level) => metrics.conflict(level),
@@ -61,8 +68,32 @@ impl Observer for TokioEnv {
 }
 
 impl TokioEnv {
+    fn answered(&self, answered: &Answered<'_>) {
+        self.metrics.answered(answered.op, answered.level, answered.ending, Duration::from_micros(answered.micros));
+        self.monitor.sample(answered);
+        if self.monitor.by_bucket.load(Ordering::Relaxed) {
+            self.metrics.monitor.count_by_bucket(answered);
+        }
+        self.explain(answered);
+    }
+
+    #[inline]
+    fn explain(&self, answered: &Answered<'_>) {
+        if answered.micros >= self.monitor.slow_after.load(Ordering::Relaxed) {
+            self.server().note_slow(answered);
+        }
+        if self.tracer.is_on()
+            && let Some(span) = Scope::span()
+        {
+            span.answered(answered, &self.server());
+        }
+    }
+
     #[inline(always)]
     fn observe_step(&self, task: &mut Task<Trace>, step: Step<'_>) {
+        if self.tracer.is_on() {
+            Spans::step(&mut task.trace.spans, (task.id, self.me), step, &self.tracer.outgoing);
+        }
         let (metrics, trace, is_read) =
             (&*self.metrics, &mut task.trace, matches!(task.kind, Kind::Read | Kind::LinearizableRead));
         match step {

@@ -22,6 +22,19 @@ impl Histogram {
         Self { buckets, sum: Counter::default() }
     }
 
+    /// How many values it has, and their sum.
+    pub(crate) fn total(&self) -> (u64, f64) {
+        (self.buckets.iter().map(|(_, count)| count.load(Ordering::Relaxed)).sum(), self.sum.get())
+    }
+
+    /// Adds the values of one with the same bounds.
+    pub(crate) fn add(&self, other: &Self) {
+        for ((_, count), (_, more)) in self.buckets.iter().zip(&*other.buckets) {
+            count.fetch_add(more.load(Ordering::Relaxed), Ordering::Relaxed);
+        }
+        self.sum.inc_by(other.sum.get());
+    }
+
     pub(crate) fn observe(&self, value: f64) {
         self.buckets[self.buckets.partition_point(|(bound, _)| *bound < value)].1.fetch_add(1, Ordering::Relaxed);
         self.sum.inc_by(value);

@@ -1,14 +1,14 @@
 //! Metric labels, and how their values are spelled.
 
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue, LabelValueEncoder};
-use quorate_node::env::Op;
+use quorate_node::env::{Ending, Op};
 use quorate_protocol::api::failure::Outcome;
 use quorate_protocol::api::staleness::StalenessBound;
 use quorate_protocol::{Scope, ScopedLevel};
 
 /// Which operation a request was.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) struct OpLabel(pub(super) Op);
+pub(crate) struct OpLabel(pub(crate) Op);
 
 impl OpLabel {
     /// The ways in which it can end.
@@ -61,9 +61,9 @@ impl EncodeLabelValue for LevelLabel {
     }
 }
 
-impl EncodeLabelValue for OpLabel {
-    fn encode(&self, encoder: &mut LabelValueEncoder) -> Result<(), std::fmt::Error> {
-        let text = match self.0 {
+impl OpLabel {
+    pub(crate) fn name(self) -> &'static str {
+        match self.0 {
             Op::Get => "get",
             Op::Put => "put",
             Op::Delete => "delete",
@@ -71,20 +71,38 @@ impl EncodeLabelValue for OpLabel {
             Op::Cas => "cas",
             Op::Modify => "modify",
             Op::Commit => "commit",
-        };
-        EncodeLabelValue::encode(&text, encoder)
+        }
+    }
+}
+
+impl EncodeLabelValue for OpLabel {
+    fn encode(&self, encoder: &mut LabelValueEncoder) -> Result<(), std::fmt::Error> {
+        EncodeLabelValue::encode(&self.name(), encoder)
+    }
+}
+
+impl Ended {
+    pub(crate) fn of(ending: Ending<'_>) -> Self {
+        match ending {
+            Ending::Ok => Self::Ok,
+            Ending::Conflict => Self::Conflict,
+            Ending::Failed(failure) => failure.outcome.into(),
+        }
+    }
+
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Ok => "ok",
+            Self::Conflict => "conflict",
+            Self::NotApplied => "not_applied",
+            Self::Unknown => "unknown",
+        }
     }
 }
 
 impl EncodeLabelValue for Ended {
     fn encode(&self, encoder: &mut LabelValueEncoder) -> Result<(), std::fmt::Error> {
-        let text = match self {
-            Self::Ok => "ok",
-            Self::Conflict => "conflict",
-            Self::NotApplied => "not_applied",
-            Self::Unknown => "unknown",
-        };
-        EncodeLabelValue::encode(&text, encoder)
+        EncodeLabelValue::encode(&self.name(), encoder)
     }
 }
 

@@ -23,9 +23,10 @@ impl Message for ClientMessage<PeerRequest> {
             Self::Request(request) => match request.message {
                 PeerRequest::Replica { .. }
                 | PeerRequest::Forward { .. }
-                | PeerRequest::Ask { question: TaskRequest::Replica(_) | TaskRequest::Range(_), .. } => {
-                    MessageKind::Request
-                }
+                | PeerRequest::Ask {
+                    question: TaskRequest::Replica(_) | TaskRequest::Range(_) | TaskRequest::RangeTo(..),
+                    ..
+                } => MessageKind::Request,
                 PeerRequest::Ping { .. } | PeerRequest::Ask { .. } => MessageKind::Heartbeat,
             },
             // tarpc knows one other kind, and may add more.

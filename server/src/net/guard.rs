@@ -16,7 +16,7 @@ fn need(request: &Call) -> Need<'_> {
         Call::Feed { request } => Need::read(request.bucket, &request.prefix),
         Call::Read { request } | Call::ReadBounded { request } => Need::read(request.bucket, &request.key),
         Call::Query { request } => Need::query(request),
-        Call::Scan { request } => Need::read(request.bucket, &request.range.prefix),
+        Call::Scan { request } | Call::ScanTo { request, .. } => Need::read(request.bucket, &request.range.prefix),
         Call::Copy { bucket, key } => Need::read(*bucket, key),
         Call::News { request } => Need::follow(&request.followed),
         Call::Write { request } => Need::write(request),
@@ -30,6 +30,7 @@ fn need(request: &Call) -> Need<'_> {
         Call::Usage {} | Call::Audit {} => Need::Node(NodeCall::Users),
         // These three check more themselves.
         Call::WriteMany { .. } | Call::Layout {} | Call::ChangeLayout { .. } => Need::Node(NodeCall::Connect),
+        Call::Activity {} | Call::Traced { .. } => Need::Node(NodeCall::Status),
         Call::MoveProgress {} | Call::Regions {} | Call::Lag {} => Need::Node(NodeCall::Status),
         Call::Topology {} | Call::Tick {} | Call::Doors {} | Call::Versions {} => Need::Node(NodeCall::Status),
         Call::Status {} | Call::Metrics {} | Call::Partitions {} | Call::Time {} => Need::Node(NodeCall::Status),
@@ -54,7 +55,9 @@ impl KvService {
         let answer = self.serve_call(request).await?;
         let leaving = match (&followed, &answer) {
             (Some(followed), _) => Leaving::News(followed),
-            (_, Response::Scan(Ok(page))) => Leaving::Read(answer.bytes(), page.keys.len()),
+            (_, Response::Scan(Ok(page)) | Response::ScanTo(Ok(page))) => {
+                Leaving::Read(answer.bytes(), page.keys.len())
+            }
             (_, Response::Feed(Ok(Some(page)))) => Leaving::Read(answer.bytes(), page.events.len()),
             (
                 _,
@@ -96,6 +99,7 @@ impl KvService {
 fn withheld(answer: Response) -> fn(Failure) -> Response {
     match answer {
         Response::Scan(_page) => |failure| Response::Scan(Err(failure)),
+        Response::ScanTo(_) => |failure| Response::ScanTo(Err(failure)),
         Response::Feed(_) => |failure| Response::Feed(Err(failure)),
         Response::ReadBounded(_) => |failure| Response::ReadBounded(Err(failure)),
         Response::Query(_) => |failure| Response::Query(Err(failure)),
@@ -120,6 +124,8 @@ fn refusal(request: &Call, reason: Reason) -> Answer {
         Call::ReadBounded { .. } => Response::ReadBounded(Err(failure)),
         Call::Query { .. } => Response::Query(Err(failure)),
         Call::Scan { .. } => Response::Scan(Err(failure)),
+        Call::ScanTo { .. } => Response::ScanTo(Err(failure)),
+        Call::Activity {} => Response::Activity(Err(failure)),
         Call::News { .. } => Response::News(Err(failure)),
         Call::Copy { .. } => Response::Copy(Err(failure)),
         Call::Usage {} => Response::Usage(Err(failure)),

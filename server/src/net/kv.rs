@@ -14,6 +14,7 @@ use quorate_node::{coordinator, service, snapshot};
 use quorate_protocol::admission::quota::{Payer, Usage};
 use quorate_protocol::api::failure::{Failure, Reason};
 use quorate_protocol::api::feed::{FeedReply, FeedRequest};
+use quorate_protocol::api::range::RangeEnd;
 use quorate_protocol::api::snapshot::{SnapshotId, SnapshotReply, SnapshotRequest};
 use quorate_protocol::api::staleness::Staleness;
 use quorate_protocol::client::watch::News;
@@ -25,6 +26,7 @@ use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::record::Role;
 use quorate_protocol::{BucketId, ProtocolVersion};
 use quorate_ring::NodeId;
+use quorate_rpc::activity::Activity;
 use quorate_rpc::kv::{
     Act, ChangeReply, ChangeRequest, CommitReply, CommitRequest, ConfirmRequest, KeyValue, KeyValueRequest,
     KeyValueResponse, LayoutReply, LayoutRequest, MoveProgress, NewsRequest, NotChanged, OutcomeReply, OutcomeRequest,
@@ -33,6 +35,7 @@ use quorate_rpc::kv::{
 };
 use quorate_rpc::tarpc::context::Context;
 use quorate_rpc::tarpc::server::Serve;
+use quorate_rpc::trace::TraceParent;
 use tokio::sync::oneshot;
 
 use super::calls::Work;
@@ -41,6 +44,7 @@ use crate::env::TokioEnv;
 use crate::membership::layout;
 use crate::metrics::progress;
 use crate::node::Server;
+use crate::trace::Scope;
 
 /// One client's connection.
 #[derive(Clone)]
@@ -56,7 +60,24 @@ pub(crate) struct KvService {
 impl KvService {
     /// Begins a call.
     pub(crate) fn begin(&self, message: KeyValueRequest) -> Work<'_, KeyValueResponse> {
-        if self.is_free() { self.serve_call(message) } else { self.guarded(message).boxed() }
+        let is_plain = !self.server.node.env.tracer.is_on() && !matches!(message, KeyValueRequest::Traced { .. });
+        if is_plain && self.is_free() { self.serve_call(message) } else { self.begin_in_scope(message) }
+    }
+
+    #[inline(never)]
+    fn begin_in_scope(&self, mut message: KeyValueRequest) -> Work<'_, KeyValueResponse> {
+        let (tracer, mut given) = (&self.server.node.env.tracer, None);
+        if let KeyValueRequest::Traced { parent, call } = message {
+            let Some(call) = postcard::from_bytes(&call).ok().filter(KeyValueRequest::is_traceable) else {
+                return Box::pin(async {
+                    Err(quorate_rpc::kv::refusal(&Reason::Refused { refusal: Refusal::Malformed }))
+                });
+            };
+            (message, given) = (call, Some(parent));
+        }
+        let span = (tracer.is_on() && message.is_traceable()).then(|| tracer.of_client(given)).flatten();
+        let scope = Scope { asker: self.asker.principal.user_name().map(|_| Arc::clone(&self.asker)), span };
+        scope.run(if self.is_free() { self.serve_call(message) } else { self.guarded(message).boxed() })
     }
 
     /// Begins an authorised call. Frequent calls bypass tarpc's dispatch: its future is as large as that of the largest
@@ -171,6 +192,19 @@ impl KeyValue for KvService {
         Box::pin(service::scan(self.serving()?, request)).await
     }
 
+    async fn scan_to(self, context: Context, mut request: ScanRequest, end: RangeEnd) -> Result<ScanReply, Failure> {
+        request.range.end = end;
+        self.scan(context, request).await
+    }
+
+    async fn activity(self, _: Context) -> Result<Activity, Failure> {
+        Ok(self.server.inspect(self.is_operators, move |server| server.activity(&self.asker.principal)).await)
+    }
+
+    async fn traced(self, _: Context, _: TraceParent, _: Bytes) {
+        unreachable!("`begin` unpacks it");
+    }
+
     async fn snapshot(self, _: Context, id: SnapshotId, request: SnapshotRequest) -> Result<SnapshotReply, Failure> {
         Box::pin(snapshot::serve(self.serving()?, id, request)).await
     }
@@ -283,7 +317,10 @@ async fn news(server: &Server, request: NewsRequest) -> Result<News<Bytes>, Fail
 /// Commits a transaction in a task of its own, which goes on if the client leaves.
 async fn commit(server: &Arc<Server>, request: CommitRequest) -> Result<CommitReply, Failure> {
     let (checked, (sender, reply)) = (service::check_commit(&server.node, request)?, oneshot::channel());
-    server.spawn(move |server| async move { service::commit(&server.node, checked, |it| drop(sender.send(it))).await });
+    server.spawn(move |server| {
+        Scope::current()
+            .run(Box::pin(async move { service::commit(&server.node, checked, |it| drop(sender.send(it))).await }))
+    });
     reply.await.unwrap_or_else(|_| Err(coordinator::stopped()))
 }
 

@@ -21,6 +21,7 @@ use quorate_rpc::tarpc::server::Serve;
 use super::calls::Work;
 use crate::membership::layout;
 use crate::node::Server;
+use crate::trace::Scope;
 use crate::wire::{Calls, Header, Peer, PeerRequest, PeerResponse, Pong, Replies};
 
 /// One other node's connection.
@@ -39,12 +40,13 @@ impl PeerService {
     /// Begins a call. The frequent one goes straight to its handler, as in
     /// [`KvService::begin`](super::KvService::begin).
     pub(crate) fn begin(&self, Request { context, message, .. }: Request<PeerRequest>) -> Work<'_, PeerResponse> {
-        match message {
+        let span = self.server.node.env.tracer.of_peer(&context.trace_context, "replica");
+        Scope { asker: None, span }.run(match message {
             PeerRequest::Replica { calls, header } => {
                 self.clone().replica(context, calls, header).map(|answer| Ok(PeerResponse::Replica(answer))).boxed()
             }
             message => self.clone().serve().serve(context, message).boxed(),
-        }
+        })
     }
 
     /// Applies the peer's header. Fails if this node cannot apply the layout in it.

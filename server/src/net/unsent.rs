@@ -81,7 +81,8 @@ impl Weighed for KeyValueResponse {
                 found + context_bytes(&reply.context, reply.session.as_ref())
             }
             Self::Feed(page) => page.iter().flatten().flat_map(|page| &page.events).map(|(_, it)| it.bytes()).sum(),
-            Self::Scan(Ok(page)) => page.keys.iter().map(ScannedKey::bytes).sum(),
+            Self::Activity(answer) => answer.as_ref().map_or(0, |it| it.bytes()),
+            Self::Scan(Ok(page)) | Self::ScanTo(Ok(page)) => page.keys.iter().map(ScannedKey::bytes).sum(),
             Self::Commit(Ok(reply)) => reply.bytes(),
             Self::Snapshot(answer) => answer.as_ref().map_or(0, |reply| reply.bytes()),
             Self::Metrics(text) => text.len(),
@@ -97,6 +98,8 @@ impl Weighed for KeyValueResponse {
             | Self::Versions(_)
             | Self::News(Err(_))
             | Self::Scan(Err(_))
+            | Self::ScanTo(Err(_))
+            | Self::Traced(())
             | Self::ReadBounded(Err(_))
             | Self::WriteMany(Err(_))
             | Self::Change(Err(_))
@@ -123,7 +126,8 @@ impl Weighed for KeyValueResponse {
             Self::Query(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
             Self::Feed(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
             Self::ReadBounded(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
-            Self::Scan(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
+            Self::Activity(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
+            Self::Scan(answer) | Self::ScanTo(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
             Self::Snapshot(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
             Self::Metrics(text) => text.clear(),
             Self::Partitions(partitions) => partitions.clear(),
@@ -150,6 +154,7 @@ impl Weighed for KeyValueResponse {
             | Self::ChangeLayout(_)
             | Self::Compare(())
             | Self::Time(_)
+            | Self::Traced(())
             | Self::Scrub(()) => {}
         }
     }

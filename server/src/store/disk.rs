@@ -29,6 +29,7 @@ use super::records::{encoding, pages};
 use super::repair::index;
 use super::{Durability, Shared, Store, StoreError};
 use crate::store::membership::metadata::NodeRecord;
+use crate::trace;
 
 /// Ranges of keys that are read at a time. Further ones wait.
 pub(super) const RANGE_READS_MAX: usize = 16;
@@ -88,6 +89,7 @@ impl Disk for SharedStore {
     }
 
     async fn fetch(&self, key: &StorageKey) -> Result<Option<(KeyRecord, usize)>, NotCached> {
+        let _span = trace::Span::begin("disk read");
         self.fetch_record(key).await
     }
 
@@ -105,6 +107,7 @@ impl Disk for SharedStore {
     }
 
     async fn read_range(&self, request: RangeRequest, now_ms: u64) -> Result<HeldPage, Refusal> {
+        let _span = trace::Span::begin("disk scan");
         let permit = Arc::clone(&self.range_reads).acquire_owned().await;
         let read = move |store: &Store| {
             // Held until the read ends, even if the caller has left.
@@ -248,6 +251,7 @@ impl Disk for SharedStore {
     }
 
     async fn durable(&self, seq: WriteSeq) -> Result<(), Refusal> {
+        let _span = trace::Span::begin("disk sync");
         Ok(self.after(seq).await?)
     }
 }

@@ -39,6 +39,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
+use quorate_protocol::api::range::Order;
 use quorate_protocol::membership::incarnation::Position;
 use quorate_protocol::replica::key::PREFIX_BYTES;
 use quorate_ring::NodeId;
@@ -533,11 +534,21 @@ impl Engine {
 
     /// The same for one of many concurrent iterators, which share blocks through the cache. Otherwise each would
     /// decompress the block with the next record itself, and that block may hold megabytes.
-    pub(super) fn records_sharing_blocks(&self, from: &[u8], until: Option<Vec<u8>>) -> DBRawIterator<'_> {
+    pub(super) fn records_sharing_blocks(
+        &self,
+        from: &[u8],
+        until: Option<Vec<u8>>,
+        order: Order,
+    ) -> DBRawIterator<'_> {
         let mut reads = bounded(until);
         reads.fill_cache(true);
+        reads.set_iterate_lower_bound(from);
         let mut walk = self.db.raw_iterator_opt(reads);
-        walk.seek(from);
+        if order == Order::Ascending {
+            walk.seek(from)
+        } else {
+            walk.seek_to_last()
+        }
         walk
     }
 

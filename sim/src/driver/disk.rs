@@ -102,18 +102,19 @@ impl Disk for Handle {
     }
 
     async fn read_range(&self, request: RangeRequest, now_ms: u64) -> Result<HeldPage, Refusal> {
-        let (mut page, mut fill, (first, _)) = (HeldPage::default(), Fill::default(), request.range.bounds());
-        let is_wanted = |key: Key| request.partitions.contains(&key.partition()) && key.stored().key() >= &first[..];
+        let (mut page, mut fill, (first, end)) = (HeldPage::default(), Fill::default(), request.range.bounds());
+        let is_within = |name: &[u8]| name >= &first[..] && end.as_deref().is_none_or(|end| name < end);
+        let is_wanted = |key: Key| request.partitions.contains(&key.partition()) && is_within(key.stored().key());
         self.with(|node, _| {
             let records = node.disk.durable().records.range(..Key::REGISTER);
-            let mut records = records.filter(|(key, _)| is_wanted(**key)).peekable();
-            while let Some((key, record)) = records.next() {
+            let mut records = records.filter(|(key, _)| is_wanted(**key)).collect();
+            while let Some((key, record)) = request.range.end.order.pop(&mut records) {
                 let name = key.name();
                 let held = HeldKey::new(key.partition(), name, record.clone(), request.with_values, now_ms);
                 // Deleted keys end a page too: a run has too few keys to reach the real limit on them.
                 let goes_on =
                     page.push(held, &mut fill, request.keys_max) && page.keys.len() < request.keys_max as usize;
-                if !goes_on && records.peek().is_some() {
+                if !goes_on && !records.is_empty() {
                     return page.cut();
                 }
             }

@@ -382,16 +382,45 @@ def test_tls_and_logins(tmp_path):
             client(user="kim", password="wrong").get("secret")
 
 
+def test_a_transaction_says_that_it_ran_out_of_time_or_has_ended(kv):
+    def disturbed(transaction):
+        transaction.get("disturbed")
+        kv.incr("disturbed")
+        transaction.put("disturbed", 0)
+
+    def says_so():
+        with pytest.raises(quorate.Error) as error:
+            kv.using(timeout=1).transaction(disturbed)
+        return error.type is quorate.Conflict and error.value.retryable and "ran out of time" in str(error.value)
+
+    eventually(says_so)
+    with pytest.raises(RuntimeError, match="the transaction has ended"):
+        kv.transaction(lambda it: it.hash("kept")).set("a", 1)
+    assert kv.transaction(lambda it: it.put("disturbed", 0).hash("kept").set("a", 1))
+
+
+def test_a_watch_awaits_its_callback(cluster):
+    async def main():
+        async def up_to_date():
+            watch.close()
+
+        async with quorate.AsyncClient(cluster.seeds) as kv:
+            watch = kv.watch_prefix("nothing has this prefix", on_up_to_date=up_to_date)
+            return [it async for it in watch]
+
+    assert asyncio.run(main()) == []
+
+
 def python_of(page):
     return "\n".join(text for _, kind, text in blocks(read(page)) if kind == "python")
 
 
-@pytest.mark.parametrize("page", ["README.md", "python.md"])
+@pytest.mark.parametrize("page", ["README.md", "python.md", "modelling.md"])
 def test_the_python_of_a_page_runs(page, tmp_path):
     """Under pytest, which finds the fixture by the wheel's entry point."""
     with testing.Cluster() as cluster:
         text = python_of(page).replace("127.0.0.1:7400,127.0.0.1:7401", cluster.seeds)
-        (tmp_path / "test_page.py").write_text(text + "\ndef test_cart(): assert kv.read('cart:7').values")
+        (tmp_path / "test_page.py").write_text(text + "\ndef test_it_has_written(): assert kv.count()")
         environment = os.environ | {"PYTHONPATH": site_packages(), "QUORATE_CLUSTER": cluster.seeds}
         subprocess.run([sys.executable, "-m", "pytest", "-q"], cwd=tmp_path, env=environment, check=True)
 

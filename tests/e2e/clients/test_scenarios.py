@@ -3,8 +3,8 @@
 Each client has a driver: a program that reads one JSON request a line, and prints one answer a line. That is
 `{"ok": RESULT}`, or `{"error": "NotApplied" or "OutcomeUnknown", "message": .., "operation": ID or null}`.
 
-Every request has `op` and `timeout_ms`. It may have `bucket`, `level`, and `session`: true for the driver's one
-session. Fields in brackets may be absent.
+Every request has `op` and `timeout_ms`. It may have `bucket`, `level`, `traceparent`, and `session`: true for the
+driver's one session. Fields in brackets may be absent.
 
     op        fields                                  result
     connect   seeds urls [authority user password]    null; the new client replaces the old one
@@ -13,13 +13,16 @@ session. Fields in brackets may be absent.
     delete    key [context]                           the context
     merge     key                                     what it wrote: the siblings' items, unique, sorted, with commas
     cas       key value [token ttl_ms]                {applied, token}; without a token it expects no value
-    incr      key by [operation]                      the sum
+    incr      key by [operation fence]                the sum
     count     key tasks times                         all sums. Each task adds 1 so many times. After a retryable error
                                                       it tries again, under the same id if the outcome is unknown
     transfer  key to by tasks                         for each task whether its transaction found `by` in `key`, and
                                                       so has moved it
     watch     key                                     null; follows the keys with this prefix
     next                                              {key, values} of the watch's next key
+    settle                                            whether the last request with an unknown outcome was applied
+    call      calls                                   the result of its one call; test_methods.py has the methods
+    transaction  calls                                the results of the calls, which run in one transaction
 
 Only Python has the field `via`, which names the node to ask, and these:
 
@@ -59,12 +62,12 @@ class OutcomeUnknown(Exception):
 
 
 def program(client, name):
-    """The command that runs a client's `driver` or `cart`."""
+    """The command that runs a client's `driver`, or an example."""
     if client == "rust":
         return [Path(os.environ["QUORATE"]).parent / "examples" / name]
     if client == "typescript":
         return ["node", installed_package() / f"{name}.js"]
-    folder = "python/examples" if name == "cart" else "tests/e2e/clients/drivers"
+    folder = "tests/e2e/clients/drivers" if name == "driver" else "python/examples"
     return [installed_python(), ROOT / folder / f"{name}.py"]
 
 
@@ -255,11 +258,11 @@ def test_increments_count_exactly_while_nodes_are_killed_and_paused(everybody, c
         assert kv("incr", f"count:{client}", by=0) == INCREMENTS, client
 
 
-def test_an_unknown_increment_is_retried_under_its_id_and_counts_once(kv, cluster, key):
-    def answered(**fields):
+def test_an_unknown_increment_counts_once_if_retried_under_its_id_and_settles_itself(kv, cluster, key):
+    def answered(op="incr", **fields):
         """After their pause, the nodes may take each other for dead for a moment."""
         with contextlib.suppress(NotApplied, OutcomeUnknown):
-            return kv("incr", key, **fields)
+            return kv(op, key, **fields) or "no"
 
     def unknown():
         before = eventually(lambda: answered(by=1))
@@ -274,6 +277,9 @@ def test_an_unknown_increment_is_retried_under_its_id_and_counts_once(kv, cluste
     before, operation = eventually(unknown)
     assert eventually(lambda: answered(by=10, operation=operation)) == before + 10
     assert eventually(lambda: answered(by=0)) == before + 10
+    before, _ = eventually(unknown)
+    is_applied = eventually(lambda: answered("settle")) != "no"
+    assert eventually(lambda: answered(by=0)) == before + 10 * is_applied
 
 
 @pytest.fixture(scope="module")

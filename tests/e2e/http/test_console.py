@@ -194,6 +194,14 @@ def test_a_large_collection_is_shown_by_its_outline(page, cluster):
     expect(page.locator("#copy-n1 pre")).to_contain_text("list of 2 entries, 1.")
 
 
+def test_activity_shows_the_largest_key_and_the_disks(page, cluster):
+    cluster.connect()("SET", "<b>video", "v" * 1_000_000)
+    click(page, "Activity", "link")
+    expect(page.locator("#largest-keys")).to_contain_text("<b>video")
+    expect(page.locator("#disks tbody tr")).to_have_count(3)
+    check_looks(page)
+
+
 def test_hostile_keys_and_values_stay_text(page, cluster):
     put(cluster, f"{HOSTILE}/../?#%+{'w' * 900}".encode() + b"\xff", f"{HOSTILE}\u202e{'w' * 50_000}".encode())
     click(page, "Keys", "link")

@@ -14,8 +14,17 @@ MEMBERS, PLACES = "tests/e2e/manual/test_advice_members.py", "tests/e2e/storage/
 UNKNOWN, VALUES = "tests/e2e/consistency/test_unknown.py", "client/tests/client/values.rs"
 IN_PART = "tests/e2e/storage/test_backup_instant.py::test_a_bucket_or_prefix_is_restored_into_the_running_cluster"
 LOST_COPY = "tests/e2e/operations/test_availability.py::test_a_lost_copy_concerns_only_its_bucket"
+REFUSED = "tests/e2e/storage/test_undo.py::test_a_wrong_key_or_time_or_a_changed_file_is_refused_before_any_write"
+CONTENDED = "tests/e2e/clients/test_python.py::test_a_transaction_says_that_it_ran_out_of_time_or_has_ended"
 # Rows that another test provokes and cures.
 ELSEWHERE = {
+    "is encrypted with another key": REFUSED,
+    "no backup is from": REFUSED,
+    "the transaction ran out of time": CONTENDED,
+    "the transaction has ended": CONTENDED,
+    "a scan with an end, or backwards": (
+        "tests/e2e/operations/test_upgrade.py::test_a_reverse_scan_waits_for_the_upgrade"
+    ),
     "the node no longer keeps the version": (
         "tests/processes/collections.rs::a_list_is_streamed_from_one_version_and_read_again_if_that_is_gone"
     ),

@@ -18,6 +18,7 @@ WITH_A_DEMO = [
     "backup.md",
     "command-line.md",
     "compare.md",
+    "diagnose.md",
     "feed.md",
     "first-hour.md",
     "how-it-works.md",

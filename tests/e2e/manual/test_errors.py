@@ -7,6 +7,7 @@ from pages import ROOT, read
 
 # The types whose messages users see, by file.
 ERRORS = {
+    "backup/src/error.rs": "ArchiveError",
     "cli/src/admission/user.rs": "UserError",
     "cli/src/backup.rs": "BackupError",
     "cli/src/server.rs": "SetUpError",

@@ -27,7 +27,7 @@ def free_address():
 
 @pytest.fixture(scope="module")
 def metrics(tmp_path_factory):
-    """What one of two nodes with TLS answers to /metrics, after a write and a comparison; then their probe."""
+    """What one of two nodes with TLS answers to /metrics, after a write and a comparison; then probe and backups."""
     folder, quorate = tmp_path_factory.mktemp("monitoring"), os.environ["QUORATE"]
     addresses = {node: (free_address(), free_address()) for node in ("n1", "n2")}
     members = "".join(
@@ -40,12 +40,13 @@ def metrics(tmp_path_factory):
             (folder / f"{node}.toml").write_text(
                 f'[cluster]\nid = "test"\n{members}[node]\nid = "{node}"\ndata_dir = "{node}"\n'
                 f'metrics_address = "{at}"\n[tls]\ndirectory = "tls"\n[peer]\ncompare_every = "1s"\n'
+                "[monitor]\nmetrics_by_bucket = true\n"
             )
             command = [quorate, "server", "--init", "--config", f"{node}.toml"]
             stack.callback(stack.enter_context(subprocess.Popen(command, cwd=folder)).terminate)
         put = [quorate, "put", "a", "b", "--certificate", "tls/admin.pem", "--cluster", addresses["n1"][0]]
         late = ["quorate_request_duration_seconds_sum", "quorate_peer_compared_seconds{", "quorate_peer_delay_seconds_"]
-        late.append("quorate_region_lag_seconds{")
+        late += ["quorate_region_lag_seconds{", "quorate_bucket_requests_total{"]
 
         def complete():
             # The client chooses which node coordinates a write.
@@ -55,8 +56,16 @@ def metrics(tmp_path_factory):
                 return all(name in text for name in late) and text
 
         of_node = eventually(complete)
-        with probing(folder, "--certificate=tls/admin.pem", f"--cluster={addresses['n1'][0]}") as probe:
-            return of_node + probe.metrics()
+        login, at = ["--certificate=tls/admin.pem", f"--cluster={addresses['n1'][0]}"], free_address()
+        command = [quorate, "backup", "create", "backups", "--every=1h", f"--metrics-address={at}", *login]
+        stack.callback(stack.enter_context(subprocess.Popen(command, cwd=folder)).terminate)
+
+        def of_backups():
+            with contextlib.suppress(requests.ConnectionError):
+                return requests.get(f"http://{at}/metrics").text
+
+        with probing(folder, *login) as probe:
+            return of_node + probe.metrics() + eventually(of_backups)
 
 
 def unknown(query, metrics):
@@ -67,7 +76,7 @@ def unknown(query, metrics):
     known = OF_PROMETHEUS | {re.split("[{ ]", line)[0] for line in samples} | {label for label, _ in labels}
     words = set(re.findall(r"\b[a-z]\w*\b(?! ?\()", re.sub(r'".*?"|\[.*?\]', "", query)))
     matched = {(label, value) for label, text in re.findall(r'(\w+)=~?"(.*?)"', query) for value in text.split("|")}
-    return (words - known) | (matched - labels - {("job", "quorate"), ("job", "quorate-probe")})
+    return (words - known) | (matched - labels - {("job", f"quorate{it}") for it in ("", "-probe", "-backup")})
 
 
 def test_the_files_are_current(metrics, tmp_path):

@@ -288,3 +288,18 @@ def test_nodes_are_killed_while_they_migrate_their_data(tmp_path):
         nodes.run("scrub")
         for node in 1, 2, 3:
             assert "did not match" not in nodes.log(node)
+
+
+def test_a_reverse_scan_waits_for_the_upgrade(tmp_path):
+    with Nodes(tmp_path, tls=False, binary=OLD) as nodes:
+        nodes.run("mput", "a", 1, "b", 2)
+        nodes.run("backup", "create", "backups", binary=OLD)
+        for node in 1, 2, 3:
+            assert "needs an upgraded cluster" in nodes.run("keys", "--reverse", code=None)
+            nodes.stop(node)
+            nodes.start(node)
+            nodes.until_ready()
+        eventually(lambda: nodes.json("upgrade", "finalize", code=None)["outcome"] == "ok")
+        nodes.run("del", "a")
+        nodes.run("backup", "restore", "backups", "--key", "a", "--only-missing")
+        eventually(lambda: nodes.run("keys", "--reverse", code=None).split()[:2] == ["b", "a"])

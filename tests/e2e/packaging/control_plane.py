@@ -15,6 +15,7 @@ from conftest import eventually
 from resp import PATIENCE
 
 CONTROLLERS = "statefulset,job,endpointslice,disruption,persistentvolume-binder,pvc-protection,serviceaccount"
+CONTROLLERS += ",deployment,replicaset"
 
 
 def free_port():

@@ -65,7 +65,7 @@ VARIANTS = {
         },
         "spread": {"zones": "required"},
         "networkPolicy": {"clientsFrom": PEERS, "metricsFrom": PEERS},
-        "backup": {"enabled": True, "claimName": "backups", "environmentSecretName": "aws"},
+        "backup": {"enabled": True, "claimName": "backups", "environmentSecretName": "aws", "every": "1min"},
         "env": [{"name": "RUST_LOG", "value": "debug"}],
         "podAnnotations": {"team": "shop"},
         "priorityClassName": "high",
@@ -384,4 +384,12 @@ def test_the_job_makes_a_backup_in_s3_and_on_a_volume(shop, s3):
     again = commands[commands.index("kubectl create job") :].replace("first", "second")
     shop.shell(f"change --set backup.s3=,backup.claimName=backups\n{again}")
     assert backups(shop.volume("backups")) == [keys]
+
+    shop.shell("""quorate backup keygen ~/shop/backup.key
+        kubectl create secret generic backup-key --from-file ~/shop/backup.key
+        change --set backup.every=1h,backup.keepWithin=2h,backup.keepDaily=3,backup.identitySecretName=backup-key""")
+    eventually((shop.volume("backups") / "000002.json").exists)
+    assert backups(f"{shop.volume('backups')} --identity ~/shop/backup.key")[-1] == keys
+    shop.shell("change --set backup.every=")
+    shop.shell("kubectl delete replicaset,pod --selector app.kubernetes.io/component=backup")
     assert shop.uids() == before

@@ -116,6 +116,14 @@ def test_the_unit_runs_a_node_from_its_first_start_to_the_purge(machine):
     assert machine("stat -c '%U %a' /var/lib/quorate") == "quorate 700"
 
     first = machine.unit("MainPID")
+    machine("systemctl reload quorate")
+    eventually(lambda: "configuration reloaded" in machine("journalctl --unit quorate"))
+    machine("""
+        install -o quorate -m 600 tls/admin.pem /etc/quorate/tls/backup.pem
+        sed 's/127.0.0.1:7400/10.0.0.1:7400/; s/#QUORATE_CERT/QUORATE_CERT/' /usr/share/quorate/backup.env \\
+            >/etc/quorate/backup.env
+        systemctl enable --now quorate-backup""")
+    eventually(lambda: machine.run("quorate backup verify /var/lib/quorate-backup --backup 1").returncode == 0)
     machine("dpkg -i quorate_*.deb")
     assert machine.unit("MainPID") == first, "a new package restarts nothing"
     machine(upgrade)

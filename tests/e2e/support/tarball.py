@@ -9,7 +9,7 @@ from pathlib import Path
 
 from pages import ROOT, blocks, read
 
-PROGRAMS = "typescript/examples/cart.ts", "tests/e2e/clients/drivers/driver.ts", "typescript/tests/client.ts"
+PROGRAMS = *ROOT.glob("typescript/examples/*.ts"), "tests/e2e/clients/drivers/driver.ts", "typescript/tests/client.ts"
 PAGES = "README.md", "typescript.md"
 
 

@@ -29,7 +29,7 @@ pub(crate) fn info(gateway: &Gateway, args: &[Bytes]) -> Answer {
     let (connected, blocked) = gateway.connections.counts();
     let clients = format!(
         "connected_clients:{connected}\r\nblocked_clients:{blocked}\r\nmaxclients:{}",
-        gateway.node.config().node.connections_max
+        gateway.node.connections_max()
     );
     let sections = [
         ("Server", server.as_str()),
@@ -81,7 +81,7 @@ pub(crate) fn config(gateway: &Gateway, args: &[Bytes]) -> Answer {
         ("save", Reply::bulk("")),
         ("appendonly", Reply::bulk("yes")),
         ("databases", Reply::bulk(config.redis.buckets.len())),
-        ("maxclients", Reply::bulk(config.node.connections_max)),
+        ("maxclients", Reply::bulk(gateway.node.connections_max())),
         ("maxmemory", Reply::bulk(0)),
         ("maxmemory-policy", Reply::bulk("noeviction")),
         ("proto-max-bulk-len", Reply::bulk(VALUE_BYTES_MAX)),

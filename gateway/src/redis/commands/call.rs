@@ -4,7 +4,7 @@ use std::time::UNIX_EPOCH;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
-use quorate_client::{Bucket, Error as ClientError, Inapplicable, Level};
+use quorate_client::{Bucket, Command, Drafts, Error as ClientError, Inapplicable, Level, Token};
 use serde::ser::{Serialize, SerializeMap, Serializer};
 use tokio::time::{Instant, sleep};
 
@@ -14,6 +14,8 @@ use super::table::{self, Run};
 use crate::idempotency::IdempotencyKey;
 use crate::redis::engine::{Cell, RETRY_TIMEOUT, Step, newest, peek, run_remotely, write_back};
 use crate::redis::resp::{Answer, Error, Reply};
+
+const NO_STEP: Error = Error::invalid("this command is no step on a collection, such as HSET, SREM or RPUSH");
 
 /// What a command answers. In JSON, bytes that are no text are `{"base64": ..}`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,6 +39,9 @@ pub enum CallError {
     /// The same, because of what the key holds.
     #[error("{0}")]
     Conflict(String),
+    /// The same, because a later holder of the lock has written the key.
+    #[error("{}", Inapplicable::LockLost)]
+    Fenced,
     /// The cluster did not serve it.
     #[error(transparent)]
     Failed(#[from] ClientError),
@@ -47,6 +52,7 @@ impl From<Error> for CallError {
         match &error {
             Error::Request(failed, _) => Self::Failed(failed.error.clone()),
             Error::Contended | Error::Inapplicable(Inapplicable::WrongType) => Self::Conflict(error.to_string()),
+            Error::Inapplicable(Inapplicable::LockLost) => Self::Fenced,
             _ => Self::Refused(error.to_string()),
         }
     }
@@ -73,13 +79,50 @@ pub(crate) async fn call_as(
     words: Vec<Bytes>,
     name: Option<IdempotencyKey>,
 ) -> Result<Said, CallError> {
+    let (on_keys, args) = on_one_key(words)?;
+    Ok(run(bucket, on_keys, &args[0], &args[1..], name).await?.into())
+}
+
+fn on_one_key(words: Vec<Bytes>) -> Result<(OnKeys, Vec<Bytes>), Error> {
     const ONE_KEY: Error = Error::invalid("only commands on one key run here, such as HSET cart:7 milk 1");
     let (command, args) = table::find(Some(words).filter(|words| !words.is_empty()).ok_or(ONE_KEY)?)?;
-    let Run::Keys(on_keys) = command.run else { return Err(ONE_KEY.into()) };
-    if on_keys.shape.split(&args).len() != 1 {
-        return Err(ONE_KEY.into());
+    let Run::Keys(on_keys) = command.run else { return Err(ONE_KEY) };
+    (on_keys.shape.split(&args).len() == 1).then_some((on_keys, args)).ok_or(ONE_KEY)
+}
+
+/// The key and the change of a command, for a transaction.
+pub(crate) fn edit_of(words: Vec<Bytes>) -> Result<(Bytes, Command), CallError> {
+    let deletes = words.first().is_some_and(|name| name.eq_ignore_ascii_case(b"del"));
+    let (OnKeys { method, .. }, args) = on_one_key(words)?;
+    match method {
+        _ if deletes => Ok((args[0].clone(), Command::Delete)),
+        Method::Edit(plan) => Ok((args[0].clone(), plan(&args[1..])?.0)),
+        _ => Err(NO_STEP.into()),
     }
-    Ok(run(bucket, on_keys, &args[0], &args[1..], name).await?.into())
+}
+
+/// Answers a command as if the `earlier` ones had run, and changes nothing. Returns the version that it has read.
+pub(crate) async fn preview(
+    bucket: &Bucket,
+    earlier: Vec<Vec<Bytes>>,
+    words: Vec<Bytes>,
+) -> (Result<Said, CallError>, Option<Token>) {
+    let (drafts, key) = (Drafts::new(), words.get(1).cloned().unwrap_or_default());
+    let answer = async {
+        for words in earlier {
+            edit_of(words).map(|(key, command)| drafts.push(bucket, &key, command))?;
+        }
+        let (on_keys, args) = on_one_key(words)?;
+        Ok(match on_keys.method {
+            Method::Query(_) => run(&drafts.enter(bucket), on_keys, &key, &args[1..], None).await?.into(),
+            Method::Edit(plan) => {
+                let edit = plan(&args[1..])?;
+                edit.1(drafts.run(bucket, &key, edit.0).await?).into()
+            }
+            _ => return Err(NO_STEP.into()),
+        })
+    };
+    (answer.await, drafts.token(bucket, &key))
 }
 
 async fn run(

@@ -70,7 +70,7 @@ impl Caller {
         self.gateway.node.on_behalf_of(self.principal.clone(), self.slot.caller())
     }
 
-    fn base_level(&self) -> Option<Level> {
+    pub(crate) fn base_level(&self) -> Option<Level> {
         self.level.map(ScopedLevel::base).or_else(|| self.gateway.property(self.bucket.name(), |it| it.level))
     }
 

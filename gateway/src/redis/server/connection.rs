@@ -223,7 +223,8 @@ impl Connection {
             return Err(Box::pin(self.session.not_logged_in()).await);
         }
         self.session.caller.gateway.node.redis_metrics().command(command.name);
-        self.session.listed.details.lock().last_command = Some((command.name, Instant::now()));
+        let begun = Instant::now();
+        self.session.listed.details.lock().last_command = Some((command.name, begun));
         if self.session.only_listens()
             && !command.name.ends_with("subscribe")
             && !matches!(command.name, "quit" | "reset")
@@ -248,7 +249,7 @@ impl Connection {
         if let Run::Keys(on_keys) = command.run
             && (on_keys.shape == Shape::One || (on_keys.shape == Shape::Sum && args.len() == 1))
         {
-            self.begin_beside(on_keys, args, held).await;
+            self.begin_beside(on_keys, (command, begun), args, held).await;
             return Ok(());
         }
         if let "publish" | "spublish" = command.name {
@@ -262,9 +263,24 @@ impl Connection {
             self.queued.push((self.session.caller.run_across(command, args).boxed(), held));
             return Ok(());
         }
+        self.run_alone(stream, (command, begun), args, (held, bytes)).await;
+        Ok(())
+    }
+
+    /// Runs a command after all earlier ones.
+    async fn run_alone(
+        &mut self,
+        stream: &mut Stream,
+        (command, begun): (&'static Command, Instant),
+        args: Vec<Bytes>,
+        (held, bytes): (Unread, usize),
+    ) {
         self.finish().await;
         let answer = match command.run {
-            Run::Keys(on_keys) => self.session.caller.run_many(on_keys, &args).boxed().await,
+            Run::Keys(on_keys) => {
+                let answer = self.session.caller.run_many(on_keys, &args).boxed().await;
+                self.timed((command, begun), &args, answer)
+            }
             // If its time-out is wrong, the command itself tells which error comes first.
             Run::Across(across) => match across.timeout.and_then(|timeout| timeout(&args).ok()?) {
                 Some(timeout) => {
@@ -278,10 +294,17 @@ impl Connection {
             },
             Run::Plain(run) => run(&args),
             Run::Session(run) => run(&mut self.session, &args),
-            Run::Waits(run) => run(&mut self.session, &args).await,
+            Run::Waits(run) => {
+                let answer = run(&mut self.session, &args).await;
+                self.timed((command, begun), &args, answer)
+            }
         };
         self.answer(answer);
-        Ok(())
+    }
+
+    fn timed(&self, command: (&Command, Instant), args: &[Bytes], answer: Answer) -> Answer {
+        self.session.caller.ended(command, args, &answer, None);
+        answer
     }
 
     /// Waits for a blocking command. If the client leaves, drops the command and ends the session.
@@ -315,18 +338,27 @@ impl Connection {
         self.are_messages = is_message;
     }
 
-    async fn begin_beside(&mut self, command: OnKeys, args: Vec<Bytes>, held: Unread) {
+    async fn begin_beside(
+        &mut self,
+        command: OnKeys,
+        timed: (&'static Command, Instant),
+        args: Vec<Bytes>,
+        held: Unread,
+    ) {
         if self.running.len() == RUNNING_MAX || self.running_keys.contains(&args[0]) || !self.queued.is_empty() {
             self.finish().await;
         }
         if self.running.is_empty() && (self.input.is_empty() || self.session.caller.is_linearizable()) {
             let done = self.session.caller.run_one(command, &args).await;
+            self.session.caller.ended(timed, &args, &done.answer, None);
             return self.send(done.answer, done.rest);
         }
         let (caller, key) = (Arc::clone(&self.session.caller), args[0].clone());
         let mut run = Box::pin(async move {
             let _held = held;
-            caller.run_one(command, &args).await
+            let done = caller.run_one(command, &args).await;
+            caller.ended(timed, &args, &done.answer, None);
+            done
         });
         // A read from the local replica may finish at the first poll.
         if self.running.is_empty()

@@ -58,7 +58,7 @@ async fn list_without(
     let (mut keys, mut after, mut bytes, mut memory) = (BTreeMap::new(), None, 0, Vec::new());
     loop {
         let (epoch, KeyRange { bucket, partitions, prefix }) = (node.epoch(), range.clone());
-        let rest = Range { prefix, after };
+        let rest = Range { prefix, after, ..Range::default() };
         let request = RangeRequest { epoch, bucket, partitions, range: rest, with_values: false, keys_max: KEYS_MAX };
         let plan = plan(node, &request, Level::Quorum.into(), node.now().after(node.settings.timing.agree_within))?;
         let plan = ScanPlan { listing_skips: Some(Arc::clone(skipped)), ..plan };

@@ -1,4 +1,4 @@
-//! Range scan: the state machine for one page of a bucket's keys, in byte order over all partitions.
+//! Range scan: the state machine for one page of a bucket's keys over all partitions, forwards or backwards.
 //!
 //! **Promise.** A page shows each key as a read of it at the level does. It holds every key of its range that was there
 //! all along, each once, in order; one that is written or deleted meanwhile may be on it or not. Pages are read one
@@ -33,6 +33,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_protocol::api::failure::{Failure, Outcome, Reason, Receipt, ReplicaReport, ReplicaStatus};
+use quorate_protocol::api::range::Order;
 use quorate_protocol::machine::Timer;
 use quorate_protocol::quorum::size::ReadQuorum;
 use quorate_protocol::replica::Refusal;
@@ -101,7 +102,7 @@ impl HeldKey {
 /// A node's answer for some partitions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct HeldPage {
-    /// The first keys of the range in all of these partitions, in byte order. Deleted ones are among them.
+    /// The first keys of the range in all of these partitions, in its order. Deleted ones are among them.
     pub keys: Vec<HeldKey>,
     /// The last key that the page covers; `None` if it covers the whole range.
     pub until: Option<Bytes>,
@@ -150,13 +151,13 @@ impl HeldPage {
 
     /// Merges two pages of different partitions, and keeps the first keys.
     #[must_use]
-    pub fn joined(mut self, other: Self, keys_max: u32) -> Self {
+    pub fn joined(mut self, other: Self, keys_max: u32, order: Order) -> Self {
         self.refused.extend(other.refused);
-        let until = [self.until, other.until].into_iter().flatten().min();
+        let until = [self.until, other.until].into_iter().flatten().min_by(|a, b| order.of(a, b));
         let mut keys = self.keys;
         keys.extend(other.keys);
-        keys.retain(|key| until.as_ref().is_none_or(|until| key.key <= *until));
-        keys.sort_by(|a, b| a.key.cmp(&b.key));
+        keys.retain(|key| until.as_ref().is_none_or(|until| order.of(&key.key, until).is_le()));
+        keys.sort_by(|a, b| order.of(&a.key, &b.key));
         let (mut joined, mut fill) = (Self { keys: Vec::new(), until, refused: self.refused }, Fill::default());
         let mut keys = keys.into_iter().peekable();
         while let Some(key) = keys.next() {
@@ -215,6 +216,8 @@ pub struct ScanPlan {
     pub preferred: Vec<NodeId>,
     /// Those that cannot be reached.
     pub down: BTreeSet<NodeId>,
+    /// The order of the keys.
+    pub order: Order,
     /// Most keys of the page.
     pub keys_max: u32,
     /// How long to wait for a node before asking a further one, in microseconds.
@@ -296,7 +299,7 @@ impl Found {
 /// A page.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScanPage {
-    /// The keys that have a value, in byte order, and those that could not be read.
+    /// The keys that have a value, in its order, and those that could not be read.
     pub keys: Vec<(Bytes, Result<Found, Failure>)>,
     /// Behind which key the next page begins; `None` if there is none.
     pub next: Option<Bytes>,
@@ -492,12 +495,13 @@ impl Scan {
                 held.entry(key.key.clone()).or_default().push(key);
             }
         }
-        let shortest = ends.iter().min();
+        let order = self.plan.order;
+        let shortest = ends.iter().min_by(|a, b| order.of(a, b));
         let all_cover = |end: &&Bytes| Some(*end) == shortest || self.plan.options.has(Defect::PagesUnitedTooFar);
-        self.next = ends.iter().filter(all_cover).max().cloned();
+        self.next = ends.iter().filter(all_cover).max_by(|a, b| order.of(a, b)).cloned();
         let (mut keys, mut fill) = (Vec::new(), Fill::default());
-        for (key, held) in held {
-            if self.next.as_ref().is_some_and(|end| key > *end) {
+        while let Some((key, held)) = order.pop(&mut held) {
+            if self.next.as_ref().is_some_and(|end| order.of(&key, end).is_gt()) {
                 break;
             }
             if fill.is_full(self.plan.keys_max) {
@@ -561,7 +565,7 @@ impl Scan {
 
     fn on_read(&mut self, now: Tick, key: &Bytes, found: Result<Found, Failure>, out: &mut Out) {
         let Some(keys) = &mut self.keys else { return };
-        let Ok(index) = keys.binary_search_by(|(other, _)| other.cmp(key)) else { return };
+        let Ok(index) = keys.binary_search_by(|(other, _)| self.plan.order.of(other, key)) else { return };
         if keys[index].1.is_none() {
             keys[index].1 = Some(found);
             self.reading -= 1;

@@ -10,6 +10,7 @@
 //! Requests whose answers wait for the disk go in other messages than those whose answers do not.
 
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::Context;
 use std::time::Duration;
 
@@ -19,6 +20,7 @@ use tokio::time::{Instant, Sleep, sleep};
 
 use super::ReplyTo;
 use super::lane::Queued;
+use crate::trace::Span;
 use crate::wire::{CALLS_MAX, ReplicaCall};
 
 /// Most bytes of keys and values in one message; a single request may be larger. Far below the frame limit, so that no
@@ -104,6 +106,8 @@ impl Notifications {
 pub(super) struct Batch {
     pub(super) calls: Vec<ReplicaCall>,
     pub(super) replies: Vec<ReplyTo>,
+    /// A message has room for the context of one span.
+    pub(super) span: Option<Arc<Span>>,
     bytes: usize,
 }
 
@@ -112,11 +116,15 @@ pub(super) struct Batch {
 pub(super) fn batches(waiting: &mut Vec<Queued>, now: Tick) -> Vec<Batch> {
     let (mut batches, mut quick_and_slow) = (Vec::new(), <[Batch; 3]>::default());
     let count = waiting.len();
-    for (index, Queued { mut call, deadline, reply, is_cold }) in waiting.drain(..).enumerate() {
+    for (index, Queued { mut call, deadline, reply, is_cold, span }) in waiting.drain(..).enumerate() {
         let (batch, more) =
             (&mut quick_and_slow[if call.request.is_slow() { 2 } else { usize::from(is_cold) }], call.bytes());
         if !batch.calls.is_empty() && (batch.bytes + more > MESSAGE_BYTES_MAX || batch.calls.len() == CALLS_MAX) {
             batches.push(std::mem::take(batch));
+        }
+        if span.is_some() {
+            batches.extend(batch.span.is_some().then(|| std::mem::take(batch)));
+            batch.span = span;
         }
         call.micros_left = deadline.since(now);
         batch.calls.reserve_exact(count - index);
@@ -147,7 +155,7 @@ mod tests {
         for deadline in [Tick(1), Tick(2)] {
             let request = ReplicaRequest::Read { strict: None };
             let call = ReplicaCall { bucket: BucketId(0), key: "k".into(), micros_left: 0, request };
-            waiting.push(Queued { call, deadline, reply: ReplyTo::new(N2, None), is_cold: false });
+            waiting.push(Queued { call, deadline, reply: ReplyTo::new(N2, None), is_cold: false, span: None });
             notifications.set_aside(&mut waiting, 2);
         }
         assert!(waiting.iter().map(|outgoing| outgoing.deadline).eq([Tick(1), Tick(2)]));

@@ -215,6 +215,7 @@ pub(crate) async fn ask(
     let is_of_clients = matches!(
         request,
         TaskRequest::Range(_)
+            | TaskRequest::RangeTo(..)
             | TaskRequest::Propose(_)
             | TaskRequest::Finished(_)
             | TaskRequest::Runs(_)

@@ -17,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::ReplyTo;
 use super::heartbeat::Signs;
+use crate::trace::{Scope, Span};
 use crate::wire::{Header, IN_FLIGHT_MAX, PeerRequest, PeerResponse, ReplicaCall};
 
 /// Most messages with replica requests under way. Beyond, requests wait in the queue, whose end says `Overloaded`.
@@ -28,6 +29,7 @@ pub(crate) struct Queued {
     pub(crate) deadline: Tick,
     pub(crate) reply: ReplyTo,
     pub(crate) is_cold: bool,
+    pub(crate) span: Option<Arc<Span>>,
 }
 
 pub(super) type Answer = Result<PeerResponse, NoAnswer>;
@@ -114,7 +116,8 @@ impl Lane {
 
     /// Makes a call. Dropping the future cancels it.
     pub(crate) fn call(&self, message: PeerRequest, within: Duration) -> impl Future<Output = Answer> {
-        let request = Box::new(self.request(message, within));
+        let mut request = Box::new(self.request(message, within));
+        Scope::span().inspect(|span| request.context.trace_context = span.context());
         async move {
             let (id, (sender, answer)) = (request.id, oneshot::channel());
             let mut unanswered = Unanswered(self, Some(Job::Forget { id, is_cancelled: true }));

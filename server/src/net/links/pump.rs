@@ -143,12 +143,13 @@ impl Pump {
         }
     }
 
-    fn begin(&mut self, Batch { calls, replies, .. }: Batch, now: Tick) {
+    fn begin(&mut self, Batch { calls, replies, span, .. }: Batch, now: Tick) {
         self.server.metrics.messages.inc();
         self.server.metrics.replica_requests.inc_by(calls.len() as u64);
         let micros = calls.iter().map(|call| call.micros_left).max().unwrap_or(0).saturating_add(SLACK_MICROS);
         let message = PeerRequest::Replica { calls: Calls(calls), header: self.link.header(&self.server) };
-        let request = self.lane.request(message, Duration::from_micros(micros));
+        let mut request = self.lane.request(message, Duration::from_micros(micros));
+        span.inspect(|span| request.context.trace_context = span.context());
         self.batches.push_back((request.id, now.after(micros), replies));
         self.unsent.push_back(Message::Request(request));
     }

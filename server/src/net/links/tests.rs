@@ -28,7 +28,13 @@ fn large(server: &Server) -> Queued {
     let version = Version { body: Body::Value(vec![0; VALUE_BYTES_MAX].into()), hlc: Hlc(1), op: None };
     let request = ReplicaRequest::Replicate { strict: None, delta: Siblings::delta(Context::empty(), dot, version) };
     let call = ReplicaCall { bucket: BucketId(0), key: "k".into(), micros_left: 0, request };
-    Queued { call, deadline: server.node.now().after(60_000_000), reply: ReplyTo::new(N2, None), is_cold: false }
+    Queued {
+        call,
+        deadline: server.node.now().after(60_000_000),
+        reply: ReplyTo::new(N2, None),
+        is_cold: false,
+        span: None,
+    }
 }
 
 /// A link that is up, and the far end of each lane.

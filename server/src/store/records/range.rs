@@ -3,13 +3,14 @@
 //! **Promise.** As for one partition ([`super::scan`]): durable state only, every key that was there all the time,
 //! once.
 //!
-//! It is a k-way merge: each partition has an iterator, and the least of their current keys comes next.
+//! It is a k-way merge: each partition has an iterator, and the first of their current keys comes next.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_node::service::scan::page::{Fill, HeldKey, HeldPage};
 use quorate_protocol::BucketId;
+use quorate_protocol::api::range::Order;
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::{PREFIX_BYTES, prefix};
 use quorate_ring::PartitionId;
@@ -52,7 +53,7 @@ pub(crate) fn range(
     let mut page = HeldPage::default();
     for some in partitions.chunks(WALKS_MAX) {
         let more = first_of(database, some, (request, now_ms), page.until.as_ref())?;
-        page = page.joined(more, request.keys_max);
+        page = page.joined(more, request.keys_max, request.range.end.order);
     }
     Ok(page)
 }
@@ -66,28 +67,38 @@ fn first_of(
 ) -> Result<HeldPage, StoreError> {
     let engine = database.open()?;
     let (mut page, mut walks) = (HeldPage::default(), Walks::default());
-    let (first, end) = request.range.bounds();
-    let begin = |partition, from: &[u8]| {
-        engine.records_sharing_blocks(&at(partition, request.bucket, from), upper(partition, request.bucket, &end))
+    let ((first, end), order) = (request.range.bounds(), request.range.end.order);
+    if end.as_ref().is_some_and(|end| *end <= first) {
+        return Ok(page);
+    }
+    let begin = |partition, from: &[u8], end: &Option<Vec<u8>>| {
+        engine.records_sharing_blocks(
+            &at(partition, request.bucket, from),
+            upper(partition, request.bucket, end),
+            order,
+        )
     };
     for partition in partitions.iter().copied() {
         if database.open_part((request.bucket, partition)).is_err() {
             page.refused.push((partition, Refusal::Damaged));
             continue;
         }
-        walks.add(partition, begin(partition, &first));
+        walks.add(partition, begin(partition, &first, &end));
     }
     let (mut fill, mut goes_on) = (Fill::default(), true);
-    while goes_on && let Some(((key, partition), walk)) = walks.by_key.pop_first() {
-        if until.is_some_and(|until| key > *until) {
+    while goes_on && let Some(((key, partition), walk)) = order.pop(&mut walks.by_key) {
+        if until.is_some_and(|until| order.of(&key, until).is_gt()) {
             break;
         }
-        let mut walk = walk.unwrap_or_else(|| begin(partition, &key));
+        let mut walk = walk.unwrap_or_else(|| match order {
+            Order::Ascending => begin(partition, &key, &end),
+            Order::Descending => begin(partition, &first, &Some([&key, &[0][..]].concat())),
+        });
         // After a new seek the record may be gone.
         if let Some((stored, value)) = walk.item().filter(|(stored, _)| stored[PREFIX_BYTES..] == key) {
             let held = HeldKey::new(partition, key, database.decode(stored, value)?, request.with_values, now_ms);
             goes_on = page.push(held, &mut fill, request.keys_max);
-            walk.next();
+            if order == Order::Ascending { walk.next() } else { walk.prev() }
         }
         walks.add(partition, walk);
     }

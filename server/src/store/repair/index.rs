@@ -27,6 +27,7 @@ use quorate_anti_entropy::merkle::journal::Replay;
 use quorate_node::replica::write_queue::WriteSeq;
 use quorate_protocol::BootId;
 use quorate_protocol::api::feed::LogPosition;
+use quorate_protocol::api::range::Order;
 use quorate_protocol::replica::key::{PREFIX_BYTES, StoredPart, after_prefix, prefix};
 use rocksdb::{Snapshot, WriteBatch};
 
@@ -124,7 +125,7 @@ fn add_page(
     table: &Table<'_>,
     changes: &mut WriteBatch,
 ) -> Result<(), StoreError> {
-    let (mut walk, mut bytes) = (engine.records_sharing_blocks(&cursor(database, engine)?, None), 0);
+    let (mut walk, mut bytes) = (engine.records_sharing_blocks(&cursor(database, engine)?, None, Order::Ascending), 0);
     while let Some((stored, value)) = walk.item().filter(|_| bytes < PAGE_BYTES) {
         let summary = Summary::of(&stored[PREFIX_BYTES..], &database.decode(stored, value)?);
         add_key(table, stored, [Summary::default(), summary], changes);

@@ -1,7 +1,7 @@
 //! Scans: one bucket in one partition, in order, page by page.
 
 use bytes::Bytes;
-use quorate_protocol::api::range::Range;
+use quorate_protocol::api::range::{Order, Range, RangeEnd};
 use quorate_ring::RingEpoch;
 
 use super::*;
@@ -83,8 +83,13 @@ fn a_range_has_the_keys_of_many_partitions_in_one_order() {
     commit.wait().expect("the disk has space");
     all.sort();
     let partitions: Vec<PartitionId> = (0..600).map(PartitionId).collect();
-    for (prefix, keys_max) in [("", 7), ("", 5_000), ("order:", 100), ("user:1", 64), ("nothing", 1)] {
-        let mut range = Range { prefix: prefix.into(), after: None };
+    let ends =
+        [None, Some("user:0500"), Some("a")].map(|it| it.map(bytes::Bytes::from)).into_iter().flat_map(|before| {
+            [Order::Ascending, Order::Descending].map(|order| RangeEnd { before: before.clone(), order })
+        });
+    let pages = [("", 7), ("", 5_000), ("order:", 100), ("user:1", 64), ("nothing", 1)];
+    for (end, (prefix, keys_max)) in ends.flat_map(|end| pages.map(|page| (end.clone(), page))) {
+        let mut range = Range { prefix: prefix.into(), after: None, end: end.clone() };
         let mut seen = Vec::new();
         loop {
             let (epoch, bucket, partitions) = (RingEpoch(1), BucketId(0), partitions.clone());
@@ -92,12 +97,13 @@ fn a_range_has_the_keys_of_many_partitions_in_one_order() {
             let page = store.range(&request.partitions, &request, 0).expect("readable");
             assert!(page.keys.len() <= keys_max as usize && page.refused.is_empty());
             seen.extend(page.keys.into_iter().map(|held| held.key));
-            range = Range { prefix: request.range.prefix, after: page.until };
-            if range.after.is_none() {
-                break;
-            }
+            let Some(last) = page.until else { break };
+            range = request.range;
+            range.resume(last);
         }
-        let expected: Vec<_> = all.iter().filter(|key| key.starts_with(prefix.as_bytes())).cloned().collect();
+        let mut expected = all.clone();
+        expected.retain(|key| key.starts_with(prefix.as_bytes()) && end.before.as_ref().is_none_or(|end| key < end));
+        expected.sort_by(|a, b| end.order.of(a, b));
         assert_eq!(seen, expected, "{prefix:?} in pages of {keys_max}");
     }
 }

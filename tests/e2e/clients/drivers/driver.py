@@ -1,12 +1,14 @@
 """The Python driver of the scenarios that all clients share. test_scenarios.py describes its JSON lines."""
 
+import contextlib
 import json
 import sys
+from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 
 import quorate
 
-session, client, watch = quorate.Session(), None, None
+session, client, watch, last_error = quorate.Session(), None, None, None
 
 
 def run(op, timeout_ms, key=None, value=None, level=None, context=None, ttl_ms=None, by=None, **more):
@@ -17,6 +19,7 @@ def run(op, timeout_ms, key=None, value=None, level=None, context=None, ttl_ms=N
         return None
     kv = client.bucket(more.get("bucket", "default")).using(via=more.get("via"))
     kv = kv.using(level=level, timeout=timeout_ms / 1000, session=session if more.get("session") else None)
+    kv = kv.using(traceparent=more.get("traceparent"), fence=quorate.Token(more["fence"]) if "fence" in more else None)
     ttl = ttl_ms and ttl_ms / 1000
     match op:
         case "get":
@@ -43,6 +46,12 @@ def run(op, timeout_ms, key=None, value=None, level=None, context=None, ttl_ms=N
             return sum(in_threads(more["tasks"], lambda: count(kv, key, more["times"])), [])
         case "transfer":
             return in_threads(more["tasks"], lambda: kv.transaction(lambda it: transfer(it, key, more["to"], by)))
+        case "call":
+            return call(kv, **more["calls"][0])
+        case "transaction":
+            return kv.transaction(lambda it: [call(it, **each) for each in more["calls"]])
+        case "settle":
+            return last_error.settle()
         case "watch":
             watch = kv.watch_prefix(key)
             return None
@@ -50,6 +59,64 @@ def run(op, timeout_ms, key=None, value=None, level=None, context=None, ttl_ms=N
             read = next(watch)
             return {"key": read.key, "values": read.values}
     raise ValueError(op)
+
+
+class UpToDate(Exception):
+    pass
+
+
+def call(kv, method, args, options):
+    key = args[0]
+    match method:
+        case "update":
+            kv.update(key, lambda it: int(it or 0) + 1)
+        case "commit":
+            kv.commit().incr(key, 1).incr(args[1], -1).send()
+        case "lock":
+            with kv.lock(key) as lease:
+                kv.using(fence=lease.token).incr(args[1])
+                try:
+                    with kv.lock(key, wait=0):
+                        return {"excluded": False}
+                except quorate.LockTaken:
+                    return {"token": lease.token, "excluded": True}
+        case "watch":
+
+            def stop():
+                raise UpToDate
+
+            reads = []
+            with contextlib.suppress(UpToDate):
+                reads.extend(kv.watch(key, on_up_to_date=stop))
+            return len(reads)
+        case "feed":
+            keys = []
+            for page in kv.feed(prefix=key):
+                keys += [event.key for event in page.events if event.kind == "key"]
+                if page.up_to_date:
+                    return keys
+        case "log.follow":
+            return next(kv.log(key).follow(args[1]))
+        case _:
+            kind, _, name = method.rpartition(".")
+            target, args = (getattr(kv, kind)(key), args[1:]) if kind else (kv, args)
+            return plain(getattr(target, name)(*args, **options))
+    return None
+
+
+def plain(it):
+    match it:
+        case quorate.Transaction():
+            return None
+        case quorate.Read():
+            return it.values
+        case quorate.Written():
+            return it.context
+        case dict():
+            return sorted(it.items())
+        case set():
+            return sorted(it)
+    return list(map(plain, it)) if isinstance(it, Iterable) and not isinstance(it, bytes) else it
 
 
 def in_threads(threads, work):
@@ -85,5 +152,6 @@ for line in sys.stdin.buffer:
     except quorate.NotApplied as error:
         answer = {"error": "NotApplied", "message": error, "operation": None}
     except quorate.OutcomeUnknown as error:
+        last_error = error
         answer = {"error": "OutcomeUnknown", "message": error, "operation": error.op_id}
     print(json.dumps(answer, default=lambda it: it.decode() if isinstance(it, bytes) else str(it)), flush=True)

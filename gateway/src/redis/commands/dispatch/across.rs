@@ -4,8 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::FutureExt;
+use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use super::one_key::OnKeys;
+use crate::redis::commands::slowlog::Runs;
 use crate::redis::commands::table::{Command, Run};
 use crate::redis::engine::{Caller, JobKind, Name, Workspace};
 use crate::redis::resp::{Answer, Error, integer, option};
@@ -92,7 +96,16 @@ impl Caller {
         args: Vec<Bytes>,
     ) -> impl Future<Output = Answer> + use<> {
         let kind = if command.is_script() { JobKind::Script } else { JobKind::Commands };
-        self.transact(kind, self.declared(command, &args), move |space| space.run(command, &args))
+        let (caller, begun, call) = (Arc::clone(self), Instant::now(), Arc::new((args, Mutex::new(Runs::default()))));
+        let queued = Arc::clone(&call);
+        let run = move |space: &mut Workspace| {
+            let (started, answer) = (Instant::now(), space.run(command, &queued.0));
+            let mut runs = queued.1.lock();
+            *runs = (runs.0 + 1, runs.1 + started.elapsed());
+            answer
+        };
+        self.transact(kind, self.declared(command, &call.0), run)
+            .inspect(move |answer| caller.ended((command, begun), &call.0, answer, Some(*call.1.lock())))
     }
 
     /// The same for a command that could also run key by key.

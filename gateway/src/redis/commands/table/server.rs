@@ -1,7 +1,7 @@
 //! The commands about the server and the cluster, and Quorate's own.
 
 use super::{Command, NOTHING, PARENT, Run, same};
-use crate::redis::commands::{about, cluster, extension, flush, scan};
+use crate::redis::commands::{about, cluster, extension, flush, scan, slowlog};
 
 const ALL_KEYS: &str = "Every node answers for the whole cluster. Above 10,000 keys the answer is an estimate.";
 const FLUSH: &str = "Also with ASYNC it answers when the keys are gone. Above 1,024 keys it clears the bucket.";
@@ -27,6 +27,11 @@ pub(super) const SERVER: &[Command] = &[
     same("info", -1, Run::Session(|session, args| about::info(&session.caller.gateway, args)))
         .within(|space, args| about::info(&space.caller()?.gateway, args))
         .but("Has the few fields that clients ask for. Clients and memory are those of this node."),
+    same("slowlog", -2, PARENT).but("The slow log of this node, with the requests of all its clients."),
+    same("slowlog|get", -2, Run::Session(slowlog::get))
+        .but("Shows only the first key, and the user as the client's name. Times include the waits for replicas."),
+    same("slowlog|len", 2, Run::Session(slowlog::len)).but("Counts the requests of all clients of this node."),
+    same("slowlog|reset", 2, Run::Session(slowlog::reset)).but("Needs the right admin over all buckets."),
     same("time", 1, Run::Session(|session, _| about::time(session.caller.gateway.unique_micros())))
         .within(|space, _| about::time(space.time()?))
         .but("Its microseconds only make it unique. It stands still within MULTI or a script."),

@@ -71,6 +71,7 @@ fn merged(held: &Held, key: &Bytes) -> Siblings {
 fn plan(range: &Range, level: Level, keys_max: u32, down: BTreeSet<NodeId>) -> ScanPlan {
     let partitions = range.partitions(Partitions::new(PARTITIONS).expect("a power of two"));
     ScanPlan {
+        order: range.end.order,
         finishes: false,
         listing_skips: None,
         me: NodeId(1),
@@ -143,7 +144,7 @@ fn pages_show_what_reading_every_key_would() {
         let prefix = ["", "order", "user:1", "x"][usize::try_from(draw.below(4)).expect("small")];
         let keys_max = [1, 7, 50, 1_000][usize::try_from(draw.below(4)).expect("small")];
         let fails = if draw.below(2) == 0 { vec![NodeId(1 + draw.below(5))] } else { Vec::new() };
-        let mut range = Range { prefix: prefix.into(), after: None };
+        let mut range = Range { prefix: prefix.into(), ..Range::default() };
         let mut seen = Vec::new();
         loop {
             let page = run(&held, plan(&range, Level::Quorum, keys_max, BTreeSet::new()), &range, &fails, draw);
@@ -166,7 +167,7 @@ fn pages_show_what_reading_every_key_would() {
 #[test]
 fn each_node_is_asked_once_and_a_tag_costs_one_replica() {
     let asked = |prefix: &'static str, level| {
-        let range = Range { prefix: prefix.into(), after: None };
+        let range = Range { prefix: prefix.into(), ..Range::default() };
         let (mut scan, mut out) =
             (Scan::new(plan(&range, level, 9, BTreeSet::new()), Tick(0)).expect("a level"), vec![]);
         scan.step(Tick(0), ScanInput::Start, &mut out);
@@ -179,7 +180,7 @@ fn each_node_is_asked_once_and_a_tag_costs_one_replica() {
 /// A linearizable write is acknowledged once a majority has accepted it. Replicas show it only later.
 #[test]
 fn a_scan_that_finishes_reads_a_key_only_if_it_is_undecided() {
-    let (range, key) = (Range { prefix: "{c7}".into(), after: None }, Bytes::from("{c7}"));
+    let (range, key) = (Range { prefix: "{c7}".into(), ..Range::default() }, Bytes::from("{c7}"));
     let last_effect = |is_decided| {
         let plan = ScanPlan { finishes: true, ..plan(&range, Level::Quorum, 9, BTreeSet::new()) };
         let (mut scan, mut asked, mut out) = (Scan::new(plan, Tick(0)).expect("a level"), vec![], vec![]);
@@ -245,7 +246,7 @@ fn at_the_deadline_a_page_ends_with_the_last_key_that_is_known() {
 #[test]
 fn a_range_begins_behind_its_cursor_and_ends_with_its_prefix() {
     let bounds = |prefix: &'static [u8], after: Option<&'static [u8]>| {
-        Range { prefix: Bytes::from_static(prefix), after: after.map(Bytes::from_static) }.bounds()
+        Range { prefix: Bytes::from_static(prefix), after: after.map(Bytes::from_static), ..Range::default() }.bounds()
     };
     assert_eq!(bounds(b"", None), (vec![], None));
     assert_eq!(bounds(b"b", None), (b"b".to_vec(), Some(b"c".to_vec())));

@@ -1,14 +1,16 @@
 //! The Rust driver of the scenarios that all clients share. `tests/e2e/clients/test_scenarios.py` describes its JSON
 //! lines.
 
+mod calls;
+
 use std::collections::BTreeSet;
 use std::error::Error as StdError;
 use std::time::Duration;
 
 use futures::future::try_join_all;
 use quorate_client::{
-    Body, Bucket, Cas, Change, Client, ConnectError, Error, Expect, Items, Outcome, Read, Session, TransactionError,
-    Update, Write,
+    Body, Bucket, Cas, Change, Client, ConnectError, Error, Expect, Fate, Items, Outcome, Read, Session, Token,
+    TraceParent, Transaction, TransactionError, Update, Write,
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -37,6 +39,9 @@ struct Request {
     to: String,
     times: usize,
     tasks: usize,
+    calls: Vec<calls::Call>,
+    fence: Option<String>,
+    traceparent: Option<String>,
 }
 
 #[derive(Default)]
@@ -44,15 +49,21 @@ struct Driver {
     client: Option<Client>,
     session: Session,
     watch: Option<Items<Update>>,
+    last_error: Option<Box<Error>>,
 }
 
 #[tokio::main]
 async fn main() -> Fallible<()> {
     let mut driver = Driver::default();
     for line in std::io::stdin().lines() {
-        match driver.run(serde_json::from_str(&line?)?).await {
+        let request: Request = serde_json::from_str(&line?)?;
+        let parent = request.traceparent.as_deref().map(str::parse).transpose()?;
+        match TraceParent::within(parent, driver.run(request)).await {
             Ok(result) => println!("{}", json!({ "ok": result })),
-            Err(error) => println!("{}", failure(&*error).ok_or(error)?),
+            Err(error) => {
+                println!("{}", failure(&*error).ok_or_else(|| error.to_string())?);
+                driver.last_error = error.downcast().ok();
+            }
         }
     }
     Ok(())
@@ -71,6 +82,7 @@ impl Driver {
         let kv = request.level.as_deref().map(str::parse).transpose()?.into_iter().fold(kv, Bucket::at);
         let kv = kv.deadline(Duration::from_millis(request.timeout_ms));
         let kv = if request.session { kv.session(&self.session) } else { kv };
+        let kv = request.fence.as_deref().map(str::parse::<Token>).transpose()?.into_iter().fold(kv, Bucket::fence);
         let (key, ttl) = (&request.key, request.ttl_ms.map(Duration::from_millis));
         Ok(match request.op.as_str() {
             "get" => {
@@ -105,6 +117,12 @@ impl Driver {
             }
             "count" => json!(try_join_all((0..request.tasks).map(|_| count(&kv, &request))).await?.concat()),
             "transfer" => json!(try_join_all((0..request.tasks).map(|_| transfer(&kv, &request))).await?),
+            "call" => request.calls[0].on(&kv).await?,
+            "transaction" => kv.transaction(async |it| in_order(it, &request.calls).await).await?,
+            "settle" => {
+                let error = self.last_error.as_ref().ok_or("fail first")?;
+                json!(matches!(error.settle(&kv).await?, Fate::Applied { .. }))
+            }
             "watch" => {
                 self.watch = Some(kv.watch_prefix(key).stream());
                 Value::Null
@@ -118,6 +136,14 @@ impl Driver {
             op => return Err(format!("there is no operation {op}").into()),
         })
     }
+}
+
+async fn in_order(transaction: &mut Transaction, calls: &[calls::Call]) -> Fallible<Value> {
+    let mut results = Vec::new();
+    for call in calls {
+        results.push(call.within(transaction).await?);
+    }
+    Ok(results.into())
 }
 
 async fn count(kv: &Bucket, request: &Request) -> Result<Vec<i64>, Error> {

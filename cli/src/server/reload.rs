@@ -1,0 +1,55 @@
+//! SIGHUP: reads the configuration again, and changes the settings that need no restart.
+//!
+//! **Promise.** A configuration with any error changes nothing. The log says what has changed, and what has not.
+
+use quorate_config::Config;
+use quorate_server::Running;
+use tokio::signal::unix::Signal;
+use tracing::{error, info, warn};
+
+use super::settings::Settings;
+use super::{SetFilter, filter_of};
+use crate::error::CliError;
+
+/// Reloads upon each signal, as long as the node runs.
+pub(super) async fn run(mut hang_up: Signal, settings: Settings, node: Running, set_filter: SetFilter) {
+    let mut current = node.config().clone();
+    while hang_up.recv().await.is_some() {
+        let read = tokio::task::block_in_place(|| settings.read());
+        match read.and_then(|config| Ok((filter_of(&config.log)?, config))) {
+            Ok((filter, config)) => {
+                set_filter(filter);
+                node.reconfigure(&config);
+                report([node.config(), &current, &config]);
+                current = config;
+            }
+            Err(refusal) => {
+                let errors = match &refusal {
+                    CliError::Config(all) => all.errors().iter().map(|it| format!("{it}; {}", it.help())).collect(),
+                    other => [vec![other.to_string()], other.causes()].concat(),
+                };
+                error!(errors = %errors.join(". "), "configuration refused: all settings stay as they were");
+            }
+        }
+    }
+}
+
+fn report([at_start, before, now]: [&Config; 3]) {
+    let is_live = |key: &str| key == "log.filter" || Running::can_change(key);
+    // The cluster keeps these itself once it is founded.
+    let is_founding = |key: &str| {
+        key.starts_with("bucket") || (key.starts_with("cluster.") && !matches!(key, "cluster.secret" | "cluster.id"))
+    };
+    let changed = |since: &Config, wanted: &dyn Fn(&str) -> bool| {
+        Some(Vec::from_iter(since.differences(now).into_iter().filter(|key| wanted(key))).join(", "))
+            .filter(|it| !it.is_empty())
+    };
+    if before.log.filter != now.log.filter && std::env::var("RUST_LOG").is_ok_and(|it| !it.is_empty()) {
+        warn!("log.filter has no effect while RUST_LOG is set");
+    }
+    changed(at_start, &|key| !is_live(key) && !is_founding(key))
+        .inspect(|keys| warn!(%keys, "these changes need a restart"));
+    changed(at_start, &is_founding)
+        .inspect(|keys| warn!(%keys, "a running cluster changes these by `quorate node` and `quorate bucket`"));
+    info!(changed = %changed(before, &is_live).as_deref().unwrap_or("nothing"), "configuration reloaded");
+}

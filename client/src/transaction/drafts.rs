@@ -1,0 +1,148 @@
+//! Collections in a transaction: the client buffers their commands, and a node tries them out.
+//!
+//! Each query or command is a linearizable read that first applies the buffered commands to a copy. So it costs what it
+//! touches, and sees the transaction's own changes. The commit checks the token of that read, and applies the commands.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use quorate_protocol::api::collection::query::{Answer, Step};
+use quorate_protocol::api::validate::check_commands;
+use quorate_protocol::transaction::votes::Update;
+use quorate_rpc::kv::Paging;
+
+use super::commit::Name;
+use crate::operation::Target;
+use crate::{Answered, Body, Bucket, Command, Error, Inapplicable, Level, NodeId, Reason, Token, Verb};
+
+/// What one try has read, and done to collections.
+#[derive(Debug)]
+pub struct Drafts {
+    /// None once the try has ended.
+    keys: Mutex<Option<BTreeMap<Name, Draft>>>,
+    /// A command must see the one before it.
+    turn: tokio::sync::Mutex<()>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Draft {
+    pub(super) token: Option<Token>,
+    /// Two reads have found different versions.
+    pub(super) has_changed: bool,
+    /// Since the last put. A delete is the first of them.
+    pub(super) commands: Vec<Command>,
+    /// The transaction has given the key a plain value.
+    pub(super) is_plain: bool,
+    /// How often it has done that, or deleted the key.
+    updates: u32,
+}
+
+impl Draft {
+    pub(super) fn is_edited(&self) -> bool {
+        !matches!(self.commands[..], [] | [Command::Delete])
+    }
+
+    pub(super) fn saw(&mut self, token: Option<Token>) {
+        self.has_changed |= self.token.is_some() && self.token != token;
+        self.token = token;
+    }
+
+    pub(super) fn note(&mut self, update: &Update) {
+        self.updates += 1;
+        self.is_plain = !matches!(update, Update::Write(Body::Tombstone));
+        if matches!(update, Update::Write(_)) {
+            self.commands = vec![Command::Delete];
+        }
+    }
+}
+
+impl Drafts {
+    /// Those of a new try.
+    #[must_use]
+    pub fn new() -> Arc<Self> {
+        Arc::new(Self { keys: Some(BTreeMap::new()).into(), turn: ().into() })
+    }
+
+    /// A bucket whose collections and queries work on these drafts. Nothing else of it does.
+    pub fn enter(self: &Arc<Self>, bucket: &Bucket) -> Bucket {
+        let mut bucket = bucket.clone();
+        bucket.settings.drafts = Some(Arc::clone(self));
+        bucket
+    }
+
+    /// Buffers a command without trying it.
+    pub fn push(&self, bucket: &Bucket, key: &Bytes, command: Command) {
+        self.with((Arc::clone(&bucket.name), key.clone()), |draft| draft.commands.push(command));
+    }
+
+    /// The version of a key that was read. None if there were several.
+    pub fn token(&self, bucket: &Bucket, key: &Bytes) -> Option<Token> {
+        self.with((Arc::clone(&bucket.name), key.clone()), |draft| draft.token.filter(|_| !draft.has_changed))?
+    }
+
+    /// Tries a command, buffers it, and returns its result.
+    ///
+    /// # Errors
+    /// The key could not be read, or the command does not apply to it.
+    pub async fn run(&self, bucket: &Bucket, key: &Bytes, command: Command) -> Result<Bytes, Error> {
+        Ok(self.edit(&bucket.target_of(key.clone()), command).await?.0)
+    }
+
+    pub(super) fn with<T>(&self, name: Name, work: impl FnOnce(&mut Draft) -> T) -> Option<T> {
+        self.keys.lock().as_mut().map(|keys| work(keys.entry(name).or_default()))
+    }
+
+    pub(super) fn end(&self) -> BTreeMap<Name, Draft> {
+        self.keys.lock().take().unwrap_or_default()
+    }
+
+    fn of<T>(&self, target: &Target, work: impl FnOnce(&mut Draft) -> T) -> Result<T, Error> {
+        let ended = || Error::TransactionEnded { operation: target.operation(Verb::Edit, None, None) };
+        self.with((Arc::clone(&target.bucket), target.key.clone()), work).ok_or_else(ended)
+    }
+
+    pub(crate) async fn ask(
+        &self,
+        target: &Target,
+        steps: Vec<Step>,
+        paging: Paging,
+    ) -> Result<(Answered, Option<(NodeId, u64)>), Error> {
+        let earlier = self.of(target, |draft| (!draft.is_plain).then(|| draft.commands.clone()))?;
+        let earlier = earlier.ok_or_else(|| inapplicable(target, Inapplicable::WrongType))?;
+        let (mut target, count) = (target.clone(), earlier.len());
+        target.settings.level = Some(Level::Linearizable);
+        let (mut answered, pin) =
+            target.send_steps(earlier.into_iter().map(Step::Command).chain(steps).collect(), paging).await?;
+        self.of(&target, |draft| draft.saw(answered.read.token()))?;
+        answered.answers.drain(..count.min(answered.answers.len()));
+        Ok((answered, pin))
+    }
+
+    /// Also returns the node that has answered.
+    pub(crate) async fn edit(&self, target: &Target, command: Command) -> Result<(Bytes, NodeId), Error> {
+        let _turn = self.turn.lock().await;
+        loop {
+            let (updates, mut commands) = self.of(target, |draft| (draft.updates, draft.commands.clone()))?;
+            commands.push(command.clone());
+            check_commands(&commands).map_err(|reason| target.invalid(Verb::Edit, None, reason))?;
+            let (Answered { read, mut answers }, _) =
+                self.ask(target, vec![Step::Command(command.clone())], Paging::Once).await?;
+            let coordinator = read.receipt().coordinator;
+            let result = match answers.pop() {
+                Some(Ok(Answer::Edited { result, .. })) => result,
+                Some(Err(why)) => return Err(inapplicable(target, why)),
+                _ => return Err(Error::Unreadable { operation: target.operation(Verb::Get, None, None), coordinator }),
+            };
+            // If another task has put or deleted the key meanwhile, the command comes after that.
+            if self.of(target, |draft| (draft.updates == updates).then(|| draft.commands = commands))?.is_some() {
+                return Ok((result, coordinator));
+            }
+        }
+    }
+}
+
+fn inapplicable(target: &Target, why: Inapplicable) -> Error {
+    target.invalid(Verb::Edit, None, Reason::Inapplicable { why })
+}

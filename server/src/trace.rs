@@ -1,0 +1,185 @@
+//! Distributed tracing: the spans of sampled requests.
+//!
+//! ```text
+//!   put                          the coordinator: from the request to its answer
+//!     Paxos round                only of a proposer
+//!       accept -> n2             from a request to its reply
+//!         replica                at n2, which learns the parent from tarpc's own trace context
+//!           disk sync
+//! ```
+//!
+//! A task finds its span in its [`Scope`], and an [`operation`] carries its own. Spans hold no keys and no values.
+
+mod export;
+pub(crate) mod operation;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::SystemTime;
+
+use arc_swap::ArcSwapOption;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use quorate_rpc::trace::TraceParent;
+use tarpc::trace::{Context, SamplingDecision};
+
+use self::export::Exporter;
+use crate::admission::audit::Asker;
+use crate::metrics::labels::{Ended, OpLabel};
+use crate::monitor::Answered;
+use crate::node::Server;
+
+tokio::task_local! {
+    static SCOPE: Scope;
+}
+
+/// For whom a task works. Requests without a user and without a trace have none.
+#[derive(Clone, Default)]
+pub(crate) struct Scope {
+    pub(crate) asker: Option<Arc<Asker>>,
+    pub(crate) span: Option<Arc<Span>>,
+}
+
+impl Scope {
+    pub(crate) fn current() -> Self {
+        SCOPE.try_get().unwrap_or_default()
+    }
+
+    #[inline]
+    pub(crate) fn span() -> Option<Arc<Span>> {
+        SCOPE.try_with(|scope| scope.span.clone()).ok()?
+    }
+
+    #[inline]
+    pub(crate) fn run<'a, T: 'a>(self, work: BoxFuture<'a, T>) -> BoxFuture<'a, T> {
+        if self.asker.is_none() && self.span.is_none() { work } else { SCOPE.scope(self, work).boxed() }
+    }
+}
+
+/// OTLP's kinds of spans.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Kind {
+    Internal = 1,
+    Server = 2,
+    Client = 3,
+}
+
+/// It is exported when it is dropped.
+#[derive(Debug)]
+pub(crate) struct Span {
+    pub(crate) ids: TraceParent,
+    exporter: Arc<Exporter>,
+    record: Mutex<Record>,
+}
+
+#[derive(Clone, Debug)]
+struct Record {
+    /// 0 of a root.
+    parent: u64,
+    name: String,
+    kind: Kind,
+    began: SystemTime,
+    ended: Option<SystemTime>,
+    attributes: Vec<(&'static str, String)>,
+    has_failed: bool,
+}
+
+impl Span {
+    fn new(exporter: Arc<Exporter>, parent: TraceParent, name: String, kind: Kind) -> Arc<Self> {
+        let record = Record {
+            parent: parent.span,
+            name,
+            kind,
+            began: SystemTime::now(),
+            ended: None,
+            attributes: Vec::new(),
+            has_failed: false,
+        };
+        Arc::new(Self {
+            ids: TraceParent { span: rand::random::<u64>() | 1, ..parent },
+            exporter,
+            record: record.into(),
+        })
+    }
+
+    pub(crate) fn child(&self, name: impl Into<String>, kind: Kind) -> Arc<Self> {
+        Self::new(Arc::clone(&self.exporter), self.ids, name.into(), kind)
+    }
+
+    /// A child of the task's span, if that has one.
+    #[inline]
+    pub(crate) fn begin(name: &'static str) -> Option<Arc<Self>> {
+        Scope::span().map(|span| span.child(name, Kind::Internal))
+    }
+
+    /// Ends the span of a request. A transaction still works in it afterwards.
+    pub(crate) fn answered(&self, answered: &Answered<'_>, server: &Server) {
+        let (mut record, ended) = (self.record.lock(), Ended::of(answered.ending));
+        let bucket = server.node.layout().bucket_in(answered.detail.keyspace).map(|it| it.name.to_string());
+        (record.name, record.ended) = (OpLabel(answered.op).name().into(), Some(SystemTime::now()));
+        record.has_failed |= matches!(ended, Ended::NotApplied | Ended::Unknown);
+        record.attributes = vec![
+            ("db.namespace", bucket.unwrap_or_default()),
+            ("quorate.level", answered.level.to_string()),
+            ("quorate.outcome", ended.name().into()),
+            ("quorate.explain", answered.phases()),
+        ];
+    }
+
+    /// For a message to a peer.
+    pub(crate) fn context(&self) -> Context {
+        Context {
+            trace_id: self.ids.trace.into(),
+            span_id: self.ids.span.into(),
+            sampling_decision: SamplingDecision::Sampled,
+        }
+    }
+}
+
+impl Drop for Span {
+    fn drop(&mut self) {
+        let record = self.record.get_mut();
+        record.ended.get_or_insert_with(SystemTime::now);
+        self.exporter.send(self.ids, record.clone());
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Tracer {
+    is_on: AtomicBool,
+    exporter: ArcSwapOption<Exporter>,
+    pub(crate) outgoing: operation::Outgoing,
+}
+
+impl Tracer {
+    pub(crate) fn configure(&self, config: &quorate_config::Trace, server: &Arc<Server>) {
+        let exporter = config.endpoint.as_ref().map(|endpoint| Exporter::start(endpoint, config.sample, server));
+        self.is_on.store(exporter.is_some(), Ordering::Relaxed);
+        self.exporter.store(exporter);
+    }
+
+    #[inline]
+    pub(crate) fn is_on(&self) -> bool {
+        self.is_on.load(Ordering::Relaxed)
+    }
+
+    /// The span of a client's request, if it is sampled. A caller's decision counts.
+    pub(crate) fn of_client(&self, parent: Option<TraceParent>) -> Option<Arc<Span>> {
+        let exporter = self.exporter.load();
+        let (exporter, parent) =
+            (exporter.as_ref()?, parent.or_else(|| Some(Scope::span()?.ids)).or_else(TraceParent::current));
+        let new = || TraceParent { trace: rand::random::<u128>() | 1, span: 0, is_sampled: true };
+        let parent = parent.or_else(|| rand::random_bool(exporter.sample).then(new)).filter(|it| it.is_sampled)?;
+        Some(Span::new(Arc::clone(exporter), parent, "request".into(), Kind::Server))
+    }
+
+    /// The span of a peer's message, if that is part of a trace.
+    #[inline]
+    pub(crate) fn of_peer(&self, context: &Context, name: &str) -> Option<Arc<Span>> {
+        let exporter =
+            (context.sampling_decision == SamplingDecision::Sampled).then(|| self.exporter.load_full())??;
+        let parent = TraceParent { trace: context.trace_id.into(), span: context.span_id.into(), is_sampled: true };
+        Some(Span::new(exporter, parent, name.into(), Kind::Server))
+    }
+}
