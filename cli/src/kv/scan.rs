@@ -54,6 +54,10 @@ pub(crate) struct Keys {
 
     #[command(flatten)]
     part: Part,
+
+    /// Add the bytes of each key's values or entries. For that it fetches the values.
+    #[arg(long)]
+    sizes: bool,
 }
 
 /// Count keys.
@@ -169,12 +173,25 @@ pub(crate) async fn scan(command: &Scan, globals: &Globals) -> Result<Exit, CliE
 pub(crate) async fn keys(command: &Keys, globals: &Globals) -> Result<Exit, CliError> {
     let wanted = command.which.wanted(Some(&command.part))?;
     let (_client, bucket) = command.which.bucket(globals).await?;
+    if command.sizes {
+        return print(wanted.of(bucket.scan()).stream(), &wanted, globals.output, Read::key, with_size).await;
+    }
     let found = wanted.of(bucket.keys()).stream();
     let line = |key: &Bytes, lines: &mut Lines| match globals.output {
         Output::Json => lines.json(&KeyFields::new(key)),
         Output::Table | Output::Raw => lines.text(&[key]),
     };
     print(found, &wanted, globals.output, |key| key, line).await
+}
+
+fn with_size(read: &Read, lines: &mut Lines) -> io::Result<()> {
+    let bytes: u64 = read.siblings().iter().map(|it| it.outline().map_or(it.value.len() as u64, |it| it.bytes)).sum();
+    if lines.output != Output::Json {
+        return lines.text(&[read.key(), &Bytes::from(bytes.to_string())]);
+    }
+    let mut fields = serde_json::json!(KeyFields::new(read.key()));
+    fields["bytes"] = bytes.into();
+    lines.json(&fields)
 }
 
 /// Runs `count`.

@@ -101,6 +101,17 @@ def test_a_key_has_its_name_only_for_those_who_may_read_it(nodes, reload):
     assert nodes.http("GET", "/v1/activity").status_code == 401
 
 
+def test_every_key_has_a_size(nodes):
+    redis = nodes.redis("app")
+    redis("SET", "sized:text", "12345")
+    for field in range(15):
+        redis("HSET", "sized:hash", field, "v" * 100_000)
+    listed = dict(line.split() for line in nodes.run("keys", "--sizes", "--prefix", "sized:").splitlines())
+    for size in lambda key: int(listed[key]), lambda key: redis("MEMORY", "USAGE", key, "SAMPLES", 0):
+        assert size("sized:text") == 5 and 1_500_000 <= size("sized:hash") < 1_510_000
+    assert redis("MEMORY", "USAGE", "absent") is None
+
+
 def test_a_reload_changes_what_it_can_and_names_the_rest(nodes, reload):
     added = '[monitor]\nslow_after = "7s"\nmetrics_by_bucket = true\n[peer]\ncompare_every = "77s"\n'
     assert "peer.compare_every" in reload(added + '[log]\nfilter = "debug"\n', "these changes need a restart")

@@ -137,6 +137,7 @@ fn described(command: &'static Command) -> Reply {
     let (flag, positions) = match command.run {
         Run::Keys(OnKeys { method, shape, .. }) => {
             let positions = match shape {
+                Shape::One if command.name.contains('|') => [2, 2, 1],
                 Shape::One => [1, 1, 1],
                 Shape::List | Shape::Sum => [1, -1, 1],
                 Shape::Pairs => [1, -1, 2],

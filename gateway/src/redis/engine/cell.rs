@@ -51,6 +51,8 @@ pub(crate) struct Cell {
     changes: Option<Changes>,
     /// The body lacks the entries of its collection.
     is_paged: bool,
+    /// The size of that collection when it was read.
+    paged_bytes: u64,
     /// The key has older siblings of an expired value. Only other clients see them, but a delete must remove them.
     pub(crate) is_hidden: bool,
     pub(crate) trial: Option<Box<Trial>>,
@@ -83,6 +85,7 @@ impl Cell {
             body: outline.map(|it| without_entries(it.kind, &body)).unwrap_or(body),
             changes: Some(Changes::new(list_len)),
             is_paged: outline.is_some(),
+            paged_bytes: outline.map_or(0, |it| it.bytes),
             is_hidden: false,
             trial: None,
             exceeded: None,
@@ -100,6 +103,11 @@ impl Cell {
     /// About how much memory it takes.
     pub(crate) fn bytes(&self) -> usize {
         self.body.value().map_or(0, Bytes::len)
+    }
+
+    /// The size of what it holds.
+    pub(crate) fn size(&self) -> u64 {
+        if self.is_paged { self.paged_bytes } else { self.bytes() as u64 }
     }
 
     pub(crate) fn exists(&mut self) -> bool {

@@ -131,6 +131,15 @@ pub(crate) fn type_of(cell: &mut Cell, _: &[Bytes]) -> Answer {
     Ok(Reply::Status(if cell.exists() { cell.kind().map_or("string", Kind::name) } else { "none" }))
 }
 
+pub(crate) fn memory_usage(cell: &mut Cell, args: &[Bytes]) -> Answer {
+    match args {
+        [] => {}
+        [name, count] if option(name) == "samples" && integer(count)? >= 0 => {}
+        _ => return Err(SYNTAX),
+    }
+    Ok(if cell.exists() { Reply::count(cell.size()) } else { Reply::Nil })
+}
+
 pub(crate) fn strlen(cell: &mut Cell, _: &[Bytes]) -> Answer {
     Ok(Reply::count(cell.value()?.unwrap_or_default().len()))
 }

@@ -30,7 +30,7 @@ const fn reads(step: Step) -> Run {
     keys(Method::Read, Shape::One, step)
 }
 
-const fn peeks(step: Step) -> Run {
+pub(super) const fn peeks(step: Step) -> Run {
     keys(Method::Peek, Shape::One, step)
 }
 

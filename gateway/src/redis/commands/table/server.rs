@@ -1,6 +1,8 @@
 //! The commands about the server and the cluster, and Quorate's own.
 
+use super::data::peeks;
 use super::{Command, NOTHING, PARENT, Run, same};
+use crate::redis::commands::data::strings;
 use crate::redis::commands::{about, cluster, extension, flush, scan, slowlog};
 
 const ALL_KEYS: &str = "Every node answers for the whole cluster. Above 10,000 keys the answer is an estimate.";
@@ -27,6 +29,9 @@ pub(super) const SERVER: &[Command] = &[
     same("info", -1, Run::Session(|session, args| about::info(&session.caller.gateway, args)))
         .within(|space, args| about::info(&space.caller()?.gateway, args))
         .but("Has the few fields that clients ask for. Clients and memory are those of this node."),
+    same("memory", -2, PARENT).but("Has only USAGE."),
+    same("memory|usage", -3, peeks(strings::memory_usage))
+        .but("The bytes of the value or the entries. Of a large collection, those before the transaction."),
     same("slowlog", -2, PARENT).but("The slow log of this node, with the requests of all its clients."),
     same("slowlog|get", -2, Run::Session(slowlog::get))
         .but("Shows only the first key, and the user as the client's name. Times include the waits for replicas."),
