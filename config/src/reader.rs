@@ -207,6 +207,10 @@ impl<'d> TableReader<'d> {
         let absent = Subtable { origin: self.origin.clone(), table: Table::new() };
         match self.remaining.remove(name).map(|entry| entry.item) {
             None => absent,
+            // An override of one key is not to blame for another that is missing.
+            Some(Item {
+                origin: Origin::Environment { .. } | Origin::Set { .. }, shape: Shape::Table(table), ..
+            }) if matches!(self.origin, Origin::File(_)) => Subtable { table, ..absent },
             Some(Item { origin, shape: Shape::Table(table), .. }) => Subtable { origin, table },
             Some(item) => {
                 self.refuse_value(name, &item, "a table: its name in brackets, then one key = value per line", true);

@@ -332,6 +332,13 @@ fn overrides_are_named_by_their_source() {
     insta::assert_snapshot!("overrides", errors.to_string());
 }
 
+#[test]
+fn an_override_is_not_blamed_for_a_missing_key() {
+    let (without_node, _) = GOOD.split_once("[node]").expect("it has that table");
+    let errors = read(without_node, &[("QUORATE__NODE__MEMORY", "2 GiB")], &[]).expect_err("must be refused");
+    assert!(errors.to_string().contains("q.toml:1:1: required key node.id is missing"), "{errors}");
+}
+
 /// Sixteen blanks were a secret without a warning.
 #[test]
 fn a_secret_that_anybody_can_guess_is_refused() {
