@@ -70,6 +70,8 @@ export type Problem = {
   retry_after_ms?: number | null;
   /** True if it may succeed later, as after any 503. If it was not applied, give it a new `Idempotency-Key`. */
   retryable?: boolean | null;
+  /** True if the operation was settled: no attempt of it was applied, or ever will be. */
+  settled?: boolean | null;
   status: number;
   title: string;
   /** With 412, or of a preview: the key's token. */
