@@ -135,8 +135,7 @@ def test_the_service_takes_a_new_key_while_it_runs(nodes):
 
 
 def test_a_log_comes_back_with_its_chunks(nodes):
-    for _ in range(3):
-        nodes.run("log", "push", "events", *range(60))
+    nodes.run("log", "push", "events", stdin="".join(f"{it}\n" for it in range(180)))
     eventually(lambda: "events/log/" in nodes.run("keys"))
     entries = nodes.run("log", "read", "events")
     nodes.run("backup", "create", "backups")
