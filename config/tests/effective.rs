@@ -127,6 +127,15 @@ fn every_line_says_who_decided_it() {
     format = "text"            # default
     filter = "info,tarpc=off"  # default
 
+    [monitor]
+    slow_after = "100ms"       # default
+    slow_entries = 256         # default
+    metrics_by_bucket = false  # default
+
+    [trace]
+    # endpoint is not set: nothing is traced  # default
+    sample = 0.001                            # default
+
     [[bucket]]
     name = "default"         # default
     replicas = 2             # default

@@ -55,7 +55,7 @@ fn a_typo_gets_line_column_and_suggestion() {
 #[test]
 fn a_misspelt_section_gets_a_suggestion() {
     let expected = "q.toml:15:2: unknown key hint\n  did you mean hints? the top level has cluster, node, tls, store, \
-        peer, coordination, hints, redis, http, log, bucket";
+        peer, coordination, hints, redis, http, log, monitor, trace, bucket";
     assert_eq!(errors_with("[hint]\nage_max = \"1h\"\n").trim_end(), expected);
 }
 

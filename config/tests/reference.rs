@@ -120,7 +120,8 @@ fn every_key_is_named_and_only_optional_ones_are_not_set() {
             "address",
             "level",
             "listeners",
-            "hosts"
+            "hosts",
+            "endpoint"
         ]
     );
 }
