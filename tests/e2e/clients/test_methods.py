@@ -142,7 +142,7 @@ def test_a_transaction_changes_a_large_collection(kv, call):
 
 def test_scans_have_two_ends_and_two_directions(kv, call):
     keys = [f"o:{number:04}" for number in range(1200)]
-    assert len(kv("call", calls=[named("put_many", {it: it for it in ["o", *keys, "o;"]})], level="all")) == 1202
+    assert len(kv("call", calls=[named("put_many", {it: it for it in ["o", *keys, "o;"]})], level="quorum")) == 1202
     kv("delete", keys.pop())
 
     def scan(*args, **options):

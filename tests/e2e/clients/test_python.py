@@ -122,6 +122,7 @@ def test_batches_and_scans(kv):
 
 
 @pytest.mark.timeout(900)
+@pytest.mark.timeout(600)
 def test_a_long_batch_loses_no_wake_up_when_it_moves_to_the_background_thread(cluster):
     """It moves after 50 ms. A pause of the process makes many answers arrive at that very moment."""
     text = f"""

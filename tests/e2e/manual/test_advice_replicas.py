@@ -122,7 +122,9 @@ def test_siblings_that_no_message_can_carry_are_replaced(shop):
     shop.do("sync")
     # The client retries until its deadline, and names only the last failure.
     reads = (shop.do(f"get huge --level all --output raw --timeout {seconds}s", code=None) for seconds in range(3, 17))
-    assert any("has more siblings of this key than one message can carry" in said for said in reads)
+    # Replicas that agree with the coordinator send no value. Then its own answer is too large.
+    causes = "has more siblings of this key than one message can carry", "the key with all its siblings comes to"
+    assert any(cause in said for said in reads for cause in causes)
     shop.do("bucket set default --feed 1h")
     shop.do("put {huge}neighbour v")
 
