@@ -71,7 +71,8 @@ class Cluster:
 
     def cli(self, *words, **options):
         environment = {**os.environ, "QUORATE_CLUSTER": self.seeds}
-        return subprocess.check_output([os.environ["QUORATE"], *words], env=environment, text=True, **options)
+        command = [os.environ["QUORATE"], "--timeout", "20s", *words]
+        return subprocess.check_output(command, env=environment, text=True, **options)
 
 
 @contextlib.contextmanager

@@ -30,7 +30,7 @@ PATIENT = {"timeout": PATIENCE, "connect_timeout": PATIENCE, "hedging": False}
 @pytest.fixture(scope="module")
 def cluster():
     with testing.Cluster() as running:
-        running.run("bucket", "create", "other")
+        running.run("bucket", "create", "other", "--timeout=20s")
         yield running
 
 
@@ -122,22 +122,26 @@ def test_batches_and_scans(kv):
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.timeout(600)
 def test_a_long_batch_loses_no_wake_up_when_it_moves_to_the_background_thread(cluster):
     """It moves after 50 ms. A pause of the process makes many answers arrive at that very moment."""
     text = f"""
         import signal
         for _ in range(100):
             signal.alarm({PATIENCE})
+            print()
             assert len(kv.read_many(map(str, range(1500)))) == 1500
     """
-    with program(cluster, text) as process:
-        while process.poll() is None:
-            time.sleep(random.uniform(0, 0.05))
-            process.send_signal(signal.SIGSTOP)
-            time.sleep(0.055)
-            process.send_signal(signal.SIGCONT)
-    assert process.returncode == 0
+    with program(cluster, text, stdout=subprocess.PIPE) as process:
+        try:
+            # One pause for each batch. Further ones would come after the move, and starve it on a busy machine.
+            for _ in process.stdout:
+                time.sleep(random.uniform(0, 0.05))
+                process.send_signal(signal.SIGSTOP)
+                time.sleep(0.055)
+                process.send_signal(signal.SIGCONT)
+            assert process.wait(PATIENCE) == 0
+        finally:
+            process.kill()
 
 
 def test_collections_and_logs(kv):
@@ -305,13 +309,13 @@ def test_asyncio_runs_side_by_side_in_several_loops_and_a_cancelled_wait_loses_n
 
 @pytest.mark.parametrize(
     "wait",
-    ["list(kv.watch('still'))", "kv.lock('held').__enter__()", "asyncio.run(anything(quorate.AsyncClient()))"],
+    ["list(kv.watch('still'))", "kv.lock('held').__enter__()", "asyncio.run(anything())"],
 )
 def test_ctrl_c_ends_a_wait(cluster, kv, wait):
     text = f"""
         import signal, threading
-        async def anything(kv):
-            return [read async for read in kv.watch("still")]
+        async def anything():
+            return [read async for read in quorate.AsyncClient(**{PATIENT}).watch("still")]
         signal.signal(signal.SIGINT, signal.default_int_handler)
         try:
             threading.Timer(0.3, print).start()  # runs only if the wait has released the GIL
@@ -405,7 +409,7 @@ def test_a_watch_awaits_its_callback(cluster):
         async def up_to_date():
             watch.close()
 
-        async with quorate.AsyncClient(cluster.seeds) as kv:
+        async with quorate.AsyncClient(cluster.seeds, **PATIENT) as kv:
             watch = kv.watch_prefix("nothing has this prefix", on_up_to_date=up_to_date)
             return [it async for it in watch]
 

@@ -194,7 +194,7 @@ def test_a_gap_is_announced(nodes, name, bucket, gap):
 
 def test_an_async_consumer_waits_for_a_change(nodes, name, bucket):
     async def first_key():
-        async with quorate.AsyncClient(seeds(nodes), timeout=PATIENCE) as kv:
+        async with quorate.AsyncClient(seeds(nodes), timeout=PATIENCE, connect_timeout=PATIENCE) as kv:
             async for page in kv.bucket(name).feed(skip_existing=True):
                 if keys := [event.read.key for event in page.events if event.kind == "key"]:
                     return keys[0]

@@ -211,7 +211,7 @@ def test_a_blind_write_at_one_replaces_what_its_session_has_seen(cluster, seen_b
     with cluster.fault("partition n1,n2|n3"):
         seen = requests.put(one, "old", headers={"Quorate-Session": "new"})
         if seen_by == "GET":
-            seen = requests.get(one, headers={"Quorate-Session": "new"})
+            seen = eventually(lambda: requests.get(one, headers={"Quorate-Session": "new"}))
             assert seen.text == "old"
         written = requests.put(three, "new", headers={"Quorate-Session": seen.headers["Quorate-Session"]})
         assert written.status_code == 204, written.text

@@ -61,7 +61,8 @@ ELSEWHERE = {
 
 # What is typed in place of the text of a page, mostly to take less time.
 INSTEAD = {
-    "README.md": {"--faults partition": "--faults partition --seconds 6"},
+    # Here and in types.md a request at `one` follows a write, sooner than a reader could type it.
+    "README.md": {"--faults partition": "--faults partition --seconds 6", "put user:kim": "put --level all user:kim"},
     "bug-catalogue.md": {
         "docs/bug-catalogue.md --trials 2 --seeds 2000": "c.md --trials 1 --seeds 1  # exit code 9: it misses bugs",
         "repair --seeds 2000": "repair --seeds 2000 --from 1 --no-shrink",
@@ -71,7 +72,7 @@ INSTEAD = {
         "--out regions/": "--out regions/ --levels each_quorum --faults none --seconds 1 --keys 4",
     },
     "live-check.md": {"--duration 1m": "--duration 1s"},
-    "performance.md": {"--seconds 10": "--seconds 1"},
+    "performance.md": {"--seconds 10": "--seconds 1", "--ycsb a,b,c,f": "--ycsb a,b,c,f --seconds 1 --keys 1000"},
     "testing.md": {
         "--seeds 2000": "--seeds 5 --from 1",
         "repair-overwrites --seeds 2000": "repair-overwrites --seeds 2000 --from 1 --no-shrink",
@@ -80,7 +81,11 @@ INSTEAD = {
         "1000000": "10000",
     },
     "transactions.md": {"--duration 60s": "--duration 3s --clients 4"},
-    "types.md": {"--out carts": "--out carts --faults kill --seconds 4", "--seeds 20000": "--seeds 5 --from 1"},
+    "types.md": {
+        "milk 1 tea 2": "milk 1 tea 2 --level all",
+        "--out carts": "--out carts --faults kill --seconds 4",
+        "--seeds 20000": "--seeds 5 --from 1",
+    },
     "try-it.md": {"make -s demo": "quorate demo"},
     # A drawing differs from run to run. The command itself checks that the story went as it is told.
     "stories.md": {shown: "..\n" for _, *block in blocks(read("stories.md")) for _, shown in commands(*block) if shown},

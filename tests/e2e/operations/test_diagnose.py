@@ -116,8 +116,9 @@ def test_a_reload_changes_what_it_can_and_names_the_rest(nodes, reload):
     added = '[monitor]\nslow_after = "7s"\nmetrics_by_bucket = true\n[peer]\ncompare_every = "77s"\n'
     assert "peer.compare_every" in reload(added + '[log]\nfilter = "debug"\n', "these changes need a restart")
     assert threshold(nodes) == 7_000_000
-    nodes.redis("app")("SET", "counted", 1)
-    assert nodes.metric('quorate_bucket_requests_total{bucket="default"') > 0
+    # A write that n1 forwards counts at the other node.
+    redis, counted = nodes.redis("app"), 'quorate_bucket_requests_total{bucket="default"'
+    eventually(lambda: redis("SET", "counted", 1) == "OK" and nodes.metric(counted) > 0)
     eventually(lambda: "DEBUG" in nodes.log())
 
 

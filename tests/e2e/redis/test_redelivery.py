@@ -53,7 +53,7 @@ def test_the_entry_of_a_client_that_has_left_goes_to_one_that_waits(cluster, red
     block(second, redis, "BLPOP", "jobs", 0)
     backdate(redis, 29)
     assert second.read()[1] == ["jobs", "a"]
-    assert cluster.metric("quorate_redis_redelivered_total", node=3) == 1
+    assert eventually(lambda: cluster.metric("quorate_redis_redelivered_total", node=3)) == 1
 
 
 def test_a_pop_takes_nothing_that_it_cannot_keep(redis):

@@ -80,6 +80,7 @@ def test_a_dump_is_loaded_and_resumed_without_doubling_a_list(old, new):
     assert "outline" not in text + old.do("dump", code=1)
     assert redis("RPUSH", "list", "replaced") == 1
     new.do("load - --level one", stdin=text)
+    new.do("sync")
     assert contents(new) == contents(old)
 
     lines = [line for line in text.splitlines(keepends=True) if json.loads(line)["key"] == "list"]
