@@ -11,7 +11,7 @@
 
 use quorate_protocol::BootId;
 use quorate_protocol::api::feed::LogPosition;
-use quorate_protocol::replica::key::{PREFIX_BYTES, StoredPart};
+use quorate_protocol::replica::key::{PREFIX_BYTES, StoredPart, prefix};
 use serde::{Deserialize, Serialize};
 
 use crate::index::{self, Entry, Span};
@@ -137,9 +137,12 @@ pub fn above(part: StoredPart, position: LogPosition) -> Span {
 
 /// Where the entry of a write stands.
 #[must_use]
-pub fn entry(part: StoredPart, LogPosition { boot, write }: LogPosition) -> Vec<u8> {
+pub fn entry((bucket, partition): StoredPart, LogPosition { boot, write }: LogPosition) -> [u8; ENTRY_BYTES] {
     let order = u128::from(ENTRY) << 96 | u128::from(boot.0) << 64 | u128::from(write);
-    index::at(LOG, part, &order.to_be_bytes()[3..])
+    let mut row = [LOG; ENTRY_BYTES];
+    row[1..=PREFIX_BYTES].copy_from_slice(&prefix(partition, bucket));
+    row[1 + PREFIX_BYTES..].copy_from_slice(&order.to_be_bytes()[3..]);
+    row
 }
 
 /// The position of an entry. None for any other row.
@@ -166,7 +169,7 @@ mod tests {
     fn a_trim_keeps_every_entry_for_its_time_and_little_longer() {
         let (mut extent, mut rows) = (Extent::new(at(0)), Vec::new());
         for now in 1..1_000_u64 {
-            rows.push(entry(PART, at(now)));
+            rows.push(entry(PART, at(now)).to_vec());
             extent.grow(at(now), 1, now, 160);
             let removed = extent.trim(PART, now.saturating_sub(160)).remove.unwrap_or_default();
             rows.retain(|row| !removed.contains(row));

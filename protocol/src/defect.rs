@@ -515,6 +515,8 @@ defects! {
         "The reply of a relay counts for all replicas of its region."
     LearntNotLogged "learnt-not-logged"
         "A replica does not log a change that a chosen Paxos state brings."
+    LearntLeftInMemory "learnt-left-in-memory"
+        "A reader of the change log gets a chosen Paxos state only after its write-back."
     OldLogContinued "old-log-continued"
         "A new change log accepts positions from before it began."
     CutOffReplicaFollowed "cut-off-replica-followed"

@@ -125,7 +125,9 @@ impl Image {
             }
             Change::Record(key, record, difference, logged, pages) => {
                 let position = logged.map(|WriteSeq(write)| LogPosition { boot: self.node.own.boot, write });
-                self.index.extend(position.map(|it| (change_log::entry(key.stored().part(), it), key.name().to_vec())));
+                self.index.extend(
+                    position.map(|it| (change_log::entry(key.stored().part(), it).into(), key.name().to_vec())),
+                );
                 self.change_pages(*key, pages);
                 if let Some((difference, entries)) = difference.as_deref() {
                     self.change_index(*key, difference.summaries);

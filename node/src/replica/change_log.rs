@@ -5,18 +5,19 @@
 //! **Rules.**
 //! - *Upon a write of a record*: log its key in the same batch, if the eventual view differs.
 //! - *Upon a part without a log*, at an intact replica: begin one, above all positions so far.
-//! - *Upon a reader*: write learnt Paxos states at once, for a minute. Without readers they wait for the write-back.
+//! - *Upon a reader*: first write the learnt Paxos states that only memory has. So a key that changes often is
+//!   written once more for each read, and not for each change.
 //!
 //! [`quorate_anti_entropy::change_log`] has the format, and [`retention`] removes old entries.
 
 pub(crate) mod checkpoint;
 pub mod retention;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, Guard};
 use bytes::Bytes;
 use quorate_anti_entropy::change_log::{self as rows, ENTRY_BYTES, Extent, LogWrite};
 use quorate_anti_entropy::index::{self, Entry, Span};
@@ -37,14 +38,13 @@ use crate::{Env, Node};
 /// Most unfinished keys that a part may have, to get or to pass on a checkpoint.
 pub(crate) const UNFINISHED_MAX: usize = 256;
 
-/// How long a log counts as followed after its last reader, in microseconds.
-const FOLLOWED_FOR: u64 = 60_000_000;
+type ByKeyspace = BTreeMap<BucketId, Arc<BucketLogs>>;
 
-/// The logs of all buckets with a feed, by keyspace.
+/// The logs of all buckets with a feed.
 #[derive(Debug)]
 pub(crate) struct ChangeLogs {
     boot: BootId,
-    buckets: ArcSwap<BTreeMap<BucketId, Arc<BucketLogs>>>,
+    buckets: ArcSwap<ByKeyspace>,
     /// Otherwise a write tests only this.
     has_any: AtomicBool,
     /// A bucket has had a read at `within:T`.
@@ -72,8 +72,8 @@ pub(crate) struct PartLog {
     fresh_bytes: AtomicU64,
     /// The log was there when the node last looked.
     exists: AtomicBool,
-    /// A tick, or 0.
-    followed_until: AtomicU64,
+    /// Keys with a learnt Paxos state that is not written yet. The record tables bound their number.
+    learnt: Mutex<BTreeSet<StorageKey>>,
     /// Held while the log begins, ends or is trimmed.
     upkeep: futures::lock::Mutex<()>,
     pub(crate) checkpoints: Mutex<BTreeMap<NodeId, Checkpoint>>,
@@ -122,7 +122,7 @@ impl ChangeLogs {
         self.has_any.store(!wanted.is_empty(), Ordering::Release);
     }
 
-    pub(crate) fn all(&self) -> Arc<BTreeMap<BucketId, Arc<BucketLogs>>> {
+    pub(crate) fn all(&self) -> Arc<ByKeyspace> {
         self.buckets.load_full()
     }
 
@@ -131,37 +131,55 @@ impl ChangeLogs {
         self.buckets.load().get(&keyspace).filter(|logs| logs.feed == feed).cloned().ok_or(Refusal::UnknownBucket)
     }
 
+    /// None if no bucket has a feed.
+    #[inline]
+    pub(super) fn current(&self) -> Option<Guard<Arc<ByKeyspace>>> {
+        self.has_any.load(Ordering::Acquire).then(|| self.buckets.load())
+    }
+
     #[inline]
     pub(crate) fn with_bucket<T>(&self, keyspace: BucketId, work: impl FnOnce(&BucketLogs) -> T) -> Option<T> {
-        self.has_any.load(Ordering::Acquire).then(|| self.buckets.load().get(&keyspace).map(|logs| work(logs)))?
+        self.current()?.get(&keyspace).map(|logs| work(logs))
     }
 
     #[inline]
     pub(super) fn with<T>(&self, (keyspace, partition): StoredPart, work: impl FnOnce(&PartLog) -> T) -> Option<T> {
-        self.with_bucket(keyspace, |logs| logs.parts.get(usize::from(partition.0)).map(work))?
+        self.with_bucket(keyspace, |logs| logs.get(partition).map(work))?
     }
 }
 
 impl PartLog {
-    /// Notes a queued write, with the key of its entry if it has one.
-    pub(super) fn written(&self, seq: WriteSeq, entry: Option<&StorageKey>) {
+    fn advance(&self, seq: WriteSeq) {
         self.last.fetch_max(seq.0, Ordering::AcqRel);
-        entry.inspect(|key| _ = self.fresh_bytes.fetch_add((ENTRY_BYTES + key.key().len()) as u64, Ordering::Relaxed));
+    }
+
+    /// Notes a queued write of a record. It includes what the key has learnt.
+    pub(super) fn written(&self, seq: WriteSeq, key: &StorageKey, is_logged: bool) {
+        self.advance(seq);
+        lock(&self.learnt).remove(key);
+        if is_logged {
+            self.fresh_bytes.fetch_add((ENTRY_BYTES + key.key().len()) as u64, Ordering::Relaxed);
+        }
+    }
+
+    pub(super) fn note_learnt(&self, key: &StorageKey) {
+        lock(&self.learnt).insert(key.clone());
     }
 
     pub(super) fn wiped(&self, seq: WriteSeq) {
-        self.written(seq, None);
+        self.advance(seq);
         self.exists.store(false, Ordering::Release);
         self.fresh_bytes.store(0, Ordering::Relaxed);
+        lock(&self.learnt).clear();
         lock(&self.checkpoints).clear();
-    }
-
-    pub(super) fn is_followed(&self) -> bool {
-        self.followed_until.load(Ordering::Relaxed) > 0
     }
 }
 
 impl BucketLogs {
+    pub(super) fn get(&self, partition: PartitionId) -> Option<&PartLog> {
+        self.parts.get(usize::from(partition.0))
+    }
+
     /// The partition must be one of the layout.
     pub(crate) fn part(&self, partition: PartitionId) -> &PartLog {
         &self.parts[usize::from(partition.0)]
@@ -195,22 +213,28 @@ impl BucketLogs {
             write_rows(node, part, self.feed, &LogWrite::replace(part, Some(self.feed), freed_bytes))?;
         let boot = if node.options().has(Defect::OldLogContinued) { BootId(0) } else { self.boot };
         let seq = write_rows(node, part, self.feed, &Extent::new(LogPosition { boot, write }).trim(part, 0))?;
-        self.part(partition).written(seq, None);
+        self.part(partition).advance(seq);
         Ok(())
     }
 
-    /// As [`Self::open`], for a reader that waits for changes: learnt states must not stay in memory.
-    pub(crate) async fn follow(&self, node: &Node<impl Env>, partition: PartitionId) -> Result<LogPosition, Refusal> {
-        let (part, until) = ((self.keyspace, partition), node.now().after(FOLLOWED_FOR));
-        if self.part(partition).followed_until.swap(until.0, Ordering::Relaxed) == 0
-            && node.storage.with_trees(|trees| trees.counts(part.0, part.1).undecided) > 0
-        {
-            let held = read_rows(node, part, vec![index::unfinished(part)], 4 * UNFINISHED_MAX).await?;
-            let keys = Vec::from_iter(held.iter().map(|row| StorageKey::new(partition, part.0, index::key(row))));
-            load_all(node, keys.clone()).await;
-            node.disk.access(|disk| keys.iter().try_for_each(|key| node.storage.write_held(disk, key)))?;
+    /// Queues the learnt states of some partitions, before a reader takes their heads. They then share their syncs.
+    pub(crate) async fn write_learnt(&self, node: &Node<impl Env>, partitions: Vec<PartitionId>) {
+        if node.options().has(Defect::LearntLeftInMemory) {
+            return;
         }
-        self.open(node, partition).await
+        let mut keys = Vec::new();
+        for log in partitions.iter().filter_map(|it| self.get(*it)) {
+            keys.extend(lock(&log.learnt).iter().cloned());
+        }
+        for some in keys.chunks(UNFINISHED_MAX) {
+            load_all(node, some.to_vec()).await;
+            // A full disk must not keep the reader from the rest of the log.
+            let _the_next_reader_tries_again = node.disk.access(|disk| {
+                some.iter().for_each(|key| _ = node.storage.write_held(disk, key));
+                Ok(())
+            });
+            node.env.yield_now().await;
+        }
     }
 
     /// The first entries above a position. None if the log does not reach back to it.

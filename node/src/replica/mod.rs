@@ -321,15 +321,13 @@ impl Records {
                 Ok(Served::now(apply(&mut record, &terms.partition, request, terms.options, notes)))
             }
             PaxosRequest::Prepare { .. } | PaxosRequest::Accept { .. } | PaxosRequest::Learn { .. } => {
-                let writes_learnt = matches!(paxos, PaxosRequest::Learn { .. }) && store.is_followed(key);
-                if let (PaxosRequest::Learn { ballot, state: None }, true) = (paxos, is_replica && !writes_learnt)
+                if let (PaxosRequest::Learn { ballot, state: None }, true) = (paxos, is_replica)
                     && let Some(has_open_votes) = self.learn(store, key, *ballot)?
                 {
                     let reply = ReplicaReply::Paxos(Box::new(PaxosReply::Learned));
                     return Ok(Served { left: Some(Left::after(paxos, has_open_votes)), ..Served::now(reply) });
                 }
-                let keeping = if writes_learnt { Keeping::OnDisk } else { Keeping::InMemoryIfSafe };
-                let served = self.apply_request(store, key, request, terms, keeping, notes)?;
+                let served = self.apply_request(store, key, request, terms, Keeping::InMemoryIfSafe, notes)?;
                 Ok(Served { left: served.left.filter(|_| is_replica), ..served })
             }
         }

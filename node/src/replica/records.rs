@@ -102,10 +102,8 @@ pub trait RecordStore {
     ) -> Result<(WriteSeq, usize), Self::Error>;
     /// Reports a change that readers see without a write, for [`Watchers`](crate::replica::watchers::Watchers).
     fn shows(&mut self, key: &StorageKey);
-    /// Whether the key's [change log](crate::replica::change_log) has a reader, who waits for learnt states.
-    fn is_followed(&self, _key: &StorageKey) -> bool {
-        false
-    }
+    /// Reports a learnt state that stays in memory, for the [change log](crate::replica::change_log).
+    fn holds_learnt(&mut self, _key: &StorageKey) {}
 
     /// Reads the summary of purged tombstones.
     fn purged(&self) -> impl Deref<Target = Purged>;
@@ -177,6 +175,7 @@ impl Records {
                 if let Some(volatile) = Volatile::between(stored, &record, ceiling) {
                     slot.held = Some(Held { volatile, since });
                     if volatile.decided > held.decided {
+                        store.holds_learnt(key);
                         notify(store, pending);
                     }
                     return Ok((result, pending));
@@ -218,6 +217,7 @@ impl Records {
                     return Ok(None);
                 }
                 slot.held = Some(Held { volatile, since });
+                store.holds_learnt(key);
                 if slot.pending.is_none() {
                     store.shows(key);
                 }

@@ -320,8 +320,9 @@ impl<D: Tables> RecordStore for Access<'_, D> {
         difference: Option<Difference>,
     ) -> Result<(WriteSeq, usize), D::Error> {
         let entries = difference.map(|it| self.storage.prefixes.entries(key, it.usage)).unwrap_or_default();
-        let has_log = self.storage.logs.with(key.part(), |_| ()).is_some();
-        let is_logged = has_log && change_log::is_logged(before, record, self.storage.options);
+        let (logs, (keyspace, partition)) = (self.storage.logs.current(), key.part());
+        let log = logs.as_ref().and_then(|logs| logs.get(&keyspace)?.get(partition));
+        let is_logged = log.is_some() && change_log::is_logged(before, record, self.storage.options);
         let written = if before.is_paged() || record.is_paged() {
             let pages = &self.storage.pages;
             let (new, freed) =
@@ -339,9 +340,7 @@ impl<D: Tables> RecordStore for Access<'_, D> {
         } else {
             self.disk.write_record(key, record, difference, entries, is_logged, PageWrite::default())?
         };
-        if has_log {
-            self.storage.logs.with(key.part(), |log| log.written(written.0, is_logged.then_some(key)));
-        }
+        log.inspect(|log| log.written(written.0, key, is_logged));
         if let Some(difference) = difference {
             lock(&self.storage.trees).change(key.part(), difference);
             self.storage.prefixes.change(key, difference.usage);
@@ -353,8 +352,8 @@ impl<D: Tables> RecordStore for Access<'_, D> {
         self.storage.watchers.changed(key);
     }
 
-    fn is_followed(&self, key: &StorageKey) -> bool {
-        self.storage.logs.with(key.part(), change_log::PartLog::is_followed) == Some(true)
+    fn holds_learnt(&mut self, key: &StorageKey) {
+        self.storage.logs.with(key.part(), |log| log.note_learnt(key));
     }
 
     fn purged(&self) -> impl Deref<Target = Purged> {

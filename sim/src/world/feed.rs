@@ -99,7 +99,7 @@ impl World {
             violations.extend(self.judge_local_reads());
             self.read_at_a_lagging_replica();
         } else if violations.is_empty() {
-            violations.extend(self.judge_failover());
+            violations.extend(self.judge_learnt().or_else(|| self.judge_failover()));
         }
         self.with_feed(|run, world| {
             let ledger = run.ledger.borrow();

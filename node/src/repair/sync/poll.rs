@@ -95,6 +95,7 @@ pub(crate) async fn answer(node: &Node<impl Env>, request: PollRequest) -> Resul
     node.serves()?;
     let PollRequest { keyspace, feed, epoch, from } = request;
     let (logs, bytes) = (&node.storage.logs.of(keyspace, feed)?, &AtomicUsize::new(0));
+    logs.write_learnt(node, from.iter().filter_map(|(partition, from)| from.map(|_| *partition)).collect()).await;
     let may_answer = |partition| {
         let is_same = |it: &Placed| takes_part(it, node.me()) && (it.since..=node.epoch()).contains(&epoch);
         let checks_replicas = !node.options().has(Defect::PolledWhileMoving);
@@ -119,7 +120,7 @@ async fn changes(
     from: Option<LogPosition>,
 ) -> Result<Polled, Refusal> {
     let Some(from) = from else { return Ok(Polled::All(logs.open(node, partition).await?, Vec::new())) };
-    if logs.follow(node, partition).await? == from {
+    if logs.open(node, partition).await? == from {
         return Ok(Polled::Unchanged);
     }
     let Some(tail) = logs.read(node, (partition, from), ENTRIES_MAX, true).await? else { return Ok(Polled::Gone) };

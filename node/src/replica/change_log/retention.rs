@@ -68,9 +68,6 @@ pub async fn run(node: &Node<impl Env>) {
 async fn trim_all(node: &Node<impl Env>, logs: &BucketLogs, keep_ms: u64) {
     let mut size = LogSize::default();
     for partition in node.layout().partitions().iter() {
-        let until = &logs.part(partition).followed_until;
-        let _is_still_followed =
-            until.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |at| (at < node.now().0).then_some(0));
         match trim(node, logs, partition, keep_ms).await {
             Ok(Some(extent)) => {
                 size.bytes += extent.bytes();
@@ -99,7 +96,7 @@ async fn trim(
     if !is_intact() {
         log.exists.store(false, Ordering::Release);
         log.fresh_bytes.store(0, Ordering::Relaxed);
-        remove(node, part, logs.feed).await?.inspect(|seq| log.written(*seq, None));
+        remove(node, part, logs.feed).await?.inspect(|seq| log.advance(*seq));
         return Ok(None);
     }
     // A log may have begun just now.

@@ -94,6 +94,7 @@ pub(crate) async fn answer(
     node.serves()?;
     let (logs, partitions) =
         (node.storage.logs.of(request.keyspace, request.feed)?, std::mem::take(&mut request.partitions));
+    logs.write_learnt(node, partitions.iter().map(|it| it.partition).collect()).await;
     let mut all = stream::iter(partitions).map(|it| of_partition(node, &logs, &request, it)).buffered(AT_ONCE_MAX);
     let (mut answers, mut keys, mut bytes) = (Vec::new(), 0, 0);
     while keys < request.keys_max as usize
@@ -119,7 +120,7 @@ async fn of_partition(
     if !reaches_majority(node, placed) && !node.options().has(Defect::CutOffReplicaFollowed) {
         return Err(Refusal::Expired);
     }
-    let (head, from) = (logs.follow(node, progress.partition).await?, progress.at(node.me()));
+    let (head, from) = (logs.open(node, progress.partition).await?, progress.at(node.me()));
     let count = (request.keys_max as usize).div_ceil(AT_ONCE_MAX);
     let answer = match from {
         Some(from) if progress.listing.is_none() => {

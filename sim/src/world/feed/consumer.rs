@@ -14,7 +14,7 @@ use quorate_protocol::api::feed::{FeedItem, FeedReply, FeedRequest, PAGE_KEYS, P
 use quorate_protocol::{BucketId, Context, Level, Tick};
 use quorate_ring::{NodeId, PartitionId};
 
-use super::{DEADLINE_MICROS, World, open};
+use super::{DEADLINE_MICROS, FeedRun, World, open};
 use crate::call::values;
 use crate::judge::Violation;
 use crate::message::{BUCKET, Key};
@@ -174,6 +174,31 @@ impl World {
             }
             self.run_until(self.now.after(500_000));
         }
+    }
+
+    /// Once all replicas have learnt a linearizable write, no page is up to date without it.
+    pub(super) fn judge_learnt(&mut self) -> Option<Violation> {
+        let (key, end) = (Key(1), self.now.after(DEADLINE_MICROS));
+        let homes = Some(self.placed(key).homes.clone()).filter(|_| self.away().is_empty())?;
+        let (node, stored) = (homes.as_slice()[0], key.within(self.layout().keyspace(BUCKET)?));
+        let views = |world: &Self| Vec::from_iter(homes.iter().map(|it| world.nodes[&it].view(stored).eventual));
+        let before = views(self);
+        self.with_feed(|run, world| run.write(world, node, key, Level::Linearizable));
+        while self.now < end && views(self).iter().any(|it| before.contains(it)) {
+            self.run_until(self.now.after(10_000));
+        }
+        let learnt = Some(views(self)).filter(|all| all.iter().all(|it| *it == all[0]))?;
+        self.with_feed(|FeedRun { consumer, .. }, world| {
+            (consumer.due, consumer.answer, consumer.is_up_to_date) = (world.now, Rc::default(), false);
+        });
+        while self.now < end && views(self) == learnt {
+            if self.with_feed(|run, _| run.consumer.is_up_to_date) {
+                return self.with_feed(|run, world| run.consumer.missed(world, &[key], None));
+            }
+            self.run_until(self.now.after(10_000));
+            self.with_feed(|run, world| run.consumer.step(world, node, None));
+        }
+        None
     }
 
     /// The cursor gets a position at every replica. The next write arrives though the followed one is cut off.
