@@ -84,7 +84,9 @@ impl Archive {
             match read {
                 Ok(manifest) if manifest.instant() <= time => return Ok(Some(manifest)),
                 Ok(_) | Err(ArchiveError::NoBackup) => {}
-                Err(damage @ ArchiveError::Damaged { .. }) => self.note(format_args!("warning: {damage}")),
+                Err(damage @ ArchiveError::Damaged { .. }) => {
+                    self.note(format_args!("warning: {}, so --at skips it", damage.briefly()))
+                }
                 Err(error) => return Err(error),
             }
         }
@@ -114,7 +116,7 @@ impl Archive {
                 // It was pruned meanwhile.
                 Err(ArchiveError::NoBackup) => {}
                 Err(damage @ ArchiveError::Damaged { .. }) => {
-                    self.note(format_args!("warning: {damage}. It stays until you delete that file"));
+                    self.note(format_args!("warning: {}. It stays until you delete that file", damage.briefly()));
                     damaged.insert(number);
                 }
                 read => all.push(keep(read?)),

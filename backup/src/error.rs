@@ -34,3 +34,10 @@ pub enum ArchiveError {
     )]
     NoIdentity,
 }
+
+impl ArchiveError {
+    /// Its message for a warning: without the advice on what to restore.
+    pub fn briefly(&self) -> String {
+        if let Self::Damaged { file, what } = self { format!("{file} is {what}") } else { self.to_string() }
+    }
+}

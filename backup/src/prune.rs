@@ -148,7 +148,7 @@ impl Pruner {
                     return Ok(());
                 }
                 Err(damage @ ArchiveError::Damaged { .. }) => {
-                    archive.note(format_args!("warning: backup {number}: {damage}"))
+                    archive.note(format_args!("warning: backup {number} cannot be restored: {}", damage.briefly()))
                 }
                 Err(error) => return Err(error),
             }

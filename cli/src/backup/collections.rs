@@ -4,7 +4,7 @@ use bytes::Bytes;
 use quorate_backup::collections::referred;
 use quorate_backup::layers::{Entry, Reader};
 use quorate_backup::{Archive, ArchiveError};
-use quorate_client::{Bucket, Error, Reason};
+use quorate_client::{Bucket, Error, Inapplicable, Reason};
 use quorate_protocol::api::collection::query::Query;
 use quorate_protocol::api::collection::{Collection, Kind};
 use quorate_protocol::{Body, Level, ScopedLevel};
@@ -19,83 +19,119 @@ use crate::error::CliError;
 /// How often a restored collection is read from its beginning, if the node that serves it fails.
 const READS_MAX: usize = 5;
 
+const OTHER_TYPE: Reason = Reason::Inapplicable { why: Inapplicable::WrongType };
+
 /// Whether a value of a backup is restored in pieces. Release 0.1.0 has stored such collections whole.
 pub(super) fn is_large(body: &Body) -> bool {
     referred(body).is_some() || (large_kind(body).is_some() && Collection::of(body).is_some())
 }
 
 /// Replaces a key by a record with large collections. Each is read back at once: the next value would hide it.
-///
-/// With `if_missing` it leaves a key alone that has a value, and returns false. Clients may then change the key
-/// meanwhile, so it is not read back.
-pub(super) async fn restore(
-    archive: &Archive,
-    putter: &Putter,
-    entry: &Entry,
-    if_missing: bool,
-) -> Result<bool, CliError> {
-    let bucket = &putter.client.bucket(&putter.bucket).at(ScopedLevel::from(Level::Linearizable));
-    let (patient, key) = (&bucket.clone().deadline(PATIENCE), &entry.name.2[..]);
-    for (place, value) in entry.values.iter().filter(|value| !has_expired(value, bucket.now())).enumerate() {
-        let is_large = is_large(value);
-        // With a token, because the bucket may refuse blind writes.
-        if place == 0 && if_missing {
-            if !is_large && !missing::create(patient, key, value.clone()).await? {
-                return Ok(false);
-            }
-        } else if place == 0 {
-            let first = if is_large { Body::Tombstone } else { value.clone() };
-            replace(patient, Level::Linearizable, key, vec![first]).await?;
-        } else if !is_large {
-            putter.store_piece(bucket, (key, value, true), 0).await?;
-        }
-        let (mut reader, mut written) = (Reader::new(archive, referred(value).as_slice()), Digest::default());
-        let mut whole = Collection::of(value).filter(|_| is_large);
-        while let Some(Collection { kind, words }) = next_piece(&mut reader).await?.or(whole.take())
-            && !has_expired(value, bucket.now())
-        {
-            for piece in split(kind, &words) {
-                let body = piece.body().expiring(value.expires_ms());
-                match place {
-                    0 if if_missing && written.entries == 0 => {
-                        if !missing::create(patient, key, body).await? {
-                            return Ok(false);
-                        }
-                    }
-                    0 => _ = putter.append(bucket, key, &body, written.entries).await?,
-                    _ => _ = putter.store_piece(bucket, (key, &body, true), written.entries).await?,
-                }
-                written.add(kind, &piece.words);
-            }
-        }
-        if let Some(kind) = written.kind.filter(|_| value.expires_ms().is_none() && !if_missing)
-            && read_back(patient, key, kind).await? != written
+pub(super) async fn restore(archive: &Archive, putter: &Putter, entry: &Entry) -> Result<(), CliError> {
+    let values = entry.values.iter().filter(|value| !has_expired(value, putter.client.now()));
+    for (place, value) in values.enumerate() {
+        let written = write(archive, putter, (&entry.name.2, value), place > 0).await?;
+        if let Some(kind) = written.kind.filter(|_| value.expires_ms().is_none())
+            && read_back(&linearizable(putter).deadline(PATIENCE), &entry.name.2, kind).await? != written
         {
             return Err(BackupError::Differs.into());
+        }
+    }
+    Ok(())
+}
+
+fn linearizable(putter: &Putter) -> Bucket {
+    putter.client.bucket(&putter.bucket).at(ScopedLevel::from(Level::Linearizable))
+}
+
+/// Writes one value of such a record, `beside` the others or in their place.
+pub(super) async fn write(
+    archive: &Archive,
+    putter: &Putter,
+    (key, value): (&[u8], &Body),
+    beside: bool,
+) -> Result<Digest, CliError> {
+    let bucket = &linearizable(putter);
+    if !beside {
+        // With a token, because the bucket may refuse blind writes.
+        let first = if is_large(value) { Body::Tombstone } else { value.clone() };
+        replace(&bucket.clone().deadline(PATIENCE), Level::Linearizable, key, vec![first]).await?;
+    } else if !is_large(value) {
+        putter.store_piece(bucket, (key, value, true), 0).await?;
+    }
+    let (mut reader, mut written) = (Reader::new(archive, referred(value).as_slice()), Digest::default());
+    let mut whole = Collection::of(value).filter(|_| is_large(value));
+    while let Some(Collection { kind, words }) = next_piece(&mut reader).await?.or(whole.take())
+        && !has_expired(value, bucket.now())
+    {
+        for piece in split(kind, &words) {
+            let body = piece.body().expiring(value.expires_ms());
+            if beside {
+                putter.store_piece(bucket, (key, &body, true), written.entries).await?;
+            } else {
+                putter.append(bucket, key, &body, written.entries, false).await?;
+            }
+            written.add(kind, &piece.words);
+        }
+    }
+    Ok(written)
+}
+
+/// Writes a large collection behind the `held` entries that its key has, while clients may use that key. With 0 it
+/// creates the key. False if a client has given the key another value.
+pub(super) async fn fill(
+    archive: &Archive,
+    putter: &Putter,
+    (key, value): (&[u8], &Body),
+    held: u64,
+) -> Result<bool, CliError> {
+    let (bucket, mut reader) = (&linearizable(putter), Reader::new(archive, referred(value).as_slice()));
+    let (mut whole, mut offset) = (Collection::of(value), 0);
+    while let Some(Collection { kind, words }) = next_piece(&mut reader).await?.or(whole.take())
+        && !has_expired(value, bucket.now())
+    {
+        let skipped = (words.len() / kind.width()).min(held.saturating_sub(offset) as usize);
+        offset += skipped as u64;
+        for piece in split(kind, &words[skipped * kind.width()..]) {
+            let body = piece.body().expiring(value.expires_ms());
+            if offset > 0 {
+                match putter.append(bucket, key, &body, offset, true).await {
+                    Err(failed) if failed.error.reason() == Some(&OTHER_TYPE) => return Ok(false),
+                    added => added?,
+                };
+            } else if !missing::create(&bucket.clone().deadline(PATIENCE), key, body).await? {
+                return Ok(false);
+            }
+            offset += (piece.words.len() / kind.width()) as u64;
         }
     }
     Ok(true)
 }
 
-/// Whether a key holds the first entries of a large collection and no others, as after an interrupted restore.
-pub(super) async fn holds_start_of(
+/// If a key holds the first entries of a large collection and no others, as after an interrupted restore: how many,
+/// and whether more follow.
+pub(super) async fn held_start(
     archive: &Archive,
     bucket: &Bucket,
     key: &[u8],
     value: &Body,
-) -> Result<bool, CliError> {
+) -> Result<Option<(u64, bool)>, CliError> {
     let (mut reader, mut start) = (Reader::new(archive, referred(value).as_slice()), Digest::default());
     let mut piece = next_piece(&mut reader).await?.or_else(|| Collection::of(value));
-    let Some(kind) = piece.as_ref().map(|it| it.kind) else { return Ok(false) };
+    let Some(kind) = piece.as_ref().map(|it| it.kind) else { return Ok(None) };
     let held = match read_back(bucket, key, kind).await {
-        Err(error) if matches!(error.reason(), Some(Reason::Inapplicable { .. })) => return Ok(false),
+        Err(error) if matches!(error.reason(), Some(Reason::Inapplicable { .. })) => return Ok(None),
         held => held?,
     };
-    while let Some(Collection { words, .. }) = piece.filter(|_| start.entries < held.entries) {
-        start.add(kind, &words[..words.len().min((held.entries - start.entries) as usize * kind.width())]);
+    while let Some(Collection { words, .. }) = &piece {
+        let wanted = (held.entries - start.entries) as usize * kind.width();
+        start.add(kind, &words[..words.len().min(wanted)]);
+        if words.len() > wanted {
+            break;
+        }
         piece = next_piece(&mut reader).await?;
     }
-    Ok(held.entries > 0 && start == held)
+    Ok((held.entries > 0 && start == held).then_some((held.entries, piece.is_some())))
 }
 
 async fn next_piece(reader: &mut Reader) -> Result<Option<Collection>, ArchiveError> {
@@ -117,7 +153,7 @@ async fn read_back(bucket: &Bucket, key: &[u8], kind: Kind) -> Result<Digest, Er
 
 /// A collection in a few bytes. Only the order of a list counts.
 #[derive(Default, PartialEq, Eq)]
-struct Digest {
+pub(super) struct Digest {
     kind: Option<Kind>,
     entries: u64,
     hashes: u64,

@@ -59,7 +59,8 @@ pub(super) struct How {
 
 pub(super) async fn run(archive: &Archive, how: &How, globals: &Globals) -> Result<Manifest, CliError> {
     match make(archive, how, globals).await {
-        Err(damage) if damage.exit() == Exit::CheckFailed && !how.full => {
+        Err(CliError::Other { exit: Exit::CheckFailed, source }) if !how.full => {
+            let damage = source.downcast_ref().map_or_else(|| source.to_string(), ArchiveError::briefly);
             output::note(format_args!("warning: in an earlier backup, {damage}"));
             output::note("making a full backup instead");
             make(archive, &How { full: true, ..how.clone() }, globals).await

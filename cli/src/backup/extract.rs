@@ -35,10 +35,10 @@ pub(super) struct Extract {
     #[arg(long)]
     prefix: Option<String>,
     /// Restore only this key, or this log; may be repeated.
-    #[arg(long, conflicts_with_all = ["prefix", "again"])]
+    #[arg(long, conflicts_with_all = ["prefix", "overwrite"])]
     key: Vec<String>,
     /// Restore only the keys that have no value now. Clients may go on writing.
-    #[arg(long, requires = "part", conflicts_with_all = ["replace", "again"])]
+    #[arg(long, requires = "part", conflicts_with_all = ["replace", "overwrite"])]
     only_missing: bool,
     /// Put the keys into this bucket, which is created if necessary [default: the same].
     #[arg(long, value_name = "NAME", requires = "part")]
@@ -133,7 +133,7 @@ impl Extract {
 pub(super) async fn run(
     (archive, manifest): (&Archive, &Manifest),
     (name, extract): (&BucketName, &Extract),
-    (Mode { again, overwrite, dry_run }, key): (Mode, Option<PeerKey>),
+    (mode @ Mode { again, overwrite, dry_run }, key): (Mode, Option<PeerKey>),
     globals: &Globals,
 ) -> Result<u64, CliError> {
     let (manager, client) = (operator(globals).await?, connect(globals, None).await?);
@@ -156,7 +156,7 @@ pub(super) async fn run(
     let target = if let Some(target) = existing {
         if !again && !extract.only_missing {
             extract.make_room(&client, target, dry_run).await?;
-        } else if again && !overwrite {
+        } else if again && !overwrite && !extract.is_key_by_key() {
             let target = (std::slice::from_ref(target), into_prefix);
             resume::check_keys(&client, Reader::new(archive, &layers), &pick, target).await?;
         }
@@ -171,18 +171,22 @@ pub(super) async fn run(
         }
         open.properties
     };
-    if dry_run && !(extract.only_missing && existing.is_some()) {
+    if dry_run && !((extract.only_missing || again) && extract.is_key_by_key() && existing.is_some()) {
         return Ok(count);
     }
     let (targets, records) = ([target], (Reader::new(archive, &layers), count));
     let (count, written) = if extract.is_key_by_key() {
-        (missing::restore(&restore::putter(&client, &targets[0]), records, &pick, dry_run).await?, None)
+        (missing::restore(&restore::putter(&client, &targets[0]), records, &pick, mode).await?, None)
     } else {
         (count, Some(restore::write(&client, records, pick, &targets, (again, layout.version())).await?))
     };
     if existing.is_none() {
         let created = BucketProperties { siblings_max: source.siblings_max, ..targets[0].clone() };
         change(LayoutChange::SetBucket(created)).await?;
+        let kept = manifest.feeds.iter().find(|(bucket, _)| bucket == name);
+        if let Some(feed) = kept.and_then(|(_, keep_ms)| restore::feed_of(into, *keep_ms, &layout)) {
+            change(feed).await?;
+        }
     }
     let Some((written, left_out)) = written else { return Ok(count) };
     restore::read_back(&client, &targets, into_prefix.as_bytes(), written).await?;

@@ -1,6 +1,7 @@
 //! Undo of a delete: restores the keys that have no value, while clients go on writing.
 //!
-//! **Promise.** No write of a client is lost: a key is restored by a compare-and-set that expects no value.
+//! **Promise.** No write of a client is lost: a key is restored by a compare-and-set that expects no value. The
+//! further pieces of a large collection replace no entry.
 
 use std::pin::pin;
 
@@ -12,7 +13,7 @@ use quorate_client::{Bucket, Error, Expect, KeyText};
 use quorate_protocol::{Body, Level};
 
 use super::collections;
-use super::restore::PATIENCE;
+use super::restore::{Mode, PATIENCE};
 use crate::bulk::put::{Putter, has_expired};
 use crate::error::CliError;
 use crate::output::progress::Display;
@@ -29,20 +30,19 @@ pub(super) async fn restore(
     putter: &Putter,
     (reader, keys): (Reader, u64),
     pick: &dyn Fn(Entry) -> Option<Entry>,
-    is_dry_run: bool,
+    mode: Mode,
 ) -> Result<u64, CliError> {
     let archive = &reader.archive.clone();
     let entries = try_unfold(reader, |mut reader| async move {
         Ok::<_, CliError>(reader.find_map(pick).await?.map(|entry| (entry, reader)))
     });
-    let one = |entry: Entry| async move {
-        Ok(restore_one(archive, putter, &entry, is_dry_run).await?.then_some(entry.name.2))
-    };
+    let one =
+        |entry: Entry| async move { Ok(restore_one(archive, putter, &entry, mode).await?.then_some(entry.name.2)) };
     let mut all = pin!(entries.map_ok(one).try_buffer_unordered(AT_ONCE));
     let (mut display, mut done, mut restored) = (Display::new("keys", Some(keys)), 0, 0);
     while let Some(key) = all.try_next().await? {
         (done, restored) = (done + 1, restored + u64::from(key.is_some()));
-        if let Some(key) = key.filter(|_| is_dry_run && restored <= NAMED_MAX) {
+        if let Some(key) = key.filter(|_| mode.dry_run && restored <= NAMED_MAX) {
             display.note(format_args!("missing: {}", KeyText(&key)));
         }
         display.at(done, "");
@@ -54,17 +54,38 @@ pub(super) async fn restore(
     Ok(restored)
 }
 
-async fn restore_one(archive: &Archive, putter: &Putter, entry: &Entry, is_dry_run: bool) -> Result<bool, CliError> {
+async fn restore_one(archive: &Archive, putter: &Putter, entry: &Entry, mode: Mode) -> Result<bool, CliError> {
     let (bucket, key) = (putter.client.bucket(&putter.bucket).deadline(PATIENCE), &entry.name.2);
     let (bucket, now) = (bucket.at(putter.level.unwrap_or(Level::Quorum.into())), putter.client.now());
     let mut values = entry.values.iter().filter(|value| !has_expired(value, now)).cloned();
     let read = bucket.get(key).await?;
-    let Some(first) = values.next().filter(|_| read.siblings().is_empty()) else { return Ok(false) };
-    if is_dry_run {
+    let (Some(first), mut held) = (values.next(), 0) else { return Ok(false) };
+    let is_large = collections::is_large(&first);
+    if !read.siblings().is_empty() {
+        let start = if is_large { collections::held_start(archive, &bucket, key, &first).await? } else { None };
+        let Some((entries, true)) = start else { return Ok(false) };
+        if !mode.again {
+            note(format_args!(
+                "warning: {} has only its first {entries} entries. If a restore was interrupted, --again adds the rest",
+                KeyText(key)
+            ));
+            return Ok(false);
+        }
+        held = entries;
+    }
+    if mode.dry_run {
         return Ok(true);
     }
     if entry.values.iter().any(collections::is_large) {
-        return collections::restore(archive, putter, entry, true).await;
+        let is_created = if is_large {
+            collections::fill(archive, putter, (key, &first), held).await?
+        } else {
+            create(&bucket, key, first).await?
+        };
+        for sibling in values.filter(|_| is_created) {
+            collections::write(archive, putter, (key, &sibling), true).await?;
+        }
+        return Ok(is_created);
     }
     // A bucket that takes only linearizable writes has no siblings: it gets the newest.
     let only = if putter.level == Some(Level::Linearizable.into()) { values.by_ref().last() } else { None };

@@ -21,7 +21,7 @@ use quorate_protocol::api::validate::check_body;
 use quorate_protocol::limits::SIBLINGS_MAX;
 use quorate_protocol::membership::layout::{BucketSpec, Layout, LayoutChange};
 use quorate_protocol::replica::record::WriteMode;
-use quorate_protocol::{Body, BucketId, BucketProperties, Level, ProtocolVersion, Scope, ScopedLevel};
+use quorate_protocol::{Body, BucketId, BucketName, BucketProperties, Level, ProtocolVersion, Scope, ScopedLevel};
 use quorate_ring::{Copies, RingEpoch};
 use quorate_rpc::proof::PeerKey;
 use tokio::task::JoinSet;
@@ -51,7 +51,7 @@ pub(super) const PATIENCE: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug, Args)]
 pub(super) struct Mode {
-    /// Go on with a restore that was interrupted. Refused if the target holds anything that the backup does not.
+    /// Go on with a restore that was interrupted. Without --only-missing or --key, the target may hold nothing else.
     #[arg(long)]
     pub(super) again: bool,
     /// With --again: replace the values that differ from the backup's, even newer ones.
@@ -108,12 +108,8 @@ pub(super) async fn run(
     let source = (Reader::new(archive, &manifest.layers), manifest.sum.keys);
     let (written, left_out) = write(&client, source, Some, &opened, (again, layout.version())).await?;
     read_back(&client, &opened, b"", written).await?;
-    for (bucket, keep_ms) in &manifest.feeds {
-        if layout.version() < ProtocolVersion::V20 {
-            note(format_args!("bucket {bucket} gets no change feed: that needs `quorate upgrade finalize`"));
-        } else {
-            change(crate::membership::bucket::feed_change(bucket, *keep_ms)).await?;
-        }
+    for feed in manifest.feeds.iter().filter_map(|(bucket, keep_ms)| feed_of(bucket, *keep_ms, &layout)) {
+        change(feed).await?;
     }
     for bucket in buckets {
         change(LayoutChange::SetBucket(bucket.properties)).await?;
@@ -122,6 +118,15 @@ pub(super) async fn run(
         change(LayoutChange::Access(access)).await?;
     }
     if left_out.is_empty() { Ok(()) } else { Err(BackupError::LeftOut(left_out.join(", ")).into()) }
+}
+
+/// What gives a restored bucket its change feed, if the cluster can have one.
+pub(super) fn feed_of(bucket: &BucketName, keep_ms: u64, layout: &Layout) -> Option<LayoutChange> {
+    if layout.version() < ProtocolVersion::V20 {
+        note(format_args!("bucket {bucket} gets no change feed: that needs `quorate upgrade finalize`"));
+        return None;
+    }
+    Some(crate::membership::bucket::feed_change(bucket, keep_ms))
 }
 
 async fn check_cluster(client: &Client, layout: &Layout, manifest: &Manifest, again: bool) -> Result<(), CliError> {
@@ -214,7 +219,7 @@ pub(super) async fn write(
         {
             next = reader.find_map(&pick).await?;
             if version >= ProtocolVersion::V19 && entry.values.iter().any(collections::is_large) {
-                collections::restore(&reader.archive, &putters[&bucket], &entry, false).await?;
+                collections::restore(&reader.archive, &putters[&bucket], &entry).await?;
                 count += u64::from(written.large.insert((bucket, entry.name.2)));
                 continue;
             }

@@ -81,19 +81,21 @@ impl Putter {
                 return Ok(retries);
             }
         }
-        Ok(Retries(retries.0 + self.append(bucket, key, body, offset).await?.0))
+        Ok(Retries(retries.0 + self.append(bucket, key, body, offset, false).await?.0))
     }
 
-    /// Adds a piece to a collection of `offset` entries.
+    /// Adds a piece to a collection of `offset` entries. If it `is_in_use`, the entries of its clients stay.
     pub(crate) async fn append(
         &self,
         bucket: &Bucket,
         key: &[u8],
         body: &Body,
         offset: u64,
+        is_in_use: bool,
     ) -> Result<Retries, Failed> {
         let bucket = &at(bucket, Level::Linearizable);
-        let added = self.add_entries(bucket, key, Collection::of(body).expect("a piece is a collection"), offset).await;
+        let piece = Collection::of(body).expect("a piece is a collection");
+        let added = self.add_entries(bucket, key, piece, offset, is_in_use).await;
         if body.expires_ms().is_some() && (offset == 0 || has_expired(body, bucket.now() + CLOCK_MARGIN)) {
             self.write(bucket.edit(key, Command::Expire(body.expires_ms())), Instant::now(), None).await?;
         }
@@ -106,15 +108,20 @@ impl Putter {
         key: &[u8],
         Collection { kind, words }: Collection,
         offset: u64,
+        is_in_use: bool,
     ) -> Result<Retries, Failed> {
-        let mut length = if kind == Kind::List { self.length(bucket, key).await? } else { offset };
+        let checks_length = kind == Kind::List && !is_in_use;
+        let mut length = if checks_length { self.length(bucket, key).await? } else { offset };
         let there = length.checked_sub(offset).ok_or_else(|| misplaced(key, Outcome::NotApplied))?;
         let (mut left, mut retries) = (words.get(there as usize..).unwrap_or_default(), Retries::default());
         let mut count_max = COMMAND_ENTRIES_MAX;
         while let Some(Collection { mut words, .. }) = split(kind, left).next() {
             words.truncate(count_max * kind.width());
             let count = words.len() / kind.width();
-            let command = Command::adding(Collection { kind, words });
+            let mut command = Command::adding(Collection { kind, words });
+            if let Command::Put { only, .. } = &mut command {
+                only.if_present = is_in_use.then_some(false);
+            }
             let full = Reason::Inapplicable { why: Inapplicable::CollectionFull };
             let (written, again) = match self.write(bucket.edit(key, command), Instant::now(), None).await {
                 Err(failed) if count > 1 && failed.error.reason() == Some(&full) => {
@@ -124,7 +131,7 @@ impl Putter {
                 written => written?,
             };
             (left, length, retries.0) = (&left[count * kind.width()..], length + count as u64, retries.0 + again.0);
-            if kind == Kind::List && written.result().is_some_and(|found| *found != length.to_string()) {
+            if checks_length && written.result().is_some_and(|found| *found != length.to_string()) {
                 return Err(misplaced(key, Outcome::Unknown));
             }
         }
