@@ -8,7 +8,7 @@ import { type ChangeOptions, Keys, type Options, type Written, pathOf } from "./
 import { type LockOptions, type Work, withLock } from "./lock.js";
 import { Log } from "./log.js";
 import { type ConnectOptions, Nodes, duration } from "./nodes.js";
-import { type Data, type Read, either, percentEncoded, readOf } from "./read.js";
+import { type Data, type Read, compare, either, percentEncoded, readOf } from "./read.js";
 import { Retries, TIMEOUT_MS } from "./retry.js";
 import { type ScanOptions, items } from "./scan.js";
 import { Session } from "./session.js";
@@ -47,9 +47,15 @@ export class Bucket extends Keys {
     for await (const item of this.#items(prefix, true, options)) yield readOf(item);
   }
 
-  /** As `scan`, but only the keys, as text. */
-  async *keys(prefix: Data = "", options: ScanOptions = {}): AsyncGenerator<string> {
-    for await (const item of this.#items(prefix, false, options)) yield readOf(item).key;
+  /** As `scan`, but only the keys: as text, or with `binary` as bytes. */
+  keys(prefix: Data, options: ScanOptions & { binary: true }): AsyncGenerator<Uint8Array>;
+  keys(prefix?: Data, options?: ScanOptions): AsyncGenerator<string>;
+  async *keys(prefix: Data = "", options: ScanOptions & { binary?: true } = {}): AsyncGenerator<Data> {
+    for await (const item of this.#items(prefix, false, options)) {
+      const { key, keyBytes } = readOf(item);
+      if (!options.binary && compare(key, keyBytes)) throw new NotApplied(`"${key}" is no text: pass { binary: true }`);
+      yield options.binary ? keyBytes : key;
+    }
   }
 
   async count(prefix: Data = "", options: ScanOptions = {}): Promise<number> {

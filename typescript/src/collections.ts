@@ -1,7 +1,7 @@
 // Hashes, sets, sorted sets and lists, by Redis commands. An absent key is an empty one.
 import type { Entry, Words } from "./api.js";
 import { NotApplied } from "./errors.js";
-import { type Data, either, toBase64, toText } from "./read.js";
+import { type Data, compare, either, toBase64, toText } from "./read.js";
 
 /** A command reads, or merges with concurrent ones, or needs consensus. */
 export type Effect = "read" | "merge" | "change";
@@ -215,9 +215,10 @@ export class SortedSet<T = string> extends Collection<T> {
     return this.pairs(scoreOf, this.commands.run("read", "ZRANGE", words));
   }
 
-  /** The members by name; in a transaction by score. It is no snapshot: one that is there all along comes once. */
+  /** The members by name. It is no snapshot: one that is there all along comes once. */
   scan(): AsyncGenerator<[T, number]> {
-    return this.each<[T, number]>("zset", () => this.range(), (member, _, { score }) => [member, scoreOf(score)]);
+    const byName = async () => (await this.range()).sort(([one], [other]) => compare(one as Data, other as Data));
+    return this.each<[T, number]>("zset", byName, (member, _, { score }) => [member, scoreOf(score)]);
   }
 }
 
@@ -234,6 +235,7 @@ export class List<T = string> extends Collection<T> {
   /** Adds values at the back, or the front, one after the other. Returns the new length. */
   async push(values: Data | Data[], options: { front?: boolean } = {}): Promise<number> {
     if (typeof options !== "object" || ArrayBuffer.isView(options)) throw new NotApplied("push several as one array");
+    if (Array.isArray(values) && values.length === 0) return this.len();
     return Number(await this.commands.run("merge", options.front ? "LPUSH" : "RPUSH", [values].flat()));
   }
 

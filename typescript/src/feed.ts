@@ -31,7 +31,7 @@ export type FeedEvent = { partition: number } & (
   | { kind: "reset" }
   | { kind: "listed" }
   // No read can return the siblings of this key.
-  | { kind: "too_large"; key: Read["key"] }
+  | { kind: "too_large"; key: string; keyBytes: Uint8Array }
 );
 
 export interface FeedPage {
@@ -74,6 +74,6 @@ export async function* pages(retries: Retries, bucket: string, options: FeedOpti
 }
 
 function eventOf({ event: kind, partition, ...item }: api.FeedEvent): FeedEvent {
-  if (kind === "too_large") return { kind, partition, key: readOf(item).key };
+  if (kind === "too_large") return { kind, partition, key: readOf(item).key, keyBytes: readOf(item).keyBytes };
   return kind === "key" ? { kind, partition, read: readOf(item) } : { kind, partition };
 }

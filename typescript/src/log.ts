@@ -1,7 +1,7 @@
 // Logs: entries in one order that all readers see.
 import type { LogPage } from "./api.js";
 import type { Word } from "./collections.js";
-import { withoutRetry } from "./errors.js";
+import { NotApplied, withoutRetry } from "./errors.js";
 import { whole } from "./keys.js";
 import { type Data, either, toText } from "./read.js";
 
@@ -33,6 +33,7 @@ export class Log {
 
   /** Some entries from a position on. None only at the end of the log. */
   async read(from = 0): Promise<LogEntry[]> {
+    if (from < 0) throw new NotApplied("the positions of a log begin at 0");
     const entries = (await this.requests.read(whole(from))).entries.map((it) => either(it.value, it.value_base64));
     return entries.map((bytes, index) => ({ position: from + index, value: toText(bytes), bytes }));
   }

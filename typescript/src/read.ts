@@ -69,6 +69,13 @@ export function toText(bytes: Uint8Array): string {
   return decoder.decode(bytes);
 }
 
+/** In byte order. */
+export function compare(one: Data, other: Data): number {
+  const [a, b] = [toBytes(one), toBytes(other)];
+  const at = a.findIndex((byte, index) => byte !== b[index]);
+  return at < 0 ? a.length - b.length : (a[at] ?? 0) - (b[at] ?? -1);
+}
+
 export function toBase64(data: Data): string {
   return btoa(Array.from(toBytes(data), (byte) => String.fromCharCode(byte)).join(""));
 }

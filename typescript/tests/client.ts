@@ -324,3 +324,17 @@ test("a holder learns that it has lost its lock, and is fenced off a collection"
   await kv.lock("job", ({ token }) => kv.hash("work", { fence: token }).set("a", 1));
   await assert.rejects(kv.hash("work", { fence: old }).set("a", 2), Fenced);
 });
+
+test("a listing garbles no key, and a sorted set has one order of scanning", async () => {
+  const listed = async <T>(items: AsyncIterable<T>, all: T[] = []) => {
+    for await (const item of items) all.push(item);
+    return all;
+  };
+  await kv.put(Uint8Array.of(126, 255), "1");
+  await assert.rejects(listed(kv.keys("~")), /binary: true/);
+  assert.deepEqual(await listed(kv.keys("~", { binary: true })), [Uint8Array.of(126, 255)]);
+  await kv.sortedSet("ordered").addMany({ a: 3, ab: 2, b: 1 });
+  const alone = await listed(kv.sortedSet("ordered").scan());
+  assert.deepEqual(await kv.transaction((tx) => listed(tx.sortedSet("ordered").scan())), alone);
+  assert.equal(await kv.list("no entries").push([]), 0);
+});
