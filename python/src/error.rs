@@ -85,6 +85,9 @@ impl Failure {
     /// The failure of a call that takes no `op_id`: sent again, it could be applied twice.
     pub(crate) fn without_retry(mut self) -> Self {
         self.attributes.retryable &= self.class != "OutcomeUnknown";
+        if let Some(error) = self.unknown.as_ref().filter(|it| it.op().is_some_and(|op| !op.is_eventual())) {
+            self.message = format!("{error}; its `settle()` says whether it was applied");
+        }
         self
     }
 
