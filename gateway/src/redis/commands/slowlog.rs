@@ -9,8 +9,9 @@ use quorate_protocol::limits::KEY_BYTES_MAX;
 use quorate_rpc::activity::{ShownKey, SlowRequest};
 use tokio::time::Instant;
 
+use super::dispatch::one_key::{Method, OnKeys};
 use super::session::Session;
-use super::table::Command;
+use super::table::{Command, Run};
 use crate::failure::Kind;
 use crate::redis::engine::Caller;
 use crate::redis::resp::{Answer, Error, OK, Reply, integer};
@@ -50,6 +51,11 @@ impl Caller {
         }
         let key = command.keys(args).first().map(|key| Bytes::copy_from_slice(&key[..key.len().min(KEY_BYTES_MAX)]));
         let level = self.base_level().map(|level| self.bucket.scoped(level).to_string()).unwrap_or_default();
+        let is_linearizable = match command.run {
+            Run::Keys(OnKeys { method: Method::Add(_), .. }) => !self.merges_counts(),
+            Run::Keys(OnKeys { method: Method::Append | Method::Search | Method::Rewrite, .. }) => true,
+            _ => runs.is_some() || command.name == "exec",
+        };
         self.gateway.node.log_slow(SlowRequest {
             id: 0,
             at_ms: 0,
@@ -58,7 +64,7 @@ impl Caller {
             key: ShownKey { bucket: self.gateway.buckets()[self.db].clone(), name: Some(key.unwrap_or_default()) },
             user: self.principal.user_name().map(ToString::to_string),
             from: Some(self.slot.caller().to_string()),
-            level: if runs.is_some() || command.name == "exec" { "linearizable".into() } else { level },
+            level: if is_linearizable { "linearizable".into() } else { level },
             outcome: answer
                 .as_ref()
                 .map_or_else(|it| if it.is_unknown() { "unknown" } else { "error" }, |_| "ok")
