@@ -85,12 +85,18 @@ def test_a_waiting_client_is_not_overtaken_and_keeps_no_spare_entry_from_others(
 
 
 def test_commands_wait_for_a_large_rename(shop):
-    redis = shop.redis("app")
+    def connect(node):
+        """The nodes run only half of the time."""
+        redis = shop.redis("app", node)
+        redis.socket.settimeout(240)
+        return redis
+
+    redis = connect(1)
     for first in range(0, 100_000, 1_000):
         assert redis("SADD", "next", *range(first, first + 1_000)) == 1_000
 
     def repeat(line):
-        other = shop.redis("app", 2)
+        other = connect(2)
         while not renamed.done():
             assert not str(reply := run(other, line)).startswith("-"), reply
 
