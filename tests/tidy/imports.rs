@@ -6,7 +6,7 @@
 //!  5   gateway   lab   python
 //!  4   server    client      sim
 //!  3   rpc       config
-//!  2   node      text        lua
+//!  2   node      text        lua    backup
 //!  1   anti-entropy
 //!  0   ring  <-  protocol                 checker
 //! ```
