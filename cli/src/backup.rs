@@ -135,11 +135,15 @@ enum BackupError {
     Differs,
     #[error("all is restored but these collections, which are beyond the size limit: {0}")]
     LeftOut(String),
+    #[error("{} may be incomplete: the warnings say what to do", output::Count(*.0, "large collection"))]
+    Shorter(u64),
+    #[error("--again needs --backup with the number of the interrupted restore: a newer backup may lack its keys")]
+    NoNumber,
     #[error("the backup has no keys in {0}, or only expired ones; --at or --backup chooses an earlier one")]
     NothingThere(String),
     #[error(
         "there are keys in {0} already: name another target with --into, keep them with --only-missing, or have \
-         them deleted with --replace"
+         them deleted with --replace. After an interruption, go on with --again"
     )]
     Occupied(String),
     #[error(
@@ -153,7 +157,7 @@ enum BackupError {
 impl From<BackupError> for CliError {
     fn from(error: BackupError) -> Self {
         let exit = match error {
-            BackupError::Differs | BackupError::LeftOut(_) => Exit::CheckFailed,
+            BackupError::Differs | BackupError::LeftOut(_) | BackupError::Shorter(_) => Exit::CheckFailed,
             BackupError::NoAdmin => Exit::Denied,
             _ => Exit::Usage,
         };
@@ -190,6 +194,9 @@ pub(crate) async fn run(command: &BackupCommand, globals: &Globals) -> Result<Ex
             (vec![manifest], "whole")
         }
         What::Restore { which, mode, extract, secret } => {
+            if mode.again && which.backup.is_none() && (which.at.is_some() || extract.is_key_by_key()) {
+                return Err(BackupError::NoNumber.into());
+            }
             let said = if mode.dry_run {
                 "ready to restore; nothing was changed"
             } else if extract.is_key_by_key() {

@@ -77,24 +77,24 @@ pub(super) async fn write(
     Ok(written)
 }
 
-/// Writes a large collection behind the `held` entries that its key has, while clients may use that key. With 0 it
+/// Writes a large collection behind the `held` entries that its key has, while clients may use that key. With none it
 /// creates the key. False if a client has given the key another value.
 pub(super) async fn fill(
     archive: &Archive,
     putter: &Putter,
     (key, value): (&[u8], &Body),
-    held: u64,
+    held: Option<u64>,
 ) -> Result<bool, CliError> {
     let (bucket, mut reader) = (&linearizable(putter), Reader::new(archive, referred(value).as_slice()));
     let (mut whole, mut offset) = (Collection::of(value), 0);
     while let Some(Collection { kind, words }) = next_piece(&mut reader).await?.or(whole.take())
         && !has_expired(value, bucket.now())
     {
-        let skipped = (words.len() / kind.width()).min(held.saturating_sub(offset) as usize);
+        let skipped = (words.len() / kind.width()).min(held.unwrap_or(0).saturating_sub(offset) as usize);
         offset += skipped as u64;
         for piece in split(kind, &words[skipped * kind.width()..]) {
             let body = piece.body().expiring(value.expires_ms());
-            if offset > 0 {
+            if offset > 0 || held.is_some() {
                 match putter.append(bucket, key, &body, offset, true).await {
                     Err(failed) if failed.error.reason() == Some(&OTHER_TYPE) => return Ok(false),
                     added => added?,
@@ -108,30 +108,36 @@ pub(super) async fn fill(
     Ok(true)
 }
 
-/// If a key holds the first entries of a large collection and no others, as after an interrupted restore: how many,
-/// and whether more follow.
-pub(super) async fn held_start(
+/// The collection of a key, compared with a large one of a backup.
+pub(super) struct Held {
+    pub(super) kind: Kind,
+    pub(super) entries: u64,
+    pub(super) in_backup: u64,
+    /// It has the backup's first entries and no others, as after an interrupted restore.
+    pub(super) is_start: bool,
+}
+
+/// None unless the key holds a collection of the same kind.
+pub(super) async fn held(
     archive: &Archive,
     bucket: &Bucket,
     key: &[u8],
     value: &Body,
-) -> Result<Option<(u64, bool)>, CliError> {
-    let (mut reader, mut start) = (Reader::new(archive, referred(value).as_slice()), Digest::default());
+) -> Result<Option<Held>, CliError> {
+    let (mut reader, mut start, mut in_backup) =
+        (Reader::new(archive, referred(value).as_slice()), Digest::default(), 0);
     let mut piece = next_piece(&mut reader).await?.or_else(|| Collection::of(value));
     let Some(kind) = piece.as_ref().map(|it| it.kind) else { return Ok(None) };
     let held = match read_back(bucket, key, kind).await {
         Err(error) if matches!(error.reason(), Some(Reason::Inapplicable { .. })) => return Ok(None),
         held => held?,
     };
-    while let Some(Collection { words, .. }) = &piece {
-        let wanted = (held.entries - start.entries) as usize * kind.width();
-        start.add(kind, &words[..words.len().min(wanted)]);
-        if words.len() > wanted {
-            break;
-        }
+    while let Some(Collection { words, .. }) = piece {
+        start.add(kind, &words[..words.len().min((held.entries - start.entries) as usize * kind.width())]);
+        in_backup += (words.len() / kind.width()) as u64;
         piece = next_piece(&mut reader).await?;
     }
-    Ok((held.entries > 0 && start == held).then_some((held.entries, piece.is_some())))
+    Ok((held.entries > 0).then_some(Held { kind, entries: held.entries, in_backup, is_start: start == held }))
 }
 
 async fn next_piece(reader: &mut Reader) -> Result<Option<Collection>, ArchiveError> {

@@ -80,22 +80,27 @@ impl Extract {
         Some([self.target_prefix().as_bytes(), rest].concat().into())
     }
 
-    /// Reads all pages once before anything is deleted. Returns how many keys there are to restore.
-    async fn count(&self, mut reader: Reader, source: &BucketProperties, client: &Client) -> Result<u64, CliError> {
-        let (mut count, mut absent) = (0, BTreeSet::from_iter(self.key.iter().map(String::as_bytes)));
+    /// Reads all pages once before anything is deleted. Returns the number of keys, and the most values of one.
+    async fn count(
+        &self,
+        mut reader: Reader,
+        source: &BucketProperties,
+        client: &Client,
+    ) -> Result<(u64, usize), CliError> {
+        let (mut count, mut most, mut absent) = (0, 0, BTreeSet::from_iter(self.key.iter().map(String::as_bytes)));
         while let Some(entry) = reader.next().await? {
             if let Some(key) = self.renamed(&entry.name.2).filter(|_| entry.name.0 == source.id) {
                 check_key(&key).map_err(CliError::usage)?;
                 collections::verify(&reader.archive, &entry).await?;
                 if entry.values.iter().any(|value| !has_expired(value, client.now())) {
-                    count += 1;
+                    (count, most) = (count + 1, entry.values.len().max(most));
                     absent.remove(&entry.name.2[..]);
                 }
             }
         }
         match absent.pop_first().or((count == 0).then_some(self.prefix().as_bytes())).map(String::from_utf8_lossy) {
             Some(absent) => Err(BackupError::NothingThere(format!("{}/{absent}", source.name)).into()),
-            None => Ok(count),
+            None => Ok((count, most)),
         }
     }
 
@@ -146,7 +151,7 @@ pub(super) async fn run(
     let nothing = || BackupError::NothingThere(format!("{name}/{prefix}"));
     let source = manifest.buckets.iter().find(|bucket| bucket.name == *name).ok_or_else(nothing)?;
     let layers: Vec<Layer> = manifest.layers.iter().map(|layer| layer.of_bucket(source.id)).collect();
-    let count = extract.count(Reader::new(archive, &layers), source, &client).await?;
+    let (count, values_max) = extract.count(Reader::new(archive, &layers), source, &client).await?;
     let change = async |change: LayoutChange| layout::change(&manager, key.as_ref(), |_| Ok(change.clone())).await;
     let existing = layout.buckets().values().find(|bucket| bucket.name == *into);
     let pick = |entry: Entry| {
@@ -162,11 +167,19 @@ pub(super) async fn run(
         }
         target.clone()
     } else {
-        let properties =
-            BucketProperties { id: into.id(), name: into.clone(), siblings_max: SIBLINGS_MAX, ..source.clone() };
+        let mut siblings_max = source.siblings_max;
+        if values_max > siblings_max {
+            note(format_args!("until the restore ends, {into} allows {SIBLINGS_MAX} siblings, not {siblings_max}"));
+            siblings_max = SIBLINGS_MAX;
+        }
+        let properties = BucketProperties { id: into.id(), name: into.clone(), siblings_max, ..source.clone() };
         let open = restore::fitted(BucketSpec { properties, ..manifest.regions.spec(source) }, &layout)?;
         if !dry_run {
             change(open.clone().change(&layout, true)).await?;
+            let kept = manifest.feeds.iter().find(|(bucket, _)| bucket == name);
+            if let Some(feed) = kept.and_then(|(_, keep_ms)| restore::feed_of(into, *keep_ms, &layout)) {
+                change(feed).await?;
+            }
             client.refresh().await;
         }
         open.properties
@@ -176,17 +189,14 @@ pub(super) async fn run(
     }
     let (targets, records) = ([target], (Reader::new(archive, &layers), count));
     let (count, written) = if extract.is_key_by_key() {
-        (missing::restore(&restore::putter(&client, &targets[0]), records, &pick, mode).await?, None)
+        let undo = missing::Undo { mode, backup: manifest.number, is_named: !extract.key.is_empty() };
+        (missing::restore(&restore::putter(&client, &targets[0]), records, &pick, undo).await?, None)
     } else {
         (count, Some(restore::write(&client, records, pick, &targets, (again, layout.version())).await?))
     };
-    if existing.is_none() {
+    if existing.is_none() && targets[0].siblings_max != source.siblings_max {
         let created = BucketProperties { siblings_max: source.siblings_max, ..targets[0].clone() };
         change(LayoutChange::SetBucket(created)).await?;
-        let kept = manifest.feeds.iter().find(|(bucket, _)| bucket == name);
-        if let Some(feed) = kept.and_then(|(_, keep_ms)| restore::feed_of(into, *keep_ms, &layout)) {
-            change(feed).await?;
-        }
     }
     let Some((written, left_out)) = written else { return Ok(count) };
     restore::read_back(&client, &targets, into_prefix.as_bytes(), written).await?;

@@ -9,10 +9,11 @@ use futures::TryStreamExt;
 use futures::stream::try_unfold;
 use quorate_backup::Archive;
 use quorate_backup::layers::{Entry, Reader};
-use quorate_client::{Bucket, Error, Expect, KeyText};
+use quorate_client::{Bucket, Error, Expect, KeyText, Kind};
 use quorate_protocol::{Body, Level};
 
-use super::collections;
+use super::BackupError;
+use super::collections::{self, Held};
 use super::restore::{Mode, PATIENCE};
 use crate::bulk::put::{Putter, has_expired};
 use crate::error::CliError;
@@ -25,75 +26,116 @@ const AT_ONCE: usize = 64;
 /// Keys that a dry run names.
 const NAMED_MAX: u64 = 20;
 
+#[derive(Clone, Copy)]
+pub(super) struct Undo {
+    pub(super) mode: Mode,
+    pub(super) backup: u32,
+    /// The operator has named each key.
+    pub(super) is_named: bool,
+}
+
+/// What became of a key.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Done {
+    Restored,
+    Kept,
+    /// It is kept, though it may be what an interrupted restore has left.
+    Shorter,
+}
+
 /// Restores the missing ones of the `keys` records that `pick` returns, and counts them.
 pub(super) async fn restore(
     putter: &Putter,
     (reader, keys): (Reader, u64),
     pick: &dyn Fn(Entry) -> Option<Entry>,
-    mode: Mode,
+    undo @ Undo { mode, .. }: Undo,
 ) -> Result<u64, CliError> {
     let archive = &reader.archive.clone();
     let entries = try_unfold(reader, |mut reader| async move {
         Ok::<_, CliError>(reader.find_map(pick).await?.map(|entry| (entry, reader)))
     });
-    let one =
-        |entry: Entry| async move { Ok(restore_one(archive, putter, &entry, mode).await?.then_some(entry.name.2)) };
+    let one = |entry: Entry| async move { Ok((restore_one(archive, putter, &entry, undo).await?, entry.name.2)) };
     let mut all = pin!(entries.map_ok(one).try_buffer_unordered(AT_ONCE));
-    let (mut display, mut done, mut restored) = (Display::new("keys", Some(keys)), 0, 0);
-    while let Some(key) = all.try_next().await? {
-        (done, restored) = (done + 1, restored + u64::from(key.is_some()));
-        if let Some(key) = key.filter(|_| mode.dry_run && restored <= NAMED_MAX) {
+    let (mut display, mut seen, mut restored, mut shorter) = (Display::new("keys", Some(keys)), 0, 0, 0);
+    while let Some((done, key)) = all.try_next().await? {
+        seen += 1;
+        restored += u64::from(done == Done::Restored);
+        shorter += u64::from(done == Done::Shorter);
+        if done == Done::Restored && mode.dry_run && restored <= NAMED_MAX {
             display.note(format_args!("missing: {}", KeyText(&key)));
         }
-        display.at(done, "");
+        display.at(seen, "");
     }
     display.end();
-    if done > restored {
-        note(format_args!("left alone, with a value or expired: {}", Count(done - restored, "key")));
+    if mode.dry_run && restored > NAMED_MAX {
+        note(format_args!("and {} more", restored - NAMED_MAX));
     }
-    Ok(restored)
+    if seen > restored {
+        note(format_args!("left alone, with a value or expired: {}", Count(seen - restored, "key")));
+    }
+    if restored + shorter == 0 {
+        note("no key of this backup is missing; --at or --backup chooses an earlier one");
+    }
+    if mode.again && shorter > 0 { Err(BackupError::Shorter(shorter).into()) } else { Ok(restored) }
 }
 
-async fn restore_one(archive: &Archive, putter: &Putter, entry: &Entry, mode: Mode) -> Result<bool, CliError> {
+impl Undo {
+    /// How many of the backup's entries to skip in a collection that exists, or why it is left alone.
+    fn resume_at(self, key: &[u8], &Held { kind, entries, in_backup, is_start }: &Held) -> Result<u64, Done> {
+        let (backup, is_shorter) = (self.backup, entries < in_backup);
+        let found = format!("{} has {entries} entries, and {in_backup} in the backup", KeyText(key));
+        let may_merge = self.is_named && kind != Kind::List;
+        if self.mode.again && if is_start { is_shorter } else { may_merge } {
+            note(format_args!("{found}: --again adds those that it lacks"));
+            return Ok(if is_start { entries } else { 0 });
+        }
+        let advice = match kind {
+            _ if !is_shorter => return Err(Done::Kept),
+            _ if is_start => "--again adds the rest",
+            Kind::List => "--into NAME restores the whole list beside it, since clients have changed it",
+            _ => "--again adds the rest if --key names it, since clients have changed it",
+        };
+        note(format_args!("warning: {found}. If a restore of it was interrupted, --backup {backup} {advice}"));
+        Err(Done::Shorter)
+    }
+}
+
+async fn restore_one(archive: &Archive, putter: &Putter, entry: &Entry, undo: Undo) -> Result<Done, CliError> {
     let (bucket, key) = (putter.client.bucket(&putter.bucket).deadline(PATIENCE), &entry.name.2);
     let (bucket, now) = (bucket.at(putter.level.unwrap_or(Level::Quorum.into())), putter.client.now());
     let mut values = entry.values.iter().filter(|value| !has_expired(value, now)).cloned();
     let read = bucket.get(key).await?;
-    let (Some(first), mut held) = (values.next(), 0) else { return Ok(false) };
-    let is_large = collections::is_large(&first);
+    let (Some(first), mut skipped) = (values.next(), None) else { return Ok(Done::Kept) };
+    let (is_large, has_large) = (collections::is_large(&first), entry.values.iter().any(collections::is_large));
     if !read.siblings().is_empty() {
-        let start = if is_large { collections::held_start(archive, &bucket, key, &first).await? } else { None };
-        let Some((entries, true)) = start else { return Ok(false) };
-        if !mode.again {
-            note(format_args!(
-                "warning: {} has only its first {entries} entries. If a restore was interrupted, --again adds the rest",
-                KeyText(key)
-            ));
-            return Ok(false);
+        let held = if is_large { collections::held(archive, &bucket, key, &first).await? } else { None };
+        match held.map_or(Err(Done::Kept), |held| undo.resume_at(key, &held)) {
+            Ok(entries) => skipped = Some(entries),
+            Err(done) => return Ok(done),
         }
-        held = entries;
     }
-    if mode.dry_run {
-        return Ok(true);
+    if undo.mode.dry_run {
+        return Ok(Done::Restored);
     }
-    if entry.values.iter().any(collections::is_large) {
-        let is_created = if is_large {
-            collections::fill(archive, putter, (key, &first), held).await?
-        } else {
-            create(&bucket, key, first).await?
-        };
-        for sibling in values.filter(|_| is_created) {
+    let is_created = if is_large {
+        let (shown, backup) = (KeyText(key), undo.backup);
+        note(format_args!("{shown} comes back in pieces: after an interruption, go on with --backup {backup} --again"));
+        collections::fill(archive, putter, (key, &first), skipped).await?
+    } else {
+        // A bucket that takes only linearizable writes has no siblings: it gets the newest.
+        let takes_one = !has_large && putter.level == Some(Level::Linearizable.into());
+        let only = if takes_one { values.by_ref().last() } else { None };
+        create(&bucket, key, only.unwrap_or(first)).await?
+    };
+    // A collection that clients have changed gets only its entries.
+    for sibling in values.filter(|_| is_created && skipped != Some(0)) {
+        if has_large {
             collections::write(archive, putter, (key, &sibling), true).await?;
+        } else {
+            bucket.write(key, sibling).context(read.context()).await?;
         }
-        return Ok(is_created);
     }
-    // A bucket that takes only linearizable writes has no siblings: it gets the newest.
-    let only = if putter.level == Some(Level::Linearizable.into()) { values.by_ref().last() } else { None };
-    let is_created = create(&bucket, key, only.unwrap_or(first)).await?;
-    for sibling in values.filter(|_| is_created) {
-        bucket.write(key, sibling).context(read.context()).await?;
-    }
-    Ok(is_created)
+    Ok(if is_created { Done::Restored } else { Done::Kept })
 }
 
 /// Writes a value unless the key has one.

@@ -40,7 +40,7 @@ pub(super) struct Which {
     /// The last backup before this time: '10 minutes ago', or 2027-01-31T14:05:00+01:00.
     #[arg(long, value_name = "TIME", conflicts_with = "backup")]
     #[arg(value_parser = |text: &str| past(text, SystemTime::now()))]
-    at: Option<SystemTime>,
+    pub(super) at: Option<SystemTime>,
 }
 
 #[derive(Clone, Debug, Args)]

@@ -54,7 +54,7 @@ pub(super) struct Mode {
     /// Go on with a restore that was interrupted. Without --only-missing or --key, the target may hold nothing else.
     #[arg(long)]
     pub(super) again: bool,
-    /// With --again: replace the values that differ from the backup's, even newer ones.
+    /// With --again: replace the values that differ, even newer ones. Not for --key or --only-missing.
     #[arg(long, requires = "again")]
     pub(super) overwrite: bool,
     /// Check the backup and the target, say what would be deleted or come back, and change nothing.

@@ -57,7 +57,7 @@ async fn is_part_of(held: &[Sibling], entry: &Entry, archive: &Archive, bucket: 
     let large = entry.values.iter().filter(|value| collections::is_large(value));
     if (1..=large.clone().count()).contains(&others) {
         for value in large {
-            if collections::held_start(archive, bucket, &entry.name.2, value).await?.is_some() {
+            if collections::held(archive, bucket, &entry.name.2, value).await?.is_some_and(|it| it.is_start) {
                 return Ok(true);
             }
         }

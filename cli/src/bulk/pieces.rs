@@ -96,7 +96,9 @@ impl Putter {
         let bucket = &at(bucket, Level::Linearizable);
         let piece = Collection::of(body).expect("a piece is a collection");
         let added = self.add_entries(bucket, key, piece, offset, is_in_use).await;
-        if body.expires_ms().is_some() && (offset == 0 || has_expired(body, bucket.now() + CLOCK_MARGIN)) {
+        if body.expires_ms().is_some()
+            && ((offset == 0 && !is_in_use) || has_expired(body, bucket.now() + CLOCK_MARGIN))
+        {
             self.write(bucket.edit(key, Command::Expire(body.expires_ms())), Instant::now(), None).await?;
         }
         if has_expired(body, bucket.now()) { Ok(Retries::default()) } else { added }

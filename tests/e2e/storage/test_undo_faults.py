@@ -13,7 +13,7 @@ from conftest import eventually
 from test_undo import KEY, service, until_backed_up
 
 nodes = test_undo.nodes
-UNDO = "backup", "restore", "backups", "--key", "large", "--only-missing"
+UNDO = "backup", "restore", "backups", "--backup", 1, "--key", "large", "--only-missing"
 ENTRIES = [f"{number:0200}" for number in range(12_000)]
 
 
@@ -61,6 +61,41 @@ def test_a_partial_collection_is_named_and_completed_on_request(nodes):
     assert redis("LLEN", "large") == 7_500
     assert [nodes.json(*UNDO, "--again")["restored_keys"] for _ in range(2)] == [1, 0]
     assert redis("LRANGE", "large", 0, -1) == ENTRIES
+
+
+def test_a_partial_hash_that_a_client_has_changed_is_completed_only_by_name(nodes):
+    redis = back_up(nodes, "HSET", [word for it in ENTRIES for word in (it, "old")])
+    assert redis("DEL", "large") == 1
+    assert redis("HSET", "large", ENTRIES[0], "later", "new", "later") == 2
+    said = nodes.run(*UNDO[:5], "--prefix", "l", "--only-missing", "--again", code=9)
+    assert '"large" has 2 entries, and 12000' in said and redis("HLEN", "large") == 2
+    nodes.run(*UNDO, "--again")
+    assert sorted(redis("HVALS", "large")) == ["later"] * 2 + ["old"] * (len(ENTRIES) - 1)
+
+
+def test_a_partial_list_that_a_client_has_changed_is_restored_beside_it(nodes):
+    redis = back_up(nodes, "RPUSH", ENTRIES)
+    assert redis("LTRIM", "large", 1, 2) == "OK"
+    assert "--backup 1 --into" in nodes.run(*UNDO, "--again", code=9)
+    assert redis("LRANGE", "large", 0, -1) == ENTRIES[1:3]
+    nodes.run(*UNDO, "--into", "old")
+    assert "12000" in nodes.run("call", "--bucket", "old", "LLEN", "large")
+
+
+def test_an_undo_goes_on_only_with_the_number_of_its_backup(nodes):
+    for choice in ["--at", "1 second ago"], ["--only-missing"]:
+        assert "needs --backup" in nodes.run(*UNDO[:3], "--prefix", "l", *choice, "--again", code=2)
+
+
+def test_a_bucket_has_its_properties_before_its_first_key(nodes):
+    nodes.run("bucket", "set", "default", "--feed", "1h")
+    back_up(nodes, "RPUSH", ENTRIES)
+    with ThreadPoolExecutor() as pool:
+        undone = pool.submit(nodes.run, *UNDO, "--into", "old")
+        eventually(lambda: nodes.run("call", "--bucket", "old", "EXISTS", "large", code=None).strip().endswith("1"))
+        rows = {name: rest for name, *rest in map(str.split, nodes.run("bucket", "list").splitlines())}
+        undone.result()
+    assert rows["old"] == rows["default"]
 
 
 def test_a_bucket_that_a_restore_creates_has_its_feed(nodes):
