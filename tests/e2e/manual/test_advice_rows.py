@@ -16,10 +16,15 @@ IN_PART = "tests/e2e/storage/test_backup_instant.py::test_a_bucket_or_prefix_is_
 LOST_COPY = "tests/e2e/operations/test_availability.py::test_a_lost_copy_concerns_only_its_bucket"
 REFUSED = "tests/e2e/storage/test_undo.py::test_a_wrong_key_or_time_or_a_changed_file_is_refused_before_any_write"
 CONTENDED = "tests/e2e/clients/test_python.py::test_a_transaction_says_that_it_ran_out_of_time_or_has_ended"
+UNDO = "tests/e2e/storage/test_undo_faults.py"
 # Rows that another test provokes and cures.
 ELSEWHERE = {
     "is encrypted with another key": REFUSED,
     "no backup is from": REFUSED,
+    "--again needs --backup": f"{UNDO}::test_an_undo_goes_on_only_with_the_number_of_its_backup",
+    "may be incomplete: the warnings": (
+        f"{UNDO}::test_a_partial_hash_that_a_client_has_changed_is_completed_only_by_name"
+    ),
     "the transaction ran out of time": CONTENDED,
     "the transaction has ended": CONTENDED,
     "a scan with an end, or backwards": (

@@ -83,8 +83,11 @@ def test_a_partial_list_that_a_client_has_changed_is_restored_beside_it(nodes):
 
 
 def test_an_undo_goes_on_only_with_the_number_of_its_backup(nodes):
+    assert back_up(nodes, "RPUSH", ["one"])("DEL", "large") == 1
+    nodes.run("backup", "create", "backups")
     for choice in ["--at", "1 second ago"], ["--only-missing"]:
         assert "needs --backup" in nodes.run(*UNDO[:3], "--prefix", "l", *choice, "--again", code=2)
+    assert nodes.json(*UNDO, "--again")["restored_keys"] == 1
 
 
 def test_a_bucket_has_its_properties_before_its_first_key(nodes):
