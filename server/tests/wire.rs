@@ -1,8 +1,7 @@
 //! The bytes of every kind of message, frozen.
 //!
-//! A difference here is a change of the wire. `golden/wire.txt` is of version 18, and `golden/wire-19.txt` has what 19
-//! adds. Both are released, and never change.
-//! What version 20 adds is in `golden/wire-20.txt`; `QUORATE_WRITE_GOLDEN=1` writes that file anew.
+//! A difference here is a change of the wire. `golden/wire.txt` is of version 18; `golden/wire-19.txt` and
+//! `golden/wire-20.txt` have what those versions add. All three are released, and never change.
 
 #[path = "wire/activity.rs"]
 mod activity;
@@ -565,11 +564,7 @@ fn the_bytes_of_version_20_are_frozen() {
     line(lines, "an entry that was counted as new", &added.expect("it applies").after);
     feed::messages(lines, &finalized);
     activity::messages(lines);
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/wire-20.txt");
-    if std::env::var_os("QUORATE_WRITE_GOLDEN").is_some() {
-        std::fs::write(path, &lines).expect("the golden file can be written");
-    }
-    compare(lines, &std::fs::read_to_string(path).expect("the golden file is there"));
+    compare(lines, include_str!("golden/wire-20.txt"));
 }
 
 fn regions(lines: &mut String, finalized: &Layout) {

@@ -258,8 +258,12 @@ impl Options {
 
     /// The protocol version of the binary from which the operator upgrades.
     pub(crate) fn old_version(&self) -> ProtocolVersion {
-        let is_last_release = self.traffic == Traffic::Upgrade && self.random_of("old binary", 0).chance(500);
-        if is_last_release { ProtocolVersion::V19 } else { ProtocolVersion::OLDEST }
+        let mut random = self.random_of("old binary", 0);
+        if self.traffic == Traffic::Upgrade && random.chance(500) {
+            random.pick(&[ProtocolVersion::V19, ProtocolVersion::V20])
+        } else {
+            ProtocolVersion::OLDEST
+        }
     }
 
     /// How the cluster of the run begins.

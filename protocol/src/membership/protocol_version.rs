@@ -30,11 +30,13 @@ impl ProtocolVersion {
     pub const V19: Self = Self(19);
     /// Adds the announcement of a write's dot, by which a retry supersedes its earlier attempts; and digest reads.
     pub const V20: Self = Self(20);
+    /// Adds fenced transactions, an expiry on counts, appends and transactions, and callers' idempotency keys.
+    pub const V21: Self = Self(21);
 
     /// The oldest that this binary speaks. Clients of it are served for good.
     pub const OLDEST: Self = Self::V18;
     /// The newest that this binary speaks.
-    pub const NEWEST: Self = Self::V20;
+    pub const NEWEST: Self = Self::V21;
 
     /// Whether this binary speaks it.
     #[must_use]

@@ -10,7 +10,7 @@ import socketserver
 import struct
 import threading
 
-VERSION = 20
+VERSION = 21
 # Methods of `KeyValue`.
 WRITE, CHANGE, CHANGE_LAYOUT = 1, 2, 12
 # Answers to a hello.

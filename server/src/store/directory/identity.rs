@@ -23,11 +23,15 @@ use serde::{Deserialize, Serialize};
 use super::witness::Verdict;
 
 /// The newest format.
-pub const FORMAT: u32 = 14;
+pub const FORMAT: u32 = 15;
 
 /// The formats that are opened as they are, each with the cluster version whose stored forms it may hold.
-const FORMATS: [(u32, ProtocolVersion); 3] =
-    [(12, ProtocolVersion::V18), (13, ProtocolVersion::V19), (FORMAT, ProtocolVersion::V20)];
+const FORMATS: [(u32, ProtocolVersion); 4] = [
+    (12, ProtocolVersion::V18),
+    (13, ProtocolVersion::V19),
+    (14, ProtocolVersion::V20),
+    (FORMAT, ProtocolVersion::V21),
+];
 
 /// The format of a data directory that is marked with a version. None if this binary does not know the version.
 #[must_use]
