@@ -32,6 +32,7 @@
 //! **Deliberately missing.** Sending one operation to two coordinators at once: a second one is asked
 //! only after the first was silent, because a retried write costs its coordinator a read.
 
+mod admin;
 #[cfg(feature = "blocking")]
 pub mod blocking;
 mod bucket;
@@ -46,6 +47,7 @@ mod session;
 mod transaction;
 mod types;
 
+pub use admin::{BucketError, BucketProblem, CreateBucket, EnableFeed};
 pub use bucket::Bucket;
 pub use builder::ClientBuilder;
 pub use bytes::Bytes;

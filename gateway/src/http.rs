@@ -7,6 +7,7 @@
 //! ```
 
 mod activity;
+mod buckets;
 mod change;
 mod client_id;
 mod cluster;
@@ -36,7 +37,7 @@ use std::sync::{Arc, LazyLock};
 use axum::Router;
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
-use axum::routing::{get, post};
+use axum::routing::{get, post, put};
 use quorate_client::Client;
 use quorate_rpc::kv::Local;
 use quorate_server::{GatewayConnection, Running};
@@ -86,6 +87,7 @@ struct Gateway {
         client_id::new_client, watch::watch, ring::replicas, cluster::cluster,
         cluster::events, ring::ring, ring::repair, faults::list, faults::set, faults::heal, faults::pause,
         feed::get, feed::post, publish::publish, workload::run, cluster::metrics, cluster::healthz, cluster::readyz,
+        buckets::create, buckets::enable_feed,
     ),
     components(schemas(Problem, workload::Probe)),
     modifiers(&Everywhere),
@@ -132,6 +134,8 @@ fn routes() -> Router {
         .route("/v1/feed", get(feed::get).post(feed::post))
         .route("/v1/publish", post(publish::publish))
         .route("/v1/watch", get(watch::watch))
+        .route("/v1/buckets/{bucket}", put(buckets::create))
+        .route("/v1/buckets/{bucket}/feed", put(buckets::enable_feed))
         .route("/v1/replicas/{bucket}/{*key}", get(ring::replicas))
         .route("/v1/cluster", get(cluster::cluster))
         .route("/v1/cluster/events", get(cluster::events))

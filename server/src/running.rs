@@ -94,6 +94,12 @@ impl Running {
         Self(KvService { asker: Arc::new(Asker { principal, from: Some(from) }), ..self.0.clone() }, self.1)
     }
 
+    /// The same node, which serves calls as on an operator's connection. It still checks the caller's rights.
+    #[must_use]
+    pub fn for_operator(&self) -> Self {
+        Self(KvService { is_operators: true, ..self.0.clone() }, self.1)
+    }
+
     /// Returns a function that writes each stage of an act to the audit log.
     pub fn auditor(&self, what: String) -> Auditor {
         let (server, act) = (Arc::clone(&self.0.server), self.0.server.act(&self.0.asker, what));

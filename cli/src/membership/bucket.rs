@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use quorate_client::Client;
+use quorate_protocol::ScopedLevel;
 use quorate_protocol::api::bucket::{BucketName, BucketProperties, Counts};
 use quorate_protocol::membership::layout::{
     BucketRefusal, BucketSpec, Clear, ClearRefusal, Feed, FeedChange, Layout, LayoutChange, LayoutRefusal,
 };
 use quorate_protocol::replica::record::WriteMode;
-use quorate_protocol::{BucketId, Scope, ScopedLevel};
 use quorate_ring::{Copies, InvalidCopies, NodeId};
 use serde::Serialize;
 use tokio::time::timeout;
@@ -192,10 +192,7 @@ impl Wanted {
     }
 
     fn created(&self, layout: &Layout) -> LayoutChange {
-        let like = layout.buckets().get(&BucketId(0)).map_or(1, |default| default.replicas);
-        let properties = BucketProperties::new(self.name.clone(), like, self.write_mode.unwrap_or_default());
-        let copies = layout.regions().copies.get(&BucketId(0)).cloned();
-        self.over(BucketSpec { properties, copies, scope: Scope::Cluster }).change(layout, true)
+        self.over(BucketSpec::new(layout, self.name.clone(), self.write_mode.unwrap_or_default())).change(layout, true)
     }
 
     fn loss(&self, layout: &Layout) -> Result<Option<String>, LayoutRefusal> {

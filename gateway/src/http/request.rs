@@ -231,7 +231,7 @@ impl ApiRequest {
     }
 
     /// Refuses a request that has waited in a stalled node: its client has gone on at another one.
-    fn time_left(&self) -> Result<Option<Duration>, Problem> {
+    pub(super) fn time_left(&self) -> Result<Option<Duration>, Problem> {
         let Some(deadline_ms) = self.head.attempted()?.deadline_ms else { return Ok(None) };
         match deadline_ms.saturating_sub(self.gateway().node.now_ms()) {
             0 => Err(Problem::new(StatusCode::REQUEST_TIMEOUT, "Quorate-Deadline has passed on this node's clock")),

@@ -4,7 +4,8 @@ use quorate_ring::Copies;
 use serde::{Deserialize, Serialize};
 
 use super::{Layout, LayoutChange, RegionChange, Regions};
-use crate::{BucketProperties, Scope, ScopedLevel};
+use crate::replica::record::WriteMode;
+use crate::{BucketId, BucketName, BucketProperties, Scope, ScopedLevel};
 
 /// All settings of a bucket.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -18,6 +19,14 @@ pub struct BucketSpec {
 }
 
 impl BucketSpec {
+    /// The default settings of a new bucket. Its copies are as in the bucket `default`.
+    #[must_use]
+    pub fn new(layout: &Layout, name: BucketName, write_mode: WriteMode) -> Self {
+        let replicas = layout.buckets.get(&BucketId(0)).map_or(1, |default| default.replicas);
+        let copies = layout.regions.copies.get(&BucketId(0)).cloned();
+        Self { properties: BucketProperties::new(name, replicas, write_mode), copies, scope: Scope::Cluster }
+    }
+
     /// Its default level.
     #[must_use]
     pub fn level(&self) -> ScopedLevel {
