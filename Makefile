@@ -115,6 +115,7 @@ check: prepare-lints ## check format and lints, also of Python, shell and JavaSc
 	cargo fmt --all --check </dev/null
 	scripts/lint-scripts </dev/null
 	cargo clippy --workspace --all-targets --release $(LOCKED) $(QUIET) -- -D warnings </dev/null
+	cargo clippy --package quorate-client --no-default-features --release $(LOCKED) $(QUIET) -- -D warnings </dev/null
 
 fix: prepare-lints ## format, and apply what Clippy can
 	cargo clippy --workspace --all-targets --release --fix --allow-dirty --allow-staged $(QUIET) </dev/null

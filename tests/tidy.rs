@@ -10,7 +10,7 @@
 //! | the folders of the Redis gateway | `redis.rs` |
 //! | words: impure calls in pure crates, leftovers, unwraps, sleeping tests | `words.rs` |
 //! | sizes of files, functions and lines, module docs | `sizes.rs` |
-//! | manifests, lint settings, one build for binary and tests | `manifests.rs` |
+//! | manifests, lint settings, one build for binary and tests, what the client brings | `manifests.rs` |
 //! | links of pages, and the tests that they name | `links.rs` |
 //! | lists of levels that cannot be made from their table | `levels.rs` |
 //! | the length of README, the table of contents | `pages.rs` |
@@ -145,6 +145,12 @@ fn lint_settings_are_the_same_everywhere() {
 #[test]
 fn tests_and_binary_share_one_build() {
     none(&manifests::rebuilt(&manifests::Features::of_binary(), &manifests::Features::of_tests()));
+}
+
+#[test]
+fn the_client_asks_little_of_a_program() {
+    let [full, bare] = ["--all-features", "--no-default-features"].map(|it| manifests::Features::of_client(&[it]));
+    none(&manifests::imposed(&full, &bare));
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Making a client: where to begin, and its settings.
 
+#[cfg(feature = "tls")]
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,6 +15,7 @@ use quorate_rpc::hello::{Class, Welcome};
 use quorate_rpc::kv::{Local, Topology};
 use quorate_rpc::login::Login;
 use quorate_rpc::net::{Network, Tcp};
+#[cfg(feature = "tls")]
 use quorate_rpc::tls::{AUTHORITY_FILE, Files, Tls};
 use tarpc::client::RpcError;
 use tokio::time::timeout;
@@ -26,6 +28,7 @@ use crate::operation::clock::Clock;
 use crate::operation::cluster_time::ClusterTime;
 
 /// How much longer a node may take to accept a connection if it has to check a password.
+#[cfg(feature = "tls")]
 const PASSWORD_TIME: Duration = Duration::from_secs(2);
 
 /// Settings for a new client.
@@ -58,7 +61,9 @@ pub struct ClientBuilder {
     affinity: bool,
     network: Arc<dyn Network>,
     class: Class,
+    #[cfg(feature = "tls")]
     authority: Option<PathBuf>,
+    #[cfg(feature = "tls")]
     certificate: Option<PathBuf>,
     login: Option<Login>,
 }
@@ -77,7 +82,9 @@ impl Default for ClientBuilder {
             affinity: false,
             network: Arc::new(Tcp),
             class: Class::Client,
+            #[cfg(feature = "tls")]
             authority: None,
+            #[cfg(feature = "tls")]
             certificate: None,
             login: None,
         }
@@ -129,6 +136,7 @@ impl ClientBuilder {
     }
 
     /// Speaks TLS, and trusts the nodes that this authority has issued certificates for: the cluster's `authority.pem`.
+    #[cfg(feature = "tls")]
     #[must_use]
     pub fn authority(mut self, file: impl Into<PathBuf>) -> Self {
         self.authority = Some(file.into());
@@ -137,6 +145,7 @@ impl ClientBuilder {
 
     /// Logs in with the key and the certificate in this file. It is read again when it changes. Unless an
     /// [authority](Self::authority) is named, `authority.pem` beside it is used.
+    #[cfg(feature = "tls")]
     #[must_use]
     pub fn certificate(mut self, file: impl Into<PathBuf>) -> Self {
         self.certificate = Some(file.into());
@@ -144,6 +153,7 @@ impl ClientBuilder {
     }
 
     /// Logs in with a password. Needs an [authority](Self::authority): it is never sent in plain text.
+    #[cfg(feature = "tls")]
     #[must_use]
     pub fn password(mut self, user: impl Into<String>, password: impl Into<String>) -> Self {
         self.login = Some(Login::Secret { user: user.into(), secret: password.into() });
@@ -151,6 +161,7 @@ impl ClientBuilder {
     }
 
     /// Logs in with a token of `quorate user token`. Needs an [authority](Self::authority).
+    #[cfg(feature = "tls")]
     #[must_use]
     pub fn token(mut self, token: &str) -> Self {
         self.login = Some(Login::token(token));
@@ -200,6 +211,7 @@ impl ClientBuilder {
     /// # Errors
     /// [`ConnectError`] when there is no seed, one is no address, or none of them is of use; it names each with the
     /// reason.
+    #[cfg_attr(not(feature = "tls"), expect(unused_mut, reason = "only TLS changes the settings"))]
     pub async fn connect(mut self) -> Result<Client, ConnectError> {
         if self.seeds.is_empty() {
             return Err(ConnectError::NoSeeds);
@@ -207,6 +219,7 @@ impl ClientBuilder {
         if let Some(text) = self.seeds.iter().find(|seed| !is_address(seed)) {
             return Err(ConnectError::InvalidSeed { text: text.clone() });
         }
+        #[cfg(feature = "tls")]
         self.encrypt()?;
         let link_settings = self.link_settings(None);
         let mut asked: FuturesUnordered<_> = self.seeds.iter().map(|seed| self.ask(seed, &link_settings)).collect();
@@ -228,6 +241,7 @@ impl ClientBuilder {
     }
 
     /// Puts TLS under all connections, if that is asked for.
+    #[cfg(feature = "tls")]
     fn encrypt(&mut self) -> Result<(), ConnectError> {
         let beside = self.certificate.as_ref().map(|certificate| certificate.with_file_name(AUTHORITY_FILE));
         let Some(authority) = self.authority.clone().or(beside) else {

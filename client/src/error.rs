@@ -501,6 +501,7 @@ pub enum ConnectError {
         seed: Box<FailedSeed>,
     },
     /// A file of certificates cannot be used.
+    #[cfg(feature = "tls")]
     #[error(transparent)]
     Certificate(#[from] Box<quorate_rpc::tls::FileError>),
     /// There is a password or a token, and no way to encrypt it.

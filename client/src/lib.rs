@@ -44,6 +44,8 @@ mod kv;
 mod net;
 mod operation;
 mod session;
+#[cfg(feature = "testing")]
+pub mod testing;
 mod transaction;
 mod types;
 

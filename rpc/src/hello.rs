@@ -41,7 +41,7 @@ pub use self::dial::{DialError, Welcomed, connect, negotiate};
 use crate::codec;
 use crate::login::{Login, LoginRefusal};
 use crate::proof::{PeerKey, Proof, Side};
-use crate::tls::{HANDSHAKE, HANDSHAKE_FAILURE, TlsTrouble};
+use crate::tls_trouble::{HANDSHAKE, HANDSHAKE_FAILURE, TlsTrouble};
 
 /// The first bytes of every connection, in both directions.
 pub const MAGIC: [u8; 4] = *b"QRTE";

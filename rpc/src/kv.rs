@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 use crate::activity::Activity;
 use crate::hello::HelloRefusal;
 use crate::proof::{PeerKey, Proof, Side};
-use crate::tls::TlsTrouble;
+use crate::tls_trouble::TlsTrouble;
 use crate::trace::TraceParent;
 
 /// A client's requests under way on one connection, counted until their answers are written. The client lets further

@@ -34,7 +34,9 @@ pub mod login;
 pub mod net;
 pub mod proof;
 pub mod shared_flush;
+#[cfg(feature = "tls")]
 pub mod tls;
+pub mod tls_trouble;
 pub mod trace;
 pub mod transport;
 

@@ -5,7 +5,7 @@ pub use quorate_protocol::admission::login::{Login, SECRET_BYTES_MAX};
 use quorate_protocol::api::failure::Micros;
 use serde::{Deserialize, Serialize};
 
-use crate::tls::TlsTrouble;
+use crate::tls_trouble::TlsTrouble;
 
 /// Why a node does not let a caller in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]

@@ -24,12 +24,13 @@ use rustls::{
     AlertDescription, CertificateError, ClientConfig, ConfigBuilder, ConfigSide, RootCertStore, ServerConfig,
     WantsVerifier, WantsVersions,
 };
-use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 use x509_parser::parse_x509_certificate;
 
 use crate::net::{Listener, Network, Stream};
+use crate::tls_trouble::HANDSHAKE;
+pub use crate::tls_trouble::TlsTrouble;
 
 /// The file with the authority's certificate, in a directory of `quorate cert`.
 pub const AUTHORITY_FILE: &str = "authority.pem";
@@ -42,13 +43,6 @@ pub const BACKDATED_S: u64 = 60;
 
 /// How often files are read again at most.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-
-/// The first byte of every TLS connection.
-pub(crate) const HANDSHAKE: u8 = 0x16;
-
-/// What a node without TLS answers to that: the fatal alert `handshake_failure` (RFC 8446 §6). If it only hung up, the
-/// caller could not tell it from a node that has died.
-pub(crate) const HANDSHAKE_FAILURE: [u8; 7] = [0x15, 3, 3, 0, 2, 2, 40];
 
 /// Where certificates are.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -114,24 +108,6 @@ pub enum FileProblem {
     Foreign,
     #[error(transparent)]
     Invalid(#[from] rustls::Error),
-}
-
-/// Why there is no encrypted connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages say it")]
-pub enum TlsTrouble {
-    #[error("its certificate is of another authority")]
-    Foreign,
-    #[error("its certificate has expired, or is not valid yet")]
-    Expired,
-    #[error("its certificate is not made for this host; use an address that it names, or issue a new one")]
-    OtherHost,
-    #[error("it does not accept this side's certificate, which is of another authority")]
-    OursForeign,
-    #[error("it does not accept this side's certificate, which has expired or is not valid yet")]
-    OursExpired,
-    #[error("the TLS handshake failed; both sides must speak TLS 1.3")]
-    Handshake,
 }
 
 /// A connection that was accepted.
@@ -274,15 +250,6 @@ impl Files {
 impl FileError {
     fn of(path: &Path, problem: FileProblem) -> Self {
         Self { path: path.to_owned(), problem }
-    }
-}
-
-impl TlsTrouble {
-    /// The one that an error of a connection carries, if any.
-    #[must_use]
-    pub fn of(error: &io::Error) -> Option<Self> {
-        let cause = error.get_ref()?;
-        cause.downcast_ref::<Self>().copied().or_else(|| cause.downcast_ref().map(Self::from))
     }
 }
 

@@ -37,11 +37,18 @@ const DISALLOWED: &[&str] = &[
     "std::thread::spawn",
 ];
 
+/// Features of tokio that the client must not turn on in a user's program. With `test-util`, for one, every reading of
+/// the clock costs more.
+const TOKIO_UNWANTED: [&str; 3] = ["process", "signal", "test-util"];
+
+/// The most crates that the client brings without TLS, its own included.
+const CLIENT_CRATES_MAX: usize = 100;
+
 /// Members that set their own lints, edition or versions.
 pub(crate) fn apart(texts: &[Text]) -> Vec<Violation> {
     let mut violations = Vec::new();
-    // Fuzz targets are a workspace of their own.
-    let members = texts.iter().filter(|file| !file.path.starts_with("tests/fuzz/"));
+    // Fuzz targets and examples are workspaces of their own.
+    let members = texts.iter().filter(|file| !["tests/fuzz/", "examples/"].iter().any(|it| file.path.starts_with(it)));
     for manifest in members.filter(|file| file.path.rsplit('/').next() == Some("Cargo.toml")) {
         if !section(&manifest.text, "lints").any(|(_, line)| line == "workspace = true") {
             violations.push(Violation::of(&manifest.path, "[lints] must say `workspace = true`"));
@@ -111,6 +118,11 @@ impl Features {
         Self::of_tree(&["--workspace", "--edges", "normal,build,dev"])
     }
 
+    /// What a user's program compiles for the client, with these options of cargo.
+    pub(crate) fn of_client(options: &[&str]) -> Self {
+        Self::of_tree(&[&["--package", "quorate-client", "--edges", "normal,build"], options].concat())
+    }
+
     fn of_tree(selection: &[&str]) -> Self {
         let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
         let mut command = Command::new(cargo);
@@ -148,6 +160,31 @@ pub(crate) fn rebuilt(binary: &Features, tests: &Features) -> Vec<Violation> {
         }
     }
     violations
+}
+
+/// What the client forces upon a user's program, with all its features and with none.
+pub(crate) fn imposed(full: &Features, bare: &Features) -> Vec<Violation> {
+    let tokio = full.0.iter().filter(|(package, _)| package.starts_with("tokio v"));
+    let features = tokio.flat_map(|(_, sets)| sets).flat_map(|set| set.split(','));
+    let unwanted = features.filter(|feature| TOKIO_UNWANTED.contains(feature));
+    let unwanted =
+        unwanted.map(|feature| format!("turns on `{feature}` of tokio: ask for it in the crate that needs it"));
+    let tls = bare.0.keys().filter(|package| package.starts_with("rustls "));
+    let tls = tls.map(|package| format!("brings {package} without the feature `tls`"));
+    let crates = bare.0.len();
+    let too_many =
+        (crates > CLIENT_CRATES_MAX).then(|| format!("brings {crates} crates without TLS, above {CLIENT_CRATES_MAX}"));
+    unwanted.chain(tls).chain(too_many).map(|says| Violation::of("quorate-client", says)).collect()
+}
+
+#[test]
+fn what_the_client_imposes_is_found() {
+    let found = |full: &str, bare: &str| imposed(&Features::parse(full), &Features::parse(bare)).len();
+    let crates = |count| String::from_iter((0..count).map(|number| format!("crate{number} v1\t\n")));
+    assert_eq!(found("tokio v1\tnet,rt\nrustls v0\t\nnix v0\tsignal\n", &crates(CLIENT_CRATES_MAX)), 0);
+    assert_eq!(found("tokio v1\tprocess,rt,signal,test-util\n", ""), 3);
+    assert_eq!(found("", "rustls v0\tring\n"), 1);
+    assert_eq!(found("", &crates(CLIENT_CRATES_MAX + 1)), 1);
 }
 
 #[cfg(test)]

@@ -26,7 +26,7 @@ use quorate_protocol::{ProtocolVersion, ScopedLevel, Tick};
 use quorate_ring::NodeId;
 use quorate_rpc::hello::{self, DialError, Hello, HelloError, HelloRefusal, Welcome, Welcomed};
 use quorate_rpc::kv::{IN_FLIGHT_MAX, KeyValueClient, Topology};
-use quorate_rpc::tls::TlsTrouble;
+use quorate_rpc::tls_trouble::TlsTrouble;
 use quorate_rpc::transport;
 use tarpc::client::{Config, RpcError};
 use tokio::sync::{Mutex, watch};
