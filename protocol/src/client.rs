@@ -6,12 +6,14 @@
 //! - [`retry`]: coordinators, attempts, back-off, the total deadline;
 //! - [`hedging`]: when a stalled coordinator is given up early;
 //! - [`op_ids`]: operation ids, request slots and confirmations;
+//! - [`idempotency`]: operation ids that a caller's own text names;
 //! - [`unsettled`]: linearizable writes whose outcome is unknown;
 //! - [`cluster_time`]: the time of day that operation ids carry;
 //! - [`watch`]: watches on keys.
 
 pub mod cluster_time;
 pub mod hedging;
+pub mod idempotency;
 pub mod op_ids;
 pub mod retry;
 pub mod unsettled;

@@ -16,6 +16,9 @@ use quorate_protocol::replica::{Refusal, Seen};
 use quorate_protocol::transaction::votes::{Part, Update};
 use quorate_protocol::{Attempt, Body, BucketProperties, Context, Level, OpId, ScopedLevel, Tick, paxos};
 
+/// The refusal of a time to live for a function that cannot set one. Clients refuse that themselves, with a reason.
+const NO_EXPIRY: Reason = Reason::Refused { refusal: Refusal::Malformed };
+
 /// A client's request about the key `K`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Request<K> {
@@ -200,7 +203,9 @@ impl Operation {
             | Self::Change { change: paxos::Change::Write(body) | paxos::Change::Cas { body, .. }, .. } => {
                 *body = body.expiring(Some(at_ms));
             }
-            Self::Change { change: paxos::Change::Modify(Function::Expire(at)), .. } => *at = Some(at_ms),
+            Self::Change { change: paxos::Change::Modify(function), .. } => {
+                *function = function.clone().until(Some(at_ms)).ok_or(NO_EXPIRY)?;
+            }
             Self::Read { .. } | Self::Edit { .. } | Self::Change { .. } | Self::Own(_) => {}
         }
         Ok(self)
@@ -261,11 +266,12 @@ impl<'a> WritePolicy<'a> {
     /// # Errors
     /// The bucket takes no such write, or the time to live is invalid.
     pub fn admit(self, mut part: Part, ttl_ms: Option<u64>, now_ms: u64) -> Result<Part, Reason> {
-        if let Some(Update::Write(body)) = &mut part.update {
+        if part.update.as_ref().and_then(Update::body).is_some() {
             self.check_blind(part.expect.is_none())?;
-            if let Some(ttl_ms) = ttl_ms {
-                *body = body.expiring(Some(expiry_ms(ttl_ms, now_ms)?));
-            }
+        }
+        if let Some(ttl_ms) = ttl_ms {
+            let at_ms = expiry_ms(ttl_ms, now_ms)?;
+            part.update = Some(part.update.and_then(|update| update.until(Some(at_ms))).ok_or(NO_EXPIRY)?);
         }
         Ok(part)
     }

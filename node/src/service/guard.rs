@@ -18,7 +18,7 @@ use quorate_protocol::membership::layout::{Layout, LayoutChange};
 use quorate_protocol::paxos::Change;
 use quorate_protocol::paxos::state::Function;
 use quorate_protocol::transaction::log::LogChange;
-use quorate_protocol::transaction::votes::{KeyName, Update};
+use quorate_protocol::transaction::votes::KeyName;
 use quorate_protocol::{Body, BucketId, ClientId, Level};
 use smallvec::SmallVec;
 
@@ -172,11 +172,11 @@ impl<'a> Need<'a> {
     #[must_use]
     pub fn commit(request: &'a CommitRequest) -> Self {
         let of_part = |KeyPart { key, part, .. }: &'a KeyPart| {
-            let value = match &part.update {
-                None => return Keys { client: Some(request.id.client), ..Keys::read(key.bucket, &key.key) },
-                Some(Update::Write(body)) => put(body, &WriteContext::Blind),
-                Some(Update::Modify(function)) => computed(function),
+            let Some(update) = &part.update else {
+                return Keys { client: Some(request.id.client), ..Keys::read(key.bucket, &key.key) };
             };
+            let stored = update.body().and_then(|body| put(body, &WriteContext::Blind));
+            let value = stored.or_else(|| computed(update.function()?));
             Keys::written(key.bucket, &key.key, request.id.client, value)
         };
         Self::Several(request.parts.iter().map(of_part).collect())
@@ -215,11 +215,13 @@ fn put<'a>(body: &Body, replaces: &'a WriteContext) -> Option<Value<'a>> {
 fn computed(function: &Function) -> Option<Value<'static>> {
     let bytes = function.values().map(Bytes::len).sum();
     match function {
-        Function::Append(_) => Some(Value::new(bytes, Some(&WriteContext::Concurrent))),
+        Function::Append(_) | Function::AppendUntil(..) => Some(Value::new(bytes, Some(&WriteContext::Concurrent))),
         Function::Log(LogChange::Push(_)) => {
             Some(Value { is_pushed: true, ..Value::new(bytes, Some(&WriteContext::Concurrent)) })
         }
-        Function::Increment(_) | Function::SetIfGreater(_) => Some(Value::new(bytes, Some(&WriteContext::Blind))),
+        Function::Increment(_) | Function::IncrementUntil(..) | Function::SetIfGreater(_) => {
+            Some(Value::new(bytes, Some(&WriteContext::Blind)))
+        }
         Function::Expire(_) | Function::Log(_) => None,
         Function::Edit(commands) => Some(edited(commands)),
     }

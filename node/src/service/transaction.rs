@@ -11,6 +11,7 @@ use quorate_protocol::api::message::{
     Aborted, CommitReply, CommitRequest, KeyPart, KeyReply, OutcomeReply, SettleRequest,
 };
 use quorate_protocol::api::outcome::UnknownWhy;
+use quorate_protocol::api::since;
 use quorate_protocol::limits::TRANSACTION_READ_BYTES_MAX;
 use quorate_protocol::pages::Pager;
 use quorate_protocol::paxos::operation::ISSUED_AHEAD_MS_MAX;
@@ -76,6 +77,7 @@ pub fn check_commit<E: Env>(node: &Node<E>, request: CommitRequest) -> Result<Ch
         let named: Vec<_> = parts.iter().map(|part| part.key.clone()).collect();
         let keys = in_keyspaces(node, &named)?;
         let admit = |KeyPart { key, part, ttl_ms }| {
+            since::check_ttl(node.layout().version(), &part, ttl_ms)?;
             Ok(WritePolicy::of(&*bucket(node, key.bucket)?).admit(part, ttl_ms, now_ms)?)
         };
         let mut parts = parts.into_iter().map(admit).collect::<Result<Vec<_>, Failure>>()?;

@@ -339,7 +339,7 @@ fn check<E: Env>(
     let operation = operation.map_err(|reason| refused(reason.into()))?;
     if let Operation::Change { op, change, .. } = &operation {
         check_horizon(node, key.bucket().id, *op, 0).map_err(refused)?;
-        since::check_commands(node.layout().version(), change.commands()).map_err(|reason| refused(reason.into()))?;
+        since::check_change(node.layout().version(), change).map_err(|reason| refused(reason.into()))?;
     }
     admit_level(node, level).map_err(refused)?;
     let bytes = operation.values().map(|value| value.len()).sum();

@@ -59,7 +59,10 @@ pub(crate) fn check_bulk(node: &Node<impl Env>, id: OpId, keys: &[KeyName], part
     if node.layout().version() < ProtocolVersion::V19 {
         return Err(Refusal::Malformed.into());
     }
-    validate::check_bulk(keys, parts).and(check_issued(&id, node.latest_ms())).map_err(Failure::refused)
+    validate::check_bulk(keys, parts)
+        .and(since::check_transaction(node.layout().version(), keys.iter(), parts.iter()))
+        .and(check_issued(&id, node.latest_ms()))
+        .map_err(Failure::refused)
 }
 
 /// Commits a transaction that has passed [`check`]. The client gets its `answer` before the keys have the outcome,

@@ -16,6 +16,12 @@ impl MediaType {
     /// Bytes of the longest one.
     pub const BYTES_MAX: usize = 127;
 
+    /// `application/json`.
+    #[must_use]
+    pub fn json() -> Self {
+        Self("application/json".into())
+    }
+
     /// As it was written.
     pub fn as_str(&self) -> &str {
         &self.0

@@ -1,4 +1,4 @@
-//! Version gates: the requests that nodes of protocol 18 can neither decode nor apply.
+//! Version gates: the requests that nodes of an earlier protocol can neither decode nor apply.
 //!
 //! A client checks the version of its connection before it sends. A node checks the cluster version before it asks any
 //! replica. Both give the reason that an old node has for such a request.
@@ -8,7 +8,36 @@ use crate::api::collection::{Command, Kind};
 use crate::api::failure::{Excess, Reason};
 use crate::api::validate::fit_one_value;
 use crate::limits::{V18_TRANSACTION_KEYS_MAX, V18_TRANSACTION_NAMES_BYTES_MAX};
-use crate::transaction::votes::{KeyName, Part};
+use crate::paxos::{Change, Function};
+use crate::replica::Refusal;
+use crate::transaction::votes::{KeyName, Part, Update};
+
+/// The refusal of a request that an earlier version has no form for.
+pub const TOO_OLD: Reason = Reason::Refused { refusal: Refusal::Malformed };
+
+/// Refuses a change of one key that needs a later version.
+///
+/// # Errors
+/// It removes from a list, or is a function with an expiry.
+pub fn check_change(version: ProtocolVersion, change: &Change) -> Result<(), Reason> {
+    if version < ProtocolVersion::V21 && matches!(change.without_fence(), Change::Modify(it) if needs_21(it)) {
+        return Err(TOO_OLD);
+    }
+    check_commands(version, change.commands())
+}
+
+/// Refuses a time to live for a transaction's update, if a node of this version would ignore it.
+///
+/// # Errors
+/// The update is a function.
+pub fn check_ttl(version: ProtocolVersion, part: &Part, ttl_ms: Option<u64>) -> Result<(), Reason> {
+    let is_function = part.update.as_ref().and_then(Update::function).is_some();
+    if version < ProtocolVersion::V21 && ttl_ms.is_some() && is_function { Err(TOO_OLD) } else { Ok(()) }
+}
+
+fn needs_21(function: &Function) -> bool {
+    matches!(function, Function::IncrementUntil(..) | Function::AppendUntil(..))
+}
 
 /// Refuses a transaction that needs a later version.
 ///
@@ -19,6 +48,10 @@ pub fn check_transaction<'a>(
     keys: impl ExactSizeIterator<Item = &'a KeyName>,
     mut parts: impl Iterator<Item = &'a Part> + Clone,
 ) -> Result<(), Reason> {
+    let is_new = |update: &Update| matches!(update, Update::Fenced { .. }) || update.function().is_some_and(needs_21);
+    if version < ProtocolVersion::V21 && parts.clone().filter_map(|part| part.update.as_ref()).any(is_new) {
+        return Err(TOO_OLD);
+    }
     if version >= ProtocolVersion::V19 {
         return Ok(());
     }

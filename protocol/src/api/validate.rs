@@ -109,11 +109,10 @@ fn check_parts(keys: &[KeyName], parts: &[Part], together: usize) -> Result<(), 
         if !seen.insert(name) {
             return Err(Reason::Excess(Excess::KeyTwice));
         }
-        match &part.update {
-            Some(Update::Modify(Function::Edit(commands))) => commands.chunks(together).try_for_each(check_commands)?,
-            Some(Update::Modify(function)) => check_function(&name.key, function)?,
-            Some(Update::Write(body)) => check_body(body)?,
-            None => {}
+        match part.update.as_ref().and_then(Update::function) {
+            Some(Function::Edit(commands)) => commands.chunks(together).try_for_each(check_commands)?,
+            Some(function) => check_function(&name.key, function)?,
+            None => part.update.as_ref().and_then(Update::body).map_or(Ok(()), check_body)?,
         }
     }
     Ok(())

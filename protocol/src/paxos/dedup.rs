@@ -19,6 +19,8 @@
 //!   [`YOUNG_MS`]. They raise the horizon to the latest issue time ever seen in their slots. That is safe because
 //!   clients make issue times strictly increasing within a slot: clocks can only cause refusals, never a second
 //!   application. A refused operation that was not applied gets a new id.
+//! - An operation that its caller has [named](crate::client::idempotency) goes only beyond [`NAMED_KEPT`] such entries.
+//!   Its repeat has a new issue time, so the horizon does not refuse it.
 //! - A finished transaction goes in the same way, as soon as there are more than [`TRANSACTIONS_KEPT`].
 //! - If [`SLOTS_MAX`] are left, further operations are refused as overload.
 //!
@@ -35,6 +37,7 @@ use serde::{Deserialize, Serialize};
 
 use super::confirmed::Confirmed;
 use super::state::{Inapplicable, Token};
+use crate::client::idempotency;
 use crate::defect::Defect;
 use crate::ids::{ClientId, OpId};
 use crate::options::Options;
@@ -46,7 +49,10 @@ pub const SLOTS_MAX: usize = 1_024;
 /// Request slots that a key keeps up to [`AGE_MS_MAX`]. Every round carries the table, so its size limits the speed.
 pub const SLOTS_KEPT: usize = 16;
 
-/// The same if the oldest is a finished transaction. Clients do not confirm those, so they would always fill the table.
+/// How many operations with an idempotency key a key keeps up to [`AGE_MS_MAX`], beside the others.
+pub const NAMED_KEPT: usize = 256;
+
+/// As [`SLOTS_KEPT`], if the oldest is a finished transaction. Clients do not confirm those, so they would always fill the table.
 const TRANSACTIONS_KEPT: usize = 4;
 
 /// Age from which a request slot is forgotten in any case, in milliseconds: longer than any client retries by itself.
@@ -115,6 +121,7 @@ pub struct Pruned {
 }
 
 type Entries = SortedMap<(ClientId, u16), Entry>;
+type Slot<'a> = (&'a (ClientId, u16), &'a Entry);
 
 /// The operations that a Paxos state contains.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -185,7 +192,8 @@ impl DedupTable {
 
     /// Removes the entries that are confirmed or old.
     pub fn make_room(&mut self, now_ms: u64, confirmed: &Confirmed, options: Options) -> Pruned {
-        let (kept, young_ms) = if options.awkward.remember_little { (1, 0) } else { (SLOTS_KEPT, YOUNG_MS) };
+        let (kept, named_kept, young_ms) =
+            if options.awkward.remember_little { (1, 0, 0) } else { (SLOTS_KEPT, NAMED_KEPT, YOUNG_MS) };
         let is_finished = |&(client, lane): &(ClientId, u16), entry: &Entry| {
             confirmed.is_finished(&OpId { client, lane, seq: entry.seq, issued_ms: entry.issued_ms })
         };
@@ -197,20 +205,28 @@ impl DedupTable {
         let age = |entry: &Entry| now_ms.abs_diff(entry.at_ms);
         let mut left: Vec<_> = self.slots.iter().filter(|(lane, entry)| !is_confirmed(lane, entry)).collect();
         left.sort_by_key(|(_, entry)| Reverse(age(entry)));
-        let is_old = |(rank, (lane, entry)): &(usize, &(&(ClientId, u16), &Entry))| {
-            let count = left.len() - rank;
-            let is_surplus = || count > kept || (count > TRANSACTIONS_KEPT && is_finished(lane, entry));
-            age(entry) > AGE_MS_MAX || (age(entry) >= young_ms && is_surplus())
+        let confirmed = self.slots.len() - left.len();
+        let is_named = |(lane, entry): &mut Slot<'_>| idempotency::may_be_named(lane.1, entry.seq);
+        let mut named: Vec<_> = left.extract_if(.., is_named).collect();
+        let count_old = |slots: &[Slot<'_>], kept: usize| {
+            let is_old = |(rank, (lane, entry)): &(usize, &Slot<'_>)| {
+                let count = slots.len() - rank;
+                let is_surplus = || count > kept || (count > TRANSACTIONS_KEPT && is_finished(lane, entry));
+                age(entry) > AGE_MS_MAX || (age(entry) >= young_ms && is_surplus())
+            };
+            slots.iter().enumerate().take_while(is_old).count()
         };
-        let old = left.iter().enumerate().take_while(is_old).count();
-        let pruned = Pruned { confirmed: self.slots.len() - left.len(), forgotten: old };
+        let (old, old_named) = (count_old(&left, kept), count_old(&named, named_kept));
+        let pruned = Pruned { confirmed, forgotten: old + old_named };
         if pruned == Pruned::default() {
             return pruned;
         }
+        let forgotten = left.drain(..old).chain(named.drain(..old_named));
+        let horizon_ms = forgotten.map(|(_, entry)| entry.issued_ms).fold(self.horizon_ms, u64::max);
         if !options.has(Defect::ForgottenWithoutHorizon) {
-            self.horizon_ms = left[..old].iter().map(|(_, entry)| entry.issued_ms).fold(self.horizon_ms, u64::max);
+            self.horizon_ms = horizon_ms;
         }
-        self.slots = Arc::new(left[old..].iter().map(|(lane, entry)| (**lane, (*entry).clone())).collect());
+        self.slots = Arc::new(left.into_iter().chain(named).map(|(lane, entry)| (*lane, entry.clone())).collect());
         pruned
     }
 
@@ -236,7 +252,7 @@ mod tests {
     use crate::paxos::confirmed::Confirmation;
 
     fn op(client: u128, seq: u64, issued_ms: u64) -> OpId {
-        OpId { client: ClientId(client), lane: 0, seq, issued_ms }
+        OpId { client: ClientId(client), lane: 1, seq, issued_ms }
     }
 
     fn applied(seq: u64) -> Recorded {
@@ -262,7 +278,7 @@ mod tests {
 
     fn confirmed(client: u128, seq: u64) -> Confirmed {
         let mut confirmed = Confirmed::default();
-        confirmed.hear(ClientId(client), &[Confirmation { lane: 0, seq }]);
+        confirmed.hear(ClientId(client), &[Confirmation { lane: 1, seq }]);
         confirmed
     }
 
@@ -312,6 +328,22 @@ mod tests {
         assert_eq!(table.look(&op(100, 1, 300)), Lookup::Known(applied(1)));
         make_room(&mut table, 2 * YOUNG_MS);
         assert_eq!(table.len(), SLOTS_KEPT, "so many are kept");
+    }
+
+    /// A busy key forgot an order number after ten seconds, and applied its repeat again.
+    #[test]
+    fn named_operations_outlast_the_others_on_a_busy_key() {
+        let order = |number: usize, now_ms| idempotency::named(&number.to_be_bytes(), [], None, now_ms);
+        let mut table = table(0..100, 1_000);
+        for number in 0..=NAMED_KEPT {
+            table.record(&order(number, 50), applied(1), number as u64).expect("room");
+        }
+        make_room(&mut table, AGE_MS_MAX);
+        assert_eq!(table.len(), SLOTS_KEPT + NAMED_KEPT);
+        assert_eq!(table.look(&order(0, AGE_MS_MAX)), Lookup::New, "the oldest has made room");
+        assert_eq!(table.look(&order(1, AGE_MS_MAX)), Lookup::Known(applied(1)));
+        make_room(&mut table, 2 * AGE_MS_MAX);
+        assert!(table.is_empty());
     }
 
     #[test]

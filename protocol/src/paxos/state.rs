@@ -12,7 +12,7 @@
 //! - *Put, delete*: the one live version is the new one; all others were seen, and are replaced.
 //! - *Compare-and-set*: as a put, if what it expects holds; tombstones do not count as live values.
 //! - *A function*: as a put of what it makes of the one live value, or of none. The value expires when it did before,
-//!   unless the function is to change just that.
+//!   unless the function names an expiry.
 //! - *Commands on a collection*: they change the fields that they name. If that is none, the version stays.
 //! - *With a fencing token*: as the change, unless the key was changed with a greater token before; then nothing. The
 //!   greatest is part of the state. A delete without a token forgets it.
@@ -88,6 +88,10 @@ pub enum Function {
     Log(LogChange),
     /// Applies all of these commands to a [collection](crate::api::collection), or none. Returns the last one's result.
     Edit(#[serde(deserialize_with = "at_most::<_, _, COMMANDS_MAX>")] Vec<Command>),
+    /// [`Increment`](Self::Increment) and [`Expire`](Self::Expire) in one step. Since version 21.
+    IncrementUntil(i64, Option<u64>),
+    /// [`Append`](Self::Append) and [`Expire`](Self::Expire) in one step. Since version 21.
+    AppendUntil(Bytes, Option<u64>),
 }
 
 /// What a linearizable operation does to the key.
@@ -358,17 +362,22 @@ impl PaxosState {
                 (self.updated(body, author, pager), Effect::Applied(None))
             }
             Change::Cas { .. } => (self.clone(), Effect::CasFailed),
-            Change::Fenced { fence, .. } if self.fence.is_some_and(|greatest| *fence < greatest) => {
-                (self.clone(), Effect::Inapplicable(Inapplicable::LockLost))
-            }
-            Change::Fenced { fence, change } => match self.apply(change, author, pager) {
-                (next, effect @ Effect::Applied(_)) => (Self { fence: Some(*fence), ..next }, effect),
-                unchanged => unchanged,
-            },
+            Change::Fenced { fence, change } => self.fenced(*fence, || self.apply(change, author, pager)),
             Change::Modify(function) => match self.modified(function, author, pager) {
                 Ok((next, result)) => (next, Effect::Applied(result)),
                 Err(inapplicable) => (self.clone(), Effect::Inapplicable(inapplicable)),
             },
+        }
+    }
+
+    /// Runs `apply` and remembers the fencing token, unless the key was changed with a greater token.
+    pub(crate) fn fenced(&self, fence: Token, apply: impl FnOnce() -> (Self, Effect)) -> (Self, Effect) {
+        if self.fence.is_some_and(|greatest| fence < greatest) {
+            return (self.clone(), Effect::Inapplicable(Inapplicable::LockLost));
+        }
+        match apply() {
+            (next, effect @ Effect::Applied(_)) => (Self { fence: Some(fence), ..next }, effect),
+            unchanged => unchanged,
         }
     }
 
@@ -557,6 +566,12 @@ impl PaxosState {
             Function::Expire(at_ms) => {
                 Ok((value.is_some() && body.expires_ms() != *at_ms).then(|| body.expiring(*at_ms)))
             }
+            Function::IncrementUntil(by, at_ms) => {
+                Ok(self.compute(&Function::Increment(*by), body)?.map(|sum| sum.expiring(*at_ms)))
+            }
+            Function::AppendUntil(tail, at_ms) => {
+                Ok(self.compute(&Function::Append(tail.clone()), body)?.map(|whole| whole.expiring(*at_ms)))
+            }
             Function::Log(change) => Ok(change.applied(value, self.token())?.map(|tail| body.holding(tail))),
             Function::Edit(_) => unreachable!("commands are applied to places"),
         }
@@ -567,21 +582,39 @@ impl Function {
     /// The values that it carries.
     pub fn values(&self) -> impl Iterator<Item = &Bytes> {
         let (values, commands): (&[Bytes], &[Command]) = match self {
-            Self::Append(tail) => (std::slice::from_ref(tail), &[]),
+            Self::Append(tail) | Self::AppendUntil(tail, _) => (std::slice::from_ref(tail), &[]),
             Self::Log(LogChange::Push(entries)) => (entries, &[]),
             Self::Edit(commands) => (&[], commands),
-            Self::Increment(_) | Self::SetIfGreater(_) | Self::Expire(_) | Self::Log(_) => (&[], &[]),
+            Self::Increment(_) | Self::IncrementUntil(..) | Self::SetIfGreater(_) | Self::Expire(_) | Self::Log(_) => {
+                (&[], &[])
+            }
         };
         values.iter().chain(commands.iter().flat_map(Command::values))
+    }
+
+    /// The same function, which also makes the key expire at `at_ms`, or never. `None` if no function does both.
+    #[must_use]
+    pub fn until(self, at_ms: Option<u64>) -> Option<Self> {
+        Some(match self {
+            Self::Increment(by) | Self::IncrementUntil(by, _) => Self::IncrementUntil(by, at_ms),
+            Self::Append(tail) | Self::AppendUntil(tail, _) => Self::AppendUntil(tail, at_ms),
+            Self::Expire(_) => Self::Expire(at_ms),
+            Self::Edit(mut commands) => {
+                commands.pop_if(|last| matches!(last, Command::Expire(_)));
+                commands.push(Command::Expire(at_ms));
+                Self::Edit(commands)
+            }
+            Self::SetIfGreater(_) | Self::Log(_) => return None,
+        })
     }
 
     /// The result when the function has made or left `value`: short, because it is remembered for retries.
     fn result(&self, value: &Bytes) -> Bytes {
         let length_or_number = match self {
-            Self::Increment(_) | Self::SetIfGreater(_) => {
+            Self::Increment(_) | Self::IncrementUntil(..) | Self::SetIfGreater(_) => {
                 number(value).expect("a function of numbers leaves a number").to_string()
             }
-            Self::Append(_) => value.len().to_string(),
+            Self::Append(_) | Self::AppendUntil(..) => value.len().to_string(),
             // Says that a value existed.
             Self::Expire(_) => "1".to_owned(),
             Self::Log(change) => change.result(value).to_string(),

@@ -12,6 +12,7 @@
 
 use std::fmt;
 use std::str::FromStr;
+use std::time::Duration;
 
 use quorate_ring::Region;
 use serde::{Deserialize, Serialize};
@@ -118,6 +119,13 @@ impl ScopedLevel {
         matches!(self.level, Level::One | Level::Any) || region.map(Scope::Region) == Some(self.scope)
     }
 
+    /// Whether a bucket with this default level asks for availability more than for exact answers. Commands on its
+    /// collections then merge; in other buckets they are linearizable, unless their caller names a level.
+    #[must_use]
+    pub fn is_weak_or_local(self) -> bool {
+        !self.level.is_strict() || matches!(self.scope, Scope::Local | Scope::Region(_))
+    }
+
     /// The same for a node that speaks `version`. A cluster with a node of 18 has no regions, so nothing is lowered.
     #[must_use]
     pub fn for_version(self, version: ProtocolVersion) -> Self {
@@ -141,6 +149,29 @@ impl ScopedLevel {
                 in every region; one unreachable region makes the operation fail"
                 .to_owned(),
         }
+    }
+}
+
+/// The levels that have a scope.
+impl Level {
+    /// `local_quorum`: a majority of the replicas in the client's region.
+    pub const LOCAL_QUORUM: ScopedLevel = ScopedLevel { level: Self::Quorum, scope: Scope::Local };
+
+    /// `each_quorum`: a majority of the replicas in each region.
+    pub const EACH_QUORUM: ScopedLevel = ScopedLevel { level: Self::Quorum, scope: Scope::Each };
+
+    /// `local_quorum@eu`: a majority of the replicas in this region.
+    #[must_use]
+    pub fn local_quorum_in(region: Region) -> ScopedLevel {
+        ScopedLevel::new(Self::Quorum, Scope::Region(region))
+    }
+
+    /// `within:2s`: a read may miss the writes of this last stretch of time. A bound above a day counts as a day, and
+    /// one below a millisecond gives `quorum`. Both promise more than was asked for.
+    #[must_use]
+    pub fn within(bound: Duration) -> ScopedLevel {
+        let bound = StalenessBound::new(bound.min(Duration::from_micros(StalenessBound::MAX.micros())));
+        ScopedLevel::new(Self::Quorum, bound.map_or(Scope::Cluster, Scope::Within))
     }
 }
 

@@ -6,6 +6,7 @@
 //! **Rules.**
 //! - *Upon a request to vote*: repeat the vote if there is one. If not, wait while others hold the key; several may
 //!   hold it that only read it. Then vote yes if the expectation holds and the update applies. Keep the update aside.
+//!   An update with a fencing token applies only if the key was not changed with a greater token.
 //! - *Upon a poll*: return the vote. If there is none, vote no. So any node can end a transaction, at any time.
 //! - *Upon the outcome*: apply the update or drop it, and hold the key no more. If the key is not held, write nothing.
 //! - A no is kept in the [deduplication table](crate::paxos::dedup). When the table forgets it, its horizon refuses the
@@ -24,7 +25,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use super::key_names::{KeyNames, Role};
 use crate::api::collection::Command;
@@ -109,6 +110,27 @@ pub enum Update {
     Write(Body),
     /// Puts what a function makes of the value.
     Modify(Function),
+    /// Does this, unless the key was changed with a greater fencing token. Since version 21.
+    Fenced {
+        /// The version of a lock at which its holder took it.
+        fence: Token,
+        /// What is to happen. It has no fence of its own.
+        #[serde(deserialize_with = "unfenced")]
+        update: Box<Update>,
+    },
+}
+
+/// Decodes an update that has no fence. Fences nested a million times would overflow the decoder's stack.
+fn unfenced<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Box<Update>, D::Error> {
+    #[derive(Deserialize)]
+    enum Unfenced {
+        Write(Body),
+        Modify(Function),
+    }
+    Ok(Box::new(match Unfenced::deserialize(deserializer)? {
+        Unfenced::Write(body) => Update::Write(body),
+        Unfenced::Modify(function) => Update::Modify(function),
+    }))
 }
 
 impl Part {
@@ -121,7 +143,11 @@ impl Part {
     /// Its commands, if it edits a collection.
     #[must_use]
     pub fn commands(&self) -> &[Command] {
-        if let Some(Update::Modify(Function::Edit(commands))) = &self.update { commands } else { &[] }
+        if let Some(Function::Edit(commands)) = self.update.as_ref().and_then(Update::function) {
+            commands
+        } else {
+            &[]
+        }
     }
 
     /// The values that it carries.
@@ -137,18 +163,48 @@ impl Update {
         self.body().and_then(Body::value).into_iter().chain(self.function().into_iter().flat_map(Function::values))
     }
 
-    pub(crate) fn body(&self) -> Option<&Body> {
-        if let Self::Write(body) = self { Some(body) } else { None }
+    /// The same update, guarded by a fencing token.
+    #[must_use]
+    pub fn fenced(self, fence: Token) -> Self {
+        let update = if let Self::Fenced { update, .. } = self { update } else { Box::new(self) };
+        Self::Fenced { fence, update }
     }
 
-    pub(crate) fn function(&self) -> Option<&Function> {
-        if let Self::Modify(function) = self { Some(function) } else { None }
+    /// What it puts, if it is a put or a delete.
+    #[must_use]
+    pub fn body(&self) -> Option<&Body> {
+        match self {
+            Self::Write(body) => Some(body),
+            Self::Modify(_) => None,
+            Self::Fenced { update, .. } => update.body(),
+        }
+    }
+
+    /// Its function, if it has one.
+    #[must_use]
+    pub fn function(&self) -> Option<&Function> {
+        match self {
+            Self::Write(_) => None,
+            Self::Modify(function) => Some(function),
+            Self::Fenced { update, .. } => update.function(),
+        }
+    }
+
+    /// The same update, which also makes the key expire at `at_ms`, or never. See [`Function::until`].
+    #[must_use]
+    pub fn until(self, at_ms: Option<u64>) -> Option<Self> {
+        Some(match self {
+            Self::Write(body) => Self::Write(body.expiring(at_ms)),
+            Self::Modify(function) => Self::Modify(function.until(at_ms)?),
+            Self::Fenced { fence, update } => update.until(at_ms)?.fenced(fence),
+        })
     }
 
     fn applied(&self, state: &PaxosState, author: Authorship, pager: &Pager<'_>) -> (PaxosState, Effect) {
         match self {
             Self::Write(body) => (state.updated(body, author, pager), Effect::Applied(None)),
             Self::Modify(function) => state.apply(&Change::Modify(function.clone()), author, pager),
+            Self::Fenced { fence, update } => state.fenced(*fence, || update.applied(state, author, pager)),
         }
     }
 }

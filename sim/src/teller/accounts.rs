@@ -192,6 +192,7 @@ impl Teller {
         let change = match update.clone() {
             Update::Write(body) => Change::Write(body),
             Update::Modify(function) => Change::Modify(function),
+            Update::Fenced { .. } => unreachable!("this workload takes no lock"),
         };
         let op = self.name();
         let ending = self.propose(key, op, &change).await;
