@@ -5,20 +5,24 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::BoxFuture;
 use futures::stream::{StreamExt, iter};
 use quorate_protocol::api::collection::Command;
 use quorate_protocol::api::collection::query::{Query, Step};
 use quorate_protocol::{Body, Level, OpId, Scope, ScopedLevel};
 use quorate_ring::NodeId;
+use serde::Serialize;
 
 use crate::client::Inner;
-use crate::error::Error;
+use crate::error::{Error, Verb};
 use crate::kv::batch;
 use crate::kv::change::{Change, Compare};
 use crate::kv::fate::AskFate;
 use crate::kv::feed::Feed;
 use crate::kv::get::{Get, Read};
 use crate::kv::query::{Ask, Entries};
+use crate::kv::resolver::Resolver;
 use crate::kv::scan::Scan;
 use crate::kv::token::Token;
 use crate::kv::value::IntoBytes;
@@ -26,9 +30,10 @@ use crate::kv::watch::Watch;
 use crate::kv::write::{Write, Written};
 use crate::operation::{Settings, Target};
 use crate::session::Session;
-use crate::transaction::commit::{Commit, TransactionError};
+use crate::transaction::commit::Commit;
 use crate::transaction::log::Log;
-use crate::transaction::{self, Transaction};
+use crate::transaction::outcome::TransactionError;
+use crate::transaction::{Transaction, Tries};
 use crate::types::collection::{Hash, List, Set, SortedSet};
 use crate::types::lock::Lock;
 use crate::types::typed::JsonBucket;
@@ -41,11 +46,16 @@ pub(crate) async fn at_once<F: IntoFuture>(operations: impl Iterator<Item = F>) 
     iter(operations.map(IntoFuture::into_future)).buffered(AT_ONCE_MAX).collect().await
 }
 
+/// A key that borrows nothing, so that a future which holds it can be spawned.
+fn copied(key: &impl AsRef<[u8]>) -> Bytes {
+    Bytes::copy_from_slice(key.as_ref())
+}
+
 /// One bucket of the cluster. Cheap to clone.
 ///
 /// ```no_run
 /// # async fn example(kv: quorate_client::Client) -> Result<(), quorate_client::Error> {
-/// let carts = kv.bucket("carts").level(quorate_client::Level::One);
+/// let carts = kv.bucket("carts").at_level(quorate_client::Level::One);
 /// carts.put("7", "milk").await?;
 /// # Ok(())
 /// # }
@@ -72,19 +82,26 @@ impl Bucket {
 
     /// The level of operations made through this value that name none.
     #[must_use]
+    pub fn at_level(mut self, level: impl Into<ScopedLevel>) -> Self {
+        self.settings.at_level(level.into());
+        self
+    }
+
+    /// As [`at_level`](Self::at_level), for a level without a scope.
+    #[must_use]
     pub fn level(mut self, level: Level) -> Self {
-        self.settings.level = Some(level);
+        self.settings.set_level(level);
         self
     }
 
     /// Among which replicas `quorum` needs its majority.
     #[must_use]
     pub fn scope(mut self, scope: Scope) -> Self {
-        self.settings.scope = scope;
+        self.settings.set_scope(scope);
         self
     }
 
-    /// Sets both level and scope, as a word such as `local_quorum` names them.
+    /// As [`level`](Self::level) and [`scope`](Self::scope) together.
     #[must_use]
     pub fn at(self, level: ScopedLevel) -> Self {
         self.level(level.base()).scope(level.scope())
@@ -102,6 +119,14 @@ impl Bucket {
     #[must_use]
     pub fn deadline(mut self, deadline: Duration) -> Self {
         self.settings.deadline = deadline;
+        self
+    }
+
+    /// Every read through this value makes one value of siblings so: gets, batches, scans, watches, the feed and
+    /// transactions. Without a resolver, [`Read::single`] fails on siblings.
+    #[must_use]
+    pub fn resolver(mut self, resolver: Resolver) -> Self {
+        self.settings.resolver = Some(resolver);
         self
     }
 
@@ -129,8 +154,8 @@ impl Bucket {
         self
     }
 
-    /// Has all writes through this value come with a fencing token, see [`Write::fence`]. All that it does is
-    /// linearizable.
+    /// Has all writes and transactions through this value come with a fencing token, see [`Write::fence`]. All that it
+    /// does is linearizable.
     #[must_use]
     pub fn fence(mut self, fence: impl Into<Token>) -> Self {
         self.settings.fence(fence.into());
@@ -144,8 +169,8 @@ impl Bucket {
 
     /// Reads at `quorum` in place of `within:T`, for those who were told of a change: no node may tell of it again.
     pub(crate) fn read_without_bound(&self, key: &[u8]) -> Get {
-        let (get, level) = (self.get(key), self.settings.level.unwrap_or(Level::Quorum));
-        if self.scoped(level).scope().bound().is_some() { get.level(level).scope(Scope::Cluster) } else { get }
+        let (get, level) = (self.get(key), self.scoped(self.settings.level.unwrap_or(Level::Quorum)));
+        if level.scope().bound().is_some() { get.at_level(level.base()) } else { get.scope(self.settings.scope) }
     }
 
     /// For gateways: reads a key, and takes steps on a copy of it.
@@ -165,6 +190,11 @@ impl Bucket {
         self.write(key, Body::Value(value.into_bytes()))
     }
 
+    /// Writes a value as JSON. [`Read::json`] decodes it.
+    pub fn put_json(&self, key: impl AsRef<[u8]>, value: &(impl Serialize + ?Sized)) -> Write {
+        Write::json(self.target(key), value)
+    }
+
     /// Deletes a key. Without a context it deletes the earlier values.
     pub fn delete(&self, key: impl AsRef<[u8]>) -> Write {
         self.write(key, Body::Tombstone)
@@ -176,19 +206,42 @@ impl Bucket {
     }
 
     /// Reads many keys at once. Each has an outcome of its own, in the order of the keys.
-    pub async fn read_many(&self, keys: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Vec<Result<Read, Error>> {
-        at_once(keys.into_iter().map(|key| self.get(key))).await
+    pub fn read_many(
+        &self,
+        keys: impl IntoIterator<Item = impl AsRef<[u8]>>,
+    ) -> BoxFuture<'static, Vec<Result<Read, Error>>> {
+        let (bucket, keys) = (self.clone(), Vec::from_iter(keys.into_iter().map(|key| copied(&key))));
+        async move { at_once(keys.into_iter().map(|key| Get::new(bucket.target_of(key)))).await }.boxed()
     }
 
     /// Writes many keys at once. Each has an outcome of its own, in the order of the pairs: this is no transaction. Of
     /// a key that is there twice, either value may win, or both. Below `linearizable` and without a session, the writes
     /// that go to one node share a call, which costs less than a call for each.
-    pub async fn write_many(
+    pub fn write_many(
         &self,
         pairs: impl IntoIterator<Item = (impl AsRef<[u8]>, impl IntoBytes)>,
-    ) -> Vec<Result<Written, Error>> {
-        let pairs = pairs.into_iter().map(|(key, value)| (Bytes::copy_from_slice(key.as_ref()), value.into_bytes()));
-        batch::write_many(self, pairs.collect()).await
+    ) -> BoxFuture<'static, Vec<Result<Written, Error>>> {
+        self.write_bodies(pairs.into_iter().map(|(key, value)| (key, Body::Value(value.into_bytes()))), None)
+    }
+
+    /// As [`write_many`](Self::write_many). Each value expires after `ttl`.
+    pub fn write_many_for(
+        &self,
+        pairs: impl IntoIterator<Item = (impl AsRef<[u8]>, impl IntoBytes)>,
+        ttl: Duration,
+    ) -> BoxFuture<'static, Vec<Result<Written, Error>>> {
+        self.write_bodies(pairs.into_iter().map(|(key, value)| (key, Body::Value(value.into_bytes()))), Some(ttl))
+    }
+
+    /// The same for values with a media type.
+    #[doc(hidden)]
+    pub fn write_bodies(
+        &self,
+        pairs: impl IntoIterator<Item = (impl AsRef<[u8]>, Body)>,
+        ttl: Option<Duration>,
+    ) -> BoxFuture<'static, Vec<Result<Written, Error>>> {
+        let pairs = pairs.into_iter().map(|(key, body)| (copied(&key), body)).collect();
+        batch::write_many(self.clone(), pairs, ttl).boxed()
     }
 
     /// Sets or deletes a key if it is as expected: linearizable, whatever the level of this value.
@@ -244,8 +297,17 @@ impl Bucket {
         List(self.target(key))
     }
 
-    /// Runs any command on a collection or a counter, see [`Written::result`]. It is linearizable, whatever its level,
-    /// unless it [merges](Command::merges); adding a number also unless the bucket has `counts = "merge"`.
+    /// For gateways: whether a command that [can merge](Command::merges) does so through this value.
+    #[doc(hidden)]
+    pub async fn merges_commands(&self) -> Result<bool, Error> {
+        let found = self.inner.bucket(&self.name, self.inner.clock.budget(self.settings.deadline)).await;
+        let (snapshot, info) = found.map_err(|reason| self.target("").invalid(Verb::Edit, None, reason))?;
+        Ok(self.settings.level_of_commands(&info, &snapshot.regions) != Level::Linearizable)
+    }
+
+    /// Runs any command on a collection or a counter, see [`Written::result`]. The command is linearizable, unless it
+    /// [can merge](Command::merges), and either a weaker level is named or the bucket's own is weak or local. Adding a
+    /// number merges only in a bucket with `counts = "merge"`.
     pub fn edit(&self, key: impl AsRef<[u8]>, command: Command) -> Write {
         Write::edit(self.target(key), command)
     }
@@ -261,15 +323,56 @@ impl Bucket {
     }
 
     /// Runs `decide`, and commits what it has written if nothing that it has read has changed. If something has, runs
-    /// it again, within the deadline. So it should have no other effects. It holds no key while it runs.
+    /// a fresh clone of `decide`, within the deadline. So `decide` should have no other effects. No key is held while it
+    /// runs.
+    ///
+    /// ```no_run
+    /// # use quorate_client::{Client, TransactionError};
+    /// async fn pay(kv: &Client, customer: &str) -> Result<bool, TransactionError> {
+    ///     kv.transact(async |t| {
+    ///         let can_pay = t.number(customer).await? >= 10;
+    ///         if can_pay {
+    ///             t.incr(customer, -10).incr("shop", 10);
+    ///         }
+    ///         Ok(can_pay)
+    ///     })
+    ///     .await
+    /// }
+    /// ```
     ///
     /// # Errors
-    /// What `decide` returns, or [`TransactionError`]. Nothing was applied then, unless that says otherwise.
+    /// What `decide` returns, or [`TransactionError`]. Nothing was applied then, unless the error says otherwise.
+    pub async fn transact<T, E: From<TransactionError>>(
+        &self,
+        decide: impl AsyncFnOnce(&mut Transaction) -> Result<T, E> + Clone,
+    ) -> Result<T, E> {
+        let mut tries = Tries::new(self);
+        loop {
+            let mut transaction = tries.begin();
+            let decided = decide.clone()(&mut transaction).await;
+            if tries.end(transaction, decided.is_ok()).await?.is_break() {
+                return decided;
+            }
+        }
+    }
+
+    /// As [`transact`](Self::transact), for a function that changes what it has captured. If that function borrows, Rust
+    /// cannot prove that the future is `Send`, so it cannot be spawned.
+    ///
+    /// # Errors
+    /// As for [`transact`](Self::transact).
     pub async fn transaction<T, E: From<TransactionError>>(
         &self,
-        decide: impl AsyncFnMut(&mut Transaction) -> Result<T, E>,
+        mut decide: impl AsyncFnMut(&mut Transaction) -> Result<T, E>,
     ) -> Result<T, E> {
-        transaction::run(self, decide).await
+        let mut tries = Tries::new(self);
+        loop {
+            let mut transaction = tries.begin();
+            let decided = decide(&mut transaction).await;
+            if tries.end(transaction, decided.is_ok()).await?.is_break() {
+                return decided;
+            }
+        }
     }
 
     /// Several keys as of one moment. It writes nothing, unless they keep changing: then it holds them for that moment.
@@ -297,7 +400,7 @@ impl Bucket {
         Scan::of_keys(self.clone())
     }
 
-    /// Reads the bucket's keys in byte order. Takes no account of a session.
+    /// Reads the bucket's keys in byte order.
     pub fn scan(&self) -> Scan<Read> {
         Scan::of_values(self.clone())
     }
@@ -313,7 +416,7 @@ impl Bucket {
     }
 
     fn target(&self, key: impl AsRef<[u8]>) -> Target {
-        self.target_of(Bytes::copy_from_slice(key.as_ref()))
+        self.target_of(copied(&key))
     }
 
     /// The bucket's change feed.
@@ -323,6 +426,6 @@ impl Bucket {
 
     pub(crate) fn target_of(&self, key: Bytes) -> Target {
         let (inner, bucket) = (Arc::clone(&self.inner), Arc::clone(&self.name));
-        Target { inner, bucket, key, settings: self.settings.clone(), sent_before: None }
+        Target { inner, bucket, key, settings: self.settings.clone(), sent_before: None, idempotency_key: None }
     }
 }

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt};
-use quorate_protocol::Level;
 use quorate_protocol::admission::users::UserName;
 use quorate_protocol::client::retry::AttemptOptions;
 use quorate_protocol::membership::layout::Regions;
+use quorate_protocol::{Level, ScopedLevel};
 use quorate_ring::Region;
 use quorate_rpc::hello::{Class, Welcome};
 use quorate_rpc::kv::{Local, Topology};
@@ -22,8 +22,10 @@ use tokio::time::timeout;
 
 use crate::client::Client;
 use crate::error::{ConnectError, FailedSeed, SeedError};
+use crate::kv::resolver::Resolver;
 use crate::net::link::Channel;
 use crate::net::topology::{InvalidTopology, LinkSettings, Snapshot};
+use crate::operation::Settings;
 use crate::operation::clock::Clock;
 use crate::operation::cluster_time::ClusterTime;
 
@@ -41,7 +43,7 @@ const PASSWORD_TIME: Duration = Duration::from_secs(2);
 /// let kv = Client::builder()
 ///     .seeds("10.0.0.1:7400,10.0.0.2:7400")
 ///     .cluster("shop")
-///     .level(Level::One)
+///     .at_level(Level::One)
 ///     .deadline(Duration::from_millis(300))
 ///     .connect()
 ///     .await?;
@@ -52,7 +54,8 @@ const PASSWORD_TIME: Duration = Duration::from_secs(2);
 pub struct ClientBuilder {
     seeds: Vec<String>,
     cluster: Option<String>,
-    level: Option<Level>,
+    level: Option<ScopedLevel>,
+    resolver: Option<Resolver>,
     region: Option<Region>,
     deadline: Duration,
     connect_timeout: Duration,
@@ -74,6 +77,7 @@ impl Default for ClientBuilder {
             seeds: Vec::new(),
             cluster: None,
             level: None,
+            resolver: None,
             region: None,
             deadline: Duration::from_secs(2),
             connect_timeout: Duration::from_millis(500),
@@ -108,8 +112,21 @@ impl ClientBuilder {
 
     /// The level of operations that name none. By default each bucket's own.
     #[must_use]
-    pub fn level(mut self, level: Level) -> Self {
-        self.level = Some(level);
+    pub fn at_level(mut self, level: impl Into<ScopedLevel>) -> Self {
+        self.level = Some(level.into());
+        self
+    }
+
+    /// As [`at_level`](Self::at_level), for a level without a scope.
+    #[must_use]
+    pub fn level(self, level: Level) -> Self {
+        self.at_level(level)
+    }
+
+    /// Every read makes one value of siblings so, unless its bucket has [another resolver](crate::Bucket::resolver).
+    #[must_use]
+    pub fn resolver(mut self, resolver: Resolver) -> Self {
+        self.resolver = Some(resolver);
         self
     }
 
@@ -228,7 +245,7 @@ impl ClientBuilder {
             match answer {
                 Ok((snapshot, user)) => {
                     let settings = (self.attempts, link_settings.clone());
-                    return Ok(Client::new(snapshot, settings, user.as_ref(), self.level, self.deadline));
+                    return Ok(Client::new(snapshot, settings, user.as_ref(), self.settings()));
                 }
                 Err(seed) => failed.push(seed),
             }
@@ -265,7 +282,14 @@ impl ClientBuilder {
         self.login = Some(Login::For(principal.clone()));
         let (topology, settings) = ((node.topology(), node.regions()), self.link_settings(Some(node)));
         let snapshot = Snapshot::new(topology, &settings, None)?;
-        Ok(Client::new(snapshot, (self.attempts, settings), principal.user_name(), self.level, self.deadline))
+        Ok(Client::new(snapshot, (self.attempts, settings), principal.user_name(), self.settings()))
+    }
+
+    fn settings(&self) -> Settings {
+        let mut settings = Settings::new(self.deadline);
+        self.level.into_iter().for_each(|level| settings.at_level(level));
+        settings.resolver.clone_from(&self.resolver);
+        settings
     }
 
     fn link_settings(&self, local: Option<Arc<dyn Local>>) -> LinkSettings {

@@ -1,5 +1,7 @@
 //! The client: one value that knows the cluster, shared by all tasks of a program.
 
+mod default_bucket;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -20,7 +22,7 @@ use quorate_protocol::client::unsettled::UnknownWrites;
 use quorate_protocol::membership::layout::{Layout, LayoutRefusal, Regions, UpgradeBlocker};
 use quorate_protocol::membership::protocol_version::Versions;
 use quorate_protocol::transaction::votes::KeyName;
-use quorate_protocol::{BucketId, BucketProperties, ClientId, Level, OpId, ProtocolVersion, Scope};
+use quorate_protocol::{BucketId, BucketProperties, ClientId, ProtocolVersion};
 use quorate_ring::{NodeId, Ring};
 use quorate_rpc::activity::Activity;
 use quorate_rpc::kv::{
@@ -36,23 +38,13 @@ use tracing::{debug, warn};
 use crate::bucket::Bucket;
 use crate::builder::ClientBuilder;
 use crate::error::{ConnectError, Error, Subject, Unreached, Verb};
-use crate::kv::change::{Change, Compare};
-use crate::kv::fate::AskFate;
-use crate::kv::get::Get;
-use crate::kv::value::IntoBytes;
-use crate::kv::watch::{WATCHES_MAX, Watch};
-use crate::kv::write::Write;
+use crate::kv::watch::WATCHES_MAX;
 use crate::net::link::{Channel, Link, LinkError, TopologyError, call_context};
 use crate::net::topology::{LinkSettings, REFRESH_WAIT, Snapshot};
 use crate::operation::clock::{Budget, Clock, micros};
 use crate::operation::{DEFAULT_BUCKET, Settings, operation};
 use crate::session::Session;
-use crate::transaction::Transaction;
 use crate::transaction::commit::UnknownTransactions;
-use crate::transaction::commit::{Commit, TransactionError};
-use crate::transaction::log::Log;
-use crate::types::collection::{Hash, List, Set, SortedSet};
-use crate::types::lock::Lock;
 
 /// Time-out for confirming operations to a node.
 const CONFIRMED_WITHIN: Duration = Duration::from_millis(100);
@@ -65,7 +57,7 @@ const CONFIRMED_WITHIN: Duration = Duration::from_millis(100);
 /// use quorate_client::{Client, Level};
 ///
 /// let kv = Client::connect("127.0.0.1:7400,127.0.0.1:7401").await?;
-/// let read = kv.get("cart:7").level(Level::Quorum).await?;
+/// let read = kv.get("cart:7").at_level(Level::Quorum).await?;
 /// match read.single() {
 ///     Ok(value) => println!("{value:?}"),
 ///     Err(conflict) => println!("{} concurrent values", conflict.siblings().len()),
@@ -94,6 +86,8 @@ pub(crate) struct Inner {
     refreshed_at: AtomicU64,
     refreshing: tokio::sync::Mutex<()>,
     client: ClientId,
+    /// Who has logged in. Nodes take only operation ids of that user.
+    pub(crate) user: Option<UserName>,
     pub(crate) lanes: Mutex<RequestSlots>,
     /// Those of transactions, under another id: nothing is ever confirmed along them.
     pub(crate) transaction_lanes: Mutex<RequestSlots>,
@@ -128,12 +122,11 @@ impl Client {
         snapshot: Snapshot,
         (options, link_settings): (AttemptOptions, LinkSettings),
         user: Option<&UserName>,
-        level: Option<Level>,
-        deadline: Duration,
+        mut settings: Settings,
     ) -> Self {
         let [client, of_transactions] =
             rand::random::<[u128; 2]>().map(ClientId).map(|random| user.map_or(random, |user| user.client(random)));
-        let via = link_settings.local.as_ref().map(|node| node.id());
+        settings.via = link_settings.local.as_ref().map(|node| node.id());
         let inner = Inner {
             options,
             hedge_budget: Mutex::default(),
@@ -143,6 +136,7 @@ impl Client {
             refreshed_at: AtomicU64::new(0),
             refreshing: tokio::sync::Mutex::new(()),
             client,
+            user: user.cloned(),
             lanes: Mutex::new(RequestSlots::new(client, options.options)),
             unknown_transactions: Mutex::default(),
             transaction_lanes: Mutex::new(RequestSlots::new(of_transactions, options.options)),
@@ -152,125 +146,7 @@ impl Client {
             announces: AtomicBool::new(false),
             watches: Arc::new(Semaphore::new(WATCHES_MAX)),
         };
-        let settings = Settings {
-            level,
-            scope: Scope::Cluster,
-            deadline,
-            session: None,
-            via,
-            fence: None,
-            new_op: None,
-            drafts: None,
-        };
         Self { inner: Arc::new(inner), default_bucket: Arc::from(DEFAULT_BUCKET), settings }
-    }
-
-    /// Reads a key of the bucket `default`.
-    pub fn get(&self, key: impl AsRef<[u8]>) -> Get {
-        self.default_bucket().get(key)
-    }
-
-    /// Writes a key of the bucket `default`. Without a context it replaces the earlier values.
-    pub fn put(&self, key: impl AsRef<[u8]>, value: impl IntoBytes) -> Write {
-        self.default_bucket().put(key, value)
-    }
-
-    /// Deletes a key of the bucket `default`.
-    pub fn delete(&self, key: impl AsRef<[u8]>) -> Write {
-        self.default_bucket().delete(key)
-    }
-
-    /// Sets or deletes a key of the bucket `default` if it is as expected.
-    ///
-    /// ```no_run
-    /// # async fn example(kv: quorate_client::Client) -> Result<(), quorate_client::Error> {
-    /// use quorate_client::{Cas, Expect};
-    ///
-    /// match kv.cas("user:kim").expect(Expect::Absent).set("account:17").await? {
-    ///     Cas::Applied { token } => println!("ours, with the fencing token {token}"),
-    ///     Cas::Conflict { current } => println!("{:?} is there, at {}", current.values, current.token),
-    /// }
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub fn cas(&self, key: impl AsRef<[u8]>) -> Compare {
-        self.default_bucket().cas(key)
-    }
-
-    /// As [`Bucket::incr`], in the bucket `default`.
-    pub fn incr(&self, key: impl AsRef<[u8]>, by: i64) -> Change<i64> {
-        self.default_bucket().incr(key, by)
-    }
-
-    /// As [`Bucket::append`], in the bucket `default`.
-    pub fn append(&self, key: impl AsRef<[u8]>, tail: impl IntoBytes) -> Change<u64> {
-        self.default_bucket().append(key, tail)
-    }
-
-    /// As [`Bucket::set_if_greater`], in the bucket `default`.
-    pub fn set_if_greater(&self, key: impl AsRef<[u8]>, number: i64) -> Change<i64> {
-        self.default_bucket().set_if_greater(key, number)
-    }
-
-    /// As [`Bucket::hash`], in the bucket `default`.
-    pub fn hash(&self, key: impl AsRef<[u8]>) -> Hash {
-        self.default_bucket().hash(key)
-    }
-
-    /// As [`Bucket::set`], in the bucket `default`.
-    pub fn set(&self, key: impl AsRef<[u8]>) -> Set {
-        self.default_bucket().set(key)
-    }
-
-    /// As [`Bucket::sorted_set`], in the bucket `default`.
-    pub fn sorted_set(&self, key: impl AsRef<[u8]>) -> SortedSet {
-        self.default_bucket().sorted_set(key)
-    }
-
-    /// As [`Bucket::list`], in the bucket `default`.
-    pub fn list(&self, key: impl AsRef<[u8]>) -> List {
-        self.default_bucket().list(key)
-    }
-
-    /// As [`Bucket::outcome`], in the bucket `default`.
-    pub fn outcome(&self, key: impl AsRef<[u8]>, op: OpId) -> AskFate {
-        self.default_bucket().outcome(key, op)
-    }
-
-    /// As [`Bucket::watch`], in the bucket `default`.
-    pub fn watch(&self, key: impl AsRef<[u8]>) -> Watch {
-        self.default_bucket().watch(key)
-    }
-
-    /// As [`Bucket::lock`], in the bucket `default`.
-    pub fn lock(&self, name: impl AsRef<[u8]>) -> Lock {
-        self.default_bucket().lock(name)
-    }
-
-    /// A transaction in one request, see [`Bucket::commit`].
-    pub fn commit(&self) -> Commit {
-        self.default_bucket().commit()
-    }
-
-    /// Reads, decides and writes as one transaction, see [`Bucket::transaction`].
-    ///
-    /// # Errors
-    /// As there.
-    pub async fn transaction<T, E: From<TransactionError>>(
-        &self,
-        decide: impl AsyncFnMut(&mut Transaction) -> Result<T, E>,
-    ) -> Result<T, E> {
-        self.default_bucket().transaction(decide).await
-    }
-
-    /// Several keys as of one moment, see [`Bucket::snapshot`].
-    pub fn snapshot(&self, keys: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Commit {
-        self.default_bucket().snapshot(keys)
-    }
-
-    /// A log in the bucket `default`, see [`Bucket::log`].
-    pub fn log(&self, name: impl AsRef<[u8]>) -> Log {
-        self.default_bucket().log(name)
     }
 
     /// A bucket by its name. Whether it exists is found out by its first operation.

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_protocol::api::failure::{Failure, Micros, Outcome, Reason, ReplicaReport};
+use quorate_protocol::api::since::TOO_OLD;
 use quorate_protocol::client::op_ids::LanesExhausted;
 use quorate_protocol::{Level, OpId};
 use quorate_ring::{NodeId, PartitionId};
@@ -301,8 +302,12 @@ pub enum Error {
         /// What is wrong.
         problem: crate::FeedProblem,
     },
-    /// The cluster is below version 20.
-    #[error("{operation}: a scan with an end, or backwards, needs an upgraded cluster: see `quorate upgrade`")]
+    /// The cluster's version is too low for what was asked.
+    #[error(
+        "{operation}: {} needs an upgraded cluster: see `quorate upgrade`{}",
+        newer_feature(operation.verb),
+        Conclusion::unsent(operation)
+    )]
     NeedsUpgrade {
         /// What was asked.
         operation: Box<Operation>,
@@ -313,6 +318,31 @@ pub enum Error {
         /// What was asked.
         operation: Box<Operation>,
     },
+    /// The operation was given an option that it cannot apply, such as an expiry for a delete; nothing was sent.
+    #[error("{operation}: this operation takes no {option}{}", Conclusion::unsent(operation))]
+    Unsupported {
+        /// What was asked.
+        operation: Box<Operation>,
+        /// The option, in words.
+        option: &'static str,
+    },
+    /// A value cannot be encoded as JSON, or what a transaction has read is not JSON of the expected type.
+    #[error("{operation}: the value and its type do not fit as JSON: {problem}{}", Conclusion::unsent(operation))]
+    Json {
+        /// What was asked.
+        operation: Box<Operation>,
+        /// Where and why.
+        problem: Arc<serde_json::Error>,
+    },
+}
+
+/// The part of an operation that a cluster of an earlier version lacks.
+fn newer_feature(verb: Verb) -> &'static str {
+    match verb {
+        Verb::Scan => "a scan with an end, or backwards,",
+        Verb::Commit => "a transaction with a fence, or with an expiry for another change than a put,",
+        _ => "an expiry for this operation",
+    }
 }
 
 /// A node that could not be reached, and why.
@@ -345,6 +375,8 @@ impl Error {
             | Self::Feed { operation, .. }
             | Self::NeedsUpgrade { operation }
             | Self::TransactionEnded { operation }
+            | Self::Unsupported { operation, .. }
+            | Self::Json { operation, .. }
             | Self::Unreadable { operation, .. }
             | Self::VersionGone { operation }
             | Self::UnknownNode { operation } => operation,
@@ -365,6 +397,8 @@ impl Error {
             | Self::Feed { .. }
             | Self::NeedsUpgrade { .. }
             | Self::TransactionEnded { .. }
+            | Self::Unsupported { .. }
+            | Self::Json { .. }
             | Self::VersionGone { .. }
             | Self::UnknownNode { .. } => self.operation().outcome_unsent(),
         }
@@ -398,6 +432,8 @@ impl Error {
             | Self::Feed { .. }
             | Self::NeedsUpgrade { .. }
             | Self::TransactionEnded { .. }
+            | Self::Unsupported { .. }
+            | Self::Json { .. }
             | Self::Unreadable { .. }
             | Self::UnknownNode { .. } => false,
         }
@@ -464,6 +500,18 @@ impl Error {
                 "retry it under its operation id, which applies it once at most, or settle it, after which it is known",
             ),
             _ => None,
+        }
+    }
+
+    /// Names the cause if a node has refused a request for being of a later version.
+    pub(crate) fn or_needs_upgrade(self) -> Self {
+        match self {
+            Self::Failed { operation, failure, outcome, .. }
+                if failure.reason == TOO_OLD && outcome == operation.outcome_unsent() =>
+            {
+                Self::NeedsUpgrade { operation }
+            }
+            error => error,
         }
     }
 

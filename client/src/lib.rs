@@ -66,6 +66,7 @@ pub use kv::get::{Conflict, Get, Read};
 pub use kv::key_text::KeyText;
 #[doc(hidden)]
 pub use kv::query::{Answered, Ask, Entries};
+pub use kv::resolver::Resolver;
 pub use kv::scan::{Items, Scan};
 pub use kv::token::{Token, TokenTextError};
 pub use kv::value::IntoBytes;
@@ -90,10 +91,12 @@ pub use quorate_rpc::trace::{InvalidTraceParent, TraceParent};
 pub use session::barrier::{Barrier, InvalidBarrier};
 pub use session::{LineProblem, SESSION_KEYS_MAX, Session, SessionTextError};
 pub use transaction::Transaction;
-pub use transaction::commit::{Commit, Committed, TransactionError, TransactionId, TransactionIdTextError};
+pub use transaction::commit::Commit;
 #[doc(hidden)]
 pub use transaction::drafts::Drafts;
 pub use transaction::log::{Consumer, Entry, Follow, Log, LogError};
+pub use transaction::outcome::{Committed, TransactionError, TransactionId, TransactionIdTextError};
 pub use types::collection::{Hash, List, Set, SortedSet};
 pub use types::lock::{Lease, Lock, LockError};
+pub use types::typed::streams::{TypedEvent, TypedPage, TypedUpdate};
 pub use types::typed::{JsonBucket, TypedError, TypedRead, UPDATE_TRIES_MAX, Updated};

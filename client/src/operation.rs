@@ -13,14 +13,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_protocol::api::failure::{Reason, Sized};
 use quorate_protocol::api::validate::{check_key, check_length, check_ttl};
+use quorate_protocol::client::idempotency;
 use quorate_protocol::client::retry::Nature;
+use quorate_protocol::membership::layout::Regions;
 use quorate_protocol::transaction::votes::KeyName;
-use quorate_protocol::{Access, Attempt, BucketProperties, Level, OpId, Scope, ScopedLevel};
+use quorate_protocol::{Access, Attempt, BucketProperties, Level, OpId, Scope, ScopedLevel, SealedContext};
 use quorate_ring::{NodeId, PartitionId};
 use tokio::time::timeout_at;
 
 use crate::client::Inner;
 use crate::error::{Error, Operation, Subject, Verb};
+use crate::kv::resolver::Resolver;
 use crate::kv::token::Token;
 use crate::net::routing;
 use crate::net::topology::Snapshot;
@@ -39,6 +42,8 @@ pub(crate) struct Settings {
     /// The bucket's own level if absent.
     pub(crate) level: Option<Level>,
     pub(crate) scope: Scope,
+    /// The scope was named in one word with the level, so another level replaces both.
+    is_scope_of_level: bool,
     pub(crate) deadline: Duration,
     pub(crate) session: Option<Session>,
     /// The only node that is asked, if one was named.
@@ -49,9 +54,52 @@ pub(crate) struct Settings {
     pub(crate) new_op: Option<Arc<OpId>>,
     /// Commands and queries of collections belong to this transaction.
     pub(crate) drafts: Option<Arc<Drafts>>,
+    /// Makes one value of siblings.
+    pub(crate) resolver: Option<Resolver>,
 }
 
 impl Settings {
+    /// Settings that name nothing but a deadline.
+    pub(crate) fn new(deadline: Duration) -> Self {
+        Self {
+            level: None,
+            scope: Scope::Cluster,
+            is_scope_of_level: false,
+            deadline,
+            session: None,
+            via: None,
+            fence: None,
+            new_op: None,
+            drafts: None,
+            resolver: None,
+        }
+    }
+
+    /// Sets level and scope.
+    pub(crate) fn at_level(&mut self, level: ScopedLevel) {
+        (self.level, self.scope, self.is_scope_of_level) = (Some(level.base()), level.scope(), true);
+    }
+
+    /// Sets the level. A scope that was set by itself stays.
+    pub(crate) fn set_level(&mut self, level: Level) {
+        if self.is_scope_of_level {
+            self.set_scope(Scope::Cluster);
+        }
+        self.level = Some(level);
+    }
+
+    /// Sets the scope, whatever level follows.
+    pub(crate) fn set_scope(&mut self, scope: Scope) {
+        (self.scope, self.is_scope_of_level) = (scope, false);
+    }
+
+    /// The level of a command on a collection: `linearizable`, unless the command can merge, and either the caller has
+    /// named a level or the bucket's own is weak or local.
+    pub(crate) fn level_of_commands(&self, info: &BucketProperties, regions: &Regions) -> Level {
+        let merges = self.scope != Scope::Cluster || regions.level(info).is_weak_or_local();
+        self.level.unwrap_or(if merges { info.level } else { Level::Linearizable })
+    }
+
     /// A level with this scope, or with the bucket's if neither level nor scope is set. [`Scope::Local`] becomes the
     /// client's region, if it has one.
     pub(crate) fn scoped(&self, level: Level, info: Option<&BucketProperties>, inner: &Inner) -> ScopedLevel {
@@ -93,6 +141,8 @@ pub(crate) struct Target {
     pub(crate) settings: Settings,
     /// The operation id of an earlier call that this one retries or asks about.
     pub(crate) sent_before: Option<OpId>,
+    /// The caller's own name for its write.
+    pub(crate) idempotency_key: Option<Bytes>,
 }
 
 impl Target {
@@ -106,6 +156,36 @@ impl Target {
     /// The error for an operation that the client itself refuses.
     pub(crate) fn invalid(&self, verb: Verb, info: Option<&BucketProperties>, reason: Reason) -> Error {
         Error::Invalid { operation: self.operation(verb, info, None), reason: Box::new(reason) }
+    }
+
+    /// The error for an option that the operation cannot apply, such as "expiry".
+    pub(crate) fn unsupported(&self, verb: Verb, option: &'static str) -> Error {
+        Error::Unsupported { operation: self.operation(verb, None, None), option }
+    }
+
+    /// Gives the write the id that its idempotency key names. Another process may have sent that id, so the write
+    /// counts as a retry. A write with a `context` stays eventual; any other becomes linearizable.
+    pub(crate) fn name(
+        &mut self,
+        verb: Verb,
+        content: Option<&[u8]>,
+        context: Option<&SealedContext>,
+    ) -> Result<(), Error> {
+        let Some(text) = &self.idempotency_key else { return Ok(()) };
+        if text.is_empty() {
+            return Err(self.unsupported(verb, "empty idempotency key"));
+        }
+        let content = content.into_iter().chain(context.map(|context| &context.as_bytes()[..]));
+        let mut op = idempotency::named(text, content, self.inner.user.as_ref(), self.inner.now_ms());
+        match context {
+            Some(_) => (op.lane, op.issued_ms) = (OpId::EVENTUAL, 0),
+            None => self.settings.level = Some(Level::Linearizable),
+        }
+        if self.sent_before.is_some_and(|given| given.client != op.client) {
+            return Err(self.unsupported(verb, "idempotency key beside another operation id"));
+        }
+        self.sent_before.get_or_insert(op);
+        Ok(())
     }
 
     /// The level of the operation: its own, or the bucket's.

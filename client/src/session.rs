@@ -7,6 +7,7 @@
 //! **Rules.**
 //! - *Upon a read*: send what the session has seen of the key; keep what the answer has seen.
 //! - *Upon a write*: send what the session has seen; keep what comes back, which is that and the write.
+//! - *Upon a transaction*: read its keys after the commit, since its answer has no contexts.
 //! - *Upon a second operation on the same key*: it waits for the first, within its own deadline. What the session has
 //!   seen is sealed, so the client could not unite two answers that crossed.
 //! - *Upon a new key beyond [`SESSION_KEYS_MAX`]*: refuse, before anything is sent. Forgetting another key silently
@@ -117,6 +118,18 @@ impl Session {
         let memory = self.memory.lock();
         let seen = memory.keys.get(bucket).into_iter().flatten().filter(|(_, entry)| entry.seen.is_some());
         seen.map(|(key, entry)| (key.clone(), !entry.is_gone)).collect()
+    }
+
+    /// Whether the session has seen something of a key of a bucket.
+    pub(crate) fn knows(&self, (bucket, key): &(Arc<str>, Bytes)) -> bool {
+        self.memory.lock().entry(bucket, key).is_some_and(|entry| entry.seen.is_some())
+    }
+
+    /// Whether the session can remember all of these keys.
+    pub(crate) fn has_room<'a>(&self, keys: impl Iterator<Item = &'a (Arc<str>, Bytes)>) -> bool {
+        let mut memory = self.memory.lock();
+        let new = keys.filter(|(bucket, key)| memory.entry(bucket, key).is_none()).count();
+        memory.is_unbounded || memory.count + new <= SESSION_KEYS_MAX
     }
 
     /// So much was seen of a key, and whether it had a value, by somebody who has not waited for a turn.

@@ -1,4 +1,5 @@
-//! Transactions: optimistic ones here, single requests in `commit`, and logs with their consumers in `log`.
+//! Transactions: optimistic ones here, single requests in `commit`, their results in `outcome`, and logs
+//! with their consumers in `log`.
 //!
 //! A [`Transaction`] reads each key at `linearizable`, and buffers its writes. The commit checks that no key it read
 //! has changed. Only that proves the reads consistent, so the check also runs before the caller's error is returned.
@@ -6,27 +7,35 @@
 pub(crate) mod commit;
 pub(crate) mod drafts;
 pub(crate) mod log;
+pub(crate) mod outcome;
+mod updates;
 
 use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_protocol::api::failure::{Excess, Reason};
+use quorate_protocol::client::idempotency::{RECEIPT_PREFIX, RECEIPT_TTL, RECEIPT_VALUE, receipt_key};
 use quorate_protocol::paxos::state::{Inapplicable, number};
 use quorate_protocol::paxos::{Expect, Function};
 use quorate_protocol::transaction::log::LogChange;
 use quorate_protocol::transaction::votes::{Part, Update};
 use quorate_protocol::{Body, Level};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep};
 
 use crate::bucket::Bucket;
-use crate::error::Verb;
+use crate::error::{Error, Verb};
 use crate::kv::get::Read;
 use crate::kv::value::IntoBytes;
 use crate::operation::clock::Budget;
-use crate::transaction::commit::{Commit, Name, TransactionError, incremented};
+use crate::transaction::commit::{Commit, Name};
 use crate::transaction::drafts::Drafts;
+use crate::transaction::outcome::TransactionError;
+use crate::transaction::updates::{Expiry, incremented};
 use crate::{Hash, List, Set, SortedSet};
 
 /// After a conflict the client backs off in proportion to the time of the try. The factor doubles at most this often.
@@ -56,7 +65,7 @@ impl Transaction {
     pub async fn read(&mut self, key: impl AsRef<[u8]>) -> Result<&Read, TransactionError> {
         let name = self.commit.name(key);
         if !self.read.contains_key(&name) {
-            let get = self.commit.bucket.get(&name.1).level(Level::Linearizable);
+            let get = self.commit.bucket.get(&name.1).at_level(Level::Linearizable);
             let read = get.deadline(self.budget.total_left()).await?;
             self.drafts.with(name.clone(), |draft| draft.saw(read.token()));
             self.read.insert(name.clone(), read);
@@ -75,8 +84,7 @@ impl Transaction {
         }
         let function = match self.commit.parts.get(&name).and_then(|(part, _)| part.update.clone()) {
             Some(Update::Write(body)) => return Ok(body.value().cloned()),
-            Some(Update::Modify(function)) => Some(function),
-            None => None,
+            update => update.as_ref().and_then(Update::function).cloned(),
         };
         let read = self.read(&name.1).await?;
         let value = read.single()?;
@@ -84,7 +92,7 @@ impl Transaction {
             return Err(TransactionError::Inapplicable { key: name.1, why: Inapplicable::WrongType });
         }
         match function {
-            None => Ok(value),
+            None | Some(Function::Expire(_)) => Ok(value),
             Some(Function::Increment(by)) => {
                 incremented(value.as_ref(), by).map(Some).ok_or_else(|| no_number(&name.1))
             }
@@ -100,6 +108,56 @@ impl Transaction {
     pub async fn number(&mut self, key: impl AsRef<[u8]>) -> Result<i64, TransactionError> {
         let Some(value) = self.get(key.as_ref()).await? else { return Ok(0) };
         number(&value).ok().ok_or_else(|| no_number(key.as_ref()))
+    }
+
+    /// The value of a key, decoded from JSON.
+    ///
+    /// # Errors
+    /// As for [`Transaction::get`], or the value is not JSON of this type.
+    pub async fn get_json<T: DeserializeOwned>(
+        &mut self,
+        key: impl AsRef<[u8]>,
+    ) -> Result<Option<T>, TransactionError> {
+        let Some(value) = self.get(key.as_ref()).await? else { return Ok(None) };
+        serde_json::from_slice(&value).map(Some).map_err(|problem| {
+            let target = self.commit.bucket.target_of(Bytes::copy_from_slice(key.as_ref()));
+            Error::Json { operation: target.operation(Verb::Get, None, None), problem: Arc::new(problem) }.into()
+        })
+    }
+
+    /// Claims the caller's own name for this transaction, such as an order number. False if a transaction with that
+    /// name was committed in the last 24 hours: then change nothing. See [`Commit::idempotency_key`].
+    ///
+    /// # Errors
+    /// The name is empty, or its receipt could not be read.
+    pub async fn claim(&mut self, idempotency_key: impl AsRef<[u8]>) -> Result<bool, TransactionError> {
+        let receipt = receipt_key(idempotency_key.as_ref());
+        if receipt == RECEIPT_PREFIX {
+            return Err(self.commit.unsupported("empty idempotency key").into());
+        }
+        let is_first = self.get(&receipt).await?.is_none();
+        if is_first {
+            self.put_for(receipt, RECEIPT_VALUE, RECEIPT_TTL);
+        }
+        Ok(is_first)
+    }
+
+    /// Puts a value as JSON. If the value cannot be encoded, the commit fails.
+    pub fn put_json(&mut self, key: impl AsRef<[u8]>, value: &(impl Serialize + ?Sized)) -> &mut Self {
+        let body = self.commit.encode(value);
+        self.write(key, body)
+    }
+
+    /// Has a key expire after this time, see [`Commit::expire`].
+    pub fn expire(&mut self, key: impl AsRef<[u8]>, ttl: Duration) -> &mut Self {
+        self.commit.set_expiry(key, Expiry::After(ttl));
+        self
+    }
+
+    /// Has a key stay, see [`Commit::persist`].
+    pub fn persist(&mut self, key: impl AsRef<[u8]>) -> &mut Self {
+        self.commit.set_expiry(key, Expiry::Never);
+        self
     }
 
     /// Puts a value.
@@ -192,13 +250,10 @@ impl Transaction {
             }
             if draft.is_edited() {
                 // The commands begin with that delete.
-                if self
-                    .commit
-                    .parts
-                    .get(&name)
-                    .is_some_and(|(part, _)| part.update == Some(Update::Write(Body::Tombstone)))
+                if let Some((Part { update: Some(update @ Update::Write(Body::Tombstone)), .. }, _)) =
+                    self.commit.parts.get_mut(&name)
                 {
-                    self.commit.parts.remove(&name);
+                    *update = Update::Modify(Function::Edit(Vec::new()));
                 }
                 self.bucket(&name.0).commit.update(name.1, Update::Modify(Function::Edit(draft.commands)), None);
             }
@@ -224,36 +279,55 @@ fn no_number(key: &[u8]) -> TransactionError {
     TransactionError::Inapplicable { key: Bytes::copy_from_slice(key), why: Inapplicable::NotANumber }
 }
 
-pub(crate) async fn run<T, E: From<TransactionError>>(
-    bucket: &Bucket,
-    mut decide: impl AsyncFnMut(&mut Transaction) -> Result<T, E>,
-) -> Result<T, E> {
-    let (budget, since_ms) = (bucket.inner.clock.budget(bucket.settings.deadline), Some(bucket.inner.now_ms()));
-    let mut conflicts = 0;
-    loop {
-        let began = Instant::now();
-        let mut transaction = Transaction {
-            commit: bucket.commit(),
+/// The tries of one transaction.
+pub(crate) struct Tries<'a> {
+    bucket: &'a Bucket,
+    budget: Budget,
+    since_ms: u64,
+    conflicts: u32,
+    /// When the current try began.
+    began: Instant,
+}
+
+impl<'a> Tries<'a> {
+    pub(crate) fn new(bucket: &'a Bucket) -> Self {
+        let (budget, since_ms) = (bucket.inner.clock.budget(bucket.settings.deadline), bucket.inner.now_ms());
+        Self { bucket, budget, since_ms, conflicts: 0, began: Instant::now() }
+    }
+
+    pub(crate) fn begin(&mut self) -> Transaction {
+        self.began = Instant::now();
+        let mut commit = self.bucket.commit();
+        commit.since_ms = Some(self.since_ms);
+        Transaction {
+            commit,
             read: BTreeMap::new(),
             drafts: Drafts::new(),
             reports_contention: false,
-            budget,
-        };
-        transaction.commit.since_ms = since_ms;
-        let decided = decide(&mut transaction).await;
+            budget: self.budget,
+        }
+    }
+
+    /// Ends a try, which commits if its function has succeeded. After a conflict it backs off, and asks for another try.
+    pub(crate) async fn end(
+        &mut self,
+        transaction: Transaction,
+        has_succeeded: bool,
+    ) -> Result<ControlFlow<()>, TransactionError> {
         let reports_contention = transaction.reports_contention;
-        let conflict = match transaction.end(decided.is_ok()).await {
+        let conflict = match transaction.end(has_succeeded).await {
             Err(TransactionError::Conflict { key }) if reports_contention => {
-                TransactionError::Contended { key, tries: conflicts + 1 }
+                TransactionError::Contended { key, tries: self.conflicts + 1 }
             }
             Err(conflict @ TransactionError::Conflict { .. }) => conflict,
-            Err(error) if decided.is_ok() => return Err(error.into()),
-            Ok(()) | Err(_) => return decided,
+            Err(error) if has_succeeded => return Err(error),
+            Ok(()) | Err(_) => return Ok(ControlFlow::Break(())),
         };
-        let (took, longest) = (began.elapsed(), f64::from(1 << conflicts.min(DOUBLINGS_MAX)));
+        let (took, longest) = (self.began.elapsed(), f64::from(1 << self.conflicts.min(DOUBLINGS_MAX)));
         // A try that the deadline cuts short may leave its outcome unknown.
-        let Some(spare) = budget.time_left().checked_sub(2 * took) else { return Err(conflict.into()) };
+        let Some(spare) = self.budget.time_left().checked_sub(2 * took) else { return Err(conflict) };
         sleep(took.mul_f64(longest * rand::random::<f64>()).min(spare / 4)).await;
-        conflicts += 1;
+        self.conflicts += 1;
+        Ok(ControlFlow::Continue(()))
     }
 }

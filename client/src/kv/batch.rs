@@ -29,11 +29,12 @@ use tokio::time::sleep_until;
 
 use crate::bucket::{Bucket, at_once};
 use crate::error::{Error, Verb};
-use crate::kv::write::Written;
+use crate::kv::write::{Write, Written};
 use crate::net::link::{Channel, call_context};
 use crate::net::topology::Snapshot;
 use crate::operation::clock::Budget;
 use crate::operation::driver::Request;
+use crate::operation::ttl_ms;
 
 /// Most bytes of the values of one call. A larger value goes alone.
 const CALL_BYTES_MAX: usize = VALUE_BYTES_MAX / 4;
@@ -42,13 +43,18 @@ const CALL_BYTES_MAX: usize = VALUE_BYTES_MAX / 4;
 const CALLS_MAX: usize = 4;
 
 /// Keys with their values.
-type Pairs = [(Bytes, Bytes)];
+type Pairs = [(Bytes, Body)];
 
 /// The index of a pair, and its outcome.
 type Indexed = (usize, Result<Written, Error>);
 
-/// Writes all pairs, and returns their outcomes in the same order.
-pub(crate) async fn write_many(bucket: &Bucket, pairs: Vec<(Bytes, Bytes)>) -> Vec<Result<Written, Error>> {
+/// Writes all pairs, and returns their outcomes in the same order. Each value expires after `ttl`.
+pub(crate) async fn write_many(
+    bucket: Bucket,
+    pairs: Vec<(Bytes, Body)>,
+    ttl: Option<Duration>,
+) -> Vec<Result<Written, Error>> {
+    let bucket = &bucket;
     let Some((first, _)) = pairs.first() else { return Vec::new() };
     let (target, pairs) = (bucket.target_of(first.clone()), &pairs[..]);
     let prepared = target.prepare(Verb::Put, Access::Write, bucket.inner.clock.budget(bucket.settings.deadline)).await;
@@ -58,18 +64,22 @@ pub(crate) async fn write_many(bucket: &Bucket, pairs: Vec<(Bytes, Bytes)>) -> V
         && level != Level::Linearizable
         && bucket.settings.session.is_none()
         && bucket.settings.fence.is_none()
+        && let Ok(ttl_ms) = ttl.map(ttl_ms).transpose()
         && check_write(level, true, info.write_mode, info.name.as_str()).is_ok()
     {
-        let batch = &Batch { bucket, snapshot, info, level: bucket.scoped(level), pairs };
+        let batch = &Batch { bucket, snapshot, info, level: bucket.scoped(level), pairs, ttl_ms };
         let mut calls = iter(batch.calls()).map(|indexes| batch.send(indexes)).buffer_unordered(CALLS_MAX);
         while let Some(outcomes) = calls.next().await {
             outcomes.into_iter().for_each(|(index, result)| results[index] = Some(result));
         }
     }
     let alone: Vec<usize> = (0..pairs.len()).filter(|index| results[*index].is_none()).collect();
-    let put = |index: usize| bucket.put(&pairs[index].0, pairs[index].1.clone());
-    let mut alone = at_once(alone.into_iter().map(put)).await.into_iter();
+    let mut alone = at_once(alone.into_iter().map(|index| put(bucket, &pairs[index], ttl))).await.into_iter();
     results.into_iter().filter_map(|result| result.or_else(|| alone.next())).collect()
+}
+
+fn put(bucket: &Bucket, (key, body): &(Bytes, Body), ttl: Option<Duration>) -> Write {
+    ttl.into_iter().fold(bucket.write(key, body.clone()), Write::ttl)
 }
 
 /// Writes that may share calls.
@@ -79,6 +89,7 @@ struct Batch<'a> {
     info: &'a BucketProperties,
     level: ScopedLevel,
     pairs: &'a Pairs,
+    ttl_ms: Option<u64>,
 }
 
 impl Batch<'_> {
@@ -86,20 +97,21 @@ impl Batch<'_> {
     fn calls(&self) -> Vec<Vec<usize>> {
         let (mut calls, mut open) = (Vec::new(), BTreeMap::<NodeId, (Vec<usize>, usize)>::new());
         let now = self.bucket.inner.clock.now();
-        for (index, (key, value)) in self.pairs.iter().enumerate() {
-            if check_key(key).is_err() || value.len() > CALL_BYTES_MAX {
+        for (index, (key, body)) in self.pairs.iter().enumerate() {
+            let value_bytes = body.value().map_or(0, Bytes::len);
+            if check_key(key).is_err() || value_bytes > CALL_BYTES_MAX {
                 continue;
             }
             let partition = self.snapshot.ring.partitions().of_key(key);
             let (replicas, _) = self.snapshot.placed(self.info, partition, self.level.scope().region());
             let first = replicas.iter().find(|link| link.health.standing(now).answers()).unwrap_or(&replicas[0]);
             let (indexes, bytes) = open.entry(first.node).or_default();
-            if indexes.len() == WRITES_MAX || *bytes + value.len() > CALL_BYTES_MAX {
+            if indexes.len() == WRITES_MAX || *bytes + value_bytes > CALL_BYTES_MAX {
                 calls.push(std::mem::take(indexes));
                 *bytes = 0;
             }
             indexes.push(index);
-            *bytes += value.len();
+            *bytes += value_bytes;
         }
         calls.extend(open.into_values().map(|(indexes, _)| indexes));
         calls
@@ -145,11 +157,11 @@ impl Batch<'_> {
     /// Builds the requests for these pairs, each with its own operation id.
     fn requests(&self, indexes: &[usize]) -> Writes {
         let (now_ms, mut lanes) = (self.bucket.inner.now_ms(), self.bucket.inner.lanes.lock());
-        let write = |(key, value): &(Bytes, Bytes)| WriteRequest {
+        let write = |(key, body): &(Bytes, Body)| WriteRequest {
             bucket: self.info.id,
             key: key.clone(),
-            body: Body::Value(value.clone()),
-            ttl_ms: None,
+            body: body.clone(),
+            ttl_ms: self.ttl_ms,
             fence: None,
             context: WriteContext::Blind,
             level: Some(self.level),
@@ -166,8 +178,7 @@ impl Batch<'_> {
 
     /// Retries alone a write that failed in its batch, if that may help.
     async fn retry_alone(&self, index: usize, error: Error, alone: Alone, budget: Budget) -> Indexed {
-        let (key, value) = &self.pairs[index];
-        let mut put = self.bucket.put(key, value.clone());
+        let mut put = put(self.bucket, &self.pairs[index], self.ttl_ms.map(Duration::from_millis));
         if let (Alone::Again(from), Some(op)) = (alone, error.op()) {
             sleep_until(budget.clock.instant(from)).await;
             put = put.after_batch(op, budget.started);

@@ -10,13 +10,16 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use quorate_protocol::api::failure::Receipt;
+use quorate_protocol::client::idempotency;
 use quorate_protocol::paxos::Function;
 use quorate_protocol::transaction::log::LogChange;
 use quorate_protocol::{Access, Body, Level, OpId, paxos};
 use quorate_rpc::kv::{ChangeReply, ChangeRequest, Changed as Became};
+use serde::Serialize;
 
 use crate::error::{Error, Verb};
 use crate::kv::context::Context;
+use crate::kv::json::{self, Unencodable};
 use crate::kv::token::Token;
 use crate::kv::value::IntoBytes;
 use crate::operation::{Mutated, Target, check_value, ttl_ms};
@@ -130,6 +133,12 @@ impl Expecting {
         self.write(Body::Value(value.into_bytes()))
     }
 
+    /// Sets this value as JSON.
+    pub fn set_json(self, value: &(impl Serialize + ?Sized)) -> Change<Cas> {
+        let (body, unencodable) = json::body(value);
+        Change { unencodable, ..self.write(body) }
+    }
+
     /// Deletes all that is there.
     pub fn delete(self) -> Change<Cas> {
         self.write(Body::Tombstone)
@@ -159,12 +168,21 @@ pub struct Change<T> {
     change: paxos::Change,
     ttl: Option<Duration>,
     read: fn(&ChangeReply) -> Option<T>,
+    unencodable: Unencodable,
 }
 
 impl<T> Change<T> {
     fn new(mut target: Target, verb: Verb, change: paxos::Change, read: fn(&ChangeReply) -> Option<T>) -> Self {
         target.settings.level = Some(Level::Linearizable);
-        Self { target, verb, change, ttl: None, read }
+        Self { target, verb, change, ttl: None, read, unencodable: None }
+    }
+
+    /// The value expires after this time, see [`Write::ttl`](crate::Write::ttl). An increment or an append sets the
+    /// expiry anew each time; without this, it keeps the key's expiry. Changes that store no value refuse an expiry, and
+    /// so does `set_if_greater`.
+    pub fn ttl(mut self, ttl: Duration) -> Self {
+        self.ttl = Some(ttl);
+        self
     }
 
     /// The total deadline, instead of the client's.
@@ -192,13 +210,54 @@ impl<T> Change<T> {
         self
     }
 
+    /// Names the change by the caller's own text, such as an order number. The change is applied
+    /// once, whichever process repeats it within ten minutes: a repeat gets the first answer. The same text with another
+    /// value names another change.
+    pub fn idempotency_key(mut self, text: impl AsRef<[u8]>) -> Self {
+        self.target.idempotency_key = Some(Bytes::copy_from_slice(text.as_ref()));
+        self
+    }
+
     /// Also returns the receipt, the operation id, the token and a context.
     pub fn in_full(self) -> InFull<T> {
         InFull { change: self }
     }
 
+    /// The change, in the form that takes its time to live.
+    fn expiring(&self) -> Result<paxos::Change, Error> {
+        let expiring = match self.change.clone() {
+            change if self.ttl.is_none() || self.verb == Verb::Expire => Some(change),
+            paxos::Change::Cas { body: Body::Tombstone, .. } | paxos::Change::Modify(Function::Expire(_)) => None,
+            paxos::Change::Modify(function) => function.until(None).map(paxos::Change::Modify),
+            change => Some(change),
+        };
+        expiring.ok_or_else(|| self.target.unsupported(self.verb, "expiry"))
+    }
+
+    /// What tells this change from another under the same idempotency key: the value, or the words that HTTP takes.
+    fn content(&self) -> Option<Bytes> {
+        let function = match &self.change {
+            paxos::Change::Cas { body, .. } => return body.value().cloned(),
+            paxos::Change::Modify(function) => function,
+            _ => return None,
+        };
+        let text = |number: &dyn ToString| vec![Bytes::from(number.to_string())];
+        let (name, arguments) = match function {
+            Function::Increment(by) => ("INCRBY", text(by)),
+            Function::Append(tail) => ("append", vec![tail.clone()]),
+            Function::SetIfGreater(number) => ("set_if_greater", text(number)),
+            Function::Log(LogChange::Push(entries)) => ("push", entries.clone()),
+            _ => self.ttl.map_or(("persist", Vec::new()), |ttl| ("expire", text(&format!("{}ms", ttl.as_millis())))),
+        };
+        Some(idempotency::words([name.into(), self.target.key.clone()].into_iter().chain(arguments)))
+    }
+
     async fn run(self) -> Result<Changed<T>, Error> {
-        let Self { target, verb, change, ttl, read } = self;
+        let (change, content) = (self.expiring()?, self.target.idempotency_key.as_ref().and_then(|_| self.content()));
+        let Self { mut target, verb, ttl, read, unencodable, .. } = self;
+        if let Some(problem) = unencodable {
+            return Err(Error::Json { operation: target.operation(verb, None, None), problem });
+        }
         let budget = target.inner.clock.budget(target.settings.deadline);
         let ttl_ms = change
             .values()
@@ -206,6 +265,7 @@ impl<T> Change<T> {
             .and_then(|()| ttl.map(ttl_ms).transpose())
             .map_err(|reason| target.invalid(verb, None, reason))?;
         let (snapshot, info) = target.prepare(verb, Access::Write, budget).await?;
+        target.name(verb, content.as_deref(), None)?;
         let guard = target.turn(verb, &info, budget).await?;
         let session = guard.as_ref().and_then(|guard| guard.seen());
         let request = |op, attempt| ChangeRequest {
@@ -220,7 +280,8 @@ impl<T> Change<T> {
             micros_left: 0,
             confirmed: None,
         };
-        let Mutated { op, reply, .. } = target.mutate(verb, (&snapshot, &info), budget, request).await?;
+        let mutated = target.mutate(verb, (&snapshot, &info), budget, request).await;
+        let Mutated { op, reply, .. } = mutated.map_err(Error::or_needs_upgrade)?;
         let value = read(&reply).ok_or_else(|| {
             let operation = target.operation(verb, Some(&info), Some(op));
             Error::Unreadable { operation, coordinator: reply.receipt.coordinator }
@@ -229,14 +290,6 @@ impl<T> Change<T> {
             guard.remember(reply.session.unwrap_or_else(|| reply.context.clone()), true);
         }
         Ok(Changed { value, op, token: reply.token.into(), context: reply.context.into(), receipt: reply.receipt })
-    }
-}
-
-impl Change<Cas> {
-    /// The new value expires after this time, see [`Write::ttl`](crate::Write::ttl).
-    pub fn ttl(mut self, ttl: Duration) -> Self {
-        self.ttl = Some(ttl);
-        self
     }
 }
 

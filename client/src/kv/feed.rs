@@ -169,8 +169,11 @@ impl Feed {
     }
 
     fn page_of(&self, source: Source, FeedReply { events, progress, is_up_to_date, stall }: FeedReply) -> FeedPage {
+        let resolver = self.bucket.settings.resolver.as_ref();
         let events = events.into_iter().map(|(partition, item)| match item {
-            FeedItem::Key(key, read) => FeedEvent::Key(partition, Read::new(key, Scope::Cluster, *read)),
+            FeedItem::Key(key, read) => {
+                FeedEvent::Key(partition, Read::new(key, Scope::Cluster, *read).resolved_by(resolver))
+            }
             FeedItem::TooLarge(key) => FeedEvent::TooLarge(partition, key),
             FeedItem::Reset => FeedEvent::Reset(partition),
             FeedItem::Listed => FeedEvent::Listed(partition),

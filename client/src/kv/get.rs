@@ -6,16 +6,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use quorate_protocol::api::collection::Outline;
+use quorate_protocol::api::collection::{Kind, Outline};
 use quorate_protocol::api::failure::Receipt;
 use quorate_protocol::api::staleness::Staleness;
-use quorate_protocol::{Access, Level, Scope, ScopedLevel, SealedContext};
+use quorate_protocol::{Access, Body, Level, Scope, ScopedLevel, SealedContext};
 use quorate_rpc::kv::{ReadReply, ReadRequest, ScannedValue, Sibling};
 
 use crate::error::{Error, Verb};
 use crate::kv::context::Context;
 use crate::kv::key_text::KeyText;
+use crate::kv::resolver::Resolver;
 use crate::kv::token::Token;
+use crate::kv::value::IntoBytes;
 use crate::operation::Target;
 use crate::session::Session;
 
@@ -31,15 +33,21 @@ impl Get {
         Self { target }
     }
 
-    /// The level, instead of the client's or the bucket's.
+    /// The level, instead of the client's or the bucket's: `Level::One`, `Level::LOCAL_QUORUM`, `Level::within(..)`.
+    pub fn at_level(mut self, level: impl Into<ScopedLevel>) -> Self {
+        self.target.settings.at_level(level.into());
+        self
+    }
+
+    /// As [`at_level`](Self::at_level), for a level without a scope.
     pub fn level(mut self, level: Level) -> Self {
-        self.target.settings.level = Some(level);
+        self.target.settings.set_level(level);
         self
     }
 
     /// Among which replicas `quorum` needs its majority.
     pub fn scope(mut self, scope: Scope) -> Self {
-        self.target.settings.scope = scope;
+        self.target.settings.set_scope(scope);
         self
     }
 
@@ -79,7 +87,8 @@ impl Get {
         if let Some(guard) = guard {
             guard.remember(reply.context.clone(), !reply.siblings.is_empty());
         }
-        Ok(Read::new(target.key, request.level.map_or(Scope::Cluster, ScopedLevel::scope), reply))
+        let scope = request.level.map_or(Scope::Cluster, ScopedLevel::scope);
+        Ok(Read::new(target.key, scope, reply).resolved_by(target.settings.resolver.as_ref()))
     }
 }
 
@@ -104,13 +113,21 @@ pub struct Read {
     scope: Scope,
     staleness: Option<Staleness>,
     receipt: Receipt,
+    resolver: Option<Resolver>,
 }
 
 impl Read {
     pub(crate) fn new(key: Bytes, scope: Scope, reply: ReadReply) -> Self {
         let token = reply.token.map(Token::from);
         let ReadReply { siblings, context, unseen, is_hidden, staleness, receipt, .. } = reply;
-        Self { key, siblings, context: context.into(), token, unseen, is_hidden, scope, staleness, receipt }
+        let context = context.into();
+        Self { key, siblings, context, token, unseen, is_hidden, scope, staleness, receipt, resolver: None }
+    }
+
+    /// The same read, whose siblings [`Self::single`] gives to this resolver.
+    pub(crate) fn resolved_by(mut self, resolver: Option<&Resolver>) -> Self {
+        self.resolver = resolver.filter(|_| self.siblings.len() > 1).cloned();
+        self
     }
 
     /// A key that a scan found. It carries the receipt of its page.
@@ -141,16 +158,28 @@ impl Read {
     /// Above 1 MiB that value is only its [outline](Self::outline).
     ///
     /// # Errors
-    /// [`Conflict`] when concurrent writes left several values: merge them, and put the result with this read's
-    /// context.
+    /// [`Conflict`] when concurrent writes left several values, and the client or the bucket has no [`Resolver`].
     pub fn single(&self) -> Result<Option<Bytes>, Conflict> {
         match self.siblings.as_slice() {
             [] => Ok(None),
             [only] => Ok(Some(only.value.clone())),
-            siblings => {
-                Err(Conflict { key: self.key.clone(), siblings: siblings.to_vec(), context: self.context.clone() })
-            }
+            siblings => self.resolver.as_ref().and_then(|it| it.resolve(siblings)).map(Some).ok_or_else(|| Conflict {
+                key: self.key.clone(),
+                siblings: siblings.to_vec(),
+                context: self.context.clone(),
+            }),
         }
+    }
+
+    /// A new value that keeps the expiry and the media type of what was read, for [`Bucket::write`](crate::Bucket::write).
+    /// Among siblings the latest expiry holds, and none over all.
+    pub fn replacement(&self, value: impl IntoBytes) -> Body {
+        let expiries: Option<Vec<u64>> = self.siblings.iter().map(|sibling| Some(sibling.expiry?.at_ms)).collect();
+        let is_plain = |sibling: &&Sibling| {
+            Kind::of(sibling.media_type.as_ref()).is_none() && !Outline::is(sibling.media_type.as_ref())
+        };
+        let media_type = self.siblings.last().filter(is_plain).and_then(|sibling| sibling.media_type.clone());
+        Body::until(value.into_bytes(), expiries.and_then(|all| all.into_iter().max())).typed(media_type)
     }
 
     /// The kind and the size of the key's collection, if that is too large for a value. The value in its place is then

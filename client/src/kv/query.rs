@@ -29,8 +29,8 @@ use tokio::task::AbortHandle;
 use crate::error::{Error, Verb};
 use crate::kv::get::Read;
 use crate::net::link::Channel;
+use crate::operation::Target;
 use crate::operation::driver::{CallResult, KeyRead, Request};
-use crate::operation::{Settings, Target};
 use crate::session::Session;
 
 /// How often a pin is renewed for a slow reader. A node drops it after 30 seconds.
@@ -137,7 +137,7 @@ impl Entries {
         let paging = self.pin.map_or(Paging::First, Paging::Next);
         let (answered, pin) = self.target.ask(vec![Step::Query(query)], paging).await?;
         if let Some((node, number)) = pin {
-            self.target.settings = Settings { via: Some(node), session: None, ..self.target.settings.clone() };
+            (self.target.settings.via, self.target.settings.session) = (Some(node), None);
             self.pin = Some(number);
         }
         let (read, found) = self.target.found(answered)?;

@@ -9,8 +9,11 @@
 //! - *To go on later*, or with another client: begin [`after`](Scan::after) the last key. That works across restarts,
 //!   failures and changes of members.
 //! - *Upon a key that cannot be read*: the error is an item like any other, and the scan goes on.
+//! - *In a session*: read each key of the page's range that the session knows once more, in the session. So the scan
+//!   shows the session's writes and deletes. Other keys do not enter the session, which could not hold a bucket.
 //! - *Upon a page that cannot be read*: the error is the last item.
 
+use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -20,8 +23,8 @@ use futures::FutureExt;
 use futures::stream::{self, BoxStream, Stream, StreamExt};
 use quorate_protocol::api::failure::{Outcome, Reason, Receipt};
 use quorate_protocol::api::range::{Order, Range};
+use quorate_protocol::api::since::TOO_OLD;
 use quorate_protocol::client::retry::Nature;
-use quorate_protocol::replica::Refusal;
 use quorate_protocol::{Access, Attempt, Level, ProtocolVersion, Scope, ScopedLevel};
 use quorate_ring::PartitionId;
 use quorate_rpc::kv::{KeyValueRequest, KeyValueResponse, ScanReply, ScanRequest, ScannedKey, ScannedValue};
@@ -30,15 +33,14 @@ use tarpc::client::RpcError;
 use crate::bucket::Bucket;
 use crate::error::{Error, Subject, Verb};
 use crate::kv::get::Read;
+use crate::kv::resolver::Resolver;
 use crate::net::link::Channel;
 use crate::operation::driver::{CallResult, Request};
 use crate::operation::{check_level, operation};
+use crate::session::Session;
 
 /// Default number of keys in a page.
 const PAGE_KEYS: u32 = 1_000;
-
-/// How a cluster below version 20 refuses a range with an end.
-const TOO_OLD: Reason = Reason::Refused { refusal: Refusal::Malformed };
 
 /// A scan builder: of keys with what they hold ([`Read`]), or of keys alone ([`Bytes`]).
 ///
@@ -62,12 +64,27 @@ pub struct Scan<T = Read> {
     page_keys: u32,
     with_values: bool,
     finishes: bool,
-    item: fn(Bytes, ScannedValue, (&Receipt, Scope)) -> T,
+    item: fn(Found<'_>) -> T,
 }
+
+/// A key that a scan has found.
+#[expect(clippy::large_enum_variant, reason = "it is only passed to a function")]
+enum Found<'a> {
+    /// On a page, with the page's receipt.
+    Scanned(Bytes, ScannedValue, (&'a Receipt, Scope), Option<&'a Resolver>),
+    /// By a read in the session.
+    Read(Read),
+}
+
+/// A key of a page, and its item.
+type Keyed<T> = (Bytes, Result<T, Error>);
 
 impl Scan<Read> {
     pub(crate) fn of_values(bucket: Bucket) -> Self {
-        Self::new(bucket, true, Read::scanned)
+        Self::new(bucket, true, |found| match found {
+            Found::Scanned(key, value, page, resolver) => Read::scanned(key, value, page).resolved_by(resolver),
+            Found::Read(read) => read,
+        })
     }
 
     /// Reads undecided keys at `linearizable`, and repairs no others. At `quorum` or `all` it then finds every
@@ -80,7 +97,10 @@ impl Scan<Read> {
 
 impl Scan<Bytes> {
     pub(crate) fn of_keys(bucket: Bucket) -> Self {
-        Self::new(bucket, false, |key, _, _| key)
+        Self::new(bucket, false, |found| match found {
+            Found::Scanned(key, ..) => key,
+            Found::Read(read) => read.key().clone(),
+        })
     }
 
     /// Counts the keys.
@@ -98,7 +118,7 @@ impl Scan<Bytes> {
 }
 
 impl<T: Send + 'static> Scan<T> {
-    fn new(bucket: Bucket, with_values: bool, item: fn(Bytes, ScannedValue, (&Receipt, Scope)) -> T) -> Self {
+    fn new(bucket: Bucket, with_values: bool, item: fn(Found<'_>) -> T) -> Self {
         let (range, partition, limit) = (Range::default(), None, None);
         Self { bucket, range, partition, limit, page_keys: PAGE_KEYS, with_values, finishes: false, item }
     }
@@ -141,14 +161,20 @@ impl<T: Send + 'static> Scan<T> {
     }
 
     /// The level at which each key is read, instead of the bucket's.
+    pub fn at_level(mut self, level: impl Into<ScopedLevel>) -> Self {
+        self.bucket.settings.at_level(level.into());
+        self
+    }
+
+    /// As [`at_level`](Self::at_level), for a level without a scope.
     pub fn level(mut self, level: Level) -> Self {
-        self.bucket.settings.level = Some(level);
+        self.bucket.settings.set_level(level);
         self
     }
 
     /// Among which replicas `quorum` needs its majority.
     pub fn scope(mut self, scope: Scope) -> Self {
-        self.bucket.settings.scope = scope;
+        self.bucket.settings.set_scope(scope);
         self
     }
 
@@ -175,23 +201,58 @@ impl<T: Send + 'static> Scan<T> {
 
     /// The next page, and the rest of the scan.
     async fn next(mut self) -> Option<(Vec<Result<T, Error>>, Option<Self>)> {
-        let ScanReply { mut keys, next, receipt } = match self.page().await {
+        let ScanReply { keys, next, receipt } = match self.page().await {
             Ok(page) => page,
             Err(error) => return Some((vec![Err(error)], None)),
         };
+        let mut items: Vec<_> = match &self.bucket.settings.session {
+            None => keys.into_iter().map(|key| self.item(key, &receipt)).collect(),
+            Some(session) => {
+                let scanned = keys.into_iter().map(|it| (it.key.clone(), self.item(it, &receipt))).collect();
+                Box::pin(self.with_session(session, scanned, next.as_ref())).await
+            }
+        };
         if let Some(left) = &mut self.limit {
-            keys.truncate(usize::try_from(*left).unwrap_or(usize::MAX));
-            *left -= keys.len() as u64;
+            items.truncate(usize::try_from(*left).unwrap_or(usize::MAX));
+            *left -= items.len() as u64;
         }
-        let items = keys.into_iter().map(|key| self.item(key, &receipt)).collect();
         let goes_on = next.is_some() && self.limit != Some(0);
         next.into_iter().for_each(|last| self.range.resume(last));
         Some((items, goes_on.then_some(self)))
     }
 
+    /// A page that ends with the key `last`, in which the keys that the session knows are as the session reads them.
+    async fn with_session(
+        &self,
+        session: &Session,
+        page: Vec<Keyed<T>>,
+        last: Option<&Bytes>,
+    ) -> Vec<Result<T, Error>> {
+        let ((first, end), order) = (self.range.bounds(), self.range.end.order);
+        let partitions = self.bucket.inner.snapshot.load().ring.partitions();
+        let is_on_page = |key: &Bytes| {
+            first[..] <= key[..]
+                && end.as_ref().is_none_or(|end| key[..] < end[..])
+                && last.is_none_or(|last| order.of(key, last).is_le())
+                && self.partition.is_none_or(|only| partitions.of_key(key) == only)
+        };
+        let known: Vec<Bytes> =
+            session.keys(&self.bucket.name).into_iter().map(|(key, _)| key).filter(is_on_page).collect();
+        let mut page = BTreeMap::from_iter(page);
+        let reads = self.bucket.read_many(&known).await;
+        for (key, read) in known.into_iter().zip(reads) {
+            match read {
+                Ok(read) if read.siblings().is_empty() => page.remove(&key),
+                read => page.insert(key, read.map(|read| (self.item)(Found::Read(read)))),
+            };
+        }
+        std::iter::from_fn(|| order.pop(&mut page)).map(|(_, item)| item).collect()
+    }
+
     fn item(&self, ScannedKey { key, found }: ScannedKey, receipt: &Receipt) -> Result<T, Error> {
-        let scope = self.bucket.scoped(receipt.level).scope();
-        found.map(|value| (self.item)(key.clone(), value, (receipt, scope))).map_err(|failure| Error::Failed {
+        let (scope, resolver) = (self.bucket.scoped(receipt.level).scope(), self.bucket.settings.resolver.as_ref());
+        let item = |value| (self.item)(Found::Scanned(key.clone(), value, (receipt, scope), resolver));
+        found.map(item).map_err(|failure| Error::Failed {
             operation: Box::new(operation(Verb::Get, Subject::Key(key), &self.bucket.name, Some(receipt.level))),
             coordinator: receipt.coordinator,
             failure: Box::new(failure),
@@ -247,28 +308,28 @@ impl<T: Send + 'static> Scan<T> {
 
 /// The items of a scan, a watch or a collection, one by one. It is also a [`Stream`].
 #[must_use = "nothing happens until it is polled"]
-pub struct Items<T>(BoxStream<'static, Result<T, Error>>);
+pub struct Items<T, E = Error>(BoxStream<'static, Result<T, E>>);
 
-impl<T> Items<T> {
-    pub(crate) fn new(items: BoxStream<'static, Result<T, Error>>) -> Self {
+impl<T, E> Items<T, E> {
+    pub(crate) fn new(items: BoxStream<'static, Result<T, E>>) -> Self {
         Self(items)
     }
 
     /// The next item; `None` at the end.
-    pub async fn next(&mut self) -> Option<Result<T, Error>> {
+    pub async fn next(&mut self) -> Option<Result<T, E>> {
         self.0.next().await
     }
 }
 
-impl<T> Stream for Items<T> {
-    type Item = Result<T, Error>;
+impl<T, E> Stream for Items<T, E> {
+    type Item = Result<T, E>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         self.0.poll_next_unpin(cx)
     }
 }
 
-impl<T> std::fmt::Debug for Items<T> {
+impl<T, E> std::fmt::Debug for Items<T, E> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Items")
     }

@@ -44,7 +44,7 @@ use quorate_protocol::api::failure::{Reason, ReplicaStatus};
 use quorate_protocol::api::range::Followed;
 use quorate_protocol::client::watch::{News, Position, Watch as Machine, WatchEffect};
 use quorate_protocol::replica::Refusal;
-use quorate_protocol::{Dot, Level, Scope};
+use quorate_protocol::{Dot, Level, Scope, ScopedLevel};
 use quorate_ring::NodeId;
 use quorate_rpc::kv::{NewsRequest, Sibling};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -108,14 +108,20 @@ impl Watch {
 
     /// The level at which keys are read, instead of the bucket's. At `linearizable` every reported state was the latest
     /// at some time after its key had changed.
+    pub fn at_level(mut self, level: impl Into<ScopedLevel>) -> Self {
+        self.bucket.settings.at_level(level.into());
+        self
+    }
+
+    /// As [`at_level`](Self::at_level), for a level without a scope.
     pub fn level(mut self, level: Level) -> Self {
-        self.bucket.settings.level = Some(level);
+        self.bucket.settings.set_level(level);
         self
     }
 
     /// Among which replicas `quorum` needs its majority.
     pub fn scope(mut self, scope: Scope) -> Self {
-        self.bucket.settings.scope = scope;
+        self.bucket.settings.set_scope(scope);
         self
     }
 

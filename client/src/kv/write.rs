@@ -14,10 +14,12 @@ use quorate_protocol::api::validate::{check_commands, check_write};
 use quorate_protocol::paxos::state::Inapplicable;
 use quorate_protocol::{Access, Body, Dot, Level, OpId, Scope, ScopedLevel, Tick};
 use quorate_rpc::kv::{Edit, WriteContext, WriteReply, WriteRequest};
+use serde::Serialize;
 
 use crate::error::{Error, Verb};
 use crate::kv::change::Changed;
 use crate::kv::context::Context;
+use crate::kv::json::{self, Unencodable};
 use crate::kv::token::Token;
 use crate::operation::{Mutated, Target, check_value, ttl_ms};
 use crate::session::Session;
@@ -35,6 +37,9 @@ pub struct Write {
     command: Option<Command>,
     batch_sent_at: Option<Tick>,
     removes_expired: bool,
+    /// A command that can merge does so at the bucket's own level too.
+    is_merging: bool,
+    unencodable: Unencodable,
 }
 
 impl Write {
@@ -49,22 +54,35 @@ impl Write {
             command: None,
             batch_sent_at: None,
             removes_expired: true,
+            is_merging: false,
+            unencodable: None,
         }
+    }
+
+    pub(crate) fn json(target: Target, value: &(impl Serialize + ?Sized)) -> Self {
+        let (body, unencodable) = json::body(value);
+        Self { unencodable, ..Self::new(target, body) }
     }
 
     pub(crate) fn edit(target: Target, command: Command) -> Self {
         Self { verb: Verb::Edit, command: Some(command), ..Self::new(target, Body::Tombstone) }
     }
 
-    /// The level, instead of the client's or the bucket's.
+    /// The level, instead of the client's or the bucket's: `Level::One`, `Level::LOCAL_QUORUM`, `Level::within(..)`.
+    pub fn at_level(mut self, level: impl Into<ScopedLevel>) -> Self {
+        self.target.settings.at_level(level.into());
+        self
+    }
+
+    /// As [`at_level`](Self::at_level), for a level without a scope.
     pub fn level(mut self, level: Level) -> Self {
-        self.target.settings.level = Some(level);
+        self.target.settings.set_level(level);
         self
     }
 
     /// Among which replicas `quorum` needs its majority.
     pub fn scope(mut self, scope: Scope) -> Self {
-        self.target.settings.scope = scope;
+        self.target.settings.set_scope(scope);
         self
     }
 
@@ -75,7 +93,8 @@ impl Write {
     }
 
     /// The value expires after this time, from a millisecond to a hundred years. The key then counts as deleted. The
-    /// nodes' clocks decide, not the client's. A later put replaces both the value and its time to live.
+    /// nodes' clocks decide, not the client's. A later put replaces both the value and its time to live. A
+    /// delete and a command refuse an expiry.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = Some(ttl);
         self
@@ -108,6 +127,13 @@ impl Write {
         self
     }
 
+    /// For Redis listeners: a command merges at the bucket's own level, as if the caller had named that level.
+    #[doc(hidden)]
+    pub fn merging(mut self) -> Self {
+        self.is_merging = true;
+        self
+    }
+
     /// Makes the session see this write.
     pub fn session(mut self, session: &Session) -> Self {
         self.target.settings.session = Some(session.clone());
@@ -121,6 +147,14 @@ impl Write {
     /// client sends it at once, because a call fails only when none of its attempts can begin any more.
     pub fn op_id(mut self, op: OpId) -> Self {
         self.target.sent_before = Some(op);
+        self
+    }
+
+    /// Names the write by the caller's own text, such as an order number. The write is linearizable then, and is applied
+    /// once, whichever process repeats it within ten minutes: a repeat gets the first answer. The same text with another
+    /// value names another write. With a context, the write keeps its level.
+    pub fn idempotency_key(mut self, text: impl AsRef<[u8]>) -> Self {
+        self.target.idempotency_key = Some(Bytes::copy_from_slice(text.as_ref()));
         self
     }
 
@@ -143,17 +177,40 @@ impl Write {
         }
     }
 
+    /// Refuses what the write cannot apply.
+    fn check_options(&self) -> Result<(), Error> {
+        if let Some(problem) = self.unencodable.clone() {
+            return Err(Error::Json { operation: self.target.operation(self.verb, None, None), problem });
+        }
+        if self.ttl.is_some() && self.verb != Verb::Put {
+            return Err(self.target.unsupported(self.verb, "expiry"));
+        }
+        if self.command.is_some() && self.context != WriteContext::Blind {
+            return Err(self.target.unsupported(self.verb, "context"));
+        }
+        Ok(())
+    }
+
     async fn send(self) -> Result<Written, Error> {
-        let Self { mut target, verb, body, ttl, context, command, batch_sent_at, .. } = self;
+        self.check_options()?;
+        let Self { mut target, verb, body, ttl, context, command, batch_sent_at, is_merging, .. } = self;
         let mut budget = target.inner.clock.budget(target.settings.deadline);
         budget.batch_sent_at = batch_sent_at;
         let checked = body.value().map_or(Ok(()), check_value).and_then(|()| ttl.map(ttl_ms).transpose());
         let checked = check_commands(command.as_slice()).and(checked);
         let ttl_ms = checked.map_err(|reason| target.invalid(verb, None, reason))?;
         let (snapshot, info) = target.prepare(verb, Access::Write, budget).await?;
-        let is_exact_count = matches!(command, Some(Command::Add(..))) && info.counts == Counts::Linearizable;
-        if is_exact_count || command.as_ref().is_some_and(|command| !command.merges()) {
-            target.settings.level = Some(Level::Linearizable);
+        if let Some(command) = &command {
+            let is_exact_count = matches!(command, Command::Add(..)) && info.counts == Counts::Linearizable;
+            let by_default = target.settings.level_of_commands(&info, &snapshot.regions);
+            if is_exact_count || !command.merges() || (by_default == Level::Linearizable && !is_merging) {
+                target.settings.level = Some(Level::Linearizable);
+            }
+        }
+        if target.idempotency_key.is_some() {
+            let content = command.as_ref().map(content_of).or_else(|| body.value().cloned());
+            let seen = if let WriteContext::Seen(seen) = &context { Some(seen) } else { None };
+            target.name(verb, content.as_deref(), seen)?;
         }
         check_write(target.level(&info), context == WriteContext::Blind, info.write_mode, info.name.as_str())
             .map_err(|reason| target.invalid(verb, Some(&info), reason))?;
@@ -187,6 +244,15 @@ impl Write {
         }
         Ok(Written::new(op, level.scope(), reply, sendings))
     }
+}
+
+/// What tells one command from another under the same idempotency key. The random seed of a pop does not.
+fn content_of(command: &Command) -> Bytes {
+    let command = match *command {
+        Command::Pop { kind, end, count, .. } => &Command::Pop { kind, end, count, seed: 0 },
+        _ => command,
+    };
+    postcard::to_stdvec(command).expect("a command can be encoded").into()
 }
 
 impl IntoFuture for Write {

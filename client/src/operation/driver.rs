@@ -246,7 +246,7 @@ impl Request for ChangeRequest {
     type Reply = ChangeReply;
 
     fn check_version(&self, version: ProtocolVersion) -> Result<(), Reason> {
-        since::check_commands(version, self.change.commands())
+        since::check_change(version, &self.change)
     }
 
     fn nature(&self) -> Nature {
@@ -328,6 +328,7 @@ impl Request for CommitRequest {
     type Reply = CommitReply;
 
     fn check_version(&self, version: ProtocolVersion) -> Result<(), Reason> {
+        self.parts.iter().try_for_each(|it| since::check_ttl(version, &it.part, it.ttl_ms))?;
         since::check_transaction(version, self.parts.iter().map(|it| &it.key), self.parts.iter().map(|it| &it.part))
     }
 

@@ -4,9 +4,7 @@
 //! operations have one order that keeps to real time.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::fmt;
 use std::future::IntoFuture;
-use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,22 +14,26 @@ use futures::future::BoxFuture;
 use quorate_protocol::api::collection::Command;
 use quorate_protocol::api::failure::{Excess, Outcome, Reason};
 use quorate_protocol::api::validate::{check_bulk, check_transaction};
-use quorate_protocol::paxos::Function;
-use quorate_protocol::paxos::state::{Inapplicable, number};
+use quorate_protocol::client::idempotency::{RECEIPT_PREFIX, RECEIPT_TTL, RECEIPT_VALUE, receipt_key};
+use quorate_protocol::paxos::state::Inapplicable;
+use quorate_protocol::paxos::{self, Function};
 use quorate_protocol::transaction::bulk::Bulk;
 use quorate_protocol::transaction::log::LogChange;
 use quorate_protocol::transaction::votes::{KeyName, Part, Update, digest};
 use quorate_protocol::{Attempt, Body, Level, OpId};
-use quorate_rpc::kv::{Aborted, CommitReply, CommitRequest, KeyPart, KeyReply, SettleRequest, Sibling};
+use quorate_rpc::kv::{Aborted, CommitReply, CommitRequest, KeyPart, KeyReply, SettleRequest};
+use serde::Serialize;
 use tokio::time::sleep;
 
-use crate::bucket::Bucket;
+use super::outcome::{Committed, TransactionError, TransactionId};
+use super::updates::{Expiry, ONLY_EXPIRY, combined};
+use crate::bucket::{Bucket, at_once};
 use crate::client::Inner;
 use crate::error::{Error, Operation, Subject, Verb};
 use crate::kv::change::Expect;
 use crate::kv::fate::Fate;
-use crate::kv::get::Conflict;
-use crate::kv::key_text::KeyText;
+use crate::kv::json::{self, Unencodable};
+use crate::kv::query::Ask;
 use crate::kv::token::Token;
 use crate::kv::value::IntoBytes;
 use crate::operation::clock::Budget;
@@ -65,13 +67,16 @@ pub struct Commit {
     pub(crate) bucket: Bucket,
     /// The bucket that the transaction began with.
     home: Arc<str>,
-    pub(crate) parts: BTreeMap<Name, (Part, Option<Duration>)>,
+    pub(crate) parts: BTreeMap<Name, (Part, Expiry)>,
     /// Some key was used in two ways that do not go together.
     has_key_clash: bool,
     sent_before: Option<TransactionId>,
     pub(crate) since_ms: Option<u64>,
     until_written: bool,
     bulk: Option<Arc<Bulk>>,
+    /// The receipts of its idempotency keys.
+    receipts: Vec<Name>,
+    unencodable: Unencodable,
 }
 
 impl Commit {
@@ -86,6 +91,8 @@ impl Commit {
             since_ms: None,
             until_written: false,
             bulk: None,
+            receipts: Vec::new(),
+            unencodable: None,
         }
     }
 
@@ -124,7 +131,13 @@ impl Commit {
         self.write_for(key, Body::Value(value.into_bytes()), ttl)
     }
 
-    /// The same for a value that may have a media type.
+    /// Puts a value as JSON. If the value cannot be encoded, the transaction fails.
+    pub fn put_json(mut self, key: impl AsRef<[u8]>, value: &(impl Serialize + ?Sized)) -> Self {
+        let body = self.encode(value);
+        self.write(key, body)
+    }
+
+    /// As [`put_for`](Self::put_for), for a value that may have a media type.
     pub fn write_for(self, key: impl AsRef<[u8]>, body: Body, ttl: Duration) -> Self {
         self.with(key, Update::Write(body), Some(ttl))
     }
@@ -157,6 +170,39 @@ impl Commit {
     /// Pushes an entry to a log.
     pub fn push(self, log: impl AsRef<[u8]>, entry: impl IntoBytes) -> Self {
         self.with(log, Update::Modify(Function::Log(LogChange::Push(vec![entry.into_bytes()]))), None)
+    }
+
+    /// Has a key expire after this time, if it has a value after the transaction. The transaction may count, append or
+    /// edit a collection there, before or after this call. Only a later put or delete of the key replaces the expiry.
+    pub fn expire(mut self, key: impl AsRef<[u8]>, ttl: Duration) -> Self {
+        self.set_expiry(key, Expiry::After(ttl));
+        self
+    }
+
+    /// Has a key stay, as [`expire`](Self::expire) has it expire.
+    pub fn persist(mut self, key: impl AsRef<[u8]>) -> Self {
+        self.set_expiry(key, Expiry::Never);
+        self
+    }
+
+    /// Nothing is applied if a key that the transaction writes was written with a greater fencing token. See
+    /// [`Write::fence`](crate::Write::fence) and [`TransactionError::is_fenced`].
+    pub fn fence(mut self, fence: impl Into<Token>) -> Self {
+        self.bucket.settings.fence(fence.into());
+        self
+    }
+
+    /// Names the transaction by the caller's own text, such as an order number. It is applied once, whichever process
+    /// repeats it within 24 hours: a repeat succeeds and changes nothing, see [`Committed::is_repeat`].
+    ///
+    /// The transaction writes a receipt for that: the key `idempotency:TEXT`, in the bucket that it began with.
+    pub fn idempotency_key(mut self, text: impl AsRef<[u8]>) -> Self {
+        let name = (Arc::clone(&self.home), receipt_key(text.as_ref()));
+        let update = Some(Update::Write(Body::Value(Bytes::from_static(RECEIPT_VALUE))));
+        let receipt = (Part { expect: Some(paxos::Expect::Absent), update }, Expiry::After(RECEIPT_TTL));
+        self.has_key_clash |= self.parts.insert(name.clone(), receipt).is_some();
+        self.receipts.push(name);
+        self
     }
 
     /// The total deadline, instead of the client's.
@@ -232,13 +278,28 @@ impl Commit {
         self.has_key_clash |= self.parts.get(&name).is_some_and(|(part, _)| part.is_get());
         let (part, expires) = self.parts.entry(name).or_default();
         if matches!(update, Update::Write(_)) {
-            *expires = ttl;
+            *expires = ttl.map_or(Expiry::OfUpdate, Expiry::After);
         }
         part.update = match part.update.take() {
             Some(earlier) => combined(earlier, update),
             None => Some(update),
         };
         self.has_key_clash |= part.update.is_none();
+    }
+
+    pub(super) fn set_expiry(&mut self, key: impl AsRef<[u8]>, expiry: Expiry) {
+        let name = self.name(key);
+        self.has_key_clash |= self.parts.get(&name).is_some_and(|(part, _)| part.is_get());
+        let (part, expires) = self.parts.entry(name).or_default();
+        part.update.get_or_insert(ONLY_EXPIRY);
+        *expires = expiry;
+    }
+
+    /// The body of a JSON value. An error waits for the commit.
+    pub(super) fn encode(&mut self, value: &(impl Serialize + ?Sized)) -> Body {
+        let (body, unencodable) = json::body(value);
+        self.unencodable = self.unencodable.take().or(unencodable);
+        body
     }
 
     fn verb(&self) -> Verb {
@@ -256,6 +317,26 @@ impl Commit {
 
     pub(crate) fn invalid(&self, verb: Verb, reason: Reason) -> Error {
         Error::Invalid { operation: self.operation(verb, None), reason: Box::new(reason) }
+    }
+
+    pub(super) fn unsupported(&self, option: &'static str) -> Error {
+        Error::Unsupported { operation: self.operation(Verb::Commit, None), option }
+    }
+
+    /// What is sent for one key: its part with the expiry and the fence.
+    fn key_part(&self, key: KeyName, (part, expiry): &(Part, Expiry)) -> Result<KeyPart, Error> {
+        let Part { expect, mut update } = part.clone();
+        if *expiry != Expiry::OfUpdate {
+            let expiring = update.and_then(|update| update.until(None));
+            update = Some(expiring.ok_or_else(|| self.unsupported("expiry for a log"))?);
+        }
+        // A fence outlives the value, so a fenced receipt would never go.
+        if let Some(fence) = self.bucket.settings.fence.filter(|_| !key.key.starts_with(RECEIPT_PREFIX)) {
+            update = update.map(|update| update.fenced(fence.into()));
+        }
+        let ttl = if let Expiry::After(ttl) = expiry { Some(*ttl) } else { None };
+        let ttl_ms = ttl.map(ttl_ms).transpose().map_err(|reason| self.invalid(Verb::Commit, reason))?;
+        Ok(KeyPart { key, part: Part { expect, update }, ttl_ms })
     }
 
     /// Validates the transaction, and returns its keys with their bucket ids.
@@ -294,8 +375,70 @@ impl Commit {
         Ok(inner.run(request, (&snapshot, &info), partition, settings.via, budget).await)
     }
 
-    /// Sends the transaction. Retries under a new id if a competing operation aborts it.
+    /// Commits the transaction, and keeps the promises of its session.
     pub(crate) async fn run(&self, budget: Budget) -> Result<Committed, TransactionError> {
+        if let Some(problem) = self.unencodable.clone() {
+            return Err(Error::Json { operation: self.operation(Verb::Commit, None), problem }.into());
+        }
+        if self.receipts.iter().any(|(_, key)| key == RECEIPT_PREFIX) {
+            return Err(self.unsupported("empty idempotency key").into());
+        }
+        let Some(session) = &self.bucket.settings.session else { return self.commit(budget).await };
+        if !session.has_room(self.parts.keys()) {
+            return Err(Error::SessionFull { operation: self.operation(self.verb(), None) }.into());
+        }
+        // An eventual write of the session may be on one replica only. This read brings it to a majority.
+        Box::pin(self.read_in_session(|name, part| part.is_get() && session.knows(name))).await?;
+        let committed = Box::pin(self.commit(budget)).await?;
+        let Err(error) = Box::pin(self.read_in_session(|_, _| true)).await else { return Ok(committed) };
+        if self.verb() == Verb::Snapshot {
+            return Err(error.into());
+        }
+        // A success would promise that the session sees the writes. A retry under the id is safe, and reads again.
+        let (id, micros) = (committed.id(), budget.elapsed_micros());
+        let (operation, asked) = (self.operation(Verb::Commit, Some(id.op)), self.bucket.inner.members());
+        self.remember(id);
+        let error = Error::TimedOut { operation, asked: Vec::from_iter(asked), micros, outcome: Outcome::Unknown };
+        Err(TransactionError::Failed { error, id: Some(id) })
+    }
+
+    /// Reads some keys at `linearizable`, which enters their versions into the session.
+    async fn read_in_session(&self, is_wanted: impl Fn(&Name, &Part) -> bool) -> Result<(), Error> {
+        let wanted = self.parts.iter().filter(|(name, (part, _))| is_wanted(name, part));
+        let reads = Vec::from_iter(wanted.map(|(name, _)| self.outline(name)));
+        at_once(reads.into_iter()).await.into_iter().try_for_each(|read| read.map(drop))
+    }
+
+    /// A linearizable read that leaves out the entries of a large collection.
+    fn outline(&self, (bucket, key): &Name) -> Ask {
+        Bucket { name: Arc::clone(bucket), ..self.bucket.clone() }.query(key, Vec::new()).level(Level::Linearizable)
+    }
+
+    /// The result of a transaction that a key has refused: a repeat, if a receipt is there. Its first run may have
+    /// changed what it checks, so the key that has refused need not be the receipt.
+    async fn refused(&self, id: TransactionId, error: TransactionError) -> Result<Committed, TransactionError> {
+        for receipt in &self.receipts {
+            if !self.outline(receipt).await?.read.siblings().is_empty() {
+                return Ok(Committed::repeated(id, Arc::clone(&self.home)));
+            }
+        }
+        Err(error)
+    }
+
+    fn committed(&self, id: TransactionId, replies: Vec<Option<KeyReply>>) -> Committed {
+        let answer = |((name, (part, expiry)), mut reply): ((&Name, &(Part, Expiry)), Option<KeyReply>)| {
+            // The last command is the expiry, and its result would pass for that of the caller's command.
+            if let Some(reply) = reply.as_mut().filter(|_| *expiry != Expiry::OfUpdate && !part.commands().is_empty()) {
+                reply.result = None;
+            }
+            (name.clone(), reply)
+        };
+        let keys = self.parts.iter().zip(replies).map(answer).collect();
+        Committed::new(id, Arc::clone(&self.home), keys, self.bucket.settings.resolver.as_ref())
+    }
+
+    /// Sends the transaction. Retries under a new id if a competing operation aborts it.
+    async fn commit(&self, budget: Budget) -> Result<Committed, TransactionError> {
         let verb = self.verb();
         let keys = self.keys(verb, budget).await?;
         let inner = &self.bucket.inner;
@@ -309,11 +452,8 @@ impl Commit {
             }
         }
         let (digest, mut after_ms) = (digest(&keys), 0);
-        let part = |(key, (part, ttl)): (KeyName, &(Part, Option<Duration>))| {
-            Ok(KeyPart { key, part: part.clone(), ttl_ms: ttl.map(ttl_ms).transpose()? })
-        };
-        let parts: Result<_, Reason> = keys.into_iter().zip(self.parts.values()).map(part).collect();
-        let parts: Vec<KeyPart> = parts.map_err(|reason| self.invalid(verb, reason))?;
+        let parts = keys.into_iter().zip(self.parts.values()).map(|(key, part)| self.key_part(key, part));
+        let parts = parts.collect::<Result<Vec<_>, Error>>()?;
         let (since_ms, until_written) =
             (self.since_ms.unwrap_or_else(|| self.bucket.inner.now_ms()), self.until_written);
         loop {
@@ -334,26 +474,24 @@ impl Commit {
             slot.is_known = !sent.as_ref().is_err_and(|ended| ended.outcome == Outcome::Unknown);
             let key = |index: usize| self.parts.keys().nth(index).map(|(_, key)| key.clone()).unwrap_or_default();
             let may_reissue = slot.inner.is_some() && budget.micros_left() > 0;
+            let id = TransactionId { op, digest };
             match sent {
-                Ok(CommitReply::Committed(replies)) => {
-                    let keys = self.parts.keys().cloned().zip(replies).collect();
-                    return Ok(Committed { id: TransactionId { op, digest }, home: Arc::clone(&self.home), keys });
-                }
+                Ok(CommitReply::Committed(replies)) => return Ok(self.committed(id, replies)),
                 Ok(CommitReply::Aborted(Aborted::Conflict(index))) => {
-                    return Err(TransactionError::Conflict { key: key(index) });
+                    return Box::pin(self.refused(id, TransactionError::Conflict { key: key(index) })).await;
                 }
                 Ok(CommitReply::Aborted(Aborted::Inapplicable(_, Inapplicable::LogFull))) if may_reissue => {
                     sleep(LOG_FULL_PAUSE).await;
                 }
                 Ok(CommitReply::Aborted(Aborted::Inapplicable(index, why))) => {
-                    return Err(TransactionError::Inapplicable { key: key(index), why });
+                    return Box::pin(self.refused(id, TransactionError::Inapplicable { key: key(index), why })).await;
                 }
                 Ok(CommitReply::Aborted(Aborted::Settled)) if may_reissue => {}
                 Ok(CommitReply::Aborted(Aborted::Settled)) => return Err(TransactionError::Aborted),
                 Err(Ended { forgotten_until_ms: Some(until_ms), .. }) if may_reissue => after_ms = until_ms,
                 Err(ended) => {
-                    let error = ended.into_error(self.operation(verb, Some(op)), budget);
-                    let id = (error.outcome() == Outcome::Unknown).then_some(TransactionId { op, digest });
+                    let error = ended.into_error(self.operation(verb, Some(op)), budget).or_needs_upgrade();
+                    let id = (error.outcome() == Outcome::Unknown).then_some(id);
                     id.inspect(|id| self.remember(*id));
                     return Err(TransactionError::Failed { error, id });
                 }
@@ -371,41 +509,6 @@ impl Commit {
         let op = issued.map_err(|source| Error::TooManyWrites { operation: self.operation(verb, None), source })?;
         Ok(SlotGuard { op, inner: Some(inner), is_known: false })
     }
-}
-
-/// One update that does what two do after each other, if there is one.
-fn combined(earlier: Update, later: Update) -> Option<Update> {
-    use Function as F;
-    use Update::{Modify, Write};
-    Some(match (earlier, later) {
-        (_, Write(body)) => Write(body),
-        (Modify(F::Increment(first)), Modify(F::Increment(second))) => Modify(F::Increment(first.checked_add(second)?)),
-        (Write(body), Modify(F::Increment(by))) => Write(body.holding(incremented(body.value(), by)?)),
-        (Modify(F::Append(head)), Modify(F::Append(tail))) => {
-            Modify(F::Append(joined(head.into(), tail.into()).into()))
-        }
-        (Write(mut body), Modify(F::Append(tail))) => {
-            let head = body.value().cloned().unwrap_or_default();
-            // Bytes that have one owner grow in place.
-            body = body.holding(Bytes::new());
-            Write(body.holding(joined(head.into(), tail.into()).into()))
-        }
-        (Modify(F::Log(LogChange::Push(first))), Modify(F::Log(LogChange::Push(second)))) => {
-            Modify(F::Log(LogChange::Push(joined(first, second))))
-        }
-        (Modify(F::Edit(first)), Modify(F::Edit(second))) => Modify(F::Edit(joined(first, second))),
-        _ => return None,
-    })
-}
-
-/// Does not copy `head`: many steps on one key would take quadratic time.
-fn joined<T>(mut head: Vec<T>, tail: Vec<T>) -> Vec<T> {
-    head.extend(tail);
-    head
-}
-
-pub(crate) fn incremented(value: Option<&Bytes>, by: i64) -> Option<Bytes> {
-    Some(value.map_or(Ok(0), |value| number(value)).ok()?.checked_add(by)?.to_string().into())
 }
 
 /// Holds the request slot of a running transaction.
@@ -433,147 +536,5 @@ impl IntoFuture for Commit {
 
     fn into_future(self) -> Self::IntoFuture {
         async move { self.run(self.bucket.inner.clock.budget(self.bucket.settings.deadline)).await }.boxed()
-    }
-}
-
-/// What a committed transaction has done and found.
-///
-/// A retry that comes long after the commit may find that a key remembers nothing of it. That key has no answer here.
-#[derive(Clone, Debug)]
-pub struct Committed {
-    id: TransactionId,
-    home: Arc<str>,
-    keys: BTreeMap<Name, Option<KeyReply>>,
-}
-
-impl Committed {
-    /// The transaction id.
-    pub fn id(&self) -> TransactionId {
-        self.id
-    }
-
-    /// Selects the bucket whose keys the other methods refer to. The default is the one the transaction began with.
-    #[must_use]
-    pub fn bucket(self, name: &str) -> Self {
-        Self { home: Arc::from(name), ..self }
-    }
-
-    /// The version of a key right after it.
-    pub fn token(&self, key: impl AsRef<[u8]>) -> Option<Token> {
-        Some(self.reply(key)?.token.into())
-    }
-
-    /// The sum of an increment, the length after an append, or the position of the first entry of a push.
-    pub fn number(&self, key: impl AsRef<[u8]>) -> Option<i64> {
-        number(self.reply(key)?.result.as_ref()?).ok()
-    }
-
-    /// The values of a key that it got. A transaction that also writes has none if a retry found it committed.
-    pub fn siblings(&self, key: impl AsRef<[u8]>) -> Option<&[Sibling]> {
-        self.reply(key)?.siblings.as_deref()
-    }
-
-    /// The newest of them, if there is one.
-    pub fn value(&self, key: impl AsRef<[u8]>) -> Option<&Bytes> {
-        Some(&self.siblings(key)?.last()?.value)
-    }
-
-    fn reply(&self, key: impl AsRef<[u8]>) -> Option<&KeyReply> {
-        self.keys.get(&(Arc::clone(&self.home), Bytes::copy_from_slice(key.as_ref())))?.as_ref()
-    }
-}
-
-/// Why a transaction is not known to be committed.
-#[derive(Clone, Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum TransactionError {
-    /// A check did not hold, or a key has changed since it was read.
-    #[error("{} is not as the transaction expects it. not applied", KeyText(key))]
-    Conflict {
-        /// The key.
-        key: Bytes,
-    },
-    /// A function does not apply to what a key holds.
-    #[error("{}: {why}. not applied", KeyText(key))]
-    Inapplicable {
-        /// The key.
-        key: Bytes,
-        /// Why.
-        why: Inapplicable,
-    },
-    /// A competing operation on its keys aborted it.
-    #[error("the transaction was aborted by others that wanted its keys. not applied")]
-    Aborted,
-    /// A key that was read as one value has several.
-    #[error(transparent)]
-    Siblings(#[from] Conflict),
-    /// It was refused, or got no answer.
-    #[error("{error}")]
-    Failed {
-        /// What happened.
-        error: Error,
-        /// Its id, if it may have been applied: for [`Commit::retry`] and [`Commit::outcome`].
-        id: Option<TransactionId>,
-    },
-    /// Every try has met a conflict. See [`Transaction::report_contention`](crate::Transaction::report_contention).
-    #[error("the transaction ran out of time after try {tries}: others kept changing {}. not applied", KeyText(key))]
-    Contended {
-        /// The key of the last conflict.
-        key: Bytes,
-        /// How often it was tried.
-        tries: u32,
-    },
-}
-
-impl TransactionError {
-    /// True when nothing was applied, and the transaction may succeed if it is run again.
-    pub fn is_retryable(&self) -> bool {
-        match self {
-            Self::Failed { error, .. } => error.is_retryable() && error.outcome() == Outcome::NotApplied,
-            _ => matches!(self, Self::Aborted | Self::Contended { .. }),
-        }
-    }
-
-    /// What is known of its effect.
-    pub fn outcome(&self) -> Outcome {
-        if let Self::Failed { error, .. } = self { error.outcome() } else { Outcome::NotApplied }
-    }
-}
-
-impl From<Error> for TransactionError {
-    fn from(error: Error) -> Self {
-        Self::Failed { error, id: None }
-    }
-}
-
-/// The id of a transaction. It ends with a digest of the keys, because any other key would report it as aborted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct TransactionId {
-    op: OpId,
-    digest: u32,
-}
-
-/// The text is not a transaction id.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is no transaction id; write the one that an error or --output json gave, in its five parts")]
-pub struct TransactionIdTextError {
-    /// What was written.
-    pub text: String,
-}
-
-impl fmt::Display for TransactionId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{:08x}", self.op, self.digest)
-    }
-}
-
-impl FromStr for TransactionId {
-    type Err = TransactionIdTextError;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let read = |(op, digest): (&str, &str)| {
-            Some(Self { op: op.parse().ok()?, digest: u32::from_str_radix(digest, 16).ok()? })
-        };
-        text.rsplit_once('.').and_then(read).ok_or_else(|| TransactionIdTextError { text: text.to_owned() })
     }
 }

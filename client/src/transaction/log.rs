@@ -1,16 +1,19 @@
 //! Logs: entries in one order that all readers see. The rules are in [`quorate_protocol::transaction::log`].
 
 use std::collections::VecDeque;
+use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::BoxFuture;
 use quorate_protocol::api::failure::{Outcome, Reason};
 use quorate_protocol::api::validate::check_function;
 use quorate_protocol::paxos::Function;
 use quorate_protocol::paxos::state::{Inapplicable, number};
 use quorate_protocol::transaction::log;
 use quorate_protocol::transaction::log::{LogChange, Page, Unreadable};
-use quorate_protocol::{Level, Scope};
+use quorate_protocol::{Level, Scope, ScopedLevel};
 use tokio::time::{Instant, sleep};
 
 use crate::bucket::Bucket;
@@ -22,7 +25,7 @@ use crate::kv::value::IntoBytes;
 use crate::kv::watch::Update;
 use crate::kv::watch::outage::OUTAGE_AFTER;
 use crate::transaction::Transaction;
-use crate::transaction::commit::TransactionError;
+use crate::transaction::outcome::TransactionError;
 
 /// Pause before retrying a push to a full tail, and between polls for the deletion of trimmed chunks.
 const PAUSE: Duration = Duration::from_millis(5);
@@ -36,6 +39,7 @@ const AFTER_FAILURE: Duration = Duration::from_millis(200);
 pub struct Log {
     bucket: Bucket,
     name: Bytes,
+    idempotency_key: Option<Bytes>,
 }
 
 /// An entry of a log.
@@ -83,18 +87,30 @@ impl LogError {
 
 impl Log {
     pub(crate) fn new(bucket: Bucket, name: Bytes) -> Self {
-        Self { bucket, name }
+        Self { bucket, name, idempotency_key: None }
     }
 
     /// The level at which its end is read, instead of `linearizable`. Below `quorum` the log may seem shorter.
+    pub fn at_level(mut self, level: impl Into<ScopedLevel>) -> Self {
+        self.bucket.settings.at_level(level.into());
+        self
+    }
+
+    /// As [`at_level`](Self::at_level), for a level without a scope.
     pub fn level(mut self, level: Level) -> Self {
-        self.bucket.settings.level = Some(level);
+        self.bucket.settings.set_level(level);
         self
     }
 
     /// Among which replicas `quorum` needs its majority.
     pub fn scope(mut self, scope: Scope) -> Self {
-        self.bucket.settings.scope = scope;
+        self.bucket.settings.set_scope(scope);
+        self
+    }
+
+    /// Names each push through this value by the caller's own text, see [`Change::idempotency_key`].
+    pub fn idempotency_key(mut self, text: impl AsRef<[u8]>) -> Self {
+        self.idempotency_key = Some(Bytes::copy_from_slice(text.as_ref()));
         self
     }
 
@@ -110,12 +126,23 @@ impl Log {
     ///
     /// # Errors
     /// As for any linearizable change.
-    pub async fn push_all(&self, entries: impl IntoIterator<Item = impl IntoBytes>) -> Result<u64, Error> {
-        let entries = Vec::from_iter(entries.into_iter().map(IntoBytes::into_bytes));
+    pub fn push_all(
+        &self,
+        entries: impl IntoIterator<Item = impl IntoBytes>,
+    ) -> BoxFuture<'static, Result<u64, Error>> {
+        self.clone().push_until_there_is_room(entries.into_iter().map(IntoBytes::into_bytes).collect()).boxed()
+    }
+
+    /// A key records a full tail under the id of an idempotency key, and would repeat that answer. So the next try
+    /// takes the next of a row of names. A repeat walks the same row, up to the name that has pushed.
+    async fn push_until_there_is_room(self, entries: Vec<Bytes>) -> Result<u64, Error> {
+        let mut name = self.idempotency_key.as_ref().map(|text| text.to_vec());
         let end = Instant::now() + self.bucket.settings.deadline;
         let is_full = |error: &Error| error.reason() == Some(&Reason::Inapplicable { why: Inapplicable::LogFull });
         loop {
-            match self.push_once(entries.clone())?.await {
+            let push = name.iter().fold(self.push_once(entries.clone())?, Change::idempotency_key);
+            name.iter_mut().for_each(|name| name.push(0));
+            match push.await {
                 Err(error) if is_full(&error) && Instant::now() < end => sleep(PAUSE).await,
                 pushed => return pushed,
             }
@@ -175,7 +202,8 @@ impl Log {
 
     /// Waits until the log may have grown since the last call, or since the first, which does not wait.
     async fn changed(&self, changes: &mut Option<Items<Update>>, reports_outages: bool) -> Result<(), Error> {
-        let watch = || self.bucket.watch(&self.name).level(self.bucket.settings.level.unwrap_or(Level::Linearizable));
+        let level = self.bucket.scoped(self.bucket.settings.level.unwrap_or(Level::Linearizable));
+        let watch = || self.bucket.watch(&self.name).at_level(level);
         let begin = || if reports_outages { watch().report_outages().stream() } else { watch().stream() };
         changes.get_or_insert_with(begin).next().await.transpose().map(drop)
     }
@@ -242,18 +270,18 @@ impl Consumer {
         self
     }
 
-    /// Processes entries for ever. `effect` may be called several times for an entry; one of its transactions is
+    /// Processes entries for ever. Clones of `effect` may run several times for an entry; one of their transactions is
     /// committed.
     ///
     /// # Errors
     /// An error of `effect`, or a failure that a retry cannot fix.
-    pub async fn each<E: From<LogError> + From<TransactionError>>(
+    pub async fn run<E: From<LogError> + From<TransactionError>>(
         &self,
-        mut effect: impl AsyncFnMut(&mut Transaction, &Entry) -> Result<(), E>,
-    ) -> Result<std::convert::Infallible, E> {
+        effect: impl AsyncFnOnce(&mut Transaction, &Entry) -> Result<(), E> + Clone,
+    ) -> Result<Infallible, E> {
         let mut changes = None;
         loop {
-            self.until_end(&mut effect).await?;
+            self.catch_up(effect.clone()).await?;
             self.log.changed(&mut changes, false).await.map_err(LogError::from)?;
         }
     }
@@ -261,47 +289,94 @@ impl Consumer {
     /// Processes entries until it has come to the end of the log, and gives that position.
     ///
     /// # Errors
-    /// As for [`Consumer::each`].
+    /// As for [`Consumer::run`].
+    pub async fn catch_up<E: From<LogError> + From<TransactionError>>(
+        &self,
+        effect: impl AsyncFnOnce(&mut Transaction, &Entry) -> Result<(), E> + Clone,
+    ) -> Result<u64, E> {
+        loop {
+            let effect = effect.clone();
+            let step = async move |transaction: &mut Transaction| {
+                let (entries, position) = self.next_entries(transaction).await.map_err(Stop::Log)?;
+                for entry in &entries {
+                    effect.clone()(transaction, entry).await.map_err(Stop::Effect)?;
+                }
+                Ok(entries.is_empty().then_some(position))
+            };
+            if let Some(end) = end_after(self.log.bucket.transact(step).await).await? {
+                return Ok(end);
+            }
+        }
+    }
+
+    /// As [`Consumer::run`], for a function that changes what it has captured. If that function borrows, the future
+    /// cannot be spawned.
+    ///
+    /// # Errors
+    /// As for [`Consumer::run`].
+    pub async fn each<E: From<LogError> + From<TransactionError>>(
+        &self,
+        mut effect: impl AsyncFnMut(&mut Transaction, &Entry) -> Result<(), E>,
+    ) -> Result<Infallible, E> {
+        let mut changes = None;
+        loop {
+            self.until_end(&mut effect).await?;
+            self.log.changed(&mut changes, false).await.map_err(LogError::from)?;
+        }
+    }
+
+    /// As [`Consumer::catch_up`], for a function as [`Consumer::each`] takes.
+    ///
+    /// # Errors
+    /// As for [`Consumer::run`].
     pub async fn until_end<E: From<LogError> + From<TransactionError>>(
         &self,
         mut effect: impl AsyncFnMut(&mut Transaction, &Entry) -> Result<(), E>,
     ) -> Result<u64, E> {
         loop {
-            let step = async |transaction: &mut Transaction| self.step(transaction, &mut effect).await;
-            match self.log.bucket.transaction(step).await {
-                Ok(Some(end)) => return Ok(end),
-                Ok(None) => {}
-                // If it was committed after all, the position shows it.
-                Err(Stop::Log(error)) if error.is_transient() => sleep(AFTER_FAILURE).await,
-                Err(Stop::Log(error)) => return Err(error.into()),
-                Err(Stop::Effect(error)) => return Err(error),
+            let step = async |transaction: &mut Transaction| {
+                let (entries, position) = self.next_entries(transaction).await.map_err(Stop::Log)?;
+                for entry in &entries {
+                    effect(transaction, entry).await.map_err(Stop::Effect)?;
+                }
+                Ok(entries.is_empty().then_some(position))
+            };
+            if let Some(end) = end_after(self.log.bucket.transaction(step).await).await? {
+                return Ok(end);
             }
         }
     }
 
-    /// Processes the next entries. If there are none, gives the position.
-    async fn step<E>(
-        &self,
-        transaction: &mut Transaction,
-        effect: &mut impl AsyncFnMut(&mut Transaction, &Entry) -> Result<(), E>,
-    ) -> Result<Option<u64>, Stop<E>> {
+    /// The next entries, and the consumer's position before them. The transaction moves the position behind them.
+    async fn next_entries(&self, transaction: &mut Transaction) -> Result<(Vec<Entry>, u64), LogError> {
         let read = self.log.bucket.get(&self.key).level(Level::Linearizable).await.map_err(TransactionError::from)?;
         let text = read.single().map_err(TransactionError::from)?;
         let position = text.map_or(Some(0), |text| u64::try_from(number(&text).ok()?).ok());
         let no_number = || TransactionError::Inapplicable { key: self.key.clone(), why: Inapplicable::NotANumber };
         let position = position.ok_or_else(no_number)?;
-        let mut entries = self.log.read(position).await.map_err(Stop::Log)?;
+        let mut entries = self.log.read(position).await?;
         entries.truncate(self.batch);
-        let Some(last) = entries.last() else { return Ok(Some(position)) };
-        let token = read.token().expect("a linearizable read has a token").into();
-        let part = log::consumed(token, last.position + 1, self.log.bucket.inner.options.options);
-        let key = transaction.commit.name(&self.key);
-        transaction.commit.parts.insert(key, (part, None));
-        for entry in &entries {
-            effect(transaction, entry).await.map_err(Stop::Effect)?;
+        if let Some(last) = entries.last() {
+            let token = read.token().expect("a linearizable read has a token").into();
+            let part = log::consumed(token, last.position + 1, self.log.bucket.inner.options.options);
+            let key = transaction.commit.name(&self.key);
+            transaction.commit.parts.insert(key, (part, Default::default()));
         }
-        Ok(None)
+        Ok((entries, position))
     }
+}
+
+/// The end of the log, if a consumer's transaction has come to it. Pauses after a failure that may pass.
+async fn end_after<E: From<LogError>>(step: Result<Option<u64>, Stop<E>>) -> Result<Option<u64>, E> {
+    match step {
+        Ok(end) => return Ok(end),
+        // If it was committed after all, the position shows it.
+        Err(Stop::Log(error)) if error.is_transient() => {}
+        Err(Stop::Log(error)) => return Err(error.into()),
+        Err(Stop::Effect(error)) => return Err(error),
+    }
+    sleep(AFTER_FAILURE).await;
+    Ok(None)
 }
 
 enum Stop<E> {

@@ -1,8 +1,9 @@
 //! Collections (CRDTs): hashes, sets, sorted sets and lists.
 //!
-//! **Promise.** At `linearizable` they behave as on one server. Below it, concurrent changes merge and leave no
-//! siblings, and a change returns what its coordinator knew. There the client does not retry a removal, a push or an
-//! increment that may have been applied: it reports the outcome as unknown.
+//! **Promise.** A change is linearizable, as on one server, unless the program names a weaker level or the bucket's own
+//! is weak or local. Then concurrent changes merge and leave no siblings, and a change returns what its coordinator
+//! knew. There the client does not retry a removal, a push or an increment that may have been applied: it reports the
+//! outcome as unknown.
 //!
 //! A read costs what it returns, and shows one version. Iteration holds about 1 MiB at a time.
 
@@ -10,12 +11,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, RangeBounds};
 
 use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::BoxFuture;
 use futures::stream::{self, Stream, StreamExt, TryStreamExt};
 use quorate_protocol::api::collection::query::{Found, Query, Select, Step};
 use quorate_protocol::api::collection::{Collection, Command, Counter, End, Kind, Only, score, score_text};
 use quorate_protocol::limits::VALUE_BYTES_MAX;
 use quorate_protocol::paxos::state::number;
-use quorate_protocol::{Level, Scope};
+use quorate_protocol::{Level, Scope, ScopedLevel};
 use quorate_rpc::kv::Paging;
 
 use crate::error::{Error, Verb};
@@ -32,7 +35,7 @@ const PAGE_ENTRIES: u64 = 4_096;
 ///
 /// ```no_run
 /// # async fn example(kv: quorate_client::Client) -> Result<(), quorate_client::Error> {
-/// let cart = kv.hash("cart:7").level(quorate_client::Level::One);
+/// let cart = kv.hash("cart:7").at_level(quorate_client::Level::One);
 /// cart.set("milk", 1).await?;
 /// println!("{:?}", cart.all().await?);
 /// # Ok(())
@@ -58,15 +61,29 @@ macro_rules! collections {
         impl $kind {
             /// The level, instead of the client's or the bucket's.
             #[must_use]
+            pub fn at_level(mut self, level: impl Into<ScopedLevel>) -> Self {
+                self.0.settings.at_level(level.into());
+                self
+            }
+
+            /// As [`at_level`](Self::at_level), for a level without a scope.
+            #[must_use]
             pub fn level(mut self, level: Level) -> Self {
-                self.0.settings.level = Some(level);
+                self.0.settings.set_level(level);
                 self
             }
 
             /// Among which replicas `quorum` needs its majority.
             #[must_use]
             pub fn scope(mut self, scope: Scope) -> Self {
-                self.0.settings.scope = scope;
+                self.0.settings.set_scope(scope);
+                self
+            }
+
+            /// Names each change through this value by the caller's own text, see [`Write::idempotency_key`].
+            #[must_use]
+            pub fn idempotency_key(mut self, text: impl AsRef<[u8]>) -> Self {
+                self.0.idempotency_key = Some(Bytes::copy_from_slice(text.as_ref()));
                 self
             }
 
@@ -95,12 +112,12 @@ impl Hash {
     }
 
     /// Sets several fields in one operation. Gives how many are new.
-    pub async fn set_many(
+    pub fn set_many(
         &self,
         pairs: impl IntoIterator<Item = (impl IntoBytes, impl IntoBytes)>,
-    ) -> Result<i64, Error> {
+    ) -> BoxFuture<'static, Result<i64, Error>> {
         let words = pairs.into_iter().flat_map(|(field, value)| [field.into_bytes(), value.into_bytes()]);
-        self.0.count(Command::put(Kind::Hash, words.collect())).await
+        self.0.count(Command::put(Kind::Hash, words.collect()))
     }
 
     /// Sets a field if it is not there, and gives whether it did. Linearizable.
@@ -144,8 +161,11 @@ impl Set {
     }
 
     /// Adds several members in one operation. Gives how many are new.
-    pub async fn add_many(&self, members: impl IntoIterator<Item = impl IntoBytes>) -> Result<i64, Error> {
-        self.0.count(Command::put(Kind::Set, members.into_iter().map(IntoBytes::into_bytes).collect())).await
+    pub fn add_many(
+        &self,
+        members: impl IntoIterator<Item = impl IntoBytes>,
+    ) -> BoxFuture<'static, Result<i64, Error>> {
+        self.0.count(Command::put(Kind::Set, members.into_iter().map(IntoBytes::into_bytes).collect()))
     }
 
     /// Removes a member. Gives whether it was there.
@@ -181,9 +201,12 @@ impl SortedSet {
     }
 
     /// Sets the scores of several members in one operation. Gives how many are new.
-    pub async fn add_many(&self, members: impl IntoIterator<Item = (impl IntoBytes, f64)>) -> Result<i64, Error> {
+    pub fn add_many(
+        &self,
+        members: impl IntoIterator<Item = (impl IntoBytes, f64)>,
+    ) -> BoxFuture<'static, Result<i64, Error>> {
         let words = members.into_iter().flat_map(|(member, score)| [member.into_bytes(), score_text(score)]).collect();
-        self.0.count(Command::put(Kind::SortedSet, words)).await
+        self.0.count(Command::put(Kind::SortedSet, words))
     }
 
     /// Adds to a score, and gives the sum. Linearizable, unless the number is whole and the bucket has
@@ -243,9 +266,13 @@ impl List {
     }
 
     /// Adds values at one end, one after the other, in one operation. Gives the new length.
-    pub async fn push_many(&self, end: End, values: impl IntoIterator<Item = impl IntoBytes>) -> Result<i64, Error> {
+    pub fn push_many(
+        &self,
+        end: End,
+        values: impl IntoIterator<Item = impl IntoBytes>,
+    ) -> BoxFuture<'static, Result<i64, Error>> {
         let values = values.into_iter().map(IntoBytes::into_bytes).collect();
-        self.0.count(Command::Push(end, values)).await
+        self.0.count(Command::Push(end, values))
     }
 
     /// Takes out the value at one end. Linearizable.
@@ -313,6 +340,9 @@ impl Target {
 
     async fn edit<T>(&self, command: Command, read: impl FnOnce(&Bytes) -> Option<T>) -> Result<T, Error> {
         if let Some(drafts) = &self.settings.drafts {
+            if self.idempotency_key.is_some() {
+                return Err(self.unsupported(Verb::Edit, "idempotency key within a transaction"));
+            }
             let (result, coordinator) = Box::pin(drafts.edit(self, command)).await?;
             return read(&result)
                 .ok_or_else(|| Error::Unreadable { operation: self.operation(Verb::Get, None, None), coordinator });
@@ -324,8 +354,10 @@ impl Target {
         })
     }
 
-    async fn count(&self, command: Command) -> Result<i64, Error> {
-        self.edit(command, |result| number(result).ok()).await
+    /// The future borrows nothing, so it can be spawned whatever iterator the command was made from.
+    fn count(&self, command: Command) -> BoxFuture<'static, Result<i64, Error>> {
+        let target = self.clone();
+        async move { target.edit(command, |result| number(result).ok()).await }.boxed()
     }
 
     async fn remove(&self, kind: Kind, name: Bytes) -> Result<bool, Error> {

@@ -19,18 +19,24 @@
 //! **How.** A compare-and-set creates the lock's key if it is absent. The key names its holder, and expires unless the
 //! holder renews it. For leader election, candidates take the lock, and other programs read it to find the leader.
 //!
+//! **Cancelling.** The nodes may grant a lock to a caller that no longer waits, or that never gets the answer. So the
+//! client finishes such an attempt in the background, and releases what it has taken. It retries a failed release too.
+//!
 //! Sources: Burrows, *Chubby* (OSDI'06) §2.4 (sequencers); DDIA chapter 8, "fencing tokens".
 
 use std::convert::Infallible;
 use std::future::IntoFuture;
 use std::num::NonZeroU16;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use quorate_protocol::{Level, Outcome};
+use quorate_protocol::{Level, OpId, Outcome};
 use rand::Rng;
+use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
@@ -38,6 +44,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use crate::bucket::Bucket;
 use crate::error::Error;
 use crate::kv::change::{Cas, Expect};
+use crate::kv::fate::Fate;
 use crate::kv::key_text::KeyText;
 use crate::kv::token::Token;
 use crate::kv::value::IntoBytes;
@@ -48,6 +55,9 @@ const TTL: Duration = Duration::from_secs(10);
 
 /// The shortest and the longest pause between polls of a held lock.
 const POLL_PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
+
+/// The pause before a failed release is tried again.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// How long a caller waits for a lock while the cluster does not answer.
 const SILENT_MAX: Duration = Duration::from_secs(30);
@@ -69,8 +79,8 @@ pub struct Lock {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LockError {
-    /// An operation on the store failed. If its outcome is unknown, the lock may be taken, for as long as it would have
-    /// been held without renewal.
+    /// An operation on the store failed. If its outcome is unknown, the lock may be taken; the client then releases it
+    /// as soon as the cluster answers.
     #[error(transparent)]
     Operation(#[from] Error),
     /// Another holder still has it.
@@ -185,9 +195,14 @@ impl Lock {
             let left = read.ttl().ok_or_else(|| LockError::NoLock { name: name.clone() })?;
             return Ok(Err(Held { by, left }));
         }
-        let asked = Instant::now();
         let expect = read.token().map_or(Expect::Absent, Expect::Token);
-        let acquire = || self.bucket.cas(name).expect(expect.clone()).set(self.holder.clone()).ttl(self.ttl);
+        Ok(Finishing::new(self.clone().take(name.clone(), expect)).await?)
+    }
+
+    /// Creates the key of a lock that was free. A lease that nobody takes from this future is dropped, and so released.
+    async fn take(self, name: Bytes, expect: Expect) -> Result<Result<Lease, Held>, Error> {
+        let asked = Instant::now();
+        let acquire = || self.bucket.cas(&name).expect(expect.clone()).set(self.holder.clone()).ttl(self.ttl);
         let acquired = match acquire().await {
             // The attempt may have succeeded. A retry under the same id finds out.
             Err(error) if error.outcome() == Outcome::Unknown => match error.op() {
@@ -196,12 +211,64 @@ impl Lock {
             },
             acquired => acquired,
         };
+        if let Some(op) = acquired.as_ref().err().and_then(unknown) {
+            tokio::spawn(self.clone().undo(name.clone(), op));
+        }
         match acquired? {
-            Cas::Applied { token } => Ok(Ok(Lease::new(self, name, token, asked))),
+            Cas::Applied { token } => Ok(Ok(Lease::new(&self, &name, token, asked))),
             // Another client was faster, and may have released the lock already.
             Cas::Conflict { current } => {
                 Ok(Err(Held { by: current.single().cloned().unwrap_or_default(), left: POLL_PAUSE.0 }))
             }
+        }
+    }
+
+    /// Settles an attempt to take the lock, and releases the lock if the attempt has taken it.
+    async fn undo(self, name: Bytes, op: OpId) {
+        let end = Instant::now() + self.ttl;
+        while Instant::now() < end {
+            match self.bucket.outcome(&name, op).settle().await {
+                Ok(Fate::Applied { token: Some(version), .. }) => {
+                    return Release { lock: self, name, version, sent: None, held_until: None }.retry(end).await;
+                }
+                Err(error) if error.is_transient() => sleep(RETRY_PAUSE).await,
+                _ => return,
+            }
+        }
+    }
+}
+
+/// The id of a write that may have been applied.
+fn unknown(error: &Error) -> Option<OpId> {
+    error.op().filter(|_| error.outcome() == Outcome::Unknown)
+}
+
+/// A future that a background task finishes if it is dropped.
+struct Finishing<T: Send + 'static> {
+    rest: Option<BoxFuture<'static, T>>,
+    runtime: Handle,
+}
+
+impl<T: Send + 'static> Finishing<T> {
+    fn new(work: impl Future<Output = T> + Send + 'static) -> Self {
+        Self { rest: Some(work.boxed()), runtime: Handle::current() }
+    }
+}
+
+impl<T: Send + 'static> Future for Finishing<T> {
+    type Output = T;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
+        let result = ready!(self.rest.as_mut().expect("it is not polled after its end").poll_unpin(context));
+        self.rest = None;
+        Poll::Ready(result)
+    }
+}
+
+impl<T: Send + 'static> Drop for Finishing<T> {
+    fn drop(&mut self) {
+        if let Some(rest) = self.rest.take() {
+            self.runtime.spawn(rest.map(drop));
         }
     }
 }
@@ -278,7 +345,7 @@ impl Lease {
     /// Releases the lock. Does nothing to a lock that was lost.
     ///
     /// # Errors
-    /// [`Error`] if the release failed. The lock then expires by itself.
+    /// [`Error`] if the release failed. The client then retries it in the background, until the lock has expired.
     pub async fn release(self) -> Result<(), Error> {
         let Self { renewal, _kept, .. } = self;
         drop(_kept);
@@ -337,7 +404,7 @@ impl Renewal {
                 Ok(Cas::Conflict { .. }) => return false,
                 Err(error) => {
                     // Retry under the same id: the renewal applies once, and counts from the first attempt.
-                    sent = error.op().filter(|_| error.outcome() == Outcome::Unknown);
+                    sent = unknown(&error);
                     sleep(POLL_PAUSE.0).await;
                 }
             }
@@ -346,15 +413,54 @@ impl Renewal {
     }
 
     async fn release(self) -> Result<(), Error> {
-        let release = |version: Token| self.lock.bucket.cas(&self.name).expect(version).delete();
-        match release(self.version).await? {
-            // A renewal was under way: while the lease lasts, only this holder can have changed the key so.
-            Cas::Conflict { current }
-                if current.single() == Some(&self.lock.holder) && *self.until.borrow() > Instant::now() =>
-            {
-                release(current.token).await.map(drop)
+        let Self { lock, name, version, until } = self;
+        // A renewal that was under way may have prolonged the key.
+        let (end, held_until) = (Instant::now() + lock.ttl, Some(*until.borrow()));
+        let mut release = Release { lock, name, version, sent: None, held_until };
+        let released = release.once().await;
+        if released.as_ref().is_err_and(Error::is_transient) {
+            tokio::spawn(release.retry(end));
+        }
+        released
+    }
+}
+
+/// Deletes the key of a lock, and never that of a later holder.
+struct Release {
+    lock: Lock,
+    name: Bytes,
+    /// The token of the lock's key, as far as its holder knows.
+    version: Token,
+    /// A delete that may have been applied. Only its own answer tells whether the key is still this holder's.
+    sent: Option<OpId>,
+    /// Until then only this holder's renewal can have changed the key.
+    held_until: Option<Instant>,
+}
+
+impl Release {
+    async fn once(&mut self) -> Result<(), Error> {
+        loop {
+            let delete = self.lock.bucket.cas(&self.name).expect(self.version).delete();
+            let deleted = self.sent.into_iter().fold(delete, crate::Change::op_id).await;
+            self.sent = deleted.as_ref().err().and_then(unknown);
+            if deleted?.is_applied() || !self.is_held() {
+                return Ok(());
             }
-            _ => Ok(()),
+            let read = self.lock.bucket.get(&self.name).await?;
+            match read.token().filter(|_| self.is_held() && read.values().eq([&self.lock.holder])) {
+                Some(renewed) => self.version = renewed,
+                None => return Ok(()),
+            }
+        }
+    }
+
+    fn is_held(&self) -> bool {
+        self.held_until.is_some_and(|until| until > Instant::now())
+    }
+
+    async fn retry(mut self, end: Instant) {
+        while self.once().await.is_err_and(|error| error.is_transient()) && Instant::now() < end {
+            sleep(RETRY_PAUSE).await;
         }
     }
 }

@@ -11,26 +11,30 @@
 //! seen. Two concurrent updates leave two siblings, which the next one merges. Choose a resolver that loses nothing
 //! then: a union, a maximum, or a sum of separate parts; not "the later one".
 
+pub(crate) mod streams;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::marker::PhantomData;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_protocol::api::failure::Reason;
-use quorate_protocol::{Level, Outcome};
+use quorate_protocol::{Body, Level, MediaType, Outcome};
 use serde::Serialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use tokio::time::{Instant, timeout_at};
 
 use crate::bucket::Bucket;
 use crate::error::Error;
-use crate::kv::change::{Cas, Changed, Current, Expect};
+use crate::kv::change::{Cas, Change, Current, Expect};
 use crate::kv::context::Context;
 use crate::kv::get::{Conflict, Read};
+use crate::kv::json::decode;
 use crate::kv::key_text::KeyText;
 use crate::kv::token::Token;
-use crate::kv::write::Written;
+use crate::kv::write::{Write, Written};
 use crate::operation::clock::Budget;
 
 /// Most times that an update below `linearizable` reads and writes before it gives up; each write already retries by
@@ -57,12 +61,13 @@ type Resolver<T> = dyn Fn(Vec<T>) -> T + Send + Sync;
 pub struct JsonBucket<T> {
     bucket: Bucket,
     resolver: Option<Arc<Resolver<T>>>,
+    ttl: Option<Duration>,
     values: PhantomData<fn() -> T>,
 }
 
 impl<T> Clone for JsonBucket<T> {
     fn clone(&self) -> Self {
-        Self { bucket: self.bucket.clone(), resolver: self.resolver.clone(), values: PhantomData }
+        Self { bucket: self.bucket.clone(), resolver: self.resolver.clone(), ttl: self.ttl, values: PhantomData }
     }
 }
 
@@ -144,7 +149,14 @@ pub struct Updated<T> {
 
 impl<T> JsonBucket<T> {
     pub(crate) fn new(bucket: Bucket) -> Self {
-        Self { bucket, resolver: None, values: PhantomData }
+        Self { bucket, resolver: None, ttl: None, values: PhantomData }
+    }
+
+    /// Every value that is written through this one expires after this time. Each write sets the expiry anew.
+    #[must_use]
+    pub fn ttl(mut self, ttl: Duration) -> Self {
+        self.ttl = Some(ttl);
+        self
     }
 
     /// Merges siblings two by two, beginning with the oldest.
@@ -169,7 +181,7 @@ impl<T: Serialize + DeserializeOwned> JsonBucket<T> {
     /// # Errors
     /// [`TypedError`]: a failed read, siblings without a resolver, or a value of another type.
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<T>, TypedError> {
-        Ok(self.read(key).await?.value)
+        self.decode(&self.bucket.get(key).await?)
     }
 
     /// As [`JsonBucket::get`], with the context for a later write.
@@ -178,11 +190,21 @@ impl<T: Serialize + DeserializeOwned> JsonBucket<T> {
     /// As [`JsonBucket::get`].
     pub async fn read(&self, key: impl AsRef<[u8]>) -> Result<TypedRead<T>, TypedError> {
         let read = self.bucket.get(key).await?;
-        let value = self.resolve(&read)?;
+        let value = self.decode(&read)?;
         Ok(TypedRead { value, siblings: read.siblings().len(), context: read.context().clone(), token: read.token() })
     }
 
-    /// Writes a value; with a context it replaces what that has seen, without one the earlier values.
+    /// Writes a value. The write takes every option, as in `orders.set("7", &order).ttl(day).await?`.
+    pub fn set(&self, key: impl AsRef<[u8]>, value: &T) -> Write {
+        self.ttl.into_iter().fold(self.bucket.put_json(key, value), Write::ttl)
+    }
+
+    /// Deletes a key.
+    pub fn delete(&self, key: impl AsRef<[u8]>) -> Write {
+        self.bucket.delete(key)
+    }
+
+    /// As [`JsonBucket::set`]. With a context it replaces what that has seen, without one the earlier values.
     ///
     /// # Errors
     /// [`TypedError`]; ask its outcome.
@@ -192,13 +214,8 @@ impl<T: Serialize + DeserializeOwned> JsonBucket<T> {
         value: &T,
         context: Option<&Context>,
     ) -> Result<Written, TypedError> {
-        let key = key.as_ref();
-        let write = self.bucket.put(key, encode(key, value)?);
-        let write = match context {
-            Some(context) => write.context(context),
-            None => write,
-        };
-        Ok(write.await?)
+        let (key, body) = (key.as_ref(), typed(Body::Value(encode(key.as_ref(), value)?)));
+        Ok(context.into_iter().fold(self.write(key, body), Write::context).await?)
     }
 
     /// Sets a value, or deletes the key, if it is as expected.
@@ -212,9 +229,11 @@ impl<T: Serialize + DeserializeOwned> JsonBucket<T> {
         value: Option<&T>,
     ) -> Result<Cas<T>, TypedError> {
         let key = key.as_ref();
-        match self.compared(key, expect.into(), value).await?.value {
+        let body = typed(value.map(|value| encode(key, value)).transpose()?.map_or(Body::Tombstone, Body::Value));
+        match self.compare(key, expect.into(), body).await? {
             Cas::Applied { token } => Ok(Cas::Applied { token }),
             Cas::Conflict { current: Current { values, token } } => {
+                let values = values.filter(|values| !values.iter().any(|value| may_be_outline(value)));
                 let values =
                     values.map(|values| values.iter().map(|value| decode(key, value)).collect()).transpose()?;
                 Ok(Cas::Conflict { current: Current { values, token } })
@@ -230,21 +249,8 @@ impl<T: Serialize + DeserializeOwned> JsonBucket<T> {
         Ok(Expect::value(encode(&[], value)?))
     }
 
-    async fn compared(&self, key: &[u8], expect: Expect, value: Option<&T>) -> Result<Changed<Cas>, TypedError> {
-        let expecting = self.bucket.cas(key).expect(expect);
-        let change = match value {
-            Some(value) => expecting.set(encode(key, value)?),
-            None => expecting.delete(),
-        };
-        let mut compared = change.in_full().await?;
-        if let Cas::Conflict { current } = &mut compared.value {
-            current.values.take_if(|values| values.iter().any(|value| may_be_outline(value)));
-        }
-        Ok(compared)
-    }
-
     /// Reads, merges, changes and writes with the context of the read; at `linearizable`, sets the result if nothing
-    /// has changed since.
+    /// has changed since. The key keeps its expiry, unless this value has a [`ttl`](Self::ttl).
     ///
     /// `change` gets `None` for an absent key. It runs again if the write was refused and a new read may help: up to
     /// [`UPDATE_TRIES_MAX`] times, or at `linearizable` until the deadline. One deadline covers all tries.
@@ -258,67 +264,66 @@ impl<T: Serialize + DeserializeOwned> JsonBucket<T> {
     ) -> Result<Updated<T>, TypedError> {
         let key = key.as_ref();
         let budget = self.bucket.inner.clock.budget(self.bucket.settings.deadline);
-        let mut part = self.clone();
         if self.is_linearizable(budget).await {
-            return part.transact(key, budget, change).await;
+            return self.update_by_cas(key, budget, change).await;
         }
         let mut tries = 1;
         loop {
-            part.bucket.settings.deadline = budget.total_left();
-            let read = part.read(key).await?;
-            let value = change(read.value);
-            part.bucket.settings.deadline = budget.total_left();
-            match part.put(key, &value, Some(&read.context)).await {
+            let read = self.bucket.get(key).deadline(budget.total_left()).await?;
+            let (value, body) = self.changed(&read, &mut change)?;
+            match self.write(key, body).context(read.context()).deadline(budget.total_left()).await {
                 Ok(written) => return Ok(Updated { value, written }),
-                Err(TypedError::Operation(error)) if tries < UPDATE_TRIES_MAX && a_new_read_may_help(&error) => {
-                    tries += 1
-                }
-                Err(error) => return Err(error),
+                Err(error) if tries < UPDATE_TRIES_MAX && a_new_read_may_help(&error) => tries += 1,
+                Err(error) => return Err(error.into()),
             }
         }
     }
 
     /// Reads, changes, and sets if the token of the read still holds.
-    async fn transact(
-        &mut self,
+    async fn update_by_cas(
+        &self,
         key: &[u8],
         budget: Budget,
         mut change: impl FnMut(Option<T>) -> T,
     ) -> Result<Updated<T>, TypedError> {
         let name = Bytes::copy_from_slice(key);
-        let updates = self.bucket.inner.updates.clone();
-        let Ok(_guard) = timeout_at(budget.end(), updates.turn(&self.bucket.name, &name)).await else {
+        let Ok(_guard) = timeout_at(budget.end(), self.bucket.inner.updates.turn(&self.bucket.name, &name)).await
+        else {
             return Err(TypedError::Overtaken { key: name, tries: 0 });
         };
-        let (mut found, mut tries) = (None, 0);
+        let mut tries = 0;
         loop {
             let begun = Instant::now();
-            self.bucket.settings.deadline = budget.total_left();
-            let (value, token) = match found.take() {
-                Some(found) => found,
-                None => {
-                    let read = self.read(key).await?;
-                    (read.value, read.token.expect("a linearizable read tells the token"))
-                }
-            };
-            let value = change(value);
-            self.bucket.settings.deadline = budget.total_left();
-            let compared = self.compared(key, token.into(), Some(&value)).await?;
+            // The values in a conflict would save this read, but they lack the expiry.
+            let read = self.bucket.get(key).deadline(budget.total_left()).await?;
+            let (value, body) = self.changed(&read, &mut change)?;
+            let token = read.token().expect("a linearizable read tells the token");
+            let compared = self.compare(key, token.into(), body).deadline(budget.total_left()).in_full().await?;
             tries += 1;
-            let Cas::Conflict { current } = &compared.value else {
+            if compared.value.is_applied() {
                 return Ok(Updated { value, written: Written::by_change(&compared) });
-            };
+            }
             // A try that the deadline interrupts would have an unknown outcome.
             if budget.total_left() < begun.elapsed() {
                 return Err(TypedError::Overtaken { key: name, tries });
             }
-            found = match current.values.as_deref() {
-                Some([]) => Some((None, current.token)),
-                Some([value]) => Some((Some(decode(key, value)?), current.token)),
-                // Read again: the resolver needs siblings in the order of a read.
-                Some(_) | None => None,
-            };
         }
+    }
+
+    /// The value that `change` makes of a read, and the body that stores it.
+    fn changed(&self, read: &Read, change: &mut impl FnMut(Option<T>) -> T) -> Result<(T, Body), TypedError> {
+        let value = change(self.decode(read)?);
+        let body = typed(read.replacement(encode(read.key(), &value)?));
+        Ok((value, body))
+    }
+
+    fn write(&self, key: &[u8], body: Body) -> Write {
+        self.ttl.into_iter().fold(self.bucket.write(key, body), Write::ttl)
+    }
+
+    fn compare(&self, key: &[u8], expect: Expect, body: Body) -> Change<Cas> {
+        let ttl = self.ttl.filter(|_| body != Body::Tombstone);
+        ttl.into_iter().fold(self.bucket.cas(key).expect(expect).write(body), Change::ttl)
     }
 
     /// Whether operations of this bucket are linearizable. The first operation reports an unknown bucket.
@@ -330,18 +335,13 @@ impl<T: Serialize + DeserializeOwned> JsonBucket<T> {
         level == Some(Level::Linearizable)
     }
 
-    fn resolve(&self, read: &Read) -> Result<Option<T>, TypedError> {
-        if let Some(outline) = read.outline() {
-            let source = serde::de::Error::custom(format_args!("it is a {}", outline.kind.name()));
-            return Err(TypedError::Decode { key: read.key().clone(), source });
-        }
-        let decode = |value: &Bytes| decode(read.key(), value);
-        match (read.single(), &self.resolver) {
-            (Ok(value), _) => value.as_ref().map(decode).transpose(),
-            (Err(_conflict), Some(resolver)) => {
-                Ok(Some(resolver(read.values().map(decode).collect::<Result<_, _>>()?)))
+    /// The value of a read. This value's own resolver goes before that of its bucket.
+    fn decode(&self, read: &Read) -> Result<Option<T>, TypedError> {
+        match &self.resolver {
+            Some(resolver) if read.siblings().len() > 1 && read.outline().is_none() => {
+                Ok(Some(resolver(read.values().map(|value| decode(read.key(), value)).collect::<Result<_, _>>()?)))
             }
-            (Err(conflict), None) => Err(Box::new(conflict).into()),
+            _ => read.json(),
         }
     }
 }
@@ -352,8 +352,9 @@ fn encode<T: Serialize>(key: &[u8], value: &T) -> Result<Bytes, TypedError> {
     Ok(json.into())
 }
 
-fn decode<T: DeserializeOwned>(key: &[u8], value: &Bytes) -> Result<T, TypedError> {
-    serde_json::from_slice(value).map_err(|source| TypedError::Decode { key: Bytes::copy_from_slice(key), source })
+/// A body with the media type of JSON, unless it has another.
+fn typed(body: Body) -> Body {
+    if body.media_type().is_some() { body } else { body.typed(Some(MediaType::json())) }
 }
 
 /// A conflict has values without their media types. Only a read can tell whether such a one is data.

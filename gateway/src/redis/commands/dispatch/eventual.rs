@@ -51,7 +51,7 @@ impl Caller {
             (true, false) if merges || is_count => _ = self.bucket.delete(key).await?,
             (true, true) if merges => {
                 let expire = Command::Expire(cell.expires_ms().map(i64::unsigned_abs));
-                match self.bucket.edit(key, expire).await {
+                match self.bucket.edit(key, expire).merging().await {
                     // It has counts, or the coordinator is of an earlier release.
                     Err(error) if is_inapplicable(&error) => return Ok(None),
                     written => _ = written?,
@@ -66,7 +66,7 @@ impl Caller {
     pub(crate) async fn edit_eventually(&self, key: &Bytes, edit: &Edit) -> Result<Option<Reply>, Error> {
         let Some(level) = self.eventual_level() else { return Ok(None) };
         for _ in 0..REMOVALS_MAX {
-            match self.bucket.edit(key, edit.0.clone()).unless_expired().await {
+            match self.bucket.edit(key, edit.0.clone()).merging().unless_expired().await {
                 Err(error) if is_inapplicable(&error) && error.reason() == Some(&EXPIRED) => {}
                 written => return edit.answer()(written).map(Some),
             }

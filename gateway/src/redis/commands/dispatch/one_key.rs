@@ -243,7 +243,7 @@ impl Caller {
 
     /// Has a node run a command.
     async fn send(&self, bucket: &Bucket, key: &Bytes, edit: Edit) -> Answer {
-        let (answer, written) = (edit.answer(), bucket.edit(key, edit.0).await);
+        let (answer, written) = (edit.answer(), bucket.edit(key, edit.0).merging().await);
         if written.as_ref().is_ok_and(|written| written.token().is_some()) {
             self.gateway.recent.note(key);
         }

@@ -1,0 +1,72 @@
+//! Resolvers: how reads make one value of siblings.
+//!
+//! A resolver changes only what a program sees. The siblings stay in the store until a write replaces them.
+
+use std::fmt;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_rpc::kv::Sibling;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::kv::value::IntoBytes;
+
+/// Makes one value of at least two siblings, or gives up.
+type Resolve = dyn Fn(&[Sibling]) -> Option<Bytes> + Send + Sync;
+
+/// Makes one value of the siblings that concurrent writes have left. Give it to a client or to a bucket, once.
+///
+/// ```no_run
+/// # async fn example(kv: quorate_client::Client) -> Result<(), Box<dyn std::error::Error>> {
+/// use quorate_client::Resolver;
+///
+/// let sessions = kv.bucket("sessions").resolver(Resolver::newest());
+/// let session = sessions.get("kim").await?.single()?; // no conflict, also after two concurrent puts
+/// # Ok(())
+/// # }
+/// ```
+pub struct Resolver(AssertUnwindSafe<Arc<Resolve>>);
+
+impl Resolver {
+    /// Takes the sibling that was written last, by the nodes' clocks. The other writes are not seen.
+    #[must_use]
+    pub fn newest() -> Self {
+        Self::new(|siblings| Some(siblings.last()?.value.clone()))
+    }
+
+    /// Merges the values. There are at least two, oldest first. Clocks decide that order, so prefer a function that
+    /// does not depend on it, such as a union or a maximum.
+    pub fn merge<V: IntoBytes>(merge: impl Fn(Vec<Bytes>) -> V + Send + Sync + 'static) -> Self {
+        Self::new(move |siblings| Some(merge(siblings.iter().map(|it| it.value.clone()).collect()).into_bytes()))
+    }
+
+    /// As [`merge`](Self::merge), for JSON values. Siblings that are not all of this type stay a conflict.
+    pub fn merge_json<T: Serialize + DeserializeOwned>(merge: impl Fn(Vec<T>) -> T + Send + Sync + 'static) -> Self {
+        Self::new(move |siblings| {
+            let values = siblings.iter().map(|it| serde_json::from_slice(&it.value).ok()).collect::<Option<_>>()?;
+            serde_json::to_vec(&merge(values)).ok().map(Bytes::from)
+        })
+    }
+
+    fn new(resolve: impl Fn(&[Sibling]) -> Option<Bytes> + Send + Sync + 'static) -> Self {
+        Self(AssertUnwindSafe(Arc::new(resolve)))
+    }
+
+    pub(crate) fn resolve(&self, siblings: &[Sibling]) -> Option<Bytes> {
+        (self.0.0)(siblings)
+    }
+}
+
+impl Clone for Resolver {
+    fn clone(&self) -> Self {
+        Self(AssertUnwindSafe(Arc::clone(&self.0.0)))
+    }
+}
+
+impl fmt::Debug for Resolver {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Resolver")
+    }
+}
