@@ -11,6 +11,7 @@ from conftest import demo, own_network
 from pages import BUILDS, ROOT, blocks, commands, read, type_page
 
 PAGES = ["README.md", *sorted(page.name for page in (ROOT / "docs").glob("*.md"))]
+LANGUAGES = ["rust", "python", "ts", "go", "java", "toml", "json", "yaml"]
 
 # Which test runs which page. Pages that are typed here beside a demo of their own:
 WITH_A_DEMO = [
@@ -136,7 +137,7 @@ def test_a_page_goes_as_it_says(name, home, network):
 @pytest.mark.parametrize("name", PAGES)
 def test_somebody_runs_the_commands_of_a_page(name):
     for _, kind, text in blocks(read(name)):
-        assert kind in {"sh", "console", "text", "toml", "rust", "python", "ts", "json", "yaml"}, "use sh or console"
+        assert kind in {"sh", "console", "text", *LANGUAGES}, "use sh or console"
         assert kind in {"sh", "console"} or not re.search(r"^(\$|quorate) ", text, re.M), f"nobody runs {text}"
     if name in ELSEWHERE:
         assert name in (ROOT / ELSEWHERE[name]).read_text()
