@@ -14,6 +14,7 @@
 
 mod error;
 
+use std::cmp::Reverse;
 use std::future::IntoFuture;
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +29,6 @@ use quorate_ring::NodeId;
 use quorate_rpc::hello::Class;
 use quorate_rpc::kv::{LayoutRequest, NotChanged};
 use quorate_rpc::proof::PeerKey;
-use rand::seq::SliceRandom;
 use tokio::time::{Instant, sleep, timeout_at};
 
 pub use self::error::{BucketError, BucketProblem};
@@ -253,6 +253,8 @@ struct Operator<'a> {
     until: Instant,
     /// Unknown once a change, or a part of the request, may have been applied.
     outcome: Outcome,
+    /// A node for each attempt that it has not finished. Such a node may be cut off from its peers.
+    failed: Vec<NodeId>,
 }
 
 impl<'a> Operator<'a> {
@@ -266,7 +268,7 @@ impl<'a> Operator<'a> {
             .expect("the client routes by the same topology");
         let client = Client::new(snapshot, (inner.options, settings), None, None, ANSWER_WITHIN);
         let until = Instant::now() + request.deadline.min(DEADLINE_MAX);
-        Ok(Self { request, name, client, until, outcome: Outcome::NotApplied })
+        Ok(Self { request, name, client, until, outcome: Outcome::NotApplied, failed: Vec::new() })
     }
 
     /// Has the nodes agree on a change of the newest layout. Returns the layout after the change.
@@ -312,14 +314,18 @@ impl<'a> Operator<'a> {
         if has_no_effect {
             self.outcome = before;
         }
+        if matches!(answer, Err(_) | Ok(Err(NotChanged::Disagreed { .. }))) {
+            self.failed.push(node);
+        }
         Ok(answer??)
     }
 
-    /// The newest layout, and a node that has it. The node is drawn at random: it may be cut off from its peers.
+    /// The newest layout, and a node that has it. All programs prefer the same node, which takes their changes in
+    /// turn; several nodes would compete for each epoch.
     async fn newest(&self) -> Result<(NodeId, Arc<Layout>), BucketProblem> {
         let own = self.client.inner.link_settings.local.as_ref().map(|node| vec![node.id()]);
         let mut nodes = own.unwrap_or_else(|| self.client.nodes());
-        nodes.shuffle(&mut rand::rng());
+        nodes.sort_by_key(|node| Reverse(self.failed.iter().filter(|failed| *failed == node).count()));
         let answers = join_all(nodes.iter().map(|node| self.client.layout_of(*node))).await;
         let known = nodes.iter().zip(&answers).filter_map(|(node, answer)| Some((*node, answer.clone().ok()??)));
         known.max_by_key(|(_, layout)| layout.epoch()).ok_or_else(|| {
