@@ -79,7 +79,7 @@ pub enum ClusterError {
     /// The nodes did not start, or have been stopped.
     #[error("the cluster has ended: {log}")]
     Ended {
-        /// What `quorate demo` wrote to stderr.
+        /// The error of `quorate demo`, and what it wrote to stderr.
         log: String,
     },
     /// A command failed, as `kill n9` does. The cluster goes on.

@@ -27,7 +27,7 @@ pub(super) struct Demo {
     ended: oneshot::Receiver<()>,
 }
 
-/// A line that the demo prints: the answer to a command, the nodes, or both.
+/// A line that the demo prints: the answer to a command, the nodes, or why it ends.
 #[derive(Deserialize)]
 struct Printed {
     answer: Option<String>,
@@ -36,6 +36,9 @@ struct Printed {
     cluster: Option<String>,
     #[serde(default)]
     nodes: Vec<PrintedNode>,
+    error: Option<String>,
+    #[serde(default)]
+    causes: Vec<String>,
 }
 
 #[derive(Deserialize)]
@@ -87,8 +90,10 @@ fn serve(mut child: Child, members: &Mutex<Members>, started: Reply, mut waiting
         let _what_was_read_is_kept = stderr.read_to_end(&mut log);
         String::from_utf8_lossy(&log).trim().to_owned()
     });
+    let mut errors = Vec::new();
     let lines = BufReader::new(stdout).lines().map_while(Result::ok);
     let mut printed = lines.filter_map(|line| serde_json::from_str::<Printed>(&line).ok()).inspect(|printed| {
+        errors.extend(printed.error.iter().chain(&printed.causes).cloned());
         if let Some(seeds) = printed.cluster.clone() {
             let ports = printed.nodes.iter().filter_map(|node| Some((node.node.clone(), node.doors?))).collect();
             *members.lock() = Members { seeds, ports };
@@ -111,7 +116,8 @@ fn serve(mut child: Child, members: &Mutex<Members>, started: Reply, mut waiting
     drop(stdin);
     printed.for_each(drop);
     let _its_log_says_how_it_ended = child.wait();
-    let log = log.join().unwrap_or_default();
+    errors.extend(log.join().ok().filter(|log| !log.is_empty()));
+    let log = errors.join("\n");
     let later = std::iter::from_fn(|| waiting.blocking_recv().map(|(_, reply)| reply));
     for reply in unanswered.into_iter().chain(later) {
         drop(reply.send(Err(ClusterError::Ended { log: log.clone() })));
