@@ -20,6 +20,8 @@
 //! | `watches.rs` | whoever follows keys is told the last state of each, whoever dies |
 //! | `applications.rs` | the page of expiry, ranges, news and locks, typed as it stands |
 //! | `buckets.rs` | buckets that are made and changed while the cluster runs |
+//! | `admin.rs` | a program creates buckets, also beside others and during faults |
+//! | `throwaway.rs` | the cluster for the tests of users makes its faults, and leaves nothing behind |
 //! | `releases.rs` | what earlier releases have stored opens whole |
 //! | `zombie.rs` | what a node does that was stopped with requests in its sockets |
 //! | `stalls.rs` | requests leave a stalled node before any time-out |
@@ -47,6 +49,7 @@ mod support {
     pub(crate) mod wait;
 }
 
+mod admin;
 mod applications;
 mod availability;
 mod bad_input {
@@ -86,6 +89,7 @@ mod sim_check;
 mod stalls;
 mod standalone;
 mod story;
+mod throwaway;
 mod transactions;
 mod watches;
 mod zombie;
