@@ -36,6 +36,7 @@ use crate::bucket::Bucket;
 use crate::client::Client;
 use crate::error::Error;
 use crate::net::topology::{LinkSettings, Snapshot};
+use crate::operation::Settings;
 use crate::operation::clock::DEADLINE_MAX;
 
 /// The default deadline. A change competes with those of other programs, and with the steps of a move.
@@ -266,7 +267,7 @@ impl<'a> Operator<'a> {
             (inner.snapshot.load(), LinkSettings { class: Class::Operator, ..inner.link_settings.clone() });
         let snapshot = Snapshot::new(((*known.topology).clone(), (*known.regions).clone()), &settings, None)
             .expect("the client routes by the same topology");
-        let client = Client::new(snapshot, (inner.options, settings), None, None, ANSWER_WITHIN);
+        let client = Client::new(snapshot, (inner.options, settings), None, Settings::new(ANSWER_WITHIN));
         let until = Instant::now() + request.deadline.min(DEADLINE_MAX);
         Ok(Self { request, name, client, until, outcome: Outcome::NotApplied, failed: Vec::new() })
     }
