@@ -37,7 +37,7 @@ use futures::future::BoxFuture;
 use quorate_protocol::{Level, OpId, Outcome};
 use rand::Rng;
 use tokio::runtime::Handle;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
@@ -73,6 +73,7 @@ pub struct Lock {
     ttl: Duration,
     wait: Option<Duration>,
     on_outage: fn(&Error),
+    _alive: Option<mpsc::Sender<Infallible>>,
 }
 
 /// A lock was not taken.
@@ -103,7 +104,16 @@ impl Lock {
     pub(crate) fn new(bucket: Bucket, name: Bytes) -> Self {
         let holder = Bytes::from(bucket.inner.client().to_string());
         let on_outage = |error: &Error| tracing::warn!(%error, "cannot know whether a lock is free; still waiting");
-        Self { bucket: bucket.level(Level::Linearizable), name, permits: None, holder, ttl: TTL, wait: None, on_outage }
+        Self {
+            bucket: bucket.level(Level::Linearizable),
+            name,
+            permits: None,
+            holder,
+            ttl: TTL,
+            wait: None,
+            on_outage,
+            _alive: None,
+        }
     }
 
     /// How long the lock lasts without renewal, and so how long a dead holder can block it. The holder renews it three
@@ -136,6 +146,12 @@ impl Lock {
     pub fn on_outage(mut self, report: fn(&Error)) -> Self {
         self.on_outage = report;
         self
+    }
+
+    /// For language bindings: the channel closes once no attempt, renewal or release of this lock is under way.
+    #[doc(hidden)]
+    pub fn holding(self, alive: mpsc::Sender<Infallible>) -> Self {
+        Self { _alive: Some(alive), ..self }
     }
 
     async fn run(self) -> Result<Lease, LockError> {
