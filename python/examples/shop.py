@@ -3,7 +3,7 @@
 Run it beside `quorate demo`, with QUORATE_CLUSTER set as that says: `shop.py [CUSTOMER [ORDERS]]`.
 """
 
-import json
+import functools
 import sys
 import time
 from collections.abc import Callable
@@ -22,7 +22,7 @@ def once(request: Callable[[], object]) -> None:
             request()
             return
         except quorate.OutcomeUnknown as error:
-            if until_answered(error.settle):
+            if until_answered(functools.partial(kv.settle, error)):
                 return
         except quorate.NotApplied as error:
             if not error.retryable:
@@ -55,7 +55,7 @@ def check_out(tx: quorate.Transaction) -> None:
     for item, count in cart.items():
         tx.incr(f"sold:{item}", count)
     number = int(tx.get("orders") or 0) + 1
-    tx.put("orders", number).put(f"order:{number:08}", json.dumps({"customer": customer, "total": total}))
+    tx.put("orders", number).json().put(f"order:{number:08}", {"customer": customer, "total": total})
     tx.delete(f"cart:{customer}")
 
 

@@ -9,13 +9,15 @@
 
 from importlib.metadata import version as _version
 
-from ._client import AsyncClient, Cas, Client
+from ._client import AsyncClient, AsyncJsonClient, Client, JsonClient
 from ._collections import Hash, List, Log, Set, SortedSet
 from ._iterators import Items
+from ._levels import Level, as_level
 from ._locks import Lock
 from ._modes import Async, Blocking
-from ._native import Committed, FeedEvent, FeedPage, Lease, Read, Session, Token, Written
-from ._transactions import AsyncTransaction, Commit, Transaction
+from ._native import Lease, Session, Token, Written
+from ._results import Cas, Committed, FeedEvent, FeedPage, Read
+from ._transactions import AsyncJsonTransaction, AsyncTransaction, Commit, JsonCommit, JsonTransaction, Transaction
 from .errors import (
     BatchError,
     Conflict,
@@ -32,8 +34,9 @@ from .errors import (
 
 __version__: str = _version("quorate")
 __all__ = [
-    "Async", "AsyncClient", "AsyncTransaction", "BatchError", "Blocking", "Cas", "Client", "Commit", "Committed",
-    "Conflict", "ConnectError", "Denied", "Error", "FeedEvent", "FeedPage", "Fenced", "Hash", "Items", "Lease", "List",
-    "Lock", "LockLost", "LockTaken", "Log", "NotApplied", "OutcomeUnknown", "Read", "Session", "Set", "Siblings",
-    "SortedSet", "Token", "Transaction", "Written",
+    "Async", "AsyncClient", "AsyncJsonClient", "AsyncJsonTransaction", "AsyncTransaction", "BatchError", "Blocking",
+    "Cas", "Client", "Commit", "Committed", "Conflict", "ConnectError", "Denied", "Error", "FeedEvent", "FeedPage",
+    "Fenced", "Hash", "Items", "JsonClient", "JsonCommit", "JsonTransaction", "Lease", "Level", "List", "Lock",
+    "LockLost", "LockTaken", "Log", "NotApplied", "OutcomeUnknown", "Read", "Session", "Set", "Siblings", "SortedSet",
+    "Token", "Transaction", "Written", "as_level",
 ]

@@ -1,4 +1,9 @@
-"""Hashes, sets, sorted sets, lists and logs. An absent key is an empty one."""
+"""Hashes, sets, sorted sets, lists and logs. An absent key is an empty one.
+
+A change is linearizable, so its answer is exact and an unknown outcome can be settled. A change merges instead if the
+program has named a lower level, or the bucket's default level is weak or local. Its answer is then what one node knew.
+The changes that say "Always linearizable" never merge.
+"""
 
 import math
 from collections.abc import Mapping
@@ -12,7 +17,9 @@ from ._modes import Handle, Key, Mode, Value, operation
 class Keys(Protocol):
     """A bucket, or one within a transaction."""
 
-    def collection(self, key: Key, name: str, arguments: tuple[object, ...]) -> _native.Call[Any]: ...
+    def collection(
+        self, key: Key, name: str, arguments: tuple[object, ...], idempotency_key: str | None
+    ) -> _native.Call[Any]: ...
 
 
 class _Typed(Handle[Mode]):
@@ -24,8 +31,8 @@ class _Typed(Handle[Mode]):
     def __repr__(self) -> str:
         return f"{type(self).__name__}({self._key!r})"
 
-    async def _run(self, name: str, *arguments: object) -> Any:
-        return await self._mode.run(self._bucket.collection(self._key, f"{self._kind}.{name}", arguments))
+    async def _run(self, name: str, *arguments: object, once: str | None = None) -> Any:
+        return await self._mode.run(self._bucket.collection(self._key, f"{self._kind}.{name}", arguments, once))
 
 
 class _Collection(_Typed[Mode]):
@@ -35,38 +42,44 @@ class _Collection(_Typed[Mode]):
         return int(await self._run("len"))
 
     def _scan(self) -> Items[Mode, Any]:
-        return Items(self._mode, lambda: self._bucket.collection(self._key, f"{self._kind}.stream", ()))
+        return Items(self._mode, lambda: self._bucket.collection(self._key, f"{self._kind}.stream", (), None))
 
 
 class Hash(_Collection[Mode]):
-    """Fields with values. Of concurrent values of one field, the newer is shown."""
+    """Fields with values.
+
+    A change is linearizable and its answer exact, unless the program names a lower level or the bucket's default level
+    is weak or local. Then changes merge, and answer what one node knew: of two values of a field, the newer is shown.
+    """
 
     _kind = "hash"
 
     @operation
-    async def set(self, field: Value, value: Value) -> bool:
-        """Returns whether the field is new."""
-        return bool(await self._run("set_many", [(field, value)]))
+    async def set(self, field: Value, value: Value, *, idempotency_key: str | None = None) -> bool:
+        """Returns whether the field is new. Of concurrent callers only one hears "new", unless the change merges."""
+        return bool(await self._run("set_many", [(field, value)], once=idempotency_key))
 
     @operation
-    async def set_many(self, fields: Mapping[str, Value] | Mapping[bytes, Value]) -> int:
+    async def set_many(
+        self, fields: Mapping[str, Value] | Mapping[bytes, Value], *, idempotency_key: str | None = None
+    ) -> int:
         """Sets all in one operation. Returns how many are new."""
-        return int(await self._run("set_many", list(fields.items())))
+        return int(await self._run("set_many", list(fields.items()), once=idempotency_key))
 
     @operation
-    async def set_if_absent(self, field: Value, value: Value) -> bool:
-        """Returns whether it was set. Linearizable."""
-        return bool(await self._run("set_if_absent", field, value))
+    async def set_if_absent(self, field: Value, value: Value, *, idempotency_key: str | None = None) -> bool:
+        """Returns whether it was set. Always linearizable."""
+        return bool(await self._run("set_if_absent", field, value, once=idempotency_key))
 
     @operation
-    async def incr(self, field: Value, by: int = 1) -> int:
+    async def incr(self, field: Value, by: int = 1, *, idempotency_key: str | None = None) -> int:
         """Adds to the number in a field, and returns the sum."""
-        return int(await self._run("incr", field, by))
+        return int(await self._run("incr", field, by, once=idempotency_key))
 
     @operation
-    async def remove(self, field: Value) -> bool:
+    async def remove(self, field: Value, *, idempotency_key: str | None = None) -> bool:
         """Returns whether the field was there."""
-        return bool(await self._run("remove", field))
+        return bool(await self._run("remove", field, once=idempotency_key))
 
     @operation
     async def get(self, field: Value) -> bytes | None:
@@ -84,24 +97,29 @@ class Hash(_Collection[Mode]):
 
 
 class Set(_Collection[Mode]):
-    """Members. An add wins over a concurrent removal."""
+    """Members without an order.
+
+    A change is linearizable and its answer exact, unless the program names a lower level or the bucket's default level
+    is weak or local. Then changes merge, and answer what one node knew: two callers of `add` may both hear "new", and
+    an add wins over a concurrent removal.
+    """
 
     _kind = "set"
 
     @operation
-    async def add(self, member: Value, *more: Value) -> int:
-        """Returns how many are new."""
-        return int(await self._run("add", [member, *more]))
+    async def add(self, member: Value, *more: Value, idempotency_key: str | None = None) -> int:
+        """Returns how many are new. Of concurrent callers only one hears "new", unless the change merges."""
+        return int(await self._run("add", [member, *more], once=idempotency_key))
 
     @operation
-    async def remove(self, member: Value) -> bool:
+    async def remove(self, member: Value, *, idempotency_key: str | None = None) -> bool:
         """Returns whether the member was there."""
-        return bool(await self._run("remove", member))
+        return bool(await self._run("remove", member, once=idempotency_key))
 
     @operation
-    async def pop(self) -> bytes | None:
-        """Takes out any member. Linearizable."""
-        return cast(bytes | None, await self._run("pop"))
+    async def pop(self, *, idempotency_key: str | None = None) -> bytes | None:
+        """Takes out any member. Always linearizable."""
+        return cast(bytes | None, await self._run("pop", once=idempotency_key))
 
     @operation
     async def contains(self, member: Value) -> bool:
@@ -119,34 +137,40 @@ class Set(_Collection[Mode]):
 
 
 class SortedSet(_Collection[Mode]):
-    """Members in the order of their scores, the lowest first."""
+    """Members in the order of their scores, the lowest first.
+
+    A change is linearizable and its answer exact, unless the program names a lower level or the bucket's default level
+    is weak or local. Then changes merge, and answer what one node knew: two callers of `add` may both hear "new".
+    """
 
     _kind = "sorted_set"
 
     @operation
-    async def add(self, member: Value, score: float) -> bool:
+    async def add(self, member: Value, score: float, *, idempotency_key: str | None = None) -> bool:
         """Sets the score. Returns whether the member is new."""
-        return bool(await self._run("add_many", [(member, score)]))
+        return bool(await self._run("add_many", [(member, score)], once=idempotency_key))
 
     @operation
-    async def add_many(self, scores: Mapping[str, float] | Mapping[bytes, float]) -> int:
+    async def add_many(
+        self, scores: Mapping[str, float] | Mapping[bytes, float], *, idempotency_key: str | None = None
+    ) -> int:
         """Sets all in one operation. Returns how many are new."""
-        return int(await self._run("add_many", list(scores.items())))
+        return int(await self._run("add_many", list(scores.items()), once=idempotency_key))
 
     @operation
-    async def incr(self, member: Value, by: float = 1) -> float:
+    async def incr(self, member: Value, by: float = 1, *, idempotency_key: str | None = None) -> float:
         """Adds to a score, and returns the sum."""
-        return float(await self._run("incr", member, by))
+        return float(await self._run("incr", member, by, once=idempotency_key))
 
     @operation
-    async def remove(self, member: Value) -> bool:
+    async def remove(self, member: Value, *, idempotency_key: str | None = None) -> bool:
         """Returns whether the member was there."""
-        return bool(await self._run("remove", member))
+        return bool(await self._run("remove", member, once=idempotency_key))
 
     @operation
-    async def pop(self, *, highest: bool = False) -> tuple[bytes, float] | None:
-        """Takes out the member with the lowest score, or the highest. Linearizable."""
-        return cast(tuple[bytes, float] | None, await self._run("pop", not highest))
+    async def pop(self, *, highest: bool = False, idempotency_key: str | None = None) -> tuple[bytes, float] | None:
+        """Takes out the member with the lowest score, or the highest. Always linearizable."""
+        return cast(tuple[bytes, float] | None, await self._run("pop", not highest, once=idempotency_key))
 
     @operation
     async def score(self, member: Value) -> float | None:
@@ -176,29 +200,33 @@ class SortedSet(_Collection[Mode]):
 
 
 class List(_Collection[Mode]):
-    """Values in an order. For a queue, use `push(job)` and `pop(front=True)`."""
+    """Values in an order. For a queue, use `push(job)` and `pop(front=True)`.
+
+    A change is linearizable and its answer exact, unless the program names a lower level or the bucket's default level
+    is weak or local. Then changes merge, and answer what one node knew: an unknown push may then stay unknown.
+    """
 
     _kind = "list"
 
     @operation
-    async def push(self, value: Value, *more: Value, front: bool = False) -> int:
+    async def push(self, value: Value, *more: Value, front: bool = False, idempotency_key: str | None = None) -> int:
         """Adds values at the back, or the front, one after the other. Returns the new length."""
-        return int(await self._run("push", [value, *more], front))
+        return int(await self._run("push", [value, *more], front, once=idempotency_key))
 
     @operation
-    async def pop(self, *, front: bool = False) -> bytes | None:
-        """Takes out the value at the back, or the front. Linearizable."""
-        return cast(bytes | None, await self._run("pop", front))
+    async def pop(self, *, front: bool = False, idempotency_key: str | None = None) -> bytes | None:
+        """Takes out the value at the back, or the front. Always linearizable."""
+        return cast(bytes | None, await self._run("pop", front, once=idempotency_key))
 
     @operation
-    async def set(self, index: int, value: Value) -> None:
-        """Replaces the value at an index. Linearizable."""
-        await self._run("set", index, value)
+    async def set(self, index: int, value: Value, *, idempotency_key: str | None = None) -> None:
+        """Replaces the value at an index. Always linearizable."""
+        await self._run("set", index, value, once=idempotency_key)
 
     @operation
-    async def trim(self, first: int, last: int) -> None:
+    async def trim(self, first: int, last: int, *, idempotency_key: str | None = None) -> None:
         """Keeps only what `range` would return."""
-        await self._run("trim", first, last)
+        await self._run("trim", first, last, once=idempotency_key)
 
     @operation
     async def range(self, first: int = 0, last: int = -1) -> list[bytes]:
@@ -217,9 +245,9 @@ class Log(_Typed[Mode]):
     _bucket: _native.Bucket
 
     @operation
-    async def push(self, entry: Value, *more: Value) -> int:
+    async def push(self, entry: Value, *more: Value, idempotency_key: str | None = None) -> int:
         """Appends entries. Returns the position of the first."""
-        return int(await self._run("push", [entry, *more]))
+        return int(await self._run("push", [entry, *more], once=idempotency_key))
 
     @operation
     async def trim(self, before: int) -> None:

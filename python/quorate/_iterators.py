@@ -1,7 +1,7 @@
 """The iterator of scans, watches, collections and logs."""
 
 from collections.abc import Awaitable, Callable
-from typing import Generic
+from typing import Any, Generic
 
 from . import _native
 from ._modes import Async, Blocking, Handle, Mode, T, block
@@ -13,11 +13,12 @@ class Items(Handle[Mode], Generic[Mode, T]):
     def __init__(
         self,
         mode: type[Mode],
-        begin: Callable[[], _native.Call[_native.Stream[T]]],
+        begin: Callable[[], _native.Call[_native.Stream[Any]]],
         on_up_to_date: Callable[[], object] | None = None,
+        convert: Callable[[Any], T] = lambda item: item,
     ) -> None:
-        self._mode, self._begin, self._on_up_to_date = mode, begin, on_up_to_date
-        self._stream: _native.Stream[T] | None = None
+        self._mode, self._begin, self._on_up_to_date, self._convert = mode, begin, on_up_to_date, convert
+        self._stream: _native.Stream[Any] | None = None
         self._is_closed = False
 
     def close(self) -> None:
@@ -36,9 +37,10 @@ class Items(Handle[Mode], Generic[Mode, T]):
                 if self._on_up_to_date and isinstance(called := self._on_up_to_date(), Awaitable):
                     await called
             elif item is not None:
-                return item
+                return self._convert(item)
             elif not await self._mode.run(stream.fill()):
-                self.close()
+                break
+        self.close()
         return None
 
     def __iter__(self: "Items[Blocking, T]") -> "Items[Blocking, T]":

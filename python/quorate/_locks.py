@@ -1,46 +1,58 @@
-"""Locks as context managers."""
+"""Locks as context managers.
+
+A lease is renewed for as long as anything refers to it, and a traceback refers to the locals of its frames. So a lease
+is never in a local: it goes from the native call straight into `_leases`, and every way out takes it from there.
+"""
 
 import asyncio
+import atexit
 import threading
 from collections.abc import Callable
 
 from . import _native
 from ._modes import Async, Blocking, Handle, Key, Mode, block
-from .errors import LockLost
+
+# Ctrl-C often ends the program. A release that runs in the background must get out before that.
+atexit.register(_native.finish_releases)
 
 
-class Lock(Handle[Mode]):
+class Lock(_native.Leases, Handle[Mode]):
     """Use it in `with`, or with an `AsyncClient` in `async with`. Threads and tasks may share it."""
+
+    _thread = staticmethod(threading.get_ident)
 
     def __init__(self, mode: type[Mode], name: Key, take: Callable[[], _native.Call[_native.Lease]]) -> None:
         self._mode, self._name, self._take = mode, name, take
-        self._leases: dict[object, _native.Lease] = {}
 
-    def _holder(self) -> object:
-        return threading.get_ident() if self._mode is Blocking else asyncio.current_task()
-
-    async def _enter(self) -> _native.Lease:
-        if self._holder() in self._leases:
+    def _new_holder(self, holder: object) -> object:
+        if holder in self._leases:
             raise RuntimeError(f"the lock {self._name!r} is held here already, and is not reentrant")
-        lease = self._leases[self._holder()] = await self._mode.run(self._take())
-        return lease
+        return holder
 
-    async def _exit(self, raised: object) -> None:
-        # Frameworks may leave a block in another thread or task than they entered it in.
-        lease = self._leases.pop(self._holder(), None) or self._leases.popitem()[1]
-        if not await self._mode.run(lease._release()) and raised is None:
-            raise LockLost(f"the lock {self._name!r} was lost before its block ended; what the block wrote stays")
+    async def _enter(self, holder: object) -> None:
+        self._leases[holder] = await self._mode.run(self._take())
 
     def __enter__(self: "Lock[Blocking]") -> _native.Lease:
         self._require(Blocking, "with")
-        return block(self._enter())
+        holder = self._new_holder(self._thread())
+        try:
+            block(self._enter(holder))
+            return self._leases[holder]
+        except BaseException:
+            self._abandon(holder)
+            raise
 
-    def __exit__(self, raised: object, *_: object) -> None:
-        block(self._exit(raised))
+    # `__exit__` is native. Ctrl-C can end a Python function before its first line, and would leave the lock held.
 
     async def __aenter__(self: "Lock[Async]") -> _native.Lease:
         self._require(Async, "with")
-        return await self._enter()
+        holder = self._new_holder(asyncio.current_task())
+        try:
+            await self._enter(holder)
+            return self._leases[holder]
+        except BaseException:
+            self._abandon(holder)
+            raise
 
     async def __aexit__(self, raised: object, *_: object) -> None:
-        await self._exit(raised)
+        await Async.run(self._leave(asyncio.current_task(), raised))

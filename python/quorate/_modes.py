@@ -5,10 +5,13 @@ Each operation is written once, as a coroutine. In blocking mode no `await` in i
 
 import asyncio
 import functools
+import inspect
+import sys
+import types
 import weakref
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Generator
 from datetime import timedelta
-from typing import Any, Concatenate, Generic, ParamSpec, Protocol, Self, TypeAlias, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol, Self, TypeAlias, cast, overload
 
 from . import _native
 from .errors import OutcomeUnknown
@@ -17,8 +20,21 @@ Key: TypeAlias = str | bytes
 Value: TypeAlias = str | bytes | bytearray | int
 Time: TypeAlias = float | timedelta
 
+if TYPE_CHECKING:
+    from typing_extensions import TypeVar
+
+    # The type of the values that a client returns. `Read` alone means `Read[bytes]`.
+    Out = TypeVar("Out", default=bytes)
+    # The type of the values that a client takes.
+    In = TypeVar("In", default=Value)
+else:
+    from typing import TypeVar
+
+    Out, In = TypeVar("Out"), TypeVar("In")
+
 P = ParamSpec("P")
 T = TypeVar("T")
+Method = TypeVar("Method", bound=Callable[..., Coroutine[Any, Any, Any]])
 Result = TypeVar("Result", covariant=True)
 
 
@@ -42,14 +58,13 @@ class Async:
         try:
             call.start(waiters.completions, number)
             await ended
-        except BaseException:
-            waiters.futures.pop(number, None)
-            call.cancel()
-            raise
-        try:
             return call.result()
-        except OutcomeUnknown as error:
-            error._mode = Async
+        except BaseException as error:
+            # The traceback keeps `call` alive, and so a result that has just arrived, such as a lease.
+            call.cancel()
+            waiters.futures.pop(number, None)
+            if isinstance(error, OutcomeUnknown):
+                error._mode = Async
             raise
 
 
@@ -104,10 +119,65 @@ class Operation(Protocol[P, Result]):
     def __get__(self, handle: Handle[Async], owner: type, /) -> Callable[P, Coroutine[Any, Any, Result]]: ...
 
 
+class Pending(Coroutine[Any, Any, T]):
+    """The coroutine of an async call. It has no truth value, so that `if kv.cas(..):` without `await` raises."""
+
+    __slots__ = ("__weakref__", "_coroutine")
+
+    def __init__(self, coroutine: Coroutine[Any, Any, T]) -> None:
+        self._coroutine = coroutine
+
+    def __bool__(self) -> bool:
+        raise TypeError(f"`{self.__name__}` of an async client has no result yet: write `await` before the call")
+
+    def __await__(self) -> Generator[Any, None, T]:
+        return self._coroutine.__await__()
+
+    def send(self, value: Any, /) -> Any:
+        return self._coroutine.send(value)
+
+    def throw(self, *error: Any) -> Any:
+        return self._coroutine.throw(*error)
+
+    def close(self) -> None:
+        self._coroutine.close()
+
+    def __repr__(self) -> str:
+        return repr(self._coroutine)
+
+    def __getattr__(self, name: str) -> Any:
+        """Gives debuggers and asyncio `cr_frame`, `__qualname__` and the like."""
+        return getattr(self._coroutine, name)
+
+    @property  # type: ignore[misc]
+    def __class__(self) -> type[Any]:
+        """Frameworks await a result only if `inspect.iscoroutine` says so."""
+        return types.CoroutineType
+
+
 def operation(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]) -> Operation[P, T]:
-    @functools.wraps(method)
     def in_its_mode(self: Handle[Any], /, *args: P.args, **kwargs: P.kwargs) -> object:
         coroutine = method(self, *args, **kwargs)
-        return block(coroutine) if self._mode is Blocking else coroutine
+        return block(coroutine) if self._mode is Blocking else Pending(coroutine)
 
+    # No `__wrapped__`: mocks follow that attribute, and would take a blocking method for an async one.
+    del functools.update_wrapper(in_its_mode, method).__wrapped__
+    vars(in_its_mode).update(__signature__=inspect.signature(method), _operation=method)
     return cast("Operation[P, T]", in_its_mode)
+
+
+def needs_await(method: Method) -> Method:
+    """An operation of an async class only. `Operation` cannot give the types of a generic method."""
+    return cast(Method, operation(method))
+
+
+def awaited(cls: type[T]) -> type[T]:
+    """Gives a class of the async mode operations of its own, which mocks and frameworks know as coroutine functions."""
+    for name, shared in inspect.getmembers(cls, lambda member: hasattr(member, "_operation")):
+        own: Any = operation(shared._operation)
+        if sys.version_info >= (3, 12):
+            inspect.markcoroutinefunction(own)
+        else:
+            own._is_coroutine = vars(asyncio.coroutines)["_is_coroutine"]
+        setattr(cls, name, own)
+    return cls

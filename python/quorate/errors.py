@@ -1,7 +1,19 @@
 """What an operation raises. The class says whether it may have been applied."""
 
-from collections.abc import Sequence
-from typing import Any, Self
+from collections.abc import Generator, Sequence
+from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, cast
+
+_T = TypeVar("_T")
+
+if TYPE_CHECKING:
+
+    class MaybeAwaited(Any, Generic[_T]):  # type: ignore[misc]
+        """A result that is a `_T` with a blocking client, and a coroutine with an async one.
+
+        The base `Any` lets both uses pass. The class has no `__bool__`, so mypy's `truthy-bool` reports an `if`.
+        """
+
+        def __await__(self) -> Generator[Any, None, _T]: ...
 
 
 class Error(Exception):
@@ -22,29 +34,28 @@ class NotApplied(Error):
 
 
 class OutcomeUnknown(Error):
-    """The operation may have been applied, or may still be. `settle` it, or repeat it with `op_id`."""
+    """The operation may have been applied, or may still be. Ask `kv.settle(error)`, or repeat it with `op_id`."""
 
     op_id: str
     _unsettled: Any = None
     _mode: Any = None
 
-    def settle(self) -> Any:
-        """Whether it was applied. If not, it never will be. Await this if an `AsyncClient` has raised the error.
+    def settle(self) -> "MaybeAwaited[bool]":
+        """As `kv.settle(error)`, which has exact types. Await this if an `AsyncClient` has raised the error."""
+        from ._modes import Blocking, Pending, block
 
-        Raises this error again while too few replicas answer. Nothing can stop an eventual write, so one that has not
-        arrived stays unknown: repeat it with `op_id`.
-        """
-        from ._modes import Blocking, block
+        async def settle() -> bool:
+            return await self._settle(self._mode or Blocking)
 
-        async def ask() -> bool:
-            if self._unsettled is None:
-                raise self from ValueError("this error has no client: ask `settle(key, op_id)` of one")
-            try:
-                return bool(await (self._mode or Blocking).run(self._unsettled.settle()))
-            except Error as cause:
-                raise self from cause
+        return cast("MaybeAwaited[bool]", block(settle()) if self._mode in (None, Blocking) else Pending(settle()))
 
-        return block(ask()) if self._mode in (None, Blocking) else ask()
+    async def _settle(self, mode: Any, timeout: float | None = None) -> bool:
+        if self._unsettled is None:
+            raise self from ValueError("this error has no client: ask `settle(key, op_id)` of one")
+        try:
+            return bool(await mode.run(self._unsettled.settle(timeout)))
+        except Error as cause:
+            raise self from cause
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Its client stays in this process."""
@@ -60,7 +71,7 @@ class Denied(NotApplied):
 
 
 class Siblings(NotApplied):
-    """Concurrent writes have left several `values`. Merge them, and put the result with `context`."""
+    """Concurrent writes have left several `values`. Use a resolver, or put their merger with `context`."""
 
     values: list[bytes]
     context: str

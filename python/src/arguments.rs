@@ -8,7 +8,7 @@ use std::time::Duration;
 use pyo3::exceptions::{PyTypeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::{PyByteArray, PyBytes, PyInt, PyString};
-use quorate_client::{Bytes, Expect};
+use quorate_client::{Body, Bytes, Expect, MediaType, ScopedLevel};
 
 use crate::process::PerProcess;
 
@@ -30,7 +30,9 @@ impl FromPyObject<'_, '_> for Data {
             object.str()?.extract()
         } else {
             let found = object.get_type().name()?;
-            Err(PyTypeError::new_err(format!("expected str, bytes or int, not {found}: encode it, as with json.dumps")))
+            Err(PyTypeError::new_err(format!(
+                "expected str, bytes or int, not {found}: for JSON values, use kv.json()"
+            )))
         }
     }
 }
@@ -49,6 +51,36 @@ impl<'py> IntoPyObject<'py> for Data {
 #[pyfunction]
 pub(crate) fn encoded(value: Data) -> Data {
     value
+}
+
+/// Raises `ValueError` if the text names no level.
+#[pyfunction]
+pub(crate) fn check_level(level: Parsed<ScopedLevel>) {
+    let Parsed(_) = level;
+}
+
+/// A value, and whether it is JSON.
+#[derive(Clone)]
+pub(crate) struct Content(pub(crate) Data, pub(crate) bool);
+
+impl FromPyObject<'_, '_> for Content {
+    type Error = PyErr;
+
+    /// A derived implementation would hide the message of `Data` behind its own.
+    fn extract(object: Borrowed<'_, '_, PyAny>) -> PyResult<Self> {
+        object.extract().map(|(value, is_json)| Self(value, is_json))
+    }
+}
+
+impl Content {
+    pub(crate) fn media_type(&self) -> Option<MediaType> {
+        self.1.then(MediaType::json)
+    }
+
+    pub(crate) fn body(self) -> Body {
+        let media_type = self.media_type();
+        Body::Value(self.0.0).typed(media_type)
+    }
 }
 
 /// Seconds, or a `timedelta`.
@@ -159,7 +191,7 @@ impl Session {
     fn publish(this: &Bound<'_, Self>, level: &str) -> PyResult<Py<PyAny>> {
         let publisher = this.get().1.lock().as_ref().map(|it| it.clone_ref(this.py()));
         let unused = || PyValueError::new_err("no client has this session yet: call `kv.using(session=...)` first");
-        publisher.ok_or_else(unused)?.call1(this.py(), (this, level))
+        publisher.ok_or_else(unused)?.call1(this.py(), (level,))
     }
 
     fn __str__(&self) -> PyResult<String> {

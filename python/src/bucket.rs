@@ -3,6 +3,7 @@
 use std::fmt::Display;
 use std::num::NonZeroU16;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::stream::try_unfold;
 use futures::{TryFutureExt, TryStreamExt};
@@ -10,11 +11,11 @@ use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::PyTuple;
 use quorate_client::{
-    Barrier, Body, Cas, Context, Cursor, LogError, NodeId, OpId, Scan, ScopedLevel, Share, TraceParent, TransactionId,
-    Update,
+    Barrier, Body, Cas, Client, Context, Cursor, LogError, NodeId, OpId, Scan, ScopedLevel, Share, TraceParent,
+    TransactionId, Update,
 };
 
-use crate::arguments::{Data, Expected, Parsed, Session, Time, Token, With};
+use crate::arguments::{Content, Data, Expected, Parsed, Session, Time, Token, With};
 use crate::call::{Call, Value};
 use crate::collection::{self, Keys, each};
 use crate::connection::Connection;
@@ -23,14 +24,20 @@ use crate::feed::FeedPage;
 use crate::lease::Lease;
 use crate::process::PerProcess;
 use crate::results::{Committed, Item, Read, Written, was_applied};
+use crate::runtime::Runtime;
 use crate::stream::Stream;
 use crate::transaction::{self, Change, Transaction};
 
 /// Most items of a scan or a collection that one wait takes.
 pub(crate) const SCANNED_AT_ONCE: usize = 256;
 
+/// The time for an operation, unless the program names one.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
 /// The id of an earlier call that this one retries.
 type Retried<T = OpId> = Option<Parsed<T>>;
+/// What makes a repeated write apply once: that id, or the caller's idempotency key.
+type Names<T = OpId> = (Retried<T>, Option<String>);
 /// A prefix, the keys above and below which to scan, whether backwards, and a limit.
 type Range = (Data, Option<Data>, Option<Data>, bool, Option<u64>);
 
@@ -39,7 +46,7 @@ pub(crate) struct Bucket {
     connection: Arc<Connection>,
     name: Arc<str>,
     level: Option<Parsed<ScopedLevel>>,
-    timeout: Time,
+    timeout: Option<Time>,
     session: Option<Arc<PerProcess<quorate_client::Session>>>,
     fence: Option<Token>,
     via: Option<Parsed<NodeId>>,
@@ -63,6 +70,14 @@ impl Bucket {
         self.retry(Retried::<OpId>::None, |bucket| work(bucket).map_err(Failure::without_retry))
     }
 
+    /// The same for work that does no harm if the program calls it again after an unknown outcome.
+    pub(crate) fn repeatable<T: Value, F: Future<Output = Result<T, Failure>> + Send>(
+        &self,
+        work: impl FnOnce(quorate_client::Bucket) -> F + Send + 'static,
+    ) -> PyResult<Call> {
+        self.retry(Retried::<OpId>::None, work)
+    }
+
     fn retry<T: Value, F: Future<Output = Result<T, Failure>> + Send>(
         &self,
         op: Retried<impl Display + Copy + Send + 'static>,
@@ -75,7 +90,7 @@ impl Bucket {
             let bucket = client.await.map_err(|failure| failure.of_unsent_retry(op))?.bucket(&name);
             let bucket = bucket
                 .with(level, |it, level| it.at(level.0))
-                .deadline(timeout.0)
+                .deadline(timeout.map_or(TIMEOUT, |it| it.0))
                 .with(session, |it, session| it.session(&session))
                 .with(fence, |it, fence| it.fence(fence.0))
                 .with(via, |it, via| it.via(via.0));
@@ -87,23 +102,31 @@ impl Bucket {
 
     fn change<T: Value>(
         &self,
-        op: Retried,
+        names: Names,
         change: impl FnOnce(quorate_client::Bucket) -> quorate_client::Change<T> + Send + 'static,
     ) -> PyResult<Call> {
-        self.retry(op, move |bucket| async move { Ok(change(bucket).with(op, |it, op| it.op_id(op.0)).await?) })
+        self.retry(names.0, move |bucket| async move { Ok(named(change(bucket), names).await?) })
     }
 
-    /// The nodes check no fence in a transaction.
-    fn unfenced(&self) -> PyResult<&Self> {
-        let refusal = "a transaction takes no fence: have it read or check the lock's key";
-        if self.fence.is_some() { Err(PyValueError::new_err(refusal)) } else { Ok(self) }
+    /// A call that changes the settings of a bucket. No key is written, so no fence could guard the change.
+    fn administer<F: Future<Output = Result<(), Failure>> + Send>(
+        &self,
+        work: impl FnOnce(Client, Option<Duration>) -> F + Send + 'static,
+    ) -> Call {
+        let (client, is_fenced, timeout) = (self.connection.client(), self.fence.is_some(), self.timeout);
+        Call::new(TraceParent::within(self.parent, async move {
+            if is_fenced {
+                return Err(Failure::new("NotApplied", "a change of a bucket's settings takes no fence. not applied"));
+            }
+            work(client.await?, timeout.map(|it| it.0)).await
+        }))
     }
 }
 
 #[pymethods]
 impl Bucket {
     #[new]
-    fn new(settings: &Bound<'_, PyAny>, timeout: Time) -> PyResult<Self> {
+    fn new(settings: &Bound<'_, PyAny>, timeout: Option<Time>) -> PyResult<Self> {
         let (connection, name) = (Arc::new(Connection::new(settings)?), "default".into());
         Ok(Self { connection, name, level: None, timeout, session: None, fence: None, via: None, parent: None })
     }
@@ -115,7 +138,7 @@ impl Bucket {
 
     #[getter]
     fn timeout(&self) -> f64 {
-        self.timeout.0.as_secs_f64()
+        self.timeout.map_or(TIMEOUT, |it| it.0).as_secs_f64()
     }
 
     #[pyo3(signature = (level=None, timeout=None, session=None, fence=None, via=None, name=None))]
@@ -133,7 +156,7 @@ impl Bucket {
             connection: Arc::clone(&self.connection),
             name: name.map_or_else(|| Arc::clone(&self.name), Arc::from),
             level: level.or(self.level),
-            timeout: timeout.unwrap_or(self.timeout),
+            timeout: timeout.or(self.timeout),
             session: session.or_else(|| self.session.clone()),
             fence: fence.or(self.fence),
             via: via.or(self.via),
@@ -166,16 +189,33 @@ impl Bucket {
     fn put(
         &self,
         key: Data,
-        value: Data,
+        content: Content,
         context: Option<Parsed<Context>>,
         ttl: Option<Time>,
-        op: Retried,
+        names: Names,
     ) -> PyResult<Call> {
-        self.retry(op, move |bucket| write(bucket.put(key.0, value.0).with(ttl, |it, ttl| it.ttl(ttl.0)), context, op))
+        self.retry(names.0, move |bucket| {
+            write(bucket.write(key.0, content.body()).with(ttl, |it, ttl| it.ttl(ttl.0)), context, names)
+        })
     }
 
-    fn delete(&self, key: Data, context: Option<Parsed<Context>>, op: Retried) -> PyResult<Call> {
-        self.retry(op, move |bucket| write(bucket.delete(key.0), context, op))
+    fn delete(&self, key: Data, context: Option<Parsed<Context>>, names: Names) -> PyResult<Call> {
+        self.retry(names.0, move |bucket| write(bucket.delete(key.0), context, names))
+    }
+
+    /// The write of `update`: it replaces what a read has found. False if a linearizable read is out of date.
+    fn replace(&self, read: &Read, content: Content, ttl: Option<Time>) -> PyResult<Call> {
+        let (key, context, token) = (read.0.key().clone(), read.0.context().clone(), read.0.token());
+        let body = read.0.replacement(content.0.0.clone()).with(content.media_type(), |it, json| it.typed(Some(json)));
+        let body = body.with(ttl, |it, _| it.expiring(None));
+        self.call(move |bucket| async move {
+            if let Some(token) = token {
+                let cas = bucket.cas(key).expect(token).write(body);
+                return Ok(cas.with(ttl, |it, ttl| it.ttl(ttl.0)).await?.is_applied());
+            }
+            bucket.write(key, body).context(&context).with(ttl, |it, ttl| it.ttl(ttl.0)).await?;
+            Ok(true)
+        })
     }
 
     fn read_many(&self, keys: Vec<Data>) -> PyResult<Call> {
@@ -185,9 +225,9 @@ impl Bucket {
         })
     }
 
-    fn put_many(&self, pairs: Vec<(Data, Data)>) -> PyResult<Call> {
-        self.call(|bucket| async move {
-            let writes = bucket.write_many(each(pairs, |(key, value)| (key.0, value.0))).await;
+    fn put_many(&self, pairs: Vec<(Data, Content)>, ttl: Option<Time>) -> PyResult<Call> {
+        self.call(move |bucket| async move {
+            let writes = bucket.write_bodies(each(pairs, |(key, it)| (key.0, it.body())), ttl.map(|it| it.0)).await;
             Ok(each(writes, |it| {
                 it.map(Written)
                     .map_err(|error| Failure::from(error).sent_by(&bucket))
@@ -196,50 +236,67 @@ impl Bucket {
         })
     }
 
-    fn cas(&self, key: Data, value: Option<Data>, expect: Expected, ttl: Option<Time>, op: Retried) -> PyResult<Call> {
-        self.retry(op, move |bucket| async move {
-            let cas = bucket.cas(key.0).expect(expect.0).write(value.map_or(Body::Tombstone, |it| Body::Value(it.0)));
-            Ok(match cas.with(ttl, |it, ttl| it.ttl(ttl.0)).with(op, |it, op| it.op_id(op.0)).await? {
+    fn cas(
+        &self,
+        key: Data,
+        content: Option<Content>,
+        expect: Expected,
+        ttl: Option<Time>,
+        names: Names,
+    ) -> PyResult<Call> {
+        self.retry(names.0, move |bucket| async move {
+            let cas = bucket.cas(key.0).expect(expect.0).write(content.map_or(Body::Tombstone, Content::body));
+            Ok(match named(cas.with(ttl, |it, ttl| it.ttl(ttl.0)), names).await? {
                 Cas::Applied { token } => (true, Token(token), None),
                 Cas::Conflict { current } => (false, Token(current.token), current.values.map(|it| each(it, Data))),
             })
         })
     }
 
-    fn incr(&self, key: Data, by: i64, op: Retried) -> PyResult<Call> {
-        self.change(op, move |bucket| bucket.incr(key.0, by))
+    fn incr(&self, key: Data, by: i64, ttl: Option<Time>, names: Names) -> PyResult<Call> {
+        self.change(names, move |bucket| bucket.incr(key.0, by).with(ttl, |it, ttl| it.ttl(ttl.0)))
     }
 
-    fn append(&self, key: Data, tail: Data, op: Retried) -> PyResult<Call> {
-        self.change(op, move |bucket| bucket.append(key.0, tail.0))
+    fn append(&self, key: Data, tail: Data, ttl: Option<Time>, names: Names) -> PyResult<Call> {
+        self.change(names, move |bucket| bucket.append(key.0, tail.0).with(ttl, |it, ttl| it.ttl(ttl.0)))
     }
 
-    fn set_if_greater(&self, key: Data, number: i64, op: Retried) -> PyResult<Call> {
-        self.change(op, move |bucket| bucket.set_if_greater(key.0, number))
+    fn set_if_greater(&self, key: Data, number: i64, names: Names) -> PyResult<Call> {
+        self.change(names, move |bucket| bucket.set_if_greater(key.0, number))
     }
 
-    fn expire(&self, key: Data, ttl: Time, op: Retried) -> PyResult<Call> {
-        self.change(op, move |bucket| bucket.expire(key.0, ttl.0))
+    fn expire(&self, key: Data, ttl: Time, names: Names) -> PyResult<Call> {
+        self.change(names, move |bucket| bucket.expire(key.0, ttl.0))
     }
 
-    fn persist(&self, key: Data, op: Retried) -> PyResult<Call> {
-        self.change(op, move |bucket| bucket.persist(key.0))
+    fn persist(&self, key: Data, names: Names) -> PyResult<Call> {
+        self.change(names, move |bucket| bucket.persist(key.0))
     }
 
     fn settle(&self, key: Data, op: Parsed<OpId>) -> PyResult<Call> {
         self.retry(Some(op), move |bucket| async move { was_applied(bucket.outcome(key.0, op.0).settle().await?) })
     }
 
-    fn collection(&self, key: Data, name: &str, arguments: &Bound<'_, PyTuple>) -> PyResult<Call> {
-        collection::call(&Keys::Of(self), key, name, arguments)
+    fn collection(
+        &self,
+        key: Data,
+        name: &str,
+        arguments: &Bound<'_, PyTuple>,
+        idempotency_key: Option<String>,
+    ) -> PyResult<Call> {
+        collection::call(&Keys::Of(self, idempotency_key), key, name, arguments)
     }
 
     fn scan(&self, range: Range) -> PyResult<Call> {
-        self.call(|it| async move { Ok(Stream::new(within(it.scan(), range).stream().map_ok(Read), SCANNED_AT_ONCE)) })
+        self.call(
+            |it| async move { Ok(Stream::driven(within(it.scan(), range).stream().map_ok(Read), SCANNED_AT_ONCE)) },
+        )
     }
 
     fn keys(&self, range: Range) -> PyResult<Call> {
-        self.call(|it| async move { Ok(Stream::new(within(it.keys(), range).stream().map_ok(Data), SCANNED_AT_ONCE)) })
+        self.call(
+            |it| async move { Ok(Stream::driven(within(it.keys(), range).stream().map_ok(Data), SCANNED_AT_ONCE)) },
+        )
     }
 
     fn count(&self, range: Range) -> PyResult<Call> {
@@ -275,8 +332,9 @@ impl Bucket {
         })
     }
 
-    fn publish(&self, session: &Session, barrier: Parsed<Barrier>) -> PyResult<Call> {
-        let session = session.shared()?;
+    fn publish(&self, barrier: Parsed<Barrier>) -> PyResult<Call> {
+        let none = || PyValueError::new_err("this client has no session: call `kv.using(session=...)` first");
+        let session = self.session.as_ref().ok_or_else(none)?.get("session")?.clone();
         self.call(move |bucket| async move { Ok(session.publish(&bucket, barrier.0).await?) })
     }
 
@@ -288,49 +346,84 @@ impl Bucket {
                 let entry = follow.next().await?;
                 Ok::<_, LogError>(Some(((entry.position, Data(entry.value)), follow)))
             });
-            Ok(Stream::new(entries, 1))
+            Ok(Stream::driven(entries, 1))
         })
     }
 
     fn lock(
         &self,
+        py: Python<'_>,
         name: Data,
         ttl: Time,
         wait: Option<Time>,
         holder: Option<Data>,
         permits: Option<NonZeroU16>,
     ) -> PyResult<Call> {
+        let releases = Runtime::get(py)?.releases();
         self.call(move |bucket| async move {
             let lock = bucket.lock(name.0).ttl(ttl.0).with(wait, |it, wait| it.wait_at_most(wait.0));
             let lock = lock.with(holder, |it, holder| it.holder(holder.0)).with(permits, quorate_client::Lock::permits);
-            Ok(Lease::new(lock.await?))
+            Lease::take(lock, releases).await
         })
     }
 
     fn begin(&self) -> PyResult<Call> {
-        self.unfenced()?.call(Transaction::begin)
+        self.call(Transaction::begin)
     }
 
-    fn commit(&self, changes: Vec<(String, Change)>, id: Retried<TransactionId>) -> PyResult<Call> {
-        self.unfenced()?.retry(id, move |bucket| async move {
-            Ok(Committed(transaction::commit(&bucket, changes).with(id, |it, id| it.retry(id.0)).await?))
+    fn commit(&self, changes: Vec<(String, Change)>, names: Names<TransactionId>) -> PyResult<Call> {
+        let (id, once) = names;
+        self.retry(id, move |bucket| async move {
+            Ok(Committed(transaction::commit(&bucket, changes, once).with(id, |it, id| it.retry(id.0)).await?))
         })
     }
 
-    fn settle_commit(&self, changes: Vec<(String, Change)>, id: Parsed<TransactionId>) -> PyResult<Call> {
-        self.retry(
-            Some(id),
-            move |it| async move { was_applied(transaction::commit(&it, changes).outcome(id.0).await?) },
-        )
+    fn settle_commit(
+        &self,
+        changes: Vec<(String, Change)>,
+        id: Parsed<TransactionId>,
+        idempotency_key: Option<String>,
+    ) -> PyResult<Call> {
+        self.retry(Some(id), move |bucket| async move {
+            was_applied(transaction::commit(&bucket, changes, idempotency_key).outcome(id.0).await?)
+        })
+    }
+
+    fn create(
+        &self,
+        name: String,
+        level: Option<Parsed<ScopedLevel>>,
+        replicas: Option<u8>,
+        feed: Option<Time>,
+        secret: Option<String>,
+    ) -> Call {
+        self.administer(move |client, timeout| async move {
+            let create = client.create_bucket(&name).with(level, |it, level| it.level(level.0));
+            let create = create.with(replicas, |it, count| it.replicas(count)).with(feed, |it, keep| it.feed(keep.0));
+            create.with(timeout, |it, time| it.deadline(time)).with(secret, |it, secret| it.secret(&secret)).await?;
+            Ok(())
+        })
+    }
+
+    fn enable_feed(&self, name: String, keep: Time, secret: Option<String>) -> Call {
+        self.administer(move |client, timeout| async move {
+            let enable = client.enable_feed(&name, keep.0).with(timeout, |it, time| it.deadline(time));
+            Ok(enable.with(secret, |it, secret| it.secret(&secret)).await?)
+        })
     }
 }
 
 async fn write(
     write: quorate_client::Write,
     context: Option<Parsed<Context>>,
-    op: Retried,
+    (op, once): Names,
 ) -> Result<Written, Failure> {
-    Ok(Written(write.with(context, |it, context| it.context(&context.0)).with(op, |it, op| it.op_id(op.0)).await?))
+    let write = write.with(context, |it, context| it.context(&context.0)).with(op, |it, op| it.op_id(op.0));
+    Ok(Written(write.with(once, |it, text| it.idempotency_key(text)).await?))
+}
+
+fn named<T>(change: quorate_client::Change<T>, (op, once): Names) -> quorate_client::Change<T> {
+    change.with(op, |it, op| it.op_id(op.0)).with(once, |it, text| it.idempotency_key(text))
 }
 
 fn within<T: Send + 'static>(scan: Scan<T>, (prefix, after, before, reverse, limit): Range) -> Scan<T> {

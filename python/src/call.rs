@@ -84,7 +84,7 @@ impl Call {
 #[pymethods]
 impl Call {
     /// Runs it, and blocks this thread without the GIL. An exception from a signal handler cancels it.
-    fn wait(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
+    pub(crate) fn wait(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
         let (runtime, mut work) = (Runtime::get(py)?, self.begin()?);
         if runtime.is_alone
             && let Some(answer) = py.detach(|| runtime.drive(&mut work, SIGNALS_EVERY))?

@@ -6,7 +6,7 @@ use pyo3::prelude::*;
 use pyo3::types::PyTuple;
 use quorate_client::{Bytes, End, TraceParent};
 
-use crate::arguments::Data;
+use crate::arguments::{Data, With};
 use crate::bucket::{Bucket, SCANNED_AT_ONCE};
 use crate::call::{Call, Value};
 use crate::error::Failure;
@@ -15,7 +15,8 @@ use crate::transaction::Transaction;
 
 /// Whose collections are meant.
 pub(crate) enum Keys<'a> {
-    Of(&'a Bucket),
+    /// Those of a bucket, with the idempotency key of the command.
+    Of(&'a Bucket, Option<String>),
     /// Those of a bucket, within a transaction.
     Within(&'a Transaction, String),
 }
@@ -26,7 +27,8 @@ impl Keys<'_> {
         work: impl FnOnce(quorate_client::Bucket) -> F + Send + 'static,
     ) -> PyResult<Call> {
         match self {
-            Self::Of(bucket) => bucket.call(work),
+            Self::Of(bucket, None) => bucket.call(work),
+            Self::Of(bucket, Some(_)) => bucket.repeatable(work),
             Self::Within(transaction, bucket) => {
                 let entered = transaction.collections(bucket.clone())?;
                 Ok(Call::new(async {
@@ -42,12 +44,13 @@ impl Keys<'_> {
 macro_rules! commands {
     ($it:ident: $($kind:ident.$name:ident($($argument:ident: $type:ty),*) => $result:expr,)*) => {
         pub(crate) fn call(keys: &Keys, key: Data, name: &str, arguments: &Bound<'_, PyTuple>) -> PyResult<Call> {
+            let once = if let Keys::Of(_, once) = keys { once.clone() } else { None };
             let mut next = (0..).map(|index| arguments.get_item(index));
             match name {
                 $(concat!(stringify!($kind), ".", stringify!($name)) => {
                     $(let $argument: $type = next.next().expect("the indexes have no end")?.extract()?;)*
                     keys.call(move |bucket| async move {
-                        let $it = bucket.$kind(key.0);
+                        let $it = bucket.$kind(key.0).with(once, |it, text| it.idempotency_key(text));
                         Ok($result)
                     })
                 })*
@@ -65,7 +68,7 @@ commands! { it:
     hash.remove(field: Data) => it.remove(field.0).await?,
     hash.get(field: Data) => it.get(field.0).await?.map(Data),
     hash.all() => each(it.all().await?, pair),
-    hash.stream() => Stream::new(it.stream().map_ok(pair), SCANNED_AT_ONCE),
+    hash.stream() => Stream::driven(it.stream().map_ok(pair), SCANNED_AT_ONCE),
 
     set.len() => it.len().await?,
     set.add(members: Vec<Data>) => it.add_many(each(members, |member| member.0)).await?,
@@ -73,7 +76,7 @@ commands! { it:
     set.pop() => it.pop().await?.map(Data),
     set.contains(member: Data) => it.contains(member.0).await?,
     set.members() => each(it.members().await?, Data),
-    set.stream() => Stream::new(it.stream().map_ok(Data), SCANNED_AT_ONCE),
+    set.stream() => Stream::driven(it.stream().map_ok(Data), SCANNED_AT_ONCE),
 
     sorted_set.len() => it.len().await?,
     sorted_set.add_many(pairs: Vec<(Data, f64)>) => it.add_many(each(pairs, |(name, score)| (name.0, score))).await?,
@@ -85,7 +88,7 @@ commands! { it:
     sorted_set.rank(member: Data, is_front: bool) => it.rank(end(is_front), member.0).await?,
     sorted_set.range_by_score(low: f64, high: f64, limit: Option<usize>, is_front: bool) =>
         each(it.range_by_score(end(is_front), low..=high, limit.unwrap_or(usize::MAX)).await?, scored),
-    sorted_set.stream() => Stream::new(it.stream().map_ok(scored), SCANNED_AT_ONCE),
+    sorted_set.stream() => Stream::driven(it.stream().map_ok(scored), SCANNED_AT_ONCE),
 
     list.len() => it.len().await?,
     list.push(values: Vec<Data>, is_front: bool) => it.push_many(end(is_front), each(values, |value| value.0)).await?,
@@ -93,7 +96,7 @@ commands! { it:
     list.set(index: i64, value: Data) => it.set(index, value.0).await?,
     list.trim(first: i64, last: i64) => it.trim(first, last).await?,
     list.range(first: i64, last: i64) => each(it.range(first, last).await?, Data),
-    list.stream() => Stream::new(it.stream().map_ok(Data), SCANNED_AT_ONCE),
+    list.stream() => Stream::driven(it.stream().map_ok(Data), SCANNED_AT_ONCE),
 
     log.push(entries: Vec<Data>) => it.push_all(each(entries, |entry| entry.0)).await?,
     log.trim(before: u64) => it.trim(before).await?,

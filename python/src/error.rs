@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use pyo3::prelude::*;
 use quorate_client::{
-    Bucket, Conflict, ConnectError, Error, Inapplicable, LockError, LogError, Outcome, Reason, TransactionError,
+    Bucket, BucketError, BucketProblem, Conflict, ConnectError, Error, Inapplicable, LockError, LogError, Outcome,
+    Reason, TransactionError,
 };
 
-use crate::arguments::Data;
+use crate::arguments::{Data, Time, With};
 use crate::call::Call;
 use crate::process::PerProcess;
 use crate::results::was_applied;
@@ -30,8 +31,9 @@ pub(crate) struct Unsettled(Arc<PerProcess<(Error, Bucket)>>);
 
 #[pymethods]
 impl Unsettled {
-    fn settle(&self) -> PyResult<Call> {
+    fn settle(&self, timeout: Option<Time>) -> PyResult<Call> {
         let (error, bucket) = self.0.get("error")?.clone();
+        let bucket = bucket.with(timeout, |it, timeout| it.deadline(timeout.0));
         Ok(Call::new(async move { was_applied(error.settle(&bucket).await?) }))
     }
 }
@@ -151,7 +153,10 @@ impl From<ConnectError> for Failure {
 
 impl From<Conflict> for Failure {
     fn from(conflict: Conflict) -> Self {
-        let mut failure = Self::new("Siblings", format_args!("{conflict}, or pass a function as `merge`"));
+        let mut failure = Self::new(
+            "Siblings",
+            format_args!("{conflict}, or give the client a resolver, such as resolve=\"newest\""),
+        );
         failure.attributes.values = conflict.siblings().iter().map(|sibling| Data(sibling.value.clone())).collect();
         failure.attributes.context = Some(conflict.context().to_string());
         failure
@@ -167,6 +172,7 @@ impl From<TransactionError> for Failure {
                 failure
             }
             TransactionError::Siblings(conflict) => conflict.into(),
+            TransactionError::Inapplicable { why: Inapplicable::LockLost, .. } => Self::new("Fenced", error),
             TransactionError::Conflict { .. } => Self::new("Conflict", error),
             TransactionError::Aborted | TransactionError::Contended { .. } => Self::new("Conflict", error).retryable(),
             _ => Self::new("NotApplied", error),
@@ -181,6 +187,20 @@ impl From<LockError> for Failure {
             LockError::Taken { .. } => Self::new("LockTaken", error).retryable(),
             _ => Self::new("NotApplied", error),
         }
+    }
+}
+
+impl From<BucketError> for Failure {
+    fn from(error: BucketError) -> Self {
+        let is_denial = matches!(error.problem(), BucketProblem::Denied { .. } | BucketProblem::NeedsSecret);
+        let class = match error.outcome() {
+            Outcome::Unknown => "OutcomeUnknown",
+            Outcome::NotApplied if is_denial => "Denied",
+            Outcome::NotApplied => "NotApplied",
+        };
+        let mut failure = Self::new(class, &error);
+        failure.attributes.retryable = error.is_retryable();
+        failure
     }
 }
 

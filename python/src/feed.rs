@@ -7,7 +7,7 @@ use quorate_client::FeedEvent as Event;
 use crate::results::Read;
 
 /// Some events of a change feed, and the cursor behind them.
-#[pyclass(frozen, module = "quorate")]
+#[pyclass(frozen, module = "quorate._native")]
 pub(crate) struct FeedPage(pub(crate) quorate_client::FeedPage);
 
 #[pymethods]
@@ -33,7 +33,7 @@ impl FeedPage {
 }
 
 /// One event of a change feed.
-#[pyclass(frozen, module = "quorate")]
+#[pyclass(frozen, module = "quorate._native")]
 pub(crate) struct FeedEvent(Event);
 
 #[pymethods]

@@ -20,7 +20,7 @@ mod transaction;
 #[pyo3::pymodule(gil_used = true)]
 mod _native {
     #[pymodule_export]
-    use crate::arguments::{Session, Token, encoded};
+    use crate::arguments::{Session, Token, check_level, encoded};
     #[pymodule_export]
     use crate::bucket::Bucket;
     #[pymodule_export]
@@ -28,9 +28,11 @@ mod _native {
     #[pymodule_export]
     use crate::feed::{FeedEvent, FeedPage};
     #[pymodule_export]
-    use crate::lease::Lease;
+    use crate::lease::{Lease, Leases};
     #[pymodule_export]
     use crate::results::{Committed, Read, Written};
+    #[pymodule_export]
+    use crate::runtime::finish_releases;
     #[pymodule_export]
     use crate::stream::Stream;
     #[pymodule_export]

@@ -50,7 +50,7 @@ fn token(token: Option<quorate_client::Token>) -> PyResult<Token> {
 }
 
 /// What a read found.
-#[pyclass(frozen, module = "quorate")]
+#[pyclass(frozen, module = "quorate._native")]
 pub(crate) struct Read(pub(crate) quorate_client::Read);
 
 #[pymethods]
@@ -137,7 +137,7 @@ impl Written {
 }
 
 /// What a committed transaction has done and found.
-#[pyclass(frozen, module = "quorate")]
+#[pyclass(frozen, module = "quorate._native")]
 pub(crate) struct Committed(pub(crate) quorate_client::Committed);
 
 fn told<T>(key: &Data, answer: Option<T>) -> PyResult<T> {
@@ -146,6 +146,11 @@ fn told<T>(key: &Data, answer: Option<T>) -> PyResult<T> {
 
 #[pymethods]
 impl Committed {
+    #[getter]
+    fn repeated(&self) -> bool {
+        self.0.is_repeat()
+    }
+
     fn bucket(&self, name: &str) -> Self {
         Self(self.0.clone().bucket(name))
     }

@@ -9,14 +9,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::thread::{self, Thread};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{io, process};
 
 use parking_lot::Mutex;
 use pyo3::prelude::*;
 use tokio::runtime::Builder;
 use tokio::sync::Notify;
-use tokio::task::{AbortHandle, yield_now};
+use tokio::task::{AbortHandle, JoinHandle, yield_now};
 use tokio::time::timeout;
 
 use crate::process::PerProcess;
@@ -24,11 +24,19 @@ use crate::process::PerProcess;
 /// Work in the background, such as the renewal of a lock, is late by at most twice this time.
 const REST: Duration = Duration::from_millis(5);
 
+/// How long a program that ends waits for the releases of its locks. A lock that is left then expires.
+const FINISH_WITHIN: Duration = Duration::from_secs(5);
+
+/// The runtime and its background thread. Locked only under the GIL, so never during a fork.
+static CURRENT: Mutex<Option<PerProcess<(Arc<Shared>, Thread)>>> = Mutex::new(None);
+
 struct Shared {
     tokio: tokio::runtime::Runtime,
     calls: AtomicUsize,
     is_driven_by_caller: AtomicBool,
     rest: Notify,
+    /// Each release that is under way holds a clone.
+    releasing: Arc<()>,
 }
 
 impl Shared {
@@ -50,22 +58,28 @@ pub(crate) struct Runtime {
 }
 
 impl Runtime {
-    /// The caller holds the GIL, so no fork finds the mutex locked.
     pub(crate) fn get(_: Python<'_>) -> io::Result<Self> {
-        type Started = PerProcess<(Arc<Shared>, Thread)>;
-        static CURRENT: Mutex<Option<Started>> = Mutex::new(None);
         let mut current = CURRENT.lock();
         loop {
             if let Some((shared, background)) = current.as_ref().and_then(PerProcess::own).cloned() {
                 return Ok(Self { is_alone: shared.calls.fetch_add(1, Relaxed) == 0, shared, background });
             }
             let tokio = Builder::new_current_thread().enable_all().build()?;
-            let shared =
-                Arc::new(Shared { tokio, calls: 0.into(), is_driven_by_caller: false.into(), rest: Notify::new() });
+            let shared = Arc::new(Shared {
+                tokio,
+                calls: 0.into(),
+                is_driven_by_caller: false.into(),
+                rest: Notify::new(),
+                releasing: Arc::default(),
+            });
             let driven = Arc::clone(&shared);
             let background = thread::Builder::new().name("quorate-client".to_owned()).spawn(move || driven.drive())?;
             *current = Some(PerProcess::new((shared, background.thread().clone())));
         }
+    }
+
+    pub(crate) fn releases(&self) -> Releases {
+        Releases(Arc::clone(&self.shared))
     }
 
     /// Runs `work` on this thread, for at most `time`.
@@ -109,4 +123,30 @@ impl Drop for Runtime {
     fn drop(&mut self) {
         self.shared.calls.fetch_sub(1, Relaxed);
     }
+}
+
+/// Runs the releases of locks, from any thread. The program waits for them before it ends.
+#[derive(Clone)]
+pub(crate) struct Releases(Arc<Shared>);
+
+impl Releases {
+    pub(crate) fn spawn<T: Send + 'static>(&self, release: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
+        let counted = Arc::clone(&self.0.releasing);
+        self.0.tokio.spawn(async move {
+            let _counted = counted;
+            release.await
+        })
+    }
+}
+
+/// Waits until no release is under way, for at most `FINISH_WITHIN`.
+#[pyfunction]
+pub(crate) fn finish_releases(py: Python<'_>) -> PyResult<()> {
+    let Some((shared, _)) = CURRENT.lock().as_ref().and_then(PerProcess::own).cloned() else { return Ok(()) };
+    let began = Instant::now();
+    while Arc::strong_count(&shared.releasing) > 1 && began.elapsed() < FINISH_WITHIN {
+        py.check_signals()?;
+        py.detach(|| thread::sleep(REST));
+    }
+    Ok(())
 }

@@ -1,16 +1,21 @@
 //! Scans, watches and logs, item by item.
 //!
 //! Waiting for an item and taking it are two steps, so a cancelled wait loses none.
+//!
+//! Python may stop asking for items at any moment. A request that is under way must still end, because it may hold
+//! its key in a session. So a task of its own drives each source that reads through a session.
 
 use std::collections::VecDeque;
 use std::pin::pin;
 use std::sync::Arc;
 
 use futures::StreamExt;
-use futures::stream::{AbortHandle, BoxStream, Fuse, abortable, poll_fn};
+use futures::future::select;
+use futures::stream::{AbortHandle, BoxStream, Fuse, abortable, empty, poll_fn};
 use parking_lot::Mutex;
 use pyo3::prelude::*;
 use quorate_client::TraceParent;
+use tokio::sync::mpsc::channel;
 
 use crate::call::{Answer, Call, Value, answer};
 use crate::error::Failure;
@@ -26,6 +31,26 @@ struct Items {
 }
 
 impl Stream {
+    /// A stream whose source runs in a task, at most `ahead` items before Python. The task ends with the stream.
+    pub(crate) fn driven<T: Value, E: Into<Failure> + Send + 'static>(
+        source: impl futures::Stream<Item = Result<T, E>> + Send + 'static,
+        ahead: usize,
+    ) -> Self {
+        let (sender, mut receiver) = channel(ahead);
+        tokio::spawn(TraceParent::within(TraceParent::current(), async move {
+            let forward = async {
+                let mut source = source.boxed();
+                while let Ok(room) = sender.reserve().await
+                    && let Some(item) = source.next().await
+                {
+                    room.send(item);
+                }
+            };
+            select(pin!(forward), pin!(sender.closed())).await;
+        }));
+        Self::new(poll_fn(move |cx| receiver.poll_recv(cx)), ahead)
+    }
+
     /// Takes at most `at_once` items of the source in one wait.
     pub(crate) fn new<T: Value, E: Into<Failure> + 'static>(
         source: impl futures::Stream<Item = Result<T, E>> + Send + 'static,
@@ -56,6 +81,10 @@ impl Stream {
     fn close(&self) {
         if let Some(items) = self.0.own() {
             items.end.abort();
+            // The traceback of a cancelled wait may keep this stream alive.
+            if let Ok(mut source) = items.source.try_lock() {
+                *source = empty().boxed().fuse();
+            }
         }
     }
 

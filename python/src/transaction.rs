@@ -1,15 +1,17 @@
 //! Transactions. The Rust client runs the tries in a task, and Python sends it the steps of each.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use pyo3::exceptions::PyRuntimeError;
 use pyo3::prelude::*;
 use pyo3::types::PyTuple;
-use quorate_client::{Bucket, Bytes, Commit, Expect, TraceParent};
+use quorate_client::{Body, Bucket, Bytes, Commit, Expect, TraceParent, TransactionError};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{Mutex, oneshot};
+use tokio::task::AbortHandle;
 
-use crate::arguments::{Data, Expected, Time};
+use crate::arguments::{Content, Data, Expected, Time, With};
 use crate::call::Call;
 use crate::collection::{self, Keys};
 use crate::error::Failure;
@@ -25,8 +27,10 @@ pub(crate) struct Change(Bytes, Action);
 enum Action {
     Check(Expect),
     Get,
-    Put(Bytes, Option<Time>),
-    Delete,
+    Write(Body),
+    WriteFor(Body, Time),
+    Expire(Time),
+    Persist,
     Incr(i64),
     Append(Bytes),
     Push(Bytes),
@@ -45,13 +49,26 @@ impl Change {
     }
 
     #[staticmethod]
-    fn put(key: Data, value: Data, ttl: Option<Time>) -> Self {
-        Self(key.0, Action::Put(value.0, ttl))
+    fn put(key: Data, content: Content, ttl: Option<Time>) -> Self {
+        match ttl {
+            Some(ttl) => Self(key.0, Action::WriteFor(content.body(), ttl)),
+            None => Self(key.0, Action::Write(content.body())),
+        }
     }
 
     #[staticmethod]
     fn delete(key: Data) -> Self {
-        Self(key.0, Action::Delete)
+        Self(key.0, Action::Write(Body::Tombstone))
+    }
+
+    #[staticmethod]
+    fn expire(key: Data, ttl: Time) -> Self {
+        Self(key.0, Action::Expire(ttl))
+    }
+
+    #[staticmethod]
+    fn persist(key: Data) -> Self {
+        Self(key.0, Action::Persist)
     }
 
     #[staticmethod]
@@ -71,15 +88,17 @@ impl Change {
 }
 
 /// A transaction in one request. Each change comes with the name of its bucket.
-pub(crate) fn commit(bucket: &Bucket, changes: Vec<(String, Change)>) -> Commit {
-    changes.into_iter().fold(bucket.commit(), |commit, (bucket, Change(key, action))| {
+pub(crate) fn commit(bucket: &Bucket, changes: Vec<(String, Change)>, idempotency_key: Option<String>) -> Commit {
+    let commit = bucket.commit().with(idempotency_key, |it, text| it.idempotency_key(text));
+    changes.into_iter().fold(commit, |commit, (bucket, Change(key, action))| {
         let commit = commit.bucket(&bucket);
         match action {
             Action::Check(expect) => commit.check(key, expect),
             Action::Get => commit.get(key),
-            Action::Put(value, None) => commit.put(key, value),
-            Action::Put(value, Some(ttl)) => commit.put_for(key, value, ttl.0),
-            Action::Delete => commit.delete(key),
+            Action::Write(body) => commit.write(key, body),
+            Action::WriteFor(body, ttl) => commit.write_for(key, body, ttl.0),
+            Action::Expire(ttl) => commit.expire(key, ttl.0),
+            Action::Persist => commit.persist(key),
             Action::Incr(by) => commit.incr(key, by),
             Action::Append(tail) => commit.append(key, tail),
             Action::Push(entry) => commit.push(key, entry),
@@ -92,8 +111,18 @@ type Reply<T> = oneshot::Sender<Result<T, Failure>>;
 /// The collections of a bucket within a try, and its trace.
 type Entered = (Bucket, Option<TraceParent>);
 
+/// What `get` finds.
+#[derive(IntoPyObject)]
+#[expect(clippy::large_enum_variant, reason = "each is made for one reply")]
+enum Found {
+    Value(Option<Data>),
+    /// Python resolves them.
+    Siblings(Read),
+}
+
 enum Step {
-    Get(String, Bytes, Reply<Option<Data>>),
+    Get(String, Bytes, Reply<Found>),
+    Claim(String, String, Reply<bool>),
     Read(String, Bytes, Reply<Read>),
     Change(String, Change),
     Collections(String, Reply<Entered>),
@@ -103,26 +132,37 @@ enum Step {
 
 /// The next try, or `None` after the commit.
 type Next = Result<Option<UnboundedSender<Step>>, Failure>;
-type Tries = Arc<Mutex<UnboundedReceiver<Next>>>;
+
+/// The task that runs the tries, and what it reports. Dropping this ends the task.
+struct Tries {
+    next: Mutex<UnboundedReceiver<Next>>,
+    task: AbortHandle,
+}
+
+impl Drop for Tries {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
 
 /// One try. If it is dropped, the transaction ends without a commit.
 #[pyclass(frozen, module = "quorate._native")]
-pub(crate) struct Transaction(PerProcess<(UnboundedSender<Step>, Tries)>);
+pub(crate) struct Transaction(PerProcess<(UnboundedSender<Step>, Arc<Tries>)>);
 
 impl Transaction {
     pub(crate) async fn begin(bucket: Bucket) -> Result<Option<Self>, Failure> {
         let (sender, tries) = unbounded_channel();
-        tokio::spawn(TraceParent::within(TraceParent::current(), async move {
+        let task = tokio::spawn(TraceParent::within(TraceParent::current(), async move {
             let each = sender.clone();
             let ended = bucket.transaction(async move |transaction| serve(transaction, each.clone()).await).await;
             let _python_may_have_left =
                 sender.send(ended.map(|()| None).map_err(|it| it.without_retry().sent_by(&bucket)));
         }));
-        Self::next(Arc::new(Mutex::new(tries))).await
+        Self::next(Arc::new(Tries { next: Mutex::new(tries), task: task.abort_handle() })).await
     }
 
-    async fn next(tries: Tries) -> Result<Option<Self>, Failure> {
-        let steps = tries.lock().await.recv().await.ok_or_else(Failure::panicked)??;
+    async fn next(tries: Arc<Tries>) -> Result<Option<Self>, Failure> {
+        let steps = tries.next.lock().await.recv().await.ok_or_else(Failure::panicked)??;
         Ok(steps.map(|steps| Self(PerProcess::new((steps, tries)))))
     }
 
@@ -157,6 +197,17 @@ impl Transaction {
         self.ask(|reply| Step::Read(bucket, key.0, reply))
     }
 
+    fn claim(&self, bucket: String, text: String) -> PyResult<Call> {
+        self.ask(|reply| Step::Claim(bucket, text, reply))
+    }
+
+    /// Sends nothing more, and begins no further try. A commit that a node has received ends there.
+    fn abandon(&self) {
+        if let Some((_, tries)) = self.0.own() {
+            tries.task.abort();
+        }
+    }
+
     fn collection(&self, bucket: String, key: Data, name: &str, arguments: &Bound<'_, PyTuple>) -> PyResult<Call> {
         collection::call(&Keys::Within(self, bucket), key, name, arguments)
     }
@@ -182,21 +233,33 @@ fn abandoned() -> Failure {
 /// Hands a try to Python, and runs its steps.
 async fn serve(transaction: &mut quorate_client::Transaction, tries: UnboundedSender<Next>) -> Result<(), Failure> {
     let (sender, mut steps) = unbounded_channel();
+    // The keys that this try counts or appends to. The nodes refuse both on siblings, whatever the resolver.
+    let mut modified = BTreeSet::new();
     transaction.report_contention();
     drop(tries.send(Ok(Some(sender))));
     loop {
         match steps.recv().await {
-            Some(Step::Get(bucket, key, reply)) => drop(reply.send(get(transaction.bucket(&bucket), key).await)),
+            Some(Step::Get(bucket, key, reply)) => {
+                let may_resolve = !modified.contains(&(bucket.clone(), key.clone()));
+                drop(reply.send(get(transaction.bucket(&bucket), key, may_resolve).await));
+            }
+            Some(Step::Claim(bucket, text, reply)) => {
+                drop(reply.send(transaction.bucket(&bucket).claim(text).await.map_err(Failure::from)));
+            }
             Some(Step::Read(bucket, key, reply)) => {
                 let read = transaction.bucket(&bucket).read(key).await;
                 drop(reply.send(read.cloned().map(Read).map_err(Failure::from)));
             }
             Some(Step::Change(bucket, Change(key, action))) => {
                 transaction.bucket(&bucket);
+                if matches!(action, Action::Incr(_) | Action::Append(_)) {
+                    modified.insert((bucket, key.clone()));
+                }
                 match action {
-                    Action::Put(value, None) => transaction.put(key, value),
-                    Action::Put(value, Some(ttl)) => transaction.put_for(key, value, ttl.0),
-                    Action::Delete => transaction.delete(key),
+                    Action::Write(body) => transaction.write(key, body),
+                    Action::WriteFor(body, ttl) => transaction.write(&key, body).expire(&key, ttl.0),
+                    Action::Expire(ttl) => transaction.expire(key, ttl.0),
+                    Action::Persist => transaction.persist(key),
                     Action::Incr(by) => transaction.incr(key, by),
                     Action::Append(tail) => transaction.append(key, tail),
                     Action::Push(entry) => transaction.push(key, entry),
@@ -212,7 +275,12 @@ async fn serve(transaction: &mut quorate_client::Transaction, tries: UnboundedSe
     }
 }
 
-async fn get(transaction: &mut quorate_client::Transaction, key: Bytes) -> Result<Option<Data>, Failure> {
-    values(&key, transaction.read(key.clone()).await?.siblings())?;
-    Ok(transaction.get(key).await?.map(Data))
+async fn get(transaction: &mut quorate_client::Transaction, key: Bytes, may_resolve: bool) -> Result<Found, Failure> {
+    values(&key, transaction.read(&key).await?.siblings())?;
+    match transaction.get(&key).await {
+        Err(TransactionError::Siblings(_)) if may_resolve => {
+            Ok(Found::Siblings(Read(transaction.read(&key).await?.clone())))
+        }
+        value => Ok(Found::Value(value?.map(Data))),
+    }
 }

@@ -72,8 +72,8 @@ COLLECTIONS = {
         ("scan", [], ["a", "B"]),
     ],
 }
-# test_scenarios.py has these.
-ELSEWHERE = {"bucket", "using", "close", "cas", "watch_prefix"}
+# test_scenarios.py and test_python_api.py have these.
+ELSEWHERE = {"bucket", "using", "close", "cas", "watch_prefix", "publish"}
 
 
 def named(method, *args, **options):

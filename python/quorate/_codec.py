@@ -1,0 +1,67 @@
+"""How a client turns values into bytes, and the siblings of a key into one value.
+
+A resolver runs here, in the caller's thread or task. The Rust runtime never calls Python.
+"""
+
+import json
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from typing import Any, Literal, Self, TypeAlias
+
+from . import _native
+from ._modes import In, Key, Out, Value
+from .errors import NotApplied
+
+Merge: TypeAlias = Callable[[list[Out]], In]
+Resolver: TypeAlias = Literal["newest"] | Merge[Out, In]
+
+
+@dataclass(frozen=True)
+class Codec:
+    is_json: bool = False
+    merge: Callable[[Key, list[bytes]], bytes] | None = None
+    """Works on stored bytes, so that a JSON view can inherit the resolver of a plain client."""
+
+    def as_json(self) -> Self:
+        return replace(self, is_json=True)
+
+    def resolving(self, resolve: Resolver[Any, Any] | None) -> Self:
+        """The same codec with another resolver. `None` keeps the present one."""
+        if resolve is None:
+            return self
+        if resolve == "newest":
+            return replace(self, merge=lambda _, values: values[-1])
+        if not callable(resolve):
+            wrong = ValueError if isinstance(resolve, str) else TypeError
+            raise wrong(f'{resolve!r} is no resolver: pass "newest", or a function that merges a list of values')
+
+        def merge(key: Key, values: list[bytes]) -> bytes:
+            return _native.encoded(self.encode(resolve(self.decode_all(key, values))))
+
+        return replace(self, merge=merge)
+
+    def encode(self, value: Any) -> Value:
+        if self.is_json:
+            return json.dumps(value, separators=(",", ":"), ensure_ascii=False, allow_nan=False)
+        plain: Value = value  # The native module checks the type.
+        return plain
+
+    def encode_expected(self, expect: Any) -> _native.Token | Value | None:
+        return expect if expect is None or isinstance(expect, _native.Token) else self.encode(expect)
+
+    def decode(self, key: Key, stored: bytes | None) -> Any:
+        if stored is None or not self.is_json:
+            return stored
+        try:
+            return json.loads(stored.decode())
+        except ValueError as cause:
+            raise NotApplied(f"the value of {key!r} is no JSON: {cause}. not applied") from cause
+
+    def decode_all(self, key: Key, values: list[bytes]) -> list[Any]:
+        return [self.decode(key, value) for value in values] if self.is_json else values
+
+    def single(self, read: _native.Read) -> Any:
+        """The one value of a key. Raises `Siblings` if there are several and no resolver."""
+        if self.merge and len(values := read.values) > 1:
+            return self.decode(read.key, self.merge(read.key, values))
+        return self.decode(read.key, read.value) if self.is_json else read.value
