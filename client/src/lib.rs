@@ -1,36 +1,104 @@
-//! The Rust client of a Quorate cluster.
+//! The Rust client of Quorate, a replicated key-value store with a consistency level on every request.
+//!
+//! # Read and write
+//!
+//! Connect once, and clone the [`Client`] into each task. An operation is a builder, which `.await` sends.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
-//! use quorate_client::{Client, Level};
+//! use std::time::Duration;
+//! use quorate_client::{Client, Level, Resolver};
 //!
-//! let kv = Client::connect("127.0.0.1:7400,127.0.0.1:7401").await?;
-//! kv.put("cart:7", "milk").level(Level::Quorum).await?;
-//! let cart = kv.get("cart:7").await?.single()?;
-//! assert_eq!(cart.as_deref(), Some(&b"milk"[..]));
+//! let kv = Client::connect("127.0.0.1:7400,127.0.0.1:7401").await?.resolver(Resolver::newest());
+//! kv.put("session:7", "kim").ttl(Duration::from_secs(1800)).await?;
+//! let user = kv.get("session:7").at_level(Level::One).await?.single()?;
+//! let visits = kv.incr("visits", 1).await?;
 //! # Ok(())
 //! # }
 //! ```
 //!
-//! **Promise.** Every operation ends by its total deadline and says what it reached. A failed one says whether it may
-//! have been applied. A retry never applies a write twice unnoticed: a duplicate that it cannot rule out stays visible
-//! as a sibling.
+//! Two puts of one key at the same time are both kept, as *siblings*, and [`Read::single`] then fails. There are two
+//! cures. A [`Resolver`] makes one value of siblings, as above. Or write at [`Level::Linearizable`], which leaves none.
 //!
-//! **Who takes part.** The machine [`quorate_protocol::client::retry`] decides about coordinators and retries; this
-//! crate connects, sends, keeps time and remembers:
+//! # Choose a level
 //!
-//! ```text
-//!  client, builder, bucket   connecting, settings, and the methods that begin an operation
-//!  kv/                       operations on keys, as builders: `.await` sends them
-//!  types/                    collections, JSON values and locks
-//!  transaction/              transactions and logs
-//!  session                   what a client has seen of each key
-//!  operation/                checks, attempts, deadlines and the final error
-//!  net/                      topology, one connection per node, the choice of a coordinator
+//! `at_level` takes every [`Level`]: on one operation, on a [`Bucket`], or on the client. The default is the bucket's
+//! own level, usually `quorum`. [`Client::cas`], [`Client::incr`] and transactions are always linearizable.
+//!
+//! # Typed values and transactions
+//!
+//! Any type that serde knows is stored as JSON. [`Client::transact`] reads, decides and writes several keys, all or
+//! none. It runs its function again if another client was faster.
+//!
+//! ```no_run
+//! # use quorate_client::{Client, TransactionError};
+//! #[derive(serde::Serialize, serde::Deserialize)]
+//! struct Item {
+//!     stock: u32,
+//! }
+//!
+//! /// Sells one item, once for each order number.
+//! async fn sell(kv: &Client, order: &str, key: &str) -> Result<(), TransactionError> {
+//!     kv.transact(async |t| {
+//!         if let Some(Item { stock: stock @ 1.. }) = t.get_json(key).await?
+//!             && t.claim(order).await?
+//!         {
+//!             t.put_json(key, &Item { stock: stock - 1 }).incr("sold", 1);
+//!         }
+//!         Ok(())
+//!     })
+//!     .await
+//! }
 //! ```
 //!
-//! **Deliberately missing.** Sending one operation to two coordinators at once: a second one is asked
-//! only after the first was silent, because a retried write costs its coordinator a read.
+//! # When an operation fails
+//!
+//! Every operation ends by its deadline, and [`Error::outcome`] says whether it may have been applied. After
+//! [`Outcome::NotApplied`], repeat it as you like. After [`Outcome::Unknown`], ask [`Error::settle`], or name the write
+//! beforehand, so that any repeat is safe:
+//!
+//! ```no_run
+//! # async fn example(kv: quorate_client::Client) -> Result<(), quorate_client::Error> {
+//! let sold = kv.incr("sold", 1).idempotency_key("order 17").await?;
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! Any call may be spawned, and may be dropped at any `await`. A dropped write may still be applied, but it leaves no
+//! lock and no held key. An option that an operation cannot apply is refused, as [`Error::Unsupported`].
+//!
+//! # Where to look
+//!
+//! | to | see |
+//! |---|---|
+//! | connect with TLS, a login or a region | [`ClientBuilder`] |
+//! | keep one type of value in a bucket | [`JsonBucket`] |
+//! | list keys, or follow their changes | [`Scan`], [`Watch`], [`Feed`] |
+//! | use hashes, sets and lists | [`Hash`](struct@Hash), [`Set`], [`SortedSet`], [`List`] |
+//! | take a lock, and fence writes with it | [`Lock`], [`Bucket::fence`] |
+//! | change several keys in one request | [`Commit`] |
+//! | process events exactly once | [`Log`], [`Consumer`] |
+//! | read your own writes at a weak level | [`Session`] |
+//! | create a bucket | [`Client::create_bucket`] |
+//!
+//! # Features
+//!
+//! | feature | gives |
+//! |---|---|
+//! | `tls`, a default | encrypted connections, and logins |
+//! | `blocking` | `.wait()` in place of `.await`, for programs without async |
+//! | `testing` | `testing::Cluster`: real nodes for a test, which can kill and pause them |
+
+// The machine `quorate_protocol::client::retry` decides about coordinators and retries. This crate connects, sends,
+// keeps time and remembers:
+//
+//  client, builder, bucket   connecting, settings, and the methods that begin an operation
+//  kv/                       operations on keys, as builders: `.await` sends them
+//  types/                    collections, JSON values and locks
+//  transaction/              transactions and logs
+//  session                   what a client has seen of each key
+//  operation/                checks, attempts, deadlines and the final error
+//  net/                      topology, one connection per node, the choice of a coordinator
 
 mod admin;
 #[cfg(feature = "blocking")]
@@ -38,7 +106,9 @@ pub mod blocking;
 mod bucket;
 mod builder;
 mod client;
+pub mod cluster;
 mod compat;
+pub mod details;
 mod error;
 mod kv;
 mod net;

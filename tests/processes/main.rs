@@ -31,6 +31,7 @@
 //! | `cli.rs`, `demo.rs`, `bench.rs` | the command line as scripts use it |
 //! | `cli_more.rs` | the command line when things go wrong |
 //! | `client.rs` | deadlines and retries of the client library |
+//! | `client_api/` | the Rust client: no option is dropped, and every call can be spawned and cancelled |
 //! | `programs.rs` | a program of each release compiles and works |
 //! | `compare.rs` | a comparison reports what its histories show |
 //! | `story.rs` | the stories end as they are told |
@@ -69,6 +70,13 @@ mod buckets;
 mod cli;
 mod cli_more;
 mod client;
+mod client_api {
+    mod cancelling;
+    mod options;
+    mod resolvers;
+    mod spawning;
+    mod typed;
+}
 mod collections;
 mod compare;
 mod demo;

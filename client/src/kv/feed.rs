@@ -35,7 +35,8 @@ const IDLE_PAUSE: Duration = Duration::from_secs(2);
 const PAGE_EVERY_MIN: Duration = Duration::from_millis(50);
 
 /// The change feed of a bucket: the last state of every key that changes, at least once, and never an older state after
-/// a newer one. States in between may be skipped.
+/// a newer one. States in between may be skipped. A feed has no level. In a session it shows no state older than the
+/// session has seen.
 ///
 /// ```no_run
 /// # async fn example(kv: quorate_client::Client, saved: &str) -> Result<(), Box<dyn std::error::Error>> {
@@ -165,7 +166,18 @@ impl Feed {
         let request = FeedRequest { bucket: info.id, prefix, progress, from_now, keys_max: PAGE_KEYS, micros_left: 0 };
         let reply = Box::pin(inner.run(&request, (&snapshot, &info), near, settings.via, budget)).await;
         let reply = reply.map_err(|ended| ended.into_error(operation(), budget))?;
-        Ok(self.page_of(source, reply.ok_or_else(|| refused(FeedProblem::Off { bucket: name.to_string() }))?))
+        let mut page =
+            self.page_of(source, reply.ok_or_else(|| refused(FeedProblem::Off { bucket: name.to_string() }))?);
+        // The followed replica may be behind what the session has seen.
+        let is_known = |key: &Bytes| settings.session.as_ref().is_some_and(|it| it.knows(&(name.clone(), key.clone())));
+        for event in &mut page.events {
+            if let FeedEvent::Key(_, read) = event
+                && is_known(read.key())
+            {
+                *read = self.bucket.read_without_bound(read.key()).await?;
+            }
+        }
+        Ok(page)
     }
 
     fn page_of(&self, source: Source, FeedReply { events, progress, is_up_to_date, stall }: FeedReply) -> FeedPage {

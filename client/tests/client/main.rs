@@ -2,6 +2,7 @@
 //! readers are shown.
 
 mod confirmations;
+mod default_bucket;
 mod exported_types;
 mod fake;
 mod linearizable;

@@ -74,7 +74,8 @@ pub struct AttemptOptions {
     pub backoff_micros_max: u64,
     /// Most attempts of one operation.
     pub sendings_max: u32,
-    /// How to behave.
+    /// How to behave. Only the simulator changes it.
+    #[doc(hidden)]
     pub options: Options,
 }
 

@@ -11,7 +11,7 @@ ERRORS = {
     "cli/src/admission/user.rs": "UserError",
     "cli/src/backup.rs": "BackupError",
     "cli/src/server.rs": "SetUpError",
-    "client/src/transaction/commit.rs": "TransactionError",
+    "client/src/transaction/outcome.rs": "TransactionError",
     "client/src/error.rs": "Error ConnectError SeedError",
     "client/src/kv/feed/cursor.rs": "FeedProblem",
     "client/src/kv/get.rs": "Conflict",
