@@ -1,23 +1,20 @@
 //! The program that `docs/rust.md` shows, here so that it is compiled. To run it, start `quorate demo` in another
 //! terminal.
 
-use quorate_client::{Client, Level, Outcome};
+use quorate_client::{Client, Level, Outcome, Resolver};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let kv = Client::connect("127.0.0.1:7400,127.0.0.1:7401").await?;
-    let read = kv.get("cart:7").level(Level::Quorum).await?;
-    let written = kv.put("cart:7", "bread").context(read.context()).await?; // replaces exactly what was read
+    let kv = Client::connect("127.0.0.1:7400,127.0.0.1:7401").await?.resolver(Resolver::newest());
+    kv.put("cart:7", "bread").await?;
+    let cart = kv.get("cart:7").at_level(Level::Quorum).await?.single()?;
+    println!("{cart:?}");
 
-    let eggs = || kv.put("cart:7", "eggs").context(written.context());
-    match eggs().await {
-        Ok(written) => println!("{:?}", written.receipt()),
+    let sell = || kv.incr("sold", 1).idempotency_key("order 17"); // counts once, however often it is sent
+    match sell().await {
+        Ok(sold) => println!("{sold} sold"),
         Err(error) if error.outcome() == Outcome::NotApplied => return Err(error.into()), // it has no effect
-        Err(error) => {
-            // It may have been applied. The retry has the same id, so readers see one write, not two.
-            let op = error.op().expect("a write that was sent has an id");
-            eggs().op_id(op).await?;
-        }
+        Err(_may_be_applied) => println!("{} sold", sell().await?),
     }
     Ok(())
 }

@@ -28,7 +28,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         }
         Ok(())
     };
-    let end = kv.log(log).consumer("words").batch(batch).until_end(count).await?;
+    let end = kv.log(log).consumer("words").batch(batch).catch_up(count).await?;
     println!("{end} entries are counted");
     Ok(())
 }

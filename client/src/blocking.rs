@@ -5,7 +5,7 @@
 //! use quorate_client::{Client, Level, blocking::Wait};
 //!
 //! let kv = Client::connect("127.0.0.1:7400,127.0.0.1:7401").wait()?;
-//! kv.put("cart:7", "milk").level(Level::Quorum).wait()?;
+//! kv.put("cart:7", "milk").at_level(Level::Quorum).wait()?;
 //! let cart = kv.get("cart:7").wait()?.single()?;
 //!
 //! let mut keys = kv.bucket("default").keys().stream();

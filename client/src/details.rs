@@ -17,4 +17,5 @@ pub use quorate_rpc::codec::CodecError;
 pub use quorate_rpc::hello::{HelloError, HelloRefusal};
 pub use quorate_rpc::login::LoginRefusal;
 #[cfg(feature = "tls")]
-pub use quorate_rpc::tls::{FileError, FileProblem, TlsTrouble};
+pub use quorate_rpc::tls::{FileError, FileProblem};
+pub use quorate_rpc::tls_trouble::TlsTrouble;
