@@ -113,13 +113,16 @@ model: prepare ## explore every configuration of the linearizable mode, the larg
 
 check: prepare-lints ## check format and lints, also of Python, shell and JavaScript
 	cargo fmt --all --check </dev/null
+	cargo fmt --manifest-path examples/shop/Cargo.toml --check </dev/null
 	scripts/lint-scripts </dev/null
 	cargo clippy --workspace --all-targets --release $(LOCKED) $(QUIET) -- -D warnings </dev/null
 	cargo clippy --package quorate-client --no-default-features --release $(LOCKED) $(QUIET) -- -D warnings </dev/null
+	scripts/cargo-shop clippy --all-targets $(QUIET) -- -D warnings
 
 fix: prepare-lints ## format, and apply what Clippy can
 	cargo clippy --workspace --all-targets --release --fix --allow-dirty --allow-staged $(QUIET) </dev/null
 	cargo fmt --all </dev/null
+	cargo fmt --manifest-path examples/shop/Cargo.toml </dev/null
 
 bench: prepare ## measure the binary of `install`; ARGS go to the command; RIVAL='command' compares another store
 	@fastest=$$(scripts/build-fastest $(LOCKED) $(QUIET)); \
@@ -155,6 +158,7 @@ binary: prepare
 clients: prepare
 	@CARGO_PROFILE_RELEASE_OPT_LEVEL=0 $(MAKE) --no-print-directory wheel
 	$(FOR_TESTS) cargo build --release $(LOCKED) $(QUIET) --example driver --example cart </dev/null
+	scripts/cargo-shop test --no-run $(QUIET)
 
 build-tests: prepare
 	$(CARGO_TEST) $(QUIET) --no-run </dev/null
