@@ -178,6 +178,7 @@ def awaited(cls: type[T]) -> type[T]:
         if sys.version_info >= (3, 12):
             inspect.markcoroutinefunction(own)
         else:
-            own._is_coroutine = vars(asyncio.coroutines)["_is_coroutine"]
+            # Python 3.11 has no such mark. There this flag changes only what `inspect` says, not what a call does.
+            own.__code__ = own.__code__.replace(co_flags=own.__code__.co_flags | inspect.CO_COROUTINE)
         setattr(cls, name, own)
     return cls

@@ -175,7 +175,7 @@ class Committed(Generic[Out]):
         return self._codec.decode_all(key, self._native.values(key))
 
     def value(self, key: Key) -> Out | None:
-        """The one value that `get` found, as `Read.value` gives it."""
+        """The one value that `get` found, as `Read.value` gives it. `Siblings` has no `context` here."""
         values = self._native.values(key)
         if len(values) > 1 and self._codec.merge:
             values = [self._codec.merge(key, values)]

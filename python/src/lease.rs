@@ -98,7 +98,7 @@ impl Leases {
     /// Releases a lease. The call waits for that, and fails if the lock was lost and the block has raised nothing.
     fn _leave(this: &Bound<'_, Self>, holder: &Bound<'_, PyAny>, raised: &Bound<'_, PyAny>) -> PyResult<Call> {
         // Frameworks may leave a block in another thread or task than they entered it in.
-        let last = || this.get().by_holder.bind(this.py()).keys().iter().last();
+        let last = || this.get().by_holder.bind(this.py()).keys().iter().next_back();
         let lease = match this.get().take(holder)? {
             Some(lease) => Some(lease),
             None => last().map(|holder| this.get().take(&holder)).transpose()?.flatten(),

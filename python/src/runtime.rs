@@ -27,8 +27,11 @@ const REST: Duration = Duration::from_millis(5);
 /// How long a program that ends waits for the releases of its locks. A lock that is left then expires.
 const FINISH_WITHIN: Duration = Duration::from_secs(5);
 
-/// The runtime and its background thread. Locked only under the GIL, so never during a fork.
-static CURRENT: Mutex<Option<PerProcess<(Arc<Shared>, Thread)>>> = Mutex::new(None);
+/// The runtime and its background thread.
+type Started = PerProcess<(Arc<Shared>, Thread)>;
+
+/// Locked only under the GIL, so never during a fork.
+static CURRENT: Mutex<Option<Started>> = Mutex::new(None);
 
 struct Shared {
     tokio: tokio::runtime::Runtime,

@@ -236,6 +236,7 @@ def test_only_the_mock_of_an_async_class_is_awaited(make):
         fake.get.return_value = b"milk"
         assert run(fake.get("cart")) == b"milk"
         assert not inspect.isawaitable(fake.bucket("other"))
+        assert inspect.iscoroutinefunction(kind.get)
     run(make(quorate.AsyncClient).transaction(print))
     assert not inspect.isawaitable(make(quorate.Client).get("cart"))
 

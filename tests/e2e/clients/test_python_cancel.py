@@ -101,14 +101,18 @@ def test_a_cancelled_iterator_holds_no_key_of_its_session_and_loses_no_item(clus
     async def main(me):
         await me.list("items").push("a")
         await me.log("entries").push("a")
-        for key, items, first in (
-            ("items", me.list("items").scan, b"a"),
-            ("entries", me.log("entries").follow, (0, b"a")),
+        await me.put("value", "a")
+        for key, items in (
+            ("items", me.list("items").scan),
+            ("entries", me.log("entries").follow),
+            ("value", lambda: me.scan("value")),
+            ("value", lambda: me.watch("value")),
         ):
+            first = repr(await anext(items()))
             for wait, pause in itertools.product([0, 1], [0, 0.001, None]):
-                assert await cancel_at(anext(iterator := items()), wait, pause) or wait
+                assert await cancel_at(anext(iterator := items()), wait, pause)
                 await me.read(key)
-                assert await anext(iterator) == first
+                assert repr(await anext(iterator)) == first
 
     run(main(cluster.async_client(**PATIENT).using(session=quorate.Session())))
 
