@@ -145,9 +145,14 @@ def test_ctrl_c_at_any_line_leaves_no_lock(kv):
     gc.collect()
 
 
-def test_a_program_releases_its_locks_before_it_ends(cluster, kv):
+def test_a_program_releases_its_locks_before_it_ends(cluster, kv, request):
+    """With slow nodes, the program ends while some of its attempts have taken their locks without knowing it."""
+    request.addfinalizer(cluster.heal)
+    for node in cluster.ports:
+        cluster.slow(node, 0.05)
     text = f"""
         async def hold(number):
+            await asyncio.sleep(0.02 * number)
             async with waiting.lock(f"ending:{{number}}", ttl={TTL}):
                 entered.set()
                 await asyncio.sleep({TTL})
