@@ -41,5 +41,7 @@ function typeOf(schema) {
 
 console.log("// Generated from /openapi.json: REWRITE=1 make test-e2e ARGS='-k types_are_current'");
 for (const name of wanted) {
-  console.log(`\n${comment(components.schemas[name], "")}export type ${name} = ${typeOf(components.schemas[name])};`);
+  const declaration = `export type ${name} = ${typeOf(components.schemas[name])};`;
+  const fitted = declaration.replace(/^(export type \w+ =) (?=".{95})/, "$1\n  ");
+  console.log(`\n${comment(components.schemas[name], "")}${fitted}`);
 }

@@ -3,6 +3,7 @@
 //! ```text
 //!   connection: limits, memory --> origin: no other web site --> login --> kv, many, watch        keys and values
 //!                                                                          cluster, ring, faults  for the console
+//!   delivery: a request that arrives twice runs once
 //!   request: reads paths, queries and headers        json, problem: what answers look like
 //! ```
 
@@ -13,6 +14,7 @@ mod client_id;
 mod cluster;
 mod command;
 mod connection;
+mod delivery;
 mod entries;
 mod faults;
 mod feed;
@@ -65,6 +67,7 @@ struct Gateway {
     client: Client,
     clients: Arc<Clients>,
     pace: Arc<Pace>,
+    deliveries: delivery::Deliveries,
     cluster: Cached<cluster::Cluster>,
     repair: Cached<ring::Repair>,
     /// Allows one change of faults at a time.
@@ -101,6 +104,7 @@ pub(crate) fn serve(node: &Running, clients: &Arc<Clients>, listeners: Vec<Bound
         client: clients.of(&node.principal()),
         clients: Arc::clone(clients),
         pace: Arc::default(),
+        deliveries: delivery::Deliveries::new(node.id()),
         cluster: Cached::default(),
         repair: Cached::default(),
         faults_lock: Mutex::default(),

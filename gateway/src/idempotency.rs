@@ -2,8 +2,9 @@
 
 use std::num::NonZeroU16;
 
-use quorate_client::{Body, Bucket, ClientId, Context, Error, Level, OpId, Outcome, Reason};
+use quorate_client::{Body, Bucket, Context, Error, Level, OpId, Outcome, Reason};
 use quorate_protocol::admission::users::UserName;
+use quorate_protocol::client::idempotency::named;
 
 /// The name of a write.
 #[derive(Clone, Copy, Debug)]
@@ -27,14 +28,12 @@ impl IdempotencyKey {
         if let Some(op) = str::from_utf8(key).ok().and_then(|key| key.parse().ok()) {
             return Some(Self::of(op));
         }
-        let digest = blake3::derive_key("quorate idempotency key v1", key);
-        let digest = body.value().map_or(digest, |value| blake3::keyed_hash(&digest, value).into());
-        let digest = context.map_or(digest, |context| blake3::keyed_hash(&digest, context.sealed().as_bytes()).into());
-        let client = ClientId(u128::from_be_bytes(*digest.first_chunk().expect("a digest has 32 bytes")));
-        let client = user.map_or(client, |user| user.client(client));
+        let content =
+            body.value().map(|value| &value[..]).into_iter().chain(context.map(|it| &it.sealed().as_bytes()[..]));
+        let op = named(key, content, user, now_ms);
         // Only an eventual write takes a context. Its retry must repeat the whole id, the time too.
-        let (lane, issued_ms) = if context.is_some() { (OpId::EVENTUAL, 0) } else { (0, now_ms) };
-        (!key.is_empty()).then_some(Self { op: OpId { client, lane, seq: 1, issued_ms }, is_text: true, attempt: None })
+        let op = if context.is_some() { OpId { lane: OpId::EVENTUAL, issued_ms: 0, ..op } } else { op };
+        (!key.is_empty()).then_some(Self { op, is_text: true, attempt: None })
     }
 
     pub(crate) fn of(op: OpId) -> Self {

@@ -7,6 +7,9 @@ export type Answered = {
 };
 
 export type Applied = {
+  /** True if an earlier transaction had the same idempotency key. Nothing has changed now, and there are no
+   * results. */
+  repeated?: boolean | null;
   /** One for each operation, in their order: its key as the whole transaction has left it. */
   results: Array<StepResult>;
   /** The name of the transaction. */
@@ -44,6 +47,8 @@ export type NewClient = {
   client: string;
   /** This node's clock, in milliseconds since 1970. */
   now_ms: number;
+  /** The first part of `Quorate-Delivery`. Only this process of this node runs a request with this ticket. */
+  ticket?: string;
 };
 
 /** A request has failed. */
@@ -54,10 +59,14 @@ export type Problem = {
   answered?: number | null;
   /** With 412: what the key holds. */
   current?: Array<StoredValue> | null;
+  /** True if the user lacks a right. The status is 403, or 504 if an earlier attempt may have been applied. */
+  denied?: boolean | null;
   /** What happened, for people. */
   detail: string;
   /** True if a later holder of the lock has written the key. */
   fenced?: boolean | null;
+  /** With 409 after `Quorate-Merge: tell`: the command would merge. Send it without `Idempotency-Key`. */
+  merges?: boolean | null;
   /** How many replicas the level needs. */
   needed?: number | null;
   /** If the outcome is unknown: send the request again with this as `Idempotency-Key`. */
@@ -79,6 +88,9 @@ export type Problem = {
 };
 
 export type Transaction = {
+  /** A text of the caller, such as an order number. For 24 hours, a transaction with the same text changes
+   * nothing. */
+  idempotency_key?: string | null;
   operations: Array<Step>;
 };
 
@@ -123,7 +135,7 @@ export type Settled = {
 };
 
 export type Unsettled = {
-  /** Its key, or all keys of a transaction. */
+  /** Its key, or all keys of a transaction. With an idempotency key, `idempotency:TEXT` is one of them. */
   keys: Array<KeyName>;
   /** That of the 504, or the operation id that was sent as `Idempotency-Key`. */
   operation: string;
@@ -148,6 +160,8 @@ export type StoredValue = {
   dot?: string | null;
   /** When it expires, in milliseconds since 1970. */
   expires_ms?: number | null;
+  /** With `?json=true`: in place of `value` if that is JSON. */
+  json?: unknown;
   value?: string | null;
   /** In place of `value` if that is not text. */
   value_base64?: string | null;
@@ -157,17 +171,22 @@ export type StoredValue = {
 
 /** The fields mean what the headers and parameters of a single request mean. */
 export type Step = {
-  /** `default` if absent. */
+  /** That of the request if absent. */
   bucket?: string | null;
   /** What `incr` adds; 1 if absent. */
   by?: number | null;
   command?: null | Words;
   content_type?: string | null;
+  /** Of `put`: the value expires at this time, in milliseconds since 1970. */
+  expires_ms?: number | null;
   if_match?: string | null;
   if_none_match?: string | null;
+  /** In place of `value`: any JSON. It is stored as compact text, by default as `application/json`. */
+  json?: unknown;
   key?: string | null;
   key_base64?: string | null;
   op: StepKind;
+  /** Of `put`, `incr`, `append` and `expire`: the key expires after this time. */
   ttl?: string | null;
   /** What is put, appended or pushed. Of `check`: the only value that the key must have. */
   value?: string | null;
@@ -207,4 +226,5 @@ export type KeyName = {
  * `too_large` names a key whose siblings no read can return. */
 export type FeedEventKind = "key" | "reset" | "listed" | "too_large";
 
-export type StepKind = "check" | "get" | "put" | "delete" | "incr" | "append" | "push" | "command";
+export type StepKind =
+  "check" | "get" | "put" | "delete" | "incr" | "append" | "push" | "command" | "expire" | "persist";

@@ -13,7 +13,7 @@ use serde::Deserialize;
 use utoipa::{IntoParams, ToSchema};
 
 use super::problem::Problem;
-use super::request::{ApiRequest, parsed};
+use super::request::{ApiRequest, DEADLINE, parsed};
 
 const BODY_BYTES_MAX: usize = 4 << 10;
 
@@ -100,10 +100,10 @@ pub(super) async fn enable_feed(request: ApiRequest, body: Body) -> Result<Statu
 
 /// Also refuses the options of keys: `?level=one` would look as if it chose the bucket's level.
 fn bucket_of(request: &ApiRequest) -> Result<BucketPath, Problem> {
-    request.head.takes(&[])?;
     if request.head.query_bytes("level").is_some() {
         return Err(Problem::invalid("there is no parameter \"level\" here; a bucket's level belongs into the body"));
     }
+    request.head.takes(&[DEADLINE])?;
     let bucket = request.head.key_path().bucket.into_owned();
     request.bucket(&bucket)?;
     Ok(BucketPath { bucket })

@@ -1,9 +1,12 @@
 //! Linearizable changes of one key that no Redis command makes exactly once, and the reading of logs.
 
+use std::time::Duration;
+
 use axum::Json;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use quorate_client::{Change, LogError};
+use bytes::Bytes;
+use quorate_client::{Bucket, Change, LogError};
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -11,7 +14,10 @@ use super::command::{BYTES_MAX, Words, name};
 use super::json::StoredValue;
 use super::kv::ttl;
 use super::problem::Problem;
-use super::request::{ApiRequest, Attempted, Fenced, InSession, KeyPath, Named, parsed};
+use super::request::{
+    ApiRequest, Attempted, DEADLINE, Delivered, Fenced, IDEMPOTENCY_KEY, InSession, KeyPath, LEVEL, Named, SESSION,
+    parsed,
+};
 use crate::idempotency::{IdempotencyKey, fitting, judged};
 
 #[derive(Serialize, ToSchema)]
@@ -26,7 +32,9 @@ pub(super) struct Changed {
 /// `push LOG ENTRY..` and `trim LOG POSITION`.
 #[utoipa::path(post, path = "/v1/change", tag = "Keys",
     request_body(content = Words, example = json!(["push", "orders", "milk"])),
-    params(InSession, Attempted, Fenced,
+    params(InSession, Attempted, Delivered, Fenced,
+        ("ttl" = Option<String>, Query, nullable = false,
+            description = "Of `append`: the value expires after this time."),
         ("Idempotency-Key" = Option<String>, Header, nullable = false,
             description = "A unique text, or an operation id: it is applied once."),
         ("bucket" = Option<String>, Query, nullable = false, description = "`default` if absent.")),
@@ -34,11 +42,13 @@ pub(super) struct Changed {
         (status = 504, description = "It may have been applied.", body = Problem)))]
 pub(super) async fn change(request: ApiRequest, body: axum::body::Body) -> Result<Response, Problem> {
     let (words, _held) = request.json::<Words>(body, BYTES_MAX).await?;
-    request.head.takes(&["bucket", "fence"])?;
+    request.head.takes(&["bucket", "fence", "ttl", LEVEL, SESSION, DEADLINE, IDEMPOTENCY_KEY])?;
     let (words, (bucket, session)) = (words.bytes()?, request.bucket_in_session(&request.bucket_name()?)?);
     let (name, bucket) = (name(&request, &words)?, request.fenced(bucket)?);
     let named = fitting(bucket.clone(), name);
+    let expiry = ttl(request.head.query("ttl")?)?;
     let result = match words.split_first().map(|(verb, rest)| (&verb[..], rest)).unwrap_or_default() {
+        _ if expiry.is_some() => with_expiry(&named, &words, expiry.unwrap_or_default(), name).await?,
         (b"append", [key, tail]) => once(named.append(key, tail.clone()), name).await? as i64,
         (b"set_if_greater", [key, number]) => once(named.set_if_greater(key, parsed("number", number)?), name).await?,
         (b"expire", [key, time]) => {
@@ -51,6 +61,25 @@ pub(super) async fn change(request: ApiRequest, body: axum::body::Body) -> Resul
         _ => return Err(Problem::invalid("there is no such change; /openapi.json lists them with their words")),
     };
     Ok((session.map(|token| [("quorate-session", token.to_string())]), Json(Changed { result })).into_response())
+}
+
+/// Counts or appends, and sets the expiry in the same step. Refuses any other command.
+pub(super) async fn with_expiry(
+    bucket: &Bucket,
+    words: &[Bytes],
+    ttl: Duration,
+    name: Option<IdempotencyKey>,
+) -> Result<i64, Problem> {
+    let verb = words.first().map(|verb| verb.to_ascii_lowercase()).unwrap_or_default();
+    let (key, by) = match (&verb[..], words.get(1..).unwrap_or_default()) {
+        (b"append", [key, tail]) => return Ok(once(bucket.append(key, tail.clone()).ttl(ttl), name).await? as i64),
+        (b"incr", [key]) => (key, Some(1)),
+        (b"decr", [key]) => (key, Some(-1)),
+        (b"incrby", [key, by]) => (key, Some(parsed("number", by)?)),
+        (b"decrby", [key, by]) => (key, parsed::<i64>("number", by)?.checked_neg()),
+        _ => return Err(Problem::invalid("ttl is only for INCR, INCRBY, DECR, DECRBY and APPEND")),
+    };
+    once(bucket.incr(key, by.ok_or_else(|| Problem::invalid("the number is too large"))?).ttl(ttl), name).await
 }
 
 async fn once<T: Send + 'static>(change: Change<T>, name: Option<IdempotencyKey>) -> Result<T, Problem> {
@@ -69,7 +98,7 @@ pub(super) struct LogPage {
     params(KeyPath, Named, ("from" = Option<u64>, Query, description = "The first position, 0 by default.")),
     responses((status = 200, description = "Some entries.", body = LogPage)))]
 pub(super) async fn read_log(request: ApiRequest) -> Result<Json<LogPage>, Problem> {
-    request.head.takes(&["from"])?;
+    request.head.takes(&["from", LEVEL, DEADLINE])?;
     let KeyPath { bucket, key } = request.head.key_path();
     match request.bucket(&bucket)?.log(key).read(request.head.query("from")?.unwrap_or(0)).await {
         Ok(entries) => Ok(Json(LogPage { entries: entries.iter().map(|it| StoredValue::from(&it.value)).collect() })),

@@ -14,6 +14,9 @@ pub(super) struct NewClient {
     client: String,
     /// This node's clock, in milliseconds since 1970.
     now_ms: u64,
+    /// The first part of `Quorate-Delivery`. Only this process of this node runs a request with this ticket.
+    #[schema(value_type = Option<String>, nullable = false)]
+    ticket: String,
 }
 
 /// Get a client id
@@ -27,5 +30,6 @@ pub(super) async fn new_client(request: ApiRequest) -> Result<Json<NewClient>, P
     request.head.takes(&[])?;
     let random = ClientId(rand::random());
     let client = request.caller.principal.user_name().map_or(random, |user| user.client(random));
-    Ok(Json(NewClient { client: client.to_string(), now_ms: request.gateway().node.now_ms() }))
+    let (now_ms, ticket) = (request.gateway().node.now_ms(), request.gateway().deliveries.ticket().to_string());
+    Ok(Json(NewClient { client: client.to_string(), now_ms, ticket }))
 }

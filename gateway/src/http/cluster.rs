@@ -24,7 +24,7 @@ use super::Gateway;
 use super::json::{self, event};
 use super::load::{self, Load};
 use super::problem::Problem;
-use super::request::ApiRequest;
+use super::request::{ApiRequest, LEVEL};
 use crate::cached::with_timeout;
 use crate::{RegionLink, region_links};
 
@@ -96,19 +96,21 @@ struct Report {
 /// Nodes, their load, and what each level can do
 #[utoipa::path(get, path = "/v1/cluster", tag = "Cluster",
     responses((status = 200, description = "At most a second old.", body = Cluster)))]
-pub(super) async fn cluster(request: ApiRequest) -> Json<Arc<Cluster>> {
-    Json(request.gateway().cluster.or(request.gateway().cluster_status()).await)
+pub(super) async fn cluster(request: ApiRequest) -> Result<Json<Arc<Cluster>>, Problem> {
+    request.head.takes(&[])?;
+    Ok(Json(request.gateway().cluster.or(request.gateway().cluster_status()).await))
 }
 
 /// The same, every second
 #[utoipa::path(get, path = "/v1/cluster/events", tag = "Cluster", responses(
     (status = 200, description = "The data of `cluster` is a Cluster.", content_type = "text/event-stream")))]
-pub(super) async fn events(request: ApiRequest) -> Response {
-    json::events(unfold((request, Duration::ZERO), |(request, wait)| async move {
+pub(super) async fn events(request: ApiRequest) -> Result<Response, Problem> {
+    request.head.takes(&[])?;
+    Ok(json::events(unfold((request, Duration::ZERO), |(request, wait)| async move {
         sleep(wait).await;
         let cluster = request.gateway().cluster.or(request.gateway().cluster_status()).await;
         request.caller.is_logged_in().then(|| (event("cluster", cluster), (request, Duration::from_secs(1))))
-    }))
+    })))
 }
 
 /// This node's metrics, for Prometheus
@@ -134,10 +136,10 @@ pub(super) async fn healthz() -> &'static str {
     ),
 )]
 pub(super) async fn readyz(request: ApiRequest) -> Result<&'static str, Problem> {
-    request.head.takes(&["bucket"])?;
+    request.head.takes(&["bucket", LEVEL])?;
     let (gateway, not_ready) = (request.gateway(), |why| Problem::new(StatusCode::SERVICE_UNAVAILABLE, why));
     let bucket = gateway.properties(&request.bucket_name()?)?;
-    let level = request.head.query::<ScopedLevel>("level")?;
+    let level = request.head.named()?.level;
     if let Some(level) = level
         && let Some(why) = gateway.node.why_not_at(&bucket, level).map_err(Problem::invalid)?
     {

@@ -4,17 +4,22 @@ use axum::Json;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use quorate_client::Body;
+use quorate_client::{Body, Bucket};
 use quorate_protocol::bounded::at_most;
+use quorate_protocol::client::idempotency;
 use quorate_protocol::limits::{COMMAND_ENTRIES_MAX, STEPS_MAX, VALUE_BYTES_MAX};
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
 use utoipa::ToSchema;
 
+use super::change::with_expiry;
 use super::json::one_of;
+use super::kv::ttl;
 use super::problem::Problem;
-use super::request::{ApiRequest, Attempted, Fenced, InSession, Named};
+use super::request::{
+    ApiRequest, Attempted, DEADLINE, Delivered, Fenced, IDEMPOTENCY_KEY, InSession, LEVEL, MERGE, Named, SESSION,
+};
 use crate::idempotency::{IdempotencyKey, fitting, judged};
 use crate::redis::{CallError, Said, call_as};
 
@@ -80,10 +85,15 @@ pub(super) struct Answered {
 
 /// Run a Redis command on one key
 ///
-/// This is how hashes, sets, sorted sets and lists are read and changed. A command that cannot merge is linearizable at
-/// every level.
+/// This is how hashes, sets, sorted sets and lists are read and changed. A change is linearizable, unless it can merge
+/// and either the request or its listener names a lower level, or the level of the bucket is weak or local.
 #[utoipa::path(post, path = "/v1/command", tag = "Keys", request_body = Words,
-    params(Named, InSession, Attempted, Fenced,
+    params(Named, InSession, Attempted, Delivered, Fenced,
+        ("ttl" = Option<String>, Query, nullable = false,
+            description = "Of `INCR`, `INCRBY`, `DECR`, `DECRBY` and `APPEND`: the value expires after this time."),
+        ("Quorate-Merge" = Option<String>, Header, nullable = false, pattern = "^tell$",
+            description = "`tell`: if commands without `Idempotency-Key` merge in this bucket, apply nothing, and \
+                           answer 409 with `merges`."),
         ("Idempotency-Key" = Option<String>, Header, nullable = false,
             description = "A unique text, or an operation id: a count or a change of a collection is then linearizable \
                            and applied once."),
@@ -93,13 +103,33 @@ pub(super) struct Answered {
         (status = 504, description = "It may have been applied.", body = Problem)))]
 pub(super) async fn run(request: ApiRequest, body: axum::body::Body) -> Result<Response, Problem> {
     let (words, _held) = request.json::<Words>(body, BYTES_MAX).await?;
-    request.head.takes(&["bucket", "fence"])?;
+    request.head.takes(&["bucket", "fence", "ttl", LEVEL, SESSION, DEADLINE, IDEMPOTENCY_KEY, MERGE])?;
     let words = words.bytes()?;
     let name = name(&request, &words)?;
     let (bucket, session) = request.bucket_in_session(&request.bucket_name()?)?;
-    let result =
-        call_as(&fitting(request.fenced(bucket)?, name), words, name).await.map_err(|error| problem(error, name))?;
+    let bucket = request.fenced(bucket)?;
+    tell_of_merging(&request, &bucket).await?;
+    let bucket = fitting(bucket, name);
+    let result = match ttl(request.head.query("ttl")?)? {
+        Some(ttl) => Said::Number(with_expiry(&bucket, &words, ttl, name).await?),
+        None => call_as(&bucket, words, name).await.map_err(|error| problem(error, name))?,
+    };
     Ok((session.map(|token| [("quorate-session", token.to_string())]), Json(Answered { result })).into_response())
+}
+
+/// An operation id makes a command linearizable. A client that does not know the level of the bucket asks whether the
+/// command should merge instead, because it must not retry such a command.
+async fn tell_of_merging(request: &ApiRequest, bucket: &Bucket) -> Result<(), Problem> {
+    match request.head.header::<String>("quorate-merge")?.as_deref() {
+        None => Ok(()),
+        Some("tell") if !bucket.merges_commands().await? => Ok(()),
+        Some("tell") => {
+            let mut problem = Problem::new(StatusCode::CONFLICT, "commands merge at this level");
+            problem.0.merges = Some(true);
+            Err(problem)
+        }
+        Some(_) => Err(Problem::invalid("Quorate-Merge takes only the word tell")),
+    }
 }
 
 #[derive(Deserialize, ToSchema)]
@@ -127,7 +157,7 @@ pub(super) struct Previewed {
     responses((status = 200, description = "Its answer.", body = Previewed)))]
 pub(super) async fn preview(request: ApiRequest, body: axum::body::Body) -> Result<Json<Previewed>, Problem> {
     let (Preview { earlier, command }, _held) = request.json(body, BYTES_MAX).await?;
-    request.head.takes(&["bucket"])?;
+    request.head.takes(&["bucket", LEVEL, DEADLINE])?;
     let earlier = earlier.into_iter().map(Words::bytes).collect::<Result<_, _>>()?;
     let (answer, token) =
         crate::redis::preview(&request.bucket(&request.bucket_name()?)?, earlier, command.bytes()?).await;
@@ -145,7 +175,7 @@ pub(super) async fn preview(request: ApiRequest, body: axum::body::Body) -> Resu
 /// The same text with other words names another command.
 pub(super) fn name(request: &ApiRequest, words: &[Bytes]) -> Result<Option<IdempotencyKey>, Problem> {
     let Some(key) = request.head.header::<String>("idempotency-key")? else { return Ok(None) };
-    let digests = Body::Value(words.iter().flat_map(|word| *blake3::hash(word).as_bytes()).collect());
+    let digests = Body::Value(idempotency::words(words));
     let (now_ms, user) = (request.gateway().node.now_ms(), request.caller.principal.user_name());
     let name = IdempotencyKey::new(key.as_bytes(), (&digests, None), now_ms, user)
         .filter(|name| !name.op.is_eventual())
@@ -157,11 +187,7 @@ pub(super) fn problem(error: CallError, name: Option<IdempotencyKey>) -> Problem
     match error {
         CallError::Refused(text) => Problem::invalid(text),
         CallError::Conflict(text) => Problem::new(StatusCode::CONFLICT, text),
-        CallError::Fenced => {
-            let mut problem = Problem::new(StatusCode::CONFLICT, error);
-            problem.0.fenced = Some(true);
-            problem
-        }
+        CallError::Fenced => Problem::fenced(error),
         CallError::Failed(error) => {
             let mut problem = Problem::from(judged(error, name));
             if name.is_none() && problem.0.operation.take().is_some() {

@@ -64,11 +64,11 @@ async fn route(mut request: Request<Incoming>, routes: &Router, logins: &Logins)
     };
     // The node first evicts connections that have no login, or only an open event stream.
     let _busy = (caller.principal != Principal::Nobody).then(|| caller.visit.asks());
-    request.extensions_mut().insert(caller);
+    request.extensions_mut().insert(Arc::clone(&caller));
     // As the W3C asks, a malformed header is ignored.
     let parent = header(request.headers(), "traceparent").and_then(|it| it.to_str().ok()?.parse().ok());
-    let Ok(response) = TraceParent::within(parent, routes.clone().call(request)).await;
-    Ok(response)
+    let run = |request| TraceParent::within(parent, routes.clone().call(request)).map(|Ok(response)| response);
+    caller.gateway.deliveries.once(request, caller.principal.user_name(), run).await
 }
 
 /// Answers a request. The cheapest one, the read of a key by a caller who has logged in, goes around the router.

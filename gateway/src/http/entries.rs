@@ -7,7 +7,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::problem::Problem;
-use super::request::{ApiRequest, InSession, KeyPath, Named};
+use super::request::{ApiRequest, DEADLINE, InSession, KeyPath, LEVEL, Named, SESSION};
 use crate::paging::{Entry, PAGE_ENTRIES_MAX, read_page};
 
 #[derive(Serialize, ToSchema)]
@@ -36,7 +36,7 @@ pub(super) struct Entries {
         (status = 409, description = "The key holds another type.", body = Problem,
             content_type = "application/problem+json")))]
 pub(super) async fn entries(request: ApiRequest) -> Result<Response, Problem> {
-    request.head.takes(&["cursor", "limit"])?;
+    request.head.takes(&["cursor", "limit", LEVEL, SESSION, DEADLINE])?;
     let (cursor, limit) = (request.head.query("cursor")?, request.head.query("limit")?.unwrap_or(100));
     if !(1..=PAGE_ENTRIES_MAX).contains(&limit) {
         return Err(Problem::invalid(format_args!("limit is from 1 to {PAGE_ENTRIES_MAX}")));

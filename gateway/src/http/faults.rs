@@ -55,6 +55,7 @@ struct Link {
 #[utoipa::path(get, path = "/v1/faults", tag = "Faults",
     responses((status = 200, description = "Of all nodes.", body = Broken)))]
 pub(super) async fn list(request: ApiRequest) -> Result<Json<Broken>, Problem> {
+    request.head.takes(&[])?;
     request.gateway_for_faults()?.change_links(|_, _| ()).await
 }
 
@@ -66,6 +67,7 @@ pub(super) async fn list(request: ApiRequest) -> Result<Json<Broken>, Problem> {
 pub(super) async fn set(request: ApiRequest, body: Body) -> Result<Json<Broken>, Problem> {
     let (gateway, (links, _held)) =
         (request.gateway_for_faults()?, request.json::<Vec<Link>>(body, BODY_BYTES_MAX).await?);
+    request.head.takes(&[])?;
     let checked = |Link { from, to, cut, delay_ms }| {
         Ok((
             gateway.member_named(&from)?.0,
@@ -89,6 +91,7 @@ pub(super) async fn set(request: ApiRequest, body: Body) -> Result<Json<Broken>,
 #[utoipa::path(delete, path = "/v1/faults", tag = "Faults",
     responses((status = 200, description = "The faults in force now.", body = Broken)))]
 pub(super) async fn heal(request: ApiRequest) -> Result<Json<Broken>, Problem> {
+    request.head.takes(&[])?;
     request.gateway_for_faults()?.change_links(|_, links| links.clear()).await
 }
 
@@ -99,6 +102,7 @@ pub(super) async fn heal(request: ApiRequest) -> Result<Json<Broken>, Problem> {
     params(("node" = String, Query, example = "n3"), ("ms" = u64, Query, example = 5000, maximum = 30000)))]
 pub(super) async fn pause(request: ApiRequest) -> Result<StatusCode, Problem> {
     let (gateway, head) = (request.gateway_for_faults()?, &request.head);
+    head.takes(&["node", "ms"])?;
     let (_, address) = gateway.member_named(&head.query::<String>("node")?.unwrap_or_default())?;
     let ms = head.query("ms")?.filter(|ms| *ms <= PAUSE_MS_MAX);
     let ms = ms.ok_or_else(|| Problem::invalid(format_args!("ms is from 0 to {PAUSE_MS_MAX}")))?;

@@ -13,7 +13,7 @@ use utoipa::{IntoParams, ToSchema};
 
 use super::json::Item;
 use super::problem::Problem;
-use super::request::{ApiRequest, parsed};
+use super::request::{ApiRequest, DEADLINE, Decoded, parsed};
 
 /// Enough for seven replicas of the most partitions.
 const CURSOR_BYTES_MAX: usize = 4 << 20;
@@ -76,7 +76,8 @@ pub(super) enum FeedEventKind {
 /// A page has the last state of keys that have changed since the cursor. Without a cursor, the first pages list all
 /// keys.
 #[utoipa::path(get, path = "/v1/feed", tag = "Keys", operation_id = "feed",
-    params(Wanted, ("cursor" = Option<String>, Query, nullable = false, description = "That of the last page.")),
+    params(Wanted, Decoded,
+        ("cursor" = Option<String>, Query, nullable = false, description = "That of the last page.")),
     responses((status = 200, description = "The next page.", body = FeedPage)),
 )]
 pub(super) async fn get(request: ApiRequest) -> Result<Response, Problem> {
@@ -86,7 +87,7 @@ pub(super) async fn get(request: ApiRequest) -> Result<Response, Problem> {
 /// Read a change feed, with the cursor in the body
 ///
 /// A cursor has several kilobytes, which some proxies refuse in a URL.
-#[utoipa::path(post, path = "/v1/feed", tag = "Keys", operation_id = "feed_after", params(Wanted),
+#[utoipa::path(post, path = "/v1/feed", tag = "Keys", operation_id = "feed_after", params(Wanted, Decoded),
     request_body(content = Option<String>, content_type = "text/plain", description = "The cursor of the last page."),
     responses((status = 200, description = "The next page.", body = FeedPage)),
 )]
@@ -97,7 +98,11 @@ pub(super) async fn post(request: ApiRequest, body: Body) -> Result<Response, Pr
 
 async fn page(request: &ApiRequest, cursor: Option<Cursor>) -> Result<Response, Problem> {
     let head = &request.head;
-    head.takes(&["bucket", "prefix", "share", "skip_existing", "wait_ms", "cursor"])?;
+    head.takes(&["bucket", "prefix", "share", "skip_existing", "wait_ms", "cursor", "json", DEADLINE])?;
+    let wants_json = head.wants_json()?;
+    if cursor.is_some() && head.query_bytes("cursor").is_some() {
+        return Err(Problem::invalid("give the cursor either as the body or as a parameter"));
+    }
     let wanted = Wanted {
         bucket: request.bucket_name()?,
         prefix: head.query_bytes("prefix").unwrap_or_default(),
@@ -122,10 +127,11 @@ async fn page(request: &ApiRequest, cursor: Option<Cursor>) -> Result<Response, 
                 page = next;
             }
         };
-        let _nothing_has_changed = timeout(Duration::from_millis(wanted.wait_ms.into()), wait).await;
+        let left = request.time_left().unwrap_or(Some(Duration::ZERO)).unwrap_or(Duration::MAX);
+        let _nothing_has_changed = timeout(Duration::from_millis(wanted.wait_ms.into()).min(left), wait).await;
     }
     let events = page.events.iter().map(|event| match event {
-        Event::Key(partition, read) => (FeedEventKind::Key, partition, Item::from(read)),
+        Event::Key(partition, read) => (FeedEventKind::Key, partition, Item::from(read).decoded(wants_json)),
         Event::TooLarge(partition, key) => (FeedEventKind::TooLarge, partition, Item::named(key)),
         Event::Reset(partition) => (FeedEventKind::Reset, partition, Item::default()),
         Event::Listed(partition) => (FeedEventKind::Listed, partition, Item::default()),

@@ -8,10 +8,12 @@ use axum::response::{IntoResponse, Response, Sse};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
-use quorate_client::{Read, Sibling};
-use serde::Serialize;
+use quorate_client::{Body, Read, Sibling};
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::value::RawValue;
 use utoipa::ToSchema;
 
+use super::kv::{expiring, media_type};
 use super::problem::Problem;
 
 /// One of a key's values.
@@ -22,6 +24,10 @@ pub(super) struct StoredValue {
     /// In place of `value` if that is not text.
     #[serde(skip_serializing_if = "Option::is_none")]
     value_base64: Option<String>,
+    /// With `?json=true`: in place of `value` if that is JSON.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<Value>)]
+    json: Option<Box<RawValue>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     content_type: Option<String>,
     /// The name of the write that put it.
@@ -79,11 +85,22 @@ impl From<&Sibling> for StoredValue {
 impl StoredValue {
     /// About how much memory it takes.
     pub(super) fn bytes(&self) -> usize {
-        size_of::<Self>() + self.value.as_ref().or(self.value_base64.as_ref()).map_or(0, String::len)
+        let text = self.value.as_deref().or(self.value_base64.as_deref());
+        size_of::<Self>() + text.or(self.json.as_deref().map(RawValue::get)).map_or(0, str::len)
     }
 }
 
 impl Item {
+    /// If `wants_json`, shows the values that are JSON as JSON.
+    pub(super) fn decoded(mut self, wants_json: bool) -> Self {
+        for stored in self.siblings.iter_mut().flatten().filter(|_| wants_json) {
+            let json = stored.value.as_deref().and_then(|text| serde_json::from_str::<&RawValue>(text).ok());
+            stored.json = json.and_then(|json| RawValue::from_string(compact(json)).ok());
+            stored.value.take_if(|_| stored.json.is_some());
+        }
+        self
+    }
+
     /// The key alone.
     pub(super) fn named(key: &[u8]) -> Self {
         let (key, key_base64) = text_or_base64(key);
@@ -126,6 +143,57 @@ pub(super) fn one_of(field: &str, text: Option<String>, base64: Option<String>) 
         (None, Some(Err(error))) => Err(Problem::invalid(format_args!("{field}_base64: {error}"))),
         _ => Err(Problem::invalid(format_args!("give exactly one of {field} and {field}_base64"))),
     }
+}
+
+/// The fields by which an operation of a batch or a transaction gives a value.
+pub(super) struct GivenValue {
+    pub(super) value: Option<String>,
+    pub(super) value_base64: Option<String>,
+    pub(super) json: Option<Box<RawValue>>,
+}
+
+impl GivenValue {
+    pub(super) fn is_some(&self) -> bool {
+        self.value.is_some() || self.value_base64.is_some() || self.json.is_some()
+    }
+
+    pub(super) fn bytes(self) -> Result<Bytes, Problem> {
+        match (self.json, self.value.is_some() || self.value_base64.is_some()) {
+            (Some(json), false) => Ok(compact(&json).into()),
+            (None, true) => one_of("value", self.value, self.value_base64),
+            _ => Err(Problem::invalid("give exactly one of value, value_base64 and json")),
+        }
+    }
+
+    /// What a put writes.
+    pub(super) fn body(self, content_type: Option<String>, expires_ms: Option<u64>) -> Result<Body, Problem> {
+        let content_type = content_type.or_else(|| self.json.is_some().then(|| "application/json".to_owned()));
+        Ok(expiring(self.bytes()?, expires_ms)?.typed(media_type(content_type)?))
+    }
+}
+
+/// Reads a field whose `null` is a value.
+pub(super) fn present<'de, D: Deserializer<'de>>(field: D) -> Result<Option<Box<RawValue>>, D::Error> {
+    Deserialize::deserialize(field).map(Some)
+}
+
+/// Drops the white space between tokens. Numbers keep their digits, and objects their order.
+fn compact(json: &RawValue) -> String {
+    let (mut is_in_text, mut is_escaped) = (false, false);
+    let stays = |letter: &char| {
+        is_in_text ^= *letter == '"' && !is_escaped;
+        is_escaped = *letter == '\\' && !is_escaped;
+        is_in_text || !letter.is_ascii_whitespace()
+    };
+    json.get().chars().filter(stays).collect()
+}
+
+/// Refuses the first field that is given, but is not for this kind of operation.
+pub(super) fn only_if(fields: &[(&str, bool, bool)]) -> Result<(), Problem> {
+    let wrong = fields.iter().find(|(_, is_given, is_taken)| *is_given && !is_taken);
+    wrong.map_or(Ok(()), |(name, ..)| {
+        Err(Problem::invalid(format_args!("an operation has the field {name}, which is not for its kind")))
+    })
 }
 
 pub(super) fn event(name: &str, data: impl Serialize) -> Event {

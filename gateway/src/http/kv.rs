@@ -19,12 +19,22 @@ use utoipa::{IntoParams, IntoResponses, ToSchema};
 
 use super::json::{Item, StoredValue};
 use super::problem::Problem;
-use super::request::{ApiRequest, Attempted, Fenced, Head, InSession, KeyPath, Named, parsed};
+use super::request::{
+    ApiRequest, Attempted, CONTEXT, DEADLINE, Delivered, Fenced, Head, IDEMPOTENCY_KEY, IF_MATCH, IF_NONE_MATCH,
+    InSession, KeyPath, LEVEL, Named, SESSION, parsed,
+};
 use crate::idempotency::{IdempotencyKey, fitting, judged};
 use crate::session_token::SessionToken;
 
 /// The content type if the writer gave none.
 const BYTES: &str = "application/octet-stream";
+
+/// The end of the year 9999, in milliseconds since 1970.
+const EXPIRES_MS_MAX: u64 = 253_402_300_799_999;
+
+/// The options of a `PUT`. A `DELETE` takes all but the first two.
+const OF_PUT: [&str; 10] =
+    ["ttl", "expires_ms", "fence", LEVEL, SESSION, CONTEXT, DEADLINE, IDEMPOTENCY_KEY, IF_MATCH, IF_NONE_MATCH];
 
 /// A value as it is, of 1 MiB at most.
 #[derive(ToSchema)]
@@ -91,6 +101,7 @@ pub(super) struct Done {
         ("Quorate-Session" = String, description = "If the request had one: for the next request."),
         ("ETag" = String, description = "At `linearizable`: the token for `If-Match`."),
         ("Quorate-Ttl-Ms" = u64, description = "How long the value is still there, if it expires."),
+        ("Quorate-Expires-Ms" = u64, description = "When it expires, in milliseconds since 1970: for `expires_ms`."),
         ("Quorate-Staleness" = String, description = "At `within:T`: `local; behind-ms=N`, or why it ran at `quorum`."),
         ("Server-Timing" = String, description = "Which replica took how long."),
     )),
@@ -113,7 +124,7 @@ pub(super) struct Reading {
 
 impl Reading {
     pub(super) fn of(request: ApiRequest) -> Result<Self, Problem> {
-        request.head.takes(&[])?;
+        request.head.takes(&[LEVEL, SESSION, DEADLINE])?;
         let KeyPath { bucket, key } = request.head.key_path();
         let (bucket, session) = request.bucket_in_session(&bucket)?;
         Ok(Self {
@@ -147,15 +158,21 @@ impl Reading {
 
 /// Write a key
 #[utoipa::path(put, path = "/v1/kv/{bucket}/{key}", tag = "Keys", responses(Answers),
-    params(KeyPath, Named, InSession, Conditions, Attempted, Fenced,
+    params(KeyPath, Named, InSession, Conditions, Attempted, Delivered, Fenced,
+        ("expires_ms" = Option<u64>, Query,
+            description = "The value expires at this time, in milliseconds since 1970."),
         ("ttl" = Option<String>, Query, description = "The value expires after this time.", example = "30s")),
     request_body(content = Raw, content_type = "application/octet-stream",
         description = "The value. Any content type is taken, and stored with it."),
 )]
 pub(super) async fn put(request: ApiRequest, body: axum::body::Body) -> Result<Response, Problem> {
     let (value, _held) = request.read(body, VALUE_BYTES_MAX).await?;
-    request.head.takes(&["ttl", "fence"])?;
-    write(&request, Body::Value(value).typed(media_type(request.head.header("content-type")?)?)).await
+    request.head.takes(&OF_PUT)?;
+    write(
+        &request,
+        expiring(value, request.head.query("expires_ms")?)?.typed(media_type(request.head.header("content-type")?)?),
+    )
+    .await
 }
 
 /// Delete a key
@@ -163,11 +180,11 @@ pub(super) async fn put(request: ApiRequest, body: axum::body::Body) -> Result<R
     delete,
     path = "/v1/kv/{bucket}/{key}",
     tag = "Keys",
-    params(KeyPath, Named, InSession, Conditions, Attempted, Fenced),
+    params(KeyPath, Named, InSession, Conditions, Attempted, Delivered, Fenced),
     responses(Answers)
 )]
 pub(super) async fn delete(request: ApiRequest) -> Result<Response, Problem> {
-    request.head.takes(&["fence"])?;
+    request.head.takes(&OF_PUT[2..])?;
     write(&request, Body::Tombstone).await
 }
 
@@ -207,7 +224,7 @@ impl WriteOptions {
             expect: expected(given.if_match, given.if_none_match)?,
             op: given.idempotency_key.map(named).transpose()?,
             context,
-            ttl: ttl(head.query("ttl")?)?,
+            ttl: ttl_of(body, head.query("ttl")?)?,
         })
     }
 
@@ -254,6 +271,21 @@ pub(super) fn ttl(given: Option<String>) -> Result<Option<Duration>, Problem> {
     given.map(|given| parsed::<humantime::Duration>("ttl", given.as_bytes()).map(Into::into)).transpose()
 }
 
+/// The time to live of a value, which must not also have a time at which it expires.
+pub(super) fn ttl_of(body: &Body, given: Option<String>) -> Result<Option<Duration>, Problem> {
+    if given.is_some() && body.expires_ms().is_some() {
+        return Err(Problem::invalid("give either ttl or expires_ms"));
+    }
+    ttl(given)
+}
+
+pub(super) fn expiring(value: Bytes, expires_ms: Option<u64>) -> Result<Body, Problem> {
+    if expires_ms.is_some_and(|at_ms| !(1..=EXPIRES_MS_MAX).contains(&at_ms)) {
+        return Err(Problem::invalid(format_args!("expires_ms is from 1 to {EXPIRES_MS_MAX}")));
+    }
+    Ok(Body::until(value, expires_ms))
+}
+
 pub(super) fn media_type(given: Option<String>) -> Result<Option<MediaType>, Problem> {
     given.filter(|given| given != BYTES).map(MediaType::try_from).transpose().map_err(Problem::invalid)
 }
@@ -279,6 +311,7 @@ fn raw(sibling: &Sibling, empty: HeaderMap) -> Response {
     }
     if let Some(expiry) = sibling.expiry {
         headers.insert("quorate-ttl-ms", expiry.left_ms.into());
+        headers.insert("quorate-expires-ms", expiry.at_ms.into());
     }
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     response

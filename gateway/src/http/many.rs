@@ -12,13 +12,14 @@ use quorate_client::{Body, Bucket, Scan, ScopedLevel};
 use quorate_protocol::bounded::at_most;
 use quorate_server::Unread;
 use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
 use tokio::task::yield_now;
 use utoipa::ToSchema;
 
-use super::json::{Item, StoredValue, one_of};
-use super::kv::{WriteOptions, expected, media_type, ttl};
+use super::json::{GivenValue, Item, StoredValue, one_of, only_if, present};
+use super::kv::{WriteOptions, expected, ttl_of};
 use super::problem::Problem;
-use super::request::{ApiRequest, Named, parsed};
+use super::request::{ApiRequest, DEADLINE, Decoded, Delivered, LEVEL, Named, parsed};
 
 /// Most keys of a page, and most operations of a batch.
 const KEYS_MAX: usize = 1_000;
@@ -53,11 +54,11 @@ pub(super) struct Page {
         ("reverse" = Option<bool>, Query, description = "`true`: the greatest key first."),
         ("limit" = Option<u16>, Query, description = "Most keys, 100 by default.", minimum = 1, maximum = 1000),
         ("values" = Option<bool>, Query, description = "`false`: the keys alone."),
-        Named,
+        Named, Decoded,
     ),
 )]
 pub(super) async fn scan(request: ApiRequest) -> Result<Json<Page>, Problem> {
-    request.head.takes(&["prefix", "after", "before", "reverse", "limit", "values"])?;
+    request.head.takes(&["prefix", "after", "before", "reverse", "limit", "values", "json", LEVEL, DEADLINE])?;
     let bucket = request.bucket(&request.head.key_path().bucket)?;
     if request.head.query("values")?.unwrap_or(true) {
         page(&request, bucket.scan(), |read| (Item::from(&read), read.key().clone())).await
@@ -79,10 +80,11 @@ async fn page<T: Send + 'static>(
     let scan = request.head.query_bytes("before").into_iter().fold(scan, Scan::before);
     let scan = if request.head.query("reverse")?.unwrap_or(false) { scan.reverse() } else { scan };
     let mut found = request.head.query_bytes("after").into_iter().fold(scan, Scan::after).stream();
+    let wants_json = request.head.wants_json()?;
     let (mut items, mut held) = (Vec::new(), request.caller.visit.hold(0));
     while let Some((item, key)) = found.next().await.transpose()?.map(item) {
         let bytes = held.grow(item.bytes());
-        items.push(item);
+        items.push(item.decoded(wants_json));
         if bytes >= PAGE_BYTES || items.len() == limit {
             return Ok(Json(Page { items, next: Some(percent_encode(&key, NON_ALPHANUMERIC).to_string()) }));
         }
@@ -118,9 +120,14 @@ struct Operation {
     key_base64: Option<String>,
     value: Option<String>,
     value_base64: Option<String>,
+    /// In place of `value`: any JSON. It is stored as compact text, by default as `application/json`.
+    #[serde(default, deserialize_with = "present")]
+    #[schema(value_type = Option<Value>)]
+    json: Option<Box<RawValue>>,
     content_type: Option<String>,
     level: Option<String>,
     ttl: Option<String>,
+    expires_ms: Option<u64>,
     context: Option<String>,
     if_match: Option<String>,
     if_none_match: Option<String>,
@@ -154,64 +161,70 @@ struct Outcome {
 ///
 /// This is no transaction: each operation has an outcome of its own. Those on one key run in their order, others side
 /// by side. If one is not well formed, none runs.
-#[utoipa::path(post, path = "/v1/batch", tag = "Keys", params(Named), request_body = Batch,
+#[utoipa::path(post, path = "/v1/batch", tag = "Keys", params(Named, Delivered, Decoded), request_body = Batch,
     responses((status = 200, description = "What became of each.", body = Outcomes)))]
 pub(super) async fn batch(request: ApiRequest, body: axum::body::Body) -> Result<Json<Outcomes>, Problem> {
     let (Batch { operations }, _held) = request.json(body, BATCH_BYTES_MAX).await?;
-    request.head.takes(&[])?;
+    request.head.takes(&["json", LEVEL, DEADLINE])?;
     request.head.named()?;
-    let prepare = |operation: Operation| {
-        let checked = operation.check()?;
-        Ok((checked.level.into_iter().fold(request.bucket(&checked.bucket)?, Bucket::at), checked))
-    };
-    let mut left = operations.into_iter().map(prepare).collect::<Result<Vec<_>, Problem>>()?;
+    request.time_left()?;
+    let wants_json = request.head.wants_json()?;
+    let mut left = operations.into_iter().map(Operation::check).collect::<Result<Vec<_>, Problem>>()?;
     let (mut results, held) = (Vec::new(), Mutex::new(request.caller.visit.hold(0)));
     while !left.is_empty() {
         yield_now().await;
         let mut keys = HashSet::new();
-        let count = left.iter().take(AT_ONCE_MAX).take_while(|(_, operation)| keys.insert(&operation.key)).count();
-        let wave: Vec<_> = left.drain(..count).map(|(bucket, operation)| operation.run(bucket, &held)).collect();
-        results.extend(join_all(wave).await);
+        let count = left.iter().take(AT_ONCE_MAX).take_while(|operation| keys.insert(&operation.key)).count();
+        let wave: Vec<_> = left.drain(..count).map(|operation| operation.run(&request, &held)).collect();
+        results.extend(join_all(wave).await.into_iter().map(|it| Outcome { item: it.item.decoded(wants_json), ..it }));
     }
     Ok(Json(Outcomes { results }))
 }
 
 impl Operation {
     fn check(self) -> Result<Checked, Problem> {
+        let (is_put, is_write) = (matches!(self.op, Verb::Put), !matches!(self.op, Verb::Get));
+        let value = GivenValue { value: self.value, value_base64: self.value_base64, json: self.json };
+        only_if(&[
+            ("value", value.is_some(), is_put),
+            ("content_type", self.content_type.is_some(), is_put),
+            ("ttl", self.ttl.is_some(), is_put),
+            ("expires_ms", self.expires_ms.is_some(), is_put),
+            ("context", self.context.is_some(), is_write),
+            ("if_match", self.if_match.is_some(), is_write),
+            ("if_none_match", self.if_none_match.is_some(), is_write),
+        ])?;
+        let body = if is_put { value.body(self.content_type, self.expires_ms)? } else { Body::Tombstone };
         let options = WriteOptions {
             expect: expected(self.if_match, self.if_none_match)?,
             context: self.context.map(|context| parsed("context", context.as_bytes())).transpose()?,
-            ttl: ttl(self.ttl)?,
+            ttl: ttl_of(&body, self.ttl)?,
             op: None,
-        };
-        let body = match self.op {
-            Verb::Get => None,
-            Verb::Delete => Some(Body::Tombstone),
-            Verb::Put => {
-                Some(Body::Value(one_of("value", self.value, self.value_base64)?).typed(media_type(self.content_type)?))
-            }
         };
         Ok(Checked {
             bucket: self.bucket.unwrap_or_else(|| "default".to_owned()),
             key: one_of("key", self.key, self.key_base64)?,
             level: self.level.map(|level| parsed("level", level.as_bytes())).transpose()?,
-            write: body.map(|body| (body, options)),
+            write: is_write.then_some((body, options)),
         })
     }
 }
 
 impl Checked {
     /// `held` is the memory of the whole answer. Once that is full, values are left out.
-    async fn run(self, bucket: Bucket, held: &Mutex<Unread>) -> Outcome {
+    async fn run(self, request: &ApiRequest, held: &Mutex<Unread>) -> Outcome {
         let is_full = || held.lock().grow(0) > BATCH_BYTES_MAX;
         let mut item = Item::named(&self.key);
-        let status = match self.write {
-            Some((body, options)) => options.write(bucket, &self.key, body).await.map(|done| {
+        // The deadline of the request also ends the operations that begin late.
+        let bucket = request.bucket(&self.bucket).map(|bucket| self.level.into_iter().fold(bucket, Bucket::at));
+        let status = match (bucket, self.write) {
+            (Err(problem), _) => Err(problem),
+            (Ok(bucket), Some((body, options))) => options.write(bucket, &self.key, body).await.map(|done| {
                 (item.context, item.token) =
                     (Some(done.context.to_string()), done.token.map(|token| token.to_string()));
                 StatusCode::NO_CONTENT
             }),
-            None => bucket.get(&self.key).await.map_err(Problem::from).and_then(|read| {
+            (Ok(bucket), None) => bucket.get(&self.key).await.map_err(Problem::from).and_then(|read| {
                 if is_full() && !read.siblings().is_empty() {
                     return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "the answer is full: read this key again"));
                 }

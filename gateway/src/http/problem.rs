@@ -55,6 +55,12 @@ pub(super) struct Fields {
     /// True if a later holder of the lock has written the key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) fenced: Option<bool>,
+    /// True if the user lacks a right. The status is 403, or 504 if an earlier attempt may have been applied.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    denied: Option<bool>,
+    /// With 409 after `Quorate-Merge: tell`: the command would merge. Send it without `Idempotency-Key`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) merges: Option<bool>,
     /// True if the operation was settled: no attempt of it was applied, or ever will be.
     #[serde(skip_serializing_if = "Option::is_none")]
     settled: Option<bool>,
@@ -74,6 +80,13 @@ impl Problem {
     pub(super) fn through(mut self, bucket: &Bucket) -> Self {
         self.0.detail = bucket.scoped(Level::Quorum).scope().named_in(&self.0.detail);
         self
+    }
+
+    /// A later holder of the lock has written the key.
+    pub(super) fn fenced(detail: impl Display) -> Self {
+        let mut problem = Self::new(StatusCode::CONFLICT, detail);
+        problem.0.fenced = Some(true);
+        problem
     }
 
     pub(super) fn invalid(detail: impl Display) -> Self {
@@ -105,6 +118,7 @@ impl From<Error> for Problem {
         }
         let is_because = |why| error.reason() == Some(&Reason::Inapplicable { why });
         fields.fenced = is_because(Inapplicable::LockLost).then_some(true);
+        fields.denied = error.reason().is_some_and(Reason::is_denial).then_some(true);
         fields.settled = (error.reason() == Some(&Reason::Settled) && !may_be_applied(&error)).then_some(true);
         fields.advice = error.advice();
         fields.retry_after_ms = error.retry_after().and_then(|wait| wait.as_millis().try_into().ok());

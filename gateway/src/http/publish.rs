@@ -3,7 +3,7 @@
 use axum::http::StatusCode;
 
 use super::problem::Problem;
-use super::request::ApiRequest;
+use super::request::{ApiRequest, DEADLINE, LEVEL, SESSION};
 
 /// Publish a session
 ///
@@ -17,7 +17,7 @@ use super::request::ApiRequest;
     responses((status = 204, description = "Done.")),
 )]
 pub(super) async fn publish(request: ApiRequest) -> Result<StatusCode, Problem> {
-    request.head.takes(&[])?;
+    request.head.takes(&[LEVEL, SESSION, DEADLINE])?;
     let barrier = request.head.query("level")?.or(request.head.header("quorate-level")?).unwrap_or_default();
     let (bucket, token) = request.bucket_in_session("default")?;
     token.ok_or_else(|| Problem::invalid("Quorate-Session is missing"))?.0.publish(&bucket, barrier).await?;

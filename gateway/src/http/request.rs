@@ -11,7 +11,7 @@ use std::time::Duration;
 use axum::body::{Body, HttpBody};
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, HeaderValue, StatusCode, Uri};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri};
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use percent_encoding::percent_decode;
@@ -30,8 +30,20 @@ use crate::session_token::SessionToken;
 /// The longest time that `Quorate-Deadline` gives a request.
 const DEADLINE_MAX: Duration = Duration::from_secs(60);
 
+// The options that are headers, for `Head::takes`.
+pub(super) const LEVEL: &str = "Quorate-Level";
+pub(super) const SESSION: &str = "Quorate-Session";
+pub(super) const CONTEXT: &str = "Quorate-Context";
+pub(super) const DEADLINE: &str = "Quorate-Deadline";
+pub(super) const MERGE: &str = "Quorate-Merge";
+pub(super) const IDEMPOTENCY_KEY: &str = "Idempotency-Key";
+pub(super) const IF_MATCH: &str = "If-Match";
+pub(super) const IF_NONE_MATCH: &str = "If-None-Match";
+
 /// The head of a request.
 pub(super) struct Head {
+    /// The method is `GET` or `HEAD`.
+    is_read: bool,
     uri: Uri,
     headers: HeaderMap,
 }
@@ -62,7 +74,7 @@ pub(super) struct Named {
     /// level of the listener or of the bucket counts.
     #[param(rename = "Quorate-Level", value_type = Option<String>, nullable = false, example = "quorum")]
     #[param(pattern = "^(any|one|(local_|each_)?quorum|all|linearizable|r[1-7]w[1-7]|within:[0-9]+(ms|s|m|min|h))$")]
-    level: Option<ScopedLevel>,
+    pub(super) level: Option<ScopedLevel>,
 }
 
 /// The session of a request.
@@ -96,6 +108,29 @@ pub(super) struct Attempted {
     deadline_ms: Option<u64>,
 }
 
+/// The name by which a node knows the copies of a request.
+#[derive(IntoParams)]
+#[into_params(parameter_in = Header)]
+#[expect(dead_code, reason = "it only describes")]
+pub(super) struct Delivered {
+    /// `TICKET.SLOT.SEQUENCE`, with a ticket of `POST /v1/clients`. Of all copies of the request at most one runs, at
+    /// the node that gave the ticket. Any other node answers 410. A slot is a number below 65536, and has one request
+    /// at a time. The sequence number grows with each request of the slot.
+    #[param(rename = "Quorate-Delivery", value_type = Option<String>, nullable = false)]
+    #[param(pattern = r"^n?[0-9]+-[0-9a-f]+-[0-9]+\.[0-9]+\.[0-9]+$")]
+    delivery: Option<String>,
+}
+
+/// How an answer shows JSON values.
+#[derive(IntoParams)]
+#[into_params(parameter_in = Query)]
+#[expect(dead_code, reason = "it only describes")]
+pub(super) struct Decoded {
+    /// `true`: a value that is JSON stands in the field `json`, in place of `value`.
+    #[param(nullable = false)]
+    json: Option<bool>,
+}
+
 impl FromRequestParts<()> for ApiRequest {
     type Rejection = Infallible;
 
@@ -113,13 +148,40 @@ impl Head {
         KeyPath { bucket: next().decode_utf8_lossy(), key: next().into() }
     }
 
-    /// Refuses other parameters than these and `level`: a misspelt one must not be ignored.
+    /// Refuses other parameters and options than these, so that none is ignored. The name of a header begins with a
+    /// capital letter. [`LEVEL`] also allows the parameter `level`.
     pub(super) fn takes(&self, known: &[&str]) -> Result<(), Problem> {
-        let Some((name, _)) = self.pairs().find(|(name, _)| *name != "level" && !known.contains(name)) else {
+        let is_known = |name: &str| known.iter().any(|it| it.eq_ignore_ascii_case(name));
+        let parameters = || {
+            let all = known.iter().map(|it| if *it == LEVEL { "level" } else { it });
+            all.filter(|it| it.starts_with(char::is_lowercase))
+        };
+        let parameter = self.pairs().map(|(name, _)| name).find(|name| !parameters().any(|it| it == *name));
+        let header = || self.headers.keys().map(HeaderName::as_str).find(|it| self.is_option(it) && !is_known(it));
+        let Some((kind, name)) = parameter.map(|it| ("parameter", it)).or_else(|| header().map(|it| ("header", it)))
+        else {
             return Ok(());
         };
-        let known = [&["level"], known].concat().join(", ");
-        Err(Problem::invalid(format_args!("there is no parameter {name:?} here, only {known}")))
+        let headers = known.iter().copied().filter(|it| it.starts_with(char::is_uppercase));
+        let known = parameters().chain(headers).collect::<Vec<_>>().join(", ");
+        let known = if known.is_empty() { "no options" } else { &known };
+        Err(Problem::invalid(format_args!("there is no {kind} {name:?} here; this request takes {known}")))
+    }
+
+    /// Whether a header asks for something. Any request may say which attempt and which copy it is, and a read is safe
+    /// to repeat under any `Idempotency-Key`.
+    fn is_option(&self, name: &str) -> bool {
+        match name {
+            "quorate-attempt" | "quorate-delivery" => false,
+            "idempotency-key" => !self.is_read,
+            "if-match" | "if-none-match" => true,
+            _ => name.starts_with("quorate-"),
+        }
+    }
+
+    /// Whether the answer shows JSON values as JSON.
+    pub(super) fn wants_json(&self) -> Result<bool, Problem> {
+        Ok(self.query("json")?.unwrap_or(false))
     }
 
     fn pairs(&self) -> impl Iterator<Item = (&str, &str)> {
@@ -178,23 +240,21 @@ pub(super) fn parsed<T: FromStr<Err: Display>>(name: &str, value: &[u8]) -> Resu
 
 impl ApiRequest {
     pub(super) fn new(parts: &mut Parts, caller: Arc<Caller>) -> Self {
-        Self { head: Head { uri: std::mem::take(&mut parts.uri), headers: std::mem::take(&mut parts.headers) }, caller }
+        let (uri, headers) = (std::mem::take(&mut parts.uri), std::mem::take(&mut parts.headers));
+        Self { head: Head { is_read: parts.method.is_safe(), uri, headers }, caller }
     }
 
     pub(super) fn gateway(&self) -> &Gateway {
         &self.caller.gateway
     }
 
-    /// A bucket at the level of this request, which cannot be part of a session.
+    /// A bucket at the level of this request, and with its deadline.
     pub(super) fn bucket(&self, name: &str) -> Result<Bucket, Problem> {
         self.bucket_of(&self.caller.client, name)
     }
 
     /// The same through another client of the caller's login.
     pub(super) fn bucket_of(&self, client: &Client, name: &str) -> Result<Bucket, Problem> {
-        if self.head.session()?.token.is_some() {
-            return Err(Problem::invalid("Quorate-Session is only for GET, PUT and DELETE of one key, and commands"));
-        }
         self.with_level_and_deadline(client.bucket(name))
     }
 
@@ -265,7 +325,7 @@ impl ApiRequest {
         let read = async {
             let (mut all, mut held) = (Vec::new(), self.caller.visit.hold(0));
             while let Some(frame) = body.frame().await {
-                let piece = frame.map_err(Problem::invalid)?.into_data().unwrap_or_default();
+                let piece = frame.map_err(cut_off)?.into_data().unwrap_or_default();
                 if held.grow(piece.len()) > bytes_max {
                     return Err(too_large());
                 }
@@ -281,6 +341,13 @@ impl ApiRequest {
         let (bytes, held) = self.read(body, bytes_max).await?;
         Ok((serde_json::from_slice(&bytes).map_err(Problem::invalid)?, held))
     }
+}
+
+/// The body has ended early. Another copy of the request gets the same answer, and its client may try again.
+fn cut_off(error: axum::Error) -> Problem {
+    let mut problem = Problem::invalid(error);
+    problem.0.retryable = Some(true);
+    problem
 }
 
 impl Gateway {
@@ -301,11 +368,13 @@ pub fn read_any_request(bytes: &[u8]) -> usize {
         let colon = line.iter().position(|byte| *byte == b':')?;
         Some((line[..colon].try_into().ok()?, HeaderValue::from_bytes(line[colon + 1..].trim_ascii()).ok()?))
     };
-    let head = Head { uri, headers: lines.take(100).filter_map(header).collect() };
+    let head = Head { is_read: false, uri, headers: lines.take(100).filter_map(header).collect() };
     head.headers.get("authorization").map(super::login::login);
     let parts = [
         !head.key_path().key.is_empty(),
-        head.named().is_ok() && head.session().is_ok(),
+        head.header::<super::delivery::Delivery>("quorate-delivery").is_ok()
+            && head.named().is_ok()
+            && head.session().is_ok(),
         super::kv::WriteOptions::of(&head, &quorate_client::Body::Tombstone, 0, None).is_ok(),
     ];
     batch + parts.into_iter().filter(|is_good| *is_good).count()

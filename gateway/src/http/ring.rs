@@ -97,7 +97,8 @@ struct Healing {
 /// Hints and comparisons, for each node and partition
 #[utoipa::path(get, path = "/v1/repair", tag = "Cluster",
     responses((status = 200, description = "At most a second old.", body = Repair)))]
-pub(super) async fn repair(request: ApiRequest) -> Json<Arc<Repair>> {
+pub(super) async fn repair(request: ApiRequest) -> Result<Json<Arc<Repair>>, Problem> {
+    request.head.takes(&[])?;
     let Gateway { client, repair, .. } = request.gateway();
     let describe =
         |PartitionStatus { partition, compared_ms, pulled, records_deleted, hints, hint_ms, waits_for, .. }| {
@@ -111,7 +112,7 @@ pub(super) async fn repair(request: ApiRequest) -> Json<Arc<Repair>> {
         client.refresh().await;
         Repair { nodes: join_all(client.nodes().into_iter().map(ask)).await.into_iter().flatten().collect() }
     };
-    Json(repair.or(ask_all).await)
+    Ok(Json(repair.or(ask_all).await))
 }
 
 #[derive(Serialize, ToSchema)]
@@ -135,6 +136,7 @@ struct Replica {
 #[utoipa::path(get, path = "/v1/replicas/{bucket}/{key}", tag = "Keys", params(KeyPath),
     responses((status = 200, description = "One entry for each home replica.", body = Replicas)))]
 pub(super) async fn replicas(request: ApiRequest) -> Result<Json<Replicas>, Problem> {
+    request.head.takes(&[])?;
     let (gateway, visit, KeyPath { bucket, key }) = (request.gateway(), &request.caller.visit, request.head.key_path());
     check_key(&key).map_err(Problem::invalid)?;
     let (bucket, key) = (gateway.properties(&bucket)?, &Bytes::copy_from_slice(&key));

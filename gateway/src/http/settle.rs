@@ -10,7 +10,7 @@ use utoipa::ToSchema;
 
 use super::json::one_of;
 use super::problem::Problem;
-use super::request::{ApiRequest, Attempted, Named, parsed};
+use super::request::{ApiRequest, Attempted, DEADLINE, LEVEL, Named, parsed};
 use super::transaction::transaction_id;
 use crate::idempotency::IdempotencyKey;
 
@@ -19,7 +19,7 @@ use crate::idempotency::IdempotencyKey;
 struct Unsettled {
     /// That of the 504, or the operation id that was sent as `Idempotency-Key`.
     operation: String,
-    /// Its key, or all keys of a transaction.
+    /// Its key, or all keys of a transaction. With an idempotency key, `idempotency:TEXT` is one of them.
     #[serde(deserialize_with = "at_most::<_, _, { 2 * TRANSACTION_KEYS_MAX }>")]
     keys: Vec<KeyName>,
     /// Whether it was a transaction. The operation of a 504 says that itself.
@@ -51,7 +51,7 @@ pub(super) struct Settled {
         (status = 504, description = "It is still unknown. An eventual write may yet arrive.", body = Problem)))]
 pub(super) async fn settle(request: ApiRequest, body: axum::body::Body) -> Result<Json<Settled>, Problem> {
     let (Unsettled { operation, keys, transaction }, _held) = request.json(body, VALUE_BYTES_MAX).await?;
-    request.head.takes(&[])?;
+    request.head.takes(&[LEVEL, DEADLINE])?;
     let named =
         |it: KeyName| Ok((it.bucket.unwrap_or_else(|| "default".into()), one_of("key", it.key, it.key_base64)?));
     let (names, op) = (keys.into_iter().map(named).collect::<Result<Vec<_>, Problem>>()?, || {

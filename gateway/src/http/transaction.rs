@@ -1,22 +1,25 @@
 //! Transactions over HTTP: one request each.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use axum::Json;
 use axum::http::StatusCode;
 use bytes::Bytes;
-use quorate_client::{Body, Commit, Committed, Expect, Inapplicable, OpId, TransactionError, TransactionId};
+use quorate_client::{Commit, Committed, Expect, Inapplicable, OpId, TransactionError, TransactionId};
 use quorate_protocol::bounded::at_most;
+use quorate_protocol::client::idempotency::receipt_key;
 use quorate_protocol::limits::{TRANSACTION_KEYS_MAX, VALUE_BYTES_MAX};
 use quorate_protocol::transaction::votes::{KeyName, digest};
 use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
 use utoipa::ToSchema;
 
 use super::command::{Words, problem};
-use super::json::{Item, StoredValue, one_of};
-use super::kv::{expected, media_type, ttl};
+use super::json::{GivenValue, Item, StoredValue, one_of, only_if, present};
+use super::kv::{expected, ttl, ttl_of};
 use super::problem::Problem;
-use super::request::{ApiRequest, Attempted, parsed};
+use super::request::{ApiRequest, Attempted, DEADLINE, Decoded, Delivered, Fenced, IDEMPOTENCY_KEY, LEVEL, parsed};
 use crate::idempotency::{IdempotencyKey, fitting};
 
 /// Each key may be checked and changed.
@@ -29,9 +32,13 @@ const BYTES_MAX: usize = 2 * VALUE_BYTES_MAX;
 #[serde(deny_unknown_fields)]
 pub(super) struct Transaction {
     #[serde(deserialize_with = "at_most::<_, _, OPERATIONS_MAX>")]
-    #[schema(max_items = 256)]
+    #[schema(max_items = 2048)]
     operations: Vec<Step>,
+    /// A text of the caller, such as an order number. For 24 hours, a transaction with the same text changes nothing.
+    idempotency_key: Option<String>,
 }
+
+const _: () = assert!(OPERATIONS_MAX == 2048, "the schema of a transaction names this number");
 
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
@@ -44,6 +51,8 @@ enum StepKind {
     Append,
     Push,
     Command,
+    Expire,
+    Persist,
 }
 
 /// The fields mean what the headers and parameters of a single request mean.
@@ -51,19 +60,27 @@ enum StepKind {
 #[serde(deny_unknown_fields)]
 struct Step {
     op: StepKind,
-    /// `default` if absent.
+    /// That of the request if absent.
     bucket: Option<String>,
     key: Option<String>,
     key_base64: Option<String>,
     /// What is put, appended or pushed. Of `check`: the only value that the key must have.
     value: Option<String>,
     value_base64: Option<String>,
-    /// Of `command`: a Redis command that changes the collection under this key, with that key.
+    /// In place of `value`: any JSON. It is stored as compact text, by default as `application/json`.
+    #[serde(default, deserialize_with = "present")]
+    #[schema(value_type = Option<Value>)]
+    json: Option<Box<RawValue>>,
+    /// Of `command`: a Redis command that changes the collection under this key, with that key. Also `EXPIRE`,
+    /// `PEXPIRE` and `PERSIST`.
     command: Option<Words>,
     /// What `incr` adds; 1 if absent.
     by: Option<i64>,
     content_type: Option<String>,
+    /// Of `put`, `incr`, `append` and `expire`: the key expires after this time.
     ttl: Option<String>,
+    /// Of `put`: the value expires at this time, in milliseconds since 1970.
+    expires_ms: Option<u64>,
     if_match: Option<String>,
     if_none_match: Option<String>,
 }
@@ -74,6 +91,9 @@ pub(super) struct Applied {
     transaction: String,
     /// One for each operation, in their order: its key as the whole transaction has left it.
     results: Vec<StepResult>,
+    /// True if an earlier transaction had the same idempotency key. Nothing has changed now, and there are no results.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    repeated: Option<bool>,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -90,40 +110,80 @@ struct StepResult {
 /// Transactions and linearizable requests have one order that keeps to real time. A key is checked before it is
 /// changed. One that is read with `get` is neither. A transaction that changes nothing is a snapshot.
 #[utoipa::path(post, path = "/v1/transaction", tag = "Keys", request_body = Transaction,
-    params(Attempted,
-        ("Idempotency-Key" = Option<String>, Header, description = "An operation id, as of a 504: it is applied once."),
+    params(Attempted, Delivered, Fenced, Decoded,
+        ("Idempotency-Key" = Option<String>, Header,
+            description = "An operation id, as of a 504: it is applied once. Any other text is as `idempotency_key`."),
+        ("bucket" = Option<String>, Query, nullable = false,
+            description = "Of the operations that name none, and of the idempotency key: `default` if absent."),
         ("wait" = Option<bool>, Query, description = "`false` answers a round earlier, before weaker levels see it.")),
     responses((status = 200, description = "All of it was applied.", body = Applied),
         (status = 412, description = "A check did not hold. Nothing was applied.", body = Problem),
         (status = 504, description = "It may have been applied: all of it, or nothing.", body = Problem)))]
 pub(super) async fn commit(request: ApiRequest, body: axum::body::Body) -> Result<Json<Applied>, Problem> {
-    let (Transaction { operations }, _held) = request.json(body, BYTES_MAX).await?;
-    request.head.takes(&["wait"])?;
-    let (given, attempt) = (request.head.header::<String>("idempotency-key")?, request.head.attempted()?.attempt);
-    let op = given.as_ref().and_then(|given| given.parse::<OpId>().ok()).filter(|op| !op.is_eventual());
-    let name = op.map(|op| IdempotencyKey::of(op).counted(attempt));
-    let mut commit = fitting(request.bucket("default")?, name).commit();
+    let (Transaction { operations, idempotency_key }, _held) = request.json(body, BYTES_MAX).await?;
+    request.head.takes(&["wait", "bucket", "fence", "json", LEVEL, DEADLINE, IDEMPOTENCY_KEY])?;
+    let (Identity { name, retried, text }, home) = (Identity::of(&request, idempotency_key)?, request.bucket_name()?);
+    let wants_json = request.head.wants_json()?;
+    let mut commit = fitting(request.fenced(request.bucket(&home)?)?, name).commit();
     if request.head.query("wait")?.unwrap_or(true) {
         commit = commit.until_written();
     }
     let mut names = Vec::new();
     for mut step in operations {
-        let bucket = step.bucket.take().unwrap_or_else(|| "default".to_owned());
+        let bucket = step.bucket.take().unwrap_or_else(|| home.clone());
         let key = one_of("key", step.key.take(), step.key_base64.take())?;
         commit = step.added(commit.bucket(&bucket), &key)?;
         names.push((bucket, key));
     }
-    let retried = match name {
-        Some(name) => name.retried().map(|op| transaction_id(&request, op, &names)),
-        None => given.map(|given| parsed("Idempotency-Key", given.as_bytes())),
-    };
-    let committed = retried.transpose()?.into_iter().fold(commit, Commit::retry).await?;
-    let mut reported = BTreeSet::new();
+    let receipt = text.as_ref().map(|text| (home.clone(), receipt_key(text.as_bytes())));
+    let commit = text.iter().fold(commit.bucket(&home), |commit, text| commit.idempotency_key(text));
+    let completed = |op| transaction_id(&request, op, &[&names, receipt.as_slice()].concat());
+    let retried = name.and_then(IdempotencyKey::retried).map(completed).transpose()?.or(retried);
+    let committed = retried.into_iter().fold(commit, Commit::retry).await?;
+    let (transaction, mut reported) = (committed.id().to_string(), BTreeSet::new());
+    if committed.is_repeat() {
+        return Ok(Json(Applied { transaction, results: Vec::new(), repeated: Some(true) }));
+    }
     let result = |name @ (bucket, key): &(String, Bytes)| {
         // Return a key's values once, however many operations name it.
-        result(&committed.clone().bucket(bucket), key, reported.insert(name.clone()))
+        let result = result(&committed.clone().bucket(bucket), key, reported.insert(name.clone()));
+        StepResult { item: result.item.decoded(wants_json), ..result }
     };
-    Ok(Json(Applied { transaction: committed.id().to_string(), results: names.iter().map(result).collect() }))
+    Ok(Json(Applied { transaction, results: names.iter().map(result).collect(), repeated: None }))
+}
+
+/// What tells a transaction from its repetitions. `Idempotency-Key` gives one of the three.
+#[derive(Default)]
+struct Identity {
+    /// An operation id that a client library has made.
+    name: Option<IdempotencyKey>,
+    /// The operation of a 504.
+    retried: Option<TransactionId>,
+    text: Option<String>,
+}
+
+impl Identity {
+    fn of(request: &ApiRequest, text: Option<String>) -> Result<Self, Problem> {
+        let given = request.head.header::<String>("idempotency-key")?;
+        if given.iter().chain(&text).any(String::is_empty) {
+            return Err(Problem::invalid("the idempotency key is empty"));
+        }
+        let Some(given) = given else { return Ok(Self { text, ..Self::default() }) };
+        match (given.parse::<OpId>(), given.parse()) {
+            (Ok(op), _) if op.is_eventual() => {
+                Err(Problem::invalid("Idempotency-Key names a write below linearizable"))
+            }
+            (Ok(op), _) => {
+                let name = IdempotencyKey::of(op).counted(request.head.attempted()?.attempt);
+                Ok(Self { name: Some(name), retried: None, text })
+            }
+            (_, Ok(id)) => Ok(Self { name: None, retried: Some(id), text }),
+            _ if text.is_some_and(|text| text != given) => {
+                Err(Problem::invalid("Idempotency-Key and idempotency_key are two different texts"))
+            }
+            _ => Ok(Self { text: Some(given), ..Self::default() }),
+        }
+    }
 }
 
 /// Completes an operation id with the digest of the keys, in the order that a commit gives them.
@@ -141,43 +201,54 @@ pub(super) fn transaction_id(
 
 impl Step {
     fn added(self, mut commit: Commit, key: &Bytes) -> Result<Commit, Problem> {
-        let has_value = self.value.is_some() || self.value_base64.is_some();
-        let is_put = self.op == StepKind::Put;
-        let takes_value = is_put || matches!(self.op, StepKind::Check | StepKind::Append | StepKind::Push);
-        let is_of_put = self.ttl.is_some() || self.content_type.is_some();
-        let has_other = (self.by.is_some() && self.op != StepKind::Incr)
-            || (self.command.is_some() && self.op != StepKind::Command);
-        if (has_value && !takes_value) || (is_of_put && !is_put) || has_other {
-            return Err(Problem::invalid("an operation has a field that is not for its kind"));
-        }
-        let (expect, value) =
-            (expected(self.if_match, self.if_none_match)?, || one_of("value", self.value, self.value_base64));
+        use StepKind::{Append, Check, Command, Delete, Expire, Get, Incr, Persist, Push, Put};
+        let (op, value) = (self.op, GivenValue { value: self.value, value_base64: self.value_base64, json: self.json });
+        only_if(&[
+            ("value", value.is_some(), matches!(op, Put | Check | Append | Push)),
+            ("ttl", self.ttl.is_some(), matches!(op, Put | Incr | Append | Expire)),
+            ("expires_ms", self.expires_ms.is_some(), op == Put),
+            ("content_type", self.content_type.is_some(), op == Put),
+            ("by", self.by.is_some(), op == Incr),
+            ("command", self.command.is_some(), op == Command),
+        ])?;
+        let expect = expected(self.if_match, self.if_none_match)?;
         let is_checked = expect.is_some();
         commit = expect.into_iter().fold(commit, |commit, expect| commit.check(key, expect));
-        Ok(match self.op {
-            StepKind::Check if is_checked && !has_value => commit,
-            StepKind::Check => commit.check(key, Expect::Value(value()?)),
-            StepKind::Get => commit.get(key),
-            StepKind::Put => {
-                let body = Body::Value(value()?).typed(media_type(self.content_type)?);
-                match ttl(self.ttl)? {
+        let commit = match op {
+            Check if is_checked && !value.is_some() => commit,
+            Check => commit.check(key, Expect::Value(value.bytes()?)),
+            Get => commit.get(key),
+            Put => {
+                let body = value.body(self.content_type, self.expires_ms)?;
+                return Ok(match ttl_of(&body, self.ttl)? {
                     Some(ttl) => commit.write_for(key, body, ttl),
                     None => commit.write(key, body),
-                }
+                });
             }
-            StepKind::Command => {
-                let words = self.command.map(Words::bytes).transpose()?.unwrap_or_default();
-                let edit =
-                    Some(crate::redis::edit_of(words).map_err(|error| problem(error, None))?).filter(|it| it.0 == key);
-                commit
-                    .edit(key, edit.ok_or_else(|| Problem::invalid("a command must name the key of its operation"))?.1)
-            }
-            StepKind::Delete => commit.delete(key),
-            StepKind::Incr => commit.incr(key, self.by.unwrap_or(1)),
-            StepKind::Append => commit.append(key, value()?),
-            StepKind::Push => commit.push(key, value()?),
-        })
+            Command => with_command(commit, key, self.command.map(Words::bytes).transpose()?.unwrap_or_default())?,
+            Delete => commit.delete(key),
+            Incr => commit.incr(key, self.by.unwrap_or(1)),
+            Append => commit.append(key, value.bytes()?),
+            Push => commit.push(key, value.bytes()?),
+            Expire if self.ttl.is_none() => return Err(Problem::invalid("expire needs the field ttl")),
+            Expire => commit,
+            Persist => commit.persist(key),
+        };
+        Ok(ttl(self.ttl)?.into_iter().fold(commit, |commit, ttl| commit.expire(key, ttl)))
     }
+}
+
+fn with_command(commit: Commit, key: &Bytes, words: Vec<Bytes>) -> Result<Commit, Problem> {
+    if words.get(1).is_some_and(|named| named != key) {
+        return Err(Problem::invalid("a command must name the key of its operation"));
+    }
+    let name = words.first().map(|name| name.to_ascii_lowercase()).unwrap_or_default();
+    Ok(match (&name[..], &words[..]) {
+        (b"expire", [_, _, time]) => commit.expire(key, Duration::from_secs(parsed("EXPIRE", time)?)),
+        (b"pexpire", [_, _, time]) => commit.expire(key, Duration::from_millis(parsed("PEXPIRE", time)?)),
+        (b"persist", [_, _]) => commit.persist(key),
+        _ => commit.edit(key, crate::redis::edit_of(words).map_err(|error| problem(error, None))?.1),
+    })
 }
 
 fn result(committed: &Committed, key: &Bytes, with_values: bool) -> StepResult {
@@ -197,6 +268,7 @@ impl From<TransactionError> for Problem {
                 problem
             }
             TransactionError::Conflict { .. } => Self::new(StatusCode::PRECONDITION_FAILED, error),
+            TransactionError::Inapplicable { why: Inapplicable::LockLost, .. } => Self::fenced(error),
             TransactionError::Aborted | TransactionError::Inapplicable { why: Inapplicable::LogFull, .. } => {
                 let mut problem = Self::new(StatusCode::CONFLICT, error);
                 problem.0.retryable = Some(true);

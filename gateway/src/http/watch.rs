@@ -13,7 +13,7 @@ use quorate_server::ConnectionSlot;
 
 use super::json::{Item, event, events};
 use super::problem::Problem;
-use super::request::{ApiRequest, Named};
+use super::request::{ApiRequest, Decoded, LEVEL, Named};
 use crate::pace::Pace;
 
 /// The memory that a watch needs for each reported key, beside some copies of the key.
@@ -46,12 +46,13 @@ impl WatchHost for Host {
         ("bucket" = Option<String>, Query, example = "default"),
         ("key" = Option<String>, Query, description = "The key to follow."),
         ("prefix" = Option<String>, Query, description = "Follow all keys that begin so.", example = "cart:"),
-        Named,
+        Named, Decoded,
     ),
     responses((status = 200, description = "The data of `key` is an Item.", content_type = "text/event-stream")),
 )]
 pub(super) async fn watch(request: ApiRequest) -> Result<Response, Problem> {
-    request.head.takes(&["bucket", "key", "prefix"])?;
+    request.head.takes(&["bucket", "key", "prefix", "json", LEVEL])?;
+    let wants_json = request.head.wants_json()?;
     let mut full_clients = 0;
     let (first, updates) = loop {
         let client = request.gateway().clients.nth_of(&request.caller.principal, full_clients);
@@ -74,7 +75,7 @@ pub(super) async fn watch(request: ApiRequest) -> Result<Response, Problem> {
             if reported.len() < SESSION_KEYS_MAX && reported.insert(reported.hasher().hash_one(read.key())) {
                 held.grow(KEY_BYTES + 2 * read.key().len());
             }
-            let mut item = Item::from(&read);
+            let mut item = Item::from(&read).decoded(wants_json);
             item.skipped = Some(read.unseen().saturating_sub(1)).filter(|skipped| is_up_to_date && *skipped > 0);
             event("key", item)
         }

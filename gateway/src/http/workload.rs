@@ -74,6 +74,7 @@ struct Counter {
     responses((status = 200, description = "The data of `probe` is a Probe.", content_type = "text/event-stream")))]
 pub(super) async fn run(request: ApiRequest) -> Result<Response, Problem> {
     let gateway = request.gateway_for_faults()?;
+    request.head.takes(&["writer"])?;
     let (writer, _) =
         gateway.member_named(&request.head.query("writer")?.unwrap_or_else(|| gateway.node.id().to_string()))?;
     let full = |_full| Problem::new(StatusCode::SERVICE_UNAVAILABLE, "too many workloads run already");
