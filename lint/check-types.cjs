@@ -26,7 +26,11 @@ const options = {
   moduleDetection: isForBrowser ? ts.ModuleDetectionKind.Auto : ts.ModuleDetectionKind.Force,
   types: isForBrowser ? [] : ["node"],
   typeRoots: [path.join(MODULES, "@types")],
-  paths: { quorate: [path.join(ROOT, "typescript/src/index.ts")], "*": [path.join(MODULES, "*")] },
+  paths: {
+    quorate: [path.join(ROOT, "typescript/src/index.ts")],
+    "quorate/testing": [path.join(ROOT, "typescript/src/testing.ts")],
+    "*": [path.join(MODULES, "*")],
+  },
 };
 const host = ts.createCompilerHost(options);
 host.readFile = (/** @type {string} */ wanted) => ts.sys.readFile(wanted === name ? file : wanted);

@@ -1,5 +1,6 @@
 // Hashes, sets, sorted sets and lists, by Redis commands. An absent key is an empty one.
 import type { Entry, Words } from "./api.js";
+import { type Rule, boolean, each, fields, guard, isData, number, pairs, word } from "./arguments.js";
 import { NotApplied } from "./errors.js";
 import { type Data, compare, either, toBase64, toText } from "./read.js";
 
@@ -30,8 +31,15 @@ const raw = (bytes: Uint8Array) => bytes;
 
 export type Pairs<V> = Record<string, V> | Iterable<readonly [Data, V]>;
 
-export function listOf<V>(pairs: Pairs<V>): (readonly [Data, V])[] {
-  return Symbol.iterator in pairs ? [...pairs] : Object.entries(pairs);
+/** Each pair is checked, because a list such as `["a", "1"]` would be taken apart into letters. */
+export function listOf<V>(given: Pairs<V>, second: Rule): (readonly [Data, V])[] {
+  const list = Symbol.iterator in given ? [...given] : Object.entries(given);
+  for (const pair of list) {
+    if (!Array.isArray(pair) || pair.length !== 2) throw new NotApplied("each item is a pair [key, value]");
+    const wrong = word(pair[0]) ?? second(pair[1]);
+    if (wrong) throw new NotApplied(`each part of a pair ${wrong}`);
+  }
+  return list;
 }
 
 /** It returns text. `binary()` gives one that returns bytes. */
@@ -72,6 +80,22 @@ abstract class Collection<T> {
 
 /** Fields with values. Of concurrent values of one field, the newer is shown. */
 export class Hash<T = string> extends Collection<T> {
+  static {
+    guard(this.prototype, {
+      rejects: {
+        len: {},
+        set: { field: word, value: word },
+        setMany: { fields: pairs },
+        setIfAbsent: { field: word, value: word },
+        incr: { field: word, "by?": number },
+        remove: { field: word },
+        get: { field: word },
+        all: {},
+      },
+      throws: { binary: {}, scan: {} },
+    });
+  }
+
   binary(): Hash<Uint8Array> {
     return new Hash(this.commands, raw);
   }
@@ -87,7 +111,7 @@ export class Hash<T = string> extends Collection<T> {
 
   /** Sets all in one operation. Returns how many are new. */
   async setMany(fields: Pairs<Word>): Promise<number> {
-    const words = listOf(fields).flat();
+    const words = listOf(fields, word).flat();
     return words.length && Number(await this.commands.run("merge", "HSET", words));
   }
 
@@ -122,6 +146,20 @@ export class Hash<T = string> extends Collection<T> {
 
 /** Members. An add wins over a concurrent removal. */
 export class MemberSet<T = string> extends Collection<T> {
+  static {
+    guard(this.prototype, {
+      rejects: {
+        len: {},
+        add: { member: word, "...more": word },
+        remove: { member: word },
+        pop: {},
+        contains: { member: word },
+        members: {},
+      },
+      throws: { binary: {}, scan: {} },
+    });
+  }
+
   binary(): MemberSet<Uint8Array> {
     return new MemberSet(this.commands, raw);
   }
@@ -161,6 +199,24 @@ export class MemberSet<T = string> extends Collection<T> {
 
 /** Members in the order of their scores, the lowest first. With `highest`, a method begins at the other end. */
 export class SortedSet<T = string> extends Collection<T> {
+  static {
+    guard(this.prototype, {
+      rejects: {
+        len: {},
+        add: { member: word, score: number },
+        addMany: { scores: pairs },
+        incr: { member: word, "by?": number },
+        remove: { member: word },
+        pop: { "options?": fields({ highest: boolean }) },
+        score: { member: word },
+        rank: { member: word, "options?": fields({ highest: boolean }) },
+        range: { "first?": number, "last?": number },
+        rangeByScore: { "low?": number, "high?": number, "options?": fields({ limit: number, highest: boolean }) },
+      },
+      throws: { binary: {}, scan: {} },
+    });
+  }
+
   binary(): SortedSet<Uint8Array> {
     return new SortedSet(this.commands, raw);
   }
@@ -176,7 +232,7 @@ export class SortedSet<T = string> extends Collection<T> {
 
   /** Sets all in one operation. Returns how many are new. */
   async addMany(scores: Pairs<number>): Promise<number> {
-    const words = listOf(scores).flatMap(([member, score]) => [score, member]);
+    const words = listOf(scores, number).flatMap(([member, score]) => [score, member]);
     return words.length && Number(await this.commands.run("merge", "ZADD", words));
   }
 
@@ -222,8 +278,24 @@ export class SortedSet<T = string> extends Collection<T> {
   }
 }
 
+const ofPush: Rule = (it) => (isData(it) ? "is no value: push several as one array" : fields({ front: boolean })(it));
+
 /** Values in an order. For a queue, use `push(job)` and `pop({ front: true })`. */
 export class List<T = string> extends Collection<T> {
+  static {
+    guard(this.prototype, {
+      rejects: {
+        len: {},
+        push: { values: (it) => (Array.isArray(it) ? each(word) : word)(it), "options?": ofPush },
+        pop: { "options?": fields({ front: boolean }) },
+        set: { index: number, value: word },
+        trim: { first: number, last: number },
+        range: { "first?": number, "last?": number },
+      },
+      throws: { binary: {}, scan: {} },
+    });
+  }
+
   binary(): List<Uint8Array> {
     return new List(this.commands, raw);
   }
@@ -234,7 +306,6 @@ export class List<T = string> extends Collection<T> {
 
   /** Adds values at the back, or the front, one after the other. Returns the new length. */
   async push(values: Data | Data[], options: { front?: boolean } = {}): Promise<number> {
-    if (typeof options !== "object" || ArrayBuffer.isView(options)) throw new NotApplied("push several as one array");
     if (Array.isArray(values) && values.length === 0) return this.len();
     return Number(await this.commands.run("merge", options.front ? "LPUSH" : "RPUSH", [values].flat()));
   }

@@ -74,10 +74,13 @@ export class OutcomeUnknown extends QuorateError {
   /**
    * Whether it was applied. If not, it never will be.
    * Throws this error again while too few replicas answer, and always for an eventual write that has not arrived.
+   * A write of one key with an `idempotencyKey` is not settled: make the call again.
    */
-  async settle({ timeoutMs }: { timeoutMs?: number } = {}): Promise<boolean> {
+  async settle(options: { timeoutMs?: number } = {}): Promise<boolean> {
+    const isValid = typeof options === "object" && Object.keys(options).every((name) => name === "timeoutMs");
+    if (!isValid) throw new NotApplied("settle: options is an object with only timeoutMs");
     if (!this.#settle) throw this;
-    return this.#settle(timeoutMs).catch((cause) => Promise.reject(Object.assign(this, { cause })));
+    return this.#settle(options.timeoutMs).catch((cause) => Promise.reject(Object.assign(this, { cause })));
   }
 
   /** @internal */

@@ -1,8 +1,11 @@
 // The change feed: one request for each page, at any node.
 import type * as api from "./api.js";
+import { boolean, data, fields, number, text } from "./arguments.js";
 import { NotApplied } from "./errors.js";
-import { type Data, type Read, percentEncoded, readOf } from "./read.js";
-import { type Retries, TIMEOUT_MS, sleep } from "./retry.js";
+import { signal } from "./options.js";
+import { type Data, type Format, type Read, percentEncoded, readOf } from "./read.js";
+import { type Retries, TIMEOUT_MS } from "./retry.js";
+import { sleep } from "./waiting.js";
 
 /** The pause after a failure. */
 const RETRY_MS = 300;
@@ -25,25 +28,39 @@ export interface FeedOptions {
   signal?: AbortSignal;
 }
 
+export const FEED_OPTIONS = fields({
+  cursor: text,
+  prefix: data,
+  share: text,
+  skipExisting: boolean,
+  timeoutMs: number,
+  signal,
+});
+
 /** `key` has what a key holds. All keys of the partition follow `reset`. At `listed`, drop those that did not. */
-export type FeedEvent = { partition: number } & (
-  | { kind: "key"; read: Read }
+export type FeedEvent<V = string> = { partition: number } & (
+  | { kind: "key"; read: Read<V> }
   | { kind: "reset" }
   | { kind: "listed" }
   // No read can return the siblings of this key.
   | { kind: "too_large"; key: string; keyBytes: Uint8Array }
 );
 
-export interface FeedPage {
+export interface FeedPage<V = string> {
   /** There may be none, and the cursor still moves. */
-  events: FeedEvent[];
+  events: FeedEvent<V>[];
   /** Save it after the effects of the events. */
   cursor: string;
   /** There is no further change for now. */
   upToDate: boolean;
 }
 
-export async function* pages(retries: Retries, bucket: string, options: FeedOptions): AsyncGenerator<FeedPage> {
+export async function* pages<V>(
+  retries: Retries,
+  bucket: string,
+  format: Format<never, V>,
+  options: FeedOptions,
+): AsyncGenerator<FeedPage<V>> {
   const { prefix = "", share = "0/1", skipExisting = false, timeoutMs = TIMEOUT_MS, signal } = options;
   const wanted = Object.entries({ bucket, prefix, share, skip_existing: String(skipExisting) });
   const query = wanted.map(([name, value]) => `${name}=${percentEncoded(value)}`).join("&");
@@ -57,23 +74,25 @@ export async function* pages(retries: Retries, bucket: string, options: FeedOpti
     let page: api.FeedPage | undefined;
     try {
       const path: string = `/v1/feed?${query}&wait_ms=${upToDate ? waitMs : 0}`;
-      page = (await retries.send({ kind: "read", method: "POST", path, body: cursor })).json<api.FeedPage>();
+      page = (await retries.send({ kind: "read", method: "POST", path, body: cursor, signal })).json<api.FeedPage>();
       if (page.stalled) throw new NotApplied(page.stalled, { retryable: true });
       failingSince = undefined;
     } catch (error) {
+      if (signal?.aborted) return;
       failingSince ??= asked;
       if (!(error instanceof NotApplied && error.retryable) || asked - failingSince > timeoutMs) throw error;
-      if (!page?.events.length) await sleep(RETRY_MS);
+      if (!page?.events.length) await sleep(RETRY_MS, signal);
     }
     if (!page || signal?.aborted) continue;
     const isNews = page.events.length > 0 || page.cursor !== cursor || page.up_to_date !== upToDate;
     [cursor, upToDate] = [page.cursor, page.up_to_date];
-    if (isNews) yield { events: page.events.map(eventOf), cursor, upToDate };
+    if (isNews) yield { events: page.events.map((it) => eventOf(format, it)), cursor, upToDate };
     if (upToDate) await sleep(asked + PAGE_EVERY_MS_MIN - performance.now());
   }
 }
 
-function eventOf({ event: kind, partition, ...item }: api.FeedEvent): FeedEvent {
-  if (kind === "too_large") return { kind, partition, key: readOf(item).key, keyBytes: readOf(item).keyBytes };
-  return kind === "key" ? { kind, partition, read: readOf(item) } : { kind, partition };
+function eventOf<V>(format: Format<never, V>, { event: kind, partition, ...item }: api.FeedEvent): FeedEvent<V> {
+  const read = readOf(format, item);
+  if (kind === "too_large") return { kind, partition, key: read.key, keyBytes: read.keyBytes };
+  return kind === "key" ? { kind, partition, read } : { kind, partition };
 }

@@ -13,20 +13,27 @@ const SLOTS_MAX = 16_384;
 /** A slot whose time is further ahead was dated by a wrong clock. */
 const AHEAD_MS_MAX = 1_000;
 
-/** A client id from a node, and that node's clock. */
+/** A client id and a ticket from a node, and that node's clock. */
 export class Greeting {
-  readonly #received = performance.now();
+  readonly receivedAt = performance.now();
+  /** When the process that gave the ticket has last answered. */
+  heardAt = this.receivedAt;
   #slots = 0;
 
   constructor(private readonly answer: NewClient) {}
 
+  /** None from the nodes of earlier releases. */
+  get ticket(): string | undefined {
+    return this.answer.ticket;
+  }
+
   get isFresh(): boolean {
-    return performance.now() - this.#received < GREETING_MS && this.#slots < SLOTS_MAX;
+    return performance.now() - this.receivedAt < GREETING_MS && this.#slots < SLOTS_MAX;
   }
 
   /** The node's clock shows at least this. */
   get nowMs(): number {
-    return Math.floor(this.answer.now_ms + performance.now() - this.#received);
+    return Math.floor(this.answer.now_ms + performance.now() - this.receivedAt);
   }
 
   newSlot(): string {
@@ -42,7 +49,8 @@ export interface OperationId {
 
 export class OperationIds {
   readonly #free: { name: string; issuedMs: number }[] = [];
-  #sequence = 0;
+  /** The first id has 2. A key takes slot 0 with the number 1 for an idempotency key, and remembers that longer. */
+  #sequence = 1;
 
   issue(greeting: Greeting): OperationId {
     let slot = this.#free.pop();

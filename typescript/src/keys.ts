@@ -1,51 +1,27 @@
 // Operations on one key.
 import type { Answered, Entries, Entry } from "./api.js";
+import { anything, callback, data, fields, guard, number, rule, text, whole } from "./arguments.js";
 import { type Commands, Hash, List, MemberSet, SortedSet, type Word, wordsOf } from "./collections.js";
 import { Conflict, NotApplied, OutcomeUnknown, outOfTime, withoutRetry } from "./errors.js";
 import type { Answer, Fields } from "./nodes.js";
-import { type Data, Read, type Sibling, percentEncoded, readOf, siblingOf, toBase64, toBytes } from "./read.js";
-import { type Call, type Kind, type Retries, TIMEOUT_MS, backoffMs, sleep } from "./retry.js";
+import type { CallOptions, ChangeOptions, CollectionOptions, ExpiryOptions, Level, Options } from "./options.js";
+import { OF_CALL, OF_CHANGE, OF_COLLECTION, OF_DELETE, OF_EXPIRY, OF_VALUE, notAValue } from "./options.js";
+import type { PutOptions, ValueOptions } from "./options.js";
+import { type Data, type Format, Read, type Sibling, percentEncoded, readOf, siblingOf } from "./read.js";
+import { toBase64, toBytes } from "./read.js";
+import { type Call, type Kind, type Retries, TIMEOUT_MS } from "./retry.js";
 import type { Session } from "./session.js";
+import { backoffMs, sleep } from "./waiting.js";
 
 const VALUE_BYTES_MAX = 1 << 20;
 
-/** A consistency level. `any` is for writes only. */
-export type Level =
-  | "any"
-  | "one"
-  | "quorum"
-  | "all"
-  | "linearizable"
-  | `r${number}w${number}`
-  | `within:${number}${"ms" | "s" | "min" | "h"}`
-  | "local_quorum"
-  | `local_quorum@${string}`
-  | "each_quorum";
-
-export interface Options {
-  /** That of the listener or the bucket by default. */
-  level?: Level;
-  /** For all attempts together: 10,000 by default. */
-  timeoutMs?: number;
-  /** The token of a lock. Writes are linearizable, and throw `Fenced` once a later holder has written the key. */
-  fence?: string;
+/** What a handle applies to all its calls. */
+export interface Defaults<In, Out> extends Options {
+  format: Format<In, Out>;
+  session?: Session;
 }
 
-export interface ChangeOptions extends Pick<Options, "timeoutMs" | "fence"> {
-  /** Of an `OutcomeUnknown`: this call retries that one, and must have the same arguments. */
-  operation?: string;
-}
-
-export interface ValueOptions {
-  /** The value expires after this time. */
-  ttlMs?: number;
-  contentType?: string;
-}
-
-export interface PutOptions extends Options, ChangeOptions, ValueOptions {
-  /** Replace the values that came with this context, and no others. */
-  context?: string;
-}
+type WriteOptions = PutOptions & { expiresMs?: number };
 
 export interface Written {
   /** For the write that replaces this one. */
@@ -57,33 +33,67 @@ export interface Written {
 /** The result of a compare-and-set, with the key's version. A retry may no longer know the `current` values. */
 export type Cas = { applied: true; token: string } | { applied: false; token: string; current?: Sibling[] };
 
-/** The keys of a bucket, one at a time. */
-export class Keys {
-  readonly #session?: Session;
+/** The keys of a bucket, one at a time. It writes values of the type `In`, and reads them as `Out`. */
+export class Keys<In = Data, Out = string> {
+  static {
+    const key = { key: data };
+    const token = rule("null, or the token of a linearizable read", (it) => it === null || !text(it));
+    const merge = { ...key, function: callback, "options?": fields({ ...OF_CALL, ...OF_VALUE }) };
+    const change = { "options?": fields(OF_CHANGE) };
+    const expiring = { "options?": fields({ ...OF_CHANGE, ...OF_EXPIRY }) };
+    const ofCollection = fields(OF_COLLECTION);
+    const collection = { ...key, "options?": ofCollection };
+    guard(this.prototype, {
+      rejects: {
+        get: { ...key, "options?": fields(OF_CALL) },
+        put: { ...key, value: anything, "options?": fields({ ...OF_DELETE, ...OF_VALUE }) },
+        delete: { ...key, "options?": fields(OF_DELETE) },
+        merge,
+        update: merge,
+        cas: { ...key, token, value: anything, "options?": fields({ ...OF_CHANGE, ...OF_VALUE }) },
+        incr: { ...key, "by?": number, ...expiring },
+        append: { ...key, tail: data, ...expiring },
+        setIfGreater: { ...key, number, ...change },
+        expire: { ...key, ttlMs: number, ...change },
+        persist: { ...key, ...change },
+        settle: { ...key, operation: text, "options?": fields({ ...OF_CALL, level: OF_CHANGE.level }) },
+      },
+      throws: {
+        hash: collection,
+        set: { ...key, "the second argument?": (it) => notAValue(it) ?? withPut(ofCollection(it)) },
+        sortedSet: collection,
+        list: collection,
+      },
+    });
+  }
 
   constructor(
     protected readonly retries: Retries,
     readonly name: string,
-    protected readonly defaults: Options,
-    session?: Session,
+    protected readonly defaults: Defaults<In, Out>,
   ) {
-    this.#session = session;
-    session?.bind(retries);
+    defaults.session?.bind(retries);
   }
 
-  async get(key: Data, options: Options = {}): Promise<Read> {
+  /** @internal */
+  get format(): Format<In, Out> {
+    return this.defaults.format;
+  }
+
+  async get(key: Data, options: CallOptions = {}): Promise<Read<Out>> {
     const answer = await this.#send(key, { kind: "read", path: this.path(key) }, options);
     const behind = answer.header("quorate-staleness")?.match(/behind-ms=(\d+)/)?.[1];
     const behindMs = behind === undefined ? undefined : Number(behind);
-    if (answer.response.status === 300) return readOf(answer.json(), behindMs);
+    if (answer.response.status === 300) return readOf(this.format, answer.json(), behindMs);
     const [{ context, token }, ttl] = [written(answer), answer.header("quorate-ttl-ms")];
-    const expiresMs = ttl === undefined ? undefined : Date.now() + Number(ttl);
+    // The nodes of earlier releases tell only the time that is left.
+    const expiresMs = ttl === undefined ? ttl : Number(answer.header("quorate-expires-ms") ?? Date.now() + Number(ttl));
     const only = { bytes: answer.body, contentType: answer.header("content-type"), expiresMs };
-    return new Read(toBytes(key), answer.response.ok ? [only] : [], context, token, behindMs);
+    return new Read(this.format, toBytes(key), answer.response.ok ? [only] : [], context, token, behindMs);
   }
 
-  async put(key: Data, value: Data, options: PutOptions = {}): Promise<Written> {
-    return this.#write(key, toBytes(value), options);
+  async put(key: Data, value: In, options: PutOptions = {}): Promise<Written> {
+    return this.#write(key, this.format.encode(value), options);
   }
 
   delete(key: Data, options: Omit<PutOptions, keyof ValueOptions> = {}): Promise<Written> {
@@ -91,35 +101,45 @@ export class Keys {
   }
 
   /**
-   * Reads a key, and replaces the values that it has read by what `merge` makes of them. Returns the new value.
+   * Reads a key, and replaces all values that it has read by what `merge` makes of them. Returns the new value.
+   * The key keeps its expiry and its content type, unless the options give others.
    * At `linearizable` it uses `cas`, and throws `Conflict` if the key has changed meanwhile.
    */
-  async merge<T extends Data>(
+  async merge<T extends In>(
     key: Data,
-    merge: (values: string[], read: Read) => T | Promise<T>,
-    options: Options & ValueOptions = {},
+    merge: (values: Out[], read: Read<Out>) => T | Promise<T>,
+    options: CallOptions & ValueOptions = {},
   ): Promise<T> {
-    const read = await this.get(key, options);
+    const { ttlMs, contentType = this.format.contentType, ...ofRead } = options;
+    const read = await this.get(key, ofRead);
     const merged = await merge(read.values, read);
     const condition = read.token ? { "if-match": read.token } : { "quorate-context": read.context };
-    await this.#write(key, toBytes(merged), options, condition).catch(withoutRetry);
+    const kept = keptBy(read.siblings);
+    const expiry = ttlMs === undefined ? { expiresMs: kept.expiresMs } : { ttlMs };
+    const ofWrite = { ...ofRead, ...expiry, contentType: contentType ?? kept.contentType };
+    await this.#write(key, this.format.encode(merged), ofWrite, condition).catch(withoutRetry);
     return merged;
   }
 
-  /** As `merge`. At `linearizable` it runs `change` again after a conflict, until the timeout. */
-  async update<T extends Data>(
+  /**
+   * As `merge`, but if the handle has a resolver, `change` gets at most one value.
+   * At `linearizable` it runs `change` again after a conflict, until the timeout.
+   */
+  async update<T extends In>(
     key: Data,
-    change: (values: string[], read: Read) => T | Promise<T>,
-    options: Options & ValueOptions = {},
+    change: (values: Out[], read: Read<Out>) => T | Promise<T>,
+    options: CallOptions & ValueOptions = {},
   ): Promise<T> {
     const end = performance.now() + (options.timeoutMs ?? this.defaults.timeoutMs ?? TIMEOUT_MS);
+    const resolved = (values: Out[], read: Read<Out>) =>
+      change(this.format.resolver && values.length > 1 ? [read.value as Out] : values, read);
     for (let tries = 1; ; tries++) {
       try {
-        return await this.merge(key, change, options);
+        return await this.merge(key, resolved, options);
       } catch (error) {
         if (!(error instanceof Conflict)) throw error;
         if (performance.now() > end) throw outOfTime("update", tries, error);
-        await sleep(backoffMs(tries));
+        await sleep(backoffMs(tries), options.signal);
       }
     }
   }
@@ -128,13 +148,16 @@ export class Keys {
   async cas(
     key: Data,
     token: string | null,
-    value: Data | null,
+    value: In | null,
     options: ChangeOptions & ValueOptions = {},
   ): Promise<Cas> {
-    if (token === undefined) throw new NotApplied("cas expects null or a token; only a linearizable read has one");
+    if (value === null && (options.ttlMs ?? options.contentType) !== undefined) {
+      throw new NotApplied("cas: the value null deletes the key, and takes neither ttlMs nor contentType");
+    }
+    const bytes = value === null ? null : this.format.encode(value);
     const condition = token === null ? { "if-none-match": "*" } : { "if-match": token };
     try {
-      const done = await this.#write(key, value, { ...options, level: "linearizable" }, condition);
+      const done = await this.#write(key, bytes, { ...options, level: "linearizable" }, condition);
       return { applied: true, token: done.token as string };
     } catch (error) {
       if (!(error instanceof Conflict && error.problem?.token)) throw error;
@@ -142,13 +165,16 @@ export class Keys {
     }
   }
 
-  /** Adds to a counter, linearizably and once, and returns the sum. No value counts as 0. */
-  async incr(key: Data, by = 1, options: ChangeOptions = {}): Promise<number> {
+  /**
+   * Adds to a counter, linearizably and once, and returns the sum. No value counts as 0.
+   * Each call with `ttlMs` sets the expiry anew, and a call without keeps the expiry.
+   */
+  async incr(key: Data, by = 1, options: ChangeOptions & ExpiryOptions = {}): Promise<number> {
     return (await this.#words("command", "change", ["INCRBY", key, [whole(by)]], options)) as number;
   }
 
   /** Appends to a value, and returns its length. Linearizable, as are the next three. */
-  append(key: Data, tail: Data, options: ChangeOptions = {}): Promise<number> {
+  append(key: Data, tail: Data, options: ChangeOptions & ExpiryOptions = {}): Promise<number> {
     return this.change("append", key, [tail], options);
   }
 
@@ -168,24 +194,25 @@ export class Keys {
   }
 
   /** As `OutcomeUnknown.settle`, for a linearizable operation of which only the id is left. */
-  settle(key: Data, operation: string, { timeoutMs = this.defaults.timeoutMs }: Options = {}): Promise<boolean> {
-    const settled = this.retries.settle({ kind: "change", names: this.#names(key) }, operation, timeoutMs);
+  settle(key: Data, operation: string, options: CallOptions = {}): Promise<boolean> {
+    const { timeoutMs = this.defaults.timeoutMs, signal } = options;
+    const settled = this.retries.settle({ kind: "change", names: this.#names(key), signal }, operation, timeoutMs);
     return settled.catch((last) => Promise.reject(new OutcomeUnknown(operation, last)));
   }
 
-  hash(key: Data, options: Options = {}): Hash {
+  hash(key: Data, options: CollectionOptions = {}): Hash {
     return new Hash(this.#commands(key, options));
   }
 
-  set(key: Data, options: Options = {}): MemberSet {
+  set(key: Data, options: CollectionOptions = {}): MemberSet {
     return new MemberSet(this.#commands(key, options));
   }
 
-  sortedSet(key: Data, options: Options = {}): SortedSet {
+  sortedSet(key: Data, options: CollectionOptions = {}): SortedSet {
     return new SortedSet(this.#commands(key, options));
   }
 
-  list(key: Data, options: Options = {}): List {
+  list(key: Data, options: CollectionOptions = {}): List {
     return new List(this.#commands(key, options));
   }
 
@@ -193,25 +220,29 @@ export class Keys {
     return (await this.#words("change", "change", [name, key, words], options)) as number;
   }
 
-  /** Only a command by consensus can be retried at another node. So it merges only if a level is named for that. */
-  #commands(key: Data, options: Options): Commands {
-    const merges = (this.#level(options) ?? "linearizable") !== "linearizable";
+  /** A command that can merge does so at a named level below linearizable. With no level, the bucket's decides. */
+  #commands(key: Data, options: CollectionOptions): Commands {
+    const level = options.idempotencyKey ? "linearizable" : this.level(options);
     return {
-      run: (effect, name, words) => {
-        const kind = effect === "merge" && !merges ? "change" : effect;
-        return this.#words("command", kind, [name, key, words], options).catch(withoutRetry);
+      run: async (effect, name, words) => {
+        if (effect === "read") refuseIdempotencyKey(options);
+        const kind = effect === "merge" && (level ?? "linearizable") === "linearizable" ? "change" : effect;
+        const mayMergeIn = effect === "merge" && !level ? this.name : undefined;
+        const result = this.#words("command", kind, [name, key, words], { ...options, mayMergeIn });
+        return options.idempotencyKey ? result : result.catch(withoutRetry);
       },
       pages: (type) => this.#entries(key, type, options),
     };
   }
 
-  async *#entries(key: Data, type: string, options: Options): AsyncGenerator<Entry> {
+  async *#entries(key: Data, type: string, options: CollectionOptions): AsyncGenerator<Entry> {
+    refuseIdempotencyKey(options);
     const first = `${this.path(key, "entries")}?limit=4096`;
     for (let path: string | undefined = first; path; ) {
       const answer: Answer | undefined = await this.#send(key, { kind: "read", path }, options).catch(async (error) => {
         if (!(error instanceof NotApplied && error.problem?.status === 404)) throw error;
         // This throws if it is the bucket that is missing.
-        return void (await this.get(key, options));
+        return void (await this.#send(key, { kind: "read", path: this.path(key) }, options));
       });
       const page: Entries | undefined = answer?.json();
       if (page && page.type !== type) throw new NotApplied(`the key holds a ${page.type}, and no ${type}`);
@@ -220,12 +251,18 @@ export class Keys {
     }
   }
 
-  async #words(route: string, kind: Kind, words: [string, Data, Word[]], options: Options): Promise<unknown> {
+  async #words(
+    route: string,
+    kind: Kind,
+    words: [string, Data, Word[]],
+    options: WriteOptions & Pick<Call, "mayMergeIn">,
+  ): Promise<unknown> {
     const [path, body] = [`/v1/${route}?bucket=${percentEncoded(this.name)}`, JSON.stringify(wordsOf(...words))];
-    return (await this.#send(words[1], { kind, method: "POST", path, body }, options)).json<Answered>().result;
+    const call = { kind, method: "POST", path, body, mayMergeIn: options.mayMergeIn } as const;
+    return (await this.#send(words[1], call, options)).json<Answered>().result;
   }
 
-  #level({ level = this.defaults.level, fence = this.defaults.fence }: Options): Level | undefined {
+  protected level({ level = this.defaults.level, fence = this.defaults.fence }: Options): Level | undefined {
     return fence === undefined ? level : "linearizable";
   }
 
@@ -233,29 +270,31 @@ export class Keys {
     return () => [{ bucket: this.name, key_base64: toBase64(key) }];
   }
 
-  async #write(key: Data, value: Data | null, options: PutOptions, condition?: Fields): Promise<Written> {
+  async #write(key: Data, value: Uint8Array | null, options: WriteOptions, condition?: Fields): Promise<Written> {
     // A copy: the caller may change its bytes before a retry.
-    const body = value === null ? undefined : new Uint8Array(toBytes(value));
+    const body = value === null ? undefined : new Uint8Array(value);
     if (body && body.length > VALUE_BYTES_MAX) throw new NotApplied(`a value has at most ${VALUE_BYTES_MAX} bytes`);
-    const path = this.path(key) + (options.ttlMs === undefined ? "" : `?ttl=${whole(options.ttlMs)}ms`);
-    const headers = { "content-type": options.contentType, "quorate-context": options.context, ...condition };
-    const isLinearizable = condition?.["if-match"] || this.#level(options) === "linearizable";
-    const kind = isLinearizable ? "change" : "write";
-    return written(await this.#send(key, { kind, method: body ? "PUT" : "DELETE", path, headers, body }, options));
+    const { context, idempotencyKey, contentType = body && this.format.contentType } = options;
+    const headers = { "content-type": contentType, "quorate-context": context, ...condition };
+    const isOnce = idempotencyKey !== undefined && context === undefined;
+    const kind = condition?.["if-match"] || isOnce || this.level(options) === "linearizable" ? "change" : "write";
+    const call = { kind, method: body ? "PUT" : "DELETE", path: this.path(key), headers, body } as const;
+    return written(await this.#send(key, call, options));
   }
 
-  #send(key: Data, call: Call, options: Options & ChangeOptions): Promise<Answer> {
-    const { fence = this.defaults.fence, timeoutMs = this.defaults.timeoutMs, operation } = options;
-    const path = call.kind === "change" && pathOf(this.name, key);
-    if (fence !== undefined && call.kind !== "read") {
-      call.path += `${call.path.includes("?") ? "&" : "?"}fence=${percentEncoded(fence)}`;
-    }
-    call.names = this.#names(key);
+  #send(key: Data, call: Call, options: WriteOptions): Promise<Answer> {
+    const { fence = this.defaults.fence, timeoutMs = this.defaults.timeoutMs, ttlMs, expiresMs } = options;
+    const { operation, idempotencyKey, signal } = options;
+    const query = { fence, ttl: ttlMs === undefined ? ttlMs : `${whole(ttlMs)}ms`, expires_ms: expiresMs };
+    const path = call.kind === "read" ? call.path : withQuery(call.path, query);
+    const own = call.kind !== "read" && pathOf(this.name, key);
+    const named = { path, keys: own ? [own] : [], names: this.#names(key), operation, idempotencyKey };
     const send = (token?: string) => {
-      const headers = { ...call.headers, "quorate-level": this.#level(options), "quorate-session": token };
-      return this.retries.send({ ...call, keys: path ? [path] : [], headers, timeoutMs, operation });
+      const headers = { ...call.headers, "quorate-level": this.level(options), "quorate-session": token };
+      return this.retries.send({ ...call, ...named, headers, timeoutMs, signal });
     };
-    return this.#session?.run(`${this.name}/${percentEncoded(key)}`, send) ?? send();
+    const name = `${this.name}/${percentEncoded(key)}`;
+    return this.defaults.session?.run(name, send, { timeoutMs, signal }, operation) ?? send();
   }
 
   protected path(key: Data, route = "kv"): string {
@@ -271,10 +310,26 @@ export function pathOf(bucket: string, key: Data): string | undefined {
   return parts.some((part) => /^\.{0,2}$/.test(part)) ? undefined : `/v1/kv/${parts.join("/")}`;
 }
 
-export function whole(number: number): number {
-  if (!Number.isSafeInteger(number)) throw new NotApplied(`${number} is not a whole number of at most 53 bits`);
-  return number;
+/** Adds the parameters that are given. Their values need no escaping. */
+export function withQuery(path: string, query: Record<string, string | number | undefined>): string {
+  const given = Object.entries(query).filter(([, value]) => value !== undefined);
+  return given.reduce((path, pair) => `${path}${path.includes("?") ? "&" : "?"}${pair.join("=")}`, path);
 }
+
+/** What a value takes over from the siblings that it replaces: the latest expiry, and the type of the newest. */
+function keptBy(siblings: Sibling[]): Omit<Sibling, "bytes"> {
+  const latest = Math.max(...siblings.map(({ expiresMs }) => expiresMs ?? Infinity));
+  const newest = siblings.at(-1)?.contentType;
+  // The types of collections are not for values.
+  const contentType = newest?.startsWith("application/vnd.quorate.") ? undefined : newest;
+  return { expiresMs: Number.isFinite(latest) ? latest : undefined, contentType };
+}
+
+export function refuseIdempotencyKey({ idempotencyKey }: CollectionOptions): void {
+  if (idempotencyKey) throw new NotApplied("a read takes no idempotencyKey: use a handle without one");
+}
+
+const withPut = (wrong?: string) => wrong && `${wrong}; to write a value, use put`;
 
 function written(answer: Answer): Written {
   return { context: answer.header("quorate-context") ?? "", token: answer.header("etag")?.match(/[\d.]+/)?.[0] };

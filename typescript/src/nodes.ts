@@ -1,8 +1,10 @@
 // Nodes: their addresses, the login, which of them is asked now, and single HTTP exchanges.
 import type { NewClient, Problem } from "./api.js";
+import { callback, duration, fields, number, text } from "./arguments.js";
 import { Conflict, Denied, Fenced, NotApplied } from "./errors.js";
 import { Greeting } from "./ids.js";
 import { toBase64, toText } from "./read.js";
+import { aborted, onAbort } from "./waiting.js";
 
 export interface ConnectOptions {
   /** It is sent over https only. */
@@ -15,6 +17,15 @@ export interface ConnectOptions {
   traceparent?: () => string | undefined;
 }
 
+export const CONNECT_OPTIONS = { login, attemptTimeoutMs: number, fetch: callback, traceparent: callback };
+
+function login(given: unknown): string | undefined {
+  const wrong = fields({ user: text, password: text, token: text })(given);
+  const names = wrong ? [] : Object.entries(given as object).filter(([, it]) => it !== undefined).map(([name]) => name);
+  // The message shows no secret.
+  return /^(password,user|token)$/.test(names.sort().join()) ? undefined : "is { user, password } or { token }";
+}
+
 export type Fields = Record<string, string | undefined>;
 
 export interface Request {
@@ -22,6 +33,7 @@ export interface Request {
   path: string;
   headers?: Fields;
   body?: Uint8Array | string;
+  signal?: AbortSignal;
 }
 
 /** A response with its whole body. */
@@ -69,8 +81,9 @@ export class Nodes {
     if (login && this.urls.some((url) => url.startsWith("http:"))) {
       throw new NotApplied("a password or token is sent over https only");
     }
+    const { user, password, token }: { user?: string; password?: string; token?: string } = login ?? {};
     this.#authorization =
-      login && ("token" in login ? `Bearer ${login.token}` : `Basic ${toBase64(`${login.user}:${login.password}`)}`);
+      login && (token === undefined ? `Basic ${toBase64(`${user}:${password}`)}` : `Bearer ${token}`);
     this.attemptTimeoutMs = duration("attemptTimeoutMs", attemptTimeoutMs);
     this.#fetch = fetch;
     this.#traceparent = traceparent;
@@ -87,9 +100,11 @@ export class Nodes {
     this.#greeting = undefined;
   }
 
-  async greeting(url: string, withinMs: number): Promise<Greeting> {
-    if (url === this.current && this.#greeting?.isFresh) return this.#greeting;
-    const answer = await this.exchange(url, { method: "POST", path: "/v1/clients" }, withinMs);
+  /** The last greeting, unless it is old, or its process was silent for more than `silentMsMax`. */
+  async greeting(url: string, withinMs: number, silentMsMax: number, signal?: AbortSignal): Promise<Greeting> {
+    const last = url === this.current ? this.#greeting : undefined;
+    if (last?.isFresh && !(last.ticket && performance.now() - last.heardAt > silentMsMax)) return last;
+    const answer = await this.exchange(url, { method: "POST", path: "/v1/clients", signal }, withinMs);
     const greeting = new Greeting(answer.json<NewClient>());
     if (url === this.current) this.#greeting = greeting;
     return greeting;
@@ -98,11 +113,21 @@ export class Nodes {
   async exchange(url: string, request: Request, withinMs: number): Promise<Answer> {
     const abort = new AbortController();
     const timer = setTimeout(() => abort.abort(new Error(`no answer within ${Math.round(withinMs)} ms`)), withinMs);
+    const { signal } = request;
+    const forget = onAbort(signal, () => abort.abort(signal?.reason));
     try {
       return (await Answer.of(await this.open(url, request, abort.signal))).checked();
+    } catch (thrown) {
+      throw signal?.aborted && !(thrown instanceof NotApplied) ? aborted(signal) : thrown;
     } finally {
       clearTimeout(timer);
+      forget();
     }
+  }
+
+  /** Whether no copy of a request has left. Any `fetch` but Node's own may have tried an older connection first. */
+  isUnsent(error: NotApplied): boolean {
+    return isUnreachable(error) && !this.#fetch && isFetchOfNode();
   }
 
   open(url: string, { method, path, headers, body }: Request, signal: AbortSignal): Promise<Response> {
@@ -121,14 +146,23 @@ export function headersOf(fields: Fields = {}): Record<string, string> {
   return Object.fromEntries(given);
 }
 
-export function duration(name: string, ms: number): number {
-  if (!(ms > 0 && ms <= 86_400_000)) throw new NotApplied(`${name} is above 0 and at most a day, not ${ms}`);
-  return ms;
+/** Whether the last try to connect has failed. Not every runtime tells. */
+export function isUnreachable({ cause }: NotApplied): boolean {
+  return cause instanceof Error && "code" in cause && (cause.code === "ECONNREFUSED" || cause.code === "ENOTFOUND");
+}
+
+/** Bun and Deno claim a version of Node too. Frameworks wrap the global `fetch`, and a dispatcher may retry. */
+function isFetchOfNode(): boolean {
+  const globals = globalThis as { process?: { versions?: { node?: string } } } & Record<symbol, object | undefined>;
+  if (!globals.process?.versions?.node || "Bun" in globals || "Deno" in globals) return false;
+  const dispatcher = globals[Symbol.for("undici.globalDispatcher.1")];
+  return /undici|\bfetchImpl\b/i.test(String(fetch)) && (!dispatcher || dispatcher.constructor.name === "Agent");
 }
 
 export function refusal(problem: Problem): NotApplied {
   const retryable = problem.retryable ?? [408, 429, 503].includes(problem.status);
-  const kind = { 401: Denied, 403: Denied, 412: Conflict }[problem.status] ?? (problem.fenced ? Fenced : NotApplied);
+  const marked = problem.fenced ? Fenced : problem.denied ? Denied : NotApplied;
+  const kind = { 401: Denied, 403: Denied, 412: Conflict }[problem.status] ?? marked;
   return new kind(problem.detail, { problem, retryable });
 }
 

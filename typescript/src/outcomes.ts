@@ -11,6 +11,7 @@
 import { NotApplied, OutcomeUnknown, QuorateError } from "./errors.js";
 import { Answer } from "./nodes.js";
 import type { Call } from "./retry.js";
+import { unlessAborted } from "./waiting.js";
 
 /** Of notes and outcomes together. The oldest is dropped. */
 const NOTES_MAX = 4_096;
@@ -46,12 +47,14 @@ export class Outcomes {
     const note = operation === undefined ? undefined : this.#notes.get(operation);
     if (operation !== undefined && note && note.key === keys[0]) return this.#retry(call, operation, note);
     const mustSettle = operation === undefined && keys.some((key) => this.#open.has(key));
-    const timeoutMs = mustSettle ? await this.#settleAll(keys, call.timeoutMs) : call.timeoutMs;
+    const settled = () => this.#settleAll(keys, call.timeoutMs);
+    const timeoutMs = mustSettle ? await unlessAborted(settled(), call.signal) : call.timeoutMs;
     try {
       return await this.attempt({ ...call, timeoutMs });
     } catch (error) {
-      if (error instanceof OutcomeUnknown && call.kind === "change" && keys[0]) {
-        const command = call.method === "POST" ? { ...call, headers: undefined } : undefined;
+      // A write with an idempotency key is not settled: its caller may repeat it, and expects it to be applied then.
+      if (error instanceof OutcomeUnknown && call.kind === "change" && keys[0] && !call.idempotencyKey) {
+        const command = call.method === "POST" ? { ...call, headers: undefined, signal: undefined } : undefined;
         this.#note(error.operation, { key: keys[0], command });
       }
       throw error;

@@ -1,5 +1,6 @@
 // Bounds the operations under way. Node's `fetch` opens a connection for each, and a node takes only so many.
 import { NotApplied } from "./errors.js";
+import { aborted, onAbort } from "./waiting.js";
 
 export class Queue {
   #free: number;
@@ -12,15 +13,15 @@ export class Queue {
   }
 
   /** Runs an operation in its turn. If it `isPatient`, its wait begins anew with each answer that others get. */
-  async run<T>(operation: () => Promise<T>, waitMs: number, isPatient: boolean): Promise<T> {
+  async run<T>(operation: () => Promise<T>, waitMs: number, isPatient: boolean, signal?: AbortSignal): Promise<T> {
     if (this.#free >= 1) this.#free--;
-    else await this.#turn(waitMs, isPatient);
+    else await this.#turn(waitMs, isPatient, signal);
     try {
       const result = await operation();
       this.#answeredAt = performance.now();
       return result;
     } catch (error) {
-      if (error instanceof NotApplied && !error.retryable) this.#answeredAt = performance.now();
+      if (error instanceof NotApplied && !error.retryable && !signal?.aborted) this.#answeredAt = performance.now();
       throw error;
     } finally {
       const [next] = this.#waiting;
@@ -29,24 +30,27 @@ export class Queue {
     }
   }
 
-  #turn(waitMs: number, isPatient: boolean): Promise<void> {
+  #turn(waitMs: number, isPatient: boolean, signal?: AbortSignal): Promise<void> {
     return new Promise((resolve, reject) => {
-      const begin = () => {
+      const begin = () => leave(resolve);
+      const leave = (settle: () => void) => {
         this.#waiting.delete(begin);
         clearTimeout(timer);
-        resolve();
+        forget();
+        settle();
       };
       const check = () => {
         const leftMs = isPatient ? this.#answeredAt + waitMs - performance.now() : 0;
         if (leftMs > 0) {
           timer = setTimeout(check, leftMs);
         } else {
-          this.#waiting.delete(begin);
           const why = `not sent: this client had ${this.concurrency} other operations under way for too long`;
-          reject(new NotApplied(why, { retryable: true }));
+          leave(() => reject(new NotApplied(why, { retryable: true })));
         }
       };
+      if (signal?.aborted) return reject(aborted(signal));
       let timer = setTimeout(check, waitMs);
+      const forget = onAbort(signal, () => signal && leave(() => reject(aborted(signal))));
       this.#waiting.add(begin);
     });
   }

@@ -1,5 +1,6 @@
 // Keys and values: text or bytes, and how URLs and JSON carry them.
 import type { Item, StoredValue } from "./api.js";
+import { described } from "./arguments.js";
 import { NotApplied, Siblings } from "./errors.js";
 
 const OUTLINE = "application/vnd.quorate.outline+json";
@@ -15,9 +16,24 @@ export interface Sibling {
   expiresMs?: number;
 }
 
+/** Makes one value of two or more, which come oldest first. `siblings` has their bytes. */
+export type Resolve<In = Data, Out = string> = "newest" | ((values: Out[], siblings: Sibling[]) => In);
+
+/** How a handle writes and reads values. */
+export interface Format<In, Out> {
+  encode(value: In): Uint8Array;
+  decode(bytes: Uint8Array): Out;
+  contentType?: string;
+  resolver?(siblings: Sibling[]): Uint8Array;
+}
+
 /** What a key holds. */
-export class Read {
+export class Read<V = string> {
+  readonly #format: Format<never, V>;
+  #resolved?: Uint8Array;
+
   constructor(
+    format: Format<never, V>,
     readonly keyBytes: Uint8Array,
     /** Oldest first. None if the key has no value; several after concurrent writes. */
     readonly siblings: Sibling[],
@@ -27,26 +43,38 @@ export class Read {
     readonly token?: string,
     /** At `within:T`, if one replica has answered alone: by how much it can be behind. */
     readonly behindMs?: number,
-  ) {}
+  ) {
+    this.#format = format;
+  }
 
   get key(): string {
     return toText(this.keyBytes);
   }
 
-  /** All values, as text. */
-  get values(): string[] {
-    return this.siblings.map((sibling) => toText(this.#data(sibling)));
+  /** All values, as text or as JSON. */
+  get values(): V[] {
+    return this.siblings.map((sibling) => this.#decode(this.#data(sibling)));
   }
 
-  /** The only value. Throws `Siblings` if there are several. */
+  /** The only value, or what the handle's resolver makes of several. Without a resolver, several throw `Siblings`. */
   get bytes(): Uint8Array | undefined {
-    if (this.siblings.length > 1) throw new Siblings(`"${this.key}" has ${this.siblings.length} values: merge them`);
-    return this.siblings[0] && this.#data(this.siblings[0]);
+    const [{ resolver }, { length }] = [this.#format, this.siblings];
+    if (length < 2) return this.siblings[0] && this.#data(this.siblings[0]);
+    if (!resolver) throw new Siblings(`"${this.key}" has ${length} values: merge them, or give the option resolve`);
+    return (this.#resolved ??= resolver(this.siblings.map((sibling) => ({ ...sibling, bytes: this.#data(sibling) }))));
   }
 
-  /** The only value, as text. Throws `Siblings` if there are several. */
-  get value(): string | undefined {
-    return this.bytes && toText(this.bytes);
+  /** As `bytes`, but as text or as JSON. */
+  get value(): V | undefined {
+    return this.bytes && this.#decode(this.bytes);
+  }
+
+  #decode(bytes: Uint8Array): V {
+    try {
+      return this.#format.decode(bytes);
+    } catch (cause) {
+      throw new NotApplied(`"${this.key}" holds no JSON: ${(cause as Error).message}`, { cause });
+    }
   }
 
   #data({ bytes, contentType }: Sibling): Uint8Array {
@@ -56,6 +84,37 @@ export class Read {
 }
 
 const [encoder, decoder] = [new TextEncoder(), new TextDecoder("utf-8", { ignoreBOM: true })];
+
+export const TEXT: Format<Data, string> = { encode: toBytes, decode: toText };
+
+export function jsonFormat<T>({ resolver }: Format<never, unknown>): Format<T, T> {
+  const encode = (value: T) => toBytes(toJson(value));
+  const decode = (bytes: Uint8Array) => JSON.parse(toText(bytes)) as T;
+  return { encode, decode, contentType: "application/json", resolver };
+}
+
+/** The format with this resolver, if one is given. */
+export function resolving<In, Out>(format: Format<In, Out>, resolve?: Resolve<In, Out>): Format<In, Out> {
+  if (!resolve) return format;
+  if (resolve === "newest") return { ...format, resolver: (siblings) => (siblings.at(-1) as Sibling).bytes };
+  const values = (siblings: Sibling[]) => siblings.map(({ bytes }) => format.decode(bytes));
+  return { ...format, resolver: (siblings) => format.encode(resolve(values(siblings), siblings)) };
+}
+
+/** Refuses what `JSON.stringify` would change without a word, as it makes `{}` of a Map, and `null` of NaN. */
+export function toJson(value: unknown): string {
+  const checked = (_: string, it: unknown) => {
+    const isLost = it instanceof Map || it instanceof Set || it instanceof Promise || ArrayBuffer.isView(it);
+    const isOther = typeof it === "number" ? !Number.isFinite(it) : /function|symbol|bigint/.test(typeof it);
+    if (isLost || isOther || value === undefined) throw new NotApplied(`JSON cannot hold ${described(it)}`);
+    return it;
+  };
+  try {
+    return JSON.stringify(value, checked);
+  } catch (cause) {
+    throw cause instanceof NotApplied ? cause : new NotApplied(`this is no JSON: ${cause}`, { cause });
+  }
+}
 
 export function toBytes(data: Data): Uint8Array {
   if (typeof data === "string") return encoder.encode(data);
@@ -86,9 +145,14 @@ export function percentEncoded(data: Data): string {
   return Array.from(toBytes(data), encoded).join("");
 }
 
-export function readOf(item: Item, behindMs?: number): Read {
-  const siblings = (item.siblings ?? []).map(siblingOf);
-  return new Read(either(item.key, item.key_base64), siblings, item.context ?? "", item.token ?? undefined, behindMs);
+export function percentDecoded(text: string): Uint8Array {
+  const byte = (part: string) => (part.length > 1 ? parseInt(part.slice(1), 16) : part.charCodeAt(0));
+  return Uint8Array.from(text.match(/%..|./g) ?? [], byte);
+}
+
+export function readOf<V>(format: Format<never, V>, item: Item, behindMs?: number): Read<V> {
+  const [key, siblings] = [either(item.key, item.key_base64), (item.siblings ?? []).map(siblingOf)];
+  return new Read(format, key, siblings, item.context ?? "", item.token ?? undefined, behindMs);
 }
 
 export function siblingOf(stored: StoredValue): Sibling {

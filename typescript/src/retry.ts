@@ -1,28 +1,32 @@
 // Retries and failover. An operation ends NotApplied only if no attempt can have had an effect.
 //
 // - Upon silence, a broken connection, or a failure that time may fix: back off, and ask the next node.
-// - Once an attempt may have been applied, all further ones have its operation id. Until then each gets a new one.
-// - A refusal says nothing about earlier attempts, unless the key has recorded it under that id.
-// - A write tells its node a deadline. An eventual one is sent again only after it: a copy that began later would
-//   replace newer writes.
+// - Upon the caller's signal: abort the attempt, and make no further one.
 // - Only the answer to the last attempt counts: an attempt is aborted before the next one is sent.
 import type { Settled, Unsettled } from "./api.js";
+import { duration } from "./arguments.js";
+import { Attempts } from "./attempts.js";
+import { Deliveries } from "./delivery.js";
 import { NotApplied, OutcomeUnknown } from "./errors.js";
-import { type OperationId, OperationIds } from "./ids.js";
-import { type Answer, type Nodes, type Request, duration, failure, headersOf } from "./nodes.js";
+import { OperationIds } from "./ids.js";
+import { type Answer, type Nodes, type Request, isUnreachable } from "./nodes.js";
 import { Outcomes } from "./outcomes.js";
 import { Queue } from "./queue.js";
+import { aborted, backoffMs, sleep, unlessAborted } from "./waiting.js";
 
 export const TIMEOUT_MS = 10_000;
 
-/** The node's share of the time of an attempt. The rest is for its answer. */
-const NODE_SHARE = 0.8;
+/** How long the client goes by a node's word that the commands of a bucket merge. */
+const MERGES_MS = 10_000;
 
 /** An operation ends early after so many rounds in which every node was unavailable. */
 const ROUNDS_MAX = 3;
 
-/** A `write` may be eventual. A `change` is linearizable. A `merge` is an eventual command, and is sent once. */
-export type Kind = "read" | "write" | "change" | "commit" | "merge";
+/**
+ * A `write` may be eventual. A `change` is linearizable. A `merge` is an eventual command, and has one attempt.
+ * A `setting` changes a bucket, and does no harm twice.
+ */
+export type Kind = "read" | "write" | "change" | "commit" | "merge" | "setting";
 
 export interface Call extends Request {
   kind: Kind;
@@ -32,26 +36,39 @@ export interface Call extends Request {
   names?: () => Unsettled["keys"];
   timeoutMs?: number;
   operation?: string;
+  /** Of a `write` or a `change`: the caller's text, which takes the place of an operation id. */
+  idempotencyKey?: string;
+  /** Of a `change` that names no level: it is a `merge` if the commands of this bucket merge. */
+  mayMergeIn?: string;
 }
 
 export class Retries {
   readonly #ids = { write: new OperationIds(), change: new OperationIds(), commit: new OperationIds() };
   readonly #outcomes = new Outcomes((call) => this.#attempt(call, call.timeoutMs));
   readonly #queue: Queue;
+  readonly #deliveries: Deliveries;
+  /** By bucket, until when its commands are taken to merge. */
+  readonly #merging = new Map<string, number>();
 
   constructor(
     readonly nodes: Nodes,
     concurrency = 64,
   ) {
     this.#queue = new Queue(concurrency);
+    this.#deliveries = new Deliveries(nodes);
   }
 
-  async send(call: Call): Promise<Answer> {
+  async send(given: Call): Promise<Answer> {
+    const call = this.#decided(given);
     try {
       return await this.#queued(call);
     } catch (error) {
-      if (error instanceof OutcomeUnknown && call.kind !== "merge") {
-        error.settlesBy((timeoutMs) => this.settle(call, error.operation, timeoutMs));
+      if (error instanceof NotApplied && error.problem?.merges && call.mayMergeIn !== undefined) {
+        this.#merging.set(call.mayMergeIn, performance.now() + MERGES_MS);
+        return this.send({ ...call, kind: "merge", mayMergeIn: undefined });
+      }
+      if (error instanceof OutcomeUnknown && call.names && call.kind !== "merge" && !call.idempotencyKey) {
+        error.settlesBy((timeoutMs) => this.settle({ ...call, signal: undefined }, error.operation, timeoutMs));
       }
       throw error;
     }
@@ -59,23 +76,35 @@ export class Retries {
 
   /** Whether a call was applied under an operation id. If not, it never will be. */
   async settle(call: Omit<Call, "path">, operation: string, timeoutMs = TIMEOUT_MS): Promise<boolean> {
-    const noted = await this.#outcomes.settle(operation, duration("timeoutMs", timeoutMs));
+    const { signal } = call;
+    const noted = await unlessAborted(this.#outcomes.settle(operation, duration("timeoutMs", timeoutMs)), signal);
     if (noted !== undefined) return noted;
     const unsettled: Unsettled = { operation, keys: call.names?.() ?? [], transaction: call.kind === "commit" };
     const ofWrite = { "quorate-level": call.headers?.["quorate-level"], "quorate-attempt": "2" };
-    const request = { path: "/v1/settle", headers: call.kind === "write" ? ofWrite : {} };
+    const request = { path: "/v1/settle", signal, headers: call.kind === "write" ? ofWrite : {} };
     const body = JSON.stringify(unsettled);
     return (await this.#attempt({ kind: "read", method: "POST", ...request, body }, timeoutMs)).json<Settled>().applied;
+  }
+
+  /** Decides whether a command merges. If it could not reach its addressee, it runs by consensus. */
+  #decided(call: Call): Call {
+    const isKnown = call.mayMergeIn !== undefined && performance.now() < (this.#merging.get(call.mayMergeIn) ?? 0);
+    if (call.kind !== "merge" && call.mayMergeIn === undefined) return call;
+    if (this.#deliveries.hides(this.nodes.current)) return { ...call, kind: "change", mayMergeIn: undefined };
+    return isKnown ? { ...call, kind: "merge", mayMergeIn: undefined } : call;
   }
 
   async #queued(call: Call): Promise<Answer> {
     const timeoutMs = duration("timeoutMs", call.timeoutMs ?? TIMEOUT_MS);
     // The queue's refusal would say "not applied" of an operation that may have been.
     if (call.operation !== undefined) return this.#begin(call, timeoutMs);
-    if (call.timeoutMs === undefined) return this.#queue.run(() => this.#begin(call, timeoutMs), timeoutMs, true);
+    const { signal } = call;
+    if (call.timeoutMs === undefined) {
+      return this.#queue.run(() => this.#begin(call, timeoutMs), timeoutMs, true, signal);
+    }
     const end = performance.now() + timeoutMs;
     const waitMs = timeoutMs - Math.min(this.nodes.attemptTimeoutMs, timeoutMs / 2);
-    return this.#queue.run(() => this.#begin(call, Math.max(end - performance.now(), 1)), waitMs, false);
+    return this.#queue.run(() => this.#begin(call, Math.max(end - performance.now(), 1)), waitMs, false, signal);
   }
 
   #begin(call: Call, timeoutMs: number): Promise<Answer> {
@@ -88,12 +117,15 @@ export class Retries {
     const end = performance.now() + timeoutMs;
     // One silent node leaves time for another.
     const attemptMs = Math.min(nodes.attemptTimeoutMs, timeoutMs / Math.min(nodes.urls.length, 2));
-    const ids = call.kind === "read" ? undefined : this.#ids[call.kind === "merge" ? "write" : call.kind];
-    const attempts = new Attempts(nodes, call, ids);
+    const { kind, signal } = call;
+    const ids = kind === "read" || kind === "setting" ? undefined : this.#ids[kind === "merge" ? "write" : kind];
+    const attempts = new Attempts(nodes, this.#deliveries, call, ids);
     for (let failures = 0, unavailable = 0; ; failures++) {
+      if (signal?.aborted) throw attempts.error(aborted(signal));
       const [url, round] = [nodes.current, Math.floor(failures / nodes.urls.length)];
       const result = await attempts.next(url, Math.min(attemptMs * (round + 1), end - performance.now()));
       if (!(result instanceof NotApplied)) return result;
+      if (signal?.aborted && !result.problem) throw attempts.error(aborted(signal));
       const status = result.problem?.status;
       if (call.kind === "merge" && attempts.unknown) {
         nodes.failed(url);
@@ -101,84 +133,12 @@ export class Retries {
       }
       if (!result.retryable || (status === 429 && !attempts.unknown)) throw attempts.error(result);
       if (status !== 409 && status !== 429) nodes.failed(url);
-      unavailable = !attempts.unknown && (status === 503 || isUnsent(result)) ? unavailable + 1 : 0;
+      unavailable = !attempts.unknown && (status === 503 || isUnreachable(result)) ? unavailable + 1 : 0;
       const pauseMs = result.problem?.retry_after_ms ?? backoffMs(failures);
       // An attempt that the deadline cuts short would leave its outcome unknown.
       const isLate = end - performance.now() - pauseMs < attemptMs / 2;
       if (isLate || unavailable >= ROUNDS_MAX * nodes.urls.length) throw attempts.error(result);
-      await sleep(pauseMs);
+      await sleep(pauseMs, signal);
     }
   }
-}
-
-/** The attempts of one operation. */
-class Attempts {
-  /** The id under which it may have been applied. */
-  unknown?: OperationId;
-
-  constructor(
-    private readonly nodes: Nodes,
-    private readonly call: Call,
-    private readonly ids?: OperationIds,
-  ) {
-    headersOf(call.headers);
-    if (!ids || call.operation === undefined) return;
-    if (!/^[0-9a-f]+(\.[0-9a-f]+){3,4}$/.test(call.operation)) {
-      throw new NotApplied(`"${call.operation}" is not the operation of an OutcomeUnknown`);
-    }
-    this.unknown = { text: call.operation };
-  }
-
-  next(url: string, withinMs: number): Promise<Answer | NotApplied> {
-    const answer = this.ids ? this.#write(url, withinMs, this.ids) : this.nodes.exchange(url, this.call, withinMs);
-    return answer.catch((thrown) => failure(url, thrown));
-  }
-
-  error(last: NotApplied): Error {
-    return this.unknown ? new OutcomeUnknown(this.unknown.text, last) : last;
-  }
-
-  async #write(url: string, withinMs: number, ids: OperationIds): Promise<Answer> {
-    const end = performance.now() + withinMs;
-    const greeting = await this.nodes.greeting(url, withinMs);
-    const leftMs = end - performance.now();
-    if (leftMs <= 0) throw new NotApplied(`${url}: no time was left to send it`, { retryable: true });
-    const id = this.unknown ?? ids.issue(greeting);
-    const headers = {
-      ...this.call.headers,
-      "idempotency-key": this.call.kind === "merge" ? undefined : id.text,
-      "quorate-attempt": this.unknown ? "2" : "1",
-      "quorate-deadline": String(greeting.nowMs + Math.floor(leftMs * NODE_SHARE)),
-    };
-    try {
-      const answer = await this.nodes.exchange(url, { ...this.call, headers }, leftMs);
-      this.unknown = undefined;
-      return answer;
-    } catch (thrown) {
-      const error = failure(url, thrown);
-      const { problem } = error;
-      if (problem?.outcome === "not_applied") {
-        if (problem.status === 409 || problem.status === 412 || problem.settled) this.unknown = undefined;
-      } else if (!isUnsent(error)) {
-        this.unknown = { ...id, text: problem?.operation ?? id.text };
-        if (!problem && this.call.kind === "write") await sleep(end - performance.now());
-      }
-      throw error;
-    } finally {
-      if (!this.unknown) id.release?.();
-    }
-  }
-}
-
-/** Whether there was no connection. Not every runtime tells. */
-function isUnsent({ cause }: NotApplied): boolean {
-  return cause instanceof Error && "code" in cause && (cause.code === "ECONNREFUSED" || cause.code === "ENOTFOUND");
-}
-
-export function backoffMs(failures: number): number {
-  return Math.random() * Math.min(10 * 2 ** failures, 300);
-}
-
-export function sleep(ms: number): Promise<void> {
-  return new Promise((resolve) => setTimeout(resolve, Math.max(ms, 0)));
 }

@@ -1,10 +1,19 @@
 // Sessions: read-your-writes and monotonic reads, with one token for each key.
-import { NotApplied } from "./errors.js";
+import { check, fields, guard, isRecord, number, rule } from "./arguments.js";
+import { NotApplied, OutcomeUnknown } from "./errors.js";
 import type { Answer } from "./nodes.js";
+import { signal } from "./options.js";
+import { percentDecoded } from "./read.js";
 import type { Retries } from "./retry.js";
+import { unlessAborted } from "./waiting.js";
 
 /** Forgetting a key would break the promise, so a further one is refused. */
 const KEYS_MAX = 100_000;
+
+/** Stands before the token of a key that a transaction has written since. A linearizable read brings it up to date. */
+const BEHIND = "behind:";
+
+type Limits = { timeoutMs?: number; signal?: AbortSignal };
 
 /** What a sequence of operations has seen. `new Session(JSON.parse(JSON.stringify(session)))` continues it. */
 export class Session {
@@ -14,7 +23,16 @@ export class Session {
   readonly #published = new Map<string, string>();
   #retries?: Retries;
 
+  static {
+    const level = rule('"all" or "each_quorum"', (value) => value === "all" || value === "each_quorum");
+    const publish = { "level?": level, "options?": fields({ timeoutMs: number, signal }) };
+    guard(this.prototype, { rejects: { publish } });
+  }
+
   constructor(saved: Record<string, string> = {}) {
+    const isSaved = (value: unknown) =>
+      isRecord(value) && !(value instanceof Session) && Object.values(value).every((it) => typeof it === "string");
+    check("Session", { saved: rule("what toJSON() has returned", isSaved) }, [saved]);
     this.#tokens = new Map(Object.entries(saved));
   }
 
@@ -26,16 +44,17 @@ export class Session {
    * A causal barrier: whoever reads a later write then sees all that this session has written or read.
    * `each_quorum` is enough for readers at `local_quorum`.
    */
-  async publish(level: "all" | "each_quorum" = "all"): Promise<void> {
+  async publish(level: "all" | "each_quorum" = "all", limits: Limits = {}): Promise<void> {
     const retries = this.#retries;
     if (!retries) throw new NotApplied("no client has this session yet: give it to a bucket first");
-    const publish = async ([key, token]: [string, string]) => {
+    const publish = async (key: string) => {
+      const token = await this.#inTurn(key, () => this.#token(key, limits), limits.signal);
       if (this.#published.get(`${level} ${key}`) === token) return;
       const headers = { "quorate-level": level, "quorate-session": token };
-      await retries.send({ kind: "read", method: "POST", path: "/v1/publish", headers });
+      await retries.send({ kind: "read", method: "POST", path: "/v1/publish", headers, ...limits });
       this.#published.set(`${level} ${key}`, token);
     };
-    await Promise.all([...this.#tokens].map(publish));
+    await Promise.all([...this.#tokens.keys()].map(publish));
   }
 
   /** @internal */
@@ -43,19 +62,66 @@ export class Session {
     this.#retries = retries;
   }
 
-  /** @internal Runs the operations on one key in turn, because two tokens cannot be merged. */
-  async run(key: string, send: (token: string) => Promise<Answer>): Promise<Answer> {
+  /** @internal The keys of a bucket of which the session has seen something. */
+  keysOf(bucket: string): Uint8Array[] {
+    const names = [...this.#tokens.keys()].filter((name) => name.startsWith(`${bucket}/`));
+    return names.map((name) => percentDecoded(name.slice(bucket.length + 1)));
+  }
+
+  /** @internal Sends a request with the token of its key, and keeps the token of the answer. */
+  async run(key: string, send: (token: string) => Promise<Answer>, limits: Limits, retried?: string): Promise<Answer> {
     if (!this.#tokens.has(key) && this.#tokens.size >= KEYS_MAX) {
       throw new NotApplied(`the session remembers ${KEYS_MAX} keys, the most it may; begin another one`);
     }
-    const turn = async () => {
-      const answer = await send(this.#tokens.get(key) ?? "new");
-      const token = answer.header("quorate-session");
-      if (token) this.#tokens.set(key, token);
-      return answer;
+    let isSent = false;
+    const work = async () => {
+      const token = await this.#token(key, limits);
+      isSent = true;
+      return this.#kept(key, await send(token));
     };
-    const running = this.#running.get(key)?.then(turn, turn) ?? turn();
+    // The operation of a retry that is not sent stays unknown.
+    return this.#inTurn(key, work, limits.signal).catch((error) =>
+      Promise.reject(retried === undefined || isSent ? error : new OutcomeUnknown(retried, error)),
+    );
+  }
+
+  /** @internal Brings what the session has seen of a key to a majority, by a linearizable read. */
+  async spread(key: string, limits: Limits): Promise<void> {
+    if (this.#tokens.has(key)) await this.#inTurn(key, () => this.#catchUp(key, limits), limits.signal);
+  }
+
+  /** @internal Takes in what a transaction has done to a key. If that read fails, the key's next call makes it. */
+  async enter(key: string, limits: Limits): Promise<void> {
+    await this.#inTurn(key, () => this.#catchUp(key, limits)).catch(() => {});
+  }
+
+  #catchUp(key: string, limits: Limits): Promise<string> {
+    this.#tokens.set(key, BEHIND + (this.#tokens.get(key) ?? "new").replace(BEHIND, ""));
+    return this.#token(key, limits);
+  }
+
+  async #token(key: string, limits: Limits): Promise<string> {
+    const token = this.#tokens.get(key) ?? "new";
+    if (!token.startsWith(BEHIND) || !this.#retries) return token;
+    const headers = { "quorate-level": "linearizable", "quorate-session": token.slice(BEHIND.length) };
+    this.#kept(key, await this.#retries.send({ kind: "read", path: `/v1/kv/${key}`, headers, ...limits }));
+    return this.#tokens.get(key) as string;
+  }
+
+  #kept(key: string, answer: Answer): Answer {
+    const token = answer.header("quorate-session");
+    if (token) this.#tokens.set(key, token);
+    return answer;
+  }
+
+  /** The operations on one key run in turn, because two tokens cannot be merged. */
+  #inTurn<T>(key: string, work: () => Promise<T>, signal?: AbortSignal): Promise<T> {
+    const before = this.#running.get(key);
+    const done = before ? unlessAborted(before, signal).then(work) : work();
+    const running = Promise.allSettled([before, done]).then(() => {
+      if (this.#running.get(key) === running) this.#running.delete(key);
+    });
     this.#running.set(key, running);
-    return running.finally(() => this.#running.get(key) === running && this.#running.delete(key));
+    return done;
   }
 }

@@ -3,10 +3,12 @@
 // A new stream begins with all keys that are there. The watch passes on only those that differ from what it has
 // reported, and reads the reported keys that the stream has left out: they were deleted meanwhile.
 import type { Item } from "./api.js";
-import type { Keys, Options } from "./keys.js";
-import { Answer, type Nodes, type Request, duration, failure, refusal } from "./nodes.js";
-import { type Read, readOf, toBase64 } from "./read.js";
-import { TIMEOUT_MS, backoffMs, sleep } from "./retry.js";
+import { duration } from "./arguments.js";
+import { Answer, type Nodes, type Request, failure, refusal } from "./nodes.js";
+import type { Options } from "./options.js";
+import { type Format, type Read, readOf, toBase64 } from "./read.js";
+import { TIMEOUT_MS } from "./retry.js";
+import { backoffMs, onAbort, sleep } from "./waiting.js";
 
 /** A node sends a comment on an idle stream every 15 seconds. */
 const SILENCE_MS_MAX = 40_000;
@@ -18,7 +20,13 @@ export interface WatchOptions extends Options {
   onUpToDate?(): void;
 }
 
-export async function* follow(nodes: Nodes, keys: Keys, path: string, options: WatchOptions): AsyncGenerator<Read> {
+/** How a watch reads its keys. */
+interface Watched<V> {
+  format: Format<never, V>;
+  get(key: Uint8Array): Promise<Read<V>>;
+}
+
+export async function* follow<V>(nodes: Nodes, keys: Watched<V>, path: string, options: WatchOptions) {
   for await (const update of resumed(nodes, keys, path, options)) {
     if (options.signal?.aborted) return;
     if (update === "up-to-date") options.onUpToDate?.();
@@ -26,7 +34,7 @@ export async function* follow(nodes: Nodes, keys: Keys, path: string, options: W
   }
 }
 
-async function* resumed(nodes: Nodes, keys: Keys, path: string, options: WatchOptions) {
+async function* resumed<V>(nodes: Nodes, keys: Watched<V>, path: string, options: WatchOptions) {
   const { level, signal } = options;
   const timeoutMs = duration("timeoutMs", options.timeoutMs ?? TIMEOUT_MS);
   const reported = new Map<string, { key: Uint8Array; version: string }>();
@@ -38,7 +46,7 @@ async function* resumed(nodes: Nodes, keys: Keys, path: string, options: WatchOp
         if (event === "problem") throw refusal(JSON.parse(data));
         if (event === "key") {
           const item: Item = JSON.parse(data);
-          const [read, version] = [readOf(item), versionOf(item)];
+          const [read, version] = [readOf(keys.format, item), versionOf(item)];
           const name = toBase64(read.keyBytes);
           const isRepeated = missing.delete(name) && reported.get(name)?.version === version;
           if (read.siblings.length > 0) reported.set(name, { key: read.keyBytes, version });
@@ -46,7 +54,7 @@ async function* resumed(nodes: Nodes, keys: Keys, path: string, options: WatchOp
           if (!isRepeated) yield read;
         } else if (event === "up-to-date") {
           for (const [name, { key }] of missing) {
-            const read = await keys.get(key, options);
+            const read = await keys.get(key);
             if (read.siblings.length === 0 && reported.delete(name)) yield read;
           }
           outage = undefined;
@@ -59,7 +67,7 @@ async function* resumed(nodes: Nodes, keys: Keys, path: string, options: WatchOp
       outage ??= { since: performance.now(), failures: 0 };
       if (!error.retryable || performance.now() - outage.since > timeoutMs) throw error;
       nodes.failed(url);
-      await sleep(backoffMs(outage.failures++));
+      await sleep(backoffMs(outage.failures++), signal);
     }
   }
 }
@@ -83,7 +91,7 @@ async function* events(nodes: Nodes, url: string, request: Request, signal?: Abo
       clearTimeout(limit);
     });
   };
-  signal?.addEventListener("abort", stop);
+  const forget = onAbort(signal, stop);
   try {
     const response = await probed(nodes.open(url, request, abort.signal));
     if (!response.ok) (await probed(Answer.of(response))).checked();
@@ -99,7 +107,7 @@ async function* events(nodes: Nodes, url: string, request: Request, signal?: Abo
       }
     }
   } finally {
-    signal?.removeEventListener("abort", stop);
+    forget();
     stop();
   }
 }

@@ -303,7 +303,7 @@ test("a write or a transaction whose answer is lost settles as applied", async (
   const calls = [(it: Client) => it.hash("lost").incr("n"), (it: Client) => it.transaction((tx) => tx.incr("lost:n"))];
   for (const call of calls) {
     const error = await call(faulty([loseAnswer, refuse(403)])).catch((it) => it);
-    assert.ok(error instanceof OutcomeUnknown && (await error.settle(patient)));
+    assert.ok(error instanceof OutcomeUnknown && (await error.settle({ timeoutMs: patient.timeoutMs })));
   }
 });
 

@@ -46,10 +46,12 @@ from conftest import eventually
 from nodes import Nodes
 from pages import ROOT
 from resp import PATIENCE
-from tarball import installed_package
+from tarball import installed_package, runtime
 from wheel import installed_python
 
 CLIENTS = ["rust", "python", "typescript"]
+# The TypeScript client also runs the scenarios under these runtimes.
+RUNTIMES = ["bun", "deno"]
 INCREMENTS, TASKS = int(os.environ.get("INCREMENTS", 400)), 4
 
 
@@ -65,8 +67,8 @@ def program(client, name):
     """The command that runs a client's `driver`, or an example."""
     if client == "rust":
         return [Path(os.environ["QUORATE"]).parent / "examples" / name]
-    if client == "typescript":
-        return ["node", installed_package() / f"{name}.js"]
+    if client in ("typescript", *RUNTIMES):
+        return [*runtime("node" if client == "typescript" else client), installed_package() / f"{name}.js"]
     folder = "tests/e2e/clients/drivers" if name == "driver" else "python/examples"
     return [installed_python(), ROOT / folder / f"{name}.py"]
 
@@ -103,7 +105,7 @@ def values(kv, key, **fields):
     return set(kv("get", key, **fields)["values"])
 
 
-@pytest.fixture(params=CLIENTS)
+@pytest.fixture(params=CLIENTS + RUNTIMES)
 def client(request):
     return request.param
 

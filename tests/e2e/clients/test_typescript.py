@@ -8,8 +8,9 @@ import subprocess
 import pytest
 import requests
 
+from doubling import doubling_proxy
 from pages import ROOT
-from tarball import PAGES, installed_package
+from tarball import PAGES, RUNTIMES, installed_package, runtime
 
 
 def test_the_generated_types_are_current(cluster):
@@ -38,3 +39,19 @@ def test_the_client_behind_a_faulty_fetch(cluster):
     cluster.create_bucket("fed", "--feed", "1h")
     environment = os.environ | {"QUORATE_HTTP": ",".join(map(cluster.url, (1, 2, 3)))}
     subprocess.check_call(["node", installed_package() / "client.js"], env=environment)
+
+
+def test_each_option_is_applied_or_refused(cluster):
+    environment = os.environ | {"QUORATE_HTTP": ",".join(map(cluster.url, (1, 2, 3)))}
+    subprocess.check_call(["node", installed_package() / "options.js"], env=environment)
+
+
+def test_cancelled_calls_leave_nothing_behind_in_a_throwaway_cluster():
+    subprocess.check_call(["node", installed_package() / "faults.js"])
+
+
+@pytest.mark.parametrize("name", RUNTIMES)
+def test_a_request_that_arrives_twice_is_applied_once(cluster, name):
+    """Bun and Deno send a request again if its connection breaks. Under Bun an update was applied twice that way."""
+    with doubling_proxy([cluster.port("http", node) for node in (1, 2, 3)]) as proxy:
+        subprocess.check_call([*runtime(name), installed_package() / "twice.js", proxy, cluster.url(), name])

@@ -2,6 +2,7 @@
 
 import atexit
 import functools
+import os
 import shutil
 import subprocess
 import tempfile
@@ -9,8 +10,25 @@ from pathlib import Path
 
 from pages import ROOT, blocks, read
 
-PROGRAMS = *ROOT.glob("typescript/examples/*.ts"), "tests/e2e/clients/drivers/driver.ts", "typescript/tests/client.ts"
+PROGRAMS = (
+    *ROOT.glob("typescript/examples/*.ts"),
+    *ROOT.glob("typescript/tests/*.ts"),
+    "tests/e2e/clients/drivers/driver.ts",
+)
 PAGES = "README.md", "typescript.md"
+RUNTIMES = "node", "bun", "deno"
+
+
+def runtime(name: str) -> list[str]:
+    """The command that runs a JavaScript file. Bun and Deno come from tests/e2e/package.json, and stay offline."""
+    if name == "node":
+        return ["node"]
+    pattern = {"bun": "@oven/bun-*/bin/bun", "deno": "@deno/*/deno"}[name]
+    binary = str(min(Path(os.environ["NODE_PATH"]).glob(pattern), key=lambda path: len(str(path))))
+    if name == "bun":
+        return ["env", "DO_NOT_TRACK=1", "BUN_RUNTIME_TRANSPILER_CACHE_PATH=0", binary, "--no-install"]
+    cache = f"DENO_DIR={installed_package() / 'deno'}"
+    return ["env", "DENO_NO_UPDATE_CHECK=1", cache, binary, "run", "--allow-all", "--no-lock", "--cached-only"]
 
 
 @functools.cache
