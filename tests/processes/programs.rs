@@ -5,6 +5,7 @@
 //! `client/tests/client/exported_types.rs` holds the fields and variants.
 
 mod of_24db7df;
+mod of_4fd0f34;
 mod of_81f9de0;
 mod of_fe43e6c;
 
@@ -53,4 +54,11 @@ async fn a_program_of_81f9de0_works() {
 async fn a_program_of_fe43e6c_works() {
     let cluster = cluster().await;
     of_fe43e6c::run(&cluster.seeds(), PATIENCE).await.expect("the program works");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_program_of_4fd0f34_works() {
+    let cluster = cluster().await;
+    cluster.cli(&["bucket", "set", "carts", "--feed", "1h"]).await.exits(0);
+    of_4fd0f34::run(&cluster.seeds(), PATIENCE).await.expect("the program works");
 }

@@ -38,6 +38,11 @@ impl Fixture {
         self.home.path().join(name).to_str().expect("a path in UTF-8").to_owned()
     }
 
+    /// Gives the whole path of each file that an argument names, such as `./backups`.
+    fn arguments(&self, words: &[&str]) -> Vec<String> {
+        words.iter().map(|&word| word.strip_prefix("./").map_or_else(|| word.into(), |name| self.path(name))).collect()
+    }
+
     fn expected(&self) -> Vec<Value> {
         let text = fs::read_to_string(self.file("expected.jsonl")).expect("readable");
         let expected: Vec<Value> = text.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();
@@ -84,6 +89,7 @@ fn is_as_expected(ran: &Ran, expected: &Value) -> bool {
         "what" | "run" | "exit" | "waits" | "in_backup" => true,
         "prints" => ran.text().trim() == wanted,
         "lines" => sorted(ran.text().lines().collect()) == *wanted,
+        "has_line" => ran.text().lines().any(|line| line == wanted),
         "result" => ran.json()["result"] == *wanted,
         "token" => token(&ran.json()["token"]) >= token(wanted),
         "values" => {
@@ -97,8 +103,10 @@ fn is_as_expected(ran: &Ran, expected: &Value) -> bool {
         && expected.as_object().expect("an object").iter().all(fits)
 }
 
-async fn verify(seeds: &str, expected: &Value) {
-    let arguments = [&words(&expected["run"])[..], &["--cluster", seeds, "--timeout", "20s"]].concat();
+async fn verify(fixture: &Fixture, seeds: &str, expected: &Value) {
+    let arguments = fixture.arguments(&words(&expected["run"]));
+    let arguments =
+        Vec::from_iter(arguments.iter().map(String::as_str).chain(["--cluster", seeds, "--timeout", "20s"]));
     let look = async || {
         let ran = run(&arguments).await;
         if is_as_expected(&ran, expected) { Ok(()) } else { Err(format!("expected {expected}\n{ran}")) }
@@ -123,7 +131,7 @@ async fn opens_whole(release: &'static str, network: &str) -> Fixture {
     for expected in [&expected[..], &expected[..1]] {
         let servers = fixture.start(&addresses).await;
         for expected in expected {
-            verify(&seeds, expected).await;
+            verify(&fixture, &seeds, expected).await;
         }
         for server in servers {
             let log = server.kill().await;
@@ -152,26 +160,38 @@ async fn directories_of_format_13_hold_everything() {
 }
 
 #[tokio::test]
+async fn directories_of_format_14_hold_everything() {
+    opens_whole("4fd0f34", "127.81.14").await;
+}
+
+#[tokio::test]
 async fn a_backup_of_format_1_is_restored_whole() {
-    is_restored_whole("81f9de0").await;
+    is_restored_whole("81f9de0", &["./backups"]).await;
 }
 
 #[tokio::test]
 async fn a_backup_of_format_2_is_restored_whole() {
-    is_restored_whole("fe43e6c").await;
+    is_restored_whole("fe43e6c", &["./backups"]).await;
+    is_restored_whole("4fd0f34", &["./backups"]).await;
 }
 
-async fn is_restored_whole(release: &'static str) {
+#[tokio::test]
+async fn an_encrypted_backup_of_format_3_is_restored_whole() {
+    is_restored_whole("4fd0f34", &["./encrypted", "--identity", "./backup.key"]).await;
+}
+
+async fn is_restored_whole(release: &'static str, source: &[&str]) {
     let fixture = Fixture::unpack(release, "backup.tar.gz");
     let cluster = TestCluster::start(spec(3)).await;
-    cluster.cli(&["backup", "restore", &fixture.path("backups")]).await.exits(0);
+    let restore = fixture.arguments(&[&["backup", "restore"], source].concat());
+    cluster.cli(&Vec::from_iter(restore.iter().map(String::as_str))).await.exits(0);
     let mut expected = fixture.expected();
     expected.retain(|expected| expected["in_backup"] == true);
     assert!(expected.len() > 10, "only {} things are in the backup", expected.len());
     for mut expected in expected {
         // A restored key begins a new chain.
         expected.as_object_mut().expect("an object").remove("token");
-        verify(&cluster.seeds(), &expected).await;
+        verify(&fixture, &cluster.seeds(), &expected).await;
     }
 }
 

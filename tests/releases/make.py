@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 # Each release has a loopback network of its own, which no other test uses.
-NETWORKS = {"24db7df": "127.81.1", "81f9de0": "127.81.12", "fe43e6c": "127.81.13"}
+NETWORKS = {"24db7df": "127.81.1", "81f9de0": "127.81.12", "fe43e6c": "127.81.13", "4fd0f34": "127.81.14"}
 PORT = 24600
 PATIENCE_SECONDS = 60
 BUCKETS = """
@@ -202,12 +202,33 @@ def write_format_13(cluster: Cluster) -> None:
     cluster.has("a key from after it", "after", ["kept"], *where)
 
 
-def back_up(cluster: Cluster) -> None:
-    cluster.run("put", "changes", "before", "--level", "all")
-    cluster.run("backup", "create", "backups")
-    cluster.run("put", "changes", "after", "--level", "all")
+def write_format_14(cluster: Cluster) -> None:
+    """What the third release did not have. The other functions, too, now write dots of series."""
+    where = ["--bucket", "followed"]
+    cluster.run("bucket", "create", "followed", "--feed", "7d", "--level", "within:2s", "--config", "n1.toml")
+    cluster.run("put", "seen", "1", *where, "--level", "all")
+    cluster.run("feed", *where, "--cursor", "followed.cursor", "--once")
+    cluster.run("put", "unseen", "2", *where, "--level", "all")
+    cluster.holds("a bucket whose level is within:2s", ["get", "unseen", *where], prints="2")
+    feed = ["feed", *where, "--once", "--cursor"]
+    cluster.expect("a saved cursor goes on", [*feed, "./followed.cursor"], has_line="unseen\t2")
+    cluster.expect("a new consumer lists all keys", [*feed, "./new.cursor"], has_line="seen\t1")
+    for level in ("quorum", "all"):
+        cluster.run("put", "announced", level, "--level", level)
+    cluster.has("a blind put that has replaced another", "announced", ["all"])
+    cluster.expect("a blind put replaces a dot of a series", ["put", "announced", "later", "--level", "quorum"])
+    cluster.expect("and is alone", ["get", "announced", "--level", "all", "--output", "json"], values=["later"])
+    cluster.run("call", "SADD", "counted", "a", "--level", "quorum")
+    add = ["call", "SADD", "counted", "a", "b", "--level", "quorum"]
+    cluster.expect("a member that was counted as new is not new again", add, prints="1")
+
+
+def back_up(cluster: Cluster, targets: list[list[str]]) -> None:
+    for value in ("before", "after"):
+        cluster.run("put", "changes", value, "--level", "all")
+        for target in targets:
+            cluster.run("backup", "create", *target)
     cluster.has("changed between two backups", "changes", ["after"])
-    cluster.run("backup", "create", "backups")
 
 
 def write_without_n3(cluster: Cluster) -> None:
@@ -258,6 +279,8 @@ def pack(archive: Path, home: Path, names: list[str]) -> None:
 def main(binary: Path, release: str, home: Path) -> None:
     cluster = Cluster(binary, NETWORKS[release], home)
     has_backups = cluster.is_backed_up = release != "24db7df"
+    has_format_14 = release not in ("24db7df", "81f9de0", "fe43e6c")
+    backups = [["backups"]]
     try:
         for node in cluster.addresses:
             cluster.start(node, "--init")
@@ -267,9 +290,13 @@ def main(binary: Path, release: str, home: Path) -> None:
         write_linearizable(cluster, "locks")
         if release not in ("24db7df", "81f9de0"):
             write_format_13(cluster)
+        if has_format_14:
+            write_format_14(cluster)
+            subprocess.run([binary, "backup", "keygen", "backup.key"], cwd=home, check=True)
+            backups.append(["encrypted", "--identity", "backup.key"])
         if has_backups:
             write_format_12(cluster)
-            back_up(cluster)
+            back_up(cluster, backups)
         cluster.is_backed_up = False
         write_without_n3(cluster)
         leave_undecided(cluster)
@@ -278,9 +305,10 @@ def main(binary: Path, release: str, home: Path) -> None:
     fixture = Path(__file__).with_name(release)
     shutil.rmtree(fixture, ignore_errors=True)
     fixture.mkdir()
-    pack(fixture / "cluster.tar.gz", home, [f"n{node}{end}" for node in cluster.addresses for end in ("", ".toml")])
+    nodes = [f"n{node}{end}" for node in cluster.addresses for end in ("", ".toml")]
+    pack(fixture / "cluster.tar.gz", home, [*nodes, "followed.cursor"] if has_format_14 else nodes)
     if has_backups:
-        pack(fixture / "backup.tar.gz", home, ["backups"])
+        pack(fixture / "backup.tar.gz", home, ["backups", "encrypted", "backup.key"] if has_format_14 else ["backups"])
     (fixture / "expected.jsonl").write_text("".join(json.dumps(line) + "\n" for line in cluster.expected))
 
 

@@ -24,6 +24,7 @@ use quorate_protocol::{Actor, BucketId, BucketName, InvalidLevel, Options, Seale
 use quorate_ring::{
     Headroom, Member, PartitionId, Partitions, PlacementError, Ring, RingEpoch, RingSpec, Weight, Zone,
 };
+use quorate_rpc::activity::{Activity, ShownKey, SlowRequest};
 use quorate_rpc::hello::HelloError;
 use quorate_rpc::kv::{Act, LayoutRequest, PeerStatus, PeerTrouble};
 use quorate_rpc::tls::FileError;
@@ -186,6 +187,9 @@ exactly_variants! {
 
 // These are `#[non_exhaustive]`: they may get variants. A variant may not get fields.
 at_least_variants! {
+    Staleness {
+        Local { behind_micros: u64 }, NoFeed, NoReplica, Moving, Behind { micros: Option<u64> }, Undecided, Session
+    }
     ConnectError {
         NoSeeds, InvalidSeed { text: String }, NoSeedAnswered { seeds: Vec<FailedSeed> },
         NotLetIn { seed: Box<FailedSeed> }, Certificate(Box<FileError>), NoAuthority
@@ -229,6 +233,10 @@ at_least_variants! {
 // The client hands these out, and does not export their names. Programs only read their fields, so there may be more.
 at_least_fields! {
     Act { at: String, who: String, from: String, what: String, outcome: String }
+    Activity {
+        slow: Vec<SlowRequest>, slow_after: u64, hot: Vec<(ShownKey, f64)>, contended: Vec<(ShownKey, f64)>,
+        large: Vec<(ShownKey, f64)>, siblings: Vec<(ShownKey, f64)>, sync_micros: Option<u64>, read_micros: u64
+    }
     Failure { reason: Reason, outcome: Outcome, replicas: Vec<ReplicaReport> }
     Group { buckets: Buckets, partition: PartitionId }
     Member { id: NodeId, zone: Option<Zone>, weight: Weight }
@@ -238,7 +246,12 @@ at_least_fields! {
         hint_dropped_ms: Option<u64>
     }
     RingSpec { epoch: RingEpoch, partitions: Partitions, members: Vec<Member>, headroom: Headroom }
+    ShownKey { bucket: BucketName, name: Option<Bytes> }
     Site { address: String, zone: Option<Zone>, weight: Weight, membership: Membership }
+    SlowRequest {
+        id: u64, at_ms: u64, micros: u64, request: String, key: ShownKey, user: Option<String>, from: Option<String>,
+        level: String, outcome: String, phases: String, trace: Option<u128>
+    }
     Usage { keys: u64, bytes: u64 }
 }
 
@@ -252,14 +265,16 @@ traits! {
         Body, BucketProperties, ClientId, Command, Counter, Doors, Dot, End, Expiry, Inapplicable, Kind, Level,
         MediaType, NodeId, NotAppliedWhy, Only, OpId, Outcome, PartitionStatus, Reason, Receipt, ReplicaReport,
         ReplicaStatus, Sibling, Status, Topology, UnknownWhy;
+    [Copy + Debug + Display + Eq + std::hash::Hash + Serialize + DeserializeOwned + Send + Sync + 'static]:
+        PartitionId, Share, Staleness, StalenessBound;
     [std::hash::Hash]: AttemptOptions, Collection;
     [Copy]:
         AttemptOptions, ClientId, Dot, End, Expiry, Inapplicable, Kind, Level, NodeId, NotAppliedWhy, Only, OpId,
         Outcome, UnknownWhy, Unreadable;
-    [Ord]: ClientId, Dot, Kind, Level, NodeId, OpId;
+    [Ord]: ClientId, Dot, Kind, Level, NodeId, OpId, PartitionId, StalenessBound;
     [Default]: AttemptOptions, ClientId, Doors, Only;
     [Display]: BucketName, ClientId, Dot, Failure, Level, NodeId, OpId, Outcome, PeerTrouble, Refusal, ReplicaReport;
-    [FromStr]: BucketName, Level, NodeId, OpId;
+    [FromStr]: BucketName, Level, NodeId, OpId, Share, TraceParent;
     [TryFrom<String>]: MediaType;
     [std::error::Error]: Inapplicable, NotAppliedWhy, OpIdTextError, Reason, UnknownWhy, Unreadable;
 }
