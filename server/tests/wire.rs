@@ -2,11 +2,14 @@
 //!
 //! A difference here is a change of the wire. `golden/wire.txt` is of version 18; `golden/wire-19.txt` and
 //! `golden/wire-20.txt` have what those versions add. All three are released, and never change.
+//! What version 21 adds is in `golden/wire-21.txt`; `QUORATE_WRITE_GOLDEN=1` writes that file anew.
 
 #[path = "wire/activity.rs"]
 mod activity;
 #[path = "wire/feed.rs"]
 mod feed;
+#[path = "wire/version_21.rs"]
+mod version_21;
 
 use std::fmt::Write as _;
 use std::sync::Arc;
