@@ -240,6 +240,11 @@ impl Options {
         self.limits.traffic == Some(Traffic::Backup)
     }
 
+    /// Whether writes come with fencing tokens.
+    pub(crate) fn has_fences(&self) -> bool {
+        self.limits.traffic == Some(Traffic::Lock)
+    }
+
     /// Whether nodes and clients have regions.
     pub(crate) fn has_regions(&self) -> bool {
         self.limits.traffic == Some(Traffic::Regions)

@@ -4,6 +4,7 @@
 
 mod accounts;
 mod backup;
+mod fences;
 mod log;
 mod types;
 
@@ -26,6 +27,7 @@ use quorate_ring::NodeId;
 
 pub(crate) use self::accounts::Accounts;
 pub(crate) use self::backup::Backups;
+pub(crate) use self::fences::Fences;
 pub(crate) use self::log::Logged;
 pub(crate) use self::types::{Scripted, Typed};
 use crate::call::{Mutation, Reply, Request, values};
@@ -50,6 +52,7 @@ pub(crate) enum Wish {
 pub(crate) struct Books {
     pub(crate) accounts: Accounts,
     pub(crate) backups: Backups,
+    pub(crate) fences: Fences,
     pub(crate) log: Logged,
     pub(crate) types: Typed,
     /// Operations that are still to be begun.
@@ -70,6 +73,8 @@ pub(crate) struct Desk {
     /// Keys take earlier names for old.
     after_ms: u64,
     values: u64,
+    /// The last version of the lock that the teller has read.
+    fence: Token,
 }
 
 /// A teller.
@@ -88,7 +93,8 @@ impl Teller {
     pub(crate) fn new(number: u8, options: &Rc<Options>, books: &Rc<RefCell<Books>>) -> Self {
         let lanes = RequestSlots::new(ClientId(1_000 + u128::from(number)), options.core);
         let random = options.random_of("teller", number.into());
-        let desk = Desk { now: Tick(0), wish: None, heard: None, random, via: None, lanes, after_ms: 0, values: 0 };
+        let (now, fence) = (Tick(0), Token::default());
+        let desk = Desk { now, wish: None, heard: None, random, via: None, lanes, after_ms: 0, values: 0, fence };
         Self { number, options: Rc::clone(options), desk: Rc::new(RefCell::new(desk)), books: Rc::clone(books) }
     }
 

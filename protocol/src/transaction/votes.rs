@@ -486,7 +486,8 @@ fn vote(
         remember(state, Recorded::CasFailed { token: state.token() }, author);
         return Decision::Conflict { token: state.token(), current: None, recorded: true };
     }
-    *state = state.begun(author.ballot);
+    let checks_fence = !options.has(Defect::TransactionFenceIgnored);
+    *state = PaxosState { fence: state.fence.filter(|_| checks_fence), ..state.begun(author.ballot) };
     let (token, result) = match part.update.as_ref().map(|update| update.applied(state, author, pager)) {
         None => (state.token(), None),
         Some((next, Effect::Applied(result))) => (next.token(), result),
@@ -523,7 +524,9 @@ fn end(
     if vote.writes() {
         let next = vote.applied(state, author.ballot, pager);
         let shows_update = !options.has(Defect::ContextLacksCommit);
-        *state = PaxosState { siblings: if shows_update { next.siblings } else { state.siblings.clone() }, ..next };
+        let keeps_fence = !options.has(Defect::TransactionFenceForgotten);
+        let siblings = if shows_update { next.siblings } else { state.siblings.clone() };
+        *state = PaxosState { siblings, fence: if keeps_fence { next.fence } else { state.fence }, ..next };
     }
     remember(state, Recorded::Applied { token: vote.token, result: vote.result.clone() }, author);
     let marks_applied = !options.has(Defect::OutcomeWrittenTwice);

@@ -29,7 +29,7 @@ pub enum Traffic {
     /// Keys of every kind, most of whose values expire, on nodes whose clocks differ a little.
     Expiry,
     /// Keys with linearizable operations, which come with versions of the first key as fencing tokens; their homes
-    /// change.
+    /// change. In some runs transactions come with those tokens.
     Lock,
     /// Keys of every kind whose homes change, and somebody follows all of them.
     Watch,
@@ -95,6 +95,7 @@ impl Traffic {
             Self::Batch => Self::Eventual,
             Self::Backup if Random::of(seed, "backups").chance(300) => Self::Log,
             Self::Backup => Self::Transactions,
+            Self::Lock if Random::of(seed, "fenced transactions").chance(400) => Self::Transactions,
             Self::Regions if Self::Transactions.has_moves(seed) && seed.is_multiple_of(3) => Self::Transactions,
             Self::Regions if Random::of(seed, "all kinds").chance(400) => Self::Membership,
             other => other,
@@ -166,7 +167,7 @@ impl Traffic {
         if bug == Defect::UnknownNotSettled {
             return Some(Self::Once);
         }
-        if matches!(bug, Defect::FenceIgnored | Defect::FenceDeleted) {
+        if (Defect::FenceIgnored..=Defect::TransactionFenceForgotten).contains(&bug) {
             return Some(Self::Lock);
         }
         if matches!(bug, Defect::ChangeToldEarly | Defect::ChangeBetweenForgotten) {

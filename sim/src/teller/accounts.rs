@@ -13,6 +13,7 @@ use quorate_protocol::transaction::votes::{KeyName, Part, Update};
 use quorate_protocol::version::context::{Actor, Context, Dot};
 use quorate_protocol::{Attempt, Body, Level, OpId, Outcome, Tick};
 
+use super::fences::LOCK;
 use super::{Ending, Teller, Wish, text};
 use crate::call::{Reply, Request, ShortId, values};
 use crate::census::Census;
@@ -59,6 +60,12 @@ pub(crate) struct Accounts {
 
 impl Teller {
     pub(super) async fn use_accounts(&self) {
+        if self.options.has_fences()
+            && self.draw(|random| random.chance(600))
+            && let Some((_, token, _)) = self.read(LOCK).await
+        {
+            self.desk.borrow_mut().fence = token;
+        }
         let mut keys: Vec<Key> = Key::of_clients(&self.options).collect();
         let (kind, count) = self.draw(|random| {
             random.shuffle(&mut keys);
@@ -81,6 +88,7 @@ impl Teller {
     }
 
     pub(super) async fn audit_accounts(&self) {
+        self.desk.borrow_mut().fence = self.books.borrow().fences.greatest();
         let keys: Vec<Key> = Key::of_clients(&self.options).collect();
         for _ in 0..TRIES {
             if let Some(last) = self.read_and_write(&keys, 1_000).await {
@@ -171,8 +179,11 @@ impl Teller {
     /// True if it is known to be committed.
     async fn transact(&self, parts: Vec<(Key, Part)>, mut reads: Vec<Read>, bulk: Option<Bulk>) -> bool {
         let (call, id) = (self.now(), self.name());
-        let ending =
-            if bulk.is_some() { self.commit_as(id, &parts, bulk).await } else { self.commit(id, &parts).await };
+        let guard =
+            |(key, part): (Key, Part)| (key, Part { update: part.update.map(|it| self.guard(id, key, it)), ..part });
+        let sent = Vec::from_iter(parts.iter().cloned().map(guard));
+        let ending = if bulk.is_some() { self.commit_as(id, &sent, bulk).await } else { self.commit(id, &sent).await };
+        self.note_refusal(id, &sent, &ending);
         if let Ok(Reply::Commit(CommitReply::Committed(answers))) = &ending {
             for ((key, _), answer) in parts.iter().zip(answers) {
                 if let Some(KeyReply { token, siblings: Some(siblings), .. }) = answer {
@@ -189,13 +200,8 @@ impl Teller {
     async fn alone(&self, key: Key) {
         let (call, update) = (self.now(), self.blind_update(key));
         let Some(update) = update else { return self.eventually(key).await };
-        let change = match update.clone() {
-            Update::Write(body) => Change::Write(body),
-            Update::Modify(function) => Change::Modify(function),
-            Update::Fenced { .. } => unreachable!("this workload takes no lock"),
-        };
         let op = self.name();
-        let ending = self.propose(key, op, &change).await;
+        let ending = self.propose(key, op, &change(self.guard(op, key, update.clone()))).await;
         self.note(call, Some(op), ended(&ending), Vec::new(), vec![(key, update)]);
     }
 
@@ -222,6 +228,15 @@ impl Teller {
     fn note(&self, call: Tick, id: Option<OpId>, ended: Ended, reads: Vec<Read>, updates: Vec<(Key, Update)>) {
         let entry = Entry { teller: self.number, id, time: (call, self.now()), ended, reads, updates };
         self.books.borrow_mut().accounts.entries.push(entry);
+    }
+}
+
+/// The same update, outside a transaction.
+fn change(update: Update) -> Change {
+    match update {
+        Update::Write(body) => Change::Write(body),
+        Update::Modify(function) => Change::Modify(function),
+        Update::Fenced { fence, update } => Change::Fenced { fence, change: Box::new(change(*update)) },
     }
 }
 

@@ -145,7 +145,7 @@ impl World {
         self.until_tellers_rest();
         // The last one is answered before its keys have the outcome.
         let held = held.or(is_whole.then(|| self.until_released()).flatten());
-        let Books { accounts, backups, log, types, .. } = &*self.tellers.books.borrow();
+        let Books { accounts, backups, fences, log, types, .. } = &*self.tellers.books.borrow();
         for ended in accounts.endings().chain(log.endings()).chain(types.endings()).chain(backups.endings()) {
             *self.tally.operations.entry(ended).or_default() += 1;
         }
@@ -157,7 +157,7 @@ impl World {
                 let keeps_all = !self.options.has_moves && may_lose.iter().all(|it| !self.options.faults.contains(it));
                 types.judge(&self.census, is_whole, keeps_all)
             }
-            _ => accounts.judge(&self.census, is_whole),
+            _ => [accounts.judge(&self.census, is_whole), fences.judge(&self.census)].concat(),
         };
         found.into_iter().chain(held).collect()
     }
