@@ -103,7 +103,7 @@ test-long: binary model ## run what takes hours: all models, SEEDS of each workl
 	scripts/check-api </dev/null
 	scripts/check-install </dev/null
 
-upgrade: binary ## take real nodes from the last release, or from the commit PREVIOUS, to this binary and back
+upgrade: binary clients ## take real nodes from the last release, or from the commit PREVIOUS, to this binary and back
 	@scripts/prepare --e2e </dev/null
 	@previous=$$(scripts/build-release $(PREVIOUS) </dev/null); \
 		QUORATE_PREVIOUS=$$previous $(PYTEST) tests/e2e/operations/test_upgrade.py $(ARGS) </dev/null

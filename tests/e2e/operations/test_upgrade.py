@@ -3,12 +3,14 @@
 `make upgrade` runs it.
 """
 
+import importlib
 import itertools
 import json
 import os
 import random
 import re
 import subprocess
+import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -19,6 +21,7 @@ import pytest
 from conftest import eventually
 from nodes import Nodes, counting, operation
 from resp import PATIENCE
+from wheel import site_packages
 
 NEW, OLD = os.environ["QUORATE"], os.environ.get("QUORATE_PREVIOUS")
 pytestmark = pytest.mark.skipif(not OLD, reason="`make upgrade` names the binary of the last release")
@@ -212,7 +215,7 @@ def test_quorum_is_a_map_once_the_upgrade_is_finalised(tmp_path):
             nodes.stop(node)
             nodes.start(node)
             nodes.until_ready()
-        assert not has_retry_replaced()
+        assert OLD_PROTOCOL >= 20 or not has_retry_replaced()
         nodes.run("upgrade", "finalize")
         # Replicas that have just started cannot vouch for the earlier attempts of a write.
         eventually(has_retry_replaced)
@@ -290,6 +293,7 @@ def test_nodes_are_killed_while_they_migrate_their_data(tmp_path):
             assert "did not match" not in nodes.log(node)
 
 
+@pytest.mark.skipif(OLD_PROTOCOL >= 20, reason="the old release scans in reverse")
 def test_a_reverse_scan_waits_for_the_upgrade(tmp_path):
     with Nodes(tmp_path, tls=False, binary=OLD) as nodes:
         nodes.run("mput", "a", 1, "b", 2)
@@ -303,3 +307,66 @@ def test_a_reverse_scan_waits_for_the_upgrade(tmp_path):
         nodes.run("del", "a")
         nodes.run("backup", "restore", "backups", "--key", "a", "--only-missing")
         eventually(lambda: nodes.run("keys", "--reverse", code=None).split()[:2] == ["b", "a"])
+
+
+def requests_of_version_21(kv, token):
+    """Each writes the key that it is given. An old node could apply some of them without the fence or the expiry."""
+    fenced = kv.using(fence=token)
+
+    def count_and_expire(transaction, key):
+        transaction.incr(key)
+        transaction.expire(key, 3600)
+
+    return {
+        "fenced": lambda key: fenced.transaction(lambda transaction: transaction.put(key, "1")),
+        "counted": lambda key: kv.incr(key, ttl=3600),
+        "appended": lambda key: kv.append(key, "1", ttl=3600),
+        "expired": lambda key: kv.transaction(lambda transaction: count_and_expire(transaction, key)),
+    }
+
+
+@pytest.mark.skipif(OLD_PROTOCOL >= 21, reason="the old release has these requests")
+def test_fenced_transactions_and_counts_with_an_expiry_wait_for_the_upgrade(tmp_path):
+    sys.path.append(site_packages())
+    quorate = importlib.import_module("quorate")
+    late, token = "1.5.1.1.4", "1.5.1.1.5"
+
+    def connect():
+        return quorate.Client(f"{nodes.host()}:7400", timeout=PATIENCE, connect_timeout=PATIENCE)
+
+    def over_http(node, name, fence=token):
+        step = {"op": "put", "value": "1"} if name == "fenced" else {"op": "incr", "ttl": "1h"}
+        path = f"/v1/transaction?fence={fence}" if name == "fenced" else "/v1/transaction"
+        return nodes.http("POST", path, node=node, json={"operations": [{"key": f"{name}:http", **step}]})
+
+    def all_are_refused(upgraded):
+        with connect() as kv:
+            for node in 1, 2, 3:
+                for name, request in requests_of_version_21(kv.using(via=f"n{node}"), token).items():
+                    with pytest.raises(quorate.NotApplied, match="quorate upgrade"):
+                        request(name)
+                for name in "fenced", "counted":
+                    answer = over_http(node, name)
+                    # An old gateway gives no advice. It refuses the parameter or the field that it does not know.
+                    assert answer.status_code >= 400 and answer.json()["outcome"] == "not_applied", answer.text
+                    assert node > upgraded or "quorate upgrade" in answer.text
+        assert nodes.json("count", "--level", "all")["keys"] == 0
+
+    with Nodes(tmp_path, tls=False, binary=OLD) as nodes:
+        all_are_refused(upgraded=0)
+        for node in 1, 2, 3:
+            nodes.stop(node)
+            nodes.start(node)
+            nodes.until_ready()
+            all_are_refused(upgraded=node)
+        # This client has connected before the upgrade was finalised.
+        with connect() as kv:
+            eventually(lambda: nodes.json("upgrade", "finalize", code=None)["outcome"] == "ok")
+            for name, request in requests_of_version_21(kv, token).items():
+                request(name)
+                assert kv.get(name) == b"1" and (kv.ttl(name) is None) == (name == "fenced")
+                assert nodes.run("get", name, "--level", "linearizable", binary=OLD) == "1"
+            with pytest.raises(quorate.Fenced):
+                requests_of_version_21(kv, late)["fenced"]("fenced")
+            assert over_http(1, "fenced").ok and over_http(2, "fenced", late).json()["fenced"]
+            assert over_http(3, "counted").ok and kv.ttl("counted:http")
