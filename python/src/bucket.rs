@@ -25,7 +25,7 @@ use crate::lease::Lease;
 use crate::process::PerProcess;
 use crate::results::{Committed, Item, Read, Written, was_applied};
 use crate::runtime::Runtime;
-use crate::stream::Stream;
+use crate::stream::{Stream, Tasks};
 use crate::transaction::{self, Change, Transaction};
 
 /// Most items of a scan or a collection that one wait takes.
@@ -307,7 +307,7 @@ impl Bucket {
         let resume = resume.map(Session::shared).transpose()?;
         self.call(move |bucket| async move {
             let watch = if is_prefix { bucket.watch_prefix(key.0) } else { bucket.watch(key.0) };
-            let watch = if report_outages { watch.report_outages() } else { watch };
+            let watch = if report_outages { watch.report_outages() } else { watch }.host(Tasks);
             let reads = watch.with(resume, |it, session| it.session(&session)).stream().map_ok(|update| {
                 if let Update::Key(read) = update { Watched::Key(Read(read)) } else { Watched::UpToDate(true) }
             });
@@ -328,7 +328,7 @@ impl Bucket {
             let feed = bucket.feed().prefix(prefix.0).share(share.0).with(cursor, |it, cursor| it.after(cursor.0));
             let feed = if skip_existing { feed.skip_existing() } else { feed };
             let feed = if report_outages { feed.report_outages() } else { feed };
-            Ok(Stream::new(feed.pages().map_ok(FeedPage), 1))
+            Ok(Stream::driven(feed.pages().map_ok(FeedPage), 0))
         })
     }
 
@@ -346,7 +346,7 @@ impl Bucket {
                 let entry = follow.next().await?;
                 Ok::<_, LogError>(Some(((entry.position, Data(entry.value)), follow)))
             });
-            Ok(Stream::driven(entries, 1))
+            Ok(Stream::driven(entries, 0))
         })
     }
 

@@ -3,23 +3,38 @@
 //! Waiting for an item and taking it are two steps, so a cancelled wait loses none.
 //!
 //! Python may stop asking for items at any moment. A request that is under way must still end, because it may hold
-//! its key in a session. So a task of its own drives each source that reads through a session.
+//! its key in a session. So a task of its own drives each source, or for a watch each request.
 
 use std::collections::VecDeque;
 use std::pin::pin;
 use std::sync::Arc;
 
 use futures::StreamExt;
-use futures::future::select;
+use futures::future::{BoxFuture, select};
 use futures::stream::{AbortHandle, BoxStream, Fuse, abortable, empty, poll_fn};
 use parking_lot::Mutex;
 use pyo3::prelude::*;
-use quorate_client::TraceParent;
+use quorate_client::{TraceParent, WatchHost};
+use tokio::sync::Notify;
 use tokio::sync::mpsc::channel;
 
 use crate::call::{Answer, Call, Value, answer};
 use crate::error::Failure;
 use crate::process::PerProcess;
+
+/// Runs each request of a watch in a task of its own.
+#[derive(Debug)]
+pub(crate) struct Tasks;
+
+impl WatchHost for Tasks {
+    fn spawn(&self, request: BoxFuture<'static, ()>) {
+        tokio::spawn(TraceParent::within(TraceParent::current(), request));
+    }
+
+    fn hold(&self, _bytes: usize) -> Box<dyn Send> {
+        Box::new(())
+    }
+}
 
 #[pyclass(frozen, generic, module = "quorate._native")]
 pub(crate) struct Stream(PerProcess<Arc<Items>>);
@@ -31,24 +46,36 @@ struct Items {
 }
 
 impl Stream {
-    /// A stream whose source runs in a task, at most `ahead` items before Python. The task ends with the stream.
+    /// A stream whose source runs in a task, at most `ahead` items before Python. With 0, the task begins an item only
+    /// once Python waits for it. The task ends with the stream.
     pub(crate) fn driven<T: Value, E: Into<Failure> + Send + 'static>(
         source: impl futures::Stream<Item = Result<T, E>> + Send + 'static,
         ahead: usize,
     ) -> Self {
-        let (sender, mut receiver) = channel(ahead);
+        let (sender, mut receiver) = channel(ahead.max(1));
+        let demand = Arc::new(Notify::new());
+        let demanded = Arc::clone(&demand);
         tokio::spawn(TraceParent::within(TraceParent::current(), async move {
             let forward = async {
                 let mut source = source.boxed();
-                while let Ok(room) = sender.reserve().await
-                    && let Some(item) = source.next().await
-                {
+                while let Ok(room) = sender.reserve().await {
+                    if ahead == 0 {
+                        demanded.notified().await;
+                    }
+                    let Some(item) = source.next().await else { break };
                     room.send(item);
                 }
             };
             select(pin!(forward), pin!(sender.closed())).await;
         }));
-        Self::new(poll_fn(move |cx| receiver.poll_recv(cx)), ahead)
+        let items = poll_fn(move |cx| {
+            let item = receiver.poll_recv(cx);
+            if item.is_pending() {
+                demand.notify_one();
+            }
+            item
+        });
+        Self::new(items, ahead.max(1))
     }
 
     /// Takes at most `at_once` items of the source in one wait.

@@ -109,10 +109,15 @@ def test_a_cancelled_iterator_holds_no_key_of_its_session_and_loses_no_item(clus
             ("value", lambda: me.watch("value")),
         ):
             first = repr(await anext(items()))
-            for wait, pause in itertools.product([0, 1], [0, 0.001, None]):
+            for wait, pause in itertools.product([0, 1], [0, 0.001, 0.002, 0.004, 0.008, None]):
                 assert await cancel_at(anext(iterator := items()), wait, pause)
                 await me.read(key)
                 assert repr(await anext(iterator)) == first
+        await me.enable_feed("default", 3600)
+        for pause in 0, 0.001, 0.002, 0.004, 0.008:
+            assert await cancel_at(anext(iterator := me.feed(prefix="value")), 1, pause)
+            await me.read("value")
+            assert (await anext(iterator)).cursor
 
     run(main(cluster.async_client(**PATIENT).using(session=quorate.Session())))
 
