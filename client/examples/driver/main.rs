@@ -1,16 +1,18 @@
 //! The Rust driver of the scenarios that all clients share. `tests/e2e/clients/test_scenarios.py` describes its JSON
 //! lines.
 
+mod attempts;
 mod calls;
+mod values;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error as StdError;
 use std::time::Duration;
 
-use futures::future::try_join_all;
+use futures::future::{join_all, try_join_all};
 use quorate_client::{
-    Body, Bucket, Cas, Change, Client, ConnectError, Error, Expect, Fate, Items, Outcome, Read, Session, Token,
-    TraceParent, Transaction, TransactionError, Update, Write,
+    Body, Bucket, BucketError, Cas, Change, Client, Conflict, ConnectError, CreateBucket, Error, Expect, Fate, Items,
+    Outcome, Read, ScopedLevel, Session, Token, TraceParent, Transaction, TransactionError, Update, Write,
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -42,12 +44,20 @@ struct Request {
     calls: Vec<calls::Call>,
     fence: Option<String>,
     traceparent: Option<String>,
+    via: Option<String>,
+    resolve: Option<String>,
+    json: bool,
+    replicas: Option<u8>,
+    feed_ms: Option<u64>,
+    attempts: Vec<attempts::Attempt>,
 }
 
 #[derive(Default)]
 struct Driver {
     client: Option<Client>,
     session: Session,
+    /// Those of `attempts`, by name.
+    sessions: BTreeMap<String, Session>,
     watch: Option<Items<Update>>,
     last_error: Option<Box<Error>>,
 }
@@ -78,11 +88,40 @@ impl Driver {
             self.client = Some(builder.connect().await?);
             return Ok(Value::Null);
         }
-        let kv = self.client.as_ref().ok_or("connect first")?.bucket(request.bucket.as_deref().unwrap_or("default"));
+        let client = self.client.as_ref().ok_or("connect first")?;
+        let (name, feed) = (&request.key, request.feed_ms.map(Duration::from_millis));
+        let deadline = Duration::from_millis(request.timeout_ms);
+        match request.op.as_str() {
+            "attempts" => {
+                for name in request.attempts.iter().filter_map(attempts::Attempt::session) {
+                    self.sessions.entry(name.to_owned()).or_default();
+                }
+                return Ok(join_all(request.attempts.iter().map(|it| it.answer(client, &self.sessions))).await.into());
+            }
+            "create_bucket" => {
+                let level = request.level.as_deref().map(str::parse::<ScopedLevel>).transpose()?;
+                let create = level.into_iter().fold(client.create_bucket(name), CreateBucket::level);
+                let create = request.replicas.into_iter().fold(create, CreateBucket::replicas);
+                feed.into_iter().fold(create, CreateBucket::feed).deadline(deadline).await?;
+            }
+            "enable_feed" => client.enable_feed(name, feed.unwrap_or_default()).deadline(deadline).await?,
+            _ => return self.run_in(self.bucket(client, &request)?, request).await,
+        }
+        Ok(Value::Null)
+    }
+
+    /// The handle with the options of a request.
+    fn bucket(&self, client: &Client, request: &Request) -> Fallible<Bucket> {
+        let kv = client.bucket(request.bucket.as_deref().unwrap_or("default"));
+        let kv = request.via.as_deref().map(str::parse).transpose()?.into_iter().fold(kv, Bucket::via);
+        let kv = request.resolve.iter().map(|name| values::resolver(name, request.json)).fold(kv, Bucket::resolver);
         let kv = request.level.as_deref().map(str::parse).transpose()?.into_iter().fold(kv, Bucket::at);
         let kv = kv.deadline(Duration::from_millis(request.timeout_ms));
         let kv = if request.session { kv.session(&self.session) } else { kv };
-        let kv = request.fence.as_deref().map(str::parse::<Token>).transpose()?.into_iter().fold(kv, Bucket::fence);
+        Ok(request.fence.as_deref().map(str::parse::<Token>).transpose()?.into_iter().fold(kv, Bucket::fence))
+    }
+
+    async fn run_in(&mut self, kv: Bucket, request: Request) -> Fallible<Value> {
         let (key, ttl) = (&request.key, request.ttl_ms.map(Duration::from_millis));
         Ok(match request.op.as_str() {
             "get" => {
@@ -119,6 +158,9 @@ impl Driver {
             "transfer" => json!(try_join_all((0..request.tasks).map(|_| transfer(&kv, &request))).await?),
             "call" => request.calls[0].on(&kv).await?,
             "transaction" => kv.transaction(async |it| in_order(it, &request.calls).await).await?,
+            "reads" if request.json => values::json_reads(&kv, key).await?,
+            "reads" => values::reads(&kv, key).await?,
+            "json_writes" => values::json_writes(&kv, key, &serde_json::from_str(&request.value)?).await?,
             "settle" => {
                 let error = self.last_error.as_ref().ok_or("fail first")?;
                 json!(matches!(error.settle(&kv).await?, Fate::Applied { .. }))
@@ -178,7 +220,10 @@ fn failure(error: &(dyn StdError + 'static)) -> Option<Value> {
     let (outcome, op) = match (error.downcast_ref::<Error>(), error.downcast_ref::<TransactionError>()) {
         (Some(error), _) => (error.outcome(), error.op()),
         (_, Some(error)) => (error.outcome(), None),
-        _ => error.is::<ConnectError>().then_some((Outcome::NotApplied, None))?,
+        _ if error.is::<ConnectError>() || error.is::<BucketError>() || error.is::<Conflict>() => {
+            (Outcome::NotApplied, None)
+        }
+        _ => return None,
     };
     let class = if outcome == Outcome::Unknown { "OutcomeUnknown" } else { "NotApplied" };
     Some(json!({ "error": class, "message": error.to_string(), "operation": op.map(|op| op.to_string()) }))

@@ -11,16 +11,20 @@ and a map its pairs. These methods take a function or never end, so the drivers 
     log.follow KEY FROM   the first entry
 """
 
+import contextlib
+import json
 import os
 import re
 import subprocess
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
+import requests
 
 from conftest import eventually
-from test_scenarios import CLIENTS, NotApplied, addresses, driver
+from test_scenarios import CLIENTS, NotApplied, OutcomeUnknown, addresses, all_paused, connected, driver
 from wheel import installed_python
 
 # Each row has a method, its arguments after the key, its options if any, and its result.
@@ -74,6 +78,8 @@ COLLECTIONS = {
 }
 # test_scenarios.py and test_python_api.py have these.
 ELSEWHERE = {"bucket", "using", "close", "cas", "watch_prefix", "publish"}
+READS = "get read_many scan watch feed snapshot transaction".split()
+JSON_WRITES = "put put_many cas update commit transaction".split()
 
 
 def named(method, *args, **options):
@@ -83,10 +89,18 @@ def named(method, *args, **options):
 @pytest.fixture(scope="module", params=CLIENTS)
 def kv(request, cluster):
     """A driver, in a linearizable bucket of its own."""
-    cluster.create_bucket(request.param, "--level", "linearizable", "--feed", "1h")
     with driver(request.param) as kv:
         kv("connect", **addresses(cluster))
-        yield lambda *args, **fields: kv(*args, bucket=request.param, **fields)
+        kv("create_bucket", request.param, level="linearizable", feed_ms=3_600_000)
+        yield lambda *args, **fields: kv(*args, **{"bucket": request.param, **fields})
+
+
+@pytest.fixture(scope="module")
+def everybody(cluster):
+    """A driver of each client. The bucket `default` has a feed."""
+    with connected(cluster) as drivers:
+        drivers["rust"]("enable_feed", "default", feed_ms=3_600_000)
+        yield drivers
 
 
 @pytest.fixture
@@ -99,6 +113,7 @@ def test_no_method_of_python_is_left_out():
     program = f"import quorate\nfor it in {classes}: print(*dir(getattr(quorate, it)))"
     lines = subprocess.check_output([installed_python(), "-c", program], text=True).splitlines()
     used = {*re.findall(r'(?:call|named|kv)\("([\w.]+)"', Path(__file__).read_text()), *ELSEWHERE, *COLLECTIONS, "log"}
+    used |= {"json"}  # The drivers call it for `json_writes` and `reads`.
     used |= {f"{kind}.{row[0]}" for kind, rows in COLLECTIONS.items() for row in rows}
     for prefix, line in zip(["", "", "hash.", "set.", "sorted_set.", "list.", "log."], lines, strict=True):
         assert {prefix + name for name in line.split() if not name.startswith("_")} <= used
@@ -195,3 +210,185 @@ def test_watches_and_feeds_say_when_they_are_up_to_date(kv, call):
     kv("put", "watched", "1")
     assert call("watch", "watched") == 1
     eventually(lambda: set(call("feed", "watched")) == {"watched"})
+
+
+def test_a_transaction_claims_a_text_once(kv, call):
+    assert kv("transaction", calls=[named("claim", "order 7"), named("claim", "order 7")]) == [True, False]
+    with pytest.raises(NotApplied):
+        kv("transaction", calls=[named("claim", "order 8"), named("incr", "idempotency:order 7", 1)])
+    assert kv("transaction", calls=[named("claim", f"order {it}") for it in (7, 8)]) == [False, True]
+    receipt = kv("get", "idempotency:order 7")
+    assert receipt["values"] == ["applied"] and 23 < receipt["ttl_ms"] / 3_600_000 < 25
+
+
+def test_every_client_finds_the_claims_of_the_others(everybody):
+    for name in everybody:
+        claimed = [kv("transaction", calls=[named("claim", name)]) for kv in (everybody[name], *everybody.values())]
+        assert claimed == [[True], [False], [False], [False]]
+
+
+# Each row has the steps of a transaction on a key that holds 1 for an hour, and the minutes that the key has left then.
+EXPIRIES = [
+    ([("expire", 600)], 10),
+    ([("persist",)], None),
+    ([("incr", 1)], 60),
+    ([("incr", 1), ("expire", 600)], 10),
+    ([("expire", 600), ("incr", 1)], 10),
+    ([("expire", 600), ("append", "0")], 10),
+    ([("persist",), ("incr", 1)], None),
+    ([("put", "2"), ("expire", 600)], 10),
+    ([("expire", 600), ("put", "2")], None),
+    ([("expire", 600), ("persist",)], None),
+    ([("persist",), ("expire", 600)], 10),
+    ([("expire", 600), ("delete",), ("incr", 1)], None),
+    ([("delete",), ("set.add", "a"), ("expire", 600)], 10),
+    ([("delete",), ("expire", 600), ("set.add", "a")], 10),
+]
+
+
+def stored(cluster, bucket, key):
+    """The answer of HTTP, which shows the content type and the expiry."""
+    return requests.get(f"{cluster.url()}/v1/kv/{bucket}/{key}?level=linearizable")
+
+
+def test_a_transaction_sets_and_removes_expiries(everybody, cluster):
+    def minutes_left(kv, key, steps):
+        kv("put", key, "1", ttl_ms=3_600_000)
+        kv("transaction", calls=[named(method, key, *args) for method, *args in steps])
+        answer = stored(cluster, "default", key)
+        assert answer.ok, steps
+        left_ms = answer.headers.get("Quorate-Ttl-Ms")
+        return left_ms and 10 * round(int(left_ms) / 600_000)
+
+    for name, kv in everybody.items():
+        found = [(steps, minutes_left(kv, f"expiry:{name}{row}", steps)) for row, (steps, _) in enumerate(EXPIRIES)]
+        assert found == EXPIRIES, name
+
+
+@pytest.mark.parametrize("level", ["quorum", "linearizable"])
+def test_an_update_keeps_the_moment_of_the_expiry_and_the_content_type(everybody, cluster, level):
+    def expiries():
+        items = requests.get(f"{cluster.url()}/v1/kv/default?prefix=kept:{level}").json()["items"]
+        return {(it["content_type"], it["expires_ms"]) for item in items for it in item["siblings"]}
+
+    url = f"{cluster.url()}/v1/kv/default/kept:{level}?ttl=1h&level={level}"
+    assert requests.put(url, "0", headers={"Content-Type": "text/x-count"}).ok
+    before = expiries()
+    for name, kv in everybody.items():
+        kv("call", calls=[named("update", f"kept:{level}")], level=level, resolve="newest")
+        assert expiries() == before, name
+    assert stored(cluster, "default", f"kept:{level}").text == "3"
+
+
+def siblings(cluster, key, *values):
+    """Writes concurrent values, the oldest first."""
+    url = f"{cluster.url()}/v1/kv/default/{key}?level=all"
+    context = requests.put(url, "0").headers["Quorate-Context"]
+    for value in values:
+        assert requests.put(url, value, headers={"Quorate-Context": context}).ok
+
+
+@pytest.mark.parametrize("client", CLIENTS)
+def test_every_kind_of_read_uses_the_resolver(everybody, cluster, client):
+    kv, key = everybody[client], f"resolved:{client}"
+    siblings(cluster, key, "2", "3", "1")
+    assert kv("reads", key, resolve="newest") == dict.fromkeys(READS, "1")
+    assert kv("reads", key, resolve="merge") == dict.fromkeys(READS, "231")
+    assert kv("reads", key, resolve="newest", json=True) == dict.fromkeys(READS, 1)
+    assert kv("reads", key, resolve="merge", json=True) == dict.fromkeys(READS, [2, 3, 1])
+    assert kv("get", key, resolve="merge")["values"] == ["2", "3", "1"]
+    with pytest.raises(NotApplied, match="siblings|3 values"):
+        kv("reads", key)
+    for level in "quorum", "linearizable":
+        siblings(cluster, key + level, "2", "3", "1")
+        kv("call", calls=[named("update", key + level)], level=level, resolve="merge")
+        assert set(kv("get", key + level)["values"]) == {"232"}
+
+
+@pytest.mark.parametrize("writer", CLIENTS)
+def test_every_client_reads_the_json_of_the_others(everybody, cluster, writer):
+    # The keys are in order, so each language's encoder gives the same bytes.
+    text = '{"empty":{},"items":[1,-2.5,true,null,"süß \\" \\n 🍎"],"n":9007199254740991}'
+    everybody[writer]("json_writes", f"json:{writer}:", text, level="linearizable")
+    for key in (f"json:{writer}:{way}." for way in JSON_WRITES):
+        answer = stored(cluster, "default", key)
+        assert (answer.content.decode(), answer.headers["Content-Type"]) == (text, "application/json"), key
+    for name, kv in everybody.items():
+        assert kv("reads", f"json:{writer}:put.", json=True) == dict.fromkeys(READS, json.loads(text)), name
+    everybody[writer]("put", f"untyped:{writer}", "[1]", level="linearizable")
+    assert everybody[writer]("reads", f"untyped:{writer}", json=True) == dict.fromkeys(READS, [1])
+
+
+@pytest.mark.parametrize("client", CLIENTS)
+def test_a_new_bucket_works_at_once_and_may_be_created_again(everybody, cluster, client):
+    kv, name = everybody[client], f"new-{client}"
+    kv("create_bucket", name, level="linearizable", replicas=2)
+    for node in "n1", "n2", "n3":
+        assert kv("cas", node, "v", bucket=name, via=node)["applied"]
+    for other in everybody.values():
+        other("create_bucket", name, level="linearizable", replicas=2)
+        assert other("get", "n1", bucket=name)["token"]
+    for wrong in {"key": name, "level": "one"}, {"key": name, "replicas": 3}, {"key": "a b"}:
+        with pytest.raises(NotApplied):
+            kv("create_bucket", **wrong)
+    with pytest.raises(NotApplied):
+        kv("enable_feed", "nowhere", feed_ms=3_600_000)
+    kv("enable_feed", name, feed_ms=3_600_000)
+    assert kv("reads", "n1", bucket=name)["feed"] == "v"
+
+
+def test_by_default_only_one_caller_hears_that_a_member_is_new(everybody):
+    def add(kv, member):
+        return kv("call", calls=[named("set.add", "names", member)])
+
+    with ThreadPoolExecutor() as pool:
+        for member in map(str, range(50)):
+            assert sorted(pool.map(add, everybody.values(), [member] * 3)) == [0, 0, 1]
+
+
+def test_by_default_a_push_with_an_unknown_outcome_can_be_settled(everybody, cluster):
+    def push(name, **fields):
+        return everybody[name]("call", calls=[named("list.push", f"queue:{name}", "job")], **fields)
+
+    def answered(ask):
+        """After their pause, the nodes may take each other for dead for a moment."""
+        with contextlib.suppress(NotApplied, OutcomeUnknown):
+            return [ask()]
+
+    def is_unknown(name):
+        with pytest.raises((NotApplied, OutcomeUnknown)) as error:
+            push(name, timeout_ms=300)
+        return error.type is OutcomeUnknown
+
+    def settle_unknown_pushes():
+        lengths = {name: eventually(lambda it=name: answered(lambda: push(it)))[0] for name in left}
+        with all_paused(cluster):
+            unknown = list(filter(is_unknown, left))
+        for name in unknown:
+            (is_applied,) = eventually(lambda it=name: answered(lambda: everybody[it]("settle")))
+            assert push(name) == lengths[name] + is_applied + 1, name
+            left.remove(name)
+        return not left
+
+    left = list(everybody)
+    eventually(settle_unknown_pushes)
+
+
+def test_collections_merge_at_a_named_level_and_in_a_weak_bucket(everybody, cluster):
+    def add(kv, member, **fields):
+        return kv("call", calls=[named("set.add", "merged", member)], **fields)
+
+    cluster.create_bucket("weak", "--level", "one")
+    with cluster.fault("partition n1,n2|n3"):
+        eventually(lambda: not cluster.is_ready("quorum", 3))
+        for name, kv in everybody.items():
+            for merging in {"level": "one"}, {"bucket": "weak"}:
+                assert [add(kv, name, via=node, **merging) for node in ("n1", "n3")] == [1, 1], name
+                add(kv, f"{name} at n3", via="n3", **merging)
+            for exact in {}, {"bucket": "weak", "level": "linearizable"}:
+                with pytest.raises((NotApplied, OutcomeUnknown)):
+                    add(kv, name, via="n3", timeout_ms=300, **exact)
+    members = sorted(name + where for name in everybody for where in ("", " at n3"))
+    for kv in everybody.values():
+        for bucket in "default", "weak":
+            assert kv("call", calls=[named("set.members", "merged")], bucket=bucket, level="all") == members

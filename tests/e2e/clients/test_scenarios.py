@@ -3,8 +3,9 @@
 Each client has a driver: a program that reads one JSON request a line, and prints one answer a line. That is
 `{"ok": RESULT}`, or `{"error": "NotApplied" or "OutcomeUnknown", "message": .., "operation": ID or null}`.
 
-Every request has `op` and `timeout_ms`. It may have `bucket`, `level`, `traceparent`, and `session`: true for the
-driver's one session. Fields in brackets may be absent.
+Every request has `op` and `timeout_ms`. It may have `bucket`, `level`, `traceparent`, `via`: the only node to ask,
+`session`: true for the driver's one session, and `resolve`: `newest`, or `merge`, which joins the siblings, or with
+`json` lists them. Fields in brackets may be absent.
 
     op        fields                                  result
     connect   seeds urls [authority user password]    null; the new client replaces the old one
@@ -23,8 +24,13 @@ driver's one session. Fields in brackets may be absent.
     settle                                            whether the last request with an unknown outcome was applied
     call      calls                                   the result of its one call; test_methods.py has the methods
     transaction  calls                                the results of the calls, which run in one transaction
+    reads     key [json]                              the key's one value, by the name of each kind of read
+    json_writes  key value                            null; each KIND of write stores the JSON text at KEY + KIND + `.`
+    create_bucket  key [level replicas feed_ms]       null; `key` is the name
+    enable_feed  key feed_ms                          null
+    attempts  attempts                                an answer for each; test_options.py describes them
 
-Only Python has the field `via`, which names the node to ask, and these:
+Only Python has these:
 
     get_many  keys                                    the values of each
     put_many  pairs                                   the contexts
@@ -100,6 +106,15 @@ def addresses(cluster, order=(1, 2, 3)):
     return {"seeds": seeds, "urls": ",".join(map(cluster.url, order))}
 
 
+@contextlib.contextmanager
+def all_paused(cluster):
+    with cluster.fault("pause n1", undo="resume n1"), contextlib.ExitStack() as paused:
+        for node in "n2", "n3":
+            cluster.prompt(f"pause {node}")
+            paused.callback(cluster.prompt, f"resume {node}")
+        yield
+
+
 def values(kv, key, **fields):
     """As a set: on a busy machine a client retries, and an eventual write may then be there twice."""
     return set(kv("get", key, **fields)["values"])
@@ -123,13 +138,19 @@ def key(request):
     return f"{request.node.name} /?#%+ü"
 
 
-@pytest.fixture
-def everybody(cluster):
+@contextlib.contextmanager
+def connected(cluster):
     """A driver of each client, by its name. They share the faults, which take most of the time."""
     with contextlib.ExitStack() as stack:
         drivers = {client: stack.enter_context(driver(client)) for client in CLIENTS}
         for kv in drivers.values():
             kv("connect", **addresses(cluster))
+        yield drivers
+
+
+@pytest.fixture
+def everybody(cluster):
+    with connected(cluster) as drivers:
         yield drivers
 
 
@@ -268,12 +289,8 @@ def test_an_unknown_increment_counts_once_if_retried_under_its_id_and_settles_it
 
     def unknown():
         before = eventually(lambda: answered(by=1))
-        with cluster.fault("pause n1", undo="resume n1"), contextlib.ExitStack() as paused:
-            for node in "n2", "n3":
-                cluster.prompt(f"pause {node}")
-                paused.callback(cluster.prompt, f"resume {node}")
-            with pytest.raises((NotApplied, OutcomeUnknown)) as error:
-                kv("incr", key, by=10, timeout_ms=300)
+        with all_paused(cluster), pytest.raises((NotApplied, OutcomeUnknown)) as error:
+            kv("incr", key, by=10, timeout_ms=300)
         return error.type is OutcomeUnknown and (before, error.value.args[1])
 
     before, operation = eventually(unknown)

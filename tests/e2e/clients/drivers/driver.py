@@ -1,27 +1,43 @@
 """The Python driver of the scenarios that all clients share. test_scenarios.py describes its JSON lines."""
 
+import asyncio
 import contextlib
 import json
 import sys
 from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 
+import attempts
 import quorate
 
 session, client, watch, last_error = quorate.Session(), None, None, None
+loop, async_client = asyncio.Runner(), None
 
 
-def run(op, timeout_ms, key=None, value=None, level=None, context=None, ttl_ms=None, by=None, **more):
-    global client, watch
+def run(op, timeout_ms, key=None, value=None, level=None, context=None, ttl_ms=None, by=None, resolve=None, **more):
+    global client, async_client, watch
     if op == "connect":
         login = {name: more.get(name) for name in ("authority", "user", "password")}
         client = quorate.Client(more["seeds"], connect_timeout=timeout_ms / 1000, **login).__enter__()
+        async_client = quorate.AsyncClient(more["seeds"], connect_timeout=timeout_ms / 1000, **login)
         return None
     kv = client.bucket(more.get("bucket", "default")).using(via=more.get("via"))
     kv = kv.using(level=level, timeout=timeout_ms / 1000, session=session if more.get("session") else None)
     kv = kv.using(traceparent=more.get("traceparent"), fence=quorate.Token(more["fence"]) if "fence" in more else None)
-    ttl = ttl_ms and ttl_ms / 1000
+    merge = list if more.get("json") else b"".join
+    kv = (kv.json() if more.get("json") else kv).using(resolve={"merge": merge}.get(resolve, resolve))
+    ttl, feed = ttl_ms and ttl_ms / 1000, more.get("feed_ms") and more["feed_ms"] / 1000
     match op:
+        case "attempts":
+            return loop.run(attempts.answers(async_client, more["attempts"]))
+        case "create_bucket":
+            return kv.create_bucket(key, level=level, replicas=more.get("replicas"), feed=feed)
+        case "enable_feed":
+            return kv.enable_feed(key, feed)
+        case "reads":
+            return reads(kv, key)
+        case "json_writes":
+            return json_writes(kv.json(), key, json.loads(value))
         case "get":
             read = kv.read(key)
             token = read.token if read.level == "linearizable" else None
@@ -59,6 +75,29 @@ def run(op, timeout_ms, key=None, value=None, level=None, context=None, ttl_ms=N
             read = next(watch)
             return {"key": read.key, "values": read.values}
     raise ValueError(op)
+
+
+def reads(kv, key):
+    fed = (event.read for page in kv.feed(prefix=key) for event in page.events if event.kind == "key")
+    assert kv.get(key) == kv.read(key).value
+    return {
+        "get": kv.get(key),
+        "read_many": kv.read_many([key])[0].value,
+        "scan": next(kv.scan(key)).value,
+        "watch": next(kv.watch(key)).value,
+        "feed": next(fed).value,
+        "snapshot": kv.commit().get(key).send().value(key),
+        "transaction": kv.transaction(lambda it: it.get(key)),
+    }
+
+
+def json_writes(kv, prefix, value):
+    kv.put(f"{prefix}put.", value)
+    kv.put_many({f"{prefix}put_many.": value})
+    kv.cas(f"{prefix}cas.", value, expect=None)
+    kv.update(f"{prefix}update.", lambda _: value)
+    kv.commit().put(f"{prefix}commit.", value).send()
+    kv.transaction(lambda it: it.put(f"{prefix}transaction.", value))
 
 
 class UpToDate(Exception):
