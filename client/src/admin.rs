@@ -277,7 +277,7 @@ impl<'a> Operator<'a> {
         &mut self,
         wanted: impl Fn(&Layout, &BucketName) -> Result<LayoutChange, BucketProblem> + Sync,
     ) -> Result<Arc<Layout>, BucketError> {
-        let (until, mut problem) = (self.until, BucketProblem::TimedOut);
+        let (until, before, mut problem) = (self.until, self.outcome, BucketProblem::TimedOut);
         let attempts = async {
             loop {
                 match self.attempt(&wanted).await {
@@ -292,8 +292,8 @@ impl<'a> Operator<'a> {
             }
         };
         let layout = timeout_at(until, attempts).await.ok().flatten();
-        // Other settings rule out that an earlier attempt has made the bucket, or will.
-        let outcome = if matches!(problem, BucketProblem::Exists) { Outcome::NotApplied } else { self.outcome };
+        // Other settings rule out that an earlier attempt has made this change, or will.
+        let outcome = if matches!(problem, BucketProblem::Exists) { before } else { self.outcome };
         layout.ok_or_else(|| self.request.failed(problem, outcome))
     }
 
