@@ -1,11 +1,13 @@
-"""Creating buckets over HTTP: repeats do no harm, and the rights are those of the command line."""
+"""Programs that create buckets: repeats do no harm, and the rights are those of the command line."""
 
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
 import requests
 
 from conftest import demo
 from nodes import Nodes
+from test_python import PATIENT, quorate
 
 
 def test_a_request_may_arrive_twice_and_at_several_nodes_at_once(cluster):
@@ -55,6 +57,19 @@ def test_only_an_administrator_of_a_bucket_creates_it_and_that_is_audited(tmp_pa
         acts = [act for act in nodes.json("audit")["acts"] if act["outcome"] == "done" and act["who"] != "user admin"]
         assert [act["who"] for act in acts] == ["user owner"] * 3
         assert acts[0]["what"].startswith("create bucket own") and acts[0]["from"].startswith("127.")
+
+        # The Python package is the Rust client, which opens operator connections with its own login.
+        seeds, options = f"{nodes.host()}:7400", {"authority": nodes.authority, **PATIENT}
+        owner = quorate.Client(seeds, user="owner", password="owner-password", **options)
+        writer = quorate.Client(seeds, user="writer", password="writer-password", **options)
+        nodes.run("bucket", "remove", "own", "--yes")
+        for client, name in (writer, "own"), (writer, "default"), (owner, "other"):
+            with pytest.raises(quorate.Denied):
+                client.create_bucket(name)
+        owner.create_bucket("own", feed=3600)
+        owner.bucket("own").put("7", "paid")
+        with pytest.raises(quorate.Denied):
+            writer.enable_feed("own", 1)
 
 
 def test_the_gateway_does_not_lend_out_the_secret_of_its_node():
