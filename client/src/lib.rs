@@ -40,7 +40,7 @@
 //! /// Sells one item, once for each order number.
 //! async fn sell(kv: &Client, order: &str, key: &str) -> Result<(), TransactionError> {
 //!     kv.transact(async |t| {
-//!         if let Some(Item { stock: stock @ 1.. }) = t.get_json(key).await?
+//!         if let Some(Item { stock: stock @ 1.. }) = t.json(key).await?
 //!             && t.claim(order).await?
 //!         {
 //!             t.put_json(key, &Item { stock: stock - 1 }).incr("sold", 1);

@@ -192,6 +192,23 @@ impl Memory {
     }
 }
 
+/// Runs the read of a stream, in a task of its own if it has a session. A program may stop polling a stream in the middle
+/// of that read, which would then keep its [`Turn`], and block the key for the whole session.
+pub(crate) async fn detached<T: Send + 'static>(
+    has_session: bool,
+    read: impl Future<Output = T> + Send + 'static,
+) -> T {
+    if !has_session {
+        return read.await;
+    }
+    match tokio::spawn(read).await {
+        Ok(result) => result,
+        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+        // The runtime is shutting down, and drops this future too.
+        Err(_cancelled) => std::future::pending().await,
+    }
+}
+
 /// The right to run an operation on one key of a session. Dropping it lets the next one in.
 #[derive(Debug)]
 pub(crate) struct Turn {

@@ -114,10 +114,7 @@ impl Transaction {
     ///
     /// # Errors
     /// As for [`Transaction::get`], or the value is not JSON of this type.
-    pub async fn get_json<T: DeserializeOwned>(
-        &mut self,
-        key: impl AsRef<[u8]>,
-    ) -> Result<Option<T>, TransactionError> {
+    pub async fn json<T: DeserializeOwned>(&mut self, key: impl AsRef<[u8]>) -> Result<Option<T>, TransactionError> {
         let Some(value) = self.get(key.as_ref()).await? else { return Ok(None) };
         serde_json::from_slice(&value).map(Some).map_err(|problem| {
             let target = self.commit.bucket.target_of(Bytes::copy_from_slice(key.as_ref()));

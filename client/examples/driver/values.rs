@@ -46,12 +46,12 @@ pub(crate) async fn json_reads(kv: &Bucket, key: &str) -> Fallible<Value> {
     }
     Ok(json!({
         "get": typed.get(key).await?,
-        "read_many": typed.get_many([key]).await.pop().transpose()?,
+        "read_many": typed.read_many([key]).await.pop().transpose()?,
         "scan": typed.scan(|all| all.prefix(key)).try_next().await?.map(|(_, value)| value),
         "watch": if let Some(TypedUpdate::Key(_, value)) = watched { value } else { None },
         "feed": fed.transpose()?,
         "snapshot": kv.snapshot([key]).await?.json::<Value>(key)?,
-        "transaction": kv.transact(async |it| it.get_json::<Value>(key).await).await?,
+        "transaction": kv.transact(async |it| it.json::<Value>(key).await).await?,
     }))
 }
 

@@ -26,6 +26,7 @@ use crate::error::{Error, Operation, Subject, Verb};
 use crate::net::link::{Channel, call_context};
 use crate::operation::driver::{CallResult, Request};
 use crate::operation::operation;
+use crate::session::detached;
 use crate::{Bucket, Items, Read};
 
 /// A consumer that hears of no change asks so often. That brings its cursor the positions at other replicas.
@@ -174,7 +175,7 @@ impl Feed {
             if let FeedEvent::Key(_, read) = event
                 && is_known(read.key())
             {
-                *read = self.bucket.read_without_bound(read.key()).await?;
+                *read = detached(true, self.bucket.read_without_bound(read.key()).into_future()).await?;
             }
         }
         Ok(page)

@@ -37,7 +37,7 @@ use crate::kv::resolver::Resolver;
 use crate::net::link::Channel;
 use crate::operation::driver::{CallResult, Request};
 use crate::operation::{check_level, operation};
-use crate::session::Session;
+use crate::session::{Session, detached};
 
 /// Default number of keys in a page.
 const PAGE_KEYS: u32 = 1_000;
@@ -239,7 +239,7 @@ impl<T: Send + 'static> Scan<T> {
         let known: Vec<Bytes> =
             session.keys(&self.bucket.name).into_iter().map(|(key, _)| key).filter(is_on_page).collect();
         let mut page = BTreeMap::from_iter(page);
-        let reads = self.bucket.read_many(&known).await;
+        let reads = detached(true, self.bucket.read_many(&known)).await;
         for (key, read) in known.into_iter().zip(reads) {
             match read {
                 Ok(read) if read.siblings().is_empty() => page.remove(&key),

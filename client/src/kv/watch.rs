@@ -57,7 +57,7 @@ use crate::kv::scan::Items;
 use crate::net::link::call_context;
 use crate::operation::clock::micros;
 use crate::operation::operation;
-use crate::session::{SESSION_KEYS_MAX, Session};
+use crate::session::{SESSION_KEYS_MAX, Session, detached};
 
 /// Most keys and prefixes that a client can watch at a time. Each keeps one request open on every connection.
 pub const WATCHES_MAX: usize = 512;
@@ -175,7 +175,8 @@ impl Watch {
     /// All keys with what they hold.
     fn list(&self) -> Items<Read> {
         let pages = if self.is_key {
-            let get = self.bucket.read_without_bound(&self.name).into_future().into_stream();
+            let get = self.bucket.read_without_bound(&self.name).into_future();
+            let get = detached(self.bucket.settings.session.is_some(), get).into_stream();
             get.try_filter(|read| ready(!read.siblings().is_empty())).map(|read| vec![read]).boxed()
         } else {
             self.bucket.scan().prefix(&self.name).pages().boxed()

@@ -27,6 +27,7 @@ use crate::kv::scan::Items;
 use crate::kv::value::IntoBytes;
 use crate::kv::write::Write;
 use crate::operation::Target;
+use crate::session::detached;
 
 /// Most entries that an iteration by name asks for at a time.
 const PAGE_ENTRIES: u64 = 4_096;
@@ -315,18 +316,20 @@ impl Target {
     }
 
     fn of_one_version<T: Send + 'static>(&self, query: Query, item: fn(&[Bytes]) -> T) -> Items<T> {
-        let kind = query.kind;
-        let pages = stream::try_unfold(Entries::new(self.clone(), query), |mut entries| async move {
+        let (kind, has_session) = (query.kind, self.settings.session.is_some());
+        let next = |mut entries: Entries| async move {
             let page = entries.next().await.transpose()?;
             entries.keep_pinned();
             Ok(page.map(|page| (page, entries)))
-        });
+        };
+        let first = Entries::new(self.clone(), query);
+        let pages = stream::try_unfold(first, move |entries| detached(has_session, next(entries)));
         items(pages, kind, item)
     }
 
     /// Each page is a read of its own, of the names behind the last one.
     fn by_name<T: Send + 'static>(&self, kind: Kind, item: fn(&[Bytes]) -> T) -> Items<T> {
-        let pages = stream::try_unfold(Some((self.clone(), Bound::Unbounded)), move |rest| async move {
+        let next = move |rest: Option<(Self, Bound<Bytes>)>| async move {
             let Some((target, after)) = rest else { return Ok(None) };
             let query = Query { count: PAGE_ENTRIES, ..Query::new(kind, Select::Names(after, Bound::Unbounded)) };
             let page = target.find(query).await?;
@@ -334,7 +337,9 @@ impl Target {
             let has_more = page.ranks.start + (entries.len() as u64) < page.ranks.end;
             let rest = entries.next_back().filter(|_| has_more).map(|last| (target, Bound::Excluded(single(last))));
             Ok(Some((page, rest)))
-        });
+        };
+        let (first, has_session) = (Some((self.clone(), Bound::Unbounded)), self.settings.session.is_some());
+        let pages = stream::try_unfold(first, move |rest| detached(has_session, next(rest)));
         items(pages, kind, item)
     }
 

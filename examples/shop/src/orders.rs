@@ -28,10 +28,10 @@ pub(crate) async fn place(
     let placing = shop.kv.transact(async |t| {
         // The cluster remembers a claim for 24 hours, so that is how long a customer may repeat a request.
         if !t.claim(&order_key).await? {
-            let is_same = t.get_json::<Order>(&order_key).await?.as_ref() == Some(&order);
+            let is_same = t.json::<Order>(&order_key).await?.as_ref() == Some(&order);
             return if is_same { Ok(StatusCode::OK) } else { Err(ShopError::NumberTaken) };
         }
-        let Product { stock, sold } = t.get_json(&product_key).await?.ok_or(ShopError::NoProduct)?;
+        let Product { stock, sold } = t.json(&product_key).await?.ok_or(ShopError::NoProduct)?;
         let quantity = order.quantity.get();
         let stock = stock.checked_sub(quantity).ok_or(ShopError::SoldOut { left: stock })?;
         t.put_json(&product_key, &Product { stock, sold: sold.saturating_add(quantity) }).put_json(&order_key, &order);

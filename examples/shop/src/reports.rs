@@ -45,7 +45,7 @@ impl Shop {
         }
         let fenced = self.kv.clone().fence(lease);
         let storing = fenced.transact(async |t| {
-            let latest = t.get_json::<Report>("latest-report").await?;
+            let latest = t.json::<Report>("latest-report").await?;
             let report = Report { number: latest.map_or(1, |latest| latest.number + 1), sold: sold.clone() };
             t.put_json(format!("report:{}", report.number), &report).put_json("latest-report", &report);
             Ok(report)

@@ -3,6 +3,7 @@
 use std::task::Poll;
 use std::time::Duration;
 
+use futures::StreamExt;
 use futures::future::poll_fn;
 use quorate_client::{Client, Level, Outcome, TransactionError};
 
@@ -85,4 +86,24 @@ async fn a_release_that_fails_is_finished_when_the_nodes_are_back() {
         cluster.resume(node).await.expect("it was stopped");
     }
     until_no_lock(&kv).await;
+}
+
+/// A stream that its program had stopped polling kept the session's turn on a key, so the session's next call timed out.
+#[tokio::test]
+async fn a_stream_that_is_left_in_the_middle_of_a_read_blocks_no_key_of_its_session() {
+    let cluster = TestCluster::start(spec(3)).await;
+    let kv = cluster.client().await;
+    let kv = kv.in_session(&kv.session());
+    kv.set("key").add("member").await.expect("nodes are there");
+    for polls in 1..5 {
+        let mut streams = [
+            kv.scan().stream().map(drop).boxed(),
+            kv.watch("key").stream().map(drop).boxed(),
+            kv.set("key").stream().map(drop).boxed(),
+        ];
+        for stream in &mut streams {
+            cancel_after(polls, stream.next()).await;
+            kv.get("key").await.expect("the stream holds no key");
+        }
+    }
 }

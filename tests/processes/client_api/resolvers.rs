@@ -27,7 +27,7 @@ async fn read_in_every_way(bucket: &Bucket, key: &str) -> Tested<Vec<Option<Vec<
     let mut values = reads.iter().map(Read::json).collect::<Result<Vec<_>, _>>()?;
     values.push(bucket.clone().json().get(key).await?);
     values.push(bucket.snapshot([key]).await?.json(key)?);
-    values.push(bucket.transact(async |t| t.get_json(key).await).await?);
+    values.push(bucket.transact(async |t| t.json(key).await).await?);
     Ok(values)
 }
 

@@ -68,7 +68,7 @@ async fn transactions(kv: &Client, key: &str, others: &[String]) -> Tested {
             t.get(other).await?;
         }
         t.read(key).await?;
-        let _ = (t.claim(key).await?, t.get_json::<u32>(key).await?, t.hash("cart").set(key, key).await?);
+        let _ = (t.claim(key).await?, t.json::<u32>(key).await?, t.hash("cart").set(key, key).await?);
         t.number(key).await
     })
     .await?;
@@ -99,7 +99,7 @@ async fn typed(kv: &Client, key: &str, others: &[String]) -> Tested {
     let _ = (lists.get(key).await?, lists.read(key).await?, lists.cas(key, Expect::Absent, Some(&value)).await?);
     lists.update(key, |old| [old.unwrap_or_default(), others.to_vec()].concat()).await?;
     lists.set_many(others.iter().map(|other| (other.as_str(), &value))).await;
-    lists.get_many(others.iter().map(|other| other.as_str())).await;
+    lists.read_many(others.iter().map(|other| other.as_str())).await;
     let _ = (lists.scan(|all| all.prefix(key)).next().await, lists.watch(key).next().await);
     let _ = (lists.watch_prefix(key).next().await, lists.feed(|all| all).next().await);
     Ok(())

@@ -20,7 +20,7 @@ async fn typed_values_work_with_every_kind_of_operation() -> Tested {
     scores.set("a", &vec![1]).ttl(HOUR).await?;
     assert!(scores.set_many([("b", &vec![2]), ("c", &vec![3])]).await.iter().all(Result::is_ok));
     scores.delete("c").await?;
-    let found: Result<Vec<_>, _> = scores.get_many(["b", "c"]).await.into_iter().collect();
+    let found: Result<Vec<_>, _> = scores.read_many(["b", "c"]).await.into_iter().collect();
     assert_eq!(found?, [Some(vec![2]), None]);
     let scanned: Vec<_> = scores.scan(|all| all.reverse()).try_collect().await?;
     assert_eq!(scanned, [("b".into(), vec![2]), ("a".into(), vec![1])]);
@@ -30,7 +30,7 @@ async fn typed_values_work_with_every_kind_of_operation() -> Tested {
     assert_eq!(updates.next().await.ok_or("ended")??, TypedUpdate::UpToDate);
     bucket
         .transact(async |t| {
-            let moved: Option<Vec<u32>> = t.get_json("b").await?;
+            let moved: Option<Vec<u32>> = t.json("b").await?;
             t.put_json("d", &moved).delete("b");
             Ok::<_, TransactionError>(())
         })

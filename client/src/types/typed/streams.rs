@@ -51,7 +51,7 @@ pub enum TypedEvent<T> {
 
 impl<T: Serialize + DeserializeOwned + Send + 'static> JsonBucket<T> {
     /// The values of many keys, in their order. See [`Bucket::read_many`](crate::Bucket::read_many).
-    pub fn get_many(
+    pub fn read_many(
         &self,
         keys: impl IntoIterator<Item = impl AsRef<[u8]>>,
     ) -> BoxFuture<'static, Vec<Result<Option<T>, TypedError>>> {
