@@ -68,7 +68,6 @@ pub struct Scan<T = Read> {
 }
 
 /// A key that a scan has found.
-#[expect(clippy::large_enum_variant, reason = "it is only passed to a function")]
 enum Found<'a> {
     /// On a page, with the page's receipt.
     Scanned(Bytes, ScannedValue, (&'a Receipt, Scope), Option<&'a Resolver>),
