@@ -139,10 +139,10 @@ def key(request):
 
 
 @contextlib.contextmanager
-def connected(cluster):
+def connected(cluster, clients=CLIENTS):
     """A driver of each client, by its name. They share the faults, which take most of the time."""
     with contextlib.ExitStack() as stack:
-        drivers = {client: stack.enter_context(driver(client)) for client in CLIENTS}
+        drivers = {client: stack.enter_context(driver(client)) for client in clients}
         for kv in drivers.values():
             kv("connect", **addresses(cluster))
         yield drivers
@@ -150,7 +150,7 @@ def connected(cluster):
 
 @pytest.fixture
 def everybody(cluster):
-    with connected(cluster) as drivers:
+    with connected(cluster, CLIENTS + RUNTIMES) as drivers:
         yield drivers
 
 
