@@ -15,8 +15,7 @@ use super::json::StoredValue;
 use super::kv::ttl;
 use super::problem::Problem;
 use super::request::{
-    ApiRequest, Attempted, DEADLINE, Delivered, Fenced, IDEMPOTENCY_KEY, InSession, KeyPath, LEVEL, Named, SESSION,
-    parsed,
+    ApiRequest, Attempted, DEADLINE, Fenced, IDEMPOTENCY_KEY, InSession, KeyPath, LEVEL, Named, SESSION, parsed,
 };
 use crate::idempotency::{IdempotencyKey, fitting, judged};
 
@@ -32,7 +31,7 @@ pub(super) struct Changed {
 /// `push LOG ENTRY..` and `trim LOG POSITION`.
 #[utoipa::path(post, path = "/v1/change", tag = "Keys",
     request_body(content = Words, example = json!(["push", "orders", "milk"])),
-    params(InSession, Attempted, Delivered, Fenced,
+    params(InSession, Attempted, Fenced,
         ("ttl" = Option<String>, Query, nullable = false,
             description = "Of `append`: the value expires after this time."),
         ("Idempotency-Key" = Option<String>, Header, nullable = false,
@@ -100,7 +99,8 @@ pub(super) struct LogPage {
 pub(super) async fn read_log(request: ApiRequest) -> Result<Json<LogPage>, Problem> {
     request.head.takes(&["from", LEVEL, DEADLINE])?;
     let KeyPath { bucket, key } = request.head.key_path();
-    match request.bucket(&bucket)?.log(key).read(request.head.query("from")?.unwrap_or(0)).await {
+    let from = u64::try_from(request.head.query::<i64>("from")?.unwrap_or(0)).map_err(Problem::invalid)?;
+    match request.bucket(&bucket)?.log(key).read(from).await {
         Ok(entries) => Ok(Json(LogPage { entries: entries.iter().map(|it| StoredValue::from(&it.value)).collect() })),
         Err(LogError::Failed(error)) => Err(error.into()),
         Err(error) => Err(Problem::new(StatusCode::CONFLICT, error)),

@@ -24,6 +24,10 @@ pub(super) struct NewClient {
 /// With it, a client makes operation ids for `Idempotency-Key`: `CLIENT.SLOT.SEQUENCE.TIME`. A slot is a number below
 /// 65535, and has one operation at a time. The sequence number grows with each operation of the client. The time, in
 /// milliseconds, grows with each operation of the slot. A slot is not used again after an unknown outcome.
+///
+/// Any `PUT`, `DELETE` or `POST` takes the header `Quorate-Delivery: TICKET.SLOT.SEQUENCE`. Of all copies of such a
+/// request at most one runs, at the node that gave the ticket. Any other node answers 410. A slot is a number below
+/// 65536, and has one request at a time. The sequence number grows with each request of the slot.
 #[utoipa::path(post, path = "/v1/clients", tag = "Keys",
     responses((status = 200, description = "A new id.", body = NewClient)))]
 pub(super) async fn new_client(request: ApiRequest) -> Result<Json<NewClient>, Problem> {

@@ -18,7 +18,7 @@ use super::json::one_of;
 use super::kv::ttl;
 use super::problem::Problem;
 use super::request::{
-    ApiRequest, Attempted, DEADLINE, Delivered, Fenced, IDEMPOTENCY_KEY, InSession, LEVEL, MERGE, Named, SESSION,
+    ApiRequest, Attempted, DEADLINE, Fenced, IDEMPOTENCY_KEY, InSession, LEVEL, MERGE, Named, SESSION,
 };
 use crate::idempotency::{IdempotencyKey, fitting, judged};
 use crate::redis::{CallError, Said, call_as};
@@ -88,7 +88,7 @@ pub(super) struct Answered {
 /// This is how hashes, sets, sorted sets and lists are read and changed. A change is linearizable, unless it can merge
 /// and either the request or its listener names a lower level, or the level of the bucket is weak or local.
 #[utoipa::path(post, path = "/v1/command", tag = "Keys", request_body = Words,
-    params(Named, InSession, Attempted, Delivered, Fenced,
+    params(Named, InSession, Attempted, Fenced,
         ("ttl" = Option<String>, Query, nullable = false,
             description = "Of `INCR`, `INCRBY`, `DECR`, `DECRBY` and `APPEND`: the value expires after this time."),
         ("Quorate-Merge" = Option<String>, Header, nullable = false, pattern = "^tell$",

@@ -20,8 +20,8 @@ use utoipa::{IntoParams, IntoResponses, ToSchema};
 use super::json::{Item, StoredValue};
 use super::problem::Problem;
 use super::request::{
-    ApiRequest, Attempted, CONTEXT, DEADLINE, Delivered, Fenced, Head, IDEMPOTENCY_KEY, IF_MATCH, IF_NONE_MATCH,
-    InSession, KeyPath, LEVEL, Named, SESSION, parsed,
+    ApiRequest, Attempted, CONTEXT, DEADLINE, Fenced, Head, IDEMPOTENCY_KEY, IF_MATCH, IF_NONE_MATCH, InSession,
+    KeyPath, LEVEL, Named, SESSION, parsed,
 };
 use crate::idempotency::{IdempotencyKey, fitting, judged};
 use crate::session_token::SessionToken;
@@ -158,7 +158,7 @@ impl Reading {
 
 /// Write a key
 #[utoipa::path(put, path = "/v1/kv/{bucket}/{key}", tag = "Keys", responses(Answers),
-    params(KeyPath, Named, InSession, Conditions, Attempted, Delivered, Fenced,
+    params(KeyPath, Named, InSession, Conditions, Attempted, Fenced,
         ("expires_ms" = Option<u64>, Query,
             description = "The value expires at this time, in milliseconds since 1970."),
         ("ttl" = Option<String>, Query, description = "The value expires after this time.", example = "30s")),
@@ -180,7 +180,7 @@ pub(super) async fn put(request: ApiRequest, body: axum::body::Body) -> Result<R
     delete,
     path = "/v1/kv/{bucket}/{key}",
     tag = "Keys",
-    params(KeyPath, Named, InSession, Conditions, Attempted, Delivered, Fenced),
+    params(KeyPath, Named, InSession, Conditions, Attempted, Fenced),
     responses(Answers)
 )]
 pub(super) async fn delete(request: ApiRequest) -> Result<Response, Problem> {

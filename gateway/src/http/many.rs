@@ -19,7 +19,7 @@ use utoipa::ToSchema;
 use super::json::{GivenValue, Item, StoredValue, one_of, only_if, present};
 use super::kv::{WriteOptions, expected, ttl_of};
 use super::problem::Problem;
-use super::request::{ApiRequest, DEADLINE, Decoded, Delivered, LEVEL, Named, parsed};
+use super::request::{ApiRequest, DEADLINE, Decoded, LEVEL, Named, parsed};
 
 /// Most keys of a page, and most operations of a batch.
 const KEYS_MAX: usize = 1_000;
@@ -161,7 +161,7 @@ struct Outcome {
 ///
 /// This is no transaction: each operation has an outcome of its own. Those on one key run in their order, others side
 /// by side. If one is not well formed, none runs.
-#[utoipa::path(post, path = "/v1/batch", tag = "Keys", params(Named, Delivered, Decoded), request_body = Batch,
+#[utoipa::path(post, path = "/v1/batch", tag = "Keys", params(Named, Decoded), request_body = Batch,
     responses((status = 200, description = "What became of each.", body = Outcomes)))]
 pub(super) async fn batch(request: ApiRequest, body: axum::body::Body) -> Result<Json<Outcomes>, Problem> {
     let (Batch { operations }, _held) = request.json(body, BATCH_BYTES_MAX).await?;

@@ -108,19 +108,6 @@ pub(super) struct Attempted {
     deadline_ms: Option<u64>,
 }
 
-/// The name by which a node knows the copies of a request.
-#[derive(IntoParams)]
-#[into_params(parameter_in = Header)]
-#[expect(dead_code, reason = "it only describes")]
-pub(super) struct Delivered {
-    /// `TICKET.SLOT.SEQUENCE`, with a ticket of `POST /v1/clients`. Of all copies of the request at most one runs, at
-    /// the node that gave the ticket. Any other node answers 410. A slot is a number below 65536, and has one request
-    /// at a time. The sequence number grows with each request of the slot.
-    #[param(rename = "Quorate-Delivery", value_type = Option<String>, nullable = false)]
-    #[param(pattern = r"^n?[0-9]+-[0-9a-f]+-[0-9]+\.[0-9]+\.[0-9]+$")]
-    delivery: Option<String>,
-}
-
 /// How an answer shows JSON values.
 #[derive(IntoParams)]
 #[into_params(parameter_in = Query)]

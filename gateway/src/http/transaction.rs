@@ -19,7 +19,7 @@ use super::command::{Words, problem};
 use super::json::{GivenValue, Item, StoredValue, one_of, only_if, present};
 use super::kv::{expected, ttl, ttl_of};
 use super::problem::Problem;
-use super::request::{ApiRequest, Attempted, DEADLINE, Decoded, Delivered, Fenced, IDEMPOTENCY_KEY, LEVEL, parsed};
+use super::request::{ApiRequest, Attempted, DEADLINE, Decoded, Fenced, IDEMPOTENCY_KEY, LEVEL, parsed};
 use crate::idempotency::{IdempotencyKey, fitting};
 
 /// Each key may be checked and changed.
@@ -110,7 +110,7 @@ struct StepResult {
 /// Transactions and linearizable requests have one order that keeps to real time. A key is checked before it is
 /// changed. One that is read with `get` is neither. A transaction that changes nothing is a snapshot.
 #[utoipa::path(post, path = "/v1/transaction", tag = "Keys", request_body = Transaction,
-    params(Attempted, Delivered, Fenced, Decoded,
+    params(Attempted, Fenced, Decoded,
         ("Idempotency-Key" = Option<String>, Header,
             description = "An operation id, as of a 504: it is applied once. Any other text is as `idempotency_key`."),
         ("bucket" = Option<String>, Query, nullable = false,
