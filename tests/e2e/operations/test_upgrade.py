@@ -339,17 +339,26 @@ def test_fenced_transactions_and_counts_with_an_expiry_wait_for_the_upgrade(tmp_
         path = f"/v1/transaction?fence={fence}" if name == "fenced" else "/v1/transaction"
         return nodes.http("POST", path, node=node, json={"operations": [{"key": f"{name}:http", **step}]})
 
+    def is_refused(kv, node, name):
+        with pytest.raises(quorate.NotApplied, match="quorate upgrade"):
+            requests_of_version_21(kv.using(via=f"n{node}"), quorate.Token(token))[name](name)
+
+    def is_refused_over_http(node, name, is_new):
+        answer = over_http(node, name)
+        assert answer.status_code >= 400 and answer.json()["outcome"] == "not_applied", answer.text
+        # An old gateway gives no advice. It refuses the parameter or the field that it does not know.
+        assert not is_new or "quorate upgrade" in answer.text, answer.text
+
     def all_are_refused(upgraded):
-        with connect() as kv:
+        # A client repeats a refused request for some seconds, so all run at once.
+        with connect() as kv, ThreadPoolExecutor(18) as pool:
+            checks = []
             for node in 1, 2, 3:
-                for name, request in requests_of_version_21(kv.using(via=f"n{node}"), token).items():
-                    with pytest.raises(quorate.NotApplied, match="quorate upgrade"):
-                        request(name)
-                for name in "fenced", "counted":
-                    answer = over_http(node, name)
-                    # An old gateway gives no advice. It refuses the parameter or the field that it does not know.
-                    assert answer.status_code >= 400 and answer.json()["outcome"] == "not_applied", answer.text
-                    assert node > upgraded or "quorate upgrade" in answer.text
+                checks += [pool.submit(is_refused, kv, node, name) for name in requests_of_version_21(kv, None)]
+                is_new = node <= upgraded
+                checks += [pool.submit(is_refused_over_http, node, name, is_new) for name in ("fenced", "counted")]
+            for check in checks:
+                check.result()
         assert nodes.json("count", "--level", "all")["keys"] == 0
 
     with Nodes(tmp_path, tls=False, binary=OLD) as nodes:
@@ -362,11 +371,11 @@ def test_fenced_transactions_and_counts_with_an_expiry_wait_for_the_upgrade(tmp_
         # This client has connected before the upgrade was finalised.
         with connect() as kv:
             eventually(lambda: nodes.json("upgrade", "finalize", code=None)["outcome"] == "ok")
-            for name, request in requests_of_version_21(kv, token).items():
+            for name, request in requests_of_version_21(kv, quorate.Token(token)).items():
                 request(name)
-                assert kv.get(name) == b"1" and (kv.ttl(name) is None) == (name == "fenced")
+                assert kv.get(name) == b"1" and (kv.read(name).ttl is None) == (name == "fenced")
                 assert nodes.run("get", name, "--level", "linearizable", binary=OLD) == "1"
             with pytest.raises(quorate.Fenced):
-                requests_of_version_21(kv, late)["fenced"]("fenced")
+                requests_of_version_21(kv, quorate.Token(late))["fenced"]("fenced")
             assert over_http(1, "fenced").ok and over_http(2, "fenced", late).json()["fenced"]
-            assert over_http(3, "counted").ok and kv.ttl("counted:http")
+            assert over_http(3, "counted").ok and kv.read("counted:http").ttl
