@@ -271,13 +271,16 @@ mod tests {
 
     fn request(ticket: Ticket, slot: usize, sequence: u64) -> Request<Body> {
         let delivery = format!("{ticket}.{slot}.{sequence}");
-        Request::put("/v1/kv/default/a").header("quorate-delivery", delivery).body(Body::empty()).unwrap()
+        Request::put("/v1/kv/default/a")
+            .header("quorate-delivery", delivery)
+            .body(Body::empty())
+            .expect("it is well formed")
     }
 
     /// The status that the caller gets, if the request would be answered with `status`.
     async fn answer(deliveries: &Deliveries, request: Request<Body>, status: u16) -> u16 {
-        let run = |_| ready(StatusCode::from_u16(status).unwrap().into_response());
-        deliveries.once(request, None, run).await.unwrap().status().as_u16()
+        let run = |_| ready(StatusCode::from_u16(status).expect("it is well formed").into_response());
+        deliveries.once(request, None, run).await.expect("it is well formed").status().as_u16()
     }
 
     #[tokio::test]
@@ -315,9 +318,9 @@ mod tests {
     #[tokio::test]
     async fn a_user_gets_no_answer_that_was_for_another() {
         let deliveries = Deliveries::new(NodeId(1));
-        let (ticket, kim) = (deliveries.ticket(), UserName::try_from("kim".to_owned()).unwrap());
+        let (ticket, kim) = (deliveries.ticket(), UserName::try_from("kim".to_owned()).expect("it is well formed"));
         let run = |_| ready(StatusCode::NO_CONTENT.into_response());
-        deliveries.once(request(ticket, 0, 1), Some(&kim), run).await.unwrap();
+        deliveries.once(request(ticket, 0, 1), Some(&kim), run).await.expect("it is well formed");
         assert_eq!(answer(&deliveries, request(ticket, 0, 1), 403).await, 403);
     }
 }
