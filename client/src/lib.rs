@@ -141,6 +141,8 @@ pub use kv::scan::{Items, Scan};
 pub use kv::token::{Token, TokenTextError};
 pub use kv::value::IntoBytes;
 pub use kv::watch::{Update, WATCHES_MAX, Watch, WatchHost};
+#[doc(hidden)]
+pub use kv::write::content_of_command;
 pub use kv::write::{Write, Written};
 pub use net::link::LinkError;
 pub use net::topology::InvalidTopology;

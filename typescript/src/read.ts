@@ -73,7 +73,7 @@ export class Read<V = string> {
     try {
       return this.#format.decode(bytes);
     } catch (cause) {
-      throw new NotApplied(`"${this.key}" holds no JSON: ${(cause as Error).message}`, { cause });
+      throw new NotApplied(`"${this.key}" cannot be read as JSON: ${(cause as Error).message}`, { cause });
     }
   }
 
@@ -89,8 +89,20 @@ export const TEXT: Format<Data, string> = { encode: toBytes, decode: toText };
 
 export function jsonFormat<T>({ resolver }: Format<never, unknown>): Format<T, T> {
   const encode = (value: T) => toBytes(toJson(value));
-  const decode = (bytes: Uint8Array) => JSON.parse(toText(bytes)) as T;
+  const decode = (bytes: Uint8Array) => fromJson(toText(bytes)) as T;
   return { encode, decode, contentType: "application/json", resolver };
+}
+
+/** Refuses a whole number that JavaScript would round: an `update` would store the rounded one. */
+function fromJson(text: string): unknown {
+  const value: unknown = JSON.parse(text);
+  const tokens = /\d{16}/.test(text) ? text.matchAll(/"[^"\\]*(?:\\.[^"\\]*)*"|[-+.\deE]+/g) : [];
+  for (const [token] of tokens) {
+    if (/^-?\d{16,}$/.test(token) && Number(token).toLocaleString("en", { useGrouping: false }) !== token) {
+      throw new RangeError(`a number cannot hold ${token} exactly; read the value as text, without json()`);
+    }
+  }
+  return value;
 }
 
 /** The format with this resolver, if one is given. */

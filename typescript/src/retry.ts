@@ -120,6 +120,7 @@ export class Retries {
     const { kind, signal } = call;
     const ids = kind === "read" || kind === "setting" ? undefined : this.#ids[kind === "merge" ? "write" : kind];
     const attempts = new Attempts(nodes, this.#deliveries, call, ids);
+    let answered: NotApplied | undefined;
     for (let failures = 0, unavailable = 0; ; failures++) {
       if (signal?.aborted) throw attempts.error(aborted(signal));
       const [url, round] = [nodes.current, Math.floor(failures / nodes.urls.length)];
@@ -127,6 +128,7 @@ export class Retries {
       if (!(result instanceof NotApplied)) return result;
       if (signal?.aborted && !result.problem) throw attempts.error(aborted(signal));
       const status = result.problem?.status;
+      if (status === 503) answered = result;
       if (call.kind === "merge" && attempts.unknown) {
         nodes.failed(url);
         throw attempts.error(result);
@@ -137,7 +139,9 @@ export class Retries {
       const pauseMs = result.problem?.retry_after_ms ?? backoffMs(failures);
       // An attempt that the deadline cuts short would leave its outcome unknown.
       const isLate = end - performance.now() - pauseMs < attemptMs / 2;
-      if (isLate || unavailable >= ROUNDS_MAX * nodes.urls.length) throw attempts.error(result);
+      // A node that has answered says more than one that is down.
+      const cause = isUnreachable(result) ? (answered ?? result) : result;
+      if (isLate || unavailable >= ROUNDS_MAX * nodes.urls.length) throw attempts.error(cause);
       await sleep(pauseMs, signal);
     }
   }

@@ -161,7 +161,11 @@ test("JSON values need no encoding", async () => {
   assert.deepEqual(new Set(reads.map((read) => read.siblings[0].contentType)), new Set(["application/json"]));
   assert.equal((await kv.get("j:2")).value, '["tea","rye"]');
   await kv.put("j:text", "no JSON");
-  await assert.rejects(async () => (await carts.get("j:text")).value, /"j:text" holds no JSON/);
+  await assert.rejects(async () => (await carts.get("j:text")).value, /"j:text" cannot be read as JSON/);
+  await kv.put("large id", '{"id":9223372036854775809,"text":"9223372036854775809"}');
+  await assert.rejects(async () => (await kv.json().get("large id")).value, /cannot hold 9223372036854775809/);
+  await kv.put("large id", '{"id":1700000000000000,"text":"9223372036854775809"}');
+  assert.deepEqual((await kv.json().get("large id")).value, { id: 1.7e15, text: "9223372036854775809" });
 });
 
 test("a call with an idempotency key is applied once, whichever client repeats it", async () => {

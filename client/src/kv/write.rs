@@ -8,9 +8,10 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use quorate_protocol::api::bucket::Counts;
-use quorate_protocol::api::collection::Command;
+use quorate_protocol::api::collection::{Command, Counter, End, Kind, score, score_text};
 use quorate_protocol::api::failure::{Outcome, Reason, Receipt};
 use quorate_protocol::api::validate::{check_commands, check_write};
+use quorate_protocol::client::idempotency;
 use quorate_protocol::paxos::state::Inapplicable;
 use quorate_protocol::{Access, Body, Dot, Level, OpId, Scope, ScopedLevel, Tick};
 use quorate_rpc::kv::{Edit, WriteContext, WriteReply, WriteRequest};
@@ -208,7 +209,8 @@ impl Write {
             }
         }
         if target.idempotency_key.is_some() {
-            let content = command.as_ref().map(content_of).or_else(|| body.value().cloned());
+            let content =
+                command.as_ref().map(|it| content_of_command(&target.key, it)).or_else(|| body.value().cloned());
             let seen = if let WriteContext::Seen(seen) = &context { Some(seen) } else { None };
             target.name(verb, content.as_deref(), seen)?;
         }
@@ -246,13 +248,25 @@ impl Write {
     }
 }
 
-/// What tells one command from another under the same idempotency key. The random seed of a pop does not.
-fn content_of(command: &Command) -> Bytes {
-    let command = match *command {
-        Command::Pop { kind, end, count, .. } => &Command::Pop { kind, end, count, seed: 0 },
-        _ => command,
-    };
-    postcard::to_stdvec(command).expect("a command can be encoded").into()
+/// What tells one command from another under the same idempotency key. The gateway uses it too, so neither the client
+/// nor the spelling of a command matters.
+#[must_use]
+pub fn content_of_command(key: &[u8], command: &Command) -> Bytes {
+    let mut command = command.clone();
+    match &mut command {
+        Command::Add(Counter::Value, by) => {
+            return idempotency::words([&b"INCRBY"[..], key, by.to_string().as_bytes()]);
+        }
+        Command::Pop { kind: Kind::Set, end, seed, .. } => (*end, *seed) = (End::Front, 0),
+        Command::Pop { seed, .. } => *seed = 0,
+        Command::Put { kind: Kind::SortedSet, words, .. } => {
+            for text in words.iter_mut().skip(1).step_by(2) {
+                *text = score(text).map(score_text).unwrap_or_default();
+            }
+        }
+        _ => {}
+    }
+    postcard::to_stdvec(&command).expect("a command can be encoded").into()
 }
 
 impl IntoFuture for Write {

@@ -4,7 +4,8 @@ use axum::Json;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use quorate_client::{Body, Bucket};
+use quorate_client::{Body, Bucket, OpId, content_of_command};
+use quorate_protocol::ProtocolVersion;
 use quorate_protocol::bounded::at_most;
 use quorate_protocol::client::idempotency;
 use quorate_protocol::limits::{COMMAND_ENTRIES_MAX, STEPS_MAX, VALUE_BYTES_MAX};
@@ -21,7 +22,7 @@ use super::request::{
     ApiRequest, Attempted, DEADLINE, Fenced, IDEMPOTENCY_KEY, InSession, LEVEL, MERGE, Named, SESSION,
 };
 use crate::idempotency::{IdempotencyKey, fitting, judged};
-use crate::redis::{CallError, Said, call_as};
+use crate::redis::{CallError, Said, call_as, command_of};
 
 /// A name, a key, options, and entries of two words.
 const WORDS_MAX: usize = 2 * COMMAND_ENTRIES_MAX + 8;
@@ -172,10 +173,19 @@ pub(super) async fn preview(request: ApiRequest, body: axum::body::Body) -> Resu
     }
 }
 
-/// The same text with other words names another command.
+/// The same text with another change names another command. `INCR n` and `incrby n 1` are the same change.
 pub(super) fn name(request: &ApiRequest, words: &[Bytes]) -> Result<Option<IdempotencyKey>, Problem> {
     let Some(key) = request.head.header::<String>("idempotency-key")? else { return Ok(None) };
-    let digests = Body::Value(idempotency::words(words));
+    // Until every node does the same, a repeat must get the id that a node of an earlier release gives it.
+    let goes_by_meaning =
+        key.parse::<OpId>().is_err() && request.gateway().node.layout().version() >= ProtocolVersion::V21;
+    let meaning = || match words {
+        [verb, key, tail] if verb.eq_ignore_ascii_case(b"append") => {
+            Some(idempotency::words([&b"append"[..], key, tail]))
+        }
+        _ => command_of(words.to_vec()).map(|(key, command)| content_of_command(&key, &command)),
+    };
+    let digests = Body::Value(goes_by_meaning.then(meaning).flatten().unwrap_or_else(|| idempotency::words(words)));
     let (now_ms, user) = (request.gateway().node.now_ms(), request.caller.principal.user_name());
     let name = IdempotencyKey::new(key.as_bytes(), (&digests, None), now_ms, user)
         .filter(|name| !name.op.is_eventual())

@@ -138,12 +138,18 @@ impl Head {
     /// Refuses other parameters and options than these, so that none is ignored. The name of a header begins with a
     /// capital letter. [`LEVEL`] also allows the parameter `level`.
     pub(super) fn takes(&self, known: &[&str]) -> Result<(), Problem> {
+        let names = || self.pairs().map(|(name, _)| name);
+        // Among more names than are known, one is repeated or unknown.
+        let is_repeated = |(index, name): &(usize, &str)| names().take(*index).any(|it| it == *name);
+        if let Some((_, name)) = names().take(known.len() + 1).enumerate().find(is_repeated) {
+            return Err(Problem::invalid(format_args!("the parameter {name:?} is given twice")));
+        }
         let is_known = |name: &str| known.iter().any(|it| it.eq_ignore_ascii_case(name));
         let parameters = || {
             let all = known.iter().map(|it| if *it == LEVEL { "level" } else { it });
             all.filter(|it| it.starts_with(char::is_lowercase))
         };
-        let parameter = self.pairs().map(|(name, _)| name).find(|name| !parameters().any(|it| it == *name));
+        let parameter = names().find(|name| !parameters().any(|it| it == *name));
         let header = || self.headers.keys().map(HeaderName::as_str).find(|it| self.is_option(it) && !is_known(it));
         let Some((kind, name)) = parameter.map(|it| ("parameter", it)).or_else(|| header().map(|it| ("header", it)))
         else {

@@ -2,6 +2,7 @@
 
 import asyncio
 import inspect
+import json
 import os
 import subprocess
 import threading
@@ -41,6 +42,23 @@ def content_type(cluster, key):
 
 def first_in_feed(kv, key):
     return next(it.read for page in kv.feed(prefix=key) for it in page.events if it.kind == "key")
+
+
+def test_an_idempotency_key_names_a_command_in_any_client_and_spelling(cluster, kv):
+    def over_http(*words):
+        url = f"http://127.0.0.1:{cluster.ports['n1']['http']}/v1/command"
+        request = urllib.request.Request(url, json.dumps(words).encode(), {"Idempotency-Key": "order 1"})
+        with urllib.request.urlopen(request) as response:
+            return json.load(response)["result"]
+
+    once = {"idempotency_key": "order 1"}
+    assert kv.incr("once:n", **once) == over_http("INCR", "once:n") == over_http("decrby", "once:n", -1) == 1
+    jobs, scores = kv.list("once:jobs"), kv.sorted_set("once:scores")
+    assert jobs.push("a", **once) == over_http("rpush", "once:jobs", "a") == 1
+    jobs.push("b")
+    assert (jobs.pop(**once), over_http("RPOP", "once:jobs"), jobs.len()) == (b"b", "b", 1)
+    assert scores.add("kim", 2, **once) == over_http("ZADD", "once:scores", "2.0", "kim") == 1
+    assert scores.incr("kim", 3, **once) == over_http("ZINCRBY", "once:scores", 3, "kim") == 5
 
 
 def test_a_bucket_is_created_once_and_gets_a_feed(kv):

@@ -139,3 +139,8 @@ def test_a_batch_that_arrives_twice_runs_once(cluster: Cluster):
     first, second, other = (post(f"{cluster.url(node)}/v1/batch", json=batch, headers=headers) for node in (1, 1, 2))
     assert first.json()["results"][0]["status"] == 204 and second.json() == first.json()
     assert (other.status_code, other.json()["outcome"]) == (410, "unknown")
+
+
+def test_a_parameter_that_is_given_twice_is_refused(cluster: Cluster) -> None:
+    refused = put(f"{cluster.url()}/v1/kv/default/twice?ttl=30s&ttl=1h", "x")
+    assert refused.status_code == 400 and "given twice" in refused.text

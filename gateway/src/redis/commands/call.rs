@@ -101,6 +101,17 @@ pub(crate) fn edit_of(words: Vec<Bytes>) -> Result<(Bytes, Command), CallError> 
     }
 }
 
+/// The key and the change of a command that a node runs: a count, or a change of a collection.
+pub(crate) fn command_of(words: Vec<Bytes>) -> Option<(Bytes, Command)> {
+    let (OnKeys { method, .. }, args) = on_one_key(words).ok()?;
+    let edit = match method {
+        Method::Edit(plan) => plan(&args[1..]),
+        Method::Add(sign) => counted(sign, &args[1..]),
+        _ => return None,
+    };
+    Some((args[0].clone(), edit.ok()?.0))
+}
+
 /// Answers a command as if the `earlier` ones had run, and changes nothing. Returns the version that it has read.
 pub(crate) async fn preview(
     bucket: &Bucket,
