@@ -323,8 +323,8 @@ impl Bucket {
     }
 
     /// Runs `decide`, and commits what it has written if nothing that it has read has changed. If something has, runs
-    /// a fresh clone of `decide`, within the deadline. So `decide` should have no other effects. No key is held while it
-    /// runs.
+    /// a fresh clone of `decide`, within the deadline. So `decide` should have no other effects. No key is held while
+    /// it runs.
     ///
     /// ```no_run
     /// # use quorate_client::{Client, TransactionError};
@@ -356,8 +356,8 @@ impl Bucket {
         }
     }
 
-    /// As [`transact`](Self::transact), for a function that changes what it has captured. If that function borrows, Rust
-    /// cannot prove that the future is `Send`, so it cannot be spawned.
+    /// As [`transact`](Self::transact), for a function that changes what it has captured. If that function borrows,
+    /// Rust cannot prove that the future is `Send`, so it cannot be spawned.
     ///
     /// # Errors
     /// As for [`transact`](Self::transact).

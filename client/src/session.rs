@@ -192,8 +192,8 @@ impl Memory {
     }
 }
 
-/// Runs the read of a stream, in a task of its own if it has a session. A program may stop polling a stream in the middle
-/// of that read, which would then keep its [`Turn`], and block the key for the whole session.
+/// Runs the read of a stream, in a task of its own if it has a session. A program may stop polling a stream in the
+/// middle of that read, which would then keep its [`Turn`], and block the key for the whole session.
 pub(crate) async fn detached<T: Send + 'static>(
     has_session: bool,
     read: impl Future<Output = T> + Send + 'static,

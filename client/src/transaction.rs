@@ -305,7 +305,8 @@ impl<'a> Tries<'a> {
         }
     }
 
-    /// Ends a try, which commits if its function has succeeded. After a conflict it backs off, and asks for another try.
+    /// Ends a try, which commits if its function has succeeded. After a conflict it backs off, and asks for another
+    /// try.
     pub(crate) async fn end(
         &mut self,
         transaction: Transaction,

@@ -178,8 +178,8 @@ impl<T> Change<T> {
     }
 
     /// The value expires after this time, see [`Write::ttl`](crate::Write::ttl). An increment or an append sets the
-    /// expiry anew each time; without this, it keeps the key's expiry. Changes that store no value refuse an expiry, and
-    /// so does `set_if_greater`.
+    /// expiry anew each time; without this, it keeps the key's expiry. Changes that store no value refuse an expiry,
+    /// and so does `set_if_greater`.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = Some(ttl);
         self
@@ -211,8 +211,8 @@ impl<T> Change<T> {
     }
 
     /// Names the change by the caller's own text, such as an order number. The change is applied
-    /// once, whichever process repeats it within ten minutes: a repeat gets the first answer. The same text with another
-    /// value names another change.
+    /// once, whichever process repeats it within ten minutes: a repeat gets the first answer. The same text with
+    /// another value names another change.
     pub fn idempotency_key(mut self, text: impl AsRef<[u8]>) -> Self {
         self.target.idempotency_key = Some(Bytes::copy_from_slice(text.as_ref()));
         self

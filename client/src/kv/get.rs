@@ -171,8 +171,8 @@ impl Read {
         }
     }
 
-    /// A new value that keeps the expiry and the media type of what was read, for [`Bucket::write`](crate::Bucket::write).
-    /// Among siblings the latest expiry holds, and none over all.
+    /// A new value that keeps the expiry and the media type of what was read, for
+    /// [`Bucket::write`](crate::Bucket::write). Among siblings the latest expiry holds, and none over all.
     pub fn replacement(&self, value: impl IntoBytes) -> Body {
         let expiries: Option<Vec<u64>> = self.siblings.iter().map(|sibling| Some(sibling.expiry?.at_ms)).collect();
         let is_plain = |sibling: &&Sibling| {

@@ -151,9 +151,9 @@ impl Write {
         self
     }
 
-    /// Names the write by the caller's own text, such as an order number. The write is linearizable then, and is applied
-    /// once, whichever process repeats it within ten minutes: a repeat gets the first answer. The same text with another
-    /// value names another write. With a context, the write keeps its level.
+    /// Names the write by the caller's own text, such as an order number. The write is linearizable then, and is
+    /// applied once, whichever process repeats it within ten minutes: a repeat gets the first answer. The same text
+    /// with another value names another write. With a context, the write keeps its level.
     pub fn idempotency_key(mut self, text: impl AsRef<[u8]>) -> Self {
         self.target.idempotency_key = Some(Bytes::copy_from_slice(text.as_ref()));
         self

@@ -52,7 +52,8 @@ pub const SLOTS_KEPT: usize = 16;
 /// How many operations with an idempotency key a key keeps up to [`AGE_MS_MAX`], beside the others.
 pub const NAMED_KEPT: usize = 256;
 
-/// As [`SLOTS_KEPT`], if the oldest is a finished transaction. Clients do not confirm those, so they would always fill the table.
+/// As [`SLOTS_KEPT`], if the oldest is a finished transaction. Clients do not confirm those, so they would always fill
+/// the table.
 const TRANSACTIONS_KEPT: usize = 4;
 
 /// Age from which a request slot is forgotten in any case, in milliseconds: longer than any client retries by itself.

@@ -88,7 +88,8 @@ async fn a_release_that_fails_is_finished_when_the_nodes_are_back() {
     until_no_lock(&kv).await;
 }
 
-/// A stream that its program had stopped polling kept the session's turn on a key, so the session's next call timed out.
+/// A stream that its program had stopped polling kept the session's turn on a key, so the session's next call timed
+/// out.
 #[tokio::test]
 async fn a_stream_that_is_left_in_the_middle_of_a_read_blocks_no_key_of_its_session() {
     let cluster = TestCluster::start(spec(3)).await;
