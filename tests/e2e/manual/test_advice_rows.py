@@ -17,6 +17,7 @@ LOST_COPY = "tests/e2e/operations/test_availability.py::test_a_lost_copy_concern
 REFUSED = "tests/e2e/storage/test_undo.py::test_a_wrong_key_or_time_or_a_changed_file_is_refused_before_any_write"
 CONTENDED = "tests/e2e/clients/test_python.py::test_a_transaction_says_that_it_ran_out_of_time_or_has_ended"
 UNDO = "tests/e2e/storage/test_undo_faults.py"
+ADMIN, CLIENT_API = "tests/processes/admin.rs", "tests/processes/client_api"
 # Rows that another test provokes and cures.
 ELSEWHERE = {
     "is encrypted with another key": REFUSED,
@@ -27,9 +28,15 @@ ELSEWHERE = {
     ),
     "the transaction ran out of time": CONTENDED,
     "the transaction has ended": CONTENDED,
-    "a scan with an end, or backwards": (
-        "tests/e2e/operations/test_upgrade.py::test_a_reverse_scan_waits_for_the_upgrade"
+    "needs an upgraded cluster": "tests/e2e/operations/test_upgrade.py::test_a_reverse_scan_waits_for_the_upgrade",
+    "this operation takes no": f"{CLIENT_API}/options.rs::an_option_that_cannot_be_applied_is_refused",
+    "the value and its type do not fit as JSON": f"{CLIENT_API}/typed.rs::a_value_that_is_no_json_is_not_written",
+    "there is no such bucket": f"{ADMIN}::a_created_bucket_works_at_once_and_only_named_settings_must_match",
+    "this cluster has a secret and no users": f"{ADMIN}::a_cluster_with_a_secret_demands_that_secret",
+    "no answer before the deadline": (
+        f"{ADMIN}::a_majority_creates_a_bucket_and_a_failure_says_whether_the_bucket_may_exist"
     ),
+    "HTTP 410": "tests/e2e/http/test_http_options.py::test_a_batch_that_arrives_twice_runs_once",
     "the node no longer keeps the version": (
         "tests/processes/collections.rs::a_list_is_streamed_from_one_version_and_read_again_if_that_is_gone"
     ),
