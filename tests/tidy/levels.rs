@@ -18,7 +18,7 @@ const LISTS: [(&str, &[&str]); 9] = [
     ("gateway/src/console/faults/lanes.js", &["any", "rXwY", "all"]),
     ("gateway/src/console/parts.js", &["any", "rXwY"]),
     ("gateway/src/http/request.rs", &[]),
-    ("typescript/src/keys.ts", &["rXwY"]),
+    ("typescript/src/options.ts", &["rXwY"]),
 ];
 
 /// The files that lack one of these levels.
