@@ -101,16 +101,16 @@ def test_a_command_on_an_expired_collection_is_sent_at_linearizable(shop):
     shop.do("call PEXPIRE brief 1")
     shop.comes_to_say("call EXISTS brief", "0")
     with shop.proxy.fault(wire.WRITE, answer=hang_up_once()):
-        shop.refuses("call SADD brief new", "the key has expired, as far as this node knows")
+        shop.refuses("call --level quorum SADD brief new", "the key has expired, as far as this node knows")
     shop.do("call --level linearizable SADD brief new")
     assert shop.redis()("SMEMBERS", "brief") == ["new"]
 
 
 def test_a_list_is_read_when_a_push_cannot_be_repeated(shop):
     with shop.proxy.fault(wire.WRITE, answer=hang_up_once()):
-        shop.refuses("call RPUSH list a", "the connection broke before the answer")
+        shop.refuses("call --level quorum RPUSH list a", "the connection broke before the answer")
     with shop.proxy.fault(wire.WRITE, error=[35, 1, 0]):  # only a Rust program can send it again
-        shop.refuses("call RPUSH list a", "below linearizable this command cannot be run")
+        shop.refuses("call --level quorum RPUSH list a", "below linearizable this command cannot be run")
     assert shop.redis()("LRANGE", "list", 0, -1) == ["a"]
 
 
@@ -152,9 +152,9 @@ def test_a_counter_is_read_again_before_it_is_set(shop):
         return f"put n 10 --bucket counts --context {shop.json('get', 'n', '--bucket', 'counts')['context']}"
 
     shop.do("bucket create counts --counts merge")
-    shop.do("call --bucket counts INCRBY n 1")
+    shop.do("call --bucket counts --level quorum INCRBY n 1")
     stale = put()
-    shop.do("call --bucket counts INCRBY n 1")
+    shop.do("call --bucket counts --level quorum INCRBY n 1")
     shop.refuses(stale, "the key was counted since this context was read")
     assert shop.do("get n --bucket counts") == "2"
     shop.do(put())
