@@ -11,7 +11,7 @@ from conftest import demo, own_network
 from pages import BUILDS, ROOT, blocks, commands, read, type_page
 
 PAGES = ["README.md", *sorted(page.name for page in (ROOT / "docs").glob("*.md"))]
-LANGUAGES = ["rust", "python", "ts", "go", "java", "toml", "json", "yaml"]
+LANGUAGES = ["rust", "python", "ts", "js", "go", "java", "toml", "json", "yaml"]
 
 # Which test runs which page. Pages that are typed here beside a demo of their own:
 WITH_A_DEMO = [
