@@ -84,8 +84,9 @@ async fn transactions(kv: &Client, key: &str, others: &[String]) -> Tested {
     let consumer = log.consumer(key);
     consumer.catch_up(async |t, _| Ok::<_, LogError>(_ = t.number(key).await?)).await?;
     log.push(key).await?;
-    let stop = || Err(LogError::from(TransactionError::Aborted));
-    consumer.run(async |t, _| t.number(key).await.map_err(LogError::from).and(stop())).await.expect_err("it stops");
+    let stop = || LogError::from(TransactionError::Aborted);
+    let stopped = consumer.run(async |t, _| t.number(key).await.map_err(LogError::from).and(Err(stop()))).await;
+    stopped.expect_err("it stops");
     Ok(log.trim(1).await?)
 }
 
