@@ -58,7 +58,7 @@ def test_an_idempotency_key_names_a_command_in_any_client_and_spelling(cluster, 
     jobs.push("b")
     assert (jobs.pop(**once), over_http("RPOP", "once:jobs"), jobs.len()) == (b"b", "b", 1)
     assert scores.add("kim", 2, **once) == over_http("ZADD", "once:scores", "2.0", "kim") == 1
-    assert scores.incr("kim", 3, **once) == over_http("ZINCRBY", "once:scores", 3, "kim") == 5
+    assert scores.incr("kim", 3, **once) == float(over_http("ZINCRBY", "once:scores", 3, "kim")) == 5
 
 
 def test_a_bucket_is_created_once_and_gets_a_feed(kv):
