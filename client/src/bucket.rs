@@ -233,7 +233,7 @@ impl Bucket {
         self.write_bodies(pairs.into_iter().map(|(key, value)| (key, Body::Value(value.into_bytes()))), Some(ttl))
     }
 
-    /// The same for values with a media type.
+    /// Writes many values that may have a media type and an expiry.
     #[doc(hidden)]
     pub fn write_bodies(
         &self,

@@ -56,7 +56,7 @@ struct Request {
 struct Driver {
     client: Option<Client>,
     session: Session,
-    /// Those of `attempts`, by name.
+    /// The sessions that `attempts` uses, by name.
     sessions: BTreeMap<String, Session>,
     watch: Option<Items<Update>>,
     last_error: Option<Box<Error>>,

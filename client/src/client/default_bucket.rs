@@ -15,37 +15,37 @@ use crate::{
 };
 
 impl Client {
-    /// The same client, whose operations and buckets have this level. See [`Bucket::at_level`].
+    /// A client whose operations and buckets have this level. See [`Bucket::at_level`].
     #[must_use]
     pub fn at_level(&self, level: impl Into<ScopedLevel>) -> Self {
         Self { settings: self.default_bucket().at_level(level).settings, ..self.clone() }
     }
 
-    /// The same client, whose operations and buckets have this deadline. See [`Bucket::deadline`].
+    /// A client whose operations and buckets have this deadline. See [`Bucket::deadline`].
     #[must_use]
     pub fn deadline(&self, deadline: Duration) -> Self {
         Self { settings: self.default_bucket().deadline(deadline).settings, ..self.clone() }
     }
 
-    /// The same client, whose operations and buckets have this resolver. See [`Bucket::resolver`].
+    /// A client whose operations and buckets have this resolver. See [`Bucket::resolver`].
     #[must_use]
     pub fn resolver(&self, resolver: Resolver) -> Self {
         Self { settings: self.default_bucket().resolver(resolver).settings, ..self.clone() }
     }
 
-    /// The same client, whose operations and buckets have this fencing token. See [`Bucket::fence`].
+    /// A client whose operations and buckets have this fencing token. See [`Bucket::fence`].
     #[must_use]
     pub fn fence(&self, fence: impl Into<Token>) -> Self {
         Self { settings: self.default_bucket().fence(fence).settings, ..self.clone() }
     }
 
-    /// The same client, whose operations and buckets have this node as their only one. See [`Bucket::via`].
+    /// A client whose operations and buckets have this node as their only one. See [`Bucket::via`].
     #[must_use]
     pub fn via(&self, node: NodeId) -> Self {
         Self { settings: self.default_bucket().via(node).settings, ..self.clone() }
     }
 
-    /// The same client, whose operations and buckets belong to this session. See [`Bucket::session`].
+    /// A client whose operations and buckets belong to this session. See [`Bucket::session`].
     #[must_use]
     pub fn in_session(&self, session: &Session) -> Self {
         Self { settings: self.default_bucket().session(session).settings, ..self.clone() }
