@@ -70,8 +70,8 @@ pub(super) struct KeyPath<'a> {
 #[into_params(parameter_in = Header)]
 pub(super) struct Named {
     /// `any` (writes only), `one`, `quorum`, `all`, `linearizable`, counts such as `r2w1`, or a bound such as
-    /// `within:2s`. With regions also `local_quorum` or `each_quorum`. `?level=` does the same. Without either, the
-    /// level of the listener or of the bucket counts.
+    /// `within:2s`. With regions also `local_quorum` or `each_quorum`. `?level=` overrides this header. Without either,
+    /// the level of the listener or of the bucket counts.
     #[param(rename = "Quorate-Level", value_type = Option<String>, nullable = false, example = "quorum")]
     #[param(pattern = "^(any|one|(local_|each_)?quorum|all|linearizable|r[1-7]w[1-7]|within:[0-9]+(ms|s|m|min|h))$")]
     pub(super) level: Option<ScopedLevel>,
@@ -144,6 +144,9 @@ impl Head {
         if let Some((_, name)) = names().take(known.len() + 1).enumerate().find(is_repeated) {
             return Err(Problem::invalid(format_args!("the parameter {name:?} is given twice")));
         }
+        if let Some(name) = self.contradicted_header() {
+            return Err(Problem::invalid(format_args!("the header {name:?} is given twice, with different values")));
+        }
         let is_known = |name: &str| known.iter().any(|it| it.eq_ignore_ascii_case(name));
         let parameters = || {
             let all = known.iter().map(|it| if *it == LEVEL { "level" } else { it });
@@ -159,6 +162,15 @@ impl Head {
         let known = parameters().chain(headers).collect::<Vec<_>>().join(", ");
         let known = if known.is_empty() { "no options" } else { &known };
         Err(Problem::invalid(format_args!("there is no {kind} {name:?} here; this request takes {known}")))
+    }
+
+    /// An option header with two different values, of which only the first would be applied.
+    fn contradicted_header(&self) -> Option<&str> {
+        if self.headers.len() == self.headers.keys_len() {
+            return None;
+        }
+        let differs = |(name, value): &(&HeaderName, &HeaderValue)| self.headers.get(*name) != Some(value);
+        self.headers.iter().filter(differs).map(|(name, _)| name.as_str()).find(|name| self.is_option(name))
     }
 
     /// Whether a header asks for something. Any request may say which attempt and which copy it is, and a read is safe

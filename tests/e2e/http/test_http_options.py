@@ -1,5 +1,6 @@
 """The options of HTTP requests: expiry, fences, idempotency keys and JSON values, and the refusal of all others."""
 
+import http.client
 import json
 import time
 
@@ -144,3 +145,32 @@ def test_a_batch_that_arrives_twice_runs_once(cluster: Cluster):
 def test_a_parameter_that_is_given_twice_is_refused(cluster: Cluster) -> None:
     refused = put(f"{cluster.url()}/v1/kv/default/twice?ttl=30s&ttl=1h", "x")
     assert refused.status_code == 400 and "given twice" in refused.text
+
+
+@pytest.mark.parametrize(
+    ("header", "first", "second", "status"),
+    [
+        ("Quorate-Level", "one", "all", 400),
+        ("Idempotency-Key", "order 1", "order 2", 400),
+        ("Quorate-Level", "all", "all", 204),
+        ("Accept", "text/plain", "application/json", 204),
+    ],
+)
+def test_an_option_header_with_two_values_is_refused(cluster: Cluster, header, first, second, status):
+    key = f"{header}-{first}".replace(" ", "-")
+    connection = http.client.HTTPConnection("127.0.0.1", cluster.port("http"))
+    connection.putrequest("PUT", f"/v1/kv/default/{key}")
+    for name, value in (header, first), (header, second), ("Content-Length", "1"):
+        connection.putheader(name, value)
+    connection.endheaders(b"x")
+    assert connection.getresponse().status == status
+    connection.close()
+    assert read(cluster, key).ok == (status == 204)
+
+
+def test_the_parameter_overrides_the_header_and_the_answer_names_the_level(cluster: Cluster):
+    url = f"{cluster.url()}/v1/kv/default/overridden"
+    for header, parameter in ("one", "linearizable"), ("linearizable", "all"):
+        options = {"headers": {"Quorate-Level": header}, "params": {"level": parameter}}
+        assert put(url, "x", **options).headers["Quorate-Level"] == parameter
+        assert get(url, **options).headers["Quorate-Level"] == parameter
