@@ -176,6 +176,9 @@ impl Target {
         steps: Vec<Step>,
         paging: Paging,
     ) -> Result<(Answered, Option<(NodeId, u64)>), Error> {
+        if self.idempotency_key.is_some() {
+            return Err(self.unsupported(Verb::Get, "idempotency key"));
+        }
         check_steps(&steps).map_err(|reason| self.invalid(Verb::Get, None, reason))?;
         let (budget, via) = (self.inner.clock.budget(self.settings.deadline), self.settings.via);
         let (snapshot, info) = self.prepare(Verb::Get, Access::Read, budget).await?;

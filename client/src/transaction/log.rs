@@ -108,7 +108,8 @@ impl Log {
         self
     }
 
-    /// Names each push through this value by the caller's own text, see [`Change::idempotency_key`].
+    /// Names each push through this value by the caller's own text, see [`Change::idempotency_key`]. Reads and trims
+    /// refuse that text.
     pub fn idempotency_key(mut self, text: impl AsRef<[u8]>) -> Self {
         self.idempotency_key = Some(Bytes::copy_from_slice(text.as_ref()));
         self
@@ -163,6 +164,7 @@ impl Log {
     /// # Errors
     /// As for any linearizable change. It can be asked for again.
     pub async fn trim(&self, before: u64) -> Result<(), Error> {
+        self.refuse_idempotency_key(Verb::Trim)?;
         let trim = |before| Change::of_log(self.bucket.target_of(self.name.clone()), LogChange::Trim(before));
         let (mut left, mut since) = (trim(before).await?, Instant::now());
         // Each request deletes some chunks. If that stalls, the next push or trim continues.
@@ -180,6 +182,7 @@ impl Log {
     /// # Errors
     /// [`LogError`]: it is trimmed, or could not be read.
     pub async fn read(&self, from: u64) -> Result<Vec<Entry>, LogError> {
+        self.refuse_idempotency_key(Verb::Get)?;
         let get = |key: Bytes, level| async move {
             Ok::<_, Error>(self.bucket.read_without_bound(&key).level(level).await?.values().cloned().collect())
         };
@@ -198,6 +201,12 @@ impl Log {
     pub fn consumer(&self, name: impl AsRef<[u8]>) -> Consumer {
         let key = [&self.name[..], b"/consumer/", name.as_ref()].concat().into();
         Consumer { log: self.clone(), key, batch: 1 }
+    }
+
+    /// Only a push is named by an idempotency key.
+    fn refuse_idempotency_key(&self, verb: Verb) -> Result<(), Error> {
+        let refusal = |_| Err(self.bucket.target_of(self.name.clone()).unsupported(verb, "idempotency key"));
+        self.idempotency_key.as_ref().map_or(Ok(()), refusal)
     }
 
     /// Waits until the log may have grown since the last call, or since the first, which does not wait.

@@ -81,7 +81,8 @@ macro_rules! collections {
                 self
             }
 
-            /// Names each change through this value by the caller's own text, see [`Write::idempotency_key`].
+            /// Names each change through this value by the caller's own text, see [`Write::idempotency_key`]. Reads
+            /// refuse that text.
             #[must_use]
             pub fn idempotency_key(mut self, text: impl AsRef<[u8]>) -> Self {
                 self.0.idempotency_key = Some(Bytes::copy_from_slice(text.as_ref()));

@@ -60,8 +60,6 @@ transaction     default  yes      yes      yes     no       yes         no     y
 # Where a client differs from the table: its name, the option, the operations, and what they do.
 EXCEPTIONS = [
     ("typescript", "session", "watch feed", "no"),
-    # The handle of a collection takes the text, which names each change through that handle.
-    ("rust", "idempotency_key", "list.range", "other"),
     # A session token holds few keys, so only requests about one key take it.
     ("http", "session", "read_many put_many scan count watch feed commit", "no"),
     # Without handles, a read has no reason to come with a fence. A batch takes none either.

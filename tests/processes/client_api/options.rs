@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use futures::TryStreamExt;
 use futures::future::{join, try_join_all};
-use quorate_client::{Bucket, Bytes, Client, Command, End, Error, Expect, Kind, Level, Outcome, TransactionError};
+use quorate_client::{
+    Bucket, Bytes, Client, Command, End, Error, Expect, Kind, Level, LogError, Outcome, TransactionError,
+};
 
 use crate::support::cluster::{N1, N2, N3, TestCluster, faulty, spec};
 
@@ -136,6 +138,10 @@ async fn an_idempotency_key_applies_a_write_once_from_any_client() -> Tested {
         client.append("state", "+").await?;
     }
     assert_eq!(text(&kv, "state").await?.as_deref(), Some("paid++"));
+    let (jobs, orders) = (kv.list("jobs").idempotency_key("order 1"), kv.log("orders").idempotency_key("order 1"));
+    assert!(matches!(jobs.len().await, Err(Error::Unsupported { .. })));
+    assert!(matches!(orders.read(0).await, Err(LogError::Failed(Error::Unsupported { .. }))));
+    assert!(matches!(orders.trim(1).await, Err(Error::Unsupported { .. })));
 
     // The first run changes what the transaction checks.
     let order = |client: &Client| client.commit().check("cart", Expect::Absent).put("cart", "x").incr("stock", -1);
