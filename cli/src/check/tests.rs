@@ -1,5 +1,6 @@
 //! Histories as people have them: what decides, and what is only measured.
 
+use std::io::{Write as _, stderr};
 use std::thread;
 
 use clap::Parser;
@@ -147,12 +148,30 @@ fn histories_of_clean_simulations_keep_their_promises() {
 /// Seeds within which every planted bug is found.
 const SEEDS_PER_BUG: u64 = 2_000;
 
-/// The first run with a bug that breaks a promise, and in which the search for an order was not given up.
+/// Searches that take more seeds are worth a line in `known-seeds`.
+const SEEDS_OF_LONG_SEARCH: u64 = 30;
+
+/// The seed that has last shown a bug, if the search for that seed was long.
+fn known_seed(defect: Defect) -> Option<u64> {
+    let name = defect.to_string();
+    let (_, seed) = include_str!("known-seeds").lines().filter_map(|it| it.split_once(' ')).find(|it| it.0 == name)?;
+    Some(seed.parse().ok().filter(|seed| *seed <= SEEDS_PER_BUG).expect("one of the seeds that are searched"))
+}
+
+/// A run with a bug that breaks a promise, and in which the search for an order was not given up.
 fn broken_by(defect: Defect) -> SimReport {
     let limits = SimLimits { defect: Some(defect), traffic: Traffic::showing(defect), ..SimLimits::default() };
-    let mut runs = (1..=SEEDS_PER_BUG).map(|seed| simulate(&Options::draw(seed, limits.clone()), false));
-    runs.find(|report| !report.violations.is_empty() && report.tally.keys_undecided == 0)
-        .unwrap_or_else(|| panic!("{defect} is not found"))
+    let known = known_seed(defect);
+    let mut runs =
+        known.into_iter().chain(1..=SEEDS_PER_BUG).map(|seed| simulate(&Options::draw(seed, limits.clone()), false));
+    let report = runs.find(|report| !report.violations.is_empty() && report.tally.keys_undecided == 0);
+    let report = report.unwrap_or_else(|| panic!("{defect} is not found"));
+    let seed = report.options.seed;
+    if seed > SEEDS_OF_LONG_SEARCH && Some(seed) != known {
+        // The test runner would hide what `eprintln!` writes.
+        writeln!(stderr(), "for cli/src/check/known-seeds: {defect} {seed}").expect("stderr is open");
+    }
+    report
 }
 
 /// A checker that never found a bug proves nothing, so the simulator must find every one.
