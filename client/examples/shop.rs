@@ -10,7 +10,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let cart = kv.get("cart:7").at_level(Level::Quorum).await?.single()?;
     println!("{cart:?}");
 
-    let sell = || kv.incr("sold", 1).idempotency_key("order 17"); // counts once, however often it is sent
+    let sell = || kv.incr("sold", 1).idempotency_key("order 17"); // a retry does not count again
     match sell().await {
         Ok(sold) => println!("{sold} sold"),
         Err(error) if error.outcome() == Outcome::NotApplied => return Err(error.into()), // it has no effect

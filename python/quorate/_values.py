@@ -117,7 +117,8 @@ class Values(Handle[Mode], Generic[Mode, In, Out]):
         concurrent puts leave siblings, unless they are linearizable.
 
         A write with an `idempotency_key` and no context is linearizable. For ten minutes, the same write with the same
-        text is not applied again, and gets the first answer.
+        text is not applied again, and gets the first answer. A key keeps only its last 256 texts for that long: for a
+        busier key, give the text to `Commit.send`.
         """
         call = self._at(level).put(key, self._content(value), context, ttl, (op_id, idempotency_key))
         return await self._mode.run(call)

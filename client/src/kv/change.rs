@@ -213,6 +213,9 @@ impl<T> Change<T> {
     /// Names the change by the caller's own text, such as an order number. The change is applied
     /// once, whichever process repeats it within ten minutes: a repeat gets the first answer. The same text with
     /// another value names another change.
+    ///
+    /// A key keeps only its last 256 texts for that long, and older ones for ten seconds. For a busier key, use
+    /// [`Commit::idempotency_key`](crate::Commit::idempotency_key).
     pub fn idempotency_key(mut self, text: impl AsRef<[u8]>) -> Self {
         self.target.idempotency_key = Some(Bytes::copy_from_slice(text.as_ref()));
         self

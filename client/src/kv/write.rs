@@ -154,6 +154,9 @@ impl Write {
     /// Names the write by the caller's own text, such as an order number. The write is linearizable then, and is
     /// applied once, whichever process repeats it within ten minutes: a repeat gets the first answer. The same text
     /// with another value names another write. With a context, the write keeps its level.
+    ///
+    /// A key keeps only its last 256 texts for that long, and older ones for ten seconds. For a busier key, use
+    /// [`Commit::idempotency_key`](crate::Commit::idempotency_key).
     pub fn idempotency_key(mut self, text: impl AsRef<[u8]>) -> Self {
         self.target.idempotency_key = Some(Bytes::copy_from_slice(text.as_ref()));
         self
