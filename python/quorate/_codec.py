@@ -36,7 +36,13 @@ class Codec:
             raise wrong(f'{resolve!r} is no resolver: pass "newest", or a function that merges a list of values')
 
         def merge(key: Key, values: list[bytes]) -> bytes:
-            return _native.encoded(self.encode(resolve(self.decode_all(key, values))))
+            decoded = self.decode_all(key, values)
+            has_null = None in decoded
+            merged = resolve(decoded)
+            # As JSON's `null`, the result of a forgotten `return` would let `update` drop all siblings.
+            if merged is None and not has_null:
+                raise TypeError(f"the resolver has returned None for {key!r}: return the merged value")
+            return _native.encoded(self.encode(merged))
 
         return replace(self, merge=merge)
 

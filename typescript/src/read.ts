@@ -115,7 +115,8 @@ export function resolving<In, Out>(format: Format<In, Out>, resolve?: Resolve<In
 
 /** Refuses what `JSON.stringify` would change without a word, as it makes `{}` of a Map, and `null` of NaN. */
 export function toJson(value: unknown): string {
-  const checked = (_: string, it: unknown) => {
+  const checked = function (this: Record<string, unknown>, name: string, it: unknown) {
+    if (it === null && this[name] instanceof Date) throw new NotApplied("JSON cannot hold an invalid Date");
     const isLost = it instanceof Map || it instanceof Set || it instanceof Promise || ArrayBuffer.isView(it);
     const isOther = typeof it === "number" ? !Number.isFinite(it) : /function|symbol|bigint/.test(typeof it);
     if (isLost || isOther || value === undefined) throw new NotApplied(`JSON cannot hold ${described(it)}`);
