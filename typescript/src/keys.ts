@@ -277,6 +277,10 @@ export class Keys<In = Data, Out = string> {
     const { context, idempotencyKey, contentType = body && this.format.contentType } = options;
     const headers = { "content-type": contentType, "quorate-context": context, ...condition };
     const isOnce = idempotencyKey !== undefined && context === undefined;
+    // The key makes the write linearizable, and that waits only for a majority.
+    if (isOnce && options.level && !/^(any|one|quorum|linearizable|within:.*)$/.test(options.level)) {
+      throw new NotApplied(`a write with an idempotencyKey is linearizable, and takes no level ${options.level}`);
+    }
     const kind = condition?.["if-match"] || isOnce || this.level(options) === "linearizable" ? "change" : "write";
     const call = { kind, method: body ? "PUT" : "DELETE", path: this.path(key), headers, body } as const;
     return written(await this.#send(key, call, options));
