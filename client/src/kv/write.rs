@@ -40,6 +40,8 @@ pub struct Write {
     removes_expired: bool,
     /// A command that can merge does so at the bucket's own level too.
     is_merging: bool,
+    /// The level or the scope was named on this call, and is no default of a client or a bucket.
+    has_own_level: bool,
     unencodable: Unencodable,
 }
 
@@ -56,6 +58,7 @@ impl Write {
             batch_sent_at: None,
             removes_expired: true,
             is_merging: false,
+            has_own_level: false,
             unencodable: None,
         }
     }
@@ -72,19 +75,19 @@ impl Write {
     /// The level, instead of the client's or the bucket's: `Level::One`, `Level::LOCAL_QUORUM`, `Level::within(..)`.
     pub fn at_level(mut self, level: impl Into<ScopedLevel>) -> Self {
         self.target.settings.at_level(level.into());
-        self
+        Self { has_own_level: true, ..self }
     }
 
     /// As [`at_level`](Self::at_level), for a level without a scope.
     pub fn level(mut self, level: Level) -> Self {
         self.target.settings.set_level(level);
-        self
+        Self { has_own_level: true, ..self }
     }
 
     /// Among which replicas `quorum` needs its majority.
     pub fn scope(mut self, scope: Scope) -> Self {
         self.target.settings.set_scope(scope);
-        self
+        Self { has_own_level: true, ..self }
     }
 
     /// The total deadline, instead of the client's.
@@ -153,7 +156,8 @@ impl Write {
 
     /// Names the write by the caller's own text, such as an order number. The write is linearizable then, and is
     /// applied once, whichever process repeats it within ten minutes: a repeat gets the first answer. The same text
-    /// with another value names another write. With a context, the write keeps its level.
+    /// with another value names another write. With a context, the write keeps its level. Without one, it refuses a
+    /// level such as `all` on this call, because a linearizable write waits only for a majority.
     ///
     /// A key keeps only its last 256 texts for that long, and older ones for ten seconds. For a busier key, use
     /// [`Commit::idempotency_key`](crate::Commit::idempotency_key).
@@ -192,7 +196,18 @@ impl Write {
         if self.command.is_some() && self.context != WriteContext::Blind {
             return Err(self.target.unsupported(self.verb, "context"));
         }
+        if self.has_own_level && self.idempotency_key_lowers_level() {
+            return Err(self.target.unsupported(self.verb, "idempotency key at this level"));
+        }
         Ok(())
+    }
+
+    /// An idempotency key without a context makes the write linearizable, and that waits only for a majority.
+    fn idempotency_key_lowers_level(&self) -> bool {
+        let settings = &self.target.settings;
+        let needs_other_replicas = matches!(settings.level, Some(Level::All | Level::Counts { .. }))
+            || matches!(settings.scope, Scope::Local | Scope::Region(_) | Scope::Each);
+        self.target.idempotency_key.is_some() && !matches!(self.context, WriteContext::Seen(_)) && needs_other_replicas
     }
 
     async fn send(self) -> Result<Written, Error> {

@@ -138,6 +138,9 @@ async fn an_idempotency_key_applies_a_write_once_from_any_client() -> Tested {
         client.append("state", "+").await?;
     }
     assert_eq!(text(&kv, "state").await?.as_deref(), Some("paid++"));
+    let at = |level| kv.put("level", "a").at_level(level).idempotency_key("order 1");
+    assert!(matches!(at(Level::All).await, Err(Error::Unsupported { .. })));
+    assert_eq!(at(Level::Quorum).await?.receipt().level, Level::Linearizable);
     let (jobs, orders) = (kv.list("jobs").idempotency_key("order 1"), kv.log("orders").idempotency_key("order 1"));
     assert!(matches!(jobs.len().await, Err(Error::Unsupported { .. })));
     assert!(matches!(orders.read(0).await, Err(LogError::Failed(Error::Unsupported { .. }))));
