@@ -154,6 +154,14 @@ impl Bucket {
         self
     }
 
+    /// For gateways: makes writes linearizable as an idempotency key does, so that a level such as `all` still holds.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn raised(mut self) -> Self {
+        self.settings.raise();
+        self
+    }
+
     /// Has all writes and transactions through this value come with a fencing token, see [`Write::fence`]. All that it
     /// does is linearizable.
     #[must_use]

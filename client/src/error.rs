@@ -503,6 +503,21 @@ impl Error {
         }
     }
 
+    /// Turns the failure of a step that follows a write into the unknown outcome of that write.
+    pub(crate) fn into_unknown_outcome_of(self, operation: Box<Operation>) -> Self {
+        let outcome = Outcome::Unknown;
+        match self {
+            Self::Failed { coordinator, mut failure, .. } => {
+                failure.outcome = outcome;
+                Self::Failed { operation, coordinator, failure, outcome }
+            }
+            Self::TimedOut { asked, micros, .. } => Self::TimedOut { operation, asked, micros, outcome },
+            Self::Unreachable { nodes, .. } => Self::Unreachable { operation, nodes },
+            Self::Lost { asked, .. } => Self::Lost { operation, asked, outcome },
+            _ => Self::Lost { operation, asked: Vec::new(), outcome },
+        }
+    }
+
     /// Names the cause if a node has refused a request for being of a later version.
     pub(crate) fn or_needs_upgrade(self) -> Self {
         match self {

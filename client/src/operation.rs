@@ -21,6 +21,7 @@ use quorate_protocol::{Access, Attempt, BucketProperties, Level, OpId, Scope, Sc
 use quorate_ring::{NodeId, PartitionId};
 use tokio::time::timeout_at;
 
+use crate::bucket::Bucket;
 use crate::client::Inner;
 use crate::error::{Error, Operation, Subject, Verb};
 use crate::kv::resolver::Resolver;
@@ -30,7 +31,7 @@ use crate::net::topology::Snapshot;
 use crate::operation::clock::Budget;
 use crate::operation::driver::{Driven, Ended, KeyRead, Request, drive};
 use crate::operation::ids::Issued;
-use crate::session::{Full, Session, Turn};
+use crate::session::{Full, Session, Turn, barrier};
 use crate::transaction::drafts::Drafts;
 
 /// The bucket that every cluster has.
@@ -44,6 +45,8 @@ pub(crate) struct Settings {
     pub(crate) scope: Scope,
     /// The scope was named in one word with the level, so another level replaces both.
     is_scope_of_level: bool,
+    /// The level that was named before an option made the write linearizable, if it needs more than consensus gives.
+    raised_from: Option<ScopedLevel>,
     pub(crate) deadline: Duration,
     pub(crate) session: Option<Session>,
     /// The only node that is asked, if one was named.
@@ -65,6 +68,7 @@ impl Settings {
             level: None,
             scope: Scope::Cluster,
             is_scope_of_level: false,
+            raised_from: None,
             deadline,
             session: None,
             via: None,
@@ -78,6 +82,7 @@ impl Settings {
     /// Sets level and scope.
     pub(crate) fn at_level(&mut self, level: ScopedLevel) {
         (self.level, self.scope, self.is_scope_of_level) = (Some(level.base()), level.scope(), true);
+        self.raised_from = None;
     }
 
     /// Sets the level. A scope that was set by itself stays.
@@ -85,7 +90,17 @@ impl Settings {
         if self.is_scope_of_level {
             self.set_scope(Scope::Cluster);
         }
-        self.level = Some(level);
+        (self.level, self.raised_from) = (Some(level), None);
+    }
+
+    /// Makes writes linearizable without lowering the level that was named. Consensus waits only for a majority, so a
+    /// write at a level such as `all` then also waits until the replicas of that level show it.
+    pub(crate) fn raise(&mut self) {
+        let named = ScopedLevel::new(self.level.unwrap_or(Level::Quorum), self.scope);
+        if matches!(named.base(), Level::All | Level::Counts { w: 2.., .. }) || named.scope().is_regional() {
+            self.raised_from = Some(named);
+        }
+        self.level = Some(Level::Linearizable);
     }
 
     /// Sets the scope, whatever level follows.
@@ -118,9 +133,10 @@ impl Settings {
         (self.level.is_some() || level.scope() != Scope::Cluster).then_some(level)
     }
 
-    /// Attaches a fencing token to writes. Only linearizable writes check it, so this sets the level.
+    /// Attaches a fencing token to writes. Only linearizable writes check it, so this raises the level.
     pub(crate) fn fence(&mut self, fence: Token) {
-        (self.fence, self.level) = (Some(fence), Some(Level::Linearizable));
+        self.fence = Some(fence);
+        self.raise();
     }
 }
 
@@ -179,7 +195,7 @@ impl Target {
         let mut op = idempotency::named(text, content, self.inner.user.as_ref(), self.inner.now_ms());
         match context {
             Some(_) => (op.lane, op.issued_ms) = (OpId::EVENTUAL, 0),
-            None => self.settings.level = Some(Level::Linearizable),
+            None => self.settings.raise(),
         }
         if self.sent_before.is_some_and(|given| given.client != op.client) {
             return Err(self.unsupported(verb, "idempotency key beside another operation id"));
@@ -228,16 +244,36 @@ impl Target {
             let op = name.op;
             let mut driven =
                 inner.send(&request(op, attempt), (snapshot, info), partition, self.settings.via, budget).await;
-            name.end(&driven);
             if self.sent_before.is_some() {
                 inner.end_retry::<R>(key, &op, &mut driven);
             }
+            // The key remembers an id until it has ended, so a retry after a failed wait is not applied again.
+            if let (Some(level), Ok(_)) = (self.settings.raised_from, &driven.result) {
+                Box::pin(self.wait_for_replicas(level, (verb, op), budget)).await?;
+            }
+            name.end(&driven);
             match driven.result {
                 Ok(reply) => return Ok(Mutated { op, reply, sendings: driven.sendings }),
                 Err(Ended { forgotten_until_ms: Some(until_ms), .. }) if given.is_none() => after_ms = until_ms,
                 Err(ended) => return Err(ended.into_error(self.operation(verb, Some(info), Some(op)), budget)),
             }
         }
+    }
+
+    /// Waits until the replicas that a write at `level` needs show a linearizable write that was chosen.
+    async fn wait_for_replicas(
+        &self,
+        level: ScopedLevel,
+        (verb, op): (Verb, OpId),
+        budget: Budget,
+    ) -> Result<(), Error> {
+        let settings = Settings { via: self.settings.via, ..Settings::new(budget.total_left()) };
+        let bucket = Bucket { inner: Arc::clone(&self.inner), name: Arc::clone(&self.bucket), settings };
+        barrier::until_shown(bucket, &self.key, level, budget).await.map_err(|error| {
+            let write =
+                Operation { level: Some(level.base()), was_sent_before: true, ..*self.operation(verb, None, Some(op)) };
+            error.into_unknown_outcome_of(Box::new(write))
+        })
     }
 
     /// Finds the bucket, and refuses a key or level that it cannot serve.
@@ -250,7 +286,8 @@ impl Target {
         check_key(&self.key).map_err(|reason| self.invalid(verb, None, reason))?;
         let (snapshot, info) =
             self.inner.bucket(&self.bucket, budget).await.map_err(|reason| self.invalid(verb, None, reason))?;
-        check_level(self.settings.level, access, &info).map_err(|reason| self.invalid(verb, Some(&info), reason))?;
+        let named = self.settings.raised_from.map(ScopedLevel::base).or(self.settings.level);
+        check_level(named, access, &info).map_err(|reason| self.invalid(verb, Some(&info), reason))?;
         if self.settings.via.is_some_and(|via| !snapshot.links.contains_key(&via)) {
             return Err(Error::UnknownNode { operation: self.operation(verb, Some(&info), None) });
         }

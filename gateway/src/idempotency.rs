@@ -65,7 +65,7 @@ impl IdempotencyKey {
 /// The bucket, at a level that fits the name of a write, and with the id of a first attempt.
 pub(crate) fn fitting(bucket: Bucket, key: Option<IdempotencyKey>) -> Bucket {
     let bucket = key.iter().filter(|key| key.is_first()).map(|key| key.op).fold(bucket, Bucket::first_attempt);
-    if key.is_some_and(|key| !key.op.is_eventual()) { bucket.level(Level::Linearizable) } else { bucket }
+    if key.is_some_and(|key| !key.op.is_eventual()) { bucket.raised() } else { bucket }
 }
 
 /// Calls an invalid write *not applied*, unless an earlier answer has said otherwise: every try of it is invalid.

@@ -12,7 +12,7 @@ from ._levels import Level
 from ._modes import Handle, In, Key, Mode, Out, T, Time, operation
 from ._native import Session, Token, Written
 from ._results import Cas, FeedPage, Read
-from .errors import BatchError, Conflict, Error, NotApplied, OutcomeUnknown
+from .errors import BatchError, Conflict, Error, OutcomeUnknown
 
 Pairs: TypeAlias = Mapping[str, In] | Mapping[bytes, In] | Iterable[tuple[Key, In]]
 
@@ -23,14 +23,6 @@ def _all_of(results: list[T | Error]) -> list[T]:
     if errors:
         raise BatchError(f"{len(errors)} of {len(results)} keys failed; the first: {errors[0]}", results)
     return cast("list[T]", results)
-
-
-def _check_level(level: Level | None, context: str | None, idempotency_key: str | None) -> None:
-    """An idempotency key without a context makes a write linearizable, and that waits only for a majority."""
-    is_covered = level in (None, "any", "one", "quorum", "linearizable") or str(level).startswith("within:")
-    if idempotency_key is not None and context is None and not is_covered:
-        _native.check_level(str(level))
-        raise NotApplied(f"a write with an idempotency key is linearizable, and takes no level {level}. not applied")
 
 
 class Values(Handle[Mode], Generic[Mode, In, Out]):
@@ -128,7 +120,6 @@ class Values(Handle[Mode], Generic[Mode, In, Out]):
         text is not applied again, and gets the first answer. A key keeps only its last 256 texts for that long: for a
         busier key, give the text to `Commit.send`.
         """
-        _check_level(level, context, idempotency_key)
         call = self._at(level).put(key, self._content(value), context, ttl, (op_id, idempotency_key))
         return await self._mode.run(call)
 
@@ -143,7 +134,6 @@ class Values(Handle[Mode], Generic[Mode, In, Out]):
         idempotency_key: str | None = None,
     ) -> Written:
         """Deletes what `context` has seen, or without one what `put` would replace."""
-        _check_level(level, context, idempotency_key)
         return await self._mode.run(self._at(level).delete(key, context, (op_id, idempotency_key)))
 
     @operation

@@ -234,8 +234,8 @@ export class Bucket<In = Data, Out = string> extends Keys<In, Out> {
   }
 
   #handle<I, O>(name: string, format: Format<I, O>, options: BucketOptions<I, O> = {}): Bucket<I, O> {
-    const { level, timeoutMs, fence } = this.#completed(options);
-    const defaults = { level, timeoutMs, fence, session: this.defaults.session };
+    const { timeoutMs, fence } = this.#completed(options);
+    const defaults = { level: options.level ?? this.defaults.level, timeoutMs, fence, session: this.defaults.session };
     return new Bucket(this.retries, name, { ...defaults, format: resolving(format, options.resolve) });
   }
 

@@ -277,10 +277,6 @@ export class Keys<In = Data, Out = string> {
     const { context, idempotencyKey, contentType = body && this.format.contentType } = options;
     const headers = { "content-type": contentType, "quorate-context": context, ...condition };
     const isOnce = idempotencyKey !== undefined && context === undefined;
-    // The key makes the write linearizable, and that waits only for a majority.
-    if (isOnce && options.level && !/^(any|one|quorum|linearizable|within:.*)$/.test(options.level)) {
-      throw new NotApplied(`a write with an idempotencyKey is linearizable, and takes no level ${options.level}`);
-    }
     const kind = condition?.["if-match"] || isOnce || this.level(options) === "linearizable" ? "change" : "write";
     const call = { kind, method: body ? "PUT" : "DELETE", path: this.path(key), headers, body } as const;
     return written(await this.#send(key, call, options));
@@ -293,8 +289,10 @@ export class Keys<In = Data, Out = string> {
     const path = call.kind === "read" ? call.path : withQuery(call.path, query);
     const own = call.kind !== "read" && pathOf(this.name, key);
     const named = { path, keys: own ? [own] : [], names: this.#names(key), operation, idempotencyKey };
+    // A node makes a write with a fence linearizable, and then also waits for the replicas of the named level.
+    const level = call.kind === "read" ? this.level(options) : (options.level ?? this.defaults.level);
     const send = (token?: string) => {
-      const headers = { ...call.headers, "quorate-level": this.level(options), "quorate-session": token };
+      const headers = { ...call.headers, "quorate-level": level, "quorate-session": token };
       return this.retries.send({ ...call, ...named, headers, timeoutMs, signal });
     };
     const name = `${this.name}/${percentEncoded(key)}`;

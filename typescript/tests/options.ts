@@ -71,8 +71,6 @@ test("a mistake of plain JavaScript throws, and names what is wrong", async () =
     ['kv.transaction((tx) => void (tx.claim("a") && tx.put("m", "x")))', /await/],
     ['kv.transaction((tx) => void tx.put("m", "x"), { idempotencyKey: "a" })', /tx.claim/],
     ['kv.commit([{ op: "put", key: "m", value: "x", ttlMs: 1 }])', /ttlMs/],
-    ['kv.put("m", "x", { level: "all", idempotencyKey: "a" })', /takes no level all/],
-    ['kv.delete("m", { level: "r1w3", idempotencyKey: "a" })', /takes no level r1w3/],
     ['kv.json().put("m", { at: new Date("soon") })', /invalid Date/],
     ['kv.json().put("m", undefined)', /JSON cannot hold/],
     ['kv.json().put("m", { seen: new Set([1]) })', /JSON cannot hold/],

@@ -13,7 +13,7 @@ use quorate_protocol::api::failure::Receipt;
 use quorate_protocol::client::idempotency;
 use quorate_protocol::paxos::Function;
 use quorate_protocol::transaction::log::LogChange;
-use quorate_protocol::{Access, Body, Level, OpId, paxos};
+use quorate_protocol::{Access, Body, Level, OpId, Scope, paxos};
 use quorate_rpc::kv::{ChangeReply, ChangeRequest, Changed as Became};
 use serde::Serialize;
 
@@ -173,7 +173,8 @@ pub struct Change<T> {
 
 impl<T> Change<T> {
     fn new(mut target: Target, verb: Verb, change: paxos::Change, read: fn(&ChangeReply) -> Option<T>) -> Self {
-        target.settings.level = Some(Level::Linearizable);
+        target.settings.set_scope(Scope::Cluster);
+        target.settings.set_level(Level::Linearizable);
         Self { target, verb, change, ttl: None, read, unencodable: None }
     }
 

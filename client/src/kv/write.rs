@@ -40,8 +40,6 @@ pub struct Write {
     removes_expired: bool,
     /// A command that can merge does so at the bucket's own level too.
     is_merging: bool,
-    /// The level or the scope was named on this call, and is no default of a client or a bucket.
-    has_own_level: bool,
     unencodable: Unencodable,
 }
 
@@ -58,7 +56,6 @@ impl Write {
             batch_sent_at: None,
             removes_expired: true,
             is_merging: false,
-            has_own_level: false,
             unencodable: None,
         }
     }
@@ -75,19 +72,19 @@ impl Write {
     /// The level, instead of the client's or the bucket's: `Level::One`, `Level::LOCAL_QUORUM`, `Level::within(..)`.
     pub fn at_level(mut self, level: impl Into<ScopedLevel>) -> Self {
         self.target.settings.at_level(level.into());
-        Self { has_own_level: true, ..self }
+        self
     }
 
     /// As [`at_level`](Self::at_level), for a level without a scope.
     pub fn level(mut self, level: Level) -> Self {
         self.target.settings.set_level(level);
-        Self { has_own_level: true, ..self }
+        self
     }
 
     /// Among which replicas `quorum` needs its majority.
     pub fn scope(mut self, scope: Scope) -> Self {
         self.target.settings.set_scope(scope);
-        Self { has_own_level: true, ..self }
+        self
     }
 
     /// The total deadline, instead of the client's.
@@ -106,6 +103,8 @@ impl Write {
 
     /// Does nothing if the key was changed with a greater fencing token: this holder has lost the lock, and a later
     /// holder has written. The write is linearizable. Guard a key by one lock: only tokens of the same one compare.
+    ///
+    /// A level that was named before, such as `all`, still holds: the write also waits until those replicas show it.
     pub fn fence(mut self, fence: impl Into<Token>) -> Self {
         self.target.settings.fence(fence.into());
         self
@@ -156,8 +155,8 @@ impl Write {
 
     /// Names the write by the caller's own text, such as an order number. The write is linearizable then, and is
     /// applied once, whichever process repeats it within ten minutes: a repeat gets the first answer. The same text
-    /// with another value names another write. With a context, the write keeps its level. Without one, it refuses a
-    /// level such as `all` on this call, because a linearizable write waits only for a majority.
+    /// with another value names another write. With a context, the write keeps its level. Without one, a level
+    /// such as `all` still holds, as beside a [fence](Self::fence).
     ///
     /// A key keeps only its last 256 texts for that long, and older ones for ten seconds. For a busier key, use
     /// [`Commit::idempotency_key`](crate::Commit::idempotency_key).
@@ -171,7 +170,7 @@ impl Write {
         Self { batch_sent_at: Some(sent_at), ..self.op_id(op) }
     }
 
-    async fn send_and_expire(self) -> Result<Written, Error> {
+    async fn send_and_expire(mut self) -> Result<Written, Error> {
         let sent = Box::pin(self.clone().send()).await;
         // Only Paxos may expire a collection: the coordinator may have missed a later expiry.
         let has_expired = |error: &Error| {
@@ -179,7 +178,8 @@ impl Write {
                 && error.reason() == Some(&Reason::Inapplicable { why: Inapplicable::Expired })
         };
         if sent.as_ref().is_err_and(has_expired) {
-            Box::pin(self.level(Level::Linearizable).send()).await
+            self.target.settings.raise();
+            Box::pin(self.send()).await
         } else {
             sent
         }
@@ -196,18 +196,7 @@ impl Write {
         if self.command.is_some() && self.context != WriteContext::Blind {
             return Err(self.target.unsupported(self.verb, "context"));
         }
-        if self.has_own_level && self.idempotency_key_lowers_level() {
-            return Err(self.target.unsupported(self.verb, "idempotency key at this level"));
-        }
         Ok(())
-    }
-
-    /// An idempotency key without a context makes the write linearizable, and that waits only for a majority.
-    fn idempotency_key_lowers_level(&self) -> bool {
-        let settings = &self.target.settings;
-        let needs_other_replicas = matches!(settings.level, Some(Level::All | Level::Counts { .. }))
-            || matches!(settings.scope, Scope::Local | Scope::Region(_) | Scope::Each);
-        self.target.idempotency_key.is_some() && !matches!(self.context, WriteContext::Seen(_)) && needs_other_replicas
     }
 
     async fn send(self) -> Result<Written, Error> {
@@ -222,7 +211,9 @@ impl Write {
         if let Some(command) = &command {
             let is_exact_count = matches!(command, Command::Add(..)) && info.counts == Counts::Linearizable;
             let by_default = target.settings.level_of_commands(&info, &snapshot.regions);
-            if is_exact_count || !command.merges() || (by_default == Level::Linearizable && !is_merging) {
+            if is_exact_count || !command.merges() {
+                target.settings.set_level(Level::Linearizable);
+            } else if by_default == Level::Linearizable && !is_merging {
                 target.settings.level = Some(Level::Linearizable);
             }
         }

@@ -12,12 +12,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_protocol::{Actor, Level, Scope, SealedContext};
+use quorate_protocol::{Actor, Level, Scope, ScopedLevel, SealedContext};
 use tokio::time::{Instant, sleep};
 
 use super::Session;
 use crate::bucket::at_once;
-use crate::{Bucket, Error, Reason};
+use crate::operation::clock::Budget;
+use crate::{Bucket, Error, Reason, ReplicaStatus};
 
 /// The time for a read repair, before the barrier looks again.
 const REPAIR_PAUSE: Duration = Duration::from_millis(5);
@@ -103,5 +104,30 @@ impl Session {
             entry.published = entry.published.max(Some(barrier));
         }
         Ok(())
+    }
+}
+
+/// Waits until the replicas that a write at `level` needs show the last linearizable write of a key.
+pub(crate) async fn until_shown(bucket: Bucket, key: &[u8], level: ScopedLevel, budget: Budget) -> Result<(), Error> {
+    let (session, in_time) = (Session::new(), || bucket.clone().deadline(budget.total_left()));
+    let read = |level: ScopedLevel| in_time().get(key).session(&session).at_level(level);
+    read(Level::Quorum.into()).await?;
+    match (level.base(), level.scope()) {
+        (Level::All, _) => session.publish(&in_time(), Barrier::All).await,
+        (_, Scope::Each) => session.publish(&in_time(), Barrier::EachQuorum).await,
+        (Level::Counts { w, .. }, _) => {
+            let mut showing = BTreeSet::new();
+            loop {
+                let found = read(Level::Counts { r: w, w: 1 }.into()).await?;
+                let replicas = found.receipt().replicas.iter();
+                showing
+                    .extend(replicas.filter(|it| it.status == ReplicaStatus::Answered && !it.stale).map(|it| it.node));
+                if showing.len() >= w.into() {
+                    return Ok(());
+                }
+                sleep(REPAIR_PAUSE).await;
+            }
+        }
+        _ => read(level).await.map(drop),
     }
 }

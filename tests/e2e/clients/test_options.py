@@ -443,3 +443,20 @@ def test_a_deadline_ends_the_wait_for_nodes_that_do_not_answer(bench: Bench):
         for case in bench.run([it for it in cases if it.client != "http"], attempt):
             case.judge(case.answer.get("error") == "unavailable", case.answer.get("error") == "silent")
     bench.compare(cases)
+
+
+@pytest.mark.parametrize(("option", "value"), [("fence", "0.0.0.0.1"), ("idempotency_key", "order 1")])
+def test_an_option_that_needs_consensus_does_not_lower_the_level_all(bench: Bench, option: str, value: str):
+    def writes() -> list[Case]:
+        return [it for it in bench.cases(option) if it.operation in ("put", "delete", "list.push")]
+
+    def run(cases: list[Case], may_fail: bool) -> list[Case]:
+        taken = bench.run(cases, lambda it: it.attempt(value, may_fail, handle={"level": "all"}))
+        assert {(it.client, it.operation) for it in taken} == {(it.client, it.operation) for it in cases}
+        return taken
+
+    for case in run(writes(), may_fail=False):
+        assert "ok" in case.answer and bench.state(case) == WRITES[case.operation], case
+    cases = writes()
+    with bench.without_n3():
+        assert not [it for it in run(cases, may_fail=True) if "ok" in it.answer]

@@ -144,15 +144,6 @@ def test_a_resolver_gets_the_values_of_the_client_that_took_it(kv):
     assert sorted(kv.json().read("lists").values) == [[1], [2]]
 
 
-def test_an_idempotency_key_does_not_lower_the_level_of_its_call(kv):
-    with pytest.raises(quorate.NotApplied, match="takes no level all"):
-        kv.put("lowered", "a", level="all", idempotency_key="order 1")
-    assert kv.put("lowered", "b", level="quorum", idempotency_key="order 1").level == "linearizable"
-    with pytest.raises(quorate.NotApplied, match="takes no level r1w3"):
-        kv.delete("lowered", level="r1w3", idempotency_key="order 2")
-    assert kv.get("lowered") == b"b"
-
-
 @pytest.mark.parametrize("level", ["quorum", "linearizable"])
 def test_update_keeps_the_expiry_unless_it_is_given_one(kv, level):
     """`update` made a session permanent."""

@@ -124,6 +124,27 @@ async fn every_level_is_one_word_and_replaces_the_one_before() -> Tested {
     Ok(())
 }
 
+/// A fence made a write linearizable, and that write succeeded with a majority although it named `all`.
+#[tokio::test]
+async fn a_fenced_write_waits_for_the_replicas_of_its_level() -> Tested {
+    let mut cluster = TestCluster::start(spec(3)).await;
+    let kv = cluster.client().await;
+    let fence = kv.put("lock", "held").at_level(Level::Linearizable).await?.token().expect("it is linearizable");
+    for (value, level) in [("a", Level::All), ("b", Level::Counts { r: 1, w: 3 })] {
+        kv.put("report", value).at_level(level).fence(fence).await?;
+        for node in [N1, N2, N3] {
+            let read = kv.bucket("default").via(node).get("report").at_level(Level::One).await?;
+            assert_eq!(read.single()?.as_deref(), Some(value.as_bytes()), "{node}");
+        }
+    }
+    cluster.stop(N3).await;
+    let put = |level| kv.put("report", "c").at_level(level).fence(fence).deadline(Duration::from_secs(2));
+    let failed = put(Level::All).await.expect_err("a replica is down");
+    assert!(failed.outcome() == Outcome::Unknown && failed.to_string().contains("at all"), "{failed}");
+    put(Level::Counts { r: 2, w: 2 }).deadline(HOUR).await?;
+    Ok(())
+}
+
 #[tokio::test]
 async fn an_idempotency_key_applies_a_write_once_from_any_client() -> Tested {
     let cluster = TestCluster::start(spec(3)).await;
@@ -138,9 +159,6 @@ async fn an_idempotency_key_applies_a_write_once_from_any_client() -> Tested {
         client.append("state", "+").await?;
     }
     assert_eq!(text(&kv, "state").await?.as_deref(), Some("paid++"));
-    let at = |level| kv.put("level", "a").at_level(level).idempotency_key("order 1");
-    assert!(matches!(at(Level::All).await, Err(Error::Unsupported { .. })));
-    assert_eq!(at(Level::Quorum).await?.receipt().level, Level::Linearizable);
     let (jobs, orders) = (kv.list("jobs").idempotency_key("order 1"), kv.log("orders").idempotency_key("order 1"));
     assert!(matches!(jobs.len().await, Err(Error::Unsupported { .. })));
     assert!(matches!(orders.read(0).await, Err(LogError::Failed(Error::Unsupported { .. }))));
