@@ -19,6 +19,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import requests
+import yaml
 
 from conftest import eventually
 from control_plane import ControlPlane
@@ -242,6 +243,27 @@ def test_helm_and_the_api_server_accept_the_chart_and_a_node_its_configuration(v
     shown = shell(f"quorate config show --config {tmp_path}/node.toml")
     if variant == "everything":
         assert all(it in shown for it in ("per_peer_max = 5000000", "kv.example.org", '"carts"', '"n100"'))
+
+
+@pytest.mark.parametrize(
+    ("option", "shown"),
+    [
+        ("--set config.trace.sample=0.01", "sample = 0.01 "),
+        ("--set config.trace.sample=.5", "sample = 0.5 "),
+        ("--set config.trace.sample=1e-7", "sample = 1e-7 "),
+        ("--set config.trace.sample=1", "sample = 1.0 "),
+        ("--set config.coordination.background_repair_chance=0.25", "background_repair_chance = 0.25 "),
+        ("--set-string config.hints.per_peer_max=5000000", "per_peer_max = 5000000 "),
+        ("--set config.cluster.id=1.5", 'id = "1.5"'),
+        ("--set config.redis.buckets=2024", 'buckets = ["2024"]'),
+        ("--set 'config.redis.buckets={a,b}'", 'buckets = ["a", "b"]'),
+    ],
+)
+def test_a_node_takes_a_setting_with_the_type_that_helm_gives_it(option, shown, shell, tmp_path):
+    objects = yaml.safe_load_all(shell(f"helm template {CHART} --set image=quorate {option}"))
+    [files] = [it["data"] for it in objects if it and it["kind"] == "ConfigMap"]
+    (tmp_path / "node.toml").write_text(files[max(files)])
+    assert shown in shell(f"quorate config show --config {tmp_path}/node.toml")
 
 
 @pytest.mark.parametrize(

@@ -4,10 +4,11 @@
 {{- define "quorate.keys" -}}
 {{- range $key, $value := . }}
 {{- /* --set makes a text of 0.1, and a number of a name such as 2024. */}}
-{{- if hasSuffix "_chance" $key }}
-{{ $key }} = {{ $value }}
-{{- else if and (has $key (list "id" "name" "secret" "region")) (not (kindIs "string" $value)) }}
+{{- $isText := has $key (list "id" "name" "secret" "region" "buckets" "redeliver" "hosts" "directory") }}
+{{- if and $isText (not (kindIs "string" $value)) (not (kindIs "slice" $value)) }}
 {{ $key }} = {{ toJson $value | quote }}
+{{- else if and (not $isText) (regexMatch `^([0-9]+\.?[0-9]*|\.[0-9]+)([eE]-?[0-9]{1,2})?$` (toString $value)) }}
+{{ $key }} = {{ float64 $value | toJson }}
 {{- else }}
 {{ $key }} = {{ toJson $value }}
 {{- end }}
