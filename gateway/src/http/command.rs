@@ -136,7 +136,7 @@ async fn tell_of_merging(request: &ApiRequest, bucket: &Bucket) -> Result<(), Pr
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 struct Preview {
-    /// What the transaction has done to the key so far.
+    /// What the transaction has done to the key so far: as in a commit, at most 64 commands with 10,000 entries.
     #[serde(default, deserialize_with = "at_most::<_, _, STEPS_MAX>")]
     earlier: Vec<Words>,
     command: Words,

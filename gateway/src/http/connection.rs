@@ -132,6 +132,8 @@ pub(super) async fn serve(stream: Stream, routes: Router, logins: Logins) -> hyp
 fn with_limits<S>(stream: S) -> (http1::Builder, TokioIo<Joining<S>>) {
     let (mut http, timer) = (http1::Builder::new(), SharedTimer::default());
     http.timer(timer.clone()).header_read_timeout(IDLE_MAX).max_buf_size(HEAD_BYTES_MAX);
+    // One read can overfill the buffer, so its size does not limit a head exactly.
+    http.max_header_size(HEAD_BYTES_MAX);
     (http, TokioIo::new(Joining(stream, timer)))
 }
 

@@ -211,10 +211,28 @@ def test_what_is_too_large_is_refused(cluster, kv, url):
 
     assert status_without_body("PUT", "/v1/kv/default/a", {"Content-Length": MIB + 1}) == 413
     assert status_without_body("POST", "/v1/batch", {"Content-Length": 8 * MIB + 1}) == 413
-    assert get(url, headers={"Long": "x" * 200_000}).status_code == 431
+    for size, status in (60_000, 404), (65_536, 431), (100_000, 431), (200_000, 431):
+        assert get(url, headers={"Long": "x" * size}).status_code == status
     problem(put(url, iter([b"v" * MIB, b"v"])), 413)
     done(put(f"{kv}/{'k' * 1024}", "1"))
     problem(put(f"{kv}/{'k' * 1025}", "1"), 400)
+
+
+@pytest.mark.parametrize(("commands", "entries", "status"), [(10, 1000, 200), (11, 1000, 400), (65, 1, 400)])
+def test_a_preview_has_the_limits_of_a_commit(cluster, commands, entries, status):
+    earlier = [["SADD", "previewed", *range(at * entries, (at + 1) * entries)] for at in range(commands)]
+    answer = post(f"{cluster.url()}/v1/preview", json={"earlier": earlier, "command": ["SCARD", "previewed"]})
+    assert answer.status_code == status
+    assert answer.json()["result"] == 10_000 if answer.ok else "10000 entries" in answer.json()["detail"]
+
+
+@pytest.mark.parametrize("path", ["transaction", "batch"])
+def test_the_description_allows_as_many_operations_as_the_node(cluster, path):
+    schemas = get(f"{cluster.url()}/openapi.json").json()["components"]["schemas"]
+    most = schemas[path.title()]["properties"]["operations"]["maxItems"]
+    for count, status in (most, 200), (most + 1, 400):
+        operations = [{"op": "get", "key": "described"}] * count
+        assert post(f"{cluster.url()}/v1/{path}", json={"operations": operations}).status_code == status
 
 
 def test_other_sites_are_refused(cluster, url):

@@ -4,7 +4,8 @@ use std::time::UNIX_EPOCH;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
-use quorate_client::{Bucket, Command, Drafts, Error as ClientError, Inapplicable, Level, Token};
+use quorate_client::{Bucket, Command, Drafts, Error as ClientError, Inapplicable, Level, Reason, Token};
+use quorate_protocol::api::validate::check_commands;
 use serde::ser::{Serialize, SerializeMap, Serializer};
 use tokio::time::{Instant, sleep};
 
@@ -120,9 +121,12 @@ pub(crate) async fn preview(
 ) -> (Result<Said, CallError>, Option<Token>) {
     let (drafts, key) = (Drafts::new(), words.get(1).cloned().unwrap_or_default());
     let answer = async {
-        for words in earlier {
-            edit_of(words).map(|(key, command)| drafts.push(bucket, &key, command))?;
+        let (keys, commands): (Vec<_>, Vec<_>) = earlier.into_iter().map(edit_of).collect::<Result<_, _>>()?;
+        // No commit would take them, so the node must not spend its time on them.
+        if let Err(excess @ Reason::Excess(_)) = check_commands(&commands) {
+            return Err(Error::from(excess.to_string()).into());
         }
+        keys.iter().zip(commands).for_each(|(key, command)| drafts.push(bucket, key, command));
         let (on_keys, args) = on_one_key(words)?;
         Ok(match on_keys.method {
             Method::Query(_) => run(&drafts.enter(bucket), on_keys, &key, &args[1..], None).await?.into(),
