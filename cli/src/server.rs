@@ -186,18 +186,23 @@ fn lists_nobody_to_ask(config: &Config) -> bool {
     config.cluster.nodes.len() == 1 && config.origin("cluster.replicas").is_none_or(|it| *it == Origin::Default)
 }
 
-/// Refuses to listen beyond loopback without TLS. With `--insecure` it only warns.
-fn check_exposure(config: &Config, is_allowed: bool) -> Result<(), CliError> {
+/// Lists the addresses beyond loopback on which the node would listen without TLS, if there are any.
+fn exposed_addresses(config: &Config) -> Option<String> {
     // A name that does not resolve cannot be listened on either.
     let is_exposed = |address: &String| {
         address.to_socket_addrs().into_iter().flatten().any(|found| !found.ip().to_canonical().is_loopback())
     };
     let addresses = config.plain_addresses().map(ToString::to_string).filter(is_exposed).collect::<Vec<_>>().join(", ");
-    match (addresses.is_empty(), is_allowed) {
-        (true, _) => {}
-        (false, false) => return Err(CliError::usage(SetUpError::Insecure { addresses })),
+    (!addresses.is_empty()).then_some(addresses)
+}
+
+/// Refuses to listen beyond loopback without TLS. With `--insecure` it only warns.
+fn check_exposure(config: &Config, is_allowed: bool) -> Result<(), CliError> {
+    match (exposed_addresses(config), is_allowed) {
+        (None, _) => {}
+        (Some(addresses), false) => return Err(CliError::usage(SetUpError::Insecure { addresses })),
         // Not by the log, which a filter can silence.
-        (false, true) => output::note(match config.log.format {
+        (Some(addresses), true) => output::note(match config.log.format {
             LogFormat::Text => format!("warning: --insecure: {addresses} is open to anybody, without TLS and users"),
             LogFormat::Json => {
                 json!({ "level": "WARN", "message": "--insecure: open to anybody", "addresses": addresses }).to_string()
@@ -263,7 +268,7 @@ async fn serve(config: Config, command: &Server, set_filter: SetFilter) -> Resul
     listeners.serve(&node, quorate_gateway::Harness::default());
     // Do not wait for the peers to accept the node: a service manager may start them one by one.
     let _nobody_may_listen = sd_notify::notify(&[NotifyState::Ready]);
-    let reloading = tokio::spawn(reload::run(hang_up, command.settings.clone(), node.clone(), set_filter));
+    let reloading = tokio::spawn(reload::run(hang_up, command.clone(), node.clone(), set_filter));
     shutdown.await;
     reloading.abort();
     let _nobody_may_listen = sd_notify::notify(&[NotifyState::Stopping]);

@@ -155,8 +155,16 @@ impl Config {
                 config.effective.iter().flat_map(EffectiveTable::lines).map(|it| (&it.path[..], it.to_string())),
             )
         });
-        let secret = (self.cluster.secret != other.cluster.secret).then_some("cluster.secret");
-        ours.symmetric_difference(&theirs).map(|(path, _)| *path).chain(secret).map(str::to_owned).collect()
+        let hidden = [
+            (self.cluster.secret != other.cluster.secret).then_some("cluster.secret"),
+            (self.trace.endpoint != other.trace.endpoint).then_some("trace.endpoint"),
+            (self.trace.headers != other.trace.headers).then_some("trace.headers"),
+        ];
+        ours.symmetric_difference(&theirs)
+            .map(|(path, _)| *path)
+            .chain(hidden.into_iter().flatten())
+            .map(str::to_owned)
+            .collect()
     }
 
     /// The whole effective configuration as TOML, each line with a comment on who decided it.

@@ -18,7 +18,7 @@ use quorate_text::{Lookalike, shortened};
 
 use crate::address::Address;
 use crate::layer::{ENVIRONMENT_PREFIX, Item, Shape};
-use crate::origin::{Origin, SourceFile};
+use crate::origin::{Origin, SourceFile, mask_logins};
 
 /// The most errors that are reported. A file with more is probably no configuration.
 pub(crate) const ERRORS_MAX: usize = 20;
@@ -189,7 +189,7 @@ impl Found {
             }
         };
         let value = match &item.shape {
-            Shape::Text(text) => format!("{text:?}"),
+            Shape::Text(text) => format!("{:?}", mask_logins(text)),
             _ => item.written.clone(),
         };
         Self { kind, value: shown.then_some(value) }

@@ -56,7 +56,7 @@ pub use error::{ConfigError, ConfigErrors, Found, Problem, ReadError};
 pub use hints::Hints;
 pub use layer::{ENVIRONMENT_PREFIX, Sources};
 pub use log::{Log, LogFilter, LogFormat};
-pub use monitor::{Endpoint, Monitor, Trace};
+pub use monitor::{Endpoint, Headers, Monitor, Trace};
 pub use node::Node;
 pub use origin::{FileSpan, Origin, SourceFile};
 pub use peer::Peer;

@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+use percent_encoding::percent_decode_str;
+
+use crate::origin::mask_logins;
 use crate::reader::{Decoder, Subtable};
 use crate::setting::{HOUR, MILLISECOND};
 
@@ -21,13 +24,20 @@ pub struct Monitor {
 pub struct Trace {
     /// `trace.endpoint`: the collector. Default: nothing is traced.
     pub endpoint: Option<Endpoint>,
+    /// `trace.headers`: sent with each batch, such as a key. Default: those of OpenTelemetry's variables.
+    pub headers: Option<Headers>,
     /// `trace.sample`: the share of requests that is traced, of those without a `traceparent`.
     pub sample: f64,
 }
 
-/// The URL of an OTLP/HTTP receiver, with its path.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The URL of an OTLP/HTTP receiver, with its path. Only [`Self::expose`] shows a `user:password@` in it.
+#[derive(Clone, PartialEq, Eq)]
 pub struct Endpoint(String);
+
+/// HTTP headers, written as in `OTEL_EXPORTER_OTLP_HEADERS`: `name=value,name=value`, with percent-encoded values.
+/// Only [`Self::expose`] shows them.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Headers(Vec<(String, String)>);
 
 impl Monitor {
     pub(crate) fn read(decoder: &mut Decoder, subtable: Subtable) -> Self {
@@ -46,9 +56,17 @@ impl Trace {
     pub(crate) fn read(decoder: &mut Decoder, subtable: Subtable) -> Self {
         let mut table = decoder.table("trace", "[trace]", subtable);
         let endpoint = table.key("endpoint").or_unset("nothing is traced");
-        let trace = Self { endpoint, sample: table.key("sample").within(0.0, 1.0).or(0.001) };
+        let headers = table.key("headers").or_unset("those of OTEL_EXPORTER_OTLP_HEADERS");
+        let trace = Self { endpoint, headers, sample: table.key("sample").within(0.0, 1.0).or(0.001) };
         table.finish();
         trace
+    }
+}
+
+impl Endpoint {
+    /// The URL with its login.
+    pub fn expose(&self) -> &str {
+        &self.0
     }
 }
 
@@ -59,13 +77,53 @@ impl std::str::FromStr for Endpoint {
         let text = text.trim_end_matches('/');
         let rest = text.strip_prefix("http://").or(text.strip_prefix("https://")).ok_or(())?;
         let (host, path) = rest.split_once('/').map_or((rest, "/v1/traces"), |(host, _)| (host, ""));
+        let host = host.rsplit_once('@').map_or(host, |(_login, host)| host);
+        // One of these characters in a password would make a host of the user's name.
+        let is_login_whole = rest.rsplit_once('@').is_none_or(|(login, _)| !login.contains(['/', '\\', '?', '#']));
         let is_host = [host, &format!("{host}:80")].iter().any(|it| it.parse::<crate::Address>().is_ok());
-        (is_host && !text.contains([' ', '@'])).then(|| Self(format!("{text}{path}"))).ok_or(())
+        (is_host && is_login_whole && !text.contains(' ')).then(|| Self(format!("{text}{path}"))).ok_or(())
     }
 }
 
 impl std::fmt::Display for Endpoint {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.0)
+        f.write_str(&mask_logins(&self.0))
+    }
+}
+
+impl std::fmt::Debug for Endpoint {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Endpoint({self})")
+    }
+}
+
+impl Headers {
+    /// Most bytes of a name.
+    const NAME_BYTES_MAX: usize = 256;
+
+    /// The names and values. A name is a token of HTTP, and a value has no control characters.
+    pub fn expose(&self) -> &[(String, String)] {
+        &self.0
+    }
+}
+
+impl std::str::FromStr for Headers {
+    type Err = ();
+
+    fn from_str(text: &str) -> Result<Self, ()> {
+        let header = |pair: &str| {
+            let (name, value) = pair.split_once('=')?;
+            let (name, value) = (name.trim(), percent_decode_str(value.trim()).decode_utf8().ok()?);
+            let is_token = (1..=Self::NAME_BYTES_MAX).contains(&name.len())
+                && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte));
+            (is_token && !value.contains(char::is_control)).then(|| (name.to_owned(), value.into_owned()))
+        };
+        text.split(',').filter(|pair| !pair.trim().is_empty()).map(header).collect::<Option<_>>().map(Self).ok_or(())
+    }
+}
+
+impl std::fmt::Debug for Headers {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Headers({})", self.0.len())
     }
 }

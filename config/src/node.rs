@@ -39,8 +39,9 @@ pub struct Node {
     pub requests_in_flight_max: usize,
     /// `node.connections_max`: clients connected at once. For a further one the client that has been idle for longest
     /// is disconnected; if all are busy, the further one is refused. Other nodes and operators have places of their
-    /// own. Each client takes an open file; the node raises the process's limit as far as it may.
-    pub connections_max: usize,
+    /// own. Each client takes an open file; the node raises the process's limit as far as it may. Default:
+    /// 10,000, or fewer with little memory or few open files.
+    pub connections_max: Option<usize>,
     /// `node.memory`: the memory that this node plans with. Default: half of the machine's or of its cgroup's limit.
     /// Caches, buffers, open files and compaction threads follow from it, unless they have a setting that is set.
     pub memory: Option<ByteSize>,
@@ -73,7 +74,7 @@ impl Node {
             metrics_address: table.key("metrics_address").or_unset("no metrics are served"),
             worker_threads: table.key("worker_threads").within(1, 1024).or_unset("one per core"),
             requests_in_flight_max: table.key("requests_in_flight_max").within(1, 1_000_000).or(1024),
-            connections_max: table.key("connections_max").within(1, 1_000_000).or(1024),
+            connections_max: table.key("connections_max").within(1, 1_000_000).or_unset("up to 10000"),
             memory: table.key("memory").within(Self::MEMORY_MIN, ByteSize::tib(16)).or_unset("half of what there is"),
             request_memory: table
                 .key("request_memory")

@@ -76,23 +76,17 @@ impl SourceFile {
         FileSpan { path: self.path.clone(), line: lines_before + 1, column: before.chars().count() + 1, span }
     }
 
-    /// The text with the value of every `secret = ..` overwritten by asterisks, byte for byte, so that spans still fit.
+    /// The text with the value of every `secret = ..` and `headers = ..`, and the login of every URL, overwritten by
+    /// asterisks, byte for byte, so that spans still fit.
     ///
     /// Works on text that is not valid TOML too, because broken files are shown as well: whatever follows the equals
     /// sign is hidden, to the end of the line or, behind a triple quote, to the end of the file.
     pub(crate) fn masked(&self) -> String {
-        let mut masked = String::with_capacity(self.text.len());
-        let mut rest = self.text.as_str();
-        while let Some(start) = secret_value(rest) {
-            let (open, hidden) = rest.split_at(start);
-            let multiline = [r#"""""#, "'''"].iter().any(|quotes| hidden.trim_start().starts_with(quotes));
-            let end = if multiline { hidden.len() } else { hidden.find('\n').unwrap_or(hidden.len()) };
-            masked.push_str(open);
-            masked.extend(hidden[..end].bytes().map(|byte| if byte == b'\n' { '\n' } else { '*' }));
-            rest = &hidden[end..];
-        }
-        masked.push_str(rest);
-        masked
+        let text = mask_values(&mask_values(&mask_logins(&self.text), "secret"), "header");
+        // Somebody may take the headers for a table.
+        let Some((open, table)) = text.split_once("headers]") else { return text };
+        let (keys, rest) = table.split_at(table.find("\n[").unwrap_or(table.len()));
+        format!("{open}headers]{}{rest}", asterisks(keys))
     }
 
     /// The place before the first character, to which errors about absent sections point.
@@ -101,16 +95,47 @@ impl SourceFile {
     }
 }
 
-/// The offset right behind the equals sign of the first `secret =`, if there is one.
-fn secret_value(text: &str) -> Option<usize> {
-    const WORD: &str = "secret";
-    text.match_indices(WORD).find_map(|(at, _)| {
-        let behind = text[at + WORD.len()..].split(WORD).next()?;
+fn asterisks(text: &str) -> String {
+    text.bytes().map(|byte| if byte == b'\n' { '\n' } else { '*' }).collect()
+}
+
+/// Overwrites the `user:password` of every URL in `text` by asterisks.
+pub(crate) fn mask_logins(text: &str) -> String {
+    let mask = |line: &str| {
+        let (scheme, rest) = line.split_once("://")?;
+        let (login, host) = rest.rsplit_once('@')?;
+        Some(format!("{scheme}://{}@{host}", asterisks(login)))
+    };
+    text.split_inclusive('\n').map(|line| mask(line).unwrap_or_else(|| line.to_owned())).collect()
+}
+
+/// Overwrites the value of every key that is named `word`.
+fn mask_values(mut rest: &str, word: &str) -> String {
+    let mut masked = String::with_capacity(rest.len());
+    while let Some(start) = value_of(rest, word) {
+        let (open, hidden) = rest.split_at(start);
+        let is_open = |[begin, end]: [char; 2]| {
+            hidden.trim_start().starts_with(begin) && !hidden.lines().take(1).any(|line| line.contains(end))
+        };
+        let multiline = [r#"""""#, "'''"].iter().any(|quotes| hidden.trim_start().starts_with(quotes))
+            || [['[', ']'], ['{', '}']].into_iter().any(is_open);
+        let end = if multiline { hidden.len() } else { hidden.find('\n').unwrap_or(hidden.len()) };
+        masked += open;
+        masked += &asterisks(&hidden[..end]);
+        rest = &hidden[end..];
+    }
+    masked + rest
+}
+
+/// The offset right behind the equals sign of the first `word =`, if there is one.
+fn value_of(text: &str, word: &str) -> Option<usize> {
+    text.match_indices(word).find_map(|(at, _)| {
+        let behind = text[at + word.len()..].split(word).next()?;
         // Also matches a misspelt key such as `secrets`.
         let behind_word = behind.trim_start_matches(|c: char| c.is_alphanumeric() || "_-".contains(c));
         let trimmed =
             behind_word.trim_start_matches(|c| " \t\"'".contains(c) || (c != '＝' && Lookalike::of(c).is_some()));
-        trimmed.strip_prefix(['=', '＝']).map(|value| at + WORD.len() + behind.len() - value.len())
+        trimmed.strip_prefix(['=', '＝']).map(|value| at + word.len() + behind.len() - value.len())
     })
 }
 

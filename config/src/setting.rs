@@ -17,7 +17,7 @@ use crate::address::{Address, ClusterId, Secret};
 use crate::doors::Listener;
 use crate::layer::{Item, Shape};
 use crate::log::{LogFilter, LogFormat};
-use crate::monitor::Endpoint;
+use crate::monitor::{Endpoint, Headers};
 
 pub(crate) const MILLISECOND: Duration = Duration::from_millis(1);
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
@@ -226,6 +226,19 @@ impl Setting for Secret {
 
     fn read(item: &Item) -> Option<Self> {
         item.text().map(Self::from_text)
+    }
+
+    fn show(&self) -> String {
+        quoted("********")
+    }
+}
+
+impl Setting for Headers {
+    const EXPECTED: &'static str = "headers in quotes, such as \"x-api-key=KEY,x-team=shop\"; write a comma as %2C";
+    const SHOWN: bool = false;
+
+    fn read(item: &Item) -> Option<Self> {
+        item.text()?.parse().ok()
     }
 
     fn show(&self) -> String {

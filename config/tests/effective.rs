@@ -70,7 +70,7 @@ fn every_line_says_who_decided_it() {
     # metrics_address is not set: no metrics are served  # default
     # worker_threads is not set: one per core            # default
     requests_in_flight_max = 1024                        # default
-    connections_max = 1024                               # default
+    # connections_max is not set: up to 10000            # default
     # memory is not set: half of what there is           # default
     # request_memory is not set: follows node.memory     # default
     serve_alone = true                                   # default
@@ -133,8 +133,9 @@ fn every_line_says_who_decided_it() {
     metrics_by_bucket = false  # default
 
     [trace]
-    # endpoint is not set: nothing is traced  # default
-    sample = 0.001                            # default
+    # endpoint is not set: nothing is traced                   # default
+    # headers is not set: those of OTEL_EXPORTER_OTLP_HEADERS  # default
+    sample = 0.001                                             # default
 
     [[bucket]]
     name = "default"         # default

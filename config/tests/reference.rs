@@ -90,6 +90,7 @@ fn the_shown_defaults_are_the_real_defaults() {
 fn every_key_is_named_and_only_optional_ones_are_not_set() {
     let everything = config(&with_everything_set());
     let effective = everything.render().replace("# secret is set, not shown", "secret = 0");
+    let effective = effective.replace("# headers is set, not shown", "headers = 0");
     let (known, named) = (keys(&effective), keys(&with_everything_set()));
     assert_eq!(known, named, "keys the code knows, keys the reference names");
     let left: Vec<_> = effective.lines().filter(|line| line.ends_with("# default")).collect();
@@ -108,6 +109,7 @@ fn every_key_is_named_and_only_optional_ones_are_not_set() {
             "listen",
             "metrics_address",
             "worker_threads",
+            "connections_max",
             "memory",
             "request_memory",
             "directory",
@@ -121,7 +123,8 @@ fn every_key_is_named_and_only_optional_ones_are_not_set() {
             "level",
             "listeners",
             "hosts",
-            "endpoint"
+            "endpoint",
+            "headers"
         ]
     );
 }

@@ -262,6 +262,18 @@ groups:
             node.
           description: >-
             Make a new one with `quorate cert`, and copy it into `tls.directory`. The node loads it while it runs.
+      - alert: QuorateReloadRefused
+        expr: >-
+          quorate_reload_refused > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            The node has refused its configuration at a reload. It runs with its old settings, and would not start
+            again.
+          description: >-
+            Correct the error that the log of the node names, and reload again.
       - alert: QuorateLoginsRefused
         expr: >-
           rate(quorate_logins_refused_total[5m]) > 0.1

@@ -129,6 +129,11 @@ impl Monitor {
         }
     }
 
+    /// Counts commands that have made no request of their own. Each call stands for a whole request, so it may lock.
+    pub(crate) fn count_shared(&self, keyspace: BucketId, key: &[u8], commands: u64) {
+        self.keys.lock().hot.note(keyspace, key, commands);
+    }
+
     #[cold]
     fn note(
         &self,

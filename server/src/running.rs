@@ -49,6 +49,7 @@ use crate::net::KvService;
 use crate::net::accept::{ACCEPT_PAUSE, HELLO_TIMEOUT, take_permit};
 use crate::node::Server;
 use crate::server::{NEWCOMERS, ServeError, stop};
+use crate::sizes::Sizes;
 use crate::trace::Scope as TaskScope;
 
 /// A node that was started. Clones are the same node.
@@ -168,7 +169,7 @@ impl Running {
 
     /// Takes over those settings.
     pub fn reconfigure(&self, config: &Config) {
-        let (server, wanted) = (&self.0.server, config.node.connections_max);
+        let (server, wanted) = (&self.0.server, Sizes::of(config).clients);
         server.node.env.monitor.configure(&config.monitor);
         server.node.env.tracer.configure(&config.trace, server);
         server.node.in_flight.set_limit(config.node.requests_in_flight_max);
@@ -177,6 +178,11 @@ impl Running {
             tracing::warn!(clients, "node.connections_max needs more open files (ulimit -Hn, or LimitNOFILE=)");
         }
         server.connections.set_clients_max(clients);
+    }
+
+    /// Sets the metric that says whether the last reload was refused.
+    pub fn note_reload(&self, is_refused: bool) {
+        self.0.server.metrics.monitor.reload_refused.set(is_refused.into());
     }
 
     /// How many clients may be connected.
@@ -193,6 +199,14 @@ impl Running {
     /// Adds a gateway's command to the slow log, which gives it its id and its time.
     pub fn log_slow(&self, entry: SlowRequest) {
         self.0.server.log_slow(entry);
+    }
+
+    /// Counts commands of a gateway for the hot keys: those that have shared the request of another command.
+    pub fn count_shared(&self, bucket: BucketId, key: &[u8], commands: usize) {
+        let node = &self.0.server.node;
+        if let Some(keyspace) = node.layout().keyspace(bucket) {
+            node.env.monitor.count_shared(keyspace, key, commands as u64);
+        }
     }
 
     /// The slow log, as `principal` may see it.

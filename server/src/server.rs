@@ -300,7 +300,7 @@ pub(crate) fn open(
     }
     let members = config.cluster.nodes.len() + NEWCOMERS;
     let sizes = Sizes::of(&config);
-    let shares = Shares::claim(sizes.open_files, config.node.connections_max, members)?;
+    let shares = Shares::claim(sizes.open_files, sizes.clients, members)?;
     let protocol = Options { defect: options.defect, ..Options::default() };
     let store_options =
         StoreOptions { first_layout: Some(Arc::clone(&first)), ..store_options(&config, sizes, shares, protocol) };
@@ -475,6 +475,7 @@ pub(crate) async fn stop(server: &Arc<Server>) -> Result<(), ServeError> {
     if tokio::time::timeout(GRACE, requests).await.is_err() {
         tracing::warn!("some requests were still in flight when the node stopped");
     }
+    server.node.env.tracer.flush().await;
     server.stopping.cancel();
     let _the_journal_has_it_all = timeout(GRACE, storage::checkpoint(&server.node, JOURNAL_MIN)).await;
     let closing = Arc::clone(server);

@@ -9,7 +9,13 @@ use std::{fs, thread};
 
 use quorate_config::{ByteSize, Config, Node};
 
+use crate::admission::descriptors;
+
 const MIB: usize = 1 << 20;
+
+/// The default of `node.connections_max` lies between these. The second is that of Redis, whose clients keep pools.
+const CLIENTS_MIN: usize = 1_024;
+const CLIENTS_MAX: usize = 10_000;
 
 /// The sizes of one node, in bytes unless they count something.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,6 +30,8 @@ pub(crate) struct Sizes {
     pub(crate) table_file: usize,
     pub(crate) open_files: usize,
     pub(crate) compactions: usize,
+    /// Clients that may be connected at a time.
+    pub(crate) clients: usize,
 }
 
 impl Sizes {
@@ -33,7 +41,10 @@ impl Sizes {
         // The other half is for the page cache, which holds table files compressed, and for peaks.
         let half = || ByteSize::b(available_bytes(Path::new("/")) / 2).max(Node::MEMORY_MIN);
         let sizes = Self::within(bytes(config.node.memory.unwrap_or_else(half)), cores(config));
+        // The store keeps the other half of the open files.
+        let clients = || sizes.clients.min(descriptors::hard_limit() / 2).max(CLIENTS_MIN);
         Self {
+            clients: config.node.connections_max.unwrap_or_else(clients),
             requests: config.node.request_memory.map_or(sizes.requests, bytes),
             block_cache: config.store.block_cache.map_or(sizes.block_cache, bytes),
             write_buffer: config.store.write_buffer.map_or(sizes.write_buffer, bytes),
@@ -54,6 +65,7 @@ impl Sizes {
             open_files: (memory / (MIB / 4)).min(1 << 16),
             // With one, a long compaction of the last level lets level 0 fill up. Four fit into the disk's reserve.
             compactions: (cores / 2).clamp(2, 4).min(memory / (256 * MIB)),
+            clients: (memory / (MIB / 16)).min(CLIENTS_MAX),
         }
     }
 }

@@ -10,12 +10,13 @@
 //!
 //! A task finds its span in its [`Scope`], and an [`operation`] carries its own. Spans hold no keys and no values.
 
+mod collector;
 mod export;
 pub(crate) mod operation;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use arc_swap::ArcSwapOption;
 use futures::FutureExt;
@@ -23,12 +24,17 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use quorate_rpc::trace::TraceParent;
 use tarpc::trace::{Context, SamplingDecision};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 
 use self::export::Exporter;
 use crate::admission::audit::Asker;
 use crate::metrics::labels::{Ended, OpLabel};
 use crate::monitor::Answered;
 use crate::node::Server;
+
+/// How long a node that stops waits for the collector.
+const FLUSH_WITHIN: Duration = Duration::from_secs(3);
 
 tokio::task_local! {
     static SCOPE: Scope;
@@ -149,14 +155,26 @@ impl Drop for Span {
 pub(crate) struct Tracer {
     is_on: AtomicBool,
     exporter: ArcSwapOption<Exporter>,
+    /// The tasks of this exporter, and of those before a reload.
+    exports: TaskTracker,
+    flushing: CancellationToken,
     pub(crate) outgoing: operation::Outgoing,
 }
 
 impl Tracer {
     pub(crate) fn configure(&self, config: &quorate_config::Trace, server: &Arc<Server>) {
-        let exporter = config.endpoint.as_ref().map(|endpoint| Exporter::start(endpoint, config.sample, server));
+        let exporter = Exporter::start(config, server);
         self.is_on.store(exporter.is_some(), Ordering::Relaxed);
         self.exporter.store(exporter);
+    }
+
+    /// Sends the spans that wait, and takes no more.
+    pub(crate) async fn flush(&self) {
+        self.flushing.cancel();
+        self.exports.close();
+        if tokio::time::timeout(FLUSH_WITHIN, self.exports.wait()).await.is_err() {
+            tracing::warn!("the last spans are lost: the collector has not taken them in time");
+        }
     }
 
     #[inline]

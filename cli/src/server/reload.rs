@@ -1,22 +1,26 @@
 //! SIGHUP: reads the configuration again, and changes the settings that need no restart.
 //!
 //! **Promise.** A configuration with any error changes nothing. The log says what has changed, and what has not.
+//! The metric `quorate_reload_refused` is 1 from a refused reload until the next good one.
+
+use std::sync::Arc;
 
 use quorate_config::Config;
-use quorate_server::Running;
+use quorate_server::{Running, open_tls};
 use tokio::signal::unix::Signal;
 use tracing::{error, info, warn};
+use tracing_subscriber::EnvFilter;
 
-use super::settings::Settings;
-use super::{SetFilter, filter_of};
+use super::{Server, SetFilter, SetUpError, exposed_addresses, filter_of};
 use crate::error::CliError;
 
 /// Reloads upon each signal, as long as the node runs.
-pub(super) async fn run(mut hang_up: Signal, settings: Settings, node: Running, set_filter: SetFilter) {
+pub(super) async fn run(mut hang_up: Signal, command: Server, node: Running, set_filter: SetFilter) {
     let mut current = node.config().clone();
     while hang_up.recv().await.is_some() {
-        let read = tokio::task::block_in_place(|| settings.read());
-        match read.and_then(|config| Ok((filter_of(&config.log)?, config))) {
+        let read = tokio::task::block_in_place(|| read(&command, &node));
+        node.note_reload(read.is_err());
+        match read {
             Ok((filter, config)) => {
                 set_filter(filter);
                 node.reconfigure(&config);
@@ -32,6 +36,16 @@ pub(super) async fn run(mut hang_up: Signal, settings: Settings, node: Running, 
             }
         }
     }
+}
+
+/// Reads and checks the configuration as a start does. With TLS, that adds the secret from `tls.directory`.
+fn read(command: &Server, node: &Running) -> Result<(EnvFilter, Config), CliError> {
+    let mut config = command.settings.read()?;
+    if let Some(addresses) = exposed_addresses(&config).filter(|_| !command.insecure) {
+        return Err(CliError::usage(SetUpError::Insecure { addresses }));
+    }
+    open_tls(&mut config, Arc::clone(node.network())).map_err(CliError::usage)?;
+    Ok((filter_of(&config.log)?, config))
 }
 
 fn report([at_start, before, now]: [&Config; 3]) {

@@ -24,6 +24,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_client::{BucketProperties, Client, NodeId, Reason, Sibling};
 use quorate_protocol::admission::users::{Principal, Right};
+use quorate_protocol::limits::KEY_BYTES_MAX;
 use quorate_protocol::{BucketId, BucketName, ProtocolVersion};
 use quorate_ring::Partitions;
 use quorate_rpc::kv::{Local, ScopedDoors};
@@ -131,6 +132,13 @@ impl Gateway {
 
     pub(crate) fn bucket_name(&self, db: usize) -> &str {
         self.buckets()[db].as_str()
+    }
+
+    /// Tells `quorate top` that so many commands on a key have shared one request. The node has counted only one.
+    fn count_shared(&self, db: usize, key: &[u8], commands: usize) {
+        if commands > 1 && key.len() <= KEY_BYTES_MAX {
+            self.node.count_shared(self.bucket_ids[db], key, commands - 1);
+        }
     }
 
     /// A property of a bucket. None if there is no such bucket.

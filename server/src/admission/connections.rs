@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_node::admission::connections;
@@ -29,6 +30,9 @@ pub(crate) const UNSENT_BYTES_MAX: usize = 4 * FRAME_BYTES_MAX;
 /// What even the smallest request reserves until its answer is written: for its task, table entries and receipt.
 pub(crate) const REQUEST_BYTES: usize = 4 << 10;
 
+/// How often the log says that all slots of clients are taken.
+const WARN_EVERY: Duration = Duration::from_secs(10);
+
 /// All connections that others have made to a node.
 #[derive(Debug)]
 pub(crate) struct Connections {
@@ -47,6 +51,8 @@ pub(crate) struct Connections {
 struct Open {
     by_kind: BTreeMap<CallerKind, BTreeMap<u64, Arc<ConnectionSlot>>>,
     entered: u64,
+    /// When the log last said that all slots of clients are taken.
+    warned: Option<Instant>,
 }
 
 /// One connection.
@@ -127,8 +133,17 @@ impl Connections {
     fn free_slot(&self, open: &mut Open, kind: CallerKind) -> Result<(), Full> {
         let slots = open.by_kind.entry(kind).or_default();
         let now = Instant::now();
-        let open = slots.iter().map(|(number, slot)| (*number, slot.activity(now)));
-        let leaves = connections::choose_eviction(kind, self.clients_max(), open)?;
+        let limit = self.clients_max();
+        if kind == CallerKind::Client && slots.len() >= limit && open.warned.is_none_or(|at| now - at >= WARN_EVERY) {
+            open.warned = Some(now);
+            tracing::warn!(
+                limit,
+                "node.connections_max is reached: a new client displaces an idle one, or is refused; raise the \
+                 setting, or share connections"
+            );
+        }
+        let activities = slots.iter().map(|(number, slot)| (*number, slot.activity(now)));
+        let leaves = connections::choose_eviction(kind, limit, activities)?;
         let Some(slot) = leaves.and_then(|number| slots.remove(&number)) else { return Ok(()) };
         slot.eviction.cancel();
         self.metrics.connection_closed(WhyClosed::Place);
@@ -322,8 +337,6 @@ impl Drop for Unread {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use futures::FutureExt;
     use quorate_node::admission::connections::{IDLE_MIN, NEWCOMERS_MAX, OF_A_NODE_MAX, OPERATORS_MAX};
     use quorate_ring::NodeId;

@@ -77,6 +77,11 @@ fn rest(members: usize) -> usize {
     others_max(members) + LEAVING_MAX + OTHER
 }
 
+/// The most open files that the system allows this process.
+pub(crate) fn hard_limit() -> usize {
+    getrlimit(Resource::RLIMIT_NOFILE).map_or(0, |(_, hard)| usize::try_from(hard).unwrap_or(usize::MAX))
+}
+
 /// Lets the process open so many files, if the system allows it; says how many it may open now.
 fn raise(needed: usize) -> usize {
     let needed = u64::try_from(needed).unwrap_or(u64::MAX);

@@ -1,4 +1,4 @@
-//! The metrics of the slow log and of tracing, and those of requests by bucket.
+//! The metrics of the slow log, of tracing and of reloads, and those of requests by bucket.
 
 use std::collections::BTreeMap;
 
@@ -6,6 +6,7 @@ use parking_lot::RwLock;
 use prometheus_client::encoding::text::encode_registry;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use quorate_protocol::BucketId;
 use quorate_protocol::membership::layout::Layout;
@@ -24,6 +25,7 @@ pub(crate) struct MonitorMetrics {
     pub(crate) slow: Counter,
     pub(crate) spans_sent: Counter,
     pub(crate) spans_dropped: Counter,
+    pub(crate) reload_refused: Gauge,
     by_keyspace: RwLock<BTreeMap<(BucketId, &'static str), Series>>,
 }
 
@@ -63,8 +65,13 @@ impl MonitorMetrics {
         registry.register("spans_sent", "Spans that the collector has taken", self.spans_sent.clone());
         registry.register(
             "spans_dropped",
-            "Spans that were lost because the collector was down or slow",
+            "Spans that were lost because the collector was down or slow, or has refused them",
             self.spans_dropped.clone(),
+        );
+        registry.register(
+            "reload_refused",
+            "1 if the last reload has found an error in the configuration, with which the node would not start",
+            self.reload_refused.clone(),
         );
         registry.register("bucket_requests", "Requests by bucket; a transaction counts for one of its keys", requests);
         registry.register("bucket_request_duration_seconds", "Time of requests by bucket", times);

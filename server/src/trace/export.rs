@@ -1,19 +1,19 @@
 //! The export of spans by OTLP/HTTP, in its JSON encoding.
 //!
-//! **Promise.** No request waits for the collector. Spans that do not fit into the queue, or are refused, are counted
-//! and dropped.
+//! **Promise.** No request waits for the collector. A span counts as sent only if the [`Collector`] has taken it. Spans
+//! that it refuses, or that do not fit into the queue, are counted as dropped.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use prometheus_client::metrics::counter::Counter;
-use quorate_config::Endpoint;
 use quorate_rpc::trace::TraceParent;
 use serde_json::{Value, json};
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::task::spawn_blocking;
 
 use super::Record;
+use super::collector::Collector;
 use crate::node::Server;
 
 const QUEUE_MAX: usize = 8_192;
@@ -21,7 +21,6 @@ const BATCH_MAX: usize = 512;
 
 /// The pause after a batch that was not full, or has failed.
 const PAUSE: Duration = Duration::from_millis(200);
-const SEND_WITHIN: Duration = Duration::from_secs(5);
 
 type Ended = (TraceParent, Record);
 
@@ -34,10 +33,11 @@ pub(super) struct Exporter {
 }
 
 impl Exporter {
-    pub(super) fn start(endpoint: &Endpoint, sample: f64, server: &Arc<Server>) -> Arc<Self> {
+    pub(super) fn start(config: &quorate_config::Trace, server: &Arc<Server>) -> Option<Arc<Self>> {
+        let collector = Collector::new(config.endpoint.clone()?, config.headers.clone())?;
         let (queue, spans) = channel(QUEUE_MAX);
-        server.spawn(|server| run(server, endpoint.to_string(), spans));
-        Arc::new(Self { sample, queue, dropped: server.metrics.monitor.spans_dropped.clone() })
+        server.spawn(|it| server.node.env.tracer.exports.track_future(run(it, collector, spans)));
+        Some(Arc::new(Self { sample: config.sample, queue, dropped: server.metrics.monitor.spans_dropped.clone() }))
     }
 
     pub(super) fn send(&self, ids: TraceParent, record: Record) {
@@ -45,33 +45,24 @@ impl Exporter {
     }
 }
 
-async fn run(server: Arc<Server>, endpoint: String, mut spans: Receiver<Ended>) {
-    let builder = reqwest::Client::builder().timeout(SEND_WITHIN).redirect(reqwest::redirect::Policy::none());
-    // Plain HTTP must work on a machine without root certificates.
-    let http = match if endpoint.starts_with("http:") { builder.tls_certs_only([]) } else { builder }.build() {
-        Ok(http) => http,
-        Err(error) => return tracing::error!(endpoint, error = cause(&error), "traces cannot be exported"),
-    };
-    let (metrics, mut batch, mut has_failed) = (&server.metrics.monitor, Vec::new(), false);
-    while let count @ 1.. = spans.recv_many(&mut batch, BATCH_MAX).await {
-        let (of, batch) = (Arc::clone(&server), std::mem::take(&mut batch));
-        let Ok(body) = spawn_blocking(move || encode(&of, &batch).to_string()).await else { return };
-        let sent = http.post(&endpoint).header("content-type", "application/json").body(body).send().await;
-        let sent = sent.and_then(reqwest::Response::error_for_status);
-        match (&sent, std::mem::replace(&mut has_failed, sent.is_err())) {
-            (Err(error), false) => tracing::warn!(endpoint, error = cause(error), "the collector takes no spans"),
-            (Ok(_), true) => tracing::info!(endpoint, "the collector takes spans again"),
-            _ => {}
+async fn run(server: Arc<Server>, mut collector: Collector, mut spans: Receiver<Ended>) {
+    let (metrics, flushing) = (&server.metrics.monitor, &server.node.env.tracer.flushing);
+    loop {
+        let mut batch = Vec::new();
+        if flushing.run_until_cancelled(spans.recv_many(&mut batch, BATCH_MAX)).await.is_none() {
+            // A span that is still open must not keep the node from stopping.
+            spans.close();
+            spans.recv_many(&mut batch, BATCH_MAX).await;
         }
-        if has_failed { &metrics.spans_dropped } else { &metrics.spans_sent }.inc_by(count as u64);
-        if has_failed || count < BATCH_MAX {
-            tokio::time::sleep(PAUSE).await;
+        let (count @ 1.., of) = (batch.len() as u64, Arc::clone(&server)) else { return };
+        let Ok(body) = spawn_blocking(move || encode(&of, &batch).to_string()).await else { return };
+        let taken = collector.deliver(body.into(), count).await;
+        metrics.spans_sent.inc_by(taken);
+        metrics.spans_dropped.inc_by(count - taken);
+        if taken == 0 || count < BATCH_MAX as u64 {
+            flushing.run_until_cancelled(tokio::time::sleep(PAUSE)).await;
         }
     }
-}
-
-fn cause(error: &dyn std::error::Error) -> String {
-    error.source().map_or_else(|| error.to_string(), cause)
 }
 
 fn encode(server: &Server, batch: &[Ended]) -> Value {

@@ -12,6 +12,7 @@ import pytest
 from conftest import eventually
 from nodes import Nodes
 from pages import ROOT
+from resp import encode
 
 
 @pytest.fixture(scope="module")
@@ -72,6 +73,28 @@ def test_top_names_the_hot_the_contended_and_the_large_key_and_that_with_sibling
     assert "secret" not in nodes.run("top")
 
 
+@pytest.mark.parametrize(
+    "command", [("INCR",), ("SET", "v"), ("GETSET", "v"), ("EVAL", "return redis.call('INCR', KEYS[1])", 1)], ids=str
+)
+def test_top_counts_each_of_the_commands_that_share_a_request(nodes, command):
+    hot, other = f"shared:{command[0]}", f"read:{command[0]}"
+    words = (*command, hot) if command[0] == "EVAL" else (command[0], hot, *command[1:])
+    writers, reader = [nodes.redis(certificate="tls/admin.pem") for _ in range(42)], nodes.redis("app", 2)
+
+    def is_hotter():
+        for _ in range(50):
+            for writer in writers:
+                writer.send(encode(*words))
+            for _ in range(14):
+                reader("GET", other)
+            for writer in writers:
+                writer.read()
+        rates = {it["key"]: it["figure"] for it in nodes.json("top", "--limit", 100)["hot"]}
+        return rates.get(hot, 0) > 1.5 * rates.get(other, float("inf"))
+
+    eventually(is_hotter)
+
+
 def test_a_slow_script_has_its_key_and_user_in_both_slow_logs(nodes, reload):
     reload('[monitor]\nslow_after = "5ms"\n')
     redis = nodes.redis("app")
@@ -126,6 +149,22 @@ def test_a_reload_changes_what_it_can_and_names_the_rest(nodes, reload):
 def test_a_bad_file_is_refused_whole(nodes, reload, wrong):
     reload(f'[monitor]\nslow_after = "7s"\n{wrong}\n', "configuration refused")
     assert threshold(nodes) == 100_000
+    assert nodes.metric("quorate_reload_refused") == 1
+    reload("")
+    assert nodes.metric("quorate_reload_refused") == 0
+
+
+def test_a_reload_asks_for_a_restart_only_if_the_secret_has_changed(nodes, reload):
+    secret = nodes.home / "tls/secret"
+    first = secret.read_text()
+    assert "need a restart" not in reload("")
+    try:
+        secret.write_text("another secret of enough characters")
+        assert "cluster.secret" in reload("", "these changes need a restart")
+        secret.write_text("short")
+        assert "fewer than 16 characters" in reload("", "configuration refused")
+    finally:
+        secret.write_text(first)
 
 
 def test_a_reloaded_limit_holds(nodes, reload):

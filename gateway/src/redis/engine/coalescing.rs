@@ -129,6 +129,7 @@ async fn work(gateway: Arc<Gateway>, bucket: Bucket, name: QueueKey, mut waiting
         let answered = waiting.len();
         while let Some((count, change)) = coalesce(&mut waiting) {
             let mut sum = send(&gateway, &bucket, &name.key, change).await;
+            gateway.count_shared(name.db, &name.key, count);
             for (change, sender) in waiting.drain(..count).rev() {
                 let _its_client_may_have_left = sender.send(sum.clone());
                 if let (Ok(Some(sum)), Blind::Add(amount)) = (&mut sum, change) {

@@ -214,11 +214,21 @@ async fn work(caller: Arc<Caller>, id: u64, mut new: UnboundedReceiver<Queued>, 
         };
         (attempts, size) = (Attempts::default(), GROUP_MAX.min(size + 1 + size / 4));
         let answered = answers.len();
+        if answered > 1 {
+            count_shared(&caller, &waiting[..answered]);
+        }
         waiting.drain(..answered).map(|it| it.answer).zip(answers).for_each(|(to, answer)| _ = to.send(answer));
         if waiting.is_empty() && !is_update {
             gather(&new, answered, GATHER_MAX.min(begun.elapsed() / 4)).await;
         }
     }
+}
+
+/// Counts for `quorate top` how many transactions of a group have declared each key.
+fn count_shared(caller: &Caller, group: &[Queued]) {
+    let mut names = Vec::from_iter(group.iter().flat_map(|it| &it.job.names).map(|(name, _)| name));
+    names.sort_unstable();
+    names.chunk_by(PartialEq::eq).for_each(|same| caller.gateway.count_shared(same[0].0, &same[0].1, same.len()));
 }
 
 /// The transactions that run next.
