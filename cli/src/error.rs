@@ -298,7 +298,7 @@ impl CliError {
 
     fn report_to_people(&self, arguments: &[OsString]) {
         match self {
-            Self::Config(errors) => return output::note(diagnostics::render(errors).trim_end()),
+            Self::Config(errors) => return output::note_styled(diagnostics::render(errors).trim_end()),
             Self::Arguments(refusal) => return refusal.print(),
             _ => {}
         }

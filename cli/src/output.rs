@@ -2,6 +2,9 @@
 //!
 //! Results go only to stdout; notes, progress and logs go to stderr. If a reader such as `head` closes the pipe early,
 //! the process ends quietly: see [`CliError::is_closed_pipe`].
+//!
+//! **Promise.** A terminal gets no control code from a key, a value or a server's answer, whichever message quotes
+//! them. Only [`print_styled`] and [`note_styled`] pass control codes on, for this program's own colours.
 
 pub(crate) mod explain;
 pub(crate) mod json;
@@ -23,16 +26,27 @@ use crate::error::CliError;
 use crate::error::exit::Exit;
 use crate::output::text::{OneLine, Shown};
 
-/// Prints text and a line feed.
+/// Prints text and a line feed. A terminal gets control characters escaped.
 pub(crate) fn print(text: impl fmt::Display) -> Result<(), CliError> {
+    print_styled(escaped_for(&io::stdout(), text))
+}
+
+/// Prints text with colours, and a line feed. Not for keys, values or what a server says.
+pub(crate) fn print_styled(text: impl fmt::Display) -> Result<(), CliError> {
     let mut out = anstream::stdout().lock();
     writeln!(out, "{text}").and_then(|()| out.flush()).map_err(|source| CliError::Stdout { source })
 }
 
-/// Prints bytes as they are.
+/// Prints bytes: as they are to a file or pipe, and with control characters escaped to a terminal.
 pub(crate) fn print_bytes(bytes: &[u8]) -> Result<(), CliError> {
     let mut out = io::stdout().lock();
-    out.write_all(bytes).and_then(|()| out.flush()).map_err(|source| CliError::Stdout { source })
+    let written = if out.is_terminal() { write!(out, "{}", Shown(bytes)) } else { out.write_all(bytes) };
+    written.and_then(|()| out.flush()).map_err(|source| CliError::Stdout { source })
+}
+
+fn escaped_for(stream: &impl IsTerminal, text: impl fmt::Display) -> String {
+    let text = text.to_string();
+    if stream.is_terminal() { Shown(text.as_bytes()).to_string() } else { text }
 }
 
 /// Prints values, one per line, with control characters escaped. Exception: a single value goes to a file or pipe byte
@@ -59,7 +73,24 @@ pub(crate) fn note_escaped<'a>(values: impl IntoIterator<Item = &'a Bytes>) {
 
 /// Prints one JSON object and a line feed.
 pub(crate) fn print_json(object: &impl Serialize) -> Result<(), CliError> {
-    print(serde_json::to_string(object).expect("what is printed has text keys and plain values"))
+    print_styled(json_line(object))
+}
+
+/// An object as JSON without control characters. Serde leaves DEL and the C1 codes in a text, which terminals obey.
+pub(crate) fn json_line(object: &impl Serialize) -> String {
+    let json = serde_json::to_string(object).expect("what is printed has text keys and plain values");
+    if !json.contains(char::is_control) {
+        return json;
+    }
+    let mut escaped = String::with_capacity(json.len());
+    for character in json.chars() {
+        if character.is_control() {
+            escaped.push_str(&format!("\\u{:04x}", u32::from(character)));
+        } else {
+            escaped.push(character);
+        }
+    }
+    escaped
 }
 
 /// Ends a command with `--dry-run`, whose `plan` says what it would have done.
@@ -85,11 +116,16 @@ pub(crate) fn choose_color(choice: clap::ColorChoice) {
 /// Says on stderr why the command failed.
 pub(crate) fn error(text: impl fmt::Display) {
     let red = AnsiColor::Red.on_default().effects(Effects::BOLD);
-    note(format_args!("{red}error:{red:#} {text}"));
+    note_styled(format_args!("{red}error:{red:#} {}", escaped_for(&io::stderr(), text)));
 }
 
-/// Prints a note to stderr. Ignores write errors.
+/// Prints a note to stderr. A terminal gets control characters escaped. Ignores write errors.
 pub(crate) fn note(text: impl fmt::Display) {
+    note_styled(escaped_for(&io::stderr(), text));
+}
+
+/// Prints a note with colours. Not for keys, values or what a server says.
+pub(crate) fn note_styled(text: impl fmt::Display) {
     let _unheard = writeln!(anstream::stderr(), "{text}");
 }
 

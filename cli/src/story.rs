@@ -208,7 +208,7 @@ async fn tell(story: Story, binary: &Path, output: Output) -> Result<Vec<Scene>,
     for level in story.levels() {
         let scene = play(&mut cluster, level).await?;
         if says {
-            output::print(drawn(&scene))?;
+            output::print_styled(drawn(&scene))?;
         }
         let failed = scene.failure().is_some();
         scenes.push(scene);

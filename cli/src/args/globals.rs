@@ -27,7 +27,7 @@ pub(crate) enum Output {
     /// One JSON object, with the field names that `quorate help json` lists.
     Json,
     /// The value's bytes and nothing else: nothing, and exit 5, if the key has several values; the same as `table`
-    /// where there is no value to print.
+    /// where there is no value to print. A terminal gets control characters escaped.
     Raw,
 }
 

@@ -7,6 +7,8 @@
 
 use std::io::{self, BufWriter, IsTerminal, Write};
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use clap::Args;
 use quorate_client::{Bucket, Client, Error, Items, Read, Verb};
@@ -248,7 +250,7 @@ impl Lines {
     }
 
     pub(super) fn json(&mut self, object: &impl Serialize) -> io::Result<()> {
-        writeln!(self.out, "{}", serde_json::to_string(object).expect("what is printed has text keys"))
+        writeln!(self.out, "{}", output::json_line(object))
     }
 
     pub(super) fn flush(&mut self) -> io::Result<()> {
@@ -309,12 +311,13 @@ fn go_on(last: &Bytes, printed: u64, order: Order, output: Output) {
     let bound = if order == Order::Ascending { "after" } else { "before" };
     let (text, base64) = text_or_base64(last);
     if output == Output::Json {
-        let (suffix, key) = (if text.is_some() { "" } else { "_base64" }, serde_json::json!(text.or(base64)));
+        let (suffix, key) = (if text.is_some() { "" } else { "_base64" }, output::json_line(&text.or(base64)));
         return output::note(format_args!(r#"{{"printed":{printed},"{bound}{suffix}":{key}}}"#));
     }
-    let how = match (text, base64) {
-        (Some(text), _) => format!("--{bound}={}", quoted(&text)),
-        (None, text) => format!("--key-base64 --{bound}={}", text.unwrap_or_default()),
+    // No argument can hold a zero byte.
+    let how = match text.filter(|text| !text.contains('\0')) {
+        Some(text) => format!("--{bound}={}", quoted(&text)),
+        None => format!("--key-base64 --{bound}={}", STANDARD.encode(last)),
     };
     output::note(format_args!("{} printed; to go on: {how}", output::Count(printed, "key")));
 }

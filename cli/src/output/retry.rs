@@ -7,6 +7,8 @@ use std::ffi::OsString;
 
 use quorate_client::{Level, OpId, Operation, Subject};
 
+use crate::output::text::Shown;
+
 const OPTION: &str = "--op-id";
 
 /// Longest command that is printed; a longer one is referred to.
@@ -50,11 +52,20 @@ fn cluster(arguments: &[OsString]) -> Option<String> {
     behind.or_else(|| words().find_map(|word| word.strip_prefix("--cluster=").map(quoted)))
 }
 
-/// Quotes a word for a shell.
+/// Quotes a word for a shell. Control characters are written as `ls` does, such as `$'\033'`, to be copied as text.
 pub(crate) fn quoted(word: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "_-./:=@%+,".contains(c);
     if !word.is_empty() && word.chars().all(is_plain) {
         word.to_owned()
+    } else if Shown(word.as_bytes()).is_escaped() {
+        let escaped = |c: char| match c {
+            '\'' | '\\' => format!("\\{c}"),
+            _ if c.is_control() => {
+                c.to_string().bytes().map(|byte| format!("\\{byte:03o}")).collect::<Vec<_>>().concat()
+            }
+            _ => c.to_string(),
+        };
+        format!("$'{}'", word.chars().map(escaped).collect::<String>())
     } else {
         format!("'{}'", word.replace('\'', r"'\''"))
     }
