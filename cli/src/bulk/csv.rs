@@ -14,7 +14,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_text::shortened;
 
-use super::detect::Dialect;
+use super::cursor::LineError;
+use super::detect::{Dialect, FileOptions};
+use super::key::KeyFields;
 
 /// The most columns: as many as a spreadsheet has.
 pub(crate) const COLUMNS_MAX: usize = 16_384;
@@ -80,7 +82,9 @@ pub(crate) struct Row {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Columns {
     pub(crate) names: Vec<String>,
-    pub(crate) key: usize,
+    /// The key's columns, under their names in the header.
+    pub(crate) key: KeyFields,
+    key_positions: Vec<usize>,
 }
 
 impl Syntax {
@@ -134,34 +138,44 @@ impl Row {
 }
 
 impl Columns {
-    /// The columns of a header. The key is in the one of this name, in any letter case; else in the first one.
-    pub(crate) fn of(header: &[String], key: Option<&str>) -> Result<Self, CsvError> {
+    /// The columns of a header. The key is in those of `--key-column`, in any letter case; else in the first one.
+    pub(crate) fn of(header: &[String], options: &FileOptions) -> Result<Self, CsvError> {
         let names: Vec<String> = header.iter().map(|name| name.trim().to_owned()).collect();
         let mut seen = BTreeSet::new();
         if let Some(name) = names.iter().find(|name| !name.is_empty() && !seen.insert(*name)) {
             return Err(CsvError::Twice { name: name.clone() });
         }
-        let Some(wanted) = key.map(str::trim) else { return Ok(Self { names, key: 0 }) };
-        match position_of(&names, wanted) {
-            Some(key) => Ok(Self { names, key }),
-            None => Err(CsvError::NoColumn { name: wanted.to_owned(), there: names }),
+        let Some(mut key) =
+            options.key(|name| position_of(&names, name.trim()).is_some()).filter(|_| !names.is_empty())
+        else {
+            let key = names.first().map(|first| KeyFields::of(first, None, |_| true)).unwrap_or_default();
+            return Ok(Self { names, key, key_positions: vec![0] });
+        };
+        let mut key_positions = Vec::new();
+        for name in &mut key.names {
+            let missing = || CsvError::NoColumn { name: name.trim().to_owned(), there: names.clone() };
+            let position = position_of(&names, name.trim()).ok_or_else(missing)?;
+            name.clone_from(&names[position]);
+            key_positions.push(position);
         }
+        Ok(Self { names, key, key_positions })
     }
 
     /// Reads one row as key and value.
-    pub(crate) fn decode<'a>(&self, fields: &'a [String]) -> Result<(&'a str, String), CsvError> {
+    pub(crate) fn decode(&self, fields: &[String]) -> Result<(Vec<u8>, String), LineError> {
         if fields.len() != self.names.len() {
-            return Err(CsvError::Fields { found: fields.len(), named: self.names.len() });
+            return Err(CsvError::Fields { found: fields.len(), named: self.names.len() }.into());
         }
         let mut object = BTreeMap::new();
         for (column, (name, field)) in (1..).zip(self.names.iter().zip(fields)) {
             match (name.is_empty(), field.trim().is_empty()) {
                 (true, true) => {}
                 // R and pandas give the first column no name.
-                (true, false) if column > 1 => return Err(CsvError::Unnamed { column }),
+                (true, false) if column > 1 => return Err(CsvError::Unnamed { column }.into()),
                 _ => object.extend([(name, field)]),
             }
         }
-        Ok((&fields[self.key], serde_json::to_string(&object).expect("texts always serialise")))
+        let parts: Vec<&String> = self.key_positions.iter().map(|at| &fields[*at]).collect();
+        Ok((self.key.join(&parts)?, serde_json::to_string(&object).expect("texts always serialise")))
     }
 }

@@ -1,15 +1,20 @@
 //! A cursor over the text of a file of records: lines, rows and JSON objects, and where they are.
 
+mod json;
+
 use std::fs::File;
-use std::io::{self, BufReader, Read, Seek, SeekFrom};
+use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
 use std::path::PathBuf;
 
 use quorate_text::{BOM, LineEnd, read_line};
 
 use super::csv::{CsvError, Row, Syntax};
 use super::detect::Dialect;
+use super::dynamodb::DynamoDbError;
+use super::exports::ExportError;
 use super::jsonl::JsonlError;
-use super::objects::{Frame, ObjectError, Quoting};
+use super::key::AmbiguousKey;
+use super::objects::ObjectError;
 use super::shells::ShellOutput;
 use super::tsv::{OF_DATABASES, TsvError, unescape};
 use crate::output::text::InvalidInput;
@@ -19,6 +24,9 @@ pub(crate) const LINE_BYTES_MAX: usize = 256 << 20;
 
 /// The longest row of CSV or TSV, and text in JSON: more than the largest value with every byte escaped.
 pub(crate) const ROW_BYTES_MAX: usize = 8 << 20;
+
+/// So much of a line tells the format of a file.
+const BEGINNING_BYTES: usize = 64 << 10;
 
 /// Why a line is no record.
 #[derive(Debug, thiserror::Error)]
@@ -33,6 +41,12 @@ pub(crate) enum LineError {
     Csv(#[from] CsvError),
     #[error(transparent)]
     Object(#[from] ObjectError),
+    #[error(transparent)]
+    Export(#[from] ExportError),
+    #[error(transparent)]
+    DynamoDb(#[from] DynamoDbError),
+    #[error(transparent)]
+    Key(#[from] AmbiguousKey),
     #[error(transparent)]
     Shell(#[from] ShellOutput),
     #[error(transparent)]
@@ -72,8 +86,20 @@ pub(super) struct Cursor {
     pub(super) next: u64,
     /// The last row had a field in quotes.
     pub(super) dropped_quotes: bool,
+    /// The last page of an export said that the store has more.
+    pub(super) has_more_pages: bool,
     /// The last object was read.
     has_ended: bool,
+}
+
+impl LineError {
+    /// How many bytes of its line or object lie before the error, as far as that is known.
+    pub(super) fn offset(&self) -> u64 {
+        match self {
+            Self::Jsonl(JsonlError::Json { at, .. } | JsonlError::NotFinite { at, .. }) => *at as u64,
+            _ => 0,
+        }
+    }
 }
 
 impl Cursor {
@@ -86,6 +112,7 @@ impl Cursor {
             begun: start,
             next: start,
             dropped_quotes: false,
+            has_more_pages: false,
             has_ended: false,
         })
     }
@@ -128,6 +155,38 @@ impl Cursor {
         Ok(None)
     }
 
+    /// The same as [`Self::line`], but of a long line only the beginning, behind which the cursor is of no use.
+    pub(super) fn beginning(&mut self) -> Result<Option<(String, LineEnd)>, LineError> {
+        match self.line(BEGINNING_BYTES).map(|line| line.map(|(line, end)| (line.to_owned(), end))) {
+            Err(LineError::TooLong { .. }) => {
+                Ok(Some((String::from_utf8_lossy(&self.line).trim_start_matches(BOM).to_owned(), LineEnd::Eof)))
+            }
+            line => line,
+        }
+    }
+
+    /// The next bytes, as many as one read gives. Does not move.
+    pub(super) fn ahead(&mut self) -> io::Result<&[u8]> {
+        self.reader.fill_buf()
+    }
+
+    /// Counts the line ends within the next so many bytes, and holds no line.
+    pub(super) fn count_line_ends(self, bytes: u64) -> io::Result<u64> {
+        let (mut input, mut count, mut last) = (self.reader.take(bytes), 0, 0);
+        loop {
+            let buffer = input.fill_buf()?;
+            let Some(&end) = buffer.last() else { return Ok(count) };
+            let is_end = |at: &usize| match buffer[*at] {
+                b'\r' => !self.is_verbatim,
+                _ => self.is_verbatim || at.checked_sub(1).map_or(last, |before| buffer[before]) != b'\r',
+            };
+            count += memchr::memchr2_iter(b'\n', b'\r', buffer).filter(is_end).count() as u64;
+            last = end;
+            let length = buffer.len();
+            input.consume(length);
+        }
+    }
+
     /// The fields of the next row that has a value.
     pub(super) fn row(&mut self, syntax: Syntax) -> Result<Option<Vec<String>>, LineError> {
         while let Some((line, end)) = self.line(ROW_BYTES_MAX)? {
@@ -161,63 +220,11 @@ impl Cursor {
         Ok(None)
     }
 
-    /// The next JSON object, of which only the braces and quotes are checked.
-    pub(super) fn object(&mut self, frame: Frame, bytes_max: usize) -> Result<Option<&str>, LineError> {
-        self.has_ended = self.has_ended || !self.open_object(frame)?;
-        if self.has_ended {
-            return Ok(None);
-        }
-        self.line.splice(.., *b"{");
-        let (mut quoting, mut depth) = (Quoting::default(), 1);
-        while depth > 0 {
-            let byte = self.byte()?.ok_or(ObjectError::Unfinished)?;
-            if quoting.is_outside(byte) {
-                depth += i32::from(byte == b'{') - i32::from(byte == b'}');
-            }
-            if self.line.len() == bytes_max {
-                return Err(LineError::TooLong { bytes_max });
-            }
-            self.line.push(byte);
-        }
-        self.text().map(Some)
-    }
-
-    /// Moves behind the opening brace of the next object, if there is one.
-    fn open_object(&mut self, frame: Frame) -> Result<bool, LineError> {
-        const GAP_BYTES_MAX: usize = 12;
-        let (mut gap, is_listed) = (Vec::new(), frame != Frame::None);
-        loop {
-            let (at, byte) = (self.next, self.byte()?);
-            match (gap.strip_prefix(BOM.as_bytes()).unwrap_or(&gap), byte) {
-                (_, Some(space)) if space.is_ascii_whitespace() => continue,
-                (b"", Some(b']')) if frame == Frame::Field => return Ok(false),
-                (b"", None | Some(b'{')) if !is_listed => {}
-                // Pages of an export may follow each other.
-                (b"[" | b"," | b"][", Some(b'{')) | (b"]" | b"[]", None) if is_listed => {}
-                (b"" | b"[" | b",", None) if is_listed => return Err(ObjectError::Unfinished.into()),
-                (_, Some(byte)) if gap.len() < GAP_BYTES_MAX => {
-                    self.begun = if gap.is_empty() { at } else { self.begun };
-                    gap.push(byte);
-                    continue;
-                }
-                _ => return Err(ObjectError::NoObject(String::from_utf8_lossy(&gap).into_owned()).into()),
-            }
-            self.begun = at;
-            return Ok(byte.is_some());
-        }
-    }
-
     /// Whether only blank lines follow. It does not move.
     pub(super) fn is_at_end(&mut self) -> io::Result<bool> {
         let more = self.reader.by_ref().bytes().find(|byte| !byte.as_ref().is_ok_and(u8::is_ascii_whitespace));
         self.reader.seek(SeekFrom::Start(self.next))?;
         Ok(more.transpose()?.is_none())
-    }
-
-    fn byte(&mut self) -> io::Result<Option<u8>> {
-        let byte = self.reader.by_ref().bytes().next().transpose()?;
-        self.next += u64::from(byte.is_some());
-        Ok(byte)
     }
 
     fn text(&self) -> Result<&str, LineError> {

@@ -5,20 +5,24 @@
 //! - *Upon a table*: the delimiter is the one that splits the header. If several do, it is the one that gives the next
 //!   rows as many fields. If that leaves several, the file is refused.
 
+mod json;
+
 use std::cmp::Reverse;
 use std::fmt;
 
 use clap::{Args, ValueEnum};
-use quorate_text::{Encoding, LineEnd, shortened};
+use quorate_text::{Encoding, LineEnd};
 
 use super::csv::{Columns, CsvError, DELIMITERS, Syntax};
 use super::cursor::{Cursor, LINE_BYTES_MAX, LineError, ROW_BYTES_MAX};
-use super::objects::{Fields, Frame};
+use super::exports::{Export, Origin};
+use super::key::KeyFields;
+use super::objects::Frame;
 use super::source::{Source, SourceError};
 use super::{Format, shells};
 use crate::output::Count;
 
-/// Rows below the header on which a delimiter is tried.
+/// Rows below the header on which a delimiter is tried, and objects in which an export is recognised.
 const SAMPLE_ROWS: usize = 20;
 
 /// What the user says about a file.
@@ -29,9 +33,18 @@ pub(crate) struct FileOptions {
     pub(super) format: Option<Format>,
 
     /// The column of a table, or field of JSON objects, that holds the keys [default: a table's first]. The value is
-    /// the whole row as a JSON object. With this option, TSV is a table with a header too.
+    /// the whole row as a JSON object. With this option, TSV is a table with a header too. Several, such as
+    /// customer,order, make one key together.
     #[arg(long, value_name = "COLUMN")]
     pub(super) key_column: Option<String>,
+
+    /// What joins the fields of a key that has several [default: a colon].
+    #[arg(long, value_name = "TEXT", requires = "key_column")]
+    pub(super) key_separator: Option<String>,
+
+    /// The store that exported the JSON file [default: as the fields of its objects tell].
+    #[arg(long, value_enum, value_name = "STORE")]
+    pub(super) from: Option<Origin>,
 
     /// The names of the columns of a table that has no header, such as id,city.
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
@@ -74,8 +87,9 @@ pub(crate) enum Dialect {
 pub(super) enum Shape {
     Pairs(Dialect),
     Jsonl,
-    /// JSON objects, and the field with their keys. Without that they are records, as in JSON lines.
-    Objects(Frame, Option<String>),
+    /// JSON objects, and the fields with their keys. Without those they are records, as in JSON lines.
+    Objects(Frame, Option<KeyFields>),
+    Export(Frame, Export),
     Table(Syntax, Columns),
 }
 
@@ -87,8 +101,23 @@ struct Trial {
     rows: Vec<usize>,
 }
 
+impl FileOptions {
+    /// The fields that `--key-column` names. `exists` tells whether the file has a field.
+    pub(super) fn key(&self, exists: impl Fn(&str) -> bool) -> Option<KeyFields> {
+        self.key_column.as_ref().map(|text| KeyFields::of(text, self.key_separator.as_deref(), exists))
+    }
+
+    /// Whether `--key-column` names another field than that of etcd's and Consul's keys.
+    fn has_other_key(&self) -> bool {
+        self.key_column.as_ref().is_some_and(|name| !name.eq_ignore_ascii_case("key"))
+    }
+}
+
 /// Finds the shape of a file, and the byte at which its records begin.
 pub(super) fn detect(source: &Source, options: &FileOptions) -> Result<(Shape, u64), SourceError> {
+    if let Some(kind) = source.scan(0, |cursor| Ok(shells::snapshot(cursor.ahead()?)))? {
+        return Err(SourceError::Snapshot { path: source.path.clone(), kind });
+    }
     let start = source.scan(0, |cursor| {
         let mut left = options.skip_lines;
         while left > 0 && cursor.skip(LINE_BYTES_MAX)?.is_some() {
@@ -99,7 +128,10 @@ pub(super) fn detect(source: &Source, options: &FileOptions) -> Result<(Shape, u
     let has_columns = options.delimiter.is_some() || !options.columns.is_empty();
     let is_table = has_columns || options.key_column.is_some();
     let named = Format::of_name(&source.path);
+    let is_export = options.from.is_some_and(|origin| origin != Origin::Plain);
     let format = match (options.format, options.dialect, named) {
+        (Some(Format::Csv | Format::Tsv), ..) if is_export => return Err(SourceError::NoJson),
+        _ if is_export => Format::Jsonl,
         (Some(format), ..) | (None, None, Some(format)) => format,
         // With --dialect, a file of this name that has tabs holds keys and values.
         (None, Some(_), Some(Format::Csv)) if !source.scan(start, has_tab)? => Format::Csv,
@@ -112,7 +144,7 @@ pub(super) fn detect(source: &Source, options: &FileOptions) -> Result<(Shape, u
     }
     let shape = match (format, options.dialect) {
         (Format::Jsonl, dialect) if has_columns || dialect.is_some() => return Err(SourceError::NoTable),
-        (Format::Jsonl, _) => return json(source, start, options.key_column.clone()),
+        (Format::Jsonl, _) => return json::detect(source, start, options),
         _ if is_table => return table(source, start, options),
         (_, Some(dialect)) => Shape::Pairs(dialect),
         (_, None) if source.is_plain_utf8() => Shape::Pairs(source.scan(start, dialect_of_line_ends)?),
@@ -136,35 +168,19 @@ fn refuse_shell_output(cursor: &mut Cursor, is_table: bool) -> Result<(), LineEr
     Ok(())
 }
 
-fn json(source: &Source, start: u64, key: Option<String>) -> Result<(Shape, u64), SourceError> {
-    let (is_array, is_indented) = source.scan(start, |cursor| {
-        let first = cursor.line(LINE_BYTES_MAX)?.map_or("", |(line, _)| line.trim());
-        Ok((first.starts_with('['), first == "{"))
-    })?;
-    let (frame, start) = match &key {
-        _ if is_array => (Frame::Array, start),
-        Some(key) => {
-            source.scan(start, |it| nested_rows(it, key))?.map_or((Frame::None, start), |at| (Frame::Field, at))
-        }
-        None if is_indented => (Frame::None, start),
-        None => return Ok((Shape::Jsonl, start)),
-    };
-    Ok((Shape::Objects(frame, key), start))
-}
-
-/// If the file is one object without the key, and has one array of objects: the byte at which that begins.
-fn nested_rows(cursor: &mut Cursor, key: &str) -> Result<Option<u64>, LineError> {
-    let Some(object) = cursor.object(Frame::None, LINE_BYTES_MAX)? else { return Ok(None) };
-    let fields = Fields::of(object)?;
-    let Some(rows) = fields.rows().filter(|_| fields.key(key).is_err()) else { return Ok(None) };
-    let at = (rows.as_ptr().addr() - object.as_ptr().addr()) as u64 + cursor.begun;
-    Ok(cursor.object(Frame::None, LINE_BYTES_MAX)?.is_none().then_some(at))
-}
-
 fn format_of_text(cursor: &mut Cursor, is_table: bool) -> Result<Format, LineError> {
-    Ok(match cursor.line(LINE_BYTES_MAX)? {
+    let opens_json = |line: &str| {
+        let mut bytes = line.bytes().filter(|byte| *byte != b' ');
+        matches!((bytes.next(), bytes.next()), (Some(b'[' | b'{'), None | Some(b'{' | b'"')) | (Some(b'['), Some(b']')))
+    };
+    Ok(match cursor.beginning()? {
+        Some((line, _)) if json::is_comment(&line) => {
+            let lines = std::iter::from_fn(|| cursor.beginning().ok()?).take(SAMPLE_ROWS);
+            let below = lines.map(|(line, _)| line).find(|line| !json::is_comment(line));
+            below.filter(|line| opens_json(line)).map_or(Format::Tsv, |line| Format::of_line(line.as_bytes()))
+        }
         // The first key of an old dump may be `{tag}` and a carriage return.
-        Some((line, LineEnd::Cr)) if !line.contains('"') && !is_table => Format::Tsv,
+        Some((line, LineEnd::Cr)) if !line.contains('"') && !opens_json(&line) && !is_table => Format::Tsv,
         Some((line, _)) => Format::of_line(line.as_bytes()),
         None => Format::Tsv,
     })
@@ -209,8 +225,7 @@ fn table(source: &Source, start: u64, options: &FileOptions) -> Result<(Shape, u
         {
             return Err(CsvError::OneCell.into());
         }
-        let key = options.key_column.as_deref().filter(|_| !header.is_empty());
-        Ok((Shape::Table(syntax, Columns::of(&header, key)?), cursor.next))
+        Ok((Shape::Table(syntax, Columns::of(&header, options)?), cursor.next))
     })
 }
 
@@ -252,23 +267,20 @@ impl fmt::Display for Shape {
                 f.write_str(match frame {
                     Frame::None => "JSON objects",
                     Frame::Array => "an array of JSON objects",
-                    Frame::Field => "an array of JSON objects, without the object around it",
+                    Frame::Field | Frame::Pages(_) => "an array of JSON objects, without the object around it",
                 })?;
-                key.iter().try_for_each(|key| write!(f, ", with keys from {:?}", shortened(key)))
+                key.iter().try_for_each(|key| write!(f, ", {key}"))
             }
+            Self::Export(_, export) => export.fmt(f),
             Self::Pairs(dialect) => {
                 let dialect = dialect.to_possible_value().expect("each has a name");
                 write!(f, "TSV of keys and values without a header (--dialect {})", dialect.get_name())
             }
-            Self::Table(Syntax { delimiter, is_padded, .. }, Columns { names, key }) => {
-                let Some(key) = names.get(*key) else { return f.write_str("an empty table") };
+            Self::Table(_, Columns { names, .. }) if names.is_empty() => f.write_str("an empty table"),
+            Self::Table(Syntax { delimiter, is_padded, .. }, Columns { names, key, .. }) => {
                 let (columns, spaces) =
                     (Count(names.len() as u64, "column"), if *is_padded { " and spaces" } else { "" });
-                write!(
-                    f,
-                    "a table of {columns} separated by {delimiter:?}{spaces}, with keys from {:?}",
-                    shortened(key)
-                )
+                write!(f, "a table of {columns} separated by {delimiter:?}{spaces}, {key}")
             }
         }
     }

@@ -65,8 +65,11 @@ impl Mistake {
 /// Why a line is no record.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum JsonlError {
-    #[error("not a record in JSON: {}", shortened(error).replace(" at line 1 column", " at column"))]
-    Json { error: serde_json::Error },
+    /// `at` counts the bytes of the text before the error.
+    #[error("not a record in JSON: {}", shortened(error).replace(&format!(" at line {} ", error.line()), " at "))]
+    Json { error: serde_json::Error, at: usize },
+    #[error("`{word}` is no number of JSON, though Python's json.dump writes it; write null or a text in its place")]
+    NotFinite { word: &'static str, at: usize },
     #[error(
         "the field {} is not of a record; to store each object as a value, name the field with its key in --key-column",
         shortened(name)
@@ -96,10 +99,16 @@ pub(crate) enum JsonlError {
 
 impl JsonlError {
     pub(super) fn of(text: &str, error: serde_json::Error) -> Self {
+        let lines_before: usize = text.split_inclusive('\n').take(error.line().saturating_sub(1)).map(str::len).sum();
+        let at = (lines_before + error.column()).saturating_sub(1);
+        let is_there = |word: &&str| text.get(at..).is_some_and(|rest| rest.starts_with(word));
+        if let Some(word) = ["NaN", "Infinity"].into_iter().find(is_there).filter(|_| error.is_syntax()) {
+            return Self::NotFinite { word, at };
+        }
         let said = error.to_string();
         match said.strip_prefix("unknown field ").and_then(|rest| rest.split_once(", expected one of `bucket`")) {
             Some((name, _)) => Self::Row { name: name.to_owned() },
-            None => Mistake::of(text).filter(|_| !error.is_data()).map_or(Self::Json { error }, Self::Mistake),
+            None => Mistake::of(text).filter(|_| !error.is_data()).map_or(Self::Json { error, at }, Self::Mistake),
         }
     }
 }

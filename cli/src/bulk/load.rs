@@ -58,8 +58,8 @@ const PREVIEW_RECORDS: usize = 5;
 /// the worst failure.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Load {
-    /// The file: TSV (key, tab, value; \t \n \r \\ escaped) or JSON lines, as `dump` prints them; CSV; or JSON
-    /// objects with --key-column. `-` reads stdin to its end first.
+    /// The file: TSV (key, tab, value; \t \n \r \\ escaped) or JSON lines, as `dump` prints them; CSV; JSON
+    /// objects with --key-column; or an export of etcd, Consul or DynamoDB. `-` reads stdin to its end first.
     file: PathBuf,
 
     #[command(flatten)]

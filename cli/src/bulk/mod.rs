@@ -8,6 +8,7 @@
 //! | TSV | [`tsv`] | keys and values that are UTF-8, one value per key, one bucket |
 //! | CSV | [`csv`] | rows with named columns, to be loaded only |
 //! | JSON | [`objects`] | rows with named fields, to be loaded only |
+//! | JSON of etcd, Consul or DynamoDB | [`exports`] | the keys and values of that store, to be loaded only |
 //! | JSON lines | [`jsonl`] | any bytes, siblings, bucket names, when values expire, collections in [`pieces`] |
 
 use std::path::Path;
@@ -20,7 +21,10 @@ pub(crate) mod csv;
 pub(crate) mod cursor;
 pub(crate) mod detect;
 pub(crate) mod dump;
+mod dynamodb;
+mod exports;
 pub(crate) mod jsonl;
+mod key;
 pub(crate) mod lanes;
 pub(crate) mod load;
 mod objects;

@@ -11,7 +11,9 @@ use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
 use super::csv::{COLUMNS_MAX, position_of};
+use super::cursor::LineError;
 use super::jsonl::JsonlError;
+use super::key::KeyFields;
 
 /// Why JSON holds no rows.
 #[derive(Debug, thiserror::Error)]
@@ -26,6 +28,8 @@ pub(crate) enum ObjectError {
     NoObject(String),
     #[error("the JSON does not end: the file is cut short, or a quote or a bracket is missing")]
     Unfinished,
+    #[error("this object is no page of the export, since it has no array {0:?}")]
+    NoPage(&'static str),
 }
 
 /// What surrounds the objects of a file.
@@ -35,11 +39,13 @@ pub(super) enum Frame {
     Array,
     /// An array within an object, whose other fields are left out.
     Field,
+    /// Objects that follow each other, each with an array of this name, as a store answers a scan.
+    Pages(&'static str),
 }
 
 /// Tells, byte by byte, what stands within quotes.
 #[derive(Default)]
-pub(super) struct Quoting {
+struct Quoting {
     is_open: bool,
     is_escaped: bool,
 }
@@ -47,12 +53,12 @@ pub(super) struct Quoting {
 /// The fields of an object, unparsed.
 #[derive(Default)]
 pub(super) struct Fields<'a> {
-    names: Vec<String>,
+    pub(super) names: Vec<String>,
     values: Vec<&'a RawValue>,
 }
 
 impl Quoting {
-    pub(super) fn is_outside(&mut self, byte: u8) -> bool {
+    fn is_outside(&mut self, byte: u8) -> bool {
         self.is_open ^= byte == b'"' && !self.is_escaped;
         self.is_escaped = byte == b'\\' && !self.is_escaped;
         !self.is_open
@@ -62,6 +68,27 @@ impl Quoting {
 impl<'a> Fields<'a> {
     pub(super) fn of(object: &'a str) -> Result<Self, JsonlError> {
         serde_json::from_str(object).map_err(|error| JsonlError::of(object, error))
+    }
+
+    /// The JSON of a field, whose name may differ in letter case.
+    pub(super) fn field(&self, name: &str) -> Option<&'a str> {
+        position_of(&self.names, name).map(|at| self.values[at].get())
+    }
+
+    /// The name and the JSON of each field.
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&str, &'a str)> {
+        self.names.iter().zip(&self.values).map(|(name, value)| (name.as_str(), value.get()))
+    }
+
+    /// Whether each field has one of these names, in any letter case.
+    pub(super) fn has_only(&self, known: &[&str]) -> bool {
+        self.names.iter().all(|name| known.iter().any(|known| known.eq_ignore_ascii_case(name)))
+    }
+
+    /// The key that these fields make together.
+    pub(super) fn keys(&self, key: &KeyFields) -> Result<Vec<u8>, LineError> {
+        let parts = key.names.iter().map(|name| self.key(name)).collect::<Result<Vec<_>, _>>()?;
+        Ok(key.join(&parts)?)
     }
 
     /// The text or number in a field, which may be nested.
@@ -76,7 +103,8 @@ impl<'a> Fields<'a> {
             return Err(ObjectError::Twice(name.to_owned()));
         }
         // MongoDB writes {"$oid": ".."}.
-        let typed = within(at).filter(|it| matches!(&it.names[..], [only] if only.starts_with('$')));
+        let typed = self.values[at].get().starts_with('{').then(|| within(at)).flatten();
+        let typed = typed.filter(|it| matches!(&it.names[..], [only] if only.starts_with('$')));
         key_of(typed.map_or(self.values[at], |it| it.values[0]))
     }
 
@@ -125,6 +153,9 @@ pub(super) fn key_of(json: &RawValue) -> Result<String, ObjectError> {
 
 /// Valid JSON without the spaces between its parts.
 pub(super) fn compact(json: &str) -> String {
+    if memchr::memchr3(b' ', b'\n', b'\t', json.as_bytes()).is_none() && !json.contains('\r') {
+        return json.to_owned();
+    }
     let mut quoting = Quoting::default();
     let kept = json.bytes().filter(|byte| !(quoting.is_outside(*byte) && byte.is_ascii_whitespace()));
     String::from_utf8(kept.collect()).expect("only ASCII is left out")

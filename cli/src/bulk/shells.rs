@@ -1,4 +1,5 @@
-//! What the shells of databases print for people. Padding and line breaks make its values ambiguous.
+//! Files of databases that hold no records: snapshots, and what their shells print for people. Padding and line breaks
+//! make the values of such output ambiguous.
 
 /// Output that is no file of records.
 #[derive(Debug, thiserror::Error)]
@@ -7,6 +8,24 @@
      it is a record, name the --dialect"
 )]
 pub(crate) struct ShellOutput(&'static str);
+
+/// What a file is and what to do instead, if it begins like a store's own format.
+pub(super) fn snapshot(head: &[u8]) -> Option<&'static str> {
+    // A version follows the name, and then a byte that is not ASCII.
+    let is_rdb = |name: &[u8]| {
+        let version = head.get(..10).and_then(|head| head.strip_prefix(name)?.split_last());
+        version.is_some_and(|(next, digits)| !next.is_ascii() && digits.iter().all(u8::is_ascii_digit))
+    };
+    if is_rdb(b"REDIS") || is_rdb(b"VALKEY") {
+        Some("a snapshot of Redis or Valkey; start a server on it, and copy that with `quorate import redis://HOST`")
+    } else if head.get(16..20) == Some(b"\xed\xda\x0c\xed") {
+        Some("a bbolt database, such as a snapshot of etcd; load the output of `etcdctl get '' --prefix -w json`")
+    } else if head.starts_with(b"$ion_1_0 ") {
+        Some("Amazon Ion; export the table in the format DynamoDB JSON")
+    } else {
+        None
+    }
+}
 
 /// Refuses a line from the top of such output.
 pub(super) fn check(line: &str) -> Result<(), ShellOutput> {

@@ -5,13 +5,13 @@
 //! into a temporary file first. So is a file that is not UTF-8: places are those of its copy in UTF-8.
 
 use std::fs::File;
-use std::io::{self, BufWriter, Read, Write};
+use std::io::{self, BufRead, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::BytesMut;
 use quorate_protocol::Body;
-use quorate_text::{Decoded, Encoding, Limits, Lines, UTF_8};
+use quorate_text::{Decoded, Encoding, UTF_8};
 
 use super::csv::Syntax;
 use super::cursor::{Cursor, LINE_BYTES_MAX, LineError, ROW_BYTES_MAX, WrongLine};
@@ -71,6 +71,12 @@ pub(crate) enum SourceError {
     Line(WrongLine),
     #[error("--columns, --delimiter and --dialect are for CSV and TSV, and this is JSON")]
     NoTable,
+    #[error("--from is for exports in JSON; leave it out, or --format")]
+    NoJson,
+    #[error("{} is {kind}", path.display())]
+    Snapshot { path: PathBuf, kind: &'static str },
+    #[error("{} has no record: its JSON array or export is empty; nothing was stored", path.display())]
+    NoObjects { path: PathBuf },
     #[error("{} has no record, only a header or lines that are left out; nothing was stored", path.display())]
     NoRecords { path: PathBuf },
     #[error("every value in {} has expired; nothing was stored", path.display())]
@@ -95,6 +101,8 @@ pub(crate) struct Records {
     room: BytesMut,
     /// The last line of TSV ended with a carriage return that is now part of its value.
     pub(super) kept_carriage_return: bool,
+    /// The last object of an export had a lease or flags, which its record lacks.
+    pub(super) dropped_metadata: bool,
 }
 
 impl Source {
@@ -125,15 +133,25 @@ impl Source {
         Ok(source)
     }
 
-    /// Line by line, so that an endless one does not fill the disk.
-    fn copy_of(&self, input: Decoded<impl Read>) -> Result<File, SourceError> {
+    /// Stops at an endless line, so that it does not fill the disk. The end of a JSON object counts as a line end.
+    fn copy_of(&self, mut input: Decoded<impl Read>) -> Result<File, SourceError> {
         let failed = |source| SourceError::Copy { source };
-        let mut copy = BufWriter::new(tempfile::tempfile().map_err(failed)?);
-        let mut lines = Lines::new(input, Limits::per_line(LINE_BYTES_MAX));
-        while let Some((line, end)) = lines.next_bytes().map_err(|source| self.unreadable(source))? {
-            copy.write_all(line).and_then(|()| copy.write_all(end.as_str().as_bytes())).map_err(failed)?;
+        let (mut copy, mut line, mut line_bytes) = (tempfile::tempfile().map_err(failed)?, 1, 0);
+        loop {
+            let chunk = input.fill_buf().map_err(|source| self.unreadable(source))?;
+            let bytes = chunk.len();
+            if bytes == 0 {
+                return Ok(copy);
+            }
+            line += memchr::memchr_iter(b'\n', chunk).count() as u64;
+            line_bytes = memchr::memrchr3(b'\n', b'\r', b'}', chunk).map_or(line_bytes + bytes, |end| bytes - end - 1);
+            if line_bytes > LINE_BYTES_MAX {
+                let source = LineError::TooLong { bytes_max: LINE_BYTES_MAX };
+                return Err(SourceError::Line(WrongLine { path: self.path.clone(), line, source }));
+            }
+            copy.write_all(chunk).map_err(failed)?;
+            input.consume(bytes);
         }
-        copy.into_inner().map_err(|error| failed(error.into_error()))
     }
 
     pub(super) fn is_plain_utf8(&self) -> bool {
@@ -166,21 +184,18 @@ impl Source {
     /// Opens the file at `start`.
     pub(crate) fn records(&self, start: FileOffset) -> Result<Records, SourceError> {
         let (cursor, room) = (self.cursor(start.bytes.max(self.start))?, BytesMut::new());
-        Ok(Records { source: self.clone(), cursor, count: start.lines, room, kept_carriage_return: false })
+        let (source, count) = (self.clone(), start.lines);
+        Ok(Records { source, cursor, count, room, kept_carriage_return: false, dropped_metadata: false })
     }
 
     /// The number of the line that goes on behind so many bytes. A record can have several lines.
     pub(crate) fn line_behind(&self, bytes: u64) -> Result<u64, SourceError> {
-        let (mut cursor, mut line) = (self.cursor(0)?, 1);
-        while cursor.next < bytes && matches!(cursor.skip(LINE_BYTES_MAX), Ok(Some(_))) {
-            line += u64::from(cursor.next <= bytes);
-        }
-        Ok(line)
+        Ok(1 + self.cursor(0)?.count_line_ends(bytes).map_err(|source| self.unreadable(source))?)
     }
 
     /// The error of the line that begins behind so many bytes.
     pub(super) fn wrong(&self, bytes: u64, source: LineError) -> SourceError {
-        match self.line_behind(bytes) {
+        match self.line_behind(bytes + source.offset()) {
             Ok(line) => SourceError::Line(WrongLine { path: self.path.clone(), line, source }),
             Err(error) => error,
         }
@@ -202,9 +217,15 @@ impl Records {
                 let bytes_max = if key.is_some() { ROW_BYTES_MAX } else { LINE_BYTES_MAX };
                 let Some(object) = self.cursor.object(*frame, bytes_max)? else { return Ok(None) };
                 match key {
-                    Some(key) => pair(&Fields::of(object)?.key(key)?, &compact(object), &mut self.room),
+                    Some(key) => pair(Fields::of(object)?.keys(key)?, compact(object), &mut self.room),
                     None => jsonl::decode(object)?,
                 }
+            }
+            Shape::Export(frame, export) => {
+                let Some(object) = self.cursor.object(*frame, ROW_BYTES_MAX)? else { return Ok(None) };
+                let entry = export.decode(object)?;
+                self.dropped_metadata = entry.has_metadata;
+                pair(entry.key, entry.value, &mut self.room)
             }
             Shape::Table(syntax, columns) => {
                 let Some(fields) = self.cursor.row(*syntax)? else { return Ok(None) };
@@ -212,7 +233,7 @@ impl Records {
                     return Ok(None);
                 }
                 let (key, value) = columns.decode(&fields)?;
-                pair(key, &value, &mut self.room)
+                pair(key, value, &mut self.room)
             }
             Shape::Pairs(dialect @ (Dialect::Spreadsheet | Dialect::Plain)) => {
                 let syntax = Syntax { delimiter: '\t', is_padded: false, dialect: Some(*dialect) };
@@ -226,7 +247,7 @@ impl Records {
                 let Some((line, _)) = self.cursor.line(ROW_BYTES_MAX)? else { return Ok(None) };
                 self.kept_carriage_return = line.ends_with('\r');
                 let (key, value) = tsv::decode(line)?;
-                pair(&key, &value, &mut self.room)
+                pair(&*key, &*value, &mut self.room)
             }
         };
         record.bucket.take_if(|_| self.source.ignores_buckets);
@@ -247,15 +268,15 @@ impl Iterator for Records {
     }
 }
 
-fn pair(key: &str, value: &str, room: &mut BytesMut) -> Record {
-    let mut keep = |text: &str| {
-        if room.capacity() < text.len() {
-            *room = BytesMut::with_capacity(text.len().max(ROOM_BYTES));
+fn pair(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, room: &mut BytesMut) -> Record {
+    let mut keep = |bytes: &[u8]| {
+        if room.capacity() < bytes.len() {
+            *room = BytesMut::with_capacity(bytes.len().max(ROOM_BYTES));
         }
-        room.extend_from_slice(text.as_bytes());
+        room.extend_from_slice(bytes);
         room.split().freeze()
     };
-    Record { bucket: None, key: keep(key), values: vec![Body::Value(keep(value))], piece: None }
+    Record { bucket: None, key: keep(key.as_ref()), values: vec![Body::Value(keep(value.as_ref()))], piece: None }
 }
 
 /// The file's name with `.progress` behind it.

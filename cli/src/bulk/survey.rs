@@ -10,11 +10,13 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::Record;
 use super::csv::Columns;
-use super::cursor::LINE_BYTES_MAX;
 use super::detect::{Dialect, FileOptions, Shape};
+use super::dynamodb::DynamoDbError;
+use super::exports::{Base64Evidence, Export, ExportError};
 use super::jsonl::{self, JsonlError};
+use super::objects::Frame;
 use super::pieces::Piece;
-use super::source::{FileOffset, Placed, Source, SourceError};
+use super::source::{FileOffset, Placed, Records, Source, SourceError};
 use super::tsv::{TsvError, escaped};
 
 /// More buckets than any cluster has.
@@ -41,6 +43,12 @@ pub(super) struct Survey {
     last_expiry_ms: u64,
     /// The collections that lack pieces so far: the next offset, and the byte at which the last piece begins.
     unfinished: BTreeMap<(Option<String>, Bytes), (u64, u64)>,
+    /// The byte at which each doubt is first raised, and how often it is.
+    doubts: BTreeMap<Doubt, (u64, u64)>,
+    /// The byte at which the first record begins.
+    first_begun: u64,
+    has_value: bool,
+    base64: Base64Evidence,
 }
 
 /// Why a record may not be what its author meant.
@@ -64,10 +72,20 @@ enum Doubt {
     Total,
     #[error("the key begins or ends with a space, which is stored too")]
     Space,
-    #[error("the row replaces an earlier one with the same key; if the keys are elsewhere, name their --key-column")]
+    #[error("the row replaces an earlier one with the same key; --key-column names other columns, or several: a,b")]
     Twice,
     #[error("the rest of this collection is missing; it is stored in part")]
     Unfinished,
+    #[error("the key has a lease in etcd, and is stored without an expiry")]
+    Lease,
+    #[error("the key has flags in Consul, which are not stored")]
+    Flags,
+    #[error("every value is empty; if `etcdctl get` ran with --keys-only, export again without it")]
+    KeysOnly,
+    #[error("the export ends with a page that says that the store has more keys; export the rest too")]
+    MorePages,
+    #[error("{}", ExportError::LooksEncoded)]
+    Base64,
 }
 
 impl Survey {
@@ -77,30 +95,25 @@ impl Survey {
     /// The first line that is no record; or the file has content, and nothing to store.
     pub(super) fn of(source: &Source, options: &FileOptions) -> Result<Self, SourceError> {
         let (mut survey, mut keys) = (Self::default(), HashSet::new());
-        // The byte at which each is first raised, and how often it is.
-        let mut doubts = BTreeMap::<Doubt, (u64, u64)>::new();
         let mut records = source.records(FileOffset::default())?;
         while let Some(Placed { end, record }) = records.next().transpose()? {
-            let doubt = match &source.shape {
-                Shape::Jsonl | Shape::Objects(..) => None,
-                Shape::Table(syntax, columns) => {
-                    let of_dialect = || Doubt::of_dialect(&record, records.cursor.dropped_quotes);
-                    let is_below_header = end.lines == 1 && options.columns.is_empty();
-                    Doubt::of_row(&record, columns, is_below_header)
-                        .or_else(|| syntax.is_uncertain().then(of_dialect)?)
-                }
-                Shape::Pairs(_) if options.dialect.is_some() => None,
-                Shape::Pairs(_) if records.kept_carriage_return => Some(Doubt::CarriageReturn),
-                Shape::Pairs(dialect) => Doubt::of_pair(&record, *dialect, end.lines == 1),
-            };
+            let doubt = Doubt::of(&record, &records, &source.shape, options, end.lines == 1);
             if doubt == Some(Doubt::Quotes) && source.shape == Shape::Pairs(Dialect::Editor) {
                 return Err(source.wrong(records.cursor.begun, TsvError::Quotes.into()));
             }
             let is_repeated = is_repeated(&record, &mut keys);
+            if is_repeated && matches!(source.shape, Shape::Export(_, Export::DynamoDb(_))) {
+                return Err(source.wrong(records.cursor.begun, DynamoDbError::Repeated.into()));
+            }
             survey.repeated += u64::from(is_repeated);
             for doubt in doubt.into_iter().chain(is_repeated.then_some(Doubt::Twice)) {
-                doubts.entry(doubt).or_insert((records.cursor.begun, 0)).1 += 1;
+                survey.raise(doubt, records.cursor.begun);
             }
+            if end.lines == 1 {
+                survey.first_begun = records.cursor.begun;
+            }
+            survey.has_value |= record.values.iter().filter_map(Body::value).any(|value| !value.is_empty());
+            survey.base64.add(&record, matches!(source.shape, Shape::Objects(_, Some(_))));
             survey
                 .follow(&record, records.cursor.begun)
                 .map_err(|error| source.wrong(records.cursor.begun, error.into()))?;
@@ -113,16 +126,48 @@ impl Survey {
                 None => survey.has_record_without_bucket = true,
             }
         }
-        survey.unfinished.values().for_each(|(_, begun)| doubts.entry(Doubt::Unfinished).or_insert((*begun, 0)).1 += 1);
-        let path = source.path.clone();
-        if survey.end.lines == 0 && source.scan(0, |cursor| Ok(cursor.line(LINE_BYTES_MAX)?.is_some()))? {
-            return Err(SourceError::NoRecords { path });
+        if records.cursor.has_more_pages {
+            survey.raise(Doubt::MorePages, records.cursor.begun);
         }
-        for (doubt, (bytes, count)) in doubts {
-            let more = if count > 1 { format!(" (and {} more)", count - 1) } else { String::new() };
-            survey.warnings.push(format!("{}:{}{more}: {doubt}", path.display(), source.line_behind(bytes)?));
-        }
+        survey.conclude(source, options)?;
         Ok(survey)
+    }
+
+    fn raise(&mut self, doubt: Doubt, begun: u64) {
+        self.doubts.entry(doubt).or_insert((begun, 0)).1 += 1;
+    }
+
+    /// Judges what only the whole file tells, and turns the doubts into warnings.
+    fn conclude(&mut self, source: &Source, options: &FileOptions) -> Result<(), SourceError> {
+        let (path, is_empty) = (source.path.clone(), self.end.lines == 0);
+        match source.shape {
+            Shape::Objects(Frame::Array, _) | Shape::Export(Frame::Array, _) if is_empty => {
+                return Err(SourceError::NoObjects { path });
+            }
+            _ if is_empty && source.scan(0, |cursor| Ok(cursor.beginning()?.is_some()))? => {
+                return Err(SourceError::NoRecords { path });
+            }
+            Shape::Export(_, Export::Etcd) if !is_empty && !self.has_value => {
+                self.raise(Doubt::KeysOnly, self.first_begun);
+            }
+            _ if options.from.is_some() => {}
+            // Consul imports only arrays.
+            Shape::Objects(Frame::Array, None) if self.base64.is_convincing() => {
+                return Err(source.wrong(self.first_begun, ExportError::LooksEncoded.into()));
+            }
+            Shape::Jsonl | Shape::Objects(..) if self.base64.is_likely() => {
+                self.raise(Doubt::Base64, self.first_begun);
+            }
+            _ => {}
+        }
+        for (_, begun) in std::mem::take(&mut self.unfinished).into_values() {
+            self.raise(Doubt::Unfinished, begun);
+        }
+        for (doubt, (bytes, count)) in &self.doubts {
+            let more = if *count > 1 { format!(" (and {} more)", count - 1) } else { String::new() };
+            self.warnings.push(format!("{}:{}{more}: {doubt}", path.display(), source.line_behind(*bytes)?));
+        }
+        Ok(())
     }
 
     /// Checks that a piece follows the one before it.
@@ -185,6 +230,23 @@ impl Survey {
 }
 
 impl Doubt {
+    /// The doubt about the record that `records` has just read.
+    fn of(record: &Record, records: &Records, shape: &Shape, options: &FileOptions, is_first: bool) -> Option<Self> {
+        match shape {
+            Shape::Jsonl | Shape::Objects(..) => None,
+            Shape::Export(_, Export::Etcd) => records.dropped_metadata.then_some(Self::Lease),
+            Shape::Export(..) => records.dropped_metadata.then_some(Self::Flags),
+            Shape::Table(syntax, columns) => {
+                let of_dialect = || Self::of_dialect(record, records.cursor.dropped_quotes);
+                let is_below_header = is_first && options.columns.is_empty();
+                Self::of_row(record, columns, is_below_header).or_else(|| syntax.is_uncertain().then(of_dialect)?)
+            }
+            Shape::Pairs(_) if options.dialect.is_some() => None,
+            Shape::Pairs(_) if records.kept_carriage_return => Some(Self::CarriageReturn),
+            Shape::Pairs(dialect) => Self::of_pair(record, *dialect, is_first),
+        }
+    }
+
     fn of_pair(record: &Record, dialect: Dialect, is_first: bool) -> Option<Self> {
         let mut fields = record.values.iter().filter_map(Body::value).chain([&record.key]);
         if fields.clone().any(|field| matches!(field[..], [b'"', .., b'"'])) {
@@ -213,7 +275,7 @@ impl Doubt {
     }
 
     fn of_row(record: &Record, columns: &Columns, is_first: bool) -> Option<Self> {
-        let (key, name) = (String::from_utf8_lossy(&record.key), &columns.names[columns.key]);
+        let (key, name) = (String::from_utf8_lossy(&record.key), columns.key.names.first()?);
         let without_digits = |text: &str| text.replace(char::is_numeric, "");
         let is_like_key = || name.contains(char::is_numeric) && without_digits(name) == without_digits(&key);
         let has_data =

@@ -108,6 +108,18 @@ fn json_keeps_its_digits_and_the_order_of_its_fields() {
     gives("a", r#"[{"key":"a","value":true},{"key":"b","value":"\u00eb"}]"#, &[("a", "true"), ("b", "ë")]);
 }
 
+/// `read` also checks that a load can be resumed behind each record, and so at the end of a page.
+#[test]
+fn the_pages_of_an_export_give_its_records() {
+    let page = |ids: &[u8]| {
+        let items: Vec<_> = ids.iter().map(|id| format!(r#"{{"id":{{"N":"{id}"}}}}"#)).collect();
+        format!("{{\"Items\": [{}],\n\"Count\": {}}}\n", items.join(",\n"), ids.len())
+    };
+    let pages = [page(&[]), page(&[1, 2]), page(&[]), page(&[3])].concat();
+    let expected = [("1", r#"{"id":1}"#), ("2", r#"{"id":2}"#), ("3", r#"{"id":3}"#)];
+    spellings(&pages).iter().for_each(|bytes| gives("a --key-column id", bytes, &expected));
+}
+
 #[test]
 fn a_table_is_read_in_its_dialect() {
     let text = "k\tv\n1\t\"a\\n\n2\t\\N\n";

@@ -1,0 +1,153 @@
+//! Format detection for JSON: what surrounds the objects, and whether they are records, rows or an export.
+//!
+//! - *Upon a first object that has the field of `--key-column`*: the objects follow each other.
+//! - *Upon a first object with an array `kvs` or `Items` whose objects are of an export*: the file is pages of one.
+//! - *Upon one object without the key*: its only array of objects holds the rows.
+//! - *Upon objects of an export*: they are decoded, unless `--key-column` names a field of the encoded object, such as
+//!   `id.S`.
+
+use memchr::memmem;
+
+use super::{FileOptions, SAMPLE_ROWS, Shape};
+use crate::bulk::cursor::{Cursor, LineError, ROW_BYTES_MAX};
+use crate::bulk::dynamodb::{self, DynamoDbError};
+use crate::bulk::exports::{Export, ExportError, Origin};
+use crate::bulk::jsonl::{JsonlError, Mistake};
+use crate::bulk::key::KeyFields;
+use crate::bulk::objects::{Fields, Frame};
+use crate::bulk::source::{Source, SourceError};
+
+/// A field in the header of each answer of etcd.
+const ETCD_HEADER: &[u8] = b"\"raft_term\"";
+
+/// The first objects of a file, if it is read in one frame.
+struct Sample {
+    frame: Frame,
+    /// Each object, and the byte at which it begins.
+    objects: Vec<(String, u64)>,
+    /// The frame fits the whole file, and holds no object.
+    is_empty: bool,
+    /// The objects stand in an answer of etcd, which tells their origin even if `jq` took their revisions out.
+    is_in_etcd_page: bool,
+}
+
+/// Finds the shape of a file of JSON, and the byte at which its records begin.
+pub(super) fn detect(source: &Source, start: u64, options: &FileOptions) -> Result<(Shape, u64), SourceError> {
+    let first = source.scan(start, |cursor| match cursor.beginning()? {
+        Some((line, _)) if is_comment(&line) => Err(JsonlError::Mistake(Mistake::Comment).into()),
+        line => Ok(line.map(|(line, _)| line.trim().to_owned()).unwrap_or_default()),
+    })?;
+    let frame = if first.starts_with('[') { Frame::Array } else { Frame::None };
+    let mut sample = Sample::of(source, start, frame)?;
+    let key = sample.key(options);
+    let mut start = start;
+    // A page of DynamoDB has fields of its own, such as `Count`, which may have the name of the table's key.
+    let is_page =
+        sample.first().is_some_and(|fields| fields.field("ScannedCount").and(fields.field("Items")).is_some());
+    if frame == Frame::None && (is_page || !key.as_ref().is_some_and(|key| sample.has(key))) {
+        for field in ["kvs", "Items"].into_iter().filter(|_| options.from != Some(Origin::Plain)) {
+            let pages = Sample::of(source, start, Frame::Pages(field))?;
+            if pages.is_empty {
+                return Err(SourceError::NoObjects { path: source.path.clone() });
+            }
+            if let Some(export) = pages.export(source, options)?.filter(|_| !pages.objects.is_empty()) {
+                return Ok((Shape::Export(pages.frame, export), start));
+            }
+        }
+        if let Some(key) = &key
+            && let Some(rows) = source.scan(start, |cursor| nested_rows(cursor, key))?
+        {
+            (sample, start) = (Sample::of(source, rows, Frame::Field)?, rows);
+        }
+    }
+    let shape = match (sample.export(source, options)?, sample.key(options)) {
+        (Some(export), _) => Shape::Export(sample.frame, export),
+        (None, None) if frame == Frame::None && first != "{" => Shape::Jsonl,
+        (None, key) => Shape::Objects(sample.frame, key),
+    };
+    Ok((shape, start))
+}
+
+/// Whether a line is a comment, or a line within a block comment.
+pub(super) fn is_comment(line: &str) -> bool {
+    matches!(line.trim_ascii_start().as_bytes(), [b'/', b'/' | b'*', ..] | [b'#' | b'*', ..]) && !line.contains('\t')
+}
+
+/// If the file is one object without the key, and has one array of objects: the byte at which that begins.
+fn nested_rows(cursor: &mut Cursor, key: &KeyFields) -> Result<Option<u64>, LineError> {
+    let Some(outline) = cursor.outline()? else { return Ok(None) };
+    // An object that cannot be read is named when its turn comes.
+    let Ok(fields) = Fields::of(&outline.text) else { return Ok(None) };
+    let Some(rows) = fields.rows().filter(|_| fields.keys(key).is_err()) else { return Ok(None) };
+    let in_text = rows.as_ptr().addr() - outline.text.as_ptr().addr();
+    let in_file = outline.arrays.iter().find(|(at, _)| *at == in_text).map(|(_, at)| *at);
+    Ok(if cursor.outline()?.is_none() { in_file } else { None })
+}
+
+impl Sample {
+    /// Ends before an object that cannot be read, which is named when its turn comes.
+    fn of(source: &Source, start: u64, frame: Frame) -> Result<Self, SourceError> {
+        source.scan(start, |cursor| {
+            let is_in_etcd_page = frame == Frame::Pages("kvs") && memmem::find(cursor.ahead()?, ETCD_HEADER).is_some();
+            let mut sample = Self { frame, objects: Vec::new(), is_empty: false, is_in_etcd_page };
+            let mut bytes = 0;
+            while sample.objects.len() < SAMPLE_ROWS && bytes < ROW_BYTES_MAX {
+                match cursor.object(frame, ROW_BYTES_MAX).map(|object| object.map(str::to_owned)) {
+                    Ok(Some(object)) => {
+                        bytes += object.len();
+                        sample.objects.push((object, cursor.begun));
+                    }
+                    end => {
+                        sample.is_empty = end.is_ok() && sample.objects.is_empty();
+                        break;
+                    }
+                }
+            }
+            Ok(sample)
+        })
+    }
+
+    fn first(&self) -> Option<Fields<'_>> {
+        Fields::of(&self.objects.first()?.0).ok()
+    }
+
+    fn has(&self, key: &KeyFields) -> bool {
+        self.first().is_some_and(|fields| fields.keys(key).is_ok())
+    }
+
+    fn key(&self, options: &FileOptions) -> Option<KeyFields> {
+        options.key(|name| self.first().is_some_and(|fields| fields.field(name).is_some()))
+    }
+
+    /// The store that the options name, or else the objects.
+    fn origin(&self, options: &FileOptions) -> Option<Origin> {
+        let key = self.key(options);
+        let mut objects = self.objects.iter().filter_map(|(object, _)| Fields::of(object).ok());
+        let origin = objects.find_map(|fields| Origin::of(&fields, key.is_some()));
+        let recognised = match origin.or(self.is_in_etcd_page.then_some(Origin::Etcd)) {
+            Some(Origin::Dynamodb) if key.is_some_and(|key| self.has(&key)) => None,
+            Some(Origin::Etcd | Origin::Consul) if options.has_other_key() => None,
+            origin => origin,
+        };
+        options.from.or(recognised)
+    }
+
+    /// How the objects are decoded, if they are an export.
+    fn export(&self, source: &Source, options: &FileOptions) -> Result<Option<Export>, SourceError> {
+        let wrong = |error: LineError| source.wrong(self.objects.first().map_or(0, |(_, at)| *at), error);
+        match self.origin(options) {
+            None | Some(Origin::Plain) => Ok(None),
+            Some(Origin::Etcd | Origin::Consul) if options.has_other_key() => Err(wrong(ExportError::KeyColumn.into())),
+            Some(Origin::Etcd) => Ok(Some(Export::Etcd)),
+            Some(Origin::Consul) => Ok(Some(Export::Consul)),
+            Some(Origin::Dynamodb) => {
+                let item = self.first().map(dynamodb::item).transpose().map_err(|error| wrong(error.into()))?;
+                match (options.key(|name| item.as_ref().is_some_and(|item| item.field(name).is_some())), item) {
+                    (Some(key), _) => Ok(Some(Export::DynamoDb(key))),
+                    (None, Some(item)) => Err(wrong(DynamoDbError::NoKeyColumn(item.names).into())),
+                    (None, None) => Ok(None),
+                }
+            }
+        }
+    }
+}
