@@ -3,11 +3,14 @@
 //! ```text
 //! | p | part | leaf, u16 BE | key |  ->  whether it has Paxos state, size, fingerprint     anti-entropy
 //! | d | part | time, u64 BE | key |      deleted (time 0), or expires then                 purging
+//! | e | part | time, u64 BE | key |      a first or last expiry that `d` lacks           change feed
 //! | u | part | key |                     undecided, or held by a transaction               Paxos repair
 //! ```
 //!
 //! The disk changes a key's entries atomically with its record. They follow from the record, so they can be rebuilt.
+//! Releases before data format 15 write no entries `e`, so a check of the index leaves those out.
 
+use std::num::NonZeroU64;
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -25,6 +28,7 @@ pub type Entry = (Vec<u8>, Vec<u8>);
 
 const PRINTS: u8 = b'p';
 const DUE: u8 = b'd';
+const EXPIRY: u8 = b'e';
 const UNFINISHED: u8 = b'u';
 
 /// What the index says of a key. The default is that of a key without a record.
@@ -36,6 +40,8 @@ pub struct Summary {
     /// Rounded, so that learning a state seldom changes it: the record has at most two to this power bytes.
     size: u8,
     due_ms: Option<u64>,
+    /// When the first and the last value expire, unless `due_ms` says so.
+    expiries: [Option<NonZeroU64>; 2],
     is_unfinished: bool,
 }
 
@@ -46,13 +52,15 @@ impl Summary {
         if record.is_empty() {
             return Self::default();
         }
+        let first_ms = record.eventual.expires_ms();
+        let due_ms = record.is_gone(u64::MAX).then(|| first_ms.filter(|_| !record.is_deleted()).unwrap_or(0));
+        let last_ms = first_ms.and_then(|first| record.eventual.last_expires_ms().filter(|last| *last > first));
         Self {
             print: print(key, record),
             has_paxos_state: record.paxos.accepted.is_some(),
             size: Listed::bytes_of(record).next_power_of_two().ilog2() as u8,
-            due_ms: record
-                .is_gone(u64::MAX)
-                .then(|| record.eventual.expires_ms().filter(|_| !record.is_deleted()).unwrap_or(0)),
+            due_ms,
+            expiries: [first_ms.filter(|_| first_ms != due_ms), last_ms].map(|ms| ms.and_then(NonZeroU64::new)),
             is_unfinished: record.is_unfinished(),
         }
     }
@@ -78,6 +86,10 @@ pub fn changes(stored: &[u8], [before, after]: [Summary; 2], mut change: impl Fn
         before.due_ms.inspect(|ms| change(DUE, &ms.to_be_bytes(), None));
         after.due_ms.inspect(|ms| change(DUE, &ms.to_be_bytes(), Some(&[])));
     }
+    if before.expiries != after.expiries {
+        before.expiries.iter().flatten().for_each(|ms| change(EXPIRY, &ms.get().to_be_bytes(), None));
+        after.expiries.iter().flatten().for_each(|ms| change(EXPIRY, &ms.get().to_be_bytes(), Some(&[])));
+    }
     if before.is_unfinished != after.is_unfinished {
         change(UNFINISHED, &[], after.is_unfinished.then_some(&[]));
     }
@@ -93,8 +105,8 @@ pub(crate) fn all(kind: u8, part: StoredPart) -> Span {
 
 /// All entries of a part, with its change log.
 #[must_use]
-pub fn of_part(part: StoredPart) -> [Span; 4] {
-    [DUE, crate::change_log::LOG, PRINTS, UNFINISHED].map(|kind| all(kind, part))
+pub fn of_part(part: StoredPart) -> [Span; 5] {
+    [DUE, EXPIRY, crate::change_log::LOG, PRINTS, UNFINISHED].map(|kind| all(kind, part))
 }
 
 /// The keys of some leaves, which are sorted.
@@ -109,6 +121,19 @@ pub fn of_leaves(part: StoredPart, leaves: &[u16]) -> Vec<Span> {
 #[must_use]
 pub fn due_by(part: StoredPart, ms: u64) -> Span {
     at(DUE, part, &[])..at(DUE, part, &ms.saturating_add(1).to_be_bytes())
+}
+
+/// The keys of which the first or the last value expires after one time, and by another.
+#[must_use]
+pub fn expiring(part: StoredPart, after_ms: u64, by_ms: u64) -> Vec<Span> {
+    let above = |kind, ms: u64| at(kind, part, &ms.saturating_add(1).to_be_bytes());
+    [DUE, EXPIRY].map(|kind| above(kind, after_ms)..above(kind, by_ms)).into()
+}
+
+/// Whether an entry follows from the records, whichever release has written them.
+#[must_use]
+pub fn is_checked(entry: &[u8]) -> bool {
+    matches!(entry.first(), Some(&(DUE | PRINTS | UNFINISHED)))
 }
 
 /// The keys that Paxos repair may have to finish.
@@ -135,7 +160,7 @@ pub fn of_key(part: StoredPart, key: &[u8]) -> Vec<u8> {
 pub fn key((entry, _): &Entry) -> &[u8] {
     let order = match entry.first() {
         Some(&PRINTS) => size_of::<u16>(),
-        Some(&DUE) => size_of::<u64>(),
+        Some(&(DUE | EXPIRY)) => size_of::<u64>(),
         _ => 0,
     };
     entry.get(1 + PREFIX_BYTES + order..).unwrap_or_default()

@@ -218,7 +218,8 @@ pub fn taking(reply: ReplicaReply, ours: Ballot, epoch: RingEpoch, options: Opti
         | ReplicaReply::Undecided { .. }
         | ReplicaReply::Same
         | ReplicaReply::NothingNew
-        | ReplicaReply::Recalled { .. } => return Taking::LeftOut,
+        | ReplicaReply::Recalled { .. }
+        | ReplicaReply::RecalledStored { .. } => return Taking::LeftOut,
     };
     let PaxosReply::View(view) = *reply else { return Taking::LeftOut };
     let is_chosen = is_chosen(view.accepted, view.decided, options);

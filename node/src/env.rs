@@ -33,9 +33,9 @@ use quorate_ring::{NodeId, PartitionId, PreferenceList, RingEpoch};
 use crate::coordinator::operation::{AfterSync, Outgoing, Task};
 use crate::membership::peers::Peer;
 use crate::message::{NoAnswer, RangeRequest, TaskRequest, TaskResponse};
-use crate::replica::Terms;
 use crate::replica::metadata::NodeRecord;
 use crate::replica::write_queue::WriteSeq;
+use crate::replica::{Terms, traces};
 use crate::service::scan::page::HeldPage;
 use crate::snapshot::message::{DiskAnswer, DiskCall};
 
@@ -223,18 +223,27 @@ pub trait Tables {
     fn read_page(&mut self, key: &StorageKey, id: PageId) -> Option<Bytes>;
 
     /// Queues a record, atomically with its pages, its changes to the index and the Merkle journal, and further
-    /// `entries` of that journal. If it `is_logged`, the change log gets an entry too. Returns its size in bytes.
+    /// `entries` of that journal. Returns its size in bytes.
     fn write_record(
         &mut self,
         key: &StorageKey,
         record: &KeyRecord,
         difference: Option<Difference>,
         entries: Vec<u8>,
-        is_logged: bool,
+        history: History,
         pages: PageWrite<'_>,
     ) -> Result<(WriteSeq, usize), Self::Error>;
     /// Queues any other write.
     fn write(&mut self, write: Write<'_>) -> Result<WriteSeq, Self::Error>;
+}
+
+/// What a write of a record leaves behind, in the same batch.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct History {
+    /// The change log gets an entry.
+    pub is_logged: bool,
+    /// The [`traces`] of its new versions.
+    pub traces: traces::New,
 }
 
 /// A write that is no record and no hint.
@@ -256,6 +265,10 @@ pub enum Write<'a> {
     Checkpoint(WriteSeq),
     /// The change log of a part begins, ends or is trimmed.
     Log(StoredPart, &'a LogWrite),
+    /// The change log gets an entry for a key whose record stays as it is.
+    Logged(&'a StorageKey),
+    /// The [`traces`] are marked or trimmed.
+    Traces(&'a LogWrite),
     /// How far the scrub is.
     Scrub(ScrubCursor),
     /// How far a new replica has copied a part.

@@ -12,7 +12,7 @@ use quorate_protocol::api::failure::Failure;
 use quorate_protocol::api::range::{Range, RangeEnd};
 use quorate_protocol::api::snapshot::SnapshotId;
 use quorate_protocol::bounded::at_most;
-use quorate_protocol::membership::incarnation::IncarnationId;
+use quorate_protocol::membership::incarnation::{IncarnationId, Sighting};
 use quorate_protocol::membership::layout::{BUCKETS_MAX, Group, Layout};
 use quorate_protocol::pages::{self, PageId};
 use quorate_protocol::paxos::{Accepted, Change, Past};
@@ -107,6 +107,10 @@ pub enum TaskRequest {
     Changes(Box<ChangesRequest>),
     /// As `Range`, with an end.
     RangeTo(RangeEnd, Box<RangeRequest>),
+    /// As `Changes`, from the replica that a consumer follows to a [witness](crate::service::feed::witness).
+    Witness(Box<ChangesRequest>),
+    /// Whether the peer's data directory holds all that it held then.
+    Holds(Sighting),
 }
 
 /// A request about the pages of one key.
@@ -156,6 +160,7 @@ impl TaskRequest {
                 ProtocolVersion::V19
             }
             Self::Resolve(..) | Self::Poll(_) | Self::Changes(_) | Self::RangeTo(..) => ProtocolVersion::V20,
+            Self::Witness(_) | Self::Holds(_) => ProtocolVersion::V21,
             Self::Store(layout) => layout.version(),
             Self::MarkDirectory(_) | Self::Stopping(_) | Self::Reached | Self::Prints(..) | Self::DiskLatency(_) => {
                 ProtocolVersion::V19
@@ -226,6 +231,8 @@ pub enum TaskResponse {
     Poll(Vec<Polled>),
     /// The answer for the first partitions, as far as they fit.
     Changes(Vec<Result<ChangedKeys, Refusal>>),
+    /// To `Holds`.
+    Holds(bool),
 }
 
 impl TaskResponse {
@@ -266,7 +273,8 @@ impl TaskResponse {
             }
             Self::Usage(held) => held.values().map(|parts| parts.len() * size_of::<(StoredPart, Usage)>()).sum(),
             Self::Proposed(response) => response.iter().map(KeyResponse::bytes).sum(),
-            Self::Done | Self::Refused(_) | Self::Retire(_) | Self::Reached(_) | Self::Backlog(_) | Self::Runs(_) => 0,
+            Self::Done | Self::Refused(_) | Self::Retire(_) | Self::Reached(_) | Self::Backlog(_) => 0,
+            Self::Runs(_) | Self::Holds(_) => 0,
         }
     }
 }

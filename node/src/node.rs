@@ -222,10 +222,8 @@ impl<E: Env> Node<E> {
         identity.region(neighbours(&boot.layout, id));
         let note_bytes =
             if options.awkward.remember_little { 0 } else { NOTE_BYTES_MIN.max(settings.request_memory / 8) };
-        let announcements = Announcements::new(boot.layout.epoch(), note_bytes);
-        if boot.last.boot != BootId(0) {
-            announcements.forgot(boot.began);
-        }
+        let restarted_at = (boot.last.boot != BootId(0)).then_some(boot.began);
+        let announcements = Announcements::new(boot.layout.epoch(), restarted_at, note_bytes);
         Ok(Self {
             env,
             disk,
@@ -234,7 +232,7 @@ impl<E: Env> Node<E> {
             identity: Identity::new(identity, boot.last.is_refused()),
             provisional_epochs: ProvisionalEpochs::new(boot.storage.incarnation),
             clock: ClusterClock::new(options),
-            readiness: Mutex::default(),
+            readiness: Readiness::new(restarted_at.is_some()).into(),
             storage: boot.storage,
             loads: Arc::default(),
             disk_latency: DiskLatency::default(),

@@ -533,6 +533,12 @@ defects! {
         "A page that does not reach the end of the log passes checkpoints on."
     UnfinishedNotFed "unfinished-not-fed"
         "A page passes checkpoints on without the unfinished keys."
+    NoWitness "no-witness"
+        "A page is up to date at the end of one replica's log."
+    ExpiryNotLogged "expiry-not-logged"
+        "A replica logs an expired key only when it purges the key."
+    OnlyOwnRollbackSeen "only-own-rollback-seen"
+        "A page is built although a peer of its node holds less than the cursor remembers."
     TrimUnnoticed "trim-unnoticed"
         "A consumer goes on from a position that was trimmed."
     NeverPolled "never-polled"
@@ -551,8 +557,22 @@ defects! {
         "A checkpoint counts before the records that it relies on are durable."
     OneCheckpointEnough "one-checkpoint-enough"
         "A replica answers alone with the checkpoint of one peer, whatever a majority is."
+    ExceptionLosesAge "exception-loses-age"
+        "A key that is undecided at the last checkpoint gets nothing from earlier checkpoints."
     UndecidedAnsweredAlone "undecided-answered-alone"
-        "A replica answers alone although its record may hide a linearizable write."
+        "A checkpoint counts for a key whose own record may hide a linearizable write."
+    // Levels beyond a majority, after a move.
+    FormerReplicaNotTold "former-replica-not-told"
+        "A write at all is acknowledged although a former replica may not know of the move."
+    FormerReplicaNotRead "former-replica-not-read"
+        "A read at all leaves out a former replica that has not handed its copy over."
+    EmptyReplicaServes "empty-replica-serves"
+        "A new replica that was down during its move answers reads before it has its copy."
+    // Retries after a restart.
+    TracesUnused "traces-unused"
+        "After a restart, a retried put never learns that its first attempt was not stored."
+    TraceNotWritten "trace-not-written"
+        "After a restart, a replica denies having stored an attempt that it has stored."
 }
 
 impl Defect {

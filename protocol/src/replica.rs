@@ -184,6 +184,17 @@ pub enum ReplicaReply {
     Same,
     /// To `Announce`: in place of an empty `State`.
     NothingNew,
+    /// As `Recalled`, from cluster version 21 on.
+    RecalledStored {
+        /// What the coordinator lacks.
+        siblings: Siblings,
+        /// They may lack a linearizable write.
+        is_undecided: bool,
+        /// The other attempts.
+        recalled: Box<Recalled>,
+        /// They include every attempt that the replica has stored within so many microseconds.
+        stored_micros: u64,
+    },
 }
 
 /// What a replica knows of a key that another one holds as deleted.
@@ -259,10 +270,14 @@ impl ReplicaReply {
 
     /// The reply to an announcement, with what the replica remembers of the other attempts.
     #[must_use]
-    pub fn recalling(self, recalled: Recalled) -> Self {
+    pub fn recalling(self, recalled: Recalled, stored_micros: Option<u64>) -> Self {
         let is_undecided = matches!(self, Self::Undecided { .. });
         let (Self::State { siblings } | Self::Undecided { siblings }) = self else { return self };
-        Self::Recalled { siblings, is_undecided, recalled: Box::new(recalled) }
+        let recalled = Box::new(recalled);
+        match stored_micros {
+            Some(stored_micros) => Self::RecalledStored { siblings, is_undecided, recalled, stored_micros },
+            None => Self::Recalled { siblings, is_undecided, recalled },
+        }
     }
 
     /// Roughly how many bytes it takes on the wire.
@@ -270,7 +285,9 @@ impl ReplicaReply {
     pub fn bytes(&self) -> usize {
         match self {
             Self::State { siblings } | Self::Undecided { siblings } => siblings.bytes(),
-            Self::Recalled { siblings, recalled, .. } => siblings.bytes() + 2 * DOT_BYTES * recalled.attempts.len(),
+            Self::Recalled { siblings, recalled, .. } | Self::RecalledStored { siblings, recalled, .. } => {
+                siblings.bytes() + 2 * DOT_BYTES * recalled.attempts.len()
+            }
             Self::Paxos(reply) => reply.bytes(),
             Self::Stored | Self::Same | Self::NothingNew | Self::Refused(_) => 0,
         }
@@ -282,7 +299,8 @@ impl fmt::Display for ReplicaReply {
         match self {
             Self::State { siblings } => write!(f, "State {}", siblings.context()),
             Self::Undecided { siblings } => write!(f, "Undecided {}", siblings.context()),
-            Self::Recalled { siblings, is_undecided, recalled } => {
+            Self::Recalled { siblings, is_undecided, recalled }
+            | Self::RecalledStored { siblings, is_undecided, recalled, .. } => {
                 write!(f, "{}", Self::found(siblings.clone(), *is_undecided))?;
                 recalled.attempts.iter().try_for_each(|(dot, _)| write!(f, ", recalls {dot}"))
             }

@@ -142,8 +142,13 @@ class FeedPage(Generic[Out]):
 
     @property
     def up_to_date(self) -> bool:
-        """There is no further change for now."""
+        """You now have every write that was acknowledged at `quorum` or above before this page was asked for."""
         return self._native.up_to_date
+
+    @property
+    def behind(self) -> float | None:
+        """The same holds for a moment that lies so many seconds before. None until that is known."""
+        return self._native.behind
 
 
 @final

@@ -27,6 +27,11 @@ impl FeedPage {
         self.0.is_up_to_date
     }
 
+    #[getter]
+    fn behind(&self) -> Option<f64> {
+        self.0.behind.map(|it| it.as_secs_f64())
+    }
+
     fn __repr__(&self) -> String {
         format!("FeedPage({} events{})", self.0.events.len(), if self.up_to_date() { ", up to date" } else { "" })
     }

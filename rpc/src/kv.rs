@@ -8,7 +8,7 @@ use futures::future::BoxFuture;
 use quorate_protocol::admission::quota::{Payer, Usage};
 use quorate_protocol::admission::users::Principal;
 use quorate_protocol::api::failure::{Failure, Reason};
-use quorate_protocol::api::feed::{FeedReply, FeedRequest};
+use quorate_protocol::api::feed::{FeedReply, FeedRequest, Freshness};
 pub use quorate_protocol::api::message::*;
 use quorate_protocol::api::range::RangeEnd;
 use quorate_protocol::api::snapshot::{SnapshotId, SnapshotReply, SnapshotRequest};
@@ -387,6 +387,8 @@ pub trait KeyValue {
     async fn activity() -> Result<Activity, Failure>;
     /// Another call, encoded, as part of a trace. It gets the response of that call. Since version 20.
     async fn traced(parent: TraceParent, call: Bytes);
+    /// As `feed`, and says how far behind the consumer is. Since version 21.
+    async fn feed_dated(request: FeedRequest, freshness: Freshness) -> Result<Option<(FeedReply, Freshness)>, Failure>;
 }
 
 impl KeyValueRequest {

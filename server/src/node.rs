@@ -10,7 +10,7 @@ use quorate_node::membership::lag;
 use quorate_node::reconfiguration::layout;
 use quorate_node::repair::{hints, paxos, scrub, sync};
 use quorate_node::replica::change_log::retention;
-use quorate_node::replica::{disk_latency, storage};
+use quorate_node::replica::{disk_latency, storage, traces};
 use quorate_node::snapshot::participant;
 use quorate_node::transaction::recovery;
 use quorate_protocol::membership::identity::Directory;
@@ -111,6 +111,7 @@ impl Server {
         self.spawn(|server| async move { scrub::run(&server.node, server.store.scrub_cursor()).await });
         self.spawn(|server| async move { storage::keep_checkpointing(&server.node, JOURNAL_MIN).await });
         self.spawn(|server| async move { disk_latency::run(&server.node).await });
+        self.spawn(|server| async move { traces::run(&server.node).await });
         self.spawn(|server| async move { retention::run(&server.node).await });
         self.spawn(|server| async move { sync::poll::schedule::run(&server.node).await });
         self.spawn(|server| async move { server.keep_monitoring().await });

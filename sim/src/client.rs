@@ -307,6 +307,10 @@ impl Client {
     /// first, so that operations meet at one proposer.
     fn candidates(&mut self, env: &ClientEnv<'_>, intent: &Intent) -> Vec<NodeId> {
         let in_order = &env.homes[usize::from(intent.key.0)];
+        if env.options.client.stay && self.id.is_multiple_of(2) {
+            let own = NodeId(u64::from(self.id % env.options.nodes) + 1);
+            return [own].into_iter().chain(in_order.iter().filter(|node| *node != own)).collect();
+        }
         let homes: BTreeSet<NodeId> = in_order.iter().collect();
         let mut first: Vec<NodeId> = homes.iter().copied().collect();
         self.random.shuffle(&mut first);

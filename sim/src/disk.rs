@@ -24,7 +24,8 @@ use quorate_anti_entropy::merkle::journal::Replay;
 use quorate_anti_entropy::merkle::{Tree, journal};
 use quorate_anti_entropy::tombstones::Purged;
 use quorate_anti_entropy::{Difference, Hint, HintLoad, MerkleTrees};
-use quorate_node::env::{CopyCursor, PageWrite, ScrubCursor};
+use quorate_node::env::{CopyCursor, History, PageWrite, ScrubCursor};
+use quorate_node::replica::traces;
 use quorate_node::replica::write_queue::{Full, Queue, Subject, WriteSeq};
 use quorate_protocol::api::feed::LogPosition;
 use quorate_protocol::membership::generation::Generation;
@@ -75,8 +76,9 @@ pub(crate) struct Image {
 /// One atomic change.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Change {
-    /// With the number of its write, if it goes into the change log.
-    Record(Key, Box<KeyRecord>, Option<Box<(Difference, Vec<u8>)>>, Option<WriteSeq>, PageChange),
+    /// With the number of its write.
+    Record(Key, Box<KeyRecord>, Option<Box<(Difference, Vec<u8>)>>, (WriteSeq, History), PageChange),
+    Logged(Key, WriteSeq),
     Log(LogWrite),
     Pages(Key, PageChange),
     Tree(WriteSeq, Vec<u8>),
@@ -123,11 +125,18 @@ impl Image {
                 self.index.retain(|row, _| !remove.as_ref().is_some_and(|span| span.contains(row)));
                 self.index.extend(put.clone());
             }
-            Change::Record(key, record, difference, logged, pages) => {
-                let position = logged.map(|WriteSeq(write)| LogPosition { boot: self.node.own.boot, write });
-                self.index.extend(
-                    position.map(|it| (change_log::entry(key.stored().part(), it).into(), key.name().to_vec())),
-                );
+            Change::Logged(key, WriteSeq(write)) => {
+                let position = LogPosition { boot: self.node.own.boot, write: *write };
+                self.index.insert(change_log::entry(key.stored().part(), position).into(), key.name().to_vec());
+            }
+            Change::Record(key, record, difference, (seq, history), pages) => {
+                if history.is_logged {
+                    self.apply(&Change::Logged(*key, *seq));
+                }
+                if !history.traces.is_empty() {
+                    let traces = history.traces.iter().flat_map(|trace| trace.to_le_bytes()).collect();
+                    self.index.insert(traces::row(self.node.own.boot, *seq), traces);
+                }
                 self.change_pages(*key, pages);
                 if let Some((difference, entries)) = difference.as_deref() {
                     self.change_index(*key, difference.summaries);
@@ -186,7 +195,7 @@ impl Image {
         for (key, record) in &self.records {
             built.change_index(*key, [Summary::default(), Summary::of(key.stored().key(), record)]);
         }
-        built.index == self.index
+        built.index.iter().eq(self.index.iter().filter(|(row, _)| !traces::rows().contains(*row)))
     }
 
     /// What the journal gives.
@@ -412,7 +421,7 @@ mod tests {
 
     fn write(disk: &mut Disk<u32>, keys: std::ops::Range<u8>) {
         for key in keys {
-            disk.write(Change::Record(Key(key), Box::default(), None, None, PageChange::default()));
+            disk.write(Change::Record(Key(key), Box::default(), None, Default::default(), PageChange::default()));
         }
     }
 

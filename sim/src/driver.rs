@@ -42,6 +42,7 @@ use quorate_node::reconfiguration::layout;
 use quorate_node::repair::{hints, pages, paxos, sync};
 use quorate_node::replica::metadata::{Blocks, Metadata};
 use quorate_node::replica::storage::{Loaded, Storage};
+use quorate_node::replica::traces::{self, Earlier};
 use quorate_node::replica::write_queue::WriteSeq;
 use quorate_node::replica::{disk_latency, storage};
 use quorate_node::service::peer;
@@ -332,6 +333,7 @@ impl Node {
             purged,
             copies: self.disk.durable().copies.clone(),
             journal: self.disk.durable().replay(),
+            traces: Earlier::load(last.own.boot, self.disk.durable().index.range(traces::rows())),
         };
         let boot = Boot {
             began: env.now,
@@ -359,6 +361,9 @@ impl Node {
         self.spawn(async |node| recovery::run(node).await);
         for peer in self.node().peers.all() {
             self.spawn(async move |node| hints::deliver(node, &peer).await);
+        }
+        if options.node.has_traces {
+            self.spawn(async |node| traces::run(node).await);
         }
         if options.node.has_journal {
             self.spawn(async |node| storage::keep_checkpointing(node, JOURNAL_MIN).await);

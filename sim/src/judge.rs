@@ -30,7 +30,8 @@ pub struct Violation {
 
 /// Kinds of violation that a history alone does not show: what was wrong was not an answer, nor what a replica held, or
 /// values must be read as sets and counters to see it.
-const BEYOND_HISTORY: [&str; 65] = [
+const BEYOND_HISTORY: [&str; 66] = [
+    "retry-left-sibling",
     "feed-skipped",
     "feed-went-back",
     "feed-missed",

@@ -371,6 +371,8 @@ fn show_question(question: &TaskRequest) -> String {
             )
         }
         TaskRequest::Gateway(_) => "gateway?".to_owned(),
+        TaskRequest::Witness(request) => format!("as a witness, changes after {:?}?", request.partitions),
+        TaskRequest::Holds(seen) => format!("do you hold {seen:?}?"),
         TaskRequest::Runs(_) => "do you run the transaction?".to_owned(),
         TaskRequest::Poll(poll) => format!("polls from {:?}", poll.from),
         TaskRequest::RangeTo(end, it) => format!("keys of {:?} after {:?}, {end:?}?", it.partitions, it.range.after),
@@ -427,6 +429,7 @@ fn show_answer(answer: &TaskResponse) -> String {
             list(all, |it| format!("{}: {}", it.replica, list(&it.replies, ToString::to_string)))
         }
         TaskResponse::Gateway(_) => "gateway".to_owned(),
+        TaskResponse::Holds(holds) => format!("holds it: {holds}"),
         TaskResponse::Runs(runs) => format!("runs it: {runs}"),
         TaskResponse::Poll(polled) => format!("polled {polled:?}"),
         TaskResponse::Changes(changes) => format!("changes {changes:?}"),

@@ -5,6 +5,7 @@
 //! still be named in one line.
 
 mod keys;
+mod variant;
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -18,6 +19,7 @@ use quorate_ring::Region;
 
 pub use self::keys::Traffic;
 pub(crate) use self::keys::{KeyOptions, LevelMix, MIXED_OPERATIONS, Workload};
+use self::variant::Variant;
 use crate::fault::FaultKind;
 use crate::message::Key;
 use crate::random::Random;
@@ -93,6 +95,8 @@ pub(crate) struct NodeOptions {
     pub(crate) has_journal: bool,
     /// Disks have an index from version 19 on.
     pub(crate) has_index: bool,
+    /// Disks keep the traces of blind writes.
+    pub(crate) has_traces: bool,
     /// Nodes scrub and count prefixes while clients write, and the index of a part is at times incomplete.
     pub(crate) recounts: bool,
     /// The longest read of a record that is not in memory. With 0, all are in memory.
@@ -114,6 +118,8 @@ pub(crate) struct ClientOptions {
     /// Operations of 1000 that go to a node that is no home of the key first.
     pub(crate) stranger_permille: u32,
     pub(crate) session_permille: u32,
+    /// Every second client asks one node first, wherever the key lives.
+    pub(crate) stay: bool,
     /// Linearizable operations of 1000 that do not go to the first home replica first.
     pub(crate) wander_permille: u32,
     /// Linearizable operations of 1000 that join a round under way, in buckets where they can.
@@ -180,10 +186,12 @@ impl Options {
         let (nodes, replicas) = if traffic == Traffic::Clock { (3, 3) } else { (nodes, replicas) };
         let has_regions = traffic == Traffic::Regions;
         let (nodes, replicas) = if has_regions { (random.pick(&[6, 7, 8]), 3) } else { (nodes, replicas) };
+        let variant = Variant::draw(seed, limits.traffic);
+        let replicas = if let Variant::Copies(copies) = variant { copies } else { replicas };
         let traffic = traffic.of_keys(seed);
         let mut awkward = awkward(seed, traffic, &mut random);
         awkward.tiny_pages |= limits.traffic == Some(Traffic::Backup) && seed.is_multiple_of(3);
-        let keys = keys::draw(seed, traffic, replicas);
+        let keys = variant.with_levels(keys::draw(seed, traffic, replicas), traffic.has_moves(seed));
         let keys_max = usize::from(limits.keys.unwrap_or(u8::MAX)).max(1);
         let mut faults = faults(seed, replicas, &limits.without);
         let has_moves = traffic.has_moves(seed);
@@ -197,8 +205,8 @@ impl Options {
             // There are layouts of which nodes have truly not heard.
             faults.remove(&FaultKind::EpochLag);
         }
-        if traffic.has_upgrade(seed) || matches!(traffic, Traffic::Recovery | Traffic::Clock) {
-            // The first two lose disks by plans of their own. The last needs all three clocks.
+        if replicas < 3 || traffic.has_upgrade(seed) || matches!(traffic, Traffic::Recovery | Traffic::Clock) {
+            // Upgrades and recoveries lose disks by plans of their own. A run about clocks needs all three.
             faults.retain(|kind| !matches!(kind, FaultKind::FlippedBits | FaultKind::DiskLoss | FaultKind::OldCopy));
         }
         if traffic == Traffic::Expiry || traffic.expires_collections(seed) {
@@ -213,7 +221,7 @@ impl Options {
             let racing = [FaultKind::Crash, FaultKind::Loss, FaultKind::Delay, FaultKind::Reset];
             faults.extend(racing.into_iter().filter(|kind| !limits.without.contains(kind)));
         }
-        let node = node(seed, traffic);
+        let node = variant.with_disks(node(seed, traffic));
         Self {
             seed,
             nodes,
@@ -227,7 +235,7 @@ impl Options {
             chaos_micros: traffic.chaos_micros(),
             network: network(seed, &faults),
             node,
-            client: client(seed, traffic, &node),
+            client: ClientOptions { stay: variant == Variant::Edges, ..client(seed, traffic, &node) },
             core: CoreOptions { defect: limits.defect, awkward, ..CoreOptions::default() },
             is_scripted: false,
             faults,
@@ -398,6 +406,7 @@ fn node(seed: u64, traffic: Traffic) -> NodeOptions {
         hedges: Random::of(seed, "hedges").chance(400),
         is_large: Random::of(seed, "large").chance(400),
         has_index: Random::of(seed, "index").chance(750) || traffic.has_feed(),
+        has_traces: false,
         recounts: Random::of(seed, "recounts").chance(150),
         read_micros_max: [500, 5_000, 50_000].get(Random::of(seed, "slow reads").index(12)).copied().unwrap_or(0),
     }
@@ -423,6 +432,7 @@ fn client(seed: u64, traffic: Traffic, node: &NodeOptions) -> ClientOptions {
         }),
         session_permille: random.pick(&[0, 500, 1_000]),
         stranger_permille: random.pick(&[50, 150, 500]),
+        stay: false,
         wander_permille: random.pick(&[50, 300, 1_000]),
         settle_permille: random.pick(&[0, 300]),
         join_permille: random.pick(&[0, 300, 1_000]),

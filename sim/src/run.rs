@@ -7,6 +7,7 @@ use quorate_anti_entropy::merkle::print;
 use quorate_anti_entropy::tombstones::to_end;
 use quorate_checker::history::History;
 use quorate_checker::promises::Facts;
+use quorate_protocol::membership::layout::Placed;
 use quorate_protocol::notes::Mark;
 use quorate_protocol::paxos::Ballot;
 use quorate_protocol::{Dot, KeyRecord, Level, Tick};
@@ -156,6 +157,9 @@ fn play(world: &mut World, violations: &mut Vec<Violation>, facts: &mut Facts) {
         violations.extend(world.judge_follower(&keys));
     }
     violations.splice(0..0, judged.violations);
+    if violations.is_empty() {
+        violations.extend(world.judge_retries_after_restart());
+    }
 }
 
 fn chaos(world: &mut World) {
@@ -375,7 +379,11 @@ fn moved(world: &mut World) -> Option<Violation> {
         let (layout, away) = (Arc::clone(world.layout()), world.away());
         let is_known = world.nodes.values().all(|node| away.contains(&node.id) || node.layout() == &layout);
         let ring = world.options.has_ring.then(|| layout.placement().ok()).flatten();
-        let moving = layout.misplaced(|group| layout.aim(group, ring.as_ref()?)).next();
+        // Without a ring, nothing moves a key off a new replica that is gone for good.
+        let rests =
+            |it: &Placed| ring.is_none() && it.next.is_none() && it.leaving.is_empty() && it.refilling.is_subset(&away);
+        let moving =
+            layout.misplaced(|group| layout.aim(group, ring.as_ref()?)).find(|group| !rests(layout.of(*group)));
         let moving = moving.map(|group| (group, layout.of(group)));
         // The run gives up nodes also if too few stay then.
         let are_enough = |ring: &Ring| layout.aim(Key(0).group(&layout), ring).is_some();
@@ -564,7 +572,7 @@ mod tests {
                 Key(0),
                 Box::new(record),
                 None,
-                None,
+                Default::default(),
                 PageChange::default(),
             ));
         }

@@ -19,6 +19,7 @@ mod moves;
 mod operator;
 mod recovery;
 mod regions;
+mod restart;
 mod scans;
 mod tellers;
 mod upgrade;

@@ -51,8 +51,10 @@ export interface FeedPage<V = string> {
   events: FeedEvent<V>[];
   /** Save it after the effects of the events. */
   cursor: string;
-  /** There is no further change for now. */
+  /** You now have every write that was acknowledged at `quorum` or above before this page was asked for. */
   upToDate: boolean;
+  /** The same holds for a moment that lies so many milliseconds before. Absent until that is known. */
+  behindMs?: number;
 }
 
 export async function* pages<V>(
@@ -86,7 +88,8 @@ export async function* pages<V>(
     if (!page || signal?.aborted) continue;
     const isNews = page.events.length > 0 || page.cursor !== cursor || page.up_to_date !== upToDate;
     [cursor, upToDate] = [page.cursor, page.up_to_date];
-    if (isNews) yield { events: page.events.map((it) => eventOf(format, it)), cursor, upToDate };
+    const behind = typeof page.behind_ms === "number" ? { behindMs: page.behind_ms } : {};
+    if (isNews) yield { events: page.events.map((it) => eventOf(format, it)), cursor, upToDate, ...behind };
     if (upToDate) await sleep(asked + PAGE_EVERY_MS_MIN - performance.now());
   }
 }

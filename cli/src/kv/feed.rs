@@ -80,6 +80,8 @@ enum Line {
     Cursor {
         cursor: String,
         up_to_date: bool,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        behind_ms: Option<u64>,
     },
 }
 
@@ -165,7 +167,8 @@ fn print(page: &FeedPage, lines: &mut Lines, output: Output) -> io::Result<()> {
         }
     }
     if output == Output::Json {
-        lines.json(&Line::Cursor { cursor: page.cursor.to_string(), up_to_date: page.is_up_to_date })?;
+        let behind_ms = page.behind.map(|it| it.as_millis() as u64);
+        lines.json(&Line::Cursor { cursor: page.cursor.to_string(), up_to_date: page.is_up_to_date, behind_ms })?;
     }
     lines.flush()
 }

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures::{FutureExt, StreamExt, stream};
 use quorate_protocol::api::failure::{Outcome, Receipt};
 use quorate_protocol::api::feed::{
-    FeedItem, FeedReply, FeedRequest, PAGE_KEYS, PartitionProgress, Progress, Share, Stall,
+    FeedItem, FeedReply, FeedRequest, Freshness, PAGE_KEYS, PartitionProgress, Progress, Share, Stall,
 };
 use quorate_protocol::api::range::Range;
 use quorate_protocol::client::retry::Nature;
@@ -34,6 +34,9 @@ const IDLE_PAUSE: Duration = Duration::from_secs(2);
 
 /// One that is up to date asks no more often, so that steady writes share pages.
 const PAGE_EVERY_MIN: Duration = Duration::from_millis(50);
+
+/// The cursor of an idle feed stays the same for so long. Then it takes the time, from which the next lag counts.
+const IDLE_CURSOR_MS: u64 = 10_000;
 
 /// The change feed of a bucket: the last state of every key that changes, at least once, and never an older state after
 /// a newer one. States in between may be skipped. A feed has no level. In a session it shows no state older than the
@@ -68,8 +71,11 @@ pub struct FeedPage {
     pub events: Vec<FeedEvent>,
     /// Where to go on.
     pub cursor: Cursor,
-    /// The followed replicas had no further change.
+    /// The consumer now has every write that was acknowledged at `quorum` or above before this page was asked for.
     pub is_up_to_date: bool,
+    /// The same holds for a moment that lies so long before. None until the consumer has been up to date in every
+    /// partition, and until an upgrade of the cluster is finalised.
+    pub behind: Option<Duration>,
     /// Why some partition has not gone on. Later pages try it again.
     pub stalled: Option<Error>,
 }
@@ -165,6 +171,7 @@ impl Feed {
             near.map(|it| it.partition).filter(|it| usize::from(it.0) < source.partitions).unwrap_or(PartitionId(0));
         let from_now = self.from_now && self.cursor.is_none();
         let request = FeedRequest { bucket: info.id, prefix, progress, from_now, keys_max: PAGE_KEYS, micros_left: 0 };
+        let request = NextPage(request, self.cursor.as_ref().map(|it| it.freshness.clone()).unwrap_or_default());
         let reply = Box::pin(inner.run(&request, (&snapshot, &info), near, settings.via, budget)).await;
         let reply = reply.map_err(|ended| ended.into_error(operation(), budget))?;
         let mut page =
@@ -181,7 +188,15 @@ impl Feed {
         Ok(page)
     }
 
-    fn page_of(&self, source: Source, FeedReply { events, progress, is_up_to_date, stall }: FeedReply) -> FeedPage {
+    fn page_of(&self, source: Source, (reply, freshness): (FeedReply, Freshness)) -> FeedPage {
+        let FeedReply { events, progress, is_up_to_date, stall } = reply;
+        let behind = freshness.behind_ms().map(Duration::from_millis);
+        let is_idle = |last: &&Cursor| {
+            last.progress == progress
+                && last.freshness.older == freshness.older
+                && freshness.at_ms.abs_diff(last.freshness.at_ms) < IDLE_CURSOR_MS
+        };
+        let cursor = self.cursor.as_ref().filter(is_idle).cloned().unwrap_or(Cursor { source, progress, freshness });
         let resolver = self.bucket.settings.resolver.as_ref();
         let events = events.into_iter().map(|(partition, item)| match item {
             FeedItem::Key(key, read) => {
@@ -197,7 +212,7 @@ impl Feed {
             failure: Box::new(failure),
             outcome: Outcome::NotApplied,
         });
-        FeedPage { events: events.collect(), cursor: Cursor { source, progress }, is_up_to_date, stalled }
+        FeedPage { events: events.collect(), cursor, is_up_to_date, behind, stalled }
     }
 
     fn operation(&self, subject: Subject) -> Box<Operation> {
@@ -269,8 +284,12 @@ impl Consumer {
     }
 }
 
-impl Request for FeedRequest {
-    type Reply = Option<FeedReply>;
+/// The request for a page, and how fresh the consumer is before it.
+#[derive(Clone, Debug)]
+struct NextPage(FeedRequest, Freshness);
+
+impl Request for NextPage {
+    type Reply = Option<(FeedReply, Freshness)>;
 
     fn level(&self) -> Option<ScopedLevel> {
         Some(Level::Quorum.into())
@@ -285,15 +304,18 @@ impl Request for FeedRequest {
     }
 
     fn sent_as(&self, _: Attempt, _: Option<u64>, micros_left: u64) -> Self {
-        Self { micros_left, ..self.clone() }
+        Self(FeedRequest { micros_left, ..self.0.clone() }, self.1.clone())
     }
 
     async fn call(self, channel: &Channel, left: Duration) -> CallResult<Self::Reply> {
         // A cluster with such a node has no feeds.
         if channel.version < ProtocolVersion::V20 {
             Ok(Ok(None))
+        } else if channel.version < ProtocolVersion::V21 {
+            let page = channel.calls.feed(call_context(left), self.0).await?;
+            Ok(page.map(|page| page.map(|page| (page, Freshness::default()))))
         } else {
-            channel.calls.feed(call_context(left), self).await
+            channel.calls.feed_dated(call_context(left), self.0, self.1).await
         }
     }
 

@@ -10,7 +10,7 @@ use futures::StreamExt;
 use quorate_client::{Client, ClientBuilder, Level, NodeId, OpId, Outcome, Receipt, Sibling, Status, Topology};
 use quorate_protocol::admission::quota::{Payer, Usage};
 use quorate_protocol::api::failure::{Failure, Reason};
-use quorate_protocol::api::feed::{FeedReply, FeedRequest};
+use quorate_protocol::api::feed::{FeedReply, FeedRequest, Freshness};
 use quorate_protocol::api::range::RangeEnd;
 use quorate_protocol::api::snapshot::{SnapshotId, SnapshotReply, SnapshotRequest};
 use quorate_protocol::api::staleness::Staleness;
@@ -372,6 +372,15 @@ impl KeyValue for Server {
 
     async fn time(self, _: tarpc::context::Context) -> Option<quorate_rpc::kv::TimeBounds> {
         None
+    }
+
+    async fn feed_dated(
+        self,
+        _: tarpc::context::Context,
+        _: FeedRequest,
+        _: Freshness,
+    ) -> Result<Option<(FeedReply, Freshness)>, Failure> {
+        Ok(None)
     }
 
     async fn feed(self, _: tarpc::context::Context, _: FeedRequest) -> Result<Option<FeedReply>, Failure> {

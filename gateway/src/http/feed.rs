@@ -45,8 +45,11 @@ pub(super) struct FeedPage {
     events: Vec<FeedEvent>,
     /// For the next request. Save it after the effects of the events.
     cursor: String,
-    /// There is no further change for now.
+    /// The consumer now has every write that was acknowledged at `quorum` or above before this request.
     up_to_date: bool,
+    /// The same holds for a moment that lies so many milliseconds before. Absent until that is known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    behind_ms: Option<u64>,
     /// Why some partition has not gone on. Pause before the next request.
     #[serde(skip_serializing_if = "Option::is_none")]
     stalled: Option<String>,
@@ -140,6 +143,7 @@ async fn page(request: &ApiRequest, cursor: Option<Cursor>) -> Result<Response, 
         events: events.map(|(event, partition, item)| FeedEvent { event, partition: partition.0, item }).collect(),
         cursor: page.cursor.to_string(),
         up_to_date: page.is_up_to_date,
+        behind_ms: page.behind.map(|it| it.as_millis() as u64),
         stalled: page.stalled.map(|error| error.to_string()),
     };
     Ok(([(CACHE_CONTROL, "no-store")], Json(page)).into_response())

@@ -21,6 +21,9 @@ use crate::task::Signal;
 /// silent for as long as the partition lasted. A new connection does not.
 const TIMEOUTS_MAX: u64 = 4;
 
+/// A peer with which every sync fails must not keep a node unready.
+const FIRST_SYNCS_MAX: u8 = 5;
+
 /// Shorter round-trip times count as equal, and so do longer ones for a proposer. In microseconds.
 const RTT_MICROS_MIN: u64 = 500;
 const RTT_MICROS_MAX: u64 = 50_000;
@@ -48,6 +51,8 @@ pub struct FailureDetector {
     interrupted: Option<Tick>,
     /// When the last complete anti-entropy sync with the peer began.
     synced: Option<Tick>,
+    /// How many more syncs with the peer a restarted node tries before it calls itself ready.
+    first_syncs_left: u8,
 }
 
 impl FailureDetector {
@@ -66,6 +71,7 @@ impl FailureDetector {
             last_beat: None,
             interrupted: None,
             synced: None,
+            first_syncs_left: FIRST_SYNCS_MAX,
         }
     }
 
@@ -170,6 +176,17 @@ impl FailureDetector {
     /// Notes a complete anti-entropy sync: this node has all that the peer held at `began`.
     pub fn compared(&mut self, began: Tick) {
         self.synced = Some(began);
+    }
+
+    /// Notes the end of a sync. One that `has_pulled` may have left out keys, such as undecided ones.
+    pub fn sync_ended(&mut self, has_pulled: bool) {
+        self.first_syncs_left = if has_pulled { 0 } else { self.first_syncs_left.saturating_sub(1) };
+    }
+
+    /// Whether this process has yet to pull from the peer what the node missed while it was stopped.
+    #[must_use]
+    pub fn awaits_first_sync(&self) -> bool {
+        self.first_syncs_left > 0
     }
 
     /// When the last complete sync began, if that was after the last interruption.

@@ -2,6 +2,8 @@
 //!
 //! **Promise.** A node that has started is not ready before every peer that is up uses it as a replica, and it holds
 //! its copies. So restarting nodes in turn, each when the last one is ready, leaves every partition its majority.
+//! A node that has restarted first syncs with those peers: until then, a read of a large collection would have to wait
+//! for the repair of this node's copy.
 //!
 //! Once ready, it stays so while other nodes restart: otherwise one node with a broken link would make all others
 //! unready. It turns unready again when no peer that is up uses it, and while it replaces damaged copies.
@@ -22,6 +24,9 @@ pub enum NotReady {
     /// A peer is up, and one of the two does not use the other yet.
     #[error("{0} is up, and this node has not exchanged heartbeats with it yet")]
     NotUsedBy(NodeId),
+    /// The node has restarted, and has not synced with this peer since.
+    #[error("this node is still taking from {0} what it missed while it was stopped")]
+    Behind(NodeId),
     /// It has lost copies.
     #[error("this node is still taking its copies from the others")]
     Refilling,
@@ -31,9 +36,17 @@ pub enum NotReady {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Readiness {
     is_ready: bool,
+    /// The node has restarted, and has not been ready since.
+    may_be_behind: bool,
 }
 
 impl Readiness {
+    /// The readiness of a process that starts now.
+    #[must_use]
+    pub fn new(is_restart: bool) -> Self {
+        Self { is_ready: false, may_be_behind: is_restart }
+    }
+
     /// Checks whether a node that serves is ready now.
     ///
     /// # Errors
@@ -47,12 +60,16 @@ impl Readiness {
         let alive = peers.into_iter().filter(|(_, detector)| detector.is_alive());
         let (using, waiting): (Vec<_>, Vec<_>) = alive.partition(|(_, detector)| detector.is_mutual());
         let waiting = waiting.first().map(|(peer, _)| *peer).filter(|_| !options.has(Defect::ReadyBeforeUsed));
-        let verdict = match waiting {
-            Some(peer) if !self.is_ready || using.is_empty() => Err(NotReady::NotUsedBy(peer)),
+        let may_be_behind = self.may_be_behind && !options.has(Defect::ReadyBeforeUsed);
+        let unsynced = using.iter().find(|(_, detector)| may_be_behind && detector.awaits_first_sync());
+        let verdict = match (waiting, unsynced) {
+            (Some(peer), _) if !self.is_ready || using.is_empty() => Err(NotReady::NotUsedBy(peer)),
             _ if layout.is_refilling(me) => Err(NotReady::Refilling),
+            (_, Some((peer, _))) => Err(NotReady::Behind(*peer)),
             _ => Ok(()),
         };
         self.is_ready = verdict.is_ok();
+        self.may_be_behind &= !self.is_ready;
         verdict
     }
 }
@@ -121,5 +138,12 @@ mod tests {
         assert_eq!(check(readiness, [mutual, down]), Ok(()));
         assert_eq!(check(readiness, [mutual, up]), Ok(()), "n3 restarts");
         assert_eq!(check(readiness, [up, up]), Err(NotReady::NotUsedBy(NodeId(2))));
+
+        let (readiness, mut synced) = (&mut Readiness::new(true), mutual);
+        synced.sync_ended(false);
+        assert_eq!(check(readiness, [synced, down]), Err(NotReady::Behind(NodeId(2))));
+        synced.sync_ended(true);
+        assert_eq!(check(readiness, [synced, down]), Ok(()));
+        assert_eq!(check(readiness, [synced, mutual]), Ok(()), "n3 returns");
     }
 }

@@ -76,6 +76,15 @@ pub fn start_with_all(node: &Node<impl Env>) {
     node.sync_now.raise();
 }
 
+/// The same for a feed that lacks checkpoints, unless this node has done that lately.
+pub(crate) fn start_for_checkpoints(node: &Node<impl Env>) {
+    let mut due = lock(&node.storage.logs.sync_due);
+    if node.now() >= *due {
+        *due = node.now().after(AGAIN);
+        start_with_all(node);
+    }
+}
+
 /// What is kept from one round of syncs to the next.
 struct Rounds {
     purger: Purger,
@@ -165,6 +174,7 @@ pub async fn with(node: &Node<impl Env>, peer: NodeId) -> bool {
 
 async fn try_pull(node: &Node<impl Env>, peer: NodeId, how: How) -> bool {
     let pulled = pull(node, peer, how).await;
+    node.peers.get(peer).inspect(|peer| _ = peer.update(|detector| detector.sync_ended(pulled.is_ok())));
     pulled.inspect_err(|error| tracing::debug!(%peer, %error, "what the peer holds was not compared")).unwrap_or(false)
 }
 
@@ -555,7 +565,8 @@ pub(crate) async fn versions(
         | ReplicaReply::Paxos(_)
         | ReplicaReply::Same
         | ReplicaReply::NothingNew
-        | ReplicaReply::Recalled { .. } => {
+        | ReplicaReply::Recalled { .. }
+        | ReplicaReply::RecalledStored { .. } => {
             unreachable!("a read is answered with a state")
         }
     };

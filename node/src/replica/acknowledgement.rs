@@ -34,7 +34,10 @@ pub(super) fn waits(reply: &ReplicaReply, request: &ReplicaRequest, terms: &Term
             PaxosReply::Accepted { .. } | PaxosReply::Promised { .. } => true,
             PaxosReply::View(_) | PaxosReply::Rejected(_) | PaxosReply::Dirty { .. } | PaxosReply::Learned => false,
         },
-        ReplicaReply::Recalled { .. } | ReplicaReply::NothingNew | ReplicaReply::Refused(_) => false,
+        ReplicaReply::Recalled { .. }
+        | ReplicaReply::RecalledStored { .. }
+        | ReplicaReply::NothingNew
+        | ReplicaReply::Refused(_) => false,
     };
     needs_sync && syncs_before_reply(terms.options)
 }

@@ -6,19 +6,26 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Mutex;
 
+use quorate_protocol::membership::layout::Layout;
 use quorate_protocol::quorum::announce::{Announcement, Recalled};
 use quorate_protocol::replica::key::StorageKey;
-use quorate_protocol::{Dot, OpId, Tick};
+use quorate_protocol::replica::record::PartitionRecord;
+use quorate_protocol::{Defect, Dot, OpId, ProtocolVersion, Siblings, Tick};
 use quorate_ring::RingEpoch;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::traces::WINDOW;
 use crate::task::lock;
+use crate::{Env, Node};
 
 /// Locks over which the notes are spread.
 const QUEUES: usize = 32;
 
 /// Most notes of one queue. All of them take 16 MiB.
 const NOTES_MAX: usize = 8_192;
+
+/// Among so many of the newest notes of a queue, a write finds its announcement.
+const RECENT_MAX: usize = 256;
 
 /// Most ring epochs whose start is remembered.
 const EPOCHS_MAX: usize = 256;
@@ -28,6 +35,8 @@ const EPOCHS_MAX: usize = 256;
 pub struct Announcements {
     queues: [Mutex<Queue>; QUEUES],
     notes_max: usize,
+    /// When this process began, unless it is the node's first.
+    restarted_at: Option<Tick>,
     /// The ring epoch at the start of the process, and when it has switched to each later one.
     epochs: (RingEpoch, Mutex<BTreeMap<RingEpoch, Tick>>),
 }
@@ -48,12 +57,21 @@ struct Note {
     begins_by: Tick,
 }
 
+impl Queue {
+    fn push(&mut self, note: Note, notes_max: usize) {
+        if self.notes.len() == notes_max {
+            self.forgot_at = self.forgot_at.max(self.notes.pop_front().map(|dropped| dropped.heard_at));
+        }
+        self.notes.push_back(note);
+    }
+}
+
 impl Announcements {
     /// No notes, at a ring epoch. They may take about so many bytes.
     #[must_use]
-    pub fn new(epoch: RingEpoch, bytes_max: usize) -> Self {
+    pub fn new(epoch: RingEpoch, restarted_at: Option<Tick>, bytes_max: usize) -> Self {
         let notes_max = 1 << (bytes_max / QUEUES / size_of::<Note>()).clamp(1, NOTES_MAX).ilog2();
-        Self { queues: Default::default(), notes_max, epochs: (epoch, Mutex::default()) }
+        Self { queues: Default::default(), notes_max, restarted_at, epochs: (epoch, Mutex::default()) }
     }
 
     /// Notes an announcement. To a retry it returns the other attempts. The key has had its replicas `since` that
@@ -65,16 +83,28 @@ impl Announcements {
             let others = queue.notes.iter().filter(|note| note.write == write && note.dot != dot);
             Recalled {
                 attempts: others.map(|note| (note.dot, note.begins_by.since(now))).collect(),
-                forgot_micros_ago: queue.forgot_at.max(self.moved_at(since, now)).map(|at| now.since(at)),
+                forgot_micros_ago: queue
+                    .forgot_at
+                    .max(self.restarted_at)
+                    .max(self.moved_at(since, now))
+                    .map(|at| now.since(at)),
             }
         });
-        if queue.notes.len() == self.notes_max {
-            let dropped = queue.notes.pop_front().map(|note| note.heard_at);
-            queue.forgot_at = queue.forgot_at.max(dropped);
-        }
         // Monotonic clocks differ in speed by less than 1%.
-        queue.notes.push_back(Note { write, dot, heard_at: now, begins_by: now.after(within).after(within / 50 + 1) });
+        let begins_by = now.after(within).after(within / 50 + 1);
+        queue.push(Note { write, dot, heard_at: now, begins_by }, self.notes_max);
         recalled
+    }
+
+    /// Notes the attempts that this replica is sent without having heard their announcements.
+    pub(super) fn note_stored(&self, key: &StorageKey, delta: &Siblings, now: Tick) {
+        for (dot, version) in delta.live().filter(|(dot, _)| dot.is_announced()) {
+            let Some(write) = version.op.as_ref().map(|op| hash(key, op)) else { continue };
+            let mut queue = lock(&self.queues[write as usize % QUEUES]);
+            if !queue.notes.iter().rev().take(RECENT_MAX).any(|note| note.write == write && note.dot == dot) {
+                queue.push(Note { write, dot, heard_at: now, begins_by: now }, self.notes_max);
+            }
+        }
     }
 
     /// Drops the note of an attempt that this node has coordinated, and has not applied.
@@ -86,7 +116,7 @@ impl Announcements {
         }
     }
 
-    /// Attempts up to now may be missing: an earlier process has heard them, or they were not announced.
+    /// Attempts up to now may be missing, because they were not announced.
     pub fn forgot(&self, now: Tick) {
         self.queues.iter().for_each(|queue| lock(queue).forgot_at = Some(now));
     }
@@ -106,7 +136,29 @@ impl Announcements {
     }
 }
 
-fn hash(key: &StorageKey, op: &OpId) -> u64 {
+/// For how long back this replica's notes name every attempt of an operation that it has stored, in microseconds. The
+/// [traces](super::traces) extend that time beyond a restart. None if they add nothing.
+pub(super) fn stored_micros(
+    node: &Node<impl Env>,
+    (key, op): (&StorageKey, &OpId),
+    (layout, partition): (&Layout, PartitionRecord),
+    now: Tick,
+) -> Option<u64> {
+    if partition.version < ProtocolVersion::V21 || node.options().has(Defect::TracesUnused) {
+        return None;
+    }
+    let (notes, write) = (&node.announcements, hash(key, op));
+    let forgot_at = lock(&notes.queues[write as usize % QUEUES]).forgot_at.max(notes.moved_at(partition.since, now));
+    // Until its peers have accepted this process, one of them may yet store what the last process has sent.
+    let is_ruled_out = lock(&node.storage.traces.earlier).rules_out(write, partition.since)
+        && node.identity.is_accepted_by(&layout.of_part(key.part())?.homes);
+    // Monotonic clocks differ in speed by less than 1%.
+    let traced = if is_ruled_out { WINDOW - WINDOW / 50 } else { 0 };
+    let since_restart = notes.restarted_at.map(|at| now.since(at).max(traced));
+    Some(since_restart.into_iter().chain(forgot_at.map(|at| now.since(at))).min().unwrap_or(u64::MAX))
+}
+
+pub(super) fn hash(key: &StorageKey, op: &OpId) -> u64 {
     let rest = u128::from(op.seq) << 64 | u128::from(op.issued_ms);
     let id = [op.client.0.to_le_bytes(), rest.to_le_bytes()];
     xxh3_64_with_seed(id.as_flattened(), xxh3_64_with_seed(key.as_bytes(), op.lane.into()))
@@ -134,7 +186,7 @@ mod tests {
 
     #[test]
     fn a_retry_learns_the_other_attempts_of_its_operation_and_how_long_they_may_begin() {
-        let notes = Announcements::new(RingEpoch(1), usize::MAX);
+        let notes = Announcements::new(RingEpoch(1), None, usize::MAX);
         assert_eq!(retry(&notes, 1, 1, 1), Recalled::default());
         assert_eq!(retry(&notes, 2, 2, 1), Recalled::default());
         assert_eq!(retry(&notes, 1, 3, 1).attempts, [(dot(1), 0)]);
@@ -143,7 +195,7 @@ mod tests {
 
     #[test]
     fn a_replica_admits_what_it_has_lost_by_its_limit_a_move_or_a_restart() {
-        let notes = Announcements::new(RingEpoch(1), 0);
+        let notes = Announcements::new(RingEpoch(1), None, 0);
         (1..=2).for_each(|n| _ = retry(&notes, 1, n, 1));
         assert_eq!(retry(&notes, 1, 3, 1).forgot_micros_ago, Some(2_000));
         notes.switched(RingEpoch(2), Tick(3_500));

@@ -6,11 +6,12 @@
 //! - *Upon a write of a record*: log its key in the same batch, if the eventual view differs.
 //! - *Upon a part without a log*, at an intact replica: begin one, above all positions so far.
 //! - *Upon a reader*: first write the learnt Paxos states that only memory has. So a key that changes often is
-//!   written once more for each read, and not for each change.
+//!   written once more for each read, and not for each change. Also log the keys that have [expired](expiry).
 //!
 //! [`quorate_anti_entropy::change_log`] has the format, and [`retention`] removes old entries.
 
 pub(crate) mod checkpoint;
+mod expiry;
 pub mod retention;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,7 +26,7 @@ use quorate_protocol::api::feed::LogPosition;
 use quorate_protocol::membership::layout::Layout;
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::{StorageKey, StoredPart};
-use quorate_protocol::{BootId, BucketId, Defect, KeyRecord, Options};
+use quorate_protocol::{BootId, BucketId, BucketName, Defect, KeyRecord, Options, Tick};
 use quorate_ring::{NodeId, PartitionId};
 
 use self::checkpoint::Checkpoint;
@@ -38,17 +39,22 @@ use crate::{Env, Node};
 /// Most unfinished keys that a part may have, to get or to pass on a checkpoint.
 pub(crate) const UNFINISHED_MAX: usize = 256;
 
+/// How long the lag of one consumer hides the smaller lags of others, in microseconds.
+const LAG_KEPT: u64 = 15_000_000;
+
 type ByKeyspace = BTreeMap<BucketId, Arc<BucketLogs>>;
 
 /// The logs of all buckets with a feed.
 #[derive(Debug)]
 pub(crate) struct ChangeLogs {
-    boot: BootId,
+    pub(super) boot: BootId,
     buckets: ArcSwap<ByKeyspace>,
     /// Otherwise a write tests only this.
     has_any: AtomicBool,
     /// A bucket has had a read at `within:T`.
     pub(crate) poll_now: Signal,
+    /// No sync is started for checkpoints before this tick.
+    pub(crate) sync_due: Mutex<Tick>,
 }
 
 /// What a replica keeps in memory of one feed.
@@ -61,6 +67,8 @@ pub(crate) struct BucketLogs {
     /// The least bound that a read has named since the poller last looked, in microseconds.
     pub(crate) least_bound: AtomicU64,
     size: Mutex<retention::LogSize>,
+    /// The greatest lag of a consumer for which this node has lately built a page, in milliseconds, and when.
+    lag: Mutex<Option<(Tick, u64)>>,
 }
 
 /// What it keeps in memory of one log.
@@ -68,6 +76,12 @@ pub(crate) struct BucketLogs {
 pub(crate) struct PartLog {
     /// The last queued write of the part, with an entry or without.
     last: AtomicU64,
+    /// The last of those writes that has left its key unfinished.
+    last_unfinished: AtomicU64,
+    /// No key was unfinished after the write before this number.
+    finished_before: AtomicU64,
+    /// Up to when the expired keys are logged.
+    expired: futures::lock::Mutex<expiry::Logged>,
     /// Bytes of entries that the stored extent lacks.
     fresh_bytes: AtomicU64,
     /// The log was there when the node last looked.
@@ -85,10 +99,18 @@ pub(crate) struct Tail {
     pub(crate) entries: Vec<(LogPosition, Bytes)>,
     /// The position after them.
     pub(crate) end: LogPosition,
-    /// Whether more entries follow.
-    pub(crate) more: bool,
-    /// None if they were not wanted or are too many, or more entries follow.
+    /// None if they are too many, or more entries follow.
     pub(crate) unfinished: Option<Vec<Bytes>>,
+}
+
+/// For each feed, the greatest lag of the consumers that have asked this node within a minute, in milliseconds.
+pub fn lags(node: &Node<impl Env>) -> Vec<(BucketName, u64)> {
+    let (layout, all) = (node.layout(), node.storage.logs.all());
+    let lag = |logs: &Arc<BucketLogs>| {
+        let (_, ms) = lock(&logs.lag).filter(|(at, _)| node.now().since(*at) < 4 * LAG_KEPT)?;
+        Some((layout.bucket_in(logs.keyspace)?.name.clone(), ms))
+    };
+    all.values().filter_map(lag).collect()
 }
 
 /// Whether a write gets an entry. The purge of a tombstone needs none.
@@ -99,7 +121,8 @@ pub(super) fn is_logged(before: &KeyRecord, after: &KeyRecord, options: Options)
 
 impl ChangeLogs {
     pub(super) fn new(boot: BootId) -> Self {
-        Self { boot, buckets: ArcSwap::default(), has_any: false.into(), poll_now: Signal::default() }
+        let (buckets, has_any, poll_now, sync_due) = Default::default();
+        Self { boot, buckets, has_any, poll_now, sync_due }
     }
 
     /// Takes over the feeds of a layout. If they differ, it does so under the guard of `stop_writes`.
@@ -112,8 +135,8 @@ impl ChangeLogs {
         let logs = wanted.iter().map(|(&keyspace, &feed)| {
             let new = |_| {
                 let parts = layout.partitions().iter().map(|_| PartLog::default()).collect();
-                let (least_bound, size) = (u64::MAX.into(), Mutex::default());
-                Arc::new(BucketLogs { keyspace, feed, boot: self.boot, parts, least_bound, size })
+                let (least_bound, size, lag) = (u64::MAX.into(), Mutex::default(), Mutex::default());
+                Arc::new(BucketLogs { keyspace, feed, boot: self.boot, parts, least_bound, size, lag })
             };
             (keyspace, self.of(keyspace, feed).unwrap_or_else(new))
         });
@@ -154,12 +177,32 @@ impl PartLog {
     }
 
     /// Notes a queued write of a record. It includes what the key has learnt.
-    pub(super) fn written(&self, seq: WriteSeq, key: &StorageKey, is_logged: bool) {
+    pub(super) fn written(&self, seq: WriteSeq, key: &StorageKey, is_logged: bool, is_unfinished: bool) {
+        if is_unfinished {
+            self.last_unfinished.fetch_max(seq.0, Ordering::AcqRel);
+        }
         self.advance(seq);
         lock(&self.learnt).remove(key);
         if is_logged {
-            self.fresh_bytes.fetch_add((ENTRY_BYTES + key.key().len()) as u64, Ordering::Relaxed);
+            self.count_entry(key);
         }
+    }
+
+    fn count_entry(&self, key: &StorageKey) {
+        self.fresh_bytes.fetch_add((ENTRY_BYTES + key.key().len()) as u64, Ordering::Relaxed);
+    }
+
+    /// Whether the part is known to have no unfinished key, without a look at the index.
+    pub(crate) fn is_finished(&self) -> bool {
+        self.finished_before.load(Ordering::Acquire) > self.last_unfinished.load(Ordering::Acquire)
+    }
+
+    /// Notes the unfinished keys that the index had once the write `head` was durable.
+    fn found_unfinished(&self, head: LogPosition, rows: &[Entry]) -> Option<Vec<Bytes>> {
+        if rows.is_empty() {
+            self.finished_before.fetch_max(head.write + 1, Ordering::AcqRel);
+        }
+        (rows.len() <= UNFINISHED_MAX).then(|| rows.iter().map(|row| Bytes::copy_from_slice(index::key(row))).collect())
     }
 
     pub(super) fn note_learnt(&self, key: &StorageKey) {
@@ -243,12 +286,10 @@ impl BucketLogs {
         node: &Node<impl Env>,
         (partition, from): (PartitionId, LogPosition),
         count_max: usize,
-        with_unfinished: bool,
     ) -> Result<Option<Tail>, Refusal> {
         let (part, head) = ((self.keyspace, partition), self.head(partition));
         node.disk.durable(WriteSeq(head.write)).await?;
-        let mut spans = vec![rows::header(part), rows::above(part, from)];
-        spans.extend(with_unfinished.then(|| index::unfinished(part)));
+        let spans = vec![rows::header(part), rows::above(part, from), index::unfinished(part)];
         let found = read_rows(node, part, spans, 2 + count_max + UNFINISHED_MAX + 1).await?;
         let Some((_, extent)) = Extent::read(part, &found).filter(|(feed, _)| *feed == self.feed) else {
             self.part(partition).exists.store(false, Ordering::Release);
@@ -261,9 +302,30 @@ impl BucketLogs {
         let entries = Vec::from_iter(found[2..].iter().take(count_max).map_while(entry));
         let (rest, last) = (&found[2 + entries.len()..], entries.last().map_or(from, |(position, _)| *position));
         let more = rest.first().and_then(entry).is_some();
-        let unfinished = (with_unfinished && !more && rest.len() <= UNFINISHED_MAX)
-            .then(|| rest.iter().map(|row| Bytes::copy_from_slice(index::key(row))).collect());
-        Ok(Some(Tail { entries, end: if more { last } else { last.max(head) }, more, unfinished }))
+        let unfinished = (!more).then(|| self.part(partition).found_unfinished(head, rest)).flatten();
+        Ok(Some(Tail { entries, end: if more { last } else { last.max(head) }, unfinished }))
+    }
+
+    /// The unfinished keys of a part. None if they are too many.
+    pub(crate) async fn unfinished(
+        &self,
+        node: &Node<impl Env>,
+        partition: PartitionId,
+    ) -> Result<Option<Vec<Bytes>>, Refusal> {
+        let (part, log, head) = ((self.keyspace, partition), self.part(partition), self.head(partition));
+        if log.is_finished() {
+            return Ok(Some(Vec::new()));
+        }
+        node.disk.durable(WriteSeq(head.write)).await?;
+        Ok(log.found_unfinished(head, &read_rows(node, part, vec![index::unfinished(part)], UNFINISHED_MAX + 1).await?))
+    }
+
+    /// Notes how far behind the consumer of a page is.
+    pub(crate) fn note_lag(&self, now: Tick, ms: u64) {
+        let mut lag = lock(&self.lag);
+        if lag.is_none_or(|(at, greatest)| ms >= greatest || now.since(at) > LAG_KEPT) {
+            *lag = Some((now, ms));
+        }
     }
 }
 

@@ -17,6 +17,7 @@ pub mod records;
 mod reservations;
 pub mod reserve;
 pub mod storage;
+pub mod traces;
 pub mod undecided;
 pub mod watchers;
 pub mod write_queue;
@@ -133,10 +134,15 @@ pub(crate) fn serve_with(
     });
     let (mut served, ahead_bytes) = served.unwrap_or_else(|refusal| (Served::refused(refusal), 0));
     served.lacks_pages = set.fault.is_some() && matches!(served.reply, ReplicaReply::Refused(_));
-    if let ReplicaRequest::Announce { write, .. } = request
-        && let Some(recalled) = node.announcements.note(key, write, partition.since, now)
-    {
-        served.reply = served.reply.recalling(recalled);
+    match request {
+        ReplicaRequest::Announce { write, .. } => {
+            if let Some(recalled) = node.announcements.note(key, write, partition.since, now) {
+                let stored_micros = announcements::stored_micros(node, (key, &write.op), (&map.layout, partition), now);
+                served.reply = served.reply.recalling(recalled, stored_micros);
+            }
+        }
+        ReplicaRequest::Replicate { delta, .. } if !is_hint => node.announcements.note_stored(key, delta, now),
+        _ => {}
     }
     if ahead_bytes > Shape::of(terms.options).context_bytes {
         node.storage.pages.catch_up(key, ahead_bytes);

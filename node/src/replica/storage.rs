@@ -39,7 +39,8 @@ use super::change_log::{self, ChangeLogs};
 use super::metadata::{Metadata, NodeRecord, Reserved};
 use super::pages::{Pages, has_outdated_state};
 use super::records::{Keeping, RecordStore, Records, Rest};
-use crate::env::{CopyCursor, Disk, NotCached, PageWrite, Tables, Write};
+use super::traces::{Earlier, Traces};
+use crate::env::{CopyCursor, Disk, History, NotCached, PageWrite, Tables, Write};
 use crate::replica::watchers::Watchers;
 use crate::replica::write_queue::WriteSeq;
 use crate::task::lock;
@@ -63,6 +64,8 @@ pub struct Loaded {
     pub copies: BTreeMap<StoredPart, CopyCursor>,
     /// What the Merkle journal gives.
     pub journal: Replay,
+    /// The blind writes that were stored last.
+    pub traces: Earlier,
 }
 
 /// The replica's state above the disk.
@@ -94,6 +97,7 @@ pub struct Storage {
     /// Clients that wait for keys to change.
     pub watchers: Watchers,
     pub(crate) logs: ChangeLogs,
+    pub(super) traces: Traces,
     /// The record of a key that has none. A clone of it needs no allocation.
     absent: KeyRecord,
     options: Options,
@@ -117,6 +121,7 @@ impl Storage {
             purged: loaded.purged.into(),
             promises: ArcSwap::from_pointee(loaded.metadata.promises()),
             logs: ChangeLogs::new(loaded.metadata.record().boot),
+            traces: Traces::new(loaded.traces),
             metadata: loaded.metadata.into(),
             copies: loaded.copies.into(),
             prefixes: Prefixes::new(loaded.journal.prefixes),
@@ -323,13 +328,16 @@ impl<D: Tables> RecordStore for Access<'_, D> {
         let (logs, (keyspace, partition)) = (self.storage.logs.current(), key.part());
         let log = logs.as_ref().and_then(|logs| logs.get(&keyspace)?.get(partition));
         let is_logged = log.is_some() && change_log::is_logged(before, record, self.storage.options);
+        let mut history = History { is_logged, traces: self.storage.traces.of(key, [before, record]) };
+        if self.storage.options.has(Defect::TraceNotWritten) {
+            history.traces.clear();
+        }
         let written = if before.is_paged() || record.is_paged() {
             let pages = &self.storage.pages;
             let (new, freed) =
                 pages.compare((self.disk, self.set), key, [before, record]).ok_or(Refusal::Overloaded)?;
             let mut garbage = lock(&pages.garbage);
-            let write =
-                |pages: PageWrite<'_>| self.disk.write_record(key, record, difference, entries, is_logged, pages);
+            let write = |pages: PageWrite<'_>| self.disk.write_record(key, record, difference, entries, history, pages);
             let written = garbage.write(key, (&new, freed, has_outdated_state(record)), write)?;
             if !garbage.keys.is_empty() {
                 pages.collect_now.raise();
@@ -338,9 +346,9 @@ impl<D: Tables> RecordStore for Access<'_, D> {
             pages.cache.written(written.0, new);
             written
         } else {
-            self.disk.write_record(key, record, difference, entries, is_logged, PageWrite::default())?
+            self.disk.write_record(key, record, difference, entries, history, PageWrite::default())?
         };
-        log.inspect(|log| log.written(written.0, key, is_logged));
+        log.inspect(|log| log.written(written.0, key, is_logged, record.is_unfinished()));
         if let Some(difference) = difference {
             lock(&self.storage.trees).change(key.part(), difference);
             self.storage.prefixes.change(key, difference.usage);

@@ -1,6 +1,6 @@
 //! Bounded staleness: the replica answers a read at `within:T` alone, if it can prove the bound.
 //!
-//! It must be intact, with young enough checkpoints of a majority, and its own record must hide no linearizable write.
+//! It must be intact, with checkpoints of a majority that are young enough for the key.
 //! It looks at the checkpoints first: they speak of what was durable when they were made.
 
 use std::sync::atomic::Ordering;
@@ -11,7 +11,7 @@ use quorate_protocol::notes::Mark;
 use quorate_protocol::quorum::read::{ReadAnswer, is_behind_session};
 use quorate_protocol::replica::key::Key;
 use quorate_protocol::replica::{ReplicaReply, ReplicaRequest};
-use quorate_protocol::{Context, Defect, Level, Tick};
+use quorate_protocol::{Context, Level, Tick};
 
 use super::peer;
 use crate::env::Event;
@@ -48,7 +48,8 @@ pub(super) async fn read(
         ReplicaCall { bucket, key: key.name().clone(), micros_left: STALL.min(deadline.since(begun) / 2), request };
     let mut siblings = match peer::replica(node, &[call], false).await.pop() {
         Some(ReplicaReply::State { siblings }) => siblings,
-        Some(ReplicaReply::Undecided { siblings }) if options.has(Defect::UndecidedAnsweredAlone) => siblings,
+        // The checkpoints have accounted for the states that were undecided then. An only replica has none.
+        Some(ReplicaReply::Undecided { siblings }) if placed.homes.len() > 1 => siblings,
         Some(ReplicaReply::Undecided { .. }) => return (Staleness::Undecided, None),
         _ => return (Staleness::NoReplica, None),
     };

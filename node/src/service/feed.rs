@@ -1,22 +1,24 @@
 //! Change feed: any node builds a consumer's next page, from the change logs of the replicas and from reads.
 //!
 //! **Promise.** A consumer gets the last state of every key that has changed since its cursor, at least once. Each
-//! state is that of a read at `quorum`, so no key goes back. A gap is announced by a reset.
+//! state is that of a read at `quorum`, so no key goes back. A gap is announced by a reset. A page is up to date
+//! only if the consumer then has every write that was acknowledged at `quorum` or above before the page began.
 //!
 //! **Rules**, for each partition.
 //! - Follow one intact [`replica`] in whose log the consumer has a position. *Upon a failure*: try the next one.
 //! - Read each key that it names, with its record as the session. The position moves only past keys that were read.
-//! - *Upon the end of its log*: take its checkpoints as positions in the logs of the other replicas.
+//! - *Upon the end of its log*: the replica adds what [`witness`]es have and it lacks. Take its checkpoints as
+//!   positions in the logs of the other replicas.
 //! - *Upon no position that is of use*: drop them all. The next page announces a reset, and takes a replica's head. It
-//!   lists the keys of that replica and those of a scan at `quorum`.
-//!
-//! A node that holds less than the cursor remembers of it drops all positions. Its peers have accepted its data
-//! directory, so they were rolled back too.
+//!   lists the keys of that replica and of its witnesses. If they are too few, it adds those of a scan at `quorum`.
+//! - *Upon a [`rollback`]*: drop all positions.
 //!
 //! A reset always follows a page without positions. So a consumer that repeats a page never continues a listing whose
 //! marks a later reset has replaced.
 
 pub mod replica;
+pub(crate) mod rollback;
+pub mod witness;
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -25,22 +27,23 @@ use bytes::Bytes;
 use futures::future::{Either, join_all, select};
 use futures::{StreamExt, stream};
 use quorate_protocol::api::failure::{Failure, Reason, ReplicaReport, ReplicaStatus};
-use quorate_protocol::api::feed::{FeedItem, FeedReply, FeedRequest, PAGE_KEYS, PartitionProgress, Progress, Stall};
+use quorate_protocol::api::feed::{
+    FeedItem, FeedReply, FeedRequest, Freshness, PAGE_KEYS, PartitionProgress, Progress, Stall,
+};
 use quorate_protocol::api::message::ReadReply;
 use quorate_protocol::api::range::Range;
 use quorate_protocol::limits::STATE_BYTES_MAX;
-use quorate_protocol::membership::incarnation::Sighting;
 use quorate_protocol::membership::layout::{Layout, Placed};
 use quorate_protocol::notes::Mark;
 use quorate_protocol::quorum::tally::Needed;
 use quorate_protocol::replica::Refusal;
-use quorate_protocol::{Context, Defect, Level, Tick};
-use quorate_ring::{NodeId, PartitionId};
+use quorate_protocol::{BucketId, Context, Defect, Level, Tick};
+use quorate_ring::{NodeId, PartitionId, REPLICAS_MAX};
 
-use self::replica::{ChangedKey, ChangedKeys, ChangesRequest, reaches_majority};
+use self::replica::{ChangedKey, ChangedKeys, ChangesRequest, has_witnesses, reaches_majority};
 use super::{deadline, keyspace, read, scan};
 use crate::admission::in_flight::{admit_weak, reserve};
-use crate::env::{Disk, Event};
+use crate::env::Event;
 use crate::message::{NoAnswer, RangeRequest, TaskRequest, TaskResponse};
 use crate::reconfiguration::layout::tell;
 use crate::task::AT_ONCE_MAX;
@@ -55,7 +58,7 @@ const UNKNOWN_BYTES: usize = 32 << 10;
 /// Keys that a page reads at a time.
 const READS_MAX: usize = 256;
 
-/// After so many failures in a row of the only replica with a position, a partition is reset.
+/// After so many failures in a row a partition is reset, if the consumer has too few positions.
 const FAILURES_MAX: u8 = 100;
 
 /// One partition while its page is built.
@@ -68,12 +71,17 @@ struct Partition {
     stall: Option<(Option<Bytes>, Failure)>,
 }
 
-/// Builds the next page. None if the bucket has no feed.
+/// Builds the next page, and says how fresh the consumer is after it. None if the bucket has no feed.
 ///
 /// # Errors
 /// The request is refused, or this node reaches the majority of no partition.
-pub async fn page(node: &Node<impl Env>, request: FeedRequest) -> Result<Option<FeedReply>, Failure> {
-    let (begun, _permit) = (node.now(), admit_weak(node)?);
+pub async fn page(
+    node: &Node<impl Env>,
+    request: FeedRequest,
+    freshness: &Freshness,
+) -> Result<Option<(FeedReply, Freshness)>, Failure> {
+    let (begun, begun_ms, _permit) = (node.now(), node.now_ms(), admit_weak(node)?);
+    let is_dated = has_witnesses(node);
     node.serves()?;
     let FeedRequest { bucket, prefix, progress, from_now, keys_max, micros_left } = request;
     Range { prefix: prefix.clone(), ..Range::default() }.check()?;
@@ -86,13 +94,14 @@ pub async fn page(node: &Node<impl Env>, request: FeedRequest) -> Result<Option<
     let time = deadline(node, begun, micros_left).since(begun);
     let keys_max = keys_max.clamp(1, PAGE_KEYS);
     let ask = ChangesRequest { keyspace, feed, prefix, from_now, keys_max, partitions: Vec::new() };
-    let continues = progress.feed == feed && !is_rolled_back(node, &progress);
+    let continues = progress.feed == feed;
     let mut all = Vec::from_iter(progress.partitions.iter().cloned().map(|mut it| {
         it.positions.retain(|_| continues);
         Partition { progress: it, next: None, found: Vec::new(), stall: None }
     }));
     ask_replicas(node, &layout, &ask, &mut all, begun.after(time / 2)).await?;
-    let listings = Vec::from_iter(all.iter_mut().filter(|it| !from_now && !it.progress.is_following()));
+    let needs_scan = |it: &&mut Partition| !from_now && !it.progress.is_following() && !it.lists_all(&layout, keyspace);
+    let listings = Vec::from_iter(all.iter_mut().filter(needs_scan));
     let mut scans = Vec::new();
     listings.into_iter().for_each(|it| scans.push(it.add_scanned(node, &ask, begun.after(time / 4 * 3))));
     join_all(scans).await;
@@ -104,26 +113,30 @@ pub async fn page(node: &Node<impl Env>, request: FeedRequest) -> Result<Option<
     if let Some(stall) = stall.as_ref().filter(|_| from_now) {
         return Err(stall.failure.clone());
     }
+    let known = if continues { &progress.directories[..] } else { &[] };
+    let directories = rollback::check(node, known, time / 16).await.unwrap_or_else(|| {
+        all.iter_mut().for_each(|it| (it.progress.positions, it.progress.listing, it.next) = Default::default());
+        rollback::directories(node)
+    });
     // Those that got no turn come first in the next page.
     all.sort_by_key(|it| it.stall.is_some() || !it.found.is_empty());
-    let (mut events, mut is_up_to_date) = (Vec::new(), true);
-    all.iter_mut().for_each(|it| is_up_to_date &= it.advance(node, from_now, &mut events));
-    let partitions = Vec::from_iter(all.into_iter().map(|it| it.progress));
-    // The cursor of an idle feed stays the same.
-    let is_idle = continues && events.is_empty() && partitions == progress.partitions;
-    let directories = if is_idle { progress.directories } else { directories(node, &layout) };
-    Ok(Some(FeedReply { events, progress: Progress { feed, partitions, directories }, is_up_to_date, stall }))
+    let (mut events, mut behind) = (Vec::new(), Vec::new());
+    all.iter_mut()
+        .for_each(|it| behind.extend((!it.advance(node, from_now, &mut events)).then_some(it.progress.partition)));
+    let (is_up_to_date, freshness) =
+        (behind.is_empty(), freshness.after(if is_dated { begun_ms } else { 0 }, behind.into_iter()));
+    freshness
+        .behind_ms()
+        .inspect(|ms| _ = node.storage.logs.with_bucket(keyspace, |logs| logs.note_lag(node.now(), *ms)));
+    let next = Progress { feed, partitions: all.into_iter().map(|it| it.progress).collect(), directories };
+    let progress = if events.is_empty() && is_idle(&progress, &next) { progress } else { next };
+    Ok(Some((FeedReply { events, progress, is_up_to_date, stall }, freshness)))
 }
 
-fn is_rolled_back(node: &Node<impl Env>, progress: &Progress) -> bool {
-    let own = progress.directories.iter().find(|(member, _)| *member == node.me());
-    own.is_some_and(|(_, seen)| !seen.accepts(node.storage.runs.since(seen.run), node.options()))
-}
-
-fn directories(node: &Node<impl Env>, layout: &Layout) -> Vec<(NodeId, Sighting)> {
-    let own = Sighting { run: node.storage.incarnation, position: node.disk.position() };
-    let peers = layout.members().keys().filter_map(|&peer| Some((peer, node.storage.peers.sighting(peer)?)));
-    peers.chain([(node.me(), own)]).collect()
+/// Whether a page without events may keep its cursor, although the members have written other data.
+fn is_idle(before: &Progress, after: &Progress) -> bool {
+    let runs = |it: &Progress| BTreeMap::from_iter(it.directories.iter().map(|(member, seen)| (*member, seen.run)));
+    (before.feed, &before.partitions) == (after.feed, &after.partitions) && runs(before) == runs(after)
 }
 
 /// Chooses a replica for each partition, and asks it for the next keys.
@@ -158,7 +171,7 @@ async fn ask_replicas(
     for (replica, indexes) in &mut by_replica {
         indexes.sort_unstable();
         let partitions = indexes.iter().map(|index| all[*index].progress.clone()).collect();
-        asked.push(ask_one(node, *replica, ChangesRequest { partitions, keys_max, ..ask.clone() }, until));
+        asked.push(ask_one(node, *replica, ChangesRequest { keys_max, ..ask.about(partitions) }, until));
     }
     for (answers, (replica, indexes)) in join_all(asked).await.into_iter().zip(by_replica) {
         let answers = match answers {
@@ -268,6 +281,12 @@ impl Partition {
             (*positions, *listing) = (Vec::new(), None);
             return None;
         };
+        let has_position = |replica| usable.contains(&replica) && positions.iter().any(|(it, _)| *it == replica);
+        // The other replicas serve, and the consumer has no position there.
+        if *failures >= FAILURES_MAX && (positions.len() == 1 || !witness::hold_all(placed, has_position)) {
+            (*positions, *listing, *failures) = (Vec::new(), None, 0);
+            return None;
+        }
         if first > 0 {
             node.env.observe(Event::Mark(Mark::FeedFailedOver));
             positions.rotate_left(first);
@@ -286,16 +305,23 @@ impl Partition {
                 positions.retain(|(other, _)| *other != replica);
             }
             Err(status) => {
-                // The other replicas serve, and the consumer has no position there.
-                if positions.len() == 1 && *failures >= FAILURES_MAX {
-                    positions.clear();
-                }
                 positions.sort_by_key(|(other, _)| *other == replica);
                 let replicas = vec![ReplicaReport { status, ..ReplicaReport::not_asked(replica) }];
                 self.stall =
                     Some((None, Failure { replicas, ..Reason::Unavailable { needed: 1, answered: 0 }.into() }));
             }
         }
+    }
+
+    /// Whether the replicas that have listed their keys hold every acknowledged write.
+    fn lists_all(&self, layout: &Layout, keyspace: BucketId) -> bool {
+        let Some(((replica, next), placed)) =
+            self.next.as_ref().zip(layout.of_part((keyspace, self.progress.partition)))
+        else {
+            return false;
+        };
+        let has_listed = |it| it == *replica || next.checkpoints.iter().any(|(witness, _)| *witness == it);
+        placed.next.is_none() && !next.checkpoints.is_empty() && witness::hold_all(placed, has_listed)
     }
 
     /// Adds to a listing the keys that the followed replica lacks. The consumer would drop them otherwise.
@@ -341,7 +367,7 @@ impl Partition {
         } else if has_all || !read.is_empty() {
             items.retain(|item| !matches!(item, FeedItem::Key(_, found) if found.siblings.is_empty()));
             items.splice(..0, progress.listing.is_none().then_some(FeedItem::Reset));
-            progress.advance(replica, end);
+            progress.positions = [(replica, end)].into_iter().chain(checkpoints).take(REPLICAS_MAX.into()).collect();
             progress.listing = read.last().filter(|_| more || !has_all).map(|last| last.key.clone());
             items.extend(progress.listing.is_none().then_some(FeedItem::Listed));
         }

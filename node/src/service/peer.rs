@@ -99,6 +99,10 @@ pub async fn answer(node: &Node<impl Env>, from: NodeId, request: TaskRequest) -
         TaskRequest::Changes(request) => {
             Box::pin(feed::replica::answer(node, *request)).await.map(TaskResponse::Changes)
         }
+        TaskRequest::Witness(request) => {
+            Box::pin(feed::replica::testify(node, *request)).await.map(TaskResponse::Changes)
+        }
+        TaskRequest::Holds(seen) => Ok(TaskResponse::Holds(feed::rollback::holds(node, seen))),
         TaskRequest::Runs(id) => Ok(TaskResponse::Runs(node.transactions.running.has(id))),
         TaskRequest::Backlog => Ok(TaskResponse::Backlog(lag::backlog(node, from).await)),
         TaskRequest::Stopping(incarnation) => {

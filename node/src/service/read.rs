@@ -10,9 +10,9 @@ use quorate_protocol::limits::ANSWER_BYTES_MAX;
 use quorate_protocol::paxos::Token;
 use quorate_protocol::replica::key::Key;
 use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest};
-use quorate_protocol::{Body, BucketId, Context, Defect, Level, ScopedLevel, Siblings, Tick};
+use quorate_protocol::{Access, Body, BucketId, Context, Defect, Level, ScopedLevel, Siblings, Tick};
 
-use super::{bounded, bucket, deadline, keyspace, locate, open};
+use super::{bounded, bucket, deadline, former_replicas, keyspace, locate, open};
 use crate::admission::in_flight::{Permit, admit_level, admit_weak, reserve};
 use crate::coordinator::request::{Operation, Request, Response};
 use crate::env::{Detail, Ending, Event, Op};
@@ -123,6 +123,9 @@ pub(super) async fn find(node: &Node<impl Env>, request: ReadRequest) -> Result<
         admit_level(node, level)?;
         let request = Request { key: key.clone(), level, deadline, operation: Operation::Read { seen: seen.clone() } };
         permit.queue_entry = super::queue_if_large(node, &request, begun).await?;
+        if former_replicas::count_for(&key, level, Access::Read) {
+            break 'answer Box::pin(former_replicas::read(node, request, permit)).await;
+        }
         coordinator::run(node, request, permit).await
     };
     let answer = answer.map_err(|failure| Failure { outcome: Outcome::NotApplied, ..failure });

@@ -17,10 +17,10 @@ use quorate_protocol::replica::key::Key;
 use quorate_protocol::replica::record::Role;
 use quorate_protocol::replica::{Refusal, Seen};
 use quorate_protocol::{
-    Attempt, Body, Context, Defect, Level, OpId, ProtocolVersion, ScopedLevel, SealedContext, Tick,
+    Access, Attempt, Body, Context, Defect, Level, OpId, ProtocolVersion, ScopedLevel, SealedContext, Tick,
 };
 
-use super::{check_horizon, deadline, locate, open};
+use super::{check_horizon, deadline, former_replicas, locate, open};
 use crate::admission::in_flight::{Permit, admit, admit_level, admit_weak};
 use crate::coordinator::forwarding::unanswered;
 use crate::coordinator::request::{Extras, Operation, Request, Response, WritePolicy};
@@ -221,14 +221,26 @@ fn begin_loaded<'a, E: Env>(
 ) -> Either<impl Future<Output = Answer> + use<'a, E>, impl Future<Output = Answer> + use<'a, E>> {
     let deadline = request.deadline;
     match coordinator::begin(node, request, permit, origin) {
-        Ok(answer) => Either::Left(answer.map(move |answer| {
-            let reply = answer.and_then(|response| pending.written(node, response));
-            pending.ended(node, Ending::of(&reply), reply.as_ref().ok().map(|it| &it.receipt));
-            reply
-        })),
-        // Boxed: it is rare, and would enlarge every write.
-        Err(to) => Either::Right(Box::pin(forward(node, to, asked, deadline, pending))),
+        // Boxed: these two are rare, and would enlarge every write.
+        Ok(answer) if former_replicas::count_for(&pending.key, pending.level, Access::Write) => {
+            Either::Right(Either::Left(Box::pin(async move {
+                let answer = match answer.await {
+                    Ok(response) => former_replicas::tell(node, &pending.key, deadline).await.map(|()| response),
+                    failed => failed,
+                };
+                reply(node, &mut pending, answer)
+            })))
+        }
+        Err(to) => Either::Right(Either::Right(Box::pin(forward(node, to, asked, deadline, pending)))),
+        Ok(answer) => Either::Left(answer.map(move |answer| reply(node, &mut pending, answer))),
     }
+}
+
+/// Ends a write that this node has coordinated.
+fn reply(node: &Node<impl Env>, pending: &mut Pending, answer: Result<Response, Failure>) -> Answer {
+    let reply = answer.and_then(|response| pending.written(node, response));
+    pending.ended(node, Ending::of(&reply), reply.as_ref().ok().map(|it| &it.receipt));
+    reply
 }
 
 /// Forwards a write to a replica. If the replica answers, it has counted the write in its own metrics.
@@ -276,6 +288,9 @@ fn check_write<E: Env>(node: &Node<E>, request: &WriteRequest) -> Result<Checked
             }
         };
         let level = request.level.unwrap_or_else(|| node.placement.default_level(key.bucket()));
+        if former_replicas::count_for(&key, level, Access::Write) {
+            former_replicas::check_reachable(node, &key)?;
+        }
         check(node, permit, (key, level, operation), Extras { ttl_ms, fence }, request.session.as_ref(), micros_left)
     };
     check().map_err(|failure| failure.of(attempt))

@@ -226,7 +226,7 @@ impl Move<'_> {
     /// Whether whoever lacks this answer can do something that one who has it cannot.
     fn loss_matters(&self, message: &Envelope, reply: ReplicaReply) -> bool {
         let counts = match &reply {
-            ReplicaReply::Recalled { .. } | ReplicaReply::NothingNew => {
+            ReplicaReply::Recalled { .. } | ReplicaReply::RecalledStored { .. } | ReplicaReply::NothingNew => {
                 unreachable!("no write of this model is announced")
             }
             ReplicaReply::Same => unreachable!("no read of this model has a digest"),

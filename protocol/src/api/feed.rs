@@ -1,6 +1,7 @@
 //! Change feed: the cursor that a consumer keeps, and the pages that it gets. `quorate_node::service::feed` has the
 //! rules.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
@@ -82,6 +83,33 @@ impl PartitionProgress {
     }
 }
 
+/// Up to when a consumer has every write that was acknowledged at `quorum` or above, in milliseconds since 1970. Zero
+/// stands for never. Consumers store it, so the order of the fields is a stored format.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Freshness {
+    /// When the node began the last page. That is the time of all partitions but the `older` ones.
+    pub at_ms: u64,
+    /// The partitions that were not up to date in that page, each with its time.
+    #[serde(deserialize_with = "at_most::<_, _, { SLOTS as usize }>")]
+    pub older: Vec<(PartitionId, u64)>,
+}
+
+impl Freshness {
+    /// The freshness after a page that began at `at_ms`, and in which some partitions were `behind`.
+    #[must_use]
+    pub fn after(&self, at_ms: u64, behind: impl Iterator<Item = PartitionId>) -> Self {
+        let before = BTreeMap::from_iter(self.older.iter().copied());
+        Self { at_ms, older: behind.map(|it| (it, before.get(&it).copied().unwrap_or(self.at_ms))).collect() }
+    }
+
+    /// How far the consumer was behind at its last page. None until each partition has been up to date once.
+    #[must_use]
+    pub fn behind_ms(&self) -> Option<u64> {
+        let oldest_ms = self.older.iter().map(|(_, ms)| *ms).fold(self.at_ms, u64::min);
+        (oldest_ms > 0).then(|| self.at_ms - oldest_ms)
+    }
+}
+
 /// Which partitions one of several consumers follows: `1/4` is the second quarter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Share {
@@ -152,7 +180,8 @@ pub struct FeedReply {
     pub events: Vec<(PartitionId, FeedItem)>,
     /// How far the consumer is after them.
     pub progress: Progress,
-    /// It has reached the end of every log that it follows.
+    /// The consumer has every write that was acknowledged at `quorum` or above before the node began this page. Below
+    /// cluster version 21 it has only reached the end of every log that it follows.
     pub is_up_to_date: bool,
     /// A partition that cannot go on now.
     pub stall: Option<Stall>,

@@ -16,7 +16,8 @@
 //!   itself, it counts among them.
 //! - *Upon a majority of the new replicas, and all reachable ones, being bootstrapped*: the move ends. Safety needs
 //!   only the majority. But without the others the partition would survive fewer failures than it seems to, and a blind
-//!   write at an empty replica would replace nothing.
+//!   write at an empty replica would replace nothing. An added replica that could not be reached is refilled then, so
+//!   that no read at `one` finds it empty.
 //! - The same holds for each region whose local replicas change: the new ones pull from a majority of the old ones too.
 //!   If that majority is lost, all that are left will do.
 //! - *Upon too few of the new replicas being up*, while enough old ones are: abort the move. That is always safe.
@@ -221,7 +222,9 @@ impl Rebalancer {
                 if let Some(to) = &placed.next {
                     has_changed |= match is_stuck(group, placed, to, is_up, options) {
                         true => next.abort(group),
-                        false => self.is_over(layout, group, to, is_up, options) && next.finish(group),
+                        false => {
+                            self.is_over(layout, group, to, is_up, options) && self.finish(layout, next, group, options)
+                        }
                     };
                     continue;
                 }
@@ -325,6 +328,19 @@ impl Rebalancer {
         enough_are_bootstrapped || (options.has(Defect::OneFullHomeEnough) && next.iter().any(is_bootstrapped))
     }
 
+    /// Ends a move in the `next` layout. A new replica that is not bootstrapped goes on as a refilling one.
+    fn finish(&self, layout: &Layout, next: &mut Layout, group: Group, options: Options) -> bool {
+        let placed = layout.of(group);
+        let refills = layout.version() >= ProtocolVersion::V21 && !options.has(Defect::EmptyReplicaServes);
+        let is_empty =
+            |node: &NodeId| placed.is_newcomer(*node) && !self.is_bootstrapped(layout, group, *node, options);
+        let has_finished = next.finish(group);
+        for node in placed.homes.iter().filter(|_| refills && group != Group::OF_LAYOUT).filter(is_empty) {
+            next.refill(group, node);
+        }
+        has_finished
+    }
+
     fn has_left(&self, group: Group, placed: &Placed, leaver: NodeId, options: Options) -> bool {
         let has_taken =
             |node| self.sources(group, placed, node, options).is_some_and(|sources| sources.contains(&leaver));
@@ -392,7 +408,8 @@ mod tests {
         assert_eq!(next(&moves, 0), None, "n3 alone is full: it has what n1 and itself hold");
         taken(&mut moves, &layout, &[(4, 2)]);
         assert_eq!(next(&moves, 0), None, "n5 can be reached and is waited for");
-        assert_eq!(next(&moves, 5), finished(&layout));
+        let refilling = layout.after(|next| next.finish(MOVED) && next.refill(MOVED, NodeId(5)));
+        assert_eq!(next(&moves, 5), refilling, "n5 would answer reads at `one` from an empty copy");
         taken(&mut moves, &layout, &[(5, 1)]);
         assert_eq!(next(&moves, 0), finished(&layout));
     }

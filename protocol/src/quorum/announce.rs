@@ -13,6 +13,8 @@
 //! - *Upon a dot of another attempt that may still begin*: the retry waits until it cannot. So a write covers only dots
 //!   that were applied before it or never are, and two attempts never remove each other.
 //! - *Upon a replica whose notes do not reach back to the operation*: the retry waits a while for the other replicas.
+//! - *Upon all replicas naming every attempt that they have stored*, which they can after a restart too: the retry needs
+//!   no notes of a majority. No reader has seen an attempt that no replica has stored.
 //! - *Upon a dot that its own coordinator has withdrawn*: leave it out, since it was not applied. A retry that finds
 //!   only some of its attempts waits a while to hear that, because it would otherwise write its value again.
 //!
@@ -20,12 +22,12 @@
 
 use std::collections::BTreeMap;
 
-use quorate_ring::NodeId;
+use quorate_ring::{NodeId, PreferenceList};
 use serde::{Deserialize, Serialize};
 
-use super::tally::{Progress, Tally};
+use super::tally::{Needed, Progress, Tally};
 use crate::replica::Retry;
-use crate::{Actor, Context, Dot, OpId, Siblings, Tick};
+use crate::{Actor, Context, Dot, OpId, Options, Siblings, Tick};
 
 /// What a coordinator tells the replicas before it writes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -68,13 +70,16 @@ pub(super) struct OtherAttempts {
     dots: BTreeMap<Dot, Tick>,
     /// The replicas whose notes reach back to the operation.
     complete: Tally,
-    /// The dots that each of them has named.
+    /// The replicas that have named every attempt that they have stored. All are needed.
+    stored: Tally,
+    /// The dots that each complete replica has named.
     named: BTreeMap<NodeId, Vec<Dot>>,
 }
 
 impl OtherAttempts {
-    pub(super) fn new(quorum: Tally) -> Self {
-        Self { dots: BTreeMap::new(), complete: quorum, named: BTreeMap::new() }
+    pub(super) fn new(quorum: Tally, homes: &PreferenceList, options: Options) -> Self {
+        let stored = Tally::new(homes.clone(), Needed::all(homes), options);
+        Self { dots: BTreeMap::new(), complete: quorum, stored, named: BTreeMap::new() }
     }
 
     /// Adds what a replica remembers. The operation began at most `age_micros` ago, if that is known.
@@ -90,9 +95,16 @@ impl OtherAttempts {
         }
     }
 
+    /// Adds for how long back a replica has named every attempt that it has stored.
+    pub(super) fn hear_of_stored(&mut self, from: NodeId, stored_micros: Option<u64>, age_micros: Option<u64>) {
+        if stored_micros.is_some_and(|micros| age_micros.is_some_and(|age| age < micros)) {
+            self.stored.yes(from);
+        }
+    }
+
     /// Whether every attempt that has stored anything is known.
     pub(super) fn is_complete(&self) -> bool {
-        self.complete.progress() == Progress::Met
+        self.complete.progress() == Progress::Met || self.stored.progress() == Progress::Met
     }
 
     /// The last tick at which an attempt may begin that is not known to be over.
@@ -120,9 +132,8 @@ fn is_of(coordinator: NodeId, dot: Dot) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::quorum::tally::Needed;
+    use crate::KeyEpoch;
     use crate::quorum::testing::Replicas;
-    use crate::{KeyEpoch, Options};
 
     #[test]
     fn only_a_coordinator_that_remembers_can_tell_that_its_attempt_was_not_applied() {
@@ -135,8 +146,8 @@ mod tests {
                 forgot_micros_ago,
             };
             let homes = Replicas::new(3).homes();
-            let mut others =
-                OtherAttempts::new(Tally::new(homes.clone(), Needed::majority(&homes), Options::default()));
+            let majority = Tally::new(homes.clone(), Needed::majority(&homes), Options::default());
+            let mut others = OtherAttempts::new(majority, &homes, Options::default());
             (1..=2).for_each(|node| others.hear(Tick(0), NodeId(node), &recalled(&[found, missing], None), None));
             assert!(others.depends_on(NodeId(3), |dot| dot == found) && !others.depends_on(NodeId(3), |_| false));
             others.hear(Tick(0), NodeId(3), &recalled(named, Some(forgot_micros_ago)), Some(1_000));

@@ -403,6 +403,7 @@ impl Write {
                 ReplicaReply::State { .. }
                 | ReplicaReply::Undecided { .. }
                 | ReplicaReply::Recalled { .. }
+                | ReplicaReply::RecalledStored { .. }
                 | ReplicaReply::Same
                 | ReplicaReply::NothingNew
                 | ReplicaReply::Stored

@@ -386,6 +386,12 @@ impl Siblings {
         self.live().filter_map(|(_, version)| version.body.expires_ms()).chain(self.0.collection_expires_ms()).min()
     }
 
+    /// When the last of its values expires that expire at all.
+    #[must_use]
+    pub fn last_expires_ms(&self) -> Option<u64> {
+        self.live().filter_map(|(_, version)| version.body.expires_ms()).chain(self.0.collection_expires_ms()).max()
+    }
+
     /// Whether a value has expired at this time.
     #[must_use]
     pub fn has_expired(&self, now_ms: u64) -> bool {

@@ -50,6 +50,7 @@ impl Repairs {
             | ReplicaReply::Same
             | ReplicaReply::NothingNew
             | ReplicaReply::Recalled { .. }
+            | ReplicaReply::RecalledStored { .. }
             | ReplicaReply::Refused(_) => false,
         };
         if has_it && let Some(kind) = self.under_way.remove(&from) {

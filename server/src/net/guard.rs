@@ -13,7 +13,7 @@ type Answer = Result<Response, ServerError>;
 
 fn need(request: &Call) -> Need<'_> {
     match request {
-        Call::Feed { request } => Need::read(request.bucket, &request.prefix),
+        Call::Feed { request } | Call::FeedDated { request, .. } => Need::read(request.bucket, &request.prefix),
         Call::Read { request } | Call::ReadBounded { request } => Need::read(request.bucket, &request.key),
         Call::Query { request } => Need::query(request),
         Call::Scan { request } | Call::ScanTo { request, .. } => Need::read(request.bucket, &request.range.prefix),
@@ -58,7 +58,9 @@ impl KvService {
             (_, Response::Scan(Ok(page)) | Response::ScanTo(Ok(page))) => {
                 Leaving::Read(answer.bytes(), page.keys.len())
             }
-            (_, Response::Feed(Ok(Some(page)))) => Leaving::Read(answer.bytes(), page.events.len()),
+            (_, Response::Feed(Ok(Some(page))) | Response::FeedDated(Ok(Some((page, _))))) => {
+                Leaving::Read(answer.bytes(), page.events.len())
+            }
             (
                 _,
                 Response::Read(Ok(_)) | Response::ReadBounded(Ok(_)) | Response::Query(Ok(_)) | Response::Copy(Ok(_)),
@@ -101,6 +103,7 @@ fn withheld(answer: Response) -> fn(Failure) -> Response {
         Response::Scan(_page) => |failure| Response::Scan(Err(failure)),
         Response::ScanTo(_) => |failure| Response::ScanTo(Err(failure)),
         Response::Feed(_) => |failure| Response::Feed(Err(failure)),
+        Response::FeedDated(_) => |failure| Response::FeedDated(Err(failure)),
         Response::ReadBounded(_) => |failure| Response::ReadBounded(Err(failure)),
         Response::Query(_) => |failure| Response::Query(Err(failure)),
         Response::Copy(_) => |failure| Response::Copy(Err(failure)),
@@ -121,6 +124,7 @@ fn refusal(request: &Call, reason: Reason) -> Answer {
         Call::Commit { request } => Response::Commit(Err(failure.of(request.attempt))),
         Call::Settle { .. } => Response::Settle(Err(failure)),
         Call::Feed { .. } => Response::Feed(Err(failure)),
+        Call::FeedDated { .. } => Response::FeedDated(Err(failure)),
         Call::ReadBounded { .. } => Response::ReadBounded(Err(failure)),
         Call::Query { .. } => Response::Query(Err(failure)),
         Call::Scan { .. } => Response::Scan(Err(failure)),

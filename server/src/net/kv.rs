@@ -13,7 +13,7 @@ use quorate_node::service::guard::NodeCall;
 use quorate_node::{coordinator, service, snapshot};
 use quorate_protocol::admission::quota::{Payer, Usage};
 use quorate_protocol::api::failure::{Failure, Reason};
-use quorate_protocol::api::feed::{FeedReply, FeedRequest};
+use quorate_protocol::api::feed::{FeedReply, FeedRequest, Freshness};
 use quorate_protocol::api::range::RangeEnd;
 use quorate_protocol::api::snapshot::{SnapshotId, SnapshotReply, SnapshotRequest};
 use quorate_protocol::api::staleness::Staleness;
@@ -143,8 +143,17 @@ impl KeyValue for KvService {
         Box::pin(service::read(self.serving()?, request)).await.map(bounded)
     }
 
-    async fn feed(self, _: Context, request: FeedRequest) -> Result<Option<FeedReply>, Failure> {
-        Box::pin(service::feed::page(self.serving()?, request)).await
+    async fn feed(self, context: Context, request: FeedRequest) -> Result<Option<FeedReply>, Failure> {
+        Ok(self.feed_dated(context, request, Freshness::default()).await?.map(|(page, _)| page))
+    }
+
+    async fn feed_dated(
+        self,
+        _: Context,
+        request: FeedRequest,
+        freshness: Freshness,
+    ) -> Result<Option<(FeedReply, Freshness)>, Failure> {
+        Box::pin(service::feed::page(self.serving()?, request, &freshness)).await
     }
 
     async fn query(self, _: Context, request: QueryRequest) -> Result<QueryReply, Failure> {

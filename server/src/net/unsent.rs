@@ -80,6 +80,9 @@ impl Weighed for KeyValueResponse {
                 };
                 found + context_bytes(&reply.context, reply.session.as_ref())
             }
+            Self::FeedDated(page) => {
+                page.iter().flatten().flat_map(|(page, _)| &page.events).map(|(_, it)| it.bytes()).sum()
+            }
             Self::Feed(page) => page.iter().flatten().flat_map(|page| &page.events).map(|(_, it)| it.bytes()).sum(),
             Self::Activity(answer) => answer.as_ref().map_or(0, |it| it.bytes()),
             Self::Scan(Ok(page)) | Self::ScanTo(Ok(page)) => page.keys.iter().map(ScannedKey::bytes).sum(),
@@ -124,6 +127,7 @@ impl Weighed for KeyValueResponse {
         match self {
             Self::Read(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
             Self::Query(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
+            Self::FeedDated(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
             Self::Feed(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
             Self::ReadBounded(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
             Self::Activity(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),

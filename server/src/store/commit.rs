@@ -326,7 +326,8 @@ fn with_writes(shared: &Shared, engine: &Engine, writes: &[&Entry], mut changes:
             }),
             // These are done before or after.
             Change::FilesGone { .. } | Change::Reopen | Change::Rewrite(_) | Change::Pages { .. } => {}
-            Change::Tree(_) | Change::Checkpoint(_) | Change::FillIndex | Change::ClearIndex | Change::Log { .. } => {}
+            Change::Tree(_) | Change::Checkpoint(_) | Change::FillIndex | Change::ClearIndex => {}
+            Change::Log { .. } | Change::Logged(_) | Change::Traces(_) => {}
             Change::Node { .. }
             | Change::Peer { .. }
             | Change::Layout { .. }
@@ -380,6 +381,8 @@ fn after_sync(shared: &Shared, seq: WriteSeq, write: &Write) {
         }
         Change::Hint { .. }
         | Change::Pages { .. }
+        | Change::Logged(_)
+        | Change::Traces(_)
         | Change::Tree(_)
         | Change::Checkpoint(_)
         | Change::FillIndex

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use quorate_anti_entropy::index::{Entry, Span};
 use quorate_anti_entropy::merkle::KeyCounts;
 use quorate_anti_entropy::{Difference, Found, Hint, HintLoad, MerkleTrees};
-use quorate_node::env::{Disk, NotCached, Page, PageWrite, Tables, Walk, Write};
+use quorate_node::env::{Disk, History, NotCached, Page, PageWrite, Tables, Walk, Write};
 use quorate_node::message::RangeRequest;
 use quorate_node::replica::write_queue::WriteSeq;
 use quorate_node::service::scan::page::HeldPage;
@@ -291,12 +291,12 @@ impl Tables for &Shared {
         record: &KeyRecord,
         difference: Option<Difference>,
         entries: Vec<u8>,
-        is_logged: bool,
+        history: History,
         pages: PageWrite<'_>,
     ) -> Result<(WriteSeq, usize), StoreError> {
         let value = (!record.is_empty()).then(|| encoding::encode(record));
         let bytes = value.as_ref().map_or(0, Vec::len);
-        let change = Change::Record { key: key.clone(), value, difference, entries, is_logged, pages: pages.into() };
+        let change = Change::Record { key: key.clone(), value, difference, entries, history, pages: pages.into() };
         let (seq, _commit) = self.queue.push(change, Durability::Buffered)?;
         Ok((seq, bytes))
     }
@@ -329,6 +329,8 @@ impl Tables for &Shared {
             }
             Write::Pages(key, pages) => Change::Pages { key: key.clone(), pages: pages.into() },
             Write::Log(part, write) => Change::Log { part, write: write.clone() },
+            Write::Logged(key) => Change::Logged(key.clone()),
+            Write::Traces(write) => Change::Traces(write.clone()),
             Write::Scrub(cursor) => Change::Scrub { value: encode(&cursor) },
             Write::Wipe(parts) => Change::Wipe { parts: parts.to_vec(), since: self.database.damages.names() },
         })

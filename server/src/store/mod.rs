@@ -285,8 +285,8 @@ impl Store {
         let (at, copies) = (engine.position(), copy::load(&engine));
         let database = database::Database::new(engine, path.clone(), options)
             .map_err(|error| directory::not_opened(directory, error))?;
-        let journal = index::replay_journal(&database);
-        let loaded = Loaded { metadata, runs: runs.clone(), peers, purged, copies, journal };
+        let (journal, traces) = (index::replay_journal(&database), index::load_traces(&database, last.own.boot));
+        let loaded = Loaded { metadata, runs: runs.clone(), peers, purged, copies, journal, traces };
         let cache = (Self::STRIPES, options.record_cache_bytes());
         let storage = Arc::new(Storage::new(loaded, cache, rand::random(), options.rules));
         let opened = Opened {

@@ -1,11 +1,18 @@
-//! What version 21 adds: fences in transactions, and functions with an expiry.
+//! What version 21 adds: fences in transactions, functions with an expiry, witnesses of the feed, and traces.
 
+use quorate_node::message::{TaskRequest, TaskResponse};
+use quorate_node::service::feed::replica::ChangesRequest;
+use quorate_protocol::api::feed::{FeedRequest, Freshness, Progress};
+use quorate_protocol::membership::incarnation::{IncarnationId, Position, Sighting};
 use quorate_protocol::membership::layout::LayoutChange;
 use quorate_protocol::paxos::{Change, Function};
+use quorate_protocol::quorum::announce::Recalled;
+use quorate_protocol::replica::ReplicaReply;
 use quorate_protocol::transaction::votes::{Stage, Update};
-use quorate_protocol::{Body, ProtocolVersion};
+use quorate_protocol::{Body, BucketId, ProtocolVersion, Siblings};
+use quorate_ring::PartitionId;
 
-use super::{compare, key, layout, line, token};
+use super::{KeyValueRequest, compare, key, layout, line, token};
 
 #[test]
 fn the_bytes_of_version_21_are_frozen() {
@@ -28,9 +35,25 @@ fn the_bytes_of_version_21_are_frozen() {
         let bytes = postcard::to_stdvec(&stage).expect("it encodes");
         assert_eq!(quorate_rpc::codec::decode::<Stage>(&bytes).expect("it decodes"), stage);
     }
+    feed_and_traces(lines);
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/wire-21.txt");
     if std::env::var_os("QUORATE_WRITE_GOLDEN").is_some() {
         std::fs::write(path, &lines).expect("the golden file can be written");
     }
     compare(lines, &std::fs::read_to_string(path).expect("the golden file is there"));
+}
+
+fn feed_and_traces(lines: &mut String) {
+    let (bucket, from_now, keys_max) = (BucketId(1), true, 8);
+    let request =
+        FeedRequest { bucket, prefix: key(), progress: Progress::default(), from_now, keys_max, micros_left: 9 };
+    let freshness = Freshness { at_ms: 300, older: vec![(PartitionId(2), 7)] };
+    line(lines, "dated feed", &KeyValueRequest::FeedDated { request, freshness });
+    let request =
+        ChangesRequest { keyspace: bucket, feed: 6, prefix: key(), from_now, keys_max, partitions: Vec::new() };
+    line(lines, "witness", &TaskRequest::Witness(Box::new(request)));
+    line(lines, "holds", &TaskRequest::Holds(Sighting { run: IncarnationId(6), position: Position(7) }));
+    line(lines, "held", &TaskResponse::Holds(true));
+    let reply = ReplicaReply::State { siblings: Siblings::empty() }.recalling(Recalled::default(), Some(300));
+    line(lines, "recalled with traces", &reply);
 }

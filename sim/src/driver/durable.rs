@@ -66,6 +66,7 @@ impl Node {
                 | Change::Purged(_)
                 | Change::Copy(..)
                 | Change::Log(_)
+                | Change::Logged(..)
                 | Change::Scrub(_)
                 | Change::Tree(..)
                 | Change::Checkpoint(_) => {}

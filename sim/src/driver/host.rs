@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_anti_entropy::Difference;
-use quorate_node::env::{NotCached, PageWrite, Tables, Write};
+use quorate_node::env::{History, NotCached, PageWrite, Tables, Write};
 use quorate_node::replica::records::Rest;
 use quorate_node::replica::reserve::refuses_change;
 use quorate_node::replica::storage::Storage;
@@ -91,12 +91,14 @@ impl Tables for DiskHost<'_> {
         record: &KeyRecord,
         difference: Option<Difference>,
         entries: Vec<u8>,
-        is_logged: bool,
+        History { is_logged, traces }: History,
         pages: PageWrite<'_>,
     ) -> Result<(WriteSeq, usize), Refusal> {
         let difference = difference.filter(|_| self.options.has_index).map(|it| Box::new((it, entries)));
-        let logged = is_logged.then(|| WriteSeq(self.disk.queue().last().0 + 1));
-        let change = Change::Record(Key::of(key), Box::new(record.clone()), difference, logged, pages.into());
+        let seq = WriteSeq(self.disk.queue().last().0 + 1);
+        let history =
+            (seq, History { is_logged, traces: if self.options.has_traces { traces } else { <_>::default() } });
+        let change = Change::Record(Key::of(key), Box::new(record.clone()), difference, history, pages.into());
         Ok((self.push(change)?, self.record_bytes()))
     }
 
@@ -118,7 +120,8 @@ impl Tables for DiskHost<'_> {
                 return Err(Refusal::DiskFull);
             }
             Write::Pages(key, pages) => Change::Pages(Key::of(key), pages.into()),
-            Write::Log(_, write) => Change::Log(write.clone()),
+            Write::Log(_, write) | Write::Traces(write) => Change::Log(write.clone()),
+            Write::Logged(key) => Change::Logged(Key::of(key), WriteSeq(self.disk.queue().last().0 + 1)),
             Write::Scrub(cursor) => Change::Scrub(cursor),
             Write::Tree(_) => return Ok(self.disk.queue().last()),
             Write::Wipe(parts) => {

@@ -200,6 +200,9 @@ impl Traffic {
         if (Defect::LearntNotLogged..=Defect::UndecidedAnsweredAlone).contains(&bug) {
             return Some(Self::Staleness);
         }
+        if (Defect::FormerReplicaNotTold..=Defect::EmptyReplicaServes).contains(&bug) {
+            return Some(Self::Membership);
+        }
         let is_of_consensus = (Defect::CleanJudgedByReplier..=Defect::PromiseNotSynced).contains(&bug);
         (!is_of_consensus).then_some(Self::Eventual)
     }
@@ -384,7 +387,9 @@ fn levels(random: &mut Random, replicas: u8) -> LevelMix {
         1 => of(&[Level::One], &[Level::Any, Level::One]),
         2 => of(&[Level::One, Level::Quorum], &[Level::Any, Level::Quorum]),
         3 => of(&[Level::One, Level::Quorum, Level::All], &[Level::Any, Level::One, Level::Quorum, Level::All]),
-        4 => of(&[Level::Counts { r: 1, w: 1 }, Level::Counts { r: 2, w: 1 }], &[Level::Counts { r: 1, w: 2 }]),
+        4 if replicas > 1 => {
+            of(&[Level::Counts { r: 1, w: 1 }, Level::Counts { r: 2, w: 1 }], &[Level::Counts { r: 1, w: 2 }])
+        }
         _ => overlapping(random, replicas),
     }
 }

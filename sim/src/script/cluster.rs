@@ -50,6 +50,7 @@ pub(super) fn options(cast: &Cast) -> Options {
             recounts: false,
             has_index: true,
             has_journal: false,
+            has_traces: false,
             read_micros_max: 0,
             // The lowest draw is a tenth of it.
             sync_micros_max: 20_000,
@@ -72,6 +73,7 @@ pub(super) fn options(cast: &Cast) -> Options {
             deadline_micros: 2_000_000,
             silence_micros: 600_000,
             burst_permille: 0,
+            stay: false,
             stranger_permille: 0,
             session_permille: 0,
             wander_permille: 0,

@@ -96,10 +96,10 @@ impl World {
     pub(crate) fn judge_feed(&mut self) -> Vec<Violation> {
         let mut violations = Vec::from_iter(self.judge_copy());
         if self.options.traffic == Traffic::Staleness {
-            violations.extend(self.judge_local_reads());
+            violations.extend(self.judge_local_reads().or_else(|| self.judge_busy_key()));
             self.read_at_a_lagging_replica();
         } else if violations.is_empty() {
-            violations.extend(self.judge_learnt().or_else(|| self.judge_failover()));
+            violations.extend(self.judge_learnt().or_else(|| self.judge_rollback()).or_else(|| self.judge_failover()));
         }
         self.with_feed(|run, world| {
             let ledger = run.ledger.borrow();
@@ -113,7 +113,7 @@ impl World {
         violations
     }
 
-    fn spawn(&mut self, node: NodeId, task: impl AsyncFnOnce(&SimNode) + 'static) {
+    pub(super) fn spawn(&mut self, node: NodeId, task: impl AsyncFnOnce(&SimNode) + 'static) {
         self.with_node(node, |node, _| node.spawn(task));
     }
 }
@@ -143,7 +143,7 @@ impl FeedRun {
                 .filter(|_| self.random.chance(400))
                 .for_each(|node| bound::read(world, &self.ledger, *node, key, level));
         }
-        self.consumer.step(world, reader, is_chaos.then_some(&mut self.random));
+        self.consumer.step(world, &self.ledger, reader, is_chaos.then_some(&mut self.random));
         if is_chaos { self.random.pick(&[500, 5_000, 40_000, 150_000]) } else { 200_000 }
     }
 
@@ -199,6 +199,17 @@ impl FeedRun {
                 ledger.owe(node, (key, keyspace), Owed::Seen(seen));
             }
         });
+    }
+
+    /// Puts a value with a time to live, and returns the value.
+    fn write_expiring(&mut self, world: &mut World, node: NodeId, key: Key, ttl_ms: u64) -> Bytes {
+        let ((op, _), value) = (self.next(world, OpId::EVENTUAL), Bytes::from_static(b"expiring"));
+        let write =
+            Mutation { key, op, attempt: Attempt(0), session: None, micros_left: DEADLINE_MICROS, confirmed: None };
+        let mut request = write.write(Level::Quorum, Body::Value(value.clone()), WriteContext::Blind);
+        request.ttl_ms = Some(ttl_ms);
+        world.spawn(node, async move |node| drop(service::write(node, request).await));
+        value
     }
 
     fn commit(&mut self, world: &mut World, node: NodeId) {

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use futures::future::join_all;
+use quorate_client::cluster::PeerStatus;
 use quorate_client::{Client, Status};
 use quorate_protocol::membership::layout::{Group, Layout, LayoutRefusal, MemberRefusal};
 use quorate_ring::NodeId;
@@ -14,6 +15,12 @@ use crate::error::CliError;
 use crate::error::exit::Exit;
 use crate::membership::layout::{LayoutError, holds_keys, newest};
 use crate::output::{self, Count};
+
+/// A younger hint is for a write that a replica was slow to store, and says nothing of a backlog.
+const HINT_MS_MIN: u64 = 1_000;
+
+/// How long a dropped hint counts if no sync is complete. Under linearizable load, syncs leave out undecided keys.
+const DROPPED_HINT_MS_MAX: u64 = 600_000;
 
 #[derive(Serialize)]
 struct Fields {
@@ -36,9 +43,10 @@ pub(super) async fn run(client: &Client, node: NodeId, output: Output) -> Result
         return Err(LayoutError::from(LayoutRefusal::from(MemberRefusal::NoMember { node })).into());
     }
     let others = layout.others(node);
-    let statuses = join_all(others.iter().map(|other| client.status_of(*other))).await;
+    let statuses = join_all(layout.members().keys().map(|member| client.status_of(*member))).await;
     let statuses: Vec<Status> = statuses.into_iter().flatten().collect();
-    let serves = |other| others.contains(&other) && trouble(other, &statuses).is_none();
+    let trouble = |other| trouble(other, node, &statuses).or_else(|| backlog(other, &statuses));
+    let serves = |other| others.contains(&other) && trouble(other).is_none();
     let mut groups = layout.without_majority_if_stopped(node, serves);
     let region = layout.regions().of(node).map(String::from).unwrap_or_default();
     let mut is_needed_locally = false;
@@ -56,7 +64,7 @@ pub(super) async fn run(client: &Client, node: NodeId, output: Output) -> Result
     let replicas: BTreeSet<NodeId> = groups.iter().flat_map(|group| layout.of(*group).homes.iter()).collect();
     let reason = |other: &NodeId| {
         let refilling = layout.is_refilling(*other).then(|| "is still taking its copies from the others".to_owned());
-        Some(format!("{other} {}", trouble(*other, &statuses).or(refilling)?))
+        Some(format!("{other} {}", trouble(*other).or(refilling)?))
     };
     let fields = Fields {
         outcome: "ok",
@@ -78,16 +86,34 @@ pub(super) async fn run(client: &Client, node: NodeId, output: Output) -> Result
 }
 
 /// Why a member would not count for a majority, according to the remaining members.
-fn trouble(node: NodeId, statuses: &[Status]) -> Option<String> {
+fn trouble(node: NodeId, stopped: NodeId, statuses: &[Status]) -> Option<String> {
     let Some(own) = statuses.iter().find(|status| status.node == node) else {
         return Some("does not answer".to_owned());
     };
-    let takes_for_down = |status: &&Status| status.peers.iter().any(|peer| peer.node == node && !peer.up);
+    let takes_for_down =
+        |status: &&Status| status.node != stopped && status.peers.iter().any(|peer| peer.node == node && !peer.up);
     let unused =
         || statuses.iter().find(takes_for_down).map(|status| format!("is down in the view of {}", status.node));
     let unwritable = || (!own.writable).then(|| "takes no writes".to_owned());
     let damaged = || (!own.unreadable.is_empty()).then(|| "has damaged files".to_owned());
     own.refusal.as_ref().map(ToString::to_string).or_else(unwritable).or_else(damaged).or_else(unused)
+}
+
+/// What a member has missed and has not received yet. A read of a large collection would have to wait for that.
+fn backlog(node: NodeId, statuses: &[Status]) -> Option<String> {
+    let view = |of: NodeId, about: NodeId| {
+        statuses.iter().find(|status| status.node == of)?.peers.iter().find(|peer| peer.node == about)
+    };
+    statuses.iter().map(|status| status.node).find_map(|holder| {
+        let PeerStatus { hints, hint_ms, hint_dropped_ms, .. } = *view(holder, node)?;
+        let synced_ms = view(node, holder).and_then(|it| it.compared_ms).unwrap_or(DROPPED_HINT_MS_MAX);
+        if hint_ms.is_some_and(|ms| ms >= HINT_MS_MIN) {
+            return Some(format!("has yet to receive {} from {holder}", Count(hints, "hint")));
+        }
+        hint_dropped_ms
+            .filter(|ms| *ms < synced_ms)
+            .map(|_| format!("has missed writes, and has yet to sync with {holder}"))
+    })
 }
 
 /// The names of the buckets that have keys in these groups.

@@ -4,7 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use bytes::Bytes;
-use quorate_protocol::api::feed::{Progress, Share};
+use quorate_protocol::api::feed::{Freshness, Progress, Share};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -17,6 +17,8 @@ const TITLE: &str = "feed1.";
 pub struct Cursor {
     pub(super) source: Source,
     pub(super) progress: Progress,
+    /// The last field, which releases before 0.1.3 neither write nor read.
+    pub(super) freshness: Freshness,
 }
 
 /// Which keys a cursor is about. The order of the fields is a stored format.
@@ -71,6 +73,9 @@ impl Source {
 impl fmt::Display for Cursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut bytes = postcard::to_stdvec(&(&self.source, &self.progress)).expect("numbers and bytes can be encoded");
+        if self.freshness != Freshness::default() {
+            bytes = postcard::to_extend(&self.freshness, bytes).expect("numbers can be encoded");
+        }
         bytes.extend(xxh3_64(&bytes).to_be_bytes());
         write!(f, "{TITLE}{}", to_text(&bytes))
     }
@@ -82,9 +87,9 @@ impl FromStr for Cursor {
     fn from_str(text: &str) -> Result<Self, FeedProblem> {
         let bytes = text.trim().strip_prefix(TITLE).and_then(|text| from_text(text).ok()).unwrap_or_default();
         let whole = bytes.split_last_chunk().filter(|(fields, sum)| xxh3_64(fields).to_be_bytes() == **sum);
-        let (source, progress) =
-            whole.and_then(|(fields, _)| postcard::from_bytes(fields).ok()).ok_or(FeedProblem::Damaged)?;
-        Ok(Self { source, progress })
+        let ((source, progress), rest) =
+            whole.and_then(|(fields, _)| postcard::take_from_bytes(fields).ok()).ok_or(FeedProblem::Damaged)?;
+        Ok(Self { source, progress, freshness: postcard::from_bytes(rest).unwrap_or_default() })
     }
 }
 
@@ -107,7 +112,10 @@ mod tests {
         let source =
             Source { cluster: "c".into(), partitions: 8, bucket: "b".into(), prefix: "p".into(), share: Share::ALL };
         let directories = vec![(NodeId(2), Sighting { run: IncarnationId(6), position: Position(7) })];
-        let cursor = Cursor { source, progress: Progress { feed: 5, partitions: vec![partition], directories } };
+        let progress = Progress { feed: 5, partitions: vec![partition], directories };
+        let cursor = Cursor { source, progress, freshness: Freshness::default() };
+        let dated = Cursor { freshness: Freshness { at_ms: 9, older: vec![(PartitionId(1), 8)] }, ..cursor.clone() };
+        assert_eq!(dated.to_string().parse(), Ok(dated));
         assert_eq!((cursor.to_string().as_str(), format!("{STORED}\r\n").parse()), (STORED, Ok(cursor)));
         for at in 0..STORED.len() {
             let changed = [&STORED[..at], if &STORED[at..=at] == "A" { "B" } else { "A" }, &STORED[at + 1..]].concat();

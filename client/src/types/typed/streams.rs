@@ -29,8 +29,10 @@ pub struct TypedPage<T> {
     pub events: Vec<TypedEvent<T>>,
     /// Where to go on.
     pub cursor: Cursor,
-    /// The followed replicas had no further change.
+    /// See [`FeedPage::is_up_to_date`].
     pub is_up_to_date: bool,
+    /// See [`FeedPage::behind`].
+    pub behind: Option<std::time::Duration>,
     /// Why some partition has not gone on. Later pages try it again.
     pub stalled: Option<Error>,
 }
@@ -112,13 +114,13 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> JsonBucket<T> {
         Items::new(watch.stream().map(typed).boxed())
     }
 
-    fn page(&self, FeedPage { events, cursor, is_up_to_date, stalled }: FeedPage) -> TypedPage<T> {
+    fn page(&self, FeedPage { events, cursor, is_up_to_date, behind, stalled }: FeedPage) -> TypedPage<T> {
         let events = events.into_iter().map(|event| match event {
             FeedEvent::Key(partition, read) => TypedEvent::Key(partition, read.key().clone(), self.decode(&read)),
             FeedEvent::Reset(partition) => TypedEvent::Reset(partition),
             FeedEvent::Listed(partition) => TypedEvent::Listed(partition),
             FeedEvent::TooLarge(partition, key) => TypedEvent::TooLarge(partition, key),
         });
-        TypedPage { events: events.collect(), cursor, is_up_to_date, stalled }
+        TypedPage { events: events.collect(), cursor, is_up_to_date, behind, stalled }
     }
 }

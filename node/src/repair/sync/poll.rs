@@ -6,7 +6,7 @@
 //!   checkpoint, and its unfinished keys, each with its fingerprint. Pull those that differ.
 //! - *Upon a poll*: answer only as an intact replica, for a partition that does not move and has the same replicas in
 //!   both layouts.
-//! - *Upon a newer Paxos state that is undecided at the peer*: its key is an exception of the checkpoint.
+//! - *Upon a Paxos state that is undecided here, or newer and undecided at the peer*: its key is an exception of the checkpoint.
 //! - A checkpoint has the time of asking. It counts once this replica's writes are durable: fingerprints include
 //!   pending writes, and reads do not.
 
@@ -123,7 +123,7 @@ async fn changes(
     if logs.open(node, partition).await? == from {
         return Ok(Polled::Unchanged);
     }
-    let Some(tail) = logs.read(node, (partition, from), ENTRIES_MAX, true).await? else { return Ok(Polled::Gone) };
+    let Some(tail) = logs.read(node, (partition, from), ENTRIES_MAX).await? else { return Ok(Polled::Gone) };
     let unfinished = tail.unfinished.iter().flatten().filter(|_| !node.options().has(Defect::UnfinishedNotPolled));
     let (names, mut keys) =
         (BTreeSet::from_iter(tail.entries.iter().map(|(_, key)| key).chain(unfinished)), Vec::new());
@@ -170,8 +170,7 @@ impl Heads {
             let polled = send(node, peer, (logs, layout), from).await.unwrap_or_default();
             for ((partition, since), polled) in shared.into_iter().zip(polled) {
                 if let Polled::All(position, _) = polled {
-                    let checkpoint = Checkpoint { position, since, asked, exceptions: BTreeSet::new() };
-                    heads.push((Arc::clone(logs), partition, checkpoint));
+                    heads.push((Arc::clone(logs), partition, Checkpoint::new(position, since, asked)));
                 }
             }
         }
@@ -187,11 +186,24 @@ impl Heads {
             return;
         }
         for (logs, partition, checkpoint) in self.0 {
-            if let Some(exceptions) = session.exceptions((logs.keyspace, partition)) {
-                logs.part(partition).note(peer, Checkpoint { exceptions, ..checkpoint });
+            if let Some(undecided) = session.undecided((logs.keyspace, partition)) {
+                note(node, peer, (&logs, partition), Checkpoint { undecided, ..checkpoint }).await;
             }
         }
     }
+}
+
+/// Keeps a checkpoint, once all that was pulled for it is durable. None is made while too many keys are unfinished.
+async fn note(node: &Node<impl Env>, peer: NodeId, (logs, partition): (&BucketLogs, PartitionId), new: Checkpoint) {
+    let Ok(Some(unfinished)) = logs.unfinished(node, partition).await else { return };
+    let mut records = Vec::new();
+    for name in BTreeSet::from_iter(unfinished.into_iter().chain(new.undecided.keys().cloned())) {
+        let key = node.locate(logs.keyspace, &name);
+        load(node, &key).await;
+        let Ok(record) = node.with_record(&key, |records, store| records.durable(store, &key)) else { return };
+        records.push((name, record));
+    }
+    logs.part(partition).note(peer, new, &records, node.options());
 }
 
 async fn until_durable(node: &Node<impl Env>) -> Result<(), Refusal> {
@@ -217,21 +229,27 @@ async fn poll(
         until_durable(node).await?;
     }
     let asked = if node.options().has(Defect::CheckpointTimedLate) { node.moment() } else { asked };
+    logs.write_learnt(node, known.iter().map(|(partition, _)| *partition).collect()).await;
     for ((partition, old), polled) in known.into_iter().zip(polled) {
-        let mut left_out = sessions.iter().map(|session| session.exceptions((logs.keyspace, partition)));
-        let Some(exceptions) = left_out.try_fold(BTreeSet::new(), |all, more| Some(&all | &more?)) else { continue };
-        let log = logs.part(partition);
-        match polled {
-            Polled::Skipped => {}
-            Polled::Gone => _ = lock(&log.checkpoints).remove(&peer),
-            Polled::Unchanged => log.note(peer, Checkpoint { asked, ..old }),
-            Polled::All(position, _) => log.note(peer, Checkpoint { position, asked, exceptions, ..old }),
+        let left_out = sessions.iter().map(|session| session.undecided((logs.keyspace, partition)));
+        let Some(left_out) = left_out.collect::<Option<Vec<_>>>() else { continue };
+        let (position, undecided) = match polled {
+            Polled::Skipped => continue,
+            Polled::Gone => {
+                lock(&logs.part(partition).checkpoints).remove(&peer);
+                continue;
+            }
             Polled::Some(end, _) => {
                 // Below the head in any case: the next answer must name the unfinished keys.
-                let position = old.position.max(LogPosition { write: end.write.saturating_sub(1), ..end });
-                log.note(peer, Checkpoint { position, ..old });
+                let position = LogPosition { write: end.write.saturating_sub(1), ..end };
+                logs.part(partition).advance_checkpoint(peer, old.since, position);
+                continue;
             }
-        }
+            Polled::Unchanged => (old.position, old.undecided),
+            Polled::All(position, _) => (position, left_out.into_iter().flatten().collect()),
+        };
+        note(node, peer, (logs, partition), Checkpoint { undecided, ..Checkpoint::new(position, old.since, asked) })
+            .await;
     }
     Ok(())
 }

@@ -17,7 +17,7 @@
 //!
 //! If this node cannot store a record, it abandons the sync, and no group counts as pulled.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -26,6 +26,7 @@ use quorate_anti_entropy::{Ask, Listed, MerkleTrees, Part, Pull};
 use quorate_protocol::membership::layout::{Buckets, Group, Layout};
 use quorate_protocol::membership::rebalance::takes;
 use quorate_protocol::paxos::Ballot;
+use quorate_protocol::paxos::message::PaxosReply;
 use quorate_protocol::replica::key::{StorageKey, StoredPart};
 use quorate_protocol::replica::record::{PartitionRecord, Role};
 use quorate_protocol::replica::{ReplicaReply, ReplicaRequest};
@@ -33,6 +34,7 @@ use quorate_protocol::{BucketId, Options};
 use quorate_ring::{NodeId, PartitionId};
 
 use crate::replica::change_log::UNFINISHED_MAX;
+use crate::replica::change_log::checkpoint::Undecided;
 
 /// The groups that one node pulls from another.
 #[derive(Debug)]
@@ -78,7 +80,7 @@ pub struct SyncSession {
     scope: Scope,
     pull: Pull,
     /// Keys whose newer Paxos state is undecided at the peer.
-    undecided: BTreeMap<StoredPart, BTreeSet<Bytes>>,
+    undecided: BTreeMap<StoredPart, BTreeMap<Bytes, Undecided>>,
     options: Options,
 }
 
@@ -100,6 +102,13 @@ impl Fetched {
     #[must_use]
     pub fn has_moved(&self) -> bool {
         self.asked.since != self.now.since
+    }
+
+    /// The peer's Paxos state, if it is newer than this node's.
+    fn undecided(&self) -> Option<Undecided> {
+        let ReplicaReply::Paxos(reply) = &self.reply else { return None };
+        let PaxosReply::View(view) = &**reply else { return None };
+        (view.accepted > self.accepted).then(|| Undecided::new(view.accepted, view.state.as_ref()))
     }
 }
 
@@ -150,6 +159,7 @@ impl SyncSession {
 
     /// The request that stores the peer's record of a key at the local replica, if there is anything to store.
     pub fn take(&mut self, key: &StorageKey, fetched: Fetched) -> Option<ReplicaRequest> {
+        let state = fetched.undecided();
         let taking = if fetched.has_moved() {
             Taking::LeftOut
         } else {
@@ -159,7 +169,8 @@ impl SyncSession {
             Taking::Apply(request) => return Some(request),
             Taking::Nothing => {}
             Taking::Undecided if self.undecided.get(&key.part()).is_none_or(|keys| keys.len() < UNFINISHED_MAX) => {
-                self.undecided.entry(key.part()).or_default().insert(Bytes::copy_from_slice(key.key()));
+                let state = state.expect("only the view of an undecided state is taken so");
+                self.undecided.entry(key.part()).or_default().insert(Bytes::copy_from_slice(key.key()), state);
             }
             Taking::LeftOut | Taking::Undecided => self.leave_out(key.part()),
         }
@@ -172,7 +183,7 @@ impl SyncSession {
     }
 
     /// The keys of a part whose undecided state was left out. None if anything else was.
-    pub(super) fn exceptions(&self, part: StoredPart) -> Option<BTreeSet<Bytes>> {
+    pub(super) fn undecided(&self, part: StoredPart) -> Option<BTreeMap<Bytes, Undecided>> {
         (!self.pull.has_left_out_of(part.0, part.1)).then(|| self.undecided.get(&part).cloned().unwrap_or_default())
     }
 

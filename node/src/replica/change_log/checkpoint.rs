@@ -2,14 +2,20 @@
 //!
 //! With one, a consumer of the feed can go on at that peer. With those of a majority, the replica knows how stale it
 //! can be: an acknowledged write is on a majority, so this replica or one of those peers had it.
+//!
+//! A key whose Paxos state is undecided, here or at the peer, is an *exception*: this replica may not show its last
+//! write yet. Such a key keeps the time of an earlier checkpoint. That time advances once the replica shows the state
+//! that was undecided, so a key that is changed without a pause is not left behind.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_protocol::api::feed::LogPosition;
 use quorate_protocol::api::staleness::Staleness;
 use quorate_protocol::membership::layout::Placed;
-use quorate_protocol::{Defect, Options};
+use quorate_protocol::paxos::{Ballot, PaxosState};
+use quorate_protocol::version::siblings::Known;
+use quorate_protocol::{Defect, KeyRecord, Options};
 use quorate_ring::{NodeId, RingEpoch};
 use smallvec::SmallVec;
 
@@ -23,28 +29,104 @@ pub(crate) struct Checkpoint {
     pub(crate) position: LogPosition,
     /// It counts only while the part has the replicas of this ring epoch.
     pub(crate) since: RingEpoch,
-    /// The replica also has all that the peer had acknowledged by then.
+    /// The replica shows all that it or the peer had acknowledged by then, except of the `exceptions`.
     pub(crate) asked: Moment,
-    /// Except for these keys: their newer Paxos state was undecided.
-    pub(crate) exceptions: BTreeSet<Bytes>,
+    /// The newer states that were undecided at the peer.
+    pub(crate) undecided: BTreeMap<Bytes, Undecided>,
+    pub(crate) exceptions: BTreeMap<Bytes, Exception>,
+}
+
+/// A Paxos state that may hold an acknowledged write.
+#[derive(Clone, Debug)]
+pub(crate) struct Undecided {
+    ballot: Ballot,
+    /// The writes that the state contains. None if a transaction is yet to add one.
+    known: Option<Known>,
+}
+
+/// What a checkpoint says of a key that was undecided.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Exception {
+    /// The replica shows all that was acknowledged by then.
+    shown: Option<Moment>,
+    /// The same holds for this later time once the replica shows this state.
+    awaited: Option<(Moment, Undecided)>,
+}
+
+impl Undecided {
+    pub(crate) fn new(ballot: Ballot, state: Option<&PaxosState>) -> Self {
+        let known = state.filter(|state| !state.votes.has_writer()).map(|state| state.siblings.known().clone());
+        Self { ballot, known }
+    }
+}
+
+impl Exception {
+    /// The exception after a checkpoint that was `asked` for then. `record` is what the replica shows.
+    fn renewed(self, asked: Moment, state: Undecided, record: &KeyRecord) -> Self {
+        match self.awaited {
+            Some((at, Undecided { known: Some(known), .. })) if record.eventual.known().includes(&known) => {
+                Self { shown: Some(at), awaited: Some((asked, state)) }
+            }
+            // It may yet be chosen.
+            Some((_, Undecided { known: Some(_), ballot })) if ballot > record.paxos.decided => self,
+            _ => Self { shown: self.shown, awaited: Some((asked, state)) },
+        }
+    }
+}
+
+/// The age of a moment at most, in microseconds. The monotonic clock may be 1% slow, and stops while the machine is
+/// suspended. The wall clock goes on then. If that one jumps, reads only fall back to `quorum`.
+fn age(then: Moment, now: Moment) -> u64 {
+    let ticks = now.tick.since(then.tick);
+    (ticks + ticks.div_ceil(99)).max(now.wall_ms.saturating_sub(then.wall_ms).saturating_mul(1_000))
 }
 
 impl Checkpoint {
-    /// Its age at most, in microseconds. The monotonic clock may be 1% slow, and stops while the machine is suspended.
-    /// The wall clock goes on then. If that one jumps, reads only fall back to `quorum`.
-    pub(crate) fn age(&self, now: Moment) -> u64 {
-        let ticks = now.tick.since(self.asked.tick);
-        (ticks + ticks.div_ceil(99)).max(now.wall_ms.saturating_sub(self.asked.wall_ms).saturating_mul(1_000))
+    /// A checkpoint whose exceptions are not known yet.
+    pub(crate) fn new(position: LogPosition, since: RingEpoch, asked: Moment) -> Self {
+        Self { position, since, asked, undecided: BTreeMap::new(), exceptions: BTreeMap::new() }
+    }
+
+    /// Its age for one key.
+    fn age_for(&self, key: &[u8], now: Moment) -> u64 {
+        self.exceptions.get(key).map_or(Some(self.asked), |it| it.shown).map_or(u64::MAX, |then| age(then, now))
+    }
+
+    /// Its age for the key that it says least about.
+    pub(crate) fn age_max(&self, now: Moment) -> u64 {
+        self.exceptions.keys().map(|key| self.age_for(key, now)).max().unwrap_or(age(self.asked, now))
     }
 }
 
 impl PartLog {
-    /// Keeps a checkpoint, unless a later one has overtaken it.
-    pub(crate) fn note(&self, peer: NodeId, new: Checkpoint) {
+    /// Keeps a checkpoint, unless a later one has overtaken it. `records` are the durable ones of the keys that are
+    /// unfinished here or undecided at the peer.
+    pub(crate) fn note(&self, peer: NodeId, mut new: Checkpoint, records: &[(Bytes, KeyRecord)], options: Options) {
         let mut all = lock(&self.checkpoints);
         all.retain(|_, known| known.since >= new.since);
-        if all.get(&peer).is_none_or(|known| (known.since, known.asked.tick) <= (new.since, new.asked.tick)) {
-            all.insert(peer, new);
+        if all.get(&peer).is_some_and(|known| (known.since, known.asked.tick) > (new.since, new.asked.tick)) {
+            return;
+        }
+        let old = all.get(&peer).filter(|_| !options.has(Defect::ExceptionLosesAge));
+        for (key, record) in records {
+            let hides = record.may_hide_write(options) && !options.has(Defect::UndecidedAnsweredAlone);
+            let own =
+                record.paxos.accepted.as_ref().filter(|_| hides).map(|it| Undecided::new(it.ballot, Some(&it.state)));
+            let theirs = new.undecided.get(key).filter(|_| !options.has(Defect::ExceptionIgnored)).cloned();
+            // The later state contains all that was chosen before it.
+            let Some(state) = own.into_iter().chain(theirs).max_by_key(|it| it.ballot) else { continue };
+            let before = old.map_or_else(Exception::default, |old| {
+                old.exceptions.get(key).cloned().unwrap_or(Exception { shown: Some(old.asked), awaited: None })
+            });
+            new.exceptions.insert(key.clone(), before.renewed(new.asked, state, record));
+        }
+        all.insert(peer, new);
+    }
+
+    /// Notes that this replica holds a peer's log up to a position that is not its head.
+    pub(crate) fn advance_checkpoint(&self, peer: NodeId, since: RingEpoch, position: LogPosition) {
+        if let Some(known) = lock(&self.checkpoints).get_mut(&peer).filter(|known| known.since == since) {
+            known.position = known.position.max(position);
         }
     }
 
@@ -58,32 +140,30 @@ impl PartLog {
     ) -> Staleness {
         let peers = if options.has(Defect::OneCheckpointEnough) { 1 } else { placed.homes.len() / 2 };
         let all = lock(&self.checkpoints);
-        let age = |heeds_exceptions: bool| {
-            let counts =
-                |it: &&Checkpoint| it.since == placed.since && !(heeds_exceptions && it.exceptions.contains(key));
-            let mut ages: SmallVec<[u64; 8]> = all.values().filter(counts).map(|it| it.age(now)).chain([0]).collect();
+        let by_majority = |age: &dyn Fn(&Checkpoint) -> u64| {
+            let mut ages: SmallVec<[u64; 8]> =
+                all.values().filter(|it| it.since == placed.since).map(age).chain([0]).collect();
             ages.sort_unstable();
             ages.get(peers).copied()
         };
-        match age(!options.has(Defect::ExceptionIgnored)) {
+        let of_part = || by_majority(&|it| age(it.asked, now));
+        match by_majority(&|it| it.age_for(key, now)) {
             Some(behind_micros) if behind_micros <= bound => Staleness::Local { behind_micros },
-            _ if age(false).is_some_and(|age| age <= bound) => Staleness::Undecided,
-            _ => Staleness::Behind { micros: age(false) },
+            _ if of_part().is_some_and(|age| age <= bound) => Staleness::Undecided,
+            _ => Staleness::Behind { micros: of_part() },
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use quorate_protocol::{BootId, Tick};
+    use quorate_protocol::Tick;
 
     use super::*;
 
     #[test]
     fn a_suspend_ages_a_checkpoint_and_a_clock_that_is_set_back_does_not_renew_it() {
         let at = |tick, wall_ms| Moment { tick: Tick(tick), wall_ms };
-        let position = LogPosition { boot: BootId(1), write: 0 };
-        let checkpoint = Checkpoint { position, since: RingEpoch(1), asked: at(0, 5_000), exceptions: BTreeSet::new() };
-        assert_eq!([at(99, 9_000), at(99, 0)].map(|now| checkpoint.age(now)), [4_000_000, 100]);
+        assert_eq!([at(99, 9_000), at(99, 0)].map(|now| age(at(0, 5_000), now)), [4_000_000, 100]);
     }
 }

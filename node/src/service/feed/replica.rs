@@ -1,4 +1,4 @@
-//! The followed replica's part in a page of the feed: it names the keys to read, and what it holds of each.
+//! A replica's part in a page of the feed: it names the keys to read, and what it holds of each.
 
 use std::collections::BTreeSet;
 
@@ -10,10 +10,11 @@ use quorate_protocol::limits::VALUE_BYTES_MAX;
 use quorate_protocol::membership::layout::Placed;
 use quorate_protocol::quorum::tally::Needed;
 use quorate_protocol::replica::Refusal;
-use quorate_protocol::{BucketId, Context, Defect, KeyRecord};
-use quorate_ring::{NodeId, SLOTS};
+use quorate_protocol::{BucketId, Context, Defect, KeyRecord, ProtocolVersion};
+use quorate_ring::{NodeId, PartitionId, SLOTS};
 use serde::{Deserialize, Serialize};
 
+use super::witness::{self, Answer};
 use crate::env::{Disk, PageLimit, Walk};
 use crate::replica::change_log::BucketLogs;
 use crate::replica::loading::load;
@@ -60,12 +61,19 @@ pub struct ChangedKey {
 pub struct ChangedKeys {
     /// The keys.
     pub keys: Vec<ChangedKey>,
-    /// Whether more follow.
+    /// Whether more follow, or may.
     pub more: bool,
     /// The consumer's position once it has them. None if the log does not reach back to the one that it has.
     pub end: Option<LogPosition>,
-    /// Its new positions in the logs of other replicas, once it has them all.
+    /// Its new positions in the logs of other replicas, once it has them all. A listing has no others.
     pub checkpoints: Vec<(NodeId, LogPosition)>,
+}
+
+impl ChangesRequest {
+    /// The same request about other partitions.
+    pub(super) fn about(&self, partitions: Vec<PartitionProgress>) -> Self {
+        Self { prefix: self.prefix.clone(), partitions, ..*self }
+    }
 }
 
 impl ChangedKey {
@@ -86,51 +94,83 @@ pub(super) fn reaches_majority(node: &Node<impl Env>, placed: &Placed) -> bool {
     Needed::majority(&placed.homes).is_met(&placed.homes, |replica| node.is_up(replica))
 }
 
-/// Answers for the first partitions, as far as they fit.
-pub(crate) async fn answer(
-    node: &Node<impl Env>,
-    mut request: ChangesRequest,
-) -> Result<Vec<Result<ChangedKeys, Refusal>>, Refusal> {
+/// Answers as the replica that a consumer follows: for the first partitions, as far as they fit.
+pub(crate) async fn answer(node: &Node<impl Env>, request: ChangesRequest) -> Result<Vec<Answer>, Refusal> {
+    answer_as(node, request, true).await
+}
+
+/// The same as a [`witness`]. An unfinished key comes without a position, even if the log names it too.
+pub(crate) async fn testify(node: &Node<impl Env>, request: ChangesRequest) -> Result<Vec<Answer>, Refusal> {
+    answer_as(node, request, false).await
+}
+
+async fn answer_as(node: &Node<impl Env>, request: ChangesRequest, is_followed: bool) -> Result<Vec<Answer>, Refusal> {
     node.serves()?;
-    let (logs, partitions) =
-        (node.storage.logs.of(request.keyspace, request.feed)?, std::mem::take(&mut request.partitions));
-    logs.write_learnt(node, partitions.iter().map(|it| it.partition).collect()).await;
-    let mut all = stream::iter(partitions).map(|it| of_partition(node, &logs, &request, it)).buffered(AT_ONCE_MAX);
-    let (mut answers, mut keys, mut bytes) = (Vec::new(), 0, 0);
+    let (logs, request) = (&*node.storage.logs.of(request.keyspace, request.feed)?, &request);
+    logs.write_learnt(node, request.partitions.iter().map(|it| it.partition).collect()).await;
+    let one = |index: usize| async move {
+        let progress = &request.partitions[index];
+        let is_intact =
+            node.layout().of_part((logs.keyspace, progress.partition)).is_some_and(|it| it.is_intact(node.me()));
+        let (expired_ms, more) = if is_intact { logs.log_expired(node, progress.partition).await } else { (0, false) };
+        let answer = of_partition(node, logs, request, progress, is_followed).await;
+        (answer.map(|it| ChangedKeys { more: it.more || (more && progress.is_following()), ..it }), expired_ms)
+    };
+    let mut all = stream::iter(0..request.partitions.len()).map(one).buffered(AT_ONCE_MAX);
+    let (mut answers, mut expired_ms, mut keys, mut bytes) = (Vec::new(), Vec::new(), 0, 0);
     while keys < request.keys_max as usize
         && bytes < BYTES_MAX
-        && let Some(answer) = all.next().await
+        && let Some((answer, ms)) = all.next().await
     {
         answer.iter().for_each(|it| (keys, bytes) = (keys + it.keys.len(), bytes + it.bytes()));
         answers.push(answer);
+        expired_ms.push(ms);
+    }
+    drop(all);
+    if is_followed && has_witnesses(node) {
+        Box::pin(witness::complete(node, (logs, request), &mut answers, &expired_ms)).await;
     }
     // Otherwise writes may have gone unlogged meanwhile.
     node.storage.logs.of(request.keyspace, request.feed).map(|_| answers)
 }
 
-async fn of_partition(
+/// Whether the followed replica asks witnesses.
+pub(super) fn has_witnesses(node: &Node<impl Env>) -> bool {
+    node.layout().version() >= ProtocolVersion::V21 && !node.options().has(Defect::NoWitness)
+}
+
+/// A key's record as of the last sync.
+pub(super) async fn durable(node: &Node<impl Env>, logs: &BucketLogs, name: &[u8]) -> Result<KeyRecord, Refusal> {
+    let key = node.locate(logs.keyspace, name);
+    load(node, &key).await;
+    node.with_record(&key, |records, store| records.durable(store, &key))
+}
+
+pub(super) async fn of_partition(
     node: &Node<impl Env>,
     logs: &BucketLogs,
     request: &ChangesRequest,
-    progress: PartitionProgress,
-) -> Result<ChangedKeys, Refusal> {
+    progress: &PartitionProgress,
+    is_followed: bool,
+) -> Answer {
     let (layout, part) = (node.layout(), (logs.keyspace, progress.partition));
     let placed = layout.of_part(part).filter(|it| it.is_intact(node.me())).ok_or(Refusal::Stranger)?;
     // Its log may lack the writes of the others for long.
-    if !reaches_majority(node, placed) && !node.options().has(Defect::CutOffReplicaFollowed) {
+    if is_followed && !reaches_majority(node, placed) && !node.options().has(Defect::CutOffReplicaFollowed) {
         return Err(Refusal::Expired);
     }
     let (head, from) = (logs.open(node, progress.partition).await?, progress.at(node.me()));
     let count = (request.keys_max as usize).div_ceil(AT_ONCE_MAX);
     let answer = match from {
         Some(from) if progress.listing.is_none() => {
-            logged(node, logs, (&progress, placed), (from, count), &request.prefix).await?
+            let checkpoints = if is_followed { checkpoints(logs, progress, placed) } else { Vec::new() };
+            logged(node, (logs, progress.partition), (from, count), &request.prefix, (checkpoints, is_followed)).await?
         }
         None if request.from_now => ChangedKeys { more: true, end: Some(head), ..ChangedKeys::default() },
         _ => {
             // A walk shows only what is durable.
             node.disk.durable(WriteSeq(head.write)).await?;
-            let (prefix, after) = (request.prefix.clone(), progress.listing);
+            let (prefix, after) = (request.prefix.clone(), progress.listing.clone());
             let walk = Walk { prefix, after, ..Walk::over(part, PageLimit { count, bytes: BYTES_MAX / 4 }) };
             let pick = |key: &[u8], record| {
                 let listed @ ChangedKey { bytes, .. } = ChangedKey::new(key, &record, None);
@@ -145,41 +185,47 @@ async fn of_partition(
     if is_same { Ok(answer) } else { Err(Refusal::OtherEpoch { here: node.epoch() }) }
 }
 
-/// The keys of the next entries. New checkpoints come only with the end of the log and with the unfinished keys: a peer
-/// may have logged a learnt state that this replica has only accepted.
+/// The positions in the logs of peers that the consumer gets with the end of this replica's log.
+fn checkpoints(logs: &BucketLogs, progress: &PartitionProgress, placed: &Placed) -> Vec<(NodeId, LogPosition)> {
+    let all = lock(&logs.part(progress.partition).checkpoints);
+    let new = all.iter().filter(|(peer, it)| it.since == placed.since && Some(it.position) > progress.at(**peer));
+    new.map(|(peer, it)| (*peer, it.position)).collect()
+}
+
+/// The keys of the next entries. The end of the log comes with the unfinished keys: one may hide an acknowledged write,
+/// which a peer may have logged. So `checkpoints` count only then.
 async fn logged(
     node: &Node<impl Env>,
-    logs: &BucketLogs,
-    (progress, placed): (&PartitionProgress, &Placed),
+    (logs, partition): (&BucketLogs, PartitionId),
     (from, count): (LogPosition, usize),
     prefix: &[u8],
-) -> Result<ChangedKeys, Refusal> {
-    let (partition, mut checkpoints) = (progress.partition, Vec::new());
-    for (peer, it) in lock(&logs.part(partition).checkpoints).iter() {
-        checkpoints.extend(
-            (it.since == placed.since && Some(it.position) > progress.at(*peer)).then_some((*peer, it.position)),
-        );
+    (mut checkpoints, is_followed): (Vec<(NodeId, LogPosition)>, bool),
+) -> Answer {
+    if logs.part(partition).is_finished() && logs.head(partition) == from {
+        return Ok(ChangedKeys { end: Some(from), checkpoints, ..ChangedKeys::default() });
     }
-    if checkpoints.is_empty() && logs.head(partition) == from {
-        return Ok(ChangedKeys { end: Some(from), ..ChangedKeys::default() });
-    }
-    let Some(tail) = logs.read(node, (partition, from), 4 * count, !checkpoints.is_empty()).await? else {
+    let Some(tail) = logs.read(node, (partition, from), 4 * count).await? else {
         return Ok(ChangedKeys::default());
     };
-    checkpoints.retain(|_| tail.unfinished.is_some());
+    let more = tail.unfinished.is_none();
+    if more && tail.entries.is_empty() {
+        // Too many keys are unfinished.
+        return Err(Refusal::Overloaded);
+    }
+    checkpoints.retain(|_| !more);
     let unfinished = tail.unfinished.filter(|_| !node.options().has(Defect::UnfinishedNotFed)).unwrap_or_default();
     let mut names = Vec::from_iter(tail.entries.into_iter().map(|(position, key)| (key, Some(position))));
     names.extend(unfinished.into_iter().map(|key| (key, None)));
     let (mut keys, mut distinct) = (Vec::new(), BTreeSet::new());
-    names.retain(|(name, _)| name.starts_with(prefix) && distinct.insert(name.clone()));
+    names.retain(|(name, position)| {
+        name.starts_with(prefix) && distinct.insert((name.clone(), is_followed || position.is_some()))
+    });
     for (name, position) in names {
-        let key = node.locate(logs.keyspace, &name);
-        load(node, &key).await;
-        keys.push(ChangedKey::new(
-            &name,
-            &node.with_record(&key, |records, store| records.durable(store, &key))?,
-            position,
-        ));
+        let record = durable(node, logs, &name).await?;
+        // After a later write, the record no longer tells what the key was hiding.
+        if position.is_some() || record.may_hide_write(node.options()) || logs.head(partition) != tail.end {
+            keys.push(ChangedKey::new(&name, &record, position));
+        }
     }
-    Ok(ChangedKeys { keys, more: tail.more, end: Some(tail.end), checkpoints })
+    Ok(ChangedKeys { keys, more, end: Some(tail.end), checkpoints })
 }

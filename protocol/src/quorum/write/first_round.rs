@@ -49,12 +49,23 @@ impl Write {
     /// Takes out of a reply what its replica remembers of other attempts. The driver calls this before any other step.
     #[inline]
     pub fn recall(&mut self, now: Tick, input: Input) -> Input {
-        let Input::Reply { from, reply: ReplicaReply::Recalled { siblings, is_undecided, recalled } } = input else {
-            return input;
+        let (from, siblings, is_undecided, recalled, stored_micros) = match input {
+            Input::Reply { from, reply: ReplicaReply::Recalled { siblings, is_undecided, recalled } } => {
+                (from, siblings, is_undecided, recalled, None)
+            }
+            Input::Reply {
+                from,
+                reply: ReplicaReply::RecalledStored { siblings, is_undecided, recalled, stored_micros },
+            } => {
+                // The entries of a command leave no traces.
+                (from, siblings, is_undecided, recalled, self.plan.mint.edit.is_none().then_some(stored_micros))
+            }
+            input => return input,
         };
         let age_micros = self.age_micros(now);
         if let Phase::Reading(FirstRound { others: Some(others), .. }) = &mut self.phase {
             others.hear(now, from, &recalled, age_micros);
+            others.hear_of_stored(from, stored_micros, age_micros);
         }
         Input::Reply { from, reply: ReplicaReply::found(siblings, is_undecided) }
     }
@@ -86,8 +97,10 @@ impl Write {
         let WritePlan { quorum, level, epoch, down, announcement, options, .. } = &self.plan;
         let (homes, needed) = (quorum.homes(), quorum.needed_to_read(*level));
         let mut tally = Tally::new(homes.clone(), needed, *options);
-        let others =
-            announcement.as_ref().filter(|it| it.is_retry).map(|_| Box::new(OtherAttempts::new(tally.clone())));
+        let others = announcement
+            .as_ref()
+            .filter(|it| it.is_retry)
+            .map(|_| Box::new(OtherAttempts::new(tally.clone(), homes, *options)));
         for node in homes.iter() {
             if down.contains(&node) || !needed.includes(homes, node) {
                 tally.no(node);

@@ -21,6 +21,7 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 use quorate_anti_entropy::Difference;
 use quorate_anti_entropy::change_log::LogWrite;
 use quorate_anti_entropy::tombstones::PartId;
+use quorate_node::env::History;
 use quorate_node::replica::metadata::Reserved;
 use quorate_node::replica::write_queue::{Full, Subject, WriteSeq};
 use quorate_protocol::replica::key::StorageKey;
@@ -138,14 +139,17 @@ pub(crate) enum Change {
         value: Option<Vec<u8>>,
         difference: Option<Difference>,
         entries: Vec<u8>,
-        /// Its key goes into the change log.
-        is_logged: bool,
+        history: History,
         pages: PageChange,
     },
     /// Pages of a key change without its record.
     Pages { key: StorageKey, pages: PageChange },
     /// A change log begins, ends or is trimmed.
     Log { part: StoredPart, write: LogWrite },
+    /// A key goes into its change log without a change of its record.
+    Logged(StorageKey),
+    /// The traces of blind writes are marked or trimmed.
+    Traces(LogWrite),
     /// An entry of the Merkle journal.
     Tree(Vec<u8>),
     /// The entries of that journal before this write are removed.
@@ -207,6 +211,8 @@ impl Change {
             Self::Record { .. }
             | Self::Pages { .. }
             | Self::Log { .. }
+            | Self::Logged(_)
+            | Self::Traces(_)
             | Self::Tree(_)
             | Self::Checkpoint(_)
             | Self::FillIndex
@@ -222,7 +228,8 @@ impl Change {
 
     fn size_bytes(&self) -> usize {
         let payload = match self {
-            Self::Log { write, .. } => write.put.as_ref().map_or(0, |(_, value)| value.len()),
+            Self::Logged(key) => key.as_bytes().len(),
+            Self::Log { write, .. } | Self::Traces(write) => write.put.as_ref().map_or(0, |(_, value)| value.len()),
             Self::Tree(entry) => entry.len(),
             Self::Checkpoint(_) | Self::FillIndex | Self::ClearIndex => 0,
             Self::Record { key, value, pages, .. } => {

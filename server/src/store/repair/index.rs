@@ -1,5 +1,5 @@
 //! Repair index on disk: the table `index`, with the [entries](quorate_anti_entropy::index) and the Merkle [journal].
-//! The [change logs](change_log) lie there too, and end whenever the table is emptied.
+//! The [change logs](change_log) and the [`traces`] lie there too, and end whenever the table is emptied.
 //!
 //! ```text
 //! | c |                                 ->  the first record that is not in the index yet
@@ -24,6 +24,8 @@ use quorate_anti_entropy::change_log;
 use quorate_anti_entropy::index::{self, Entry, Span, Summary};
 use quorate_anti_entropy::merkle::journal;
 use quorate_anti_entropy::merkle::journal::Replay;
+use quorate_node::env::History;
+use quorate_node::replica::traces::{self, Earlier};
 use quorate_node::replica::write_queue::WriteSeq;
 use quorate_protocol::BootId;
 use quorate_protocol::api::feed::LogPosition;
@@ -68,18 +70,24 @@ pub(crate) fn add_writes(shared: &Shared, engine: &Engine, writes: &[&queue::Ent
         let _the_cursor_stays = add_page(&shared.database, engine, &table, changes);
     }
     let (mut entries, mut first) = (Vec::new(), *first);
+    let (mut traces, traces_row) = (Vec::new(), traces::row(shared.boot, first));
     let store = |changes: &mut WriteBatch, first, entries: Vec<u8>| {
         if !entries.is_empty() {
             changes.put_cf(&table, journal_key(shared.boot, first), entries);
         }
     };
     for (seq, write) in writes {
-        if let Change::Record { key, is_logged: true, .. } = &write.change {
+        if let Change::Record { history, .. } = &write.change {
+            history.traces.iter().for_each(|trace| traces.extend(trace.to_le_bytes()));
+        }
+        if let Change::Record { key, history: History { is_logged: true, .. }, .. } | Change::Logged(key) =
+            &write.change
+        {
             let position = LogPosition { boot: shared.boot, write: seq.0 };
             changes.put_cf(&table, change_log::entry(key.part(), position), key.key());
         }
         match &write.change {
-            Change::Log { write, .. } => {
+            Change::Log { write, .. } | Change::Traces(write) => {
                 write.remove.iter().for_each(|it| changes.delete_range_cf(&table, &it.start, &it.end));
                 write.put.iter().for_each(|(row, value)| changes.put_cf(&table, row, value));
             }
@@ -104,6 +112,9 @@ pub(crate) fn add_writes(shared: &Shared, engine: &Engine, writes: &[&queue::Ent
         }
     }
     store(changes, first, entries);
+    if !traces.is_empty() {
+        changes.put_cf(&table, traces_row, traces);
+    }
 }
 
 fn add_key(table: &Table<'_>, stored: &[u8], summaries: [Summary; 2], changes: &mut WriteBatch) {
@@ -231,6 +242,22 @@ pub(crate) fn replay_journal(database: &Database) -> Replay {
         Some(found)
     };
     replay().unwrap_or(Replay { changes: u64::MAX, ..Replay::default() })
+}
+
+/// The traces that the process `last` has left. Those of a damaged table rule nothing out.
+pub(crate) fn load_traces(database: &Database, last: BootId) -> Earlier {
+    let load = || {
+        let (engine, Span { start, end }) = (database.open().ok()?, traces::rows());
+        let mut walk = engine.entries_between(&engine.index()?, &start, Some(end));
+        let rows = std::iter::from_fn(|| {
+            let row = walk.item().map(|(row, value)| (row.to_vec(), value.to_vec()))?;
+            walk.next();
+            Some(row)
+        });
+        let found = Earlier::load(last, rows);
+        walk.status().map(|()| found).map_err(|error| database.failed(&engine, error)).ok()
+    };
+    load().unwrap_or_default()
 }
 
 /// Notes beside a closed database that a file of the table is about to go.

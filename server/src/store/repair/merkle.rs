@@ -5,8 +5,7 @@
 use std::num::Wrapping;
 use std::time::{Duration, Instant};
 
-use quorate_anti_entropy::change_log;
-use quorate_anti_entropy::index::{Summary, changes, of_part};
+use quorate_anti_entropy::index::{Summary, changes, is_checked, of_part};
 use quorate_node::env::ScrubCursor;
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::{PREFIX_BYTES, StoredPart, after_prefix, prefix};
@@ -35,7 +34,7 @@ impl Store {
         let (mut count, snapshot) = storage.begin_count(part, || engine.snapshot());
         // The sum of the hashes of the entries that the index lacks, less those that it should not have.
         let (mut missing, first) = (Wrapping(0), prefix(part.1, part.0));
-        let hash = |key: &[u8], value: &[u8]| xxh3_64_with_seed(value, xxh3_64(key));
+        let hash = |key: &[u8], value: &[u8]| if is_checked(key) { xxh3_64_with_seed(value, xxh3_64(key)) } else { 0 };
         let counted = database.open_part(part).map(drop).and_then(|()| {
             let records = snapshot.raw_iterator_opt(bounded(after_prefix(&first)));
             self.read_all(&engine, (records, &first), rest, |stored, value| {
@@ -56,13 +55,11 @@ impl Store {
         }
         self.queued(counted)?;
         let Some(table) = index::complete(database, &engine, &snapshot, part) else { return Ok(()) };
-        let log = change_log::all(part);
         // Damage is noted, and heals by itself.
         let checked = of_part(part).into_iter().try_for_each(|span| {
             let entries = snapshot.raw_iterator_cf_opt(&table, bounded(Some(span.end)));
             self.read_all(&engine, (entries, &span.start), rest, |key, value| {
-                // A change log does not follow from the records.
-                missing -= if span.start == log.start { 0 } else { hash(key, value) };
+                missing -= hash(key, value);
                 Ok(())
             })
         });

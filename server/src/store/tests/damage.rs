@@ -491,7 +491,7 @@ fn bytes_that_are_no_record_are_named_and_go_when_their_part_begins_anew() {
     let (store, part) = (place.init(), SHARED[0]);
     let key = key_in(part, 0);
     let garbage = crate::store::commit::queue::Change::Record {
-        is_logged: false,
+        history: Default::default(),
         pages: Default::default(),
         key: key.clone(),
         value: Some(vec![9]),

@@ -1,4 +1,5 @@
-//! The judge of bounded staleness. It holds each read to the age that it claims, which is less than its bound.
+//! The judge of bounded staleness. It holds each read to the age that it claims, which is less than its bound. A page of
+//! the feed that is up to date claims the time of its request.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -8,7 +9,7 @@ use quorate_anti_entropy::tombstones::Purged;
 use quorate_node::service;
 use quorate_protocol::api::staleness::Staleness;
 use quorate_protocol::paxos::Token;
-use quorate_protocol::{BucketId, Context, ScopedLevel, Tick};
+use quorate_protocol::{BucketId, Context, Level, ScopedLevel, Tick};
 use quorate_ring::NodeId;
 
 use super::{DEADLINE_MICROS, World, open};
@@ -27,12 +28,12 @@ pub(super) enum Owed {
 
 #[derive(Debug)]
 struct Read {
-    node: NodeId,
     key: Key,
     found: (Context, BucketId),
     /// It claims to have all that was acknowledged before.
     as_of: Tick,
-    how: Staleness,
+    /// Which node has answered, and how. None for a page.
+    how: Option<(NodeId, Staleness)>,
 }
 
 /// What clients were told.
@@ -49,6 +50,16 @@ impl Ledger {
         self.owed.push((node.env.true_time(), key, owed));
     }
 
+    /// Notes what a consumer has seen of a key after a page that was up to date.
+    pub(super) fn note_page(&mut self, key: Key, found: (Context, BucketId), as_of: Tick) {
+        self.reads.push(Read { key, found, as_of, how: None });
+    }
+
+    /// How the reads were answered, from an index on.
+    fn answers(&self, from: usize) -> impl Iterator<Item = Staleness> {
+        self.reads[from..].iter().filter_map(|read| read.how.map(|(_, how)| how))
+    }
+
     pub(super) fn judge(&self, purged: &Purged, chosen: &BTreeMap<(Key, Token), Context>) -> Option<Violation> {
         self.owed.iter().find_map(|(at, (key, keyspace), owed)| {
             let stored = key.within(*keyspace);
@@ -58,12 +69,13 @@ impl Ledger {
             });
             let misses =
                 |(seen, its): &(Context, BucketId)| its < keyspace || (its == keyspace && !seen.includes(&owed));
-            let Read { node, found: (seen, _), as_of, how, .. } =
+            let Read { found: (seen, _), as_of, how, .. } =
                 self.reads.iter().find(|read| read.key == *key && read.as_of > *at && misses(&read.found))?;
-            let (as_of, at) = (as_of.0, at.0);
-            let words =
-                format!("{node} shows {seen} of {key} as of {as_of}us ({how}); {owed} was acknowledged at {at}us");
-            Some(Violation::new("bound-broken", words))
+            let words = format!("{seen} of {key} as of {}us; {owed} was acknowledged at {}us", as_of.0, at.0);
+            Some(match how {
+                Some((node, how)) => Violation::new("bound-broken", format!("{node} ({how}) shows {words}")),
+                None => Violation::new("feed-missed", format!("a page is up to date with {words}")),
+            })
         })
     }
 }
@@ -76,7 +88,7 @@ pub(super) fn read(world: &mut World, ledger: &Rc<RefCell<Ledger>>, at: NodeId, 
         let (how, bound) = reply.staleness.zip(level.scope().bound()).expect("the level has a bound");
         let behind = if let Staleness::Local { behind_micros } = how { behind_micros.min(bound.micros()) } else { 0 };
         let as_of = Tick(begun.0.saturating_sub(behind));
-        ledger.borrow_mut().reads.push(Read { node: at, key, found: open(key, &reply.context), as_of, how });
+        ledger.borrow_mut().reads.push(Read { key, found: open(key, &reply.context), as_of, how: Some((at, how)) });
     });
 }
 
@@ -89,12 +101,36 @@ impl World {
             let before = ledger.borrow().reads.len();
             read(self, &ledger, replica, key, "within:2s");
             self.run_until(self.now.after(500_000));
-            let is_local = ledger.borrow().reads.get(before).is_some_and(|it| it.how.behind_ms().is_some());
+            let is_local = ledger.borrow().answers(before).any(|how| how.behind_ms().is_some());
             in_a_row = if is_local { in_a_row + 1 } else { 0 };
             if in_a_row == 10 {
                 return None;
             }
         }
         Some(Violation::new("never-local", format!("reads of {key} at {replica} keep falling back to quorum")))
+    }
+
+    /// A key that is changed without a pause is not too undecided for a long bound.
+    pub(super) fn judge_busy_key(&mut self) -> Option<Violation> {
+        let (ledger, key) = (self.with_feed(|run, _| Rc::clone(&run.ledger)), Key(1));
+        let replicas = Vec::from_iter(self.up().filter(|node| self.placed(key).is_intact(*node)));
+        let (&[reader, writer, ..], begun) = (replicas.as_slice(), ledger.borrow().reads.len()) else { return None };
+        for step in 0..60 {
+            read(self, &ledger, reader, Key(0), "within:400ms");
+            self.with_feed(|run, world| (step >= 20).then(|| run.write(world, writer, key, Level::Linearizable)));
+            self.run_until(self.now.after(50_000));
+        }
+        let was_local = ledger.borrow().answers(begun).take(10).all(|how| how.behind_ms().is_some());
+        let before = ledger.borrow().reads.len();
+        read(self, &ledger, reader, key, "within:1h");
+        self.run_until(self.now.after(DEADLINE_MICROS));
+        let mut reads = ledger.borrow().reads[before..]
+            .iter()
+            .filter(|it| it.key == key)
+            .filter_map(|it| it.how)
+            .collect::<Vec<_>>();
+        (was_local && reads.pop() == Some((reader, Staleness::Undecided))).then(|| {
+            Violation::new("never-local", format!("{reader} cannot bound {key}, which is changed often, by an hour"))
+        })
     }
 }

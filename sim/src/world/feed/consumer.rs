@@ -3,17 +3,21 @@
 //! No value may return to its copy, and the copy must end equal to the bucket. After each page, every position of its
 //! cursor is checked against that replica's disk: a later write would hide a change that was skipped.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use bytes::Bytes;
 use quorate_anti_entropy::change_log::{self, Extent};
 use quorate_node::service;
-use quorate_protocol::api::feed::{FeedItem, FeedReply, FeedRequest, PAGE_KEYS, PartitionProgress, Progress};
+use quorate_protocol::api::feed::{
+    FeedItem, FeedReply, FeedRequest, Freshness, PAGE_KEYS, PartitionProgress, Progress,
+};
+use quorate_protocol::membership::incarnation::{IncarnationId, Position, Sighting};
 use quorate_protocol::{BucketId, Context, Level, Tick};
 use quorate_ring::{NodeId, PartitionId};
 
+use super::bound::Ledger;
 use super::{DEADLINE_MICROS, FeedRun, World, open};
 use crate::call::values;
 use crate::judge::Violation;
@@ -28,6 +32,8 @@ pub(super) struct Consumer {
     answer: Rc<RefCell<Option<Option<FeedReply>>>>,
     /// When it asks next.
     due: Tick,
+    /// When it has asked last.
+    asked: Tick,
     /// The only node that it asks.
     via: Option<NodeId>,
     is_up_to_date: bool,
@@ -48,6 +54,11 @@ fn key_in(partition: PartitionId) -> Key {
     Key::in_part((BUCKET, partition))
 }
 
+fn keyspace_of(world: &World, feed: u64) -> BucketId {
+    let mut feeds = world.layouts.values().flat_map(|layout| layout.feeds());
+    feeds.find(|(_, it)| it.id == feed).expect("a layout has the feed").0
+}
+
 impl Consumer {
     pub(super) fn new(options: &Options) -> Self {
         let partitions = Key::of_clients(options).map(|key| PartitionProgress::new(key.partition())).collect();
@@ -55,17 +66,29 @@ impl Consumer {
     }
 
     /// Takes the page that has come, and asks a node for the next. It has faults while there is `chaos`.
-    pub(super) fn step(&mut self, world: &mut World, node: NodeId, mut chaos: Option<&mut Random>) {
+    pub(super) fn step(
+        &mut self,
+        world: &mut World,
+        ledger: &RefCell<Ledger>,
+        node: NodeId,
+        mut chaos: Option<&mut Random>,
+    ) {
         let mut happens = |permille| chaos.as_mut().is_some_and(|random| random.chance(permille));
         if let Some(answer) = self.answer.take() {
             self.due = world.now.after(if happens(10) { 4_000_000 } else { 0 });
             if let Some(page) = answer {
+                let (feed, is_up_to_date) = (page.progress.feed, page.is_up_to_date);
                 let broken = self.take(world, page, !happens(100));
+                for key in Key::of_clients(&world.options).filter(|_| is_up_to_date) {
+                    let keyspace = keyspace_of(world, feed);
+                    let seen = self.seen.get(&key.within(keyspace)).cloned().unwrap_or_default();
+                    ledger.borrow_mut().note_page(key, (seen, keyspace), self.asked);
+                }
                 world.census.violations.extend(broken.filter(|_| world.census.violations.is_empty()));
             }
         }
         if world.now >= self.due {
-            (self.due, self.answer) = (world.now.after(DEADLINE_MICROS), Rc::default());
+            (self.asked, self.due, self.answer) = (world.now, world.now.after(DEADLINE_MICROS), Rc::default());
             let request = FeedRequest {
                 bucket: BUCKET,
                 prefix: Bytes::new(),
@@ -76,14 +99,14 @@ impl Consumer {
             };
             let answer = Rc::clone(&self.answer);
             world.spawn(self.via.unwrap_or(node), async move |node| {
-                answer.replace(Some(service::feed::page(node, request).await.ok().flatten()));
+                let page = service::feed::page(node, request, &Freshness::default()).await;
+                answer.replace(Some(page.ok().flatten().map(|(page, _)| page)));
             });
         }
     }
 
     fn take(&mut self, world: &mut World, page: FeedReply, saves_cursor: bool) -> Option<Violation> {
-        let mut feeds = world.layouts.values().flat_map(|layout| layout.feeds());
-        let (keyspace, _) = feeds.find(|(_, feed)| feed.id == page.progress.feed).expect("a layout has the feed");
+        let keyspace = keyspace_of(world, page.progress.feed);
         for (partition, item) in page.events {
             let (key, stored) = (key_in(partition), key_in(partition).within(keyspace));
             let (row, seen) = (self.copy.entry(key).or_default(), self.seen.entry(stored).or_default());
@@ -196,7 +219,7 @@ impl World {
                 return self.with_feed(|run, world| run.consumer.missed(world, &[key], None));
             }
             self.run_until(self.now.after(10_000));
-            self.with_feed(|run, world| run.consumer.step(world, node, None));
+            self.with_feed(|run, world| run.consumer.step(world, &run.ledger, node, None));
         }
         None
     }
@@ -230,6 +253,51 @@ impl World {
             run.write(world, others[0], key, Level::Quorum);
         });
         self.run_until(self.now.after(DEADLINE_MICROS));
-        self.until_equal(&[key], Some(followed))
+        self.until_equal(&[key], Some(followed)).or_else(|| self.judge_expiry(others[0], key))
+    }
+
+    /// The consumer hears that a value has expired, although a replica is cut off and no purge can happen.
+    fn judge_expiry(&mut self, node: NodeId, key: Key) -> Option<Violation> {
+        let value = self.with_feed(|run, world| run.write_expiring(world, node, key, 5_000));
+        let mut until = |holds: bool| {
+            (0..100).any(|_| {
+                self.run_until(self.now.after(200_000));
+                self.with_feed(|run, _| run.consumer.copy.get(&key).is_some_and(|row| row.values.contains(&value)))
+                    == holds
+            })
+        };
+        (until(true) && !until(false))
+            .then(|| Violation::new("feed-missed", format!("the consumer keeps {value:?}, which has expired")))
+    }
+
+    /// A cursor that remembers more of a member than the member holds is reset, although another node is asked.
+    pub(super) fn judge_rollback(&mut self) -> Option<Violation> {
+        let is_member = |node: &NodeId| self.layout().members().contains_key(node);
+        let [node, member] = Vec::from_iter(self.up().filter(is_member).take(2)).try_into().ok()?;
+        let mut progress = self.with_feed(|run, _| run.consumer.progress.clone());
+        progress.directories = vec![(member, Sighting { run: IncarnationId(u64::MAX), position: Position(u64::MAX) })];
+        let request = FeedRequest {
+            bucket: BUCKET,
+            prefix: Bytes::new(),
+            progress,
+            from_now: false,
+            keys_max: 1,
+            micros_left: DEADLINE_MICROS,
+        };
+        let is_unnoticed = Rc::new(Cell::new(false));
+        let verdict = Rc::clone(&is_unnoticed);
+        self.spawn(node, async move |node| {
+            let Ok(Some((FeedReply { progress, .. }, _))) =
+                service::feed::page(node, request, &Freshness::default()).await
+            else {
+                return;
+            };
+            let asks_again = progress.directories.iter().any(|(_, seen)| seen.position == Position(u64::MAX));
+            verdict.set(!asks_again && progress.partitions.iter().any(PartitionProgress::is_following));
+        });
+        self.run_until(self.now.after(DEADLINE_MICROS));
+        is_unnoticed
+            .get()
+            .then(|| Violation::new("feed-skipped", format!("{node} does not notice a rollback of {member}")))
     }
 }

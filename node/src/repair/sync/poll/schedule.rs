@@ -15,7 +15,7 @@ use quorate_protocol::{BucketId, Defect, Tick};
 use quorate_ring::{NodeId, PartitionId};
 
 use super::{poll, takes_part};
-use crate::repair::sync::{AGAIN, start_with_all};
+use crate::repair::sync::start_for_checkpoints;
 use crate::replica::change_log::BucketLogs;
 use crate::replica::change_log::checkpoint::Checkpoint;
 use crate::task::{lock, wait};
@@ -44,7 +44,7 @@ impl Demand {
 /// Polls, as long as the node runs.
 pub async fn run(node: &Node<impl Env>) {
     let (mut demands, mut busy) = (BTreeMap::<BucketId, Demand>::new(), BTreeSet::new());
-    let (mut polls, mut sync_due) = (FuturesUnordered::new(), node.now());
+    let mut polls = FuturesUnordered::new();
     loop {
         if busy.is_empty() && demands.values().all(|demand| demand.0.is_empty()) {
             node.storage.logs.poll_now.raised().await;
@@ -55,9 +55,8 @@ pub async fn run(node: &Node<impl Env>) {
             let bound = demands.entry(logs.keyspace).or_default().renew(logs, now);
             let Some(bound) = bound.filter(|_| !node.options().has(Defect::NeverPolled)) else { continue };
             let (due, needs_sync) = due(node, logs, &layout, (bound / 4).saturating_sub(EVERY_MIN / 2));
-            if needs_sync && now >= sync_due {
-                sync_due = now.after(AGAIN);
-                start_with_all(node);
+            if needs_sync {
+                start_for_checkpoints(node);
             }
             for (peer, known) in due.into_iter().filter(|(peer, _)| busy.insert((logs.keyspace, *peer))) {
                 let (logs, layout) = (Arc::clone(logs), Arc::clone(&layout));
@@ -98,7 +97,9 @@ fn due(
         let checkpoints = lock(&logs.part(partition).checkpoints);
         for peer in peers.iter().filter(|peer| takes_part(placed, **peer)).take(placed.homes.len() / 2 + 1) {
             match checkpoints.get(peer).filter(|it| it.since == placed.since) {
-                Some(known) if known.age(now) >= age => due.entry(*peer).or_default().push((partition, known.clone())),
+                Some(known) if known.age_max(now) >= age => {
+                    due.entry(*peer).or_default().push((partition, known.clone()))
+                }
                 Some(_) => {}
                 None => is_any_missing = true,
             }

@@ -1,0 +1,68 @@
+//! Expiry: a value expires without a write, so the replica logs its key when a consumer asks for changes.
+//!
+//! The replica finds such keys in the [index], a whole second at a time. It waits until the value has expired by the
+//! clock of every node, because another node reads the key for the consumer. A new process logs all expired keys that
+//! are not purged yet once more.
+
+use quorate_anti_entropy::index::{self, Span};
+use quorate_protocol::replica::Refusal;
+use quorate_protocol::replica::key::StorageKey;
+use quorate_protocol::version::hlc::AHEAD_MS_MAX;
+use quorate_protocol::{Defect, ProtocolVersion};
+use quorate_ring::PartitionId;
+
+use super::{BucketLogs, read_rows};
+use crate::env::{Disk, Tables, Write};
+use crate::{Env, Node};
+
+/// Most keys of a part that are logged for one page.
+const KEYS_MAX: usize = 1_024;
+
+/// How far the expired keys of one part are logged.
+#[derive(Debug, Default)]
+pub(super) struct Logged {
+    /// All that had expired by this time.
+    by_ms: u64,
+    /// A search for a later time that is under way, and the entries that are left.
+    left: Option<(u64, Vec<Span>)>,
+}
+
+impl BucketLogs {
+    /// Logs the next keys that have expired. Returns the time by which all are logged, and whether more are due.
+    pub(crate) async fn log_expired(&self, node: &Node<impl Env>, partition: PartitionId) -> (u64, bool) {
+        let mut logged = self.part(partition).expired.lock().await;
+        let due_ms = node.earliest_ms().saturating_sub(AHEAD_MS_MAX) / 1_000 * 1_000;
+        // A clock that was ahead must not hide what expires next.
+        logged.by_ms = logged.by_ms.min(due_ms);
+        let logs = node.layout().version() >= ProtocolVersion::V21 && !node.options().has(Defect::ExpiryNotLogged);
+        // With a full disk the other replicas log these keys.
+        let has_logged =
+            logs && logged.by_ms < due_ms && self.search(node, partition, &mut logged, due_ms).await.is_ok();
+        (logged.by_ms, has_logged && logged.by_ms < due_ms)
+    }
+
+    async fn search(
+        &self,
+        node: &Node<impl Env>,
+        partition: PartitionId,
+        logged: &mut Logged,
+        due_ms: u64,
+    ) -> Result<(), Refusal> {
+        let (part, log) = ((self.keyspace, partition), self.part(partition));
+        let (by_ms, spans) =
+            logged.left.clone().unwrap_or_else(|| (due_ms, index::expiring(part, logged.by_ms, due_ms)));
+        let has_none =
+            node.storage.with_trees(|trees| trees.counted_keys(part.0, part.1)).is_some_and(|it| it.expiring == 0);
+        let rows = if has_none { Vec::new() } else { read_rows(node, part, spans.clone(), KEYS_MAX).await? };
+        for row in &rows {
+            let key = StorageKey::new(partition, self.keyspace, index::key(row));
+            log.advance(node.disk.access(|disk| disk.admit().and_then(|()| disk.write(Write::Logged(&key))))?);
+            log.count_entry(&key);
+        }
+        *logged = match rows.last().filter(|_| rows.len() == KEYS_MAX) {
+            Some((last, _)) => Logged { by_ms: logged.by_ms, left: Some((by_ms, index::behind(spans, last))) },
+            None => Logged { by_ms, left: None },
+        };
+        Ok(())
+    }
+}
