@@ -393,6 +393,19 @@ impl Client {
         self.ask(Verb::Status, node, ask).await
     }
 
+    /// Has a node write to its audit log that this client restores `what`, or has done so. Returns false for a node of
+    /// an earlier release, which writes nothing. Needs the right `admin:*`.
+    ///
+    /// # Errors
+    /// As [`Client::status_of`].
+    pub async fn audit_restore(&self, node: NodeId, what: &str, is_done: bool) -> Result<bool, Error> {
+        let ask = async |channel: Arc<Channel>, left| match channel.version < ProtocolVersion::V21 {
+            true => Ok(false),
+            false => channel.calls.audit_restore(call_context(left), what.to_owned(), is_done).await.map(|()| true),
+        };
+        self.ask(Verb::Status, node, ask).await
+    }
+
     /// Asks a node to have members or buckets changed. Needs an operator client. With several regions the deadline is
     /// at least 15 s: the change competes with the steps of a move, over long round trips.
     ///

@@ -389,6 +389,8 @@ pub trait KeyValue {
     async fn traced(parent: TraceParent, call: Bytes);
     /// As `feed`, and says how far behind the consumer is. Since version 21.
     async fn feed_dated(request: FeedRequest, freshness: Freshness) -> Result<Option<(FeedReply, Freshness)>, Failure>;
+    /// Writes to the audit log that the caller restores `what`, or has done so. Since version 21.
+    async fn audit_restore(what: String, is_done: bool);
 }
 
 impl KeyValueRequest {

@@ -64,7 +64,8 @@ struct Wanted {
     /// Its name: 1 to 64 of a-z 0-9 _ - . @
     name: UserName,
     /// Gives a right: read:BUCKET, write:BUCKET or admin:BUCKET, with * for all buckets. With a prefix, as in
-    /// write:default/cart: it is for those keys only. Each right includes the lesser ones. May be repeated.
+    /// write:default/cart: it is for those keys only. Each right includes the lesser ones. backup:* allows
+    /// only to make backups. May be repeated.
     #[arg(long, value_name = "RIGHT")]
     allow: Vec<Grant>,
     /// Takes back a right, written as it was given. May be repeated.

@@ -397,6 +397,8 @@ impl KeyValue for Server {
 
     async fn traced(self, _: context::Context, _: quorate_client::TraceParent, _: Bytes) {}
 
+    async fn audit_restore(self, _: context::Context, _: String, _: bool) {}
+
     async fn read_bounded(
         self,
         context: tarpc::context::Context,

@@ -19,7 +19,7 @@ use quorate_protocol::paxos::Change;
 use quorate_protocol::paxos::state::Function;
 use quorate_protocol::transaction::log::LogChange;
 use quorate_protocol::transaction::votes::KeyName;
-use quorate_protocol::{Body, BucketId, ClientId, Level};
+use quorate_protocol::{Body, BucketId, ClientId, Level, ProtocolVersion};
 use smallvec::SmallVec;
 
 use super::read;
@@ -65,6 +65,8 @@ pub enum NodeCall<'a> {
     Heal,
     /// To read a snapshot of all keys and users.
     Backup,
+    /// To record a restore in the audit log.
+    Restore,
     /// To inject faults.
     Faults,
     /// To change the layout.
@@ -80,7 +82,10 @@ impl NodeCall<'_> {
         let administers = |bucket| principal.may(layout, now_s, (Right::Admin, bucket, b""));
         match self {
             Self::Connect | Self::Status => principal.logged_in(layout, now_s).map(drop),
-            Self::Users | Self::Heal | Self::Backup | Self::Faults => administers(None),
+            Self::Backup if layout.version() >= ProtocolVersion::V21 => {
+                principal.may(layout, now_s, (Right::Backup, None, b""))
+            }
+            Self::Users | Self::Heal | Self::Backup | Self::Restore | Self::Faults => administers(None),
             Self::Change(change) => administers(change.bucket()),
         }
     }

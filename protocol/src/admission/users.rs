@@ -23,7 +23,7 @@ pub use self::grant::{Grant, InvalidGrant, Right};
 use crate::admission::quota::Quota;
 use crate::api::failure::Reason;
 use crate::membership::layout::{Layout, Membership};
-use crate::{BucketName, ClientId};
+use crate::{BucketName, ClientId, ProtocolVersion};
 
 /// Most users. Every layout that nodes exchange contains all of them.
 pub const USERS_MAX: usize = 1_000;
@@ -130,6 +130,9 @@ pub enum AccessRefusal {
     /// A limit is reached.
     #[error("there may be {USERS_MAX} users, each with {GRANTS_MAX} rights and {TOKENS_MAX} tokens at most")]
     TooMany,
+    /// The cluster version has no right for backups. Since version 21.
+    #[error("the right backup:* exists only after `quorate upgrade finalize`; until then backups need admin:*")]
+    NoBackupRight,
 }
 
 impl Default for Access {
@@ -171,6 +174,17 @@ impl Access {
         if has_admin { Ok(next) } else { Err(AccessRefusal::AdminStays) }
     }
 
+    /// The same without the right [`Grant::BACKUP`], which earlier releases cannot decode, and the users that had it.
+    #[must_use]
+    pub fn without_backup_right(&self) -> (Self, Vec<UserName>) {
+        let (mut access, mut holders) = (self.clone(), Vec::new());
+        for (name, user) in access.users.iter_mut().filter(|(_, user)| user.grants.contains(&Grant::BACKUP)) {
+            user.grants.retain(|grant| *grant != Grant::BACKUP);
+            holders.push(name.clone());
+        }
+        (access, holders)
+    }
+
     /// The user, if its credential is valid at this second.
     #[must_use]
     pub fn user(&self, name: &UserName, credential: Credential, now_s: u64) -> Option<&User> {
@@ -181,6 +195,15 @@ impl Access {
                 now_s <= expires_s && self.revoked.get(name).is_none_or(|revoked_s| issued_s > *revoked_s)
             }
         })
+    }
+}
+
+impl AccessChange {
+    /// The first protocol version that has this change.
+    #[must_use]
+    pub fn since(&self) -> ProtocolVersion {
+        let is_new = matches!(self, Self::SetUser(_, user) if user.grants.contains(&Grant::BACKUP));
+        if is_new { ProtocolVersion::V21 } else { ProtocolVersion::V18 }
     }
 }
 
@@ -396,6 +419,16 @@ mod tests {
         assert_eq!(may(Right::Read, "kim:1"), Ok(()));
         assert_eq!(may(Right::Write, "lee:1"), Err("user kim lacks the right write:carts/lee:1".to_owned()));
         assert_eq!(Principal::Nobody.may(&layout, 0, (Right::Read, None, b"")), Err(Reason::NotLoggedIn));
+    }
+
+    #[test]
+    fn no_earlier_release_meets_the_right_for_backups() {
+        let give = || AccessChange::SetUser(kim(), User { grants: vec![Grant::BACKUP], ..User::default() });
+        let at = |version| with_kim("old").changed(&LayoutChange::Finalize(version)).expect("allowed");
+        assert_eq!(after(&at(ProtocolVersion::V20), give()), Err(AccessRefusal::NoBackupRight.into()));
+        let layout = after(&at(ProtocolVersion::V21), give()).expect("allowed");
+        assert_eq!(layout.access().users[&kim()].grants, [Grant::BACKUP]);
+        assert_eq!(layout.for_client_of(ProtocolVersion::V20).access().users[&kim()].grants, []);
     }
 
     #[test]

@@ -25,6 +25,7 @@ fn need(request: &Call) -> Need<'_> {
         Call::Commit { request } => Need::commit(request),
         Call::Settle { request } => Need::settle(request),
         Call::Snapshot { .. } => Need::Node(NodeCall::Backup),
+        Call::AuditRestore { .. } => Need::Node(NodeCall::Restore),
         Call::Confirm { request } => Need::Client(request.client),
         Call::Compare {} | Call::Scrub {} => Need::Node(NodeCall::Heal),
         Call::Usage {} | Call::Audit {} => Need::Node(NodeCall::Users),

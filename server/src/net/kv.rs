@@ -46,6 +46,9 @@ use crate::metrics::progress;
 use crate::node::Server;
 use crate::trace::Scope;
 
+/// How much of the description of a restore goes into the audit log.
+const RESTORED_CHARS_MAX: usize = 1_000;
+
 /// One client's connection.
 #[derive(Clone)]
 pub(crate) struct KvService {
@@ -120,9 +123,13 @@ impl KvService {
 
     /// The layout as the caller may see it, and can read it.
     fn shown(&self, layout: Arc<Layout>) -> Arc<Layout> {
-        let layout =
-            if layout.version() > self.version { Arc::new(layout.for_client_of(self.version)) } else { layout };
+        let layout = self.readable(layout);
         if self.may(&layout, NodeCall::Users).is_ok() { layout } else { Arc::new(layout.without_users()) }
+    }
+
+    /// The layout in a form that the caller's release can decode.
+    fn readable(&self, layout: Arc<Layout>) -> Arc<Layout> {
+        if layout.version() > self.version { Arc::new(layout.for_client_of(self.version)) } else { layout }
     }
 
     /// The node, unless this is an operator's connection.
@@ -215,7 +222,16 @@ impl KeyValue for KvService {
     }
 
     async fn snapshot(self, _: Context, id: SnapshotId, request: SnapshotRequest) -> Result<SnapshotReply, Failure> {
-        Box::pin(snapshot::serve(self.serving()?, id, request)).await
+        let reply = Box::pin(snapshot::serve(self.serving()?, id, request)).await?;
+        let SnapshotReply::Begun { layout, directories } = reply else { return Ok(reply) };
+        // One line is enough, since no key leaves before this reply. A service may make a backup every minute.
+        self.server.auditor(&self.asker, "take a snapshot for a backup".to_owned())(Stage::Done).await;
+        Ok(SnapshotReply::Begun { layout: self.readable(layout), directories })
+    }
+
+    async fn audit_restore(self, _: Context, what: String, is_done: bool) {
+        let what = "restore ".chars().chain(what.chars().take(RESTORED_CHARS_MAX)).collect();
+        self.server.auditor(&self.asker, what)(if is_done { Stage::Done } else { Stage::Begun }).await;
     }
 
     async fn news(self, _: Context, request: NewsRequest) -> Result<News<Bytes>, Failure> {

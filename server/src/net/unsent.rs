@@ -103,6 +103,7 @@ impl Weighed for KeyValueResponse {
             | Self::Scan(Err(_))
             | Self::ScanTo(Err(_))
             | Self::Traced(())
+            | Self::AuditRestore(())
             | Self::ReadBounded(Err(_))
             | Self::WriteMany(Err(_))
             | Self::Change(Err(_))
@@ -159,6 +160,7 @@ impl Weighed for KeyValueResponse {
             | Self::Compare(())
             | Self::Time(_)
             | Self::Traced(())
+            | Self::AuditRestore(())
             | Self::Scrub(()) => {}
         }
     }

@@ -10,7 +10,7 @@ use crate::BucketName;
 /// Longest prefix of a right, in bytes.
 const PREFIX_BYTES_MAX: usize = 128;
 
-/// What may be done. Each includes those before it.
+/// What may be done. `Write` includes `Read`, and `Admin` includes all others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Right {
     /// Read, scan and watch keys.
@@ -19,6 +19,8 @@ pub enum Right {
     Write,
     /// Make and change a bucket. Over all buckets: manage nodes, users and quotas.
     Admin,
+    /// Make backups. Exists only over all buckets, and from cluster version 21 on.
+    Backup,
 }
 
 /// A right over some keys.
@@ -34,18 +36,26 @@ pub struct Grant {
 /// The text is no right.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "write read:BUCKET, write:BUCKET or admin:BUCKET, with * for all buckets; read and write may have a prefix of up \
-     to {PREFIX_BYTES_MAX} bytes, as in write:default/cart:"
+    "write read:BUCKET, write:BUCKET or admin:BUCKET, with * for all buckets, or backup:*; read and write may have a \
+     prefix of up to {PREFIX_BYTES_MAX} bytes, as in write:default/cart:"
 )]
 pub struct InvalidGrant;
 
 impl Right {
-    const NAMES: [(Self, &str); 3] = [(Self::Read, "read"), (Self::Write, "write"), (Self::Admin, "admin")];
+    const NAMES: [(Self, &str); 4] =
+        [(Self::Read, "read"), (Self::Write, "write"), (Self::Admin, "admin"), (Self::Backup, "backup")];
+
+    fn includes(self, other: Self) -> bool {
+        self == other || matches!((self, other), (Self::Admin, _) | (Self::Write, Self::Read))
+    }
 }
 
 impl Grant {
     /// `admin:*`.
     pub const EVERYTHING: Self = Self { right: Right::Admin, bucket: None, prefix: String::new() };
+
+    /// `backup:*`. No release before protocol version 21 can decode a user that has this right.
+    pub const BACKUP: Self = Self { right: Right::Backup, bucket: None, prefix: String::new() };
 
     pub(super) fn prefix(&self) -> &[u8] {
         self.prefix.as_bytes()
@@ -53,7 +63,7 @@ impl Grant {
 
     pub(super) fn covers(&self, right: Right, bucket: Option<&BucketName>, prefix: &[u8]) -> bool {
         let is_of_bucket = self.bucket.is_none() || self.bucket.as_ref() == bucket;
-        self.right >= right && is_of_bucket && prefix.starts_with(self.prefix.as_bytes())
+        self.right.includes(right) && is_of_bucket && prefix.starts_with(self.prefix.as_bytes())
     }
 
     /// The least right that allows something, as text for people.
@@ -71,7 +81,11 @@ impl FromStr for Grant {
         let (right, _) = Right::NAMES.into_iter().find(|(_, name)| *name == named).ok_or(InvalidGrant)?;
         let (bucket, prefix) = keys.split_once('/').unwrap_or((keys, ""));
         let bucket = if bucket == "*" { None } else { Some(bucket.parse().or(Err(InvalidGrant))?) };
-        let fits = prefix.len() <= if right == Right::Admin { 0 } else { PREFIX_BYTES_MAX };
+        let fits = match right {
+            Right::Read | Right::Write => prefix.len() <= PREFIX_BYTES_MAX,
+            Right::Admin => prefix.is_empty(),
+            Right::Backup => keys == "*",
+        };
         if fits { Ok(Self { right, bucket, prefix: prefix.to_owned() }) } else { Err(InvalidGrant) }
     }
 }
@@ -115,18 +129,20 @@ mod tests {
             ("read:a/x", "read:a/xy"),
             ("read:*/x", "read:b/x"),
             ("admin:*", "admin:a"),
+            ("admin:*", "backup:*"),
         ] {
             assert!(covers(more, less) && !covers(less, more), "{more} {less}");
         }
         assert!(!covers("admin:a", "read:ab") && !covers("write:a/x", "read:a/y"));
+        assert!(!covers("backup:*", "read:a") && !covers("write:*", "backup:*") && !covers("admin:a", "backup:*"));
     }
 
     #[test]
     fn a_right_is_written_as_it_is_read() {
-        for text in ["read:*", "write:default/a/b:c", "admin:carts"] {
+        for text in ["read:*", "write:default/a/b:c", "admin:carts", "backup:*"] {
             assert_eq!(text.parse::<Grant>().map(String::from).as_deref(), Ok(text));
         }
-        for text in ["read", "read:", "all:*", "admin:a/x", "read:A"] {
+        for text in ["read", "read:", "all:*", "admin:a/x", "read:A", "backup:a", "backup:*/x"] {
             assert_eq!(text.parse::<Grant>(), Err(InvalidGrant), "{text}");
         }
     }

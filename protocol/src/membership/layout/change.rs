@@ -75,8 +75,8 @@ impl LayoutChange {
             | Self::Pause(_)
             | Self::Recover { .. }
             | Self::Abort
-            | Self::Access(_)
             | Self::RaiseEpoch(_) => ProtocolVersion::V18,
+            Self::Access(change) => change.since(),
             Self::Feed(_) => ProtocolVersion::V20,
             Self::Region(RegionChange::Place { bucket, .. }) => bucket.scope.since().max(ProtocolVersion::V19),
             Self::Finalize(_) | Self::Rebuild(_) | Self::Clear(_) | Self::MoveRate(_) | Self::Region(_) => {
@@ -343,6 +343,9 @@ impl Layout {
             && self.buckets.get(&bucket.id()).is_none_or(|known| known.name != *bucket)
         {
             return Err(BucketRefusal::NoBucket { bucket: bucket.clone() }.into());
+        }
+        if change.since() > self.version {
+            return Err(AccessRefusal::NoBackupRight.into());
         }
         let access = Arc::new(self.access.changed(change)?);
         let set = |next: &mut Self| std::mem::replace(&mut next.access, access) != next.access;

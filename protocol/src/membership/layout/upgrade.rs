@@ -1,6 +1,7 @@
 //! Cluster version: its field in the layout, and what blocks an upgrade. `quorate_node` raises it.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use quorate_ring::NodeId;
 use serde::{Deserialize, Serialize};
@@ -52,8 +53,11 @@ impl Layout {
     #[must_use]
     pub fn for_client_of(&self, version: ProtocolVersion) -> Self {
         let rebuilt = if version < ProtocolVersion::V19 { BTreeMap::new() } else { self.rebuilt.clone() };
+        let knows_rights = version >= ProtocolVersion::V21;
+        let access = if knows_rights { Arc::clone(&self.access) } else { self.access.without_backup_right().0.into() };
         Self {
             version: version.min(self.version),
+            access,
             rebuilt,
             regions: self.regions.for_client_of(version),
             ..self.clone()
