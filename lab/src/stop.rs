@@ -9,14 +9,19 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 pub struct StopSignals {
     interrupt: Signal,
     terminate: Signal,
-    hang_up: Signal,
+    /// None under `nohup`.
+    hang_up: Option<Signal>,
 }
 
 impl StopSignals {
     /// The exit code of a process that Ctrl-C ended.
     pub const INTERRUPT: u8 = 130;
 
-    /// Takes over SIGINT, SIGTERM and SIGHUP.
+    /// The exit code of a process that SIGHUP ended.
+    pub const HANG_UP: u8 = 129;
+
+    /// Takes over SIGINT, SIGTERM and SIGHUP. Under `nohup`, SIGHUP stays ignored, also for the programs that this
+    /// process starts.
     ///
     /// # Errors
     /// When the operating system refuses; nothing is taken over then.
@@ -24,7 +29,7 @@ impl StopSignals {
         Ok(Self {
             interrupt: signal(SignalKind::interrupt())?,
             terminate: signal(SignalKind::terminate())?,
-            hang_up: signal(SignalKind::hangup())?,
+            hang_up: (!ignores_hang_up()).then(|| signal(SignalKind::hangup())).transpose()?,
         })
     }
 
@@ -33,8 +38,15 @@ impl StopSignals {
         let number = tokio::select! {
             _ = self.interrupt.recv() => nix::libc::SIGINT,
             _ = self.terminate.recv() => nix::libc::SIGTERM,
-            _ = self.hang_up.recv() => nix::libc::SIGHUP,
+            Some(()) = async { self.hang_up.as_mut()?.recv().await } => nix::libc::SIGHUP,
         };
         128 + u8::try_from(number).expect("signal numbers are small")
     }
+}
+
+/// Reads the mask of ignored signals from `/proc`, since asking `sigaction` needs unsafe code.
+fn ignores_hang_up() -> bool {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| u128::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
+    mask.is_some_and(|mask| mask & (1 << (nix::libc::SIGHUP - 1)) != 0)
 }

@@ -1,11 +1,12 @@
 //! Global options: the cluster, the login, the time-out and the output format.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::OnceLock;
+use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use clap::{Args, ColorChoice, ValueEnum};
-use quorate_client::{Client, ClientBuilder};
+use quorate_client::{Client, ClientBuilder, ConnectError};
 use quorate_protocol::Outcome;
 use quorate_ring::{InvalidRegion, Region};
 
@@ -58,7 +59,7 @@ pub(crate) struct Globals {
     authority: Option<PathBuf>,
 
     /// Log in with this file of `quorate cert`.
-    #[arg(long, global = true, value_name = "FILE", env = "QUORATE_CERTIFICATE")]
+    #[arg(long, global = true, value_name = "FILE", env = "QUORATE_CERTIFICATE", hide_env_values = true)]
     certificate: Option<PathBuf>,
 
     /// Log in as this user, with the password in `QUORATE_PASSWORD`, or else one that is asked for. A token in
@@ -102,7 +103,9 @@ impl Globals {
 /// # Errors
 /// [`CliError::Connect`] if a seed is no address, or none answers. Nothing was sent.
 pub(crate) async fn connect(globals: &Globals, outcome: Option<Outcome>) -> Result<Client, CliError> {
-    let client = client(globals)?.connect().await.map_err(|source| CliError::Connect { source, outcome })?;
+    let client = through_any_member(seedless(globals)?, globals)
+        .await
+        .map_err(|source| CliError::Connect { source, outcome })?;
     note_empty_region(&client, globals.region());
     Ok(client)
 }
@@ -117,8 +120,31 @@ pub(crate) fn note_empty_region(client: &Client, region: Option<Region>) {
 
 /// A client builder for the cluster that the options name.
 pub(crate) fn client(globals: &Globals) -> Result<ClientBuilder, CliError> {
+    Ok(seedless(globals)?.seeds(&globals.seeds()))
+}
+
+/// Connects through the seeds. If none answers, asks the members that the last connection through them has found. So a
+/// command that connects again and again outlasts its seeds.
+async fn through_any_member(builder: ClientBuilder, globals: &Globals) -> Result<Client, ConnectError> {
+    /// By seeds: the name of their cluster, and the addresses of its members.
+    static FOUND: Mutex<BTreeMap<String, (String, String)>> = Mutex::new(BTreeMap::new());
+    let (found, seeds) = (|| FOUND.lock().unwrap_or_else(PoisonError::into_inner), globals.seeds());
+    let known = found().get(&seeds).cloned();
+    let client = match (builder.clone().seeds(&seeds).connect().await, known) {
+        (Err(ConnectError::NoSeedAnswered { .. }), Some((cluster, members))) => {
+            builder.cluster(cluster).seeds(&members).connect().await?
+        }
+        (connected, _) => connected?,
+    };
+    let topology = client.topology();
+    let members = Vec::from_iter(topology.addresses.iter().map(|(_, address)| address.as_str())).join(",");
+    found().insert(seeds, (topology.cluster.clone(), members));
+    Ok(client)
+}
+
+fn seedless(globals: &Globals) -> Result<ClientBuilder, CliError> {
     // A load or a restore may saturate a node until it seems stalled. Hedges would then store values twice.
-    let mut builder = logged_in(globals)?.seeds(&globals.seeds()).hedging(false);
+    let mut builder = logged_in(globals)?.hedging(false);
     if let Some(timeout) = globals.timeout {
         let connect_timeout = (timeout / 10).clamp(CONNECT_TIMEOUT_MIN, CONNECT_TIMEOUT_MAX).min(timeout);
         builder = builder.deadline(timeout).connect_timeout(connect_timeout);
@@ -128,7 +154,7 @@ pub(crate) fn client(globals: &Globals) -> Result<ClientBuilder, CliError> {
 
 /// Connects as an operator.
 pub(crate) async fn operator(globals: &Globals) -> Result<Client, CliError> {
-    Ok(client(globals)?.operator().connect().await?)
+    Ok(through_any_member(seedless(globals)?.operator(), globals).await?)
 }
 
 /// A client of any cluster, with the login that the options name.
@@ -138,6 +164,9 @@ pub(crate) fn logged_in(globals: &Globals) -> Result<ClientBuilder, CliError> {
     // `$(cat FILE)` keeps the byte-order mark and the carriage return of a file from Windows.
     let bare = |value: String| value.trim_start_matches(quorate_text::BOM).trim_end_matches(['\r', '\n']).to_owned();
     let variable = |name| std::env::var(name).ok().map(bare).filter(|value| !value.is_empty());
+    if globals.certificate.as_ref().is_some_and(|path| path.to_string_lossy().contains("PRIVATE KEY-----")) {
+        return Err(CliError::usage(KeyForFile));
+    }
     let builder = globals.authority.iter().fold(Client::builder(), ClientBuilder::authority);
     let builder = globals.certificate.iter().fold(builder, ClientBuilder::certificate);
     let Some(user) = &globals.user else {
@@ -150,6 +179,11 @@ pub(crate) fn logged_in(globals: &Globals) -> Result<ClientBuilder, CliError> {
 #[derive(Debug, thiserror::Error)]
 #[error("--user needs a password: set QUORATE_PASSWORD, or run the command at a terminal")]
 struct NoPassword;
+
+/// Any later error would print the key as the name of a file.
+#[derive(Debug, thiserror::Error)]
+#[error("--certificate and QUORATE_CERTIFICATE take the name of a file, and have got what such a file holds")]
+struct KeyForFile;
 
 fn region(text: &str) -> Result<RegionOrEmpty, InvalidRegion> {
     (!text.is_empty()).then(|| text.parse()).transpose()
