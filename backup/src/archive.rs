@@ -5,6 +5,7 @@
 //!   000007.draft                the manifest of the work so far, until the backup is whole
 //!   000007/<BLAKE3 hash>        a page: records in order, in postcard, compressed by LZ4
 //!   000007/<BLAKE3 hash>.index  a pack: blocks of the index, in postcard
+//!   reading-7.<random>          a pin: somebody reads the backup
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,10 +20,11 @@ use rand::seq::SliceRandom;
 use tokio::sync::OnceCell;
 
 use crate::encryption::{self, CHUNK_BYTES, MAGIC};
-use crate::layers::Entry;
+use crate::layers::{Entry, Reader};
 use crate::manifest::{Pack, hash};
-use crate::place::Place;
-use crate::{ArchiveError, Identities, Layer, Manifest, Note, Page};
+use crate::place::{Place, Unread};
+use crate::spool::Spool;
+use crate::{ArchiveError, Identities, Layer, Manifest, Note, Page, collections};
 
 /// `create` and `list` read about so many bytes of earlier files, chosen at random.
 const SAMPLE_BYTES: u64 = 8 << 20;
@@ -33,12 +35,17 @@ const READS_AT_ONCE: usize = 8;
 /// Decrypted chunks of packs that are kept.
 const CHUNKS_MAX: usize = 512;
 
+/// The largest manifest that is read: about that of a backup of 5 TB.
+const MANIFEST_BYTES_MAX: u64 = 256 << 20;
+
 /// A place with backups.
 #[derive(Clone)]
 pub struct Archive {
     pub(crate) place: Arc<Place>,
     identities: Arc<Identities>,
     cache: Arc<Mutex<Cache>>,
+    /// Has the pages that are no longer read from the place.
+    spool: Option<Arc<Mutex<Spool>>>,
 }
 
 #[derive(Default)]
@@ -51,11 +58,14 @@ struct Cache {
 impl Archive {
     /// Opens a place. A directory is made if `may_make`, for its owner alone.
     pub async fn open(place: &str, may_make: bool, identities: Identities, note: Note) -> Result<Self, ArchiveError> {
+        for line in &identities.skipped {
+            note(format_args!("warning: line {line} of the file of --identity {}", encryption::OTHER_KIND));
+        }
         Ok(Self::new(Arc::new(Place::open(place, may_make, note).await?), identities))
     }
 
     pub(crate) fn new(place: Arc<Place>, identities: Identities) -> Self {
-        Self { place, identities: identities.into(), cache: Arc::default() }
+        Self { place, identities: identities.into(), cache: Arc::default(), spool: None }
     }
 
     pub(crate) fn note(&self, text: std::fmt::Arguments<'_>) {
@@ -96,7 +106,7 @@ impl Archive {
     /// The numbers of all backups, in order.
     pub async fn numbers(&self) -> Result<Vec<u32>, ArchiveError> {
         let files = self.place.list().await?;
-        let number = |name: &str| name.strip_suffix(".json")?.parse().ok();
+        let number = |name: &str| name.strip_suffix(".json")?.parse().ok().filter(|it| name == manifest_file(*it));
         let mut numbers: Vec<u32> = files.iter().filter_map(|file| number(file)).collect();
         numbers.sort_unstable();
         Ok(numbers)
@@ -176,7 +186,8 @@ impl Archive {
     /// Empties the draft if the store forbids deleting it.
     pub async fn remove_draft(&self, number: u32) {
         let file = draft_file(number);
-        if self.place.read(&file).await.is_ok_and(|draft| draft.is_some()) && self.place.delete(&file).await.is_err() {
+        let exists = self.place.read(&file, MANIFEST_BYTES_MAX).await.is_ok_and(|draft| draft != Err(Unread::Missing));
+        if exists && self.place.delete(&file).await.is_err() {
             let _only_takes_space = self.place.write(&file, &Bytes::new()).await;
         }
     }
@@ -190,7 +201,7 @@ impl Archive {
         let is_unused = |name: &str| name.parse().is_ok_and(|it| name == format!("{it:06}") && is_unused(it));
         let mut files = self.place.list().await?;
         files.retain(|file| file.strip_suffix(".draft").is_some_and(is_unused));
-        for directory in self.place.directories().await?.into_iter().filter(|name| is_unused(name)) {
+        for directory in self.place.listing("").await?.directories.into_iter().filter(|name| is_unused(name)) {
             let is_ours = |name: &String| blake3::Hash::from_hex(name.trim_end_matches(".index")).is_ok();
             let names = self.place.list_in(&directory).await?.into_keys().filter(is_ours);
             files.extend(names.map(|name| format!("{directory}/{name}")));
@@ -202,20 +213,54 @@ impl Archive {
     }
 
     async fn read_manifest(&self, file: String) -> Result<Manifest, ArchiveError> {
-        let bytes = self.place.read(&file).await?.ok_or(ArchiveError::NoBackup)?;
-        Manifest::decode(&file, &bytes, &self.identities)
+        match self.place.read(&file, MANIFEST_BYTES_MAX).await? {
+            Ok(bytes) => Manifest::decode(&file, &bytes, &self.identities),
+            Err(Unread::Missing) => Err(ArchiveError::NoBackup),
+            Err(Unread::Large) => Err(large_manifest(file)),
+        }
     }
 
     /// Makes a backup visible, unless there is one with its number.
     pub async fn add(&self, manifest: &Manifest) -> Result<(), ArchiveError> {
-        let is_ours = self.place.create(&manifest_file(manifest.number), &manifest.encode(&self.identities)).await?;
+        let (file, bytes) = (manifest_file(manifest.number), manifest.encode(&self.identities));
+        if bytes.len() as u64 > MANIFEST_BYTES_MAX {
+            return Err(large_manifest(file));
+        }
+        let is_ours = self.place.create(&file, &bytes).await?;
         *self.cache.lock() = Cache { added: is_ours.then_some(manifest.number), ..Cache::default() };
         is_ours.then_some(()).ok_or(ArchiveError::Overtaken(manifest.number))
     }
 
+    /// Copies the wanted records of some layers to this machine, with their large collections. The archive that it
+    /// returns reads these layers without the place, and finds no other records in them.
+    pub async fn spooled(&self, layers: &[Layer], is_wanted: impl Fn(&Entry) -> bool) -> Result<Self, ArchiveError> {
+        let mut spool = Spool::new();
+        for (backup, page) in layers.iter().flat_map(|it| it.pages.iter().map(|page| (it.backup, page))) {
+            let mut entries = self.page(backup, page).await?;
+            entries.retain(&is_wanted);
+            spool.write(page_file(backup, page), &self.encode_page(&entries)).map_err(ArchiveError::Spool)?;
+        }
+        let spool = Arc::new(Mutex::new(spool));
+        let spooled = Self { spool: Some(Arc::clone(&spool)), ..self.clone() };
+        let mut reader = Reader::new(&spooled, layers);
+        while let Some(entry) = reader.next().await? {
+            for Layer { backup, pages, .. } in entry.values.iter().filter_map(collections::referred) {
+                for page in &pages {
+                    let bytes = self.stored_page(backup, page).await?;
+                    spool.lock().write(page_file(backup, page), &bytes).map_err(ArchiveError::Spool)?;
+                }
+            }
+        }
+        Ok(spooled)
+    }
+
+    fn encode_page(&self, entries: &[Entry]) -> Bytes {
+        let plain = postcard::to_stdvec(entries).expect("records can be written");
+        self.identities.encrypt(lz4_flex::compress_prepend_size(&plain))
+    }
+
     pub(crate) async fn add_page(&self, backup: u32, entries: &[Entry]) -> Result<Page, ArchiveError> {
-        let bytes = lz4_flex::compress_prepend_size(&postcard::to_stdvec(entries).expect("records can be written"));
-        let bytes = self.identities.encrypt(bytes);
+        let bytes = self.encode_page(entries);
         let buckets = entries.first().zip(entries.last()).map(|(first, last)| (first.name.0, last.name.0));
         let page = Page { hash: hash(&bytes), bytes: bytes.len() as u64, buckets };
         self.place.write(&page_file(backup, &page), &bytes).await?;
@@ -225,11 +270,21 @@ impl Archive {
     pub(crate) async fn page(&self, backup: u32, page: &Page) -> Result<Vec<Entry>, ArchiveError> {
         let file = page_file(backup, page);
         let damaged = |what| ArchiveError::Damaged { file: file.clone(), what };
-        let bytes = self.place.read(&file).await?.ok_or_else(|| damaged("missing"))?;
-        let bytes = Some(bytes).filter(|bytes| hash(bytes) == page.hash).ok_or_else(|| damaged("damaged"))?;
+        let spooled = self.spool.as_ref().map_or(Ok(None), |spool| spool.lock().read(&file));
+        let bytes = match spooled.map_err(ArchiveError::Spool)? {
+            Some(bytes) => bytes,
+            None => self.stored_page(backup, page).await?,
+        };
         let bytes = if bytes.starts_with(MAGIC) { self.identities.decrypt(&file, &bytes)? } else { bytes };
         let plain = lz4_flex::decompress_size_prepended(&bytes).ok();
         plain.and_then(|plain| postcard::from_bytes(&plain).ok()).ok_or_else(|| damaged("damaged"))
+    }
+
+    async fn stored_page(&self, backup: u32, page: &Page) -> Result<Bytes, ArchiveError> {
+        let file = page_file(backup, page);
+        let damaged = |what| ArchiveError::Damaged { file: file.clone(), what };
+        let bytes = self.place.read(&file, page.bytes).await?.map_err(|unread| damaged(unread.what()))?;
+        Some(bytes).filter(|bytes| hash(bytes) == page.hash).ok_or_else(|| damaged("damaged"))
     }
 
     pub(crate) async fn add_pack(&self, backup: u32, bytes: Vec<u8>) -> Result<Pack, ArchiveError> {
@@ -289,7 +344,7 @@ impl Archive {
     }
 
     pub(crate) async fn check_pack(&self, pack: &Pack) -> Result<(), ArchiveError> {
-        let bytes = self.place.read(&pack.file()).await?.ok_or_else(|| pack.damaged("missing"))?;
+        let bytes = self.place.read(&pack.file(), pack.bytes).await?.map_err(|unread| pack.damaged(unread.what()))?;
         (hash(&bytes) == pack.hash).then_some(()).ok_or_else(|| pack.damaged("damaged"))
     }
 
@@ -321,6 +376,10 @@ impl Archive {
         }
         Ok(())
     }
+}
+
+fn large_manifest(file: String) -> ArchiveError {
+    ArchiveError::Damaged { file, what: "larger than the limit of 256 MiB" }
 }
 
 fn draft_file(number: u32) -> String {

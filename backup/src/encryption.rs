@@ -21,17 +21,39 @@ const TAG_BYTES: u64 = 16;
 /// More than the header of a file with one recipient.
 const HEADER_BYTES_MAX: u64 = 1 << 10;
 
+/// How the kinds of keys begin that backups do not use, and what is said of a line that has one.
+const OTHER_KINDS: [&str; 2] = ["AGE-SECRET-KEY-PQ-", "AGE-PLUGIN-"];
+pub(crate) const OTHER_KIND: &str = "has a post-quantum key or that of a plugin, which backups do not use";
+
 /// The keys of an identity file. The first encrypts, and all decrypt. Without any, backups are plain.
 #[derive(Clone, Default)]
-pub struct Identities(Vec<Identity>);
+pub struct Identities {
+    keys: Vec<Identity>,
+    /// The lines with kinds of keys that `age` has, and backups do not use.
+    pub(crate) skipped: Vec<usize>,
+}
 
 impl FromStr for Identities {
     type Err = ArchiveError;
 
     fn from_str(text: &str) -> Result<Self, ArchiveError> {
-        let lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
-        let keys: Option<Vec<_>> = lines.map(|line| line.parse().ok()).collect();
-        keys.filter(|keys| !keys.is_empty()).map(Self).ok_or(ArchiveError::NoIdentity)
+        let mut all = Self::default();
+        let lines = (1..).zip(text.lines().map(str::trim));
+        for (line, text) in lines.filter(|(_, text)| !text.is_empty() && !text.starts_with('#')) {
+            let bad = |problem| Err(ArchiveError::BadKey { line, problem });
+            match text.parse() {
+                Ok(key) => all.keys.push(key),
+                Err(_) if OTHER_KINDS.iter().any(|kind| text.starts_with(kind)) => all.skipped.push(line),
+                Err(_) if text.starts_with("AGE-SECRET-KEY-") => return bad("has a key that is cut short or mistyped"),
+                Err(_) if text.starts_with("age1") => return bad("has a public key, which cannot read a backup back"),
+                Err(_) => return bad("is no key and no comment"),
+            }
+        }
+        match all.skipped.first() {
+            _ if !all.keys.is_empty() => Ok(all),
+            Some(&line) => Err(ArchiveError::BadKey { line, problem: OTHER_KIND }),
+            None => Err(ArchiveError::NoIdentity),
+        }
     }
 }
 
@@ -43,15 +65,16 @@ impl Identities {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.keys.is_empty()
     }
 
     pub(crate) fn recipient(&self) -> Option<String> {
-        self.0.first().map(|key| key.to_public().to_string())
+        self.keys.first().map(|key| key.to_public().to_string())
     }
 
     pub(crate) fn encrypt(&self, plain: Vec<u8>) -> Bytes {
-        let encrypted = self.0.first().map(|key| age::encrypt(&key.to_public(), &plain).expect("it writes to memory"));
+        let encrypted =
+            self.keys.first().map(|key| age::encrypt(&key.to_public(), &plain).expect("it writes to memory"));
         encrypted.unwrap_or(plain).into()
     }
 
@@ -59,7 +82,7 @@ impl Identities {
         let (mut plain, file) = (Vec::new(), file.to_owned());
         match self.open(bytes).and_then(|mut reader| Ok(reader.read_to_end(&mut plain)?)) {
             Ok(_) => Ok(plain.into()),
-            Err(DecryptError::NoMatchingKeys) if self.0.is_empty() => Err(ArchiveError::Encrypted(file)),
+            Err(DecryptError::NoMatchingKeys) if self.keys.is_empty() => Err(ArchiveError::Encrypted(file)),
             Err(DecryptError::NoMatchingKeys) => Err(ArchiveError::WrongKey(file)),
             Err(_) => Err(ArchiveError::Damaged { file, what: "damaged" }),
         }
@@ -76,7 +99,7 @@ impl Identities {
     }
 
     fn open<R: Read>(&self, file: R) -> Result<age::stream::StreamReader<R>, DecryptError> {
-        Decryptor::new(file)?.decrypt(self.0.iter().map(|key| key as &dyn age::Identity))
+        Decryptor::new(file)?.decrypt(self.keys.iter().map(|key| key as &dyn age::Identity))
     }
 }
 

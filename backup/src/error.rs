@@ -33,6 +33,14 @@ pub enum ArchiveError {
         "the file of --identity must hold lines that begin with AGE-SECRET-KEY-1; `quorate backup keygen` makes one"
     )]
     NoIdentity,
+    #[error("line {line} of the file of --identity {problem}; a key is a line that begins with AGE-SECRET-KEY-1")]
+    BadKey { line: usize, problem: &'static str },
+    #[error("the variable {name} must be {wanted}")]
+    S3Setting { name: String, wanted: &'static str },
+    #[error("the name of an S3 bucket has only letters, digits and -_. and the login goes into AWS_ACCESS_KEY_ID")]
+    S3Bucket,
+    #[error("--replace first copies the keys to a temporary file, and cannot: set TMPDIR to a directory with room")]
+    Spool(#[source] std::io::Error),
 }
 
 impl ArchiveError {

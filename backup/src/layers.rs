@@ -97,7 +97,7 @@ impl Reader {
     /// The next record, which may be that of a deleted key.
     pub(crate) async fn next_change(&mut self) -> Result<Option<Entry>, ArchiveError> {
         for Unread { backup, pages, entries } in &mut self.layers {
-            if entries.is_empty()
+            while entries.is_empty()
                 && let Some(page) = pages.pop_front()
             {
                 *entries = self.archive.page(*backup, &page).await?.into();

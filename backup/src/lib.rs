@@ -17,8 +17,11 @@ mod index;
 pub mod layers;
 mod manifest;
 pub mod pass;
+mod pin;
 mod place;
 pub mod prune;
+mod s3;
+mod spool;
 #[cfg(test)]
 mod tests;
 
@@ -27,6 +30,7 @@ pub use encryption::Identities;
 pub use error::ArchiveError;
 pub use index::Index;
 pub use manifest::{FORMAT, Layer, Manifest, Page, Summary};
+pub use pin::Pin;
 
 /// Tells the user something that is no error.
 pub type Note = fn(std::fmt::Arguments<'_>);

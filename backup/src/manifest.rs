@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
-use quorate_protocol::admission::users::Access;
+use quorate_protocol::admission::users::{Access, Grant, UserName};
 use quorate_protocol::membership::layout::Regions;
 use quorate_protocol::{BucketId, BucketName, BucketProperties};
 use quorate_ring::{Partitions, RingEpoch};
@@ -46,8 +46,11 @@ pub struct Manifest {
     /// For how many milliseconds those with a change feed keep its entries.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub feeds: Vec<(quorate_protocol::BucketName, u64)>,
-    /// Users and quotas.
+    /// Users and quotas, without the right `backup:*`, for which earlier releases would refuse the manifest.
     pub access: Access,
+    /// The users that have that right.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub backup_users: Vec<UserName>,
     /// Of all that it holds.
     pub sum: Sum,
     /// Those of a full backup first, its own last.
@@ -89,6 +92,18 @@ pub struct Summary {
     pub(crate) needs: BTreeSet<u32>,
     pub(crate) missing: Vec<BucketName>,
     pub(crate) directories: Option<BTreeSet<u64>>,
+}
+
+impl Summary {
+    /// Whether one cluster has made both. A cluster that was founded again has the old name, and none of the old data
+    /// directories.
+    pub fn is_of_same_cluster(&self, other: &Self) -> bool {
+        self.cluster == other.cluster
+            && match (&self.directories, &other.directories) {
+                (Some(one), Some(other)) => !one.is_disjoint(other),
+                (one, other) => one.is_none() && other.is_none(),
+            }
+    }
 }
 
 impl From<Manifest> for Summary {
@@ -133,6 +148,14 @@ impl Manifest {
         let names = Vec::from_iter(self.missing.iter().map(BucketName::as_str)).join(", ");
         (!names.is_empty())
             .then(|| format!("backup {} has no keys of: {names}. Too few of their replicas were up", self.number))
+    }
+
+    /// Users and quotas, with all rights.
+    pub fn whole_access(&self) -> Access {
+        let mut access = self.access.clone();
+        let holders = access.users.iter_mut().filter(|(name, _)| self.backup_users.contains(name));
+        holders.for_each(|(_, user)| user.grants.push(Grant::BACKUP));
+        access
     }
 
     /// The earlier backups whose files it uses.

@@ -8,11 +8,13 @@
 //! - *Upon a place that cannot create a file only if it is absent*: look first, write, and read back.
 
 use std::collections::BTreeMap;
-use std::fs::DirBuilder;
+use std::fs::{self, DirBuilder};
+use std::io;
 use std::ops::Range;
 use std::os::unix::fs::DirBuilderExt;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use futures::TryStreamExt;
@@ -24,7 +26,7 @@ use object_store::prefix::PrefixStore;
 use object_store::{ClientConfigKey, Error, ObjectStore, ObjectStoreExt, PutMode, Result, RetryConfig};
 use tokio::time::{Instant, sleep};
 
-use crate::{ArchiveError, Note};
+use crate::{ArchiveError, Note, s3};
 
 /// For how long one request is repeated.
 const PATIENCE: Duration = Duration::from_secs(10 * 60);
@@ -43,9 +45,38 @@ pub(crate) struct Place {
     store: Box<dyn ObjectStore>,
     /// The same S3 store, to which each file is sent with its checksum.
     with_checksums: Option<Box<dyn ObjectStore>>,
+    /// The same directory. `object_store` refuses to list one that has a file whose name is no text.
+    directory: Option<PathBuf>,
     needs_checksums: AtomicBool,
     has_answered: AtomicBool,
     pub(crate) note: Note,
+}
+
+/// What a directory of a place holds.
+#[derive(Default)]
+pub(crate) struct Listing {
+    pub(crate) files: Vec<Listed>,
+    pub(crate) directories: Vec<String>,
+}
+
+pub(crate) struct Listed {
+    pub(crate) name: String,
+    pub(crate) bytes: u64,
+    pub(crate) modified: SystemTime,
+}
+
+/// Why a file was not read.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Unread {
+    Missing,
+    Large,
+}
+
+impl Unread {
+    /// The state of a file whose size is known.
+    pub(crate) fn what(&self) -> &'static str {
+        if *self == Self::Missing { "missing" } else { "damaged" }
+    }
 }
 
 impl Place {
@@ -53,6 +84,7 @@ impl Place {
         Self {
             store: Box::new(store),
             with_checksums: None,
+            directory: None,
             needs_checksums: false.into(),
             has_answered: false.into(),
             note,
@@ -65,6 +97,9 @@ impl Place {
             let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
             if bucket.is_empty() {
                 return Err(ArchiveError::NoPlace(place.to_owned()));
+            }
+            if prefix.contains('@') && bucket.contains(':') {
+                return Err(ArchiveError::S3Bucket);
             }
             // Earlier releases percent-encoded some characters of the prefix. Their backups stay where they are.
             let encoded = Path::from(prefix);
@@ -82,20 +117,18 @@ impl Place {
             let _told_below = DirBuilder::new().recursive(true).mode(0o700).create(place);
         }
         let store = LocalFileSystem::new_with_prefix(place).ok().filter(|_| std::path::Path::new(place).is_dir());
-        Ok(Self::new(
-            store.ok_or_else(|| ArchiveError::NoPlace(place.to_owned()))?.with_fsync(true).with_automatic_cleanup(true),
-            note,
-        ))
+        // A URL may have a password in it.
+        let login = place.split_once("://").and_then(|(scheme, rest)| Some((scheme, rest.rsplit_once('@')?.1)));
+        let shown = login.map_or(place.to_owned(), |(scheme, rest)| format!("{scheme}://..@{rest}"));
+        let store = store.ok_or(ArchiveError::NoPlace(shown))?.with_fsync(true).with_automatic_cleanup(true);
+        Ok(Self { directory: Some(place.into()), ..Self::new(store, note) })
     }
 
     fn in_s3(bucket: &str, prefix: &Path, note: Note) -> Result<Self, ArchiveError> {
         let retry = RetryConfig { max_retries: QUICK_RETRIES, ..RetryConfig::default() };
         // Some stores lack the request that deletes many files.
-        let mut builder =
-            AmazonS3Builder::from_env().with_bucket_name(bucket).with_retry(retry).with_disable_bulk_delete(true);
-        let endpoints = [AmazonS3ConfigKey::S3Endpoint, AmazonS3ConfigKey::Endpoint];
-        let endpoint = endpoints.iter().find_map(|key| builder.get_config_value(key));
-        let is_plain = endpoint.is_some_and(|url| url.starts_with("http://"));
+        let mut builder = s3::builder(bucket, std::env::vars_os())?.with_retry(retry).with_disable_bulk_delete(true);
+        let is_plain = s3::endpoint(&builder).is_some_and(|url| url.starts_with("http://"));
         if is_plain && std::env::var_os("AWS_ALLOW_HTTP").is_none() {
             builder = builder.with_allow_http(true);
         }
@@ -129,15 +162,22 @@ impl Place {
 
     /// The names and sizes of the files in a directory.
     pub(crate) async fn list_in(&self, directory: &str) -> Result<BTreeMap<String, u64>> {
-        let directory = (!directory.is_empty()).then(|| Path::from(directory));
-        let files = self.with_retries(|| self.store.list_with_delimiter(directory.as_ref())).await?.objects;
-        Ok(files.iter().filter_map(|file| Some((file.location.filename()?.to_owned(), file.size))).collect())
+        Ok(self.listing(directory).await?.files.into_iter().map(|file| (file.name, file.bytes)).collect())
     }
 
-    /// The names of the directories at the top.
-    pub(crate) async fn directories(&self) -> Result<Vec<String>> {
-        let directories = self.with_retries(|| self.store.list_with_delimiter(None)).await?.common_prefixes;
-        Ok(directories.iter().filter_map(|directory| Some(directory.filename()?.to_owned())).collect())
+    /// What a directory holds. The top has an empty name.
+    pub(crate) async fn listing(&self, directory: &str) -> Result<Listing> {
+        if let Some(path) = self.directory.as_ref().map(|top| top.join(directory)) {
+            let listed = tokio::task::spawn_blocking(move || local_listing(&path)).await?;
+            return listed.map_err(|source| Error::Generic { store: "LocalFileSystem", source: source.into() });
+        }
+        let directory = (!directory.is_empty()).then(|| Path::from(directory));
+        let listed = self.with_retries(|| self.store.list_with_delimiter(directory.as_ref())).await?;
+        let name = |path: &Path| path.filename().map(str::to_owned);
+        let files = listed.objects.iter().filter_map(|file| {
+            Some(Listed { name: name(&file.location)?, bytes: file.size, modified: file.last_modified.into() })
+        });
+        Ok(Listing { files: files.collect(), directories: listed.common_prefixes.iter().filter_map(name).collect() })
     }
 
     pub(crate) async fn delete(&self, file: &str) -> Result<()> {
@@ -151,10 +191,15 @@ impl Place {
         self.with_retries(|| async { self.store.get_range(&Path::from(file), range.clone()).await }).await
     }
 
-    pub(crate) async fn read(&self, file: &str) -> Result<Option<Bytes>> {
-        match self.with_retries(|| async { self.store.get(&Path::from(file)).await?.bytes().await }).await {
-            Err(Error::NotFound { .. }) => Ok(None),
-            found => found.map(Some),
+    /// Reads a whole file, unless it has more than `bytes_max`.
+    pub(crate) async fn read(&self, file: &str, bytes_max: u64) -> Result<Result<Bytes, Unread>> {
+        let read = || async {
+            let found = self.store.get(&Path::from(file)).await?;
+            if found.meta.size > bytes_max { Ok(Err(Unread::Large)) } else { found.bytes().await.map(Ok) }
+        };
+        match self.with_retries(read).await {
+            Err(Error::NotFound { .. }) => Ok(Err(Unread::Missing)),
+            found => found,
         }
     }
 
@@ -169,14 +214,12 @@ impl Place {
             return Err(error);
         }
         // A request that was repeated may have met its own file.
-        if let Some(found) = self.read(file).await? {
-            return Ok(found == bytes);
+        match self.read(file, bytes.len() as u64).await? {
+            Err(Unread::Missing) if matches!(error, Error::AlreadyExists { .. }) => return Err(error),
+            Err(Unread::Missing) => self.write(file, bytes).await?,
+            found => return Ok(found.as_ref() == Ok(bytes)),
         }
-        if matches!(error, Error::AlreadyExists { .. }) {
-            return Ok(false);
-        }
-        self.write(file, bytes).await?;
-        Ok(self.read(file).await?.as_ref() == Some(bytes))
+        Ok(self.read(file, bytes.len() as u64).await?.as_ref() == Ok(bytes))
     }
 
     async fn put(&self, file: &str, bytes: &Bytes, mode: PutMode) -> Result<()> {
@@ -209,6 +252,28 @@ impl Place {
     }
 }
 
+/// Leaves out the names that are no text, broken links, and what is deleted meanwhile.
+fn local_listing(path: &std::path::Path) -> io::Result<Listing> {
+    let mut listing = Listing::default();
+    let is_gone = |error: &io::Error| matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory);
+    let with_path = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
+    let entries = match fs::read_dir(path) {
+        Err(error) if is_gone(&error) => return Ok(listing),
+        entries => entries.map_err(with_path)?,
+    };
+    for entry in entries {
+        let entry = entry.map_err(with_path)?;
+        let Ok(name) = entry.file_name().into_string() else { continue };
+        match fs::metadata(entry.path()).or_else(|error| if is_gone(&error) { Err(error) } else { entry.metadata() }) {
+            Ok(found) if found.is_dir() => listing.directories.push(name),
+            Ok(found) => listing.files.push(Listed { name, bytes: found.len(), modified: found.modified()? }),
+            Err(error) if is_gone(&error) => {}
+            Err(error) => return Err(with_path(error)),
+        }
+    }
+    Ok(listing)
+}
+
 /// The status of the store's answer. The library tells it only in words.
 fn status(error: &Error) -> Option<u16> {
     error.to_string().split_once("status code: ")?.1.get(..3)?.parse().ok()
@@ -219,6 +284,8 @@ fn may_pass(error: &Error) -> bool {
     let mut causes = std::iter::successors(Some(error as &dyn std::error::Error), |error| error.source());
     match status(error) {
         Some(400) => error.to_string().contains("<Code>RequestTimeout<"),
+        // Another request for the same file is under way. Amazon asks for a retry.
+        Some(409) => ["ConditionalRequestConflict", "OperationAborted"].iter().any(|it| error.to_string().contains(it)),
         Some(status) => matches!(status, 408 | 429 | 500 | 502..),
         None => causes.any(|cause| cause.is::<HttpError>()),
     }
@@ -231,8 +298,6 @@ fn demands_checksum(error: &Error) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use std::io;
-
     use object_store::client::HttpErrorKind;
     use object_store::memory::InMemory;
 

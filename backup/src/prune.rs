@@ -1,7 +1,8 @@
 //! Pruning: deletes the backups that no rule keeps, and that no kept one needs.
 //!
 //! **Promise.** Every cluster that had a backup that restores still has one. Each backup that is listed stays whole,
-//! wherever this is interrupted: manifests go first, newest first.
+//! wherever this is interrupted: manifests go first, newest first. A backup that is being read stays: see
+//! [`Pin`](crate::Pin).
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU32;
@@ -9,7 +10,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use tokio::time::Instant;
 
-use crate::{Archive, ArchiveError, Manifest, Progress, Summary, layers};
+use crate::{Archive, ArchiveError, Manifest, Progress, Summary, layers, pin};
 
 const HOUR_S: u64 = 60 * 60;
 const DAY_S: u64 = 24 * HOUR_S;
@@ -108,6 +109,7 @@ impl Pruner {
             }
         }
         add_needed(&all, &mut kept);
+        self.keep_pinned(&all, &mut kept, is_dry_run).await?;
         let going = Vec::from_iter(all.iter().map(|it| it.number).filter(|number| !kept.contains(number)));
         let (gone, _) = self.archive.read_all(going.clone(), |manifest| manifest).await?;
         self.known = all;
@@ -115,10 +117,31 @@ impl Pruner {
             for number in going.into_iter().rev() {
                 self.archive.remove_manifest(number).await?;
             }
+            // A reader may have begun meanwhile. Its manifest is in its memory, and its pages must stay.
+            kept.extend(pin::all(&self.archive, false).await?.into_iter().flat_map(|(_, numbers)| numbers));
             // A higher number belongs to a backup that is being made.
             self.archive.remove_files(|number| number < last && !kept.contains(&number)).await?;
         }
         Ok(gone)
+    }
+
+    async fn keep_pinned(
+        &self,
+        all: &[Summary],
+        kept: &mut BTreeSet<u32>,
+        is_dry_run: bool,
+    ) -> Result<(), ArchiveError> {
+        for (file, numbers) in pin::all(&self.archive, !is_dry_run).await? {
+            if let Some(number) = numbers.last().filter(|number| !kept.contains(number)) {
+                self.archive.note(format_args!(
+                    "backup {number} stays: it is being read, or its restore was interrupted less than a day ago. If \
+                     nobody needs it any more, delete the file {file}"
+                ));
+            }
+            kept.extend(numbers);
+        }
+        add_needed(all, kept);
+        Ok(())
     }
 
     /// Keeps the newest backup that has keys and can be read to its end. If all are damaged, they all stay.
@@ -171,19 +194,10 @@ fn add_needed(all: &[Summary], kept: &mut BTreeSet<u32>) {
 fn by_cluster(all: &[Summary]) -> Vec<Vec<&Summary>> {
     let mut clusters: Vec<Vec<&Summary>> = Vec::new();
     for backup in all.iter().rev() {
-        match clusters.iter_mut().find(|later| later.iter().any(|it| is_same_cluster(it, backup))) {
+        match clusters.iter_mut().find(|later| later.iter().any(|it| it.is_of_same_cluster(backup))) {
             Some(later) => later.push(backup),
             None => clusters.push(vec![backup]),
         }
     }
     clusters
-}
-
-/// A cluster that was founded again has the old name, and none of the old data directories.
-fn is_same_cluster(one: &Summary, other: &Summary) -> bool {
-    one.cluster == other.cluster
-        && match (&one.directories, &other.directories) {
-            (Some(one), Some(other)) => !one.is_disjoint(other),
-            (one, other) => one.is_none() && other.is_none(),
-        }
 }

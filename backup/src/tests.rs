@@ -109,6 +109,7 @@ async fn back_up(archive: &Archive, cluster: &Cluster) -> Result<Manifest, Inter
         regions: Default::default(),
         feeds: Vec::new(),
         access: Default::default(),
+        backup_users: Vec::new(),
         sum: Default::default(),
         layers: Vec::new(),
         index: None,
@@ -216,7 +217,7 @@ async fn an_encrypted_backup_shows_nothing_and_opens_only_unchanged_and_with_its
     assert_holds(&with(&format!("# new\r\n{other}\n{key}")), 1, &cluster).await;
     let files = place.list_in("000001").await.expect("listed").into_keys().map(|name| format!("000001/{name}"));
     for file in files.chain(["000001.json".to_owned()]) {
-        let bytes = place.read(&file).await.expect("read").expect("listed");
+        let bytes = place.read(&file, u64::MAX).await.expect("read").expect("listed");
         assert!(!String::from_utf8_lossy(&bytes).contains("secret"), "{file}");
         place.write("000002.json", &bytes).await.expect("copied");
         assert!(matches!(archive.manifest(2).await, Err(ArchiveError::Damaged { .. })), "{file}");

@@ -6,6 +6,7 @@
 //!
 //! [`quorate_backup`] has the files. This module talks to the cluster.
 
+mod audit;
 mod collections;
 mod create;
 mod extract;
@@ -23,13 +24,16 @@ use std::path::PathBuf;
 
 use bytesize::ByteSize;
 use clap::{ArgGroup, Args, Subcommand};
+use futures::TryFutureExt;
+use futures::future::OptionFuture;
 use quorate_backup::prune::Pruner;
-use quorate_backup::{Archive, ArchiveError, Manifest, Summary, layers};
+use quorate_backup::{Archive, ArchiveError, Manifest, Pin, Summary, layers};
 use quorate_protocol::BucketName;
 use quorate_protocol::replica::record::WriteMode;
 use quorate_ring::Copies;
 use serde_json::json;
 
+use self::audit::Audit;
 use self::options::{Keep, Place, Which};
 use crate::args::globals::{Globals, Output};
 use crate::args::numbers;
@@ -41,7 +45,7 @@ use crate::output::{self, Columns};
 
 /// Create, verify and restore backups.
 ///
-/// The cluster keeps serving meanwhile. Needs the right admin:*.
+/// The cluster keeps serving meanwhile. `create` needs the right backup:*, and `restore` admin:*.
 ///
 /// PLACE is a directory, or `s3://BUCKET/PREFIX` with `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`, `AWS_REGION` and,
 /// for other stores than Amazon's, `AWS_ENDPOINT` in the environment. --identity encrypts a backup.
@@ -111,8 +115,15 @@ enum What {
 /// Why there is no backup, or none was restored.
 #[derive(Debug, thiserror::Error)]
 enum BackupError {
-    #[error("backups need the right admin:*")]
+    #[error("backups need the right backup:* or admin:*")]
+    NoRight,
+    #[error("a restore needs the right admin:*")]
     NoAdmin,
+    #[error(
+        "a secret key stands where the name of a file belongs: write the key into a file, and name that file in \
+         --identity or QUORATE_BACKUP_IDENTITY"
+    )]
+    KeyForFile,
     #[error("no backup is from {0} or before; `quorate backup list` shows their times")]
     NoneSoOld(String),
     #[error(
@@ -129,6 +140,8 @@ enum BackupError {
     Changed(String),
     #[error("{0}: say with --backup which one is to replace the data; nothing was changed")]
     Unclear(String),
+    #[error("{0}: say with --backup which one to restore; nothing was changed")]
+    Doubtful(String),
     #[error("{0}. It has all other buckets. To restore those, name it with --backup; for these, name an earlier one")]
     Partial(String),
     #[error("after the restore the cluster holds other values than the backup: has somebody else written to it?")]
@@ -158,7 +171,7 @@ impl From<BackupError> for CliError {
     fn from(error: BackupError) -> Self {
         let exit = match error {
             BackupError::Differs | BackupError::LeftOut(_) | BackupError::Shorter(_) => Exit::CheckFailed,
-            BackupError::NoAdmin => Exit::Denied,
+            BackupError::NoRight | BackupError::NoAdmin => Exit::Denied,
             _ => Exit::Usage,
         };
         Self::new(exit, error)
@@ -168,7 +181,10 @@ impl From<BackupError> for CliError {
 impl From<ArchiveError> for CliError {
     fn from(error: ArchiveError) -> Self {
         let exit = match error {
-            ArchiveError::Store(_) | ArchiveError::NoRootCertificates | ArchiveError::Overtaken(_) => Exit::Failure,
+            ArchiveError::Store(_)
+            | ArchiveError::Spool(_)
+            | ArchiveError::NoRootCertificates
+            | ArchiveError::Overtaken(_) => Exit::Failure,
             ArchiveError::Damaged { .. } | ArchiveError::DamagedIndex { .. } => Exit::CheckFailed,
             _ => Exit::Usage,
         };
@@ -183,49 +199,24 @@ impl From<ArchiveError> for CliError {
 pub(crate) async fn run(command: &BackupCommand, globals: &Globals) -> Result<Exit, CliError> {
     let (manifests, said) = match &command.what {
         What::Create { place, how, service, rule } => {
-            return service::run(place, (how, rule.into()), service, globals).await;
+            return service::run(place, (how, rule.rule()), service, globals).await;
         }
         What::Keygen { file } => return options::generate_key(file, globals.output),
         What::List { place } => return list(&place.open(false).await?, globals.output).await,
         What::Verify(which) => {
             let (archive, manifest) = which.open().await?;
-            verify(&archive, &manifest).await?;
-            archive.check_index(&manifest).await?;
+            let pin = Pin::take(&archive, &manifest).await?;
+            let checked = verify(&archive, &manifest).and_then(|()| archive.check_index(&manifest)).await;
+            OptionFuture::from(pin.map(Pin::release)).await;
+            checked?;
             (vec![manifest], "whole")
         }
         What::Restore { which, mode, extract, secret } => {
-            if mode.again && which.backup.is_none() && (which.at.is_some() || extract.is_key_by_key()) {
-                return Err(BackupError::NoNumber.into());
-            }
-            let said = if mode.dry_run {
-                "ready to restore; nothing was changed"
-            } else if extract.is_key_by_key() {
-                "restored"
-            } else {
-                "restored, and read back"
-            };
-            let (archive, manifest) = which.open().await?;
-            if which.backup.is_none() {
-                check_choice(&archive, &manifest, extract.replace || mode.overwrite).await?;
-            }
-            let misses_some = extract.bucket().map_or(which.backup.is_none(), |it| manifest.missing.contains(&it));
-            if let Some(lack) = manifest.lack().filter(|_| misses_some) {
-                return Err(BackupError::Partial(lack).into());
-            }
-            if let Some(bucket) = &extract.bucket() {
-                let keys =
-                    extract::run((&archive, &manifest), (bucket, extract), (*mode, secret.key()?), globals).await?;
-                print(std::slice::from_ref(&manifest), &BTreeMap::new(), Some(keys), globals.output)?;
-                let keys = output::Count(keys, "key");
-                output::note(format_args!("{keys} of backup {} {said}", manifest.number));
-                return Ok(Exit::Ok);
-            }
-            restore::run(&archive, &manifest, (*mode, secret.key()?), globals).await?;
-            (vec![manifest], said)
+            return put_back(which, (*mode, extract), secret, globals).await.map(|()| Exit::Ok);
         }
         What::Prune { place, rule, retire, dry_run } => {
             let gone =
-                prune(&mut Pruner::new(&place.open(false).await?, rule.into()), retire.map(NonZeroU32::get), *dry_run)
+                prune(&mut Pruner::new(&place.open(false).await?, rule.rule()), retire.map(NonZeroU32::get), *dry_run)
                     .await?;
             if gone.is_empty() {
                 output::note(format_args!(
@@ -239,6 +230,56 @@ pub(crate) async fn run(command: &BackupCommand, globals: &Globals) -> Result<Ex
     report(&manifests, said, globals.output).map(|()| Exit::Ok)
 }
 
+async fn put_back(
+    which: &Which,
+    (mode, extract): (restore::Mode, &extract::Extract),
+    secret: &Secret,
+    globals: &Globals,
+) -> Result<(), CliError> {
+    if mode.again && which.backup.is_none() && (which.at.is_some() || extract.is_key_by_key()) {
+        return Err(BackupError::NoNumber.into());
+    }
+    let ((archive, manifest), bucket, key) = (which.open().await?, extract.bucket(), secret.key()?);
+    if which.backup.is_none() {
+        check_choice(&archive, &manifest, extract.replace || mode.overwrite, bucket.is_none()).await?;
+    }
+    let misses_some = bucket.as_ref().map_or(which.backup.is_none(), |it| manifest.missing.contains(it));
+    if let Some(lack) = manifest.lack().filter(|_| misses_some) {
+        return Err(BackupError::Partial(lack).into());
+    }
+    let (number, pin) = (manifest.number, Pin::take(&archive, &manifest).await?);
+    if pin.is_none() {
+        output::note(format_args!(
+            "warning: the place takes no writes, so pruning may delete backup {number} meanwhile"
+        ));
+    }
+    let part = bucket.as_ref().map_or("everything".to_owned(), |bucket| extract.shown(bucket));
+    let audit = Audit::new(format!("backup {number} of {}: {part}", manifest.cluster));
+    let restored = match &bucket {
+        Some(bucket) => {
+            extract::run((&archive, &manifest), (bucket, extract), (mode, key), &audit, globals).await.map(Some)
+        }
+        None => restore::run(&archive, &manifest, (mode, key), &audit, globals).await.map(|()| None),
+    };
+    // A restore that has failed half way needs the backup again.
+    OptionFuture::from(pin.filter(|_| restored.is_ok() || !audit.has_begun()).map(Pin::release)).await;
+    let keys = restored?;
+    audit.end().await;
+    let said = if mode.dry_run {
+        "ready to restore; nothing was changed"
+    } else if extract.is_key_by_key() {
+        "restored"
+    } else {
+        "restored, and read back"
+    };
+    print(std::slice::from_ref(&manifest), &BTreeMap::new(), keys, globals.output)?;
+    match keys {
+        Some(keys) => output::note(format_args!("{} of backup {number} {said}", output::Count(keys, "key"))),
+        None => note_each(&[manifest], said),
+    }
+    Ok(())
+}
+
 async fn verify(archive: &Archive, manifest: &Manifest) -> Result<(), ArchiveError> {
     let mut display = Display::new("keys checked", Some(manifest.sum.keys));
     layers::verify(archive, manifest, &mut |keys| display.at(keys, "")).await.inspect(|()| display.end())
@@ -249,21 +290,34 @@ async fn prune(pruner: &mut Pruner, retired: Option<u32>, is_dry_run: bool) -> R
     pruner.run(retired, is_dry_run, &mut |keys| display.at(keys, "")).await.inspect(|_| display.end())
 }
 
-/// In a place that several clusters have used, the last backup may not be the one that is meant.
-async fn check_choice(archive: &Archive, last: &Manifest, destroys: bool) -> Result<(), CliError> {
+/// In a place that several clusters have used, the last backup may not be the one that is meant. After a disaster it
+/// is often that of the new cluster, which has no keys yet, or the first few.
+async fn check_choice(archive: &Archive, last: &Manifest, destroys: bool, is_whole: bool) -> Result<(), CliError> {
     let last = &Summary::from(last.clone());
-    let (all, _) = match archive.read_all(archive.numbers().await?, Summary::from).await {
+    let told = |it: &Summary| format!("backup {} has {} of {}", it.number, output::Count(it.keys, "key"), it.cluster);
+    let is_empty = is_whole && last.keys == 0;
+    let unreadable = || BackupError::Doubtful(format!("{}, and another one cannot be read", told(last))).into();
+    let (all, damaged) = match archive.read_all(archive.numbers().await?, Summary::from).await {
+        Err(ArchiveError::Encrypted(_) | ArchiveError::WrongKey(_)) if is_empty => return Err(unreadable()),
         Err(ArchiveError::Encrypted(_) | ArchiveError::WrongKey(_)) if !destroys => return Ok(()),
         read => read?,
     };
-    let is_rival = |it: &&Summary| it.keys > 0 && (it.cluster != last.cluster || last.keys == 0);
-    let Some(other) = all.iter().rfind(is_rival) else { return Ok(()) };
-    let told = |it: &Summary| format!("backup {} has {} of {}", it.number, output::Count(it.keys, "key"), it.cluster);
-    let both = format!("{}, and {}", told(last), told(other));
-    if destroys {
-        return Err(BackupError::Unclear(both).into());
+    let both = |other| format!("{}, and {}", told(last), told(other));
+    let rival = all.iter().rfind(|it| it.keys > 0 && (it.cluster != last.cluster || last.keys == 0));
+    if let Some(other) = rival.filter(|_| destroys) {
+        return Err(BackupError::Unclear(both(other)).into());
     }
-    output::note(format_args!("warning: {both}; without --backup, the last one is restored"));
+    let mut earlier = all.iter().filter(|it| it.number < last.number && it.keys > 0);
+    let predecessor = earlier.rfind(|it| is_empty || !it.is_of_same_cluster(last));
+    if let Some(other) = predecessor.filter(|it| is_whole && it.keys > 2 * last.keys) {
+        return Err(BackupError::Doubtful(both(other)).into());
+    }
+    if is_empty && !damaged.is_empty() {
+        return Err(unreadable());
+    }
+    if let Some(other) = rival {
+        output::note(format_args!("warning: {}; without --backup, the last one is restored", both(other)));
+    }
     Ok(())
 }
 

@@ -101,15 +101,15 @@ groups:
             Start the probe, or read in its log why the level is not judged.
       - alert: QuorateBackupOld
         expr: >-
-          time() - quorate_backup_last_success_timestamp_seconds > 2 * quorate_backup_interval_seconds or
+          time() - quorate_backup_last_success_timestamp_seconds > 2 * quorate_backup_interval_seconds + 60 or
           up{job="quorate-backup"} == 0
         for: 15m
         labels:
           severity: warning
         annotations:
           summary: >-
-            The last good backup is older than two intervals, or the backup service is down. Newer writes are in no
-            backup.
+            The last good backup is older than two intervals and a minute, or the backup service is down. Newer writes
+            are in no backup.
           description: >-
             Start the service, or read in its log why backups fail. If each takes that long, choose a longer `--every`.
       - alert: QuorateDiskFillsUp

@@ -72,8 +72,9 @@ pub(super) async fn run(archive: &Archive, how: &How, globals: &Globals) -> Resu
 async fn make(archive: &Archive, how: &How, globals: &Globals) -> Result<Manifest, CliError> {
     let manager = operator(globals).await?;
     let (node, layout) = newest(&manager).await?;
-    if layout.access().users.is_empty() {
-        return Err(BackupError::NoAdmin.into());
+    // From version 21 on, the right backup:* is enough. Its holder sees the users only in a snapshot.
+    if layout.version() < ProtocolVersion::V21 && layout.access().users.is_empty() {
+        return Err(BackupError::NoRight.into());
     }
     let mut patient = globals.clone();
     patient.timeout.get_or_insert(CALL_WITHIN);
@@ -117,6 +118,7 @@ async fn make(archive: &Archive, how: &How, globals: &Globals) -> Result<Manifes
             archive.remove_draft(number).await;
         }
         made.map_err(|interrupted| match interrupted {
+            Interrupted::Cluster(error) if is_denied(&error) => BackupError::NoRight.into(),
             Interrupted::Cluster(error) => CliError::from(error),
             Interrupted::Archive(error) => error.into(),
         })?
@@ -126,9 +128,13 @@ async fn make(archive: &Archive, how: &How, globals: &Globals) -> Result<Manifes
     Ok(archive.manifest(number).await?)
 }
 
+fn is_denied(error: &quorate_client::Error) -> bool {
+    matches!(error.reason(), Some(Reason::Denied { .. }))
+}
+
 /// The manifest of a backup that begins now, and has no keys yet.
 fn empty(archive: &Archive, client: &Client, layout: &Layout, number: u32) -> Manifest {
-    let now = client.now();
+    let (now, (access, backup_users)) = (client.now(), layout.access().without_backup_right());
     Manifest {
         format: FORMAT,
         number,
@@ -145,7 +151,8 @@ fn empty(archive: &Archive, client: &Client, layout: &Layout, number: u32) -> Ma
             .filter_map(|it| Some((it.name.clone(), layout.feed(it.id)?.keep_ms)))
             .collect(),
         regions: Regions { nodes: [].into(), ..layout.regions().clone() },
-        access: layout.access().clone(),
+        access,
+        backup_users,
         sum: Sum::default(),
         layers: Vec::new(),
         index: None,

@@ -17,6 +17,7 @@ use quorate_protocol::transaction::log::Tail;
 use quorate_protocol::{Body, BucketName, BucketProperties, Level};
 use quorate_rpc::proof::PeerKey;
 
+use super::audit::Audit;
 use super::restore::{self, BATCH_RECORDS, Mode, PATIENCE};
 use super::{BackupError, missing, resume};
 use crate::args::globals::{Globals, connect, operator};
@@ -64,6 +65,16 @@ impl Extract {
         self.only_missing || !self.key.is_empty()
     }
 
+    /// The keys that are restored and their target, for the audit log.
+    pub(super) fn shown(&self, bucket: &BucketName) -> String {
+        let keys =
+            if self.key.is_empty() { "the keys".to_owned() } else { Count(self.key.len() as u64, "key").to_string() };
+        let (into, from, to) = (self.into.as_ref().unwrap_or(bucket), self.prefix(), self.target_prefix());
+        let how = [(self.replace, " --replace"), (self.only_missing, " --only-missing")];
+        let how: String = how.into_iter().filter_map(|(is_given, option)| is_given.then_some(option)).collect();
+        format!("{keys} of {bucket}/{from} into {into}/{to}{how}")
+    }
+
     fn prefix(&self) -> &str {
         self.prefix.as_deref().unwrap_or_default()
     }
@@ -105,7 +116,16 @@ impl Extract {
     }
 
     /// Checks that the target is empty, or empties it.
-    async fn make_room(&self, client: &Client, target: &BucketProperties, dry_run: bool) -> Result<(), CliError> {
+    async fn make_room(
+        &self,
+        client: &Client,
+        target: &BucketProperties,
+        audit: &Audit,
+        dry_run: bool,
+    ) -> Result<(), CliError> {
+        if self.replace && !dry_run {
+            audit.begin(client).await;
+        }
         let (level, name, prefix) = (restore::level_of(target), &target.name, self.target_prefix());
         let bucket =
             &client.bucket(name.as_str()).level(level).scope(restore::scope_of(client, target)).deadline(PATIENCE);
@@ -139,6 +159,7 @@ pub(super) async fn run(
     (archive, manifest): (&Archive, &Manifest),
     (name, extract): (&BucketName, &Extract),
     (mode @ Mode { again, overwrite, dry_run }, key): (Mode, Option<PeerKey>),
+    audit: &Audit,
     globals: &Globals,
 ) -> Result<u64, CliError> {
     let (manager, client) = (operator(globals).await?, connect(globals, None).await?);
@@ -151,30 +172,30 @@ pub(super) async fn run(
     let nothing = || BackupError::NothingThere(format!("{name}/{prefix}"));
     let source = manifest.buckets.iter().find(|bucket| bucket.name == *name).ok_or_else(nothing)?;
     let layers: Vec<Layer> = manifest.layers.iter().map(|layer| layer.of_bucket(source.id)).collect();
-    let (count, values_max) = extract.count(Reader::new(archive, &layers), source, &client).await?;
-    let change = async |change: LayoutChange| layout::change(&manager, key.as_ref(), |_| Ok(change.clone())).await;
-    let existing = layout.buckets().values().find(|bucket| bucket.name == *into);
     let pick = |entry: Entry| {
         let key = extract.renamed(&entry.name.2).filter(|_| entry.name.0 == source.id)?;
         Some(Entry { name: (into.id(), entry.name.1, key), ..entry })
     };
+    // Nothing is deleted before this machine holds what replaces it: the place may lose the backup meanwhile.
+    let archive = &match extract.replace && !dry_run {
+        true => archive.spooled(&layers, |entry| pick(entry.clone()).is_some()).await?,
+        false => archive.clone(),
+    };
+    let (count, values_max) = extract.count(Reader::new(archive, &layers), source, &client).await?;
+    let change = async |change: LayoutChange| layout::change(&manager, key.as_ref(), |_| Ok(change.clone())).await;
+    let existing = layout.buckets().values().find(|bucket| bucket.name == *into);
     let target = if let Some(target) = existing {
         if !again && !extract.only_missing {
-            extract.make_room(&client, target, dry_run).await?;
+            extract.make_room(&client, target, audit, dry_run).await?;
         } else if again && !overwrite && !extract.is_key_by_key() {
             let target = (std::slice::from_ref(target), into_prefix);
             resume::check_keys(&client, Reader::new(archive, &layers), &pick, target).await?;
         }
         target.clone()
     } else {
-        let mut siblings_max = source.siblings_max;
-        if values_max > siblings_max {
-            note(format_args!("until the restore ends, {into} allows {SIBLINGS_MAX} siblings, not {siblings_max}"));
-            siblings_max = SIBLINGS_MAX;
-        }
-        let properties = BucketProperties { id: into.id(), name: into.clone(), siblings_max, ..source.clone() };
-        let open = restore::fitted(BucketSpec { properties, ..manifest.regions.spec(source) }, &layout)?;
+        let open = restore::fitted(new_bucket(manifest.regions.spec(source), into, values_max), &layout)?;
         if !dry_run {
+            audit.begin(&client).await;
             change(open.clone().change(&layout, true)).await?;
             let kept = manifest.feeds.iter().find(|(bucket, _)| bucket == name);
             if let Some(feed) = kept.and_then(|(_, keep_ms)| restore::feed_of(into, *keep_ms, &layout)) {
@@ -186,6 +207,8 @@ pub(super) async fn run(
     };
     if dry_run && !((extract.only_missing || again) && extract.is_key_by_key() && existing.is_some()) {
         return Ok(count);
+    } else if !dry_run {
+        audit.begin(&client).await;
     }
     let (targets, records) = ([target], (Reader::new(archive, &layers), count));
     let (count, written) = if extract.is_key_by_key() {
@@ -201,6 +224,17 @@ pub(super) async fn run(
     let Some((written, left_out)) = written else { return Ok(count) };
     restore::read_back(&client, &targets, into_prefix.as_bytes(), written).await?;
     if left_out.is_empty() { Ok(count) } else { Err(BackupError::LeftOut(left_out.join(", ")).into()) }
+}
+
+/// The bucket `into` as a copy of `source`, with room for keys that have `values_max` siblings.
+fn new_bucket(source: BucketSpec, into: &BucketName, values_max: usize) -> BucketSpec {
+    let mut siblings_max = source.properties.siblings_max;
+    if values_max > siblings_max {
+        note(format_args!("until the restore ends, {into} allows {SIBLINGS_MAX} siblings, not {siblings_max}"));
+        siblings_max = SIBLINGS_MAX;
+    }
+    let properties = BucketProperties { id: into.id(), name: into.clone(), siblings_max, ..source.properties };
+    BucketSpec { properties, ..source }
 }
 
 async fn delete_all(bucket: &Bucket, level: Level, prefix: &str) -> Result<(), Error> {

@@ -16,7 +16,7 @@ use futures::future::{join_all, try_join_all};
 use quorate_backup::layers::{Entry, Reader, Sum};
 use quorate_backup::{Archive, Manifest};
 use quorate_client::{Bucket, Client, Error, Expect, Sibling};
-use quorate_protocol::admission::users::{AccessChange, UserName};
+use quorate_protocol::admission::users::{Access, AccessChange, UserName};
 use quorate_protocol::api::validate::check_body;
 use quorate_protocol::limits::SIBLINGS_MAX;
 use quorate_protocol::membership::layout::{BucketSpec, Layout, LayoutChange};
@@ -27,6 +27,7 @@ use quorate_rpc::proof::PeerKey;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+use super::audit::Audit;
 use super::{BackupError, collections, resume, scan};
 use crate::args::globals::{Globals, connect, operator};
 use crate::bulk::Record;
@@ -75,6 +76,7 @@ pub(super) async fn run(
     archive: &Archive,
     manifest: &Manifest,
     (Mode { again, overwrite, dry_run }, key): (Mode, Option<PeerKey>),
+    audit: &Audit,
     globals: &Globals,
 ) -> Result<(), CliError> {
     let (manager, client) = (operator(globals).await?, connect(globals, None).await?);
@@ -83,14 +85,16 @@ pub(super) async fn run(
     let buckets = manifest.buckets.iter().map(|bucket| fitted(manifest.regions.spec(bucket), &layout));
     let buckets = buckets.collect::<Result<Vec<_>, _>>()?;
     super::verify(archive, manifest).await?;
+    let access = fitted_access(manifest, &layout);
     if again && !overwrite {
         let begun = Vec::from_iter(manifest.buckets.iter().filter_map(|it| layout.buckets().get(&it.id)).cloned());
-        resume::check_access(layout.access(), &manifest.access)?;
+        resume::check_access(layout.access(), &access)?;
         resume::check_keys(&client, Reader::new(archive, &manifest.layers), &Some, (&begun, "")).await?;
     }
     if dry_run {
         return Ok(());
     }
+    audit.begin(&client).await;
     let change = async |change: LayoutChange| layout::change(&manager, key.as_ref(), |_| Ok(change.clone())).await;
     let now_s = client.now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     let floor = RingEpoch(now_s.max(manifest.epoch.0 / EPOCHS_PER_SECOND + 2) * EPOCHS_PER_SECOND);
@@ -114,7 +118,7 @@ pub(super) async fn run(
     for bucket in buckets {
         change(LayoutChange::SetBucket(bucket.properties)).await?;
     }
-    for access in access_changes(manifest) {
+    for access in access_changes(&access) {
         change(LayoutChange::Access(access)).await?;
     }
     if left_out.is_empty() { Ok(()) } else { Err(BackupError::LeftOut(left_out.join(", ")).into()) }
@@ -306,8 +310,19 @@ fn lasting(mut entry: Entry) -> Entry {
     entry
 }
 
+/// The users and quotas as this cluster can keep them.
+fn fitted_access(manifest: &Manifest, layout: &Layout) -> Access {
+    if layout.version() >= ProtocolVersion::V21 {
+        return manifest.whole_access();
+    }
+    for name in &manifest.backup_users {
+        note(format_args!("user {name} does not get the right backup:*: that needs `quorate upgrade finalize`"));
+    }
+    manifest.access.clone()
+}
+
 /// What makes the quotas and users of a backup. The user `admin` keeps the password of the new cluster.
-fn access_changes(Manifest { access, .. }: &Manifest) -> Vec<AccessChange> {
+fn access_changes(access: &Access) -> Vec<AccessChange> {
     let quotas = access.quotas.iter().map(|(bucket, quota)| AccessChange::SetQuota(bucket.clone(), *quota));
     let mut changes: Vec<AccessChange> = quotas.collect();
     let is_restored = |name: &UserName| *name != UserName::admin();

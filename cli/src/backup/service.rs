@@ -1,8 +1,10 @@
 //! `backup create`: makes a backup and prunes, once or as a service.
 //!
 //! The service reports a failure, and tries again at its next turn. Only a first run that is refused ends it.
+//! Like a node, it outlasts SIGHUP.
 
 use std::net::SocketAddr;
+use std::sync::atomic::AtomicU64;
 use std::time::{Duration, UNIX_EPOCH};
 
 use clap::Args;
@@ -11,6 +13,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use quorate_backup::prune::{Pruner, Rule};
 use quorate_backup::{Archive, Manifest};
+use quorate_lab::stop::StopSignals;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::create::{self, How};
@@ -85,9 +88,14 @@ pub(super) async fn run(
         note("warning: no backup is ever deleted; add a rule, such as --keep-within 2h --keep-daily 30");
     }
     let mut signals = crate::process::signals()?;
+    let stopped = async {
+        while signals.next().await == StopSignals::HANG_UP {
+            note("backups go on after SIGHUP; SIGTERM or Ctrl-C stops them");
+        }
+    };
     tokio::select! {
         refused = job.repeat(every, options.metrics_address) => refused,
-        _ = signals.next() => {
+        () = stopped => {
             note("stopped by a signal: no more backups are made");
             Ok(Exit::Ok)
         }
@@ -110,13 +118,14 @@ impl Job<'_> {
             return Err(CliError::new(Exit::Unavailable, BackupError::Partial(lack)));
         }
         self.note_good(&made);
-        report(&[made], "made, and read back", self.globals.output)?;
+        // A terminal that was closed must not stop the pruning.
+        let reported = report(&[made], "made, and read back", self.globals.output);
         if let Some(pruner) =
             self.pruner.as_mut().filter(|it| self.runs.is_multiple_of(1 + it.backups() / LISTED_PER_RUN))
         {
             note_each(&prune(pruner, None, false).await?, "deleted");
         }
-        Ok(())
+        reported
     }
 
     fn note_good(&self, backup: &Manifest) {
@@ -124,9 +133,9 @@ impl Job<'_> {
     }
 
     async fn repeat(&mut self, every: Duration, metrics: Option<SocketAddr>) -> Result<Exit, CliError> {
-        let (mut registry, failures, every_s): (_, Counter, Gauge) =
+        let (mut registry, failures, every_s): (_, Counter, Gauge<f64, AtomicU64>) =
             (Registry::with_prefix("quorate_backup"), Counter::default(), Gauge::default());
-        every_s.set(every.as_secs().cast_signed());
+        every_s.set(every.as_secs_f64());
         let help = "When the last whole backup was taken, in seconds since 1970; 0 if none is known";
         registry.register("last_success_timestamp_seconds", help, self.last_good_s.clone());
         registry.register("interval_seconds", "How often a backup is due", every_s);

@@ -51,7 +51,7 @@ backup:
   claimName: ""
   # After each backup, delete all but so many, and those that they need. 0 deletes none.
   keepLast: 0
-  # Or also keep those of this time, such as 2h, and the last one of each of so many hours and days.
+  # Or also keep those of this time, such as 90min or 6months, and the last one of each of so many hours and days.
   keepWithin: ""
   keepHourly: 0
   keepDaily: 0
@@ -61,7 +61,7 @@ backup:
   full: false
   # A Secret whose keys become the environment: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION, AWS_ENDPOINT.
   environmentSecretName: ""
-  # The Secret with backup.pem, the certificate of a user with the right admin:*. Default: NAME-backup.
+  # The Secret with backup.pem, the certificate of a user with the right backup:*. Default: NAME-backup.
   certificateSecretName: ""
   resources:
     requests: {cpu: 100m, memory: 256Mi}

@@ -17,11 +17,20 @@ LOST_COPY = "tests/e2e/operations/test_availability.py::test_a_lost_copy_concern
 REFUSED = "tests/e2e/storage/test_undo.py::test_a_wrong_key_or_time_or_a_changed_file_is_refused_before_any_write"
 CONTENDED = "tests/e2e/clients/test_python.py::test_a_transaction_says_that_it_ran_out_of_time_or_has_ended"
 UNDO = "tests/e2e/storage/test_undo_faults.py"
+INPUTS, GUARDS = "tests/e2e/storage/test_backup_inputs.py", "tests/e2e/storage/test_backup_guards.py"
 ADMIN, CLIENT_API = "tests/processes/admin.rs", "tests/processes/client_api"
 # Rows that another test provokes and cures.
 ELSEWHERE = {
     "is encrypted with another key": REFUSED,
     "no backup is from": REFUSED,
+    "a key is a line that begins with": f"{INPUTS}::test_a_line_that_is_no_usable_key_is_named",
+    "a secret key stands where": f"{INPUTS}::test_a_key_in_place_of_its_file_is_never_printed",
+    "the variable": f"{INPUTS}::test_a_mistyped_s3_setting_is_named_and_not_shown",
+    "set TMPDIR to a directory with room": f"{GUARDS}::test_a_restore_that_cannot_hold_the_keys_deletes_none",
+    "which one to restore": f"{GUARDS}::test_the_backup_of_a_new_cluster_is_not_taken_for_that_of_the_lost_one",
+    "the right backup:* exists only after": (
+        "protocol/src/admission/users.rs::no_earlier_release_meets_the_right_for_backups"
+    ),
     "--again needs --backup": f"{UNDO}::test_an_undo_goes_on_only_with_the_number_of_its_backup",
     "may be incomplete: the warnings": (
         f"{UNDO}::test_a_partial_hash_that_a_client_has_changed_is_completed_only_by_name"

@@ -226,6 +226,24 @@ def test_quorum_is_a_map_once_the_upgrade_is_finalised(tmp_path):
                 assert ask(two, method, key, value) == ask(three, "GET", key, level="all")
 
 
+@pytest.mark.skipif(OLD_PROTOCOL > 20, reason="the earlier release knows the right")
+def test_the_right_for_backups_waits_for_the_upgrade_and_older_commands_still_work(tmp_path):
+    with Nodes(tmp_path, binary=OLD) as nodes:
+        nodes.run("put", "key", "value")
+        give = "user", "set", "admin", "--allow", "backup:*"
+        assert "restart it with the new binary" in nodes.run(*give, code=6)
+        for node in 1, 2, 3:
+            nodes.stop(node)
+            nodes.start(node)
+        nodes.until_ready()
+        assert "exists only after `quorate upgrade finalize`" in nodes.run(*give, code=2)
+        nodes.run("upgrade", "finalize")
+        nodes.run("backup", "create", "backups", login=nodes.user("keeper", "backup:*"))
+        assert "keeper" in nodes.run("user", "list", binary=OLD)
+        nodes.run("backup", "verify", "backups", binary=OLD)
+        nodes.run("backup", "create", "older", binary=OLD)
+
+
 def test_both_releases_found_a_cluster_together_and_join_it(tmp_path):
     with Nodes(tmp_path, started=False) as nodes:
         nodes.run("cert", *(f"n{node}={nodes.host(node)}" for node in (4, 5)))

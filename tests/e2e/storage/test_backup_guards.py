@@ -1,6 +1,11 @@
 """Pruning and restoring check first what stays."""
 
+import base64
+import contextlib
+import os
 import shutil
+import signal
+import subprocess
 
 import pytest
 
@@ -85,3 +90,85 @@ def test_expired_keys_replace_nothing(shop):
     shop.do("put session live")
     shop.refuses("backup restore backups --bucket default --prefix session --replace", "only expired ones")
     assert shop.do("get session") == "live"
+
+
+@contextlib.contextmanager
+def restore_that_replaces(shop):
+    """Yields a restore of backup 2, which needs backup 1. It is held when it is about to delete the bucket's keys."""
+    shop.do("backup create backups")
+    shop.do("del key:0")
+    shop.do("put key:0 'value 0'")
+    shop.do("backup create backups")
+    shop.do("put key:1 mistake --level linearizable")
+    words = "backup restore backups --backup 2 --bucket default --replace --timeout 60s".split()
+    # The command blocks at its first message, since this pipe is full.
+    heard, said = os.pipe()
+    os.set_blocking(said, False)
+    with contextlib.suppress(BlockingIOError):
+        while True:
+            os.write(said, b"." * 4096)
+    os.set_blocking(said, True)
+    options = {"cwd": shop.home, "env": shop.environment(), "stderr": said}
+    with open(heard) as messages, subprocess.Popen([os.environ["QUORATE"], *words], **options) as restore:
+        os.close(said)
+        try:
+            eventually(lambda: "restore backup 2" in shop.do("audit"))
+            yield restore
+        finally:
+            print(messages.read().lstrip("."))
+
+
+def test_a_backup_is_not_pruned_during_its_restore(shop):
+    with restore_that_replaces(shop) as restore:
+        assert "backup 2 stays: it is being read" in shop.do("backup create backups --full --keep-last 1")
+        assert numbers(shop, "list backups") == [1, 2, 3]
+    assert restore.returncode == 0
+    shop.do("backup verify backups --backup 2")
+    assert numbers(shop, "prune backups --keep-last 1") == [1, 2]
+
+
+def test_an_interrupted_restore_keeps_its_backup_for_a_day(shop):
+    with restore_that_replaces(shop) as restore:
+        restore.send_signal(signal.SIGKILL)
+    shop.do("backup create backups --full --keep-last 1")
+    shop.do("backup restore backups --backup 2 --bucket default --again --overwrite")
+    (pin,) = (shop.home / "backups").glob("reading-*")
+    os.utime(pin, (0, pin.stat().st_mtime - 25 * 3600))
+    assert numbers(shop, "prune backups --keep-last 1") == [1, 2] and not pin.exists()
+
+
+def test_a_restore_holds_the_keys_before_it_deletes_any(shop):
+    """As if a lifecycle rule, or an earlier release, deleted the backup. A large collection has files of its own."""
+    fields = {f"field {number}": "v" * 100_000 for number in range(12)}
+    for field, value in fields.items():
+        shop.redis()("HSET", "large", field, value)
+    with restore_that_replaces(shop) as restore:
+        shutil.rmtree(shop.home / "backups")
+    assert restore.returncode == 0 and shop.redis()("HLEN", "large") == len(fields)
+
+
+def test_a_restore_that_cannot_hold_the_keys_deletes_none(shop, monkeypatch):
+    redis, value = shop.redis(), base64.b64encode(os.urandom(750_000)).decode()
+    assert all(redis("SET", f"large:{number}", value) == "OK" for number in range(70))
+    shop.do("backup create backups")
+    restore = "backup restore backups --prefix large: --replace"
+    monkeypatch.setenv("TMPDIR", str(shop.home / "room"))
+    shop.refuses(restore, "set TMPDIR to a directory with room")
+    assert redis("DBSIZE") == 130
+    shop.do("backup restore backups --key large:1 --replace")
+    (shop.home / "room").mkdir()
+    shop.do(restore)
+
+
+@pytest.mark.parametrize(("name", "keys"), [("shop-2", 0), ("shop-2", 1), ("shop", 1)])
+def test_the_backup_of_a_new_cluster_is_not_taken_for_that_of_the_lost_one(shop, name, keys):
+    shop.do("backup create backups")
+    with Shop(shop.home / "new", size=1, name=name, filled=False) as new:
+        for key in range(keys):
+            new.do(f"put {key} early")
+        new.do("backup create ../backups")
+    with Shop(shop.home / "third", size=1, name="shop-3", filled=False) as third:
+        for choice in "", "--at '0s ago'":
+            third.refuses(f"backup restore ../backups {choice}", "which one to restore")
+        third.do("backup restore ../backups --backup 1")
+        assert third.keys() == shop.keys()
