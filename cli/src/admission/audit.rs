@@ -13,8 +13,8 @@ use crate::output::{self, Columns};
 
 /// Show the audit log.
 ///
-/// It says who changed nodes, buckets, users and quotas, who made or restored a backup, and when. Needs the right
-/// admin:*.
+/// The log says who changed nodes, buckets, users and quotas, who made or restored a backup, and when. Needs the
+/// right admin:*.
 ///
 /// Each node logs the changes requested through it in audit.jsonl of its data directory. This shows the last megabyte
 /// of each.
