@@ -567,7 +567,7 @@ defects! {
     FormerReplicaNotRead "former-replica-not-read"
         "A read at all leaves out a former replica that has not handed its copy over."
     EmptyReplicaServes "empty-replica-serves"
-        "A new replica that was down during its move answers reads before it has its copy."
+        "A move ends without an added replica that is down, and that replica returns empty."
     // Retries after a restart.
     TracesUnused "traces-unused"
         "After a restart, a retried put never learns that its first attempt was not stored."

@@ -7,7 +7,6 @@ use quorate_anti_entropy::merkle::print;
 use quorate_anti_entropy::tombstones::to_end;
 use quorate_checker::history::History;
 use quorate_checker::promises::Facts;
-use quorate_protocol::membership::layout::Placed;
 use quorate_protocol::notes::Mark;
 use quorate_protocol::paxos::Ballot;
 use quorate_protocol::{Dot, KeyRecord, Level, Tick};
@@ -158,7 +157,7 @@ fn play(world: &mut World, violations: &mut Vec<Violation>, facts: &mut Facts) {
     }
     violations.splice(0..0, judged.violations);
     if violations.is_empty() {
-        violations.extend(world.judge_retries_after_restart());
+        violations.extend(world.judge_epilogue());
     }
 }
 
@@ -379,11 +378,7 @@ fn moved(world: &mut World) -> Option<Violation> {
         let (layout, away) = (Arc::clone(world.layout()), world.away());
         let is_known = world.nodes.values().all(|node| away.contains(&node.id) || node.layout() == &layout);
         let ring = world.options.has_ring.then(|| layout.placement().ok()).flatten();
-        // Without a ring, nothing moves a key off a new replica that is gone for good.
-        let rests =
-            |it: &Placed| ring.is_none() && it.next.is_none() && it.leaving.is_empty() && it.refilling.is_subset(&away);
-        let moving =
-            layout.misplaced(|group| layout.aim(group, ring.as_ref()?)).find(|group| !rests(layout.of(*group)));
+        let moving = layout.misplaced(|group| layout.aim(group, ring.as_ref()?)).next();
         let moving = moving.map(|group| (group, layout.of(group)));
         // The run gives up nodes also if too few stay then.
         let are_enough = |ring: &Ring| layout.aim(Key(0).group(&layout), ring).is_some();

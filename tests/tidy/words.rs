@@ -46,8 +46,9 @@ const OF_TASKS: &[(&[&str], &str)] = &[
     // Clients of transactions and logs are tasks too. The real one and the simulated one read a log by one function.
     (&["async", "await"], "sim/src/teller"),
     (&["async", "await"], "protocol/src/transaction/log.rs"),
-    // So are the clients of a bucket with a change feed. They run on the executor of a simulated node.
+    // So are the clients of a change feed and of an epilogue. They run on the executor of a simulated node.
     (&["async", "await"], "sim/src/world/feed"),
+    (&["async", "await"], "sim/src/world/epilogue.rs"),
 ];
 
 /// What nobody leaves behind in code.

@@ -18,12 +18,14 @@ export type Applied = {
 
 /** Some events of a change feed. */
 export type FeedPage = {
+  /** The same holds for a moment that lies so many milliseconds before. Absent until that is known. */
+  behind_ms?: number | null;
   /** For the next request. Save it after the effects of the events. */
   cursor: string;
   events: Array<FeedEvent>;
   /** Why some partition has not gone on. Pause before the next request. */
   stalled?: string | null;
-  /** There is no further change for now. */
+  /** The consumer now has every write that was acknowledged at `quorum` or above before this request. */
   up_to_date: boolean;
 };
 

@@ -59,8 +59,9 @@ impl Readiness {
     ) -> Result<(), NotReady> {
         let alive = peers.into_iter().filter(|(_, detector)| detector.is_alive());
         let (using, waiting): (Vec<_>, Vec<_>) = alive.partition(|(_, detector)| detector.is_mutual());
-        let waiting = waiting.first().map(|(peer, _)| *peer).filter(|_| !options.has(Defect::ReadyBeforeUsed));
-        let may_be_behind = self.may_be_behind && !options.has(Defect::ReadyBeforeUsed);
+        let awaits_peers = !options.has(Defect::ReadyBeforeUsed);
+        let waiting = waiting.first().map(|(peer, _)| *peer).filter(|_| awaits_peers);
+        let may_be_behind = self.may_be_behind && awaits_peers;
         let unsynced = using.iter().find(|(_, detector)| may_be_behind && detector.awaits_first_sync());
         let verdict = match (waiting, unsynced) {
             (Some(peer), _) if !self.is_ready || using.is_empty() => Err(NotReady::NotUsedBy(peer)),

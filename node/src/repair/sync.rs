@@ -174,7 +174,9 @@ pub async fn with(node: &Node<impl Env>, peer: NodeId) -> bool {
 
 async fn try_pull(node: &Node<impl Env>, peer: NodeId, how: How) -> bool {
     let pulled = pull(node, peer, how).await;
-    node.peers.get(peer).inspect(|peer| _ = peer.update(|detector| detector.sync_ended(pulled.is_ok())));
+    if let Some(peer) = node.peers.get(peer).filter(|_| node.serves().is_ok()) {
+        peer.update(|detector| detector.sync_ended(pulled.is_ok()));
+    }
     pulled.inspect_err(|error| tracing::debug!(%peer, %error, "what the peer holds was not compared")).unwrap_or(false)
 }
 

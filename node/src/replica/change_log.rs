@@ -11,7 +11,7 @@
 //! [`quorate_anti_entropy::change_log`] has the format, and [`retention`] removes old entries.
 
 pub(crate) mod checkpoint;
-mod expiry;
+pub(crate) mod expiry;
 pub mod retention;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -111,6 +111,11 @@ pub fn lags(node: &Node<impl Env>) -> Vec<(BucketName, u64)> {
         Some((layout.bucket_in(logs.keyspace)?.name.clone(), ms))
     };
     all.values().filter_map(lag).collect()
+}
+
+/// Whether a reader of the log gets a learnt state before its write-back.
+pub(crate) fn shows_learnt(options: Options) -> bool {
+    !options.has(Defect::LearntLeftInMemory)
 }
 
 /// Whether a write gets an entry. The purge of a tombstone needs none.
@@ -262,7 +267,7 @@ impl BucketLogs {
 
     /// Queues the learnt states of some partitions, before a reader takes their heads. They then share their syncs.
     pub(crate) async fn write_learnt(&self, node: &Node<impl Env>, partitions: Vec<PartitionId>) {
-        if node.options().has(Defect::LearntLeftInMemory) {
+        if !shows_learnt(node.options()) {
             return;
         }
         let mut keys = Vec::new();

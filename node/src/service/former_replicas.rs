@@ -56,13 +56,16 @@ fn failure(placed: &Placed, former: NodeId, status: ReplicaStatus) -> Failure {
     Failure { replicas: vec![ReplicaReport { status, ..ReplicaReport::not_asked(former) }], ..reason.into() }
 }
 
+/// Whether a write waits for the former replicas.
+fn are_told(node: &Node<impl Env>) -> bool {
+    !node.options().has(Defect::FormerReplicaNotTold)
+}
+
 /// Refuses a write that could not be acknowledged, because a former replica is down.
 pub(super) fn check_reachable(node: &Node<impl Env>, key: &Key) -> Result<(), Failure> {
     let placed = placed(node, key)?;
     match placed.leaving.iter().find(|former| !node.is_up(**former)) {
-        Some(down) if !node.options().has(Defect::FormerReplicaNotTold) => {
-            Err(failure(&placed, *down, ReplicaStatus::Down))
-        }
+        Some(down) if are_told(node) => Err(failure(&placed, *down, ReplicaStatus::Down)),
         _ => Ok(()),
     }
 }
@@ -70,7 +73,7 @@ pub(super) fn check_reachable(node: &Node<impl Env>, key: &Key) -> Result<(), Fa
 /// Ends a write that the present replicas have stored.
 pub(super) async fn tell(node: &Node<impl Env>, key: &Key, deadline: Tick) -> Result<(), Failure> {
     // A cleared bucket has no readers.
-    let Some(placed) = &placed(node, key).ok().filter(|_| !node.options().has(Defect::FormerReplicaNotTold)) else {
+    let Some(placed) = &placed(node, key).ok().filter(|_| are_told(node)) else {
         return Ok(());
     };
     let tell = |former| async move {

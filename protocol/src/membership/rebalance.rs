@@ -16,8 +16,8 @@
 //!   itself, it counts among them.
 //! - *Upon a majority of the new replicas, and all reachable ones, being bootstrapped*: the move ends. Safety needs
 //!   only the majority. But without the others the partition would survive fewer failures than it seems to, and a blind
-//!   write at an empty replica would replace nothing. An added replica that could not be reached is refilled then, so
-//!   that no read at `one` finds it empty.
+//!   write at an empty replica would replace nothing. An added replica is waited for even if it is down, unless it is
+//!   declared lost: it would return empty, and a read at `one` there would miss writes at `all`.
 //! - The same holds for each region whose local replicas change: the new ones pull from a majority of the old ones too.
 //!   If that majority is lost, all that are left will do.
 //! - *Upon too few of the new replicas being up*, while enough old ones are: abort the move. That is always safe.
@@ -222,9 +222,7 @@ impl Rebalancer {
                 if let Some(to) = &placed.next {
                     has_changed |= match is_stuck(group, placed, to, is_up, options) {
                         true => next.abort(group),
-                        false => {
-                            self.is_over(layout, group, to, is_up, options) && self.finish(layout, next, group, options)
-                        }
+                        false => self.is_over(layout, group, to, is_up, options) && next.finish(group),
                     };
                     continue;
                 }
@@ -322,23 +320,14 @@ impl Rebalancer {
     ) -> bool {
         let is_bootstrapped = |node| self.is_bootstrapped(layout, group, node, options);
         let in_each_region = has_local_majorities(group, &layout.of(group).homes, is_bootstrapped, options);
+        let is_awaited = |node| {
+            let is_added = group != Group::OF_LAYOUT && !layout.of(group).homes.old().contains(node);
+            is_up(node) || (is_added && !layout.is_given_up(node) && !options.has(Defect::EmptyReplicaServes))
+        };
         let enough_are_bootstrapped = Needed::majority(next).is_met(next, is_bootstrapped)
             && in_each_region
-            && next.iter().all(|node| is_bootstrapped(node) || !is_up(node));
+            && next.iter().all(|node| is_bootstrapped(node) || !is_awaited(node));
         enough_are_bootstrapped || (options.has(Defect::OneFullHomeEnough) && next.iter().any(is_bootstrapped))
-    }
-
-    /// Ends a move in the `next` layout. A new replica that is not bootstrapped goes on as a refilling one.
-    fn finish(&self, layout: &Layout, next: &mut Layout, group: Group, options: Options) -> bool {
-        let placed = layout.of(group);
-        let refills = layout.version() >= ProtocolVersion::V21 && !options.has(Defect::EmptyReplicaServes);
-        let is_empty =
-            |node: &NodeId| placed.is_newcomer(*node) && !self.is_bootstrapped(layout, group, *node, options);
-        let has_finished = next.finish(group);
-        for node in placed.homes.iter().filter(|_| refills && group != Group::OF_LAYOUT).filter(is_empty) {
-            next.refill(group, node);
-        }
-        has_finished
     }
 
     fn has_left(&self, group: Group, placed: &Placed, leaver: NodeId, options: Options) -> bool {
@@ -408,8 +397,7 @@ mod tests {
         assert_eq!(next(&moves, 0), None, "n3 alone is full: it has what n1 and itself hold");
         taken(&mut moves, &layout, &[(4, 2)]);
         assert_eq!(next(&moves, 0), None, "n5 can be reached and is waited for");
-        let refilling = layout.after(|next| next.finish(MOVED) && next.refill(MOVED, NodeId(5)));
-        assert_eq!(next(&moves, 5), refilling, "n5 would answer reads at `one` from an empty copy");
+        assert_eq!(next(&moves, 5), None, "n5 would return empty");
         taken(&mut moves, &layout, &[(5, 1)]);
         assert_eq!(next(&moves, 0), finished(&layout));
     }

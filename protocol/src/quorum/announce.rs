@@ -13,8 +13,8 @@
 //! - *Upon a dot of another attempt that may still begin*: the retry waits until it cannot. So a write covers only dots
 //!   that were applied before it or never are, and two attempts never remove each other.
 //! - *Upon a replica whose notes do not reach back to the operation*: the retry waits a while for the other replicas.
-//! - *Upon all replicas naming every attempt that they have stored*, which they can after a restart too: the retry needs
-//!   no notes of a majority. No reader has seen an attempt that no replica has stored.
+//! - *Upon all replicas naming every attempt that they have stored*, which they can after a restart too: the retry
+//!   needs no notes of a majority. No reader has seen an attempt that no replica has stored.
 //! - *Upon a dot that its own coordinator has withdrawn*: leave it out, since it was not applied. A retry that finds
 //!   only some of its attempts waits a while to hear that, because it would otherwise write its value again.
 //!

@@ -35,7 +35,7 @@ fn the_bytes_of_version_21_are_frozen() {
         let bytes = postcard::to_stdvec(&stage).expect("it encodes");
         assert_eq!(quorate_rpc::codec::decode::<Stage>(&bytes).expect("it decodes"), stage);
     }
-    feed_and_traces(lines);
+    messages(lines);
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/wire-21.txt");
     if std::env::var_os("QUORATE_WRITE_GOLDEN").is_some() {
         std::fs::write(path, &lines).expect("the golden file can be written");
@@ -43,7 +43,7 @@ fn the_bytes_of_version_21_are_frozen() {
     compare(lines, &std::fs::read_to_string(path).expect("the golden file is there"));
 }
 
-fn feed_and_traces(lines: &mut String) {
+fn messages(lines: &mut String) {
     let (bucket, from_now, keys_max) = (BucketId(1), true, 8);
     let request =
         FeedRequest { bucket, prefix: key(), progress: Progress::default(), from_now, keys_max, micros_left: 9 };
@@ -51,6 +51,7 @@ fn feed_and_traces(lines: &mut String) {
     line(lines, "dated feed", &KeyValueRequest::FeedDated { request, freshness });
     let request =
         ChangesRequest { keyspace: bucket, feed: 6, prefix: key(), from_now, keys_max, partitions: Vec::new() };
+    line(lines, "audit a restore", &KeyValueRequest::AuditRestore { what: "backup 1".to_owned(), is_done: true });
     line(lines, "witness", &TaskRequest::Witness(Box::new(request)));
     line(lines, "holds", &TaskRequest::Holds(Sighting { run: IncarnationId(6), position: Position(7) }));
     line(lines, "held", &TaskResponse::Holds(true));

@@ -100,9 +100,10 @@ impl World {
         layout.after(|next| next.begin(key.group(layout), &to))
     }
 
-    /// Data is gone if one home loses it and the other's disk is lost too.
+    /// Data is gone if one home loses it and the other's disk is lost too. One of two replicas is no majority.
     fn is_lossless(&self) -> bool {
-        !matches!(self.options.traffic, Traffic::Upgrade | Traffic::Recovery)
+        self.options.replicas >= 3
+            && !matches!(self.options.traffic, Traffic::Upgrade | Traffic::Recovery)
             && !LOSES_DISKS.iter().any(|kind| self.options.faults.contains(kind))
     }
 

@@ -2,7 +2,6 @@
 
 import contextlib
 import itertools
-import json
 import os
 import threading
 import time
@@ -172,9 +171,10 @@ def test_a_large_hash_can_be_read_throughout_a_rolling_restart(tmp_path):
     with Nodes(tmp_path, tls=False) as nodes, contextlib.closing(nodes.redis(node=2)) as redis:
         nodes.stop(3)
         for first in range(0, 60_000, 1_000):
-            assert redis("HSET", "users", *(it for name in range(first, first + 1_000) for it in (name, "v" * 50))) == 1_000
+            words = (it for name in range(first, first + 1_000) for it in (name, "v" * 50))
+            assert redis("HSET", "users", *words) == 1_000
         nodes.start(3)
         nodes.until_ready()
-        eventually(lambda: json.loads(nodes.run("node", "ok-to-stop", "n1", "--output", "json", code=None))["ok_to_stop"])
+        eventually(lambda: nodes.json("node", "ok-to-stop", "n1", code=None)["ok_to_stop"])
         nodes.stop(1)
         assert redis("HLEN", "users") == 60_000

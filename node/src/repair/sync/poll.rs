@@ -6,7 +6,8 @@
 //!   checkpoint, and its unfinished keys, each with its fingerprint. Pull those that differ.
 //! - *Upon a poll*: answer only as an intact replica, for a partition that does not move and has the same replicas in
 //!   both layouts.
-//! - *Upon a Paxos state that is undecided here, or newer and undecided at the peer*: its key is an exception of the checkpoint.
+//! - *Upon a Paxos state that is undecided here, or newer and undecided at the peer*: its key is an exception of the
+//!   checkpoint.
 //! - A checkpoint has the time of asking. It counts once this replica's writes are durable: fingerprints include
 //!   pending writes, and reads do not.
 

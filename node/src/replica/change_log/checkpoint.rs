@@ -138,7 +138,7 @@ impl PartLog {
         (now, bound): (Moment, u64),
         options: Options,
     ) -> Staleness {
-        let peers = if options.has(Defect::OneCheckpointEnough) { 1 } else { placed.homes.len() / 2 };
+        let peers = (placed.homes.len() / 2).min(if options.has(Defect::OneCheckpointEnough) { 1 } else { usize::MAX });
         let all = lock(&self.checkpoints);
         let by_majority = |age: &dyn Fn(&Checkpoint) -> u64| {
             let mut ages: SmallVec<[u64; 8]> =

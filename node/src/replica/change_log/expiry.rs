@@ -27,17 +27,35 @@ pub(super) struct Logged {
     left: Option<(u64, Vec<Span>)>,
 }
 
+fn whole_second(ms: u64) -> u64 {
+    ms / 1_000 * 1_000
+}
+
+/// Whether a replica that has logged the expiries up to a time has logged all that a peer can have logged.
+pub(crate) fn is_abreast_of_peers(node: &Node<impl Env>, logged_ms: u64) -> bool {
+    logged_ms >= whole_second(node.earliest_ms())
+}
+
 impl BucketLogs {
     /// Logs the next keys that have expired. Returns the time by which all are logged, and whether more are due.
     pub(crate) async fn log_expired(&self, node: &Node<impl Env>, partition: PartitionId) -> (u64, bool) {
+        if node.layout().version() < ProtocolVersion::V21 || node.options().has(Defect::ExpiryNotLogged) {
+            return (u64::MAX, false);
+        }
         let mut logged = self.part(partition).expired.lock().await;
-        let due_ms = node.earliest_ms().saturating_sub(AHEAD_MS_MAX) / 1_000 * 1_000;
+        let due_ms = whole_second(node.earliest_ms().saturating_sub(AHEAD_MS_MAX));
+        if node
+            .storage
+            .with_trees(|trees| trees.counted_keys(self.keyspace, partition))
+            .is_some_and(|it| it.expiring == 0)
+        {
+            *logged = Logged { by_ms: due_ms, left: None };
+            return (u64::MAX, false);
+        }
         // A clock that was ahead must not hide what expires next.
         logged.by_ms = logged.by_ms.min(due_ms);
-        let logs = node.layout().version() >= ProtocolVersion::V21 && !node.options().has(Defect::ExpiryNotLogged);
         // With a full disk the other replicas log these keys.
-        let has_logged =
-            logs && logged.by_ms < due_ms && self.search(node, partition, &mut logged, due_ms).await.is_ok();
+        let has_logged = logged.by_ms < due_ms && self.search(node, partition, &mut logged, due_ms).await.is_ok();
         (logged.by_ms, has_logged && logged.by_ms < due_ms)
     }
 
@@ -51,9 +69,7 @@ impl BucketLogs {
         let (part, log) = ((self.keyspace, partition), self.part(partition));
         let (by_ms, spans) =
             logged.left.clone().unwrap_or_else(|| (due_ms, index::expiring(part, logged.by_ms, due_ms)));
-        let has_none =
-            node.storage.with_trees(|trees| trees.counted_keys(part.0, part.1)).is_some_and(|it| it.expiring == 0);
-        let rows = if has_none { Vec::new() } else { read_rows(node, part, spans.clone(), KEYS_MAX).await? };
+        let rows = read_rows(node, part, spans.clone(), KEYS_MAX).await?;
         for row in &rows {
             let key = StorageKey::new(partition, self.keyspace, index::key(row));
             log.advance(node.disk.access(|disk| disk.admit().and_then(|()| disk.write(Write::Logged(&key))))?);

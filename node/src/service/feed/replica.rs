@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::witness::{self, Answer};
 use crate::env::{Disk, PageLimit, Walk};
-use crate::replica::change_log::BucketLogs;
+use crate::replica::change_log::{BucketLogs, expiry, shows_learnt};
 use crate::replica::loading::load;
 use crate::replica::write_queue::WriteSeq;
 use crate::task::{AT_ONCE_MAX, lock};
@@ -94,6 +94,11 @@ pub(super) fn reaches_majority(node: &Node<impl Env>, placed: &Placed) -> bool {
     Needed::majority(&placed.homes).is_met(&placed.homes, |replica| node.is_up(replica))
 }
 
+/// Whether a replica that reaches no majority must not be followed.
+pub(super) fn needs_majority(node: &Node<impl Env>) -> bool {
+    !node.options().has(Defect::CutOffReplicaFollowed)
+}
+
 /// Answers as the replica that a consumer follows: for the first partitions, as far as they fit.
 pub(crate) async fn answer(node: &Node<impl Env>, request: ChangesRequest) -> Result<Vec<Answer>, Refusal> {
     answer_as(node, request, true).await
@@ -113,7 +118,7 @@ async fn answer_as(node: &Node<impl Env>, request: ChangesRequest, is_followed: 
         let is_intact =
             node.layout().of_part((logs.keyspace, progress.partition)).is_some_and(|it| it.is_intact(node.me()));
         let (expired_ms, more) = if is_intact { logs.log_expired(node, progress.partition).await } else { (0, false) };
-        let answer = of_partition(node, logs, request, progress, is_followed).await;
+        let answer = of_partition(node, (logs, request), progress, is_followed, expired_ms).await;
         (answer.map(|it| ChangedKeys { more: it.more || (more && progress.is_following()), ..it }), expired_ms)
     };
     let mut all = stream::iter(0..request.partitions.len()).map(one).buffered(AT_ONCE_MAX);
@@ -146,24 +151,27 @@ pub(super) async fn durable(node: &Node<impl Env>, logs: &BucketLogs, name: &[u8
     node.with_record(&key, |records, store| records.durable(store, &key))
 }
 
+/// The next keys of one partition. The replica has logged its expired keys up to `expired_ms`.
 pub(super) async fn of_partition(
     node: &Node<impl Env>,
-    logs: &BucketLogs,
-    request: &ChangesRequest,
+    (logs, request): (&BucketLogs, &ChangesRequest),
     progress: &PartitionProgress,
     is_followed: bool,
+    expired_ms: u64,
 ) -> Answer {
     let (layout, part) = (node.layout(), (logs.keyspace, progress.partition));
     let placed = layout.of_part(part).filter(|it| it.is_intact(node.me())).ok_or(Refusal::Stranger)?;
     // Its log may lack the writes of the others for long.
-    if is_followed && !reaches_majority(node, placed) && !node.options().has(Defect::CutOffReplicaFollowed) {
+    if is_followed && !reaches_majority(node, placed) && needs_majority(node) {
         return Err(Refusal::Expired);
     }
     let (head, from) = (logs.open(node, progress.partition).await?, progress.at(node.me()));
     let count = (request.keys_max as usize).div_ceil(AT_ONCE_MAX);
     let answer = match from {
         Some(from) if progress.listing.is_none() => {
-            let checkpoints = if is_followed { checkpoints(logs, progress, placed) } else { Vec::new() };
+            // A checkpoint may lie beyond a peer's entry for an expiry.
+            let passes_checkpoints = is_followed && expiry::is_abreast_of_peers(node, expired_ms);
+            let checkpoints = if passes_checkpoints { checkpoints(logs, progress, placed) } else { Vec::new() };
             logged(node, (logs, progress.partition), (from, count), &request.prefix, (checkpoints, is_followed)).await?
         }
         None if request.from_now => ChangedKeys { more: true, end: Some(head), ..ChangedKeys::default() },
@@ -213,7 +221,8 @@ async fn logged(
         return Err(Refusal::Overloaded);
     }
     checkpoints.retain(|_| !more);
-    let unfinished = tail.unfinished.filter(|_| !node.options().has(Defect::UnfinishedNotFed)).unwrap_or_default();
+    let feeds_unfinished = !node.options().has(Defect::UnfinishedNotFed) && shows_learnt(node.options());
+    let unfinished = tail.unfinished.filter(|_| feeds_unfinished).unwrap_or_default();
     let mut names = Vec::from_iter(tail.entries.into_iter().map(|(position, key)| (key, Some(position))));
     names.extend(unfinished.into_iter().map(|key| (key, None)));
     let (mut keys, mut distinct) = (Vec::new(), BTreeSet::new());

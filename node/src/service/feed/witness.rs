@@ -6,12 +6,13 @@
 //!
 //! **Rules**, at the followed replica.
 //! - *Upon the end of its own log*: ask the nearest replicas in whose logs the consumer has a position, until every
-//!   majority has one. During a move, also reach one in every majority of the new replicas: it would know of the switch.
+//!   majority has one. During a move, also reach one in every majority of the new replicas: it would know of the
+//!   switch.
 //! - *Upon a witness that fails or is slow*: ask a further one.
 //! - *Upon a witness's keys*: drop those of which the own record has seen as much, since the own log brings them. Add
 //!   the others to the answer. The witness's position counts once the consumer has them all.
-//! - *Upon a listing, or a consumer that begins*: ask all replicas, and unite their keys. So the consumer has a position
-//!   at each from the start, and needs no reset when its replica goes.
+//! - *Upon a listing, or a consumer that begins*: ask all replicas, and unite their keys. So the consumer has a
+//!   position at each from the start, and needs no reset when its replica goes.
 //! - *Upon too few witnesses*: never say that the log has ended. Refuse if there is nothing else to say.
 
 use std::collections::BTreeMap;
@@ -25,7 +26,9 @@ use quorate_protocol::replica::Refusal;
 use quorate_protocol::version::hlc::AHEAD_MS_MAX;
 use quorate_ring::{NodeId, PreferenceList};
 
-use super::replica::{ChangedKey, ChangedKeys, ChangesRequest, durable, of_partition};
+use super::replica::{
+    ChangedKey, ChangedKeys, ChangesRequest, durable, needs_majority, of_partition, reaches_majority,
+};
 use crate::message::{TaskRequest, TaskResponse};
 use crate::repair::sync;
 use crate::replica::change_log::BucketLogs;
@@ -136,7 +139,10 @@ pub(super) async fn complete(
 ) {
     let (layout, mut all) = (node.layout(), Vec::new());
     for (index, (answer, progress)) in answers.iter().zip(&request.partitions).enumerate() {
-        if let (Ok(own), Some(placed)) = (answer, layout.of_part((logs.keyspace, progress.partition))) {
+        let needs_witnesses = |it: &&Placed| needs_majority(node) || reaches_majority(node, it);
+        if let (Ok(own), Some(placed)) =
+            (answer, layout.of_part((logs.keyspace, progress.partition)).filter(needs_witnesses))
+        {
             let hearing = Hearing::new(node, index, progress, placed, own);
             all.extend((own.end.is_some() && (hearing.wants_all || !own.more)).then_some(hearing));
         }
@@ -267,7 +273,7 @@ async fn add_missed(
     }
     if has_dropped && own.end != Some(logs.head(progress.partition)) {
         // A key that was dropped may have been logged since.
-        own = of_partition(node, logs, request, progress, true).await?;
+        own = of_partition(node, (logs, request), progress, true, expired_ms).await?;
         if own.more || own.end.is_none() {
             return Ok(own);
         }

@@ -132,6 +132,7 @@ pub struct Pending {
 
 /// One change of the database.
 #[derive(Clone, Debug)]
+#[expect(clippy::large_enum_variant, reason = "nearly all changes are records")]
 pub(crate) enum Change {
     /// A key's record is replaced, or removed. The `entries` go into the Merkle journal with it.
     Record {

@@ -50,7 +50,7 @@ impl World {
     }
 
     /// Cuts the link between two nodes for the rest of the run.
-    pub(super) fn separate(&mut self, one: NodeId, other: NodeId) {
+    pub(crate) fn separate(&mut self, one: NodeId, other: NodeId) {
         for (from, to) in [(one, other), (other, one)] {
             self.inflict(EPISODE, &Fault::Cut { from, to });
         }
