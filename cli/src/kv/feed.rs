@@ -105,7 +105,7 @@ pub(crate) async fn feed(command: &FeedCommand, globals: &Globals) -> Result<Exi
     loop {
         let page = tokio::select! {
             page = pages.next() => page.expect("it ends only after an error"),
-            _ = signals.next() => return Ok(Exit::Ok),
+            _ = signals.next() => return if command.once { Err(process::interrupted("the feed")) } else { Ok(Exit::Ok) },
         };
         let page = match page {
             Err(error) if error.is_retryable() && !command.once => {

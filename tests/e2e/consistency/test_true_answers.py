@@ -3,6 +3,7 @@
 import contextlib
 import itertools
 import os
+import subprocess
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -178,3 +179,14 @@ def test_a_large_hash_can_be_read_throughout_a_rolling_restart(tmp_path):
         eventually(lambda: nodes.json("node", "ok-to-stop", "n1", code=None)["ok_to_stop"])
         nodes.stop(1)
         assert redis("HLEN", "users") == 60_000
+
+
+def test_a_feed_that_is_stopped_before_it_is_up_to_date_fails(fed):
+    fed.cli("load", "-", input="".join(f"k{number}\t{'v' * 100}\n" for number in range(10_000)))
+    command = [os.environ["QUORATE"], "--cluster", fed.seeds, "feed", "--once"]
+    with subprocess.Popen(command, stdout=subprocess.PIPE) as feed:
+        # The pipe is full long before the listing ends.
+        feed.stdout.readline()
+        feed.terminate()
+        assert len(feed.stdout.readlines()) < 9_999
+    assert feed.returncode == 1
