@@ -105,7 +105,7 @@ pub(crate) async fn feed(command: &FeedCommand, globals: &Globals) -> Result<Exi
     loop {
         let page = tokio::select! {
             page = pages.next() => page.expect("it ends only after an error"),
-            _ = signals.next() => return if command.once { Err(process::interrupted("the feed")) } else { Ok(Exit::Ok) },
+            _ = signals.next() => return (!command.once).then_some(Exit::Ok).ok_or(process::interrupted("the feed")),
         };
         let page = match page {
             Err(error) if error.is_retryable() && !command.once => {

@@ -386,7 +386,8 @@ mod tests {
 
     #[test]
     fn a_move_ends_when_a_majority_of_the_new_homes_has_taken_from_a_majority_of_the_old_ones() {
-        let layout = moving(&layout(&[1, 2, 3]), &[3, 4, 5]);
+        let mut layout = moving(&layout(&[1, 2, 3]), &[3, 4, 5]);
+        layout.set_member(NodeId(5), site(Membership::Stays));
         let (mut moves, options) = (Rebalancer::default(), Options::default());
         let next = |moves: &Rebalancer, down: u64| {
             moves.next(&layout, |_| None, |_| true, |node| node != NodeId(down), options)
