@@ -13,7 +13,7 @@
 //! | manifests, lint settings, one build for binary and tests, what the client brings | `manifests.rs` |
 //! | links of pages, and the tests that they name | `links.rs` |
 //! | lists of levels that cannot be made from their table | `levels.rs` |
-//! | the length of README, the table of contents | `pages.rs` |
+//! | the lengths of README and the Manual, the tables of contents | `pages.rs` |
 //! | what all of them read: the files, and Rust without comments and strings | `tree.rs`, `source.rs` |
 //!
 //! The rules read text and `cargo metadata`, not types: a crate can get round them with enough will. Clippy, which

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! A backup holds values, and nothing by which nodes vote: no dots, promises or identities. `quorate backup` supplies
-//! the [snapshot](pass::Source), and restores by ordinary writes. See `docs/design/backups.md`.
+//! the [snapshot](pass::Source), and restores by ordinary writes. See `docs/internals/design/backups.md`.
 
 mod archive;
 pub mod collections;

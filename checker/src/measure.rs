@@ -2,7 +2,7 @@
 //!
 //! **Promise.** Every number comes from the history, or is an argument in [`Subject`] because no history shows it
 //! (faults, delays, messages). Nothing is judged here that the other checkers do not judge: this module asks them, and
-//! puts their answers into one form. `docs/report-format.md` describes it.
+//! puts their answers into one form. `docs/lab/report-format.md` describes it.
 //!
 //! - *Measured* are the operations that were due in the window: not the loading of the keys, nor the last reads. The
 //!   checkers see them all, for a read may show what was loaded.

@@ -1,4 +1,4 @@
-//! The cart of `docs/first-hour.md`: two devices write at the same time, and a reader merges their siblings.
+//! The cart of `docs/manual/first-hour.md`: two devices write at the same time, and a reader merges their siblings.
 //!
 //! `cargo run --release -p quorate-client --example cart`, with `QUORATE_CLUSTER` set as `quorate demo` says.
 

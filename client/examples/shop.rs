@@ -1,5 +1,5 @@
-//! The program that `docs/rust.md` shows, here so that it is compiled. To run it, start `quorate demo` in another
-//! terminal.
+//! The program that `docs/manual/rust.md` shows, here so that it is compiled. To run it, start `quorate demo` in
+//! another terminal.
 
 use quorate_client::{Client, Level, Outcome, Resolver};
 

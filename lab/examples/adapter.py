@@ -1,4 +1,4 @@
-"""An adapter for `quorate compare`, to the store in toy_store.py. docs/adapters.md describes the protocol."""
+"""An adapter for `quorate compare`, to the store in toy_store.py. docs/lab/adapters.md describes the protocol."""
 
 import json
 import socket

@@ -1,7 +1,7 @@
 //! Lines of a history: one JSON object per operation, for checkers.
 //!
-//! `docs/history-format.md` says what each member means. Nothing here judges anything: whoever runs a workload writes
-//! down what was done and seen, and others judge it.
+//! `docs/lab/history-format.md` says what each member means. Nothing here judges anything: whoever runs a workload
+//! writes down what was done and seen, and others judge it.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

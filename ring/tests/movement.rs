@@ -144,7 +144,7 @@ fn it_holds_with_more_zones_than_copies_too() {
     }
 }
 
-/// With the usual headroom four of these changes would move more. See `docs/design/membership.md`.
+/// With the usual headroom four of these changes would move more. See `docs/internals/design/membership.md`.
 #[test]
 #[ignore = "takes minutes; `make test-long` runs it"]
 fn it_holds_in_sixty_clusters_with_any_number_of_zones() {

@@ -39,7 +39,7 @@ const IMPURE: &[(&str, &str)] = &[
     ("await", "no runtime: a machine takes a step"),
 ];
 
-/// Where some of that may stand: a task is a machine that the compiler writes, see `docs/testing.md`.
+/// Where some of that may stand: a task is a machine that the compiler writes, see `docs/internals/testing.md`.
 const OF_TASKS: &[(&[&str], &str)] = &[
     (&["async", "await", "Mutex", "RwLock"], "node/src"),
     (&["async", "await"], "sim/src/driver"),

@@ -1,4 +1,4 @@
-// The cart of docs/first-hour.md: two devices write at the same time, and a reader merges their siblings.
+// The cart of docs/manual/first-hour.md: two devices write at the same time, and a reader merges their siblings.
 import { Client } from "quorate";
 
 const kv = new Client(process.env.QUORATE_HTTP ?? "http://127.0.0.1:8400");

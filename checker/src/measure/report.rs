@@ -1,11 +1,11 @@
 //! What `report.json` holds, type by type.
 //!
-//! `docs/report-format.md` says what each member means, in which unit, and when it is null; the names are the same.
+//! `docs/lab/report-format.md` says what each member means, in which unit, and when it is null; the names are the same.
 //! Nothing is left out when it is written, so a reader may rely on every member being there.
 //!
 //! Times are [`Nanos`]: a name that ends in `begin_ns`, `end_ns` or `at_ns` is a moment on the clock of its level's
 //! history, any other a duration.
-#![expect(missing_docs, reason = "docs/report-format.md says what each member means")]
+#![expect(missing_docs, reason = "docs/lab/report-format.md says what each member means")]
 
 use serde::{Deserialize, Serialize};
 

@@ -492,7 +492,7 @@ fn the_prediction_stands_beside_what_was_measured() {
 /// The example of the documentation holds exactly the members of these types: read and written back it is the same.
 #[test]
 fn the_documented_example_is_a_report() {
-    let page = include_str!("../../../docs/report-format.md");
+    let page = include_str!("../../../docs/lab/report-format.md");
     let example =
         page.split("```json").nth(1).and_then(|rest| rest.split("```").next()).expect("the page has an example");
     let json: serde_json::Value = serde_json::from_str(example).expect("the example is JSON");

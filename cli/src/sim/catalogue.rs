@@ -177,7 +177,7 @@ impl Search {
              took\n\
              until a check found the bug. So the table shows that the checks work. This command wrote it:\n\n\
              ```sh\n\
-             quorate sim --catalogue docs/bug-catalogue.md --trials {trials} --seeds {seeds}{from_argument}\n\
+             quorate sim --catalogue docs/internals/bug-catalogue.md --trials {trials} --seeds {seeds}{from_argument}\n\
              ```\n\n\
              It writes the same table each time for the same code. Each bug was searched for {trials} times, each \
              time\n\
@@ -263,7 +263,7 @@ impl Entry {
             Evidence::Searched(trials) => {
                 format!("{} | {} | {} of {}", number(self.median()), number(self.most()), self.found(), trials.len())
             }
-            Evidence::Script(told, _) => format!("– | – | [script](../{SCRIPTS}/{})", told.name),
+            Evidence::Script(told, _) => format!("– | – | [script](../../{SCRIPTS}/{})", told.name),
         };
         let (defect, summary, checks) = (self.defect, self.defect.summary(), checks.join(", "));
         writeln!(page, "| `{defect}` | {summary} | {checks} | {how} |").expect("memory takes text");
@@ -306,7 +306,7 @@ mod tests {
         let told = &BUG_SCRIPTS[0];
         Entry { defect: told.bug, evidence: Evidence::Script(told, Some("a")) }.row(100, &mut page);
         assert!(
-            page.ends_with(&format!("| a (1) | – | – | [script](../sim/tests/scripts/{}) |\n", told.name)),
+            page.ends_with(&format!("| a (1) | – | – | [script](../../sim/tests/scripts/{}) |\n", told.name)),
             "{page}"
         );
     }
@@ -322,7 +322,7 @@ mod tests {
     /// The published table has every bug there is, and says that it was found.
     #[test]
     fn the_catalogue_has_a_row_for_every_bug() {
-        let page = include_str!("../../../docs/bug-catalogue.md");
+        let page = include_str!("../../../docs/internals/bug-catalogue.md");
         let rows: Vec<&str> = page.lines().filter(|line| line.starts_with("| `")).collect();
         assert_eq!(rows.len(), Defect::ALL.len());
         for (defect, row) in Defect::ALL.iter().zip(rows) {
@@ -330,7 +330,7 @@ mod tests {
             assert!(!row.contains(" | 0 of "), "{row}");
             assert!(
                 BugScript::of(*defect)
-                    .is_none_or(|told| row.ends_with(&format!(" | [script](../{SCRIPTS}/{}) |", told.name))),
+                    .is_none_or(|told| row.ends_with(&format!(" | [script](../../{SCRIPTS}/{}) |", told.name))),
                 "{row}"
             );
         }

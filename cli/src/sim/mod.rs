@@ -82,8 +82,8 @@ pub(crate) struct Sim {
     #[arg(long, value_name = "S", conflicts_with_all = ["seeds", "from", "jobs", "no_shrink", "catalogue"])]
     seed: Option<u64>,
 
-    /// Plant a bug, which the checks must find: exit 9 if they do. A wrong name lists all; docs/bug-catalogue.md
-    /// explains them.
+    /// Plant a bug, which the checks must find: exit 9 if they do. A wrong name lists all;
+    /// docs/internals/bug-catalogue.md explains them.
     ///
     /// A few bugs show so seldom that no seed can be counted on. Each has a script, a story told message by message,
     /// which is played after the seeds if none has failed. Unless --seeds asks for some, it is played at once.

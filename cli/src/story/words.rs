@@ -29,7 +29,7 @@ const TWO_PHASE_COMMIT: Words = Words {
         its key's replicas has each vote. B's read waited a moment, then its node asked both keys for their \
         votes, found two times yes, and finished the transfer. A key that has not voted yet votes no when it \
         is asked, so the question always has an answer.",
-    read_on: "DDIA chapter 9, \"atomic commit and two-phase commit\"; docs/transactions.md",
+    read_on: "DDIA chapter 9, \"atomic commit and two-phase commit\"; docs/manual/transactions.md",
 };
 
 const BLIND_WRITE: Words = Words {
@@ -40,7 +40,7 @@ const BLIND_WRITE: Words = Words {
         n3 first read a majority, learnt of 1 from n2, and replaced it. For that further round trip, operations that \
         do not overlap behave as on a map. Writes that overlap still become siblings, so quorum is not linearizable. \
         linearizable puts those in one order too, and keeps the last.",
-    read_on: "DDIA chapter 9, \"linearizability and quorums\"; docs/levels.md",
+    read_on: "DDIA chapter 9, \"linearizability and quorums\"; docs/manual/levels.md",
 };
 
 const PARTITION: Words = Words {
@@ -61,7 +61,7 @@ const DISTANCE: Words = Words {
         read, and two for a blind write, which reads first (a write with a context takes one). A linearizable write \
         takes two as well, one for each phase of Paxos. This price is paid on every operation, also when nothing is \
         broken. To avoid it, keep a majority of the copies in the region of the clients.",
-    read_on: "DDIA chapter 9, \"linearizability and network delays\"; docs/regions.md",
+    read_on: "DDIA chapter 9, \"linearizability and network delays\"; docs/manual/regions.md",
 };
 
 const ALBUM: Words = Words {
@@ -72,7 +72,7 @@ const ALBUM: Words = Words {
         alone does not help, because it protects only its own client. session.publish() brought the second photo to \
         every replica first; the writer paid, and B still read one copy. quorum is causal by itself: all that a \
         client has written or read is on a majority before it goes on.",
-    read_on: "DDIA chapter 9, \"ordering and causality\"; docs/levels.md",
+    read_on: "DDIA chapter 9, \"ordering and causality\"; docs/manual/levels.md",
 };
 
 const BOUNDED_STALENESS: Words = Words {
@@ -81,7 +81,7 @@ const BOUNDED_STALENESS: Words = Words {
     moral: "Both levels answered from n3 alone, without crossing an ocean. At one, n3 shows the old price for as long \
         as the cut lasts, and R cannot tell. At within:2s, n3 knew when it had last synced with a majority. It \
         answered while that was under two seconds ago; then it tried quorum, and refused. W never waited for ap.",
-    read_on: "DDIA chapter 5, \"problems with replication lag\"; docs/levels.md",
+    read_on: "DDIA chapter 5, \"problems with replication lag\"; docs/manual/levels.md",
 };
 
 const REGION_CUT_OFF: Words = Words {
@@ -92,7 +92,7 @@ const REGION_CUT_OFF: Words = Words {
         other: the store kept both, and C merged them (a set or a hash merges by itself). Two holders of a lock \
         cannot be merged, so a lock needs a majority of all copies. eu and us had one; ap could not know that the \
         lock was free, and refused. Choose the level for each kind of data, by whether it can be merged.",
-    read_on: "DDIA chapter 9, \"the cost of linearizability\"; docs/regions.md",
+    read_on: "DDIA chapter 9, \"the cost of linearizability\"; docs/manual/regions.md",
 };
 
 const LAST_WRITE_WINS: Words = Words {

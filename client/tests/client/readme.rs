@@ -1,4 +1,4 @@
-//! The program in `docs/rust.md` is the compiled example, word for word, and README.md shows lines of it.
+//! The program in `docs/manual/rust.md` is the compiled example, word for word, and README.md shows lines of it.
 
 const EXAMPLE: &str = include_str!("../../examples/shop.rs");
 
@@ -10,7 +10,7 @@ fn program(page: &str) -> &str {
 #[test]
 fn the_program_of_the_documentation_is_the_one_that_is_compiled() {
     let (_, compiled) = EXAMPLE.split_once("\n\n").expect("the example's own words, then its code");
-    assert_eq!(program(include_str!("../../../docs/rust.md")), compiled);
+    assert_eq!(program(include_str!("../../../docs/manual/rust.md")), compiled);
 }
 
 #[test]

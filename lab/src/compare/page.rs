@@ -43,7 +43,7 @@ const FILES: [(&str, &str); 26] = [
     ("report.js", include_str!("page/report.js")),
 ];
 
-/// The page that shows a report, given as JSON in the format of `docs/report-format.md`.
+/// The page that shows a report, given as JSON in the format of `docs/lab/report-format.md`.
 pub fn render(report_json: &str) -> String {
     render_with_ladder(report_json, "")
 }

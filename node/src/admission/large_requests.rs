@@ -1,7 +1,7 @@
 //! Admission queue: large requests wait when a node is busy.
 //!
 //! More of them fit into memory than a node can finish in time. If it began them all, each would get half done and
-//! then time out, and so would the small requests between them (`docs/design/overload.md`).
+//! then time out, and so would the small requests between them (`docs/internals/design/overload.md`).
 //!
 //! **Promise.** The large requests of a class begin in the order of their arrival, a *window* of bytes at a time. Small
 //! ones never queue. There are four classes: requests on one key and transactions, each large or very large.

@@ -389,7 +389,8 @@ impl Pending {
             Decision::Conflict { token, current, recorded } => (Changed::Conflict { current, recorded }, token),
             _ => return Err(done.failure().expect("it was not applied, and met no conflict")),
         };
-        // A repeated answer has an empty context, but its session must see the change (`docs/design/paxos.md`).
+        // A repeated answer has an empty context, but its session must see the change
+        // (`docs/internals/design/paxos.md`).
         let is_repeated = done.context.is_empty();
         if is_repeated && !node.options().has(Defect::RepeatedAnswerNotInSession) {
             self.session.get_or_insert_default().merge(done.state.siblings.context());

@@ -15,7 +15,7 @@
 //! - *Upon a read*: ask the same majority each time, and merge its records as `recovery` says.
 //! - *Upon a failure of one of those nodes*: fail. Another majority might resolve an undecided key differently.
 //!
-//! [`participant`] is the replica's side. `docs/design/backups.md` has the reasons.
+//! [`participant`] is the replica's side. `docs/internals/design/backups.md` has the reasons.
 
 mod collections;
 pub mod message;

@@ -5,7 +5,7 @@
 //! `../model/`. Anybody may stop at any step, and a step that nobody waits for any more may still arrive.
 //!
 //! Read in this order: `task` (how an `async` function becomes a state), `world` (the model and its rules), and the
-//! configurations below. `docs/model-checking.md` has the results.
+//! configurations below. `docs/internals/model-checking.md` has the results.
 
 mod task;
 mod world;

@@ -1,4 +1,4 @@
-# The settings of the chart. docs/kubernetes.md says how to install, scale and upgrade a cluster.
+# The settings of the chart. docs/manual/kubernetes.md says how to install, scale and upgrade a cluster.
 
 # Required: the image that you built from packaging/Containerfile, with its tag or digest.
 image: ""
@@ -23,8 +23,8 @@ storage:
   # Default: the default class of the Kubernetes cluster.
   className: ""
 
-# Keys of docs/configuration.toml, by section: {store: {block_cache: 1 GiB}, bucket: [{name: carts}]}. A change restarts
-# the pods, one at a time. The default of cluster.id is NAME.NAMESPACE.
+# Keys of docs/manual/configuration.toml, by section: {store: {block_cache: 1 GiB}, bucket: [{name: carts}]}. A change
+# restarts the pods, one at a time. The default of cluster.id is NAME.NAMESPACE.
 # `helm install` makes linearizable the default of redis.level, and an upgrade keeps the default that a release has.
 # With `helm template`, write it here: {redis: {level: linearizable}}.
 config: {}

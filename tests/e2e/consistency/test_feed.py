@@ -234,7 +234,7 @@ def test_http_serves_pages_at_any_node_with_the_rights_of_a_watch(tmp_path):
         assert [(it["event"], it["key"]) for it in events] == [("key", "a:1")]
         nodes.kill(2)
         nodes.kill(3)
-        assert "is down" in nodes.run("feed", "--once", code=6)
+        assert "n1 cannot reach" in nodes.run("feed", "--once", code=6)
         assert nodes.http("POST", path, "ann", data=cursor).status_code == 503
 
 

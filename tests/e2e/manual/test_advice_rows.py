@@ -1,4 +1,4 @@
-"""Each row of `docs/errors.md` has a test that follows its advice, or a reason here why it has none.
+"""Each row of `docs/manual/errors.md` has a test that follows its advice, or a reason here why it has none.
 
 A file `test_advice*.py` follows a row if it has one of the row's names as a string, letter for letter. The names are
 the row's quotations, or such as `exit 4`, `-NOAUTH` and `HTTP 409`.

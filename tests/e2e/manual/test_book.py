@@ -10,7 +10,7 @@ import pytest
 from conftest import demo, own_network
 from pages import BUILDS, ROOT, blocks, commands, read, type_page
 
-PAGES = ["README.md", *sorted(page.name for page in (ROOT / "docs").glob("*.md"))]
+PAGES = sorted({page.name for page in (ROOT / "docs").glob("*/*.md")})
 LANGUAGES = ["rust", "python", "ts", "js", "go", "java", "toml", "json", "yaml"]
 
 # Which test runs which page. Pages that are typed here beside a demo of their own:
@@ -65,7 +65,9 @@ INSTEAD = {
     # Here and in types.md a request at `one` follows a write, sooner than a reader could type it.
     "README.md": {"--faults partition": "--faults partition --seconds 6", "put user:kim": "put --level all user:kim"},
     "bug-catalogue.md": {
-        "docs/bug-catalogue.md --trials 2 --seeds 2000": "c.md --trials 1 --seeds 1  # exit code 9: it misses bugs",
+        "docs/internals/bug-catalogue.md --trials 2 --seeds 2000": (
+            "c.md --trials 1 --seeds 1  # exit code 9: it misses bugs"
+        ),
         "repair --seeds 2000": "repair --seeds 2000 --from 1 --no-shrink",
     },
     "compare.md": {

@@ -1,4 +1,4 @@
-"""`docs/errors.md` names every error that a user can meet, and none that does not exist."""
+"""`docs/manual/errors.md` names every error that a user can meet, and none that does not exist."""
 
 import re
 from http import HTTPStatus
@@ -84,7 +84,7 @@ def test_each_message_is_on_the_page():
         assert len(meant) == 1, f"`{quoted}` must be part of one message, and is part of {meant or 'none'}"
         explained |= meant
     missing = sorted(said - explained - WRAPPERS)
-    assert not missing, "docs/errors.md lacks:\n" + "\n".join(missing)
+    assert not missing, "docs/manual/errors.md lacks:\n" + "\n".join(missing)
 
 
 def test_each_exit_code_is_on_the_page():

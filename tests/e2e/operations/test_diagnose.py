@@ -1,4 +1,4 @@
-"""What docs/diagnose.md promises: the slow log, the top keys, and settings that change while a node runs."""
+"""What docs/manual/diagnose.md promises: the slow log, the top keys, and settings that change while a node runs."""
 
 import base64
 import os

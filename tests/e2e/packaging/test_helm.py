@@ -1,4 +1,4 @@
-"""The Helm chart is installed by the commands of `docs/kubernetes.md`, and its pods run as real processes.
+"""The Helm chart is installed by the commands of `docs/manual/kubernetes.md`, and its pods run as real processes.
 
 The control plane is real (`control_plane.py`), and the kubelet is a stand-in (`kubelet.py`).
 """

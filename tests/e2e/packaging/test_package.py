@@ -1,4 +1,4 @@
-"""The Debian package is installed on a machine with a real systemd, by the commands of `docs/install.md`."""
+"""The Debian package is installed on a machine with a real systemd, by the commands of `docs/manual/install.md`."""
 
 import os
 import re
@@ -16,7 +16,7 @@ ADMIN = "export QUORATE_CLUSTER=10.0.0.2:7400 QUORATE_CERTIFICATE=tls/admin.pem\
 
 
 def blocks(heading):
-    section = (ROOT / "docs/install.md").read_text().split(f"\n## {heading}\n")[1].split("\n## ")[0]
+    section = (ROOT / "docs/manual/install.md").read_text().split(f"\n## {heading}\n")[1].split("\n## ")[0]
     return re.findall(r"```sh\n(.*?)```", section, re.S)
 
 

@@ -1,4 +1,4 @@
-"""The tables of commands in `docs/redis.md` tell the truth. With REWRITE=1 they are written anew."""
+"""The tables of commands in `docs/manual/redis.md` tell the truth. With REWRITE=1 they are written anew."""
 
 import os
 import re
@@ -8,7 +8,7 @@ from resp import Connection
 from script import Step, sections
 from test_redis_waiting import SCENES
 
-DOCS = Path(__file__).parents[3] / "docs"
+DOCS = Path(__file__).parents[3] / "docs/manual"
 MARK = "<!-- The rest is generated: REWRITE=1 make test-e2e ARGS='-k pages' -->\n"
 SAME = "The same as in Redis."
 

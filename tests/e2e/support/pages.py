@@ -28,8 +28,10 @@ ENDLESS = {r"quorate server (?!.*(--plan|&))": "listening|waiting", r"quorate wa
 
 
 def read(name):
-    """The text of `README.md`, or of a page in `docs/`."""
-    return (ROOT / ("" if name == "README.md" else "docs") / name).read_text()
+    """The text of `README.md`, or of a page of one of the books in `docs/`."""
+    folders = [ROOT] if name == "README.md" else (ROOT / "docs").iterdir()
+    [page] = {folder / name for folder in folders if (folder / name).exists()}
+    return page.read_text()
 
 
 def blocks(page):

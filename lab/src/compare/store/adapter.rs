@@ -1,6 +1,6 @@
 //! An adapter: a program that speaks JSON lines on stdin and stdout, and is the client of some store.
 //!
-//! `docs/adapters.md` is the protocol. One process serves all clients; a reply names its request by `id`.
+//! `docs/lab/adapters.md` is the protocol. One process serves all clients; a reply names its request by `id`.
 //!
 //! - *Upon a reply that comes too late*: ignore it.
 //! - *Upon a malformed reply, or the end of stdout*: fail all calls from then on. The run is invalid.

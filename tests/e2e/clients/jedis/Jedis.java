@@ -1,4 +1,5 @@
-// A stand-in for the part of Jedis that docs/go-and-java.md uses: one connection, which speaks RESP2 and never retries.
+// A stand-in for the part of Jedis that docs/manual/go-and-java.md uses: one connection, which speaks RESP2 and never
+// retries.
 package redis.clients.jedis;
 
 import java.io.BufferedReader;
