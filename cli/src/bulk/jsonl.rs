@@ -55,7 +55,8 @@ impl Mistake {
             [b'[', ..] => Some(Self::Array),
             [b'{'] => Some(Self::Indented),
             [b'#' | b'/' | b'`', ..] => Some(Self::Comment),
-            [.., b'}', b','] | [.., b',', b'}'] => Some(Self::Comma),
+            [.., b'}', b','] => Some(Self::Comma),
+            [fields @ .., b'}'] if fields.trim_ascii_end().ends_with(b",") => Some(Self::Comma),
             _ if line.len() > ROW_BYTES_MAX => None,
             _ => Lookalike::find(line).map(|(_, found)| Self::Lookalike(found)),
         }

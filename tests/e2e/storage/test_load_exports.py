@@ -244,3 +244,8 @@ def test_an_array_on_one_line_is_read_as_a_stream(tmp_path, before, after, scrip
     finally:
         (tmp_path / "big").unlink()
     assert json.loads(said)["records"] == count
+
+
+def test_a_comma_behind_the_last_field_of_a_page_is_named(load):
+    text = json.dumps(scan(ITEMS), indent=4).removesuffix("\n}") + ",\n}"
+    assert "a comma at the end of an object" in refusal(load(text.encode(), "--key-column", "pk,sk"))
