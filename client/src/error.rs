@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_protocol::api::failure::{Failure, Micros, Outcome, Reason, ReplicaReport};
+use quorate_protocol::api::failure::{Failure, Micros, Outcome, Reason, ReplicaReport, SeenBy};
 use quorate_protocol::api::since::TOO_OLD;
 use quorate_protocol::client::op_ids::LanesExhausted;
 use quorate_protocol::{Level, OpId};
@@ -197,7 +197,7 @@ pub enum Error {
         reason: Box<Reason>,
     },
     /// A coordinator said what failed, and no other did better before the deadline.
-    #[error("{operation}: {failure}{}", Conclusion::of_failure(operation, *outcome, failure))]
+    #[error("{operation}: {}{}", SeenBy(*coordinator, failure), Conclusion::of_failure(operation, *outcome, failure))]
     Failed {
         /// What was asked.
         operation: Box<Operation>,

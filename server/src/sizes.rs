@@ -1,4 +1,5 @@
-//! Memory budget: the sizes that follow from `node.memory` and the cores. `docs/operations.md` has them as a table.
+//! Memory budget: the sizes that follow from `node.memory` and the cores. `docs/manual/operations.md` has them as a
+//! table.
 //!
 //! A size with a setting of its own follows that, and changes no other size. What the sizes leave of the budget is for
 //! decoded records and pages, Merkle trees, connections, open files and compactions.

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use crate::support::cluster::{BINARY, N2, TestCluster, spec};
 use crate::support::wait::PATIENCE;
 
-const PAGE: &str = include_str!("../../docs/applications.md");
+const PAGE: &str = include_str!("../../docs/manual/applications.md");
 
 /// What marks the end of a block in the shell's answers.
 const DONE: &str = "-- done --";

@@ -211,7 +211,7 @@ async fn with_two_of_three_nodes_dead_quorum_is_refused_at_once_by_name() {
         cluster.until_sees(N1, node, false).await;
     }
     let ran = cluster.cli(&["put", "k", "never", "--level", "quorum", "--timeout", "60s"]).await.exits(6);
-    let ran = ran.says("1 of 2 needed replicas").says("n2 is down").says("n3 is down").says("not applied");
+    let ran = ran.says("1 of 2 needed replicas").says("cannot reach n2").says("cannot reach n3").says("not applied");
     assert!(ran.took < BUSY, "known before anything is sent, told at once: {ran}");
     let ran = cluster.cli(&["get", "k", "--level", "quorum", "--timeout", "60s"]).await.exits(6);
     assert!(ran.took < BUSY, "known before anything is sent, told at once: {ran}");

@@ -269,7 +269,7 @@ async fn many_of_the_largest_values_at_a_time_break_no_connection() {
         assert_eq!(found.unwrap_or_else(|error| panic!("{error}")), 1);
     }
     for node in [N1, N2, N3] {
-        assert!(!cluster.log(node).contains("peer is down"), "{node} lost a connection:\n{}", cluster.log(node));
+        assert!(!cluster.log(node).contains("cannot reach peer"), "{node} lost a connection:\n{}", cluster.log(node));
     }
 }
 

@@ -94,7 +94,10 @@ async fn a_linearizable_read_shows_what_a_read_at_one_misses() {
     let refused = minority.incr("n", 1).await.expect_err("n3 is alone");
     assert_eq!(refused.outcome(), Outcome::NotApplied, "{refused}");
     let told = refused.to_string();
-    assert!(told.contains("n1 is down") && told.contains("n2 is down"), "it says who is out of reach: {told}");
+    assert!(
+        told.contains("cannot reach n1") && told.contains("cannot reach n2"),
+        "it says who is out of reach: {told}"
+    );
     cluster.heal().await.unwrap_or_else(|error| panic!("{error}"));
     cluster.wait_until_connected().await.unwrap_or_else(|error| panic!("{error}"));
     let fresh = minority.get("k").level(Level::Linearizable).await.unwrap_or_else(|error| panic!("{error}"));

@@ -38,7 +38,7 @@
 //! | `sim_check.rs` | the simulator and the checker: verdicts, evidence, repeatability |
 //!
 //! One test binary, so that it is linked once and its suites share a bound on the nodes that are alive at a time
-//! (`support/cluster.rs`). A suite runs alone as `cargo test --release --test processes durability`.
+//! (`support/cluster.rs`). A suite runs alone as `cargo test --test processes durability`.
 
 mod support {
     pub(crate) mod cli;

@@ -9,7 +9,7 @@ use quorate_client::{
     Bytes, Changed, Current, Error, Items, KeyText, Operation, Read, Receipt, ReplicaReport, ReplicaStatus, Sibling,
     Subject, Token, Verb, Written,
 };
-use quorate_protocol::api::failure::{Micros, Reason};
+use quorate_protocol::api::failure::{After, Micros, Reason};
 use quorate_protocol::{Access, Level, Outcome, Scope, ScopedLevel};
 use quorate_ring::NodeId;
 
@@ -197,11 +197,11 @@ fn reached(receipt: &Receipt, access: Access, scope: Scope) -> String {
         (Access::Write, nodes) => parts.extend(sentence(nodes, "has it", "have it")),
     }
     if let Some(first) = parts.first_mut() {
-        first.push_str(&format!(" after {}", Micros(receipt.micros)));
+        first.push_str(&format!(" {}", After(receipt.micros)));
     }
     parts.extend(sentence(&waiting, "had not answered yet", "had not answered yet"));
     parts.extend(sentence(&not_asked, "was not asked", "were not asked"));
-    parts.extend(receipt.replicas.iter().filter_map(trouble));
+    parts.extend(receipt.replicas.iter().filter_map(|report| trouble(receipt.coordinator, report)));
     parts.extend(marks(&receipt.replicas));
     if receipt.rounds > 0 {
         parts.push(Count(u64::from(receipt.rounds), "round").to_string());
@@ -210,10 +210,10 @@ fn reached(receipt: &Receipt, access: Access, scope: Scope) -> String {
 }
 
 /// What kept a replica from its part.
-fn trouble(report: &ReplicaReport) -> Option<String> {
+fn trouble(coordinator: NodeId, report: &ReplicaReport) -> Option<String> {
     let node = report.node;
     match &report.status {
-        ReplicaStatus::Down => Some(format!("{node} is down")),
+        ReplicaStatus::Down => Some(format!("{coordinator} cannot reach {node}")),
         ReplicaStatus::TimedOut => Some(format!("{node} did not answer within {}", Micros(report.micros))),
         ReplicaStatus::Refused(refusal) => Some(format!("{node} {refusal}")),
         ReplicaStatus::NotAsked | ReplicaStatus::Waiting | ReplicaStatus::Answered => None,
@@ -316,12 +316,15 @@ mod tests {
         let hinted = ReplicaReport { hinted: true, ..report(2, ReplicaStatus::Down) };
         let replicas = vec![report(3, ReplicaStatus::Answered), hinted.clone(), report(1, ReplicaStatus::Waiting)];
         let text = reached(&receipt(Level::One, replicas), Access::Write, Scope::Cluster);
-        assert_eq!(text, "  one: n3 has it after 1.2ms; n1 had not answered yet; n2 is down; a hint is kept for n2");
+        assert_eq!(
+            text,
+            "  one: n3 has it after 1.2ms; n1 had not answered yet; n1 cannot reach n2; a hint is kept for n2"
+        );
         let only_hint = Receipt { hint_only: true, ..receipt(Level::Any, vec![hinted]) };
         let text = reached(&only_hint, Access::Write, Scope::Cluster);
         assert_eq!(
             text,
-            "  any: no home replica has it yet, only a hint does after 1.2ms; n2 is down; a hint is kept for n2"
+            "  any: no home replica has it yet, only a hint does after 1.2ms; n1 cannot reach n2; a hint is kept for n2"
         );
     }
 

@@ -359,7 +359,7 @@ impl Shell {
         let request = Request { operation, access, scope, bucket, key: &target.key, partitions };
         target.explain.then(|| match result {
             Ok(receipt) => explain::answered(&regions, &request, receipt),
-            Err(error) => explain::failed(&regions, &request, level, error.outcome(), error.replicas()),
+            Err(error) => explain::failed(&regions, &request, level, error),
         })
     }
 

@@ -45,7 +45,7 @@ pub(super) async fn status(cluster: &Cluster, level: Option<ScopedLevel>, client
         Life::Running => cluster.status(node.id()).await.ok(),
         Life::Paused | Life::Dead => None,
     }));
-    let mut columns = Columns::new(&["node", "address", "process", "#boot", "#records", "#hints kept", "sees down"]);
+    let mut columns = Columns::new(&["node", "address", "process", "#boot", "#records", "#hints kept", "cannot reach"]);
     for (node, status) in cluster.nodes().zip(statuses.await) {
         columns.row(row(node, cluster.regions().of(node.id()), status.as_ref()));
     }

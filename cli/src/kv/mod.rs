@@ -188,13 +188,7 @@ impl Prepared {
         let request = Request { operation, access, scope, bucket: self.bucket.name(), key: &self.key, partitions };
         match result {
             Ok(receipt) => explain::answered(&self.client.regions(), &request, receipt),
-            Err(error) => explain::failed(
-                &self.client.regions(),
-                &request,
-                error.operation().level,
-                error.outcome(),
-                error.replicas(),
-            ),
+            Err(error) => explain::failed(&self.client.regions(), &request, error.operation().level, error),
         }
     }
 }

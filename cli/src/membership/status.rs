@@ -330,7 +330,9 @@ fn awaited(nodes: &[NodeAnswer<NodeFields>]) -> Vec<String> {
             let from = Vec::from_iter(nodes.iter().filter(misses).map(|it| it.node.as_str())).join(", ");
             return format!("{down} runs, but is cut off from {from}; kept for it: {kept}");
         }
-        format!("{down} is down; kept for it: {kept}. When it is back, it gets what else it lacks by comparing")
+        format!(
+            "{down} cannot be reached; kept for it: {kept}. When it is back, it gets what else it lacks by comparing"
+        )
     };
     waiting.into_iter().map(line).collect()
 }
@@ -496,12 +498,12 @@ mod tests {
     fn what_is_kept_for_a_node_that_is_down_is_told() {
         let end = "When it is back, it gets what else it lacks by comparing";
         let kept = "hints: 12 (the oldest for 1m 5s), records of deleted keys: 40";
-        assert_eq!(awaited(&nodes()), [format!("n3 is down; kept for it: {kept}. {end}")]);
+        assert_eq!(awaited(&nodes()), [format!("n3 cannot be reached; kept for it: {kept}. {end}")]);
         let mut none = nodes();
         let answer = none[0].answer.as_mut().expect("n1 answers");
         answer.records_deleted = 0;
         (answer.peers[0].hints, answer.peers[0].hint_ms) = (0, None);
-        assert_eq!(awaited(&none), [format!("n3 is down; kept for it: nothing. {end}")]);
+        assert_eq!(awaited(&none), [format!("n3 cannot be reached; kept for it: nothing. {end}")]);
         none[0].answer.as_mut().expect("n1 answers").peers[0].address.clear();
         assert!(awaited(&none).is_empty(), "it has left the cluster");
     }

@@ -14,11 +14,11 @@
 //! so they exclude the trip to and from the client. If nodes have regions, each is named with its own, and answers
 //! from outside the coordinator's are marked.
 
-use quorate_client::KeyText;
-use quorate_protocol::api::failure::{Micros, Receipt, ReplicaReport, ReplicaStatus};
+use quorate_client::{Error, KeyText};
+use quorate_protocol::api::failure::{After, Micros, Receipt, ReplicaReport, ReplicaStatus};
 use quorate_protocol::membership::layout::Regions;
-use quorate_protocol::{Access, Level, Outcome, Scope, ScopedLevel};
-use quorate_ring::{NodeId, Partitions, Region, slot_of};
+use quorate_protocol::{Access, Level, Scope, ScopedLevel};
+use quorate_ring::{NodeId, Partitions, slot_of};
 
 /// The request to explain.
 #[derive(Clone, Copy, Debug)]
@@ -37,12 +37,11 @@ pub(crate) struct Request<'a> {
 pub(crate) fn answered(regions: &Regions, request: &Request<'_>, receipt: &Receipt) -> String {
     let Receipt { level, coordinator, epoch, replicas, micros, .. } = receipt;
     let level = ScopedLevel::new(*level, request.scope);
-    let (home, coordinator) = (regions.of(*coordinator), named(regions, *coordinator));
     let mut lines = vec![
-        format!("{} at {level}, bucket {}: answered after {}", request.name(), request.bucket, Micros(*micros)),
-        format!("{} at ring epoch {epoch}; {coordinator} coordinated", request.placement(replicas)),
+        format!("{} at {level}, bucket {}: answered {}", request.name(), request.bucket, After(*micros)),
+        format!("{} at ring epoch {epoch}; {} coordinated", request.placement(replicas), named(regions, *coordinator)),
     ];
-    lines.extend(parts(request.access, replicas, regions, home));
+    lines.extend(parts(request.access, replicas, regions, Some(*coordinator)));
     lines.push(reached(request.access, receipt));
     if level == Level::Linearizable {
         lines.push(decided(request.access, receipt));
@@ -54,17 +53,13 @@ pub(crate) fn answered(regions: &Regions, request: &Request<'_>, receipt: &Recei
 }
 
 /// Explains a request that failed. Its error gives the reason.
-pub(crate) fn failed(
-    regions: &Regions,
-    request: &Request<'_>,
-    level: Option<Level>,
-    outcome: Outcome,
-    replicas: &[ReplicaReport],
-) -> String {
+pub(crate) fn failed(regions: &Regions, request: &Request<'_>, level: Option<Level>, error: &Error) -> String {
+    let coordinator = if let Error::Failed { coordinator, .. } = error { Some(*coordinator) } else { None };
+    let replicas = error.replicas();
     let at_level = level.map_or_else(String::new, |level| format!(" at {}", ScopedLevel::new(level, request.scope)));
-    let first = format!("{}{at_level}, bucket {}: failed, {outcome}", request.name(), request.bucket);
+    let first = format!("{}{at_level}, bucket {}: failed, {}", request.name(), request.bucket, error.outcome());
     let mut lines = vec![first, request.placement(replicas)];
-    lines.extend(parts(request.access, replicas, regions, None));
+    lines.extend(parts(request.access, replicas, regions, coordinator));
     lines.join("\n  ") + "\n"
 }
 
@@ -86,32 +81,40 @@ fn named(regions: &Regions, node: NodeId) -> String {
     regions.of(node).map_or_else(|| node.to_string(), |region| format!("{node} in {region}"))
 }
 
-/// A line for each replica. Those that answered or failed come first. `home` is the coordinator's region.
-fn parts(access: Access, replicas: &[ReplicaReport], regions: &Regions, home: Option<Region>) -> Vec<String> {
+/// A line for each replica. Those that answered or failed come first.
+fn parts(access: Access, replicas: &[ReplicaReport], regions: &Regions, coordinator: Option<NodeId>) -> Vec<String> {
+    let home = coordinator.and_then(|it| regions.of(it));
     let mut reports: Vec<&ReplicaReport> = replicas.iter().collect();
     reports.sort_by_key(|report| (!has_result(report), report.micros));
     let part = |report: &ReplicaReport| {
-        let when =
-            if has_result(report) { format!("after {:>6}", Micros(report.micros).to_string()) } else { String::new() };
+        let when = match report.micros {
+            _ if !has_result(report) => String::new(),
+            0 => After(0).to_string(),
+            micros => format!("after {:>6}", Micros(micros).to_string()),
+        };
         let ReplicaReport { node, status, stale, repaired, hinted, .. } = report;
+        let name = named(regions, *node);
         let did = match (status, access) {
-            (ReplicaStatus::NotAsked, _) => "was not asked".to_owned(),
-            (ReplicaStatus::Waiting, _) => "had not answered yet".to_owned(),
-            (ReplicaStatus::Answered, Access::Read) => "answered".to_owned(),
-            (ReplicaStatus::Answered, Access::Write) => "stored the write".to_owned(),
-            (ReplicaStatus::Down, _) => "is down".to_owned(),
-            (ReplicaStatus::TimedOut, _) => "timed out".to_owned(),
-            (ReplicaStatus::Refused(refusal), _) => refusal.to_string(),
+            (ReplicaStatus::NotAsked, _) => format!("{name} was not asked"),
+            (ReplicaStatus::Waiting, _) => format!("{name} had not answered yet"),
+            (ReplicaStatus::Answered, Access::Read) => format!("{name} answered"),
+            (ReplicaStatus::Answered, Access::Write) => format!("{name} stored the write"),
+            (ReplicaStatus::Down, _) => match coordinator {
+                Some(coordinator) => format!("{coordinator} cannot reach {name}"),
+                None => format!("{name} cannot be reached"),
+            },
+            (ReplicaStatus::TimedOut, _) => format!("{name} timed out"),
+            (ReplicaStatus::Refused(refusal), _) => format!("{name} {refusal}"),
         };
         let is_far = home.zip(regions.of(*node)).is_some_and(|(home, region)| home != region);
         let marks = [
             (is_far && *status == ReplicaStatus::Answered, ", from another region"),
             (*stale, "; it was stale"),
             (*repaired, "; it was sent what it lacked"),
-            (*hinted, "; a hint is kept for it"),
+            (*hinted, &format!("; a hint is kept for {node}")),
         ];
         let marks: String = marks.into_iter().filter(|(is_so, _)| *is_so).map(|(_, text)| text).collect();
-        format!("{when:12}  {} {did}{marks}", named(regions, *node))
+        format!("{when:12}  {did}{marks}")
     };
     reports.into_iter().map(part).collect()
 }
@@ -155,10 +158,13 @@ fn decided(access: Access, receipt: &Receipt) -> String {
 
 #[cfg(test)]
 mod tests {
+    use quorate_protocol::Outcome;
+    use quorate_protocol::api::failure::{Failure, Reason};
     use quorate_protocol::replica::Refusal;
     use quorate_ring::{NodeId, RingEpoch};
 
     use super::*;
+    use crate::error::tests::operation;
 
     fn request(operation: &'static str, access: Access) -> Request<'static> {
         Request {
@@ -212,13 +218,10 @@ mod tests {
             report(3, ReplicaStatus::TimedOut, 500_000),
             report(1, ReplicaStatus::Refused(Refusal::DiskFull), 1_500),
         ];
-        let text = failed(
-            &Regions::default(),
-            &request("put", Access::Write),
-            Some(Level::Quorum),
-            Outcome::Unknown,
-            &replicas,
-        );
+        let outcome = Outcome::Unknown;
+        let failure = Box::new(Failure { reason: Reason::TimedOut { needed: 2, answered: 1 }, outcome, replicas });
+        let error = Error::Failed { operation: operation(), coordinator: NodeId(2), failure, outcome };
+        let text = failed(&Regions::default(), &request("put", Access::Write), Some(Level::Quorum), &error);
         insta::assert_snapshot!(text, @r#"
         put "cart:7" at quorum, bucket default: failed, outcome unknown
           slot 9546, partition p149, home replicas n2 n3 n1

@@ -43,7 +43,7 @@ fn half_done() -> Failure {
 #[test]
 fn a_write_that_one_replica_has_says_so() {
     let error = failed(Verb::Put, half_done());
-    let text = "put \"cart:7\" at quorum: 1 of 2 needed replicas answered; n2 timed out after 500ms, n3 is down. \
+    let text = "put \"cart:7\" at quorum: 1 of 2 needed replicas answered; n2 timed out after 500ms, n1 cannot reach n3. \
                 outcome unknown: n1 has the value and it may spread";
     assert_eq!(error.to_string(), text);
     assert_eq!((error.outcome(), error.is_retryable(), error.replicas().len()), (Outcome::Unknown, true, 3));
@@ -55,7 +55,7 @@ fn a_write_that_one_replica_has_says_so() {
 fn several_holders_and_a_delete_are_worded_as_such() {
     let mut failure = half_done();
     failure.replicas[1].status = ReplicaStatus::Answered;
-    let text = "delete \"cart:7\" at quorum: 1 of 2 needed replicas answered; n3 is down. \
+    let text = "delete \"cart:7\" at quorum: 1 of 2 needed replicas answered; n1 cannot reach n3. \
                 outcome unknown: n1 and n2 have the delete and it may spread";
     assert_eq!(failed(Verb::Delete, failure).to_string(), text);
 }
@@ -74,7 +74,7 @@ fn a_write_that_reached_nobody_is_not_applied() {
     let replicas = vec![report(2, ReplicaStatus::Down, 0), report(3, ReplicaStatus::Down, 0)];
     let failure =
         Failure { reason: Reason::Unreachable { needed: 2, alive: 1 }, outcome: Outcome::NotApplied, replicas };
-    let text = "put \"cart:7\" at quorum: 1 of 2 needed replicas are reachable; n2 is down, n3 is down. not applied";
+    let text = "put \"cart:7\" at quorum: 1 of 2 needed replicas are reachable; n1 cannot reach n2, n1 cannot reach n3. not applied";
     assert_eq!(failed(Verb::Put, failure).to_string(), text);
 }
 
@@ -93,7 +93,8 @@ fn a_definite_failure_after_a_lost_sending_stays_unknown() {
 fn a_read_has_no_outcome_to_speak_of() {
     let mut failure = half_done();
     failure.outcome = Outcome::NotApplied;
-    let text = "get \"cart:7\" at quorum: 1 of 2 needed replicas answered; n2 timed out after 500ms, n3 is down";
+    let text =
+        "get \"cart:7\" at quorum: 1 of 2 needed replicas answered; n2 timed out after 500ms, n1 cannot reach n3";
     assert_eq!(failed(Verb::Get, failure).to_string(), text);
 }
 

@@ -87,13 +87,23 @@ impl ReplicaReport {
 
 impl fmt::Display for ReplicaReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.write(f, None)
+    }
+}
+
+impl ReplicaReport {
+    /// Writes the report. A coordinator cannot know that a replica is down, only that the replica is out of reach.
+    fn write(&self, f: &mut fmt::Formatter<'_>, coordinator: Option<NodeId>) -> fmt::Result {
         let node = self.node;
         match &self.status {
             ReplicaStatus::NotAsked => write!(f, "{node} was not asked")?,
             ReplicaStatus::Waiting => write!(f, "{node} had not answered yet")?,
-            ReplicaStatus::Answered => write!(f, "{node} answered after {}", Micros(self.micros))?,
-            ReplicaStatus::Down => write!(f, "{node} is down")?,
-            ReplicaStatus::TimedOut => write!(f, "{node} timed out after {}", Micros(self.micros))?,
+            ReplicaStatus::Answered => write!(f, "{node} answered {}", After(self.micros))?,
+            ReplicaStatus::Down => match coordinator {
+                Some(coordinator) => write!(f, "{coordinator} cannot reach {node}")?,
+                None => write!(f, "{node} cannot be reached")?,
+            },
+            ReplicaStatus::TimedOut => write!(f, "{node} timed out {}", After(self.micros))?,
             ReplicaStatus::Refused(refusal) => write!(f, "{node} {refusal}")?,
         }
         for (is_set, word) in [(self.stale, "stale"), (self.repaired, "repaired"), (self.hinted, "hint kept")] {
@@ -116,6 +126,19 @@ impl fmt::Display for Micros {
             us @ 1_000..10_000 => write!(f, "{}.{}ms", us / 1_000, us % 1_000 / 100),
             us @ 10_000..10_000_000 => write!(f, "{}ms", us / 1_000),
             us => write!(f, "{}s", us / 1_000_000),
+        }
+    }
+}
+
+/// The time of an event, in microseconds since its operation began: `after 1.2ms`, or `at once` for 0.
+#[derive(Clone, Copy, Debug)]
+pub struct After(pub u64);
+
+impl fmt::Display for After {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.0 {
+            0 => f.write_str("at once"),
+            micros => write!(f, "after {}", Micros(micros)),
         }
     }
 }
@@ -556,6 +579,22 @@ impl Failure {
 
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.write(f, None)
+    }
+}
+
+/// A failure in the view of the coordinator that reported it, as in "n1 cannot reach n2".
+#[derive(Clone, Copy, Debug)]
+pub struct SeenBy<'a>(pub NodeId, pub &'a Failure);
+
+impl fmt::Display for SeenBy<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.1.write(f, Some(self.0))
+    }
+}
+
+impl Failure {
+    fn write(&self, f: &mut fmt::Formatter<'_>, coordinator: Option<NodeId>) -> fmt::Result {
         // Its reason stays the one upon which clients of all releases allow more time.
         let is_late_read = self.reason == (Reason::Refused { refusal: Refusal::Expired })
             && self.replicas.iter().any(|report| report.status == ReplicaStatus::TimedOut && report.micros > 0);
@@ -573,7 +612,8 @@ impl fmt::Display for Failure {
             .iter()
             .filter(|report| !matches!(report.status, ReplicaStatus::Answered | ReplicaStatus::NotAsked))
         {
-            write!(f, "{separator}{report}")?;
+            f.write_str(separator)?;
+            report.write(f, coordinator)?;
             separator = ", ";
         }
         Ok(())
@@ -596,10 +636,13 @@ mod tests {
                 report(3, ReplicaStatus::Down, 0),
             ],
         };
-        let text = "1 of 2 needed replicas answered before the deadline; n2 timed out after 500ms, n3 is down";
-        assert_eq!(failure.to_string(), text);
+        let text = "1 of 2 needed replicas answered before the deadline; n2 timed out after 500ms";
+        assert_eq!(failure.to_string(), format!("{text}, n3 cannot be reached"));
+        assert_eq!(SeenBy(NodeId(1), &failure).to_string(), format!("{text}, n1 cannot reach n3"));
+        assert_eq!(report(1, ReplicaStatus::Answered, 0).to_string(), "n1 answered at once");
         let late = Failure { reason: Reason::Refused { refusal: Refusal::Expired }, ..failure };
-        let text = "too few replicas answered the read before the write; n2 timed out after 500ms, n3 is down";
+        let text =
+            "too few replicas answered the read before the write; n2 timed out after 500ms, n3 cannot be reached";
         assert_eq!(late.to_string(), text);
     }
 

@@ -6,7 +6,7 @@
 //!
 //! Calls that arrive together run together, and their ready answers share a flush. The messages are tarpc's. Its own
 //! server gives each call a span, a timer, an abort handle and a channel slot. Our calls need none of these: they carry
-//! their own deadlines (`docs/design/overload.md`).
+//! their own deadlines (`docs/internals/design/overload.md`).
 
 use std::collections::VecDeque;
 use std::convert::Infallible;

@@ -264,7 +264,7 @@ impl Link {
         self.member.update_then(change, |before, after| {
             if before.is_up() != after.is_up() {
                 match &trouble {
-                    Some(reason) => tracing::warn!(peer = %self.member.id, %reason, "peer is down"),
+                    Some(reason) => tracing::warn!(peer = %self.member.id, %reason, "cannot reach peer"),
                     None => tracing::info!(peer = %self.member.id, "peer is up"),
                 }
                 *self.trouble.lock() = trouble;

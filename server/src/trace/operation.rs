@@ -80,7 +80,9 @@ impl Spans {
                 ReplicaReply::Refused(refusal) => spans.replied(*from, Some(refusal.to_string())),
                 _ => spans.replied(*from, None),
             },
-            (Step::Input(_, Input::PeerDown(node)), Some(spans)) => spans.replied(*node, Some("is down".into())),
+            (Step::Input(_, Input::PeerDown(node)), Some(spans)) => {
+                spans.replied(*node, Some("cannot be reached".into()))
+            }
             (Step::Decided(ticket, _), Some(spans)) => {
                 spans.parents.retain(|(of, _)| *of != Some(ticket));
                 spans.round = None;

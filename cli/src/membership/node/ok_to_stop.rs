@@ -92,8 +92,7 @@ fn trouble(node: NodeId, stopped: NodeId, statuses: &[Status]) -> Option<String>
     };
     let takes_for_down =
         |status: &&Status| status.node != stopped && status.peers.iter().any(|peer| peer.node == node && !peer.up);
-    let unused =
-        || statuses.iter().find(takes_for_down).map(|status| format!("is down in the view of {}", status.node));
+    let unused = || statuses.iter().find(takes_for_down).map(|status| format!("cannot be reached by {}", status.node));
     let unwritable = || (!own.writable).then(|| "takes no writes".to_owned());
     let damaged = || (!own.unreadable.is_empty()).then(|| "has damaged files".to_owned());
     own.refusal.as_ref().map(ToString::to_string).or_else(unwritable).or_else(damaged).or_else(unused)
