@@ -108,20 +108,31 @@ fn signal(process: &Child, name: &str) {
     assert!(sent.success());
 }
 
-/// What README.md and `docs/try-it.md` show is what a newcomer pastes.
+/// What README.md and `docs/manual/try-it.md` show is what a newcomer pastes.
 #[tokio::test]
 async fn the_commands_of_the_readme_go_as_it_says() {
-    let pages = [include_str!("../../README.md"), include_str!("../../docs/try-it.md")];
+    let pages = [include_str!("../../README.md"), include_str!("../../docs/manual/try-it.md")];
     let scripts =
         pages.iter().flat_map(|page| page.split("```text\n").skip(1)).filter_map(|rest| rest.split("```").next());
     let scripts: Vec<&str> = scripts.collect();
-    assert_eq!(scripts.len(), 5, "the pages show commands of the demo");
+    assert_eq!(scripts.len(), 6, "the pages show commands of the demo");
     let place = TempRoot::new().await;
     for script in scripts {
         let options: &[&str] = if script.contains("\nregion ") { &["--regions", "eu,us,ap"] } else { &[] };
         place.demo_of(options, script).await.exits(0);
     }
     place.assert_nothing_left();
+}
+
+#[tokio::test]
+async fn the_first_example_shows_a_stale_read_a_double_sale_and_one_winner() {
+    let script = include_str!("../../README.md").split("```text\n").nth(1).and_then(|rest| rest.split("```").next());
+    let place = TempRoot::new().await;
+    let ran = place.demo(script.expect("README has an example")).await.exits(0);
+    let answers: Vec<&str> = ran.text().split("quorate> ").skip(1).filter_map(|part| part.lines().nth(1)).collect();
+    assert_eq!(answers[3..5], ["10", "12"], "{ran}");
+    assert_eq!(answers[7..10], ["stored", "stored", "set"], "{ran}");
+    assert!(answers[10].contains("conflict") && !ran.text().contains(" 0us"), "{ran}");
 }
 
 /// The one with the partition, whose moments do not depend on how busy the machine is.
@@ -169,7 +180,7 @@ async fn the_script_of_a_killed_node_succeeds_and_leaves_nothing() {
     for line in script.lines() {
         assert!(ran.text().contains(&format!("quorate> {line}\n")), "{line:?} is echoed: {ran}");
     }
-    assert!(ran.text().contains("n2 is down"), "the failure names the dead node: {ran}");
+    assert!(ran.text().contains("cannot reach n2"), "the failure names the dead node: {ran}");
     assert!(ran.text().contains("what helps: `restart n2`, or a lower level"), "{ran}");
     place.assert_nothing_left();
 }
