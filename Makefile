@@ -1,7 +1,8 @@
 # Builds, runs and checks Quorate. `make help` lists the targets; CONTRIBUTING.md says more.
 #
-# Everything but what is installed is built in one profile, release, with the same features, so that libraries are
-# compiled once. CARGO_TARGET_DIR says where, ./target by default.
+# The demo, the tests and the lints share the profile of plain `cargo run` and `cargo test`, which compiles quickly.
+# PROFILE=release runs the demo or the tests on the optimised binary of `make`. CARGO_TARGET_DIR says where all of it is
+# built, ./target by default.
 #
 # Only the last command of `demo` reads stdin. All others get /dev/null, so that a script piped into `make demo` reaches
 # it whole.
@@ -11,7 +12,7 @@ SHELL := /bin/bash
 .DEFAULT_GOAL := build
 .PHONY: build install deb planted report caught demo quick test test-rust test-e2e test-long upgrade model check fix
 .PHONY: bench doc book help binary wheel npm clients build-tests previous prepare prepare-lints test-all test-doors
-.PHONY: test-slow
+.PHONY: test-slow test-binary
 
 export CARGO_TARGET_DIR := $(abspath $(or $(CARGO_TARGET_DIR),target))
 export PATH := $(PATH):$(HOME)/.cargo/bin
@@ -20,15 +21,18 @@ export RIVAL GUIDED
 # Somewhere that needs no other user: under sudo there would be no Rust.
 PREFIX := $(HOME)/.local
 INSTALLED := $(DESTDIR)$(PREFIX)
-BINARY := $(CARGO_TARGET_DIR)/release/quorate
+OPTIMISED := $(CARGO_TARGET_DIR)/release/quorate
+PROFILE := dev
+PROFILE_FOLDER := $(PROFILE:dev=debug)
+BINARY := $(CARGO_TARGET_DIR)/$(PROFILE_FOLDER)/quorate
 # `make -s` silences cargo too, but for errors.
 QUIET := $(if $(findstring s,$(firstword -$(MAKEFLAGS))),--quiet)
 # What is tested elsewhere must be what is committed.
 LOCKED := $(if $(CI),--locked)
 
-# Whoever has a wrapper, such as sccache, keeps it.
-FOR_TESTS := RUSTC_WRAPPER="$(or $(RUSTC_WRAPPER),$(CURDIR)/scripts/rustc-for-tests)"
-CARGO_TEST := $(FOR_TESTS) cargo test --release $(LOCKED)
+IN_PROFILE := --profile $(PROFILE) $(LOCKED)
+# What runs for hours is always optimised.
+LONG_TEST := cargo test --release $(LOCKED)
 BASE := HEAD
 SEEDS := 20000
 # End-to-end tests mostly wait, so even two cores serve several of them.
@@ -37,15 +41,15 @@ DONE :=
 PYTEST := QUORATE="$(BINARY)" NODE_PATH="$(CARGO_TARGET_DIR)/e2e/node_modules" \
 	"$(CARGO_TARGET_DIR)/e2e/venv/bin/python" -B -m pytest
 
-build: binary ## build the binary and print its path (the default)
-	@echo "$(BINARY)"
+build: binary ## build the optimised binary and print its path (the default)
+	@echo "$(OPTIMISED)"
 
 # It shares all that is compiled, but has a target directory of its own, so it never replaces the sound binary.
-# Only the command line is compiled again, without optimisation: no operation of a node passes through it.
+# Only the command line is compiled again.
 planted: prepare ## build a binary whose nodes can be told to break a rule (--bug NAME), and print its path
-	CARGO_BUILD_BUILD_DIR="$(CARGO_TARGET_DIR)" cargo build --release $(LOCKED) $(QUIET) --features planted-bugs \
-		--config profile.release.package.quorate-cli.opt-level=0 --target-dir "$(CARGO_TARGET_DIR)/planted" </dev/null
-	@install -D "$(CARGO_TARGET_DIR)/planted/release/quorate" "$(BINARY)-planted"
+	CARGO_BUILD_BUILD_DIR="$(CARGO_TARGET_DIR)" cargo build $(IN_PROFILE) $(QUIET) --features planted-bugs \
+		--target-dir "$(CARGO_TARGET_DIR)/planted" </dev/null
+	@install -D "$(CARGO_TARGET_DIR)/planted/$(PROFILE_FOLDER)/quorate" "$(BINARY)-planted"
 	@echo "$(BINARY)-planted"
 
 install: prepare ## build a fully optimised binary, and install it with manual and completions, in ~/.local or PREFIX
@@ -66,24 +70,24 @@ wheel: ## build the Python package, and print its path
 npm: ## build the TypeScript package, and print its path
 	@scripts/build-npm </dev/null
 
-demo: binary ## run a real cluster with a prompt; ARGS='--nodes 5' and the like are passed on
+demo: test-binary ## run a real cluster with a prompt; ARGS='--nodes 5' and the like are passed on
 	@exec "$(BINARY)" demo $(ARGS)
 
 quick: prepare-lints ## check the uncommitted change, or all since the commit BASE; ARGS choose other tests
 	@scripts/check-change "$(BASE)" $(ARGS) </dev/null
 
-test: binary ## run the tests that need only what the build needs: those in Rust, with real processes too
-	$(FOR_TESTS) scripts/run-tests --release $(LOCKED) </dev/null
+test: test-binary ## run the tests that need only what the build needs: those in Rust, with real processes too
+	scripts/run-tests $(IN_PROFILE) </dev/null
 
 test-slow: prepare ## run the slowest tests in Rust: the searches for all planted bugs, and 5,000 joins
-	$(CARGO_TEST) --no-fail-fast --lib --test movement --test drivers -- \
+	cargo test $(IN_PROFILE) --no-fail-fast --lib --test movement --test drivers -- \
 		--ignored every_planted_bug join_and_leave_move </dev/null
 
 # A suite that fails does not hide the others. .ci/run names in DONE the targets that it makes itself.
 test-all: ## run both, and the end-to-end tests
 	@$(MAKE) --no-print-directory --keep-going $(DONE:%=--assume-old=%) test test-slow test-e2e
 
-test-e2e: binary clients ## test with browsers, other languages, Redis libraries and packages; ARGS go to pytest
+test-e2e: test-binary clients ## test with browsers, other languages, Redis libraries and packages; ARGS go to pytest
 	@scripts/prepare --e2e </dev/null
 	@scripts/prepare --scripts </dev/null
 	$(PYTEST) tests/e2e --ignore tests/e2e/operations/test_upgrade.py --numprocesses $(WORKERS) $(ARGS) </dev/null
@@ -93,34 +97,34 @@ test-rust: test test-slow
 test-doors: test-e2e
 
 test-long: binary model ## run what takes hours: all models, SEEDS of each workload, the catalogue, API and install
-	$(CARGO_TEST) --test movement -- --ignored sixty_clusters </dev/null
-	$(CARGO_TEST) --lib -- --ignored many_clears </dev/null
-	REDIS_SEEDS=1000..3000 $(CARGO_TEST) --test drivers redis:: </dev/null
-	scripts/simulate-workloads "$(BINARY)" $(SEEDS) "$(CARGO_TARGET_DIR)/failure" </dev/null
-	"$(BINARY)" sim --catalogue "$(CARGO_TARGET_DIR)/bug-catalogue.md" --trials 2 --seeds 2000 </dev/null
-	KILLS=200 POWER_FAILURES=20 $(MAKE) --no-print-directory test-e2e ARGS='-k test_crashes'
-	OPERATIONS=100000 $(MAKE) --no-print-directory test-e2e ARGS='-k test_dictionary'
+	$(LONG_TEST) --test movement -- --ignored sixty_clusters </dev/null
+	$(LONG_TEST) --lib -- --ignored many_clears </dev/null
+	REDIS_SEEDS=1000..3000 $(LONG_TEST) --test drivers redis:: </dev/null
+	scripts/simulate-workloads "$(OPTIMISED)" $(SEEDS) "$(CARGO_TARGET_DIR)/failure" </dev/null
+	"$(OPTIMISED)" sim --catalogue "$(CARGO_TARGET_DIR)/bug-catalogue.md" --trials 2 --seeds 2000 </dev/null
+	KILLS=200 POWER_FAILURES=20 $(MAKE) --no-print-directory test-e2e PROFILE=release ARGS='-k test_crashes'
+	OPERATIONS=100000 $(MAKE) --no-print-directory test-e2e PROFILE=release ARGS='-k test_dictionary'
 	scripts/check-api </dev/null
 	scripts/check-install </dev/null
 
-upgrade: binary clients ## take real nodes from the last release, or from the commit PREVIOUS, to this binary and back
+upgrade: test-binary clients ## take real nodes from the last release, or from the commit PREVIOUS, to this binary and back
 	@scripts/prepare --e2e </dev/null
 	@previous=$$(scripts/build-release $(PREVIOUS) </dev/null); \
 		QUORATE_PREVIOUS=$$previous $(PYTEST) tests/e2e/operations/test_upgrade.py $(ARGS) </dev/null
 
 model: prepare ## explore every configuration of the linearizable mode, the large ones too; takes many minutes
-	$(CARGO_TEST) --test model -- --include-ignored </dev/null
+	$(LONG_TEST) --test model -- --include-ignored </dev/null
 
 check: prepare-lints ## check format and lints, also of Python, shell and JavaScript
 	cargo fmt --all --check </dev/null
 	cargo fmt --manifest-path examples/shop/Cargo.toml --check </dev/null
 	scripts/lint-scripts </dev/null
-	cargo clippy --workspace --all-targets --release $(LOCKED) $(QUIET) -- -D warnings </dev/null
-	cargo clippy --package quorate-client --no-default-features --release $(LOCKED) $(QUIET) -- -D warnings </dev/null
+	cargo clippy --workspace --all-targets $(LOCKED) $(QUIET) -- -D warnings </dev/null
+	cargo clippy --package quorate-client --no-default-features $(LOCKED) $(QUIET) -- -D warnings </dev/null
 	scripts/cargo-shop clippy --all-targets $(QUIET) -- -D warnings
 
 fix: prepare-lints ## format, and apply what Clippy can
-	cargo clippy --workspace --all-targets --release --fix --allow-dirty --allow-staged $(QUIET) </dev/null
+	cargo clippy --workspace --all-targets --fix --allow-dirty --allow-staged $(QUIET) </dev/null
 	cargo fmt --all </dev/null
 	cargo fmt --manifest-path examples/shop/Cargo.toml </dev/null
 
@@ -128,7 +132,7 @@ bench: prepare ## measure the binary of `install`; ARGS go to the command; RIVAL
 	@fastest=$$(scripts/build-fastest $(LOCKED) $(QUIET)); \
 		"$$fastest" bench --suite $(ARGS) $${RIVAL:+--rival "$$RIVAL"} </dev/null
 
-report: binary ## compare three levels under faults, and check the report in a browser; kept in the target directory
+report: test-binary ## compare three levels under faults, and check the report in a browser; kept in the target directory
 	@scripts/prepare --browser </dev/null
 	@"$(BINARY)" compare --levels one,r2w2,linearizable --faults slow,partition --seconds 10 --seed 7 \
 		--out "$(CARGO_TARGET_DIR)/report" </dev/null
@@ -139,7 +143,7 @@ caught: planted ## probe and compare nodes with planted bugs: both must find the
 
 doc: prepare ## build the API documentation, links checked
 	RUSTDOCFLAGS='-D warnings -A rustdoc::private-intra-doc-links' \
-		cargo doc --workspace --no-deps --document-private-items --release $(LOCKED) $(QUIET) </dev/null
+		cargo doc --workspace --no-deps --document-private-items $(LOCKED) $(QUIET) </dev/null
 	@echo "$(CARGO_TARGET_DIR)/doc/quorate/index.html"
 
 book: ## build the documentation as a site, and print the path of its first page
@@ -149,19 +153,21 @@ book: ## build the documentation as a site, and print the path of its first page
 help: ## list the targets
 	@sed -n 's/^\([a-z0-9-]*\):.* ## \(.*\)/  \1\t\2/p' Makefile | expand -t 14
 
-binary: export BUILD_BESIDE_ROCKSDB := yes
-binary: prepare
-	@[[ -e "$(BINARY)" ]] || echo 'quorate: the first build takes some minutes' >&2
-	cargo build --release $(LOCKED) $(QUIET) </dev/null
+binary:
+	@$(MAKE) --no-print-directory test-binary PROFILE=release
 
-# The wheel shares few libraries with the binary, and optimising them takes longer than its tests.
+test-binary: export BUILD_BESIDE_ROCKSDB := $(PROFILE)
+test-binary: prepare
+	@[[ -e "$(BINARY)" ]] || echo 'quorate: the first build takes some minutes' >&2
+	cargo build $(IN_PROFILE) $(QUIET) </dev/null
+
 clients: prepare
-	@CARGO_PROFILE_RELEASE_OPT_LEVEL=0 $(MAKE) --no-print-directory wheel
-	$(FOR_TESTS) cargo build --release $(LOCKED) $(QUIET) --example driver --example cart </dev/null
+	@WHEEL_PROFILE=$(PROFILE) $(MAKE) --no-print-directory wheel
+	cargo build $(IN_PROFILE) $(QUIET) --example driver --example cart </dev/null
 	scripts/cargo-shop test --no-run $(QUIET)
 
 build-tests: prepare
-	$(CARGO_TEST) $(QUIET) --no-run </dev/null
+	cargo test $(IN_PROFILE) $(QUIET) --no-run </dev/null
 
 previous:
 	@scripts/build-release $(PREVIOUS) </dev/null

@@ -200,7 +200,7 @@ impl From<BenchError> for CliError {
 /// Exit 9 when an answer was wrong, 2 for a level that the mix cannot use, 6 when the keys could not be written.
 pub(crate) async fn run(mut command: Bench, globals: &Globals) -> Result<Exit, CliError> {
     command.level.iter_mut().for_each(|level| *level = level.in_region(globals.region()));
-    output::note(build());
+    output::note(crate::binary::description());
     let mut stop = process::signals()?;
     let work = async {
         if command.suite {
@@ -370,17 +370,6 @@ impl Bench {
             duration: Duration::from_secs(self.seconds),
         }
     }
-}
-
-/// Which build this is. `scripts/build-fastest` and `scripts/quick.toml` set the variable.
-fn build() -> String {
-    let kind = match option_env!("QUORATE_BUILD") {
-        Some("guided") => return "this binary is the fastest build: guided by a profile".to_owned(),
-        Some("dist") => "the build of `make install`, optimised across crates",
-        None if !cfg!(debug_assertions) => "the standard build, which gives up some speed to compile sooner",
-        _ => "a development build, several times slower than that of `make`",
-    };
-    format!("this binary is {kind}; `make install GUIDED=yes` builds the fastest")
 }
 
 /// Prints a report's rows as JSON, or adds them to the table.

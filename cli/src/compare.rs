@@ -296,6 +296,7 @@ async fn compare(command: &Compare, globals: &Globals, stop: &CancellationToken)
     let deadline = if found.regions.is_empty() { DEADLINE } else { DEADLINE_WITH_REGIONS };
     let plan = command.plan(&stores, seed, nodes, globals.timeout.unwrap_or(deadline))?;
     std::fs::create_dir_all(&command.out).map_err(written(&command.out))?;
+    crate::binary::slowness().into_iter().for_each(output::note);
     if command.carts {
         return cart::compare(command, (&plan, &place), globals.output, stop).await;
     }

@@ -42,6 +42,7 @@ mod args;
 mod backup;
 mod bank;
 mod bench;
+mod binary;
 mod bulk;
 mod check;
 mod compare;

@@ -172,6 +172,9 @@ pub(crate) fn run(command: &Server) -> Result<Exit, CliError> {
     for warning in config.warnings().into_iter().filter(matters).map(|it| it.to_string()).chain(of_tls) {
         warn!(%warning, "configuration");
     }
+    if let Some(slowness) = crate::binary::slowness() {
+        warn!("{slowness}");
+    }
     let mut builder = runtime::Builder::new_multi_thread();
     if let Some(threads) = config.node.worker_threads {
         builder.worker_threads(threads);

@@ -12,7 +12,7 @@ use quorate_protocol::Defect;
 /// Which rule to break.
 #[derive(Clone, Debug, Default, Args)]
 pub(crate) struct Planted {
-    /// Break this rule on purpose; `docs/bug-catalogue.md` lists them.
+    /// Break this rule on purpose; `docs/internals/bug-catalogue.md` lists them.
     #[cfg(feature = "planted-bugs")]
     #[arg(long, value_name = "NAME", value_parser = of_node)]
     bug: Option<Defect>,
