@@ -39,7 +39,7 @@ use crate::replica::{Terms, traces};
 use crate::service::scan::page::HeldPage;
 use crate::snapshot::message::{DiskAnswer, DiskCall};
 
-/// All that a node needs from the process that runs it.
+/// Everything that a node needs from the process that runs it: a clock, a network, a disk and an observer.
 pub trait Env: Clock + Network + Observer {
     /// The node's disk.
     type Disk: Disk;
@@ -93,7 +93,7 @@ pub trait Network {
 
 /// Metrics and the log, or the checker of a simulated run.
 pub trait Observer {
-    /// What the observer keeps with each operation of the coordinator.
+    /// The data that the observer attaches to each operation of the coordinator.
     type Trace: Default;
 
     /// Reports an event. The node may hold locks, so this must not call the coordinator.
@@ -104,7 +104,7 @@ pub trait Observer {
 pub trait Disk {
     /// Why a record cannot be read or written.
     type Error: Into<Refusal> + From<Refusal>;
-    /// Its calls that do not wait.
+    /// The disk's synchronous calls, which never wait.
     type Tables<'a>: Tables<Error = Self::Error>;
 
     /// Reads records and queues writes. The disk may commit those before it returns, so the caller holds no key lock.
@@ -127,7 +127,8 @@ pub trait Disk {
     ) -> impl Future<Output = Result<Page<T>, Refusal>>;
     /// Reads the first durable records of a range, without the values that have expired by `now_ms`.
     fn read_range(&self, request: RangeRequest, now_ms: u64) -> impl Future<Output = Result<HeldPage, Refusal>>;
-    /// Reads those of a key's durable pages that it has and can read, until they reach `bytes_max`.
+    /// Reads the requested durable pages of a key, until their total size reaches `bytes_max`. Skips pages that are
+    /// missing or unreadable.
     fn read_pages(
         &self,
         key: &StorageKey,
@@ -181,7 +182,7 @@ pub trait Disk {
 
     /// The nodes for which hints are stored.
     fn hint_targets(&self) -> Vec<NodeId>;
-    /// How much is stored for one of them.
+    /// Returns how much is stored in hints for the node `target`.
     fn hint_load(&self, target: NodeId) -> HintLoad;
     /// The oldest durable hints for a node with numbers above `after`. Empty if they cannot be read.
     fn load_hints(&self, target: NodeId, after: u64, count_max: usize) -> impl Future<Output = Vec<(u64, Found)>>;
@@ -217,7 +218,7 @@ pub trait Tables {
     fn admit_change(&self, key: &StorageKey, before: &KeyRecord, after: &KeyRecord) -> Result<(), Self::Error>;
     /// Reads a key's record as of the last sync, and its size in bytes.
     fn read_record(&mut self, key: &StorageKey) -> Result<Option<(KeyRecord, usize)>, Self::Error>;
-    /// The same, if that needs no wait for the disk.
+    /// Reads a key's durable record, if that is possible without waiting for the disk.
     fn read_cached(&mut self, key: &StorageKey) -> Result<Option<(KeyRecord, usize)>, NotCached>;
     /// Reads a durable page of a key, if it has it and that needs no wait for the disk.
     fn read_page(&mut self, key: &StorageKey, id: PageId) -> Option<Bytes>;
@@ -237,7 +238,7 @@ pub trait Tables {
     fn write(&mut self, write: Write<'_>) -> Result<WriteSeq, Self::Error>;
 }
 
-/// What a write of a record leaves behind, in the same batch.
+/// The history that a write of a record adds in the same batch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct History {
     /// The change log gets an entry.
@@ -255,9 +256,9 @@ pub enum Write<'a> {
     Peer(NodeId, Sighting),
     /// A later position of the same incarnation.
     Position(NodeId, Sighting),
-    /// These parts of the summary of purged tombstones, and its Paxos history.
+    /// Writes these parts of the summary of purged tombstones, and the summary's Paxos history.
     Purged(&'a Purged, &'a BTreeSet<PartId>),
-    /// All records of these parts are removed, atomically with their pages, marks, index and stored trees.
+    /// Removes all records of these parts, atomically with their pages, marks, index and stored trees.
     Wipe(&'a [StoredPart]),
     /// Entries of the Merkle journal. A disk without an index keeps none.
     Tree(&'a [u8]),
@@ -308,27 +309,27 @@ pub struct NotCached;
 pub struct ScrubCursor {
     /// When the last scrub began, in milliseconds since 1970.
     pub began_ms: u64,
-    /// The next part, unless it has ended.
+    /// The next part to scrub, or `None` if the scrub has ended.
     pub next: Option<StoredPart>,
 }
 
-/// Which records to read, in the byte order of their keys.
+/// A selection of records to read, in the byte order of their keys.
 #[derive(Clone, Debug)]
 pub struct Walk {
-    /// Where they lie.
+    /// The part that holds the records.
     pub part: StoredPart,
-    /// Only keys with this prefix.
+    /// Selects only keys with this prefix.
     pub prefix: Bytes,
-    /// Only keys above this one.
+    /// Selects only keys greater than this key.
     pub after: Option<Bytes>,
-    /// Only keys in these leaves of the Merkle tree, which are sorted.
+    /// Selects only keys in these leaves of the Merkle tree. The leaves are sorted.
     pub leaves: Option<Vec<u16>>,
     /// How many.
     pub limit: PageLimit,
 }
 
 impl Walk {
-    /// All of a part, from its first key on.
+    /// Selects all records of a part, from its first key on.
     #[must_use]
     pub fn over(part: StoredPart, limit: PageLimit) -> Self {
         Self { part, prefix: Bytes::new(), after: None, leaves: None, limit }
@@ -342,25 +343,25 @@ impl Walk {
     }
 }
 
-/// A page ends when it has reached one of these.
+/// The size limits of a page. A page ends when it reaches either limit.
 #[derive(Clone, Copy, Debug)]
 pub struct PageLimit {
     /// Entries.
     pub count: usize,
-    /// Their bytes.
+    /// The total size of the entries, in bytes.
     pub bytes: usize,
 }
 
-/// Some entries, in the byte order of their keys.
+/// One page of entries, in the byte order of their keys.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
 pub struct Page<T> {
     /// The entries.
     pub entries: Vec<T>,
-    /// True when there may be more above the last one.
+    /// Whether more entries may follow the last entry of this page.
     pub more: bool,
 }
 
-/// What a node reports to its [`Observer`], whose trace of an operation is `T`.
+/// An event that a node reports to its [`Observer`]. `T` is the observer's trace of an operation.
 #[derive(Debug)]
 pub enum Event<'a, T> {
     /// The node took a branch that simulations must reach.
@@ -368,7 +369,8 @@ pub enum Event<'a, T> {
 
     /// A client's request that arrived at this tick has ended.
     Answered(Op, ScopedLevel, Tick, Ending<'a>, &'a Detail<'a>),
-    /// The same, of a write that this node has forwarded. The replica has reported it too.
+    /// A write that arrived at this tick, and that this node forwarded to a replica, has ended. The replica has
+    /// reported the write too.
     Forwarded(Op, ScopedLevel, Tick, Ending<'a>, &'a Detail<'a>),
     /// Admission control has refused a request.
     Overloaded,
@@ -385,7 +387,7 @@ pub enum Event<'a, T> {
 
     /// The replica is about to serve a request.
     Serving(&'a StorageKey, &'a ReplicaRequest),
-    /// It has served the request. The reply may still wait for the disk.
+    /// The replica has served a request. The reply may still wait for the disk.
     Served(&'a StorageKey, &'a ReplicaRequest, &'a Terms, &'a ReplicaReply),
     /// The replica is about to give a write its dot.
     Minting(&'a StorageKey, Role),
@@ -394,9 +396,9 @@ pub enum Event<'a, T> {
 
     /// New requests use the second layout in place of the first. The node is about to wipe these parts.
     LayoutSwitched(&'a Layout, &'a Arc<Layout>, &'a [StoredPart]),
-    /// The replica serves by this layout, and has wiped what it had to.
+    /// The replica now serves by this layout, and has wiped the parts that the layout required it to wipe.
     LayoutApplied(&'a Arc<Layout>),
-    /// All operations in flight use it too, so peers may rely on it.
+    /// All operations in flight now use the applied layout, so peers may rely on that layout.
     LayoutAnnounced,
     /// A peer has said that it is about to stop.
     PeerStopping(NodeId),
@@ -409,7 +411,7 @@ pub enum Event<'a, T> {
     Synced(NodeId, &'a [Group], Tick),
     /// This node has all that a peer holds of the groups that move.
     Taken(NodeId),
-    /// All replicas have seen a key's tombstone. True if its record is gone.
+    /// All replicas have seen a key's tombstone. The flag says whether the key's record is gone.
     Purged(&'a StorageKey, &'a Purge, bool),
     /// The node has removed this many hints for a peer.
     HintsRemoved(NodeId, Removed, u64),
@@ -422,11 +424,11 @@ pub enum Event<'a, T> {
 /// A step of one operation. The [`Proposer`] is given if the operation is one.
 #[derive(Clone, Copy, Debug)]
 pub enum Step<'a> {
-    /// It is about to handle an input.
+    /// The operation is about to handle an input.
     Input(Option<&'a Proposer>, &'a Input),
-    /// It sends a request to a replica, which may be the local one.
+    /// The operation sends a request to a replica, which may be the local one.
     Request(Option<&'a Proposer>, NodeId, &'a ReplicaRequest),
-    /// It has written a hint.
+    /// The operation has written a hint.
     HintWritten,
     /// There was no space for a hint for this node.
     HintDropped(NodeId),
@@ -438,15 +440,15 @@ pub enum Step<'a> {
     Decided(Ticket, &'a Done),
     /// A proposer has no further effects for now.
     Waiting(&'a Proposer),
-    /// It is about to answer its caller.
+    /// The operation is about to answer its caller.
     Answering,
-    /// It has answered, and ends early because there is no memory for its background work.
+    /// The operation has answered, and ends early because there is no memory for its background work.
     CutShort,
-    /// It has nothing left to do.
+    /// The operation has nothing left to do.
     Ended,
 }
 
-/// What kind of request it was.
+/// The kind of a client's request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[expect(missing_docs, reason = "these are the verbs of the command line")]
 pub enum Op {
@@ -459,20 +461,21 @@ pub enum Op {
     Commit,
 }
 
-/// What a request was about, and what it met.
+/// Details of a request for the observer: its key, and what the request encountered.
 #[derive(Clone, Copy, Debug)]
 pub struct Detail<'a> {
     /// The keyspace of `key`.
     pub keyspace: BucketId,
-    /// Its key, or the prefix of a scan. Of a transaction: the key of its conflict, or else the first.
+    /// The request's key, or the prefix of a scan. For a transaction, this is the key that had a conflict, or else the
+    /// first key.
     pub key: &'a [u8],
-    /// What `--explain` shows.
+    /// The receipt that `--explain` shows.
     pub receipt: Option<&'a Receipt>,
-    /// What a read has found.
+    /// The versions that a read has found.
     pub found: Option<&'a Siblings>,
     /// The size of what a write has stored.
     pub bytes: usize,
-    /// A transaction, and when it left the admission queue.
+    /// The transaction, if the request is one, and the time when it left the admission queue.
     pub transaction: Option<(&'a Transaction, Tick)>,
 }
 
@@ -485,11 +488,11 @@ impl<'a> Detail<'a> {
 /// How a request has ended.
 #[derive(Clone, Copy, Debug)]
 pub enum Ending<'a> {
-    /// It was served.
+    /// The request succeeded.
     Ok,
     /// The expectation of a compare-and-set did not hold, or a transaction was aborted.
     Conflict,
-    /// It has failed.
+    /// The request failed.
     Failed(&'a Failure),
 }
 

@@ -45,53 +45,56 @@ pub const FINISHED_MAX: usize = 8_192;
 /// The request of a [task](crate::task) to a peer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TaskRequest {
-    /// Only exchanges layouts.
+    /// Asks for nothing: the message only exchanges layouts.
     Ping,
-    /// Serve these requests, and sync what they write: they deliver hints, or fetch records.
+    /// Asks the peer to serve these requests, and to sync what they write. The requests deliver hints or fetch records.
     Replica(Calls),
-    /// Which are the first keys of a range that you hold?
+    /// Asks for the first keys of a range that the peer holds.
     Range(RangeRequest),
-    /// What are the hashes of these parts of your Merkle trees?
+    /// Asks for the hashes of these parts of the peer's Merkle trees.
     Sums(#[serde(deserialize_with = "at_most::<_, _, PARTS_MAX>")] Vec<Part>),
-    /// Which keys do you hold in some leaves?
+    /// Asks for the keys that the peer holds in some leaves of a Merkle tree.
     Keys(KeysRequest),
-    /// What is your summary of purged tombstones?
+    /// Asks for the peer's summary of purged tombstones.
     Purged,
-    /// Have you seen these keys deleted? Each comes with all that was ever written to it.
+    /// Asks whether the peer has seen the deletion of these keys. Each key comes with a context of all that was ever
+    /// written to it.
     Retire(BucketId, #[serde(deserialize_with = "at_most::<_, _, RETIRED_MAX>")] Vec<(Bytes, Context)>),
-    /// I have pulled these groups, and they are durable.
+    /// Reports that the sender has pulled these groups, and that they are durable.
     Taken(Taken),
-    /// This layout is agreed, and no node uses it yet. Store it.
+    /// Asks the peer to store a layout that is agreed, but that no node uses yet.
     Store(Arc<Layout>),
-    /// Which versions of this key do you hold, after so many? Together they are too large for one message.
+    /// Asks for the peer's versions of a key, skipping the given number of versions. Used when all versions together
+    /// are too large for one message.
     Versions(BucketId, Bytes, u32),
     /// How much do you hold of these buckets, and under the prefixes of users with a size quota?
     Usage(#[serde(deserialize_with = "at_most::<_, _, BUCKETS_MAX>")] Vec<BucketId>),
     /// Have your proposer take this step of a transaction.
     Propose(Box<Proposal>),
-    /// All keys of these transactions have the outcome.
+    /// Reports that all keys of these transactions know the outcome.
     Finished(#[serde(deserialize_with = "at_most::<_, _, FINISHED_MAX>")] Vec<OpId>),
     /// Mark your data directory, so that no binary below this version opens it.
     MarkDirectory(ProtocolVersion),
     /// This process of mine is about to stop: send it no new requests.
     Stopping(IncarnationId),
-    /// Which members do you reach at their addresses?
+    /// Asks which members the peer reaches at their addresses.
     Reached,
-    /// Which keys does your index have in some leaves, behind this one in its order?
+    /// Asks for the keys that the peer's index has in some leaves, after the given key in the order of the index.
     Prints(Leaves, Option<Bytes>),
-    /// My disk takes so many microseconds.
+    /// Reports the latency of the sender's disk, in microseconds.
     DiskLatency(u64),
     /// Resolve the transactions that depend on the votes of this keyspace: it is closing.
     Release(BucketId),
-    /// Which parts of your purge summary have changed since this mark, above this part?
+    /// Asks for the parts of the peer's purge summary that have changed since the given mark, starting after the given
+    /// part.
     PurgedPage(Option<PurgedMark>, Option<PartId>),
-    /// Which records of a part do you hold, above this key?
+    /// Asks for the peer's records of a part, starting after the given key.
     Copy(StoredPart, Option<Bytes>),
     /// Take this step of a cluster snapshot.
     Snapshot(SnapshotId, snapshot::message::Request),
-    /// Serve these requests of a coordinator in another region, and pass them on.
+    /// Asks the peer to serve these requests of a coordinator in another region, and to pass them on to other replicas.
     Relay(Relay),
-    /// Which of your writes may not have reached me?
+    /// Asks about the peer's writes that may not have reached the sender.
     Backlog,
     /// About the pages of this key's collection.
     Pages(BucketId, Bytes, Box<PagesRequest>),
@@ -101,13 +104,13 @@ pub enum TaskRequest {
     Runs(OpId),
     /// Resolve the transactions that have a vote in this part, and a key in one of these keyspaces.
     Resolve(StoredPart, Vec<BucketId>),
-    /// What have you logged since my checkpoints?
+    /// Asks for the entries that the peer has logged since the sender's checkpoints.
     Poll(PollRequest),
-    /// Which keys does this consumer of a feed need next?
+    /// Asks for the keys that a consumer of a feed needs next.
     Changes(Box<ChangesRequest>),
-    /// As `Range`, with an end.
+    /// Like `Range`, but the range has an end.
     RangeTo(RangeEnd, Box<RangeRequest>),
-    /// As `Changes`, from the replica that a consumer follows to a [witness](crate::service::feed::witness).
+    /// Like `Changes`, but sent by the replica that a consumer follows to a [witness](crate::service::feed::witness).
     Witness(Box<ChangesRequest>),
     /// Whether the peer's data directory holds all that it held then.
     Holds(Sighting),
@@ -118,7 +121,7 @@ pub enum TaskRequest {
 pub enum PagesRequest {
     /// Send some of these pages.
     Fetch {
-        /// Their ids.
+        /// The ids of the pages to fetch.
         #[serde(deserialize_with = "at_most::<_, _, { pages::MISSING_MAX }>")]
         ids: Vec<PageId>,
         /// Add pages below them that have writes beyond this context.
@@ -126,7 +129,7 @@ pub enum PagesRequest {
         /// Keep the pages of this version for a while, under this number.
         pin: Option<(u64, Siblings)>,
     },
-    /// Keep them no longer.
+    /// Releases a pin, so that the peer no longer keeps the pinned pages.
     Unpin(u64),
     /// The versions of the replicas differ too much: pull those of the others.
     CatchUp,
@@ -139,7 +142,8 @@ pub trait GatewayInbox: Send + Sync {
 }
 
 impl TaskRequest {
-    /// The first protocol version that has it. No connection of an earlier one may carry it.
+    /// Returns the first protocol version that has this request. A connection of an earlier version must not carry the
+    /// request.
     #[must_use]
     pub fn since(&self) -> ProtocolVersion {
         match self {
@@ -174,7 +178,7 @@ impl TaskRequest {
 pub struct Proposal {
     /// The key.
     pub key: KeyName,
-    /// The transaction, if it is of one.
+    /// The transaction that the step belongs to, if any.
     pub id: Option<OpId>,
     /// The step.
     pub change: Change,
@@ -185,9 +189,9 @@ pub struct Proposal {
 /// The response to the [`TaskRequest`] of the same name. Lists are in the order of the request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TaskResponse {
-    /// To a request that asks for no data.
+    /// The response to a request that asks for no data.
     Done,
-    /// To any request.
+    /// The peer has refused the request. Any request can get this response.
     Refused(Refusal),
     /// The replica's replies.
     Replica(Vec<ReplicaReply>),
@@ -195,17 +199,18 @@ pub enum TaskResponse {
     Range(HeldPage),
     /// The hashes; none where the node has not built its tree yet.
     Sums(Vec<Option<u64>>),
-    /// The keys that have a record, deleted ones included; some with their versions, if those were wanted.
+    /// The keys that have a record, including deleted keys. Some come with their versions, if the request asked for
+    /// versions.
     Keys(Page<(Listed, Option<Siblings>)>),
     /// The node's summary of purged tombstones.
     Purged(PurgedKeys),
-    /// What it knows of each key, durably.
+    /// The peer's durable knowledge of each key in the request.
     Retire(Vec<Retired>),
-    /// The key without its versions, how many of those are live, and the next of them.
+    /// Three things: the key's state without its versions, the number of live versions, and the next batch of versions.
     Versions(Siblings, u64, Vec<(Dot, Version)>),
-    /// What the node holds.
+    /// The peer's usage, for size quotas.
     Usage(Held),
-    /// What the key has decided.
+    /// The result of the proposal at the key.
     Proposed(Box<Result<KeyResponse, Failure>>),
     /// The members that are up for the node.
     Reached(#[serde(deserialize_with = "at_most::<_, _, NODES_MAX>")] Vec<NodeId>),
@@ -219,7 +224,7 @@ pub enum TaskResponse {
     Snapshot(snapshot::message::Response),
     /// The replies of the replicas that have answered in time.
     Relayed(#[serde(deserialize_with = "at_most::<_, _, NODES_MAX>")] Vec<Relayed>),
-    /// How old those writes are.
+    /// The age of the peer's writes that may not have reached the sender.
     Backlog(Backlog),
     /// The pages that the node has, as far as they fit.
     Pages(Vec<Arc<pages::Page>>),
@@ -231,7 +236,7 @@ pub enum TaskResponse {
     Poll(Vec<Polled>),
     /// The answer for the first partitions, as far as they fit.
     Changes(Vec<Result<ChangedKeys, Refusal>>),
-    /// To `Holds`.
+    /// The response to a `Holds` request.
     Holds(bool),
 }
 
@@ -244,7 +249,7 @@ impl TaskResponse {
         }
     }
 
-    /// Roughly how many bytes it takes, if it can be large.
+    /// Returns the approximate size of the response in bytes, for the kinds that can be large.
     #[must_use]
     pub fn bytes(&self) -> usize {
         match self {
@@ -284,16 +289,16 @@ impl TaskResponse {
 pub struct ReplicaCall {
     /// The bucket.
     pub bucket: BucketId,
-    /// The key; it decides the partition.
+    /// The key, which determines the partition.
     pub key: Bytes,
     /// Microseconds that were left of the operation's deadline when this was sent.
     pub micros_left: u64,
-    /// What is asked.
+    /// The request to the replica.
     pub request: ReplicaRequest,
 }
 
 impl ReplicaCall {
-    /// Roughly how many bytes it takes on the wire.
+    /// Returns the approximate size of the call on the wire, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         64 + self.key.len() + self.request.bytes()
@@ -307,7 +312,7 @@ pub struct Calls(#[serde(deserialize_with = "at_most::<_, _, CALLS_MAX>")] pub V
 /// Requests for several replicas of one region.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Relay {
-    /// The process that coordinates them.
+    /// The process that coordinates the relayed requests.
     pub origin: (NodeId, IncarnationId),
     /// The requests.
     pub calls: Calls,
@@ -316,14 +321,14 @@ pub struct Relay {
     pub others: Vec<NodeId>,
 }
 
-/// What one replica has replied to a [`Relay`].
+/// One replica's replies to a [`Relay`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Relayed {
     /// The replica.
     pub replica: NodeId,
-    /// Its process.
+    /// The incarnation of the replica's process.
     pub incarnation: IncarnationId,
-    /// Its replies.
+    /// The replica's replies.
     pub replies: Vec<ReplicaReply>,
 }
 
@@ -338,7 +343,7 @@ impl Relayed {
 pub struct Backlog {
     /// The age of the oldest hint, or zero.
     pub oldest_micros: u64,
-    /// For how long the node has neither dropped a hint nor restarted.
+    /// The time for which the node has neither dropped a hint nor restarted, in microseconds.
     pub complete_micros: u64,
 }
 
@@ -352,7 +357,7 @@ pub struct RangeRequest {
     /// The partitions.
     #[serde(deserialize_with = "at_most::<_, _, { SLOTS as usize }>")]
     pub partitions: Vec<PartitionId>,
-    /// Which keys.
+    /// The range of keys to read.
     pub range: Range,
     /// Whether their values are wanted.
     pub with_values: bool,
@@ -365,25 +370,26 @@ pub struct RangeRequest {
 pub struct KeysRequest {
     /// The leaves.
     pub leaves: Leaves,
-    /// Only keys above this one.
+    /// Selects only keys greater than this key.
     pub after: Option<Bytes>,
     /// The sender lacks most of the keys. Include small records, which saves both nodes a lookup of each.
     pub with_versions: bool,
 }
 
-/// What a new replica may copy of a record. Both are missing if it is too large for a page.
+/// The contents of a record that a new replica may copy. Both `chosen` and `versions` are missing if the record is too
+/// large for a page.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Copied {
     /// The key.
     pub key: Bytes,
-    /// Its Paxos state, if that is known to be chosen.
+    /// The key's Paxos state, if that state is known to be chosen.
     pub chosen: Option<Arc<Accepted>>,
-    /// Its eventual versions, unless that state has the same.
+    /// The key's eventual versions, unless the chosen state has the same versions.
     pub versions: Option<Siblings>,
 }
 
 impl Copied {
-    /// Roughly how many bytes it takes on the wire.
+    /// Returns the approximate size of the record on the wire, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let chosen = self.chosen.as_ref().map_or(0, |chosen| chosen.state.bytes());
@@ -391,7 +397,7 @@ impl Copied {
     }
 }
 
-/// What a node has pulled from a peer during rebalancing.
+/// A report of the groups that a node has pulled from a peer during rebalancing.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Taken {
     /// The peer. The node has all that this peer holds of the groups.
@@ -405,9 +411,9 @@ pub struct Taken {
 /// The summary of purged tombstones, as a node stores it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct PurgedKeys {
-    /// What their Paxos registers have done.
+    /// The history of the Paxos registers of the purged keys.
     pub past: Past,
-    /// Their key epochs, in parts: the node, its boot, the part's number, and the encoded epochs.
+    /// The key epochs of the purged keys, in parts: the node, its boot, the part's number, and the encoded epochs.
     pub parts: Vec<(NodeId, BootId, u64, Bytes)>,
 }
 
@@ -420,14 +426,14 @@ pub struct PurgedMark {
     pub changes: u64,
 }
 
-/// Some parts of a purge summary.
+/// One page of a purge summary, with some of the summary's parts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PurgedPage {
     /// The parts.
     pub keys: PurgedKeys,
     /// Whether more follow.
     pub more: bool,
-    /// When they were read.
+    /// Marks the moment when the parts were read.
     pub mark: PurgedMark,
 }
 
@@ -440,7 +446,7 @@ pub enum NoAnswer {
     Overloaded,
     /// The connection broke, or its other end is silent.
     Broken,
-    /// Its time is up.
+    /// The request has timed out.
     TimedOut,
 }
 

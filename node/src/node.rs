@@ -65,7 +65,7 @@ pub struct Node<E: Env> {
     pub(crate) clock: ClusterClock,
     pub(crate) readiness: Mutex<Readiness>,
 
-    /// What the replica keeps in memory of its disk. The disk reports each commit to it.
+    /// The replica's in-memory state about its disk. The disk reports each commit to this storage.
     pub storage: Arc<Storage>,
     pub(crate) loads: Arc<Loads>,
     pub(crate) disk_latency: DiskLatency,
@@ -81,11 +81,11 @@ pub struct Node<E: Env> {
     logins: Mutex<Logins>,
     /// The client requests in flight.
     pub in_flight: InFlight,
-    /// Their memory.
+    /// The memory budget of the requests in flight.
     pub memory: Budget,
     /// How much of their rates users and buckets have used.
     pub(crate) meters: Mutex<Meters>,
-    /// What users and buckets with a size quota hold, as of the last count.
+    /// The usage of users and buckets that have a size quota, as of the last count.
     pub(crate) usage: Mutex<quota::Counts>,
     pub(crate) client_load: ClientLoad,
     /// Takes the messages of other gateways.
@@ -93,7 +93,7 @@ pub struct Node<E: Env> {
 
     /// The operations that this node coordinates.
     pub shards: Shards<E>,
-    /// As at the start, and their last counter since.
+    /// The source of ballots as it was at the start, and the last ballot counter used since then.
     ballots: (Ballots, AtomicU64),
     confirmed: RwLock<Confirmed>,
     pub(crate) transactions: Transactions,
@@ -119,9 +119,9 @@ pub struct Node<E: Env> {
     pub(crate) drop_now: Signal,
 }
 
-/// What a node is started with.
+/// The settings that a node is started with.
 pub struct Settings {
-    /// Its id.
+    /// The node's id.
     pub id: NodeId,
     /// The newest protocol version that its binary speaks.
     pub binary: ProtocolVersion,
@@ -133,9 +133,9 @@ pub struct Settings {
     pub seal: ContextSeal,
     /// Most client requests in flight.
     pub requests_max: usize,
-    /// Bytes for them, see [`Budget`].
+    /// The bytes of memory for requests in flight, see [`Budget`].
     pub request_memory: usize,
-    /// How much it stores in hints for one peer.
+    /// The limits on the hints that the node stores for one peer.
     pub hint_limits: HintLimits,
     /// How likely a weak read checks the other replicas after its answer.
     pub read_repair_chance: f64,
@@ -147,14 +147,14 @@ pub struct Settings {
     pub overrides: Option<Arc<Overrides>>,
 }
 
-/// What a process finds in its data directory.
+/// The state that a process finds in its data directory when it starts.
 #[derive(Debug)]
 pub struct Boot<'a> {
     /// The newest layout that was stored.
     pub layout: Arc<Layout>,
-    /// The metadata as the last process has left it.
+    /// The node metadata as the previous process left it.
     pub last: &'a NodeRecord,
-    /// What the monotonic clock shows now.
+    /// The current reading of the monotonic clock.
     pub began: Tick,
     /// The lowest key epoch that this process may continue.
     pub epoch_floor: KeyEpoch,
@@ -162,7 +162,7 @@ pub struct Boot<'a> {
     pub storage: Arc<Storage>,
     /// A random key of this process, for the passwords that it remembers.
     pub secret: [u8; 32],
-    /// Which peers must accept the data directory.
+    /// The identity check, which says which peers must accept the data directory.
     pub identity: IdentityCheck,
 }
 
@@ -173,33 +173,35 @@ pub struct Timing {
     pub compare_every: u64,
     /// Between two checks whether rebalancing can advance, and between two urgent syncs.
     pub step_every: u64,
-    /// From a start until the node first ends the Paxos register of a deleted key. These registers aged while the
-    /// cluster was down. A client that returns with the token of such a key still finds it for this long.
+    /// The delay from a start until the node first ends the Paxos register of a deleted key. These registers aged while
+    /// the cluster was down. A client that returns with the token of such a key still finds the register during this
+    /// time.
     pub end_registers_after: u64,
-    /// For an answer that takes work.
+    /// The time-out for a response that takes work.
     pub answer_within: u64,
-    /// For a read or a write of the layout register.
+    /// The time-out for a read or a write of the layout register.
     pub agree_within: u64,
-    /// For a peer to acknowledge a notification.
+    /// The time-out for a peer to acknowledge a notification.
     pub note_within: u64,
-    /// For a replica's answer to a read, before a further one is asked.
+    /// How long a read waits for a replica's reply before it asks a further replica.
     pub hedge_after: u64,
-    /// For any answer of a peer, before requests avoid it. Without it, they rely on the failure detector alone, and
-    /// the hedges of reads have no budget.
+    /// How long a peer may give no answer at all before requests avoid that peer. With `None`, requests rely on the
+    /// failure detector alone, and the hedges of reads have no budget.
     pub stall_after: Option<u64>,
-    /// For the answer to a client, whatever it asks for.
+    /// The longest time until a client is answered, whatever deadline the client asks for.
     pub deadline_max: u64,
-    /// For a replica to store a write, before the coordinator keeps a hint.
+    /// How long the coordinator waits for a replica to store a write before it keeps a hint.
     pub hint_after: u64,
-    /// At least, for the reply to a Paxos message, before it is sent again.
+    /// The shortest wait for the reply to a Paxos message before the message is sent again.
     pub resend_after: u64,
     /// Between two heartbeats.
     pub heartbeat_every: u64,
-    /// For a sign of life, before a peer counts as down.
+    /// How long a peer may give no sign of life before it counts as down.
     pub heartbeat_timeout: u64,
-    /// Of bulk copy, before a sync runs beside it. With 0, anti-entropy alone fills a new replica.
+    /// How long a bulk copy runs before a sync starts beside it. With 0, anti-entropy alone fills a new replica.
     pub copy_for: u64,
-    /// With more peers, a node does not sync with all upon each event, and reports a pull to only so many at first.
+    /// The most peers that count as few. A node with more peers does not sync with all of them upon each event, and at
+    /// first reports a pull to only this many.
     pub few_peers: usize,
     /// Most parts of the purge summary in one message.
     pub purged_parts_max: usize,

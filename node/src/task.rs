@@ -19,7 +19,7 @@ use crate::env::{Disk, Page, Walk};
 use crate::message::{NoAnswer, TaskRequest, TaskResponse};
 use crate::{Env, Node};
 
-/// A task rests this many times as long as it works, so that clients hardly notice it.
+/// A task rests this many times as long as it works, so that clients hardly notice the task.
 const REST: u32 = 6;
 /// Work after which a task rests, in microseconds. A request may have to wait so long for a core.
 const BURST: u64 = 250;
@@ -82,7 +82,7 @@ impl<T> FairMutex<T> {
     }
 }
 
-/// Wakes one task, now or when it waits next.
+/// A signal that wakes one task, either now or when the task next waits.
 #[derive(Debug, Default)]
 pub struct Signal {
     is_raised: AtomicBool,
@@ -145,7 +145,7 @@ pub(crate) async fn notify_all(node: &Node<impl Env>, request: TaskRequest) {
     notify(node, request, usize::MAX).await;
 }
 
-/// The same for the first `count_max` of those peers.
+/// Notifies the first `count_max` peers that are up and whose version has the request, and waits for them.
 pub(crate) async fn notify(node: &Node<impl Env>, request: TaskRequest, count_max: usize) {
     let mut peers = node.peer_ids();
     let knows = |version| request.since() <= version || node.options().has(Defect::NewMessageToOldPeer);
@@ -167,7 +167,7 @@ pub(crate) async fn wait(node: &Node<impl Env>, event: impl Future<Output = ()>,
     matches!(select(pin!(event), pin!(node.env.sleep_until(until))).await, Either::Left(_))
 }
 
-/// Rests after work that took so many microseconds, if there are clients who could notice it.
+/// Rests after work that took `worked` microseconds, if there are clients who could notice the work.
 pub(crate) async fn rest(node: &Node<impl Env>, worked: u64) {
     if rest_factor(node) > 0 {
         node.env.sleep_until(node.now().after(REST_MAX.min(worked * u64::from(REST)))).await;
@@ -227,7 +227,8 @@ mod tests {
 
     use super::*;
 
-    /// A node that counted its records once learnt no layout until it was done, and was down for its peers so long.
+    /// Guards against an old bug: a node that counted its records learnt no layout until it was done, and its peers saw
+    /// it as down during that time.
     #[test]
     fn a_task_that_locks_the_layout_again_comes_after_one_that_waits() {
         let layout = FairMutex::<()>::default();

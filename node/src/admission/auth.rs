@@ -22,10 +22,10 @@ use crate::membership::clock::Moment;
 
 /// Wrong secrets that cost no time: people mistype.
 const FREE_FAILURES: u32 = 2;
-/// In microseconds.
+/// The shortest time for which a caller is blocked after failed logins, in microseconds.
 const BLOCK_MIN: u64 = 500_000;
 const BLOCK_MAX: u64 = 30_000_000;
-/// Failures are forgotten after so many microseconds without one.
+/// Failed logins are forgotten after this many microseconds without a new failure.
 const FORGET_AFTER: u64 = 10 * 60 * 1_000_000;
 /// Pairs of user and address whose failures are remembered.
 const GUESSERS_MAX: usize = 4_096;
@@ -42,18 +42,19 @@ pub enum Checked {
 /// A password that may be right.
 #[derive(Debug)]
 pub struct Guess {
-    /// The hash that it has to match.
+    /// The stored hash that the password has to match.
     pub hash: String,
     name: UserName,
     guesser: Guesser,
     keyed: blake3::Hash,
 }
 
-/// What a node remembers of logins.
+/// A node's memory of recent logins, both successful and failed.
 #[derive(Debug)]
 pub struct Logins {
     key: [u8; 32],
-    /// By user: the digest of the stored hash, and the keyed digest of the password that matches it.
+    /// The verified passwords, by user: the digest of the stored hash, and the keyed digest of the password that
+    /// matches that hash.
     right: BTreeMap<UserName, (Digest, blake3::Hash)>,
     wrong: BTreeMap<Guesser, Failures>,
 }
@@ -67,7 +68,7 @@ struct Failures {
     last: Tick,
     /// The keyed digest of the last wrong secret.
     secret: blake3::Hash,
-    /// The digest of the stored hash that Argon2 found it not to match, if it came to that.
+    /// The digest of the stored hash that the password did not match, if Argon2 was run on the password.
     hash: Option<Digest>,
 }
 
@@ -82,7 +83,7 @@ pub fn claimed(layout: &Layout, shown: &Principal, login: Option<&Login>) -> Opt
 }
 
 impl Logins {
-    /// None yet. `key` is random, so that the digests in memory are of no use elsewhere.
+    /// Starts with no remembered logins. `key` is random, so that the digests in memory are of no use elsewhere.
     #[must_use]
     pub fn new(key: [u8; 32]) -> Self {
         Self { key, right: BTreeMap::new(), wrong: BTreeMap::new() }

@@ -30,7 +30,7 @@ pub const NEWCOMERS_MAX: usize = 128;
 /// Connections of one other node: one for requests, one for hints, and what is left of those that broke silently.
 const OF_A_NODE: usize = 4;
 
-/// Most lanes of a node to all its peers together, unless it has more peers.
+/// The most peer connections (lanes) from a node to all its peers together, unless the node has more peers than this.
 const LANES_MAX: usize = 16;
 
 /// Connections of one other node that has the most [`lanes`].
@@ -45,7 +45,7 @@ pub const SCRAPERS_MAX: usize = 16;
 /// A client that has sent a request keeps its slot for this many idle microseconds.
 pub const IDLE_MIN: u64 = 1_000_000;
 
-/// Who is at the other end.
+/// The kind of caller at the other end of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum CallerKind {
     /// The caller has not introduced itself yet.
@@ -69,7 +69,7 @@ pub struct Full;
 pub struct Network(u128);
 
 impl Network {
-    /// That of a caller with this IPv6 address, or this IPv4 address mapped to one.
+    /// Returns the network of a caller with this IPv6 address, or with this IPv4 address mapped to IPv6.
     #[must_use]
     pub fn of(address: u128) -> Self {
         let is_ipv4 = address >> 32 == 0xffff;
@@ -77,18 +77,18 @@ impl Network {
     }
 }
 
-/// What a connection does at present.
+/// The current activity of a connection.
 #[derive(Clone, Copy, Debug)]
 pub struct Activity {
-    /// Where it comes from.
+    /// The network that the connection comes from.
     pub from: Network,
-    /// Whether it has ever asked for something.
+    /// Whether the connection has ever sent a request.
     pub has_asked: bool,
-    /// Microseconds since it last did, or else since it was made.
+    /// Microseconds since the connection's last request or, if there was none, since the connection was opened.
     pub quiet_for: u64,
-    /// Whether a request of it is under way.
+    /// Whether a request of this connection is in flight.
     pub is_busy: bool,
-    /// What it holds.
+    /// The bytes of memory that the connection holds.
     pub bytes: usize,
 }
 
@@ -100,8 +100,8 @@ impl Activity {
     }
 }
 
-/// Which connection has to close for one more of its kind, if any. Those that are `open` come with their numbers, the
-/// oldest first.
+/// Chooses the connection that must close, if any, to make room for a new connection of this `kind`. `open` lists the
+/// open connections with their numbers, the oldest first.
 ///
 /// # Errors
 /// The new one is refused.

@@ -40,14 +40,14 @@ impl InFlight {
     }
 }
 
-/// What a request holds of the node's limits, until this is dropped. The default holds nothing: it is for the node's
-/// own requests.
+/// A request's share of the node's limits, which is released when the permit is dropped. The default permit holds
+/// nothing, and is for the node's own requests.
 #[derive(Debug, Default)]
 pub struct Permit {
     count: Option<Arc<AtomicUsize>>,
-    /// For the values that it brings.
+    /// The memory reserved for the values that the request carries.
     memory: Reservation,
-    /// Its entry in the admission queue, if it is large.
+    /// The request's entry in the admission queue, if the request is large.
     pub(crate) queue_entry: Option<QueueEntry>,
 }
 
@@ -73,7 +73,7 @@ pub(crate) fn admit(node: &Node<impl Env>) -> Result<Permit, Failure> {
     admit_weak(node)
 }
 
-/// The same for one that a provisional node may serve. If it has a level, [`admit_level`] must follow.
+/// Admits a request that a provisional node may serve. If the request has a level, [`admit_level`] must follow.
 pub(crate) fn admit_weak(node: &Node<impl Env>) -> Result<Permit, Failure> {
     node.identity.verdict()?;
     let InFlight { count, limit, is_closed } = &node.in_flight;
@@ -105,7 +105,7 @@ pub(crate) fn reserve(node: &Node<impl Env>, bytes: usize) -> Result<Reservation
     node.memory.requests.take(bytes).ok_or_else(|| overloaded(node))
 }
 
-/// Counts a refusal, and returns it.
+/// Counts a refusal for overload, and returns the `Overloaded` failure.
 pub(super) fn overloaded(node: &Node<impl Env>) -> Failure {
     node.env.observe(Event::Overloaded);
     Reason::Overloaded.into()

@@ -1,7 +1,7 @@
 //! Admission queue: large requests wait when a node is busy.
 //!
-//! More of them fit into memory than a node can finish in time. If it began them all, each would get half done and
-//! then time out, and so would the small requests between them (`docs/internals/design/overload.md`).
+//! More large requests fit into memory than a node can finish in time. If the node began them all, each would get half
+//! done and then time out, and so would the small requests between them (`docs/internals/design/overload.md`).
 //!
 //! **Promise.** The large requests of a class begin in the order of their arrival, a *window* of bytes at a time. Small
 //! ones never queue. There are four classes: requests on one key and transactions, each large or very large.
@@ -36,7 +36,8 @@ use crate::{Env, Node};
 const LARGE_IN_WINDOW: usize = 256;
 const VERY_LARGE_IN_WINDOW: usize = 32;
 
-/// So many reads at a time make a node busy. Memory does not show them before their replies come.
+/// The number of concurrent reads that makes a node busy. Reads are counted because they reserve no memory until their
+/// replies arrive.
 const READS_MIN: usize = 16;
 
 /// The longest queue: half of the requests that a node admits by default.
@@ -51,9 +52,9 @@ const SIZE_MICROS: u64 = 10_000_000;
 #[derive(Debug)]
 pub struct AdmissionQueue {
     window_bytes: usize,
-    /// Each [`QueueEntry`] has a clone.
+    /// The queue itself. Each [`QueueEntry`] holds a clone of the `Arc`.
     queue: Arc<Mutex<Queue>>,
-    /// Each read has a clone.
+    /// Counts the reads in flight: each read holds a clone of the `Arc`.
     reads: Arc<()>,
     sizes: Mutex<Sizes>,
     /// The tick from which all of them are too old.
@@ -74,7 +75,7 @@ struct Queue {
 /// How much work a request is.
 #[derive(Clone, Copy, Debug)]
 struct Weight {
-    /// Bytes that it brings.
+    /// The bytes that the request itself carries.
     own: usize,
     /// Bytes that its keys hold.
     stored: usize,
@@ -84,13 +85,13 @@ struct Weight {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
     Read,
-    /// Of the key with this hash.
+    /// A change of the key with this hash.
     Change(u64),
-    /// It may stay in the window for long, while it waits for another transaction.
+    /// A transaction, which may stay in the window for a long time while it waits for another transaction.
     Transaction,
 }
 
-/// An entry in the queue, until it is dropped.
+/// A request's entry in the admission queue. Dropping the entry removes it from the queue.
 #[derive(Debug)]
 pub(crate) struct QueueEntry(Arc<Mutex<Queue>>, u64);
 
@@ -118,7 +119,7 @@ impl Queue {
 }
 
 impl AdmissionQueue {
-    /// With a window of so many bytes.
+    /// Creates an empty queue with a window of `window_bytes` bytes.
     #[must_use]
     pub fn new(window_bytes: usize) -> Self {
         let queue = Arc::new(Mutex::new(Queue { window_bytes, ..Queue::default() }));
@@ -173,7 +174,7 @@ impl AdmissionQueue {
     }
 }
 
-/// On a busy node, queues a request on one key if it is large. It brings `own` bytes.
+/// Queues a request on one key, if the node is busy and the request is large. The request carries `own` bytes.
 pub(crate) async fn of_key(
     node: &Node<impl Env>,
     key: &Key,
@@ -193,7 +194,7 @@ pub(crate) async fn of_key(
     Box::pin(wait_in_queue(node, Weight { own, stored, kind }, deadline)).await.map(Some)
 }
 
-/// The same for a transaction that brings `own` bytes.
+/// Queues a transaction, if the node is busy and the transaction is large. The transaction carries `own` bytes.
 pub(crate) async fn of_transaction(
     node: &Node<impl Env>,
     own: usize,
@@ -217,7 +218,7 @@ pub(crate) async fn of_transaction(
         return Ok(None);
     }
     let entry = wait_in_queue(node, Weight { own, stored, kind: Kind::Transaction }, deadline).await?;
-    // Its answer will not show the new sizes of the keys.
+    // The transaction's response will not show the new sizes of the keys.
     if let Some(mut sizes) = queue.sizes(node.now()) {
         transaction.keys.iter().for_each(|name| _ = sizes.remove(&hash(name.bucket, &name.key)));
     }
@@ -237,7 +238,8 @@ fn size(node: &Node<impl Env>, key: &StorageKey, now: Tick) -> Option<usize> {
     noted.filter(|(_, at)| now.since(*at) < SIZE_MICROS).map(|(bytes, _)| bytes).or_else(|| read_size(node, key, false))
 }
 
-/// The same for any other key. A slow disk is not waited for: the key then counts as small.
+/// Returns the size of a key whose record must be loaded from disk. Does not wait for a slow disk: the key then counts
+/// as small.
 async fn size_on_disk(node: &Node<impl Env>, key: &StorageKey) -> usize {
     node.loads.note_cold(key);
     let slow = node.layout().of_part(key.part()).and_then(|placed| disk_latency::slow(node, placed.homes.as_slice()));

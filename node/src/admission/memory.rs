@@ -29,20 +29,20 @@ use crate::admission::large_requests::AdmissionQueue;
 /// Reservations up to this size are not counted.
 pub const SMALL_BYTES: usize = 1 << 10;
 
-/// What a proposer with a small state takes. It is counted with the request that makes it, if that makes several.
+/// The memory that a proposer with a small state takes. A request that creates several proposers is charged for them.
 pub const PROPOSER_BYTES: usize = 16 << 10;
 
-/// What an operation holds beside its values, roughly.
+/// The approximate memory that an operation holds in addition to its values.
 const OPERATION_BYTES: usize = 4 << 10;
 
-/// What requests of a node may take.
+/// The memory pools from which a node's requests reserve.
 #[derive(Debug)]
 pub struct Budget {
-    /// For all requests.
+    /// The pool for all requests.
     pub requests: Arc<Memory>,
-    /// For those of them that continue after their answer.
+    /// The pool for the requests that continue after they have answered.
     pub background: Arc<Memory>,
-    /// For what is sent to other regions. So a cut link leaves memory for local requests.
+    /// The pool for messages to other regions. It is limited so that a cut link leaves memory for local requests.
     pub far: Arc<Memory>,
     /// The admission queue of large requests. Its window is a sixty-fourth of the whole.
     pub large_requests: AdmissionQueue,
@@ -72,19 +72,19 @@ impl Budget {
         self.computed.take(bytes.min(self.computed.bytes_max()))
     }
 
-    /// For those requests that wait for one other node or are under way to it.
+    /// Creates a pool for the requests that are queued for one peer or in flight to that peer.
     pub fn for_one_peer(&self) -> Arc<Memory> {
         self.requests.part(self.part_bytes_max)
     }
 }
 
-/// What one operation of the coordinator holds.
+/// The memory that one operation of the coordinator holds.
 #[derive(Debug, Default)]
 pub struct Held {
-    /// Of what it has written or received.
+    /// The size of the data that the operation has written or received.
     pub(crate) bytes: usize,
     replies: Reservation,
-    /// For the state that a proposer has begun with.
+    /// The reservation for the state that a proposer started with.
     state: Reservation,
 }
 
@@ -114,7 +114,7 @@ impl Held {
         self.replies.grow(&budget.background, OPERATION_BYTES + self.bytes)
     }
 
-    /// Its reservations, which an answer keeps until the caller receives it.
+    /// Returns the operation's reservations, which a response keeps until the caller receives it.
     #[must_use]
     pub fn for_answer(&self) -> [Reservation; 2] {
         [self.replies.clone(), self.state.clone()]
@@ -160,7 +160,8 @@ impl Memory {
         reservation.grow(self, bytes).then_some(reservation)
     }
 
-    /// The same, but for a quarter of the pool at most. So the largest value can go to several replicas at once.
+    /// Reserves `bytes`, but at most a quarter of the pool, so that the largest value can go to several replicas at
+    /// once.
     pub fn take_shared(self: &Arc<Self>, bytes: usize) -> Option<Reservation> {
         self.take(bytes.min(self.bytes_max() / 4))
     }
@@ -193,7 +194,7 @@ struct Reserved {
 }
 
 impl Reservation {
-    /// Grows to at least `bytes`, if they fit.
+    /// Grows the reservation to at least `bytes`. Returns false if the pool has no room.
     fn grow_to(&mut self, memory: &Arc<Memory>, bytes: usize) -> bool {
         let reserved = self.0.as_ref().map_or(0, |reserved| reserved.bytes.load(Ordering::Relaxed));
         self.grow(memory, bytes.saturating_sub(reserved))

@@ -32,18 +32,18 @@ const PEERS_MAX: usize = 16;
 /// A bucket and a prefix.
 type Keys = (BucketId, Bytes);
 
-/// What is held of some keys, by partition.
+/// The usage of each set of keys (a bucket or a prefix), by partition.
 pub type Held = BTreeMap<Keys, BTreeMap<PartitionId, Usage>>;
 
 /// The last counts.
 #[derive(Debug, Default)]
 pub struct Counts {
-    /// In the whole cluster, for payers with a size quota.
+    /// The usage in the whole cluster of each payer that has a size quota.
     all: BTreeMap<Payer, Usage>,
 }
 
 impl Counts {
-    /// What a payer with a size quota holds.
+    /// Returns the usage of a payer that has a size quota.
     #[must_use]
     pub fn of(&self, payer: &Payer) -> Usage {
         self.all.get(payer).copied().unwrap_or_default()
@@ -145,7 +145,7 @@ async fn gather(node: &Node<impl Env>, wanted: &BTreeSet<(Payer, Keys)>) -> Held
     all
 }
 
-/// What this node holds of some buckets and under all prefixes, in the partitions that it owns and has counted.
+/// Returns this node's usage for `buckets` and for all prefixes, in the partitions that the node owns and has counted.
 pub(crate) fn held(node: &Node<impl Env>, buckets: &[BucketId]) -> Held {
     let mut held = Held::new();
     for part @ (bucket, partition) in own_parts(node) {

@@ -25,7 +25,7 @@ const WAITING_MAX: usize = 65_536;
 
 type Waiting = (Work, OperationId, Tick);
 
-/// What an operation waits for.
+/// The deferred work that an operation waits for.
 #[derive(Debug)]
 pub(super) enum Work {
     /// A request to the local replica, perhaps after its record is loaded.
@@ -38,11 +38,11 @@ pub(super) enum Work {
 #[derive(Debug)]
 pub(super) struct Faulted {
     pub(super) fetcher: Fetcher,
-    /// The write that it was to give a dot. Without one, it is the step of a proposer.
+    /// The write that was about to get a dot. `None` means that the interrupted step was a proposer's.
     pub(super) mint: Option<Box<Mint>>,
 }
 
-/// The queue to the task that serves them.
+/// The queue to the task that serves deferred requests.
 #[derive(Debug)]
 pub(crate) struct Deferred(mpsc::UnboundedSender<Waiting>, Mutex<Option<mpsc::UnboundedReceiver<Waiting>>>);
 

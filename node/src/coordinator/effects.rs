@@ -57,7 +57,7 @@ pub(super) struct Effects<'a, E: Env> {
     pub(super) node: &'a Node<E>,
     /// Requests that leave when the shard's lock is released.
     outgoing: &'a mut SmallVec<[Outgoing; 4]>,
-    /// When the step began. One reading of the clock serves all of it.
+    /// The time when the step began. The whole step uses this one reading of the clock.
     pub(super) now: Tick,
     /// Where the write that was just begun must go instead.
     pub(super) forward: Option<Forward>,
@@ -259,7 +259,7 @@ impl<'a, E: Env> Effects<'a, E> {
         }
     }
 
-    /// When a request of an operation is of no use any more.
+    /// Returns the time after which an operation's requests to replicas are useless.
     fn deadline(&self, task: &Task<E::Trace>) -> Tick {
         match task.kind {
             Kind::Propose => task.deadline.max(self.now.after(PROPOSER_MICROS_MIN)),

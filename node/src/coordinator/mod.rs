@@ -99,7 +99,7 @@ struct Coordinator<E: Env> {
     hedges: HedgeBudget,
 }
 
-/// One for each kind of machine. They are empty between two steps, so all operations share them.
+/// One outbox for each kind of state machine. The outboxes are empty between two steps, so all operations share them.
 #[derive(Debug, Default)]
 struct Outboxes {
     read: Outbox<Result<ReadAnswer, Failure>>,
@@ -125,14 +125,14 @@ impl<E: Env> Default for Coordinator<E> {
     }
 }
 
-/// One operation under way.
+/// One operation in flight.
 struct Running<E: Env> {
     task: Task<E::Trace>,
     machine: Machine,
     undecided: UndecidedReplies,
-    /// It continues after its answer.
+    /// Whether the operation continues after it has answered its caller.
     is_background: bool,
-    /// Its hedge has been put off once.
+    /// Whether the operation's hedge has already been postponed once.
     is_hedge_overdue: bool,
 }
 
@@ -145,7 +145,7 @@ enum Machine {
 }
 
 impl Machine {
-    /// What the session of a read has seen.
+    /// Returns the context that the session of a read has seen. Other operations return an empty context.
     fn seen(&self) -> Context {
         match self {
             Self::Read(read, ..) => read.seen().clone(),
@@ -164,7 +164,7 @@ impl Machine {
     }
 }
 
-/// Who waits for a proposer.
+/// A change or a read that waits for a proposer.
 #[derive(Debug)]
 enum Waiter {
     Change(Caller),
@@ -175,7 +175,7 @@ enum Waiter {
 #[derive(Debug)]
 struct PendingRead {
     reader: Reader,
-    /// What the session has seen.
+    /// The context that the reader's session has seen.
     seen: Context,
     began: Tick,
     rounds: u8,
@@ -190,7 +190,7 @@ impl<E: Env> Coordinator<E> {
         self.resume(effects);
     }
 
-    /// Gives a request to the machine that serves it.
+    /// Passes a request to the state machine that serves it.
     fn dispatch(
         &mut self,
         effects: &mut Effects<'_, E>,
@@ -230,7 +230,7 @@ impl<E: Env> Coordinator<E> {
         self.start(effects, key, (location, level, deadline), machine);
     }
 
-    /// Gives an operation an input, unless it has ended.
+    /// Delivers an input to an operation, unless the operation has ended.
     fn deliver(&mut self, effects: &mut Effects<'_, E>, number: u64, input: Input) {
         self.out.clear();
         if let Some(mut operation) = self.operations.remove(&number) {
@@ -354,7 +354,7 @@ impl<E: Env> Coordinator<E> {
         self.run_with(effects, operation, &mut Ready::new());
     }
 
-    /// The same with inputs that wait for it.
+    /// Runs an operation, and feeds it the inputs that wait in `ready`.
     fn run_with(&mut self, effects: &mut Effects<'_, E>, mut operation: Box<Running<E>>, ready: &mut Ready) {
         loop {
             self.carry_out(effects, &mut operation, ready);
@@ -660,7 +660,7 @@ impl<E: Env> Running<E> {
         }
     }
 
-    /// Whether it has answered its caller. A proposer has many.
+    /// Returns whether the operation has answered its caller. Always false for a proposer, which has many callers.
     fn has_answered(&self) -> bool {
         match &self.machine {
             Machine::Read(_, caller) | Machine::Write(_, caller) => caller.is_none(),
@@ -669,7 +669,7 @@ impl<E: Env> Running<E> {
         }
     }
 
-    /// Whether it has no work left.
+    /// Returns whether the operation has no work left.
     fn is_done(&self) -> bool {
         match &self.machine {
             Machine::Read(read, ..) => read.is_done(),

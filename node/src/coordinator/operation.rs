@@ -14,49 +14,49 @@ use crate::message::ReplicaCall;
 /// Names an operation within one process, for [`deliver`](super::deliver).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OperationId {
-    /// The shard that has it.
+    /// The shard that holds the operation.
     pub shard: usize,
-    /// Its number there.
+    /// The operation's number within its shard.
     pub number: u64,
 }
 
-/// What an operation does.
+/// The kind of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// It reads below linearizable.
+    /// A read at a level below linearizable.
     Read,
-    /// It writes below linearizable.
+    /// A write at a level below linearizable.
     Write,
-    /// It reads at linearizable.
+    /// A read at linearizable.
     LinearizableRead,
-    /// It is the proposer of its key, which takes one change after the other.
+    /// The proposer of a key, which handles one change after another.
     Propose,
 }
 
 /// An operation without its state machine.
 #[derive(Debug)]
 pub struct Task<T> {
-    /// Its id.
+    /// The operation's id.
     pub id: OperationId,
-    /// What it does.
+    /// The kind of the operation.
     pub kind: Kind,
     /// The key.
     pub key: Key,
     /// The level.
     pub level: ScopedLevel,
-    /// What the observer keeps with it.
+    /// The data that the observer attaches to the operation.
     pub trace: T,
     pub(super) location: Location,
     pub(super) deadline: Tick,
-    /// When an eventual write must have begun.
+    /// The latest time at which an eventual write may begin.
     pub(super) begin_by: Option<Tick>,
-    /// Its operation id and its announced dot, until it has used that.
+    /// The write's operation id and announced dot, until the write has used the dot.
     pub(super) reserved: Option<(OpId, Dot)>,
-    /// What the local replica has answered to a read. Peers are sent its digest.
+    /// The local replica's reply to a read. Peers are sent the digest of this reply.
     pub(super) local: Option<Siblings>,
-    /// Its memory.
+    /// The memory that the operation holds.
     pub(super) held: Held,
-    /// The timers to cancel when it ends.
+    /// The timers to cancel when the operation ends.
     pub(super) timers: SmallVec<[(Tick, Timer); 2]>,
 }
 
@@ -104,7 +104,7 @@ impl<T: Default> Task<T> {
 pub enum AfterSync {
     /// The answer of this node's replica.
     Reply(ReplicaReply),
-    /// That a hint for this node is kept.
+    /// The news that a hint for this node is stored.
     Hint(NodeId),
 }
 
@@ -128,12 +128,13 @@ pub struct Outgoing {
     pub to: NodeId,
     /// The request. The network sets its `micros_left` when it leaves.
     pub call: ReplicaCall,
-    /// When serving it is of no use any more.
+    /// The time after which serving the request is useless.
     pub deadline: Tick,
-    /// The operation that sends it.
+    /// The operation that sends the request.
     pub from: OperationId,
     /// Whether that operation waits for the reply.
     pub is_awaited: bool,
-    /// Its record is probably not in memory. Other requests should not share its message, and so its wait.
+    /// Whether the key's record is probably not in memory. Other requests should not share a message with such a
+    /// request, because they would have to wait with it.
     pub is_cold: bool,
 }

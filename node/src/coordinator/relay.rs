@@ -109,7 +109,8 @@ fn batches(waiting: Vec<Waiting>) -> Vec<Vec<Waiting>> {
     full
 }
 
-/// Gives each request of a batch its reply, or else sends it directly.
+/// Sends a batch of requests through the relay, and delivers the replies. A request that gets no reply is sent directly
+/// to the replica.
 async fn exchange(node: &Node<impl Env>, batch: Vec<Waiting>) {
     let (relay, others) = (batch[0].0.to, &batch[0].1);
     let relayed = ask_relay(node, &batch).await;

@@ -26,18 +26,18 @@ pub struct Request<K> {
     pub key: K,
     /// The level.
     pub level: ScopedLevel,
-    /// When to answer at the latest.
+    /// The latest time at which to answer.
     pub deadline: Tick,
     /// The operation.
     pub operation: Operation,
 }
 
-/// What a request does to its key.
+/// The operation that a request performs on its key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Operation {
     /// Read; the answer covers `seen`.
     Read {
-        /// What its session has seen.
+        /// The context that the reader's session has seen.
         seen: Context,
     },
     /// Put or delete below linearizable.
@@ -46,13 +46,13 @@ pub enum Operation {
         op: OpId,
         /// Whether an earlier attempt may have had an effect.
         attempt: Attempt,
-        /// The last tick at which it may begin, that is, read what it replaces.
+        /// The last tick at which the write may begin, that is, read the versions that it replaces.
         begin_by: Option<Tick>,
-        /// What it replaces.
+        /// The versions that the write replaces.
         seen: Seen,
-        /// What its session has seen, if a blind write can replace that.
+        /// The context that the writer's session has seen, if a blind write can replace those versions.
         session: Context,
-        /// What it puts.
+        /// The content that the write stores.
         body: Body,
     },
     /// Change a collection or a counter below linearizable.
@@ -61,11 +61,11 @@ pub enum Operation {
         op: OpId,
         /// Whether an earlier attempt may have had an effect.
         attempt: Attempt,
-        /// The last tick at which it may begin.
+        /// The last tick at which the edit may begin.
         begin_by: Option<Tick>,
         /// The change.
         command: Command,
-        /// How many milliseconds ago it was first sent.
+        /// The number of milliseconds since the edit was first sent.
         age_ms: u64,
     },
     /// Change the key by consensus.
@@ -74,7 +74,7 @@ pub enum Operation {
         op: OpId,
         /// Whether an earlier attempt may have had an effect.
         attempt: Attempt,
-        /// What is to happen.
+        /// The change to apply.
         change: paxos::Change,
     },
     /// A node's own change by consensus. It is idempotent, so it has no operation id.
@@ -131,7 +131,7 @@ impl Operation {
         }
     }
 
-    /// Which attempt of it this is.
+    /// Returns which attempt of the operation this is.
     #[must_use]
     pub fn attempt(&self) -> Attempt {
         match self {
@@ -160,7 +160,8 @@ impl Operation {
         self.expiring(extras.ttl_ms, now_ms)?.at(level, bucket)?.fenced(extras.fence)
     }
 
-    /// Checks it for this level. At `linearizable`, a put, delete or command becomes a change by consensus.
+    /// Checks that the operation is valid at `level`. At `linearizable`, a put, delete or command becomes a change by
+    /// consensus.
     fn at(self, level: Level, bucket: WritePolicy<'_>) -> Result<Self, Reason> {
         for value in self.values() {
             check_length(Sized::Value, value.len())?;
@@ -218,7 +219,7 @@ impl Operation {
         Ok(Self::Change { op, attempt, change: paxos::Change::Fenced { fence, change: Box::new(change) } })
     }
 
-    /// The values that it brings.
+    /// Returns the values that the operation carries.
     pub fn values(&self) -> impl Iterator<Item = &Bytes> {
         let (put, change): (&[Bytes], _) = match self {
             Self::Read { .. } => (&[], None),
@@ -234,12 +235,12 @@ fn expiry_ms(ttl_ms: u64, now_ms: u64) -> Result<u64, Reason> {
     Ok(now_ms.saturating_add(check_ttl(ttl_ms)?))
 }
 
-/// What a client may add to a write or a change.
+/// The options that a client may add to a write or a change.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Extras {
-    /// The value that it puts expires after this time.
+    /// The time to live of the written value, in milliseconds.
     pub ttl_ms: Option<u64>,
-    /// It is done only if the key was not changed with a greater fencing token.
+    /// A fencing token: the write is applied only if the key was not changed with a greater token.
     pub fence: Option<Token>,
 }
 
@@ -248,9 +249,9 @@ pub struct Extras {
 pub struct WritePolicy<'a> {
     /// The bucket's name, for error messages.
     pub name: &'a str,
-    /// Whether it accepts writes below linearizable.
+    /// Whether the bucket accepts writes below linearizable.
     pub write_mode: WriteMode,
-    /// Whether it accepts writes without a context.
+    /// Whether the bucket accepts writes without a context.
     pub blind_writes: bool,
 }
 
@@ -287,23 +288,23 @@ impl<'a> WritePolicy<'a> {
 /// The response to a request that has succeeded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Response {
-    /// To a read.
+    /// The response to a read.
     Read(ReadAnswer),
-    /// To a read at linearizable: the newest chosen state.
+    /// The response to a read at linearizable: the newest chosen state.
     State {
         /// The state.
         state: PaxosState,
-        /// What was reached.
+        /// The receipt, which says what the read achieved.
         receipt: Receipt,
     },
-    /// To a write.
+    /// The response to a write.
     Written(Written),
-    /// To a change: it was decided, but not necessarily applied.
+    /// The response to a change, which was decided but not necessarily applied.
     Decided(Box<Done>),
 }
 
 impl Response {
-    /// What became of a change.
+    /// Returns the outcome of a change.
     ///
     /// # Panics
     /// If the request was no change.

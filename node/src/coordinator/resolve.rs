@@ -15,7 +15,7 @@ use crate::Env;
 use crate::coordinator::operation::Task;
 use crate::coordinator::request::{Request, Response};
 
-/// Who waits for a linearizable read.
+/// The caller or operation that waits for a linearizable read.
 #[derive(Debug)]
 pub(super) enum Reader {
     Caller(Caller),
@@ -59,7 +59,7 @@ impl Waiter {
 impl<E: Env> Coordinator<E> {
     /// Begins the linearizable read for an operation.
     pub(super) fn resolve(&mut self, effects: &mut Effects<'_, E>, task: &Task<E::Trace>) {
-        // It ends first, so that the operation can say what it was waiting for.
+        // The linearizable read times out first, so that the operation can say what it was waiting for.
         let deadline = Tick(task.deadline.0.saturating_sub(1));
         let request = Request::linearizable_read(task.key.clone(), deadline);
         let Ok(Plan::Linearizable(machine)) = plan(effects.node, &request, &task.location, Origin::Direct, effects.now)

@@ -29,13 +29,14 @@ use crate::membership::stalls;
 use crate::task::{Signal, lock, wait};
 use crate::{Env, Node};
 
-/// So many replies take well below a millisecond, the resolution of timers.
+/// The number of replies that share one reading of the clock. Handling them takes well below a millisecond, the
+/// resolution of timers.
 const REPLIES_PER_READING: usize = 16;
 
 /// No timer is set.
 const NEVER: u64 = u64::MAX;
 
-/// All operations of a node.
+/// All operations in flight on a node, divided into shards.
 pub struct Shards<E: Env> {
     shards: Box<[Mutex<Shard<E>>]>,
     /// The tick of the next timer, or [`NEVER`].
@@ -48,13 +49,13 @@ type Shard<E> = (Coordinator<E>, Timers);
 /// How a request has arrived.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Origin<'a> {
-    /// By itself, from a client or a task.
+    /// The request came on its own, from a client or a task.
     Direct,
-    /// From another node, which has not coordinated it.
+    /// Another node forwarded the request without coordinating it.
     Forwarded,
-    /// At a replica whose disk is too slow to load its record.
+    /// The request is at a replica whose disk is too slow to load the key's record.
     SlowDisk,
-    /// In a batch of writes that began with this key.
+    /// The request is part of a batch of writes that began with this key.
     Batch(&'a Key),
 }
 
@@ -95,7 +96,7 @@ impl<E: Env> Shards<E> {
     }
 }
 
-/// Begins an operation, which holds `permit` until it answers. It goes on even if the future is dropped.
+/// Begins an operation, which holds `permit` until it answers. The operation continues even if the future is dropped.
 ///
 /// # Errors
 /// It is an eventual write that another node must coordinate.
@@ -130,7 +131,7 @@ pub fn run<E: Env>(
     begin(node, request, permit, Origin::Direct).expect("only eventual writes are forwarded")
 }
 
-/// The same for a task of this node, which needs no permit.
+/// Runs an operation for a task of this node, which needs no permit.
 pub(crate) async fn run_own(node: &Node<impl Env>, request: Request<StorageKey>) -> Result<Response, Failure> {
     let Request { key, level, deadline, operation } = request;
     let key = node.key(key.bucket(), Bytes::copy_from_slice(key.key())).ok_or(Refusal::UnknownBucket)?;
@@ -143,7 +144,8 @@ pub fn stopped() -> Failure {
     Failure { outcome: Outcome::Unknown, ..Reason::ShuttingDown.into() }
 }
 
-/// Gives an operation an input, unless it has ended. The caller must hold no lock that the operation could need.
+/// Delivers an input to an operation, unless the operation has ended. The caller must hold no lock that the operation
+/// could need.
 pub fn deliver(node: &Node<impl Env>, to: OperationId, input: Input) {
     match input {
         Input::Reply { from, reply } => deliver_replies(node, from, [(to, reply)]),
@@ -151,7 +153,7 @@ pub fn deliver(node: &Node<impl Env>, to: OperationId, input: Input) {
     }
 }
 
-/// The same for the replies in one message. They share a reading of the clock.
+/// Delivers the replies of one message to their operations. The replies share readings of the clock.
 pub fn deliver_replies(
     node: &Node<impl Env>,
     from: NodeId,
@@ -208,7 +210,7 @@ fn step<E: Env, T>(
     step_at(node, (shard, node.now()), work)
 }
 
-/// The same for a caller that has read the clock since its input came.
+/// Runs one step in a shard, for a caller that has already read the clock since its input arrived.
 fn step_at<E: Env, T>(
     node: &Node<E>,
     (shard, now): (usize, Tick),

@@ -15,10 +15,10 @@ use quorate_ring::NodeId;
 use crate::task::{lock, update};
 use crate::{Env, Node};
 
-/// A peer's clock reading is ignored if it took longer to arrive: it says too little.
+/// The longest time that a peer's clock reading may take to arrive. An older reading is too imprecise, and is ignored.
 const AGE_MICROS_MAX: u64 = AHEAD_MS_MAX * 1_000 / 2;
 
-/// What the clocks of a machine show at one moment.
+/// The readings of a machine's clocks at one moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Moment {
     /// The monotonic clock.
@@ -27,7 +27,7 @@ pub struct Moment {
     pub wall_ms: u64,
 }
 
-/// The time of day, as this node tells it. Only heartbeats take a lock.
+/// This node's estimate of the time of day. Only heartbeats take a lock.
 #[derive(Debug, Default)]
 pub struct ClusterClock {
     options: Options,
@@ -135,12 +135,12 @@ impl<E: Env> Node<E> {
             .then(|| estimate.bounds_ms(now.tick, now.wall_ms))
     }
 
-    /// What this machine's clocks show.
+    /// Reads this machine's clocks.
     pub fn moment(&self) -> Moment {
         self.moment_at(self.now())
     }
 
-    /// The same with a tick that was just read.
+    /// Reads the wall clock, and pairs the reading with a `tick` that the caller has just read.
     pub(crate) fn moment_at(&self, tick: Tick) -> Moment {
         Moment { tick, wall_ms: self.env.wall_ms() }
     }

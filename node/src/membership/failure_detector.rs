@@ -45,11 +45,11 @@ pub struct FailureDetector {
     used_by: Option<IncarnationId>,
     /// Heartbeats since the last sign of life.
     silent_beats: u64,
-    /// When the last heartbeat was due.
+    /// The time when the last heartbeat was due.
     last_beat: Option<Tick>,
-    /// When either node was last known to be unreachable.
+    /// The last time when either this node or the peer was known to be unreachable.
     interrupted: Option<Tick>,
-    /// When the last complete anti-entropy sync with the peer began.
+    /// The time when the last complete anti-entropy sync with the peer began.
     synced: Option<Tick>,
     /// How many more syncs with the peer a restarted node tries before it calls itself ready.
     first_syncs_left: u8,
@@ -167,7 +167,7 @@ impl FailureDetector {
         self.every_micros.saturating_mul(self.silent_beats) >= self.timeout_micros()
     }
 
-    /// Whether it has given none for so long that a new connection is worth trying.
+    /// Returns whether the peer has been silent for so long that a new connection is worth trying.
     #[must_use]
     pub fn needs_new_connection(&self) -> bool {
         self.every_micros.saturating_mul(self.silent_beats) >= self.timeout_micros().saturating_mul(TIMEOUTS_MAX)
@@ -183,13 +183,13 @@ impl FailureDetector {
         self.first_syncs_left = if has_pulled { 0 } else { self.first_syncs_left.saturating_sub(1) };
     }
 
-    /// Whether this process has yet to pull from the peer what the node missed while it was stopped.
+    /// Returns whether this process has yet to pull from the peer the writes that the node missed while it was stopped.
     #[must_use]
     pub fn awaits_first_sync(&self) -> bool {
         self.first_syncs_left > 0
     }
 
-    /// When the last complete sync began, if that was after the last interruption.
+    /// Returns the time when the last complete sync began, if that was after the last interruption.
     #[must_use]
     pub fn synced_at(&self) -> Option<Tick> {
         self.synced.filter(|synced| Some(*synced) > self.interrupted)

@@ -13,7 +13,7 @@ use quorate_ring::NodeId;
 use crate::task::{Signal, lock};
 use crate::{Env, Node};
 
-/// What the peers have said about this data directory.
+/// The state of the identity check: whether the peers have accepted this data directory.
 #[derive(Debug)]
 pub struct Identity {
     check: Mutex<IdentityCheck>,
@@ -40,7 +40,7 @@ impl Identity {
         if self.is_accepted.load(Ordering::Acquire) { Ok(Verdict::Accepted) } else { lock(&self.check).verdict() }
     }
 
-    /// Whether it serves the weak levels only.
+    /// Returns whether the node is provisional, and so serves only the weak levels.
     pub fn is_provisional(&self) -> bool {
         self.verdict() == Ok(Verdict::Provisional)
     }
@@ -86,7 +86,7 @@ impl<E: Env> Node<E> {
         self.identity.refusal().map_or(Ok(()), Err)
     }
 
-    /// The same, but a provisional node serves what `is_weak`.
+    /// Fails unless the peers have accepted this node. A provisional node passes too if `is_weak` returns true.
     #[inline]
     pub(crate) fn serves_if(&self, is_weak: impl FnOnce() -> bool) -> Result<(), Refusal> {
         (self.identity.verdict()? == Verdict::Accepted || is_weak()).then_some(()).ok_or(Refusal::NotVouched)

@@ -9,7 +9,7 @@
 //! - *Upon the end of a sync*: advance the watermark to its beginning.
 //! - *While a peer is silent*: the lag grows, since nothing is known.
 //!
-//! No decision depends on it. It misses a write that is late and has no hint yet.
+//! No decision depends on the measured lag. The measurement misses a write that is late and has no hint yet.
 
 use std::collections::BTreeMap;
 
@@ -33,14 +33,14 @@ pub(crate) struct Lags {
     by_peer: BTreeMap<NodeId, Lag>,
 }
 
-/// What this node knows of the writes between it and one peer.
+/// The state from which this node measures the replication lag between itself and one peer.
 #[derive(Clone, Copy, Debug)]
 struct Lag {
-    /// When this process first knew of the peer.
+    /// The time when this process first knew of the peer.
     began: Tick,
-    /// Since when it has dropped no hint for the peer.
+    /// The time since which this node has dropped no hint for the peer.
     complete_since: Tick,
-    /// It has what the peer coordinated before this.
+    /// This node has all writes that the peer coordinated before this time.
     watermark: Option<Tick>,
     /// The last measurement.
     micros: u64,

@@ -15,16 +15,16 @@ use crate::membership::stalls::Stall;
 use crate::task::{Signal, lock};
 use crate::{Env, Node, Settings, Timing};
 
-/// One other member, at one address.
+/// Another member of the cluster, at one address.
 #[derive(Debug)]
 pub struct Peer {
-    /// Its id.
+    /// The peer's node id.
     pub id: NodeId,
-    /// Where it listens.
+    /// The address at which the peer listens.
     pub address: String,
-    /// Wakes the hinted handoff to it. The environment raises this when further hints may be durable.
+    /// Wakes the hinted handoff to this peer. The environment raises the signal when further hints may be durable.
     pub handoff_now: Signal,
-    /// How far it is.
+    /// The network distance to the peer.
     pub distance: Distance,
     detector: Mutex<FailureDetector>,
     /// A copy of the detector's verdict, so that requests need no lock.
@@ -47,7 +47,7 @@ impl Peer {
         }
     }
 
-    /// Whether it takes new requests.
+    /// Returns whether the peer accepts new requests.
     #[inline]
     pub fn is_up(&self) -> bool {
         self.is_up.load(Ordering::Relaxed)
@@ -69,7 +69,8 @@ impl Peer {
         self.update_then(change, |_, _| ())
     }
 
-    /// The same. `notify` gets the old and the new state under the detector's lock, and so in the order of the updates.
+    /// Gives the peer's failure detector an input, and returns the new state. `notify` gets the old and the new state
+    /// under the detector's lock, and so in the order of the updates.
     pub fn update_then(
         &self,
         change: impl FnOnce(&mut FailureDetector),
@@ -98,7 +99,7 @@ impl Peer {
     }
 }
 
-/// All other members.
+/// The table of all other members of the cluster.
 #[derive(Debug, Default)]
 pub struct Peers {
     by_id: ArcSwap<BTreeMap<NodeId, Arc<Peer>>>,
@@ -137,7 +138,7 @@ impl Peers {
         if self.has_far() { self.by_id.load().get(&id).map_or(0, |peer| peer.distance.micros()) } else { 0 }
     }
 
-    /// One of them.
+    /// Returns the peer with this id.
     pub fn get(&self, id: NodeId) -> Option<Arc<Peer>> {
         self.by_id.load().get(&id).cloned()
     }
@@ -154,12 +155,12 @@ impl Peers {
         self.by_id.load().get(&id).map(|peer| work(&peer.stall))
     }
 
-    /// All of them, by id.
+    /// Returns all peers, sorted by id.
     pub fn all(&self) -> Vec<Arc<Peer>> {
         self.by_id.load().values().cloned().collect()
     }
 
-    /// True if an anti-entropy sync with `peer` has finished since either node was last unreachable.
+    /// Returns whether an anti-entropy sync with `peer` has finished since either node was last unreachable.
     pub(crate) fn has_caught_up_with(&self, peer: NodeId) -> bool {
         self.by_id.load().get(&peer).is_some_and(|peer| lock(&peer.detector).has_caught_up())
     }
@@ -171,7 +172,7 @@ impl<E: Env> Node<E> {
         node == self.me() || self.peers.by_id.load().get(&node).is_some_and(|peer| peer.is_up())
     }
 
-    /// Those of `nodes` that take no requests.
+    /// Returns the nodes among `nodes` that accept no requests.
     pub fn down(&self, nodes: impl IntoIterator<Item = NodeId>) -> BTreeSet<NodeId> {
         let peers = self.peers.by_id.load();
         nodes.into_iter().filter(|id| *id != self.me() && !peers.get(id).is_some_and(|peer| peer.is_up())).collect()

@@ -42,12 +42,13 @@ pub struct Placement {
     heard: ArcSwap<Layout>,
 }
 
-/// A layout, and what follows from it.
+/// A layout, with the placement data that is derived from it.
 #[derive(Debug)]
 pub struct Map {
     /// Where keys live.
     pub layout: Arc<Layout>,
-    /// Where they belong. Only [`Overrides`] can leave it out; then no rebalancing begins by itself.
+    /// The ring, which says where keys should live. Only [`Overrides`] can leave the ring out; then no rebalancing
+    /// begins by itself.
     pub ring: Option<Arc<Ring>>,
     /// The layout's buckets, and the one that holds the layout register, by keyspace.
     buckets: BTreeMap<BucketId, Arc<BucketProperties>>,
@@ -59,7 +60,7 @@ pub struct Map {
 /// Where a key lives, and what its bucket allows.
 #[derive(Clone, Debug)]
 pub struct Location {
-    /// Its replicas.
+    /// The key's replicas.
     pub homes: PreferenceList,
     /// This node's role in its partition.
     pub partition: PartitionRecord,
@@ -69,20 +70,21 @@ pub struct Location {
     pub may_count: bool,
 }
 
-/// What the simulator chooses in place of the layout, so that a few keys stand for many partitions and buckets.
+/// The simulator's replacements for the layout's placement, so that a few keys stand for many partitions and buckets.
 #[derive(Debug)]
 pub struct Overrides {
     /// Gives each key a partition of its own.
     pub locate: fn(BucketId, &[u8]) -> StorageKey,
     /// The rules of each part. Its name and replica count stay those of its bucket.
     pub rules: BTreeMap<StoredPart, BucketProperties>,
-    /// All simulated nodes, members or not.
+    /// All simulated nodes, including those that are not members.
     pub nodes: Vec<NodeId>,
     /// Whether a ring places the keys.
     pub has_ring: bool,
     /// A fault: the node uses the ring epoch before that of its layout.
     pub lags: AtomicBool,
-    /// Anti-entropy is off, because it would hide other bugs. Blind writes then do not wait for it.
+    /// Whether anti-entropy is turned off, because it would hide other bugs. Blind writes then do not wait for
+    /// anti-entropy.
     pub is_sync_off: AtomicBool,
 }
 
@@ -159,8 +161,8 @@ impl Placement {
         self.announced.store(epoch.0, Ordering::Release);
     }
 
-    /// The current layout, if it is newer than `known`. Requests name its epoch before it is announced, so it must
-    /// travel with them from the start.
+    /// Returns the current layout, if it is newer than `known`. Requests name the layout's epoch before the layout is
+    /// announced, so the layout must travel with those requests from the start.
     pub fn layout_after(&self, known: RingEpoch) -> Option<Arc<Layout>> {
         let map = self.map();
         (known < map.layout.epoch()).then(|| Arc::clone(&map.layout))

@@ -5,8 +5,8 @@
 //! A node that has restarted first syncs with those peers: until then, a read of a large collection would have to wait
 //! for the repair of this node's copy.
 //!
-//! Once ready, it stays so while other nodes restart: otherwise one node with a broken link would make all others
-//! unready. It turns unready again when no peer that is up uses it, and while it replaces damaged copies.
+//! Once a node is ready, it stays ready while other nodes restart: otherwise one node with a broken link would make all
+//! others unready. A node turns unready again when no peer that is up uses it, and while it replaces damaged copies.
 
 use quorate_protocol::membership::layout::{Layout, Placed};
 use quorate_protocol::quorum::tally::Needed;
@@ -27,7 +27,7 @@ pub enum NotReady {
     /// The node has restarted, and has not synced with this peer since.
     #[error("this node is still taking from {0} what it missed while it was stopped")]
     Behind(NodeId),
-    /// It has lost copies.
+    /// The node has lost copies, and is still pulling them from other replicas.
     #[error("this node is still taking its copies from the others")]
     Refilling,
 }
@@ -86,7 +86,8 @@ impl<E: Env> Node<E> {
         lock(&self.readiness).check((&layout, self.me()), peers, self.options())
     }
 
-    /// Whether it reaches fewer than half of the members, itself included. Then the others may serve without it.
+    /// Returns whether this node reaches fewer than half of the members, itself included. The other members may then
+    /// serve without this node.
     pub fn is_in_minority(&self) -> bool {
         let others = self.layout().others(self.me());
         2 * (others.iter().filter(|it| self.is_up(**it)).count() + 1) <= others.len()

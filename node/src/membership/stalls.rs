@@ -21,19 +21,21 @@ use quorate_ring::{NodeId, PreferenceList};
 use crate::message::{NoAnswer, TaskRequest};
 use crate::{Env, Node};
 
-/// What this node knows of one peer, as ticks; zero means none. A lost update costs time, nothing else.
+/// The times from which this node decides whether one peer is stalled, as ticks; zero means none. A lost update of a
+/// field costs only time.
 #[derive(Debug, Default)]
 pub(crate) struct Stall {
     /// The first request since its last answer.
     asked_at: AtomicU64,
     /// Requests that wait share one ping.
     pinged_at: AtomicU64,
-    /// It ends by itself, since a silent peer may get no request that it could answer.
+    /// The time until which the peer counts as silent. The state ends by itself, since a silent peer may get no request
+    /// that it could answer.
     silent_until: AtomicU64,
 }
 
 impl Stall {
-    /// The peer has a request that it must answer.
+    /// Records that the peer was sent a request that it must answer.
     pub(super) fn asked(&self, now: Tick) {
         if self.asked_at.load(Relaxed) == 0 {
             self.asked_at.store(now.0, Relaxed);

@@ -40,10 +40,10 @@ use crate::{Env, Node, coordinator};
 /// Why a layout could not be applied.
 #[derive(Debug, thiserror::Error)]
 pub enum LearnError {
-    /// The disk refused it.
+    /// The disk refused to store the layout.
     #[error("it could not be stored: this node {0}")]
     Store(Refusal),
-    /// It has too few members.
+    /// The layout has too few members.
     #[error("keys cannot be placed by it")]
     Placement(#[from] PlacementError),
     /// The node was rebuilt, and this is its earlier data directory.
@@ -68,11 +68,11 @@ pub enum AgreeError {
 /// The progress of an operator's request, for the audit log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
-    /// It is about to be done.
+    /// The request is about to be carried out.
     Begun,
-    /// It was done.
+    /// The request was carried out.
     Done,
-    /// It may have been done, or may be yet.
+    /// The request may have been carried out, or may still be.
     Unknown,
 }
 
@@ -128,7 +128,7 @@ async fn next_step(node: &Node<impl Env>, round: u64) -> Option<Layout> {
     next(&|member| reached.contains(&member))
 }
 
-/// The layout in which this node wipes and rebuilds its unreadable parts, as far as [`Damage`] allows it.
+/// Returns a layout in which this node wipes and rebuilds its unreadable parts, as far as [`Damage`] allows.
 async fn without_damaged(node: &Node<impl Env>) -> Option<Layout> {
     let layout = node.layout();
     let mut damaged = layout.parts();

@@ -7,7 +7,8 @@
 //! 2. Have each mark its data directory, synced. From now on an older binary refuses that directory.
 //! 3. Write the next layout by compare-and-set ([`super::layout::change`]). That fails if the members have changed.
 //!
-//! A node marks its directory also before it stores a layout of a later version: it may have been given up as lost.
+//! A node also marks its directory before it stores a layout of a later version: the node may have been given up as
+//! lost.
 
 use futures::future::join_all;
 use quorate_protocol::membership::incarnation::IncarnationId;

@@ -37,7 +37,7 @@ use crate::replica::{self, Served, brought};
 use crate::task::{AT_ONCE_MAX, Interrupted, WRONG_ANSWER, ask, lock};
 use crate::{Env, Node};
 
-/// How often a copy merges what the replica has got meanwhile, before it gives up.
+/// The most times that a copy merges the writes that the replica has received meanwhile, before the copy gives up.
 const MERGES_MAX: usize = 8;
 
 /// The pause between two catch-ups of a key, in microseconds.

@@ -41,7 +41,7 @@ pub struct Scrub {
 }
 
 impl Scrub {
-    /// When the last completed scrub began.
+    /// Returns the time when the last completed scrub began.
     pub fn began(&self) -> Option<Tick> {
         self.began.load(Ordering::Relaxed).checked_sub(1).map(Tick)
     }

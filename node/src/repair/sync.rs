@@ -39,7 +39,7 @@ use crate::replica::write_queue::WriteSeq;
 use crate::task::{Interrupted, Throttle, WRONG_ANSWER, ask, lock, notify, rest, rest_factor, wait, walk};
 use crate::{Env, Node, replica};
 
-/// When to repeat an incomplete sync, in microseconds. Paxos repair has finished undecided keys by then.
+/// The delay before an incomplete sync is repeated, in microseconds. Paxos repair has finished undecided keys by then.
 pub(crate) const AGAIN: u64 = 5_000_000;
 /// Records asked for in one message, and bytes after which none is added: both nodes hold all of them in memory.
 const BATCH_MAX: usize = 64;
@@ -76,7 +76,7 @@ pub fn start_with_all(node: &Node<impl Env>) {
     node.sync_now.raise();
 }
 
-/// The same for a feed that lacks checkpoints, unless this node has done that lately.
+/// Starts a sync with all peers for a feed that lacks checkpoints, unless this node has recently done so.
 pub(crate) fn start_for_checkpoints(node: &Node<impl Env>) {
     let mut due = lock(&node.storage.logs.sync_due);
     if node.now() >= *due {
@@ -85,10 +85,10 @@ pub(crate) fn start_for_checkpoints(node: &Node<impl Env>) {
     }
 }
 
-/// What is kept from one round of syncs to the next.
+/// The state that is kept from one round of syncs to the next.
 struct Rounds {
     purger: Purger,
-    /// When to sync with all peers.
+    /// The time of the next sync with all peers.
     all_due: Tick,
     /// The pause after an incomplete round.
     again: u64,
@@ -124,9 +124,10 @@ impl Rounds {
 /// How a sync takes part in rebalancing.
 #[derive(Clone, Copy)]
 struct How {
-    /// It skips the parts that the bulk copy has yet to fill.
+    /// Whether the sync skips the parts that the bulk copy has yet to fill.
     awaits_copy: bool,
-    /// It reports to the first so many peers that are up. As a rule the first member proposes the next layout.
+    /// The number of peers to report to: the first ones that are up. As a rule the first member proposes the next
+    /// layout.
     reports_max: usize,
 }
 
@@ -307,7 +308,8 @@ impl<E: Env> Puller<'_, E> {
         }
     }
 
-    /// The same, without reading any record that is equal on both nodes. False if the peer has no index.
+    /// Pulls the differing keys in some leaves by comparing the indexes, without reading any record that is equal on
+    /// both nodes. Returns false if the peer has no index.
     async fn pull_by_index(&mut self, leaves: &Leaves) -> Result<bool, Interrupted> {
         let (node, part, mut after) = (self.node, (leaves.bucket, leaves.partition), None::<Bytes>);
         loop {

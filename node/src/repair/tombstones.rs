@@ -37,7 +37,7 @@ const PAGE: PageLimit = PageLimit { count: RETIRED_MAX, bytes: 1 << 20 };
 /// Intervals between two searches for expired values without an index. Each reads every part that has an expiry.
 const EXPIRED_SELDOM: u64 = 10;
 
-/// What is kept from one round of purging to the next.
+/// The state that is kept from one round of purging to the next.
 #[derive(Debug, Default)]
 pub(crate) struct Purger {
     /// The node ends no Paxos register before this tick.
@@ -146,7 +146,8 @@ fn purgeable(node: &Node<impl Env>, part: StoredPart) -> Option<Placed> {
     node.layout().of_part(part).filter(|placed| may_purge(placed, node.me())).cloned()
 }
 
-/// While a replica is down, a key can be purged only if another replica has purged it. Their hashes then differ.
+/// Returns whether purging a part can succeed now. While a replica is down, a key can be purged only if another replica
+/// has already purged it. The hashes of that replica and this node then differ.
 async fn can_succeed(node: &Node<impl Env>, part: StoredPart, replicas: &PreferenceList) -> Result<bool, Interrupted> {
     if replicas.iter().all(|replica| node.is_up(replica)) {
         return Ok(true);
@@ -323,7 +324,7 @@ fn merge(node: &Node<impl Env>, PurgedKeys { past, parts }: PurgedKeys) -> Resul
 }
 
 /// Drops the purged versions that a new replica received before it had the purge summary. An old replica holds no such
-/// value, so they can only be in the `leaves` that differ from it.
+/// version, so they can only be in the `leaves` that differ from the old replica.
 pub(crate) async fn clean(node: &Node<impl Env>, leaves: &Leaves) -> Result<(), Refusal> {
     if node.storage.purged().parts().next().is_none() {
         return Ok(());

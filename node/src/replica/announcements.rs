@@ -1,7 +1,8 @@
 //! Announcements: a replica remembers, in memory, which dots were announced for which operations.
 //! [`quorate_protocol::quorum::announce`] says why.
 //!
-//! Every blind write adds a note, and only retries search them. So they lie in queues, which drop their oldest.
+//! Every blind write adds a note, and only retries search the notes. So the notes lie in queues, which drop their
+//! oldest entries.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Mutex;
@@ -24,7 +25,7 @@ const QUEUES: usize = 32;
 /// Most notes of one queue. All of them take 16 MiB.
 const NOTES_MAX: usize = 8_192;
 
-/// Among so many of the newest notes of a queue, a write finds its announcement.
+/// The number of a queue's newest notes that a write searches for its announcement.
 const RECENT_MAX: usize = 256;
 
 /// Most ring epochs whose start is remembered.
@@ -35,7 +36,7 @@ const EPOCHS_MAX: usize = 256;
 pub struct Announcements {
     queues: [Mutex<Queue>; QUEUES],
     notes_max: usize,
-    /// When this process began, unless it is the node's first.
+    /// The time when this process began, unless it is the node's first process.
     restarted_at: Option<Tick>,
     /// The ring epoch at the start of the process, and when it has switched to each later one.
     epochs: (RingEpoch, Mutex<BTreeMap<RingEpoch, Tick>>),
@@ -44,7 +45,7 @@ pub struct Announcements {
 #[derive(Debug, Default)]
 struct Queue {
     notes: VecDeque<Note>,
-    /// It may lack announcements from up to this tick.
+    /// The queue may lack announcements that were made up to this tick.
     forgot_at: Option<Tick>,
 }
 
@@ -136,8 +137,9 @@ impl Announcements {
     }
 }
 
-/// For how long back this replica's notes name every attempt of an operation that it has stored, in microseconds. The
-/// [traces](super::traces) extend that time beyond a restart. None if they add nothing.
+/// Returns how far back this replica's notes name every attempt of an operation that the replica has stored, in
+/// microseconds. The [traces](super::traces) extend that time beyond a restart. Returns `None` if the traces add
+/// nothing.
 pub(super) fn stored_micros(
     node: &Node<impl Env>,
     (key, op): (&StorageKey, &OpId),

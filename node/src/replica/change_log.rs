@@ -57,7 +57,7 @@ pub(crate) struct ChangeLogs {
     pub(crate) sync_due: Mutex<Tick>,
 }
 
-/// What a replica keeps in memory of one feed.
+/// A replica's in-memory state of one feed.
 #[derive(Debug)]
 pub(crate) struct BucketLogs {
     pub(crate) keyspace: BucketId,
@@ -71,12 +71,12 @@ pub(crate) struct BucketLogs {
     lag: Mutex<Option<(Tick, u64)>>,
 }
 
-/// What it keeps in memory of one log.
+/// A replica's in-memory state of one change log.
 #[derive(Debug, Default)]
 pub(crate) struct PartLog {
     /// The last queued write of the part, with an entry or without.
     last: AtomicU64,
-    /// The last of those writes that has left its key unfinished.
+    /// The last queued write of the part that has left its key unfinished.
     last_unfinished: AtomicU64,
     /// No key was unfinished after the write before this number.
     finished_before: AtomicU64,
@@ -93,17 +93,18 @@ pub(crate) struct PartLog {
     pub(crate) checkpoints: Mutex<BTreeMap<NodeId, Checkpoint>>,
 }
 
-/// Some entries of a log, and the part's unfinished keys, from one snapshot.
+/// A run of entries of a change log, and the part's unfinished keys, read from one snapshot.
 #[derive(Debug)]
 pub(crate) struct Tail {
     pub(crate) entries: Vec<(LogPosition, Bytes)>,
-    /// The position after them.
+    /// The log position after the last of the entries.
     pub(crate) end: LogPosition,
-    /// None if they are too many, or more entries follow.
+    /// The part's unfinished keys. `None` if there are too many, or if more entries follow.
     pub(crate) unfinished: Option<Vec<Bytes>>,
 }
 
-/// For each feed, the greatest lag of the consumers that have asked this node within a minute, in milliseconds.
+/// Returns, for each feed, the greatest lag of the consumers that have asked this node within a minute, in
+/// milliseconds.
 pub fn lags(node: &Node<impl Env>) -> Vec<(BucketName, u64)> {
     let (layout, all) = (node.layout(), node.storage.logs.all());
     let lag = |logs: &Arc<BucketLogs>| {
@@ -159,7 +160,7 @@ impl ChangeLogs {
         self.buckets.load().get(&keyspace).filter(|logs| logs.feed == feed).cloned().ok_or(Refusal::UnknownBucket)
     }
 
-    /// None if no bucket has a feed.
+    /// Returns the logs by keyspace, or `None` if no bucket has a feed.
     #[inline]
     pub(super) fn current(&self) -> Option<Guard<Arc<ByKeyspace>>> {
         self.has_any.load(Ordering::Acquire).then(|| self.buckets.load())
@@ -238,7 +239,7 @@ impl BucketLogs {
         LogPosition { boot: self.boot, write: self.part(partition).last.load(Ordering::Acquire) }
     }
 
-    /// Begins the log of a part, unless it has one. Returns its head.
+    /// Begins the change log of a part, unless the part already has one. Returns the head of the log.
     pub(crate) async fn open(&self, node: &Node<impl Env>, partition: PartitionId) -> Result<LogPosition, Refusal> {
         let (log, part) = (self.part(partition), (self.keyspace, partition));
         if !log.exists.load(Ordering::Acquire) {

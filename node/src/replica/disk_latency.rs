@@ -1,8 +1,8 @@
 //! Disk latency: each node tells its peers how slow its disk is, so that requests avoid one slow disk.
 //!
-//! Heartbeats do not show it. A replica is *slow* if its disk takes several times as long as those of all other
-//! replicas of the key. Reads ask it last, and it forwards an eventual write whose record it would have to load.
-//! Safety does not depend on any of this.
+//! Heartbeats do not reveal a slow disk. A replica is *slow* if its disk takes several times as long as the disks of
+//! all other replicas of the key. Reads ask a slow replica last, and a slow replica forwards an eventual write whose
+//! record it would have to load. Safety does not depend on any of this.
 //!
 //! A figure expires, so a replica that no read asks any more is tried again. A node whose data is in memory sends none.
 
@@ -35,22 +35,22 @@ const READS_MIN: u64 = 32;
 /// How long a figure counts, in microseconds.
 const VALID_FOR: u64 = 10_000_000;
 
-/// What this node knows of all disks.
+/// This node's view of the disk latencies of all nodes.
 #[derive(Debug, Default)]
 pub(crate) struct DiskLatency {
     reads: Mutex<Reads>,
-    /// Each node's figure, and when it came.
+    /// Each node's reported latency, and the time when the report arrived.
     reported: Mutex<BTreeMap<NodeId, (u64, Tick)>>,
-    /// Some figure is high enough to be slow. Otherwise requests need no lock.
+    /// Whether any reported latency is high enough to count as slow. If none is, requests need no lock.
     may_be_slow: AtomicBool,
 }
 
 #[derive(Debug, Default)]
 struct Reads {
     waiting: usize,
-    /// When a read last ended, or the disk stopped being idle.
+    /// The time when a read last ended, or when the disk stopped being idle.
     progress: Tick,
-    /// Those that have ended since the last average, and their time.
+    /// The number of reads that have ended since the last average. `micros` is their total time.
     count: u64,
     micros: u64,
     average: (u64, Tick),
@@ -131,8 +131,8 @@ pub(crate) fn slow(node: &Node<impl Env>, replicas: &[NodeId]) -> Option<NodeId>
     (micros >= SLOW_MIN && micros / SLOW_FACTOR > next).then_some(slowest)
 }
 
-/// Some replicas in the order in which a read asks them: by distance, a slow one last in its region, then
-/// stalled ones.
+/// Sorts replicas into the order in which a read asks them: by distance, with a slow replica last in its region, and
+/// stalled replicas at the end.
 pub(crate) fn preferred(node: &Node<impl Env>, replicas: impl IntoIterator<Item = NodeId>, now: Tick) -> Vec<NodeId> {
     let mut replicas = Vec::from_iter(replicas);
     node.env.sort_by_distance(&mut replicas);

@@ -22,8 +22,8 @@ use crate::replica::records::{Keeping, RecordStore, Records};
 use crate::replica::write_queue::WriteSeq;
 use crate::{Env, Node};
 
-/// Keys of which a fallback remembers the dots that it gave out. The server has 256 of these tables: a few megabytes
-/// over all of them.
+/// The most keys for which a fallback remembers the dots that it gave out. The server has 256 of these tables, which
+/// take a few megabytes in total.
 pub const FALLBACK_KEYS_MAX: usize = 40;
 
 /// The key epochs of a provisional process. Its disk may have been rolled back, so it trusts no stored counter.
@@ -48,12 +48,12 @@ impl ProvisionalEpochs {
     }
 }
 
-/// What a node needs to assign a dot.
+/// The inputs that a node needs to assign a dot.
 #[derive(Clone, Copy, Debug)]
 pub struct Minter<'a> {
     /// This node.
     pub me: NodeId,
-    /// Its role for the key. A [`Role::Stranger`] acts as a fallback: it keeps no record.
+    /// This node's role for the key. A [`Role::Stranger`] acts as a fallback: it keeps no record.
     pub role: Role,
     /// Most keys of which a fallback remembers its dots.
     pub fallback_keys_max: usize,
@@ -125,7 +125,7 @@ fn leave_out_purged(purged: &Purged, record: &KeyRecord, write: &mut Mint, optio
         *found = Some(left);
     }
     if let Some(retry) = retry.as_mut().filter(|retry| retry.earlier.iter().any(|dot| purged.covers(*dot))) {
-        // Such an attempt was deleted, or was never applied and its key epoch has ended.
+        // An attempt with a purged dot was deleted, or was never applied and its key epoch has ended.
         retry.earlier.retain(|dot| !purged.covers(*dot));
         retry.is_complete = false;
     }
@@ -139,7 +139,8 @@ fn leave_out_purged(purged: &Purged, record: &KeyRecord, write: &mut Mint, optio
 }
 
 impl Records {
-    /// Reserves a dot for a write that announces it. Also returns what this replica has seen of the key.
+    /// Reserves a dot for a write that will announce the dot. Also returns the context that this replica has seen of
+    /// the key.
     ///
     /// # Errors
     /// Nothing was reserved.

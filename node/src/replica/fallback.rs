@@ -20,7 +20,7 @@ const ITEMS_BYTES_MAX: usize = 4_096;
 #[derive(Debug, Default)]
 pub(crate) struct Fallback {
     records: BTreeMap<StorageKey, KeyRecord>,
-    /// The same keys, in the order in which they came.
+    /// The remembered keys, in the order in which they were added.
     order: VecDeque<StorageKey>,
 }
 

@@ -21,7 +21,7 @@ const LEAVES_MAX: usize = 256;
 /// A search for the durable records in a span of the index.
 #[derive(Debug)]
 pub(crate) struct Search {
-    /// What is left. None once the index has turned out to be missing.
+    /// The spans that are left to search. `None` once the index has turned out to be missing.
     spans: Option<Vec<Span>>,
     walk: Walk,
     is_over: bool,
@@ -44,7 +44,8 @@ impl Search {
         Self { spans, walk: Walk { leaves: Some(leaves.clone()), ..Walk::over(part, limit) }, is_over: false }
     }
 
-    /// The next page, as [`Disk::walk`] would give it. `pick` must refuse the records that the span does not mean.
+    /// Returns the next page, as [`Disk::walk`] would. `pick` must refuse the records that the span is not meant to
+    /// select.
     pub(crate) async fn next<T: Send + 'static>(
         &mut self,
         node: &Node<impl Env>,

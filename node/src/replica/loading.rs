@@ -30,7 +30,7 @@ const COLD_MAX: usize = 4_096;
 /// The requests that wait for a record.
 #[derive(Debug, Default)]
 pub(crate) struct Loads {
-    /// For each key, the end of its last request.
+    /// For each key, a signal that fires when the key's last request ends.
     last: Mutex<BTreeMap<StorageKey, oneshot::Receiver<()>>>,
     count: AtomicUsize,
     /// The hashes of the keys that requests have lately waited for.
@@ -85,7 +85,8 @@ pub(crate) struct Load {
 }
 
 impl Load {
-    /// None if a request for this key can be served at once.
+    /// Queues a request behind the load of the key's record. Returns `None` if a request for this key can be served at
+    /// once.
     pub(crate) fn of(node: &Node<impl Env>, key: &StorageKey) -> Option<Self> {
         let loads = &node.loads;
         if (loads.count() == 0 || !lock(&loads.last).contains_key(key)) && is_in_memory(node, key) {
@@ -135,7 +136,7 @@ pub(crate) async fn load(node: &Node<impl Env>, key: &StorageKey) {
     }
 }
 
-/// The same for several records at a time.
+/// Loads the records of several keys concurrently.
 pub(crate) async fn load_all(node: &Node<impl Env>, keys: Vec<StorageKey>) {
     stream::iter(keys).for_each_concurrent(AT_ONCE_MAX, |key| async move { load(node, &key).await }).await;
 }

@@ -37,7 +37,7 @@ pub struct NodeRecord {
     pub clean_shutdown: bool,
     /// The node continues no key epoch below this one.
     pub epoch_floor: KeyEpoch,
-    /// Epochs below it may have been used.
+    /// Key epochs below this one may have been used.
     pub epochs_reserved: KeyEpoch,
     /// [`REFUSED`] after a peer's refusal. Other values mean nothing: older versions kept a timestamp here.
     pub refusal: u64,
@@ -118,14 +118,14 @@ impl NodeRecord {
         }
     }
 
-    /// What it reserves once it is durable.
+    /// Returns the numbers that this record reserves once it is durable.
     #[must_use]
     pub fn reserved(&self) -> Reserved {
         Reserved { epochs: self.epochs_reserved, promises: self.promise_ceiling }
     }
 }
 
-/// What a node record that became durable reserves.
+/// The key epochs and promises that a durable node record reserves.
 #[derive(Clone, Copy, Debug)]
 pub struct Reserved {
     epochs: KeyEpoch,
@@ -144,11 +144,11 @@ pub struct Blocks {
 /// The metadata of a running node. It hands out key epochs and raises the promise ceiling.
 #[derive(Debug, Default)]
 pub struct Metadata {
-    /// As last written.
+    /// The node record as it was last written.
     record: NodeRecord,
     blocks: Blocks,
     next_epoch: KeyEpoch,
-    /// Epochs below it are durably reserved.
+    /// Key epochs below this one are durably reserved.
     durable_epochs: KeyEpoch,
     /// How far promises may be given from memory.
     promises: Ceiling,
@@ -171,7 +171,7 @@ impl Metadata {
         }
     }
 
-    /// The record as it was written last.
+    /// Returns the node record as it was last written.
     #[must_use]
     pub fn record(&self) -> &NodeRecord {
         &self.record

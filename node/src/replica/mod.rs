@@ -47,7 +47,7 @@ pub fn serve(node: &Node<impl Env>, key: &StorageKey, request: &ReplicaRequest, 
     serve_at(node, (key, request), is_hint, node.now())
 }
 
-/// The same for a caller that has read the clock since the request came.
+/// Serves one request like `serve`, for a caller that has already read the clock since the request arrived.
 pub(crate) fn serve_at(
     node: &Node<impl Env>,
     (key, request): (&StorageKey, &ReplicaRequest),
@@ -189,21 +189,22 @@ impl Terms {
     }
 }
 
-/// A replica's reply, and what it waits for.
+/// A replica's reply, and what the reply must wait for before it is sent.
 #[derive(Clone, Debug)]
 pub struct Served {
     /// The reply.
     pub reply: ReplicaReply,
     /// The write that must be durable before the reply leaves.
     pub after: Option<WriteSeq>,
-    /// What Paxos repair has left to finish. Set when a replica of the key serves a prepare, accept or learn.
+    /// The work that is left for Paxos repair to finish. Set when a replica of the key serves a prepare, accept or
+    /// learn.
     pub left: Option<Left>,
-    /// It was refused only because a page of its collection was not at hand.
+    /// Whether the request was refused only because a page of its collection was not available.
     pub lacks_pages: bool,
 }
 
 impl Served {
-    /// Nothing was done.
+    /// Returns the reply to a refused request, which has changed nothing.
     #[must_use]
     pub fn refused(refusal: Refusal) -> Self {
         Self::now(ReplicaReply::Refused(refusal))
@@ -374,7 +375,7 @@ pub(crate) fn brought(request: &ReplicaRequest) -> Option<&Siblings> {
     }
 }
 
-/// The same with the version that a proposal stages.
+/// Returns all versions that a request carries, including the version that a proposal stages.
 fn all_brought(request: &ReplicaRequest) -> impl Iterator<Item = &Siblings> {
     brought(request).into_iter().chain(match request {
         ReplicaRequest::Paxos { request: PaxosRequest::Accept { proposal, .. }, .. } => proposal.state.votes.staged(),

@@ -30,13 +30,14 @@ use crate::task::{Signal, lock};
 /// Most bytes of the pages that are written with one record.
 const WRITTEN_BYTES_MAX: usize = 32 << 20;
 
-/// Most of them that the request has neither brought, nor made, nor fetched. It reads them under the lock of the key.
+/// The most bytes of the pages written with one record that the request has not carried, created or fetched. The
+/// request reads these pages under the lock of the key.
 const READ_BYTES_MAX: usize = 8 << 20;
 
 /// Most keys that wait to catch up. Anti-entropy finds any others.
 const BEHIND_MAX: usize = 1_024;
 
-/// What a replica keeps in memory of its pages.
+/// A replica's in-memory state of its pages.
 #[derive(Debug)]
 pub struct Pages {
     pub(crate) cache: Cache,
@@ -51,10 +52,10 @@ pub struct Pages {
 /// A key that has to catch up.
 #[derive(Debug, Default)]
 pub(crate) struct Behind {
-    /// It was found behind since its last catch-up began.
+    /// Whether the key was found to be behind since its last catch-up began.
     pub(crate) is_due: bool,
     pub(crate) is_running: bool,
-    /// Its catch-up has ended, and the next one may not begin yet.
+    /// Whether the key's catch-up has ended, and the next one may not begin yet.
     pub(crate) is_pausing: bool,
     /// The size of the contexts of single fields, which deltas leave until the writes before them arrive.
     pub(crate) ahead_bytes: usize,
@@ -83,7 +84,8 @@ impl Pages {
         set.run(&|id| self.read(*disk.borrow_mut(), key, id), work)
     }
 
-    /// The pages that a change of a record needs, and those that it frees. None after a fault.
+    /// Returns the pages that a change of a record needs, and the pages that the change frees. Returns `None` after a
+    /// page fault.
     pub(super) fn compare(
         &self,
         (disk, set): (&mut impl Tables, &mut WorkingSet),

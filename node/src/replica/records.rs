@@ -48,16 +48,16 @@ const PROMISES_MAX: usize = 32;
 /// Where a change of a record is kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Keeping {
-    /// On the disk.
+    /// Keeps the state on the disk.
     OnDisk,
-    /// In memory alone, if that is safe.
+    /// Keeps the state in memory alone, if that is safe.
     InMemoryIfSafe,
 }
 
 /// The write-back delay of volatile state, in sweeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rest {
-    /// When the table holds more than half of its limit.
+    /// The delay while the table holds more than half of its limit.
     pub sweeps: u32,
     /// Otherwise.
     pub sweeps_with_room: u32,
@@ -73,7 +73,7 @@ impl Rest {
     }
 }
 
-/// What lies below [`Records`]: the rest of the [`Storage`](super::storage::Storage), or the state of a model.
+/// The storage layer below [`Records`]: the rest of the [`Storage`](super::storage::Storage), or the state of a model.
 #[expect(clippy::missing_errors_doc, reason = "after any error nothing was done")]
 pub trait RecordStore {
     /// Why nothing was read or written.
@@ -329,7 +329,7 @@ impl Records {
         self.change(store, key, Keeping::OnDisk, options, replace).map(|((), _)| ())
     }
 
-    /// Caches a key's record unless it is here already. False if `read` has failed.
+    /// Caches a key's record unless the record is already in memory. Returns false if `read` has failed.
     pub(crate) fn preload<E>(
         &mut self,
         key: &StorageKey,
@@ -366,7 +366,7 @@ impl Records {
         })
     }
 
-    /// A key's record as it was written last, without its volatile state.
+    /// Returns a key's record as it was last written, without its volatile state.
     pub(crate) fn written<S: RecordStore>(&mut self, store: &mut S, key: &StorageKey) -> Result<KeyRecord, S::Error> {
         self.slots.update(key, |slot| slot.load(store).cloned())
     }
@@ -409,7 +409,7 @@ impl Records {
         slots.filter_map(|slot| Some((&slot.key, slot.written.as_ref()?)))
     }
 
-    /// All keys that have a pending write.
+    /// Returns all keys that have a pending write.
     pub(crate) fn pending_keys(&self) -> impl Iterator<Item = &StorageKey> {
         self.slots.pending().map(|slot| &slot.key)
     }

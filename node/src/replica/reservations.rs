@@ -23,8 +23,8 @@ use smallvec::SmallVec;
 /// Most keys of a table in which no write waits. The server has 256 of these tables.
 const IDLE_MAX: usize = 128;
 
-/// A write loses its dot once so many later ones are reserved: each of those that is applied first lengthens the
-/// context. It is also the most gaps that one write closes.
+/// A write loses its reserved dot once this many later dots are reserved, because each later write that is applied
+/// first lengthens the context. This is also the most gaps that one write closes.
 const OVERTAKEN_MAX: u64 = 2_048;
 
 /// The reserved dots of some keys.
@@ -82,7 +82,7 @@ impl Reservations {
         Ok(Dot { actor: Actor::Node { node, epoch: open.epoch }, n })
     }
 
-    /// What the write of a dot needs to know. None if the dot is reserved no longer.
+    /// Returns the claim that a write needs to use its reserved dot, or `None` if the dot is no longer reserved.
     pub(crate) fn claim(&self, key: &StorageKey, dot: Dot, floor: KeyEpoch) -> Option<Claim> {
         let open = self.keys.get(key)?.iter().find(|open| open.has(dot))?;
         let fresh = open.is_fresh.then_some(OwnDots { epoch: open.epoch.base(), n: 0 });
@@ -105,7 +105,7 @@ impl Reservations {
         }
     }
 
-    /// The write of a dot has ended without it.
+    /// Releases a reserved dot whose write has ended without using it.
     pub(crate) fn release(&mut self, key: &StorageKey, dot: Dot, options: Options) {
         for open in self.keys.get_mut(key).into_iter().flatten().filter(|open| open.has(dot)) {
             open.waiting.retain(|n| *n != dot.n);
@@ -129,7 +129,7 @@ impl Reservations {
         self.keys.remove(key);
     }
 
-    /// The same for all keys of a part.
+    /// Ends the series of all keys of a part.
     pub(crate) fn end_part(&mut self, part: StoredPart) {
         self.keys.retain(|key, _| key.part() != part);
     }

@@ -18,7 +18,8 @@ pub fn refuses_hint(delta: &Siblings) -> bool {
     delta.has_value()
 }
 
-/// Whether a record's values grow, beyond what its accepted Paxos state has already committed it to.
+/// Returns whether a record's values grow beyond the size to which the accepted Paxos state has already committed the
+/// record.
 fn adds_values(before: &KeyRecord, after: &KeyRecord) -> bool {
     let accepted = before.paxos.accepted.as_ref().map(|accepted| &accepted.state);
     // A transaction that holds the key must be able to end, but not to stage more.

@@ -49,12 +49,12 @@ use crate::{Env, Node};
 /// The page cache takes half as much as the records, but at most half of this.
 const PAGE_CACHE_BYTES_MAX: usize = 256 << 20;
 
-/// What a process reads from its disk at the start.
+/// The state that a process reads from its disk at the start.
 #[derive(Debug)]
 pub struct Loaded {
     /// The node metadata, with this start counted and synced.
     pub metadata: Metadata,
-    /// All starts on this data directory, with this one.
+    /// All starts on this data directory, including the current one.
     pub runs: Incarnations,
     /// The last accepted incarnation of each peer.
     pub peers: BTreeMap<NodeId, Sighting>,
@@ -62,7 +62,7 @@ pub struct Loaded {
     pub purged: Purged,
     /// The last bulk copy of each part.
     pub copies: BTreeMap<StoredPart, CopyCursor>,
-    /// What the Merkle journal gives.
+    /// The result of replaying the Merkle journal.
     pub journal: Replay,
     /// The blind writes that were stored last.
     pub traces: Earlier,
@@ -84,7 +84,7 @@ pub struct Storage {
     /// A copy from there, so that most promises take no lock.
     promises: ArcSwap<Ceiling>,
     pub(crate) copies: Mutex<BTreeMap<StoredPart, CopyCursor>>,
-    /// What is held under the prefixes that have a size quota.
+    /// The usage under the prefixes that have a size quota.
     pub prefixes: Prefixes,
     /// The pages of large collections.
     pub(crate) pages: Pages,
@@ -159,7 +159,8 @@ impl Storage {
         self.with_record_and_pages((disk, &mut WorkingSet::new(false, self.options)), key, work)
     }
 
-    /// The same with a working set, which has the fault if a page was not at hand.
+    /// Works on a key's record like `with_record`, but with the caller's working set. The set holds the page fault if a
+    /// page was not available.
     fn with_record_and_pages<D: Tables, T>(
         &self,
         (disk, set): (&mut D, &mut WorkingSet),
@@ -181,7 +182,7 @@ impl Storage {
         self.records(key).bytes(key, |key| self.read(key, read))
     }
 
-    /// Reads a key's record without a lock, and caches it unless a write may have outdated it.
+    /// Reads a key's record without a lock, and caches the record unless a write may have made it stale.
     pub(crate) async fn fetch(&self, disk: &impl Disk, key: &StorageKey) {
         let version = |records: &Records| records.disk_version(key).filter(|_| !self.is_wiping(key.part()));
         let before = version(&self.records(key));
@@ -401,7 +402,8 @@ impl<E: Env<Disk = D>, D: Disk> Node<E> {
         self.disk.access(|disk| self.storage.with_record(disk, key, work))
     }
 
-    /// The same with a working set, which has the fault if a page was not at hand.
+    /// Works on a key's record under the key's lock, with the caller's working set. The set holds the page fault if a
+    /// page was not available.
     pub(crate) fn with_record_and_pages<T>(
         &self,
         key: &StorageKey,

@@ -55,7 +55,7 @@ struct Mark {
     complete: Option<RingEpoch>,
 }
 
-/// What the processes before this one have stored in their last window.
+/// The traces that earlier processes of this node stored in their last window.
 #[derive(Debug, Default)]
 pub struct Earlier {
     /// See [`Mark::complete`].
@@ -64,7 +64,7 @@ pub struct Earlier {
     traces: Vec<u64>,
 }
 
-/// What a process keeps in memory.
+/// The in-memory state of this process's traces.
 #[derive(Debug)]
 pub(crate) struct Traces {
     pub(super) earlier: Mutex<Earlier>,
@@ -72,7 +72,7 @@ pub(crate) struct Traces {
     has_new: AtomicBool,
 }
 
-/// All rows.
+/// Returns the span of all rows that belong to the traces.
 #[must_use]
 pub fn rows() -> Span {
     START.to_vec()..b"b".to_vec()

@@ -40,16 +40,16 @@ pub const FINISH_MICROS: u64 = 2_000_000;
 /// Most keys in the table: a few megabytes. Paxos repair finds further ones in the index.
 const KEYS_MAX: usize = 65_536;
 
-/// A node's index among those that finish a key. A former replica comes after all current ones.
+/// Returns a node's index among the nodes that finish a key. A former replica comes after all current replicas.
 #[must_use]
 pub fn rank(replicas: &PreferenceList, me: NodeId) -> usize {
     replicas.iter().position(|replica| replica == me).unwrap_or(replicas.len())
 }
 
-/// What is left to finish of a key, see [`KeyRecord::is_unfinished`](quorate_protocol::KeyRecord::is_unfinished).
+/// The work that is left to finish a key, see [`KeyRecord::is_unfinished`](quorate_protocol::KeyRecord::is_unfinished).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Left {
-    /// Nothing.
+    /// The key is finished.
     Nothing,
     /// The key is unfinished, and a proposer has just worked on it.
     AtWork,
@@ -71,7 +71,7 @@ impl Left {
 /// Keys with an accepted state that is not known to be chosen, or with open votes.
 #[derive(Debug, Default)]
 pub struct Undecided {
-    /// When each key was noted, or was last due. The key's hash chooses the table.
+    /// The time when each key was noted, or was last due. The key's hash chooses the table.
     tables: [Mutex<BTreeMap<StorageKey, Tick>>; TABLES],
     count: AtomicUsize,
     has_overflowed: AtomicBool,
@@ -110,12 +110,12 @@ impl Undecided {
         })
     }
 
-    /// All keys, unless the table is full and so may lack some.
+    /// Returns all undecided keys, or `None` if the table is full and so may lack some.
     pub(crate) fn all(&self) -> Option<Vec<StorageKey>> {
         (self.len() < KEYS_MAX).then(|| self.keys(|_, _| true))
     }
 
-    /// Some keys, sorted.
+    /// Returns the keys that `is_wanted` accepts, sorted.
     fn keys(&self, is_wanted: impl Fn(&StorageKey, &mut Tick) -> bool) -> Vec<StorageKey> {
         let mut keys = Vec::new();
         for table in self.tables.iter().take_while(|_| !self.is_empty()) {

@@ -181,7 +181,8 @@ type Listener = oneshot::Sender<News<Bytes>>;
 #[derive(Debug)]
 pub struct Watchers {
     watched: Mutex<Watched<Listener>>,
-    /// Until the first watch, changes take no lock here. Its client reads the keys afterwards, under their locks.
+    /// Whether any watch has begun. Until the first watch, changes take no lock here. The client of that watch reads
+    /// the keys afterwards, under the keys' locks.
     is_used: AtomicBool,
 }
 

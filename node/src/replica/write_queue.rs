@@ -18,7 +18,7 @@ pub struct Full;
 #[derive(Clone, Debug)]
 pub struct Queue<C, W> {
     writes: VecDeque<(WriteSeq, C)>,
-    /// Sorted by the write that they wait for.
+    /// The waiters, sorted by the write that each waits for.
     waiters: VecDeque<(WriteSeq, W)>,
     last: WriteSeq,
     durable: WriteSeq,
@@ -26,12 +26,12 @@ pub struct Queue<C, W> {
     options: Options,
 }
 
-/// What a write is about.
+/// The kind of data that a write stores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Subject {
     /// This node's own data.
     Own,
-    /// What a peer has reported about itself.
+    /// Data that a peer has reported about itself.
     Peer,
 }
 
@@ -70,7 +70,7 @@ impl<C, W> Queue<C, W> {
         self.last
     }
 
-    /// Whether a write and all before it are durable.
+    /// Returns whether the write `seq` and all writes before it are durable.
     #[must_use]
     pub fn is_durable(&self, seq: WriteSeq) -> bool {
         seq <= self.durable

@@ -1,7 +1,7 @@
 //! Bounded staleness: the replica answers a read at `within:T` alone, if it can prove the bound.
 //!
-//! It must be intact, with checkpoints of a majority that are young enough for the key.
-//! It looks at the checkpoints first: they speak of what was durable when they were made.
+//! The replica must be intact, and have checkpoints of a majority that are young enough for the key. The replica looks
+//! at the checkpoints first, because they describe what was durable when they were made.
 
 use std::sync::atomic::Ordering;
 

@@ -1,7 +1,8 @@
 //! Drafts: a private copy of a collection, on which a gateway in the node's process takes one step at a time.
 //!
-//! It shares the pages of the version that was read, so a step costs what it touches. Nothing of it is stored.
-//! An optimistic transaction also reads any key of the local replica here ([`Draft::last_chosen`]).
+//! A draft shares the pages of the version that was read, so a step costs only as much as the pages that it touches.
+//! Nothing of a draft is stored. An optimistic transaction also reads any key of the local replica here
+//! ([`Draft::last_chosen`]).
 
 use bytes::Bytes;
 use quorate_protocol::api::collection::Kind;
@@ -29,7 +30,7 @@ use crate::{Env, Node};
 /// A copy of one version of a key.
 #[derive(Debug)]
 pub struct Draft {
-    /// That of the version, if it was read at `linearizable`.
+    /// The token of the version, if the version was read at `linearizable`.
     pub token: Option<Token>,
     key: Key,
     /// The version that was read.

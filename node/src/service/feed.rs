@@ -52,21 +52,21 @@ use crate::{Env, Node};
 /// A page takes no further key beyond so many bytes.
 const PAGE_BYTES: usize = 2 << 20;
 
-/// What a key counts as whose size the followed replica does not know.
+/// The size assumed for a key whose size the followed replica does not know.
 const UNKNOWN_BYTES: usize = 32 << 10;
 
 /// Keys that a page reads at a time.
 const READS_MAX: usize = 256;
 
-/// After so many failures in a row a partition is reset, if the consumer has too few positions.
+/// The number of failures in a row after which a partition is reset, if the consumer has too few positions.
 const FAILURES_MAX: u8 = 100;
 
-/// One partition while its page is built.
+/// The state of one partition while a page of the feed is built.
 struct Partition {
     progress: PartitionProgress,
     /// The followed replica and its answer.
     next: Option<(NodeId, ChangedKeys)>,
-    /// What the first of those keys hold.
+    /// The contents of the first keys in the replica's answer.
     found: Vec<FeedItem>,
     stall: Option<(Option<Bytes>, Failure)>,
 }
@@ -118,7 +118,7 @@ pub async fn page(
         all.iter_mut().for_each(|it| (it.progress.positions, it.progress.listing, it.next) = Default::default());
         rollback::directories(node)
     });
-    // Those that got no turn come first in the next page.
+    // Partitions that got no turn come first in the next page.
     all.sort_by_key(|it| it.stall.is_some() || !it.found.is_empty());
     let (mut events, mut behind) = (Vec::new(), Vec::new());
     all.iter_mut()

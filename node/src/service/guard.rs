@@ -30,19 +30,19 @@ use crate::{Env, Node};
 /// The time is random: refusals that leave together come back together, and others would wait behind that burst.
 const REFUSAL_PAUSE_MS: Range<u64> = 50..250;
 
-/// So many keys of a scan cost as much as one operation.
+/// The number of keys of a scan that cost as much as one operation.
 const KEYS_PER_OPERATION: u64 = 10;
 
 /// Time-out for reading a key when a size quota is reached, in microseconds.
 const READ_MICROS: u64 = 100_000;
 
-/// Who pays for a call, each with its rates.
+/// The payers of a call, each with its rates.
 pub type Payers = SmallVec<[(Payer, Rates); 2]>;
 
-/// What a call needs.
+/// The rights and quotas that a call needs.
 #[derive(Debug)]
 pub enum Need<'a> {
-    /// What this call to the node itself needs.
+    /// The need of a call to the node itself.
     Node(NodeCall<'a>),
     /// The caller must be the user that owns this client id.
     Client(ClientId),
@@ -55,21 +55,21 @@ pub enum Need<'a> {
 /// A call that is about no key.
 #[derive(Clone, Copy, Debug)]
 pub enum NodeCall<'a> {
-    /// To stay connected, or to send a batch. Each of its writes is checked by itself.
+    /// A call that keeps the connection, or sends a batch. Each write of a batch is checked separately.
     Connect,
-    /// To see how the node is, and where keys live.
+    /// A call that shows the node's status, or where keys live.
     Status,
-    /// To see users, what they hold and what they have done.
+    /// A call that shows users, their usage, or what they have done.
     Users,
-    /// To start an anti-entropy sync or a scrub.
+    /// A call that starts an anti-entropy sync or a scrub.
     Heal,
-    /// To read a snapshot of all keys and users.
+    /// A call that reads a snapshot of all keys and users.
     Backup,
-    /// To record a restore in the audit log.
+    /// A call that records a restore in the audit log.
     Restore,
-    /// To inject faults.
+    /// A call that injects faults.
     Faults,
-    /// To change the layout.
+    /// A call that changes the layout.
     Change(&'a LayoutChange),
 }
 
@@ -98,7 +98,7 @@ pub enum Leaving<'a> {
     News(&'a Followed),
     /// The reply to a read: its bytes, and its number of keys if it is a scan.
     Read(usize, usize),
-    /// Any other reply, with its bytes. The call may have changed data, so the guard never withholds it.
+    /// Any other reply, with its size in bytes. The call may have changed data, so the guard never withholds the reply.
     Other(usize),
 }
 
@@ -110,7 +110,7 @@ pub struct Keys<'a> {
     key: &'a Bytes,
     /// The client in its operation id.
     client: Option<ClientId>,
-    /// Whether it counts against quotas.
+    /// Whether the call counts against quotas.
     is_metered: bool,
     value: Option<Value<'a>>,
 }
@@ -119,33 +119,33 @@ pub struct Keys<'a> {
 #[derive(Clone, Copy, Debug)]
 struct Value<'a> {
     bytes: usize,
-    /// Which of the values of the key it replaces. None if it stores nothing.
+    /// The key's values that this value replaces. `None` if the call stores nothing.
     replaces: Option<&'a WriteContext>,
-    /// It goes to a log, whose entries end up in further keys.
+    /// Whether the value is pushed to a log, whose entries end up in further keys.
     is_pushed: bool,
 }
 
 impl<'a> Need<'a> {
-    /// Of a read of a key or a prefix.
+    /// Returns the need of a read of a key or a prefix.
     #[must_use]
     pub fn read(bucket: BucketId, key: &'a Bytes) -> Self {
         Self::Keys(Keys::read(bucket, key))
     }
 
-    /// Of a query. Its commands change nothing. The release of a pin is free.
+    /// Returns the need of a query, whose commands change nothing. The release of a pin is free.
     #[must_use]
     pub fn query(QueryRequest { read, steps, paging }: &'a QueryRequest) -> Self {
         let is_release = steps.is_empty() && matches!(paging, Paging::Next(_));
         Self::Keys(Keys { is_metered: !is_release, ..Keys::read(read.bucket, &read.key) })
     }
 
-    /// Of a watch.
+    /// Returns the need of a watch.
     #[must_use]
     pub fn follow(followed: &'a Followed) -> Self {
         Self::Keys(Keys { is_metered: false, ..Keys::read(followed.bucket, &followed.name) })
     }
 
-    /// Of a write.
+    /// Returns the need of a write.
     #[must_use]
     pub fn write(request: &'a WriteRequest) -> Self {
         let value = match &request.edit {
@@ -155,25 +155,25 @@ impl<'a> Need<'a> {
         Self::Keys(Keys::written(request.bucket, &request.key, request.op.client, value))
     }
 
-    /// Of a change.
+    /// Returns the need of a linearizable change.
     #[must_use]
     pub fn change(request: &'a ChangeRequest) -> Self {
         let value = match &request.change {
             Change::Write(body) | Change::Cas { body, .. } => put(body, &WriteContext::Blind),
             Change::Modify(function) => computed(function),
-            // These are refused to clients.
+            // Clients may not make any other change.
             _ => None,
         };
         Self::Keys(Keys::written(request.bucket, &request.key, request.op.client, value))
     }
 
-    /// Of a query for an operation's outcome.
+    /// Returns the need of a query for an operation's outcome.
     #[must_use]
     pub fn outcome(request: &'a OutcomeRequest) -> Self {
         Self::Keys(Keys::written(request.bucket, &request.key, request.op.client, None))
     }
 
-    /// Of a transaction.
+    /// Returns the need of a transaction.
     #[must_use]
     pub fn commit(request: &'a CommitRequest) -> Self {
         let of_part = |KeyPart { key, part, .. }: &'a KeyPart| {
@@ -187,7 +187,7 @@ impl<'a> Need<'a> {
         Self::Several(request.parts.iter().map(of_part).collect())
     }
 
-    /// Of a query for a transaction's outcome.
+    /// Returns the need of a query for a transaction's outcome.
     #[must_use]
     pub fn settle(request: &'a SettleRequest) -> Self {
         let of_key = |key: &'a KeyName| Keys { client: Some(request.id.client), ..Keys::read(key.bucket, &key.key) };
@@ -211,12 +211,12 @@ impl<'a> Value<'a> {
     }
 }
 
-/// What a put stores.
+/// Describes the value that a put stores, if any.
 fn put<'a>(body: &Body, replaces: &'a WriteContext) -> Option<Value<'a>> {
     body.value().map(|value| Value::new(value.len(), Some(replaces)))
 }
 
-/// What a function stores.
+/// Describes the value that a function stores, if any.
 fn computed(function: &Function) -> Option<Value<'static>> {
     let bytes = function.values().map(Bytes::len).sum();
     match function {
@@ -232,7 +232,8 @@ fn computed(function: &Function) -> Option<Value<'static>> {
     }
 }
 
-/// What commands store. It counts as growth even if it replaces entries; a plain counter does not.
+/// Describes the value that commands store. The value counts as growth even if it replaces entries; a plain counter
+/// does not.
 fn edited(commands: &[Command]) -> Value<'static> {
     let stores =
         |command: &Command| command.only_adds() || matches!(command, Command::AddScore { .. } | Command::Set(..));
@@ -295,7 +296,7 @@ impl<E: Env> Guard<'_, E> {
         }
     }
 
-    /// Lets an answer leave, and charges for it.
+    /// Lets an answer leave the node, and charges the payers for the answer.
     ///
     /// # Errors
     /// It is withheld: the caller has lost its right, or its payers owe too much.

@@ -8,7 +8,7 @@
 //! **Promise.** The node checks a request completely before it asks any replica. An operation that has begun goes on
 //! even if its client leaves.
 //!
-//! These functions run in their caller's task. [`peer`] serves the requests of other nodes.
+//! The functions of this module run in their caller's task. [`peer`] serves the requests of other nodes.
 
 mod bounded;
 mod draft;

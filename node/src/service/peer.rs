@@ -29,7 +29,8 @@ use crate::{Env, Node, replica};
 /// Replica requests that the node serves for clients before it yields to other tasks.
 const YIELD_EVERY: usize = 128;
 
-/// The same as a time, for collections: a request about one may cost as much as thousands of others.
+/// The time after which the node yields to other tasks, in microseconds. A request about a collection may cost as much
+/// as thousands of other requests, so counting requests is not enough.
 const YIELD_MICROS: u64 = 2_000;
 
 /// Learns the layout in a peer's message. This must come before any other use of the message.

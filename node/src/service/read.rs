@@ -60,7 +60,7 @@ pub async fn read_without_outline(node: &Node<impl Env>, request: ReadRequest) -
     found.reply(node, false)
 }
 
-/// What a reader gets that needs no context.
+/// The result of a read for a reader that needs no context.
 #[derive(Debug)]
 pub struct Newest {
     /// The newest value, or a tombstone.
@@ -88,7 +88,7 @@ pub async fn read_newest(node: &Node<impl Env>, request: ReadRequest, outlines: 
     Ok(Newest { body, values, token: found.token })
 }
 
-/// What a read has found, before any page is read.
+/// The version that a read has found, before any of its pages is read.
 pub(super) struct Version {
     pub(super) key: Key,
     pub(super) siblings: Siblings,
@@ -162,7 +162,7 @@ pub(super) async fn at_quorum(
 }
 
 impl Version {
-    /// Checks that it fits into an answer, and tells admission control its size.
+    /// Checks that the version fits into an answer, and tells admission control the version's size.
     fn check_size(&self, node: &Node<impl Env>) -> Result<(), Failure> {
         if self.siblings.bytes() > ANSWER_BYTES_MAX {
             let reason = Reason::state_too_large(self.siblings.bytes(), ANSWER_BYTES_MAX);
@@ -191,7 +191,7 @@ impl Version {
     }
 }
 
-/// What this node's own replica holds of a key.
+/// Returns the versions of a key that this node's own replica holds.
 ///
 /// # Errors
 /// The node or its replica refuses.

@@ -119,7 +119,7 @@ async fn attempt<M>(
         }
         input = work.next().await.expect("its deadline ends it");
         if let ScanInput::Held(_, Ok(page)) = &input {
-            // Its last key may be far larger than a page.
+            // The last key of a replica's page may be far larger than a page.
             memory.push(reserve(page.keys.iter().map(HeldKey::bytes).sum::<usize>().saturating_sub(PAGE_BYTES))?);
         }
     }
@@ -211,7 +211,7 @@ pub(super) fn status_of(answer: Result<TaskResponse, NoAnswer>) -> ReplicaStatus
     }
 }
 
-/// What this node holds of a range.
+/// Returns a page of the keys that this node holds in a range.
 ///
 /// # Errors
 /// The node does not serve, the range is invalid, or the disk cannot be read.
@@ -230,7 +230,7 @@ async fn read_own(node: &Node<impl Env>, mut request: RangeRequest) -> Result<He
     request.partitions = asked.iter().filter(|(_, before)| before.is_ok()).map(|(partition, _)| *partition).collect();
     let mut page = node.disk.read_range(request, node.earliest_ms()).await?;
     for (partition, before) in asked {
-        // Its keys may have been dropped while they were read.
+        // The partition's keys may have been dropped while they were read.
         if let Err(refusal) = before.and_then(|()| check(partition)) {
             page.refuse(partition, refusal);
         }

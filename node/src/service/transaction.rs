@@ -58,9 +58,9 @@ pub struct Checked {
     deadline: Tick,
     until_written: bool,
     shows_newest: bool,
-    /// How much work it is, without what its keys hold.
+    /// The transaction's amount of work in bytes, not counting the data that its keys hold.
     work_bytes: usize,
-    /// Memory that it needs once it begins.
+    /// The memory that the transaction needs once it begins.
     further_bytes: usize,
     _permit: Permit,
 }
@@ -186,7 +186,8 @@ fn has_younger_writer(node: &Node<impl Env>, key: &StorageKey, own: &Transaction
             .is_some_and(|it| it.state.votes.iter().any(|vote| vote.writes() && own.is_older(&vote.transaction)))
 }
 
-/// Lists the key ranges of a transaction again, while it holds its keys.
+/// Lists the key ranges of a transaction again while the transaction holds its keys. Returns whether all listings still
+/// hold.
 async fn listings_hold(node: &Node<impl Env>, bulk: &Bulk, transaction: &Transaction) -> bool {
     let lists_again = !node.options().has(Defect::ListingNotChecked);
     for listing in &bulk.listings {
@@ -198,7 +199,7 @@ async fn listings_hold(node: &Node<impl Env>, bulk: &Bulk, transaction: &Transac
     true
 }
 
-/// Returns the outcome of a transaction, and resolves it if it is undecided.
+/// Returns the outcome of a transaction, and resolves the transaction if it is undecided.
 ///
 /// # Errors
 /// There is no answer now.
@@ -211,7 +212,7 @@ pub async fn settle(node: &Node<impl Env>, request: SettleRequest) -> Result<Out
     coordinator::outcome(node, (id, &stored), deadline(node, node.now(), micros_left)).await
 }
 
-/// A client's keys, as nodes name them. All keyspaces are those of one layout.
+/// Translates a client's keys into the names that nodes use. All keyspaces come from one layout.
 fn in_keyspaces(node: &Node<impl Env>, keys: &[KeyName]) -> Result<Vec<KeyName>, Failure> {
     let layout = node.layout();
     let stored = |KeyName { bucket, key }: &KeyName| {

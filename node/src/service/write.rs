@@ -41,10 +41,10 @@ struct Checked {
     pending: Pending,
 }
 
-/// What the service keeps of a request until it replies.
+/// The parts of a request that the service keeps until it replies.
 struct Pending {
     key: Key,
-    /// What its session has seen.
+    /// The context that the client's session has seen.
     session: Option<Context>,
     /// See [`Seen::Partial`].
     is_session_partial: bool,

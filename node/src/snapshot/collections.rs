@@ -62,7 +62,8 @@ impl<'a, E: Env> Reader<'a, E> {
         Ok(page)
     }
 
-    /// Repeats some work until it has had all its pages. None if it needs too many.
+    /// Repeats `work`, fetching the missing pages each time, until an attempt misses no page. Returns `None` if the
+    /// work needs too many pages.
     pub(super) async fn run<T>(&mut self, work: impl Fn(&Pager<'_>) -> T) -> Result<Option<T>, Failure> {
         loop {
             if let Some(result) = self.set.run(&|_| None, &work) {

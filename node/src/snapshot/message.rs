@@ -47,30 +47,30 @@ pub enum Request {
 /// A replica's response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Response {
-    /// To a request that asks for no data.
+    /// The response to a request that asks for no data.
     Done,
     /// The node holds its commits.
     Frozen(Frozen),
     /// The leaves of its tree.
     Sums(Sums),
-    /// Its records.
+    /// A page of the replica's records.
     Page(KeyPage<Stored>),
-    /// Some of the pages of a collection that were asked for.
+    /// Some of the requested pages of a collection.
     Pages(Vec<Arc<Page>>),
 }
 
 /// A node's snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Frozen {
-    /// When it was asked for.
+    /// The time when the snapshot was requested.
     pub at: FrozenAt,
     /// The random id of its data directory.
     pub directory: u64,
-    /// The parts for which it counts as a replica.
+    /// The parts for which the node counts as a replica.
     pub parts: Vec<StoredPart>,
 }
 
-/// What recovery needs of a record. It is empty in a page of fingerprints.
+/// The fields of a record that recovery needs. They are empty in a page of fingerprints.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stored {
     /// The eventual view, unless it equals the versions of the accepted state.
@@ -97,7 +97,7 @@ pub enum DiskCall {
 /// The result of a [`DiskCall`].
 #[derive(Clone, Debug)]
 pub enum DiskAnswer {
-    /// To a call that asks for no data.
+    /// The answer to a call that asks for no data.
     Done,
     /// The random id of the data directory.
     Frozen(u64),
@@ -115,7 +115,7 @@ pub struct PageBuilder {
 }
 
 impl Response {
-    /// Roughly how many bytes it takes, if it can be large.
+    /// Returns the approximate size of the response in bytes, for the kinds that can be large.
     pub(crate) fn bytes(&self) -> usize {
         match self {
             Self::Page(page) => page.bytes(Stored::bytes),

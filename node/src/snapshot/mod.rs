@@ -53,9 +53,9 @@ use crate::{Env, Node};
 /// The snapshots of one process.
 #[derive(Debug, Default)]
 pub(crate) struct Snapshots {
-    /// Those that it coordinates, each with the tick at which it last renewed the leases.
+    /// The snapshots that this process coordinates, each with the tick at which the process last renewed the leases.
     coordinated: Mutex<BTreeMap<SnapshotId, (Tick, Arc<Cut>)>>,
-    /// Those of its own disk.
+    /// The snapshots of this node's own disk.
     local: Mutex<BTreeMap<SnapshotId, Local>>,
     has_new_deadline: Signal,
 }
@@ -175,7 +175,8 @@ impl<'a> Quorums<'a> {
         Self { open, readers: BTreeMap::new(), needs_quorum }
     }
 
-    /// The replicas that are up, if they are enough. No node holds its commits for a snapshot that cannot succeed.
+    /// Returns the replicas that are up, or fails if they are too few. So no node holds its commits for a snapshot that
+    /// cannot succeed.
     fn reachable(&self, is_up: impl Fn(NodeId) -> bool) -> Result<BTreeSet<NodeId>, Reason> {
         if let Some((needed, homes)) = self.open.values().find(|(needed, homes)| !needed.is_met(homes, &is_up)) {
             let alive = u8::try_from(shown_count(homes, &is_up)).unwrap_or(u8::MAX);

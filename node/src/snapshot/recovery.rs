@@ -14,7 +14,7 @@ use quorate_protocol::transaction::votes::{Transaction, Vote};
 
 use super::message::Stored;
 
-/// One key, merged from its replicas.
+/// The state of one key, merged from its replicas.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Recovered {
     versions: Option<Siblings>,
@@ -44,7 +44,7 @@ impl Recovered {
         self.votes().find(|vote| vote.transaction.id == transaction.id)
     }
 
-    /// The transaction that holds the key to change it.
+    /// Returns the transaction that holds the key in order to change it.
     pub(super) fn writer(&self) -> Option<Arc<Transaction>> {
         self.votes().find(|vote| vote.writes()).map(|vote| Arc::clone(&vote.transaction))
     }
@@ -60,7 +60,7 @@ impl Recovered {
         self
     }
 
-    /// All its versions. They may not be settled.
+    /// Returns all versions of the key. The versions may not be settled.
     pub(super) fn versions(mut self) -> Siblings {
         if let Some(accepted) = self.highest.take() {
             self.absorb(accepted.state.siblings.clone());

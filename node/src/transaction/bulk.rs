@@ -39,7 +39,7 @@ const AT_ONCE: usize = FAR_KEYS_AT_ONCE;
 /// Why an attempt does not commit.
 #[derive(Debug)]
 pub enum Objection {
-    /// A check does not hold, or it was aborted.
+    /// A check does not hold, or the transaction was aborted.
     No(Aborted),
     /// A step has failed.
     Failed(Failure),
@@ -60,8 +60,8 @@ pub(super) fn yes(index: usize, response: KeyResponse) -> Result<KeyResponse, Ob
     }
 }
 
-/// Commits a transaction, or finds out what became of it. `prepare` runs while it holds all its keys. The returned
-/// future tells them the outcome.
+/// Commits a transaction, or finds out its outcome. `prepare` runs while the transaction holds all its keys. The
+/// returned future tells the keys the outcome.
 pub async fn commit<'a, R: Registers, P: Future<Output = Result<(), Objection>>>(
     registers: &'a R,
     commit @ Commit { transaction, .. }: &'a Commit,
@@ -97,7 +97,7 @@ pub async fn commit<'a, R: Registers, P: Future<Output = Result<(), Objection>>>
     (resolution, rest)
 }
 
-/// What the client is told unless the primary key has said that it is committed.
+/// Returns the result for the client when the primary key has not said that the transaction is committed.
 fn not_committed(
     commit: &Commit,
     objection: Option<Objection>,
@@ -151,7 +151,8 @@ async fn decide(registers: &impl Registers, transaction: &Transaction, change: C
     Ok(registers.change(&primary, Some(transaction.id), change).await?.decision)
 }
 
-/// Aborts unless it is committed. Returns what the primary key says, and the whole transaction if that still knew it.
+/// Aborts a transaction unless it is committed. Returns the primary key's decision, and the whole transaction if the
+/// primary key still knew it.
 async fn abort(
     registers: &impl Registers,
     transaction: &Transaction,
@@ -160,14 +161,14 @@ async fn abort(
         Decision::Voted { to, .. } if *to.keys.role() == Role::Primary => {
             Ok((decide(registers, transaction, Change::Outcome { is_committed: false }).await?, Some(to)))
         }
-        // Its id was used for another transaction.
+        // The transaction's id was used for another transaction.
         Decision::Voted { .. } => Ok((Decision::Settled, None)),
         decision => Ok((decision, None)),
     }
 }
 
-/// Resolves a transaction, as any of its keys knows it. Returns what the primary key says, and whether all keys that
-/// could be named have the outcome.
+/// Resolves a transaction from what any one of its keys knows about it. Returns the primary key's decision, and whether
+/// all keys that could be named have the outcome.
 pub(super) async fn recover(
     registers: &impl Registers,
     transaction: &Transaction,

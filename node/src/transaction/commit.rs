@@ -37,16 +37,16 @@ use serde::{Deserialize, Serialize};
 
 use super::bulk;
 
-/// How often a read-only transaction reads its keys before it locks them.
+/// The most times that a read-only transaction reads its keys before it locks them.
 pub const OPTIMISTIC_READS_MAX: usize = 3;
 
-/// For how long its retries stay optimistic, in milliseconds.
+/// How long the retries of a read-only transaction stay optimistic, in milliseconds.
 const OPTIMISTIC_MS: u64 = 200;
 
 /// Keys that are asked at a time. Each may have a megabyte to read or to write.
 const KEYS_AT_ONCE: usize = 32;
 
-/// The same if rounds may wait for another region.
+/// The number of keys that are asked at a time if rounds may wait for another region.
 pub(crate) const FAR_KEYS_AT_ONCE: usize = 128;
 
 /// A result of a function up to this length, such as a number, is never dropped.
@@ -86,23 +86,23 @@ pub trait Registers {
 pub struct Arbiter<'a> {
     /// The key.
     pub key: &'a KeyName,
-    /// False once some votes are lost.
+    /// Whether the transaction may still commit. False once some votes are lost.
     pub may_commit: bool,
 }
 
-/// What a key has decided.
+/// A key's response to one step of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct KeyResponse {
     /// The decision.
     pub decision: Decision,
-    /// The key's versions, if they were asked for.
+    /// The key's versions, if the step asked for them.
     pub siblings: Option<Siblings>,
     /// Whether the change may have reached a replica before.
     pub was_sent: bool,
 }
 
 impl KeyResponse {
-    /// What a read has found.
+    /// Builds the response from the state that a read has found.
     #[must_use]
     pub fn found(state: PaxosState) -> Self {
         let decision = Decision::Applied { token: state.token(), result: None };
@@ -116,7 +116,7 @@ impl KeyResponse {
         Self { decision, siblings, was_sent: sent }
     }
 
-    /// Roughly how many bytes it takes, if it is large.
+    /// Returns the approximate size of the response in bytes, counting only the parts that can be large.
     pub(crate) fn bytes(&self) -> usize {
         let names = match &self.decision {
             Decision::Voted { to, .. } if is_long(to) => to.keys.bytes(),
@@ -136,31 +136,33 @@ impl KeyResponse {
 /// A client's transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Commit {
-    /// Its id and its keys.
+    /// The transaction's id and keys.
     pub transaction: Arc<Transaction>,
-    /// What it does to each.
+    /// The transaction's operation on each key.
     pub parts: Vec<Part>,
     /// Whether an earlier attempt may have had an effect.
     pub attempt: Attempt,
 }
 
-/// What became of a transaction.
+/// The outcome of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Resolution {
-    /// All of it was applied. A key that has forgotten it since has no answer.
+    /// The whole transaction was applied. A key that has since forgotten the transaction has no answer.
     Committed(Vec<Option<KeyAnswer>>),
-    /// Nothing of it was, or ever will be.
+    /// No part of the transaction was applied, or ever will be.
     Aborted(Aborted),
 }
 
-/// What a committed transaction has done at one key.
+/// The result of a committed transaction at one key.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct KeyAnswer {
-    /// The key's version right after it.
+    /// The key's version right after the transaction.
     pub token: Token,
-    /// What its function returned, unless that is long and those of other keys have filled the answer.
+    /// The result of the key's function, unless that result is long and the results of other keys have filled the
+    /// answer.
     pub result: Option<Bytes>,
-    /// The versions, if they were asked for. A retry has none. Nor has a writer, if they have just grown too large.
+    /// The key's versions, if the transaction asked for them. A retry gets none. Nor does a writer, if the versions
+    /// have just grown too large.
     pub siblings: Option<Siblings>,
 }
 
@@ -307,13 +309,13 @@ pub(super) fn is_forgotten(decision: &Decision) -> bool {
     matches!(decision, Decision::TooOld { .. } | Decision::Superseded)
 }
 
-/// What is left to do after the answer.
+/// The work that is left after the client is answered: telling the keys the outcome.
 #[must_use = "the keys stay held until somebody else comes"]
 #[derive(Debug)]
 pub struct Rest(Option<(Arc<Transaction>, Option<bool>)>);
 
 impl Rest {
-    /// No key has heard of the transaction, or all know what became of it.
+    /// No work is left: no key has heard of the transaction, or all keys know its outcome.
     pub const NOTHING: Self = Self(None);
 
     /// Tells the keys the outcome, or finds it out first.
@@ -328,7 +330,7 @@ impl Rest {
     }
 }
 
-/// Commits a transaction, or finds out what became of it.
+/// Commits a transaction, or finds out its outcome.
 pub async fn commit(registers: &impl Registers, commit: &Commit) -> (Result<Resolution, Failure>, Rest) {
     let Commit { transaction, parts, attempt } = commit;
     let keys = transaction.keys.to_vec();
@@ -462,7 +464,7 @@ async fn send_outcome(registers: &impl Registers, transaction: &Transaction, is_
     all_know
 }
 
-/// Returns the outcome of a transaction, and resolves it if it is undecided.
+/// Returns the outcome of a transaction, and resolves the transaction if it is undecided.
 ///
 /// # Errors
 /// Too few keys have answered.

@@ -40,7 +40,8 @@ const FORWARDED_MAX: usize = 1_024;
 /// Pause before a step is tried again, in microseconds.
 const RETRY_AFTER: u64 = 20_000;
 
-/// It doubles up to this while nodes are overloaded: each try may load a large record.
+/// The longest pause before a retry. The pause doubles up to this limit while nodes are overloaded, because each try
+/// may load a large record.
 const RETRY_AFTER_MAX: u64 = 320_000;
 
 /// Checks a client's transaction.
@@ -54,7 +55,7 @@ pub fn check(node: &Node<impl Env>, id: OpId, keys: &[KeyName], parts: &[Part]) 
         .map_err(Failure::refused)
 }
 
-/// The same for a bulk transaction.
+/// Checks a client's bulk transaction.
 pub(crate) fn check_bulk(node: &Node<impl Env>, id: OpId, keys: &[KeyName], parts: &[Part]) -> Result<(), Failure> {
     if node.layout().version() < ProtocolVersion::V19 {
         return Err(Refusal::Malformed.into());

@@ -33,7 +33,7 @@ const NOTIFY_AFTER: u64 = 10_000;
 /// Pause before recovery asks again about a transaction that is running, in microseconds.
 const ASK_AGAIN_AFTER: u64 = 100_000;
 
-/// What the transactions of one process share.
+/// The state that all transactions of one process share.
 #[derive(Debug, Default)]
 pub struct Transactions {
     jobs: Mutex<Jobs>,
@@ -45,7 +45,7 @@ pub struct Transactions {
     pub(crate) running: Running,
 }
 
-/// What a recovery job is about.
+/// The subject of a recovery job.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Subject {
     Transaction(OpId),

@@ -16,7 +16,8 @@ use crate::message::{TaskRequest, TaskResponse};
 use crate::task::{lock, note_within};
 use crate::{Env, Node};
 
-/// One id for each request or recovery job. Their limits bound it.
+/// The ids of the running transactions, one for each request or recovery job. The limits on requests and jobs bound the
+/// list.
 #[derive(Debug, Default)]
 pub(crate) struct Running(Mutex<Vec<OpId>>);
 
@@ -42,7 +43,7 @@ impl Drop for Entry<'_> {
     }
 }
 
-/// Whether nodes note that they run a transaction.
+/// Returns whether nodes record that they are running this transaction.
 pub(super) fn is_tracked(transaction: &Transaction, options: Options) -> bool {
     is_long(transaction) || options.awkward.long_transactions
 }

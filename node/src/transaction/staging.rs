@@ -24,7 +24,7 @@ pub(crate) struct Staging {
 
 #[derive(Debug)]
 struct LargeChange {
-    /// That of its key.
+    /// The index of the change's key in the transaction.
     index: usize,
     source: Option<Source>,
     commands: Vec<Command>,

@@ -129,7 +129,7 @@ impl<'a, E: Env> Copy<'a, E> {
         })
     }
 
-    /// It fails if the part was wiped since the copy began.
+    /// Applies `change` to the state of this copy. Fails if the part was wiped since the copy began.
     fn change(&self, change: impl FnOnce(&mut Copies)) -> Result<(), Refusal> {
         let mut garbage = lock(&self.node.storage.pages.garbage);
         let copies = garbage.keys.get_mut(self.key).and_then(|it| it.copies.as_mut());

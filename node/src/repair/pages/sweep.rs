@@ -28,7 +28,7 @@ use crate::{Env, Node, coordinator};
 /// How often the node looks at keys with garbage, in microseconds.
 const EVERY: u64 = 1_000_000;
 
-/// After so many intervals of anti-entropy, a key with little garbage is swept too.
+/// The number of anti-entropy intervals after which a key is swept even if it has little garbage.
 const INTERVALS_MAX: u64 = 10;
 
 /// How long a start leaves the pages of an interrupted copy for the next one, in microseconds.
@@ -210,7 +210,7 @@ impl<E: Env> Sweep<'_, E> {
         Ok(())
     }
 
-    /// It fails if a copy or a wipe has ended the sweep.
+    /// Stores the pages in `put`, and deletes the `unused` pages. Fails if a copy or a wipe has ended the sweep.
     async fn write(&self, put: &[Arc<Page>], unused: &[PageId]) -> Result<(), Refusal> {
         let written = with_garbage(self.node, self.key, |garbage, _, write| {
             let sweep = garbage.keys.get(self.key).and_then(|it| it.sweep.as_ref());

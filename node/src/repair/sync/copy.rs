@@ -51,7 +51,7 @@ const RECORD_BYTES_MAX: usize = 3 * VALUE_BYTES_MAX;
 /// Records that a node stores before it yields to other tasks.
 const YIELD_EVERY: usize = 8;
 
-/// What the copies of one node share.
+/// The state that all bulk copies of one node share.
 #[derive(Debug, Default)]
 pub struct Copier {
     tokens: Mutex<TokenBucket>,
@@ -285,7 +285,8 @@ fn with_pages(record: &Copied) -> usize {
     record.bytes() + versions.filter(|it| it.is_paged()).map(|it| 2 * it.collection_bytes()).max().unwrap_or(0)
 }
 
-/// What travels of a record, and how many bytes were read for it.
+/// Returns the contents of a record that are sent to a new replica, and the number of bytes that were read for the
+/// record.
 fn offered(key: &[u8], KeyRecord { eventual, paxos, .. }: KeyRecord, options: Options) -> (Copied, usize) {
     let chosen = paxos.accepted.filter(|accepted| is_chosen(accepted.ballot, paxos.decided, options));
     let is_news = chosen.as_ref().map_or(!eventual.is_empty(), |chosen| chosen.state.siblings != eventual);

@@ -56,19 +56,20 @@ pub struct PollRequest {
     pub feed: u64,
     /// The replica's layout.
     pub epoch: RingEpoch,
-    /// Without a position, only the head is wanted.
+    /// The partitions to poll, each with the log position to read from. Without a position, only the head of the log is
+    /// wanted.
     #[serde(deserialize_with = "at_most::<_, _, { SLOTS as usize }>")]
     pub from: Vec<(PartitionId, Option<LogPosition>)>,
 }
 
-/// What a peer says of one log.
+/// A peer's answer to a poll of one change log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Polled {
-    /// It cannot answer now.
+    /// The peer cannot answer now.
     Skipped,
     /// The log does not reach back to the position.
     Gone,
-    /// Nothing was written since.
+    /// Nothing was written since the position.
     Unchanged,
     /// The keys up to a position. More follow, or too many are unfinished.
     Some(LogPosition, Vec<Listed>),
@@ -255,7 +256,8 @@ async fn poll(
     Ok(())
 }
 
-/// Pulls those of a peer's keys that differ here. Returns what knows the keys that were left out.
+/// Pulls the listed keys of a peer that differ on this node. Returns the sync session, which knows the keys that were
+/// left out.
 async fn pull(
     node: &Node<impl Env>,
     peer: NodeId,

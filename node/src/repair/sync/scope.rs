@@ -93,7 +93,7 @@ pub struct Fetched {
     pub accepted: Ballot,
     /// The key's partition when this node asked.
     pub asked: PartitionRecord,
-    /// The same now.
+    /// The key's partition as it is now.
     pub now: PartitionRecord,
 }
 
@@ -115,14 +115,15 @@ impl Fetched {
 /// The result of a sync.
 #[derive(Debug, PartialEq, Eq)]
 pub struct SyncOutcome {
-    /// Nothing was left out: this node has all that the peer held, see
+    /// Whether nothing was left out, so that this node has all that the peer held, see
     /// [`crate::membership::failure_detector::FailureDetector::compared`].
     pub is_whole: bool,
     /// Groups of which nothing was left out.
     pub complete: Vec<Group>,
-    /// Those of them that move, for [`quorate_protocol::membership::rebalance::Rebalancer::taken`].
+    /// The complete groups that are being rebalanced, for
+    /// [`quorate_protocol::membership::rebalance::Rebalancer::taken`].
     pub taken: Vec<Group>,
-    /// Those of them that need [`crate::replica::records::Records::drop_purged`] before the node reports them.
+    /// The complete groups that need [`crate::replica::records::Records::drop_purged`] before the node reports them.
     pub to_clean: Vec<Group>,
 }
 

@@ -27,7 +27,7 @@ use crate::task::lock;
 #[derive(Clone, Debug)]
 pub(crate) struct Checkpoint {
     pub(crate) position: LogPosition,
-    /// It counts only while the part has the replicas of this ring epoch.
+    /// The checkpoint counts only while the part has the replicas of this ring epoch.
     pub(crate) since: RingEpoch,
     /// The replica shows all that it or the peer had acknowledged by then, except of the `exceptions`.
     pub(crate) asked: Moment,
@@ -44,12 +44,13 @@ pub(crate) struct Undecided {
     known: Option<Known>,
 }
 
-/// What a checkpoint says of a key that was undecided.
+/// A checkpoint's separate record for a key that was undecided.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Exception {
     /// The replica shows all that was acknowledged by then.
     shown: Option<Moment>,
-    /// The same holds for this later time once the replica shows this state.
+    /// A later time, and an undecided state. Once the replica shows that state, it shows all that was acknowledged by
+    /// that time.
     awaited: Option<(Moment, Undecided)>,
 }
 
@@ -67,7 +68,7 @@ impl Exception {
             Some((at, Undecided { known: Some(known), .. })) if record.eventual.known().includes(&known) => {
                 Self { shown: Some(at), awaited: Some((asked, state)) }
             }
-            // It may yet be chosen.
+            // The awaited state may yet be chosen.
             Some((_, Undecided { known: Some(_), ballot })) if ballot > record.paxos.decided => self,
             _ => Self { shown: self.shown, awaited: Some((asked, state)) },
         }
@@ -87,12 +88,12 @@ impl Checkpoint {
         Self { position, since, asked, undecided: BTreeMap::new(), exceptions: BTreeMap::new() }
     }
 
-    /// Its age for one key.
+    /// Returns the age of the checkpoint for one key.
     fn age_for(&self, key: &[u8], now: Moment) -> u64 {
         self.exceptions.get(key).map_or(Some(self.asked), |it| it.shown).map_or(u64::MAX, |then| age(then, now))
     }
 
-    /// Its age for the key that it says least about.
+    /// Returns the greatest age that the checkpoint has for any key.
     pub(crate) fn age_max(&self, now: Moment) -> u64 {
         self.exceptions.keys().map(|key| self.age_for(key, now)).max().unwrap_or(age(self.asked, now))
     }

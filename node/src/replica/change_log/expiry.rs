@@ -21,7 +21,7 @@ const KEYS_MAX: usize = 1_024;
 /// How far the expired keys of one part are logged.
 #[derive(Debug, Default)]
 pub(super) struct Logged {
-    /// All that had expired by this time.
+    /// All keys that had expired by this time are logged.
     by_ms: u64,
     /// A search for a later time that is under way, and the entries that are left.
     left: Option<(u64, Vec<Span>)>,

@@ -19,13 +19,13 @@ use crate::{Env, Node};
 /// The longest pause between two rounds, in microseconds.
 const PAUSE_MAX: u64 = 10_000_000;
 
-/// What is kept on a disk that is short of space. Consumers that keep up need no more.
+/// How long log entries are kept on a disk that is short of space. Consumers that keep up need no more.
 const SHORT_KEEP_MS: u64 = 60_000;
 
 /// The logs of one bucket at this node, as of the last round.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LogSize {
-    /// Their bytes, before compression.
+    /// The size of the logs in bytes, before compression.
     pub bytes: u64,
     /// The age of the oldest entry.
     pub age_ms: u64,

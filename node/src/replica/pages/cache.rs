@@ -1,8 +1,8 @@
 //! Page cache: recently used pages of all keys, and those whose write is not durable yet.
 //!
-//! It has two generations. A page that is used enters the young one, and a full young one replaces the old. Pages that
-//! writes have freed stay for a while, for the reads and peers that still use a version before. They have generations
-//! of their own, so that they do not push out the others.
+//! The cache has two generations. A page that is used enters the young generation, and a full young generation replaces
+//! the old one. Pages that writes have freed stay for a while, for the reads and peers that still use an earlier
+//! version. Freed pages have generations of their own, so that they do not push out the other pages.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -36,7 +36,7 @@ pub(crate) const FETCH_MICROS: u64 = 1_000_000;
 #[derive(Debug)]
 pub(crate) struct Fetcher {
     pub(crate) set: WorkingSet,
-    /// How much more it may fetch from peers.
+    /// The number of bytes that this fetcher may still fetch from peers.
     pub(crate) bytes_left: usize,
     /// The only peer to ask.
     pub(crate) source: Option<NodeId>,
@@ -49,19 +49,19 @@ pub(crate) struct Fetcher {
 }
 
 impl Fetcher {
-    /// For a request.
+    /// Creates a fetcher for one request, with a limit on the bytes fetched from peers.
     pub(crate) fn new(node: &Node<impl Env>) -> Self {
         let set = WorkingSet::new(node.placement.map().layout.version() >= ProtocolVersion::V19, node.options());
         let bytes_left = Shape::of(node.options()).fetch_bytes;
         Self { set, bytes_left, source: None, pin: None, prefetches: true, memory: None }
     }
 
-    /// One that asks no peer.
+    /// Creates a fetcher that asks no peer.
     pub(crate) fn local(node: &Node<impl Env>) -> Self {
         Self { bytes_left: 0, ..Self::new(node) }
     }
 
-    /// For work that bounds itself.
+    /// Creates a fetcher without a byte limit, for work that bounds itself.
     pub(crate) fn unlimited(node: &Node<impl Env>) -> Self {
         Self { bytes_left: usize::MAX, prefetches: false, ..Self::new(node) }
     }
@@ -78,7 +78,7 @@ impl Fetcher {
         self.set.run(&|id| pages.cache.get(id).or_else(|| stored(id).inspect(|it| pages.cache.insert(it))), work)
     }
 
-    /// Repeats some work until it has had all its pages.
+    /// Repeats `work`, fetching the missing pages each time, until an attempt misses no page.
     pub(crate) async fn run<T>(
         &mut self,
         node: &Node<impl Env>,
@@ -93,7 +93,7 @@ impl Fetcher {
         }
     }
 
-    /// The same for a client's request.
+    /// Like `run`, but for a client's request, which has a deadline.
     pub(crate) async fn run_until<T>(
         &mut self,
         node: &Node<impl Env>,
@@ -198,7 +198,8 @@ pub(crate) fn other_replicas(node: &Node<impl Env>, key: &StorageKey) -> Vec<Nod
     peers
 }
 
-/// Some of these pages, if this node has any: among the `pinned` ones, in its cache or on its disk.
+/// Returns some of the requested pages, if this node has any of them: among the `pinned` pages, in its cache or on its
+/// disk.
 pub(crate) async fn held(
     node: &Node<impl Env>,
     key: &StorageKey,
@@ -278,7 +279,7 @@ pub(crate) fn whole(
     whole_within(node, key, version, deadline, COLLECTION_BYTES_MAX)
 }
 
-/// The same for a reader that takes so many bytes.
+/// Loads a version like `whole`, for a reader that accepts at most `bytes_max` bytes.
 pub(crate) async fn whole_within(
     node: &Node<impl Env>,
     key: &StorageKey,

@@ -25,10 +25,10 @@ use crate::{Env, Node};
 /// Most deferred pages of a key.
 const DEFERRED_MAX: usize = 1 << 17;
 
-/// What a page of unknown size counts as.
+/// The size assumed for a page whose size is unknown.
 const PAGE_BYTES: usize = 1_024;
 
-/// What a change of a record frees.
+/// The pages that a change of a record frees.
 #[derive(Debug)]
 pub(crate) enum Freed {
     Pages(Vec<PageId>),
@@ -36,7 +36,7 @@ pub(crate) enum Freed {
     Bytes(usize),
 }
 
-/// The garbage of all keys, and what keeps it.
+/// The garbage of all keys, and the pins that keep it from being deleted.
 #[derive(Debug, Default)]
 pub(crate) struct Garbage {
     pub(crate) keys: BTreeMap<StorageKey, KeyGarbage>,
@@ -53,7 +53,7 @@ pub(crate) struct KeyGarbage {
     pub(crate) deferred: BTreeSet<PageId>,
     /// About how many bytes are leaked, if any page may be.
     pub(crate) leaked: Option<usize>,
-    /// When to sweep at the latest.
+    /// The latest time at which to sweep the key.
     pub(crate) sweep_at: Option<Tick>,
     /// The running sweep, and the pages that were written since it began.
     pub(crate) sweep: Option<(u64, BTreeSet<PageId>)>,
@@ -69,7 +69,7 @@ pub(crate) struct Copies {
     pub(crate) roots: Vec<Root>,
     /// See [`WorkingSet::merged`](quorate_protocol::pages::WorkingSet::merged).
     pub(crate) merged: Option<Arc<Joined>>,
-    /// How long they stay after the copy.
+    /// The time until which the copied pages stay after the copy has ended.
     pub(crate) until: Option<Tick>,
 }
 

@@ -27,9 +27,9 @@ pub(crate) struct Pins(BTreeMap<(StorageKey, u64), Pin>);
 
 #[derive(Clone, Debug)]
 pub(crate) struct Pin {
-    /// It carries the pages that the key's record did not need any more when it was pinned.
+    /// The pinned version. It carries the pages that the key's record no longer needed when the version was pinned.
     pub(crate) version: Siblings,
-    /// What its client was told.
+    /// The reply that the pin's client was given.
     pub(crate) reply: Option<ReadReply>,
     until: Tick,
 }
@@ -39,7 +39,7 @@ impl Pins {
         self.0.range((key.clone(), 0)..=(key.clone(), u64::MAX)).map(|(_, pin)| &pin.version)
     }
 
-    /// Drops those whose lease is over. True if none is left.
+    /// Drops the pins whose lease has expired. Returns true if no pin is left.
     pub(crate) fn expire(&mut self, now: Tick) -> bool {
         self.0.retain(|_, pin| now < pin.until);
         self.0.is_empty()

@@ -3,7 +3,7 @@
 /// The end of a chain.
 const END: u32 = u32::MAX;
 
-/// Its owner calls `push` and `swap_remove` together with those of the vector.
+/// A hash index over a vector. The owner calls `push` and `swap_remove` here whenever it calls them on the vector.
 #[derive(Debug, Default)]
 pub(super) struct Chains {
     /// The first element of each chain. Their number is a power of two, or zero.

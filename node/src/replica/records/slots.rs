@@ -31,11 +31,11 @@ const ITEM_BYTES: usize = 320;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Held {
     pub(super) volatile: Volatile,
-    /// The last sweep before it changed.
+    /// The last sweep before the volatile state changed.
     pub(super) since: u32,
 }
 
-/// What is known of one key. An unknown key has no slot.
+/// The in-memory state of one key. A key without such state has no slot.
 #[derive(Debug)]
 pub(super) struct Slot {
     pub(super) key: StorageKey,
@@ -43,12 +43,12 @@ pub(super) struct Slot {
     pub(super) written: Option<KeyRecord>,
     pub(super) pending: Option<WriteSeq>,
     pub(super) held: Option<Held>,
-    /// That of `written`, if a write has computed it.
+    /// The footprint of `written`, if a write has computed it.
     pub(super) footprint: Option<Footprint>,
     /// The memory of `written`.
     bytes: u32,
     generation: u64,
-    /// Its index in [`Slots::dirty`], while it is dirty.
+    /// The slot's index in [`Slots::dirty`], while the slot is dirty.
     dirty_at: usize,
     evict_when_durable: bool,
     was_used: bool,
@@ -80,7 +80,7 @@ impl Slot {
         self.read(|key| store.record(key))
     }
 
-    /// The same ahead of a request. It does not count as a use.
+    /// Loads the record ahead of a request. Preloading does not count as a use of the record.
     pub(super) fn preload<E>(
         &mut self,
         read: impl FnOnce(&StorageKey) -> Result<(KeyRecord, usize), E>,
@@ -110,7 +110,7 @@ impl Slot {
         (self.written, self.pending, self.held) = (Some(record), Some(seq), None);
     }
 
-    /// What memory holds beyond the last write.
+    /// Returns the volatile state, which memory holds beyond the last write.
     pub(super) fn volatile(&self) -> Volatile {
         self.held.map_or_else(Volatile::default, |held| held.volatile)
     }
@@ -139,7 +139,7 @@ fn memory(key: &StorageKey, record: &KeyRecord, stored_bytes: usize) -> u32 {
     u32::try_from(stored_bytes.saturating_add(key.key().len() + of(&record.eventual) + paxos)).unwrap_or(u32::MAX)
 }
 
-/// What a slot adds to the counts of its table.
+/// A slot's contribution to the counts of its table.
 #[derive(Clone, Copy)]
 struct Usage {
     /// Zero unless its record can be evicted.
@@ -152,7 +152,7 @@ struct Usage {
 #[derive(Debug, Default)]
 pub(super) struct Slots {
     slots: Vec<Slot>,
-    /// Finds them by the hash of their key.
+    /// The index that finds a slot by the hash of its key.
     chains: Chains,
     /// Secret, so that clients cannot choose keys that share a chain.
     seed: u64,
@@ -188,7 +188,7 @@ impl Slots {
         self.update_at(self.last, work)
     }
 
-    /// Whether it has a key's record. If so, that is the slot that was used last.
+    /// Returns whether the table has a key's record. If so, the key's slot becomes the slot that was used last.
     pub(super) fn has_record(&mut self, key: &StorageKey) -> bool {
         let Some(at) = self.find(key) else { return false };
         self.last = at;
@@ -286,7 +286,7 @@ impl Slots {
         result
     }
 
-    /// After a slot has changed: drops what is not to be cached, and corrects the counts.
+    /// Drops a changed slot's record if it is not to be cached, and corrects the counts of the table.
     fn recount(&mut self, at: usize, before: Usage) {
         let (large_bytes, slot) = (self.capacity() / LARGE_PART, &mut self.slots[at]);
         let is_spent = slot.evict_when_durable || (slot.bytes as usize > large_bytes && !slot.is_preloaded);
@@ -339,7 +339,7 @@ pub(super) mod tests {
         slots.update(&key(n), |slot| slot.queued(seq, KeyRecord::default(), bytes, None));
     }
 
-    /// Also marks the record as used.
+    /// Returns whether the record of key `n` is cached. Also marks the record as used.
     fn is_cached(slots: &mut Slots, n: usize) -> bool {
         slots.update(&key(n), |slot| {
             slot.was_used = true;

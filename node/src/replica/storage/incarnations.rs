@@ -21,7 +21,7 @@ use crate::env::{Tables, Write};
 use crate::replica::write_queue::WriteSeq;
 use crate::task::lock;
 
-/// One remembered peer.
+/// The remembered incarnation of one peer.
 #[derive(Debug)]
 struct Peer {
     sighting: Sighting,
@@ -31,7 +31,7 @@ struct Peer {
     accepted_by: WriteSeq,
 }
 
-/// All remembered peers.
+/// The remembered incarnations of all peers.
 #[derive(Debug)]
 pub struct PeerIncarnations(Mutex<BTreeMap<NodeId, Peer>>);
 

@@ -24,7 +24,7 @@ use crate::{Env, Node};
 
 const PAGE: PageLimit = PageLimit { count: 512, bytes: 1 << 20 };
 
-/// All counters.
+/// The counters of all prefixes.
 #[derive(Debug, Default)]
 pub struct Prefixes {
     /// Whether there is any. Otherwise writes take no lock here.

@@ -57,7 +57,7 @@ impl Trees {
 #[derive(Debug)]
 pub struct Count {
     part: StoredPart,
-    /// None if the snapshot shows records that were wiped.
+    /// The part's number of resets when the count began. `None` if the snapshot shows records that were wiped.
     resets: Option<u64>,
     /// The keys that had a pending write at the start. They are counted already.
     pending: BTreeSet<Bytes>,

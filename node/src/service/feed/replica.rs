@@ -32,7 +32,7 @@ pub struct ChangesRequest {
     pub keyspace: BucketId,
     /// The id of its feed.
     pub feed: u64,
-    /// Only keys that begin so.
+    /// Selects only keys with this prefix.
     pub prefix: Bytes,
     /// A partition without positions needs no listing.
     pub from_now: bool,
@@ -48,11 +48,11 @@ pub struct ChangesRequest {
 pub struct ChangedKey {
     /// The key.
     pub key: Bytes,
-    /// What the replica has seen of it. The read must cover that.
+    /// The context that the replica has seen of the key. The read must cover this context.
     pub seen: Context,
     /// About how many bytes its values take.
     pub bytes: usize,
-    /// Its entry, if it is from the log.
+    /// The position of the key's log entry, if the key comes from the log.
     pub position: Option<LogPosition>,
 }
 
@@ -63,14 +63,16 @@ pub struct ChangedKeys {
     pub keys: Vec<ChangedKey>,
     /// Whether more follow, or may.
     pub more: bool,
-    /// The consumer's position once it has them. None if the log does not reach back to the one that it has.
+    /// The consumer's position once the consumer has these keys. `None` if the log does not reach back to the
+    /// consumer's current position.
     pub end: Option<LogPosition>,
-    /// Its new positions in the logs of other replicas, once it has them all. A listing has no others.
+    /// The consumer's new positions in the logs of other replicas, once the consumer has all the keys. A listing has no
+    /// other positions.
     pub checkpoints: Vec<(NodeId, LogPosition)>,
 }
 
 impl ChangesRequest {
-    /// The same request about other partitions.
+    /// Returns a copy of this request for other partitions.
     pub(super) fn about(&self, partitions: Vec<PartitionProgress>) -> Self {
         Self { prefix: self.prefix.clone(), partitions, ..*self }
     }
@@ -104,7 +106,8 @@ pub(crate) async fn answer(node: &Node<impl Env>, request: ChangesRequest) -> Re
     answer_as(node, request, true).await
 }
 
-/// The same as a [`witness`]. An unfinished key comes without a position, even if the log names it too.
+/// Answers a request for changes as a [`witness`]. An unfinished key comes without a position, even if the log names
+/// the key too.
 pub(crate) async fn testify(node: &Node<impl Env>, request: ChangesRequest) -> Result<Vec<Answer>, Refusal> {
     answer_as(node, request, false).await
 }
@@ -161,7 +164,7 @@ pub(super) async fn of_partition(
 ) -> Answer {
     let (layout, part) = (node.layout(), (logs.keyspace, progress.partition));
     let placed = layout.of_part(part).filter(|it| it.is_intact(node.me())).ok_or(Refusal::Stranger)?;
-    // Its log may lack the writes of the others for long.
+    // A replica that reaches no majority may lack the writes of the others in its log for a long time.
     if is_followed && !reaches_majority(node, placed) && needs_majority(node) {
         return Err(Refusal::Expired);
     }

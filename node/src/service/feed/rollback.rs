@@ -20,15 +20,15 @@ pub(crate) fn holds(node: &Node<impl Env>, seen: Sighting) -> bool {
     seen.accepts(node.storage.runs.since(seen.run), node.options())
 }
 
-/// What this node knows of the members' directories.
+/// Returns this node's knowledge of the members' data directories.
 pub(super) fn directories(node: &Node<impl Env>) -> Directories {
     let (layout, own) = (node.layout(), Sighting { run: node.storage.incarnation, position: node.disk.position() });
     let peers = layout.members().keys().filter_map(|&peer| Some((peer, node.storage.peers.sighting(peer)?)));
     peers.chain([(node.me(), own)]).collect()
 }
 
-/// What the next cursor is to remember. None if a member was rolled back. A member that has not answered within
-/// `micros` keeps its entry, so that a later page asks it.
+/// Returns the directories that the next cursor is to remember, or `None` if a member was rolled back. A member that
+/// has not answered within `micros` keeps its entry, so that a later page asks that member again.
 pub(super) async fn check(node: &Node<impl Env>, known: &[(NodeId, Sighting)], micros: u64) -> Option<Directories> {
     let check = |(member, now): (NodeId, Sighting)| async move {
         let Some(&(_, mut seen)) = known.iter().find(|(it, _)| *it == member) else { return Some((member, now)) };

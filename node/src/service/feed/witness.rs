@@ -38,14 +38,14 @@ use crate::{Env, Node};
 /// How long a witness may take before a further one is asked, in microseconds, beside two round trips.
 const HEDGE_AFTER: u64 = 200_000;
 
-/// One witness adds no further key of a partition beyond so many bytes. They must all fit into one page.
+/// The bytes after which one witness adds no further key of a partition. All added keys must fit into one page.
 const BYTES_MAX: usize = 256 << 10;
 
 pub(super) type Answer = Result<ChangedKeys, Refusal>;
 
-/// One partition whose answer needs witnesses.
+/// The state of one partition whose answer needs witnesses.
 struct Hearing<'a> {
-    /// Its index in the request.
+    /// The partition's index in the request.
     index: usize,
     progress: &'a PartitionProgress,
     placed: &'a Placed,
@@ -55,7 +55,7 @@ struct Hearing<'a> {
     unasked: Vec<(NodeId, Option<PartitionProgress>)>,
     /// The replicas that have answered, with this one.
     reached: Vec<NodeId>,
-    /// What some of them have said.
+    /// The answers of some of the replicas that were reached.
     heard: BTreeMap<NodeId, ChangedKeys>,
     /// A witness had no room for the partition in its answer.
     has_no_turn: bool,
@@ -211,7 +211,7 @@ fn ends(heard: &BTreeMap<NodeId, ChangedKeys>) -> Vec<(NodeId, LogPosition)> {
     heard.iter().filter_map(|(peer, said)| Some((*peer, said.end?))).collect()
 }
 
-/// One page of a listing from those of several replicas. It ends where the shortest does.
+/// Merges the listing pages of several replicas into one page, which ends where the shortest page ends.
 fn unite(own: ChangedKeys, heard: BTreeMap<NodeId, ChangedKeys>) -> ChangedKeys {
     let (end, checkpoints) = (own.end, ends(&heard));
     let pages = Vec::from_iter(heard.into_values().chain([own]));

@@ -26,7 +26,7 @@ const BYTES_MAX: usize = 32 << 20;
 const READ_MICROS: u64 = 300_000;
 const READ_ROUND_TRIPS: u64 = 8;
 
-/// How long a scan may read one key, if it is for such a transaction.
+/// Returns how long a scan may take to read one key, if the scan is for a transaction that holds keys.
 pub(super) fn read_micros(node: &Node<impl Env>, plan: &ScanPlan) -> Option<u64> {
     plan.listing_skips
         .as_ref()

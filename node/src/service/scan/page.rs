@@ -56,19 +56,19 @@ pub const PAGE_BYTES: usize = 1 << 20;
 /// Keys of a page that are read at a time.
 const READS_MAX: usize = 64;
 
-/// One part in this many of a request's time is left for the reply to reach the client.
+/// A request's time is divided by this number to give the time that is left for the reply to reach the client.
 const REPLY_TIME_DIVISOR: u64 = 8;
 
-/// What a replica holds of a key.
+/// One replica's copy of a key, as a scan sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct HeldKey {
     /// The partition that the key belongs to.
     pub partition: PartitionId,
     /// The key.
     pub key: Bytes,
-    /// Its versions, without their values if only keys are wanted.
+    /// The key's versions, without their values if only keys are wanted.
     pub siblings: Siblings,
-    /// Whether one of them is a value.
+    /// Whether one of the versions is a value.
     pub has_value: bool,
     /// Whether the replica knows the outcome of its last accepted Paxos state, and of any transaction that writes the
     /// key. False if it holds a collection that has expired, or hidden values.
@@ -76,7 +76,7 @@ pub struct HeldKey {
 }
 
 impl HeldKey {
-    /// What a record shows at this time.
+    /// Builds a replica's copy of a key from what its record shows at the time `now_ms`.
     #[must_use]
     pub fn new(partition: PartitionId, key: Bytes, mut record: KeyRecord, with_values: bool, now_ms: u64) -> Self {
         // Another replica may know a later date for the same entries. Merged with this, it would lose them.
@@ -90,7 +90,7 @@ impl HeldKey {
         Self { partition, key, siblings, has_value, is_decided: is_decided && !is_in_doubt }
     }
 
-    /// Roughly how many bytes it takes.
+    /// Returns the approximate size of the key and its versions, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         // The coordinator loads a paged collection if it fits into a value.
@@ -106,7 +106,7 @@ pub struct HeldPage {
     pub keys: Vec<HeldKey>,
     /// The last key that the page covers; `None` if it covers the whole range.
     pub until: Option<Bytes>,
-    /// The partitions for which it does not answer.
+    /// The partitions for which the replica does not answer, each with the reason.
     pub refused: Vec<(PartitionId, Refusal)>,
 }
 
@@ -206,15 +206,15 @@ pub struct ScanPlan {
     pub level: ScopedLevel,
     /// Whether it finishes undecided keys, and so finds every linearizable write that was acknowledged.
     pub finishes: bool,
-    /// If it is for a listing, the keys that it leaves out.
+    /// The keys that the scan leaves out, if the scan is for a listing.
     pub listing_skips: Option<Arc<BTreeSet<Bytes>>>,
     /// The ring epoch that this node acts under.
     pub epoch: RingEpoch,
     /// The replicas of each partition to scan.
     pub homes: BTreeMap<PartitionId, PreferenceList>,
-    /// All of them, in the order in which to ask them.
+    /// All replicas, in the order in which to ask them.
     pub preferred: Vec<NodeId>,
-    /// Those that cannot be reached.
+    /// The replicas that cannot be reached.
     pub down: BTreeSet<NodeId>,
     /// The order of the keys.
     pub order: Order,
@@ -222,7 +222,7 @@ pub struct ScanPlan {
     pub keys_max: u32,
     /// How long to wait for a node before asking a further one, in microseconds.
     pub hedge_after: u64,
-    /// When to answer at the latest.
+    /// The latest time at which to answer.
     pub deadline: Tick,
     /// Planted bugs, and unusual but legal behaviour.
     pub options: Options,
@@ -235,7 +235,7 @@ pub enum ScanInput {
     Start,
     /// The response to the peer request with this index.
     Held(usize, Result<HeldPage, ReplicaStatus>),
-    /// What a read of a key found.
+    /// The result of a read of a key.
     Read(Bytes, Result<Found, Failure>),
     /// A timer fired.
     Timer(Timer),
@@ -255,27 +255,27 @@ pub enum ScanEffect {
     },
     /// Read a key at the level.
     Read(Bytes),
-    /// Wake it at this tick.
+    /// Wake the scan at this tick.
     SetTimer(Timer, Tick),
     /// Answer. Given once, last.
     Finish(Result<ScanPage, Failure>),
 }
 
-/// What a key holds.
+/// The contents of a key that a scan has found.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Found {
-    /// Its versions, without their values if only keys were wanted.
+    /// The key's versions, without their values if only keys were wanted.
     pub siblings: Siblings,
-    /// Whether one of them is a value.
+    /// Whether one of the versions is a value.
     pub has_value: bool,
     /// See [`Siblings::is_hidden`].
     pub is_hidden: bool,
-    /// Its version, if the level has versions.
+    /// The key's token, if the level has tokens.
     pub state: Option<quorate_protocol::paxos::Token>,
 }
 
 impl Found {
-    /// What a read found.
+    /// Takes the contents of a key from the response to a read.
     ///
     /// # Panics
     /// If it was no read.
@@ -289,7 +289,7 @@ impl Found {
         Self::new(siblings, state)
     }
 
-    /// Of these versions.
+    /// Builds the contents of a key from its versions and its token.
     #[must_use]
     pub fn new(siblings: Siblings, state: Option<quorate_protocol::paxos::Token>) -> Self {
         Self { has_value: siblings.has_value(), is_hidden: siblings.is_hidden(), siblings, state }
@@ -299,11 +299,11 @@ impl Found {
 /// A page.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScanPage {
-    /// The keys that have a value, in its order, and those that could not be read.
+    /// The keys that have a value, in the order of the scan, and the keys that could not be read.
     pub keys: Vec<(Bytes, Result<Found, Failure>)>,
     /// Behind which key the next page begins; `None` if there is none.
     pub next: Option<Bytes>,
-    /// What was reached.
+    /// The receipt, which says what the scan achieved.
     pub receipt: Receipt,
 }
 
@@ -340,10 +340,10 @@ struct PeerRequest {
     answer: Option<HeldPage>,
 }
 
-/// Keys with what they hold, as far as that is known.
+/// Keys with their contents, as far as the contents are known.
 type Keys = Vec<(Bytes, Option<Result<Found, Failure>>)>;
 
-/// One page under way.
+/// The state machine of one page of a scan.
 #[derive(Debug)]
 pub struct Scan {
     plan: ScanPlan,
@@ -389,7 +389,7 @@ impl Scan {
         })
     }
 
-    /// Advances it by one input. Those that come late or twice do no harm.
+    /// Advances the scan by one input. Inputs that come late or twice do no harm.
     pub fn step(&mut self, now: Tick, input: ScanInput, out: &mut Out) {
         if self.is_over {
             return;
@@ -526,7 +526,7 @@ impl Scan {
         found.has_value || self.plan.listing_skips.is_some()
     }
 
-    /// What a read of the key would find, if the responses are enough to know that.
+    /// Returns what a read of the key would find, if the replicas' responses are enough to know that.
     fn agreed(&self, mut held: Vec<HeldKey>) -> Option<Found> {
         let first = held.pop()?;
         if self.plan.finishes && self.plan.level != Level::Linearizable {

@@ -7,13 +7,13 @@ use quorate_protocol::Tick;
 const SECOND: u64 = 1_000_000;
 /// Tokens pile up for so many microseconds, which makes up for timers that fire late.
 const BURST: u64 = 10_000;
-/// The speed is measured over so many microseconds. A longer pause begins a new measurement.
+/// The window over which the speed is measured, in microseconds. A longer pause begins a new measurement.
 const WINDOW: u64 = 4 * SECOND;
 
 /// Bytes that may be copied. It counts bytes and not time, so a new rate also applies to its debt.
 #[derive(Debug, Default)]
 pub(super) struct TokenBucket {
-    /// In millionths of a byte.
+    /// The balance of the bucket, in millionths of a byte.
     balance: i128,
     at: Tick,
 }

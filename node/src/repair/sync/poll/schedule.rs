@@ -78,7 +78,8 @@ pub async fn run(node: &Node<impl Env>) {
     }
 }
 
-/// For each peer, the checkpoints that are older than `age`, the oldest first. Also whether any is missing.
+/// Returns, for each peer, the checkpoints that are older than `age`, the oldest first. Also returns whether any
+/// checkpoint is missing.
 fn due(
     node: &Node<impl Env>,
     logs: &BucketLogs,
