@@ -9,12 +9,12 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use quorate_protocol::Tick;
 use tokio::time::Instant;
 
-/// All clocks of one node.
+/// The clocks of one node.
 #[derive(Debug)]
 pub(crate) struct Clock {
     start: Instant,
     skew_ms: AtomicI64,
-    /// In a simulation, the time since 1970 at the start.
+    /// The time since 1970 at which a simulation started. `None` outside simulations.
     simulated: Option<Duration>,
 }
 

@@ -107,7 +107,7 @@ pub(crate) struct Metrics {
     writes_fenced: Counter,
     /// Messages to peers.
     pub(crate) messages: Counter,
-    /// Replica requests in those messages.
+    /// The number of replica requests in the messages to peers.
     pub(crate) replica_requests: Counter,
     /// Client requests refused because the node had too many.
     pub(crate) overloaded: Counter,
@@ -120,7 +120,7 @@ pub(crate) struct Metrics {
     /// Bytes that connections hold.
     pub(crate) connection_bytes: Gauge,
     connections_closed: Family<ClosedLabels, Counter>,
-    /// Operations that had to end at once when they should have continued after their answer.
+    /// The number of operations that had to end at once, when they should have continued after their answer.
     pub(crate) cut_short: Counter,
     /// Retries of blind writes whose earlier attempts no majority remembered.
     pub(crate) writes_retried_unsure: Counter,
@@ -501,7 +501,7 @@ impl Metrics {
         }
     }
 
-    /// All metrics in Prometheus' text format.
+    /// Renders all metrics in Prometheus' text format.
     pub(crate) fn render(&self, peers: &[PeerStatus], partitions: &[PartitionStatus], valid_s: Option<i64>) -> String {
         let (mut text, mut changing) = (String::new(), repair::registry(peers, partitions));
         valid_s.into_iter().for_each(|seconds| admission::register_validity(&mut changing, seconds));

@@ -1,6 +1,7 @@
 //! The slow log and the top keys: what this node remembers of the requests that it has coordinated.
 //!
-//! **Promise.** It keeps no values, and shows a key only to a caller who may read it. Its memory is bounded.
+//! **Promise.** The monitor keeps no values, and shows a key only to a caller who may read that key. The monitor's
+//! memory is bounded.
 //!
 //! A request that is fast, small and not sampled takes no lock here.
 
@@ -26,7 +27,8 @@ use crate::metrics::labels::{Ended, OpLabel};
 use crate::node::Server;
 use crate::trace::Scope;
 
-/// So many requests of each second are all sampled, and then one in [`SAMPLE_EVERY`].
+/// The number of requests at the start of each second that are all sampled. After those, one in [`SAMPLE_EVERY`] is
+/// sampled.
 const SAMPLED_FIRST: i64 = 32;
 const SAMPLE_EVERY: u64 = 32;
 
@@ -38,7 +40,7 @@ const RATES_PERIOD_S: u64 = 15;
 const SIBLINGS_PERIOD_S: u64 = 5 * 60;
 const SIZES_PERIOD_S: u64 = 60 * 60;
 
-/// The mean time of syncs covers so many seconds.
+/// The number of seconds that the mean time of syncs covers.
 const SYNCS_S: usize = 15;
 
 #[derive(Default)]
@@ -50,7 +52,7 @@ pub(crate) struct Monitor {
     pub(crate) slow: Mutex<VecDeque<SlowRequest>>,
     first_left: AtomicI64,
     keys: Mutex<Keys>,
-    /// For each recent second: the durable writes so far, and their seconds.
+    /// For each recent second: the number of durable writes so far, and their total time in seconds.
     syncs: Mutex<VecDeque<(u64, f64)>>,
 }
 
@@ -199,7 +201,7 @@ impl Server {
         });
     }
 
-    /// Gives an entry its id and its time, and keeps it.
+    /// Gives an entry its id and its time, and adds the entry to the slow log.
     pub(crate) fn log_slow(&self, entry: SlowRequest) {
         let (monitor, at_ms) = (&self.node.env.monitor, self.node.now_ms());
         let mut slow = monitor.slow.lock();
@@ -211,7 +213,7 @@ impl Server {
         Some(ShownKey { bucket: self.node.layout().bucket_in(keyspace)?.name.clone(), name: Some(name) })
     }
 
-    /// All that a caller may see.
+    /// Returns the recorded activity, as far as `caller` may see it.
     pub(crate) fn activity(&self, caller: &Principal) -> Activity {
         let (monitor, layout, now_s) = (&self.node.env.monitor, self.node.layout(), self.now_s());
         let hide = |ShownKey { bucket, name }| ShownKey {

@@ -40,23 +40,23 @@ use crate::store::Store;
 /// Changes in the Merkle journal that are not worth a checkpoint: some hundred kilobytes.
 pub(crate) const JOURNAL_MIN: u64 = 16_384;
 
-/// What the tasks of one process share.
+/// The state that the tasks of one process share.
 pub(crate) struct Server {
-    /// All protocol state.
+    /// The node, which holds all protocol state.
     pub(crate) node: quorate_node::Node<TokioEnv>,
     /// Whether the data directory was new, known or moved at the start.
     pub(crate) directory: Directory,
     pub(crate) config: Config,
-    /// How often it was started.
+    /// The number of times that the node was started.
     pub(crate) boot: BootId,
-    /// All incarnations on its data directory, this one last.
+    /// All incarnations on the node's data directory, the current one last.
     pub(crate) runs: Incarnations,
     pub(crate) store: Arc<Store>,
     /// How nodes prove to each other who they are, if the cluster has a secret.
     pub(crate) peer_key: Option<PeerKey>,
     /// Opens connections to other nodes.
     pub(crate) network: Arc<dyn Network>,
-    /// Its certificates, if it has some. Then they are in `network` too.
+    /// The node's certificates, if it has any. `network` then has them too.
     pub(crate) tls: Option<Arc<Tls>>,
     /// Limits the layout changes in progress, which outlive their callers.
     pub(crate) layout_changes: Arc<Semaphore>,
@@ -67,7 +67,7 @@ pub(crate) struct Server {
     pub(crate) doors: ScopedDoors,
     pub(crate) links: Arc<Links>,
     pub(crate) faults: FaultTable,
-    /// The open files that it has claimed at its start.
+    /// The open files that the node claimed at its start.
     pub(crate) shares: Shares,
     pub(crate) faults_enabled: bool,
     pub(crate) metrics: Arc<Metrics>,
@@ -79,7 +79,7 @@ pub(crate) struct Server {
     pub(crate) split_brain: SplitBrain,
     /// Incoming connections.
     pub(crate) connections: Arc<Connections>,
-    /// Signals each newer layout, once it is in force.
+    /// Signals each newer layout, once that layout is in force.
     pub(crate) layout_changed: watch::Sender<()>,
     /// The progress of repair and rebalancing.
     pub(crate) healing: Healing,

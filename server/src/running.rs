@@ -56,7 +56,7 @@ use crate::trace::Scope as TaskScope;
 #[derive(Clone)]
 pub struct Running(KvService, Shown);
 
-/// What the clients of a gateway see of a key with siblings.
+/// The siblings of a key that the clients of a gateway see.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Shown {
     All,
@@ -68,11 +68,11 @@ pub type Auditor = Box<dyn Fn(&str) -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// A connection to a gateway.
 pub struct GatewayConnection {
-    /// Its connection, encrypted if the node has certificates.
+    /// The client's connection, encrypted if the node has certificates.
     pub stream: Stream,
-    /// Its connection slot, which also counts its memory.
+    /// The client's connection slot, which also counts the connection's memory.
     pub visit: Arc<ConnectionSlot>,
-    /// Whose certificate it has shown. That may be revoked: see [`Running::log_in`].
+    /// The principal whose certificate the client has shown. The certificate may be revoked: see [`Running::log_in`].
     pub shown: Principal,
 }
 
@@ -83,19 +83,20 @@ impl Running {
         Self(KvService { server, is_operators: false, asker, version: ProtocolVersion::NEWEST }, Shown::All)
     }
 
-    /// The same node, which serves calls with the rights of `principal`.
+    /// Returns a handle to the same node that serves calls with the rights of `principal`.
     #[must_use]
     pub fn serving(&self, principal: Principal) -> Self {
         Self(KvService { asker: Arc::new(Asker { principal, from: None }), ..self.0.clone() }, self.1)
     }
 
-    /// The same node, whose logs name this client of a gateway.
+    /// Returns a handle to the same node whose logs name this client of a gateway.
     #[must_use]
     pub fn on_behalf_of(&self, principal: Principal, from: SocketAddr) -> Self {
         Self(KvService { asker: Arc::new(Asker { principal, from: Some(from) }), ..self.0.clone() }, self.1)
     }
 
-    /// The same node, which serves calls as on an operator's connection. It still checks the caller's rights.
+    /// Returns a handle to the same node that serves calls as on an operator's connection. The node still checks the
+    /// caller's rights.
     #[must_use]
     pub fn for_operator(&self) -> Self {
         Self(KvService { is_operators: true, ..self.0.clone() }, self.1)
@@ -112,18 +113,19 @@ impl Running {
         self.0.note_refusal(reason);
     }
 
-    /// What its Redis gateway counts.
+    /// Returns the metrics of the node's Redis gateway.
     pub fn redis_metrics(&self) -> &RedisMetrics {
         &self.0.server.metrics.redis
     }
 
-    /// The same node, for clients that see only the newest sibling. They never get one that it has hidden.
+    /// Returns a handle to the same node for clients that see only the newest sibling. These clients never get a hidden
+    /// value (see `Siblings::is_hidden`).
     #[must_use]
     pub fn showing_newest(&self) -> Self {
         Self(self.0.clone(), Shown::Newest)
     }
 
-    /// How it reaches other nodes.
+    /// Returns the network by which the node reaches other nodes.
     pub fn network(&self) -> &Arc<dyn Network> {
         &self.0.server.network
     }
@@ -155,7 +157,7 @@ impl Running {
         allowed.inspect_err(|reason| self.0.server.metrics.access.refused(reason))
     }
 
-    /// What it was started with.
+    /// Returns the configuration that the node was started with.
     pub fn config(&self) -> &Config {
         &self.0.server.config
     }
@@ -167,7 +169,7 @@ impl Running {
             || matches!(key, "node.requests_in_flight_max" | "node.connections_max")
     }
 
-    /// Takes over those settings.
+    /// Applies the settings of `config` that can change while the node runs, see `can_change`.
     pub fn reconfigure(&self, config: &Config) {
         let (server, wanted) = (&self.0.server, Sizes::of(config).clients);
         server.node.env.monitor.configure(&config.monitor);
@@ -196,7 +198,7 @@ impl Running {
         Duration::from_micros(self.0.server.node.env.monitor.slow_after.load(Ordering::Relaxed))
     }
 
-    /// Adds a gateway's command to the slow log, which gives it its id and its time.
+    /// Adds a gateway's command to the slow log, which assigns the entry's id and time.
     pub fn log_slow(&self, entry: SlowRequest) {
         self.0.server.log_slow(entry);
     }
@@ -209,7 +211,7 @@ impl Running {
         }
     }
 
-    /// The slow log, as `principal` may see it.
+    /// Returns the slow log, as far as `principal` may see it.
     pub fn slow_log(&self, principal: &Principal) -> Vec<SlowRequest> {
         self.0.server.activity(principal).slow
     }
@@ -219,13 +221,13 @@ impl Running {
         self.0.server.node.env.monitor.slow.lock().clear();
     }
 
-    /// Whether it has a collector of traces.
+    /// Returns whether the node has a collector of traces.
     #[inline]
     pub fn is_tracing(&self) -> bool {
         self.0.server.node.env.tracer.is_on()
     }
 
-    /// Its current layout: members, buckets and the replicas of keys.
+    /// Returns the node's current layout: members, buckets and the replicas of keys.
     pub fn layout(&self) -> Arc<Layout> {
         self.0.server.node.layout()
     }
@@ -358,7 +360,7 @@ impl Running {
         Box::pin(change(server, (Arc::clone(asker), *version), request))
     }
 
-    /// Whether it was started with `--enable-faults`.
+    /// Returns whether the node was started with `--enable-faults`.
     pub fn faults_enabled(&self) -> bool {
         self.0.server.faults_enabled
     }

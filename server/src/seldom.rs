@@ -16,7 +16,7 @@ pub(crate) struct Seldom(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    /// When the present second began.
+    /// The time when the current second began.
     since: Option<Instant>,
     logged: u32,
     suppressed: u64,

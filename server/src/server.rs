@@ -63,7 +63,7 @@ const REMEMBER_EVERY: Duration = Duration::from_secs(1);
 /// How long a joining node waits for its links before it accepts connections.
 const CONNECT_WITHIN: Duration = Duration::from_secs(2);
 
-/// Nodes that may join while this one runs, for which it keeps connections free.
+/// The number of nodes that may join while this node runs, and for which this node keeps connections free.
 pub(crate) const NEWCOMERS: usize = 8;
 
 /// Layout changes that a node works on at a time. Further ones wait.
@@ -75,14 +75,16 @@ const GRACE: Duration = Duration::from_secs(5);
 /// How long a connection may take to write the answers that it was given last.
 const FLUSH_WITHIN: Duration = Duration::from_millis(10);
 
-/// What the command line decides about a node.
+/// The options for a node that come from the command line.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ServeOptions {
     /// Make a new node in an empty data directory.
     pub init: bool,
-    /// With an empty data directory, ask the other nodes whether to found, to join or to be rebuilt.
+    /// Whether a node with an empty data directory asks the other nodes if it should found a cluster, join, or be
+    /// rebuilt.
     pub auto: bool,
-    /// The same command would found a cluster if all nodes of the configuration had lost their data directories.
+    /// Whether the command that started the node would found a cluster if all nodes of the configuration had lost their
+    /// data directories.
     pub may_found_again: bool,
     /// Join a cluster that runs: the address of any of its members.
     pub join: Option<String>,
@@ -98,8 +100,8 @@ pub struct ServeOptions {
     pub doors: ScopedDoors,
 }
 
-/// What a node runs on: by default this machine's TCP and clock, and the data directory of its configuration.
-/// Simulations replace them.
+/// The resources that a node runs on: by default this machine's TCP and clock, and the data directory of the node's
+/// configuration. Simulations replace these resources.
 #[derive(Clone)]
 pub struct Surroundings {
     /// Where nodes and clients are reached. Metrics over HTTP are not part of it.
@@ -126,7 +128,7 @@ pub enum ServeError {
     /// The configured members cannot carry the replica counts.
     #[error("keys cannot be placed on the configured nodes")]
     Placement(#[from] PlacementError),
-    /// The cluster that it was to join did not let it in.
+    /// The cluster that the node tried to join did not admit the node.
     #[error("cannot join")]
     Join(#[from] JoinError),
     /// An address cannot be listened on.
@@ -134,10 +136,10 @@ pub enum ServeError {
     Listen {
         /// The address.
         address: Address,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// Its certificates cannot be used.
+    /// The node's certificates cannot be used.
     #[error(transparent)]
     Tls(#[from] FileError),
     /// The process may open too few files to serve.
@@ -362,7 +364,7 @@ pub(crate) fn open(
     })
 }
 
-/// The configuration as the node takes it.
+/// Converts the configuration into the node's settings.
 pub(crate) fn settings(config: &Config, options: Options) -> Settings {
     Settings {
         id: config.node.id,
@@ -488,7 +490,7 @@ pub(crate) async fn stop(server: &Arc<Server>) -> Result<(), ServeError> {
 }
 
 impl Server {
-    /// All metrics, brought up to date.
+    /// Brings all metrics up to date, and renders them.
     pub(crate) fn render_metrics(&self) -> String {
         let peers = self.links.all().into_iter().map(|link| (link.member.id, link.is_up()));
         self.metrics.in_flight.set(i64::try_from(self.node.in_flight.count()).unwrap_or(i64::MAX));

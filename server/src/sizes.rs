@@ -24,7 +24,7 @@ pub(crate) struct Sizes {
     pub(crate) memory: usize,
     pub(crate) requests: usize,
     pub(crate) block_cache: usize,
-    /// One memtable. Those of all tables together take about four times as much at most.
+    /// The size of one memtable. The memtables of all tables together take at most about four times as much.
     pub(crate) write_buffer: usize,
     /// Writes that wait for the disk.
     pub(crate) commit_queue: usize,
@@ -56,7 +56,8 @@ impl Sizes {
     fn within(memory: usize, cores: usize) -> Self {
         Self {
             memory,
-            // It also sizes the window of large requests, which a node must finish in time. So it grows late.
+            // This budget also sizes the window of large requests, which a node must finish in time. So the budget
+            // grows late.
             requests: (memory / 3).clamp(128 * MIB, 512 * MIB).max(memory / 32),
             block_cache: (memory / 8).max(memory.saturating_sub(1_280 * MIB) / 4 * 3),
             // A larger one would lengthen the replay after a crash.

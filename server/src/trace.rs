@@ -40,7 +40,7 @@ tokio::task_local! {
     static SCOPE: Scope;
 }
 
-/// For whom a task works. Requests without a user and without a trace have none.
+/// The caller and the span that a task works for. Requests without a user and without a trace have no scope.
 #[derive(Clone, Default)]
 pub(crate) struct Scope {
     pub(crate) asker: Option<Arc<Asker>>,
@@ -71,7 +71,7 @@ pub(crate) enum Kind {
     Client = 3,
 }
 
-/// It is exported when it is dropped.
+/// A span of a trace, which is exported when it is dropped.
 #[derive(Debug)]
 pub(crate) struct Span {
     pub(crate) ids: TraceParent,
@@ -133,7 +133,7 @@ impl Span {
         ];
     }
 
-    /// For a message to a peer.
+    /// Returns the trace context for a message to a peer.
     pub(crate) fn context(&self) -> Context {
         Context {
             trace_id: self.ids.trace.into(),

@@ -19,7 +19,8 @@ impl Wake for Flag {
     }
 }
 
-/// Runs `work` until it or the `event` ends. The event goes first. Only one task may poll this.
+/// Runs `work` until either the work or the `event` ends. The event is checked first. Only one task may poll this
+/// future.
 pub(crate) async fn run_until(event: impl Future, mut work: Pin<&mut impl Future>) {
     let task = poll_fn(|cx| Poll::Ready(cx.waker().clone())).await;
     let flag = Arc::new(Flag { is_woken: true.into(), task });

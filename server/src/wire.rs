@@ -19,9 +19,9 @@ pub const IN_FLIGHT_MAX: usize = 4_096;
 /// The sender's state, which travels with messages between nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Header {
-    /// What its data directory holds, as of its last sync.
+    /// The position of the sender's data directory, as of its last sync.
     pub position: Position,
-    /// The ring epoch that it acts under.
+    /// The ring epoch that the sender acts under.
     pub epoch: RingEpoch,
     /// The layout of that epoch, if the other one may have an older one. It learns that first.
     pub layout: Option<Arc<Layout>>,
@@ -32,13 +32,13 @@ pub struct Header {
 pub struct Pong {
     /// Milliseconds since 1970 by its machine's clock.
     pub wall_ms: u64,
-    /// Its monotonic clock, in microseconds.
+    /// The node's monotonic clock, in microseconds.
     pub tick: u64,
-    /// Its position and ring epoch.
+    /// The node's position and ring epoch.
     pub header: Header,
 }
 
-/// What a replica answers to the requests of one message, in their order.
+/// A replica's replies to the requests of one message, in the order of the requests.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Replies {
     /// The answers.

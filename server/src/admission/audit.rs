@@ -35,7 +35,7 @@ pub(crate) struct Audit(Mutex<Option<PathBuf>>);
 #[derive(Debug)]
 pub(crate) struct Asker {
     pub(crate) principal: Principal,
-    /// None for a call through a gateway.
+    /// The caller's address. `None` for a call through a gateway.
     pub(crate) from: Option<SocketAddr>,
 }
 

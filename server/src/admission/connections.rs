@@ -27,13 +27,14 @@ pub(crate) const LEAVING_MAX: usize = 32;
 /// meets the limit.
 pub(crate) const UNSENT_BYTES_MAX: usize = 4 * FRAME_BYTES_MAX;
 
-/// What even the smallest request reserves until its answer is written: for its task, table entries and receipt.
+/// The memory that even the smallest request reserves until its answer is written: for its task, table entries and
+/// receipt.
 pub(crate) const REQUEST_BYTES: usize = 4 << 10;
 
 /// How often the log says that all slots of clients are taken.
 const WARN_EVERY: Duration = Duration::from_secs(10);
 
-/// All connections that others have made to a node.
+/// All incoming connections of a node.
 #[derive(Debug)]
 pub(crate) struct Connections {
     open: Mutex<Open>,
@@ -41,7 +42,7 @@ pub(crate) struct Connections {
     /// The highest limit so far. `sockets` has permits for it.
     clients_peak: AtomicUsize,
     bytes_max: usize,
-    /// What all of them hold.
+    /// The bytes of memory that all connections hold.
     bytes: AtomicUsize,
     sockets: Arc<Semaphore>,
     metrics: Arc<Metrics>,
@@ -51,27 +52,28 @@ pub(crate) struct Connections {
 struct Open {
     by_kind: BTreeMap<CallerKind, BTreeMap<u64, Arc<ConnectionSlot>>>,
     entered: u64,
-    /// When the log last said that all slots of clients are taken.
+    /// The time when the log last said that all client slots are taken.
     warned: Option<Instant>,
 }
 
-/// One connection.
+/// The slot of one incoming connection.
 #[derive(Debug)]
 pub struct ConnectionSlot {
     connections: Arc<Connections>,
     caller: SocketAddr,
     begun: Instant,
-    /// Microseconds from `begun` to its last request; 0 if it has sent none.
+    /// Microseconds from `begun` to the connection's last request; 0 if the connection has sent none.
     asked: AtomicU64,
     /// Cloned for each request under way.
     requests: Arc<()>,
-    /// What it holds altogether, and in the buffers of its transport.
+    /// The bytes of memory that the connection holds in total. `buffer_bytes` is the part in the buffers of its
+    /// transport.
     bytes: AtomicUsize,
     buffer_bytes: AtomicUsize,
     eviction: CancellationToken,
 }
 
-/// Holds a connection slot until it is dropped.
+/// Holds a connection slot until the permit is dropped.
 pub(crate) struct Permit {
     slot: Arc<ConnectionSlot>,
     kind: CallerKind,
@@ -173,7 +175,7 @@ impl Connections {
         }
     }
 
-    /// What all connections hold.
+    /// Returns the bytes of memory that all connections hold.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes.load(Ordering::Relaxed)
     }
@@ -217,12 +219,12 @@ impl Drop for Permit {
 }
 
 impl ConnectionSlot {
-    /// Where it comes from.
+    /// Returns the address that the connection comes from.
     pub fn caller(&self) -> SocketAddr {
         self.caller
     }
 
-    /// The address that it counts under.
+    /// Returns the network address under which the connection is counted.
     pub(crate) fn network(&self) -> Network {
         Network::of(match self.caller {
             SocketAddr::V4(caller) => caller.ip().to_ipv6_mapped().to_bits(),
@@ -313,7 +315,7 @@ impl Drop for ConnectionSlot {
 pub struct Unread {
     slot: Arc<ConnectionSlot>,
     bytes: usize,
-    /// How many of them count in the metric `unsent_answer_bytes`.
+    /// The part of `bytes` that counts in the metric `unsent_answer_bytes`.
     answer_bytes: usize,
 }
 

@@ -16,7 +16,8 @@ const TABLES_FIRST: usize = 512;
 const TABLES_MIN: usize = 32;
 const CLIENTS_MIN: usize = 16;
 
-/// For all else: logs, directories, the runtime, listeners, connections that this node makes, files that a scrub tries.
+/// The file descriptors for all other uses: logs, directories, the runtime, listeners, connections that this node
+/// makes, and files that a scrub tries.
 const OTHER: usize = 128;
 
 /// How the descriptors are divided.
@@ -59,7 +60,8 @@ impl Shares {
         Ok(Self { tables: tables_max.min(limit - shares.clients - rest(members)), ..shares })
     }
 
-    /// How many of so many clients fit beside the store's files. Raises the process's limit for them.
+    /// Returns how many of the wanted `clients` fit beside the store's files. Raises the process's descriptor limit for
+    /// them.
     pub(crate) fn room_for(self, clients: usize, members: usize) -> usize {
         let others = self.tables + rest(members);
         clients.min(self.clients.max(raise(others + clients).saturating_sub(others)))
@@ -82,7 +84,7 @@ pub(crate) fn hard_limit() -> usize {
     getrlimit(Resource::RLIMIT_NOFILE).map_or(0, |(_, hard)| usize::try_from(hard).unwrap_or(usize::MAX))
 }
 
-/// Lets the process open so many files, if the system allows it; says how many it may open now.
+/// Raises the process's limit on open files to `needed`, if the system allows that. Returns the limit now in force.
 fn raise(needed: usize) -> usize {
     let needed = u64::try_from(needed).unwrap_or(u64::MAX);
     let limit = match getrlimit(Resource::RLIMIT_NOFILE) {

@@ -37,7 +37,7 @@ const ASK_FOUNDERS_EVERY: Duration = Duration::from_millis(10);
 /// How often the log repeats why the node waits.
 const LOG_EVERY: Duration = Duration::from_secs(30);
 
-/// What an operator can do if the members cannot admit a node.
+/// The advice for an operator when the members cannot admit a node.
 const NEEDS_MAJORITY: &str = "most members must be up with their data: start every node that has its disk; only for \
     disks that are gone for good, see `quorate node recover` and its --lost";
 
@@ -57,7 +57,7 @@ pub(crate) struct Bootstrap<'a> {
 }
 
 impl Bootstrap<'_> {
-    /// For `--init`: the first layout, at a cluster version that the founders who answer can take part in.
+    /// Returns the first layout for `--init`, at a cluster version that all founders who answer can take part in.
     pub(crate) async fn found(&self) -> Layout {
         let ask = async {
             let until = Instant::now() + FOUNDERS_WITHIN;
@@ -73,8 +73,8 @@ impl Bootstrap<'_> {
         self.answering(ask).await
     }
 
-    /// For `--auto`: waits until the node may make its data directory, and returns the layout to begin with. With a
-    /// `seed` it never founds a cluster. It publishes in `waiting` why it waits.
+    /// Waits until a node started with `--auto` may make its data directory, and returns the layout to begin with. With
+    /// a `seed`, the node never founds a cluster. The reason for the wait is published in `waiting`.
     ///
     /// # Errors
     /// The cluster refuses the node for good.
@@ -146,7 +146,7 @@ impl Bootstrap<'_> {
         Ok(Err(why))
     }
 
-    /// What the other nodes of the configuration answer, and why some do not.
+    /// Asks the other nodes of the configuration. Returns their answers, and the errors of the nodes that gave none.
     async fn ask_all(&self) -> (BTreeMap<NodeId, Presence>, BTreeMap<NodeId, HelloError>) {
         let within = self.config.peer.connect_timeout;
         let others = self.first.members().iter().filter(|(node, _)| **node != self.config.node.id);

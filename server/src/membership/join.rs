@@ -1,7 +1,7 @@
 //! Joining: a new node asks any member of a running cluster to admit it, and starts with the layout in the reply.
 //!
-//! It asks at every start with `--join`. An existing member gets the newest layout. A member that has lost its data
-//! directory asks in the same way to be rebuilt, see [`crate::membership::bootstrap`].
+//! The node asks at every start with `--join`. An existing member gets the newest layout. A member that has lost its
+//! data directory asks in the same way to be rebuilt, see [`crate::membership::bootstrap`].
 
 use std::error::Error;
 use std::sync::Arc;
@@ -34,7 +34,7 @@ pub enum JoinError {
     /// No member answers at the address.
     #[error("no member answers at {address}{}", advice(.source))]
     Unreachable {
-        /// Where it was tried.
+        /// The address that was tried.
         address: String,
         /// The cause.
         source: HelloError,
@@ -42,7 +42,7 @@ pub enum JoinError {
     /// No connection to the address was made.
     #[error("no member answers at {address}")]
     NotConnected {
-        /// Where it was tried.
+        /// The address that was tried.
         address: String,
         /// The cause.
         source: std::io::Error,
@@ -50,7 +50,7 @@ pub enum JoinError {
     /// The member broke off.
     #[error("the member at {address} did not answer in time; whether this node was let in is not known: ask again")]
     Broken {
-        /// Where it is.
+        /// The member's address.
         address: String,
         /// The cause.
         source: RpcError,
@@ -58,10 +58,10 @@ pub enum JoinError {
     /// The reply lacks the proof that it comes from a member.
     #[error("whoever answers at {address} does not know this node's cluster.secret")]
     Unproven {
-        /// Where it is.
+        /// The member's address.
         address: String,
     },
-    /// The members did not let it in.
+    /// The members did not admit this node.
     #[error("the cluster does not let this node in")]
     Refused(#[from] NotChanged),
     /// A rebuild would give up keys.
@@ -72,7 +72,7 @@ pub enum JoinError {
     OnlyCopies {
         /// This node.
         node: NodeId,
-        /// Their names.
+        /// The names of the buckets with keys of which this node had the only copy.
         buckets: String,
     },
     /// The node was rebuilt before, so its name belongs to a data directory of that generation.

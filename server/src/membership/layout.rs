@@ -82,7 +82,7 @@ pub(crate) async fn change(
     });
     match changed.await {
         None => Err(NotChanged::Disagreed { why: Reason::ShuttingDown.to_string() }),
-        // Such a caller could not decode it.
+        // A caller of such an old version could not decode this refusal.
         Some(Err(NotChanged::Refused(LayoutRefusal::Region(why)))) if version < ProtocolVersion::V19 => {
             Err(NotChanged::Disagreed { why: why.to_string() })
         }
@@ -155,7 +155,7 @@ pub(crate) fn founding(config: &Config) -> Result<Layout, PlacementError> {
     possible(layout.ring()).map(|_| layout)
 }
 
-/// What clients need to route their requests.
+/// Returns the topology that clients need to route their requests.
 pub(crate) fn topology(server: &Server) -> Topology {
     let layout = server.node.layout();
     Topology {

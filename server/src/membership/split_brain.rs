@@ -14,14 +14,14 @@ use tokio::time::Instant;
 
 use crate::node::Server;
 
-/// For how long a meeting counts, beside the pauses between two calls of a peer.
+/// How long a meeting with another cluster counts, in addition to the pauses between two calls of a peer.
 const COUNTS_FOR: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub(crate) struct SplitBrain {
     /// Whether the command of this process may found a cluster if it finds no data directory.
     may_found: bool,
-    /// Until when the last meeting with another cluster counts.
+    /// The time until which the last meeting with another cluster counts.
     met_until: Mutex<Option<Instant>>,
 }
 
@@ -35,8 +35,8 @@ impl SplitBrain {
     }
 }
 
-/// One of two nodes has refused the other. No node forgets a member, so if the caller remembers an earlier meeting and
-/// is unknown now, it has called another cluster.
+/// Records that one of two nodes has refused the other. No node forgets a member, so a caller that remembers an earlier
+/// meeting and is now unknown has called another cluster.
 pub(crate) fn note_refusal(server: &Server, peer: NodeId, refusal: &HelloRefusal, caller_remembers: bool) {
     let is_forgotten = caller_remembers && matches!(refusal, HelloRefusal::UnknownNode { .. });
     if is_forgotten || *refusal == HelloRefusal::OtherTopology {
@@ -47,7 +47,7 @@ pub(crate) fn note_refusal(server: &Server, peer: NodeId, refusal: &HelloRefusal
     }
 }
 
-/// Its metrics in Prometheus' text format, without the last line.
+/// Renders the split-brain metrics in Prometheus' text format, without the last line.
 pub(crate) fn render(Server { split_brain, config, node, .. }: &Server) -> String {
     let listed = config.cluster.nodes.iter().map(|it| it.id).collect();
     let is_outgrown = split_brain.may_found && bootstrap::is_outgrown(&listed, &node.layout());

@@ -7,7 +7,7 @@ use prometheus_client::registry::Registry;
 
 use crate::store::Store;
 
-/// Name, help, and how it is read.
+/// A metric's name, its help text, and the function that reads its value.
 type Measure = (&'static str, &'static str, fn(&Store) -> u64);
 
 const MEASURES: [Measure; 6] = [

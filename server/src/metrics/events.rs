@@ -19,12 +19,12 @@ use crate::node::Server;
 use crate::trace::Scope;
 use crate::trace::operation::Spans;
 
-/// What is kept with an operation.
+/// The data that the observer attaches to an operation.
 #[derive(Debug, Default)]
 pub(crate) struct Trace {
     repairs: Repairs,
     pub(crate) spans: Option<Box<Spans>>,
-    /// The process waits for the operation before it stops.
+    /// A token that makes the process wait for the operation before the process stops.
     background: Option<TaskTrackerToken>,
 }
 

@@ -8,7 +8,7 @@ use quorate_node::replica::change_log::{self, retention};
 
 use crate::node::Server;
 
-/// In Prometheus' text format, without its last line.
+/// Renders the feed metrics in Prometheus' text format, without the last line.
 pub(crate) fn render(Server { node, .. }: &Server) -> String {
     let [bytes, ages, lags]: [Family<[(&str, String); 1], Gauge>; 3] = Default::default();
     for (bucket, size) in retention::sizes(node) {

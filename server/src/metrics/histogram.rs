@@ -22,7 +22,7 @@ impl Histogram {
         Self { buckets, sum: Counter::default() }
     }
 
-    /// How many values it has, and their sum.
+    /// Returns the number of observed values, and their sum.
     pub(crate) fn total(&self) -> (u64, f64) {
         (self.buckets.iter().map(|(_, count)| count.load(Ordering::Relaxed)).sum(), self.sum.get())
     }

@@ -6,12 +6,12 @@ use quorate_protocol::api::failure::Outcome;
 use quorate_protocol::api::staleness::StalenessBound;
 use quorate_protocol::{Scope, ScopedLevel};
 
-/// Which operation a request was.
+/// The label for the operation of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct OpLabel(pub(crate) Op);
 
 impl OpLabel {
-    /// The ways in which it can end.
+    /// Returns the ways in which this operation can end.
     pub(super) fn endings(self) -> &'static [Ended] {
         match self.0 {
             Op::Get | Op::Scan => &[Ended::Ok, Ended::NotApplied],
@@ -106,12 +106,12 @@ impl EncodeLabelValue for Ended {
     }
 }
 
-/// When a read brought a replica up to date.
+/// The label for when a read repaired a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum RepairKind {
-    /// Before its answer.
+    /// The read repaired the replica before it answered.
     Blocking,
-    /// After its answer.
+    /// The read repaired the replica after it answered.
     Background,
 }
 
@@ -128,11 +128,11 @@ impl EncodeLabelValue for RepairKind {
 /// Why the node dropped a hint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Dropped {
-    /// Its peer has as many as it may, or the store took none.
+    /// The hint's peer already has the most hints allowed, or the store accepted no hint.
     Full,
-    /// It grew too old.
+    /// The hint grew too old.
     Expired,
-    /// The peer will never take it.
+    /// The peer will never accept the hint.
     Refused,
 }
 
@@ -150,9 +150,9 @@ impl EncodeLabelValue for Dropped {
 /// Why the node closed or refused an incoming connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum WhyClosed {
-    /// It was idle, or had sent no hello, and another connection needed its slot.
+    /// The connection was idle, or had sent no hello, and another connection needed its slot.
     Place,
-    /// It did not finish its requests, or did not read its answers, and memory was scarce.
+    /// The connection did not finish its requests, or did not read its answers, and memory was scarce.
     Memory,
     /// Busy clients hold all client slots.
     Full,
@@ -202,14 +202,14 @@ pub(super) struct PeerLabels {
     pub(super) peer: String,
 }
 
-/// What a message to another node is.
+/// The kind of a message to another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum MessageKind {
-    /// It asks for something; all requests that share a frame are one message.
+    /// A request. All requests that share a frame count as one message.
     Request,
-    /// It answers what another node asked for.
+    /// A reply to another node's request.
     Reply,
-    /// It says that an answer is no longer waited for.
+    /// A notice that the sender no longer waits for a reply.
     Cancel,
     /// A heartbeat, a request about buckets, Merkle trees or tombstones, or the answer to one.
     Heartbeat,
@@ -235,9 +235,9 @@ pub(super) struct MessageLabels {
 /// A direction between this node and another one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Way {
-    /// From here to there.
+    /// From this node to the other node.
     Out,
-    /// From there to here.
+    /// From the other node to this node.
     Back,
 }
 

@@ -10,7 +10,7 @@ use prometheus_client::registry::Registry;
 
 use crate::node::Server;
 
-/// In Prometheus' text format, without its last line.
+/// Renders the lag metric in Prometheus' text format, without the last line.
 pub(crate) fn render(Server { node, .. }: &Server) -> String {
     let Some(own) = node.layout().regions().of(node.me()) else { return String::new() };
     let gauges = Family::<[(&str, String); 2], Gauge<f64, AtomicU64>>::default();

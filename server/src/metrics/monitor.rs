@@ -43,7 +43,7 @@ impl MonitorMetrics {
         }
     }
 
-    /// In Prometheus' text format, without its last line.
+    /// Renders these metrics in Prometheus' text format, without the last line.
     pub(crate) fn render(&self, layout: &Layout, by_bucket: bool) -> String {
         let (requests, times) =
             (Family::<_, Counter>::default(), Family::<_, Histogram>::new_with_constructor(|| Histogram::new(BOUNDS)));

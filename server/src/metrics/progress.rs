@@ -1,6 +1,6 @@
 //! Progress of repair and rebalancing, by peer and by partition, for `quorate status` and the metrics.
 //!
-//! No decision depends on it. It lives in memory, and a restart resets it.
+//! No decision depends on these figures. They live in memory, and a restart resets them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -17,14 +17,14 @@ use quorate_rpc::kv::{MoveProgress, PartitionStatus, PeerStatus, PeerTrouble};
 use crate::metrics::Dropped;
 use crate::node::Server;
 
-/// What has happened since the start.
+/// The progress of repair and rebalancing since the node started.
 #[derive(Default)]
 pub(crate) struct Healing {
-    /// When the last complete anti-entropy sync of a group with a peer began.
+    /// The time when the last complete anti-entropy sync began, by group and peer.
     synced: Mutex<BTreeMap<(Group, NodeId), Tick>>,
     /// Records pulled from peers, and their bytes.
     pulled: Mutex<BTreeMap<PartitionId, (u64, u64)>>,
-    /// When a hint for a peer was last dropped.
+    /// The time when a hint was last dropped, by peer.
     hints_dropped: Mutex<BTreeMap<NodeId, Tick>>,
     pace: Mutex<Pace>,
 }
@@ -34,7 +34,7 @@ pub(crate) struct Healing {
 struct Pace {
     /// Partitions that still had to move at the last layout.
     left: u64,
-    /// When that was, unless rebalancing was paused.
+    /// The time of the last layout, unless rebalancing was paused.
     since: Option<Tick>,
     moved: u64,
     micros: u64,
@@ -165,7 +165,7 @@ pub(crate) fn partitions(server: &Server) -> Vec<PartitionStatus> {
     partitions.iter().filter_map(status).collect()
 }
 
-/// What this node holds of each group, and how fast it copies.
+/// Returns how many bytes this node holds of each group, and how fast the node copies.
 pub(crate) fn moves(server: &Server) -> MoveProgress {
     let (node, layout) = (&server.node, server.node.layout());
     let own = layout.iter().filter(|(group, placed)| placed.homes.contains(node.me()) && layout.is_used(*group));

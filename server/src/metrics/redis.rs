@@ -9,12 +9,12 @@ use prometheus_client::registry::Registry;
 use super::series::SeriesCache;
 use crate::metrics::histogram::Histogram;
 
-/// In seconds: from a short script to the longest wait for a lock.
+/// The bounds of the histogram buckets, in seconds: from a short script to the longest wait for a lock.
 const BOUNDS: [f64; 11] = [0.000_1, 0.000_5, 0.002_5, 0.01, 0.05, 0.1, 0.25, 1.0, 2.5, 5.0, 30.0];
 
 type Labelled = Family<[(&'static str, &'static str); 1], Counter>;
 
-/// What the Redis gateway counts.
+/// The metrics of the Redis gateway.
 #[derive(Debug)]
 pub struct RedisMetrics {
     commands: Labelled,

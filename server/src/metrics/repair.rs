@@ -7,7 +7,8 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use quorate_rpc::kv::{PartitionStatus, PeerStatus};
 
-/// The same numbers as in `quorate status`. Counts of 0 are left out for partitions, of which there are many.
+/// Builds the repair metrics, with the same numbers as in `quorate status`. Counts of 0 are left out for partitions, of
+/// which there are many.
 pub(super) fn registry(peers: &[PeerStatus], partitions: &[PartitionStatus]) -> Registry {
     let mut registry = Registry::with_prefix("quorate");
     let mut by_peer = |name: &str, help: &str, value: &dyn Fn(&PeerStatus) -> Option<u64>| {

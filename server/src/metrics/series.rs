@@ -8,7 +8,8 @@ use foldhash::fast::FixedState;
 /// Several times as many as the labels in use, so that few share a slot.
 const SLOTS: usize = 512;
 
-/// Each slot belongs to the first labels that hash to it. Their family must never remove a series.
+/// A cache of metric series by their labels. Each slot belongs to the first labels that hash to that slot. The family
+/// of the series must never remove a series.
 #[derive(Debug)]
 pub(super) struct SeriesCache<L, S>(Box<[OnceLock<(L, S)>]>);
 

@@ -119,7 +119,7 @@ async fn refuse(stream: &mut Connection, version: ProtocolVersion, refusal: Hell
     answer(stream, version, &HelloReply::Refused(refusal)).await
 }
 
-/// Whom a connection serves.
+/// The party that a connection serves.
 enum Served {
     Caller {
         class: Class,

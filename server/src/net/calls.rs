@@ -1,8 +1,8 @@
 //! RPC dispatch: serves the calls of one connection in that connection's task.
 //!
-//! **Promise.** A call is answered once, unless its caller cancels it or leaves. It counts from its arrival until its
-//! answer is written; calls above the limit are refused at once. A call that arrives together with its cancellation, as
-//! after a network stall, never begins.
+//! **Promise.** A call is answered once, unless its caller cancels the call or leaves. A call counts from its arrival
+//! until its answer is written; calls above the limit are refused at once. A call that arrives together with its
+//! cancellation, as after a network stall, never begins.
 //!
 //! Calls that arrive together run together, and their ready answers share a flush. The messages are tarpc's. Its own
 //! server gives each call a span, a timer, an abort handle and a channel slot. Our calls need none of these: they carry
@@ -28,7 +28,7 @@ use crate::admission::connections::{ConnectionSlot, Unread};
 /// The work on one call. It does nothing before it is polled.
 pub(crate) type Work<'a, A> = BoxFuture<'a, Result<A, ServerError>>;
 
-/// Serves a connection until it ends or breaks.
+/// Serves the calls of a connection until the connection ends or breaks.
 pub(crate) async fn serve_calls<'a, Q, A: Weighed, T>(
     transport: T,
     slot: &'a Arc<ConnectionSlot>,
@@ -143,7 +143,7 @@ struct Call<'a, A> {
     slot: &'a Arc<ConnectionSlot>,
     work: Option<(Work<'a, A>, Unread)>,
     waker: Waker,
-    /// Its connection is not idle meanwhile.
+    /// Keeps the call's connection from counting as idle while the call runs.
     _busy: Arc<()>,
 }
 

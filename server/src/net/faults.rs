@@ -29,7 +29,7 @@ pub(crate) type Link = Arc<ArcSwap<LinkFault>>;
 pub(crate) struct FaultTable {
     links: Mutex<BTreeMap<NodeId, Link>>,
     faults: ArcSwap<Faults>,
-    /// Those that the node was started with.
+    /// The faults that the node was started with.
     pub(crate) initial: Faults,
 }
 
@@ -46,7 +46,7 @@ impl FaultTable {
         Arc::clone(self.links.lock().entry(to).or_default())
     }
 
-    /// True when nothing reaches `to` from here.
+    /// Returns whether the link is cut, so that nothing reaches `to` from this node.
     pub(crate) fn is_cut(&self, to: NodeId) -> bool {
         self.links.lock().get(&to).is_some_and(|link| link.load().cut)
     }

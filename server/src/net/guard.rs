@@ -29,7 +29,7 @@ fn need(request: &Call) -> Need<'_> {
         Call::Confirm { request } => Need::Client(request.client),
         Call::Compare {} | Call::Scrub {} => Need::Node(NodeCall::Heal),
         Call::Usage {} | Call::Audit {} => Need::Node(NodeCall::Users),
-        // These three check more themselves.
+        // The handlers of these three calls make further checks themselves.
         Call::WriteMany { .. } | Call::Layout {} | Call::ChangeLayout { .. } => Need::Node(NodeCall::Connect),
         Call::Activity {} | Call::Traced { .. } => Need::Node(NodeCall::Status),
         Call::MoveProgress {} | Call::Regions {} | Call::Lag {} => Need::Node(NodeCall::Status),
@@ -44,7 +44,7 @@ impl KvService {
         guard::is_free(&self.asker.principal, &self.server.node.placement.map().layout)
     }
 
-    /// Serves a call if its caller has the right, once its quotas admit it.
+    /// Serves a call if its caller has the right, once the caller's quotas admit the call.
     pub(super) async fn guarded(&self, request: Call) -> Answer {
         let node = &self.server.node;
         let guard = || Guard { node, principal: &self.asker.principal, now_s: self.server.now_s() };
@@ -88,7 +88,7 @@ impl KvService {
         }
     }
 
-    /// Counts a refusal, and holds it back if it is for a quota.
+    /// Counts a refusal, and delays the refusal if its reason is a quota.
     pub(crate) async fn refused(&self, mut reason: Reason) -> Reason {
         self.note_refusal(&reason);
         if let Reason::OverQuota { retry_after_ms, .. } = &mut reason {

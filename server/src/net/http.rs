@@ -135,7 +135,7 @@ impl axum::serve::Listener for Scrapers {
     }
 }
 
-/// A connection that breaks when it is evicted.
+/// A scraper's connection, which breaks when it is evicted.
 struct Scraper {
     stream: TcpStream,
     evicted: Fuse<BoxFuture<'static, ()>>,

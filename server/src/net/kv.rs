@@ -49,7 +49,7 @@ use crate::trace::Scope;
 /// How much of the description of a restore goes into the audit log.
 const RESTORED_CHARS_MAX: usize = 1_000;
 
-/// One client's connection.
+/// The key-value service for one client's connection.
 #[derive(Clone)]
 pub(crate) struct KvService {
     pub(crate) server: Arc<Server>,
@@ -121,7 +121,7 @@ impl KvService {
         self.server.node.time_bounds().map(|(earliest_ms, latest_ms)| TimeBounds { earliest_ms, latest_ms })
     }
 
-    /// The layout as the caller may see it, and can read it.
+    /// Returns the layout in a form that the caller can decode, and without the users if the caller may not see them.
     fn shown(&self, layout: Arc<Layout>) -> Arc<Layout> {
         let layout = self.readable(layout);
         if self.may(&layout, NodeCall::Users).is_ok() { layout } else { Arc::new(layout.without_users()) }

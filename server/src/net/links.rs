@@ -60,11 +60,11 @@ const SUCCESSORS: usize = 4;
 
 /// A connection to one incarnation of a peer. The remote clock bound ends with it.
 pub(crate) struct Connection {
-    /// At least one.
+    /// The sockets to the peer. There is at least one.
     lanes: Vec<Arc<Lane>>,
     /// The peer's incarnation.
     pub(crate) incarnation: IncarnationId,
-    /// It carries no message of a later version.
+    /// The protocol version of the connection, which carries no message of a later version.
     pub(crate) version: ProtocolVersion,
     clock: Mutex<RemoteClock>,
     /// A second connection for hints and anti-entropy, opened on first use.
@@ -92,15 +92,15 @@ impl Connection {
         self.lanes.iter().for_each(|lane| lane.close());
     }
 
-    /// What the peer's clock shows at least when this node's shows `at`.
+    /// Returns a lower bound on the peer's clock at the time when this node's clock shows `at`.
     pub(crate) fn tick_at(&self, at: Tick) -> u64 {
         self.clock.lock().at_least(at).0
     }
 }
 
-/// The connection to one peer, and what is known of it.
+/// The connection to one peer, and what this node knows about the peer.
 pub(crate) struct Link {
-    /// Its entry in the node's peer table.
+    /// The peer's entry in the node's peer table.
     pub(crate) member: Arc<Peer>,
     /// Whether the peer answers. One that is about to stop still does.
     up: watch::Sender<bool>,
@@ -113,9 +113,9 @@ pub(crate) struct Link {
     beat_epoch: AtomicU64,
     /// Cancelled when it is no member any more, or has another address, or this node stops.
     pub(crate) ended: CancellationToken,
-    /// For requests that wait or are under way.
+    /// The memory pool for requests that are queued for the peer or in flight.
     memory: Arc<Memory>,
-    /// The same while it is in another region.
+    /// The memory pool that replaces `memory` while the peer is in another region.
     far_memory: Arc<Memory>,
     connection: ArcSwapOption<Connection>,
     /// Signals each accepted handshake of the peer.
@@ -143,7 +143,7 @@ impl Link {
         }
     }
 
-    /// Keeps a peer connected and delivers its hints, until it is no member or the node stops.
+    /// Keeps a peer connected and delivers its hints, until the peer is no longer a member or this node stops.
     fn start(self: Arc<Self>, server: Arc<Server>) {
         tokio::spawn(connection::keep(Arc::clone(&server), Arc::clone(&self)));
         tokio::spawn(self.ended.clone().run_until_cancelled_owned(async move {
@@ -157,7 +157,7 @@ impl Link {
         }));
     }
 
-    /// Whether it takes new requests.
+    /// Returns whether the peer accepts new requests.
     pub(crate) fn is_up(&self) -> bool {
         self.member.is_up()
     }
@@ -197,7 +197,7 @@ impl Link {
         links.range(me..).chain(links.range(..me)).take(SUCCESSORS).any(|(id, _)| *id == self.member.id)
     }
 
-    /// Why it does not answer.
+    /// Returns the reason why the peer does not answer, if one is known.
     pub(crate) fn trouble(&self) -> Option<PeerTrouble> {
         self.trouble.lock().clone()
     }
@@ -328,12 +328,12 @@ impl Links {
         }
     }
 
-    /// One of them.
+    /// Returns the link to one peer.
     pub(crate) fn peer(&self, node: NodeId) -> Option<Arc<Link>> {
         self.by_node.load().get(&node).cloned()
     }
 
-    /// All of them.
+    /// Returns the links to all peers.
     pub(crate) fn all(&self) -> Vec<Arc<Link>> {
         self.by_node.load().values().cloned().collect()
     }

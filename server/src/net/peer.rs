@@ -24,7 +24,7 @@ use crate::node::Server;
 use crate::trace::Scope;
 use crate::wire::{Calls, Header, Peer, PeerRequest, PeerResponse, Pong, Replies};
 
-/// One other node's connection.
+/// The peer service for the connection of one other node.
 #[derive(Clone)]
 pub(crate) struct PeerService {
     pub(crate) server: Arc<Server>,

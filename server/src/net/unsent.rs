@@ -24,7 +24,7 @@ use serde::{Serialize, Serializer};
 use crate::admission::connections::{ConnectionSlot, Unread};
 use crate::wire::PeerResponse;
 
-/// An answer that knows how large it is.
+/// An answer that can report its size.
 pub(crate) trait Weighed {
     /// Roughly how many bytes a refusal would save.
     fn bytes(&self) -> usize;
@@ -207,7 +207,7 @@ impl<A: Weighed> Unsent<A> {
         Self { answer, _reservations: [Some(request), reservation] }
     }
 
-    /// What is answered.
+    /// Returns the answer that waits to be sent.
     pub(crate) fn answer(&self) -> &A {
         &self.answer
     }

@@ -64,18 +64,18 @@ const GATHER_MAX: Duration = Duration::from_millis(1);
 const RETRY_AFTER_MIN: Duration = Duration::from_millis(500);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(30);
 
-/// What the committing thread has done since the store was opened.
+/// Counts of the committing thread's work since the store was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
     /// Batches written, each with one sync of the log.
     pub fsyncs: u64,
-    /// Writes in them.
+    /// The number of writes in those batches.
     pub writes: u64,
     /// Bytes of keys and values in them, with a small allowance for each write.
     pub bytes: u64,
-    /// Pages of large collections that they stored.
+    /// The number of pages of large collections that the writes stored.
     pub pages_written: u64,
-    /// Pages that they deleted.
+    /// The number of pages that the writes deleted.
     pub pages_deleted: u64,
 }
 
@@ -169,7 +169,7 @@ fn gathering(waiters: usize, took: Duration) -> Duration {
     if waiters >= SHARED_MIN { took.min(GATHER_MAX) } else { Duration::ZERO }
 }
 
-/// Without the committing thread every writer would wait for ever.
+/// Aborts the process if the committing thread panics. Without that thread, every writer would wait for ever.
 struct AbortOnPanic;
 
 impl Drop for AbortOnPanic {
@@ -324,7 +324,7 @@ fn with_writes(shared: &Shared, engine: &Engine, writes: &[&Entry], mut changes:
                 let end = after_prefix(&first).expect("partitions have lower numbers than a prefix can hold");
                 changes.delete_range(&first[..], &end);
             }),
-            // These are done before or after.
+            // These changes are carried out before or after this step.
             Change::FilesGone { .. } | Change::Reopen | Change::Rewrite(_) | Change::Pages { .. } => {}
             Change::Tree(_) | Change::Checkpoint(_) | Change::FillIndex | Change::ClearIndex => {}
             Change::Log { .. } | Change::Logged(_) | Change::Traces(_) => {}

@@ -56,7 +56,7 @@ const DATABASE: &str = "db";
 const DATABASE_UNFINISHED: &str = "db.new";
 const LOCK: &str = "lock";
 
-/// What the configuration says about the node whose data a directory holds.
+/// The node whose data a directory should hold, according to the configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Expected {
     /// The cluster's name.
@@ -65,10 +65,10 @@ pub struct Expected {
     pub node: NodeId,
 }
 
-/// What a start may do with a directory that holds no node.
+/// The action that a start may take on a directory that holds no node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Init {
-    /// Refuse it.
+    /// Refuse the directory: the node must already exist.
     Existing,
     /// Make a new node there, and refuse a directory that holds one (`--init`).
     Fresh,
@@ -78,7 +78,7 @@ pub enum Init {
 pub(super) struct Directory {
     pub(super) lock: File,
     pub(super) engine: Engine,
-    /// The node record as the process before left it.
+    /// The node record as the previous process left it.
     pub(super) last: NodeRecord,
     pub(super) identity: Identity,
     /// The directory was copied or restored, or moved to another file system.
@@ -121,13 +121,13 @@ pub(super) fn open(
     Ok(Directory { lock, engine, last, identity, is_moved })
 }
 
-/// What a directory holds.
+/// The contents of a data directory.
 #[derive(Debug, PartialEq, Eq)]
 enum Contents {
     Nothing,
-    /// What `--init` leaves when it is interrupted before the identity is written.
+    /// The files that `--init` leaves when it is interrupted before the identity is written.
     Unfinished,
-    /// An identity; `whole` unless `--init` was interrupted behind it.
+    /// A node with an identity file. `whole` is false if `--init` was interrupted after it wrote the identity.
     Node {
         whole: bool,
     },
@@ -166,7 +166,7 @@ fn inspect(directory: &Path) -> io::Result<Contents> {
     Ok(if unfinished { Contents::Unfinished } else { Contents::Nothing })
 }
 
-/// What to do with the directory; changes nothing.
+/// Decides whether to create, open or refuse the directory. Changes nothing.
 fn decide(directory: &Path, init: Init) -> Result<Step, OpenError> {
     let contents = inspect(directory).map_err(|error| failed(directory, "list", directory, error))?;
     let directory = directory.to_owned();
@@ -325,7 +325,7 @@ pub(super) fn failed(directory: &Path, action: &'static str, path: &Path, source
     }
 }
 
-/// What it means for a start that the database was not opened.
+/// Converts the reason why the database was not opened into the error of a start.
 pub(super) fn not_opened(directory: &Path, error: NotOpened) -> OpenError {
     match error {
         NotOpened::Engine(error) => engine_failed(directory, error),
@@ -334,7 +334,7 @@ pub(super) fn not_opened(directory: &Path, error: NotOpened) -> OpenError {
     }
 }
 
-/// What a failure of RocksDB means for a start.
+/// Converts a failure of RocksDB into the error of a start.
 pub(super) fn engine_failed(directory: &Path, source: rocksdb::Error) -> OpenError {
     let directory = directory.to_owned();
     if engine::is_disk_full(&source) {

@@ -61,7 +61,7 @@ impl Store {
         tokio::task::spawn_blocking(move || work(&store)).await.unwrap_or(Err(StoreError::Closed))
     }
 
-    /// The same for a short read. A disk in memory does it in place.
+    /// Runs a short read on a thread that may block. A disk in memory runs the read in place.
     pub(super) async fn point_read<T: Send + 'static>(
         self: &Arc<Self>,
         read: impl FnOnce(&Self) -> Result<T, StoreError> + Send + 'static,
@@ -168,7 +168,7 @@ impl Disk for SharedStore {
             store.forget_blocks();
             Ok(())
         };
-        // It fails only if the node is stopping.
+        // The call fails only if the node is stopping.
         let _ = self.blocking(forget).await;
     }
 

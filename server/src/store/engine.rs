@@ -78,7 +78,7 @@ const INDEX: &str = "index";
 const PAGES: &str = "pages";
 const RECORDS: &str = rocksdb::DEFAULT_COLUMN_FAMILY_NAME;
 
-/// All tables, in the order in which they are made: RocksDB numbers them so.
+/// All tables, in the order in which they are created. RocksDB numbers the tables in that order.
 const TABLES: [&str; 5] = [RECORDS, META, HINTS, INDEX, PAGES];
 
 /// The share of a memtable for its Bloom filter, some thirty bits for each small record. Without it, every write of a
@@ -116,9 +116,9 @@ const MANIFEST_BYTES: usize = 4 << 20;
 
 /// A RocksDB statistic.
 pub struct Property {
-    /// What it is called here.
+    /// The property's name in Quorate.
     pub name: &'static str,
-    /// What it says, with its unit.
+    /// The meaning of the property, with its unit.
     pub help: &'static str,
     of: Of,
 }
@@ -128,7 +128,7 @@ pub struct Property {
 enum Of {
     /// The sum over all tables.
     EveryTable(&'static PropName),
-    /// Of the table of records, or of all tables together where RocksDB does not tell them apart.
+    /// The value for the table of records, or for all tables together where RocksDB does not tell the tables apart.
     Records(&'static PropName),
     /// The background errors of all openings. RocksDB resets its own count at each.
     Errors,
@@ -201,7 +201,7 @@ pub(super) fn is_corruption(error: &rocksdb::Error) -> bool {
     error.kind() == ErrorKind::Corruption
 }
 
-/// The table file that an error names, if it is damaged or the disk cannot read it.
+/// Returns the table file that an error names, if the file is damaged or the disk cannot read it.
 pub(super) fn damaged_table(error: &rocksdb::Error) -> Option<String> {
     let message: &str = error.as_ref();
     let is_lost = is_corruption(error) || LOST.iter().any(|lost| message.contains(lost));
@@ -220,7 +220,7 @@ pub(super) fn failed_table(error: &rocksdb::Error) -> Option<String> {
     path.rsplit('/').next().map(str::to_owned)
 }
 
-/// A table file's name, as [`damaged_table`] returns it.
+/// Returns a table file's name, in the form that [`damaged_table`] returns.
 pub(super) fn file_name(file: &LiveFile) -> &str {
     file.name.trim_start_matches('/')
 }
@@ -301,7 +301,7 @@ impl Engine {
         Self::of((path, &settings), options, |tables| DB::open_cf_descriptors_read_only(&settings, path, tables, false))
     }
 
-    /// Opens the database, whatever is wrong with its table files, only to see which ones it has.
+    /// Opens the database even if its table files are damaged, only to list those files.
     pub(super) fn open_to_list(path: &Path, options: &StoreOptions) -> Result<Self, rocksdb::Error> {
         let mut settings = settings(options);
         settings.set_paranoid_checks(false);
@@ -371,7 +371,7 @@ impl Engine {
         blocks.set_capacity(options.block_cache_bytes);
     }
 
-    /// Lets RocksDB compact tables when it sees fit. Until then it does not.
+    /// Lets RocksDB compact tables automatically. RocksDB does not do so before this call.
     pub(super) fn begin_compactions(&self) -> Result<(), rocksdb::Error> {
         let begin = [("disable_auto_compactions", "false")];
         TABLES
@@ -384,7 +384,7 @@ impl Engine {
     pub(super) fn fit_index(&self, options: &StoreOptions) {
         let is_large = || self.table_bytes(&self.records()) / WHOLE_INDEX_FACTOR > options.block_cache_bytes as u64;
         if !self.has_partitioned_index.load(Ordering::Relaxed) && is_large() {
-            // It fails on a full disk, where no file is written either.
+            // Setting the option fails on a full disk, where no file is written either.
             let is_set = self.db.set_options(&[("block_based_table_factory", PARTITIONED_INDEX)]).is_ok();
             self.has_partitioned_index.store(is_set, Ordering::Relaxed);
         }
@@ -415,7 +415,7 @@ impl Engine {
         self.create_table(INDEX, options, compacts)
     }
 
-    /// The table of pages, if the database has it.
+    /// Returns the table of pages, if the database has that table.
     pub(super) fn pages(&self) -> Option<Table<'_>> {
         self.db.cf_handle(PAGES)
     }
@@ -437,7 +437,7 @@ impl Engine {
         Ok(self.db.get_cf_opt(&table, row, &self.reads)?.map(Bytes::from))
     }
 
-    /// The same, if the memtables or the block cache have it.
+    /// Returns a row of the table of pages, if the memtables or the block cache have the row.
     pub(super) fn cached_page(&self, row: &[u8]) -> Option<Bytes> {
         self.db.get_cf_opt(&self.pages()?, row, &self.cached_reads).ok()?.map(Bytes::from)
     }
@@ -457,7 +457,7 @@ impl Engine {
         self.db.get_pinned_opt(key, &self.cached_reads)
     }
 
-    /// A record's bytes, without copying them.
+    /// Returns a record's bytes without copying them.
     pub(super) fn record(&self, key: &[u8]) -> Result<Option<DBPinnableSlice<'_>>, rocksdb::Error> {
         self.db.get_pinned_opt(key, &self.reads)
     }
@@ -532,8 +532,8 @@ impl Engine {
         walk
     }
 
-    /// The same for one of many concurrent iterators, which share blocks through the cache. Otherwise each would
-    /// decompress the block with the next record itself, and that block may hold megabytes.
+    /// Iterates over records as one of many concurrent iterators, which share blocks through the cache. Otherwise each
+    /// iterator would decompress the block with the next record itself, and that block may hold megabytes.
     pub(super) fn records_sharing_blocks(
         &self,
         from: &[u8],
@@ -573,7 +573,7 @@ impl Engine {
         for table in TABLES.iter().filter_map(|name| self.db.cf_handle(name)) {
             self.db.compact_range_cf(&table, None::<&[u8]>, None::<&[u8]>);
         }
-        // It fails if the database was quiesced meanwhile, which ends a compaction without an error.
+        // The flush fails if the database was quiesced meanwhile, which ends a compaction without an error.
         self.flush()
     }
 

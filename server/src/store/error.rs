@@ -1,6 +1,6 @@
 //! What can go wrong while a store runs.
 //!
-//! What can go wrong while it is opened is [`OpenError`](super::OpenError), and who is refused as a peer
+//! The errors of opening a store are in [`OpenError`](super::OpenError), and the reasons for refusing a peer in
 //! [`PeerError`](super::PeerError).
 
 use quorate_protocol::replica::Refusal;
@@ -37,14 +37,14 @@ pub enum StoreError {
     /// The bytes stored for a key are no record. Nothing was changed.
     #[error("a stored record cannot be read")]
     DamagedRecord {
-        /// What is wrong with it.
+        /// The problem with the record.
         #[source]
         source: RecordError,
     },
     /// The table file that holds the key, if the key exists, is damaged. Nothing was changed.
     #[error("the table file {file} is damaged")]
     DamagedTable {
-        /// Its name.
+        /// The name of the table file.
         file: String,
         /// RocksDB's own words.
         #[source]
@@ -53,20 +53,20 @@ pub enum StoreError {
     /// The table file that may have held the key could not be opened. Nothing was changed.
     #[error("the table file {file} was lost")]
     LostTable {
-        /// Its name.
+        /// The name of the table file.
         file: String,
     },
     /// RocksDB failed, elsewhere than in a commit (which would have ended the process). Nothing was changed.
     #[error("the database failed")]
     Engine {
-        /// Its own words.
+        /// RocksDB's own error.
         #[source]
         source: rocksdb::Error,
     },
 }
 
 impl StoreError {
-    /// What it means to a coordinator.
+    /// Returns the refusal that a coordinator gets for this error.
     #[must_use]
     pub fn refusal(&self) -> Refusal {
         match self {

@@ -100,7 +100,7 @@ use crate::metrics::histogram::Histogram;
 use crate::metrics::times;
 use crate::wire::RangeRequest;
 
-/// What a store found and did when it was opened.
+/// The state that a store found when it was opened, and the actions that it took.
 #[derive(Clone, Debug)]
 pub struct Opened {
     /// The replica's state, for the node.
@@ -113,11 +113,11 @@ pub struct Opened {
     pub clean: bool,
     /// The node must not mint further dots in a lower key epoch.
     pub epoch_floor: KeyEpoch,
-    /// All incarnations on this directory, this one last.
+    /// All incarnations on this directory, the current one last.
     pub runs: Incarnations,
-    /// Whether it has served before, and is where it was.
+    /// Whether the directory has served before, and is still where it was.
     pub standing: Directory,
-    /// The newest layout that it had learnt.
+    /// The newest layout that the node had learnt.
     pub layout: Option<Layout>,
     /// The node metadata that the previous process left.
     pub last: quorate_node::replica::metadata::NodeRecord,
@@ -135,13 +135,13 @@ pub struct Store {
     commits_in_place: bool,
     shared: Arc<Shared>,
     directory: PathBuf,
-    /// Whose data it is. A disk in memory has none.
+    /// The identity of the node that owns the data. A disk in memory has none.
     identity: Option<Mutex<identity::Identity>>,
     /// Released last. A disk in memory has none.
     _lock: Option<File>,
 }
 
-/// Which thread commits writes.
+/// The thread that commits writes.
 enum Committer {
     /// A thread that does nothing else.
     Thread(JoinHandle<()>),
@@ -158,7 +158,7 @@ impl Committer {
     }
 }
 
-/// What callers and the committing thread share.
+/// The state that callers and the committing thread share.
 pub(crate) struct Shared {
     database: database::Database,
     queue: queue::Queue,
@@ -182,7 +182,7 @@ pub(crate) struct Shared {
     tally: commit::Tally,
     /// This start.
     boot: BootId,
-    /// What the database holds as of the last sync, see [`Position`].
+    /// The position of the database as of the last sync, see [`Position`].
     position: AtomicU64,
     /// How long records took from the queue until they were durable.
     durations: Histogram,
@@ -362,7 +362,7 @@ impl Store {
         self.shared.storage.with_record(&mut &*self.shared, key, work)
     }
 
-    /// When what was written up to `seq` is durable.
+    /// Returns a commit that resolves when all writes up to `seq` are durable.
     pub fn after(&self, seq: WriteSeq) -> Commit {
         self.shared.queue.after(seq)
     }
@@ -379,7 +379,7 @@ impl Store {
     /// key. Other updates of the key wait meanwhile, so the transition must be pure and short, and must not call this
     /// store.
     ///
-    /// Returns what the transition returned, and the moment from which the record it left behind is durable.
+    /// Returns the transition's result, and the moment from which the resulting record is durable.
     ///
     /// # Errors
     /// `Overloaded`, `DiskFull`, `Closed`: the change was dropped without effect. `Engine`, `DamagedRecord`: the
@@ -418,7 +418,7 @@ impl Store {
         self.queued(queued.map(|(_, commit)| commit))
     }
 
-    /// Notes for all later starts that the node's peers have accepted its directory, and that it has served.
+    /// Records for all later starts that the node's peers have accepted its directory, and that the node has served.
     ///
     /// # Errors
     /// `Overloaded`, `DiskFull`, `Closed`: it is not noted.
@@ -461,7 +461,7 @@ impl Store {
         Ok(())
     }
 
-    /// What the directory holds, as of the last sync.
+    /// Returns the position of the directory, which says how much it holds as of the last sync.
     #[must_use]
     pub fn position(&self) -> Position {
         metadata::position(self.shared.boot, Position(self.shared.position.load(Ordering::Acquire)))
@@ -574,19 +574,20 @@ impl Store {
         self.shared.queue.admit().is_ok()
     }
 
-    /// What is queued or being synced.
+    /// Returns the amount of writes that are queued or being synced.
     #[must_use]
     pub fn pending(&self) -> Pending {
         self.shared.queue.pending()
     }
 
-    /// What was committed since the store was opened.
+    /// Returns the counts of what was committed since the store was opened.
     #[must_use]
     pub fn counters(&self) -> Counters {
         self.shared.tally.read()
     }
 
-    /// Seconds from a record's entry into the queue until it is durable and its writer is notified.
+    /// Returns the histogram of the seconds from a record's entry into the queue until the record is durable and its
+    /// writer is notified.
     #[must_use]
     pub(crate) fn commit_durations(&self) -> Histogram {
         self.shared.durations.clone()
@@ -607,7 +608,7 @@ impl Store {
         files.map(|file| file_bytes(&file?)).sum()
     }
 
-    /// Leaves nothing more to memory, and queues what it holds alone.
+    /// Stops keeping state in memory alone, and queues writes for all state that only memory holds.
     fn write_all_held(&self) -> Result<(), StoreError> {
         let mut last = None;
         for key in self.shared.storage.close() {

@@ -7,7 +7,8 @@ use quorate_protocol::membership::layout::Layout;
 
 /// Sizes and limits of one store.
 ///
-/// A node derives them from `node.memory`. The defaults take about 450 MiB of memory, and two background threads.
+/// A node derives these options from `node.memory`. The defaults take about 450 MiB of memory, and two background
+/// threads.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoreOptions {
     /// Bytes of decompressed blocks, indexes and filters kept in memory. Choose what is left after the memtables; point
@@ -38,7 +39,7 @@ pub struct StoreOptions {
     pub reserve_bytes_max: Option<u64>,
     /// How long after a start compactions wait, unless writes need them sooner.
     pub compact_after: Duration,
-    /// Rules that it was told to break.
+    /// The rules that the store was told to break (planted bugs).
     pub rules: quorate_protocol::Options,
     /// The layout with which a new data directory is made. It gives the format, and the node's generation.
     pub first_layout: Option<Arc<Layout>>,

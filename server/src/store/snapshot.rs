@@ -32,7 +32,8 @@ use super::repair::index::complete;
 /// How often an idle snapshot checks whether the database waits for it.
 const POLL_EVERY: Duration = Duration::from_millis(20);
 
-/// Such checks after which a frozen snapshot is dropped. The node releases it much earlier, unless it is stopping.
+/// The number of checks after which a frozen snapshot is dropped. The node releases the snapshot much earlier, unless
+/// the node is stopping.
 const FROZEN_POLLS_MAX: u32 = 150;
 
 type Job = (DiskCall, oneshot::Sender<Result<DiskAnswer, Refusal>>);

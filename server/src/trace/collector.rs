@@ -32,7 +32,7 @@ const HEADER_VARIABLES: [&str; 2] = ["OTEL_EXPORTER_OTLP_TRACES_HEADERS", "OTEL_
 pub(super) struct Collector {
     http: Client,
     endpoint: Endpoint,
-    /// The trouble that was logged last, while it lasts.
+    /// The problem that was logged last, as long as that problem lasts.
     logged: Option<(std::mem::Discriminant<Trouble>, Option<StatusCode>)>,
 }
 
@@ -47,7 +47,7 @@ enum Trouble {
     Redirect { location: String },
     #[error("its answer is not that of an OTLP receiver; check trace.endpoint")]
     NoReceiver,
-    /// With no rejected span, the message is a warning.
+    /// The collector has rejected some spans of a batch. With no rejected span, the message is a warning.
     #[error("it has rejected {rejected} spans of a batch: {message}")]
     Partial { rejected: u64, message: String },
 }
@@ -104,7 +104,7 @@ impl Collector {
         if is_page { Err(Trouble::NoReceiver) } else { check_partial_success(&answer?) }
     }
 
-    /// Logs when a trouble begins, when another one replaces it, and when it ends.
+    /// Logs when a problem with the collector begins, when another problem replaces it, and when it ends.
     fn log_change(&mut self, trouble: Option<&Trouble>) {
         let status = if let Some(Trouble::Refused { status, .. }) = trouble { Some(*status) } else { None };
         let (endpoint, now) = (&self.endpoint, trouble.map(|it| (std::mem::discriminant(it), status)));

@@ -24,7 +24,7 @@ const PAUSE: Duration = Duration::from_millis(200);
 
 type Ended = (TraceParent, Record);
 
-/// Its task ends when the last span is sent.
+/// The handle for exporting spans. The exporter's task ends when the last span is sent.
 #[derive(Debug)]
 pub(super) struct Exporter {
     pub(super) sample: f64,

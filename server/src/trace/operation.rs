@@ -113,7 +113,8 @@ impl Spans {
     }
 }
 
-/// With the ballot of its round. None if nobody waits for its reply.
+/// Returns the span name of a request, with the ballot of the request's round. Returns `None` if nobody waits for the
+/// reply.
 fn name(request: &ReplicaRequest) -> Option<(&'static str, Option<Ballot>)> {
     Some(match request {
         ReplicaRequest::Paxos { request: PaxosRequest::Learn { .. }, .. } => return None,

@@ -30,7 +30,8 @@ const MESSAGE_BYTES_MAX: usize = 4 << 20;
 /// Most yields before a message is sent.
 const YIELDS_MAX: usize = 3;
 
-/// After so many messages in a row for which yielding brought nothing, only one in [`TRY_AGAIN_EVERY`] waits.
+/// The number of messages in a row for which yielding may bring nothing. After that, only one message in
+/// [`TRY_AGAIN_EVERY`] waits.
 const IN_VAIN_MAX: u64 = 8;
 const TRY_AGAIN_EVERY: u64 = 16;
 
@@ -67,7 +68,7 @@ impl Yields {
 /// Notifications waiting for a message.
 pub(super) struct Notifications {
     requests: Vec<Queued>,
-    /// When the first of them must go.
+    /// The time when the first notification must be sent.
     due: Pin<Box<Sleep>>,
 }
 
@@ -78,7 +79,7 @@ impl Default for Notifications {
 }
 
 impl Notifications {
-    /// Adds them to `waiting` if they have waited long enough.
+    /// Moves the notifications to `waiting` if they have waited long enough.
     pub(super) fn take_due(&mut self, cx: &mut Context<'_>, waiting: &mut Vec<Queued>) {
         if !self.requests.is_empty() && self.due.as_mut().poll(cx).is_ready() {
             waiting.append(&mut self.requests);

@@ -28,7 +28,8 @@ use crate::sizes::cores;
 /// How often to ask a peer that could not remember this process.
 const GREET_EVERY: Duration = Duration::from_secs(2);
 
-/// A handshake takes several round trips, and comes before they are measured. Another region gets so many time-outs.
+/// The factor by which the connect time-out grows for a peer in another region. A handshake takes several round trips,
+/// and comes before the round trips are measured.
 const FAR_CONNECT_FACTOR: u32 = 3;
 
 /// Keeps a peer connected until the node stops.

@@ -38,7 +38,7 @@ pub(super) type Answer = Result<PeerResponse, NoAnswer>;
 pub(super) enum Job {
     /// Send a call in a message of its own.
     Call(Box<Request<PeerRequest>>, oneshot::Sender<Answer>),
-    /// Nobody waits for this call any more. The peer goes on with it unless it is cancelled.
+    /// Nobody waits for this call any more. The peer continues the call unless the call is cancelled.
     Forget { id: u64, is_cancelled: bool },
     /// Cancel the replica requests whose time is up by then.
     Expire(Tick),
@@ -60,11 +60,11 @@ struct Queue {
     requests: VecDeque<Queued>,
     jobs: Vec<Job>,
     is_closed: bool,
-    /// The pump, while it sleeps.
+    /// The waker of the pump, while the pump sleeps.
     waker: Option<Waker>,
 }
 
-/// The deadline of a call, as tarpc carries it.
+/// Returns a tarpc context that carries the deadline of a call.
 pub(crate) fn context(left: Duration) -> context::Context {
     let mut context = context::current();
     context.deadline = std::time::Instant::now() + left;
@@ -133,7 +133,7 @@ impl Lane {
         }
     }
 
-    /// The same with the request of a task.
+    /// Sends a task's request to the peer, and waits at most `within` for the response.
     pub(super) async fn ask(
         &self,
         question: TaskRequest,

@@ -96,7 +96,8 @@ impl Pump {
             yields.gather(|| lane.waiting(), batch_max).await;
             lane.take_requests(&mut self.taken, batch_max);
             if !self.link.is_up() {
-                // Their operations saw the peer up a moment ago. Dropping them delivers `PeerDown`.
+                // The operations of these requests saw the peer up a moment ago. Dropping the requests delivers
+                // `PeerDown`.
                 self.taken.clear();
             }
             self.notifications.set_aside(&mut self.taken, batch_max);

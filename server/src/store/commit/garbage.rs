@@ -45,7 +45,7 @@ const FILE: &str = "GARBAGE";
 pub(crate) struct Garbage {
     parts: Mutex<BTreeMap<StoredPart, u64>>,
     hints: AtomicU64,
-    /// What was added since the last plan.
+    /// The bytes of garbage that were added since the last plan.
     fresh: AtomicU64,
     file: Option<PathBuf>,
     table_bytes: u64,

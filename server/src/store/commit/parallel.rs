@@ -11,10 +11,11 @@ use std::thread;
 use super::WriteError;
 use super::queue::{Batch, Change, Entry};
 
-/// With fewer shares, the second sync costs more than the threads save.
+/// The fewest shares into which a batch is divided. With fewer shares, the second sync costs more than the threads
+/// save.
 const SHARES_MIN: usize = 4;
 
-/// So many records take some twenty times as long as the start of a thread.
+/// The fewest writes in a share. This many records take some twenty times as long as the start of a thread.
 const SHARE_WRITES_MIN: usize = 64;
 
 /// How many threads write a batch at most, on a machine with so many cores.
@@ -22,7 +23,7 @@ pub(crate) fn threads(cores: usize) -> usize {
     if cores / 2 >= SHARES_MIN { cores / 2 } else { 1 }
 }
 
-/// None if the batch is written whole.
+/// Divides a batch into shares for several threads. Returns `None` if the batch is to be written whole.
 pub(super) fn divide(batch: &Batch, threads: usize) -> Option<Vec<Vec<&Entry>>> {
     let count = threads.min(batch.writes.len() / SHARE_WRITES_MIN);
     let mut shares = (count >= SHARES_MIN && !batch.is_repeated).then(|| vec![Vec::new(); count])?;

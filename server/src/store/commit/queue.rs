@@ -1,7 +1,7 @@
 //! The commit queue: a bounded queue of writes, and the callers that wait for their sync.
 //!
-//! **Promise.** If a [`Commit`] succeeds, its write and every write queued before it are synced.
-//! [`quorate_node::replica::write_queue`] decides the order of writes, and what a full disk means to them.
+//! **Promise.** If a [`Commit`] succeeds, its write and every write queued before that write are synced.
+//! [`quorate_node::replica::write_queue`] decides the order of writes, and how a full disk affects them.
 //!
 //! **Rules.**
 //! - *Upon a write beyond a limit*: refused at once, without effect.
@@ -43,7 +43,7 @@ const OVERHEAD_BYTES: usize = 128;
 /// connect unless its incarnation is queued.
 const PEER_STARTS_MAX: usize = 4_096;
 
-/// What a caller waits for.
+/// The durability that a caller waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Durability {
     /// The commit resolves once the state is synced.
@@ -55,7 +55,7 @@ pub enum Durability {
 
 /// The moment from which a write is durable: await it, or [`wait`](Commit::wait) for it on a thread of one's own.
 ///
-/// Dropping it changes nothing about the write.
+/// Dropping a `Commit` does not affect the write.
 ///
 /// # Errors
 /// [`StoreError::DiskFull`] if the write waits for space, [`StoreError::Closed`] if the store closed first. In both
@@ -81,7 +81,7 @@ impl Commit {
         Self(Waiting::Durable)
     }
 
-    /// True when there is nothing to wait for.
+    /// Returns whether the write is already known to be durable, so that there is nothing to wait for.
     #[must_use]
     pub fn is_durable(&self) -> bool {
         matches!(self.0, Waiting::Durable)
@@ -121,7 +121,7 @@ fn commit_result(received: Result<Synced, oneshot::error::RecvError>) -> Result<
     }
 }
 
-/// What is queued or being synced.
+/// The amount of writes that are queued or being synced.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Pending {
     /// Number of writes.
@@ -167,17 +167,18 @@ pub(crate) enum Change {
     Hint { target: NodeId, seq: u64, value: Bytes },
     /// A hint is no longer needed.
     HintGone { target: NodeId, seq: u64 },
-    /// The node record is replaced; once durable, what it reserves may be used.
+    /// The node record is replaced. Once the record is durable, the numbers that it reserves may be used.
     Node { value: Bytes, reserved: Reserved },
-    /// What is remembered of a peer is replaced.
+    /// The stored incarnation of a peer is replaced.
     Peer { node: NodeId, value: Bytes },
     /// A newer layout is known.
     Layout { value: Bytes },
-    /// One part of the set of purged tombstones; without a part, the past of their Paxos registers.
+    /// One part of the set of purged tombstones is replaced. Without a part, the history of the purged keys' Paxos
+    /// registers is replaced.
     Purged { part: Option<PartId>, value: Bytes },
     /// All records of these parts are removed. `since` are the damaged table files that were known before.
     Wipe { parts: Vec<StoredPart>, since: Vec<String> },
-    /// Some records are written once more, as they are.
+    /// Some records are written once more, unchanged.
     Rewrite(Arc<rewrite::Page>),
     /// Damaged table files are taken out of the database. If they are of hints, some up to `last_hint` may go with
     /// them.
@@ -191,13 +192,13 @@ impl Change {
         if matches!(self, Self::Peer { .. }) { Subject::Peer } else { Subject::Own }
     }
 
-    /// What it changes of a key's pages, if anything.
+    /// Returns the key and the change to its pages, if this change affects pages.
     pub(crate) fn pages(&self) -> Option<(&StorageKey, &PageChange)> {
         let (Self::Record { key, pages, .. } | Self::Pages { key, pages }) = self else { return None };
         (!pages.is_empty()).then_some((key, pages))
     }
 
-    /// Its key and value in the table `meta`, if it changes node metadata.
+    /// Returns the change's key and value in the table `meta`, if the change is to node metadata.
     pub(crate) fn own(&self) -> Option<(Vec<u8>, &Bytes)> {
         match self {
             Self::Node { value, .. } => Some((engine::NODE_KEY.to_vec(), value)),
@@ -254,21 +255,22 @@ impl Change {
 /// A change on its way.
 pub(crate) struct Write {
     pub(crate) change: Change,
-    /// When it was queued.
+    /// The time when the write was queued.
     pub(crate) entered: Instant,
 }
 
 /// A write with its number.
 pub(crate) type Entry = (WriteSeq, Write);
 
-/// What one log write, and one sync, takes to the disk.
+/// The writes that go to the disk with one log write and one sync.
 #[derive(Default)]
 pub(crate) struct Batch {
     pub(crate) writes: Vec<Entry>,
     pub(crate) size_bytes: usize,
-    /// How many waited when it was taken.
+    /// The number of waiters when the batch was taken from the queue.
     pub(crate) waiters: usize,
-    /// It begins with a batch that has found the disk full. The log may have some of that.
+    /// Whether this batch begins with an earlier batch that found the disk full. The log may already hold part of that
+    /// earlier batch.
     pub(crate) is_repeated: bool,
 }
 
@@ -337,7 +339,7 @@ impl State {
         match self.queue.wait(seq, || Waiter::Awaits(take())) {
             Ok(true) => return Commit::durable(),
             Ok(false) => {}
-            // Its receiver is here.
+            // The send cannot fail, because the receiver is still in this function.
             Err(full) => drop(take().send(Err(full))),
         }
         Commit(Waiting::For(receiver))
@@ -400,7 +402,7 @@ impl Queue {
         self.state.lock().queue.last()
     }
 
-    /// When the write `seq` is durable.
+    /// Returns a commit that resolves when the write `seq` is durable.
     pub(crate) fn after(&self, seq: WriteSeq) -> Commit {
         self.state.lock().wait_for(seq)
     }

@@ -45,7 +45,7 @@ const NEAR_BYTES: u64 = 1 << 30;
 const PACE_BYTES_MAX: u64 = 16 << 20;
 const PAUSE_MAX: Duration = Duration::from_millis(250);
 
-/// A store's disk, as it was last measured.
+/// The space on a store's disk, as it was last measured.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Space {
     /// The size of the file system.
@@ -54,12 +54,13 @@ pub(crate) struct Space {
     pub(crate) reserve_bytes: u64,
     /// The space left for values.
     pub(crate) room_bytes: u64,
-    /// What is missing of the reserve.
+    /// The number of bytes by which the free space falls short of the reserve.
     lacking_bytes: u64,
 }
 
 impl StoreOptions {
-    /// These options with a reserve that suits the disk of `directory`, and with buffers that fit into that.
+    /// Returns these options with a reserve that suits the disk of `directory`, and with buffers that fit into that
+    /// reserve.
     pub(crate) fn with_reserve(&self, directory: &Path) -> Self {
         let disk = absolute(directory).ok().and_then(|path| path.ancestors().find_map(|path| disk(path).ok()));
         let Some((size, _)) = disk.filter(|(size, _)| *size > 0) else { return self.clone() };
@@ -118,7 +119,7 @@ impl Reserve {
         Ok(())
     }
 
-    /// Whether it is reached, or less than its own size is left beside it.
+    /// Returns whether the reserve is reached, or the space left for values is smaller than the reserve.
     pub(crate) fn is_near(&self) -> bool {
         let Space { reserve_bytes, room_bytes, .. } = *self.space.lock();
         self.is_reached() || room_bytes < reserve_bytes
@@ -145,7 +146,7 @@ impl Reserve {
         is_due
     }
 
-    /// The committing thread calls this before it writes `bytes`. It may sleep, to throttle writes.
+    /// Prepares for a write of `bytes` by the committing thread. May sleep, to throttle writes.
     pub(crate) fn before_write(&self, database: &Database, bytes: u64) {
         if self.unmeasured_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes >= self.bytes_min / 16 {
             self.measure(database);
@@ -247,12 +248,12 @@ fn ballast_bytes(database: &Path) -> u64 {
     taken_bytes(&ballast_path(database))
 }
 
-/// What a file takes of the disk; 0 if it is gone.
+/// Returns the disk space that a file takes, or 0 if the file is gone.
 fn taken_bytes(file: &Path) -> u64 {
     fs::metadata(file).map_or(0, |file| file.blocks() * 512)
 }
 
-/// What table files and logs take, whether they are in use or not.
+/// Returns the disk space that table files and logs take, whether they are in use or not.
 fn allocated_bytes(database: &Path) -> io::Result<u64> {
     let paths = fs::read_dir(database)?.flatten().map(|entry| entry.path());
     let files = paths.filter(|path| path.extension().is_some_and(|kind| kind == "sst" || kind == "log"));

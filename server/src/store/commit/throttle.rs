@@ -28,7 +28,8 @@ pub(crate) struct Backlog {
 }
 
 impl Backlog {
-    /// Each upper end is where RocksDB begins to delay or stop writes.
+    /// Returns the pressure of the backlog, from 0 to 1. The upper end of each range is where RocksDB begins to delay
+    /// or stop writes.
     fn pressure(self) -> f64 {
         let between = |value: u64, from: u64, to: u64| (value.clamp(from, to) - from) as f64 / (to - from) as f64;
         let compactions = between(self.level_0_files, 8, 20).max(between(self.compaction_bytes, 16 << 30, 64 << 30));

@@ -41,7 +41,7 @@ pub fn format_of(version: ProtocolVersion) -> Option<u32> {
 
 /// The file's name in the data directory.
 pub(crate) const FILE: &str = "identity";
-/// Its name while it is being written.
+/// The name of the identity file while the file is being written.
 pub(crate) const FILE_UNFINISHED: &str = "identity.new";
 /// The name of the empty marker file in the database.
 const MARKER: &str = "place";
@@ -63,7 +63,7 @@ pub(crate) struct FileId {
     inode: u64,
     /// Nanoseconds since 1970; none where the file system does not know.
     born: Option<u64>,
-    /// Its last change of content, name or owner (ctime): seconds since 1970, and nanoseconds.
+    /// The file's last change of content, name or owner (ctime): seconds since 1970, and nanoseconds.
     changed: (i64, i64),
 }
 
@@ -78,39 +78,39 @@ impl FileId {
 /// The owner of a data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Identity {
-    /// No binary below this version opens it.
+    /// The oldest version of a binary that may open the directory.
     pub(crate) version: ProtocolVersion,
     pub(crate) cluster: String,
     pub(crate) node: NodeId,
     pub(crate) nonce: Nonce,
-    /// The marker file, as it was when the node last knew this to be its only directory.
+    /// The marker file, as it was when the node last knew this directory to be its only one.
     pub(crate) place: Option<FileId>,
 }
 
 /// An identity file that cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
-    /// It cannot be read.
+    /// The identity file cannot be read.
     #[error("it cannot be read")]
     Unreadable {
-        /// What the system says.
+        /// The operating system's error.
         #[source]
         source: io::Error,
     },
-    /// It is no identity file.
+    /// The file is not an identity file.
     #[error("it is not what this software writes")]
     Malformed {
-        /// What the parser says.
+        /// The parser's error.
         #[source]
         source: serde_json::Error,
     },
-    /// Its checksum does not fit.
+    /// The file's checksum does not match its content.
     #[error("its checksum does not fit its content")]
     BadChecksum,
-    /// Another version of the software wrote it.
+    /// Another version of the software wrote the file.
     #[error("it has format {found}, this version reads formats up to {FORMAT}")]
     UnsupportedFormat {
-        /// Its format.
+        /// The file's format number.
         found: u32,
     },
 }

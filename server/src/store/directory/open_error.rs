@@ -10,7 +10,7 @@ use quorate_ring::NodeId;
 use super::identity::IdentityError;
 use crate::store::format1::ConversionError;
 
-/// What to do without a node whose data is lost.
+/// The advice on how to go on without a node whose data is lost.
 const LEAVE_OUT: &str = "leave this node stopped. If it has the only copy of some keys, keep this directory, and \
     restore a backup into a new cluster. If the others have its data, they serve on without it; lost are only its \
     hints, and writes at `any` or `one` that had reached no other node; to have all replicas again, move this data \
@@ -53,7 +53,7 @@ pub enum OpenError {
         /// The directory.
         directory: PathBuf,
     },
-    /// It holds something else.
+    /// The directory holds something other than a node's data.
     #[error(
         "{} holds {entry:?} and no data of a node; choose an empty directory, or the one in which the node's data is",
         directory.display()
@@ -61,10 +61,10 @@ pub enum OpenError {
     Foreign {
         /// The directory.
         directory: PathBuf,
-        /// The name of something in it.
+        /// The name of one entry in the directory.
         entry: String,
     },
-    /// It belongs to another cluster.
+    /// The directory belongs to another cluster.
     #[error(
         "{} belongs to cluster {here:?} and this node to {expected:?}; correct cluster.id or the data directory",
         directory.display()
@@ -77,7 +77,7 @@ pub enum OpenError {
         /// The configured cluster.
         expected: String,
     },
-    /// It belongs to another node.
+    /// The directory belongs to another node.
     #[error("{} belongs to {here} and this node is {expected}; correct the node's id or its data \
         directory", directory.display())]
     OtherNode {
@@ -97,7 +97,7 @@ pub enum OpenError {
     IdentityDamaged {
         /// The directory.
         directory: PathBuf,
-        /// What is wrong with the file.
+        /// The problem with the identity file.
         #[source]
         source: IdentityError,
     },
@@ -106,13 +106,13 @@ pub enum OpenError {
     UnsupportedFormat {
         /// The directory.
         directory: PathBuf,
-        /// Its format.
+        /// The directory's format number.
         found: u32,
     },
-    /// It has format 1, and was not converted.
+    /// The directory has format 1, and was not converted.
     #[error(transparent)]
     Conversion(#[from] ConversionError),
-    /// A database without an identity beside it.
+    /// The directory has a database but no identity file.
     #[error(
         "{} holds a database but no identity file, so nobody can say whose it is; restore the file, or {LEAVE_OUT}",
         directory.display()
@@ -121,7 +121,7 @@ pub enum OpenError {
         /// The directory.
         directory: PathBuf,
     },
-    /// An identity without a database beside it.
+    /// The directory has an identity file but no database.
     #[error(
         "{} belongs to a node but its database is gone; {LEAVE_OUT}",
         directory.display()
@@ -139,7 +139,7 @@ pub enum OpenError {
         /// The directory.
         directory: PathBuf,
     },
-    /// Another process has it open.
+    /// Another process has the directory open.
     #[error("{} is in use by {}; stop it, or choose another data directory", directory.display(), Holder(*process))]
     Locked {
         /// The directory.
@@ -193,10 +193,10 @@ pub enum OpenError {
     EntryDamaged {
         /// The directory.
         directory: PathBuf,
-        /// Which entry.
+        /// The name of the damaged entry.
         entry: &'static str,
     },
-    /// There is no space to open it.
+    /// The disk has no space to open the directory.
     #[error("the disk of {} is full; free some space and start again; delete nothing in db", directory.display())]
     DiskFull {
         /// The directory.
@@ -205,11 +205,11 @@ pub enum OpenError {
     /// The system refused something.
     #[error("cannot {action} {}; check that it exists and that this user may write there", path.display())]
     Io {
-        /// What was tried.
+        /// The action that failed.
         action: &'static str,
-        /// On what.
+        /// The path on which the action failed.
         path: PathBuf,
-        /// What the system says.
+        /// The operating system's error.
         #[source]
         source: io::Error,
     },

@@ -7,10 +7,12 @@
 //! **Promise.** A backup that is written over the files of a database is noticed, although they keep their inodes. A
 //! change of owners, modes, labels or times is not taken for that. The times of a file cannot tell these two apart.
 //!
-//! The store renames the witness as it writes. A restore brings an earlier name back, as a new directory: its inode and
-//! birth are not those in its name. A restore that leaves the witness out leaves one that is ahead of the database.
+//! The store renames the witness as it writes. A restore brings an earlier name back, as a new directory whose inode
+//! and birth time differ from those in its name. A restore that omits the witness leaves behind a witness that is ahead
+//! of the database.
 //!
-//! It is a directory so that no copy can be a hard link to it. It is never synced: an earlier name is true as well.
+//! The witness is a directory so that no copy can be a hard link to it. The witness is never synced, because an earlier
+//! name is true as well.
 //!
 //! **Deliberately missing.** A restore that undoes only the last [`RENAME_EVERY`] of writes before a crash.
 
@@ -27,12 +29,12 @@ const PREFIX: &str = "witness-";
 /// The least time between two renames, so that a busy store does not rename at each sync.
 const RENAME_EVERY: Duration = Duration::from_millis(100);
 
-/// What the witness says of a database.
+/// The witness's verdict on a database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// It is as the last process left it.
+    /// The database is as the last process left it.
     Same,
-    /// It was copied or restored.
+    /// The database was copied or restored.
     Copied,
     /// The last process kept no witness, or the file system does not know when a file was made.
     Unknown,

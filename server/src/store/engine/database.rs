@@ -58,7 +58,7 @@ const SPARE_BYTES: usize = 1 << 20;
 /// How often to check whether the last reader has released a closing database.
 const POLL_EVERY: Duration = Duration::from_micros(50);
 
-/// The database, or none while it is reopened.
+/// The handle of the database. It holds no engine while the database is being reopened.
 pub(crate) struct Database {
     engine: ArcSwapOption<Engine>,
     /// `None` in memory, where nothing fails.
@@ -151,8 +151,9 @@ impl Database {
         }
     }
 
-    /// The same, once after a start. Each stop or crash leaves a small table file, which may set off a compaction just
-    /// when the caches are empty and the node has to catch up. So they wait for a while, or for a memtable of writes.
+    /// Enables automatic compactions once after a start, when they are due. Each stop or crash leaves a small table
+    /// file, which may set off a compaction just when the caches are empty and the node has to catch up. So compactions
+    /// wait for a while, or for a memtable of writes.
     pub(crate) fn begin_compactions_if_due(&self, passed: Duration, written_bytes: u64) {
         const NEW_FILES_MAX: u64 = 8;
         let is_due = || {
@@ -180,7 +181,7 @@ impl Database {
         if engine.index().is_some() { Ok(()) } else { engine.create_index(&self.options, self.compacts()) }
     }
 
-    /// Adds the table of pages, unless it is there.
+    /// Adds the table of pages, unless that table exists.
     pub(crate) fn create_pages(&self, engine: &Engine) -> Result<(), rocksdb::Error> {
         if engine.pages().is_some() {
             return Ok(());
@@ -257,7 +258,7 @@ impl Database {
         Ok(encoding::decode(bytes).inspect_err(|error| self.damages.note_record(key, error))?)
     }
 
-    /// What a failed read from `engine` means. A damaged table file is noted.
+    /// Converts a failed read from `engine` into a store error, and records a damaged table file.
     pub(crate) fn failed(&self, engine: &Engine, source: rocksdb::Error) -> StoreError {
         match engine::damaged_table(&source) {
             Some(file) => {

@@ -1,7 +1,7 @@
 //! In-memory disk, for nodes in a simulated network.
 //!
-//! **Promise.** It keeps what was written to it from one store to the next, as a disk does from one process to the
-//! next, for as long as a clone of it exists. Nothing of it touches the file system, and a sync costs nothing.
+//! **Promise.** The in-memory disk keeps its contents from one store to the next, as a real disk does from one process
+//! to the next, for as long as a clone of it exists. It never touches the file system, and a sync costs nothing.
 //!
 //! The database is RocksDB all the same, on its own environment in memory: everything above it is what runs on a real
 //! disk. But callers commit their own writes ([`crate::store::Store::open_in_memory`]), since threads do not follow a

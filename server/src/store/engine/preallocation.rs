@@ -19,7 +19,8 @@ use std::path::Path;
 use super::wal;
 use crate::store::Counters;
 
-/// The least syncs between two calls, and their largest mean size, for which it pays.
+/// Preallocation pays only with at least this many syncs between two calls, and with a mean batch size of at most
+/// `BATCH_BYTES_MAX`.
 const SYNCS_MIN: u64 = 25;
 const BATCH_BYTES_MAX: u64 = 32 << 10;
 

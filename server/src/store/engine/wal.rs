@@ -65,7 +65,7 @@ pub(crate) struct DamagedLog {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum End {
     Whole,
-    /// Only zeros follow from here.
+    /// Only zeros follow from this offset.
     Zeros(u64),
     /// A batch was not finished; its first unreadable record begins here.
     Unfinished(u64),
@@ -82,7 +82,7 @@ pub(crate) fn logs(directory: &Path) -> io::Result<Vec<PathBuf>> {
             logs.push(file);
         }
     }
-    // Their numbers have leading zeros, up to a million.
+    // The numbers in the names of logs have leading zeros, up to a million.
     logs.sort_by_key(|log| (log.as_os_str().len(), log.clone()));
     Ok(logs)
 }
@@ -286,8 +286,8 @@ mod tests {
         assert_eq!(found(&allocated), End::Zeros(bytes.len() as u64), "allocated and not written");
     }
 
-    /// The length of a file may be on the disk before what is in it. A node was once lost when its last pages were not:
-    /// they read as zeros, and were taken for damage.
+    /// The length of a file may reach the disk before its contents do. A node was once lost because the last pages of
+    /// its log had not reached the disk: the pages read as zeros, and were taken for damage.
     #[test]
     fn any_pages_of_the_last_batch_may_be_missing_and_none_of_an_earlier_one() {
         for last in [20, 600, 5_000, 33_000, 100_000] {
@@ -315,8 +315,8 @@ mod tests {
         }
     }
 
-    /// In place, the disk writes the sectors of a batch in any order. The batch begins at each byte near the end of a
-    /// sector and of a block.
+    /// When a log is overwritten in place, the disk writes the sectors of a batch in any order. The test begins the
+    /// batch at each byte near the end of a sector and of a block.
     #[test]
     fn a_preallocated_log_may_lack_any_sectors_of_its_last_batch_and_of_no_other() {
         let preallocated = |bytes: &[u8]| [bytes, &vec![0; 2 * BLOCK_BYTES + 9 - bytes.len()]].concat();

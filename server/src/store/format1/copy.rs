@@ -55,7 +55,8 @@ pub(super) fn write_next(conversion: &Conversion<'_>) -> Result<(), OpenError> {
     Ok(())
 }
 
-/// Opens it to read, with what its logs hold. Only a write that a crash left unfinished is cut off.
+/// Opens the old database for reading, including the contents of its logs. Only a write that a crash left unfinished is
+/// cut off.
 fn open_old(database: &Path, options: &StoreOptions) -> Result<Engine, NotOpened> {
     match wal::cut_unfinished(database)? {
         Some(damage) => Err(NotOpened::Damaged(damage)),
@@ -67,7 +68,7 @@ fn open_old(database: &Path, options: &StoreOptions) -> Result<Engine, NotOpened
 fn node_record(conversion: &Conversion<'_>, old: &Engine) -> Result<NodeRecord, OpenError> {
     let directory = conversion.directory;
     let failed = |error| engine_failed(directory, error);
-    // Its bytes are the same in both formats.
+    // The node record has the same bytes in both formats.
     let last = NodeRecord::load(old).map_err(failed)?.ok_or_else(|| unreadable(directory, "meta", NODE_KEY))?;
     if last.nonce != conversion.old_nonce {
         return Err(OpenError::ForeignDatabase { directory: directory.to_owned() });
@@ -130,7 +131,7 @@ fn copy_hints(directory: &Path, old: &Engine, writer: &mut Writer<'_>) -> Result
     Ok(hints)
 }
 
-/// What the key of a record begins with.
+/// Returns the bucket and partition that the key of a record begins with.
 fn part_of(key: &[u8]) -> Option<StoredPart> {
     let (partition, rest) = key.split_first_chunk()?;
     Some((BucketId(u32::from_be_bytes(*rest.first_chunk()?)), PartitionId(u16::from_be_bytes(*partition))))
@@ -143,8 +144,8 @@ fn unreadable(directory: &Path, table: &'static str, key: &[u8]) -> OpenError {
 
 /// Takes entries to the new database in batches.
 ///
-/// It flushes the memtable before that is full. A flush in the background that found the disk full would have the next
-/// write wait until there is room, see [`crate::store::engine::stall`].
+/// The writer flushes the memtable before the memtable is full. A flush in the background that found the disk full
+/// would make the next write wait until there is room, see [`crate::store::engine::stall`].
 struct Writer<'a> {
     engine: &'a Engine,
     options: &'a StoreOptions,
@@ -153,7 +154,7 @@ struct Writer<'a> {
 }
 
 impl Writer<'_> {
-    /// True if it has written.
+    /// Writes the batch if it is full. Returns whether the batch was written.
     fn write_if_full(&mut self) -> Result<bool, rocksdb::Error> {
         let is_full = self.batch.size_in_bytes() >= self.options.batch_bytes_max.min(self.options.memtable_bytes / 8);
         if is_full { self.write().map(|()| true) } else { Ok(false) }
@@ -170,7 +171,7 @@ impl Writer<'_> {
     }
 }
 
-/// When the log last said how far the copy is.
+/// The time when the copy's progress was last logged.
 struct Progress(Instant);
 
 impl Progress {
@@ -178,7 +179,7 @@ impl Progress {
         Self(Instant::now())
     }
 
-    /// True once in [`TELL_EVERY`].
+    /// Returns true once in every [`TELL_EVERY`].
     fn is_due(&mut self) -> bool {
         let is_due = self.0.elapsed() >= TELL_EVERY;
         if is_due {

@@ -9,7 +9,7 @@ use crate::store::OpenError;
 /// A data directory of format 1 was not converted. The release that wrote it can still start on it.
 #[derive(Debug, thiserror::Error)]
 pub enum ConversionError {
-    /// With this configuration the node would look for keys in other places.
+    /// With this configuration the node would look for keys in other places than where they were written.
     #[error(
         "{} has format 1 and was written with {key} = {written}, not {configured}; convert it with the configuration \
          that it last ran with, and change the cluster afterwards",
@@ -20,12 +20,12 @@ pub enum ConversionError {
         directory: PathBuf,
         /// The key of the configuration.
         key: &'static str,
-        /// Its value in format 1.
+        /// The setting's value in format 1.
         written: u16,
-        /// Its value now.
+        /// The setting's value in the current configuration.
         configured: u16,
     },
-    /// No peers have vouched for it, so it may be the empty disk of a node that has lost its own.
+    /// The directory has never passed the identity check, so it may be the empty disk of a node that has lost its own.
     #[error(
         "{} has format 1 and has never served, so it may stand in for a lost disk; let it serve once under the release \
          that made it, or convert the other nodes and let a new one take its place with `quorate node replace`",
@@ -74,7 +74,7 @@ pub enum ConversionError {
     Placement(#[from] PlacementError),
 }
 
-/// What a failure before the commit means to the operator.
+/// Converts a failure before the commit of the conversion into the error that the operator should see.
 pub(super) fn explain(error: OpenError) -> OpenError {
     if let OpenError::DiskFull { directory } = error { ConversionError::NoRoom { directory }.into() } else { error }
 }

@@ -22,12 +22,12 @@ use serde::Deserialize;
 
 use crate::store::{IdentityError, Nonce};
 
-/// Of records without a chain.
+/// The format byte of records without a Paxos register.
 const EVENTUAL: u8 = 1;
-/// Of records with a chain.
+/// The format byte of records with a Paxos register.
 const CHAINED: u8 = 2;
 
-/// What the keys of remembered peers begin with in the table `meta`.
+/// The prefix of the keys of remembered peers in the table `meta`.
 pub(super) const PEER_PREFIX: &[u8] = b"peer";
 
 /// Whose directory it is, and the settings that could never change.
@@ -66,7 +66,7 @@ impl Identity {
     }
 }
 
-/// The record that these bytes are; `None` if they are none.
+/// Decodes a record of format 1. Returns `None` if the bytes are not a record.
 pub(super) fn record(bytes: &[u8]) -> Option<KeyRecord> {
     match bytes.split_first()? {
         (&EVENTUAL, body) => {
@@ -83,7 +83,7 @@ pub(super) fn record(bytes: &[u8]) -> Option<KeyRecord> {
     }
 }
 
-/// The hint that these bytes are; `None` if they are none.
+/// Decodes a hint of format 1. Returns `None` if the bytes are not a hint.
 pub(super) fn hint(bytes: &[u8]) -> Option<quorate_anti_entropy::Hint> {
     whole::<Hint>(bytes).map(Into::into)
 }
@@ -139,7 +139,7 @@ impl From<Accepted> for paxos::Accepted {
     }
 }
 
-/// It had no fencing token of a lock, and no votes on transactions.
+/// The Paxos state of format 1, which had no fencing token of a lock, and no votes on transactions.
 #[derive(Deserialize)]
 struct PaxosState {
     inc: Ballot,

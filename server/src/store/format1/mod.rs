@@ -57,9 +57,9 @@ const DATABASE_NEXT: &str = "db.next";
 const DATABASE_KEPT: &str = "db.1";
 const IDENTITY_KEPT: &str = "identity.1";
 
-/// What a conversion may leave that did not commit.
+/// The files that a conversion may leave behind if it did not commit.
 const UNFINISHED: [&str; 3] = [DATABASE_NEXT, "identity.1.new", identity::FILE_UNFINISHED];
-/// What an operator may leave who has gone back to format 1, see [`super::repair::lost`].
+/// The files that may be left behind when an operator has gone back to format 1, see [`super::repair::lost`].
 const NOTES_OF_FORMAT_12: [&str; 2] = ["db.own", "db.lost"];
 
 /// Converts the node's data directory if it has format 1, or finishes a conversion that was interrupted. Leaves any
@@ -100,7 +100,7 @@ impl Stage {
 /// A directory of format 1 that fits its configuration, under its lock.
 struct Conversion<'a> {
     directory: &'a Path,
-    /// The file `identity` as it was found.
+    /// The contents of the file `identity` before the conversion.
     old_text: Vec<u8>,
     old_nonce: Nonce,
     identity: Identity,

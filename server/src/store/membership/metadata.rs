@@ -13,8 +13,8 @@ use super::incarnations;
 use crate::store::directory::identity::Nonce;
 use crate::store::engine::{Engine, LAYOUT_KEY, NODE_KEY};
 
-/// At ten thousand new keys a second, a block of epochs lasts six seconds. At ten thousand ballots a second, one of
-/// promises lasts for minutes.
+/// The numbers of key epochs and of promises that are reserved at a time. At ten thousand new keys a second, a block of
+/// epochs lasts six seconds. At ten thousand ballots a second, a block of promises lasts for minutes.
 const BLOCKS: Blocks = Blocks { epochs: 65_536, promises: 1 << 20 };
 
 /// The format that is written.
@@ -29,7 +29,7 @@ const FORMAT_WITHOUT_VOUCHED: u8 = 1;
 /// The zero ballot in postcard.
 const NO_CEILING: [u8; 4] = [0; 4];
 
-/// The node record as it is stored, behind the number of its format, in postcard.
+/// The node record as it is stored: the number of its format, then the record in postcard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct NodeRecord {
     /// The directory's nonce: ties the database to the identity file beside it.
@@ -68,7 +68,7 @@ impl NodeRecord {
         self.store_with(None, engine)
     }
 
-    /// The same, in one batch with a layout.
+    /// Writes the record in one batch with a layout, and returns once the batch is synced.
     pub(crate) fn store_with(&self, layout: Option<&Layout>, engine: &Engine) -> Result<(), rocksdb::Error> {
         let mut changes = WriteBatch::default();
         changes.put_cf(&engine.meta(), NODE_KEY, self.encode());
@@ -107,7 +107,7 @@ mod tests {
 
     use super::*;
 
-    /// That of node 2 in its fifth boot, which has promised up to 300.
+    /// Returns the record of node 2 in its fifth boot, which has promised up to 300.
     fn sample() -> NodeRecord {
         let frozen = [1, 0, 1, 0x81, 0x80, 0x04, 0xac, 0x02, 0, 1, 0xac, 0x02, 2, 5];
         NodeRecord { nonce: Nonce(0x0102), own: postcard::from_bytes(&frozen).expect("a record") }

@@ -16,7 +16,7 @@ pub enum PeerError {
     /// The handshake has refused the peer.
     #[error("the peer is refused: {0:?}")]
     Unwelcome(Unwelcome),
-    /// It could not be remembered; nothing was changed.
+    /// The peer's incarnation could not be stored; nothing was changed.
     #[error(transparent)]
     Store(#[from] StoreError),
 }

@@ -23,7 +23,7 @@ const EVENTUAL: u8 = 1;
 /// The format of records with Paxos state.
 const PAXOS: u8 = 3;
 
-/// Capacity for a small value with its version, so that encoding it allocates once.
+/// The buffer capacity for a small value with its version, so that encoding such a record allocates once.
 const TYPICAL_BYTES: usize = 320;
 
 /// Stored bytes that are no record. Nothing was changed by finding out.
@@ -41,7 +41,7 @@ pub enum RecordError {
     /// The body does not decode.
     #[error("the record does not decode")]
     Malformed {
-        /// What the decoder found.
+        /// The decoder's error.
         #[source]
         source: postcard::Error,
     },
@@ -53,7 +53,7 @@ pub enum RecordError {
     },
 }
 
-/// What format 1 holds.
+/// The contents of a record in format 1.
 #[derive(Serialize)]
 struct Eventual<'a> {
     own: &'a Option<OwnDots>,
@@ -66,7 +66,8 @@ struct StoredEventual {
     eventual: Siblings,
 }
 
-/// What format 3 holds. The eventual view is missing exactly if it is what the accepted state holds.
+/// The contents of a record in format 3. The eventual view is omitted exactly if it equals the versions of the accepted
+/// state.
 #[derive(Serialize)]
 struct WithPaxos<'a> {
     own: &'a Option<OwnDots>,
@@ -115,7 +116,8 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<KeyRecord, RecordError> {
     }
 }
 
-/// Reads any bytes as a record, and does with it what a node does at its start. The fuzz target calls it.
+/// Decodes arbitrary bytes as a record, and processes the record as a node does at its start. The fuzz target calls
+/// this function.
 ///
 /// # Panics
 /// Upon a bug: if a record that was read is not written as it is.
@@ -318,7 +320,7 @@ mod tests {
     }
 
     proptest! {
-        /// For any history of a key's Paxos register.
+        /// The property holds for any history of a key's Paxos register.
         #[test]
         fn every_record_is_read_back_as_it_was_and_its_bytes_name_it(steps in steps()) {
             let records = walk(&steps);

@@ -25,7 +25,7 @@ const THREADS_MAX: usize = 64;
 /// Most reads that share a thread.
 const BATCH_MAX: usize = 16;
 
-/// They share one while the average read is faster than this.
+/// Reads share a thread while the average read is faster than this.
 const FAST_MICROS: u64 = 100;
 
 /// A larger record stays in the block cache: nothing has reserved memory for a copy.
@@ -35,17 +35,18 @@ const RECORD_BYTES_MAX: usize = 32 << 10;
 const HIT_POINTS: u64 = 3;
 const POINTS_MAX: u64 = 64;
 
-/// From half of those points on, only one request in so many probes.
+/// From half of `POINTS_MAX` on, only one request in this many probes the cache.
 const PROBE_EVERY: u64 = 16;
 
-/// All probe while so many threads read: the disk may have stalled, and cached records must not wait for it.
+/// While this many threads are reading, every request probes the cache: the disk may have stalled, and cached records
+/// must not wait for the disk.
 const BUSY_THREADS: usize = 8;
 
 type Fetched = Result<Option<(KeyRecord, usize)>, NotCached>;
 
 pub(crate) struct Fetches {
     pub(crate) threads: Arc<Semaphore>,
-    /// Each batch of them has a task, which is about to take it.
+    /// The reads that wait for a thread. Each batch of these reads has a task, which is about to take the batch.
     waiting: Mutex<Vec<(StorageKey, oneshot::Sender<Fetched>)>>,
     average_micros: AtomicU64,
     miss_points: AtomicU64,
@@ -104,7 +105,7 @@ impl Store {
         Box::pin(self.point_read(read)).await.unwrap_or(Err(NotCached))
     }
 
-    /// None if the disk is slow, or no thread is free.
+    /// Adds a read to a batch that shares a thread. Returns `None` if the disk is slow, or no thread is free.
     fn join_batch(self: &Arc<Self>, key: &StorageKey) -> Option<oneshot::Receiver<Fetched>> {
         if self.commits_in_place || self.shared.fetches.average_micros.load(Ordering::Relaxed) >= FAST_MICROS {
             return None;

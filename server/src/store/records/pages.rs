@@ -33,7 +33,7 @@ use crate::store::{Shared, StoreError};
 const MARK: u8 = 0;
 const PAGE: u8 = 1;
 
-/// What a row takes beside its storage key and its page, in the queue or in a batch.
+/// The bytes that a row takes in addition to its storage key and its page, in the queue or in a batch.
 const ROW_BYTES: usize = 48;
 
 /// The pages from which the size of many deleted ones is estimated.
@@ -85,7 +85,7 @@ impl Rows {
         &self.0
     }
 
-    /// The least byte string above them all.
+    /// Returns the least byte string that is greater than all rows of the key.
     fn end(&mut self) -> Vec<u8> {
         above(self.row(PageId(u128::MAX)))
     }
@@ -159,7 +159,7 @@ pub(crate) struct ReadDelay {
 }
 
 impl ReadDelay {
-    /// What a read may take, and one more for each KiB.
+    /// The microseconds that a fast read may take, plus one more for each KiB.
     const FAST_MICROS: u64 = 50;
     /// Most that one read adds: its thread may just have lost the processor.
     const READ_MICROS_MAX: u64 = 1_000;
@@ -188,7 +188,7 @@ pub(crate) fn read_in_place(shared: &Shared, key: &StorageKey, id: PageId) -> Op
     read(shared, rows.row(id))
 }
 
-/// Those of some pages that can be read, until they reach `bytes_max`.
+/// Reads the requested pages, skipping unreadable ones, until their total size reaches `bytes_max`.
 pub(crate) fn read_many(shared: &Shared, key: &StorageKey, ids: &[PageId], bytes_max: usize) -> Vec<(PageId, Bytes)> {
     let (mut rows, mut pages, mut bytes) = (Rows::of(key), Vec::new(), 0);
     for id in ids {

@@ -3,7 +3,7 @@
 //! **Promise.** As for one partition ([`super::scan`]): durable state only, every key that was there all the time,
 //! once.
 //!
-//! It is a k-way merge: each partition has an iterator, and the first of their current keys comes next.
+//! The scan is a k-way merge: each partition has an iterator, and the first of the iterators' current keys comes next.
 
 use std::collections::BTreeMap;
 
@@ -58,7 +58,7 @@ pub(crate) fn range(
     Ok(page)
 }
 
-/// The same of few partitions, up to a key.
+/// Returns the first keys of a range in a few partitions, up to the key `until`.
 fn first_of(
     database: &Database,
     partitions: &[PartitionId],

@@ -33,19 +33,19 @@ const RECORDS_NOTED_MAX: usize = 64;
 #[derive(Default)]
 pub(crate) struct Damages {
     files: Mutex<BTreeMap<String, Damage>>,
-    /// Whether one of them holds records. Asked for often.
+    /// Whether one of the damaged files holds records. This is asked often.
     of_records: AtomicBool,
     /// Whether one of them is no longer in the database. Asked for often.
     has_lost: AtomicBool,
 }
 
-/// What a damaged file held.
+/// The kind of data that a damaged file held.
 struct Damage {
     is_of_records: bool,
-    /// It holds node metadata.
+    /// Whether the file holds node metadata.
     is_metadata: bool,
     is_of_index: bool,
-    /// It could not be opened and is no longer in the database.
+    /// Whether the file could not be opened and is no longer in the database.
     is_lost: bool,
     /// The first and the last key, if they are known.
     keys: Option<(Vec<u8>, Vec<u8>)>,
@@ -147,7 +147,7 @@ impl Damages {
         if self.has_lost.load(Ordering::Relaxed) { found() } else { None }
     }
 
-    /// All lost files.
+    /// Returns all lost files.
     pub(crate) fn all_lost(&self) -> Vec<LostFile> {
         let files = self.files.lock();
         let lost = files.iter().filter(|(_, damage)| damage.is_lost);

@@ -117,7 +117,7 @@ impl Hints {
         Ok(queue.push(change, Durability::Synced)?.1)
     }
 
-    /// Of the hints up to `last`, counts only those that are still `there`.
+    /// Recounts the hints up to `last`, keeping only those that are still in `there`.
     pub(crate) fn recount(&self, last: u64, there: &Self) {
         let (there, mut index) = (there.0.lock(), self.0.lock());
         for (target, held) in &mut index.targets {

@@ -65,7 +65,7 @@ pub(crate) fn drop_journal_from(shared: &Shared, engine: &Engine, first: WriteSe
 /// Adds what some writes change in the table, if there is one.
 pub(crate) fn add_writes(shared: &Shared, engine: &Engine, writes: &[&queue::Entry], changes: &mut WriteBatch) {
     let Some((table, (first, _))) = engine.index().zip(writes.first()) else { return };
-    // It goes first: it reads the state from before this batch.
+    // Filling the index goes first, because it reads the state from before this batch.
     if writes.iter().any(|(_, write)| matches!(write.change, Change::FillIndex)) {
         let _the_cursor_stays = add_page(&shared.database, engine, &table, changes);
     }
@@ -156,7 +156,8 @@ pub(crate) fn create_empty(engine: &Engine, options: &StoreOptions) -> Result<()
     engine.write(changes)
 }
 
-/// Removes damaged files of the table, and fills it. Rests as long as it works. Returns at the first error.
+/// Removes damaged files of the index table, and fills the table. Rests for as long as it has worked. Returns at the
+/// first error.
 pub(crate) fn keep_complete(shared: &Shared) {
     let mut has_filled = false;
     while shared.wants_index.load(Ordering::Relaxed) {
@@ -171,7 +172,7 @@ pub(crate) fn keep_complete(shared: &Shared) {
     }
 }
 
-/// False if the table is complete.
+/// Fills one more page of the index table. Returns false if the table is already complete.
 pub(crate) fn fill_page(Shared { database, queue, storage, .. }: &Shared) -> Result<bool, StoreError> {
     let files = database.damages.of_index();
     if !files.is_empty() {

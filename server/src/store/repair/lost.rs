@@ -38,7 +38,7 @@ const IDENTITY: &str = "IDENTITY";
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LostFile {
     pub(crate) name: String,
-    /// Its first and last key, if they are known.
+    /// The file's first and last key, if they are known.
     pub(crate) keys: Option<(Vec<u8>, Vec<u8>)>,
 }
 

@@ -1,6 +1,7 @@
 //! Merkle trees of the store's records, see [`quorate_anti_entropy::merkle`].
 //!
-//! A start loads them from the [`index`] table. This file counts a part that has no stored tree, or checks one.
+//! A start loads the trees from the [`index`] table. This file counts a part that has no stored tree, or checks a
+//! stored tree.
 
 use std::num::Wrapping;
 use std::time::{Duration, Instant};

@@ -19,14 +19,15 @@ use crate::store::{Store, StoreError, StoredPart};
 /// Bytes after which a page ends. Other writes wait while it is read.
 const PAGE_BYTES: usize = 256 << 10;
 
-/// One page of a part, on its way through the queue.
+/// One page of a part's rows, on its way through the commit queue.
 #[derive(Debug)]
 pub(crate) struct Page {
     part: StoredPart,
-    /// Its rows are those of the table `pages`, and no records.
+    /// Whether the page's rows come from the table `pages`, and so are not records.
     is_of_collections: bool,
     from: Vec<u8>,
-    /// Once it is written: where the next one begins, if there is one. Or why it could not be read.
+    /// The result once the page is written: where the next page begins, if there is one, or why the page could not be
+    /// read.
     next: Mutex<Result<Option<Vec<u8>>, StoreError>>,
 }
 
