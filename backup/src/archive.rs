@@ -112,7 +112,8 @@ impl Archive {
         Ok(numbers)
     }
 
-    /// What `keep` returns of some manifests, and the numbers of the damaged ones, of which it warns.
+    /// Reads some manifests, and returns what `keep` makes of each. Also returns the numbers of the damaged manifests,
+    /// and warns about them.
     pub async fn read_all<T>(
         &self,
         numbers: Vec<u32>,
@@ -123,7 +124,7 @@ impl Archive {
         let mut reads = stream::iter(numbers).map(read).buffered(READS_AT_ONCE);
         while let Some((number, read)) = reads.next().await {
             match read {
-                // It was pruned meanwhile.
+                // The backup was pruned meanwhile.
                 Err(ArchiveError::NoBackup) => {}
                 Err(damage @ ArchiveError::Damaged { .. }) => {
                     self.note(format_args!("warning: {}. It stays until you delete that file", damage.briefly()));
@@ -135,8 +136,8 @@ impl Archive {
         Ok((all, damaged))
     }
 
-    /// For each of these backups that needs a missing or damaged page: what is wrong. Compares the sizes of all pages,
-    /// and reads a sample.
+    /// Returns a description of the damage for each of these backups that needs a missing or damaged page. Compares the
+    /// sizes of all pages, and reads a sample.
     pub async fn find_damage(&self, manifests: &[Manifest]) -> Result<BTreeMap<u32, String>, ArchiveError> {
         let mut needed = BTreeMap::<u32, BTreeSet<&Page>>::new();
         for (backup, page) in manifests.iter().flat_map(Manifest::pages) {
@@ -171,7 +172,7 @@ impl Archive {
         self.read_manifest(manifest_file(number)).await
     }
 
-    /// What an interrupted backup has left, if that can be used.
+    /// Returns the draft that an interrupted backup has left, if the draft can be used.
     pub async fn draft(&self, number: u32) -> Result<Option<Manifest>, ArchiveError> {
         match self.read_manifest(draft_file(number)).await {
             Err(error @ ArchiveError::Store(_)) => Err(error),
@@ -183,7 +184,7 @@ impl Archive {
         Ok(self.place.write(&draft_file(manifest.number), &manifest.encode(&self.identities)).await?)
     }
 
-    /// Empties the draft if the store forbids deleting it.
+    /// Deletes a backup's draft, or empties the draft if the store forbids deleting it.
     pub async fn remove_draft(&self, number: u32) {
         let file = draft_file(number);
         let exists = self.place.read(&file, MANIFEST_BYTES_MAX).await.is_ok_and(|draft| draft != Err(Unread::Missing));
@@ -294,7 +295,7 @@ impl Archive {
         Ok(pack)
     }
 
-    /// Some plain bytes of a pack of a backup that has this archive's recipient.
+    /// Reads a range of unencrypted bytes from a pack. The pack's backup must have this archive's recipient.
     pub(crate) async fn pack_range(&self, pack: &Pack, range: Range<u64>) -> Result<Bytes, ArchiveError> {
         if self.identities.is_empty() {
             return self.stored_range(pack, range).await;

@@ -14,7 +14,7 @@ use crate::{Archive, ArchiveError, Layer, Page};
 
 #[derive(Serialize, Deserialize)]
 struct Reference {
-    /// Each of its records has one piece.
+    /// The layer that stores the collection. Each record of the layer has one piece.
     pieces: Layer,
 }
 

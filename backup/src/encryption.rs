@@ -103,7 +103,7 @@ impl Identities {
     }
 }
 
-/// What [`Identities::decrypt_chunk`] needs of a file.
+/// Returns the byte ranges of a file that [`Identities::decrypt_chunk`] needs for one chunk.
 pub(crate) fn ranges(chunk: u64, file_bytes: u64) -> impl Iterator<Item = Range<u64>> {
     let [start, end] = [chunk.saturating_sub(1), chunk + 1].map(|it| it * (CHUNK_BYTES + TAG_BYTES));
     (start > 0).then_some(0..HEADER_BYTES_MAX).into_iter().chain(Some(start..file_bytes.min(end + HEADER_BYTES_MAX)))

@@ -44,7 +44,7 @@ pub enum ArchiveError {
 }
 
 impl ArchiveError {
-    /// Its message for a warning: without the advice on what to restore.
+    /// Returns the error's message for a warning, without the advice on what to restore.
     pub fn briefly(&self) -> String {
         if let Self::Damaged { file, what } = self { format!("{file} is {what}") } else { self.to_string() }
     }

@@ -1,13 +1,13 @@
 //! The index of a backup: the fingerprint of each key, by the leaves of the nodes' Merkle trees.
 //!
-//! The next backup compares it with the cluster to find what has changed. A restore does not need it.
+//! The next backup compares the index with the cluster to find what has changed. A restore does not need the index.
 //!
 //! ```text
 //!   root: parts --> 64 branches --> 64 leaves --> keys with their fingerprints
 //! ```
 //!
-//! It is a copy-on-write tree. Its blocks lie in *packs*, and a link names a range of bytes in one. So a backup reads
-//! and writes only the blocks above the keys that have changed.
+//! The index is a copy-on-write tree. Its blocks lie in *packs*, and a link names a range of bytes in one pack. So a
+//! backup reads and writes only the blocks above the keys that have changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,10 +28,10 @@ const BRANCH_LEAVES: u16 = 64;
 /// Blocks of one part that are read at a time.
 const READS_AT_ONCE: usize = 8;
 
-/// What a manifest says of its index.
+/// A manifest's description of the backup's index.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct Index {
-    /// The data directories that it was read from.
+    /// The data directories that the backup was read from.
     pub directories: BTreeSet<u64>,
     pub(crate) packs: Vec<Pack>,
     root: Option<Link>,
@@ -40,7 +40,7 @@ pub struct Index {
 /// Where a block lies.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct Link {
-    /// Of the fingerprints below it, if all are known.
+    /// The sum of the fingerprints below this link, if all are known.
     sum: Option<u64>,
     pack: usize,
     offset: u64,
@@ -48,11 +48,11 @@ pub(crate) struct Link {
     checksum: u64,
 }
 
-/// What the layers hold of a key.
+/// The index entry of a key, which summarises what the layers hold of the key.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 pub(crate) struct Indexed {
     pub(crate) print: Option<u64>,
-    /// Of its values.
+    /// The sum of the key's values.
     pub(crate) sum: Sum,
 }
 
@@ -187,7 +187,7 @@ impl Writer {
         Ok(self.index.clone())
     }
 
-    /// Appends a block, unless it is empty.
+    /// Appends a block to the pack and returns the link to it, unless the block is empty.
     fn add<K: Ord + Serialize, V: Serialize>(
         &mut self,
         block: &BTreeMap<K, V>,

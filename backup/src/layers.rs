@@ -17,16 +17,16 @@ use crate::{Archive, ArchiveError, Layer, Manifest, Page, Progress, collections}
 /// A page ends with the record that makes it this long.
 pub(crate) const PAGE_BYTES: usize = 4 << 20;
 
-/// One key.
+/// The record of one key in a layer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
     /// Records are in this order.
     pub name: (BucketId, PartitionId, Bytes),
-    /// Its siblings, oldest first. None if it was deleted since the layer before.
+    /// The key's siblings, oldest first. Empty if the key was deleted since the previous layer.
     pub values: Vec<Body>,
 }
 
-/// Some records in a few bytes, whatever their order.
+/// A summary of a set of records in a few bytes, which does not depend on the order of the records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sum {
     /// How many have values.
@@ -55,7 +55,7 @@ impl Sum {
 
 /// Reads the keys that some layers hold together.
 pub struct Reader {
-    /// Where they lie.
+    /// The archive that holds the layers.
     pub archive: Archive,
     layers: Vec<Unread>,
 }
@@ -187,7 +187,7 @@ pub async fn write<E: From<ArchiveError>>(
     Ok((layer.flush().await?, sum))
 }
 
-/// Reads all of a backup, and compares it with what the cluster had shown.
+/// Reads a whole backup, and compares its sum with the sum of what the cluster had shown.
 pub async fn verify(archive: &Archive, manifest: &Manifest, progress: Progress<'_>) -> Result<(), ArchiveError> {
     let (mut reader, mut sum) = (Reader::new(archive, &manifest.layers), Sum::default());
     while let Some(entry) = reader.next().await? {

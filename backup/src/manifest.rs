@@ -23,27 +23,27 @@ const FORMAT_PLAIN: u32 = 2;
 /// The format of one that also has no [large collections](super::collections).
 const FORMAT_MIN: u32 = 1;
 
-/// One backup.
+/// The description of one backup.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Manifest {
-    /// At most [`FORMAT`].
+    /// The backup's format number, which is at most [`FORMAT`].
     pub format: u32,
     /// Counted from 1 in each place.
     pub number: u32,
     /// The name of the cluster.
     pub cluster: String,
-    /// In RFC 3339.
+    /// The time when the backup began, in RFC 3339.
     pub begun: String,
-    /// Its ring epoch.
+    /// The cluster's ring epoch.
     pub epoch: RingEpoch,
     /// Records are in the order of these.
     pub partitions: Partitions,
-    /// Its buckets.
+    /// The cluster's buckets.
     pub buckets: Vec<BucketProperties>,
     /// The copies by region and the scopes of those buckets.
     #[serde(default, skip_serializing_if = "Regions::is_empty")]
     pub regions: Regions,
-    /// For how many milliseconds those with a change feed keep its entries.
+    /// For each bucket with a change feed, how many milliseconds the bucket keeps the feed's entries.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub feeds: Vec<(quorate_protocol::BucketName, u64)>,
     /// Users and quotas, without the right `backup:*`, for which earlier releases would refuse the manifest.
@@ -51,14 +51,14 @@ pub struct Manifest {
     /// The users that have that right.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub backup_users: Vec<UserName>,
-    /// Of all that it holds.
+    /// The sum of all records that the backup holds.
     pub sum: Sum,
-    /// Those of a full backup first, its own last.
+    /// The backup's layers: those of a full backup first, and this backup's own layers last.
     pub layers: Vec<Layer>,
-    /// Only a backup of one instant has one.
+    /// The backup's index. Only a backup of one instant has an index.
     #[serde(default)]
     pub index: Option<Index>,
-    /// How many keys it has read from the cluster with their values.
+    /// The number of keys that the backup has read from the cluster with their values.
     #[serde(default)]
     pub fetched_keys: u64,
     /// The buckets that could not be read. It has their settings, and none of their keys.
@@ -72,7 +72,7 @@ pub struct Manifest {
     pub recipient: Option<String>,
 }
 
-/// What the file of a manifest has in every format.
+/// The fields that a manifest file has in every format.
 #[derive(Serialize, Deserialize)]
 struct Envelope {
     format: u32,
@@ -86,7 +86,7 @@ pub struct Summary {
     pub number: u32,
     /// The name of its cluster.
     pub cluster: String,
-    /// How many keys it has.
+    /// The number of keys in the backup.
     pub keys: u64,
     pub(crate) instant: SystemTime,
     pub(crate) needs: BTreeSet<u32>,
@@ -114,7 +114,7 @@ impl From<Manifest> for Summary {
     }
 }
 
-/// What one pass of a backup has stored.
+/// The pages that one pass of a backup has stored.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Layer {
     pub(crate) backup: u32,
@@ -143,7 +143,7 @@ pub(crate) struct Pack {
 }
 
 impl Manifest {
-    /// The buckets that it lacks, in words.
+    /// Returns a message that names the buckets missing from the backup, if any are missing.
     pub fn lack(&self) -> Option<String> {
         let names = Vec::from_iter(self.missing.iter().map(BucketName::as_str)).join(", ");
         (!names.is_empty())
@@ -158,7 +158,7 @@ impl Manifest {
         access
     }
 
-    /// The earlier backups whose files it uses.
+    /// Returns the earlier backups whose files this backup uses.
     pub fn needs(&self) -> BTreeSet<u32> {
         self.layers.iter().map(|layer| layer.backup).filter(|backup| *backup != self.number).collect()
     }
@@ -169,7 +169,7 @@ impl Manifest {
         (pages.sum(), self.packs().filter(|pack| pack.backup == self.number).map(|pack| pack.bytes).sum())
     }
 
-    /// Each page that it needs, with the backup that has written it.
+    /// Returns each page that the backup needs, with the number of the backup that wrote the page.
     pub(crate) fn pages(&self) -> impl Iterator<Item = (u32, &Page)> {
         self.layers.iter().flat_map(|it| it.pages.iter().chain(&it.collections).map(|page| (it.backup, page)))
     }
@@ -178,7 +178,8 @@ impl Manifest {
         self.index.iter().flat_map(|index| &index.packs)
     }
 
-    /// With the lowest format that has all it uses, so that earlier releases restore it if they can.
+    /// Returns the manifest with the lowest format that has all features that the backup uses, so that earlier releases
+    /// restore the backup if they can.
     pub fn in_lowest_format(self) -> Self {
         let has_collections = self.layers.iter().any(|layer| !layer.collections.is_empty());
         let plain = if has_collections { FORMAT_PLAIN } else { FORMAT_MIN };
@@ -232,7 +233,7 @@ impl Pack {
 }
 
 impl Layer {
-    /// Only the pages that may have records of a bucket.
+    /// Returns the layer with only the pages that may have records of `bucket`.
     pub fn of_bucket(&self, bucket: BucketId) -> Self {
         let may_have = |page: &&Page| page.buckets.is_none_or(|(first, last)| (first..=last).contains(&bucket));
         let [pages, collections] =

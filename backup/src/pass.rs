@@ -27,21 +27,21 @@ const KEYS_AT_ONCE: usize = QUERY_LEN_MAX / 4;
 const DRAFT_AFTER_MIN: Duration = Duration::from_secs(2);
 const DRAFT_AFTER_MAX: Duration = Duration::from_secs(30);
 
-/// All keys of a cluster, as of one instant.
+/// A snapshot of all keys of a cluster, as of one instant.
 pub trait Source {
-    /// Why it cannot be read any more.
+    /// The reason why the snapshot can no longer be read.
     type Error;
 
-    /// The data directories that it is read from.
+    /// Returns the data directories that the snapshot is read from.
     fn directories(&self) -> &[u64];
 
-    /// Each bucket in each partition.
+    /// Returns all parts: each bucket in each partition.
     fn parts(&self) -> impl Iterator<Item = StoredPart>;
 
     /// The sums of a part's leaves, unless their total is the `known` one.
     fn sums(&self, part: StoredPart, known: Option<u64>) -> impl Future<Output = Result<Sums, Self::Error>>;
 
-    /// Some keys of a part.
+    /// Returns a page of the selected keys of a part.
     fn page(
         &self,
         part: StoredPart,
@@ -64,13 +64,13 @@ impl<E> From<ArchiveError> for Interrupted<E> {
     }
 }
 
-/// What may have changed in one part.
+/// The keys that may have changed in one part.
 struct Changes {
     part: StoredPart,
     subtree: Subtree,
     /// The keys to fetch, with their leaves. Those that the snapshot lacks are deleted.
     keys: BTreeMap<Bytes, u16>,
-    /// All other keys of the snapshot are fetched too.
+    /// Whether all other keys that the snapshot has in the part are fetched too.
     is_whole: bool,
 }
 
@@ -83,7 +83,7 @@ struct Fetched {
 struct Pass<'a, S> {
     archive: &'a Archive,
     snapshot: &'a S,
-    /// Without the layer of this pass.
+    /// The manifest so far, without the layer of this pass.
     manifest: Manifest,
     layer: layers::Writer,
     index: index::Writer,

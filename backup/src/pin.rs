@@ -1,6 +1,6 @@
 //! Pins: a command that reads a backup keeps [pruning](crate::prune) from deleting that backup.
 //!
-//! A pin is an empty file such as `reading-7-1-4.<random>`, whose name lists the backup and those that it needs.
+//! A pin is an empty file such as `reading-7-1-4.<random>`, whose name lists the backup and the backups that it needs.
 //!
 //! **Rules.**
 //! - *A reader* writes its pin, and then checks that the manifest is still there.
@@ -19,7 +19,7 @@ use crate::{Archive, ArchiveError, Manifest};
 
 const PREFIX: &str = "reading-";
 
-/// For how long a pin counts, and how often a reader renews it.
+/// How long a pin counts. A reader renews its pin every `RENEW_EVERY`.
 const LASTS: Duration = Duration::from_secs(24 * 60 * 60);
 const RENEW_EVERY: Duration = Duration::from_secs(10 * 60);
 

@@ -28,10 +28,11 @@ use tokio::time::{Instant, sleep};
 
 use crate::{ArchiveError, Note, s3};
 
-/// For how long one request is repeated.
+/// How long one request is retried.
 const PATIENCE: Duration = Duration::from_secs(10 * 60);
 
-/// The same while the store has never answered: its address may be wrong, and no work is lost.
+/// How long a request is retried while the store has never answered: the store's address may be wrong, and no work is
+/// lost.
 const FIRST_PATIENCE: Duration = Duration::from_secs(20);
 
 /// The pause before a request is repeated doubles from the one to the other.
@@ -43,16 +44,17 @@ const QUICK_RETRIES: usize = 2;
 
 pub(crate) struct Place {
     store: Box<dyn ObjectStore>,
-    /// The same S3 store, to which each file is sent with its checksum.
+    /// A second client of the same S3 store, which sends each file with its checksum.
     with_checksums: Option<Box<dyn ObjectStore>>,
-    /// The same directory. `object_store` refuses to list one that has a file whose name is no text.
+    /// The path of the store, if the store is a local directory. `object_store` refuses to list a directory that has a
+    /// file whose name is not text.
     directory: Option<PathBuf>,
     needs_checksums: AtomicBool,
     has_answered: AtomicBool,
     pub(crate) note: Note,
 }
 
-/// What a directory of a place holds.
+/// The files and subdirectories in one directory of a place.
 #[derive(Default)]
 pub(crate) struct Listing {
     pub(crate) files: Vec<Listed>,
@@ -138,7 +140,8 @@ impl Place {
             Ok(Self { with_checksums: Some(Box::new(PrefixStore::new(with_checksums, prefix.clone()))), ..place })
         };
         build(builder.clone()).or_else(|_| {
-            // If this succeeds, it was the root certificates. Such a client trusts no server over TLS.
+            // If this succeeds, the root certificates caused the first failure. A client without them trusts no server
+            // over TLS.
             let place =
                 build(builder.with_config(AmazonS3ConfigKey::Client(ClientConfigKey::NoSystemCertificates), "true"))?;
             if is_plain { Ok(place) } else { Err(ArchiveError::NoRootCertificates) }
@@ -165,7 +168,7 @@ impl Place {
         Ok(self.listing(directory).await?.files.into_iter().map(|file| (file.name, file.bytes)).collect())
     }
 
-    /// What a directory holds. The top has an empty name.
+    /// Lists the contents of a directory. The top directory has an empty name.
     pub(crate) async fn listing(&self, directory: &str) -> Result<Listing> {
         if let Some(path) = self.directory.as_ref().map(|top| top.join(directory)) {
             let listed = tokio::task::spawn_blocking(move || local_listing(&path)).await?;

@@ -15,21 +15,22 @@ use crate::{Archive, ArchiveError, Manifest, Progress, Summary, layers, pin};
 const HOUR_S: u64 = 60 * 60;
 const DAY_S: u64 = 24 * HOUR_S;
 
-/// Which backups of each cluster stay. An empty rule keeps all; any other also keeps the newest.
+/// A retention rule: which backups of each cluster are kept. An empty rule keeps all backups; any other rule also keeps
+/// the newest.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Rule {
-    /// So many of the newest.
+    /// Keeps this many of the newest backups.
     pub last: Option<NonZeroU32>,
-    /// Those that are at most so much older than the newest.
+    /// Keeps the backups that are at most this much older than the newest.
     pub within: Option<Duration>,
     /// The last of each of so many hours that have one.
     pub hourly: Option<NonZeroU32>,
-    /// The same for days, in UTC.
+    /// Keeps the last backup of each of this many days that have a backup. Days are in UTC.
     pub daily: Option<NonZeroU32>,
 }
 
 impl Rule {
-    /// Whether it deletes anything.
+    /// Returns whether the rule is not empty, and so may delete backups.
     pub fn is_given(&self) -> bool {
         *self != Self::default()
     }
@@ -58,12 +59,12 @@ pub struct Pruner {
 }
 
 impl Pruner {
-    /// One that has read nothing yet.
+    /// Creates a pruner that has read no manifest yet.
     pub fn new(archive: &Archive, rule: Rule) -> Self {
         Self { archive: archive.clone(), rule, known: Vec::new(), verified: Vec::new() }
     }
 
-    /// How many backups it found last.
+    /// Returns the number of backups that the pruner found last time.
     pub fn backups(&self) -> usize {
         self.known.len()
     }
@@ -181,7 +182,7 @@ impl Pruner {
     }
 }
 
-/// Adds what the kept backups need, and what those need.
+/// Adds to `kept` the backups that the kept backups need, directly or indirectly.
 fn add_needed(all: &[Summary], kept: &mut BTreeSet<u32>) {
     for backup in all.iter().rev() {
         if kept.contains(&backup.number) {
