@@ -17,7 +17,7 @@ pub struct Address {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is not an address; write host:port such as 127.0.0.1:7400")]
 pub struct InvalidAddress {
-    /// What was written.
+    /// The text that the user wrote.
     pub text: String,
 }
 
@@ -32,7 +32,7 @@ pub struct ClusterId(String);
 pub struct Secret(String);
 
 impl Address {
-    /// What stands in for an address that could not be read.
+    /// Returns a placeholder for an address that could not be read.
     pub(crate) fn stand_in() -> Self {
         Self { host: String::new(), port: 1 }
     }
@@ -47,7 +47,7 @@ impl Address {
         self.port
     }
 
-    /// Whether it stands for all interfaces, as `0.0.0.0` does.
+    /// Returns whether the address stands for all interfaces, as `0.0.0.0` does.
     pub fn is_unspecified(&self) -> bool {
         self.host().parse().is_ok_and(|ip: std::net::IpAddr| ip.is_unspecified())
     }
@@ -80,7 +80,7 @@ fn is_host_name(host: &str) -> bool {
 impl ClusterId {
     const BYTES_MAX: usize = 64;
 
-    /// What stands in for a name that could not be read.
+    /// Returns a placeholder for a name that could not be read.
     pub(crate) fn stand_in() -> Self {
         Self(String::new())
     }

@@ -15,8 +15,8 @@ use crate::origin::Origin;
 use crate::reader::{Decoder, Subtable};
 use crate::replicas;
 
-/// Reads the declared buckets, adds `default` if it is not among them, and puts it first. Their copies and scopes go
-/// into `regions`, which has the nodes.
+/// Reads the declared buckets, adds the bucket `default` if it is not declared, and puts `default` first. The buckets'
+/// copies and scopes go into `regions`, which has the nodes.
 pub(crate) fn read_all(
     decoder: &mut Decoder,
     mut subtables: Vec<Subtable>,

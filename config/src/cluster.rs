@@ -32,7 +32,7 @@ pub struct Cluster {
     /// `cluster.replicas`: nodes that keep a copy of each key (the N of N, R and W). An odd number: 3 lets a majority
     /// survive one lost node, 5 two. At most the number of nodes and at most 7.
     pub replicas: u8,
-    /// Their regions, if `cluster.replicas` names any.
+    /// The number of copies in each region, if `cluster.replicas` names regions.
     pub copies: Option<Copies>,
     /// The nodes, one `[[cluster.node]]` each, in the order declared. At least one; ids and addresses differ.
     pub nodes: Vec<ClusterNode>,
@@ -151,7 +151,8 @@ pub(crate) fn check_port(decoder: &mut Decoder, path: &str, address: &Address) {
     }
 }
 
-/// The number of partitions as the ring takes it. On an error the default stands in.
+/// Converts the number of partitions into the ring's type. If the number is not a power of two, records an error and
+/// returns the default.
 fn power_of_two(decoder: &mut Decoder, partitions: u16) -> Partitions {
     const PATH: &str = "cluster.partitions";
     Partitions::new(partitions).unwrap_or_else(|_| {

@@ -123,27 +123,29 @@ impl Config {
         self.buckets.iter().skip(usize::from(adds_default))
     }
 
-    /// The addresses on which it listens without TLS.
+    /// Returns the addresses on which the node listens without TLS.
     pub fn plain_addresses(&self) -> impl Iterator<Item = &Address> {
         let doors = self.redis.listeners.iter().chain(&self.http.listeners).map(|listener| &listener.address);
         let served = [&self.node.listen].into_iter().chain(doors).filter(|_| self.tls.directory.is_none());
         served.chain(&self.node.metrics_address)
     }
 
-    /// What the ring is made of.
+    /// Returns the inputs from which the ring is built: the epoch, the partitions and the members.
     pub fn ring_spec(&self) -> RingSpec {
         let member = |node: &ClusterNode| Member { id: node.id, zone: node.zone.clone(), weight: node.weight };
         let members = self.cluster.nodes.iter().map(member).collect();
         RingSpec::new(RingEpoch(self.cluster.epoch.into()), self.cluster.partitions, members)
     }
 
-    /// Where a cluster that is founded with it keeps its keys. None if it has no regions.
+    /// Returns the layout of a cluster that is founded with this configuration, or `None` if the configuration has no
+    /// regions.
     pub fn regional_layout(&self) -> Option<Layout> {
         let regions = (!self.regions.is_empty()).then(|| self.regions.clone())?;
         Some(Layout::found(self.ring_spec(), [], self.buckets.clone()).ok()?.founded_in(regions))
     }
 
-    /// Who decided the value of a key such as `peer.queue_max` or `cluster.node[0].id`; `None` if there is no such key.
+    /// Returns the origin of the value of a key such as `peer.queue_max` or `cluster.node[0].id`, or `None` if there is
+    /// no such key.
     pub fn origin(&self, path: &str) -> Option<&Origin> {
         self.effective.iter().find_map(|table| table.line(path)).map(|line| &line.origin)
     }
@@ -169,7 +171,7 @@ impl Config {
 
     /// The whole effective configuration as TOML, each line with a comment on who decided it.
     ///
-    /// It is a configuration file with the same effect, except that a secret is not shown.
+    /// The text is a configuration file with the same effect, except that a secret is not shown.
     pub fn render(&self) -> String {
         let tables = self.effective.iter().map(ToString::to_string).collect::<String>();
         format!("# the effective configuration; behind each key, who decided its value\n{tables}")

@@ -9,7 +9,7 @@ use crate::address::Address;
 use crate::error::Problem;
 use crate::reader::{Decoder, Subtable, TableReader};
 
-/// As many as a Redis server has by default.
+/// The number of databases that a Redis server has by default.
 const DATABASES: usize = 16;
 
 /// The door for Redis clients. Section `[redis]`.

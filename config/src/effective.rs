@@ -25,7 +25,7 @@ pub(crate) struct Line {
     pub(crate) origin: Origin,
 }
 
-/// What a key amounts to.
+/// The effective value of a key.
 #[derive(Clone, Debug)]
 pub(crate) enum Effective {
     /// The value, as TOML.
@@ -47,7 +47,7 @@ impl EffectiveTable {
         Self { header, lines }
     }
 
-    /// True for an element of a list of tables.
+    /// Returns whether this table is an element of a list of tables.
     pub(crate) fn is_element(&self) -> bool {
         self.header.starts_with("[[")
     }

@@ -29,7 +29,7 @@ pub(crate) const ERRORS_MAX: usize = 20;
 pub struct ReadError {
     /// The file.
     pub path: PathBuf,
-    /// What the operating system said.
+    /// The operating system's error.
     pub source: io::Error,
 }
 
@@ -41,17 +41,17 @@ pub struct ConfigErrors {
     file: Option<SourceFile>,
 }
 
-/// One thing that is wrong.
+/// One error in a configuration.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 #[error("{}: {}", OriginOfError(origin), shortened(problem))]
 pub struct ConfigError {
-    /// Where it was written, or where it is missing.
+    /// The place where the wrong value was written, or where a value is missing.
     pub origin: Origin,
-    /// What is wrong.
+    /// The problem that was found.
     pub problem: Problem,
 }
 
-/// What can be wrong. A `key` is named with its sections.
+/// The kinds of problems in a configuration. A `key` is named with its sections.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages say what the fields are")]
 pub enum Problem {
@@ -72,23 +72,23 @@ pub enum Problem {
         suggestion: Option<String>,
         /// The table, as a file spells its header; empty for the top of the file.
         table: String,
-        /// All keys of that table.
+        /// All valid keys of the table.
         valid: Vec<&'static str>,
     },
     /// A key without a default was not written.
     #[error("required key {key} is missing")]
     Missing {
         key: String,
-        /// A value it could have.
+        /// An example of a value that the key could have.
         expected: &'static str,
     },
     /// A value of another type or form.
     #[error("{key} cannot be {found}")]
     BadValue {
         key: String,
-        /// What was written.
+        /// The value that the user wrote.
         found: Found,
-        /// What is wanted, with an example.
+        /// A description of the expected value, with an example.
         expected: &'static str,
     },
     /// A value of the right form outside its range.
@@ -113,10 +113,10 @@ pub enum Problem {
     /// Two nodes at the same address.
     #[error("address {address} already belongs to {owner}")]
     DuplicateAddress { address: Address, owner: NodeId },
-    /// More replicas than nodes to hold them.
+    /// The configuration asks for more replicas than there are nodes to hold them.
     #[error("{key} is {replicas}, but the cluster has {}", Nodes(*nodes))]
     TooManyReplicas { key: String, replicas: u8, nodes: usize },
-    /// More copies in a region than it has nodes.
+    /// The configuration asks for more copies in a region than the region has nodes.
     #[error("{key} has {region} = {copies}, but region {region} has {}", Nodes(*nodes))]
     SmallRegion { key: String, region: Region, copies: u8, nodes: usize },
     /// This node is given two regions.
@@ -202,7 +202,7 @@ impl ConfigError {
         self.origin.place().map(|place| place.span.clone())
     }
 
-    /// What to write instead, one sentence.
+    /// Returns one sentence that tells the user what to write instead.
     pub fn help(&self) -> String {
         self.problem.help()
     }

@@ -22,7 +22,8 @@ use crate::origin::{Origin, SourceFile};
 /// Environment variables that begin with this belong to the configuration; the rest of the name is the path.
 pub const ENVIRONMENT_PREFIX: &str = "QUORATE__";
 
-/// What is nested deeper is left out, to bound the stack. No setting is so deep, so what holds it is refused anyway.
+/// The deepest nesting that is read. Deeper values are left out, to bound the stack. No setting is so deep, so the key
+/// that holds such a value is refused anyway.
 const DEPTH_MAX: usize = 16;
 
 /// Where the configuration comes from. Later fields win over earlier ones.
@@ -39,7 +40,7 @@ pub struct Sources {
 /// A table of the merged tree.
 pub(crate) type Table = BTreeMap<String, Entry>;
 
-/// One key of a table: where the key itself stands, and what it holds.
+/// One key of a table: the place where the key itself is written, and the key's value.
 #[derive(Clone, Debug)]
 pub(crate) struct Entry {
     pub(crate) key: Origin,
@@ -50,12 +51,12 @@ pub(crate) struct Entry {
 #[derive(Clone, Debug)]
 pub(crate) struct Item {
     pub(crate) origin: Origin,
-    /// The value as it was typed; empty for tables.
+    /// The value as the user typed it; empty for tables.
     pub(crate) written: String,
     pub(crate) shape: Shape,
 }
 
-/// What kind of value it is, and the value.
+/// A value, tagged with its type.
 #[derive(Clone, Debug)]
 pub(crate) enum Shape {
     Text(String),

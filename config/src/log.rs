@@ -24,8 +24,8 @@ pub enum LogFormat {
     Json,
 }
 
-/// Which events are logged, as levels for everything and for single modules: `info,quorate_server=debug`. What comes
-/// later wins.
+/// A filter that selects the events to log, as levels for everything and for single modules:
+/// `info,quorate_server=debug`. A later rule overrides an earlier one.
 ///
 /// *Shape.* At least one rule. `Display` writes the rules with commas between and no blanks: a text that
 /// `tracing_subscriber::EnvFilter` takes with the same meaning.
@@ -123,7 +123,7 @@ impl Rule {
     }
 }
 
-/// True for the path of a module, such as `quorate_server::server`, or the beginning of one.
+/// Returns whether `text` is the path of a module, such as `quorate_server::server`, or the beginning of such a path.
 fn is_module(text: &str) -> bool {
     let inside = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | ':' | '.');
     text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_') && text.chars().all(inside)

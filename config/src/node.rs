@@ -10,7 +10,7 @@ use crate::cluster::{Cluster, check_port};
 use crate::error::Problem;
 use crate::reader::{Decoder, Subtable};
 
-/// What it means that a size is not set.
+/// The description of a size that is not set.
 pub(crate) const BY_MEMORY: &str = "follows node.memory";
 
 /// This node. Section `[node]`; different on every node.

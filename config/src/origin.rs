@@ -1,7 +1,7 @@
 //! Where a value was written: in a file (line and column), in the environment, on the command line, or nowhere.
 //!
-//! Every value keeps its origin from the moment it is read, so that an error can point at the text that caused it and
-//! `config show` can say why a setting has the value it has.
+//! Every value keeps its origin from the moment it is read, so that an error can point at the text that caused the
+//! error, and `config show` can say why a setting has its value.
 
 use std::fmt;
 use std::ops::Range;
@@ -14,7 +14,7 @@ use crate::error::ReadError;
 /// A configuration file that has been read: its name and its text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SourceFile {
-    /// The name as the user gave it; errors repeat it.
+    /// The file's name as the user gave it. Error messages repeat this name.
     pub path: PathBuf,
     /// The whole text, TOML.
     pub text: String,
@@ -33,16 +33,16 @@ pub struct FileSpan {
     pub span: Range<usize>,
 }
 
-/// Who decided a value.
+/// The source that decided a value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Origin {
-    /// Nobody wrote it; the built-in default holds.
+    /// The value was not written anywhere, so the built-in default holds.
     Default,
     /// The configuration file.
     File(FileSpan),
     /// An environment variable.
     Environment {
-        /// Its name, with the prefix.
+        /// The name of the environment variable, with the prefix.
         variable: String,
     },
     /// A `--set` argument of the command line.

@@ -16,7 +16,7 @@ use crate::layer::{Item, Shape, Table};
 use crate::origin::Origin;
 use crate::setting::Setting;
 
-/// What has been read so far.
+/// The state of decoding a configuration: everything that has been read so far.
 pub(crate) struct Decoder {
     errors: Vec<ConfigError>,
     unknown: Vec<Unknown>,
@@ -24,7 +24,7 @@ pub(crate) struct Decoder {
     tables: Vec<EffectiveTable>,
 }
 
-/// One table while its keys are taken out.
+/// A reader that takes the keys out of one table.
 pub(crate) struct TableReader<'d> {
     decoder: &'d mut Decoder,
     path: String,
@@ -41,7 +41,7 @@ pub(crate) struct Subtable {
     pub(crate) table: Table,
 }
 
-/// One key on its way from the tree to its value.
+/// One key that is being converted from the tree to its typed value.
 pub(crate) struct Key<'t, 'd, T> {
     reader: &'t mut TableReader<'d>,
     name: &'static str,
@@ -50,7 +50,7 @@ pub(crate) struct Key<'t, 'd, T> {
 
 enum State<T> {
     Absent,
-    /// Of another type or form; not reported yet.
+    /// The value has the wrong type or form. The error is not reported yet.
     Unreadable(Item),
     /// Reported.
     Wrong,
@@ -88,7 +88,7 @@ impl Decoder {
         self.errors.push(ConfigError { origin, problem });
     }
 
-    /// True if no error has been recorded for the values at `paths`, so that comparing them makes sense.
+    /// Returns whether the values at `paths` are free of recorded errors, so that comparing the values makes sense.
     pub(crate) fn sound(&self, paths: &[&str]) -> bool {
         paths.iter().all(|path| !self.wrong.contains(*path))
     }
@@ -173,7 +173,7 @@ impl<'d> TableReader<'d> {
         if self.path.is_empty() { name.to_owned() } else { format!("{}.{name}", self.path) }
     }
 
-    /// What is written for a key that can have several types.
+    /// Returns the written value of a key that can have several types, without taking the key out.
     pub(crate) fn peek(&self, name: &str) -> Option<&Item> {
         self.remaining.get(name).map(|entry| &entry.item)
     }
@@ -201,7 +201,7 @@ impl<'d> TableReader<'d> {
         self.decoder.refuse(origin, problem);
     }
 
-    /// Takes the table `name` out of this one; empty if it was not written.
+    /// Takes the table `name` out of this table. Returns an empty table if `name` was not written.
     pub(crate) fn subtable(&mut self, name: &'static str) -> Subtable {
         self.known.push(name);
         let absent = Subtable { origin: self.origin.clone(), table: Table::new() };
@@ -219,7 +219,7 @@ impl<'d> TableReader<'d> {
         }
     }
 
-    /// Takes the list of tables `name` out of this one; empty if it was not written.
+    /// Takes the list of tables `name` out of this table. Returns an empty list if `name` was not written.
     pub(crate) fn subtables(&mut self, name: &'static str) -> Vec<Subtable> {
         const EXPECTED: &str = "one table per element: its name in double brackets, then one key = value per line";
         self.known.push(name);
@@ -321,7 +321,7 @@ impl<T: Setting> Key<'_, '_, T> {
         self.written().unwrap_or(stand_in)
     }
 
-    /// The value written, if it is valid. Reports one of the wrong type or form.
+    /// Returns the written value, if it is valid. Reports a value of the wrong type or form.
     pub(crate) fn written(self) -> Option<T> {
         match self.state {
             State::Read(value, origin) => {

@@ -10,7 +10,7 @@ use crate::origin::Origin;
 use crate::reader::{Decoder, TableReader};
 use crate::setting::Setting;
 
-/// The number of copies, and their regions if they have any.
+/// Reads the key `replicas`. Returns the number of copies, and the copies by region if there are regions.
 pub(crate) fn read(table: &mut TableReader<'_>, (count, copies): (u8, Option<&Copies>)) -> (u8, Option<Copies>) {
     let names_regions =
         |item: &Item| matches!(item.shape, Shape::Table(_)) || item.text().is_some_and(|text| text.contains('='));

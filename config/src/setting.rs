@@ -25,7 +25,7 @@ pub(crate) const HOUR: Duration = Duration::from_secs(60 * 60);
 
 /// A type that a key of the configuration can have.
 pub(crate) trait Setting: Sized {
-    /// What to write, with an example; completes the sentence "write ..".
+    /// A description of valid values, with an example. It completes the sentence "write ..".
     const EXPECTED: &'static str;
     /// Whether every TOML integer is of the right form, so that one which does not fit is out of range.
     const WHOLE: bool = false;
@@ -246,8 +246,8 @@ impl Setting for Headers {
     }
 }
 
-/// `amount` in the first of `units` that divides it: rounding would show another value than the one in force. Zero is
-/// shown in the smallest unit.
+/// Formats `amount` in the first of `units` that divides it, because rounding would show another value than the one in
+/// force. Zero is shown in the smallest unit.
 fn in_largest_unit(amount: u128, units: &[(u128, &str)], space: &str) -> String {
     let fits = |unit: u128| if amount == 0 { unit == 1 } else { amount.is_multiple_of(unit) };
     let (unit, name) = units.iter().find(|(unit, _)| fits(*unit)).expect("the last unit is 1");

@@ -18,7 +18,7 @@ pub enum Warning {
     NoSecret,
     /// The secret is short enough to be guessed.
     ShortSecret {
-        /// Its length.
+        /// The length of the secret.
         bytes: usize,
     },
     /// The secret was given with `--set`.
@@ -52,7 +52,7 @@ pub enum Warning {
 }
 
 impl Warning {
-    /// Whether it is about what counts only when a cluster is founded.
+    /// Returns whether the warning is about a setting that counts only when a cluster is founded.
     #[must_use]
     pub fn is_of_founding(&self) -> bool {
         match self {
@@ -68,7 +68,8 @@ impl Warning {
 }
 
 impl Config {
-    /// What this configuration allows and its owner should know; empty when all is well.
+    /// Returns warnings about settings that are allowed, but that the operator should know about. Empty when all is
+    /// well.
     pub fn warnings(&self) -> Vec<Warning> {
         let mut warnings: Vec<Warning> = self.secret_warning().into_iter().collect();
         for bucket in &self.buckets {
