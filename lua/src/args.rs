@@ -54,7 +54,7 @@ pub(crate) struct Library<'a> {
 }
 
 impl<'a> Library<'a> {
-    /// Makes it, unless it exists.
+    /// Opens the global table of the library `name`, and creates the table if it does not exist.
     pub(crate) fn open(lua: &'a Lua, name: &str) -> Result<Self> {
         let table = lua.globals().raw_get::<Option<Table>>(name)?.map_or_else(|| lua.create_table(), Ok)?;
         lua.globals().raw_set(name, &table)?;
@@ -75,12 +75,12 @@ pub(crate) fn number(value: &Value) -> Option<f64> {
     value.as_number().or(value.as_i64().map(|integer| integer as f64))
 }
 
-/// As a cast in C on x86-64.
+/// Truncates a number to an integer, as a cast in C does on x86-64.
 pub(crate) fn truncated(number: f64) -> i64 {
     if number < i64::MAX as f64 { number as i64 } else { i64::MIN }
 }
 
-/// As `%.{digits}g` in C.
+/// Formats a number as `%.{digits}g` does in C.
 pub(crate) fn printed(number: f64, digits: usize) -> String {
     if number.fract() == 0.0 && number.abs() < 10_f64.powi(digits.min(15) as i32) {
         return number.to_string();

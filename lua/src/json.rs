@@ -13,7 +13,7 @@ pub(crate) struct Settings {
     digits: usize,
     encode_depth: usize,
     decode_depth: usize,
-    /// An array is sparse if it is longer than `sparse_safe`, and than its number of items times `sparse_ratio`.
+    /// An array is sparse if its length exceeds both `sparse_safe` and its number of items times `sparse_ratio`.
     sparse_ratio: usize,
     sparse_safe: usize,
     is_sparse_an_object: bool,

@@ -1,6 +1,6 @@
 //! Lua patterns, by backtracking: `string.find` and `string.match`. `gmatch` and `gsub` are built on the first.
 //!
-//! They replace Lua's own, which can take exponential time without a hook, and recurse without a limit.
+//! These functions replace Lua's own, which can take exponential time without a hook, and recurse without a limit.
 //!
 //! Source: the Lua 5.1 manual, §5.4.1.
 
@@ -70,7 +70,8 @@ impl<'a> Matcher<'a> {
         Ok(None)
     }
 
-    /// Without a match, the captures stay as they were.
+    /// Matches `pattern` at the position `at`, and returns the end of the match. Without a match, the captures stay as
+    /// they were.
     fn matches(&mut self, mut at: usize, mut pattern: &[u8], depth: usize) -> Matched {
         if depth > DEPTH_MAX {
             return Err(self.error("pattern too complex"));

@@ -25,7 +25,7 @@ const CONSTANTS: [(&str, i32); 10] = [
     ("REDIS_VERSION_NUM", 0x07_00_00),
 ];
 
-/// All that a script can do to the world.
+/// The host of a script, which is the script's only way to affect the world.
 pub trait Host {
     /// Runs a command of at least one word, and answers in the types of that protocol. None ends the script.
     fn call(&mut self, words: Vec<Bytes>, is_resp3: bool) -> Option<Reply>;

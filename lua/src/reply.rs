@@ -7,7 +7,7 @@ use crate::DEPTH_MAX;
 use crate::args::{number, truncated};
 use crate::run::{Meter, Run};
 
-/// What a command or a script answers.
+/// The reply of a command or a script.
 #[derive(Clone, Debug, PartialEq)]
 #[expect(missing_docs, reason = "they are the types of RESP3")]
 pub enum Reply {
@@ -27,7 +27,7 @@ pub enum Reply {
 }
 
 impl Reply {
-    /// It runs no code of the script.
+    /// Converts a Lua value into a reply, without running any code of the script.
     pub(crate) fn of(lua: &Lua, value: &Value) -> Result<Self> {
         Converter { meter: Meter::new(lua), bytes: 0 }.value(value, 0)
     }

@@ -11,10 +11,10 @@ use crate::compile::SOURCE;
 use crate::redis::CommandError;
 use crate::{BUFFER_BYTES_MAX, json};
 
-/// A library asks the monitor after so many steps.
+/// The number of steps after which a library function asks the monitor whether to go on.
 const STEPS: usize = 4_096;
 
-/// So many frames are searched for a line of the script.
+/// The most stack frames that are searched for a line of the script.
 const FRAMES_MAX: usize = 16;
 
 /// Is asked often whether a script may go on, with the bytes that it has allocated.
@@ -23,13 +23,13 @@ pub type Monitor = Box<dyn FnMut(usize) -> bool + Send>;
 /// Why a script was ended. It cannot catch that.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Stop {
-    /// Its monitor or its host has said so.
+    /// The script's monitor or host has asked to stop the script.
     #[error("the script was stopped")]
     Asked,
-    /// It has reached a limit on memory.
+    /// The script has reached a limit on memory.
     #[error("a script uses at most 64 MiB of memory, and 32 MiB for one reply, command or encoded value")]
     Memory,
-    /// It has reached a limit of the interpreter.
+    /// The script has reached a limit of the interpreter.
     #[error("the script has too many values or calls on its stack")]
     Stack,
 }
@@ -94,7 +94,7 @@ pub(crate) fn error(lua: &Lua, message: impl Display) -> Error {
     Error::runtime(placed(lua, message))
 }
 
-/// An error as the script may see it. Fails if the script must end.
+/// Converts a caught error into the value that the script may see. Fails if the script must end.
 pub(crate) fn caught(lua: &Lua, error: Value) -> Result<Value> {
     check(lua, 0)?;
     Run::of(lua).line = line(lua);

@@ -10,7 +10,7 @@ use crate::run::{Run, caught, cause, check};
 use crate::{Host, InvalidScript, MEMORY_BYTES_MAX, Monitor, Reply, Script, Stop};
 use crate::{bit, json, msgpack, pattern, redis, structs};
 
-/// The monitor is asked after so many instructions. One of them can copy megabytes.
+/// The number of instructions after which the monitor is asked. A single instruction can copy megabytes.
 const INSTRUCTIONS: u32 = 200;
 
 /// A sandbox that has more memory after a run is collected. If half of that remains, it is not used again.
@@ -19,7 +19,7 @@ const IDLE_BYTES_MAX: usize = 4 << 20;
 /// Runs scripts on the calling thread, which needs 2 MiB of stack.
 pub struct Sandbox {
     lua: Lua,
-    /// What `environment.lua` returns.
+    /// The function that runs a script, as `environment.lua` returns it.
     run: Function,
     is_clean: Function,
     /// Functions by digest.
@@ -27,15 +27,15 @@ pub struct Sandbox {
     was_stopped: bool,
 }
 
-/// What one run is given.
+/// The inputs of one run of a script.
 pub struct Call<'a> {
     /// `KEYS`.
     pub keys: &'a [Bytes],
     /// `ARGV`.
     pub args: &'a [Bytes],
-    /// Of `math.random`.
+    /// The seed of `math.random`.
     pub seed: u64,
-    /// It is dropped when the run ends.
+    /// The monitor of the run, which is dropped when the run ends.
     pub monitor: Monitor,
 }
 
@@ -68,7 +68,7 @@ impl Sandbox {
         Ok(Self { lua, run, is_clean, compiled, was_stopped: false })
     }
 
-    /// Compiles a script, unless it has done so before.
+    /// Compiles a script, unless this sandbox has compiled the script before.
     ///
     /// # Errors
     /// The script is no Lua.
@@ -99,7 +99,8 @@ impl Sandbox {
         result
     }
 
-    /// The same sandbox, if it is small and no script has left a trace in it. Call this between any two runs.
+    /// Returns the sandbox for reuse, if it is small and no script has left a trace in it. Call this between any two
+    /// runs.
     pub fn recycled(self) -> Option<Self> {
         let is_small = || {
             self.lua.used_memory() < IDLE_BYTES_MAX

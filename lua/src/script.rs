@@ -46,17 +46,17 @@ impl Script {
         Ok(Self { text: Bytes::copy_from_slice(text), sha: sha1_hex(text), shebang_bytes, is_read_only })
     }
 
-    /// All of it.
+    /// Returns the whole text of the script.
     pub fn text(&self) -> &Bytes {
         &self.text
     }
 
-    /// Its name: the [`sha1_hex`] of its text.
+    /// Returns the script's name, which is the [`sha1_hex`] of its text.
     pub fn sha(&self) -> &str {
         &self.sha
     }
 
-    /// Whether its shebang lets it write. None if it has none.
+    /// Returns whether the script's shebang allows writes, or `None` if the script has no shebang.
     pub fn declares_writes(&self) -> Option<bool> {
         (self.shebang_bytes > 0).then_some(!self.is_read_only)
     }
