@@ -294,7 +294,7 @@ pub enum Response {
     State {
         /// The state.
         state: PaxosState,
-        /// The receipt, which says what the read achieved.
+        /// The level that the read reached, and what each replica did.
         receipt: Receipt,
     },
     /// The response to a write.

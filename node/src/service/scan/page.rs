@@ -303,7 +303,7 @@ pub struct ScanPage {
     pub keys: Vec<(Bytes, Result<Found, Failure>)>,
     /// Behind which key the next page begins; `None` if there is none.
     pub next: Option<Bytes>,
-    /// The receipt, which says what the scan achieved.
+    /// The level that the scan reached, and what each replica did.
     pub receipt: Receipt,
 }
 
