@@ -17,12 +17,13 @@ pub(crate) struct DirectRead<'a> {
     pub(crate) bucket: BucketId,
     pub(crate) key: &'a Bytes,
     pub(crate) level: Option<ScopedLevel>,
-    /// It needs no entries of collections.
+    /// Whether the read needs only the outline of a collection, without its entries.
     pub(crate) outlines: bool,
 }
 
 impl DirectRead<'_> {
-    /// None if it has failed with time left. A client then takes over, with its retries and its errors.
+    /// Reads the key from the gateway's own node. Returns `None` if the read failed with time left: a client then takes
+    /// over, with its retries and its errors.
     pub(crate) async fn run(&self, node: &Running) -> Result<Option<Newest>, Error> {
         let &Self { principal, bucket, key, level, outlines } = self;
         let request =

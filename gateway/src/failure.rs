@@ -4,19 +4,19 @@ use quorate_client::{Error, Outcome, Reason, Verb};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// It may have been applied.
+    /// The operation may have been applied.
     Unknown,
     /// Not applied: too few replicas answered.
     Unavailable,
     /// Not applied: the node has too much to do.
     Overloaded,
-    /// Not applied, because of what the key holds.
+    /// Not applied: the operation conflicts with the key's current value.
     Conflict,
-    /// Not applied: no node would take it.
+    /// Not applied: the request is invalid, so no node would accept it.
     Invalid,
     /// Not applied: the caller is not logged in.
     NotLoggedIn,
-    /// Not applied: the caller may not do it.
+    /// Not applied: the caller lacks the permission.
     Denied,
 }
 

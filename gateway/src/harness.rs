@@ -6,7 +6,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use tokio::runtime::Handle;
 
-/// By default, the threads of tokio and no bug.
+/// The parts of the Redis gateway that a simulation replaces. The default has tokio's threads and no planted bug.
 pub struct Harness {
     /// Where transactions run.
     pub threads: Box<dyn Threads>,

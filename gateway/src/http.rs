@@ -60,10 +60,10 @@ const WHEN_FULL: &str =
 
 const WHEN_PLAIN: &str = "HTTP/1.1 400 Bad Request\r\nconnection: close\r\n\r\nthis node speaks TLS only: use https\n";
 
-/// What all HTTP connections of a node share.
+/// The state that all HTTP connections of a node share.
 struct Gateway {
     node: Running,
-    /// With the rights of the node itself: to ask about the cluster.
+    /// A client with the rights of the node itself, for questions about the cluster.
     client: Client,
     clients: Arc<Clients>,
     pace: Arc<Pace>,

@@ -10,15 +10,17 @@ use quorate_protocol::client::idempotency::named;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct IdempotencyKey {
     pub(crate) op: OpId,
-    /// The caller chose it, so this may be the first try. Otherwise it is from an unknown outcome.
+    /// Whether the caller chose the key, so that this may be the first attempt. Otherwise the key comes from an unknown
+    /// outcome.
     is_text: bool,
-    /// Which attempt this is, if the caller counts them.
+    /// The number of this attempt, if the caller counts its attempts.
     attempt: Option<NonZeroU16>,
 }
 
 impl IdempotencyKey {
-    /// Takes an operation id as it is. Any other text is hashed with the value and the context: with others, it names
-    /// another write. None if it is empty.
+    /// Makes an idempotency key from the caller's text. An operation id is taken unchanged. Any other text is hashed
+    /// with the value and the context, so with another value or context the text names another write. Returns `None` if
+    /// the text is empty.
     pub(crate) fn new(
         key: &[u8],
         (body, context): (&Body, Option<&Context>),

@@ -17,15 +17,15 @@ const DEPTH_MAX: usize = 8;
 /// `redis[s]://[[user]:password@]host[:port][/database]`.
 #[derive(Clone)]
 pub struct Url {
-    /// Whether it begins with `rediss`.
+    /// Whether the URL begins with `rediss`.
     pub has_tls: bool,
     /// Empty for the default user.
     pub user: Vec<u8>,
     /// Empty if there is none.
     pub password: Vec<u8>,
-    /// Without brackets.
+    /// The host name or address, without brackets.
     pub host: String,
-    /// 6379 unless it names one.
+    /// The port: 6379 unless the URL names one.
     pub port: u16,
     /// The number for `SELECT`.
     pub database: Option<u32>,

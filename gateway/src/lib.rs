@@ -56,7 +56,7 @@ pub struct Listeners {
 struct Bound {
     socket: Box<dyn net::Listener>,
     level: Option<ScopedLevel>,
-    /// The address that the node advertises for it.
+    /// The address that the node advertises for this listener.
     address: String,
 }
 

@@ -111,7 +111,7 @@ impl Page {
         self.words.chunks_exact(self.kind.width())
     }
 
-    /// Each entry, for JSON.
+    /// Returns the page's entries in their JSON form.
     pub fn json(&self) -> impl Iterator<Item = Entry> {
         self.entries().map(|words| {
             let places = match self.kind {

@@ -4,7 +4,7 @@
 //! that only reads or only writes runs at the connection's level. So does one that merges. Any other that reads and
 //! then writes is linearizable.
 //!
-//! Each folder imports only those before it: [`resp`], [`engine`], [`commands`], [`server`].
+//! Each folder imports only the folders before it in this list: [`resp`], [`engine`], [`commands`], [`server`].
 //!
 //! Sources: the Redis protocol specification and command reference. `tests/e2e/` compares with a real server.
 

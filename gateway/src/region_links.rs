@@ -23,14 +23,14 @@ pub struct RegionLink {
     pub lag_ms: Option<u64>,
 }
 
-/// What one node reports.
+/// The measurements that one node reports.
 struct Report {
     node: NodeId,
     rtt_micros: Vec<(NodeId, u64)>,
     lag_ms: BTreeMap<Region, u64>,
 }
 
-/// All links between regions. It asks the nodes that have given these `statuses` for their lag.
+/// Returns all links between regions. Asks the nodes that have given these `statuses` for their lag.
 pub async fn region_links(client: &Client, statuses: &[Status]) -> Vec<RegionLink> {
     let regions = client.regions();
     if regions.names().len() < 2 {

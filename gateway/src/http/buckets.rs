@@ -98,7 +98,8 @@ pub(super) async fn enable_feed(request: ApiRequest, body: Body) -> Result<Statu
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Also refuses the options of keys: `?level=one` would look as if it chose the bucket's level.
+/// Returns the bucket that the request's path names. Refuses the query options of key requests, because `?level=one`
+/// would look as if it chose the bucket's level.
 fn bucket_of(request: &ApiRequest) -> Result<BucketPath, Problem> {
     if request.head.query_bytes("level").is_some() {
         return Err(Problem::invalid("there is no parameter \"level\" here; a bucket's level belongs into the body"));

@@ -55,7 +55,7 @@ pub(super) async fn change(request: ApiRequest, body: axum::body::Body) -> Resul
         }
         (b"persist", [key]) => once(named.persist(key), name).await?.into(),
         (b"push", [log, entries @ ..]) => once(named.log(log).push_once(entries.to_vec())?, name).await? as i64,
-        // It takes several operations, and does no harm twice.
+        // A trim takes several operations, and is harmless to repeat.
         (b"trim", [log, before]) => bucket.log(log).trim(parsed("position", before)?).await.map(|()| 0)?,
         _ => return Err(Problem::invalid("there is no such change; /openapi.json lists them with their words")),
     };

@@ -45,7 +45,7 @@ pub(super) enum Word {
 }
 
 impl<'de> Deserialize<'de> for Word {
-    /// A number keeps its digits, also beyond those of `i64` and `f64`.
+    /// Deserializes one word of a command. A number keeps all its digits, also beyond the precision of `i64` and `f64`.
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let json = <&RawValue>::deserialize(deserializer)?;
         let written = json.get();
@@ -173,7 +173,8 @@ pub(super) async fn preview(request: ApiRequest, body: axum::body::Body) -> Resu
     }
 }
 
-/// The same text with another change names another command. `INCR n` and `incrby n 1` are the same change.
+/// Returns the command's idempotency key, if the request has that header. The same header text with another change
+/// names another command. `INCR n` and `incrby n 1` are the same change.
 pub(super) fn name(request: &ApiRequest, words: &[Bytes]) -> Result<Option<IdempotencyKey>, Problem> {
     let Some(key) = request.head.header::<String>("idempotency-key")? else { return Ok(None) };
     // Until every node does the same, a repeat must get the id that a node of an earlier release gives it.

@@ -73,7 +73,8 @@ async fn route(mut request: Request<Incoming>, routes: &Router, logins: &Logins)
 
 /// Answers a request. The cheapest one, the read of a key by a caller who has logged in, goes around the router.
 ///
-/// No work may begin before hyper polls it. hyper may be stuck with the last answer, and the work may take a lock.
+/// No work may begin before hyper polls the returned future. hyper may be stuck with the last answer, and the work may
+/// take a lock.
 fn answer(
     request: Request<Incoming>,
     routes: &Router,

@@ -110,7 +110,7 @@ struct Kept {
     body: Bytes,
 }
 
-/// What becomes of one copy of a request.
+/// The decision on how to handle one copy of a request.
 enum Verdict {
     Run(oneshot::Sender<Kept>),
     Repeat(Shared<oneshot::Receiver<Kept>>),
@@ -149,7 +149,8 @@ impl Deliveries {
         Ok(answer)
     }
 
-    /// None if the request has no name by which its copies are known.
+    /// Decides how to handle this copy of a request. Returns `None` if the request has no id by which its copies can be
+    /// recognised.
     fn judge<B>(&self, request: &Request<B>, user: Option<&UserName>) -> Result<Option<Verdict>, Problem> {
         let value = |name| header(request.headers(), name).map(HeaderValue::as_bytes);
         let (sender, number, sequence) = if request.method().is_safe() {
@@ -202,7 +203,7 @@ impl Memory {
     }
 }
 
-/// Passes an answer on, and gives it to the other copies of its request if it is small.
+/// Returns `response`. If the response is small, also shares it with the other copies of its request.
 async fn keep(response: Response, copies: oneshot::Sender<Kept>) -> Response {
     let head_bytes: usize = response.headers().values().map(HeaderValue::len).sum();
     if response.body().size_hint().exact().is_none_or(|bytes| bytes as usize + head_bytes > ANSWER_BYTES_MAX) {

@@ -83,7 +83,7 @@ impl From<&Sibling> for StoredValue {
 }
 
 impl StoredValue {
-    /// About how much memory it takes.
+    /// Returns the approximate size of the value in memory.
     pub(super) fn bytes(&self) -> usize {
         let text = self.value.as_deref().or(self.value_base64.as_deref());
         size_of::<Self>() + text.or(self.json.as_deref().map(RawValue::get)).map_or(0, str::len)
@@ -91,7 +91,7 @@ impl StoredValue {
 }
 
 impl Item {
-    /// If `wants_json`, shows the values that are JSON as JSON.
+    /// Returns the item with each value that is valid JSON shown as JSON, if `wants_json`.
     pub(super) fn decoded(mut self, wants_json: bool) -> Self {
         for stored in self.siblings.iter_mut().flatten().filter(|_| wants_json) {
             let json = stored.value.as_deref().and_then(|text| serde_json::from_str::<&RawValue>(text).ok());
@@ -107,7 +107,7 @@ impl Item {
         Self { key, key_base64, ..Self::default() }
     }
 
-    /// About how much memory it takes.
+    /// Returns the approximate size of the item in memory.
     pub(super) fn bytes(&self) -> usize {
         let texts = [&self.key, &self.key_base64, &self.context].into_iter().flatten().map(String::len);
         size_of::<Self>() + texts.chain(self.siblings.iter().flatten().map(StoredValue::bytes)).sum::<usize>()
@@ -165,7 +165,7 @@ impl GivenValue {
         }
     }
 
-    /// What a put writes.
+    /// Returns the body that a put of this value writes.
     pub(super) fn body(self, content_type: Option<String>, expires_ms: Option<u64>) -> Result<Body, Problem> {
         let content_type = content_type.or_else(|| self.json.is_some().then(|| "application/json".to_owned()));
         Ok(expiring(self.bytes()?, expires_ms)?.typed(media_type(content_type)?))

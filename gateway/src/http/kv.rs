@@ -355,7 +355,8 @@ fn describe(headers: &mut HeaderMap, context: &Context, token: Option<Token>, le
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
 }
 
-/// In milliseconds. With `write!` a read at `one` would cost a twentieth more.
+/// Appends `;dur=` and the duration in milliseconds to `text`. With `write!` a read at `one` would cost a twentieth
+/// more.
 fn add_duration(text: &mut String, micros: u64) {
     text.extend([";dur=", itoa::Buffer::new().format(micros / 1_000), "."]);
     text.push_str(&itoa::Buffer::new().format(1_000 + micros % 1_000)[1..]);

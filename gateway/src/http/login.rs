@@ -15,14 +15,14 @@ use quorate_server::ConnectionSlot;
 use super::Gateway;
 use super::problem::Problem;
 
-/// What a request has from its connection and its login.
+/// The state that a request gets from its connection and its login.
 pub(super) struct Caller {
     pub(super) gateway: Arc<Gateway>,
     /// The listener's level.
     pub(super) level: Option<ScopedLevel>,
     pub(super) visit: Arc<ConnectionSlot>,
     pub(super) principal: Principal,
-    /// With the rights of that login.
+    /// A client with the rights of the caller's login.
     pub(super) client: Client,
 }
 

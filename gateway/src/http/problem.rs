@@ -70,13 +70,13 @@ pub(super) struct Fields {
 }
 
 impl Problem {
-    /// Nothing was applied.
+    /// Creates a problem whose outcome says that nothing was applied.
     pub(super) fn new(status: StatusCode, detail: impl Display) -> Self {
         let (title, detail) = (status.canonical_reason().unwrap_or_default(), detail.to_string());
         Self(Box::new(Fields { title, status: status.as_u16(), detail, outcome: "not_applied", ..Fields::default() }))
     }
 
-    /// The same, of an operation through `bucket`: it names the scope of the level.
+    /// Adapts the problem to an operation through `bucket`, so that the detail names the scope of the level.
     pub(super) fn through(mut self, bucket: &Bucket) -> Self {
         self.0.detail = bucket.scoped(Level::Quorum).scope().named_in(&self.0.detail);
         self

@@ -258,7 +258,8 @@ impl ApiRequest {
         self.bucket_of(&self.caller.client, name)
     }
 
-    /// The same through another client of the caller's login.
+    /// Returns a handle of the bucket `name` with the request's level and deadline, through another client of the
+    /// caller's login.
     pub(super) fn bucket_of(&self, client: &Client, name: &str) -> Result<Bucket, Problem> {
         self.with_level_and_deadline(client.bucket(name))
     }
@@ -320,7 +321,7 @@ impl ApiRequest {
         Ok(self.head.query("bucket")?.unwrap_or_else(|| "default".to_owned()))
     }
 
-    /// The whole body, with the memory that it takes.
+    /// Reads the whole request body. Also returns the reservation of the memory that the body takes.
     pub(super) async fn read(&self, mut body: Body, bytes_max: usize) -> Result<(Bytes, Unread), Problem> {
         let too_large =
             || Problem::new(StatusCode::PAYLOAD_TOO_LARGE, format!("the body has more than {bytes_max} bytes"));

@@ -152,7 +152,7 @@ pub(super) async fn commit(request: ApiRequest, body: axum::body::Body) -> Resul
     Ok(Json(Applied { transaction, results: names.iter().map(result).collect(), repeated: None }))
 }
 
-/// What tells a transaction from its repetitions. `Idempotency-Key` gives one of the three.
+/// The id that tells a new transaction from a repetition. `Idempotency-Key` gives one of the three fields.
 #[derive(Default)]
 struct Identity {
     /// An operation id that a client library has made.

@@ -57,17 +57,17 @@ const CURSORS_KEPT: usize = 4_096;
 /// How long a command waits for a transaction that holds its key.
 const HELD_MAX: Duration = Duration::from_secs(60);
 
-/// If `TIME` is further ahead, the clock has stepped back.
+/// If `TIME` is further ahead of the clock than this limit, the clock has stepped back.
 const AHEAD_MICROS_MAX: u64 = 1_000_000;
 
-/// What all Redis connections of a node share.
+/// The state that all Redis connections of a node share.
 pub(crate) struct Gateway {
     pub(crate) node: Running,
     harness: Harness,
-    /// With the rights of the node itself: to ask about the cluster, never about keys.
+    /// A client with the rights of the node itself, for questions about the cluster and never about keys.
     pub(crate) client: Client,
     pub(crate) clients: Arc<Clients>,
-    /// Those of HTTP, which are shown every sibling.
+    /// The clients of the HTTP gateway, which are shown every sibling.
     pub(crate) clients_with_hidden: Arc<Clients>,
     pub(crate) pace: Arc<Pace>,
     queues: queue::Queues,
@@ -75,19 +75,19 @@ pub(crate) struct Gateway {
     pub(crate) connections: peers::connections::Connections,
     channels: peers::channels::Channels,
     pub(crate) scripts: scripts::Scripts,
-    /// Held while it changes the layout.
+    /// The lock that the gateway holds while it changes the layout.
     changing_layout: tokio::sync::Mutex<()>,
     coalescing: coalescing::Coalescing,
     pub(crate) recent: recent::Recent,
     /// The last key of each `SCAN` cursor.
     pub(crate) cursors: Cache<u64, Bytes, CURSORS_KEPT>,
-    /// By bucket, key and cursor.
+    /// The entry name that each cursor of a collection scan stands for, by bucket, key and cursor.
     pub(crate) entry_cursors: Cache<(String, blake3::Hash, u64), Bytes, CURSORS_KEPT>,
     /// The addresses of all nodes that answer.
     pub(crate) addresses: Cached<Vec<(NodeId, ScopedDoors)>>,
     pub(crate) members: peers::members::Members,
     pub(crate) partitions: Partitions,
-    /// Those of `redis.buckets`.
+    /// The ids of the buckets in `redis.buckets`.
     bucket_ids: Vec<BucketId>,
     pub(crate) started: Instant,
     /// How many connections there have been.
@@ -153,7 +153,7 @@ impl Gateway {
             .ok_or(Error::new(Overloaded, "too many large values are being changed; not applied, try again"))
     }
 
-    /// What a read found, as one value.
+    /// Returns a cell with the newest of the siblings that a read has found.
     pub(crate) fn cell(&self, bucket: &str, siblings: &[Sibling]) -> Result<Cell, Error> {
         self.check_siblings(bucket, siblings.len())?;
         Ok(Cell::new(newest(siblings), self.node.now_ms()))

@@ -18,7 +18,7 @@ use crate::redis::resp::{Answer, Error, Reply};
 
 const NO_STEP: Error = Error::invalid("this command is no step on a collection, such as HSET, SREM or RPUSH");
 
-/// What a command answers. In JSON, bytes that are no text are `{"base64": ..}`.
+/// The reply of a command. In JSON, bytes that are not text are `{"base64": ..}`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Said {
     /// Redis's nil.
@@ -37,13 +37,13 @@ pub enum CallError {
     /// Nothing was applied. The text is the error of Redis.
     #[error("{0}")]
     Refused(String),
-    /// The same, because of what the key holds.
+    /// Nothing was applied, because the command conflicts with the key's current value.
     #[error("{0}")]
     Conflict(String),
-    /// The same, because a later holder of the lock has written the key.
+    /// Nothing was applied, because a later holder of the lock has written the key.
     #[error("{}", Inapplicable::LockLost)]
     Fenced,
-    /// The cluster did not serve it.
+    /// The cluster did not serve the command.
     #[error(transparent)]
     Failed(#[from] ClientError),
 }
@@ -74,7 +74,8 @@ pub async fn call(bucket: &Bucket, words: Vec<Bytes>) -> Result<Said, CallError>
     call_as(bucket, words, None).await
 }
 
-/// The same under a name. Only a command that a node runs as one operation can have one.
+/// Runs a single-key command under an optional idempotency key. Only a command that a node runs as one operation can
+/// have such a key.
 pub(crate) async fn call_as(
     bucket: &Bucket,
     words: Vec<Bytes>,

@@ -32,7 +32,8 @@ pub(crate) struct Master {
 }
 
 impl Master {
-    /// Without slots. None if the node has no listener with this level: a client must not change its level by routing.
+    /// Creates a master that has no slots yet. Returns `None` if the node has no listener with this level: routing must
+    /// not change a client's level.
     pub(crate) fn new(node: NodeId, listeners: &ScopedDoors, listener_level: Option<ScopedLevel>) -> Option<Self> {
         let (_, address) = listeners.redis.iter().find(|(level, _)| *level == listener_level)?;
         let (host, port) = address.rsplit_once(':')?;

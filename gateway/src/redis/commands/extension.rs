@@ -108,7 +108,7 @@ pub(crate) async fn settle(session: &mut Session, args: &[Bytes]) -> Answer {
 
 /// The options of a command, each a name and a value.
 struct Options<'a> {
-    /// At the level, and in the session.
+    /// The bucket handle, at the requested level and in the requested session.
     bucket: Bucket,
     context: Option<Context>,
     ttl: Option<Duration>,
@@ -155,7 +155,7 @@ impl<'a> Options<'a> {
         self.id.map(|id| named(id).ok_or(Error::invalid("the ID is empty"))).transpose()
     }
 
-    /// In a session, the next token follows the reply.
+    /// Returns `reply`. In a session, the next session token follows the reply.
     fn answer(&self, reply: Reply) -> Answer {
         Ok(match &self.token {
             Some(token) => Reply::Array(vec![reply, Reply::bulk(token)]),

@@ -100,7 +100,7 @@ fn with_hidden(caller: &Caller, db: usize) -> Arc<Caller> {
     caller.at_quorum(caller.gateway.clients_with_hidden.of(&caller.principal), db)
 }
 
-/// Counts up to so many keys of each database.
+/// Counts the keys of the databases `dbs`, up to `limit` keys of each.
 async fn count(caller: &Caller, dbs: &[usize], limit: u64) -> Result<u64, Error> {
     let mut count = 0;
     for &db in dbs {

@@ -8,7 +8,7 @@
 //! begins that partition again, in the order of the keys' hashes. A hash fits into the cursor, so every node can go on
 //! from there. Each such call reads all keys of the partition; for a partition of a usual size one call is enough.
 //!
-//! Within a transaction they list whole partitions, which its commit checks.
+//! Within a transaction these commands list whole partitions, which the transaction's commit checks.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +31,7 @@ const COUNT_MAX: usize = 16_384;
 
 /// `DBSIZE` reads this many keys before it asks the nodes for their counts.
 const FIRST_KEYS: u64 = 500;
-/// It reads all keys unless those counts are higher than this.
+/// `DBSIZE` reads all keys unless the nodes' counts are higher than this number.
 const EXACT_KEYS_MAX: u64 = 10_000;
 
 /// Partitions that are read at a time where keys are few.

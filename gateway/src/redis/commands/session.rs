@@ -34,14 +34,14 @@ pub(crate) struct Session {
     pub(crate) transaction: Transaction,
     pub(crate) routing: Routing,
     pub(crate) is_resp3: bool,
-    /// Nothing more is read.
+    /// Whether the session has ended, so that the connection reads no more commands.
     pub(crate) is_over: bool,
     /// The principal of the client's certificate.
     shown: Principal,
     /// The logged-in principal; at first that of the certificate.
     pub(crate) principal: Principal,
     pub(crate) listed: Arc<Listed>,
-    /// None before its first command about subscriptions.
+    /// The connection's subscriptions. `None` before its first command about subscriptions.
     pub(crate) subscriber: Option<Subscriber>,
 }
 
@@ -134,7 +134,7 @@ pub(crate) async fn auth(session: &mut Session, args: &[Bytes]) -> Answer {
     Ok(OK)
 }
 
-/// As a Redis without passwords.
+/// Answers `AUTH` as a Redis without passwords does.
 fn auth_without_users(args: &[Bytes]) -> Answer {
     match args {
         [_] => Err(Error::invalid(

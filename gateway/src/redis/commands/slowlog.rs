@@ -16,7 +16,7 @@ use crate::failure::Kind;
 use crate::redis::engine::Caller;
 use crate::redis::resp::{Answer, Error, OK, Reply, integer};
 
-/// Of the SHA-1 of a script.
+/// The number of digits of a script's SHA-1 that the slow log shows.
 const DIGITS_SHOWN: usize = 12;
 
 /// How often the steps of a transaction or script were run, and for how long.

@@ -14,12 +14,12 @@ use super::session::Session;
 use crate::redis::resp::{Answer, Error, OK, SYNTAX, option, shown};
 
 pub(crate) struct Command {
-    /// In lower case; `client|id` is a subcommand.
+    /// The command's name in lower case; `client|id` is a subcommand.
     pub(crate) name: &'static str,
     /// The number of words, including the name. A negative number is a minimum.
     pub(crate) arity: i8,
     pub(crate) run: Run,
-    /// What runs instead within `MULTI` or a script, where there is no session.
+    /// The function that runs instead within `MULTI` or a script, where there is no session.
     pub(crate) within: Option<Within>,
     pub(crate) difference: Option<&'static str>,
 }
@@ -28,10 +28,10 @@ pub(crate) struct Command {
 pub(crate) enum Run {
     Keys(OnKeys),
     Across(Across),
-    /// It needs nothing but its arguments.
+    /// The command needs nothing but its arguments.
     Plain(fn(&[Bytes]) -> Answer),
     Session(fn(&mut Session, &[Bytes]) -> Answer),
-    /// It asks the cluster.
+    /// The command asks the cluster, and waits for the answer.
     Waits(for<'a> fn(&'a mut Session, &'a [Bytes]) -> BoxFuture<'a, Answer>),
 }
 
@@ -54,7 +54,7 @@ const fn across(keys: KeySpec, writes: bool, run: Within) -> Run {
     Run::Across(Across { run, keys, writes, timeout: None })
 }
 
-/// For a command that needs a subcommand.
+/// Answers with a syntax error, for a command that needs a subcommand.
 const PARENT: Run = Run::Plain(|_| Err(SYNTAX));
 const NOTHING: Run = Run::Plain(|_| Ok(OK));
 
@@ -88,7 +88,7 @@ impl Command {
         Self { within: Some(within), ..self }
     }
 
-    /// Whether it runs within `MULTI` or a script.
+    /// Returns whether the command can run within `MULTI` or a script.
     pub(crate) fn runs_within(&self) -> bool {
         self.within.is_some() || matches!(self.run, Run::Keys(_) | Run::Across(_) | Run::Plain(_))
     }
@@ -111,12 +111,12 @@ impl Command {
         GROUPS.into_iter().find(|(_, commands)| has_it(commands)).expect("every command is in a group").0
     }
 
-    /// Whether it runs at once also after `MULTI`.
+    /// Returns whether the command runs at once even after `MULTI`.
     pub(crate) fn is_never_queued(&self) -> bool {
         matches!(self.name, "exec" | "discard" | "multi" | "watch" | "quit" | "reset")
     }
 
-    /// Whether it runs without a login.
+    /// Returns whether the command runs without a login.
     pub(crate) fn needs_no_login(&self) -> bool {
         matches!(self.name, "auth" | "hello" | "quit" | "reset")
     }

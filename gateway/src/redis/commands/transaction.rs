@@ -24,7 +24,7 @@ type Queued = Vec<(&'static Command, Vec<Bytes>)>;
 
 #[derive(Default)]
 pub(crate) struct Transaction {
-    /// Its keys. Those that are watched have the version that they had then.
+    /// The transaction's keys. A watched key has the version that it had at `WATCH`.
     keys: BTreeMap<Name, Option<Token>>,
     /// The commands since `MULTI`, if that was sent.
     queued: Option<Queued>,

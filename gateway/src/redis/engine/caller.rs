@@ -23,12 +23,12 @@ pub(crate) struct Caller {
     pub(crate) level: Option<ScopedLevel>,
     /// The client behind `bucket`. Each login has its own.
     pub(crate) client: Client,
-    /// The [queue](super::queue) that has its unanswered transactions, if it has any.
+    /// The [queue](super::queue) that holds the caller's unanswered transactions, if there are any.
     pub(crate) queue: Mutex<Weak<u64>>,
     /// The index of the bucket in `redis.buckets`.
     pub(crate) db: usize,
     pub(crate) principal: Principal,
-    /// At that level.
+    /// The handle of the database's bucket, at the caller's level.
     pub(crate) bucket: Bucket,
     pub(crate) slot: Arc<ConnectionSlot>,
 }
@@ -46,7 +46,7 @@ impl Caller {
         Arc::new(Self { gateway, level, client, queue: Mutex::default(), db, principal, bucket, slot })
     }
 
-    /// The same user with any client and database, at `quorum`.
+    /// Returns a caller for the same user, with the given client and database, at `quorum`.
     pub(crate) fn at_quorum(&self, client: Client, db: usize) -> Arc<Self> {
         Self::new(&self.gateway, client, (&self.principal, db), Some(Level::Quorum.into()), Arc::clone(&self.slot))
     }
@@ -56,7 +56,7 @@ impl Caller {
         self.gateway.allows(&self.principal, (right, Some(&self.gateway.buckets()[db]), prefix))
     }
 
-    /// The same for a command, which is denied otherwise.
+    /// Checks a right that a command needs. Without the right, notes the denial and returns the command's error.
     pub(crate) fn require(&self, right: Right, db: usize, prefix: &[u8]) -> Result<(), Error> {
         self.may(right, db, prefix).map_err(|reason| {
             self.node().note_denial(&reason);
@@ -82,7 +82,7 @@ impl Caller {
         self.gateway.property(self.bucket.name(), |rules| rules.blind_writes) != Some(false)
     }
 
-    /// One of `redis.buckets`, with the same rights.
+    /// Returns the bucket of database `db`, one of `redis.buckets`, with the caller's rights.
     pub(crate) fn bucket_in(&self, db: usize) -> Cow<'_, Bucket> {
         if db == self.db {
             Cow::Borrowed(&self.bucket)

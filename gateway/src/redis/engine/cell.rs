@@ -3,7 +3,7 @@
 //! Each command is written once, as a pure function of a [`Cell`]. The cell records whether the function read it and
 //! whether it wrote it. That decides which request the command needs.
 //!
-//! Of a paged collection it holds only the kind and the expiry, and asks its [`Trial`] for the rest.
+//! For a paged collection the cell holds only the kind and the expiry, and asks its [`Trial`] for the rest.
 
 pub(crate) mod changes;
 pub(crate) mod draft;
@@ -27,7 +27,7 @@ use crate::redis::resp::{Answer, Error, REPLY_BYTES_MAX, Reply, TOO_LONG, WORD_B
 /// Most bytes of a collection that one cell's edits may process. They block the thread meanwhile.
 const WORK_BYTES_MAX: usize = 32 << 20;
 
-/// After so much work, or so many copied bytes, a cell leaves its collection to the trial.
+/// The bytes of work, and the copied bytes, after which a cell leaves its collection to the trial.
 const WORK_BYTES_BEFORE_TRIAL: usize = 512 << 10;
 const COPIED_BYTES_BEFORE_TRIAL: usize = 16 << 20;
 
@@ -37,7 +37,7 @@ const READS_TOO_MUCH: Error =
 /// The cost of one entry, counted in bytes.
 const ENTRY_WORK_BYTES: usize = 256;
 
-/// What a command does to a key, given its arguments behind the key. If it fails, it has changed nothing.
+/// The function that runs a command on a key, given the arguments after the key. A step that fails has changed nothing.
 pub(crate) type Step = fn(&mut Cell, &[Bytes]) -> Answer;
 
 /// A command that a node can run itself, and the function that turns its result into a reply.
@@ -47,11 +47,11 @@ pub(crate) struct Edit(pub(crate) Command, pub(crate) fn(Bytes) -> Reply);
 #[derive(Clone, Debug)]
 pub(crate) struct Cell {
     body: Body,
-    /// The commands that have changed it. None if something else has.
+    /// The commands that have changed the cell. `None` if something else has changed it.
     changes: Option<Changes>,
     /// The body lacks the entries of its collection.
     is_paged: bool,
-    /// The size of that collection when it was read.
+    /// The size of the paged collection when it was read.
     paged_bytes: u64,
     /// The key has older siblings of an expired value. Only other clients see them, but a delete must remove them.
     pub(crate) is_hidden: bool,
@@ -68,7 +68,7 @@ pub(crate) struct Cell {
     work: usize,
     /// An edit that a node can run instead of the last step, whatever the key holds.
     pub(crate) native: Option<Edit>,
-    /// In milliseconds since 1970.
+    /// The current time, in milliseconds since 1970.
     pub(crate) now_ms: i64,
     pub(crate) was_read: bool,
     pub(crate) was_written: bool,
@@ -100,12 +100,12 @@ impl Cell {
         }
     }
 
-    /// About how much memory it takes.
+    /// Returns the approximate size of the cell in memory.
     pub(crate) fn bytes(&self) -> usize {
         self.body.value().map_or(0, Bytes::len)
     }
 
-    /// The size of what it holds.
+    /// Returns the size in bytes of the key's value, also if that is a paged collection.
     pub(crate) fn size(&self) -> u64 {
         if self.is_paged { self.paged_bytes } else { self.bytes() as u64 }
     }
@@ -114,12 +114,12 @@ impl Cell {
         self.read().value().is_some()
     }
 
-    /// None for a string, and if there is nothing.
+    /// Returns the kind of the key's collection, or `None` if the key holds a string or nothing.
     pub(crate) fn kind(&mut self) -> Option<Kind> {
         Kind::of(self.read().media_type())
     }
 
-    /// Its string.
+    /// Returns the key's string value. A collection is a type error.
     pub(crate) fn value(&mut self) -> Result<Option<Bytes>, Error> {
         if self.kind().is_some() { Err(Inapplicable::WrongType.into()) } else { Ok(self.body.value().cloned()) }
     }
@@ -128,7 +128,7 @@ impl Cell {
         self.is_paged
     }
 
-    /// Whether it has a collection of this kind. Another type is an error.
+    /// Returns whether the key holds a collection of this kind. A value of another type is an error.
     pub(crate) fn holds(&mut self, kind: Kind) -> Result<bool, Error> {
         if self.exists() && self.kind() != Some(kind) { Err(Inapplicable::WrongType.into()) } else { Ok(self.exists()) }
     }
@@ -146,7 +146,7 @@ impl Cell {
         Ok(())
     }
 
-    /// Its answer may be cut.
+    /// Runs a query on the key's collection. The answer may be truncated.
     pub(crate) fn query_some(&mut self, query: Query) -> Result<Found, Error> {
         let is_costly = self.holds(query.kind)? && self.copied > COPIED_BYTES_BEFORE_TRIAL;
         if self.is_paged || (is_costly && self.trial.is_some()) {
@@ -176,7 +176,7 @@ impl Cell {
         Ok(self.query(Query::all(kind).counting())?.len)
     }
 
-    /// The same in every run of a trial.
+    /// Returns a random number, which is the same in every run of a trial.
     pub(crate) fn random(&mut self) -> u64 {
         self.trial.as_mut().map_or_else(rand::random, |trial| trial.next_seed())
     }
@@ -194,7 +194,7 @@ impl Cell {
         Ok(fork)
     }
 
-    /// Replaces all that it holds.
+    /// Replaces the whole content of the cell with that of `fork`.
     pub(crate) fn replace(&mut self, fork: Self) -> Result<(), Error> {
         let Self { body, changes, is_paged, trial, logged, staged_entries, .. } = fork;
         let expires_ms = body.expires_ms().map(signed);
@@ -214,7 +214,7 @@ impl Cell {
         Ok(())
     }
 
-    /// The same with a collection that does not expire, and may be empty.
+    /// Replaces the cell's content with a collection that does not expire. The collection may be empty.
     pub(crate) fn fill(&mut self, whole: Collection) -> Result<(), Error> {
         self.delete();
         if whole.bytes() > WORK_BYTES_BEFORE_TRIAL && self.trial.is_some() {
@@ -362,7 +362,7 @@ impl Cell {
         self.exceeded.clone().or_else(|| self.needs_bulk().then_some(TOO_MUCH))
     }
 
-    /// Whether only a bulk transaction can write it.
+    /// Returns whether only a bulk transaction can write the cell.
     pub(crate) fn needs_bulk(&self) -> bool {
         self.is_paged && self.commands().is_none()
     }

@@ -60,7 +60,7 @@ pub(crate) struct QueueKey {
     key: Bytes,
     login: ClientId,
     level: Option<ScopedLevel>,
-    /// Of an addition.
+    /// The sign of the amount, if the command is an addition.
     sign: Option<Ordering>,
 }
 
@@ -156,7 +156,8 @@ async fn gather(answered: usize, waiting: impl Fn() -> usize) {
     }
 }
 
-/// Coalesces the first changes into one, and returns their count with it. Drops those whose clients have left.
+/// Coalesces the first waiting changes into one, and returns their number with the result. Drops changes whose clients
+/// have left.
 fn coalesce(waiting: &mut Vec<Waiting>) -> Option<(usize, Blind)> {
     waiting.retain(|(_, sender)| !sender.is_closed());
     if let (write @ Blind::Write(_), _) = waiting.last()? {

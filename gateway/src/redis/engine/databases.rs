@@ -47,12 +47,12 @@ impl Workspace {
 }
 
 impl Gateway {
-    /// Those whose buckets exist.
+    /// Returns the databases whose buckets exist.
     pub(crate) fn databases(&self) -> Vec<usize> {
         (0..self.buckets().len()).filter(|db| self.property(self.bucket_name(*db), |_| ()).is_some()).collect()
     }
 
-    /// Creates a bucket unless it exists. Its `settings` are made of those of database 0.
+    /// Creates a bucket unless it exists. `settings` derives the bucket's settings from those of database 0.
     pub(crate) async fn create_bucket(
         &self,
         node: &Running,

@@ -59,7 +59,7 @@ struct Known {
     /// The buckets of both.
     buckets: HashSet<u64>,
     until: Instant,
-    /// Waiters see it dropped.
+    /// Dropping this sender tells the waiters that the lock has ended.
     ended: watch::Sender<()>,
 }
 
@@ -67,11 +67,11 @@ struct Known {
 pub(crate) struct Lock {
     gateway: Arc<Gateway>,
     ticket: Ticket,
-    /// What all gateways are told.
+    /// The message about this lock that all gateways are sent.
     message: watch::Sender<Bytes>,
 }
 
-/// What is locked. The key bits of its hash are 0 for a prefix, and 1 for the reads of a bucket.
+/// The target of a lock. The key bits of its hash are 0 for a prefix, and 1 for the reads of a bucket.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Target {
     hash: u64,
@@ -97,7 +97,8 @@ impl Target {
 }
 
 impl Caller {
-    /// What it locks for these keys and prefixes. If they are too many, it locks their buckets where it may.
+    /// Returns the lock targets for these keys and prefixes. If there are too many, returns their whole buckets
+    /// instead, where the caller may read those.
     pub(crate) fn lock_targets<'a>(
         &self,
         keys: impl Iterator<Item = (usize, &'a Bytes)>,
@@ -126,7 +127,8 @@ fn digest(bytes: &[u8]) -> u64 {
 }
 
 impl Known {
-    /// Of keys it knows only hashes. So a prefix does not wait for them, which costs it at most a retry.
+    /// Returns whether this lock covers a target. The lock knows only the hashes of its keys. So a prefix does not wait
+    /// for locked keys, which costs its transaction at most a retry.
     fn covers(&self, Target { hash, name }: &Target) -> bool {
         let bucket = hash & !KEY_BITS;
         let mut prefixes = self.prefixes.iter().filter(|it| it.hash == bucket).map(|it| &it.name);
@@ -158,7 +160,7 @@ impl Locks {
         self.known.lock().remove(&ticket);
     }
 
-    /// False is certain, and cheap.
+    /// Returns whether any lock may exist. The check is cheap, and `false` is certain.
     pub(crate) fn may_have_any(&self) -> bool {
         self.has_any.load(Ordering::Relaxed)
     }
@@ -182,7 +184,7 @@ impl Locks {
         Some((lock.until.min(begun + lock.wait_max()), lock.ended.subscribe()))
     }
 
-    /// Returns how long it has waited, if at all.
+    /// Waits for the earlier locks on `keys`. Returns the duration of the wait, or `None` if there was no wait.
     async fn wait(&self, ticket: Ticket, keys: &[Target]) -> Option<Duration> {
         let (begun, mut waited) = (Instant::now(), None);
         while let Some((until, mut ended)) = self.last_before(ticket, keys, begun) {

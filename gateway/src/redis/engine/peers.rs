@@ -1,6 +1,7 @@
 //! Messages between the Redis gateways of a cluster. They travel on the links of the nodes, at most once.
 //!
-//! Their encoding is part of the protocol: add variants at the end. A gateway ignores what it cannot decode.
+//! The encoding of the messages is part of the protocol: add variants at the end. A gateway ignores a message that it
+//! cannot decode.
 
 mod broadcast;
 pub(crate) mod channels;
@@ -46,7 +47,7 @@ pub(crate) enum Message {
     Connections(Principal, Filter),
     /// Empties the cache of scripts.
     FlushScripts,
-    /// The same as `Lock`, with prefixes. Earlier releases ignore it.
+    /// A `Lock` message that also has prefixes. Earlier releases ignore this variant.
     LockPrefixes(Ticket, Vec<u64>, Vec<Target>),
 }
 
@@ -56,7 +57,8 @@ impl Message {
     }
 }
 
-/// What is too long is cut, so that it fits a frame and the asker sees that.
+/// Encodes a reply. A reply that is too long is truncated, so that it fits a frame and the asker sees that it is too
+/// long.
 fn encode(value: &impl Serialize) -> Bytes {
     let mut encoded = postcard::to_stdvec(value).expect("numbers and bytes can be encoded");
     encoded.truncate(REPLY_BYTES_MAX + 1);

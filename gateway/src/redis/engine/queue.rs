@@ -33,7 +33,8 @@ use super::workspace::{KEYS_MAX, Name, Workspace};
 use crate::Bug;
 use crate::redis::resp::{Answer, Error, Reply, SHUTTING_DOWN};
 
-/// A group takes no further transaction once it has so many, so many keys or bytes, or has run so long.
+/// A group takes no further transaction once it reaches one of these limits: of transactions, keys, bytes or running
+/// time.
 const GROUP_MAX: usize = 256;
 const GROUP_KEYS: usize = 96;
 const GROUP_BYTES: usize = 1 << 20;
@@ -45,7 +46,7 @@ const UPDATES_TIME: Duration = Duration::from_millis(2);
 /// Longest wait between two groups. It is also at most a quarter of the time that the first has taken.
 const GATHER_MAX: Duration = Duration::from_millis(10);
 
-/// A group is given up only after so many conflicts, however long they take.
+/// A group is given up only after this number of conflicts, however long they take.
 pub(crate) const CONFLICTS_MIN: usize = 8;
 
 /// The threads for groups without scripts, and for those with any.
@@ -56,7 +57,7 @@ pub(crate) const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum JobKind {
-    /// It uses one key, and never blocks. With a fallback it ends upon a conflict.
+    /// The job uses one key, and never blocks. With `has_fallback`, the job ends upon a conflict.
     Update {
         has_fallback: bool,
     },
@@ -69,7 +70,7 @@ struct Job {
     caller: Arc<Caller>,
     kind: JobKind,
     run: Box<dyn Fn(&mut Workspace) -> Answer + Send + Sync>,
-    /// The keys that it declares, each with whether it may read it.
+    /// The keys that the job declares, each with whether the job may read that key.
     names: Vec<(Name, bool)>,
 }
 
@@ -85,13 +86,13 @@ pub(crate) struct Queues {
     threads: [Semaphore; 2],
 }
 
-/// A login, its bucket, whether it is for updates, and a key.
+/// The route to a queue: a login, its bucket, whether the queue is for updates, and a key.
 type Route = (ClientId, usize, bool, Name);
 
 #[derive(Default)]
 struct State {
     routes: HashMap<Route, u64>,
-    /// Each queue, and the routes to it. One task works on each.
+    /// The queues, each with the routes that lead to it. One task works on each queue.
     queues: HashMap<u64, (UnboundedSender<Queued>, Vec<Route>)>,
     last: u64,
 }
@@ -247,7 +248,7 @@ impl Attempts {
         self.first_conflict.get_or_insert_with(Instant::now).elapsed() < RETRY_TIMEOUT || self.conflicts < CONFLICTS_MIN
     }
 
-    /// Locks the keys of a group if they are contended. Returns whether it has.
+    /// Locks the keys of a group if they are contended. Returns whether the keys were locked.
     async fn take_turn(&mut self, caller @ Caller { gateway, .. }: &Caller, group: &[Queued]) -> bool {
         if self.conflicts == 0 && !gateway.locks.may_have_any() {
             return false;

@@ -15,16 +15,16 @@ const HASHES: usize = 1 << 16;
 const RECENT_MS: u64 = 2_000;
 
 pub(crate) struct Recent {
-    /// For each hash, until when it counts, in milliseconds after `origin`.
+    /// For each key hash, the time until which its write counts as recent, in milliseconds after `origin`.
     until_ms: Box<[AtomicU64]>,
-    /// The latest of them.
+    /// The latest of the times in `until_ms`.
     any_until_ms: AtomicU64,
     origin: Instant,
     hasher: RandomState,
 }
 
 impl Recent {
-    /// Unless it `is_needed`, it never has a key.
+    /// Creates an empty table. Unless `is_needed`, the table never holds a key.
     pub(super) fn new(is_needed: bool) -> Self {
         let until_ms = (0..HASHES).filter(|_| is_needed).map(|_| AtomicU64::new(0)).collect();
         Self { until_ms, any_until_ms: AtomicU64::new(0), origin: Instant::now(), hasher: RandomState::new() }
@@ -38,7 +38,7 @@ impl Recent {
         }
     }
 
-    /// Whether it has this key; without one, whether it has any.
+    /// Returns whether `key` was written recently, or without a key, whether any key was.
     pub(crate) fn has(&self, key: Option<&[u8]>) -> bool {
         let until_ms = || key.map_or(&self.any_until_ms, |key| self.of(key)).load(Ordering::Relaxed);
         !self.until_ms.is_empty() && self.now_ms() < until_ms()

@@ -24,7 +24,7 @@ const CACHE_BYTES: usize = 8 << 20;
 const ENTRY_BYTES: usize = 256;
 
 pub(crate) struct Scripts {
-    /// By digest.
+    /// The known scripts, by digest.
     pub(crate) cache: Cache<String, Arc<Known>, CACHE_BYTES>,
     writers: Arc<Semaphore>,
     running: limits::Running,
@@ -34,7 +34,7 @@ pub(crate) struct Scripts {
 
 pub(crate) struct Known {
     pub(crate) script: Script,
-    /// Also while it is being stored.
+    /// Whether the script is in the script store, or is being stored.
     pub(crate) is_stored: AtomicBool,
 }
 

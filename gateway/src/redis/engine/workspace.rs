@@ -68,22 +68,22 @@ pub(crate) struct Workspace {
     pub(crate) db: usize,
     /// The time of all commands, in milliseconds since 1970.
     pub(crate) now_ms: u64,
-    /// What `TIME` answers to the running transaction or script.
+    /// The time that `TIME` answers to the running transaction or script.
     pub(crate) time_micros: Option<u64>,
-    /// Its flushes for the audit log, by client and databases.
+    /// The transaction's flushes for the audit log, by client and databases.
     pub(crate) acts: BTreeMap<(SocketAddr, Vec<usize>), Auditor>,
-    /// What is done after the commit, in this order, and before the answer.
+    /// The actions that run after the commit and before the answer, in this order.
     pub(crate) after_commit: Vec<BoxFuture<'static, ()>>,
     /// Keys that were read ahead, and are not used yet.
     unused: BTreeMap<Name, Result<Copy, Error>>,
     copies: BTreeMap<Name, Copy>,
     /// The key ranges that were listed, each with the number of its bucket.
     listings: Vec<(usize, Arc<Listing>)>,
-    /// A key was not as they say. The run goes on, so that the next one knows its keys.
+    /// Whether a key has contradicted the listings. The run goes on, so that the next run knows its keys.
     has_phantom: bool,
-    /// Its reads may be stale.
+    /// Whether the workspace reads from the local replica, so that its reads may be stale.
     pub(crate) reads_locally: bool,
-    /// All keys were read at one moment.
+    /// Whether all keys were read at one moment.
     is_snapshot: bool,
     /// The keys of the running command.
     touched: Vec<Name>,
@@ -91,7 +91,7 @@ pub(crate) struct Workspace {
     bytes: usize,
     /// The memory of its commands on collections.
     logged: usize,
-    /// All its memory.
+    /// All the memory that the workspace has reserved.
     reserved_bytes: usize,
     reserved: Vec<Reservation>,
     copied: usize,
@@ -100,14 +100,14 @@ pub(crate) struct Workspace {
 
 struct Copy {
     cell: Cell,
-    /// None if the key was replaced unseen.
+    /// The version that was read. `None` if the key was replaced without a read.
     token: Option<Token>,
-    /// It comes from the local replica alone.
+    /// Whether the copy comes from the local replica alone.
     may_be_stale: bool,
     charged: Usage,
 }
 
-/// What the workspace has counted of a cell.
+/// The resource usage that the workspace has counted for a cell.
 #[derive(Default)]
 struct Usage {
     peak_bytes: usize,
@@ -207,7 +207,7 @@ impl Workspace {
         self.reserve(bytes)
     }
 
-    /// The same for memory that has a limit of its own.
+    /// Reserves memory of the node for data that has a limit of its own.
     fn reserve(&mut self, bytes: usize) -> Result<(), Error> {
         let steps = (self.reserved_bytes + bytes) / RESERVED_BYTES - self.reserved_bytes / RESERVED_BYTES;
         self.reserved_bytes += bytes;
@@ -218,7 +218,7 @@ impl Workspace {
         Ok(())
     }
 
-    /// Reads keys side by side, before they are used.
+    /// Reads keys concurrently, before they are used.
     pub(crate) async fn read_ahead(&mut self, names: Vec<Name>) -> Result<(), Error> {
         let (caller, locally) = (&self.caller()?, self.reads_locally);
         let mut reads = iter(names)
@@ -236,7 +236,8 @@ impl Workspace {
         Ok(())
     }
 
-    /// The same, if possible as a snapshot. That holds up all writers if need be, also those that use no gateway.
+    /// Reads keys before they are used, if possible as a snapshot. If necessary, a snapshot holds up all writers, also
+    /// those that use no gateway.
     pub(crate) async fn read_snapshot(&mut self, names: Vec<Name>) -> Result<(), Error> {
         let caller = self.caller()?;
         let get = |commit: Commit, (db, key): &Name| commit.bucket(caller.gateway.bucket_name(*db)).get(key);
@@ -324,7 +325,8 @@ async fn read(caller: &Caller, name: &Name, locally: bool) -> Result<Copy, Error
     Ok(copy)
 }
 
-/// It leaves every refusal to a linearizable read, and also a slow disk.
+/// Reads a key from the local replica. Returns `None` upon any refusal or a slow disk, which leaves the key to a
+/// linearizable read.
 async fn read_locally(caller @ Caller { gateway, .. }: &Caller, name @ (db, key): &Name) -> Option<Copy> {
     caller.may(Right::Read, *db, key).ok()?;
     let (bucket, patience) = (gateway.bucket_ids[*db], gateway.node.config().coordination.hedge_after);

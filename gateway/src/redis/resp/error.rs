@@ -76,18 +76,18 @@ impl Error {
         self.kind() == Kind::Unknown
     }
 
-    /// Not applied, and the same command may succeed later.
+    /// Returns whether the command was not applied and may succeed later.
     pub(crate) fn is_transient(&self) -> bool {
         matches!(self.kind(), Kind::Unavailable | Kind::Overloaded | Kind::Conflict)
     }
 
-    /// Not applied, because of the command or its size and not because of the cluster.
+    /// Returns whether the command was not applied because of the command or its size, and not because of the cluster.
     pub(crate) fn is_refusal(&self) -> bool {
         matches!(self.kind(), Kind::Invalid | Kind::Denied | Kind::Conflict)
             || matches!(self, Self::Gateway(Kind::Overloaded, _))
     }
 
-    /// Not applied, because a disk is full.
+    /// Returns whether the command was not applied because a disk is full.
     pub(crate) fn is_disk_full(&self) -> bool {
         self.not_applied().is_some_and(|error| {
             error.reason() == Some(&Reason::Refused { refusal: DiskFull })
@@ -95,13 +95,14 @@ impl Error {
         })
     }
 
-    /// Not applied, because a transaction holds a key. A scan only times out then.
+    /// Returns whether the command was not applied because a transaction holds a key. In that case a scan only times
+    /// out.
     pub(crate) fn is_held(&self) -> bool {
         let is_scan = |error: &ClientError| error.operation().verb == Verb::Scan;
         self.not_applied().is_some_and(|it| it.reason() == Some(&Reason::Held) || (is_scan(it) && self.is_timeout()))
     }
 
-    /// Not applied, because the node or the gateway's client has run out of time.
+    /// Returns whether the command was not applied because the node or the gateway's client ran out of time.
     pub(crate) fn is_timeout(&self) -> bool {
         let cause = self.not_applied().map(|error| (error, error.reason()));
         matches!(cause, Some((ClientError::TimedOut { .. }, _) | (_, Some(Reason::TimedOut { .. }))))

@@ -26,7 +26,7 @@ pub(crate) fn score(text: &[u8]) -> Result<f64, Error> {
     read(text).and(quorate_protocol::api::collection::score(text)).ok_or(Error::invalid("value is not a valid float"))
 }
 
-/// A score, as C prints it with `%.17g`.
+/// Formats a score as C does with `%.17g`.
 pub(crate) fn printed(score: f64) -> String {
     let trimmed = |text: &str| {
         if text.contains('.') { text.trim_end_matches('0').trim_end_matches('.') } else { text }.to_owned()

@@ -27,7 +27,7 @@ pub(crate) struct Output {
 }
 
 enum Piece {
-    /// With the memory that it takes.
+    /// Encoded replies, with the memory that they take.
     Encoded(BytesMut, usize),
     Unread {
         rest: Rest,
@@ -56,7 +56,7 @@ impl Output {
         }
     }
 
-    /// The memory that it takes.
+    /// Returns the size of the output buffer in memory.
     pub(crate) fn bytes(&self) -> usize {
         self.full_bytes + self.last.capacity()
     }

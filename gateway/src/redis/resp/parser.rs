@@ -26,7 +26,7 @@ const ANNOUNCED_WORDS_MAX: i64 = i32::MAX as i64;
 /// A completely received command.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Parsed {
-    /// Its name and its arguments.
+    /// A complete command: the name, then the arguments.
     Command(Vec<Bytes>),
     TooLarge,
 }
@@ -98,7 +98,7 @@ impl Parser {
         self.words_left > 0 || self.searched > 0
     }
 
-    /// False if more has to arrive first.
+    /// Parses one word of a command. Returns `false` if more input has to arrive first.
     fn word(&mut self, input: &mut BytesMut) -> Result<bool, Malformed> {
         let Some(left) = self.bytes_left.take().map_or_else(|| self.length(input), |left| Ok(Some(left)))? else {
             return Ok(false);
@@ -130,7 +130,7 @@ impl Parser {
         Ok(Some(length + 2))
     }
 
-    /// The first line without its end, and its length with it.
+    /// Returns the first line without its line ending, and the line's length including the ending.
     fn line<'a>(&mut self, input: &'a [u8]) -> Result<Option<(&'a [u8], usize)>, Malformed> {
         let input = &input[..input.len().min(LINE_BYTES_MAX + 1)];
         let Some(further) = memchr::memchr(b'\n', &input[self.searched..]) else {
@@ -159,7 +159,7 @@ fn inline(mut line: &[u8]) -> Result<Vec<Bytes>, Malformed> {
     if words.first().is_some_and(is_http) { Err(Malformed::Http) } else { Ok(words) }
 }
 
-/// Adds to the word the bytes before the closing quote, and returns those after it.
+/// Appends the bytes before the closing quote to `word`, and returns the bytes after the quote.
 fn quoted<'a>(quote: u8, mut line: &'a [u8], word: &mut Vec<u8>) -> Result<&'a [u8], Malformed> {
     let digit = |byte: &u8| char::from(*byte).to_digit(16).map_or(0, |digit| digit as u8);
     loop {

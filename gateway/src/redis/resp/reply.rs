@@ -57,7 +57,7 @@ impl Reply {
         value.map_or(Self::Nil, Self::Bulk)
     }
 
-    /// About how much memory it takes.
+    /// Returns the approximate size of the reply in memory.
     pub(crate) fn bytes(&self) -> usize {
         let content = match self {
             Self::Bulk(bytes) => bytes.len(),

@@ -173,7 +173,7 @@ impl Queue {
     }
 }
 
-/// These keys of a bucket may have changed, or all if None.
+/// Wakes the waiters of the keys of a bucket that may have changed. `None` stands for all keys.
 fn changed(waiters: &Arc<Waiters>, db: usize, keys: Option<Vec<Bytes>>) {
     let State { queues, clock } = &mut *waiters.state.lock();
     let all = || queues.keys().filter(|name| name.0 == db).map(|(_, key)| key.clone()).collect();
@@ -209,7 +209,8 @@ impl Waiters {
         }
     }
 
-    /// False if none is needed. The task of the queue must then end.
+    /// Begins a round of attempts for the queue of a key. Returns `false` if no round is needed; the queue's task must
+    /// then end.
     fn begin_round(&self, name: &Name) -> bool {
         let mut state = self.state.lock();
         let queue = state.queues.get_mut(name).expect("a queue stays while it is served");

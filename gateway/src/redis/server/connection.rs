@@ -76,7 +76,7 @@ struct Connection {
     /// The answers that are due, all to `PUBLISH` or all to transactions. There are none while commands on keys run.
     queued: Vec<(BoxFuture<'static, Answer>, Unread)>,
     are_messages: bool,
-    /// Of the pops that were answered since the last input.
+    /// The acknowledgements of the pops that were answered since the last input.
     unacknowledged: Vec<Acknowledgement>,
     read_bytes: usize,
     /// The deadline for the rest of a partly received command.

@@ -103,7 +103,8 @@ impl Session {
     }
 }
 
-/// How likely it is that so many different partitions, `drawn` from `all`, are among `some`.
+/// Returns the probability that `drawn` different partitions, drawn at random from `all`, are all in a given set of
+/// `some`.
 fn chance(drawn: usize, some: usize, all: usize) -> f64 {
     (0..drawn).map(|before| (some - before) as f64 / (all - before) as f64).product()
 }

@@ -26,7 +26,7 @@ pub(crate) enum Operation {
     Diff,
 }
 
-/// What becomes of the result.
+/// Whether the result of a set operation is returned, stored or counted.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Output {
     Shown,

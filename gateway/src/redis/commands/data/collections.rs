@@ -43,7 +43,7 @@ pub(crate) fn one(found: &Found, kind: Kind, _: &[Bytes], reply: fn(Option<&[Byt
     Ok(reply(found.words.get(..kind.width())))
 }
 
-/// The same for each of several names.
+/// Returns an array with one reply for each of `names`, which `reply` makes from the entry of that name.
 pub(crate) fn each(found: &Found, kind: Kind, names: &[Bytes], reply: fn(Option<&[Bytes]>) -> Reply) -> Answer {
     let by_name: HashMap<_, _> = found.words.chunks(kind.width()).map(|entry| (&entry[0], entry)).collect();
     let replies = Reply::Array(names.iter().map(|name| reply(by_name.get(name).copied())).collect());

@@ -34,7 +34,7 @@ pub(crate) struct Scan<'a> {
     options: Result<(u64, Option<&'a Bytes>), Error>,
 }
 
-/// A reply, and its cursor with the name that it stands for.
+/// The reply for one page, and the next cursor with the entry name that the cursor stands for.
 type Page = (Reply, Option<(u64, Bytes)>);
 
 impl<'a> Scan<'a> {
@@ -62,7 +62,7 @@ impl<'a> Scan<'a> {
         Ok((self.page(&unless_stream(found)?)?, read.siblings().len()))
     }
 
-    /// It reads one entry more than the page has, for the cursor.
+    /// Returns the query for one page. The query reads one entry more than the page has, to find the next cursor.
     fn query(&self, from: Option<Bytes>) -> Query {
         let count = self.options.as_ref().map_or(0, |(count, _)| *count);
         let (select, count) = match from {

@@ -1,4 +1,4 @@
-//! List commands that look at the list before they change it. A search costs the entries that it passes.
+//! List commands that read the list before they change it. A search's cost grows with the entries that it passes.
 
 use bytes::Bytes;
 use quorate_client::Kind::List;

@@ -50,7 +50,7 @@ pub(crate) fn smove(space: &mut Workspace, args: &[Bytes]) -> Answer {
     Ok(Reply::count(found.words.len()))
 }
 
-/// `RENAME`, and `RENAMENX` if it may not replace.
+/// Runs `RENAME`, or `RENAMENX` if `may_replace` is false.
 pub(crate) fn rename(space: &mut Workspace, args: &[Bytes], may_replace: bool) -> Answer {
     if !space.cell(&args[0])?.exists() {
         return Err(Inapplicable::NoSuchKey.into());

@@ -13,7 +13,7 @@ use super::streams::unless_stream;
 use crate::redis::engine::Cell;
 use crate::redis::resp::{Answer, Error, REPLY_BYTES_MAX, Reply, SYNTAX, TOO_LONG, WORD_BYTES, integer, option};
 
-/// Reading one entry by its rank costs as much as reading so many in a row.
+/// Reading one entry by its rank costs as much as reading this number of consecutive entries.
 const LOOKUP_ENTRIES: usize = 8;
 
 pub(crate) fn entries(cell: &mut Cell, kind: Kind, args: &[Bytes]) -> Answer {
@@ -38,7 +38,7 @@ pub(crate) fn entries(cell: &mut Cell, kind: Kind, args: &[Bytes]) -> Answer {
     }
 }
 
-/// The words of so many distinct entries. With a negative count they may repeat.
+/// Draws `count` distinct entries at random, and returns their words. With a negative count, entries may repeat.
 fn draw(cell: &mut Cell, kind: Kind, count: i64) -> Result<Vec<Bytes>, Error> {
     let len = unless_stream(cell.query(Query::all(kind).counting())?)?.len as usize;
     let (mut random, wanted) = (StdRng::seed_from_u64(cell.random()), count.unsigned_abs() as usize);

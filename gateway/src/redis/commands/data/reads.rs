@@ -84,7 +84,7 @@ impl Begun {
         self.shown.reply(self.found, args)
     }
 
-    /// The same, but of a list of entries only the first page.
+    /// Returns the reply, but only the first page of a list of entries. The second value streams the other pages.
     pub(crate) async fn streamed(
         self,
         args: &[Bytes],

@@ -69,7 +69,7 @@ pub(crate) fn zrank(member: &Bytes, from: End) -> Asked {
     Ok(Read(query, Shown::With(|mut found, _| Ok(found.ranks.next().map_or(Reply::Nil, Reply::count)))))
 }
 
-/// What the ends of a range are.
+/// The kind of the bounds of a range.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum By {
     Rank,

@@ -103,7 +103,7 @@ pub(crate) fn is_stream(cell: &mut Cell) -> bool {
     matches!(open(cell), Ok(Some(_)))
 }
 
-/// What a command on a hash has found.
+/// Passes on the result of a query on a hash, or fails with a type error if the hash holds a stream.
 pub(crate) fn unless_stream(found: Found) -> Result<Found, Error> {
     if found.is_stream { Err(Inapplicable::WrongType.into()) } else { Ok(found) }
 }
@@ -136,7 +136,7 @@ struct Options {
 }
 
 impl Options {
-    /// Also returns the arguments behind them.
+    /// Parses the options, and also returns the arguments that follow them.
     fn parse(mut args: &[Bytes], is_add: bool) -> Result<(Self, &[Bytes]), Error> {
         let mut options = Self::default();
         while let [name, rest @ ..] = args {
@@ -179,7 +179,7 @@ impl Options {
         }))
     }
 
-    /// Returns how many entries it has removed.
+    /// Trims the stream, and returns the number of removed entries.
     fn trim(&self, cell: &mut Cell, len: u64) -> Result<u64, Error> {
         let mut count = match self.keep {
             None => 0,
@@ -316,7 +316,8 @@ impl<'a> Reading<'a> {
     }
 }
 
-/// The last arguments of an `XREAD`, with each `$` replaced by what it means now. It waits with those.
+/// Returns the last arguments of an `XREAD`, with each `$` replaced by the id that it means now. A blocking `XREAD`
+/// waits with these ids.
 pub(crate) fn fixed_ids(space: &mut Workspace, args: &[Bytes]) -> Answer {
     Ok(Reply::Array(Reading::parse(args)?.starts(space)?.into_iter().map(Id::reply).collect()))
 }

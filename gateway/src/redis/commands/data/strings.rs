@@ -54,7 +54,7 @@ pub(crate) fn get(cell: &mut Cell, _: &[Bytes]) -> Answer {
     Ok(Reply::value(cell.value()?))
 }
 
-/// Of `MGET`, for which another type is no error.
+/// Reads one key for `MGET`, which answers nil for a key of another type instead of an error.
 pub(crate) fn string_or_nil(cell: &mut Cell, _: &[Bytes]) -> Answer {
     Ok(Reply::value(cell.value().unwrap_or_default()))
 }
@@ -178,7 +178,7 @@ fn write_at(cell: &mut Cell, offset: usize, bytes: &[u8]) -> Answer {
     strlen(cell, &[])
 }
 
-/// What `INCR` and `INCRBY` add, or with `sign` -1 `DECR` and `DECRBY`.
+/// Returns the amount that `INCR` and `INCRBY` add, or with `sign` -1 the amount that `DECR` and `DECRBY` add.
 pub(crate) fn amount(sign: i64, args: &[Bytes]) -> Result<i64, Error> {
     let amount = args.first().map_or(Ok(1), |amount| integer(amount))?;
     amount.checked_mul(sign).ok_or(Error::invalid("decrement would overflow"))

@@ -14,7 +14,7 @@ use crate::redis::commands::table::{Command, Run};
 use crate::redis::engine::{Caller, JobKind, Name, Workspace};
 use crate::redis::resp::{Answer, Error, integer, option};
 
-/// What a command does in a workspace, given all its arguments.
+/// The function that runs a command in a workspace, given all the command's arguments.
 pub(crate) type Within = fn(&mut Workspace, &[Bytes]) -> Answer;
 
 /// How long a command waits while its answer is nil. Zero is for ever, and None not at all.
@@ -22,30 +22,30 @@ pub(crate) type Timeout = fn(&[Bytes]) -> Result<Option<Duration>, Error>;
 
 #[derive(Clone, Copy)]
 pub(crate) struct Across {
-    /// It never waits: that is how a blocking command runs within `MULTI` or a script.
+    /// Runs the command without waiting. A blocking command runs in this way within `MULTI` or a script.
     pub(crate) run: Within,
     pub(crate) keys: KeySpec,
     pub(crate) writes: bool,
     pub(crate) timeout: Option<Timeout>,
 }
 
-/// Which arguments are keys.
+/// Says which arguments of a command are keys.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum KeySpec {
     All,
     AllButLast,
     FirstTwo,
     EveryOther,
-    /// As many as the argument at this index says, behind it.
+    /// The argument at this index gives the number of keys, and the keys follow it.
     Counted(usize),
     /// The first, and then counted ones.
     FirstAndCounted,
-    /// Half of those behind `STREAMS`.
+    /// The keys are the first half of the arguments after `STREAMS`.
     Streams,
 }
 
 impl KeySpec {
-    /// Of arguments that are wrong, any of them.
+    /// Returns the arguments that are keys. If the arguments are malformed, the result may be any of them.
     pub(crate) fn of(self, args: &[Bytes]) -> Vec<&Bytes> {
         match self {
             Self::All => args.iter().collect(),
@@ -108,13 +108,13 @@ impl Caller {
             .inspect(move |answer| caller.ended((command, begun), &call.0, answer, Some(*call.1.lock())))
     }
 
-    /// The same for a command that could also run key by key.
+    /// Runs a command that could also run key by key as one transaction.
     pub(crate) async fn run_atomically(self: &Arc<Self>, command: OnKeys, args: Vec<Bytes>) -> Answer {
         let names = self.declared_by(command, &args);
         self.transact(JobKind::Commands, names, move |space| space.run_on_keys(command, &args)).await
     }
 
-    /// The keys that a command names, each with whether it may read it.
+    /// Returns the keys that a command names, each with whether the command may read that key.
     pub(crate) fn declared(&self, command: &Command, args: &[Bytes]) -> Vec<(Name, bool)> {
         match command.run {
             Run::Keys(on_keys) => self.declared_by(on_keys, args),

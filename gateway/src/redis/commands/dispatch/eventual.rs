@@ -52,7 +52,7 @@ impl Caller {
             (true, true) if merges => {
                 let expire = Command::Expire(cell.expires_ms().map(i64::unsigned_abs));
                 match self.bucket.edit(key, expire).merging().await {
-                    // It has counts, or the coordinator is of an earlier release.
+                    // The key holds counts, or the coordinator is of an earlier release.
                     Err(error) if is_inapplicable(&error) => return Ok(None),
                     written => _ = written?,
                 }

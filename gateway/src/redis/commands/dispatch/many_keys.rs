@@ -24,7 +24,7 @@ use crate::failure::Kind::Invalid;
 use crate::redis::engine::{AT_ONCE_MAX, CONFLICTS_MIN, Caller, Lock, in_bulk, read_version};
 use crate::redis::resp::{Answer, Error, OK, REPLY_BYTES_MAX, Reply, TOO_LONG};
 
-/// What a read has found of a key.
+/// The state of a key that a read has found.
 struct Version {
     token: Token,
     exists: bool,
@@ -122,7 +122,7 @@ impl Caller {
     async fn run_key_by_key(self: &Arc<Self>, command: OnKeys, args: &[Bytes]) -> Answer {
         let mut parts: Vec<&[Bytes]> = command.shape.split(args).collect();
         if command.method.writes() {
-            // Of a key that is named twice, the last counts.
+            // If a key is named twice, the last occurrence counts.
             parts.reverse();
             parts.sort_by_key(|part| &part[0]);
             parts.dedup_by_key(|part| &part[0]);

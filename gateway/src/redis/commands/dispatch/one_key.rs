@@ -31,7 +31,7 @@ pub(crate) enum Method {
     Read,
     /// Reads a key of any type, but no entries.
     Peek,
-    /// Reads entries, or counts them.
+    /// The command reads entries of a collection, or counts them.
     Query(fn(&[Bytes]) -> Asked),
     Scan(Kind),
     Write,
@@ -45,7 +45,7 @@ pub(crate) enum Method {
     Merge,
     /// Reads entries in steps that depend on each other. That is a transaction.
     Search,
-    /// The same, and changes them.
+    /// The command reads entries in steps that depend on each other, and changes them. It runs as a transaction.
     Rewrite,
 }
 
@@ -55,21 +55,21 @@ impl Method {
     }
 }
 
-/// Which arguments are keys, and how their answers become one.
+/// Says which arguments are keys, and how the answers for the keys are combined.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Shape {
     /// The first.
     One,
-    /// All; the answer is a list.
+    /// All arguments are keys, and the answer is a list.
     List,
-    /// All; the answer is a sum.
+    /// All arguments are keys, and the answer is a sum.
     Sum,
     /// Every other argument; the answer is OK.
     Pairs,
 }
 
 impl Shape {
-    /// Each key, followed by its arguments.
+    /// Splits `args` into chunks, each a key followed by its own arguments.
     pub(crate) fn split(self, args: &[Bytes]) -> std::slice::Chunks<'_, Bytes> {
         args.chunks(match self {
             Self::One => args.len(),
@@ -93,7 +93,7 @@ impl Shape {
 }
 
 impl OnKeys {
-    /// Whether it replaces a key with these arguments, whatever the key holds.
+    /// Returns whether the command, with these arguments, replaces a key regardless of the key's current value.
     pub(crate) fn is_blind(self, args: &[Bytes], now_ms: u64) -> bool {
         let mut cell = Cell::new(Body::Tombstone, now_ms);
         matches!(self.method, Method::Write)
@@ -255,7 +255,7 @@ impl Caller {
     }
 }
 
-/// `INCR` and its like, as nodes run them at any level.
+/// Plans `INCR` or a similar command as an edit that nodes run at any level.
 pub(crate) fn counted(sign: i64, args: &[Bytes]) -> Planned {
     Ok(Edit(Command::Add(Counter::Value, amount(sign, args)?), number))
 }

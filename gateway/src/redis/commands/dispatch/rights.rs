@@ -20,7 +20,7 @@ impl Caller {
             "flushall" => self.gateway.databases().into_iter().try_for_each(|db| self.require(flush, db, b"")),
             "flushdb" | "script|flush" => self.require(flush, db, b""),
             "publish" | "spublish" => self.require(Write, db, &args[0]),
-            // It checks its target itself, which may be in another database.
+            // `COPY` checks its target itself, because the target may be in another database.
             "copy" => self.require(Read, db, &args[0]),
             name => command.keys(args).into_iter().enumerate().try_for_each(|(index, key)| {
                 let is_source = !command.writes() || (index > 0 && name.ends_with("store"));

@@ -11,7 +11,7 @@ use crate::redis::engine::Workspace;
 use crate::redis::engine::scripts::limits::Limits;
 use crate::redis::resp::{Answer, Error, Reply, float};
 
-/// They may run within `MULTI`, but not within a script.
+/// The commands that may run within `MULTI`, but not within a script.
 const FORBIDDEN: [&str; 6] = ["client", "config", "role", "script", "unwatch", "wait"];
 
 pub(crate) struct Commands<'a> {
@@ -31,7 +31,7 @@ impl Host for Commands<'_> {
         self.space.check().ok().map(|()| to_script(reply, is_resp3))
     }
 
-    /// Any user can write these lines, so no level shows by default.
+    /// Logs a line of a script. Any user can write such lines, so by default none is shown, whatever its level.
     fn log(&mut self, level: u8, line: &str) {
         tracing::debug!(target: "quorate_gateway::redis::scripts::host", level, line, "script logs");
     }
@@ -57,7 +57,7 @@ impl Commands<'_> {
     }
 }
 
-/// What a client of that protocol would read.
+/// Converts a reply to the Lua value that a client of RESP2 or RESP3 would read.
 fn to_script(reply: Reply, is_resp3: bool) -> Lua {
     let all = |items: Vec<Reply>| items.into_iter().map(|item| to_script(item, is_resp3)).collect::<Vec<_>>();
     match (reply, is_resp3) {

@@ -23,13 +23,13 @@ const COALESCED_WORDS_MAX: usize = 4 * OPERATION_ENTRIES_MAX;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Changes {
-    /// Each command with its result.
+    /// The commands that have changed the collection, each with its result.
     log: Vec<(Command, Bytes)>,
-    /// After how many of them the key was last empty.
+    /// The number of commands in `log` after which the key was last empty.
     emptied_after: Option<usize>,
     /// The entries before them, if the key held a list.
     list_len: usize,
-    /// They apply to a copy of the version that another key had.
+    /// Whether the commands apply to a copy of the version that another key had.
     pub(crate) is_copy: bool,
 }
 
@@ -65,7 +65,7 @@ impl Changes {
         copy
     }
 
-    /// The commands as they ran, for a bulk transaction.
+    /// Returns the commands as they ran, without coalescing, for a bulk transaction.
     pub(crate) fn into_all(self) -> Vec<Command> {
         self.log.into_iter().flat_map(|(command, _)| pieces(command)).collect()
     }
@@ -111,7 +111,7 @@ impl Changes {
 /// The words of some entries by their names. A removed one has none.
 type Entries = BTreeMap<Bytes, Vec<Bytes>>;
 
-/// What a command has made of the entries that it changed, if its result tells that.
+/// Returns the new state of the entries that a command has changed, if the command's result reveals that state.
 fn effect(command: &Command, result: &Bytes) -> Option<Entries> {
     Some(match command {
         Command::Put { kind, words, only, .. } if *only == Only::default() => {

@@ -19,7 +19,7 @@ use crate::redis::resp::Error;
 
 const READ_MICROS: u64 = 2_000_000;
 
-/// Unless it is given its copy, it reads one upon its first step.
+/// A transaction's private copy of a large collection. Unless the copy is given, the draft reads it on first use.
 pub(crate) struct Draft {
     gateway: Arc<Gateway>,
     name: (usize, Bytes),

@@ -16,7 +16,7 @@ pub(crate) struct ListDiff {
     front: VecDeque<Bytes>,
     kept: Vec<Range<usize>>,
     back: VecDeque<Bytes>,
-    /// By old index.
+    /// The replaced elements, by their old index.
     replaced: BTreeMap<usize, Bytes>,
 }
 
@@ -38,7 +38,7 @@ impl ListDiff {
                 self.remove(kept.end..len);
                 self.remove(0..kept.start);
             }
-            // They descend.
+            // The indexes are in descending order.
             Command::Remove { names, .. } => {
                 names.iter().flat_map(|it| integer(it)).for_each(|it| self.remove(span(it, it, len)))
             }
@@ -74,7 +74,8 @@ impl ListDiff {
         self.back.get_mut(rank).into_iter().for_each(|it| it.clone_from(&value));
     }
 
-    /// The list is never empty between them, so it keeps its expiry.
+    /// Returns the commands that have the net effect. The list is never empty between two commands, so it keeps its
+    /// expiry.
     pub(crate) fn commands(self) -> Vec<Command> {
         let Self { old_len, front, kept, back, replaced } = self;
         let Some((first, end)) = kept.first().zip(kept.last()).map(|(first, last)| (first.start, last.end)) else {

@@ -37,7 +37,7 @@ pub(crate) type Tried = Result<Answer, Inapplicable>;
 /// The steps of one run.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Trial {
-    /// With it, every step is taken at once, and nothing is guessed.
+    /// The draft of the collection. With a draft, the trial takes every step at once and guesses nothing.
     pub(crate) draft: Option<Arc<Mutex<Draft>>>,
     /// The steps that a node has tried, and the answers that this run has not used yet.
     tried: Arc<[Step]>,

@@ -22,7 +22,7 @@ use crate::redis::engine::Gateway;
 
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// When a batch is given up.
+/// The time after which the sending of a batch is given up.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A batch of this size takes no further message.
@@ -41,11 +41,11 @@ pub(crate) struct Links {
 
 #[derive(Default)]
 struct Outbox {
-    /// Each with the publisher that waits for its count.
+    /// The queued publications, each with the publisher that waits for its count of subscribers.
     queued: VecDeque<(Publication, Option<oneshot::Sender<u64>>)>,
     bytes: usize,
     batches: u64,
-    /// Whether a task empties it.
+    /// Whether a task is emptying the outbox.
     is_sending: bool,
     is_stalled: bool,
 }
@@ -119,7 +119,7 @@ async fn empty_outbox(gateway: &Gateway, peer: NodeId) {
 }
 
 impl Links {
-    /// If there is none, the task of the outbox must end.
+    /// Takes the next batch from the outbox for `peer`. If there is none, the task of the outbox must end.
     fn next_batch(&self, peer: NodeId) -> Option<(Batch, Vec<Option<oneshot::Sender<u64>>>)> {
         let mut outboxes = self.outboxes.lock();
         let (outbox, mut bytes, mut count) = (outboxes.get_mut(&peer)?, 0, 0);

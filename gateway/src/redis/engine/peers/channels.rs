@@ -1,7 +1,7 @@
 //! Channels: publish and subscribe, across the nodes of a cluster. Nothing is stored.
 //!
-//! **Promise.** A subscriber gets a message at most once, and those of one publisher in their order. While the nodes
-//! reach each other, it gets every message that is published after its subscription was confirmed.
+//! **Promise.** A subscriber gets a message at most once, and the messages of one publisher in their order. While the
+//! nodes reach each other, a subscriber gets every message that is published after its subscription was confirmed.
 //!
 //! **Rules.**
 //! - Only its own node knows a subscription. So a [`broadcast`] takes each message to all nodes, and `PUBSUB` asks all.
@@ -33,15 +33,15 @@ pub(super) const ENTRY_BYTES: usize = 256;
 
 #[derive(Default)]
 pub(crate) struct Channels {
-    /// For each [`Kind`], by name.
+    /// The subscriptions of each [`Kind`], by channel name or pattern.
     pub(super) subscriptions: Mutex<[HashMap<Bytes, Subscriptions>; 3]>,
     pub(super) links: broadcast::Links,
 }
 
-/// By the id of the connection.
+/// The subscribers of one channel or pattern, by connection id.
 type Subscriptions = HashMap<i64, (Arc<Party>, Arc<Mailbox>)>;
 
-/// What is subscribed to.
+/// The kind of a subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Kind {
     Channel,
@@ -62,7 +62,7 @@ pub(super) struct Publication {
     from: Party,
     kind: Kind,
     channel: Bytes,
-    /// Without one, the subscribers are only counted.
+    /// The message. Without a message, the subscribers are only counted.
     message: Option<Bytes>,
 }
 
@@ -81,7 +81,7 @@ pub(crate) fn check_length(name: &[u8]) -> Result<(), Error> {
 }
 
 impl Kind {
-    /// What all channels of a subscription begin with.
+    /// Returns the prefix with which all channels of the subscription `name` begin.
     pub(super) fn prefix(self, name: &[u8]) -> &[u8] {
         if self == Self::Pattern { glob::prefix(name) } else { name }
     }
@@ -114,7 +114,7 @@ impl Publication {
                 || may(to, Right::Read, &self.from.bucket) && may(&self.from, Right::Write, &to.bucket))
     }
 
-    /// Gives it to the subscribers of this node, and counts them.
+    /// Delivers the publication to the subscribers on this node, and returns their number.
     pub(super) fn deliver(&self, gateway: &Gateway) -> u64 {
         let (all, mut count) = (gateway.channels.subscriptions.lock(), 0);
         let named = all[self.kind as usize].get(&self.channel).map(|found| (self.kind, None, found));

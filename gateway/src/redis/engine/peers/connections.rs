@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use crate::redis::engine::Gateway;
 
-/// The ids of a node's connections begin at its number times this, so they differ within a cluster.
+/// The connection ids of a node begin at the node's number times this constant, so they differ within a cluster.
 const IDS_PER_NODE: i64 = 10_000_000_000;
 
 /// Keeps ids below 2^53, for JavaScript.
@@ -43,12 +43,12 @@ pub(crate) struct Details {
     pub(crate) db: usize,
     pub(crate) is_resp3: bool,
     pub(crate) is_blocked: bool,
-    /// To channels, patterns and shard channels.
+    /// The numbers of subscriptions to channels, patterns and shard channels.
     pub(crate) subscriptions: [usize; 3],
     pub(crate) last_command: Option<(&'static str, Instant)>,
 }
 
-/// Which connections are wanted.
+/// Selects the connections to list.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Filter {
     All,

@@ -19,7 +19,7 @@ const POLL_EVERY: Duration = Duration::from_millis(250);
 
 #[derive(Default)]
 pub(crate) struct Members {
-    /// Where each listened when it was last reached.
+    /// The addresses at which each member listened when it was last reached.
     pub(crate) addresses: Mutex<BTreeMap<NodeId, ScopedDoors>>,
     /// The last result of [`Gateway::is_cut_off`], so that not every command computes it.
     pub(crate) was_cut_off: AtomicBool,

@@ -28,18 +28,18 @@ const MAILBOX_BYTES_MAX: usize = 32 << 20;
 /// Most different patterns of a node. Every message is compared with each.
 const PATTERNS_MAX: usize = 16_384;
 
-/// Dropping it ends its subscriptions.
+/// The subscriptions of one connection. Dropping the subscriber ends them.
 pub(crate) struct Subscriber {
     listed: Arc<Listed>,
-    /// For each [`Kind`], with their memory.
+    /// The subscribed names of each [`Kind`], with their memory reservations.
     names: [BTreeMap<Bytes, Unread>; 3],
     mailbox: Arc<Mailbox>,
-    /// While it has subscriptions, the node does not evict the connection as idle.
+    /// Held while the connection has subscriptions, so that the node does not evict the connection as idle.
     busy: Option<Arc<()>>,
 }
 
 pub(crate) struct Mailbox {
-    /// None once it is closed.
+    /// The pushes that wait to be sent. `None` once the mailbox is closed.
     pushes: Mutex<Option<Pushes>>,
     slot: Arc<ConnectionSlot>,
     reader: AtomicWaker,
@@ -87,7 +87,7 @@ impl Subscriber {
         self.mailbox.pushes.lock().as_ref().map(drop).ok_or(io::ErrorKind::ConnectionAborted.into())
     }
 
-    /// Takes the oldest pushes, until they have so many bytes.
+    /// Takes the oldest pushes from the mailbox, until their total size reaches `bytes`.
     pub(crate) fn take(&self, bytes: usize) -> Vec<Reply> {
         let (mut pushes, mut taken) = (self.mailbox.pushes.lock(), Vec::new());
         let Some(pushes) = &mut *pushes else { return taken };
@@ -128,7 +128,7 @@ impl Subscriber {
         Ok(self.note_counts())
     }
 
-    /// Without names, ends all subscriptions of the kind.
+    /// Ends the subscriptions to `names`, or all subscriptions of the kind if `names` is empty.
     pub(crate) fn unsubscribe(&mut self, kind: Kind, names: &[Bytes]) -> Answer {
         const WORDS: [&str; 3] = ["unsubscribe", "punsubscribe", "sunsubscribe"];
         let names = if names.is_empty() { self.names[kind as usize].keys().cloned().collect() } else { names.to_vec() };

@@ -28,7 +28,7 @@ pub(crate) struct Running {
     memory: OnceLock<Reserve>,
 }
 
-/// Of one run.
+/// The limits of one run of a script.
 pub(crate) struct Limits {
     caller: Arc<Caller>,
     deadline: Mutex<Instant>,

@@ -98,7 +98,7 @@ fn existing(gateway: &Gateway) -> Option<Bucket> {
     gateway.property(BUCKET, |_| gateway.client.bucket(BUCKET).level(Level::Linearizable))
 }
 
-/// It has the replicas of database 0, in the same regions.
+/// Returns the script bucket, and creates it if needed. The bucket has the replicas of database 0, in the same regions.
 async fn created(gateway: &Gateway) -> Result<Bucket, Error> {
     let name: BucketName = BUCKET.parse().expect("it is a name");
     let settings = |first: BucketSpec| {

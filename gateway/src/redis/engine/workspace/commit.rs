@@ -25,7 +25,7 @@ const LARGE_DEADLINE: Duration = Duration::from_secs(30);
 /// A transaction of more keys is a bulk transaction: its further round costs less than all names in each vote.
 const PLAIN_KEYS_MAX: usize = V18_TRANSACTION_KEYS_MAX;
 
-/// What the deadline of a bulk transaction allows for each key and each entry.
+/// The time that the deadline of a bulk transaction allows for each key and for each entry.
 const KEY_MS: u64 = 10;
 const ENTRY_MS: u64 = 1;
 
@@ -62,7 +62,7 @@ impl Workspace {
         Ok(())
     }
 
-    /// Checks that its keys and ranges are still as they were read. The workspace is empty afterwards.
+    /// Checks that the workspace's keys and ranges are still as they were read. The workspace is empty afterwards.
     pub(crate) async fn validate(&mut self) -> Result<(), Error> {
         let (caller, copies) = (&self.caller()?, std::mem::take(&mut self.copies));
         let checks = copies.iter().filter_map(|(name, copy)| Some(check(caller, name, copy.token?)));
@@ -77,7 +77,7 @@ impl Workspace {
         Ok(())
     }
 
-    /// None if a plain transaction will do.
+    /// Returns the settings of a bulk transaction, or `None` if a plain transaction is enough.
     fn bulk(&self, caller: &Caller) -> Option<Bulk> {
         // One round may not be able to rewrite the pages of many entries.
         let is_large = |Copy { cell, .. }: &Copy| {

@@ -26,7 +26,7 @@ const NOT_FINALIZED: Error =
     Error::invalid("a transaction can list keys only after `quorate upgrade finalize`; not applied");
 
 impl Workspace {
-    /// The keys with a prefix that exist for the transaction, in those of these partitions that there are.
+    /// Returns the keys with `prefix` that exist for the transaction, in those of `partitions` that exist.
     pub(crate) fn list(&mut self, db: usize, partitions: Range<u16>, prefix: &[u8]) -> Result<BTreeSet<Bytes>, Error> {
         let caller = self.caller()?;
         let listing = self.listing(&caller, db, &partitions, prefix).map_err(|error| self.abort(error))?;
@@ -50,7 +50,7 @@ impl Workspace {
         keys.filter(|(_, listed)| listed.is_hidden).map(|(key, _)| key.clone())
     }
 
-    /// The prefixes that it has listed.
+    /// Returns the prefixes that the workspace has listed.
     pub(crate) fn listed(&self) -> impl Iterator<Item = Name> {
         self.listings.iter().map(|(db, listing)| (*db, listing.range.prefix.clone()))
     }

@@ -27,7 +27,8 @@ use crate::redis::resp::{Answer, Error, Reply};
 const ACKNOWLEDGED_AFTER: Duration = Duration::from_secs(10);
 const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The connection sends it upon further input. If it is dropped, the entry is delivered again.
+/// Acknowledges a popped entry. The connection sends the acknowledgement upon further input. If the sender is dropped,
+/// the entry is delivered again.
 pub(crate) type Acknowledgement = oneshot::Sender<()>;
 
 /// Where a popped entry is kept.
@@ -41,7 +42,7 @@ impl Gateway {
         self.node.config().redis.redeliver.iter().map(String::as_bytes)
     }
 
-    /// None for an ordinary key.
+    /// Returns the key of the hash that holds a list's unacknowledged entries, or `None` for an ordinary key.
     pub(super) fn pending_hash(&self, list: &[u8]) -> Option<Bytes> {
         self.redelivered_lists().any(|it| it == list).then(|| [list, b":quorate-pending"].concat().into())
     }

@@ -31,7 +31,7 @@ pub(super) struct Waiter {
     pub(super) answer: Mutex<Option<Sender<Answer>>>,
     command: &'static Command,
     args: Vec<Bytes>,
-    /// The arguments that are the keys it waits for.
+    /// The range of the arguments that are the keys for which the command waits.
     sources: Range<usize>,
     /// Where its last run has kept the entry, if that may be delivered again.
     pub(super) pending: parking_lot::Mutex<Option<Pending>>,
@@ -91,7 +91,7 @@ impl Waiter {
         Ok((Self { waiters, caller, wants, answer, command, args, sources, pending }, answered))
     }
 
-    /// The keys that it waits for.
+    /// Returns the keys for which the command waits.
     pub(super) fn names(&self) -> impl Iterator<Item = Name> {
         self.args[self.sources.clone()].iter().map(|key| (self.caller.db, key.clone()))
     }
@@ -139,7 +139,7 @@ impl Waiter {
         answered.await.unwrap_or(Ok(Reply::NilArray))
     }
 
-    /// Its transaction is queued at the first poll.
+    /// Runs the blocking command again. The command's transaction is queued at the first poll of the future.
     pub(super) async fn try_again(
         self: &Arc<Self>,
         mut locked: MutexGuard<'_, Option<Sender<Answer>>>,
@@ -171,7 +171,8 @@ impl Waiter {
         Ok(None)
     }
 
-    /// As in Redis, a key that has got another type meanwhile counts as empty.
+    /// Runs the command on the first of its keys that is not empty. As in Redis, a key that has got another type
+    /// meanwhile counts as empty.
     fn run_again(&self, space: &mut Workspace) -> Answer {
         let Some(key) = self.first_filled(space)? else {
             return if self.wants == Wants::Stream { self.read_again(space) } else { Ok(Reply::NilArray) };

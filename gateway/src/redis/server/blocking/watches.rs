@@ -1,7 +1,7 @@
 //! The watches that wake blocking commands: one for each key, and one for the whole bucket if there are many keys.
 //!
-//! They have the rights of the node, and read no value. A new watch first tells that all its keys may have changed. So
-//! it may begin after a command has found its key empty.
+//! The watches have the rights of the node, and read no value. A new watch first reports that all its keys may have
+//! changed. So a watch may begin after a command has found its key empty.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -31,7 +31,7 @@ type Watched = (usize, Option<Bytes>);
 /// Keeps a watch running.
 pub(super) type Use = Arc<()>;
 
-/// Each with the ticks since its last use.
+/// The active watches, each with the number of ticks since its last use.
 #[derive(Default)]
 pub(super) struct Watches(Mutex<HashMap<Watched, (Use, usize)>>);
 
