@@ -290,8 +290,8 @@ async fn prune(pruner: &mut Pruner, retired: Option<u32>, is_dry_run: bool) -> R
     pruner.run(retired, is_dry_run, &mut |keys| display.at(keys, "")).await.inspect(|_| display.end())
 }
 
-/// In a place that several clusters have used, the last backup may not be the one that is meant. After a disaster it
-/// is often that of the new cluster, which has no keys yet, or the first few.
+/// Refuses the last backup if it may not be the one that the user means, in a place that several clusters have used.
+/// After a disaster the last backup is often that of the new cluster, which has no keys yet, or only the first few.
 async fn check_choice(archive: &Archive, last: &Manifest, destroys: bool, is_whole: bool) -> Result<(), CliError> {
     let last = &Summary::from(last.clone());
     let told = |it: &Summary| format!("backup {} has {} of {}", it.number, output::Count(it.keys, "key"), it.cluster);

@@ -67,7 +67,7 @@ pub(crate) struct BankCommand {
     history: Option<PathBuf>,
 }
 
-/// What `--output json` prints.
+/// The fields that `--output json` prints.
 #[derive(Serialize)]
 struct BankFields {
     outcome: &'static str,

@@ -38,7 +38,7 @@ use crate::error::exit::Exit;
 use crate::output::{self, Columns};
 use crate::process;
 
-/// Workers of a closed loop, and those of an open one, where they only bound what may be under way.
+/// The number of workers of a closed loop, and of an open loop, where the workers only bound the requests in flight.
 const CLIENTS_CLOSED: u16 = 64;
 const CLIENTS_OPEN: u16 = 512;
 const DEFAULT_BUCKET: &str = "default";
@@ -242,7 +242,7 @@ impl Setup {
         Ok(Self { replicas: bucket.replicas, clients, workers })
     }
 
-    /// One target per worker; the workers take the connections in turn.
+    /// Returns one target per worker. The workers take the connections in turn.
     fn targets(&self, bucket: &str, level: Levels) -> Vec<ClientTarget> {
         let clients = self.clients.iter().cycle().take(usize::from(self.workers));
         clients.map(|client| ClientTarget::new(client.bucket(bucket), level)).collect()

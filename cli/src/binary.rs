@@ -6,7 +6,7 @@ pub(crate) fn slowness() -> Option<&'static str> {
         .then_some("this binary is not optimised, and many times slower than the one that `make install` builds")
 }
 
-/// One line for a benchmark's output. `scripts/build-fastest` sets the variable.
+/// Returns one line that describes this build, for a benchmark's output. `scripts/build-fastest` sets `QUORATE_BUILD`.
 pub(crate) fn description() -> &'static str {
     slowness().unwrap_or(match option_env!("QUORATE_BUILD") {
         Some("guided") => "this binary is the fastest build: guided by a profile",

@@ -58,13 +58,13 @@ const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// Deadline of each operation, unless --timeout says otherwise. Shorter than the client's own: a client that waits sees
 /// nothing.
 const DEADLINE: Duration = Duration::from_secs(1);
-/// The same with regions: proposers that compete need several long round trips.
+/// The deadline of an operation in a cluster with regions, where competing proposers need several long round trips.
 const DEADLINE_WITH_REGIONS: Duration = Duration::from_secs(2);
 
 /// Operations of one level that are kept in memory until all is over.
 const OPERATIONS_MAX: f64 = 5_000_000.0;
 const DEFAULT_BUCKET: &str = "default";
-/// What a signal stops.
+/// The name, in messages, of the work that a signal stops.
 const COMPARISON: &str = "the comparison";
 /// How often nodes of clusters of its own ask each other for a sign of life: each tells a delay, and predictions want
 /// many.
@@ -231,7 +231,7 @@ impl From<Failure> for CliError {
     }
 }
 
-/// What `report.json` holds.
+/// The contents of `report.json`.
 #[derive(Serialize)]
 struct ReportFile<'a> {
     #[serde(flatten)]
@@ -240,7 +240,7 @@ struct ReportFile<'a> {
     stores: Vec<serde_json::Value>,
 }
 
-/// What `--output json` prints at the end.
+/// The fields that `--output json` prints at the end.
 #[derive(Serialize)]
 struct ReportFields<'a> {
     outcome: &'static str,
@@ -413,7 +413,7 @@ impl Compare {
     }
 }
 
-/// What there will be to work on, or is.
+/// The cluster that the comparison works on, whether it exists already or will be started.
 struct Found {
     nodes: Vec<NodeId>,
     regions: BTreeMap<NodeId, Region>,
@@ -448,7 +448,7 @@ impl Found {
     }
 }
 
-/// Runs a level, showing how far it is, and has its history judged.
+/// Runs the workload at one level, shows the progress, and checks the history.
 async fn measure_level(
     plan: &Plan,
     entry: Entry<'_>,
@@ -481,7 +481,7 @@ fn planned(fault: &Planned) -> PlannedFault {
     }
 }
 
-/// Reads a history back, and measures it.
+/// Reads a history back from its file, and computes the level's measures.
 fn judge(path: PathBuf, subject: &Subject) -> Result<Level, Failure> {
     let unreadable = |source| Failure::Unreadable { path: path.clone(), source };
     let file = File::open(&path).map_err(|source| unreadable(format::ReadError::Source { line: 1, source }))?;

@@ -232,7 +232,7 @@ impl ClusterFields {
     }
 }
 
-/// What a person is asked before the cluster ends.
+/// Returns the question that the user is asked before the cluster ends.
 fn question(cluster: &Cluster) -> String {
     match &cluster.spec().dir {
         Dir::Temporary => "end the cluster and delete its data? [y/N] ".to_owned(),
@@ -240,7 +240,7 @@ fn question(cluster: &Cluster) -> String {
     }
 }
 
-/// What can be copied into another terminal as it is: comments and commands.
+/// Returns a block of comments and commands that the user can copy unchanged into another terminal.
 fn block(cluster: &Cluster, binary: &Path) -> String {
     let binary = quoted(&binary.to_string_lossy());
     let nodes = cluster.nodes().map(|node| {
@@ -289,7 +289,7 @@ fn block(cluster: &Cluster, binary: &Path) -> String {
     )
 }
 
-/// What tells commands in another terminal where the nodes are.
+/// Returns the `export` line that tells commands in another terminal where the nodes are.
 fn export(cluster: &Cluster) -> String {
     format!("# Talk to it from another terminal:\nexport QUORATE_CLUSTER={}", cluster.seeds())
 }

@@ -73,7 +73,7 @@ pub(crate) enum CliError {
     #[error("cannot write {}", path.display())]
     Unwritable { path: PathBuf, source: io::Error },
 
-    /// Anything else, with the exit code that it deserves.
+    /// Any other error, with its exit code.
     #[error("{source}")]
     Other { exit: Exit, source: Box<dyn StdError + Send + Sync> },
 }
@@ -86,7 +86,7 @@ struct ErrorFields {
     error: String,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     causes: Vec<String>,
-    /// What the user can do about it.
+    /// Advice on what the user can do about the error.
     #[serde(skip_serializing_if = "Option::is_none")]
     help: Option<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -98,13 +98,13 @@ struct ErrorFields {
 /// One thing that is wrong with a configuration.
 #[derive(Serialize)]
 struct FindingFields {
-    /// Where it is written: a file with line and column, a variable, an argument.
+    /// The place of the faulty setting: a file with line and column, a variable, or an argument.
     origin: String,
     problem: String,
     help: String,
 }
 
-/// What an error of an operation knows beyond its text.
+/// The details of an operation's error beyond its text.
 #[derive(Serialize)]
 struct OperationFields {
     retryable: bool,
@@ -112,7 +112,7 @@ struct OperationFields {
     operation_id: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     advice: Option<&'static str>,
-    /// What resolves the siblings of a key that has too many.
+    /// The context that resolves the siblings of a key that has too many.
     #[serde(skip_serializing_if = "Option::is_none")]
     context: Option<String>,
     replicas: Vec<ReplicaFields>,
@@ -191,13 +191,13 @@ impl From<quorate_client::Error> for CliError {
 }
 
 impl From<ConnectError> for CliError {
-    /// For a command that has no write outcome to report.
+    /// Converts the error for a command that has no write outcome to report.
     fn from(source: ConnectError) -> Self {
         Self::Connect { source, outcome: None }
     }
 }
 
-/// What may be concluded from an exit code alone.
+/// Returns the outcome that can be concluded from an exit code alone.
 fn outcome_of(exit: Exit) -> Outcome {
     match exit {
         Exit::Usage | Exit::NotFound | Exit::CasConflict | Exit::Siblings | Exit::Unavailable | Exit::Denied => {
@@ -258,7 +258,7 @@ impl CliError {
         }
     }
 
-    /// What the user can do about it, where that is known and the error does not say it.
+    /// Returns advice on what the user can do, where that is known and the error's text does not say it.
     fn help(&self) -> Option<String> {
         match self {
             Self::Arguments(refusal) => refusal.help(),
@@ -279,7 +279,7 @@ impl CliError {
         }
     }
 
-    /// True if the reader of stdout has closed the pipe. The command has not failed then.
+    /// Returns whether the reader of stdout has closed the pipe. In that case the command has not failed.
     pub(crate) fn is_closed_pipe(&self) -> bool {
         matches!(self, Self::Stdout { source } if source.kind() == io::ErrorKind::BrokenPipe)
     }
@@ -435,7 +435,7 @@ pub(crate) mod tests {
         assert_eq!(CliError::from(ConnectError::NoSeeds).exit(), Exit::Usage);
     }
 
-    /// What was done before the failure stays done, and an error must not deny it.
+    /// Work that was done before the failure stays done, and an error must not deny that work.
     #[test]
     fn no_error_says_not_applied_unless_it_is_known() {
         let source = || io::Error::from(io::ErrorKind::StorageFull);

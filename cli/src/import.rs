@@ -3,9 +3,9 @@
 //! **Promise.** It only reads the source. It ends with 0 only if it has read every key on both sides after the copy,
 //! and found them equal.
 //!
-//! It makes three passes: it copies the source's keys, verifies them, and asks the source for each key of the bucket.
-//! In each, one thread lists the keys, and workers with a [`source`] connection each take one [`key`] at a time.
-//! It keeps no state: a further run finds what is missing by comparing.
+//! An import makes three passes: it copies the source's keys, verifies them, and asks the source for each key of the
+//! bucket. In each pass, one thread lists the keys, and workers, each with a [`source`] connection, take one [`key`] at
+//! a time. An import keeps no state: a further run finds the missing keys by comparing.
 //!
 //! **Caveat.** The copy is no snapshot. A change behind the verification is not noticed.
 

@@ -93,7 +93,7 @@ pub(crate) fn json_line(object: &impl Serialize) -> String {
     escaped
 }
 
-/// Ends a command with `--dry-run`, whose `plan` says what it would have done.
+/// Ends a command that runs with `--dry-run`, and prints `plan`, which says what the command would have done.
 pub(crate) fn dry_run(plan: &str, output: Output) -> Result<Exit, CliError> {
     if output == Output::Json {
         print_json(&serde_json::json!({ "outcome": "ok", "dry_run": true, "plan": plan }))?;

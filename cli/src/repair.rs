@@ -65,7 +65,8 @@ impl Job {
         asked.into_iter().find_map(Result::err).filter(|_| missed.len() == all.len()).map_or(Ok(missed), Err)
     }
 
-    /// True if the node has done the job since the command began. `asked` and `answered` count from then to this poll.
+    /// Returns whether the node has done the job since the command began. `asked` and `answered` count from that
+    /// beginning to this poll.
     fn is_done(
         self,
         status: &Status,
@@ -158,7 +159,7 @@ pub(crate) async fn run(job: Job, globals: &Globals) -> Result<Exit, CliError> {
                     progress.display.note(format_args!("{node} does not answer: {}", job.later()));
                     down.push(node);
                 }
-                // It has started since.
+                // The node has started since the first request.
                 Ok(_) if unasked.contains(&node) && job.ask(&client, node).await.is_ok() => {
                     unasked.retain(|it| *it != node)
                 }
@@ -171,7 +172,7 @@ pub(crate) async fn run(job: Job, globals: &Globals) -> Result<Exit, CliError> {
                     let is_cut_off =
                         |peer: &&PeerStatus| !peer.up && all.contains(&peer.node) && !down.contains(&peer.node);
                     if let Some(peer) = status.peers.iter().find(is_cut_off).filter(|_| job == Job::Sync) {
-                        // It syncs by itself as soon as it reaches the peer.
+                        // The node syncs by itself as soon as it reaches the peer.
                         if polled > POLL_EVERY && blocked.insert(node) {
                             progress
                                 .display
@@ -220,8 +221,9 @@ async fn until_refilled(client: &Client, mut damage: DamageWatch) -> Result<(), 
     Ok(())
 }
 
-/// True if the node has synced with every peer that is not `down` since the command began, and has no hints for them.
-/// The command began `began_before` ahead of this poll. False if the node cannot reach such a peer.
+/// Returns whether the node has synced with every peer that is not `down` since the command began, and has no hints for
+/// those peers. The command began `began_before` ahead of this poll. Returns `false` if the node cannot reach such a
+/// peer.
 fn is_synced(status: &Status, all: &[NodeId], down: &[NodeId], began_before: Duration) -> bool {
     let is_recent = |peer: &PeerStatus| peer.hints == 0 && is_since(peer.compared_ms, began_before);
     status.peers.iter().filter(|peer| all.contains(&peer.node) && !down.contains(&peer.node)).all(is_recent)

@@ -204,7 +204,7 @@ fn check_exposure(config: &Config, is_allowed: bool) -> Result<(), CliError> {
     match (exposed_addresses(config), is_allowed) {
         (None, _) => {}
         (Some(addresses), false) => return Err(CliError::usage(SetUpError::Insecure { addresses })),
-        // Not by the log, which a filter can silence.
+        // This warning bypasses the log, which a filter can silence.
         (Some(addresses), true) => output::note(match config.log.format {
             LogFormat::Text => format!("warning: --insecure: {addresses} is open to anybody, without TLS and users"),
             LogFormat::Json => {
@@ -411,7 +411,7 @@ mod tests {
         assert!(filter_over_defaults("info,quorate_server=loud").is_err());
     }
 
-    /// What `config check` accepts, the server must too, and mean the same.
+    /// The server must accept every filter that `config check` accepts, with the same meaning.
     #[test]
     fn every_filter_of_a_configuration_is_one() {
         for text in

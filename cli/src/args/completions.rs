@@ -1,6 +1,6 @@
 //! `quorate completions` and `quorate man`: shell completions and manual pages.
 //!
-//! Both are generated from the parser's definition, so they always match it.
+//! Completions and manual pages are generated from the parser's definition, so they always match the parser.
 
 use clap::{Args, CommandFactory};
 use clap_complete::Shell;

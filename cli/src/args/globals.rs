@@ -91,7 +91,7 @@ impl Globals {
         self.authority.is_some() || self.certificate.is_some()
     }
 
-    /// The seeds as one text, as [`Client::connect`] reads them.
+    /// Returns the seed addresses as one string, in the form that [`Client::connect`] reads.
     pub(crate) fn seeds(&self) -> String {
         self.cluster.join(",")
     }
@@ -126,7 +126,7 @@ pub(crate) fn client(globals: &Globals) -> Result<ClientBuilder, CliError> {
 /// Connects through the seeds. If none answers, asks the members that the last connection through them has found. So a
 /// command that connects again and again outlasts its seeds.
 async fn through_any_member(builder: ClientBuilder, globals: &Globals) -> Result<Client, ConnectError> {
-    /// By seeds: the name of their cluster, and the addresses of its members.
+    /// The clusters found so far, by their seeds: the cluster's name and the addresses of its members.
     static FOUND: Mutex<BTreeMap<String, (String, String)>> = Mutex::new(BTreeMap::new());
     let (found, seeds) = (|| FOUND.lock().unwrap_or_else(PoisonError::into_inner), globals.seeds());
     let known = found().get(&seeds).cloned();
@@ -180,7 +180,8 @@ pub(crate) fn logged_in(globals: &Globals) -> Result<ClientBuilder, CliError> {
 #[error("--user needs a password: set QUORATE_PASSWORD, or run the command at a terminal")]
 struct NoPassword;
 
-/// Any later error would print the key as the name of a file.
+/// The error for a private key given in place of a file name. Any later error would print the key as the name of a
+/// file.
 #[derive(Debug, thiserror::Error)]
 #[error("--certificate and QUORATE_CERTIFICATE take the name of a file, and have got what such a file holds")]
 struct KeyForFile;

@@ -33,7 +33,7 @@ pub(crate) fn topic(arguments: &[OsString]) -> Option<String> {
     }
 }
 
-/// All topics, for the manual page.
+/// Returns the text of all help topics, for the manual page.
 pub(super) fn topics() -> String {
     format!("{}\n\n{}", exit_codes(), json_fields())
 }

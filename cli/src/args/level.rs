@@ -5,7 +5,8 @@ use quorate_protocol::quorum::ladder;
 /// The default of most commands.
 pub(crate) const BUCKETS_OWN: &str = "the bucket's own level";
 
-/// What each level promises with the usual three replicas, and which one is the default.
+/// Returns the help text that says what each level promises with the usual three replicas, and which level is the
+/// default.
 pub(crate) fn help(default: &str) -> String {
     const REPLICAS: u8 = 3;
     let lines = Vec::from_iter(ladder::examples().map(|level| format!("{level}: {}", level.describe(REPLICAS))));

@@ -38,12 +38,12 @@ impl Refusal {
         Self(refusal)
     }
 
-    /// Prints it for people.
+    /// Prints the parse error as text for people.
     pub(crate) fn print(&self) {
         let _unheard = self.0.print();
     }
 
-    /// The parser's tips, if it has any.
+    /// Returns the parser's tips, if there are any.
     pub(crate) fn help(&self) -> Option<String> {
         let paragraphs = self.paragraphs();
         let tips: Vec<&str> =
@@ -51,7 +51,7 @@ impl Refusal {
         (!tips.is_empty()).then(|| tips.join("; "))
     }
 
-    /// What is wrong, then tips, each in one line.
+    /// Returns the description of the error and then the tips, each as one line.
     fn paragraphs(&self) -> Vec<String> {
         let text = self.0.render().to_string();
         let paragraphs = text

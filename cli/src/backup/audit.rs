@@ -6,7 +6,7 @@ use quorate_client::Client;
 
 use crate::output::note;
 
-/// One restore.
+/// The audit record of one restore.
 pub(super) struct Audit {
     what: String,
     /// Set once the restore may have changed the cluster.

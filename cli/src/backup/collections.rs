@@ -113,11 +113,12 @@ pub(super) struct Held {
     pub(super) kind: Kind,
     pub(super) entries: u64,
     pub(super) in_backup: u64,
-    /// It has the backup's first entries and no others, as after an interrupted restore.
+    /// Whether the key holds the backup's first entries and no others, as after an interrupted restore.
     pub(super) is_start: bool,
 }
 
-/// None unless the key holds a collection of the same kind.
+/// Compares the collection in a key with that of the backup. Returns `None` unless the key holds a collection of the
+/// same kind.
 pub(super) async fn held(
     archive: &Archive,
     bucket: &Bucket,

@@ -80,7 +80,7 @@ async fn make(archive: &Archive, how: &How, globals: &Globals) -> Result<Manifes
     patient.timeout.get_or_insert(CALL_WITHIN);
     let client = connect(&patient, None).await?;
     let last = archive.last().await?;
-    // Also before a full backup, so that a forgotten or wrong key is refused.
+    // Read the last manifest even before a full backup, so that a forgotten or wrong key is refused.
     let mut before = match OptionFuture::from(last.map(|last| archive.manifest(last))).await.transpose() {
         Err(refusal @ (ArchiveError::Encrypted(_) | ArchiveError::WrongKey(_))) => return Err(refusal.into()),
         _ if how.full => None,
@@ -161,7 +161,7 @@ fn empty(archive: &Archive, client: &Client, layout: &Layout, number: u32) -> Ma
     }
 }
 
-/// None if the scan has met the outline of a large collection.
+/// Makes a backup by scanning all keys. Returns `None` if the scan meets the outline of a large collection.
 async fn by_scan(
     archive: &Archive,
     client: &Client,

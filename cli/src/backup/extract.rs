@@ -1,6 +1,7 @@
 //! Partial restore: puts one bucket, a prefix or some keys of a backup into a running cluster.
 //!
-//! It writes keys, and creates the bucket if there is none. It changes no other bucket, no user and no quota.
+//! A partial restore writes keys, and creates the bucket if it does not exist. No other bucket, no user and no quota
+//! changes.
 
 use std::collections::BTreeSet;
 
@@ -53,7 +54,7 @@ pub(super) struct Extract {
 }
 
 impl Extract {
-    /// None if everything is restored.
+    /// Returns the bucket of a partial restore, or `None` if the whole backup is restored.
     pub(super) fn bucket(&self) -> Option<BucketName> {
         self.bucket
             .clone()
@@ -154,7 +155,7 @@ impl Extract {
     }
 }
 
-/// Returns how many keys it has restored.
+/// Runs a partial restore, and returns the number of restored keys.
 pub(super) async fn run(
     (archive, manifest): (&Archive, &Manifest),
     (name, extract): (&BucketName, &Extract),

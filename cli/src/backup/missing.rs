@@ -34,12 +34,12 @@ pub(super) struct Undo {
     pub(super) is_named: bool,
 }
 
-/// What became of a key.
+/// The outcome of the restore for one key.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Done {
     Restored,
     Kept,
-    /// It is kept, though it may be what an interrupted restore has left.
+    /// The key is kept, though its value may be the remainder of an interrupted restore.
     Shorter,
 }
 

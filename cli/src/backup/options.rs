@@ -164,7 +164,7 @@ fn past(text: &str, now: SystemTime) -> Result<SystemTime, &'static str> {
     }
 }
 
-/// Never replaces a file: backups may need its key.
+/// Writes a new encryption key to `path`. Never replaces a file, because backups may need the key in that file.
 pub(super) fn generate_key(path: &Path, output: Output) -> Result<Exit, CliError> {
     check_name(path)?;
     let file = File::options().write(true).create_new(true).mode(0o600).open(path);

@@ -63,10 +63,10 @@ pub(super) struct Mode {
     pub(super) dry_run: bool,
 }
 
-/// What a restore has written.
+/// A summary of the values that a restore has written.
 #[derive(Default)]
 pub(super) struct Written {
-    /// Of the values that do not expire.
+    /// The checksum of the values that do not expire.
     sum: Sum,
     /// The keys with large collections. They are not in the sum, and were read back already.
     large: BTreeSet<(BucketId, Bytes)>,
@@ -124,7 +124,7 @@ pub(super) async fn run(
     if left_out.is_empty() { Ok(()) } else { Err(BackupError::LeftOut(left_out.join(", ")).into()) }
 }
 
-/// What gives a restored bucket its change feed, if the cluster can have one.
+/// Returns the layout change that gives a restored bucket its change feed, if the cluster can have feeds.
 pub(super) fn feed_of(bucket: &BucketName, keep_ms: u64, layout: &Layout) -> Option<LayoutChange> {
     if layout.version() < ProtocolVersion::V20 {
         note(format_args!("bucket {bucket} gets no change feed: that needs `quorate upgrade finalize`"));
@@ -148,8 +148,8 @@ async fn check_cluster(client: &Client, layout: &Layout, manifest: &Manifest, ag
     Ok(())
 }
 
-/// The bucket as this cluster can keep it. A smaller cluster keeps as many copies as it can. Copies by region go
-/// elsewhere only if the cluster has the bucket already: there may be rules on where its values are stored.
+/// Adapts a bucket's settings to this cluster. A smaller cluster keeps as many copies as it can. Copies by region move
+/// elsewhere only if the cluster already has the bucket, because there may be rules on where its values are stored.
 pub(super) fn fitted(mut bucket: BucketSpec, layout: &Layout) -> Result<BucketSpec, BackupError> {
     let BucketProperties { id, name, write_mode, mut replicas, .. } = bucket.properties.clone();
     let (members, regions) = (layout.ring().members, layout.regions());
@@ -268,8 +268,8 @@ async fn write_in_context(putter: &Putter, record: Record) -> Result<(), Error> 
     replace(&bucket, level.base(), &record.key, record.values).await
 }
 
-/// Reads a key, and replaces what it has found. The values get the same context, and so become siblings. Reading back
-/// finds a compare-and-set that has failed.
+/// Reads a key, and replaces its versions with `values`. All values get the same context, and so become siblings. A
+/// failed compare-and-set is found later, when the restore reads the keys back.
 pub(super) async fn replace(bucket: &Bucket, level: Level, key: &[u8], values: Vec<Body>) -> Result<(), Error> {
     let (read, now) = (bucket.get(key).await?, bucket.now());
     for value in values {
@@ -304,7 +304,7 @@ async fn still_to_write(putter: &Putter, records: Vec<Record>) -> Vec<Record> {
     join_all(records.into_iter().map(look)).await.into_iter().flatten().collect()
 }
 
-/// Without the values that expire: they may do so at any moment.
+/// Returns `entry` without its expiring values, which may expire at any moment.
 fn lasting(mut entry: Entry) -> Entry {
     entry.values.retain(|value| value.expires_ms().is_none());
     entry
@@ -321,7 +321,8 @@ fn fitted_access(manifest: &Manifest, layout: &Layout) -> Access {
     manifest.access.clone()
 }
 
-/// What makes the quotas and users of a backup. The user `admin` keeps the password of the new cluster.
+/// Returns the changes that recreate the quotas and users of a backup. The user `admin` keeps the password of the new
+/// cluster.
 fn access_changes(access: &Access) -> Vec<AccessChange> {
     let quotas = access.quotas.iter().map(|(bucket, quota)| AccessChange::SetQuota(bucket.clone(), *quota));
     let mut changes: Vec<AccessChange> = quotas.collect();

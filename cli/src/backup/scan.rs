@@ -20,7 +20,7 @@ use crate::error::CliError;
 const AT_ONCE: usize = 4;
 /// Keys of a partition that are read before their turn.
 const AHEAD: usize = 64;
-/// For how long to try again, and the least pause before.
+/// How long a failed scan is retried, and the shortest pause before a retry.
 const PATIENCE: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(200);
 

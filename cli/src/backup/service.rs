@@ -52,7 +52,7 @@ fn period(text: &str) -> Result<Duration, &'static str> {
 struct Job<'a> {
     place: &'a Place,
     archive: Archive,
-    /// With which the archive was opened.
+    /// The encryption identity with which the archive was opened.
     identity: Option<Vec<u8>>,
     rule: Rule,
     how: &'a How,

@@ -29,7 +29,7 @@ pub(super) struct Snapshot {
     stored_as: BTreeMap<BucketId, BucketId>,
     directories: Vec<u64>,
     bytes_per_second: Option<NonZeroU64>,
-    /// When the rate allows the next page.
+    /// The time at which the rate limit allows the next page.
     next_page: Cell<Instant>,
 }
 
@@ -63,7 +63,8 @@ impl Snapshot {
         })
     }
 
-    /// None if the bucket is gone.
+    /// Translates a bucket and partition to the id under which the bucket is stored. Returns `None` if the bucket is
+    /// gone.
     fn stored(&self, (bucket, partition): StoredPart) -> Option<StoredPart> {
         Some((*self.stored_as.get(&bucket)?, partition))
     }

@@ -1,6 +1,6 @@
 //! What becomes of the keys of a measured cluster: they stay and are named, or they are deleted.
 //!
-//! That a key cannot be deleted is told and is no failure: the measurement is done.
+//! A key that cannot be deleted is reported, but is no failure, because the measurement is done.
 
 use futures::stream::{self, StreamExt};
 use quorate_client::{Bucket, Client, Error};
@@ -13,7 +13,7 @@ use crate::output::{self, Count};
 /// Keys that are deleted at a time.
 const AT_A_TIME: usize = 64;
 
-/// Deletes the keys, or says that they are there.
+/// Deletes the benchmark's keys, or tells the user that they remain.
 pub(super) async fn up(client: &Client, command: &Bench) {
     let [first, last] =
         [0, command.keys - 1].map(|number| String::from_utf8_lossy(&KeyNumber(number).to_key()).into_owned());

@@ -21,7 +21,7 @@ use crate::error::exit::Exit;
 use crate::output::{self, Columns};
 use crate::process;
 
-/// As in the usual installation.
+/// The number of nodes, as in the usual installation.
 const NODES: u16 = 3;
 
 /// A bucket that takes linearizable writes only.
@@ -40,18 +40,18 @@ struct Task {
 enum Keys {
     /// Everybody works on all.
     All,
-    /// Each worker has its own: as many compare-and-sets as there are succeed.
+    /// Each worker has its own keys, so every compare-and-set succeeds.
     Apart,
     /// Everybody works on the same one.
     One,
     /// Everybody works on all, in a bucket that takes linearizable writes only.
     LinOnly,
-    /// Each worker has its own there.
+    /// Each worker has its own keys, in the bucket that takes only linearizable writes.
     ApartLinOnly,
 }
 
-/// What is measured, in this order. Linearizable puts come before linearizable reads, so that these do not meet
-/// eventual versions, which they would have to bring into the order first.
+/// The operations to measure, in this order. Linearizable puts come before linearizable reads, so that the reads do not
+/// meet eventual versions, which they would first have to bring into the linearizable order.
 const TASKS: [Task; 9] = [
     Task { mix: Mix::WRITES, level: Level::Quorum, keys: Keys::All },
     Task { mix: Mix::READS, level: Level::One, keys: Keys::All },
@@ -64,14 +64,14 @@ const TASKS: [Task; 9] = [
     Task { mix: Mix::CAS, level: Level::Linearizable, keys: Keys::One },
 ];
 
-/// What was sent to each bucket.
+/// The records of the writes that were sent to each bucket.
 struct Ledgers {
     default: Arc<Ledger>,
     lin_only: Arc<Ledger>,
 }
 
 impl Ledgers {
-    /// The bucket of a task, with what was sent to it.
+    /// Returns the name of a task's bucket, with the record of the writes that were sent to that bucket.
     fn of(&self, keys: Keys) -> (&'static str, &Arc<Ledger>) {
         if matches!(keys, Keys::LinOnly | Keys::ApartLinOnly) {
             (LIN_ONLY_BUCKET, &self.lin_only)
@@ -82,7 +82,7 @@ impl Ledgers {
 }
 
 impl Keys {
-    /// What a row calls them, if there is something special about them.
+    /// Returns the label of these keys in a result row, or `None` for ordinary keys.
     fn name(self) -> Option<String> {
         match self {
             Self::All | Self::Apart => None,

@@ -45,7 +45,7 @@ impl CoreWorkload {
 #[derive(Serialize)]
 struct Line {
     workload: CoreWorkload,
-    /// Of all its operations together.
+    /// The highest rate of all the workload's operations together.
     highest_ops_per_s: u64,
     #[serde(flatten)]
     at_half: Row,

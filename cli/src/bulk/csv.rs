@@ -62,9 +62,9 @@ pub(crate) enum CsvError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Syntax {
     pub(crate) delimiter: char,
-    /// Spaces after a delimiter belong to it.
+    /// Whether spaces after a delimiter belong to the delimiter.
     pub(crate) is_padded: bool,
-    /// Without one, it is read as that of a spreadsheet.
+    /// The table's dialect. Without a dialect, the table is read as that of a spreadsheet.
     pub(crate) dialect: Option<Dialect>,
 }
 
@@ -74,7 +74,7 @@ pub(crate) struct Row {
     pub(crate) fields: Vec<String>,
     /// The last field has begun with a quote and not ended: the row goes on in the next line.
     pub(crate) is_open: bool,
-    /// Some field was in quotes.
+    /// Whether some field of the row was in quotes.
     pub(crate) has_quotes: bool,
 }
 
@@ -88,7 +88,8 @@ pub(crate) struct Columns {
 }
 
 impl Syntax {
-    /// Databases write such tables without quoting, and spreadsheets with it.
+    /// Returns whether the quoting rules are unknown. Databases write tables with tabs or `|` without quoting, and
+    /// spreadsheets write them with quoting.
     pub(super) fn is_uncertain(self) -> bool {
         self.dialect.is_none() && matches!(self.delimiter, '\t' | '|')
     }

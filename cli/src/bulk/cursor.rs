@@ -25,7 +25,7 @@ pub(crate) const LINE_BYTES_MAX: usize = 256 << 20;
 /// The longest row of CSV or TSV, and text in JSON: more than the largest value with every byte escaped.
 pub(crate) const ROW_BYTES_MAX: usize = 8 << 20;
 
-/// So much of a line tells the format of a file.
+/// The number of bytes at the beginning of a line that suffice to detect the format of a file.
 const BEGINNING_BYTES: usize = 64 << 10;
 
 /// Why a line is no record.
@@ -77,7 +77,7 @@ pub(crate) struct WrongLine {
 #[derive(Debug)]
 pub(super) struct Cursor {
     reader: BufReader<File>,
-    /// Only a line feed ends a line, and a byte-order mark is data.
+    /// Whether only a line feed ends a line, and a byte-order mark is data.
     is_verbatim: bool,
     line: Vec<u8>,
     /// The byte at which the last line or row began.
@@ -155,7 +155,8 @@ impl Cursor {
         Ok(None)
     }
 
-    /// The same as [`Self::line`], but of a long line only the beginning, behind which the cursor is of no use.
+    /// Reads a line as [`Self::line`] does, but returns only the beginning of a long line. After a long line the cursor
+    /// is unusable.
     pub(super) fn beginning(&mut self) -> Result<Option<(String, LineEnd)>, LineError> {
         match self.line(BEGINNING_BYTES).map(|line| line.map(|(line, end)| (line.to_owned(), end))) {
             Err(LineError::TooLong { .. }) => {
@@ -208,7 +209,7 @@ impl Cursor {
             }
             if matches!(syntax.dialect, Some(Dialect::Dump | Dialect::Editor)) {
                 for field in &mut row.fields {
-                    // That is NULL, for which CSV has an empty field.
+                    // `\N` is NULL, for which CSV has an empty field.
                     *field = if field == "\\N" { String::new() } else { unescape(field, &OF_DATABASES)?.into_owned() };
                 }
             }

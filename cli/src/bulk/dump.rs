@@ -68,7 +68,7 @@ pub(crate) struct Dump {
     concurrency: u16,
 }
 
-/// What became of the records.
+/// The counts of the records that were printed or left out.
 #[derive(Debug, Default)]
 struct Tally {
     printed: u64,
@@ -83,13 +83,13 @@ struct Tally {
 /// Why TSV has no way to write a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Unprintable {
-    /// It has several different values.
+    /// The record has several different values.
     Siblings,
-    /// Its key or value is not UTF-8.
+    /// The record's key or value is not UTF-8.
     Bytes,
-    /// It is in another bucket than the first record.
+    /// The record is in another bucket than the first record.
     OtherBucket,
-    /// Its value has an expiry or a content type: loaded again, it would have none.
+    /// The record's value has an expiry or a content type, which would be lost when the record is loaded again.
     Attributes,
 }
 
@@ -100,7 +100,7 @@ struct Printer<W> {
     /// The bucket that a file without bucket names is about: that of its first record.
     only_bucket: Option<String>,
     line: String,
-    /// Whether people read it.
+    /// Whether the output goes to a terminal, where people read it.
     to_terminal: bool,
 }
 
@@ -121,7 +121,7 @@ struct DumpFields {
     error: Option<String>,
 }
 
-/// Nothing was read.
+/// The error for a dump in CSV, which is only an input format. Nothing was read.
 #[derive(Debug, thiserror::Error)]
 #[error("CSV is only to load; write tsv or jsonl")]
 struct OnlyToLoad;
@@ -293,7 +293,7 @@ fn single(values: &[Body]) -> Option<&[u8]> {
 }
 
 impl Unprintable {
-    /// What records are left out for it, in the order of the causes.
+    /// The description of the records that each cause leaves out, in the order of the variants.
     const CAUSES: [&str; 4] = [
         "with siblings",
         "with bytes that are not UTF-8",

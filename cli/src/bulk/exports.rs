@@ -77,7 +77,7 @@ pub(crate) enum ExportError {
 /// Gathers signs that the values of plain records are base64, as in a file for `consul kv import`.
 #[derive(Debug, Default)]
 pub(super) struct Base64Evidence {
-    /// Some record cannot be from such a file.
+    /// Whether some record cannot come from a file with base64 keys and values.
     is_refuted: bool,
     has_padding: bool,
     /// Values that are not empty.

@@ -33,7 +33,7 @@ use crate::output::text::{InvalidInput, from_base64, text_or_base64};
 /// The most siblings of a line. Replicas that merge can give a key more than its bucket lets a client write.
 const SIBLINGS_MAX: usize = 1024;
 
-/// What people often have in a file in place of one JSON object on each line.
+/// The formats that people often have in a file in place of one JSON object on each line.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Mistake {
     #[error("a JSON array, and not one object on each line; `jq -c '.[]'` converts it")]
@@ -214,7 +214,8 @@ pub(super) fn entries(values: &[Body]) -> u64 {
     values.last().and_then(Collection::of).map_or(0, |piece| piece.entries().len() as u64)
 }
 
-/// Serde holds a text several times over when it quotes it in an error.
+/// Returns whether a line has a very long string. Serde holds several copies of a string when it quotes the string in
+/// an error.
 fn has_long_text(line: &str) -> bool {
     let (mut bytes, mut is_quoted) = (0, false);
     line.len() > ROW_BYTES_MAX

@@ -43,16 +43,16 @@ const BATCH_BYTES_MAX: usize = 4 << 20;
 const SORTED_BATCHES: usize = 128;
 const SORTED_BYTES_MAX: usize = 16 << 20;
 
-/// What became of one record.
+/// The outcome for one record.
 #[derive(Debug)]
 pub(crate) struct Done<T> {
     /// Where the record ends in the file.
     pub(crate) end: FileOffset,
-    /// What the work made of it.
+    /// The result of the work on the record.
     pub(crate) result: T,
 }
 
-/// What became of the records, batch by batch.
+/// The receiver of the records' outcomes, batch by batch.
 pub(crate) type Results<T> = mpsc::Receiver<Result<Vec<Done<T>>, SourceError>>;
 
 #[derive(Default)]
@@ -156,7 +156,7 @@ fn sorted(
         (BTreeMap::<_, Vec<_>>::new(), HashMap::<u64, u32>::with_capacity(count_max), 0);
     for placed in records.take(count_max) {
         let placed = placed?;
-        // Of the key alone: a record may name the bucket that others have without naming it.
+        // Hash the key without its bucket: a record may name the bucket that other records use by default.
         let key = xxh3_64(&placed.record.key);
         let time = times.entry(key).or_default();
         *time += 1;

@@ -129,7 +129,7 @@ impl Reading {
     }
 }
 
-/// Gathers what became of the records, shows it and keeps it.
+/// Collects the outcomes of the records, shows the progress and saves it.
 struct Collector {
     tally: Tally,
     start: FileOffset,
@@ -152,7 +152,7 @@ struct Begun {
     progress: Option<Progress>,
 }
 
-/// What a load came to.
+/// The result of a load.
 struct Summary {
     tally: Tally,
     /// Records that there were to put.
@@ -310,7 +310,7 @@ impl Collector {
         }
     }
 
-    /// Gathers results to their end, which comes early if it is no use to go on.
+    /// Collects results until they end. Stops the load early if going on is useless.
     async fn run(
         mut self,
         mut results: Results<Result<Retries, Failed>>,

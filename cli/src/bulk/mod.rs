@@ -57,7 +57,7 @@ pub(crate) struct Record {
     pub(crate) key: Bytes,
     /// The values, at least one; several are siblings. Each may expire.
     pub(crate) values: Vec<Body>,
-    /// If the last value is only a piece of a collection.
+    /// The position of the piece, if the last value is only a piece of a collection.
     pub(crate) piece: Option<pieces::Piece>,
 }
 

@@ -32,7 +32,7 @@ pub(crate) enum ObjectError {
     NoPage(&'static str),
 }
 
-/// What surrounds the objects of a file.
+/// The syntax that surrounds the objects of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Frame {
     None,
@@ -143,7 +143,7 @@ impl<'de> Visitor<'de> for Fields<'de> {
     }
 }
 
-/// A text, or a number as it is written.
+/// Returns the key that a JSON value stands for: a string's text, or a number as it is written.
 pub(super) fn key_of(json: &RawValue) -> Result<String, ObjectError> {
     match json.get() {
         number if matches!(number.as_bytes(), [b'-' | b'0'..=b'9', ..]) => Ok(number.to_owned()),

@@ -34,7 +34,7 @@ pub(super) const MISPLACED: Reason = Reason::Inapplicable { why: Inapplicable::N
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Piece {
-    /// The entries before it.
+    /// The number of the collection's entries before this piece.
     pub(crate) offset: u64,
     /// The entries of the collection.
     pub(crate) total: u64,

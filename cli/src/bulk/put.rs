@@ -36,7 +36,7 @@ pub(crate) struct Putter {
     pub(crate) level: Option<ScopedLevel>,
     /// How long one value is put again.
     pub(crate) give_up_after: Duration,
-    /// After this nothing is put again.
+    /// Once this token is cancelled, no put is retried.
     pub(crate) stop: CancellationToken,
 }
 
@@ -47,7 +47,7 @@ pub(crate) struct Retries(pub u32);
 /// A record that could not be stored.
 #[derive(Debug, thiserror::Error)]
 pub(crate) struct Failed {
-    /// What is known of all attempts together; the error speaks of the last.
+    /// The combined outcome of all attempts. The error describes only the last attempt.
     pub(crate) outcome: Outcome,
     /// Why the last attempt failed.
     pub(crate) error: Error,
@@ -56,8 +56,8 @@ pub(crate) struct Failed {
 }
 
 impl Putter {
-    /// Puts records with different keys, and says of each what became of it. Those with one value that stays share
-    /// calls.
+    /// Puts records with different keys, and returns the outcome of each. Records with one plain value that does not
+    /// expire are batched.
     pub(crate) async fn store_all(&self, records: &[Record]) -> Vec<Result<Retries, Failed>> {
         let Some(first) = records.first() else { return Vec::new() };
         let (bucket, began) = (self.bucket_of(first), Instant::now());
@@ -162,12 +162,12 @@ impl Putter {
     }
 }
 
-/// Whether it is too late to put a value.
+/// Returns whether a value has expired, so that it is too late to put it.
 pub(crate) fn has_expired(body: &Body, now: SystemTime) -> bool {
     moment(body).is_some_and(|at| at <= now)
 }
 
-/// When a value expires, if it does.
+/// Returns the time at which a value expires, if it has an expiry.
 fn moment(body: &Body) -> Option<SystemTime> {
     body.expires_ms().map(|at_ms| UNIX_EPOCH + Duration::from_millis(at_ms))
 }
@@ -202,7 +202,7 @@ impl Failed {
         }
     }
 
-    /// True when the refusal is not about this record, so that all others would meet it too.
+    /// Returns whether the refusal is not specific to this record, so that all other records would be refused too.
     pub(crate) fn concerns_all(&self) -> bool {
         matches!(
             self.error.reason(),

@@ -9,7 +9,7 @@
 )]
 pub(crate) struct ShellOutput(&'static str);
 
-/// What a file is and what to do instead, if it begins like a store's own format.
+/// If a file begins like a store's own binary format, returns a text that names the format and says what to do instead.
 pub(super) fn snapshot(head: &[u8]) -> Option<&'static str> {
     // A version follows the name, and then a byte that is not ASCII.
     let is_rdb = |name: &[u8]| {

@@ -30,27 +30,27 @@ pub(crate) struct Source {
     pub(crate) path: PathBuf,
     /// Whether another process can read the same again.
     pub(super) is_lasting: bool,
-    /// Whether records lose the bucket that they name.
+    /// Whether the bucket that a record names is ignored.
     pub(super) ignores_buckets: bool,
     pub(super) shape: Shape,
     /// The byte behind the header.
     start: u64,
     encoding: &'static Encoding,
     has_bom: bool,
-    /// It has no name, and is gone when nobody reads it any more.
+    /// A temporary copy of the input. The file has no name, and disappears when its last reader is dropped.
     copy: Option<Arc<File>>,
 }
 
 /// A place in a file: how much of it lies before.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct FileOffset {
-    /// Records before it.
+    /// The number of records before this offset.
     pub(crate) lines: u64,
-    /// Bytes before it.
+    /// The number of bytes before this offset.
     pub(crate) bytes: u64,
 }
 
-/// A record and where it ends.
+/// A record, with the file offset at which it ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Placed {
     /// The place behind its line.
@@ -279,7 +279,7 @@ fn pair(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, room: &mut BytesMut) -> 
     Record { bucket: None, key: keep(key.as_ref()), values: vec![Body::Value(keep(value.as_ref()))], piece: None }
 }
 
-/// The file's name with `.progress` behind it.
+/// Returns the path of the progress file: the file's name with `.progress` appended.
 pub(crate) fn progress_path(path: &Path) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(".progress");

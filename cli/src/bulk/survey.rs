@@ -25,19 +25,19 @@ const BUCKETS_MAX: usize = 1 << 16;
 /// Keys that are remembered, to notice one that comes twice.
 const REMEMBERED_KEYS_MAX: usize = 1 << 20;
 
-/// What a file holds.
+/// A summary of the contents of a file.
 #[derive(Debug, Default)]
 pub(super) struct Survey {
     /// The place behind its last record.
     pub(super) end: FileOffset,
-    /// One for each kind of doubt, with the first line that raises it.
+    /// One warning for each kind of doubt, with the first line that raises the doubt.
     pub(super) warnings: Vec<String>,
     /// Records that replace an earlier one, as far as their keys are remembered.
     pub(super) repeated: u64,
     /// The buckets that records name, up to [`BUCKETS_MAX`].
     buckets: BTreeSet<String>,
     has_record_without_bucket: bool,
-    /// When the first record expires, in milliseconds since 1970, and the byte at which it begins.
+    /// The earliest expiry of a record, in milliseconds since 1970, and the byte offset at which that record begins.
     first_expiry: Option<(u64, u64)>,
     /// When the last record expires. `u64::MAX` stands for never.
     last_expiry_ms: u64,
@@ -170,7 +170,7 @@ impl Survey {
         Ok(())
     }
 
-    /// Checks that a piece follows the one before it.
+    /// Checks that a piece of a collection begins where the previous piece ended.
     fn follow(&mut self, record: &Record, begun: u64) -> Result<(), JsonlError> {
         let Some(Piece { offset, total }) = record.piece else { return Ok(()) };
         let (name, end) = ((record.bucket.clone(), record.key.clone()), offset + jsonl::entries(&record.values));

@@ -1,4 +1,4 @@
-//! What became of a load's records, and whether it is worth going on.
+//! The outcomes of a load's records, and whether the load should go on.
 
 use std::time::{Duration, Instant};
 
@@ -8,12 +8,12 @@ use super::put::{Failed, Retries};
 use crate::error::exit::Exit;
 use crate::output::Count;
 
-/// Counts records by what became of them.
+/// Counts records by their outcome.
 #[derive(Debug)]
 pub(crate) struct Tally {
-    /// In the cluster.
+    /// The number of records that are in the cluster.
     pub(crate) stored: u64,
-    /// Not in the cluster, and never will be.
+    /// The number of records that are not in the cluster, and never will be.
     pub(crate) not_applied: u64,
     /// Perhaps in the cluster.
     pub(crate) unknown: u64,
@@ -40,7 +40,7 @@ pub(crate) enum Stopped {
 }
 
 impl Tally {
-    /// Nothing has happened at `now`.
+    /// Creates an empty tally for a load that begins at `now`.
     pub(crate) fn new(now: Instant) -> Self {
         Self { stored: 0, not_applied: 0, unknown: 0, retried: 0, worst: None, stopped: None, last_stored: now }
     }
@@ -79,7 +79,7 @@ impl Tally {
         self.stored + self.not_applied + self.unknown
     }
 
-    /// True when every record that was tried is stored, and all were tried.
+    /// Returns whether all records were tried and stored.
     pub(crate) fn is_complete(&self) -> bool {
         self.worst.is_none() && self.stopped.is_none()
     }
@@ -93,7 +93,7 @@ impl Tally {
         }
     }
 
-    /// What is worth saying while the load goes on.
+    /// Returns a remark for the progress display: the number of failed records, if any.
     pub(crate) fn remark(&self) -> String {
         match self.not_applied + self.unknown {
             0 => String::new(),
@@ -101,7 +101,7 @@ impl Tally {
         }
     }
 
-    /// One line on `records` records, for people.
+    /// Returns a one-line summary of a load of `records` records, for people.
     pub(crate) fn summary(&self, records: u64, took: Duration) -> String {
         let Self { stored, not_applied, unknown, retried, .. } = self;
         let retried = if *retried == 0 { String::new() } else { format!(" ({retried} after retries)") };

@@ -18,10 +18,10 @@ use std::borrow::Cow;
 
 use quorate_text::BOM;
 
-/// Each character that is escaped, and what follows the backslash.
+/// The escaped characters, each with the text that follows the backslash.
 const ESCAPES: [(&str, &str); 5] = [("\t", "t"), ("\n", "n"), ("\r", "r"), ("\\", "\\"), (BOM, "u{feff}")];
 
-/// What MySQL and PostgreSQL escape too. Only tables are read with these.
+/// The further escapes that MySQL and PostgreSQL use. Only tables are read with these escapes.
 pub(super) const OF_DATABASES: [(&str, &str); 4] = [("\0", "0"), ("\x08", "b"), ("\x0b", "v"), ("\x0c", "f")];
 
 /// Why a line is no record.

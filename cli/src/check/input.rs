@@ -22,7 +22,7 @@ const MEMORY_PER_BYTE: u64 = 8;
 /// A read or write of a transaction counts as at least so many bytes: a short one takes as much memory.
 const ACCESS_BYTES_MIN: u64 = 32;
 
-/// What a file holds.
+/// The history that a file holds.
 pub(super) enum Input {
     Operations(Box<History>),
     Transactions(Vec<Transaction>),

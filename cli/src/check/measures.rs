@@ -37,7 +37,7 @@ struct StalenessFields<'a> {
     t_p50_ns: Option<Nanos>,
     t_p99_ns: Option<Nanos>,
     t_max_ns: Option<Nanos>,
-    /// By time since the last acknowledgement; steps without reads are left out.
+    /// The staleness by time since the last acknowledgement. Steps without reads are left out.
     curve: Vec<StepFields>,
 }
 
@@ -85,7 +85,7 @@ impl Measures {
         MeasuresFields { staleness: staleness.collect(), sessions: sessions.collect() }
     }
 
-    /// As tables, those that have rows.
+    /// Formats the measures as tables, and leaves out the tables without rows.
     pub(super) fn told(&self, history: &History) -> Vec<String> {
         let text = |level: &Option<WordId>| level.map_or("-", |level| history.names.word_text(level)).to_owned();
         let mut tables = Vec::new();

@@ -37,8 +37,8 @@
 //! - `cluster_version`, `upgraded`: below version 20, only writes after that time must replace earlier ones.
 //! - `beyond`: what was found broken that no history shows, each in a word. Without it: nothing.
 //!
-//! The simulator writes them all. A history with something `beyond` in which no other promise is broken is undecided:
-//! this command did not see it.
+//! The simulator writes all these fields. If a history has something in `beyond` and no other promise is broken, the
+//! result is undecided, because this command did not see the violation.
 //!
 //! **A history that proves nothing is no pass.** Keys that the search gave up on, and histories without anything to
 //! judge, are undecided: exit 8.
@@ -171,7 +171,7 @@ enum HistoryResult {
     Kept,
     Violation,
     Undecided,
-    /// What was broken no history shows.
+    /// The simulator found a violation that no history can show.
     Beyond,
     /// There was nothing to judge.
     Empty,
@@ -187,18 +187,18 @@ impl HistoryResult {
     }
 }
 
-/// What is known of a history.
+/// The results of all checks of a history.
 #[derive(Debug)]
 struct Examined {
     linearizability: Report,
     promises: Vec<Judged>,
-    /// What was found broken that cannot be judged here.
+    /// The reported violations that this command cannot check.
     beyond: Vec<String>,
     measures: Measures,
     seconds: Seconds,
 }
 
-/// What `--output json` prints.
+/// The fields that `--output json` prints.
 #[derive(Serialize)]
 struct ReportFields<'a> {
     outcome: &'static str,
@@ -351,7 +351,7 @@ impl Examined {
     }
 }
 
-/// Does work, and says how many seconds it computed.
+/// Runs `work`, and also returns the processor time that it took, in seconds.
 fn timed<T>(work: impl FnOnce() -> T) -> (T, f64) {
     let before = process::time();
     let done = work();

@@ -14,7 +14,7 @@ use crate::output::Count;
 const TOLD_MAX: usize = 10;
 const DRAWN_MAX: usize = 12;
 
-/// One check in JSON.
+/// The JSON form of one check's result.
 #[derive(Debug, Serialize)]
 pub(super) struct CheckFields<'a> {
     check: &'static str,

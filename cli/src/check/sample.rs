@@ -20,17 +20,17 @@ const STEP: Nanos = 1_000;
 /// Longest time from a call to the effect, and from there to the return.
 const HALF_MAX: Nanos = (PROCESSES - 1) * STEP;
 
-/// What a sample has.
+/// The parameters of a sample history.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sample {
     pub(super) operations: u64,
     pub(super) keys: u32,
-    /// One stale read.
+    /// Whether the history has one stale read.
     pub(super) stale: bool,
 }
 
-/// What a key holds, and two values that it held once: the write of the older had returned before that of the newer was
-/// called.
+/// The current value of a key, and two of its earlier values. The write of the older one had returned before the write
+/// of the newer one was called.
 #[derive(Clone, Copy, Debug, Default)]
 struct Held {
     now: Option<ValueId>,
@@ -47,7 +47,8 @@ impl Held {
         }
     }
 
-    /// What nobody may see who begins to read when the newer value's write has returned.
+    /// Returns a value that a read at `effect` must not see, because the write of a newer value has returned before the
+    /// read begins.
     fn stale(&self, effect: Nanos) -> Option<ValueId> {
         self.older.filter(|_| self.newer.is_some_and(|(_, newer)| is_over(newer, effect)))
     }

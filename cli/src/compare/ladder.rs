@@ -54,7 +54,7 @@ fn medians(region: &Region) -> [Option<u64>; 2] {
     [region.latency.read.p50_ns, region.latency.write.p50_ns]
 }
 
-/// None without regions.
+/// Draws the ladder as SVG. Returns `None` if the report has no regions.
 pub(super) fn draw(report: &Report) -> Option<String> {
     let first = report.levels.first().filter(|level| !level.regions.is_empty())?;
     let slowest = report.levels.iter().flat_map(|level| &level.regions).flat_map(medians).flatten().max().unwrap_or(0);

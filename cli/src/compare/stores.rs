@@ -44,7 +44,7 @@ pub(super) struct StoreOptions {
 /// The stores that are compared, in order. `None` is Quorate.
 pub(super) struct Stores(Vec<Option<Store>>);
 
-/// What gets one trial, and one entry in the report.
+/// The subject of one trial, which gets one entry in the report.
 #[derive(Clone, Copy)]
 pub(super) enum Entry<'a> {
     /// A level of Quorate, when no other store is compared.
@@ -103,7 +103,7 @@ impl Stores {
         entries.collect()
     }
 
-    /// The faults that all of them get, on so many nodes.
+    /// Returns the faults that every store gets, in a cluster of `nodes` nodes.
     pub(super) fn faults(&self, command: &Compare, nodes: usize) -> Result<Faults, Failure> {
         /// A shorter run has no room for a fourth fault.
         const ONE_WAY_SECONDS_MIN: u64 = 15;

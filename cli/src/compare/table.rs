@@ -39,7 +39,7 @@ const ROWS: [Row; 13] = [
     }),
 ];
 
-/// The table, and the sentences that belong to it.
+/// Formats the report as a table, followed by its explanatory sentences.
 pub(super) fn of(report: &Report) -> String {
     let tables = Vec::from_iter(report.levels.chunks(COLUMNS_MAX).map(|levels| of_levels(levels).to_string()));
     explained(&tables.join("\n\n"), report)
@@ -60,7 +60,7 @@ fn of_levels(levels: &[Level]) -> Columns {
     table
 }
 
-/// The same for several stores. They are too many for columns, so each has a row.
+/// Formats a report on several stores as a table. The stores are too many for columns, so each has a row.
 pub(super) fn of_stores(report: &Report) -> String {
     let mut table = Columns::new(&[
         "store",
@@ -124,7 +124,7 @@ fn by_region(report: &Report) -> Option<String> {
     Some(format!("{table}\nin brackets: predicted from round trips and cuts alone; latency is measured between faults"))
 }
 
-/// One level in a line, as soon as it is judged.
+/// Returns a one-line summary of a level, which is printed as soon as the level is checked.
 pub(super) fn line(level: &Level) -> String {
     let (name, reads) = (&level.name, &level.staleness.reads);
     let told = format!(

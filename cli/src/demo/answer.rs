@@ -18,7 +18,7 @@ use crate::output::Count;
 use crate::output::retry::{can_be_settled, quoted};
 use crate::output::text::OneLine;
 
-/// What a read found.
+/// Formats the result of a read.
 pub(super) fn read(read: &Read) -> String {
     let key = KeyText(read.key());
     let mut lines = match read.siblings() {
@@ -57,7 +57,7 @@ pub(super) fn key(key: &Bytes) -> (Bytes, String) {
     (key.clone(), OneLine(key).to_string())
 }
 
-/// What a scan has found, and how to see the rest.
+/// Formats the results of a scan, and says how to see the rest.
 pub(super) async fn scanned<T>(
     wanted: &Wanted,
     mut found: Items<T>,
@@ -80,7 +80,7 @@ pub(super) async fn scanned<T>(
     Ok(lines.join("\n"))
 }
 
-/// All values of a key with their origin.
+/// Formats all values of a key, each with its origin.
 pub(super) fn siblings(read: &Read) -> String {
     let key = KeyText(read.key());
     let mut lines = vec![match read.siblings().len() {
@@ -102,17 +102,17 @@ fn sibling(sibling: &Sibling) -> String {
     format!("  {}    {}    written {written}{}", OneLine(&readable(sibling)), sibling.dot, expires.unwrap_or_default())
 }
 
-/// What a write left behind; `done` is its participle.
+/// Formats the result of a write. `done` is the past participle that describes the write.
 pub(super) fn written(done: &str, written: &Written) -> String {
     format!("{done}\n{}{}", reached(written.receipt(), Access::Write, written.level().scope()), at(written.token()))
 }
 
-/// What a change left behind; `done` says what it returned.
+/// Formats the result of a linearizable change. `done` says what the change returned.
 pub(super) fn changed<T>(done: &str, changed: &Changed<T>) -> String {
     format!("{done}\n{}{}", reached(changed.receipt(), Access::Write, Scope::Cluster), at(Some(changed.token())))
 }
 
-/// What a compare-and-set found instead of what it expected.
+/// Formats the state that a compare-and-set found in place of the expected one.
 pub(super) fn conflict(key: &[u8], current: &Current) -> String {
     let values = current.values.iter().flatten().map(|value| format!("\n  {}", OneLine(value)));
     format!("conflict: {}{}", Found { key, current }, values.collect::<String>())
@@ -123,7 +123,7 @@ fn at(token: Option<Token>) -> String {
     token.map_or_else(String::new, |token| format!("; token {token}"))
 }
 
-/// Why an operation failed, what became of it, and what helps.
+/// Explains a failed operation: the cause, the outcome, and what helps.
 ///
 /// `mending` are the commands that would bring back what was taken away.
 pub(super) fn failure(error: &Error, access: Access, scope: Scope, mending: &[String]) -> String {
@@ -171,8 +171,8 @@ pub(super) fn missing(replicas: &[ReplicaReport]) -> Vec<NodeId> {
     }))
 }
 
-/// What became of the hints for a node that was away, by how many there were before it came back and how many there are
-/// now.
+/// Describes the delivery of the hints for a node that was unreachable, from their number before the node came back and
+/// their number now.
 pub(super) fn hints(before: u64, now: u64) -> String {
     match (before, now) {
         (0, 0) => "no hints were kept for it".to_owned(),
@@ -209,7 +209,7 @@ fn reached(receipt: &Receipt, access: Access, scope: Scope) -> String {
     format!("  {}: {}", ScopedLevel::new(receipt.level, scope), parts.join("; "))
 }
 
-/// What kept a replica from its part.
+/// Describes why a replica did not take part in an operation, or returns `None` if nothing went wrong.
 fn trouble(coordinator: NodeId, report: &ReplicaReport) -> Option<String> {
     let node = report.node;
     match &report.status {
@@ -220,7 +220,7 @@ fn trouble(coordinator: NodeId, report: &ReplicaReport) -> Option<String> {
     }
 }
 
-/// Who was stale, who was repaired, for whom hints are kept.
+/// Lists the replicas that were stale, those that were repaired, and those for which hints are kept.
 fn marks(replicas: &[ReplicaReport]) -> Vec<String> {
     let with = |mark: fn(&ReplicaReport) -> bool| names(replicas.iter().filter(|report| mark(report)));
     let kinds = [

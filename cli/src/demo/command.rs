@@ -22,7 +22,7 @@ use crate::args::synonyms::synonym_of;
 use crate::kv::{ExpectText, ExpectTextError, Wanted, WriteOptions};
 use crate::output::text::InvalidInput;
 
-/// What `help` prints.
+/// The text that `help` prints.
 pub(super) const HELP: &str = "\
 get K            put K V            del K            siblings K
 mget K K ..      mput K V K V ..    many keys at once, each with its own outcome
@@ -59,7 +59,7 @@ help [COMMAND]   this, or more on one command      quit             stop the clu
 
 In a script, a line that begins with ! must fail, and # begins a comment.";
 
-/// What a line asks for.
+/// The command that a line of input asks for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Command {
     Get(Target),
@@ -104,7 +104,7 @@ pub(super) enum Command {
 }
 
 impl Command {
-    /// The region that it names, by itself or in its level.
+    /// Returns the region that the command names, directly or in its level.
     pub(super) fn region(&self) -> Option<Region> {
         match self {
             Self::Region(region) | Self::Add(_, region) => *region,
@@ -129,11 +129,11 @@ impl Command {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Between {
     Nodes(Pair),
-    /// As written. Names may have hyphens, so only the cluster can split it.
+    /// A pair of regions, as typed. Region names may have hyphens, so only the cluster can split the text.
     Regions(String),
 }
 
-/// What is shown of the keys that are found.
+/// Selects what a scan shows of the keys that it finds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Shows {
     Values,
@@ -147,7 +147,7 @@ const LOCK_TTL: Duration = Duration::from_secs(10);
 /// Keys that a scan shows if nobody says how many.
 const SCAN_KEYS: u64 = 20;
 
-/// A key, and how to work on it. That of a scan or a batch is empty.
+/// A key, and the options for working on it. The key of a scan or a batch is empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Target {
     pub(super) key: Bytes,
@@ -201,7 +201,8 @@ pub(super) enum CommandError {
     Range(#[from] Reason),
 }
 
-/// What a word may have meant: a command of another store, or a misspelt one of ours.
+/// Displays the command that an unknown word may have meant. The word may be a command of another store, or a
+/// misspelling of ours.
 struct Meant<'a>(&'a str);
 
 impl fmt::Display for Meant<'_> {
@@ -281,7 +282,7 @@ fn usage(usage: impl Into<String>) -> CommandError {
     CommandError::Usage { usage: usage.into() }
 }
 
-/// What follows the name of a command about a key.
+/// The arguments that follow the name of a command about a key.
 #[derive(Default)]
 struct Arguments {
     plain: Vec<String>,

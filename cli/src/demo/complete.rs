@@ -11,7 +11,7 @@ use rustyline::{Context, Helper};
 
 use super::manual::{ENTRIES, about};
 
-/// What the prompt's editor knows of the cluster and of what was typed.
+/// The candidates for completion, which come from the cluster and from earlier input.
 #[derive(Debug, Default)]
 pub(super) struct Offers {
     pub(super) nodes: Vec<String>,
@@ -48,7 +48,7 @@ impl Offers {
         self.is_empty.get()
     }
 
-    /// What may come behind these words.
+    /// Returns the words that may follow `words`.
     fn next(&self, words: &[&str]) -> Vec<String> {
         let owned = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect();
         let Some((command, rest)) = words.split_first() else {

@@ -23,7 +23,7 @@ pub(crate) struct Geography {
 }
 
 impl Geography {
-    /// The same cluster with these regions and round trips.
+    /// Returns `spec` with these regions and round trips.
     ///
     /// # Errors
     /// Exit 2 for a round trip between regions that cannot be.

@@ -15,14 +15,14 @@ use crate::output::text::OneLine;
 /// How long news of a key may take to come.
 const NEWS_WITHIN: Duration = Duration::from_millis(200);
 
-/// Both of them, until the prompt ends.
+/// The keys that the prompt follows and the locks that it holds, until the prompt ends.
 #[derive(Default)]
 pub(super) struct Held {
     followed: Option<Followed>,
     leases: BTreeMap<Bytes, Lease>,
 }
 
-/// Keys that are followed, and what was told of them, a line each.
+/// The keys that the prompt follows, and the news about them, one line each.
 struct Followed {
     tasks: JoinSet<()>,
     told: UnboundedSender<String>,
@@ -50,7 +50,7 @@ impl Held {
         });
     }
 
-    /// What was told of followed keys, until nothing more seems to come.
+    /// Collects the news about followed keys, until no more seems to come.
     pub(super) async fn news(&mut self) -> Vec<String> {
         let mut lines = Vec::new();
         let Some(Followed { news, .. }) = &mut self.followed else { return lines };
@@ -83,7 +83,7 @@ impl Held {
     }
 }
 
-/// What a followed key holds now.
+/// Formats the current value of a followed key as a line of news.
 fn line(read: &Read) -> String {
     let values: Vec<String> = read.siblings().iter().map(|it| OneLine(&readable(it)).to_string()).collect();
     let holds = if values.is_empty() { "has no value".to_owned() } else { format!("is {}", values.join(" and ")) };

@@ -21,7 +21,7 @@ use tokio::sync::mpsc;
 
 use super::complete::Offers;
 
-/// What is shown before each line.
+/// The prompt that is shown before each line.
 pub(super) const PROMPT: &str = "quorate> ";
 
 /// Lines that are kept for the next run.
@@ -30,7 +30,7 @@ const HISTORY_MAX: usize = 1_000;
 /// The longest line of a script: enough for a `cas` with two values of the largest size.
 const LINE_BYTES_MAX: usize = 4 << 20;
 
-/// What came from stdin.
+/// One item of input from stdin.
 #[derive(Debug)]
 pub(super) enum Line {
     Text(String),

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// One command.
+/// The help entry of one command.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Entry {
     pub(super) name: &'static str,
@@ -104,7 +104,7 @@ pub(super) const ENTRIES: &[Entry] = &[
     entry("quit", "", "Stops the cluster.", &[]),
 ];
 
-/// What follows each option, and what it does.
+/// The options, each with the name of its argument and its description.
 const OPTIONS: &[(&str, &str, &str)] = &[
     ("--level", "L", "any (writes only), one, within:2s, local_quorum, r2w1, quorum, each_quorum, all or linearizable"),
     ("--bucket", "B", "the bucket the key is in"),

@@ -89,7 +89,7 @@ impl Shell {
 /// How many copies of partitions each node had and has, and where they went.
 struct Moved(BTreeMap<NodeId, Share>);
 
-/// Of one node.
+/// The numbers of partition copies that stayed at one node or moved.
 #[derive(Default)]
 struct Share {
     stayed: usize,
@@ -99,7 +99,7 @@ struct Share {
 }
 
 impl Moved {
-    /// In the bucket `default`.
+    /// Counts the partition copies that moved between two layouts, in the bucket `default`.
     fn between(before: &Layout, after: &Layout) -> Self {
         let mut shares = BTreeMap::<NodeId, Share>::new();
         let default = after.buckets().get(&BucketId(0));

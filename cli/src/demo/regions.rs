@@ -48,7 +48,8 @@ impl Shell {
         Ok(format!("{region} is dead: {}\n  `restart {region}` brings it back on its own data", list(&members)))
     }
 
-    /// Starts all nodes before it waits for one: a node may need the others to serve.
+    /// Restarts the nodes of a region. Starts all of them before waiting for any, because a node may need the others in
+    /// order to serve.
     pub(super) async fn restart_region(&mut self, region: Region) -> Result<String, ClusterError> {
         let members = self.members(region);
         for id in &members {

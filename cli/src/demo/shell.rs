@@ -34,9 +34,9 @@ pub(super) struct Shell {
     level: Option<ScopedLevel>,
 }
 
-/// What a command came to.
+/// The result of a command.
 pub(super) struct Reply {
-    /// What each replica did, if that was asked for.
+    /// The trace of what each replica did, if the user asked for it.
     pub(super) story: Option<String>,
     pub(super) result: Result<String, Failure>,
 }
@@ -52,7 +52,7 @@ pub(super) enum Failure {
     },
     /// A compare-and-set or a command found something else; this is what.
     Conflict(String),
-    /// Some keys of a batch failed; this is what became of each.
+    /// Some keys of a batch failed. The lines give the outcome of each key.
     Batch(Vec<String>),
     Cluster(Box<ClusterError>),
     /// Keys cannot move between nodes that do not reach each other; these commands mend that.

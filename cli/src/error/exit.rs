@@ -12,7 +12,7 @@ use serde::{Serialize, Serializer};
 pub(crate) enum Exit {
     /// The command did what it was asked to.
     Ok = 0,
-    /// It failed in a way that has no code of its own.
+    /// The command failed in a way that has no exit code of its own.
     Failure = 1,
     /// The command line, a key, level, context, session or file is wrong. Nothing was sent.
     Usage = 2,
@@ -55,7 +55,7 @@ impl Exit {
         self as u8
     }
 
-    /// What the code means, as the manual says it.
+    /// Returns the meaning of the exit code, in the words of the manual.
     pub(crate) fn describe(self) -> &'static str {
         match self {
             Self::Ok => "ok",
@@ -82,7 +82,7 @@ impl From<Exit> for ExitCode {
 }
 
 impl Serialize for Exit {
-    /// As its number.
+    /// Serializes the exit code as its number.
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_u8(self.code())
     }

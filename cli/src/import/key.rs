@@ -17,7 +17,7 @@ const PAGE_BYTES: usize = 512 << 10;
 
 /// Why a key is not in the bucket as it is in the source.
 pub(super) enum Problem {
-    /// With a word for programs, and a text.
+    /// The key cannot be imported. The fields are a reason code for programs, and a text for people.
     NotTaken(&'static str, String),
     Differs(&'static str),
     /// The import cannot go on.
@@ -48,7 +48,7 @@ const CHANGED: Problem = Problem::Differs("it changed at the source while it was
 #[derive(Clone)]
 pub(super) struct Key {
     pub(super) content: Content,
-    /// In milliseconds since 1970.
+    /// The key's expiry time, in milliseconds since 1970.
     pub(super) expires_ms: Option<u64>,
 }
 
@@ -62,7 +62,7 @@ pub(super) enum Content {
 #[derive(Clone)]
 pub(super) struct Pages {
     pub(super) kind: Kind,
-    /// Its entries in the store.
+    /// The number of entries that the collection has in the store's form.
     pub(super) len: u64,
     pub(super) stream: Option<Stream>,
     /// The cursor, index or id of the next page.
@@ -78,7 +78,7 @@ pub(super) struct Stream {
 }
 
 impl Key {
-    /// None if it is gone.
+    /// Begins to read a key from the source. Returns `None` if the key no longer exists.
     pub(super) fn open(
         source: &mut Source<'_>,
         survey: &Survey,
@@ -105,7 +105,7 @@ impl Key {
             "list" => collection(Kind::List, b"LLEN")?,
             "stream" => Some(Content::Collection(Pages::of_stream(source, name)?)),
             "string" => {
-                // Of a string that is too long, the source sends only one byte too many.
+                // If the string is too long, the source sends only one byte more than the limit.
                 let last = VALUE_BYTES_MAX.to_string();
                 let [value, exists] =
                     source.pipeline([&[b"GETRANGE", name, b"0", last.as_bytes()], &[b"EXISTS", name]])?;

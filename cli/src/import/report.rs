@@ -29,7 +29,7 @@ pub(super) struct Report {
 struct State {
     totals: Totals,
     display: Option<Display>,
-    /// Of the current pass.
+    /// The number of keys that the current pass has handled.
     keys: u64,
     bytes: u64,
 }

@@ -64,12 +64,12 @@ impl From<Value> for SourceError {
     }
 }
 
-/// What all connections share. It is displayed without its login.
+/// The settings that all connections to the source share. The server is displayed without its login.
 pub(super) struct Server {
     pub(super) url: Url,
     tls: Option<Arc<ClientConfig>>,
     timeout: Duration,
-    /// That of the first connection.
+    /// The server's run id, as the first connection saw it.
     run_id: OnceLock<Option<String>>,
 }
 
@@ -159,7 +159,7 @@ impl fmt::Display for Server {
     }
 }
 
-/// One connection, which is made when it is first used.
+/// One connection to the source, which is opened on first use.
 pub(super) struct Source<'a> {
     pub(super) server: &'a Server,
     link: Option<Link>,
@@ -231,7 +231,7 @@ pub(super) fn words(reply: Value) -> Result<Vec<Bytes>, Value> {
     list(reply)?.into_iter().map(bytes).collect()
 }
 
-/// A cursor or an id, and what comes with it.
+/// Splits a reply of two elements into its head, a cursor or an id, and the value that comes with it.
 pub(super) fn headed(reply: Value) -> Result<(Bytes, Value), Value> {
     let [head, rest] = list(reply)?.try_into().map_err(Value::List)?;
     Ok((bytes(head)?, rest))

@@ -13,14 +13,14 @@ use crate::output::{self, Count};
 const SKEW_SECONDS_MAX: u64 = 5;
 
 pub(super) struct Survey {
-    /// Those of the database, at the start.
+    /// The number of keys in the database at the start.
     pub(super) keys: u64,
     /// The addresses of the other masters of a Redis Cluster.
     pub(super) other_shards: Vec<String>,
-    /// Whether it has `PEXPIRETIME`, as from Redis 7.0 on.
+    /// Whether the source has `PEXPIRETIME`, as Redis has from 7.0 on.
     pub(super) tells_expiry: bool,
     pub(super) has_field_expiry: bool,
-    /// Each with a word for programs, and a text.
+    /// The things that the import leaves behind, each with a reason code for programs and a text for people.
     pub(super) not_taken: Vec<(&'static str, String)>,
 }
 
@@ -84,7 +84,7 @@ fn database(line: &str) -> Option<(u32, u64)> {
     number.parse().ok().zip(rest.split(',').next()?.parse().ok())
 }
 
-/// From `CLUSTER NODES`: the addresses of the nodes with slots, but for the source and its master.
+/// Returns the addresses of the nodes with slots in the output of `CLUSTER NODES`, except the source and its master.
 fn other_shards(nodes: &str) -> Vec<&str> {
     let own = nodes.lines().find(|line| line.contains("myself")).unwrap_or_default();
     let address = |line| match str::split(line, ' ').collect::<Vec<_>>()[..] {

@@ -29,11 +29,11 @@ pub(super) struct Target {
     pub(super) report: Report,
 }
 
-/// What a comparison has found.
+/// The result of comparing one key of the source with its copy.
 #[derive(Default)]
 struct Compared {
     difference: Option<&'static str>,
-    /// What the copy lacks although it is equal: a word for programs, and a text.
+    /// A property that the copy lacks although it counts as equal: a code for programs, and a text for people.
     lacks: Option<(&'static str, &'static str)>,
 }
 
@@ -53,7 +53,7 @@ impl From<Failed> for Problem {
 const REFUSED: &str = "refused";
 
 impl Target {
-    /// Leaves it to the verification to name what that can find itself.
+    /// Copies one key. Problems that the verify pass finds again are not reported here.
     pub(super) fn copy(&self, source: &mut Source<'_>, name: &[u8]) -> Result<(), Problem> {
         match self.copy_if_needed(source, name) {
             Err(problem @ (Problem::Failed(_) | Problem::NotTaken(REFUSED, _))) => Err(problem),
@@ -196,7 +196,8 @@ impl Target {
         Ok(compared)
     }
 
-    /// Whether the bucket's collection has `len` entries, and these among them: in a list, at `offset`.
+    /// Returns whether the bucket's collection has `len` entries, including those of `piece`. In a list they must begin
+    /// at `offset`.
     fn holds(&self, name: &[u8], piece: &Collection, offset: i64, len: u64) -> Result<bool, Problem> {
         let select = match piece.kind {
             Kind::List => Select::Ranks(offset, offset + piece.entries().len() as i64 - 1),

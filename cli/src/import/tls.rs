@@ -46,7 +46,7 @@ pub(super) struct SourceTls {
 #[derive(Debug)]
 struct Verifier {
     pinned: Vec<CertificateDer<'static>>,
-    /// None with `--source-insecure`.
+    /// The verifier that checks the certificate against the authorities. `None` with `--source-insecure`.
     by_authority: Option<Arc<WebPkiServerVerifier>>,
     algorithms: WebPkiSupportedAlgorithms,
 }
@@ -78,7 +78,7 @@ impl SourceTls {
     }
 }
 
-/// At least one object of a PEM file.
+/// Reads the objects of a PEM file, and fails if there is none.
 fn read<T: PemObject>(path: &Path, what: &str) -> Result<Vec<T>, CliError> {
     let read = quorate_text::read(path, Limits::in_all(16 << 20)).and_then(|pem| {
         let all = Vec::from_iter(T::pem_slice_iter(&pem).map_while(Result::ok));
@@ -87,7 +87,7 @@ fn read<T: PemObject>(path: &Path, what: &str) -> Result<Vec<T>, CliError> {
     read.map_err(|source| CliError::Unreadable { path: path.to_owned(), source })
 }
 
-/// What helps after a failed handshake.
+/// Returns advice for the user after a failed TLS handshake.
 pub(super) fn advice(failure: &io::Error) -> &'static str {
     match failure.get_ref().and_then(|cause| cause.downcast_ref()) {
         Some(Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {

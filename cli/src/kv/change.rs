@@ -78,7 +78,7 @@ pub(crate) struct IncrCommand {
     op_id: Option<OpId>,
 }
 
-/// An expectation as it is written.
+/// The expectation of a compare-and-set, as the user writes it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ExpectText {
     /// `absent`.
@@ -181,11 +181,11 @@ fn print_conflict(
     }
 }
 
-/// What a cas found instead of what it expected, but for the values.
+/// Displays the state that a `cas` found in place of the expected one, without the values.
 pub(crate) struct Found<'a> {
     /// The key.
     pub(crate) key: &'a [u8],
-    /// What was there.
+    /// The state that the key had.
     pub(crate) current: &'a Current,
 }
 

@@ -84,7 +84,7 @@ fn print(page: &Page, output: Output) -> io::Result<()> {
     lines.flush()
 }
 
-/// A value as it is. An outline is put into words.
+/// Returns a sibling's value unchanged, or a description in words if the value is the outline of a large collection.
 pub(crate) fn readable(sibling: &Sibling) -> Bytes {
     let Some(outline) = sibling.outline() else { return sibling.value.clone() };
     let (kind, count, size) = (outline.kind.name(), outline.entries, bytesize::ByteSize(outline.bytes));

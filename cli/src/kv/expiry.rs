@@ -72,7 +72,7 @@ pub(crate) async fn persist(command: &PersistCommand, globals: &Globals) -> Resu
 
 const STAYS: &str = "stays";
 
-/// When a value expires, in words.
+/// Says in words when a value expires.
 pub(crate) fn expires_in(ttl: Duration) -> String {
     format!("expires in {}", humantime::format_duration(ttl))
 }

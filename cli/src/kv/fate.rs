@@ -73,7 +73,7 @@ pub(super) fn exit(fate: &Fate) -> Exit {
     }
 }
 
-/// What became of an operation, in words.
+/// Displays the outcome of an operation in words.
 pub(crate) struct FateInWords<'a>(pub(crate) &'a Fate);
 
 impl std::fmt::Display for FateInWords<'_> {

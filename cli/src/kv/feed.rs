@@ -136,7 +136,7 @@ pub(crate) async fn feed(command: &FeedCommand, globals: &Globals) -> Result<Exi
     }
 }
 
-/// None if there is no such file.
+/// Reads the saved cursor from a file. Returns `None` if the file does not exist.
 fn load(path: &Path) -> Result<Option<Cursor>, CliError> {
     match quorate_text::read_to_string(path, LIMITS) {
         Ok(text) => {

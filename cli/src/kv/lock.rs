@@ -108,7 +108,7 @@ pub(crate) async fn lock(command: LockCommand, globals: &Globals) -> Result<Exit
     ended.map(code)
 }
 
-/// What others read of this holder.
+/// Returns the description of this lock holder that other clients read.
 fn holder() -> String {
     let host = nix::unistd::gethostname().unwrap_or_default();
     format!("process {} on {}", std::process::id(), host.display())
@@ -163,7 +163,7 @@ async fn stop(running: &mut Child, grace: Duration) {
 /// Sends a signal to the command and to all that it has started.
 fn signal(number: i32) {
     for process in below() {
-        // It may have ended.
+        // The process may have ended already.
         let _gone = Signal::try_from(number).and_then(|signal| kill(process, signal));
     }
 }

@@ -98,7 +98,8 @@ pub(crate) struct KeyOptions {
     explain: bool,
 }
 
-/// What is known of a write before it is sent: the operation that it goes on with, if any, may have been applied.
+/// Returns the outcome of a write that has not been sent yet. If the write retries an earlier operation, that operation
+/// may have been applied.
 fn unsent(goes_on_with: Option<OpId>) -> Option<Outcome> {
     Some(if goes_on_with.is_some() { Outcome::Unknown } else { Outcome::NotApplied })
 }
@@ -209,7 +210,7 @@ fn ended(done: &str, printed: Result<(), CliError>, kept: Result<(), CliError>, 
 mod tests {
     use super::*;
 
-    /// What was stored is not denied, and yet the script hears that its session has not seen it.
+    /// A stored write is not denied, and yet the script learns that its session has not seen the write.
     #[test]
     fn an_answer_without_its_session_is_a_failure_and_no_error() {
         let directory = tempfile::tempdir().expect("a temporary directory");

@@ -136,7 +136,7 @@ fn print_json(prepared: &Prepared, read: &Read) -> Result<(), CliError> {
 #[error("the collection is too large for one value; `quorate entries` prints it")]
 struct TooLarge;
 
-/// Prints the value as it is. Of several, which nobody could tell apart, none.
+/// Prints a key's only value unchanged. Prints nothing for several siblings, because nobody could tell them apart.
 fn print_single(read: &Read) -> Result<(), CliError> {
     match read.siblings() {
         [only] if only.outline().is_some() => Err(CliError::failure(TooLarge)),
@@ -174,7 +174,7 @@ fn note_unusual(read: &Read) {
 /// The last moment that can be written as a date.
 const YEAR_9999_MS: u64 = 253_402_300_799_999;
 
-/// The values stand last, as `get` prints them.
+/// Returns a table of a read's siblings. The values stand in the last column, as `get` prints them.
 fn table(read: &Read) -> Columns {
     let mut columns = Columns::new(&["dot", "written", "operation", "expires", "value"]);
     let moment = |ms: u64| {

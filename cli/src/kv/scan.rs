@@ -109,7 +109,7 @@ struct Part {
     limit: Option<u64>,
 }
 
-/// What was asked for, checked.
+/// The validated range and limit of a scan.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Wanted {
     pub(crate) range: Range,
@@ -198,7 +198,7 @@ fn with_size(read: &Read, lines: &mut Lines) -> io::Result<()> {
 
 /// Runs `count`.
 pub(crate) async fn count(command: &CountCommand, globals: &Globals) -> Result<Exit, CliError> {
-    /// What `--output json` prints.
+    /// The fields that `--output json` prints.
     #[derive(Serialize)]
     struct CountFields {
         outcome: &'static str,
@@ -218,7 +218,7 @@ pub(crate) async fn count(command: &CountCommand, globals: &Globals) -> Result<E
 /// Where lines go.
 pub(super) struct Lines {
     out: BufWriter<io::Stdout>,
-    /// Whether people read them.
+    /// Whether the lines go to a terminal, where people read them.
     to_terminal: bool,
     output: Output,
 }
@@ -297,7 +297,7 @@ async fn print<T>(
     failed.map_or(Ok(exit), |error| Err(error.into()))
 }
 
-/// One of many keys cannot be read or written now.
+/// Reports that one of many keys cannot be read or written now.
 pub(super) fn failed_key(error: &Error, output: Output, lines: &mut Lines) -> io::Result<()> {
     if output == Output::Json {
         return lines.json(&ErrorOfKey::new(error));

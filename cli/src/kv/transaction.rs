@@ -73,7 +73,7 @@ pub(crate) struct SnapshotCommand {
     bucket: BucketName,
 }
 
-/// One step of a transaction, as it is written.
+/// One step of a transaction, as the user writes it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
     Bucket(BucketName),
@@ -143,7 +143,7 @@ impl FromStr for Step {
     }
 }
 
-/// The transaction of some steps, and its keys in the order in which they were first named.
+/// Builds a transaction from `steps`. Also returns its keys, in the order in which they were first named.
 pub(crate) fn built(bucket: &Bucket, steps: Vec<Step>) -> Result<(Commit, Vec<(String, Bytes)>), text::InvalidInput> {
     let (mut commit, mut name, mut keys) = (bucket.commit(), bucket.name().to_owned(), Vec::new());
     for step in steps {
@@ -222,7 +222,7 @@ pub(crate) async fn snapshot(command: SnapshotCommand, globals: &Globals) -> Res
     txn(TxnCommand { steps, bucket: command.bucket, retry: None, outcome: None, no_wait: false }, globals).await
 }
 
-/// All of a transaction may have been applied.
+/// The error of a transaction with an unknown outcome: the whole transaction may have been applied.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "{error}\n  the same steps with `--retry {id}` apply it once; with `--outcome {id}` they say what became of it"
@@ -244,7 +244,7 @@ pub(crate) fn failed(error: TransactionError) -> CliError {
     }
 }
 
-/// What a transaction has done and found, by key.
+/// The results of a transaction's writes and reads, by key.
 pub(crate) struct Answers {
     pub(crate) committed: Committed,
     pub(crate) keys: Vec<(String, Bytes)>,

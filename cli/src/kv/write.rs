@@ -163,7 +163,7 @@ fn print(prepared: &Prepared, done: &str, written: &Written, output: Output) -> 
     }
 }
 
-/// Who had the write when it was acknowledged.
+/// Describes which nodes had the write when it was acknowledged.
 fn where_it_is(written: &Written) -> String {
     let receipt = written.receipt();
     if receipt.hint_only {
@@ -185,7 +185,7 @@ mod tests {
         assert!(matches!(endless, InvalidInput::ValueNotCounted));
     }
 
-    /// Of 3,000,000 bytes it once said that they were 1,572,865: as many as it had read.
+    /// The error for 3,000,000 bytes once reported 1,572,865: the number that had been read so far.
     #[test]
     fn a_value_that_is_too_long_is_counted_to_its_end() {
         let refused = read_value(io::repeat(0).take(3_000_000), false).expect_err("too much");

@@ -147,7 +147,7 @@ pub(crate) async fn change(
         };
         let may_change = match refusal {
             NotChanged::Changed | NotChanged::Disagreed { .. } => true,
-            // Its peers may not have noticed yet that the node is down.
+            // The node's peers may not have noticed yet that it is down.
             NotChanged::Answers { node } => client.status_of(node).await.is_err(),
             // A node that was just restarted answers this command before its peers see it up.
             NotChanged::Refused(
@@ -196,8 +196,8 @@ pub(crate) async fn until_rebalanced(client: &Client) -> Result<(), LayoutError>
     }
 }
 
-/// True if a majority knows `layout`. Until then a removed node must run: a member that starts with an older layout
-/// waits for its identity check.
+/// Returns whether a majority knows `layout`. Until then a removed node must keep running, because a member that starts
+/// with an older layout waits for that node's identity check.
 async fn is_known_to_majority(client: &Client, layout: &Layout) -> bool {
     // A member may have a new address.
     client.refresh().await;

@@ -208,9 +208,9 @@ struct MemberFields {
     membership: &'static str,
     /// Partitions of which it holds a copy, over all replica counts that buckets have.
     partitions: usize,
-    /// Partitions that it will hold after rebalancing.
+    /// The number of partitions that the member will hold after rebalancing.
     partitions_in_the_end: usize,
-    /// Keys still move since it joined. Its `membership` is `stays` meanwhile.
+    /// Whether keys are still moving since the member joined. Its `membership` is `stays` meanwhile.
     joining: bool,
 }
 
@@ -303,7 +303,7 @@ async fn readmit(client: &Client, node: NodeId, secret: &Secret, output: Output)
             false if layout.is_given_up(node) && layout.generation(node) == Default::default() => {
                 Err(MemberRefusal::NoMember { node }.into())
             }
-            // It needs nothing, and this changes nothing.
+            // The node needs no readmission, so this change has no effect.
             false => Ok(LayoutChange::Pause(layout.is_paused())),
         }
     };
@@ -312,7 +312,7 @@ async fn readmit(client: &Client, node: NodeId, secret: &Secret, output: Output)
     print_list(&layout, output).map(|()| Exit::Ok)
 }
 
-/// What a change would do, in words.
+/// Describes in words what a layout change would do.
 pub(super) async fn plan_of(client: &Client, wanted: &LayoutChange) -> Result<String, LayoutError> {
     let (_, layout) = newest(client).await?;
     Ok(plan::describe(client, &layout, &layout.changed(wanted)?).await)

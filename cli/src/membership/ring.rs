@@ -44,7 +44,7 @@ struct UnknownBucket {
     known: Vec<String>,
 }
 
-/// What both answers begin with.
+/// The JSON fields with which both forms of the answer begin.
 #[derive(Serialize)]
 struct RingFields {
     outcome: &'static str,
@@ -63,7 +63,7 @@ struct KeyPlacement {
     slot: u16,
     partition: u16,
     preference_list: Vec<String>,
-    /// The region of each of them that has one.
+    /// The region of each node of the preference list that has a region.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     regions: BTreeMap<String, Region>,
 }

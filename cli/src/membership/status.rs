@@ -98,21 +98,21 @@ struct NodeFields {
     writable: bool,
     faults_enabled: bool,
     partitions: u64,
-    /// As the storage engine estimates.
+    /// The number of records, as the storage engine estimates it.
     records_estimated: u64,
     /// Tombstones. They are purged once all replicas have seen the delete.
     records_deleted: u64,
     disk_bytes: u64,
     requests_in_flight: u64,
-    /// Why it serves nothing, if so.
+    /// The reason why the node serves no requests, if that is the case.
     refusal: Option<String>,
-    /// It serves the weak levels all the same.
+    /// Whether the node serves the eventual levels despite the refusal.
     provisional: bool,
     peers: Vec<PeerFields>,
-    /// The rule that it breaks on purpose, if it does.
+    /// The planted bug with which the node runs, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     bug: Option<String>,
-    /// Table files that it found damaged: keys in them are left to the other replicas.
+    /// The table files that the node found damaged. Their keys are left to the other replicas.
     damaged_files: Vec<String>,
 }
 
@@ -410,7 +410,7 @@ fn links_table(links: Vec<RegionLink>) -> Columns {
 }
 
 impl NodeFields {
-    /// When the node last had all that its live peers held.
+    /// Says how long ago the node last had everything that its live peers held.
     fn compared(&self) -> String {
         let up = self.peers.iter().filter(|peer| peer.up);
         match up.map(|peer| peer.compared_ms).collect::<Option<Vec<u64>>>() {

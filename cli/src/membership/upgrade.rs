@@ -42,7 +42,7 @@ enum Action {
     },
 }
 
-/// The cluster version stays as it is.
+/// The error for an upgrade that cannot be finalised. The cluster version is unchanged.
 #[derive(Debug, thiserror::Error)]
 #[error("the upgrade is not finalised: {}", words(.0).join("; "))]
 struct Blocked(Vec<UpgradeBlocker>);

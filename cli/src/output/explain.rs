@@ -119,7 +119,7 @@ fn parts(access: Access, replicas: &[ReplicaReport], regions: &Regions, coordina
     reports.into_iter().map(part).collect()
 }
 
-/// True if the replica answered or failed, so that the report has a time.
+/// Returns whether the replica answered or failed, so that the report has a time.
 fn has_result(report: &ReplicaReport) -> bool {
     !matches!(report.status, ReplicaStatus::NotAsked | ReplicaStatus::Waiting)
 }

@@ -17,7 +17,7 @@ use crate::output::text::text_or_base64;
 /// The field names of every object, for people: what `help json` and the manual page print.
 pub(crate) const FIELDS: &str = include_str!("json-fields.txt");
 
-/// What a read found.
+/// The JSON form of a read's result.
 #[derive(Debug, Serialize)]
 pub(crate) struct ReadFields {
     outcome: &'static str,
@@ -59,7 +59,7 @@ pub(crate) struct ScanFields {
 pub(crate) struct WatchFields {
     #[serde(flatten)]
     found: ScanFields,
-    /// Changes of the key since it was printed last.
+    /// The number of the key's changes since the key was last printed.
     changes: u64,
 }
 
@@ -106,7 +106,7 @@ pub(crate) struct ChangeFields {
     receipt: ReceiptFields,
 }
 
-/// What became of an operation that was asked about.
+/// The JSON form of the outcome of an operation that the user asked about.
 #[derive(Debug, Serialize)]
 pub(crate) struct FateFields {
     outcome: &'static str,
@@ -118,7 +118,7 @@ pub(crate) struct FateFields {
     why: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     token: Option<String>,
-    /// What its function returned.
+    /// The value that the operation's function returned.
     #[serde(flatten)]
     result: Option<ValueFields>,
 }
@@ -166,7 +166,7 @@ pub(crate) struct ValueFields {
     pub(crate) value_base64: Option<String>,
 }
 
-/// What an operation reached.
+/// The JSON form of an operation's receipt: the level and the replicas that it reached.
 #[derive(Debug, Serialize)]
 pub(crate) struct ReceiptFields {
     level: String,

@@ -27,8 +27,8 @@ pub(crate) fn command(arguments: &[OsString], op: OpId) -> String {
     if command.chars().count() <= CHARS_MAX { command } else { format!("the same command with {option}") }
 }
 
-/// True if the operation can be resolved: the key's Paxos register stops every attempt that is still in flight. An
-/// eventual write bypasses that register.
+/// Returns whether the operation can be resolved, which means that the key's Paxos register stops every attempt that is
+/// still in flight. An eventual write bypasses that register.
 pub(crate) fn can_be_settled(operation: &Operation) -> bool {
     operation.level == Some(Level::Linearizable)
 }
@@ -45,7 +45,7 @@ pub(crate) fn asking(arguments: &[OsString], operation: &Operation, op: OpId) ->
     Some(format!("{program} outcome {} --key={}{bucket}{cluster}{settle}", op, quoted(key)))
 }
 
-/// The cluster that the arguments name, if they do.
+/// Returns the value of `--cluster` among the arguments, if there is one.
 fn cluster(arguments: &[OsString]) -> Option<String> {
     let words = || arguments.iter().map(|argument| argument.to_string_lossy());
     let behind = words().skip_while(|word| word != "--cluster").nth(1).map(|word| quoted(&word));

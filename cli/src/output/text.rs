@@ -18,7 +18,7 @@ use quorate_protocol::api::validate::{check_key, check_length};
 use quorate_protocol::limits::VALUE_BYTES_MAX;
 use quorate_text::{Decoded, Limits, Lines, Lookalike};
 
-/// What the tool `base64` puts into longer texts.
+/// The line breaks that the tool `base64` puts into longer texts.
 const LINE_ENDS: [char; 2] = ['\r', '\n'];
 
 /// A key or value that cannot be sent. Nothing was.
@@ -40,7 +40,7 @@ pub(crate) fn checked_key(key: Bytes) -> Result<Bytes, InvalidInput> {
     Ok(key)
 }
 
-/// A key as it is written, perhaps in base64.
+/// Parses a key from the command line, optionally from base64.
 pub(crate) fn key(text: &str, is_base64: bool) -> Result<Bytes, InvalidInput> {
     checked_key(if is_base64 { from_base64("key", text)? } else { Bytes::copy_from_slice(text.as_bytes()) })
 }
@@ -78,7 +78,7 @@ pub(crate) fn text_or_base64(bytes: &[u8]) -> (Option<String>, Option<String>) {
     }
 }
 
-/// Bytes as a person may see them: text as it is, line breaks and tabs too, everything else escaped.
+/// Displays bytes for people: text, line breaks and tabs are unchanged, and everything else is escaped.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Shown<'a>(pub(crate) &'a [u8]);
 
@@ -112,7 +112,7 @@ impl fmt::Display for Shown<'_> {
     }
 }
 
-/// The same as [`Shown`] for one entry of a list or a table: line breaks and tabs are escaped too.
+/// Displays bytes like [`Shown`], for one entry of a list or a table: line breaks and tabs are escaped too.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct OneLine<'a>(pub(crate) &'a [u8]);
 

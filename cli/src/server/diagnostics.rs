@@ -10,7 +10,7 @@ use quorate_config::{ConfigError, ConfigErrors};
 /// The most text that is shown with an error.
 const FRAME_BYTES_MAX: usize = 600;
 
-/// One error with the text it is about.
+/// One configuration error, with the text that contains it.
 #[derive(Debug)]
 struct Finding<'a> {
     error: &'a ConfigError,

@@ -1,7 +1,7 @@
 //! Planted bugs: `--bug` makes a real node break a rule, to prove that the checkers notice.
 //!
-//! **Promise.** Only a binary built with the feature `planted-bugs` has the option; any other rejects it as unknown. A
-//! node that was started with it says so in its log and its status.
+//! **Promise.** Only a binary built with the feature `planted-bugs` has the option; any other binary rejects it as
+//! unknown. A node that was started with `--bug` says so in its log and its status.
 //!
 //! - *Upon a bug of a core that nodes drive*: the node has it, in all that it coordinates and stores.
 //! - *Upon any other bug of the catalogue*: refused by name. Those are bugs of clients.

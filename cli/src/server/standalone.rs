@@ -42,7 +42,8 @@ pub(super) fn config(
     overridden(defaults(node, &reachable_host(&listen), listen.port().into()))
 }
 
-/// The address of the node that this one joins while it has no data. `None` if it founds the cluster.
+/// Returns the address of the node that this node joins while it has no data, or `None` if this node founds the
+/// cluster.
 pub(super) fn seed(config: &Config) -> Option<String> {
     let beside = config.node.data_dir.parent().and_then(|parent| fs::read_dir(parent).ok());
     let with_data = beside.into_iter().flatten().flatten().filter_map(|entry| {
@@ -110,7 +111,8 @@ fn port(first: u64, node: NodeId) -> u64 {
     first + node.0 - FIRST.0
 }
 
-/// The host as it is written before a port. Nobody can connect to "all interfaces", so that becomes loopback.
+/// Returns the host in the form that stands before a port. Nobody can connect to "all interfaces", so that address
+/// becomes loopback.
 fn reachable_host(address: &Address) -> String {
     match address.host() {
         _ if address.is_unspecified() => "127.0.0.1".to_owned(),

@@ -33,7 +33,7 @@ const SUCCESS_SEEDS_MIN: u64 = 100;
 /// Width of a wrapped list.
 const COLUMNS: usize = 100;
 
-/// Which seeds are run, how many at a time, under which limits.
+/// The plan of a campaign: which seeds run, how many at a time, and under which limits.
 #[derive(Clone, Debug)]
 pub(super) struct Plan {
     pub(super) from: u64,
@@ -42,7 +42,7 @@ pub(super) struct Plan {
     pub(super) limits: Limits,
 }
 
-/// What came of it.
+/// The result of a campaign.
 #[derive(Debug)]
 pub(super) struct Done {
     pub(super) campaign: Campaign,
@@ -51,11 +51,11 @@ pub(super) struct Done {
     pub(super) took: Took,
 }
 
-/// How long it took.
+/// The duration of a campaign.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Took {
     wall: Duration,
-    /// Of all threads of this process: on a machine that does other things too, this tells the speed.
+    /// The processor time of all threads of this process. On a machine that does other work too, this shows the speed.
     cpu: Duration,
 }
 
@@ -64,7 +64,7 @@ impl Plan {
         Self { from: command.first_seed(), seeds: command.seeds(), jobs: command.jobs(), limits: command.limits() }
     }
 
-    /// Runs seed after seed until one fails, and those below it to their end.
+    /// Runs seed after seed until one fails, and lets the runs of all lower seeds finish.
     pub(super) fn run(&self) -> Done {
         let (begin, cpu_before) = (Instant::now(), process::time());
         let mut progress = Display::new("seeds", Some(self.seeds));
@@ -105,7 +105,7 @@ impl Plan {
     }
 }
 
-/// What `--output json` prints.
+/// The fields that `--output json` prints.
 #[derive(Debug, Serialize)]
 struct CampaignFields<'a> {
     outcome: &'static str,
@@ -135,9 +135,9 @@ struct CampaignFields<'a> {
 enum CampaignResult {
     /// No promise was broken.
     Clean,
-    /// One was.
+    /// A promise was broken.
     Violation,
-    /// None was broken, but not all was tried that should have been.
+    /// No promise was broken, but the campaign did not try everything that it should have.
     Untested,
     /// A planted bug was not found.
     BugNotFound,
@@ -210,7 +210,7 @@ fn fields<'a>(
     }
 }
 
-/// What was tried, in words.
+/// Describes in words what the campaign tried.
 fn told(plan: &Plan, campaign: &Campaign, took: Took) -> String {
     let mut text = String::new();
     let tally = &campaign.tally;

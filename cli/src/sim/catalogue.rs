@@ -31,35 +31,35 @@ use crate::error::exit::Exit;
 use crate::output::progress::Display;
 use crate::output::{self, Count};
 
-/// One search for one bug: after how many seeds it was found, and by which check.
+/// The result of one search for one bug: the number of seeds until the bug was found, and the check that found it.
 type Trial = Option<(u64, &'static str)>;
 
-/// All that is known of one bug.
+/// The catalogue's entry for one planted bug.
 #[derive(Debug)]
 struct Entry {
     defect: Defect,
     evidence: Evidence,
 }
 
-/// What shows a bug.
+/// The searches or the script that reveal a bug.
 #[derive(Debug)]
 enum Evidence {
     Searched(Vec<Trial>),
-    /// A script, and the check that saw it there.
+    /// A script, and the check that detected the bug in that script.
     Script(&'static BugScript, Option<&'static str>),
 }
 
-/// What was searched.
+/// The parameters of the searches.
 #[derive(Clone, Copy, Debug)]
 struct Search {
     from: u64,
-    /// In each trial at most.
+    /// The maximum number of seeds in each trial.
     seeds: u64,
     trials: u64,
     jobs: usize,
 }
 
-/// What `--output json` prints.
+/// The fields that `--output json` prints.
 #[derive(Debug, Serialize)]
 struct CatalogueFields<'a> {
     outcome: &'static str,
@@ -74,20 +74,20 @@ struct CatalogueFields<'a> {
 #[derive(Debug, Serialize)]
 struct BugFields {
     bug: &'static str,
-    /// Of trials that found it.
+    /// The number of trials that found the bug.
     found: usize,
-    /// Of all trials; null if it is more than was tried.
+    /// The median number of seeds over all trials; null if the median is more than was tried.
     seeds_median: Option<u64>,
     seeds_max: Option<u64>,
     checks: BTreeMap<&'static str, usize>,
-    /// What was played instead of a search.
+    /// The name of the script that was played instead of a search.
     #[serde(skip_serializing_if = "Option::is_none")]
     script: Option<&'static str>,
 }
 
 pub(super) fn run(command: &Sim, file: &Path, output: Output) -> Result<Exit, CliError> {
     let seeds = command.seeds.unwrap_or(CATALOGUE_SEEDS_DEFAULT);
-    // The same table again, unless the command line says otherwise.
+    // Fixed defaults reproduce the same table, unless the command line says otherwise.
     let search = Search { from: command.from.unwrap_or(1), seeds, trials: command.trials, jobs: command.jobs() };
     // Better to learn now than after minutes that the file cannot be written.
     let unwritable = |source| CliError::Unwritable { path: file.to_owned(), source };
@@ -243,7 +243,7 @@ impl Entry {
         all.and_then(|seeds| seeds.into_iter().max())
     }
 
-    /// How often which check told it first.
+    /// Counts, for each check, how often it was the first to detect the bug.
     fn checks(&self) -> BTreeMap<&'static str, usize> {
         let mut checks = BTreeMap::new();
         let told = if let Evidence::Script(_, kind) = self.evidence { kind } else { None };

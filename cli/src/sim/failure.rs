@@ -34,11 +34,11 @@ const SHRINK_MAX: Duration = Duration::from_secs(10);
 /// Operations drawn of one violation.
 const DRAWN_MAX: usize = 12;
 
-/// A failing run, as small as it got.
+/// A failing run, shrunk as far as possible.
 #[derive(Debug)]
 pub(super) struct Failure {
     found: Found,
-    /// With its trace.
+    /// The report of the run, with its trace.
     report: Report,
     directory: PathBuf,
 }
@@ -63,7 +63,7 @@ pub(super) struct FailureFields<'a> {
     violations: &'a [Violation],
 }
 
-/// The same options gave two different runs, so that nothing that the simulator says can be repeated.
+/// The error for two different runs from the same options, which means that no result of the simulator can be repeated.
 #[derive(Debug, thiserror::Error)]
 #[error("`{repeat}` gave the trace {first:016x}, and then {second:016x}: the simulator depends on more than its seed")]
 struct NotRepeatable {
@@ -73,7 +73,7 @@ struct NotRepeatable {
 }
 
 impl Failure {
-    /// Shrinks a run if the command wants that, repeats it with its trace, and writes it down.
+    /// Shrinks a failing run if the command asks for that, repeats the run with a trace, and writes it to a directory.
     ///
     /// # Errors
     /// The directory cannot be written; exit 9 if the run is another when it is repeated.
@@ -106,7 +106,7 @@ impl Failure {
         }
     }
 
-    /// In words: what was broken, by which operations, and how to see it again.
+    /// Describes the failure in words: which promise was broken, by which operations, and how to repeat the run.
     pub(super) fn told(&self) -> String {
         let Self { found, report, directory } = self;
         let mut text = String::new();

@@ -1,4 +1,4 @@
-//! The same work for many numbers, on several threads.
+//! Parallel map: runs one function for many numbers, on several threads.
 //!
 //! Numbers are handed out in order, and one that was handed out is finished. So whoever stops at a number knows all
 //! that came of the lower ones.

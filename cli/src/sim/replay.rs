@@ -16,7 +16,7 @@ use crate::error::CliError;
 use crate::error::exit::Exit;
 use crate::output;
 
-/// What `--output json` prints of a run, and what a failing one leaves in `verdict.json`.
+/// The JSON form of a run, which `--output json` prints and a failing run leaves in `verdict.json`.
 #[derive(Debug, Serialize)]
 pub(super) struct RunFields<'a> {
     outcome: &'static str,
@@ -76,7 +76,7 @@ fn told(report: &Report, trace: &[String]) -> String {
     text
 }
 
-/// What came of a run, in words.
+/// Describes the result of a run in words.
 pub(super) fn verdict(report: &Report) -> String {
     let mut text = String::new();
     let seconds = report.tally.virtual_micros / 1_000_000;

@@ -34,7 +34,7 @@ pub(super) struct StoryFields<'a> {
 }
 
 impl Story {
-    /// Plays a script, and writes it down if there is a place for it.
+    /// Plays a script, and writes its transcript into `directory` if one is given.
     pub(super) fn play(told: &'static BugScript, directory: Option<&Path>) -> Result<Self, CliError> {
         let transcript = told.play();
         if let Some(directory) = directory {
@@ -50,7 +50,7 @@ impl Story {
         !self.transcript.violations.is_empty()
     }
 
-    /// The command that plays it. The script is part of the program.
+    /// Returns the command that plays the script again. The script is part of the program.
     fn repeat(&self) -> String {
         format!("quorate sim --bug {}", self.told.bug)
     }
@@ -65,7 +65,7 @@ impl Story {
         }
     }
 
-    /// In words: the story, what was broken, and how to see it again.
+    /// Describes the play in words: the transcript, the broken promises, and how to repeat it.
     pub(super) fn told(&self) -> String {
         let Self { told, transcript } = self;
         let mut text = format!("{}\n", transcript.text);

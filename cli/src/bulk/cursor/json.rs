@@ -10,7 +10,7 @@ use super::{Cursor, LINE_BYTES_MAX, LineError, ROW_BYTES_MAX};
 use crate::bulk::jsonl::{JsonlError, Mistake};
 use crate::bulk::objects::{Fields, Frame, ObjectError};
 
-/// So much of what stands between two objects is quoted in an error.
+/// An error quotes at most this many bytes of the text between two objects.
 const GAP_BYTES_MAX: usize = 12;
 
 /// An object without the elements of its arrays, which may be too large to hold.

@@ -23,7 +23,7 @@ const ETCD_HEADER: &[u8] = b"\"raft_term\"";
 /// The first objects of a file, if it is read in one frame.
 struct Sample {
     frame: Frame,
-    /// Each object, and the byte at which it begins.
+    /// The sampled objects, each with the byte offset at which it begins.
     objects: Vec<(String, u64)>,
     /// The frame fits the whole file, and holds no object.
     is_empty: bool,
@@ -73,7 +73,8 @@ pub(super) fn is_comment(line: &str) -> bool {
     matches!(line.trim_ascii_start().as_bytes(), [b'/', b'/' | b'*', ..] | [b'#' | b'*', ..]) && !line.contains('\t')
 }
 
-/// If the file is one object without the key, and has one array of objects: the byte at which that begins.
+/// If the file is one object that lacks the key and has one array of objects, returns the byte offset at which that
+/// array begins.
 fn nested_rows(cursor: &mut Cursor, key: &KeyFields) -> Result<Option<u64>, LineError> {
     let Some(outline) = cursor.outline()? else { return Ok(None) };
     // An object that cannot be read is named when its turn comes.

@@ -34,7 +34,7 @@ struct Key {
 enum State {
     Written,
     Deleted,
-    /// After that, all replicas had nothing.
+    /// After the delete, all replicas had nothing of the key.
     Gone,
 }
 

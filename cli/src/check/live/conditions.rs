@@ -22,7 +22,7 @@ pub(super) struct Conditions {
     layout: Arc<Layout>,
     /// Whether every node told one.
     pub(super) are_all_up: bool,
-    /// By the wall clock, which also runs while this machine is suspended.
+    /// The time of the observation by the wall clock, which also runs while this machine is suspended.
     at: SystemTime,
 }
 
@@ -54,7 +54,8 @@ impl Conditions {
         Ok(Self { layout, are_all_up, at: SystemTime::now() })
     }
 
-    /// What the checker must know of a history that was recorded between these conditions and `later` ones.
+    /// Returns the facts that the checker needs about a history that was recorded between these conditions and `later`
+    /// ones.
     pub(super) fn facts(&self, later: &Self, name: &BucketName, recorded: &Recorded) -> Result<Facts, Unjudged> {
         let (before, after) = (&*self.layout, &*later.layout);
         if later.at.duration_since(self.at).is_ok_and(|took| took > TTL / 2) {

@@ -55,7 +55,8 @@ pub(super) fn choose(options: &Live, client: &Client, region: Option<Region>) ->
     Ok(chosen)
 }
 
-/// Without `all` and `each_quorum`: they fail in outages that the cluster is built for, and would raise its alerts.
+/// Returns the default levels for a bucket. They omit `all` and `each_quorum`, which fail in outages that the cluster
+/// is built for, and would raise its alerts.
 fn defaults(mode: WriteMode, copies: Option<&Copies>) -> Vec<Levels> {
     let [one, quorum, linearizable] = [Level::One, Level::Quorum, Level::Linearizable].map(Levels::from);
     let regions = copies.into_iter().flat_map(Copies::iter);

@@ -39,7 +39,7 @@ struct LevelReport {
     is_undecided: bool,
 }
 
-/// What `--output json` prints.
+/// The fields that `--output json` prints.
 #[derive(Serialize)]
 struct ReportFields<'a> {
     outcome: &'static str,

@@ -27,10 +27,10 @@ use crate::error::exit_of;
 
 const CLIENTS: u64 = 3;
 const OPERATIONS_PER_TURN: u64 = 3;
-/// In one of so many turns, all clients write.
+/// All clients write at once in one turn out of this many.
 const RACE_EVERY: u64 = 4;
 
-/// When the turns of a round begin.
+/// The start times of the turns of a round.
 pub(super) struct Schedule {
     begin: Instant,
     period: Duration,
@@ -47,7 +47,7 @@ impl Schedule {
     }
 }
 
-/// What the clients of one key did and saw.
+/// The recorded operations of the clients of one key.
 pub(super) struct Recorded {
     pub(super) key: String,
     pub(super) level: Levels,

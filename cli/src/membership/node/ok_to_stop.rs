@@ -30,7 +30,7 @@ struct Fields {
     ok_to_stop: bool,
     /// Partitions that would have no majority, over all replica counts that buckets have.
     partitions: usize,
-    /// The buckets that they belong to.
+    /// The buckets that have partitions without a majority.
     buckets: Vec<String>,
     /// Why other members do not count.
     reasons: Vec<String>,
@@ -98,7 +98,8 @@ fn trouble(node: NodeId, stopped: NodeId, statuses: &[Status]) -> Option<String>
     own.refusal.as_ref().map(ToString::to_string).or_else(unwritable).or_else(damaged).or_else(unused)
 }
 
-/// What a member has missed and has not received yet. A read of a large collection would have to wait for that.
+/// Describes the writes that a member has missed and not yet received, if there are any. A read of a large collection
+/// would have to wait for them.
 fn backlog(node: NodeId, statuses: &[Status]) -> Option<String> {
     let view = |of: NodeId, about: NodeId| {
         statuses.iter().find(|status| status.node == of)?.peers.iter().find(|peer| peer.node == about)

@@ -22,7 +22,7 @@ const BYTES_A_SECOND: u64 = 10 << 20;
 /// The assumed rate of a bulk copy without a limit: about a gigabit link.
 const UNLIMITED_BYTES_A_SECOND: u64 = 100 << 20;
 
-/// Where a partition is, and where it will be.
+/// The replicas of a partition before and after rebalancing.
 struct Route<'a> {
     partition: PartitionId,
     from: &'a PreferenceList,
@@ -66,7 +66,7 @@ pub(super) async fn describe(client: &Client, now: &Layout, next: &Layout) -> St
     lines.join("\n")
 }
 
-/// Which node pulls which partitions, and what that costs.
+/// Describes which node pulls which partitions, and the cost of the transfer.
 fn transfer(routes: &[Route], serving: &[Status], layout: &Layout) -> Vec<String> {
     let mut pulled = BTreeMap::<NodeId, Vec<PartitionId>>::new();
     for route in routes {
@@ -95,7 +95,7 @@ fn transfer(routes: &[Route], serving: &[Status], layout: &Layout) -> Vec<String
     [all].into_iter().chain(each).collect()
 }
 
-/// What may be lost if the cluster goes on without these members.
+/// Describes the data that may be lost if the cluster goes on without the members in `gone`.
 pub(super) fn of_recovery(layout: &Layout, gone: &BTreeSet<NodeId>) -> String {
     let (count, gone_names) = (layout.ring().partitions.count(), json::nodes(gone.iter().copied()).join(", "));
     let mut lines = vec![format!("given up for good, with all that nobody else holds: {gone_names}")];
@@ -125,7 +125,7 @@ pub(super) fn of_recovery(layout: &Layout, gone: &BTreeSet<NodeId>) -> String {
     lines.join("\n")
 }
 
-/// Which levels can be reached meanwhile, and which if one more node dies.
+/// Describes which levels stay available during rebalancing, and which do if one more node dies.
 fn levels(routes: &[Route], up: &BTreeSet<NodeId>, down: impl Iterator<Item = NodeId>) -> [String; 2] {
     let failing = |needed: fn(&PreferenceList) -> Needed, dies: Option<NodeId>| {
         let is_met = |replicas| needed(replicas).is_met(replicas, |node| up.contains(&node) && Some(node) != dies);

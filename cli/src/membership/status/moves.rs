@@ -15,12 +15,12 @@ use crate::membership::layout;
 
 #[derive(Default, Serialize)]
 pub(super) struct RebalanceFields {
-    /// Partitions that are not yet where they belong.
+    /// The number of partitions that have not yet reached their new replicas.
     pub(super) partitions_moving: u64,
     partitions_moved: u64,
     /// Bytes of keys and values that new replicas still lack. None if no node reports its sizes.
     bytes_left: Option<u64>,
-    /// At the pace so far.
+    /// The estimated time until rebalancing ends, at the pace so far.
     seconds_left: Option<u64>,
     paused: bool,
     /// A new replica that does not answer.

@@ -6,7 +6,7 @@ use quorate_ring::NodeId;
 
 pub(super) const PROVISIONAL: &str = "has restarted alone. It serves `one`, `any` and `rXwY` until most members are up";
 
-/// A line of the metrics, and what it says of the node.
+/// Pairs of a line of the metrics and the warning that it gives about the node.
 const WARNINGS: [(&str, &str); 3] = [
     ("quorate_provisional 1", PROVISIONAL),
     (
