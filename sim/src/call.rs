@@ -18,7 +18,7 @@ use quorate_protocol::{Attempt, Body, BootId, Context, Level, OpId, ScopedLevel,
 
 use crate::message::{Address, BUCKET, Key, or};
 
-/// Which request an answer belongs to, as its issuer counts.
+/// The id of a call, by which its issuer matches an answer to a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct Call {
     pub(crate) issuer: Address,
@@ -27,7 +27,7 @@ pub(crate) struct Call {
     pub(crate) sending: Sending,
 }
 
-/// Who at that address has called.
+/// The kind of caller at the issuer's address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) enum Caller {
     Client,
@@ -41,7 +41,7 @@ pub(crate) enum Caller {
 pub(crate) enum Request {
     Read(ReadRequest),
     Query(QueryRequest),
-    /// What a gateway reads from the replica in its process.
+    /// A gateway's read of the last chosen state from the replica in its own process.
     LastChosen(Bytes),
     /// A gateway lists all keys for a transaction.
     List(KeyRange),
@@ -56,7 +56,7 @@ pub(crate) enum Request {
 
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Reply {
-    /// With what it was made of, for judges.
+    /// The reply to a read, with the siblings from which it was made, for the checkers.
     Read(ReadReply, Siblings),
     Query(QueryReply),
     LastChosen(Option<(Token, Vec<Sibling>, Source)>),
@@ -69,7 +69,7 @@ pub(crate) enum Reply {
     Snapshot(SnapshotReply),
 }
 
-/// What every write and change says.
+/// The fields that every write and change has.
 #[derive(Clone, Debug)]
 pub(crate) struct Mutation {
     pub(crate) key: Key,
@@ -102,7 +102,8 @@ impl Mutation {
         }
     }
 
-    /// As the real client asks for it: a put is a write, and a fencing token has a field.
+    /// Builds the request for a change as the real client does: a put becomes a write, and a fencing token goes into
+    /// its own field.
     pub(crate) fn change(self, change: &Change) -> Request {
         let fence = if let Change::Fenced { fence, .. } = change { Some(*fence) } else { None };
         let (bucket, change, ttl_ms) = (BUCKET, change.without_fence().clone(), None);
@@ -131,7 +132,7 @@ impl Request {
         })
     }
 
-    /// Its key, if it is about one.
+    /// Returns the request's key, if the request is about one key.
     pub(crate) fn key(&self) -> Option<Key> {
         match self {
             Self::Read(ReadRequest { key, .. })
@@ -149,7 +150,7 @@ pub(crate) fn values(siblings: &[Sibling]) -> Vec<Bytes> {
     siblings.iter().map(|sibling| sibling.value.clone()).collect()
 }
 
-/// What a node has sealed.
+/// Opens a context that a node has sealed.
 pub(crate) fn opened(sealed: &SealedContext) -> Context {
     sealed.peek().expect("nobody forges a context here")
 }
@@ -264,7 +265,7 @@ impl fmt::Display for ShortId {
     }
 }
 
-/// A value, and whether it expires.
+/// Displays a value, and whether the value expires.
 struct Putting<'a>(&'a Body);
 
 impl fmt::Display for Putting<'_> {

@@ -34,9 +34,9 @@ pub struct Tally {
     pub faults: BTreeMap<FaultKind, u64>,
     /// Branches taken, by mark.
     pub marks: BTreeMap<Mark, u64>,
-    /// Keys with linearizable operations of which it is known whether these were linearizable.
+    /// The number of keys with linearizable operations for which the checker decided whether those were linearizable.
     pub keys_decided: u64,
-    /// Those of which it is not: the search for an order was given up.
+    /// The number of keys for which the checker gave up the search for a linearizable order.
     pub keys_undecided: u64,
     /// States of chains that were chosen.
     pub chosen: u64,
@@ -63,14 +63,14 @@ impl Tally {
     }
 }
 
-/// What many runs did.
+/// The totals of many runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Campaign {
     /// Runs.
     pub seeds: u64,
     /// Runs that broke a promise.
     pub failed: u64,
-    /// All of them together.
+    /// The sum of the tallies of all runs.
     pub tally: Tally,
 }
 

@@ -32,9 +32,9 @@ const VIOLATIONS_MAX: usize = 16;
 pub(crate) enum Sight {
     /// A state was sent to be accepted.
     Proposed(Accepted, Option<Growth>),
-    /// This node's acceptance is durable, and it says so.
+    /// The node reports that its acceptance of this ballot is durable.
     Voted(Ballot),
-    /// This node says what it has promised.
+    /// The node reports the ballot that it has promised.
     Promised(Ballot),
     /// This node's part in the chain changed.
     Moved { before: ChainPosition, after: ChainPosition },
@@ -44,25 +44,25 @@ pub(crate) enum Sight {
     Found(Box<PaxosRecord>),
     /// Two states came to this node with one ballot.
     BallotTwice,
-    /// Its proposer has answered an operation that joined a round, from the promises of that round.
+    /// The node's proposer has answered an operation that joined a round, from the promises of that round.
     AnsweredEarly,
 }
 
 /// How a state came to be.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Growth {
-    /// The ballot of the state that it extends.
+    /// The ballot of the state that the proposal extends.
     pub(crate) base: Ballot,
-    /// The operations that it contains beside those of its base.
+    /// The operations that the proposal contains beside those of its base.
     pub(crate) added: Vec<(OpId, Applied)>,
 }
 
 /// An operation that changed a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Applied {
-    /// The version that it made.
+    /// The version that the operation made.
     pub(crate) token: Token,
-    /// What its function returned.
+    /// The value that the operation's function returned.
     pub(crate) result: Option<Bytes>,
 }
 
@@ -84,7 +84,7 @@ impl ChainPosition {
     }
 }
 
-/// One proposal.
+/// One proposed Paxos state.
 #[derive(Debug)]
 struct Proposal {
     state: PaxosState,
@@ -98,18 +98,18 @@ struct Chain {
     proposals: BTreeMap<Ballot, Proposal>,
     /// Versions of chosen states, by dot.
     versions: BTreeMap<Dot, Version>,
-    /// The operations of chosen states, and those they were made of. A state's own table forgets: in one round a client
-    /// may go on along its lane.
+    /// The operations of the chosen states, and of the states that those were built on. A state's own table forgets
+    /// operations, because within one round a client may go on in its request slot.
     contained: BTreeMap<OpId, Applied>,
     /// The ballot of the state that each of those was added to.
     added_at: BTreeMap<OpId, Ballot>,
-    /// The newest chosen state whose operations are among them.
+    /// The ballot of the newest chosen state whose operations are in `contained`.
     gathered: Ballot,
-    /// What every node has said to be durable.
+    /// The ballot that each node has reported as durable.
     said: BTreeMap<NodeId, Ballot>,
 }
 
-/// All chains.
+/// The simulator's record of the Paxos registers of all keys.
 #[derive(Debug, Default)]
 pub(crate) struct Census {
     chains: BTreeMap<Key, Chain>,
@@ -122,7 +122,7 @@ pub(crate) struct Census {
 type IsMajority<'a> = dyn Fn(Ballot, &BTreeSet<NodeId>) -> bool + 'a;
 
 impl Census {
-    /// Notes what happened at a node, and returns the state that was chosen by it.
+    /// Records an event at a node, and returns the state that this event made chosen, if any.
     pub(crate) fn note(
         &mut self,
         node: NodeId,
@@ -159,7 +159,8 @@ impl Census {
         self.chains.entry(key).or_default().said.remove(&node);
     }
 
-    /// Nobody counts any more on what a node said of a key before this ring epoch.
+    /// Forgets the ballot that a node reported for a key before the ring epoch `since`, because nobody relies on it any
+    /// more.
     pub(crate) fn forget_before(&mut self, node: NodeId, key: Key, since: RingEpoch) {
         let said = &mut self.chains.entry(key).or_default().said;
         if said.get(&node).is_some_and(|ballot| ballot.epoch < since) {
@@ -215,7 +216,7 @@ impl Census {
         self.voted(node, key, is_majority, accepted.ballot)
     }
 
-    /// What an operation came to that a chosen state contains, or that is among those it was made of.
+    /// Returns the result of an operation, if a chosen state contains the operation or was built on a state that does.
     pub(crate) fn contained(&self, key: Key, op: &OpId) -> Option<&Applied> {
         self.chains.get(&key)?.contained.get(op)
     }
@@ -226,7 +227,7 @@ impl Census {
         Some(&chain.proposals[chain.added_at.get(op)?].state)
     }
 
-    /// The chosen states and those that they were made of, each with the first dot of its round.
+    /// Returns the chosen states and the states that they were built on, each with the first dot of its round.
     pub(crate) fn rounds(&self, key: Key) -> Vec<(Dot, &PaxosState)> {
         let Some(Chain { proposals, .. }) = self.chains.get(&key) else { return Vec::new() };
         let (mut bases, mut rounds) = (BTreeSet::new(), Vec::new());
@@ -406,9 +407,9 @@ mod tests {
         census.contained(KEY, &op).map(|applied| applied.result.as_deref().expect("a number"))
     }
 
-    /// Both operations of a client are in one round: the state's table keeps the last of a lane, and the first was
-    /// applied all the same. The round was lost at first, and became part of the chain as what the next one was made
-    /// of.
+    /// Both operations of a client are in one round: the state's table keeps only the last of a request slot, yet the
+    /// first was applied too. The round was lost at first, and became part of the Paxos register because the next round
+    /// was built on it.
     #[test]
     fn operations_that_no_table_names_any_more_are_found_in_the_rounds_of_the_chain() {
         let mut census = Census::default();

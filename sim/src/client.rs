@@ -45,18 +45,18 @@ const HURRY: u64 = 10;
 /// Nodes beside the home replicas that an operation may go to.
 const OTHERS_MAX: usize = 4;
 
-/// What a client wants from the world.
+/// An action that a client asks the simulated world to perform.
 #[derive(Debug)]
 pub(crate) enum ClientAction {
     Send(NodeId, Call, Box<Request>),
-    /// Tell a node what it need not remember any more.
+    /// Tell a node which operations it need not remember any more.
     Confirm(NodeId, ClientId, Vec<Confirmation>),
     Alarm(Tick, ClientAlarm),
     /// The operation ended.
     Done(Ended),
 }
 
-/// What a client wants to be woken for.
+/// The reason for which a client wants to be woken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ClientAlarm {
     /// Do the next operation.
@@ -69,7 +69,7 @@ pub(crate) enum ClientAlarm {
     Alone,
 }
 
-/// What a client acts with at one moment.
+/// The environment with which a client acts at one moment.
 pub(crate) struct ClientEnv<'a> {
     pub(crate) now: Tick,
     pub(crate) options: &'a Options,
@@ -85,11 +85,11 @@ pub(crate) struct ClientEnv<'a> {
 struct Underway {
     number: u64,
     machine: Attempts,
-    /// The machine as it was before it began.
+    /// The attempts machine as it was before the operation began.
     fresh: Attempts,
-    /// To whom each sending went, and when.
+    /// The node to which each attempt was sent, and the time.
     sent: Vec<(NodeId, Tick)>,
-    /// Who gave the last good answer.
+    /// The node that gave the last successful answer.
     answered_by: Option<NodeId>,
     intent: Intent,
     op: Option<OpId>,
@@ -98,13 +98,13 @@ struct Underway {
     batched: Batched,
 }
 
-/// What a write has to do with a batch.
+/// The state of a write with regard to a batch.
 #[derive(Debug)]
 enum Batched {
-    /// It is in one, whose last sending was this attempt.
+    /// The write is in a batch, which was last sent as this attempt.
     In(Attempt),
     Failed(Attempt, Alone, Box<Failure>),
-    /// It goes by itself. Its attempts count from 1 again, after those of its batch.
+    /// The write is sent by itself. Its attempts count from 1 again, after those of its batch.
     Not {
         before: Attempt,
     },
@@ -115,13 +115,14 @@ enum Batched {
 pub(crate) struct Client {
     id: u8,
     pub(crate) skew_ms: i64,
-    /// Only the workload `clock` feeds it. Elsewhere nodes must cope with the wrong clocks of older clients.
+    /// The client's estimate of the cluster time. Only the workload `clock` feeds it; in other workloads nodes must
+    /// cope with the wrong clocks of older clients.
     pub(crate) time: TimeEstimate,
     lanes: RequestSlots,
     random: Random,
     /// The context seen per key, if this client keeps a session.
     session: Option<BTreeMap<Key, SealedContext>>,
-    /// What it read or wrote last of each key.
+    /// The state of each key that the client last read or wrote.
     read: BTreeMap<Key, Known>,
     underway: Option<Underway>,
     count: u64,
@@ -130,16 +131,17 @@ pub(crate) struct Client {
     update: Option<Key>,
     /// The last change of unknown outcome.
     unknown: Option<Unsettled>,
-    /// Whether it settles such a change before the next one on its key. Clients of earlier releases reuse its slot.
+    /// Whether the client resolves a change of unknown outcome before the next change of the same key. Clients of
+    /// earlier releases reuse the change's request slot.
     settles_first: bool,
     unknown_writes: UnknownWrites<Key>,
-    /// All that it has noted there.
+    /// All operations that the client has noted in `unknown_writes`.
     noted: Vec<Unsettled>,
-    /// That is to be settled next.
+    /// Whether the last change of unknown outcome is to be resolved next.
     settles: bool,
-    /// Its next operation gives up soon.
+    /// Whether the client's next operation gives up soon.
     hurries: bool,
-    /// Of all nodes together.
+    /// The observed latency of all nodes together.
     latency: Latency,
     hedge_budget: HedgeBudget,
 }
@@ -172,12 +174,12 @@ impl Client {
         }
     }
 
-    /// From now on it keeps a session.
+    /// Makes the client keep a session from now on.
     pub(crate) fn keep_session(&mut self) {
         self.session.get_or_insert_default();
     }
 
-    /// What its session has seen of a key does not count any more.
+    /// Forgets what the client's session has seen of a key.
     pub(crate) fn forget_seen(&mut self, key: Key) {
         self.session.iter_mut().for_each(|seen| _ = seen.remove(&key));
     }
@@ -196,7 +198,8 @@ impl Client {
         self.random.chance(options.client.join_permille)
     }
 
-    /// Draws whether its next operation gives up soon, so that those who join its round are left alone in it.
+    /// Decides at random whether the client's next operation gives up soon, so that the operations that join its Paxos
+    /// round are left alone in that round.
     pub(crate) fn hurry(&mut self, options: &Options) {
         self.hurries = self.random.chance(options.client.join_permille / 3);
     }
@@ -208,7 +211,7 @@ impl Client {
         env.actions.push(ClientAction::Alarm(env.now.after(wait), ClientAlarm::Next));
     }
 
-    /// The time of day, as this client tells it.
+    /// Returns the time of day by this client's estimate.
     pub(crate) fn now_ms(&mut self, now: Tick) -> u64 {
         self.time.now_ms(now, wall_ms(now, self.skew_ms))
     }
@@ -221,7 +224,7 @@ impl Client {
         let wall = self.now_ms(env.now);
         // What is done to look after the run itself, which names a node or its own client, is to stay.
         let is_of_workload = self.id <= env.options.clients && env.via.is_empty();
-        // This may make a change of it, which must not pass an unsettled one.
+        // `let_expire` may turn the intent into a change, which must not overtake an unresolved change.
         if env.options.has_expiry() && is_of_workload && self.unknown_writes.to_settle(&intent.key).is_none() {
             self.let_expire(&mut intent, env.options, wall);
         }
@@ -362,7 +365,7 @@ impl Client {
         let mut effects = Vec::new();
         underway.machine.step(env.now, ClientInput::Answered(sending, ()), &mut effects, env.notes);
         if !effects.iter().any(|effect| matches!(effect, ClientEffect::Finish(_))) {
-            // It waits for the answer to a later attempt.
+            // The write waits for the answer to a later attempt.
             for effect in effects {
                 let ClientEffect::SetTimer(timer, at) = effect else { unreachable!("it only waits") };
                 env.actions.push(ClientAction::Alarm(at, ClientAlarm::Timer { operation: underway.number, timer }));
@@ -554,7 +557,7 @@ impl Client {
         let (Doing::Change { change, .. }, false) = (&underway.intent.what, seen.is_empty()) else { return ended };
         env.recorder.answered.push((underway.index, seen));
         match (changed, change.without_fence()) {
-            // It says whether there was a value, and not which.
+            // A change of the expiry says whether the key had a value, but not which value.
             (_, Change::Modify(Function::Expire(_))) => {}
             (Changed::Applied { result: Some(result) }, _) => {
                 self.has_written(key, &Body::Value(result), context, Some(token));
@@ -585,7 +588,7 @@ impl Client {
             (refused, env.recorder.guarded.get_mut(&underway.index))
         {
             guarded.is_refused = true;
-            // Its next write comes with the newest token that it can find.
+            // The client's next write comes with the newest fencing token that it can find.
             self.read.remove(&LOCK);
         }
         let ended = match &underway.intent.what {
@@ -640,7 +643,7 @@ impl Client {
         self.step(env, ClientInput::Start);
     }
 
-    /// Nobody waits for the operation any more.
+    /// Releases the request slot of an operation for which nobody waits any more.
     fn release(&mut self, env: &mut ClientEnv<'_>, underway: &Underway) {
         let Some(op) = underway.op.filter(|op| self.noted.iter().all(|it| it.op != *op)) else { return };
         match (&underway.intent.what, underway.answered_by) {

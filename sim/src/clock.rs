@@ -7,7 +7,7 @@ use crate::random::Random;
 
 const MILLION: u64 = 1_000_000;
 
-/// It began some time before the run, and goes a little too fast or too slowly.
+/// A machine's monotonic clock. The clock started some time before the run, and goes a little too fast or too slowly.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Monotonic {
     ahead_micros: u64,
@@ -16,24 +16,25 @@ pub(crate) struct Monotonic {
 }
 
 impl Monotonic {
-    /// One that goes wrong by up to so many parts in a million; none at all is the clock of the run itself.
+    /// Draws a clock that drifts by up to `drift_ppm_max` parts per million. With 0, the result is the clock of the run
+    /// itself.
     pub(crate) fn draw(random: &mut Random, drift_ppm_max: u64) -> Self {
         let ahead_micros = if drift_ppm_max == 0 { 0 } else { random.below(1_000 * MILLION) };
         Self { ahead_micros, rate: MILLION - drift_ppm_max + random.below(2 * drift_ppm_max + 1) }
     }
 
-    /// What it shows at a tick of the run.
+    /// Returns the clock's reading at a tick of the run.
     pub(crate) fn shows(self, now: Tick) -> Tick {
         Tick(self.ahead_micros + now.0 * self.rate / MILLION)
     }
 
-    /// The first tick of the run at which it shows so much.
+    /// Returns the first tick of the run at which the clock reads `shown`.
     pub(crate) fn when(self, shown: Tick) -> Tick {
         Tick(shown.0.saturating_sub(self.ahead_micros).saturating_mul(MILLION).div_ceil(self.rate))
     }
 }
 
-/// What a wall clock that is ahead by `skew_ms` shows at a tick of the run.
+/// Returns the reading, at a tick of the run, of a wall clock that is ahead by `skew_ms`.
 pub(crate) fn wall_ms(now: Tick, skew_ms: i64) -> u64 {
     (WALL_BEGIN_MS + now.0 / 1_000).saturating_add_signed(skew_ms)
 }

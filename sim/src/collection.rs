@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-/// A set or a counter, by what it holds.
+/// A set or a counter, depending on which field has entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Collection {
     pub(crate) elements: BTreeSet<(u8, u64)>,

@@ -40,23 +40,23 @@ use crate::by_node::ByNode;
 use crate::message::Key;
 use crate::random::Random;
 
-/// What a node keeps about itself and its peers.
+/// The metadata that a node stores about itself and its peers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct NodeRecord {
     pub(crate) own: quorate_node::replica::metadata::NodeRecord,
-    /// All starts on this disk.
+    /// The incarnations of all starts on this disk.
     pub(crate) runs: Rc<Incarnations>,
-    /// It was put back from a copy, and has not been accepted since.
+    /// Whether the disk was restored from a copy, and has not been accepted since.
     pub(crate) is_copy: bool,
-    /// No binary below this version opens it.
+    /// The oldest version of a binary that can open the disk.
     pub(crate) version: ProtocolVersion,
-    /// What every peer has said that it holds.
+    /// For each peer, the incarnation and position that the peer has reported.
     pub(crate) known: ByNode<Sighting>,
-    /// The newest layout that it has heard of.
+    /// The newest layout that the node has heard of.
     pub(crate) layout: Arc<Layout>,
 }
 
-/// All that a disk holds.
+/// The complete contents of a disk.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Image {
     pub(crate) node: NodeRecord,
@@ -73,10 +73,10 @@ pub(crate) struct Image {
     pub(crate) journal: BTreeMap<(BootId, WriteSeq), Vec<u8>>,
 }
 
-/// One atomic change.
+/// One atomic change of a disk's contents.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Change {
-    /// With the number of its write.
+    /// A key's record, with the sequence number of its write.
     Record(Key, Box<KeyRecord>, Option<Box<(Difference, Vec<u8>)>>, (WriteSeq, History), PageChange),
     Logged(Key, WriteSeq),
     Log(LogWrite),
@@ -88,7 +88,7 @@ pub(crate) enum Change {
     Node(NodeRecord),
     /// A run of a peer was accepted.
     Peer(NodeId, Sighting),
-    /// All that is remembered of deleted keys.
+    /// The whole summary that the node keeps of deleted keys.
     Purged(Box<Purged>),
     Wipe(Vec<Key>),
     Copy(StoredPart, CopyCursor),
@@ -198,7 +198,7 @@ impl Image {
         built.index.iter().eq(self.index.iter().filter(|(row, _)| !traces::rows().contains(*row)))
     }
 
-    /// What the journal gives.
+    /// Replays the journal, and returns the result.
     pub(crate) fn replay(&self) -> Replay {
         let mut found = Replay::default();
         self.journal.values().for_each(|entries| found.apply(entries).expect("it is not damaged"));
@@ -256,17 +256,17 @@ impl<W> Disk<W> {
         }
     }
 
-    /// What no crash can take away.
+    /// Returns the synced contents, which survive any crash.
     pub(crate) fn durable(&self) -> &Image {
         &self.durable
     }
 
-    /// What was written last.
+    /// Returns the contents after the latest write, synced or not.
     pub(crate) fn current(&self) -> &Image {
         &self.current
     }
 
-    /// What is on its way.
+    /// Returns the queue of the writes that are not yet durable.
     pub(crate) fn queue(&self) -> &Queue<Change, W> {
         &self.queue
     }
@@ -276,7 +276,7 @@ impl<W> Disk<W> {
         Position(self.log)
     }
 
-    /// A copy of what is durable, which knows that it is one.
+    /// Returns a copy of the disk's durable contents.
     pub(crate) fn copy(&self, options: Options) -> Self {
         let (durable, empty) = (self.durable.clone(), Self::new(NodeRecord::default(), options));
         let mut copy = Self { durable, log: self.log, next_hint: self.next_hint, is_full: self.is_full, ..empty };
@@ -284,12 +284,12 @@ impl<W> Disk<W> {
         copy
     }
 
-    /// Its files are others now.
+    /// Marks the disk as a copy, whose files are not the original ones.
     pub(crate) fn mark_as_copy(&mut self) {
         (self.durable.node.is_copy, self.current.node.is_copy) = (true, true);
     }
 
-    /// Notes what a peer says that it holds. A real node writes that along with something else.
+    /// Records the incarnation and position that a peer reports. A real node writes them along with another write.
     pub(crate) fn told(&mut self, peer: NodeId, said: Sighting) {
         for image in [&mut self.durable, &mut self.current] {
             if let Some(known) = image.node.known.value_mut(&peer) {

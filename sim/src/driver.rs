@@ -83,7 +83,8 @@ pub(crate) const HEARTBEAT_MICROS: u64 = 500_000;
 /// Silence after which a peer counts as unreachable, in microseconds.
 const SILENT_MICROS: u64 = 1_500_000;
 
-/// What one synced write reserves: little, so that it happens.
+/// The numbers of key epochs and promises that one synced write reserves. They are small, so that runs have to reserve
+/// again.
 const BLOCKS: Blocks = Blocks { epochs: 16, promises: 32 };
 
 /// Changes after which the Merkle journal gets a checkpoint: few, so that it happens.
@@ -98,7 +99,7 @@ pub(crate) const WALL_BEGIN_MS: u64 = 1_700_000_000_000;
 /// The ring epoch of the cluster; a node that lags acts under the one before.
 pub(crate) const EPOCH: RingEpoch = RingEpoch(2);
 
-/// What a node wants from the world.
+/// An action that a node asks the simulated world to perform, or an event that the node reports.
 #[derive(Debug)]
 pub(crate) enum Action {
     Send(Box<Message>),
@@ -111,7 +112,7 @@ pub(crate) enum Action {
     RetriedUnsure(OpId),
     /// A provisional replica has answered a read from a disk that was rolled back.
     ReadRolledBack(Key),
-    /// What a replica holds of a key has changed to this.
+    /// The replica's versions of a key have changed to these siblings.
     Holds(Key, Siblings),
     /// Something happened to a key's chain.
     Chain(Key, Sight),
@@ -120,17 +121,17 @@ pub(crate) enum Action {
     Purged(Key, Context),
     /// The record of a key that lives elsewhere is gone.
     Dropped(Key),
-    /// All that another node holds of what changes hands is here, durably.
+    /// This node durably holds all that the given node has of the keys that change replicas.
     Taken(NodeId),
     /// The node acts by this layout from now on.
     Layout(Arc<Layout>),
     /// A peer has sent a message that this node's binary does not know.
     TooNew(NodeId),
-    /// Its disk breaks an invariant.
+    /// The node's disk breaks an invariant.
     Broken(Violation),
 }
 
-/// What a node wants to be woken for.
+/// The reason for which a node wants to be woken.
 #[derive(Debug)]
 pub(crate) enum Alarm {
     /// The time of a write that was handed on is up.
@@ -161,24 +162,24 @@ pub(crate) struct MintRecord {
     pub(crate) dot: Dot,
     pub(crate) op: Option<OpId>,
     pub(crate) body: Body,
-    /// What the write replaces.
+    /// The dots that the write replaces.
     pub(crate) covers: Context,
-    /// What its coordinator knew before, place by place.
+    /// The dots that the write's coordinator knew before, for each CRDT field.
     pub(crate) past: Known,
-    /// The dots of its earlier attempts, which it covers even if it has not seen them.
+    /// The dots of the write's earlier attempts, which the write covers even if it has not seen them.
     pub(crate) supersedes: Vec<Dot>,
-    /// It is the first attempt of a blind write.
+    /// Whether this is the first attempt of a blind write.
     pub(crate) is_blind: bool,
     pub(crate) hlc: Hlc,
-    /// It is a command that may have been applied before.
+    /// Whether the write is a command that may have been applied before.
     pub(crate) is_retry: bool,
     /// The result of its command.
     pub(crate) result: Option<Bytes>,
 }
 
-/// What a node acts with at one moment.
+/// The environment with which a node acts at one moment.
 pub(crate) struct Env<'a> {
-    /// What the node's own clock shows.
+    /// The reading of the node's own clock.
     pub(crate) now: Tick,
     /// How long the run has lasted.
     pub(crate) run: Tick,
@@ -193,11 +194,11 @@ pub(crate) enum State {
     Running,
     Paused,
     Dead,
-    /// Its log is damaged: it refuses to start.
+    /// The node's log is damaged, so the node refuses to start.
     Damaged,
-    /// It has not joined yet, or has left.
+    /// The node has not joined yet, or has left.
     Outside,
-    /// It has no data directory, and asks the others what to do.
+    /// The node has no data directory, and asks the other nodes what to do.
     Empty,
 }
 
@@ -211,9 +212,9 @@ pub(crate) struct Node {
     pub(crate) skew_ms: i64,
     pub(crate) lags: bool,
     pub(crate) is_overloaded: bool,
-    /// It compares what it holds with its peers.
+    /// Whether the node runs anti-entropy syncs with its peers.
     pub(crate) compares: bool,
-    /// Its disk was lost or damaged: what it alone held is gone.
+    /// Whether the node's disk was lost or damaged, so that the data that only this node held is gone.
     pub(crate) has_lost: bool,
     /// The version of the binary that its next start tries first.
     pub(crate) installed: ProtocolVersion,
@@ -222,21 +223,21 @@ pub(crate) struct Node {
     process: Process,
 }
 
-/// What dies with a process.
+/// The state of a node that is lost when its process dies.
 #[derive(Debug, Default)]
 struct Process {
-    /// The newest version that it speaks.
+    /// The newest protocol version that the process speaks.
     binary: ProtocolVersion,
-    /// It was told to stop.
+    /// Whether the process was told to stop.
     is_stopping: bool,
-    /// Its answers to nodes that have asked to be admitted, by the numbers of their requests.
+    /// The process's answers to nodes that have asked to be admitted, by the numbers of their requests.
     admissions: BTreeMap<u64, Poll<Option<Arc<Layout>>>>,
     /// Replica requests without a reply yet: the number of the operation, and the peer.
     awaited: Vec<(u64, NodeId)>,
     /// The record that the replica is about to change, for the checker.
     record_before: Option<KeyRecord>,
     forwarded: BTreeMap<Call, Forwarded>,
-    /// Counts them.
+    /// The number of calls that the process has forwarded.
     forwards: u64,
     peers: ByNode<Link>,
     executor: Option<Executor>,
@@ -281,7 +282,7 @@ impl Node {
         Identity { node: self.id, boot: record.own.boot, run: record.runs.current() }
     }
 
-    /// What its replica acts on: what is durable of a key, with what only memory holds of it.
+    /// Returns the record on which the replica acts: the durable state of a key, plus the state that only memory holds.
     pub(crate) fn view(&self, key: Key) -> KeyRecord {
         let mut record = self.disk.durable().records.get(&key).cloned().unwrap_or_default();
         if let Some(Executor { node, .. }) = &self.process.executor {
@@ -402,7 +403,7 @@ impl Node {
         }
     }
 
-    /// From now on it compares what it holds with its peers. A real node always does, which would hide other bugs.
+    /// Starts the node's anti-entropy syncs. A real node always runs them, but here that would hide other bugs.
     pub(crate) fn begin_comparing(&mut self) {
         if !std::mem::replace(&mut self.compares, true) && self.process.executor.is_some() {
             self.spawn(async |node| sync::run(node).await);
@@ -436,7 +437,7 @@ impl Node {
         &self.layout
     }
 
-    /// Whether its Merkle trees, its index and its prefix counters have followed all that it has written.
+    /// Returns whether the node's Merkle trees, index and prefix counters reflect all of the node's writes.
     pub(crate) fn has_true_trees(&self, options: &Options) -> bool {
         let mut counted = MerkleTrees::default();
         Key::all(options).for_each(|key| self.disk.current().count(key, &mut counted));
@@ -445,7 +446,8 @@ impl Node {
             && (!options.node.has_index || self.disk.current().has_true_index())
     }
 
-    /// What peers have to say before a process serves, which has found `last`.
+    /// Starts the identity check that a new process must pass before it serves. `last` is the metadata that the process
+    /// found on its disk.
     fn vouching(&self, env: &mut Env<'_>, last: &NodeRecord) -> IdentityCheck {
         env.actions.push(Action::Alarm(env.now.after(PATIENCE_MICROS), Alarm::Patience));
         // The founders of a cluster have met before a run begins.
@@ -491,13 +493,13 @@ impl Node {
         crate::clock::wall_ms(env.run, self.skew_ms)
     }
 
-    /// What its process tells a client of the cluster time, at this tick of the run.
+    /// Returns the bounds of the cluster time that the node's process tells a client at this tick of the run.
     pub(crate) fn time_bounds(&self, run: Tick) -> Option<(u64, u64)> {
         let now = Moment { tick: self.clock.shows(run), wall_ms: crate::clock::wall_ms(run, self.skew_ms) };
         self.process.executor.as_ref()?.node.time_bounds_at(now)
     }
 
-    /// What its clocks show.
+    /// Returns the readings of the node's monotonic clock and wall clock.
     fn moment(&self, env: &Env<'_>) -> Moment {
         Moment { tick: env.now, wall_ms: self.wall_ms(env) }
     }
@@ -508,7 +510,7 @@ impl Node {
         env.actions.push(Action::Send(Box::new(message)));
     }
 
-    /// What it says of itself to a peer.
+    /// Returns the description of itself that the node sends to `peer`.
     pub(crate) fn introduction(&self, peer: NodeId) -> Sender {
         let record = &self.disk.durable().node;
         let remembers = record.known.get(&peer).map(|known| known.run);
@@ -664,7 +666,7 @@ impl Node {
         self.disk.takes_writes() && !self.disk.is_full
     }
 
-    /// Whether it works on an operation, or something it wrote is not yet synced.
+    /// Returns whether the node is working on an operation, or has writes that are not yet synced.
     pub(crate) fn is_busy(&self) -> bool {
         let works = self.process.executor.as_ref().is_some_and(|executor| !executor.node.shards.is_idle());
         self.disk.has_unsynced() || works || !self.process.forwarded.is_empty()

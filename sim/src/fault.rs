@@ -29,7 +29,7 @@ pub enum FaultKind {
     Duplicate,
     /// Two groups of nodes do not hear each other.
     Partition,
-    /// One node is not heard by another, but hears it.
+    /// A one-way cut: one node hears another, but is not heard by it.
     OneWay,
     /// Two groups of nodes that only one node reaches both of.
     Bridge,
@@ -37,7 +37,7 @@ pub enum FaultKind {
     Isolation,
     /// A process dies and is started again; what was not synced may be lost.
     Crash,
-    /// All connections of a living process break; what it was sent before still arrives.
+    /// All connections of a living process break. Messages that were sent to the process before still arrive.
     Reset,
     /// All processes but one die at about the same time.
     Blackout,
@@ -68,7 +68,7 @@ pub enum FaultKind {
 }
 
 impl FaultKind {
-    /// All kinds.
+    /// All kinds of fault.
     pub const ALL: &[Self] = &[
         Self::Loss,
         Self::Delay,
@@ -120,12 +120,12 @@ pub(crate) enum Fault {
     Crash(NodeId),
     /// A process dies right after the next thing it writes, before that is synced.
     CrashOnWrite(NodeId),
-    /// A process dies while it sends the next state that it wants accepted: some get it, others do not.
+    /// A process dies while it sends its next Paxos proposal: some acceptors get the proposal, and others do not.
     CrashOnProposal(NodeId),
     /// All connections of a process break, and the process lives on.
     Reset(NodeId),
-    /// The same when a client's eventual write has just come, and the process pauses for a moment before it looks
-    /// at it.
+    /// All connections of a process break when a client's eventual write has just arrived, and the process pauses for a
+    /// moment before it handles the write.
     ResetOnWrite(NodeId),
     /// A process is stopped in an orderly way.
     Stop(NodeId),
@@ -135,7 +135,7 @@ pub(crate) enum Fault {
     Pause(NodeId),
     /// A process goes on.
     Resume(NodeId),
-    /// All messages from and to a node take so much longer; 0 ends it.
+    /// All messages from and to a node take `micros` longer. 0 ends the fault.
     Slow { node: NodeId, micros: u64 },
     /// A node's wall clock jumps; back if negative.
     Jump { node: NodeId, ms: i64 },
@@ -149,9 +149,9 @@ pub(crate) enum Fault {
     LoseDisk(NodeId),
     /// A disk is copied, and its process goes on.
     CopyDisk(NodeId),
-    /// A process dies, and its disk becomes the copy that was made of it.
+    /// A process dies, and its disk is replaced by an earlier copy.
     RestoreDisk(NodeId),
-    /// The same, block by block: the node cannot tell.
+    /// A process dies, and its disk is rolled back to an earlier copy block by block, so that the node cannot notice.
     RollBack(NodeId),
     /// A node acts under the epoch before the current one (`true`), or under the current one.
     EpochLag(NodeId, bool),
@@ -160,7 +160,7 @@ pub(crate) enum Fault {
 }
 
 impl Fault {
-    /// The nodes it names.
+    /// Returns the nodes that the fault names.
     pub(crate) fn nodes(&self) -> Vec<NodeId> {
         match self {
             Self::Cut { from, to } => vec![*from, *to],
@@ -202,7 +202,7 @@ pub(crate) enum ActiveFault {
 }
 
 impl Fault {
-    /// The active fault that it begins (`true`) or ends, if it does either.
+    /// Returns the active fault that this fault begins (`true`) or ends (`false`), if it does either.
     pub(crate) fn active_fault(&self) -> Option<(ActiveFault, bool)> {
         match self {
             Self::Crash(node)
@@ -266,7 +266,7 @@ impl fmt::Display for Fault {
     }
 }
 
-/// A fault, and the episode in which it comes or with which it goes.
+/// A fault, and the episode that the fault begins or ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Strike {
     pub(crate) episode: Episode,

@@ -20,9 +20,9 @@ use crate::recorder::Recorder;
 /// A promise that a run broke.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Violation {
-    /// What kind, in words joined by hyphens.
+    /// The kind of violation, in words joined by hyphens.
     pub kind: &'static str,
-    /// What happened, in one sentence.
+    /// A description of the violation, in one sentence.
     pub words: String,
     /// The operations that prove it, as indices into the history.
     pub operations: Vec<usize>,
@@ -100,7 +100,7 @@ const BEYOND_HISTORY: [&str; 66] = [
 ];
 
 impl Violation {
-    /// Of something that no single operation proves.
+    /// Creates a violation that no single operation proves.
     pub(crate) fn new(kind: &'static str, words: impl fmt::Display) -> Self {
         Self { kind, words: format!("{kind}: {words}"), operations: Vec::new() }
     }
@@ -117,15 +117,15 @@ impl fmt::Display for Violation {
     }
 }
 
-/// What the checkers say.
+/// The findings of the checkers.
 #[derive(Debug, Default)]
 pub(crate) struct Judged {
     pub(crate) violations: Vec<Violation>,
-    /// Keys of which it is known whether they were linearizable, where that was promised.
+    /// The number of keys that were promised to be linearizable, and for which the checker reached a verdict.
     pub(crate) decided: u64,
-    /// Keys of which it is not.
+    /// The number of keys for which the linearizability checker reached no verdict.
     pub(crate) undecided: u64,
-    /// What a checker must know of the run.
+    /// The facts about the run that a checker needs.
     pub(crate) facts: Facts,
 }
 
@@ -174,7 +174,7 @@ fn told(history: &History, finding: finding::Violation) -> Violation {
     Violation { kind: finding.kind, words: finding.in_words(history), operations: finding.operations }
 }
 
-/// What the replicas of a key hold at the end, merged; `None` if there are none.
+/// Returns the merged final values of a key's replicas, or `None` if the key has no replicas.
 fn held(history: &History, key: KeyId) -> Option<Collection> {
     let states = history.finals.iter().filter(|state| state.key == key);
     let values = states.map(|state| state.versions.iter().filter_map(|version| version.value));

@@ -1,4 +1,4 @@
-//! What travels between clients and nodes, and how a trace shows it.
+//! The messages between clients and nodes, and how a trace shows them.
 
 use std::fmt;
 use std::rc::Rc;
@@ -21,7 +21,7 @@ use crate::call::{Call, Doing, Reply, Request, ShortId, Shown};
 use crate::driver::Watching;
 use crate::options::Options;
 
-/// Who sends or receives.
+/// The sender or receiver of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) enum Address {
     Node(NodeId),
@@ -54,7 +54,7 @@ pub(crate) const COUNTED_KEYSPACES: u32 = 31;
 pub(crate) struct Key(pub(crate) u8);
 
 impl Key {
-    /// What nodes agree on layouts by.
+    /// The key of the Paxos register by which nodes agree on layouts.
     pub(crate) const REGISTER: Self = Self(u8::MAX);
 
     /// All keys that clients use.
@@ -62,13 +62,13 @@ impl Key {
         (0..options.keys.len()).map(|number| Self(u8::try_from(number).expect("few keys")))
     }
 
-    /// All keys of a run. Only where keys move is there a register.
+    /// Returns all keys of a run. The layout register is among them only in runs where keys move.
     pub(crate) fn all(options: &Options) -> impl Iterator<Item = Self> + use<> {
         let has_register = options.has_moves;
         Self::of_clients(options).chain(has_register.then_some(Self::REGISTER))
     }
 
-    /// As clients name it.
+    /// Returns the name by which clients know the key.
     pub(crate) fn name(self) -> Bytes {
         Bytes::copy_from_slice(self.stored().key())
     }
@@ -89,18 +89,18 @@ impl Key {
         }
     }
 
-    /// Its keyspace, and its number there.
+    /// Returns the key's keyspace, and the key's number in that keyspace.
     fn split(self) -> (BucketId, u8) {
         let counted = |index: u8| (BucketId(u32::from(index / COUNTED_KEYS) + 1), index % COUNTED_KEYS);
         self.0.checked_sub(FIRST_COUNTED).map_or((BUCKET, self.0), counted)
     }
 
-    /// Each key has homes of its own, and so a partition.
+    /// Returns the key's partition. Each key has its own replicas, and so its own partition.
     pub(crate) fn partition(self) -> PartitionId {
         PartitionId(if self == Self::REGISTER { 0 } else { u16::from(self.split().1) })
     }
 
-    /// It alone, so that each key can move by itself.
+    /// Returns the key's group, which holds only this key, so that each key can move by itself.
     pub(crate) fn group(self, layout: &Layout) -> Group {
         if self == Self::REGISTER {
             Group::OF_LAYOUT
@@ -110,7 +110,7 @@ impl Key {
         }
     }
 
-    /// Where it lives.
+    /// Returns the key's placement in `layout`.
     pub(crate) fn placed(self, layout: &Layout) -> &Placed {
         layout.of(self.group(layout))
     }
@@ -157,24 +157,24 @@ pub(crate) struct Identity {
     pub(crate) run: IncarnationId,
 }
 
-/// What a node says of itself and its data directory with every message to another one. A real one says it once for
-/// each connection, and then its position only.
+/// The description of itself and its data directory that a node sends with every message to another node. A real node
+/// sends it once for each connection, and afterwards only its position.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Sender {
     pub(crate) identity: Identity,
     pub(crate) runs: Rc<Incarnations>,
     pub(crate) position: Position,
-    /// The run of the receiver that it has accepted.
+    /// The receiver's incarnation that the sender has accepted.
     pub(crate) remembers: Option<IncarnationId>,
-    /// Where keys live, as far as it has heard. A real node says it only to those that have an older one.
+    /// The newest layout that the sender knows. A real node sends it only to nodes that have an older one.
     pub(crate) layout: Arc<Layout>,
-    /// The newest version that it speaks.
+    /// The newest protocol version that the sender speaks.
     pub(crate) binary: ProtocolVersion,
-    /// The same of the receiver, as it has heard last.
+    /// The newest protocol version that the receiver speaks, as the sender last heard.
     pub(crate) knows_binary: ProtocolVersion,
 }
 
-/// Which operation or question an answer is for, at the node that asked.
+/// Identifies the operation or peer request that an answer is for, at the node that asked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct Ticket {
     pub(crate) boot: BootId,
@@ -186,17 +186,17 @@ pub(crate) struct Ticket {
 /// Large ones are boxed: a heartbeat would be as large, and is copied several times.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Payload {
-    /// From a client, or from a node that forwards.
+    /// A request from a client, or from a node that forwards it.
     Call {
         call: Call,
         request: Box<Request>,
     },
-    /// From a client: these operations need not be remembered any more.
+    /// A client's notice that these operations need not be remembered any more.
     Confirmed {
         client: ClientId,
         confirmed: Vec<Confirmation>,
     },
-    /// To whoever called.
+    /// The answer to a call.
     Answer {
         call: Call,
         answer: Box<Result<Reply, Failure>>,
@@ -219,9 +219,9 @@ pub(crate) enum Payload {
         ticket: Ticket,
         reply: ReplicaReply,
     },
-    /// From a task of a node.
+    /// A peer request from a task of a node.
     Question(Ticket, TaskRequest),
-    /// To that task.
+    /// The response to a task's peer request.
     Response(Ticket, TaskResponse),
     /// About keys that somebody follows.
     Watching(Watching),
@@ -233,18 +233,19 @@ pub(crate) enum Payload {
         hears_you: bool,
         uses_you: bool,
         wall_ms: u64,
-        /// When its sender read that, by the clock of the run. A real node bounds this by the round trip.
+        /// The time at which the sender read `wall_ms`, by the clock of the run. A real node bounds this by the round
+        /// trip.
         read_at: Tick,
     },
     /// I accept your data directory.
     Vouch,
-    /// Your data directory lacks what I was told it holds.
+    /// A refusal: the receiver's data directory lacks data that the sender was told it holds.
     NotYou {
         yours: Identity,
     },
-    /// From a client, at this tick: what is the cluster time?
+    /// A client's request for the cluster time, sent at this tick.
     AskTime(Tick),
-    /// To that client: the earliest and the latest time of day.
+    /// The answer to `AskTime`: the earliest and the latest time of day.
     Time(Tick, (u64, u64)),
 }
 
@@ -258,12 +259,13 @@ impl Payload {
         }
     }
 
-    /// Whether the network never repeats it. Whoever sends a request again says so, as with a real connection.
+    /// Returns whether the network never duplicates this message. A sender that repeats a request marks it as a retry,
+    /// as with a real connection.
     pub(crate) fn is_sent_once(&self) -> bool {
         matches!(self, Self::Call { .. } | Self::Question(_, TaskRequest::Propose(_)) | Self::Heartbeat { .. })
     }
 
-    /// Whether nodes send it of themselves, so often that no trace shows it.
+    /// Returns whether nodes send this message unprompted, and so often that no trace shows it.
     pub(crate) fn is_routine(&self) -> bool {
         let compares = matches!(
             self,
@@ -273,7 +275,8 @@ impl Payload {
         compares || matches!(self, Self::Vouch) || self.repeats_itself()
     }
 
-    /// Whether it says nothing new: that a node lives, that two still compare what they hold, or what all are told.
+    /// Returns whether the message says nothing new: only that a node lives, that two nodes still run an anti-entropy
+    /// sync, or something that all nodes are told.
     pub(crate) fn repeats_itself(&self) -> bool {
         match self {
             Self::Heartbeat { .. }
@@ -289,7 +292,8 @@ impl Payload {
         }
     }
 
-    /// When whoever asks stops waiting. No two clocks show the same, so on its way a message says how long that is.
+    /// Returns the time at which the asker stops waiting. No two clocks agree, so a message in transit carries the
+    /// remaining duration instead.
     pub(crate) fn deadline(&mut self) -> Option<&mut Tick> {
         if let Self::Replica { deadline, .. } = self { Some(deadline) } else { None }
     }

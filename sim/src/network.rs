@@ -8,7 +8,8 @@
 //!
 //! A message that is too long for a frame does not arrive, however often it is sent.
 //!
-//! A *held* link keeps what is sent until it is delivered. Heartbeats pass it, so its ends stay up for each other.
+//! A *held* link keeps the messages that are sent on it until they are delivered explicitly. Heartbeats pass a held
+//! link, so its two ends still consider each other up.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,26 +26,26 @@ use crate::random::Random;
 #[derive(Debug)]
 pub(crate) struct Network {
     options: NetworkOptions,
-    /// By sender, then by receiver: the nodes first, then the clients.
+    /// The random stream of each link, by sender and then by receiver: the nodes first, then the clients.
     links: Vec<Vec<Random>>,
     nodes: usize,
-    /// Pairs of nodes of which the second does not hear the first, by what cut them off.
+    /// Pairs of nodes in which the second does not hear the first, by the episode that cut them off.
     cut: BTreeMap<Episode, BTreeSet<(NodeId, NodeId)>>,
     /// Nodes that dial the others, and that nobody can dial.
     pub(crate) unreachable: BTreeSet<NodeId>,
     /// Added delay of every message from and to a node, in microseconds.
     slow: BTreeMap<NodeId, u64>,
-    /// What held links keep, in the order in which it was sent.
+    /// The messages that each held link keeps, in the order in which they were sent.
     held: BTreeMap<(Address, Address), Vec<Message>>,
     /// Messages that a fault affected.
     pub(crate) struck: BTreeMap<FaultKind, u64>,
     /// The region of each node, if the run has regions.
     regions: Vec<Region>,
-    /// What a message between two regions takes in addition.
+    /// The extra delay of a message between two regions.
     far_micros: u64,
 }
 
-/// When copies of a message arrive; empty if it is lost.
+/// The arrival times of the copies of a message. Empty if the message is lost.
 pub(crate) type Arrivals = SmallVec<[Tick; 2]>;
 
 impl Network {
@@ -70,7 +71,7 @@ impl Network {
         }
     }
 
-    /// From now on a link keeps what is sent.
+    /// Makes a link keep all messages that are sent from now on.
     pub(crate) fn hold(&mut self, from: Address, to: Address) {
         self.held.entry((from, to)).or_default();
     }
@@ -114,7 +115,7 @@ impl Network {
         self.slow.insert(node, micros);
     }
 
-    /// From now on nothing goes wrong.
+    /// Ends all network faults.
     pub(crate) fn calm(&mut self) {
         self.cut.clear();
         self.unreachable.clear();
@@ -130,7 +131,7 @@ impl Network {
         }
     }
 
-    /// Decides if and when it arrives.
+    /// Decides whether and when a message arrives.
     pub(crate) fn carry(&mut self, now: Tick, message: &mut Message) -> Arrivals {
         if let (Address::Node(from), Payload::Heartbeat { hears_you, .. }) = (message.from, &mut message.payload) {
             // This stands for the answer to a ping, on a connection that the receiver has dialled.

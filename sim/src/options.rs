@@ -33,7 +33,7 @@ const RING_PERMILLE: u32 = 400;
 /// Operations of a run unless limits say less.
 pub const OPERATIONS: u32 = 300;
 
-/// What a run may have at most. `None`, or an empty set, takes nothing away.
+/// The upper limits of a run. `None`, or an empty set, takes nothing away.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Limits {
     /// Nodes; never fewer than a key has replicas.
@@ -85,9 +85,9 @@ pub(crate) struct NodeOptions {
     /// How long after its deadline a message about a chain is still taken, in microseconds: how late a coordinator that
     /// stood still may come.
     pub(crate) late_micros: u64,
-    /// By how many parts in a million the clocks of nodes go too fast or too slowly at most; without, all are one.
+    /// The largest drift of a node's clock, in parts per million. With 0, all nodes have the same clock.
     pub(crate) drift_ppm_max: u64,
-    /// Nodes compare what they hold all the time, and not only once nothing is wrong any more.
+    /// Whether nodes run anti-entropy syncs all the time, and not only after all faults are healed.
     pub(crate) compares: bool,
     /// The window for large requests is so small that ordinary ones take turns.
     pub(crate) takes_turns: bool,
@@ -131,11 +131,11 @@ pub(crate) struct ClientOptions {
 /// How a cluster begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Beginning {
-    /// It was founded at the newest version.
+    /// The cluster was founded at the newest version.
     Newest,
-    /// It was founded at the oldest, and some nodes still run that binary.
+    /// The cluster was founded at the oldest version, and some nodes still run that binary.
     Old,
-    /// Its founders start with empty data directories.
+    /// The cluster's founders start with empty data directories.
     Empty,
 }
 
@@ -144,9 +144,9 @@ pub(crate) enum Beginning {
 pub struct Options {
     /// The seed.
     pub seed: u64,
-    /// What was taken away.
+    /// The limits that were applied to the run.
     pub limits: Limits,
-    /// Whether keys get other homes while it lasts.
+    /// Whether keys get other replicas during the run.
     pub(crate) has_moves: bool,
     /// Whether they do so because an operator changes the members, and the nodes move them to where their ring says.
     /// Otherwise the run moves single keys to anywhere.
@@ -155,7 +155,7 @@ pub struct Options {
     pub nodes: u8,
     /// Home replicas of each key.
     pub(crate) replicas: u8,
-    /// Which kinds of key there are.
+    /// The kinds of key that the run has.
     pub(crate) traffic: Traffic,
     pub(crate) keys: Vec<KeyOptions>,
     pub(crate) clients: u8,
@@ -168,9 +168,9 @@ pub struct Options {
     pub(crate) network: NetworkOptions,
     pub(crate) node: NodeOptions,
     pub(crate) client: ClientOptions,
-    /// What goes into every core.
+    /// The options that every protocol core gets.
     pub core: CoreOptions,
-    /// Nothing is left to chance: every draw during the run takes the lowest number.
+    /// Whether the run leaves nothing to chance: every draw during the run takes the lowest number.
     pub(crate) is_scripted: bool,
 }
 
@@ -264,7 +264,8 @@ impl Options {
         ["ap", "eu", "us"][index].parse().expect("a name")
     }
 
-    /// What a message between two regions takes in addition. A transaction must fit into a deadline.
+    /// Returns the extra delay of a message between two regions. The delay is capped so that a transaction fits into a
+    /// deadline.
     pub(crate) fn far_micros(&self) -> u64 {
         self.random_of("distance", 0).pick(&[0, 5_000, 20_000, 60_000]).min(self.client.deadline_micros / 60)
     }
@@ -309,7 +310,7 @@ impl Options {
         if self.is_scripted { Random::lowest() } else { Random::numbered(self.seed, purpose, number) }
     }
 
-    /// Which writes the bucket of a key takes.
+    /// Returns the write mode of a key's bucket.
     pub(crate) fn write_mode(&self, key: Key) -> WriteMode {
         self.keys.get(usize::from(key.0)).map_or(WriteMode::LinOnly, |key| key.write_mode)
     }
@@ -440,7 +441,7 @@ fn client(seed: u64, traffic: Traffic, node: &NodeOptions) -> ClientOptions {
 }
 
 impl fmt::Display for Limits {
-    /// As arguments of the command that repeats a run.
+    /// Formats the limits as arguments of the command that repeats a run.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let Some(defect) = self.defect {
             write!(f, " --bug {defect}")?;

@@ -53,12 +53,12 @@ impl Random {
             .expect("the product of two 64-bit numbers has 128 bits")
     }
 
-    /// From `low` to `high`, both included.
+    /// Returns a random number from `low` to `high`, both included.
     pub(crate) fn between(&mut self, low: u64, high: u64) -> u64 {
         low + self.below(high.saturating_sub(low) + 1)
     }
 
-    /// True in `permille` of 1000 draws.
+    /// Returns `true` in `permille` of 1000 draws.
     pub(crate) fn chance(&mut self, permille: u32) -> bool {
         permille > 0 && self.below(1000) < u64::from(permille)
     }
@@ -68,7 +68,7 @@ impl Random {
         usize::try_from(self.below(length as u64)).expect("below a usize")
     }
 
-    /// One of `items`, of which there is at least one.
+    /// Returns a random element of `items`, which must not be empty.
     pub(crate) fn pick<T: Copy>(&mut self, items: &[T]) -> T {
         items[self.index(items.len())]
     }

@@ -1,5 +1,5 @@
-//! The history of a run, as its clients see it, with the little more that only a simulator knows: what each write
-//! covered.
+//! The recorder of a run's history, as the clients see it. It adds one fact that only a simulator knows: the values
+//! that each write covered.
 
 mod chain;
 
@@ -27,13 +27,13 @@ pub(crate) type Index = usize;
 #[derive(Clone, Debug)]
 pub(crate) struct Given {
     pub(crate) dot: Dot,
-    /// What it stands for; `None` is a tombstone.
+    /// The value that the dot stands for; `None` is a tombstone.
     value: Option<ValueId>,
-    /// The operation it was given to.
+    /// The operation to which the dot was given.
     pub(crate) index: Option<Index>,
-    /// The values that it replaces, if an eventual write made it.
+    /// The values that the dot's write replaces, if that is an eventual write.
     pub(crate) covers: Option<Box<[ValueId]>>,
-    /// The dots that it replaces then.
+    /// The dots that the write replaces, if it is an eventual write.
     context: Context,
     hlc: Hlc,
 }
@@ -41,7 +41,7 @@ pub(crate) struct Given {
 /// Records operations and dots.
 #[derive(Debug, Default)]
 pub(crate) struct Recorder {
-    /// When the history's clock stood at 0.
+    /// The tick at which the history's clock stood at 0.
     pub(crate) origin: Tick,
     pub(crate) history: History,
     by_op: BTreeMap<OpId, Index>,
@@ -54,7 +54,7 @@ pub(crate) struct Recorder {
     pub(crate) disks_lost: u32,
     /// Operations that were given more than one dot: a retry found no trace of its first try.
     pub(crate) repeated: BTreeSet<Index>,
-    /// When each node has begun to act by a finalised upgrade.
+    /// The tick at which each node began to act by a finalised upgrade.
     pub(crate) upgraded: BTreeMap<NodeId, Tick>,
     /// Retries of blind writes whose earlier attempts no majority remembered.
     pub(crate) unsure: BTreeSet<Index>,
@@ -64,7 +64,7 @@ pub(crate) struct Recorder {
     increments: BTreeMap<Index, (Key, OpId)>,
     /// Compare-and-sets by version.
     by_version: BTreeSet<Index>,
-    /// What the answers of reads and of linearizable changes had seen.
+    /// The contexts of the answers to reads and to linearizable changes.
     pub(crate) answered: Vec<(Index, Context)>,
     /// Linearizable changes that are missing in their session afterwards, each with its dot.
     pub(crate) not_in_session: Vec<(Index, Dot)>,
@@ -80,27 +80,27 @@ pub(crate) struct Recorder {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Guarded {
     pub(crate) fence: Token,
-    /// The key's version right after it, if it was applied.
+    /// The key's version right after the write, if the write was applied.
     pub(crate) version: Option<Token>,
     /// A greater token had come before.
     pub(crate) is_refused: bool,
 }
 
-/// What an operation is, when it begins.
+/// The description of an operation at its beginning.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Begun<'a> {
     pub(crate) client: u8,
     pub(crate) key: Key,
     pub(crate) level: ScopedLevel,
     pub(crate) session: bool,
-    /// The operation's name and what it writes, unless it reads.
+    /// The operation's id and the data that it writes. `None` for a read.
     pub(crate) put: Option<(OpId, Put<'a>)>,
-    /// For a write with a context: the values that the answer had shown which it came with.
+    /// For a write with a context: the values shown by the answer from which the context came.
     pub(crate) shown: Option<&'a [Bytes]>,
     pub(crate) has_context: bool,
 }
 
-/// What an operation writes.
+/// The data that an operation writes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Put<'a> {
     Eventual(&'a Body),
@@ -109,7 +109,7 @@ pub(crate) enum Put<'a> {
 }
 
 impl Put<'_> {
-    /// When the value expires from then on, if this says so.
+    /// Returns the value's new expiry time, if this write sets one.
     fn expiry(&self) -> Option<Option<u64>> {
         match *self {
             Self::Eventual(body) => body.expires_ms().map(Some),
@@ -132,7 +132,7 @@ impl Recorder {
         self.history.names.value(text)
     }
 
-    /// What a put or delete is in a history.
+    /// Returns the history's action for a put or delete.
     fn written(&mut self, body: &Body) -> Action {
         body.value().map_or(Action::Delete, |value| Action::Write { value: self.value(value) })
     }
@@ -344,7 +344,7 @@ impl Recorder {
         self.repeated = operations.filter(|(_, operation)| dots(operation) > 1).map(|(index, _)| index).collect();
     }
 
-    /// The dots that were given to no operation of the history, with what they stand for.
+    /// Returns the dots that were given to no operation of the history, each with its value.
     pub(crate) fn sightings(&mut self) -> Vec<Sighting> {
         let mut sightings = Vec::new();
         for (key, dots) in &self.dots {
@@ -371,7 +371,7 @@ impl Recorder {
         self.lost.retain(|index| operations[*index].key != key);
     }
 
-    /// What a replica holds at the end.
+    /// Records a replica's final state of a key.
     pub(crate) fn hold(&mut self, replica: &str, key: Key, siblings: &Siblings) {
         let versions = siblings
             .live()

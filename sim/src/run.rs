@@ -34,8 +34,8 @@ const HINT_AGE_MS_SAFE: u64 = 1_000_000;
 /// then.
 const FINISH_MICROS: u64 = 12_000_000;
 
-/// Time within which nodes that compare what they hold have the same, in microseconds: a few rounds, and finishing what
-/// is undecided in between.
+/// Time within which anti-entropy syncs make the replicas equal, in microseconds: a few rounds, plus the time to finish
+/// undecided Paxos states in between.
 const HEAL_MICROS: u64 = 80 * HEARTBEAT_MICROS;
 
 /// Time within which pins end and the last garbage is swept, in microseconds.
@@ -44,10 +44,10 @@ const SWEEP_MICROS: u64 = 120_000_000;
 /// How often an operation may fail in a healthy cluster before that counts as broken.
 const TRIES: u32 = 6;
 
-/// What a run did and what came of it.
+/// The report of one run: its events and its result.
 #[derive(Clone, Debug)]
 pub struct Report {
-    /// What the run was made of.
+    /// The options of the run.
     pub options: Options,
     /// How often what happened.
     pub tally: Tally,
@@ -55,9 +55,9 @@ pub struct Report {
     pub trace_hash: u64,
     /// The trace, if it was kept.
     pub trace: Vec<String>,
-    /// What clients saw and replicas held.
+    /// The history of the clients' operations and the replicas' final states.
     pub history: History,
-    /// What a checker must know of it.
+    /// The facts about the history that a checker needs.
     pub facts: Facts,
     /// The promises broken, first the gravest.
     pub violations: Vec<Violation>,
@@ -301,7 +301,7 @@ fn stuck(kind: &'static str, key: Key, what: &str, level: Level) -> Violation {
     Violation::new(kind, words)
 }
 
-/// Hints must reach whom they are kept for.
+/// Checks that all hints reach the replicas for which they are kept.
 fn drain(world: &mut World) -> Option<Violation> {
     // Whatever may still keep a hint has kept it by its deadline.
     world.run_until(world.now.after(world.options.client.deadline_micros + SETTLE_MICROS / 6));
@@ -370,7 +370,7 @@ fn handed_off(world: &World) -> Option<Violation> {
     None
 }
 
-/// Moves end once all faults are healed, and former homes have dropped what they held.
+/// Checks that rebalancing ends once all faults are healed, and that former replicas have dropped their data.
 fn moved(world: &mut World) -> Option<Violation> {
     let end = world.now.after(HEAL_MICROS);
     loop {
@@ -400,7 +400,7 @@ fn moved(world: &mut World) -> Option<Violation> {
     }
 }
 
-/// Nodes that compare what they hold bring every home replica up to date, whatever went wrong before.
+/// Checks that anti-entropy syncs bring every replica up to date, whatever went wrong before.
 fn healed(world: &mut World) -> Option<Violation> {
     world.nodes.values_mut().for_each(|node| node.begin_comparing());
     let end = world.now.after(HEAL_MICROS);
@@ -433,7 +433,7 @@ fn healed(world: &mut World) -> Option<Violation> {
     Some(Violation::new("tree-wrong", words))
 }
 
-/// In the end no disk has a page that no record needs.
+/// Checks that in the end no disk has a page that no record needs.
 fn swept(world: &mut World) -> Option<Violation> {
     let end = world.now.after(SWEEP_MICROS);
     loop {
@@ -472,7 +472,7 @@ fn not_purged(world: &mut World, end: Tick) -> Option<(NodeId, Key)> {
     }
 }
 
-/// Gives nodes the time to decide what they have accepted.
+/// Gives the nodes time to decide the Paxos states that they have accepted.
 fn finish(world: &mut World) {
     let end = world.now.after(FINISH_MICROS);
     while world.now < end && !decided(world).is_empty() {
@@ -480,8 +480,8 @@ fn finish(world: &mut World) {
     }
 }
 
-/// Nothing that a home replica has accepted is undecided any more, and a majority knows the newest state. A replica
-/// that heard of none of it may still lag until it compares what it holds.
+/// Checks that no state that a replica has accepted is still undecided, and that a majority knows the newest state. A
+/// replica that heard of none of these states may lag until its next anti-entropy sync.
 pub(crate) fn decided(world: &World) -> Vec<Violation> {
     let mut violations = Vec::new();
     for key in Key::all(&world.options).filter(|key| world.options.is_linearizable(*key)) {
@@ -548,8 +548,8 @@ mod tests {
         Ballot { epoch: RingEpoch(1), counter, node: NodeId(1), boot: quorate_protocol::BootId(1) }
     }
 
-    /// What is said of a key at rest whose replicas have accepted, and know to be chosen, what was proposed at these
-    /// counters.
+    /// Returns the violations that are found for an idle key. For each replica, `places` has the ballot counters of the
+    /// state that it has accepted and of the state that it knows to be chosen.
     fn said(places: &[(u64, u64)]) -> Vec<&'static str> {
         let limits = Limits { traffic: Some(Traffic::Linearizable), keys: Some(1), ..Limits::default() };
         let mut world = World::new(Options::draw(1, limits), false);

@@ -1,8 +1,8 @@
 //! Somebody who scans all keys again and again while others write, nodes fail and keys move; and what must be true of
 //! it.
 //!
-//! **Promise.** A scan goes on behind its last key, at another node if need be, until it has come to the end. Its judge
-//! knows nothing of pages: it compares what was found with the history of the writes.
+//! **Promise.** A scan continues after its last key, at another node if necessary, until it reaches the end. The
+//! checker of scans knows nothing of pages: it compares the scan's results with the history of the writes.
 
 use std::collections::BTreeMap;
 
@@ -42,19 +42,19 @@ pub(crate) struct Scanned {
     found: Vec<(Key, Option<Vec<Bytes>>)>,
 }
 
-/// Who scans.
+/// A client that scans.
 #[derive(Debug)]
 pub(crate) struct Scanner {
     random: Random,
     levels: Vec<Level>,
     keys: Vec<Key>,
-    /// Counts what it asks.
+    /// A counter that numbers the scanner's requests.
     asked: u64,
     scan: Option<Scanned>,
 }
 
 impl Scanner {
-    /// One who scans at `linearizable`, too, if all keys are changed by consensus.
+    /// Creates a scanner. The scanner also scans at `linearizable` if all keys are changed by consensus.
     pub(crate) fn new(random: Random, options: &Options) -> Self {
         let mut levels = vec![Level::One, Level::Quorum, Level::Quorum, Level::Quorum];
         if Key::of_clients(options).all(|key| options.is_linearizable(key)) {
@@ -68,18 +68,19 @@ impl Scanner {
         self.asked == asked
     }
 
-    /// Its last question is answered: a second copy of the answer is ignored. Returns what its next alarm is for.
+    /// Marks the last request as answered, so that a second copy of the answer is ignored. Returns the number that the
+    /// scanner's next alarm carries.
     pub(crate) fn answered(&mut self) -> u64 {
         self.asked += 1;
         self.asked
     }
 
-    /// Whether it is in the middle of a scan.
+    /// Returns whether the scanner is in the middle of a scan.
     pub(crate) fn is_at_work(&self) -> bool {
         self.scan.is_some()
     }
 
-    /// What it asks next, and the number of that question.
+    /// Returns the scanner's next request, and the number of that request.
     pub(crate) fn ask(&mut self, now: Tick, micros_left: u64, has_ends: bool) -> (ScanRequest, u64) {
         let (random, levels) = (&mut self.random, &self.levels);
         // The time stands in for a draw.
@@ -122,7 +123,7 @@ impl Scanner {
         self.random.pick(of)
     }
 
-    /// How long it waits before the next scan.
+    /// Draws the length of the pause before the next scan.
     pub(crate) fn pause(&mut self) -> u64 {
         self.random.below(PAUSE_MICROS_MAX)
     }
@@ -185,7 +186,7 @@ fn judge_one(recorder: &Recorder, by_key: &ByKey<'_>, scan: &Scanned) -> Vec<Vio
                     violations.push(Violation::new("scan-invented", words));
                 }
             }
-            // It is there, and could not be read.
+            // The key exists, but could not be read.
             Some((_, None)) => {}
             None if scan.beyond.iter().any(|it| it.to_string() == *key) => {}
             None => {

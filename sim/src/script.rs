@@ -98,7 +98,7 @@ struct Stage {
 }
 
 impl Stage {
-    /// Does what one line of a script says, and returns what came of it, line by line.
+    /// Runs one line of a script, and returns the lines of its answer.
     fn perform(&mut self, line: &str) -> Result<Vec<String>, Mistake> {
         match (line.parse()?, &mut self.play) {
             (Command::Cluster(cast), play) => {
@@ -111,7 +111,7 @@ impl Stage {
         }
     }
 
-    /// What the last `judge` found.
+    /// Returns the violations that the last `judge` command found.
     fn violations(&self) -> &[Violation] {
         self.play.as_ref().map_or(&[], |play| play.violations.as_slice())
     }
@@ -331,7 +331,8 @@ impl Play {
         Ok(())
     }
 
-    /// What home replicas hold durably, and those who were some and have not left, then the hints kept.
+    /// Lists the durable state of the key's replicas, and of former replicas that have not left, and then the hints
+    /// that are kept.
     fn show(&self) -> Vec<String> {
         let nodes = &self.world.nodes;
         let held = |home: &NodeId| {

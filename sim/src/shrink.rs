@@ -1,4 +1,4 @@
-//! Making a failing run small while it still fails.
+//! Shrinking: makes a failing run as small as possible while it still fails.
 //!
 //! **Promise.** What comes out fails in the same way as what went in, and is named by a seed and [`Limits`] alone. Each
 //! step takes something away (operations, kinds of fault, clients, keys, nodes) and keeps it away if the run fails all
@@ -38,7 +38,7 @@ fn fails_with(best: &Report, kind: &str, limits: Limits) -> Option<Report> {
     report.violations.iter().any(|violation| violation.kind == kind).then_some(report)
 }
 
-/// What may be taken away, the most rewarding first.
+/// Returns the tighter limits to try, the most promising first.
 fn candidates(best: &Report, kind: &str) -> Vec<Limits> {
     let Options { limits, operations, clients, nodes, keys, faults, .. } = &best.options;
     let with = |change: &dyn Fn(&mut Limits)| {

@@ -39,7 +39,7 @@ use crate::random::Random;
 /// How often a request is sent at most.
 const SENDINGS_MAX: u32 = 3;
 
-/// What a teller waits for.
+/// The event that a transaction client waits for.
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "a teller has few, and nearly all are requests")]
 pub(crate) enum Wish {
@@ -47,7 +47,7 @@ pub(crate) enum Wish {
     Pause(u64),
 }
 
-/// All that tellers have done and seen.
+/// The record of all that the transaction clients have done and seen.
 #[derive(Debug, Default)]
 pub(crate) struct Books {
     pub(crate) accounts: Accounts,
@@ -64,7 +64,7 @@ pub(crate) struct Books {
 pub(crate) struct Desk {
     pub(crate) now: Tick,
     pub(crate) wish: Option<Wish>,
-    /// What came of it: none in there if only time has passed.
+    /// The result of the wait. The inner `None` means that only time has passed.
     pub(crate) heard: Option<Option<Result<Reply, Failure>>>,
     pub(crate) random: Random,
     /// The only node to ask.
@@ -86,7 +86,7 @@ pub(crate) struct Teller {
     books: Rc<RefCell<Books>>,
 }
 
-/// What is known of a request after its last sending.
+/// The result of a request after its last attempt.
 type Ending = Result<Reply, Outcome>;
 
 impl Teller {

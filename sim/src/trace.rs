@@ -1,4 +1,4 @@
-//! What happened, line by line, and a digest of it.
+//! The trace of a run: its events, line by line, and their digest.
 //!
 //! **Promise.** The digest covers the moment of every line of a run, kept or not. Moments come from the random streams
 //! of those who act, so runs that do different things soon differ in them. A line that is not kept is never written:
@@ -12,7 +12,7 @@ use xxhash_rust::xxh3::Xxh3;
 /// Lines kept at most: a run has some ten thousand.
 const LINES_MAX: usize = 1_000_000;
 
-/// One line that was kept.
+/// One line of a trace that is kept.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Line {
     pub(crate) at: Tick,

@@ -73,7 +73,8 @@ const PARTITIONS: u16 = 16;
 #[derive(Debug)]
 enum Event {
     Arrive(Box<Message>),
-    /// For the process of this identity alone: its successor, on the same disk or an empty one, set alarms of its own.
+    /// An alarm for the process of this identity alone. A successor, on the same disk or an empty one, sets its own
+    /// alarms.
     Node {
         identity: Identity,
         alarm: Alarm,
@@ -105,12 +106,12 @@ enum Event {
         scanner: usize,
         asked: u64,
     },
-    /// Whoever follows keys asks a node again, unless it has answered.
+    /// The client that follows keys asks a node again, unless the node has answered.
     Follow {
         node: NodeId,
         question: u64,
     },
-    /// It reads a key again.
+    /// The client that follows keys reads a key again.
     ReadFollowed,
     /// The clients of a run with a change feed take a step.
     Feed,
@@ -135,7 +136,7 @@ pub(crate) struct World {
     network: Network,
     /// The episodes that keep each fault active.
     active_faults: BTreeMap<ActiveFault, BTreeSet<Episode>>,
-    /// Nodes that die when they do a thing next.
+    /// The nodes that crash the next time they reach a crash point.
     crash_points: BTreeMap<NodeId, (Episode, CrashPoint)>,
     /// Nodes whose connections break upon the next eventual write.
     shaky: BTreeMap<NodeId, Episode>,
@@ -149,11 +150,11 @@ pub(crate) struct World {
     empty: BTreeMap<NodeId, bootstrap::Empty>,
     /// Calls of clients that are out, by node: a broken connection ends them.
     calls: BTreeMap<NodeId, BTreeSet<(u8, Call)>>,
-    /// What is known of the clocks of nodes at the other ends of connections.
+    /// The bounds on the clock of the node at the other end of each connection.
     far_clocks: BTreeMap<(Address, NodeId), RemoteClock>,
     clock_random: Random,
     node_random: ByNode<Random>,
-    /// What faults do to each node.
+    /// For each node, the random stream that decides the effects of faults.
     fault_random: ByNode<Random>,
     pub(crate) recorder: Recorder,
     pub(crate) census: Census,
@@ -163,7 +164,7 @@ pub(crate) struct World {
     follower: Follower,
     tellers: Tellers,
     feed: Option<Box<feed::FeedRun>>,
-    /// In such a run, what each chosen state has seen.
+    /// In a run with a feed, the context of each chosen state.
     chosen_states: BTreeMap<(Key, Token), Context>,
     pub(crate) trace: Trace,
     /// Answers that ended since the last look, by client: whether they were good.
@@ -341,7 +342,7 @@ impl World {
         }
     }
 
-    /// Nobody listens where the message went.
+    /// Reports to the sender of a message that nobody listens at the destination.
     fn refuse(&mut self, message: Message) {
         let payload = match message.payload {
             Payload::Call { call: call @ Call { by: Caller::Client | Caller::Node(_), .. }, .. } => {
@@ -508,7 +509,7 @@ impl World {
             self.census.forget_before(node, key, key.placed(self.nodes[&node].layout()).since);
         }
         let layouts = &self.layouts;
-        // Whoever proposed it has counted by the homes of its ring epoch.
+        // The proposer of a ballot has counted the replicas of the ballot's ring epoch.
         let is_majority = |ballot: Ballot, votes: &BTreeSet<NodeId>| {
             // A node that lags acts by the first layout under an epoch before it.
             let layout = layouts.range(..=ballot.epoch).next_back().or_else(|| layouts.first_key_value());
@@ -586,7 +587,7 @@ impl World {
         self.call(to, Call { issuer: Address::Client(client), by, operation, sending: Sending(0) }, Box::new(request));
     }
 
-    /// What the clock of a node shows, or that of a client, which is the clock of the run.
+    /// Returns the reading of a node's clock, or of a client's clock, which is the clock of the run.
     fn clock_of(&self, address: Address, at: Tick) -> Tick {
         if let Address::Node(node) = address { self.nodes[&node].clock.shows(at) } else { at }
     }
@@ -617,17 +618,18 @@ impl World {
         clock.at_least(at)
     }
 
-    /// A node compares what it holds with another one, once.
+    /// Makes a node run one anti-entropy sync with another node.
     pub(crate) fn compare(&mut self, node: NodeId, with: NodeId) {
         self.with_node(node, |node, _| node.compare_with(with));
     }
 
-    /// From now on the link keeps what is sent.
+    /// Makes a link keep all messages that are sent from now on.
     pub(crate) fn hold_back(&mut self, from: Address, to: Address) {
         self.network.hold(from, to);
     }
 
-    /// Sends on what a held link has kept, and holds it no more; false if it was not held.
+    /// Delivers the messages that a held link has kept, and releases the link. Returns `false` if the link was not
+    /// held.
     pub(crate) fn deliver(&mut self, from: Address, to: Address) -> bool {
         let Some(kept) = self.network.release(from, to) else { return false };
         for message in kept {
@@ -652,8 +654,8 @@ impl World {
         self.schedule(*last, Event::Arrive(message));
     }
 
-    /// True when nothing is under way but heartbeats and what is held: no message, no sync, no operation of a client
-    /// or a node.
+    /// Returns whether nothing is under way except heartbeats and held messages: no other message, no sync, and no
+    /// operation of a client or a node.
     pub(crate) fn is_quiet(&self) -> bool {
         let is_under_way = |event: &Event| match event {
             Event::Arrive(message) => !message.payload.is_routine(),
@@ -690,7 +692,7 @@ fn first_run(node: NodeId) -> IncarnationId {
     IncarnationId(node.0.wrapping_mul(0x9e37_79b9_7f4a_7c15))
 }
 
-/// What the nodes of a run know of a member.
+/// Returns the layout's entry for a member of a simulated cluster.
 pub(crate) fn site(membership: Membership) -> Site {
     Site { membership, ..Site::new(String::new(), None, Weight::default()) }
 }

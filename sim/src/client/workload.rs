@@ -23,7 +23,7 @@ const IN_TURN_PERMILLE: u32 = 800;
 /// The lock that guards the other keys: whoever changes it has taken it.
 pub(super) const LOCK: Key = Key(0);
 
-/// One thing to do.
+/// One operation that a client intends to run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Intent {
     pub(crate) key: Key,
@@ -43,7 +43,7 @@ pub(crate) enum Doing {
         change: Change,
         expected: Vec<Bytes>,
     },
-    /// See to it that an operation of unknown outcome is never applied, unless it was.
+    /// Resolve an operation of unknown outcome: unless it was applied already, it never will be.
     Settle(Unsettled),
 }
 
@@ -53,11 +53,11 @@ pub(crate) struct Unsettled {
     pub(super) key: Key,
     pub(super) op: OpId,
     pub(super) index: Index,
-    /// If not, its client only asks what became of it.
+    /// Whether the client resolves the operation. Otherwise the client only asks for the outcome.
     pub(super) settle: bool,
 }
 
-/// What a client knows of a key: what it read or wrote last.
+/// A client's knowledge of a key: the state that the client last read or wrote.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Known {
     pub(super) context: Option<SealedContext>,
@@ -102,8 +102,8 @@ impl Client {
         Intent { key, level: ScopedLevel::new(level, scope.unwrap_or_default()), what }
     }
 
-    /// Any key. Of those whose operations a search is to judge, the one that it is the turn of: few operations on a key
-    /// show little unless they meet.
+    /// Picks a key at random. Among keys whose operations a linearizability search checks, prefers the key whose turn
+    /// it is, because few operations on a key show little unless they overlap.
     fn some_key(&mut self, options: &Options, done: u32) -> Key {
         let (count, any) = (options.keys.len(), self.random.index(options.keys.len()));
         let in_turn = usize::try_from(done / MIXED_OPERATIONS).map_or(any, |turn| turn.min(count - 1));
@@ -199,7 +199,7 @@ impl Client {
         change(Change::Cas { expect, body }, known.values)
     }
 
-    /// The context of what it read or wrote last of a key; nothing if it did neither.
+    /// Returns the context of the client's last read or write of a key, or an empty context if there was none.
     pub(crate) fn last_seen(&self, key: Key) -> WriteContext {
         self.read.get(&key).and_then(|known| known.context.clone()).map_or(WriteContext::Concurrent, WriteContext::Seen)
     }
@@ -215,7 +215,7 @@ impl Client {
         Some((known.token?, known.values.clone()))
     }
 
-    /// The last change whose outcome it does not know.
+    /// Returns the last change whose outcome the client does not know.
     pub(crate) fn last_unknown(&self) -> Option<Unsettled> {
         self.unknown
     }
@@ -238,7 +238,7 @@ impl Client {
         Bytes::from(format!("c{}.{}", self.id, self.written))
     }
 
-    /// Merges what was read, adds one, and writes it in place of what was read.
+    /// Merges the values that were read, adds one element or count, and returns the write that replaces those values.
     fn add(&mut self, key: Key, workload: Workload) -> Doing {
         let known = self.read.get(&key).cloned().unwrap_or_default();
         let mut merged = Collection::merged(&known.values);
@@ -284,7 +284,8 @@ impl Client {
                     *body = Body::Expiring { value: value.clone(), at_ms };
                 }
             }
-            // It puts the value anew: beside an eventual write that replaces it, both would stay.
+            // A change of the expiry puts the value anew. Beside an eventual write that replaces the value, both would
+            // stay.
             what @ Doing::Read
                 if intent.level == Level::Linearizable && is_written_by_paxos && self.random.chance(200) =>
             {

@@ -15,7 +15,7 @@ impl Image {
         WorkingSet::new(true, Options { defect: None, ..options }).run(&|id| self.pages.get(&(key, id)).cloned(), work)
     }
 
-    /// A key has the pages that its record needs, and others only if it is marked.
+    /// Checks that a key has the pages that its record needs, and other pages only if the key is marked.
     pub(crate) fn check_pages(&self, key: Key) -> Option<Violation> {
         let roots = self.records.get(&key).into_iter().flat_map(|record| record.roots());
         let (mut left, mut needed) = (Vec::from_iter(roots.map(|root| root.id)), BTreeSet::new());

@@ -28,7 +28,7 @@ impl Node {
         let records: Vec<_> =
             self.disk.durable().records.iter().map(|(key, record)| (*key, record.paxos.clone())).collect();
         for (key, mut chain) in records {
-            // It acts as if it had promised that much for every key.
+            // The node acts as if it had promised these ballots for every key.
             let purged = self.disk.durable().purged.past();
             chain.promised = chain.promised.max(promise_floor).max(purged.promised);
             env.actions.push(Action::Chain(key, Sight::Found(Box::new(chain))));
@@ -36,22 +36,23 @@ impl Node {
     }
 }
 
-/// What the states of a proposer extend, told by what it hears.
+/// Tracks which state a proposer's proposals extend, from the replies that the proposer receives.
 #[derive(Debug, Default)]
 pub(crate) struct Basis {
-    /// The highest ballot that was promised to it.
+    /// The highest ballot that was promised to the proposer.
     ballot: Ballot,
-    /// What those who promised have accepted.
+    /// The accepted ballot of each acceptor that has promised.
     accepted: BTreeMap<NodeId, Ballot>,
-    /// What it proposed last: without promises, it extends that.
+    /// The proposer's last proposal. Without promises, the proposer extends this proposal.
     last: Option<Arc<Accepted>>,
-    /// What it extends without promises as long as it has proposed nothing: the prepared ballot of the one before it.
+    /// The ballot that the proposer extends without promises, as long as it has proposed nothing: the prepared ballot
+    /// of the previous proposer.
     chosen: Ballot,
     /// Operations that came while it waited for the promises of the present round.
     joined: BTreeSet<Ticket>,
     /// The ballot of that round.
     round: Ballot,
-    /// Those that had when it heard the last input.
+    /// The operations that had joined the round when the proposer received its last input.
     had_joined: BTreeSet<Ticket>,
 }
 

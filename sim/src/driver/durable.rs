@@ -1,4 +1,4 @@
-//! What a node writes, and who waits until it is durable.
+//! A node's writes to its disk, and the waiters that are told when a write is durable.
 
 use futures::channel::oneshot;
 use quorate_node::coordinator::operation::AfterSync;
@@ -13,7 +13,7 @@ use crate::census::Sight;
 use crate::disk::Change;
 use crate::message::Key;
 
-/// Who waits for the disk.
+/// A party that waits for a write to become durable.
 #[derive(Debug)]
 pub(crate) enum Waiter {
     /// An operation that this node coordinates.
@@ -51,7 +51,8 @@ impl Node {
         for (seq, change) in self.disk.take_settled() {
             match change {
                 Change::Record(key, record, ..) => {
-                    // Its own coordinator can find the state chosen before the reply has left, if one ever does.
+                    // The node's own coordinator can find the state chosen before the reply has left, if a reply ever
+                    // does.
                     if record.paxos.accepted_at() > record.paxos.decided {
                         env.actions.push(Action::Chain(key, Sight::Voted(record.paxos.accepted_at())));
                     }
@@ -75,7 +76,7 @@ impl Node {
         self.tell(env, told, Ok(()));
     }
 
-    /// Tells those who waited for the disk what became of their writes.
+    /// Tells the waiters whether their writes became durable.
     pub(super) fn tell(&mut self, env: &mut Env<'_>, told: Vec<Waiter>, settled: Result<(), Full>) {
         for waiter in told {
             match waiter {

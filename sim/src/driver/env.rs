@@ -68,7 +68,8 @@ impl Clock for Handle {
 }
 
 impl Network for Handle {
-    /// All machines of a run exchange heartbeats anyway. With other members, the identity check may have ended.
+    /// Opens no connections, because all machines of a run exchange heartbeats anyway. Re-evaluates the identity check,
+    /// which a change of members may have ended.
     fn connect(&self, _: &[Arc<Peer>]) {
         self.with(|node, env| node.change_vouching(env, |_| ()));
     }
@@ -120,7 +121,8 @@ impl Network for Handle {
         Ok(answer.await.expect(SAME_PROCESS)?.map(written))
     }
 
-    /// All peers are equally far, but for their regions, which the node knows.
+    /// Puts this node first, and shuffles the peers. All peers are equally far, apart from their regions, which the
+    /// node knows.
     fn sort_by_distance(&self, nodes: &mut [NodeId]) {
         self.with(|node, env| {
             env.random.shuffle(nodes);

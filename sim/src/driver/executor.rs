@@ -74,7 +74,7 @@ impl Handle {
 pub(super) struct Executor {
     pub(super) node: Rc<SimNode>,
     overrides: Arc<Overrides>,
-    /// Away while they are polled.
+    /// The running tasks and their waker. `None` while the tasks are polled.
     running: Option<Box<(FuturesUnordered<LocalBoxFuture<'static, ()>>, Waker)>>,
     spawned: Vec<LocalBoxFuture<'static, ()>>,
     woken: Arc<Woken>,
@@ -128,7 +128,7 @@ impl Executor {
     }
 }
 
-/// Each key has a partition and rules of its own, as if it had a bucket of its own.
+/// Returns the overrides that give each key its own partition and rules, as if each key had its own bucket.
 fn overrides(options: &Options) -> Overrides {
     let rules = |key| BucketProperties {
         write_mode: options.write_mode(key),
@@ -224,7 +224,7 @@ impl Node {
         self.process.executor.as_ref().is_some_and(|executor| executor.woken.0.load(Ordering::Relaxed))
     }
 
-    /// Runs its tasks until all of them wait.
+    /// Runs the node's tasks until all of them wait.
     pub(crate) fn poll(mut self: Box<Self>, env: &mut Env<'_>) -> Box<Self> {
         self.apply_faults();
         let executor = self.executor();

@@ -32,7 +32,8 @@ pub(crate) struct DiskHost<'a> {
 }
 
 impl DiskHost<'_> {
-    /// With slow reads, records count as too large for the record cache, which would hold all keys of a run.
+    /// Returns the size that a record counts as. With slow reads, records count as too large for the record cache,
+    /// which would otherwise hold all keys of a run.
     fn record_bytes(&self) -> usize {
         if self.options.read_micros_max > 0 { usize::MAX } else { 0 }
     }
@@ -143,7 +144,7 @@ impl Node {
             .expect("a simulated disk can be read")
     }
 
-    /// Writes what only memory has held of keys for so many heartbeats.
+    /// Writes to disk the state of keys that only memory has held for `heartbeats` heartbeats.
     pub(super) fn write_back(&mut self, env: &mut Env<'_>, heartbeats: u32) {
         let rest = Rest::new(heartbeats, self.disk.queue().len());
         let _memory_keeps_the_rest = self.access(env, |storage, disk| storage.write_back(disk, 0, rest, usize::MAX));

@@ -157,7 +157,8 @@ impl Node {
     }
 }
 
-/// What a write knew, place by place. Its coordinator `held` these versions, or had found them.
+/// Returns the dots that a write knew, for each CRDT field. `held` are the versions that the write's coordinator held
+/// or had found.
 fn past(held: Option<Siblings>, write: &Mint, minted: &Minted) -> Known {
     match (held, &write.seen) {
         (Some(held), Seen::Blind)
@@ -165,13 +166,13 @@ fn past(held: Option<Siblings>, write: &Mint, minted: &Minted) -> Known {
         {
             held.known().clone()
         }
-        // Its delta is the coordinator's whole state.
+        // The write's delta is the coordinator's whole state.
         (Some(_), Seen::Blind) | (_, Seen::Partial(_)) => minted.context.clone().into(),
         _ => minted.delta.known().clone(),
     }
 }
 
-/// Notes what a replica says of a chain when it says it.
+/// Records the promise or acceptance in a replica's Paxos reply, at the moment of the reply.
 pub(super) fn say(env: &mut Env<'_>, key: Key, reply: &ReplicaReply) {
     let ReplicaReply::Paxos(reply) = reply else { return };
     let sight = match &**reply {

@@ -1,4 +1,4 @@
-//! Whom a node hears, and whose data directory it accepts.
+//! A node's peers: which of them the node hears, and whose data directories it accepts.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -24,11 +24,12 @@ use crate::options::Traffic;
 /// The connection to a peer.
 #[derive(Debug)]
 pub(super) struct Link {
-    /// Its entry in the node's peer table.
+    /// The peer's entry in the node's peer table.
     pub(super) peer: Arc<Peer>,
-    /// It was heard since the last heartbeat.
+    /// Whether the peer was heard since the last heartbeat.
     pub(super) heard: bool,
-    /// Its last process that has accepted this one, unless this one has refused it or lost the connection since.
+    /// The peer's last incarnation that has accepted this process, unless this process has since refused that
+    /// incarnation or lost the connection.
     pub(super) greeted: Option<IncarnationId>,
 }
 
@@ -39,7 +40,8 @@ impl Link {
 }
 
 impl Node {
-    /// Whether the sender comes with all that this node was told it holds. Remembers its run and how much it holds now.
+    /// Checks that the sender still has all the data that this node was told it holds. Records the sender's incarnation
+    /// and current position.
     pub(super) fn accept(&mut self, env: &mut Env<'_>, sender: &Sender, has_position: bool) -> Result<(), Unwelcome> {
         let Sender { identity: Identity { node, run, .. }, runs, position, .. } = sender;
         let (known, options) = (self.node().storage.peers.incarnation(*node), env.options.core);
@@ -56,7 +58,8 @@ impl Node {
         Ok(())
     }
 
-    /// Tells a process that it must serve nothing. It is no peer from now on, also if it has been greeted as one.
+    /// Tells a process that it must serve nothing. The process is no peer from now on, even if it has been greeted as
+    /// one.
     pub(super) fn quarantine(&mut self, env: &mut Env<'_>, refused: Identity) {
         if let Some(link) = self.process.peers.value_mut(&refused.node) {
             link.greeted.take_if(|run| *run == refused.run);
@@ -106,7 +109,7 @@ impl Node {
             link.peer.set_version(sender.binary);
         }
         match payload {
-            // It stands for the answer to a ping.
+            // This heartbeat stands for the answer to a ping.
             Payload::Heartbeat { hears_you: true, uses_you, .. } => {
                 link.peer.update(|it| it.answered(run, &handle.sync_now));
                 if link.peer.distance.is_far() {
@@ -126,7 +129,7 @@ impl Node {
         }
         let (is_up, is_back) = (link.peer.detector().answers(), was_stopping && link.peer.is_up());
         if let Payload::Heartbeat { wall_ms, read_at, .. } = payload {
-            // That this node's own clock is wrong is for an operator to hear.
+            // An error means that this node's own clock is wrong, which concerns only an operator.
             let _ = handle.clock().hear(from, *wall_ms, env.run.since(*read_at), now);
             judge_cluster_time(env, handle.clock().earliest_ms(now));
         }
@@ -179,7 +182,8 @@ impl Node {
     }
 }
 
-/// While all wall clocks are right, only the drift of a monotonic clock may set a node's cluster time back.
+/// Checks a node's cluster time. While all wall clocks are right, only the drift of a monotonic clock may set that time
+/// back.
 fn judge_cluster_time(env: &mut Env<'_>, cluster_ms: u64) {
     let options = env.options;
     let drift_ms = env.run.0 / 1_000 * options.node.drift_ppm_max / 1_000_000 + 1;

@@ -42,7 +42,7 @@ impl Node {
         !is_too_new
     }
 
-    /// Tells its peers that it is about to stop.
+    /// Tells the node's peers that the node is about to stop.
     pub(crate) fn announce_stop(&mut self) {
         self.process.is_stopping = true;
         if self.binary() >= ProtocolVersion::V19 {
@@ -84,7 +84,7 @@ impl Node {
         self.process.admissions.get(&request).cloned().unwrap_or(Poll::Ready(None))
     }
 
-    /// What it answers to a node whose data directory is empty.
+    /// Returns this node's answer to a node whose data directory is empty.
     pub(crate) fn presence(&self, asker: NodeId) -> Presence {
         let record = &self.disk.current().node;
         if self.binary() < ProtocolVersion::V19 {

@@ -9,10 +9,10 @@ use quorate_protocol::client::watch::{News, Position};
 use super::Node;
 use crate::message::{Address, BUCKET, Payload};
 
-/// What a client that follows keys and nodes say to each other.
+/// The messages between nodes and a client that follows keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Watching {
-    /// What has changed since?
+    /// The client asks which keys have changed since this position.
     Ask(u64, Option<Position>),
     /// The answer to this question.
     News(u64, News<Bytes>),

@@ -8,7 +8,7 @@ use quorate_ring::NodeId;
 use super::{Episode, Fault, FaultKind, Strike};
 use crate::random::Random;
 
-/// A fault and when it comes.
+/// A fault, with the time at which it strikes.
 pub(crate) type Scheduled = (u64, FaultKind, Strike);
 
 /// Longest that a fault stays, in microseconds.
@@ -51,7 +51,7 @@ pub(crate) fn schedule(seed: u64, nodes: &[NodeId], kinds: &BTreeSet<FaultKind>,
 /// How many episodes of a kind there are.
 fn times(kind: FaultKind, random: &mut Random) -> u32 {
     let times = match kind {
-        // They are there all the time.
+        // These faults are active all the time.
         FaultKind::Loss | FaultKind::Delay | FaultKind::Duplicate | FaultKind::Skew => 0,
         // What is lost for good is lost once, so that a majority of a key's homes never is. Whether a run of three
         // replicas has both of these is decided where its kinds are drawn.
@@ -72,7 +72,7 @@ fn times(kind: FaultKind, random: &mut Random) -> u32 {
     u32::try_from(times).expect("a small number")
 }
 
-/// What happens in one episode, and when.
+/// Returns the faults of one episode, each with its time.
 fn episode(kind: FaultKind, nodes: &[NodeId], random: &mut Random, begin: u64, end: u64) -> Vec<(u64, Fault)> {
     let node = random.pick(nodes);
     let pair = |come: Fault, go: Fault| vec![(begin, come), (end, go)];
@@ -88,7 +88,7 @@ fn episode(kind: FaultKind, nodes: &[NodeId], random: &mut Random, begin: u64, e
         FaultKind::Crash if random.chance(300) => pair(Fault::Crash(node), Fault::Start(node)),
         FaultKind::Crash if random.chance(300) => pair(Fault::CrashOnProposal(node), Fault::Start(node)),
         FaultKind::Crash if random.chance(500) => pair(Fault::CrashOnWrite(node), Fault::Start(node)),
-        // What it writes last, nobody else has heard of.
+        // The node is cut off first, so no other node has heard of its last writes.
         FaultKind::Crash => {
             let (alone, others) = nodes.iter().copied().partition(|other| *other == node);
             let begins = [(begin, Fault::Partition(vec![alone, others])), (begin, Fault::CrashOnWrite(node))];
@@ -118,7 +118,7 @@ fn episode(kind: FaultKind, nodes: &[NodeId], random: &mut Random, begin: u64, e
         FaultKind::DiskFull => {
             let stops = end + random.below(2_000_000);
             let restarted = [(stops, Fault::Stop(node)), (stops + random.below(500_000), Fault::Start(node))];
-            // It comes back by itself, but somebody may be faster.
+            // The node recovers by itself, but an operator may restart it sooner.
             let restarted = restarted.into_iter().filter(|_| stops.is_multiple_of(2));
             pair(Fault::DiskFull(node, true), Fault::DiskFull(node, false)).into_iter().chain(restarted).collect()
         }

@@ -22,10 +22,12 @@ const DISAGREE_NANOS: Nanos = 4 * EXPIRY_OFF_MS.unsigned_abs() * 1_000_000;
 /// message shows it an old time.
 pub(crate) const LATE_NANOS: Nanos = 10_000_000_000;
 
-/// The process of the first delete; each has its own, as none of them ends.
+/// The process number of the first delete that stands for an expiry. Each such delete has its own process, because none
+/// of them ends.
 const FIRST_PROCESS: u64 = 1_000;
 
-/// Finds values that were shown after they had expired, and enters the deletes that stand for their end.
+/// Finds values that were shown after they had expired, and adds to the history the deletes that stand for their
+/// expiry.
 pub(super) fn judge(recorder: &mut Recorder) -> Vec<Violation> {
     let origin = recorder.origin.0 * 1_000;
     let nanos = |at_ms: u64| (at_ms.saturating_sub(WALL_BEGIN_MS) * 1_000_000).saturating_sub(origin);

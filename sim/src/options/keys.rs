@@ -22,9 +22,9 @@ pub enum Traffic {
     Once,
     /// Keys of every kind, and nobody keeps a hint: what a replica has missed it gets by comparing, or not at all.
     Repair,
-    /// Keys of every kind, and their homes change while clients use them.
+    /// Keys of every kind, whose replicas change while clients use them.
     Membership,
-    /// The same, and somebody scans them all the time.
+    /// As `Membership`, and a client scans the keys all the time.
     Scan,
     /// Keys of every kind, most of whose values expire, on nodes whose clocks differ a little.
     Expiry,
@@ -39,7 +39,7 @@ pub enum Traffic {
     Log,
     /// Hashes, sets, sorted sets, lists and counters, changed at all levels.
     Types,
-    /// As `Eventual`, but each write is one of a batch: its failure is part of a good answer.
+    /// As `Eventual`, but each write is part of a batch, so its failure arrives within a successful answer.
     Batch,
     /// As `Membership`, while nodes of two releases restart, the upgrade is finalised, and nodes with empty data
     /// directories found, join and are rebuilt.
@@ -54,12 +54,12 @@ pub enum Traffic {
     Regions,
     /// Writes of every kind, moves and clears, while a consumer keeps a copy by the change feed.
     Feed,
-    /// The same, and clients read at `within:T`.
+    /// As `Feed`, and clients read at `within:T`.
     Staleness,
 }
 
 impl Traffic {
-    /// All kinds.
+    /// All kinds of traffic.
     pub const ALL: &[Self] = &[
         Self::Eventual,
         Self::Linearizable,
@@ -124,7 +124,7 @@ impl Traffic {
         self == Self::Types && !self.only_counts(seed) && Random::of(seed, "long collections").chance(850)
     }
 
-    /// Whether they expire. All clocks are right then.
+    /// Returns whether the run's collections expire. If they do, all clocks are right.
     pub(crate) fn expires_collections(self, seed: u64) -> bool {
         self.has_long_collections(seed) && Random::of(seed, "collections expire").chance(300)
     }
@@ -237,13 +237,13 @@ impl fmt::Display for Traffic {
 /// Operations on a key that takes both kinds: the search that judges it takes longer with each.
 pub(crate) const MIXED_OPERATIONS: u32 = 12;
 
-/// In how many of 1,000 runs that are about something else keys move.
+/// Keys move in this many of 1,000 runs whose workload is not about rebalancing.
 const MOVES_PERMILLE: u32 = 50;
 
 /// How many of 1,000 keys lie in buckets that acknowledge weak writes before they are synced.
 const UNSYNCED_PERMILLE: u32 = 200;
 
-/// What clients do with a key.
+/// The operations that clients run on a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) enum Workload {
     /// Reads, blind puts, puts with the context last read, deletes of either kind.
@@ -258,14 +258,14 @@ pub(crate) enum Workload {
     Counter,
     /// Linearizable reads, puts, deletes and compare-and-sets of every kind, and some weaker reads.
     Chain,
-    /// The same, with eventual writes between them.
+    /// As `Chain`, with eventual writes between the linearizable operations.
     Mixed,
     /// Linearizable increments, by function and by compare-and-set, and reads.
     Increment,
 }
 
 impl Workload {
-    /// Whether operations at `linearizable` are part of it.
+    /// Returns whether the workload includes operations at `linearizable`.
     pub(crate) fn is_linearizable(self) -> bool {
         matches!(self, Self::Chain | Self::Mixed | Self::Increment)
     }
@@ -278,14 +278,14 @@ pub(crate) struct LevelMix {
     pub(crate) writes: Vec<Level>,
 }
 
-/// One key of a run.
+/// The options of one key of a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct KeyOptions {
     pub(crate) workload: Workload,
     pub(crate) levels: LevelMix,
-    /// Which writes its bucket takes.
+    /// The write mode of the key's bucket.
     pub(crate) write_mode: WriteMode,
-    /// Whether its bucket syncs a write below `quorum` before it is acknowledged.
+    /// Whether the key's bucket syncs a write below `quorum` before the write is acknowledged.
     pub(crate) syncs_weak: bool,
 }
 

@@ -1,4 +1,4 @@
-//! What linearizable operations did, as the history says it.
+//! Records linearizable operations and their results in the history.
 //!
 //! A compare-and-set by version is recorded with the values that were read with the version. An increment is recorded
 //! as the compare-and-set it amounts to: from the answer, or, if nobody was answered, from the chain at the end. One
@@ -18,7 +18,7 @@ use crate::judge::Violation;
 use crate::message::Key;
 
 impl Recorder {
-    /// What a change is in a history, when it begins.
+    /// Returns the history's action for a change that begins.
     pub(super) fn action(&mut self, index: Index, key: Key, op: OpId, change: &Change, expected: &[Bytes]) -> Action {
         match change.without_fence() {
             Change::Write(body) => self.written(body),
@@ -63,7 +63,7 @@ impl Recorder {
                 if let Some(guarded) = self.guarded.get_mut(&index) {
                     guarded.version = Some(token);
                 }
-                // Whoever changes when a value expires is not told which it was.
+                // A client that changes a value's expiry is not told which value that was.
                 let says_nothing = self.expiries.iter().any(|(expiry, _)| *expiry == index)
                     && matches!(self.history.operations[index].action, Action::Read { .. });
                 self.end(now, index, if says_nothing { Outcome::Fail } else { Outcome::Ok });
@@ -102,7 +102,8 @@ impl Recorder {
         }
     }
 
-    /// Whether a failed compare-and-set met other values than it expected. If it did not, it forgets what it met.
+    /// Returns whether a failed compare-and-set met other values than it expected. If not, removes the observed values
+    /// from the history.
     fn tells_apart(&mut self, index: Index) -> bool {
         let Action::Cas { expect, observed, .. } = &mut self.history.operations[index].action else { return true };
         *observed = observed.take().filter(|observed| observed != expect);
@@ -119,7 +120,7 @@ impl Recorder {
         self.history.operations[index].action = Action::Cas { expect, value, observed: None };
     }
 
-    /// What increments of unknown outcome amounted to, if they were applied.
+    /// Fills in the results of the increments of unknown outcome that were applied.
     pub(crate) fn resolve_increments(&mut self, census: &Census) {
         for (index, (key, op)) in self.increments.clone() {
             if let Some(applied) = census.contained(key, &op) {

@@ -12,7 +12,7 @@ pub struct BugScript {
     pub bug: Defect,
     /// The script's path below `sim/tests/scripts/`.
     pub name: &'static str,
-    /// The script, as it is written down.
+    /// The text of the script.
     pub script: &'static str,
 }
 
@@ -22,7 +22,7 @@ macro_rules! told {
     };
 }
 
-/// All of them.
+/// All planted bugs that have a script.
 pub const BUG_SCRIPTS: [BugScript; 49] = [
     told!(OldRoundJoined, "linearizable/joining_a_round_with_older_promises_is_caught"),
     told!(GoneDroppedAfterCrash, "versions/dropping_the_note_of_a_count_from_before_a_crash_is_caught"),

@@ -55,7 +55,7 @@ pub(super) enum Command {
     },
 }
 
-/// Who plays.
+/// The cluster on which a script plays.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Cast {
     pub(super) nodes: u8,
@@ -64,7 +64,7 @@ pub(super) struct Cast {
     pub(super) session: Option<u8>,
     /// The rule that every node breaks.
     pub(super) defect: Option<Defect>,
-    /// Which writes the key's bucket takes, if linearizable operations are part of the story.
+    /// The write mode of the key's bucket, if the story has linearizable operations.
     pub(super) bucket: Option<WriteMode>,
     /// Most bytes of the key's state, if fewer than usual.
     pub(super) state_bytes: Option<usize>,
@@ -72,18 +72,18 @@ pub(super) struct Cast {
     pub(super) is_movable: bool,
     /// The key is a counter that merges.
     pub(super) is_counter: bool,
-    /// Of how many keys a fallback remembers its dots, if of any.
+    /// The number of keys for which a fallback node remembers its dots, if it remembers any.
     pub(super) fallback_keys: Option<usize>,
 }
 
-/// What is to become of the homes of a key.
+/// A requested change of a key's replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Wish {
-    /// They are to be these.
+    /// The key moves to these replicas.
     Move(PreferenceList),
-    /// They are to stay what they were before they began to change.
+    /// The move is aborted, and the key keeps the replicas that it had before.
     Abort,
-    /// One of them has lost what it held.
+    /// This replica has lost its data, and must be refilled.
     Refill(NodeId),
     /// A member is to leave.
     Remove(NodeId),
@@ -94,7 +94,7 @@ pub(super) enum Wish {
 pub(super) struct Deed {
     pub(super) client: u8,
     pub(super) level: ScopedLevel,
-    /// The coordinators it tries, first to last.
+    /// The coordinators that the client tries, in order.
     pub(super) via: Vec<NodeId>,
     pub(super) what: What,
     /// How long the value that it puts lives, in microseconds.
@@ -112,7 +112,7 @@ pub(super) enum What {
     Settle,
 }
 
-/// What a compare-and-set expects.
+/// The expectation of a compare-and-set.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Expected {
     Absent,
@@ -121,14 +121,14 @@ pub(super) enum Expected {
     Value(String),
 }
 
-/// What a write replaces.
+/// Selects the versions that a write replaces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Sight {
-    /// What its coordinator has seen.
+    /// The write replaces the versions that its coordinator has seen.
     Blind,
-    /// Nothing.
+    /// The write replaces nothing.
     Concurrent,
-    /// What its client read or wrote last.
+    /// The write replaces the versions that its client last read or wrote.
     Context,
 }
 
@@ -195,7 +195,7 @@ impl<'a> Words<'a> {
         }
     }
 
-    /// Uses up a word if it comes next.
+    /// Consumes the word `flag` if it comes next, and returns whether it did.
     fn flag(&mut self, flag: &str) -> bool {
         let comes = self.plain.front() == Some(&flag);
         if comes {

@@ -14,7 +14,7 @@ pub(super) fn contents(siblings: Option<&Siblings>) -> String {
     }
 }
 
-/// What a replica has promised, accepted and learned.
+/// Describes the Paxos states that a replica has promised, accepted and learned.
 pub(super) fn standing(chain: &PaxosRecord) -> String {
     if chain.promised.is_zero() {
         return String::new();

@@ -1,19 +1,19 @@
-//! Scripts as they are written down, with what their commands answered.
+//! Transcripts: the text of scripts, with the answers of their commands.
 //!
 //! Comments begin with `#`. A command stands at the margin; the lines below it, indented, are its answers.
 
 use super::Stage;
 use crate::judge::Violation;
 
-/// What stands before every line of an answer.
+/// The indentation of every line of an answer.
 pub const INDENT: &str = "    ";
 
 /// A script that was performed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Transcript {
-    /// The script, with what its commands answered now in place of the answers that it had.
+    /// The script, with the answers of this run in place of the answers that the script had.
     pub text: String,
-    /// What its last `judge` found.
+    /// The violations that the script's last `judge` command found.
     pub violations: Vec<Violation>,
 }
 
@@ -21,9 +21,9 @@ pub struct Transcript {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}: {mistake}")]
 pub struct MistakeAt {
-    /// Its line, counted from 1.
+    /// The line of the mistake, counted from 1.
     pub line: usize,
-    /// What is wrong with it.
+    /// A description of the mistake.
     pub mistake: String,
 }
 

@@ -24,7 +24,7 @@ use crate::options::Workload;
 /// How often the last transaction may fail in a healthy cluster.
 const TRIES: usize = 6;
 
-/// A key, as it was read.
+/// The result of reading a key: the key, its version and its values.
 type Read = (Key, Token, Vec<Bytes>);
 
 /// A transaction or a linearizable operation.
@@ -38,23 +38,24 @@ struct Entry {
     updates: Vec<(Key, Update)>,
 }
 
-/// What tellers have done with accounts.
+/// The record of the transaction clients' operations on accounts.
 #[derive(Debug, Default)]
 pub(crate) struct Accounts {
     entries: Vec<Entry>,
     /// Eventual writes, and when each was acknowledged.
     eventual: Vec<(Key, Bytes, Option<Tick>)>,
-    /// What eventual reads have shown.
+    /// The values that eventual reads have shown.
     shown: Vec<(Key, Bytes)>,
     /// Reads at `quorum`: when each began, and what it has seen.
     quorum_reads: Vec<(Key, Tick, Context)>,
     /// Linearizable reads whose context lacked the version that they showed.
     uncovered: Vec<(Key, Token)>,
-    /// When the chain of a key ended first. A read that finds no version says little from then on.
+    /// The time at which each key's Paxos register first ended. From then on, a read that finds no version proves
+    /// little.
     ended: BTreeMap<Key, Tick>,
     /// Keys that have had a version.
     written: BTreeSet<Key>,
-    /// All keys at the end, if they could be read and written then.
+    /// The final state of all keys, if they could be read and written at the end.
     last: Option<Vec<Read>>,
 }
 
@@ -123,7 +124,8 @@ impl Teller {
         Some(read)
     }
 
-    /// As a gateway does. That may find any version that the key has had since the run began.
+    /// Reads a key from a node's own replica, as a gateway does. The read may find any version that the key has had
+    /// since the run began.
     async fn read_locally(&self, key: Key) -> Option<Read> {
         let Ok(Reply::LastChosen(Some((token, found, _)))) = self.send(None, |_| Request::LastChosen(key.name())).await
         else {
@@ -134,7 +136,8 @@ impl Teller {
         Some(read)
     }
 
-    /// Reads keys, and changes so many in 1,000 if none has changed. Returns what it read, if it is committed.
+    /// Reads `keys`, and then changes about `permille` in 1,000 of them, provided that none has changed since. Returns
+    /// the reads if the transaction is committed.
     async fn read_and_write(&self, keys: &[Key], permille: u32) -> Option<Vec<Read>> {
         let (mut reads, mut parts) = (Vec::new(), Vec::new());
         for key in keys {
@@ -176,7 +179,7 @@ impl Teller {
         )
     }
 
-    /// True if it is known to be committed.
+    /// Runs a transaction, and returns whether it is known to be committed.
     async fn transact(&self, parts: Vec<(Key, Part)>, mut reads: Vec<Read>, bulk: Option<Bulk>) -> bool {
         let (call, id) = (self.now(), self.name());
         let guard =
@@ -231,7 +234,7 @@ impl Teller {
     }
 }
 
-/// The same update, outside a transaction.
+/// Converts a transaction's update to the equivalent change outside a transaction.
 fn change(update: Update) -> Change {
     match update {
         Update::Write(body) => Change::Write(body),
@@ -308,7 +311,8 @@ impl Accounts {
         Some(Violation::new("acknowledged-write-not-seen", words))
     }
 
-    /// The chains tell which versions it has written, also if its teller never heard.
+    /// Converts an entry to a transaction of the history. The Paxos registers show which versions the transaction has
+    /// written, even if its client never got the answer.
     fn recorded(&self, entry: &Entry, census: &Census) -> Transaction {
         let says_something =
             |(key, token, _): &&Read| token.seq > 0 || self.ended.get(key).is_none_or(|at| *at > entry.time.1);
@@ -333,8 +337,8 @@ impl Accounts {
         Transaction { process: entry.teller.into(), call, end, outcome: entry.ended, reads, writes }
     }
 
-    /// An eventual write stays until a transaction that has read it replaces it. Until then, all that begin after it
-    /// see it. Eventual reads show no value that was not committed.
+    /// Checks that an eventual write stays until a transaction that has read the write replaces it. Until then, all
+    /// transactions that begin after the write must see it. Eventual reads must show no value that was not committed.
     fn eventual_kept(&self, history: &[Transaction]) -> Vec<Violation> {
         let committed = || self.entries.iter().zip(history).filter(|(_, it)| it.is_committed());
         let was_replaced = |key: &Key, value: &Bytes, by: Tick| {

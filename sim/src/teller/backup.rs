@@ -31,7 +31,7 @@ const TRIES: usize = 60;
 
 type Values = BTreeMap<Key, Vec<Bytes>>;
 
-/// One transaction.
+/// One transaction that appends a word to several keys.
 #[derive(Debug)]
 struct Append {
     word: String,
@@ -44,9 +44,9 @@ struct Append {
 #[derive(Debug, Default)]
 pub(crate) struct Backups {
     appends: Vec<Append>,
-    /// Each with the tick at which it began.
+    /// The backups that were made, each with the tick at which it began.
     made: Vec<(Tick, Values)>,
-    /// What a later backup takes for the values of a key with this fingerprint.
+    /// The values that a later backup assumes for a key with a given fingerprint.
     by_print: BTreeMap<u64, Vec<Bytes>>,
     violations: Vec<Violation>,
     has_last: bool,
@@ -162,7 +162,8 @@ impl Teller {
         Some(value.into())
     }
 
-    /// The log can be read to its end, and the consumer's position fits it and the effects.
+    /// Checks that the log in a backup can be read to its end, and that the consumer's position fits the log and the
+    /// effects.
     async fn check_log(&self, values: &Values) {
         let get =
             |key: Bytes, _| ready(Ok::<_, Infallible>(values.get(&Key::named(&key)).cloned().unwrap_or_default()));

@@ -21,10 +21,10 @@ use crate::message::Key;
 /// The key whose versions are the fencing tokens: whoever changes that key has taken the lock.
 pub(super) const LOCK: Key = Key(0);
 
-/// When the counts that name an expiry expire: long after the run.
+/// The expiry time for increments that set one: long after the run.
 const COUNTS_EXPIRE_MS: u64 = WALL_BEGIN_MS + 86_400_000;
 
-/// What one operation with a fencing token has asked of one key.
+/// One operation's write to one key, with a fencing token.
 #[derive(Debug)]
 struct Write {
     id: OpId,
@@ -32,7 +32,7 @@ struct Write {
     fence: Token,
     call: Tick,
     names_expiry: bool,
-    /// When the teller heard that this key has refused the token.
+    /// The time at which the client heard that this key refused the token.
     refused: Option<Tick>,
 }
 
@@ -41,7 +41,7 @@ struct Write {
 pub(crate) struct Fences(Vec<Write>);
 
 impl Teller {
-    /// In a run with fencing tokens, gives an update the teller's token. Some counts also get an expiry.
+    /// In a run with fencing tokens, adds the client's token to an update. Some increments also get an expiry.
     pub(super) fn guard(&self, id: OpId, key: Key, update: Update) -> Update {
         if !self.options.has_fences() {
             return update;
@@ -102,7 +102,8 @@ fn refused_without_reason(Write { id, key, fence, refused, .. }: &Write, applied
     })
 }
 
-/// Nobody puts or deletes a counter, so later operations of the same round keep the expiry.
+/// Checks that a counter has the expiry that an increment has set. Nobody puts or deletes a counter, so later
+/// operations of the same round keep the expiry.
 fn lacks_expiry(write: &Write, census: &Census) -> Option<Violation> {
     let state = census.state_with(write.key, &write.id).filter(|_| write.names_expiry)?;
     state.siblings.live().any(|(_, version)| version.body.expires_ms() != Some(COUNTS_EXPIRE_MS)).then(|| {

@@ -34,13 +34,13 @@ struct Push {
     position: Option<u64>,
 }
 
-/// What tellers have done with the log.
+/// The record of the transaction clients' operations on the log.
 #[derive(Debug, Default)]
 pub(crate) struct Logged {
     /// Entries that were sent.
     sent: u64,
     pushes: Vec<Push>,
-    /// What reads have shown at which position.
+    /// The entries that reads have shown, each with its position.
     shown: Vec<(u64, Bytes)>,
     /// The highest position before which somebody has asked to trim.
     trimmed: u64,
@@ -77,7 +77,7 @@ impl Teller {
         }
     }
 
-    /// By itself, or in a transaction.
+    /// Pushes an entry to the log, by itself or in a transaction.
     async fn push(&self) {
         let (call, entry) = (self.now(), self.value());
         self.books.borrow_mut().log.sent += 1;
@@ -132,7 +132,7 @@ impl Teller {
         matches!(committed, Ok(Reply::Commit(CommitReply::Committed(_)))).then_some(())
     }
 
-    /// What the consumer has processed.
+    /// Trims the entries that the consumer has processed from the log.
     async fn trim(&self) {
         let Ok((position, ..)) = self.get(POSITION, Level::One).await else { return };
         let before = position.first().map_or(0, |position| number(position));

@@ -31,7 +31,7 @@ const TRIES: usize = 6;
 /// Most names of a long collection.
 const NAMES: u64 = 30;
 
-/// What is asked for.
+/// The operation that a client asks for.
 #[derive(Clone, Debug)]
 enum Does {
     Command(Command),
@@ -39,7 +39,7 @@ enum Does {
     Write(Body),
 }
 
-/// What a script has a teller do at `one`.
+/// An operation that a script makes a transaction client run at `one`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Scripted {
     Command(Command),
@@ -55,13 +55,13 @@ struct Asked {
     does: Does,
     time: (Tick, Tick),
     ended: Ended,
-    /// The dot under which it was acknowledged, below `linearizable`.
+    /// The dot under which the operation was acknowledged, at a level below `linearizable`.
     dot: Option<Dot>,
     /// The upgrade may not have been finalised. Until then a quorum may miss a linearizable write.
     may_be_old: bool,
 }
 
-/// Who has seen a key.
+/// The observer that has seen a state of a key.
 #[derive(Clone, Copy, Debug)]
 enum Seer {
     Replica(NodeId),
@@ -79,18 +79,18 @@ struct Sighting {
     held: Siblings,
 }
 
-/// What tellers have done with collections, and what became of it.
+/// The record of the transaction clients' operations on collections, and of their outcomes.
 #[derive(Debug, Default)]
 pub(crate) struct Typed {
     asked: Vec<Asked>,
     sightings: Vec<Sighting>,
     queried: Vec<Queried>,
     pub(crate) minted: Vec<MintRecord>,
-    /// When which deleted keys lost a record.
+    /// The purges of deleted keys' records, each with its time and the purged dots.
     pub(crate) purged: Vec<(Tick, Context)>,
     /// Keys that could not be read at last.
     unread: Vec<Key>,
-    /// What the last write of each key has answered.
+    /// The context that the last write of each key has returned.
     contexts: BTreeMap<Key, SealedContext>,
 }
 
@@ -117,7 +117,7 @@ impl Teller {
         let expires = self.options.traffic.expires_collections(self.options.seed);
         // Counts in pages race with deletes there.
         let counts = is_long && !expires && kind == Some(Kind::Hash) && of_key.chance(500);
-        // The same pages of the score index come and go there.
+        // In such a key, the same pages of the score index come and go.
         let repeats = !expires && kind == Some(Kind::SortedSet) && of_key.chance(400);
         // Deletes have the contexts of answers there. Sets have no counts, of which a context could cover a part.
         let reuses_contexts = is_long && !expires && kind == Some(Kind::Set) && of_key.chance(600);
@@ -226,7 +226,7 @@ impl Teller {
         self.books.borrow_mut().types.asked.push(Asked { key, op, level, does, time, ended, dot, may_be_old });
     }
 
-    /// In some cases, the token of a version that may have expired since.
+    /// Returns, in some of the calls, the token of a version that may have expired since it was read.
     async fn old_token(&self, key: Key) -> Option<Token> {
         let pause = self.draw(|random| random.chance(400).then(|| random.below(800_000)))?;
         let (_, token, _) = self.get(key, Level::Linearizable).await.ok()?;
@@ -270,7 +270,7 @@ fn by_entry(command: &Command) -> Vec<Command> {
     }
 }
 
-/// One of the first names.
+/// Returns a random one of the first `names` member names.
 fn name(random: &mut Random, names: u64) -> Bytes {
     format!("m{}", random.below(names)).into()
 }

@@ -5,7 +5,7 @@ use std::collections::BinaryHeap;
 
 use quorate_protocol::Tick;
 
-/// What is still to happen.
+/// The queue of future events.
 #[derive(Debug)]
 pub(super) struct Agenda<E> {
     /// The time of each event, its number, and its place in `events`, which stay in place while the heap is sorted.
@@ -50,7 +50,7 @@ impl<E> Agenda<E> {
         self.order.retain(|it| self.events[time_and_place(it).1].take_if(|event| !stays(event)).is_none());
     }
 
-    /// All events, in no order.
+    /// Returns all events, in no particular order.
     pub(super) fn iter(&self) -> impl Iterator<Item = &E> {
         self.events.iter().flatten()
     }

@@ -37,9 +37,9 @@ pub(super) struct Empty {
     claim: u64,
     /// The member that it has asked for admission, and the number of that request.
     asked: Option<(NodeId, u64)>,
-    /// The node as it was with the disk that it has lost.
+    /// The node as it was before it lost its disk.
     pub(super) before: Option<Box<Node>>,
-    /// It runs on that disk at present.
+    /// Whether the node runs on the lost disk at present.
     is_back: bool,
 }
 
@@ -88,7 +88,7 @@ impl World {
         !self.empty.contains_key(&node) && out < usize::from(self.options.replicas / 2)
     }
 
-    /// One round of a process that has no data directory.
+    /// Runs one bootstrap round of a process that has no data directory.
     pub(super) fn bootstrap(&mut self, node: NodeId, claim: u64) {
         let Some(empty) = self.empty.get_mut(&node).filter(|empty| empty.claim == claim) else { return };
         if std::mem::take(&mut empty.is_back) {
@@ -135,7 +135,7 @@ impl World {
         calls
     }
 
-    /// While a member calls it, the node would found no cluster even if its configuration listed only itself.
+    /// Checks that a node that a member calls would found no cluster, even if its configuration listed only itself.
     fn check_outgrown_configuration(&mut self, node: NodeId) {
         let ring = RingSpec::new(EPOCH, self.layout().partitions(), vec![Member::new(node)]);
         let alone = Layout::found(ring, [], []).expect("one node is a ring");
@@ -199,7 +199,7 @@ impl World {
         self.nodes.values().any(|node| node.disk.durable().node.own.vouched)
     }
 
-    /// What a node answers to one that is empty.
+    /// Returns the answer of `peer` to a node with an empty data directory.
     fn presence(&mut self, peer: NodeId, asker: NodeId) -> Option<Presence> {
         let first = self.layouts[&EPOCH].founded_at(ProtocolVersion::NEWEST);
         let is_reached = self.reaches(asker, peer);

@@ -35,17 +35,19 @@ const STEPS: u64 = 300;
 const STEP_MICROS: u64 = 40_000;
 const DEADLINE_MICROS: u64 = 2_000_000;
 
-/// What clients were told. Each value and each transaction is the number of the step in which it began.
+/// The record of the answers that clients got. Each value and each transaction is the number of the step in which it
+/// began.
 #[derive(Default)]
 struct Told {
     /// The step in which the last successful clear began.
     cleared: u64,
-    /// The same for a removal that may have spared replicas. It counts once the bucket is created again.
+    /// The step in which the last removal began that may have spared replicas. The removal counts once the bucket is
+    /// created again.
     removed: u64,
     clears: usize,
     /// Whether each transaction is committed.
     outcomes: BTreeMap<u64, bool>,
-    /// Any answer may get lost.
+    /// The commits that the client may send again, because any answer may get lost.
     retries: Vec<CommitRequest>,
     last_read: Option<Vec<u64>>,
 }
@@ -161,7 +163,7 @@ impl Run {
             edit: None,
             confirmed: None,
         };
-        // It begins now or never. One that is still on its way to a coordinator may follow the clear.
+        // The put begins now or never. A put that is still on its way to a coordinator may follow the clear.
         self.spawn(async move |node, _| drop(service::forwarded(node, request).await));
     }
 

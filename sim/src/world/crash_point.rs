@@ -1,4 +1,4 @@
-//! Processes that die while they do something.
+//! Crash points: processes that die in the middle of an action.
 
 use quorate_ring::NodeId;
 
@@ -12,7 +12,7 @@ use crate::fault::{Episode, Fault, FaultKind, Strike};
 pub(super) enum CrashPoint {
     /// Right after a write, which is not synced yet.
     Write,
-    /// While it sends a state to be accepted.
+    /// The process dies while it sends a Paxos state to be accepted.
     Proposal,
 }
 
@@ -23,8 +23,8 @@ const LATE_PERMILLE: u32 = 500;
 const BACK_MICROS_MAX: u64 = 30_000;
 
 impl World {
-    /// Whether a process that has just done this dies of it, and in which episode. What it does not come to send any
-    /// more is taken away.
+    /// Returns the crash point and its episode, if the process dies of the `actions` that it has just taken. Removes
+    /// the messages that the process no longer gets to send.
     pub(super) fn reached_crash_point(
         &mut self,
         node: NodeId,
@@ -47,7 +47,7 @@ impl World {
         Some((episode, crash_point))
     }
 
-    /// A process dies before it has sent all that it was about to send.
+    /// Drops the last of the messages in `actions`, as if the process died before it had sent them all.
     fn cut_short(&mut self, node: NodeId, actions: &mut Vec<Action>) {
         let sent = actions.iter().filter(|action| matches!(action, Action::Send(_))).count();
         let mut left = self.chance(node).index(sent + 1) + 1;
@@ -61,7 +61,7 @@ impl World {
     }
 
     pub(super) fn die(&mut self, node: NodeId, episode: Episode, crash_point: CrashPoint) {
-        // What it sends until then is under way: a crash between a promise and its durability.
+        // The messages that the process sends until then are under way: a crash between a promise and its durability.
         let most = if crash_point == CrashPoint::Write { self.options.node.sync_micros_max / 2 } else { 1 };
         let dies = self.now.after(self.chance(node).below(most));
         self.plan(dies, FaultKind::Crash, Strike { episode, fault: Fault::Crash(node) });

@@ -47,8 +47,8 @@ impl World {
         }
     }
 
-    /// All nodes crash, and clients retry two puts. One put was stored and replaced, and its retry must spare its
-    /// successor. The other one was never stored, and its retry must replace what the key holds.
+    /// Crashes all nodes, and then checks the retries of two puts. One put was stored and replaced, and its retry must
+    /// spare its successor. The other was never stored, and its retry must replace the key's value.
     fn judge_retries_after_restart(&mut self) -> Option<Violation> {
         self.run_until(self.now.after(WARM_UP_MICROS));
         let (node, [replaced, successor, lost]) =

@@ -1,4 +1,4 @@
-//! What goes wrong in a world, and how it ends.
+//! Fault injection: how each fault takes effect in the simulated world, and how it ends.
 //!
 //! **Rules.**
 //! - *Upon a fault*: do it and count it, or do nothing if it cannot be done now (a dead process does not die).
@@ -153,7 +153,8 @@ impl World {
         true
     }
 
-    /// An eventual write has come, and all connections break before its process has looked at it.
+    /// Breaks all connections of a node after an eventual write has arrived, and before the process has handled the
+    /// write.
     pub(super) fn shake(&mut self, node: NodeId, message: Box<Message>) {
         let Some(episode) = self.shaky.remove(&node) else { return };
         self.trace.say(self.now, &message);
@@ -175,13 +176,14 @@ impl World {
         true
     }
 
-    /// Whoever had a connection to a dead process may hear that it broke.
+    /// Breaks the connections of a dead process. Their other ends may hear of the break.
     fn break_connections(&mut self, node: NodeId) {
         self.held.remove(&node);
         self.tell_that_connections_broke(node);
     }
 
-    /// Some of those at the other ends hear of it at once, the others later by silence.
+    /// Tells some of a node's clients and peers at once that their connections broke. The others notice later, by the
+    /// silence.
     fn tell_that_connections_broke(&mut self, node: NodeId) {
         for (client, call) in self.calls.remove(&node).unwrap_or_default() {
             if self.chance(node).chance(HEARD_PERMILLE) {
@@ -222,7 +224,7 @@ impl World {
             return false;
         }
         self.node(node).state = State::Running;
-        // It comes to its connections in any order.
+        // The resumed process serves its connections in any order.
         let mut waits = BTreeMap::new();
         for event in self.held.remove(&node).unwrap_or_default() {
             let wait = match &event {
@@ -236,7 +238,8 @@ impl World {
         true
     }
 
-    /// In every third episode the reserve is left. In the others, another program has taken that too.
+    /// Fills a node's disk, or frees it. In every third episode the reserve is left; in the others, another program has
+    /// taken the reserve too.
     fn fill_disk(&mut self, episode: Episode, node: NodeId, is_full: bool) {
         let has_reserve = !self.options.is_scripted && episode.0.is_multiple_of(3);
         let disk = &mut self.node(node).disk;
@@ -289,10 +292,11 @@ impl World {
         true
     }
 
-    /// A process dies, and its disk becomes what it was when it was copied. Does nothing if no peer was told of
-    /// anything since: then nobody can tell, see [`quorate_protocol::membership::incarnation`].
+    /// Kills a process, and replaces its disk with the earlier copy. Does nothing if no peer was told of any write
+    /// since the copy, because then nobody can detect the restore: see [`quorate_protocol::membership::incarnation`].
     ///
-    /// Unless the node notices it, every peer must be able to tell: those that cannot might be a majority.
+    /// Unless the node notices the restore itself, every peer must be able to detect it, because the peers that cannot
+    /// might be a majority.
     fn restore_disk(&mut self, node: NodeId, is_noticed: bool) -> bool {
         let Some(mut copy) = self.copies.remove(&node) else { return false };
         let told = |peer: &Node| {
@@ -312,7 +316,7 @@ impl World {
         true
     }
 
-    /// What only this node held is gone: nobody can be blamed for missing it.
+    /// Records that the data that only this node held is gone, so that the checkers blame nobody for missing it.
     pub(super) fn lose(&mut self, node: NodeId) {
         self.node(node).has_lost = true;
         let others: Vec<&Image> = self
@@ -330,7 +334,7 @@ impl World {
         }
     }
 
-    /// What only this node held of a key is gone.
+    /// Records that the versions of a key that only this node held are gone.
     pub(super) fn excuse_lost(&mut self, node: NodeId, key: Key) {
         let others: Vec<&Image> =
             self.nodes.values().filter(|other| other.id != node).map(|other| other.disk.durable()).collect();
@@ -340,7 +344,7 @@ impl World {
         self.recorder.lost.extend(lost);
     }
 
-    /// What was acknowledged from memory may be gone with it.
+    /// Records that writes that were acknowledged from memory may be gone with a crashed process.
     fn excuse_unsynced(&mut self) {
         let images: Vec<&Image> = self.nodes.values().map(|node| node.disk.current()).collect();
         let lost = self.held_by_none(&images, |key| !self.options.syncs_weak(key));

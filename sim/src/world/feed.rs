@@ -48,13 +48,13 @@ pub(super) struct FeedRun {
     is_all_mixed: bool,
     writes: u64,
     keep_ms: u64,
-    /// When the operator may ask again for the feed that it wants.
+    /// The time from which the operator may ask again for the feed that it wants.
     operator_due: Tick,
     ledger: Rc<RefCell<Ledger>>,
     consumer: Consumer,
 }
 
-/// What a reply has seen of a key, and in which keyspace.
+/// Opens a reply's sealed context, and returns the dots that the reply has seen of a key, and their keyspace.
 fn open(key: Key, sealed: &SealedContext) -> (Context, BucketId) {
     ContextSeal::new("simulation", None).open_with_keyspace(BUCKET, &key.name(), sealed).expect("a node has sealed it")
 }

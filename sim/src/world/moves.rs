@@ -46,7 +46,7 @@ const TWO_AT_A_TIME_PERMILLE: u32 = 500;
 /// How many of 1,000 times a node joins or leaves, so that many keys begin to move with one layout.
 const WHOLE_NODE_PERMILLE: u32 = 100;
 
-/// How many of 1,000 moves are of the register, beside those that chance brings it anyway.
+/// This many of 1,000 moves are of the layout register, beside the moves that pick the register by chance.
 const REGISTER_PERMILLE: u32 = 100;
 
 impl World {
@@ -86,7 +86,7 @@ impl World {
         let key = if random.chance(REGISTER_PERMILLE) { Key::REGISTER } else { random.pick(&keys) };
         let Placed { homes, next, refilling, .. } = key.placed(layout);
         if self.is_lossless() && (self.options.has_ring || random.chance(LOST_PERMILLE)) {
-            // Whoever learns this layout drops its record.
+            // The lost replica drops its record when it learns this layout.
             let lost = random.pick(homes.as_slice());
             // A region of two or three copies survives one loss at a time.
             let may_lose =

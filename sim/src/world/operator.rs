@@ -94,7 +94,8 @@ impl World {
         }
     }
 
-    /// Members that start without knowing it would wait for it to accept them.
+    /// Returns whether a majority of the members knows that a node has left. Members that start without knowing this
+    /// would wait for that node to accept them.
     fn most_know_it_left(&self, id: NodeId) -> bool {
         let members = self.layout().members();
         2 * members.keys().filter(|member| self.nodes[member].layout().is_former_member(id)).count() > members.len()

@@ -29,13 +29,13 @@ use crate::message::{BUCKET, Key};
 /// How often the operator looks whether the cluster needs a recovery, in microseconds.
 const RETRY_MICROS: u64 = 1_000_000;
 
-/// What a run knows of its disaster.
+/// The state of a run's disaster and recovery.
 #[derive(Debug, Default)]
 pub(super) struct Disaster {
     lost: BTreeSet<NodeId>,
     /// The nodes that had left, and that a recovery has made members again.
     recalled: BTreeSet<NodeId>,
-    /// By the ring epoch that each would begin.
+    /// The requested recoveries, by the ring epoch that each would begin.
     asked: BTreeMap<RingEpoch, Request>,
     /// The versions of damaged keys that surviving replicas showed at the recovery.
     left: Vec<(Key, NodeId, Dot)>,
@@ -113,8 +113,8 @@ impl World {
         self.with_node(asked, |node, _| node.change_layout(change));
     }
 
-    /// A member refuses nodes whose join it has missed. If only such nodes have the newest layout, the operator follows
-    /// the command's advice, and gives that member `--join`.
+    /// Gives `--join` to a member that knows none of the nodes with the newest layout, as an operator who follows the
+    /// command's advice does. A member refuses nodes whose join it has missed.
     fn introduce_strangers(&mut self, newest: &Arc<Layout>) {
         let running = newest.members().keys().copied().filter(|node| self.state(*node) == State::Running);
         let (informed, behind): (Vec<_>, Vec<_>) = running.partition(|node| self.nodes[node].layout() == newest);
@@ -170,7 +170,8 @@ impl World {
             self.census.damaged.insert(Key::REGISTER);
         }
         self.disaster.operations_before = self.recorder.history.operations.len();
-        // It undoes the joins of which no survivor had heard. The operator stops those nodes, and empties their disks.
+        // The recovery undoes the joins of which no survivor had heard. The operator stops those nodes, and empties
+        // their disks.
         for id in Vec::from_iter(self.nodes.keys().copied()) {
             let is_unknown = !next.members().contains_key(&id) && !next.is_former_member(id);
             if is_unknown && !matches!(self.state(id), State::Outside | State::Damaged) {
@@ -203,7 +204,8 @@ impl World {
         violations
     }
 
-    /// Once replicas have converged: every key has a majority, and has all that was left of it.
+    /// Checks, once replicas have converged, that every key has a majority of its replicas, and all its versions that
+    /// survived.
     pub(crate) fn check_recovery(&self) -> Option<Violation> {
         let away = self.away();
         let alive = |key| self.placed(key).homes.iter().filter(|home| !away.contains(home));

@@ -73,7 +73,7 @@ impl World {
         }
     }
 
-    /// What the operator may ask for that concerns a member or its region.
+    /// Draws a change that the operator may ask for, and that concerns a member or its region.
     pub(super) fn some_region_change(&self, layout: &Layout, node: NodeId, random: &mut Random) -> RegionChange {
         let (regions, bucket) = (layout.regions(), layout.buckets()[&BUCKET].clone());
         let add =

@@ -15,12 +15,12 @@ const RETRY_MICROS: u64 = 50_000;
 /// Time within which a scan ends once nothing is wrong, in microseconds.
 const LAST_SCAN_MICROS: u64 = 60_000_000;
 
-/// Everybody who scans, and what they have found.
+/// All scanners, and the results of their scans.
 #[derive(Debug, Default)]
 pub(crate) struct Scans {
     scanners: Vec<Scanner>,
     done: Vec<Scanned>,
-    /// When no further scan begins.
+    /// The time after which no further scan begins.
     end: Tick,
 }
 
@@ -34,7 +34,7 @@ impl World {
         }
     }
 
-    /// The answer to its last question did not come, or it is time for the next one.
+    /// Sends a scanner's next request, because the last answer did not come or the pause is over.
     pub(super) fn scan_on(&mut self, scanner: usize, asked: u64) {
         let (now, micros_left) = (self.now, self.options.client.deadline_micros);
         let client = self.options.clients + 1;
@@ -79,7 +79,7 @@ impl World {
         }
     }
 
-    /// What the scans prove, and whether all came to their end, if they can.
+    /// Checks the results of the scans and, if `can_end`, that all scans have reached their end.
     pub(crate) fn judge_scans(&self, can_end: bool) -> Vec<Violation> {
         let mut violations = judge(&self.recorder, &self.scans.done);
         if can_end && self.scans.scanners.iter().any(Scanner::is_at_work) {

@@ -1,4 +1,4 @@
-//! Runs the [tellers](crate::teller), and judges what they have seen.
+//! Runs the transaction clients ([tellers](crate::teller)), and checks what they have seen.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -22,10 +22,10 @@ use crate::teller::{Books, Scripted, Teller, Wish};
 /// Time after the heal within which no key is held any more, in microseconds.
 const RELEASE_MICROS: u64 = 20_000_000;
 
-/// All tellers of a run.
+/// All transaction clients of a run.
 #[derive(Default)]
 pub(crate) struct Tellers {
-    /// Each with what it does, unless that is over, and the number of what it waits for.
+    /// Each client, its task (`None` once finished), and the id of the request that it awaits.
     at_work: Vec<(Teller, Option<LocalBoxFuture<'static, ()>>, u64)>,
     pub(super) books: Rc<RefCell<Books>>,
 }
@@ -37,13 +37,13 @@ impl fmt::Debug for Tellers {
 }
 
 impl World {
-    /// Lets tellers begin so many operations until `end`.
+    /// Starts the transaction clients. Together they begin at most `operations` before `end`.
     pub(crate) fn open_desks(&mut self, operations: u32, end: Tick) {
         self.tellers.books.borrow_mut().left = operations;
         (0..self.options.clients).for_each(|_| self.hire(|teller| teller.work(end)));
     }
 
-    /// For scripts: a teller changes a counter or a set through this node.
+    /// Makes a transaction client change a counter or a set through the node `via`, for scripts.
     pub(crate) fn edit(&mut self, key: Key, edit: Scripted, via: NodeId) {
         self.hire(|teller| {
             teller.desk.borrow_mut().via = Some(via);
@@ -52,7 +52,7 @@ impl World {
         self.until_tellers_rest();
     }
 
-    /// For scripts: whether replicas have shown what was counted.
+    /// Checks that the replicas have shown the counts that were made, for scripts.
     pub(crate) fn judge_counts(&self) -> Vec<Violation> {
         self.tellers.books.borrow().types.judge(&self.census, false, false)
     }
@@ -64,7 +64,7 @@ impl World {
         self.poll_teller(number);
     }
 
-    /// What a teller waits for has come, or its time is up.
+    /// Resumes a transaction client whose answer has come, or whose time is up.
     pub(super) fn tell(&mut self, (number, wish): (u8, u64), heard: Option<Result<Reply, Failure>>) {
         let (teller, _, waits_for) = &self.tellers.at_work[usize::from(number) - 1];
         if *waits_for == wish {
@@ -135,8 +135,8 @@ impl World {
         })
     }
 
-    /// Once nothing is wrong any more: keys are released by themselves, and all that tellers have seen fits together.
-    /// `is_whole`: every key has a majority of its homes.
+    /// Checks, once all faults are healed, that keys are released by themselves, and that all observations of the
+    /// transaction clients fit together. `is_whole` says that every key has a majority of its replicas.
     pub(crate) fn judge_tellers(&mut self, is_whole: bool) -> Vec<Violation> {
         self.until_tellers_rest();
         self.run_until(self.now.after(self.options.client.deadline_micros));

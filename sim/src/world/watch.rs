@@ -23,7 +23,7 @@ const RETRY_MICROS: u64 = 100_000;
 /// can take that were lost.
 const LAST_NEWS_MICROS: u64 = 3 * PATIENCE_MICROS;
 
-/// Who follows all keys.
+/// The client that follows all keys.
 #[derive(Debug, Default)]
 pub(super) struct Follower {
     machine: Watch<Key, Vec<Bytes>>,
@@ -32,9 +32,9 @@ pub(super) struct Follower {
     asked: BTreeMap<NodeId, u64>,
     questions: u64,
     to_read: VecDeque<Key>,
-    /// Nothing is wrong any more: what no replica has seen went with a lost disk.
+    /// Whether all faults are healed. From then on, a write that no replica has seen went with a lost disk.
     is_over: bool,
-    /// What was told last of each key.
+    /// The values that were last reported for each key.
     told: BTreeMap<Key, Vec<Bytes>>,
 }
 

@@ -1,8 +1,9 @@
 //! Whether each replica and each read shows of a collection what the operations say.
 //!
-//! It keeps a log of all operations, each with what its coordinator knew, and knows nothing of items or deltas.
-//! Whoever knows of some operations must show at each place what none of them has replaced. A read must know of all
-//! that its level promises, whatever its context says. So must a command.
+//! The checker keeps a log of all operations, each with the dots that its coordinator knew, and knows nothing of items
+//! or deltas. An observer that knows of some operations must show, in each CRDT field, what none of those operations
+//! has replaced. A read must know of all operations that its level promises, whatever its context says. So must a
+//! command.
 
 mod expiry;
 mod list;
@@ -29,20 +30,20 @@ struct Applied<'a> {
     asked: &'a Asked,
     dot: Dot,
     past: &'a Known,
-    /// Not known of a linearizable one.
+    /// The operation's hybrid logical clock stamp, which is not known for a linearizable operation.
     hlc: Option<Hlc>,
     is_retry: bool,
-    /// How it was applied below `linearizable`.
+    /// The record of how the operation was applied, at a level below `linearizable`.
     minted: Option<&'a MintRecord>,
-    /// A retry has covered it, perhaps without all that it has replaced.
+    /// Whether a retry has covered this application, perhaps without covering all that the application had replaced.
     is_superseded: bool,
-    /// What it has told.
+    /// The result that the operation returned.
     result: Option<&'a Bytes>,
     /// The entries that a trim has to remove.
     trimmed: Vec<Bytes>,
 }
 
-/// What an operation does at one place. All texts are numbers; that of a member is 0.
+/// The effect of an operation on one CRDT field. All values are numbers; the value of a set member is 0.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Effect {
     Puts(i64),
@@ -50,7 +51,7 @@ enum Effect {
     Adds(i64),
 }
 
-/// An operation at one place, and those that have replaced it there: for sure, or perhaps.
+/// An operation on one CRDT field, and the operations that have certainly or possibly replaced it in that field.
 struct Step<'a> {
     applied: &'a Applied<'a>,
     effect: Effect,
@@ -76,7 +77,7 @@ fn shown(held: &Siblings) -> BTreeMap<Place, i64> {
 }
 
 impl Applied<'_> {
-    /// At the places that it names.
+    /// Returns the operation's effects on the CRDT fields that it names.
     fn effects(&self) -> Vec<(Place, Effect)> {
         let puts = |kind, words| entries(kind, words).map(|(place, it)| (place, Effect::Puts(it))).collect();
         let command = match &self.asked.does {
@@ -125,7 +126,8 @@ impl Applied<'_> {
         self.asked.ended == Ended::Ok && self.asked.dot.is_none_or(|dot| dot == self.dot)
     }
 
-    /// Whether it replaces an earlier one at a place. False within if it only may.
+    /// Returns whether this operation replaces an earlier one in a field: `Some(true)` if it certainly does, and
+    /// `Some(false)` if it only may.
     fn replaces(&self, earlier: &Self, place: &Place) -> Option<bool> {
         if self.minted.is_some_and(|it| it.supersedes.contains(&earlier.dot)) {
             // A retried command spares all that it has found and that is newer, also its own earlier attempt.
@@ -148,7 +150,7 @@ impl Applied<'_> {
     }
 }
 
-/// What has happened at each place of a key.
+/// Returns the operations on each CRDT field of a key.
 fn steps<'a>(all: &'a [Applied<'a>]) -> BTreeMap<Place, Vec<Step<'a>>> {
     let effects: Vec<_> = all.iter().map(Applied::effects).collect();
     let places: BTreeSet<Place> = effects.iter().flatten().map(|(place, _)| place.clone()).collect();
@@ -169,7 +171,7 @@ fn steps<'a>(all: &'a [Applied<'a>]) -> BTreeMap<Place, Vec<Step<'a>>> {
     places.into_iter().map(at).collect()
 }
 
-/// What may be shown at a place by whoever knows of these steps.
+/// Returns the values that an observer who knows of these steps may show in a field.
 fn allowed(steps: &[Step<'_>], knows: &[bool]) -> Vec<Option<i64>> {
     let (mut puts, mut counted, mut is_there) = (Vec::<(_, _, i64)>::new(), None, false);
     for step in steps.iter().zip(knows).filter_map(|(step, knows)| knows.then_some(step)) {
@@ -288,7 +290,7 @@ impl Typed {
         minted.chain(chosen).collect()
     }
 
-    /// What is wrong with what somebody has seen.
+    /// Checks an observed state of a key, and describes the error if the state is wrong.
     fn wrong(
         &self,
         sighting: &Sighting,
@@ -300,7 +302,7 @@ impl Typed {
         if matches!(by, Seer::Audit) && held.value_dots().any(|dot| purged().any(|deleted| deleted.covers(dot))) {
             return Some(format!("{key} holds at last what was deleted and purged"));
         }
-        // Who knows of a purged operation need not know of the one that has replaced it.
+        // An observer that knows of a purged operation need not know of the operation that replaced it.
         let purged: BTreeSet<Actor> = purged().flat_map(|deleted| deleted.each_actor()).collect();
         if held.known().anywhere().each_actor().any(|actor| purged.contains(&actor)) {
             return None;

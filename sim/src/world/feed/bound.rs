@@ -18,11 +18,11 @@ use crate::driver::SimNode;
 use crate::judge::Violation;
 use crate::message::Key;
 
-/// What an acknowledged write obliges later reads to have seen.
+/// The state that an acknowledged write obliges later reads to have seen.
 #[derive(Debug)]
 pub(super) enum Owed {
     Seen(Context),
-    /// All of the state with this version. That of a transaction is chosen after the acknowledgement.
+    /// The whole state with this version. A transaction's state is chosen after the acknowledgement.
     Version(Token),
 }
 
@@ -30,13 +30,13 @@ pub(super) enum Owed {
 struct Read {
     key: Key,
     found: (Context, BucketId),
-    /// It claims to have all that was acknowledged before.
+    /// The read claims to include all writes that were acknowledged before this time.
     as_of: Tick,
-    /// Which node has answered, and how. None for a page.
+    /// The node that answered, and how. `None` for a page of the feed.
     how: Option<(NodeId, Staleness)>,
 }
 
-/// What clients were told.
+/// The record of the answers that clients got.
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
     /// Writes that were acknowledged, at any level.
@@ -93,7 +93,7 @@ pub(super) fn read(world: &mut World, ledger: &Rc<RefCell<Ledger>>, at: NodeId, 
 }
 
 impl World {
-    /// Once nothing is wrong, a replica answers alone for longer than a Merkle sync could prove.
+    /// Checks that, once all faults are healed, a replica answers alone for longer than a Merkle sync could prove.
     pub(super) fn judge_local_reads(&mut self) -> Option<Violation> {
         let (ledger, key) = (self.with_feed(|run, _| Rc::clone(&run.ledger)), Key(0));
         let (replica, mut in_a_row) = (self.up().find(|node| self.placed(key).is_intact(*node))?, 0);

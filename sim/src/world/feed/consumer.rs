@@ -30,22 +30,22 @@ pub(super) struct Consumer {
     progress: Progress,
     /// The answer to the last request, once it has come.
     answer: Rc<RefCell<Option<Option<FeedReply>>>>,
-    /// When it asks next.
+    /// The time of the consumer's next request.
     due: Tick,
-    /// When it has asked last.
+    /// The time of the consumer's last request.
     asked: Tick,
-    /// The only node that it asks.
+    /// The only node that the consumer asks, if it is restricted to one.
     via: Option<NodeId>,
     is_up_to_date: bool,
     copy: BTreeMap<Key, Row>,
-    /// All that it was shown of each key in each keyspace.
+    /// All dots that the consumer was shown of each key in each keyspace.
     seen: BTreeMap<Key, Context>,
 }
 
 #[derive(Debug, Default)]
 struct Row {
     values: BTreeSet<Bytes>,
-    /// It has not been listed since the last reset.
+    /// Whether the row has not been listed since the last reset.
     is_marked: bool,
     replaced: BTreeSet<Bytes>,
 }
@@ -199,7 +199,8 @@ impl World {
         }
     }
 
-    /// Once all replicas have learnt a linearizable write, no page is up to date without it.
+    /// Checks that, once all replicas have learnt a linearizable write, no page claims to be up to date without that
+    /// write.
     pub(super) fn judge_learnt(&mut self) -> Option<Violation> {
         let (key, end) = (Key(1), self.now.after(DEADLINE_MICROS));
         let homes = Some(self.placed(key).homes.clone()).filter(|_| self.away().is_empty())?;

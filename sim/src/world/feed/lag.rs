@@ -10,7 +10,7 @@ use crate::message::Key;
 
 const KEY: Key = Key(1);
 
-/// In this one a full disk has no reserve.
+/// An episode in which a full disk has no reserve.
 const EPISODE: Episode = Episode(u32::MAX - 1);
 
 impl World {

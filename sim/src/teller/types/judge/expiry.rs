@@ -32,7 +32,7 @@ impl Typed {
 }
 
 impl Applied<'_> {
-    /// The date that it has set, if it has found a collection.
+    /// Returns the expiry time that the operation has set, if the operation found a collection.
     fn date(&self) -> Option<u64> {
         let Does::Command(Command::Expire(at_ms)) = self.asked.does else { return None };
         (self.result? == "1").then_some(at_ms.unwrap_or(NEVER))
@@ -105,7 +105,7 @@ fn pops_old(all: &[Applied<'_>], is_of_round: impl Fn(Dot) -> bool) -> bool {
     pops.flat_map(Applied::effects).any(|(taken, _)| pushed.iter().all(|(place, _)| *place != taken))
 }
 
-/// What is wrong with the date that somebody has seen.
+/// Checks the expiry time of an observed state, and describes the error if the time is wrong.
 pub(super) fn wrong_date(
     all: &[Applied<'_>],
     Sighting { key, by, held, at }: &Sighting,

@@ -18,13 +18,13 @@ use crate::teller::types::{Does, Sighting};
 
 /// An entry, with the indices of the operations that have pushed and removed it.
 struct Entry {
-    /// Its rank, and its place among concurrent entries of that rank.
+    /// The entry's rank, and its index among concurrent entries of that rank.
     position: (i64, usize),
     pushed_by: usize,
     removed_by: Vec<usize>,
 }
 
-/// Tells each trim and removal what it removes. Returns the first pop or sighting that is out of order.
+/// Works out which entries each trim and removal removes. Returns the first pop or sighting that is out of order.
 pub(super) fn judge(
     all: &mut [Applied<'_>],
     sightings: &[&Sighting],
@@ -90,7 +90,7 @@ pub(super) fn judge(
     })
 }
 
-/// What a trim, or a removal by index, leaves of a list.
+/// Returns the entries of a list that a trim, or a removal by index, leaves.
 fn kept_by(command: &Command, list: &[Bytes]) -> Vec<Bytes> {
     if let Command::Trim(first, last) = command {
         return list[span(*first, *last, list.len())].to_vec();
