@@ -5,17 +5,17 @@ use crate::history::{Action, FinalState, History, KeyId, Nanos, Operation, Outco
 /// The operations and final states of each key, in order of key.
 pub(crate) struct ByKey<'h> {
     history: &'h History,
-    /// In order of key, then call.
+    /// The indices of the operations, ordered by key and then by call time.
     operations: Vec<u32>,
-    /// In order of key.
+    /// The indices of the final states, ordered by key.
     finals: Vec<u32>,
 }
 
-/// What a history says about one key.
+/// The part of a history that concerns one key.
 pub(crate) struct KeyHistory<'a> {
     pub(crate) history: &'a History,
     pub(crate) key: KeyId,
-    /// In order of call.
+    /// The indices of the key's operations, ordered by call time.
     operations: &'a [u32],
     finals: &'a [u32],
 }
@@ -77,7 +77,7 @@ impl<'a> KeyHistory<'a> {
             .filter_map(|(op, operation)| Some((op, Self::seen(operation)?)))
     }
 
-    /// What an operation saw, if it was a read that returned.
+    /// Returns the result of an operation, if the operation was a read that succeeded.
     pub(crate) fn seen(operation: &Operation) -> Option<&Seen> {
         match &operation.action {
             Action::Read { seen } if operation.outcome == Outcome::Ok => seen.as_ref(),

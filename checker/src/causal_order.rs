@@ -19,7 +19,7 @@ use crate::lineage::{Lineage, Walker};
 /// Most operations times processes. A larger history is not judged.
 const WORK_MAX: usize = 64 << 20;
 
-/// For each process, the number of a write in the order of calls. 0 is none.
+/// A vector clock: for each process, the number of a write in the order of calls. 0 means no write.
 type Clock = Rc<Vec<u32>>;
 
 /// A write that has begun.
@@ -27,7 +27,7 @@ struct Write {
     op: usize,
     node: u32,
     process: usize,
-    /// That of its process, before it.
+    /// The vector clock of the write's process, before the write.
     clock: Clock,
 }
 
@@ -36,11 +36,11 @@ struct Key {
     walker: Walker,
     /// The number of each write of the lineage.
     numbers: Vec<u32>,
-    /// For each process, the acknowledged writes with their ends.
+    /// The acknowledged writes of each process, with their end times.
     acknowledged: BTreeMap<usize, Vec<(Nanos, u32)>>,
 }
 
-/// At one time, calls come before ends.
+/// A call or an end of an operation. At equal times, calls sort before ends.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Event {
     WriteBegins(u32),

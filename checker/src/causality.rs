@@ -1,4 +1,4 @@
-//! Who replaced whom is an order, and nobody replaces what he was not shown.
+//! Causality: replacement among writes is an order, and no write replaces a value that its client was not shown.
 //!
 //! **Promises checked**, on keys where writes say what they covered:
 //! - *No circle*: if a write covered another, directly or through others, that one did not cover it. A circle proves
@@ -26,7 +26,7 @@ use crate::history::{Action, History, KeyId, Nanos, Outcome, ValueId};
 use crate::level::{reads_before_writing, split_session};
 use crate::replacement::replaces_all;
 
-/// What one write covered.
+/// The values that one write covered.
 struct Covers<'a> {
     write: usize,
     key: KeyId,
@@ -50,7 +50,8 @@ pub fn check(history: &History) -> Judgement {
     judgement
 }
 
-/// By key, the first call of a write or delete that may have taken effect and does not say what it covered.
+/// Returns, for each key, the first call time of a write or delete that may have taken effect and does not say which
+/// values it covered.
 fn silent(history: &History) -> BTreeMap<KeyId, Nanos> {
     let mut first = BTreeMap::new();
     for operation in history.operations.iter().filter(|operation| operation.outcome != Outcome::Fail) {
@@ -193,7 +194,7 @@ fn future(history: &History, of_key: &[Covers<'_>]) -> Vec<Violation> {
 }
 
 fn unseen(history: &History, of_key: &[Covers<'_>], silent_since: Option<Nanos>) -> Vec<Violation> {
-    // Who covered each value.
+    // The writes that covered each value.
     let mut by: BTreeMap<ValueId, Vec<usize>> = BTreeMap::new();
     for covers in of_key {
         for covered in covers.covers.iter().chain(covers.value.iter().filter(|_| supersedes(history, covers.write))) {
@@ -246,7 +247,8 @@ mod tests {
         history
     }
 
-    /// What is found if the last write was made with the context of an answer that showed these.
+    /// Returns the kinds of violation found if the last write was made with the context of an answer that showed
+    /// `shown`.
     fn kinds(history: &mut History, shown: &[&str]) -> Vec<&'static str> {
         let shown = shown.iter().map(|value| history.names.value(value)).collect();
         let last = history.operations.last_mut().and_then(|operation| operation.detail.as_mut());

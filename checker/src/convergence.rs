@@ -14,7 +14,7 @@ use std::cmp::Reverse;
 use crate::finding::{Judgement, Violation};
 use crate::history::{FinalState, History, KeyId, ValueId, WordId};
 
-/// What is compared: versions in order of dot, and the digest.
+/// The part of a final state that is compared: the versions in order of dot, and the digest.
 type Record = (Vec<(WordId, Option<ValueId>)>, Option<WordId>);
 
 /// Compares the final states of every key.
@@ -36,7 +36,7 @@ pub fn check(history: &History) -> Judgement {
     judgement
 }
 
-/// What the replicas of a group hold.
+/// Describes the final state that a group of replicas holds.
 fn tell(history: &History, key: KeyId, group: &[WordId]) -> String {
     let word = |id: WordId| history.names.word_text(id);
     let text = |value: Option<ValueId>| value.map_or("tombstone", |value| history.names.value_text(value));

@@ -8,8 +8,8 @@
 //! All sightings of a key's dots, sorted: neighbours with one dot must have one value, and not two operations: two
 //! deletes are told apart by nothing else. A *case* is a distinct dot. O(n log n) in the sightings.
 //!
-//! Also checked: a write has no more dots than tries, where the history says how often it was tried again
-//! ([`crate::history::Detail::attempts`]).
+//! The checker also verifies that a write has no more dots than attempts, where the history says how often the write
+//! was retried ([`crate::history::Detail::attempts`]).
 //!
 //! Dots are names within one key; the same dot on two keys is no violation.
 
@@ -23,7 +23,7 @@ pub struct Sighting {
     pub key: KeyId,
     /// The dot.
     pub dot: WordId,
-    /// Its value; `None` is a tombstone.
+    /// The value that the dot stands for; `None` is a tombstone.
     pub value: Option<ValueId>,
     /// The operation it was given to, as an index into [`History::operations`], if that is known.
     pub operation: Option<usize>,

@@ -12,7 +12,8 @@
 //! Without any, the reads called at or after `quiet` (and after every acknowledged change of their key) stand in: give
 //! a time when all faults were healed and repairs done.
 //!
-//! **Not here.** That *every* replica holds it: `siblings` and `convergence`. Exempt writes are the caller's to name.
+//! **Not here.** `siblings` and `convergence` check that *every* replica holds a write. The caller names the exempt
+//! writes.
 
 use crate::by_key::{ByKey, KeyHistory};
 use crate::finding::{Allowances, Judgement, Violation, op};

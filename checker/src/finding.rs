@@ -7,7 +7,7 @@ use std::fmt;
 
 use crate::history::{Action, History, KeyId, Outcome, Seen, ValueId};
 
-/// What one checker says about a history.
+/// The result of one checker for a history.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Judgement {
     /// How many cases were judged; the checker says what a case is.
@@ -23,18 +23,19 @@ impl Judgement {
     }
 }
 
-/// A broken promise, with what proves it.
+/// A broken promise, with its evidence.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// What kind it is, in words joined by hyphens; constant, for reports and metrics.
+    /// The kind of violation, in words joined by hyphens. It is constant, for reports and metrics.
     pub kind: &'static str,
-    /// The key it concerns.
+    /// The key that the violation concerns.
     pub key: KeyId,
-    /// The operations that prove it, as indices into [`History::operations`]; empty when final states prove it alone.
+    /// The operations that prove the violation, as indices into [`History::operations`]. Empty when final states alone
+    /// prove it.
     pub operations: Vec<usize>,
-    /// A read and the write that it should have shown, if that is what went wrong.
+    /// A read and the write that the read should have shown, if the violation is a missed write.
     pub missed: Option<(usize, usize)>,
-    /// What happened, in a sentence that names neither kind nor key.
+    /// A description of the violation, in a sentence that names neither kind nor key.
     pub words: String,
 }
 
@@ -43,12 +44,12 @@ impl Violation {
         Self { kind, key, operations: operations.into(), missed: None, words }
     }
 
-    /// With a read and the write that it should have shown.
+    /// Returns the violation with a read and the write that the read should have shown.
     pub(crate) fn missing(self, read: usize, write: usize) -> Self {
         Self { missed: Some((read, write)), ..self }
     }
 
-    /// One sentence: its kind, its key, and what happened.
+    /// Describes the violation in one sentence: its kind, its key, and what happened.
     ///
     /// # Panics
     /// If the violation is of another history.
@@ -57,7 +58,7 @@ impl Violation {
     }
 }
 
-/// What the caller knows of operations that the history does not say.
+/// The caller's knowledge about operations that the history does not record.
 #[derive(Clone, Copy)]
 pub struct Allowances<'a> {
     /// Whether the write with this index may have vanished although it was acknowledged or shown: say yes for `any` and
@@ -79,7 +80,7 @@ impl fmt::Debug for Allowances<'_> {
     }
 }
 
-/// One operation in words: who, what, when.
+/// Displays one operation in words: its process, its action and its time.
 pub(crate) struct OperationText<'a> {
     pub(crate) history: &'a History,
     pub(crate) index: usize,

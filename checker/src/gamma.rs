@@ -38,7 +38,7 @@ use std::collections::BTreeMap;
 use crate::by_key::{ByKey, KeyHistory};
 use crate::history::{Action, History, Nanos, Outcome, ValueId};
 
-/// What came out for a key.
+/// The gamma score of one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Score {
     /// Widening by this makes the key's history linearizable, and less does not.
@@ -72,7 +72,7 @@ struct Write {
     zone: Zone,
     /// `None` is a delete or the initial state.
     value: Option<ValueId>,
-    /// What a cas expected.
+    /// The value that the write expected, if it is a cas.
     expect: Option<Option<ValueId>>,
     known: bool,
 }
@@ -80,7 +80,7 @@ struct Write {
 /// The operations of one key that take part. The initial state is the first write.
 struct Register {
     writes: Vec<Write>,
-    /// When, and what was seen.
+    /// The reads, each with its time and the value that it saw.
     reads: Vec<(Zone, Option<ValueId>)>,
     /// The values written, and where.
     places: BTreeMap<Option<ValueId>, usize>,
@@ -202,7 +202,7 @@ impl Zone {
     }
 }
 
-/// What the greatest conflict of two chains needs; 0 if there is none.
+/// Returns the widening that the worst conflict between two chains of writes needs, or 0 if there is no conflict.
 fn worst_pair(zones: &mut [Zone]) -> Time {
     zones.sort_unstable_by_key(|zone| zone.first_end);
     let (mut worst, mut tops) = (0, Vec::<Zone>::new());

@@ -29,11 +29,11 @@ pub struct KeyId(pub u32);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ValueId(pub u32);
 
-/// Any other name: a node, a level, an operation id, a token, a dot, a digest.
+/// The id of a name that is neither a key nor a value: a node, a level, an operation id, a token, a dot or a digest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct WordId(pub u32);
 
-/// What a read returned.
+/// The result of a read.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Seen {
     /// No value.
@@ -65,7 +65,8 @@ impl Seen {
         }
     }
 
-    /// What a register held; `None` is absence. Of siblings it says nothing: see [`Action::has_siblings`].
+    /// Returns the value that a register held; `None` is absence. The result says nothing of siblings: see
+    /// [`Action::has_siblings`].
     pub fn held(&self) -> Option<ValueId> {
         self.values().first().copied()
     }
@@ -77,7 +78,7 @@ impl From<Option<ValueId>> for Seen {
     }
 }
 
-/// What an operation did.
+/// The action of an operation, with its arguments and result.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[expect(missing_docs, reason = "the variants say what their fields are")]
 pub enum Action {
@@ -92,7 +93,7 @@ pub enum Action {
 }
 
 impl Action {
-    /// What it put, or would have.
+    /// Returns the value that the action wrote, or would have written.
     pub fn written(&self) -> Option<ValueId> {
         match self {
             Self::Write { value } | Self::Cas { value, .. } => Some(*value),
@@ -110,7 +111,7 @@ impl Action {
         }
     }
 
-    /// The same in a word.
+    /// Returns the kind of the action, without its values.
     pub fn kind(&self) -> Kind {
         match self {
             Self::Read { .. } => Kind::Read,
@@ -121,7 +122,7 @@ impl Action {
     }
 }
 
-/// What an operation did, in a word.
+/// The kind of an operation's action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Kind {
@@ -139,15 +140,15 @@ pub enum Kind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Outcome {
-    /// It did.
+    /// The operation took effect.
     Ok,
-    /// It did not and never will.
+    /// The operation did not take effect, and never will.
     Fail,
-    /// It may have, may yet, or never will.
+    /// The operation may have taken effect, may do so later, or may never do so.
     Unknown,
 }
 
-/// What a history may say beyond the bare operation. All of it is optional.
+/// The optional details that a history may give about an operation.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Detail {
     /// The values that the context of this write covered, a blind one's effective context included; `None` when not
@@ -156,16 +157,17 @@ pub struct Detail {
     /// The values that the answer had shown whose context this write was made with, ascending; empty if it was to
     /// replace nothing; `None` for a blind write, and when not said.
     pub shown: Option<Box<[ValueId]>>,
-    /// This write was made with a context, so it is not blind. `shown` implies it.
+    /// Whether this write was made with a context, so that it is not blind. `shown` implies a context.
     pub context: bool,
     /// The versions that this write became: several if more than one try was applied. Empty when not said.
     pub dots: Box<[WordId]>,
-    /// Its client decided on this write by its last read of the key: it read, changed and wrote.
+    /// Whether the client based this write on its last read of the key: a read-modify-write.
     pub update: bool,
     /// How often it was sent again when an earlier sending might have taken effect; `None` when not said. Above 0 it
     /// may have taken effect twice.
     pub attempts: Option<u32>,
-    /// When it was to begin, if its sender may have been late: at or before its call.
+    /// The time at which the operation was due to begin, if its sender may have been late. This is at or before the
+    /// call.
     pub due: Option<Nanos>,
     /// The client's name for the operation.
     pub op_id: Option<WordId>,
@@ -185,21 +187,21 @@ pub struct Detail {
 /// One operation of one process.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Operation {
-    /// Who did it. A process does one operation at a time.
+    /// The process that ran the operation. A process runs one operation at a time.
     pub process: u64,
-    /// On which key.
+    /// The key of the operation.
     pub key: KeyId,
-    /// What.
+    /// The action of the operation, with its arguments and result.
     pub action: Action,
-    /// When it was called.
+    /// The time at which the operation was called.
     pub call: Nanos,
-    /// When it returned; `None` exactly when the outcome is unknown.
+    /// The time at which the operation returned; `None` exactly when the outcome is unknown.
     pub end: Option<Nanos>,
-    /// Whether it took effect.
+    /// Whether the operation took effect.
     pub outcome: Outcome,
-    /// At which level, if said.
+    /// The operation's level, if the history gives one.
     pub level: Option<WordId>,
-    /// What else is known.
+    /// Further details of the operation, if the history gives any.
     pub detail: Option<Box<Detail>>,
 }
 
@@ -208,11 +210,11 @@ pub struct Operation {
 pub struct FinalVersion {
     /// The version's unique name.
     pub dot: WordId,
-    /// Its value; `None` is a tombstone.
+    /// The version's value; `None` is a tombstone.
     pub value: Option<ValueId>,
 }
 
-/// What one replica held for one key when all was over.
+/// The state of one key at one replica at the end of the run.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct FinalState {
     /// The replica.
@@ -228,7 +230,7 @@ pub struct FinalState {
 /// A whole run.
 #[derive(Clone, Debug, Default)]
 pub struct History {
-    /// What was said about the run (seed, levels, faults, cluster), as JSON text of each member.
+    /// The facts that the header gives about the run (seed, levels, faults, cluster), as the JSON of each member.
     pub header: BTreeMap<String, serde_json::Value>,
     /// The operations, in no particular order.
     pub operations: Vec<Operation>,

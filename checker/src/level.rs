@@ -5,10 +5,10 @@
 
 use crate::history::{Action, History, Nanos, Operation};
 
-/// What a level promises, as far as linearizability is concerned.
+/// The promise of a level, as far as linearizability is concerned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Promise {
-    /// Nothing here: any level that is not named below.
+    /// No promise about linearizability: any level that is not named below.
     Weak,
     /// `quorum`, `each_quorum`, `all`: an acknowledged write is at a majority of the owners.
     Strict,
@@ -17,7 +17,7 @@ pub enum Promise {
 }
 
 impl Promise {
-    /// What the level of this name promises.
+    /// Returns the promise of the level with this name.
     pub fn of_level(level: &str) -> Self {
         match level.split('+').next() {
             Some("linearizable") => Self::Linearizable,
@@ -26,7 +26,7 @@ impl Promise {
         }
     }
 
-    /// What an operation promises.
+    /// Returns the promise of an operation's level.
     pub fn of(history: &History, operation: &Operation) -> Self {
         let level = operation.level.map(|level| history.names.word_text(level));
         level.map_or(Self::Linearizable, |level| Self::of_level(counted_as(level, Access::of(operation))))
@@ -36,14 +36,14 @@ impl Promise {
 /// Whether an operation reads or writes; a level may count differently for the two.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
-    /// It returns what replicas hold.
+    /// The operation returns values that replicas hold.
     Read,
-    /// It makes them hold something new, or would.
+    /// The operation changes what replicas hold, or would if it succeeded.
     Write,
 }
 
 impl Access {
-    /// That of an operation.
+    /// Returns whether an operation reads or writes.
     pub fn of(operation: &Operation) -> Self {
         match operation.action {
             Action::Read { .. } => Self::Read,
@@ -52,7 +52,7 @@ impl Access {
     }
 }
 
-/// A level without `+session`, and whether it had that.
+/// Returns a level's name without `+session`, and whether the name had that suffix.
 pub fn split_session(level: &str) -> (&str, bool) {
     level.strip_suffix("+session").map_or((level, false), |level| (level, true))
 }

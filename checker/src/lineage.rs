@@ -62,7 +62,7 @@ pub(crate) struct Node {
     pub(crate) twin: bool,
 }
 
-/// A read with a result; a failed cas that says what it saw counts, on a register.
+/// A read with a result. On a register, a failed cas that says what it saw counts as a read.
 #[derive(Clone, Debug)]
 pub(crate) struct Reading {
     pub(crate) op: usize,
@@ -73,15 +73,15 @@ pub(crate) struct Reading {
     shown: Range<usize>,
 }
 
-/// Who wrote a value.
+/// The operation that wrote a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Writer {
     Node(u32),
-    /// Only operations that certainly failed; this is the first.
+    /// Only operations that certainly failed wrote the value. This is the first of them.
     Failed(usize),
     /// Several operations.
     Many,
-    /// Nobody.
+    /// No operation wrote the value.
     Nobody,
 }
 
@@ -89,16 +89,16 @@ pub(crate) enum Writer {
 pub(crate) struct Lineage {
     pub(crate) key: KeyId,
     pub(crate) model: Model,
-    /// In order of call; a node's number is its place here.
+    /// The writes, ordered by call time. A node's number is its index here.
     pub(crate) writes: Vec<Node>,
-    /// In order of call.
+    /// The reads, ordered by call time.
     pub(crate) reads: Vec<Reading>,
     shown: Vec<u32>,
     covers: Ragged,
     writers: Vec<(ValueId, Writer)>,
     /// Per node, in the model `Listed`: when the first delete was called that may have removed it.
     removed: Vec<Nanos>,
-    /// In order of call: `(call, end)` of deletes, `end` being the latest so far.
+    /// The `(call, end)` times of the deletes, ordered by call time. `end` is the latest end so far.
     removals: Vec<(Nanos, Nanos)>,
 }
 
@@ -142,7 +142,7 @@ impl Lineage {
         &self.shown[read.shown.clone()]
     }
 
-    /// What a write is known to have covered, ascending.
+    /// Returns the writes that a write is known to have covered, in ascending order.
     pub(crate) fn covers(&self, node: u32) -> &[u32] {
         self.covers.row(node)
     }
@@ -217,8 +217,8 @@ impl Lineage {
         self.removed[node as usize] <= time
     }
 
-    /// In the models `Register` and `Open`: a result may lack exactly what was called by this time; `None` is before
-    /// everything.
+    /// Returns a read's horizon in the models `Register` and `Open`: the result may lack exactly the writes that were
+    /// called by this time. `None` is before everything.
     pub(crate) fn horizon(&self, read: &Reading) -> Option<Nanos> {
         let shown = self.shown(read);
         if read.opaque {
@@ -261,7 +261,7 @@ impl Lineage {
         }
     }
 
-    /// Who covers whom, turned round.
+    /// Returns the inverse of the covers relation: for each write, the writes that covered it.
     pub(crate) fn coverers(&self) -> Coverers {
         Coverers(self.covers.inverse())
     }

@@ -43,12 +43,12 @@ use crate::promises::Facts;
 use crate::staleness::Staleness;
 use crate::verdict::Limits;
 
-/// At most so many counter-examples are given.
+/// The maximum number of counter-examples in a report.
 pub const COUNTER_EXAMPLES_MAX: usize = 5;
-/// At most so many operations of one are listed.
+/// The maximum number of operations that are listed for one counter-example.
 pub const LISTED_MAX: usize = 60;
 
-/// A level as it is asked for.
+/// The name of a level, as the user asks for it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LevelName {
     /// The level of reads, without `+session`.
@@ -82,16 +82,16 @@ impl fmt::Display for LevelName {
     }
 }
 
-/// What a history does not say of its run.
+/// The facts about a run that its history does not record.
 #[derive(Clone, Debug)]
 pub struct Subject {
     /// The level.
     pub level: LevelName,
-    /// What is measured, on the history's clock; the end is not before the begin.
+    /// The measured interval, on the history's clock. Its end is not before its beginning.
     pub window: Window,
     /// Home replicas of each key, at most [`crate::promises::REPLICAS_MAX`].
     pub replicas: u8,
-    /// What became of the faults that were planned.
+    /// The outcomes of the planned faults.
     pub faults: Vec<Fault>,
     /// The regions, if the cluster has any.
     pub regions: Vec<Site>,
@@ -103,9 +103,9 @@ pub struct Subject {
     pub messages: Option<u64>,
     /// Fsyncs of all nodes within the window, if they were counted.
     pub fsyncs: Option<u64>,
-    /// With fewer operations answered in the window the run is invalid.
+    /// The minimum number of operations that must be answered in the window, or the run is invalid.
     pub ok_min: u64,
-    /// Why else the run was not what it was to be, in sentences.
+    /// Further reasons why the run is invalid, as sentences.
     pub invalid: Vec<String>,
     /// How much is tried for keys that need a search to be held to linearizability where it was not promised.
     pub limits: Limits,
@@ -116,12 +116,12 @@ pub struct Subject {
 struct Measured<'a> {
     history: &'a History,
     window: Window,
-    /// Only those of these processes, if any are given.
+    /// If given, only the operations of these processes are measured.
     clients: Option<&'a BTreeSet<u64>>,
 }
 
 impl<'a> Measured<'a> {
-    /// When an operation was to begin.
+    /// Returns the time at which an operation was due to begin.
     fn due(operation: &Operation) -> Nanos {
         let due = operation.detail.as_deref().and_then(|detail| detail.due);
         due.map_or(operation.call, |due| due.min(operation.call))
@@ -188,14 +188,14 @@ pub fn measure(history: &History, subject: &Subject) -> Level {
     }
 }
 
-/// A whole report from its levels, in the order in which they ran.
+/// Builds a whole report from its levels, in the order in which they ran.
 pub fn report(version: &str, run: Run, levels: Vec<Level>) -> Report {
     let verdict = levels.iter().map(|level| level.verdict).max().unwrap_or(Grade::Kept);
     let ratios = ratios::of(&levels);
     Report { format: report::FORMAT, version: version.to_owned(), run, verdict, exit: verdict.exit(), levels, ratios }
 }
 
-/// The stale reads by their index, those outside the window too.
+/// The stale reads by their operation index, including those outside the window.
 type Stale = BTreeMap<usize, Staleness>;
 
 fn invalid(subject: &Subject, ok: u64) -> Vec<String> {
@@ -209,7 +209,7 @@ fn invalid(subject: &Subject, ok: u64) -> Vec<String> {
     invalid
 }
 
-/// Reads that have missed a write which happened before them, whether their level promises otherwise or not.
+/// Returns the rate of reads that missed a write which happened before them, whether or not their level forbids that.
 fn missed_causes(measured: Measured<'_>, facts: &Facts) -> report::Rate {
     let history = measured.history;
     let found = facts.allowing(history, |allow| crate::causal_order::check(history, &|_| true, allow));

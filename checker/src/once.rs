@@ -43,7 +43,7 @@ pub fn counters(history: &History) -> Judgement {
     judgement
 }
 
-/// By how much an increment changed its counter: the least and the most.
+/// The least and the greatest amount by which an increment changed its counter.
 struct Step(i64, i64);
 
 impl Step {
@@ -66,7 +66,7 @@ fn number(history: &History, value: Option<ValueId>) -> Option<i64> {
     value.map_or(Some(0), |value| history.names.value_text(value).parse().ok())
 }
 
-/// All changes of a key; `None` if it is no counter.
+/// Returns the steps of all changes of a key, or `None` if the key is not a counter.
 fn steps(key: &KeyHistory<'_>) -> Option<Vec<Step>> {
     let changes = key.operations().map(|(_, operation)| operation);
     let mut changes = changes
@@ -80,7 +80,7 @@ fn steps(key: &KeyHistory<'_>) -> Option<Vec<Step>> {
     changes.map(step).collect()
 }
 
-/// What a key held at the end; `None` if that is not known, or replicas disagree.
+/// Returns the final value of a key, or `None` if that value is not known or replicas disagree.
 fn end(key: &KeyHistory<'_>) -> Option<Option<ValueId>> {
     let single = |values: &[ValueId]| match values {
         [] => Some(None),

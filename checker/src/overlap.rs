@@ -15,8 +15,9 @@
 //! Why: of the replicas asked, one has the write in its context. Merged results show every version of that context that
 //! is not covered, and none that is.
 //!
-//! Of each kind at most one violation per read is reported, for the newest write. A *case* is a read that could owe
-//! something. Every debt is a bit per least number of copies, so that weak and strong levels can be mixed on one key.
+//! At most one violation of each kind is reported per read, for the newest write. A *case* is a read that could owe
+//! something. Every debt has one bit for each least number of copies, so that weak and strong levels can be mixed on
+//! one key.
 //!
 //! **Complexity.** O(n log n), plus for each read the unreplaced writes (few, where siblings get merged) and the writes
 //! in flight.
@@ -31,15 +32,15 @@ use crate::finding::{Allowances, Judgement, Violation, op};
 use crate::history::{History, Nanos, Operation};
 use crate::lineage::{Lineage, Model, Reading, Walker};
 
-/// What an operation's level promises.
+/// The promise of an operation's level.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Promise {
     /// Replicas that hold an acknowledged write (X), or that a read asks (Y); 0 promises nothing.
     pub copies: u32,
-    /// For reads: whether they are monotonic across clients, among those that say so.
+    /// For a read: whether reads are monotonic across clients, among the reads that promise this.
     pub monotonic: bool,
-    /// For writes: whether consensus chose it. Monotonic reads owe it, and it replaces all earlier such writes.
-    /// Of a read: it owes such writes without being monotonic.
+    /// For a write: whether consensus chose the write. Monotonic reads owe such a write, and it replaces all earlier
+    /// chosen writes. For a read: whether the read owes chosen writes without being monotonic.
     pub chosen: bool,
 }
 
@@ -57,7 +58,8 @@ pub fn check(
     check_within(history, (replicas, 0), promise, allow)
 }
 
-/// The same for reads that owe only what was acknowledged more than `bound` before they began.
+/// Checks the overlap of reads and writes, for reads that owe only the writes that were acknowledged more than `bound`
+/// before the read began.
 pub(crate) fn check_within(
     history: &History,
     (replicas, bound): (u32, Nanos),
@@ -99,16 +101,16 @@ enum Cause {
     Shown { read: usize },
 }
 
-/// What is owed about one write.
+/// The debts that reads have regarding one write.
 #[derive(Clone, Copy, Default)]
 struct Due {
     owed: Debts,
     replaced: Debts,
-    /// The first monotonic read that showed it.
+    /// The first monotonic read that showed the write.
     shown: Option<usize>,
-    /// What covered it, when it was acknowledged or shown (or something that replaced that).
+    /// The write that covered this write, once that write (or one that replaced it) was acknowledged or shown.
     covered: Option<u32>,
-    /// The same, when it was shown by a monotonic read; and that read.
+    /// The write that covered this write, once a monotonic read has shown that write; and that read.
     covered_shown: Option<(u32, usize)>,
 }
 
@@ -193,7 +195,8 @@ impl<'a> Sweep<'a> {
         }
     }
 
-    /// A chosen write replaces those that were acknowledged before its call, also if it does not say so.
+    /// Marks the chosen writes that were acknowledged before the call of `node` as replaced. A chosen write replaces
+    /// them even if it does not say so.
     fn replace_chosen_before(&mut self, node: u32) {
         while let Some(&earlier) = self.chosen.front()
             && self.lineage.node(earlier).end < self.lineage.node(node).call
@@ -217,7 +220,7 @@ impl<'a> Sweep<'a> {
         }
     }
 
-    /// Whoever owes `node` sees what it covered as replaced.
+    /// Marks the writes that `node` covered as replaced, for every read that owes `node`.
     fn replace_below(&mut self, node: u32, debts: Debts, shown: Option<usize>) {
         let lineage = self.lineage;
         let mut stack = vec![(node, debts)];

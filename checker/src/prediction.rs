@@ -59,24 +59,24 @@ pub(crate) struct Quorums {
     pub(crate) w: u8,
 }
 
-/// One-way delays between nodes, as they were measured. The four may be the same; with one of them empty nothing is
+/// The measured one-way delays between nodes. The four lists may be the same. If one of them is empty, nothing is
 /// predicted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Delays {
-    /// From the coordinator's sending of a write until the replica has it.
+    /// The times from the coordinator's sending of a write until the replica has the write.
     pub write: Vec<Nanos>,
-    /// From then until the coordinator has the acknowledgement.
+    /// The times from a replica's having a write until the coordinator has the acknowledgement.
     pub ack: Vec<Nanos>,
-    /// From the coordinator's sending of a read until the replica looks.
+    /// The times from the coordinator's sending of a read until the replica reads the key.
     pub read: Vec<Nanos>,
-    /// From then until the coordinator has the reply.
+    /// The times from a replica's reading of the key until the coordinator has the reply.
     pub reply: Vec<Nanos>,
 }
 
 /// A predicted curve.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Prediction {
-    /// Of each trial the least time after the acknowledgement with which a read is fresh, ascending; not empty.
+    /// For each trial, the least time after the acknowledgement at which a read is fresh. Ascending, and not empty.
     needed: Vec<Nanos>,
 }
 
@@ -100,8 +100,8 @@ impl Prediction {
         self.needed.partition_point(|needed| *needed <= t) as f64 / self.needed.len() as f64
     }
 
-    /// At most `steps + 2` points `(t, P(fresh | t))` that draw the curve with straight lines: ascending in both, the
-    /// first at time 0, the last at the time from which on every trial was fresh.
+    /// Returns at most `steps + 2` points `(t, P(fresh | t))` that draw the curve with straight lines. The points
+    /// ascend in both coordinates. The first is at time 0, and the last at the time from which every trial was fresh.
     pub(crate) fn points(&self, steps: usize) -> Vec<(Nanos, f64)> {
         let late = &self.needed[self.needed.partition_point(|needed| *needed == 0)..];
         let places = (1..=steps).map(|step| (late.len() * step / steps.max(1)).saturating_sub(1));
@@ -113,10 +113,10 @@ impl Prediction {
     }
 }
 
-/// One write and one read, with room that the next trial uses again.
+/// A trial of one write and one read, with buffers that the next trial reuses.
 struct Trial {
     draws: Draws,
-    /// When the write arrives at each replica.
+    /// The time at which the write arrives at each replica.
     arrivals: Vec<Nanos>,
     acks: Vec<Nanos>,
 }
@@ -184,8 +184,8 @@ mod tests {
         predict(delays, Quorums { n, r, w }, 7).expect("there are samples")
     }
 
-    /// With N = 3, R = W = 1 and every message 10 under way: the reader is the writer in a third of the trials and
-    /// fresh at once; else it must wait for the write to arrive.
+    /// With N = 3, R = W = 1 and a delay of 10 for every message, the reader is the writer in a third of the trials,
+    /// and the read is fresh at once. Otherwise the read must wait for the write to arrive.
     #[test]
     fn a_read_elsewhere_waits_for_the_write() {
         let curve = predicted(&same(&[10]), (3, 1, 1));

@@ -1,4 +1,4 @@
-//! What each level promises beyond linearizability, and who keeps it.
+//! The promises of each level beyond linearizability, and the checks of those promises.
 //!
 //! The checks, and where each applies:
 //!
@@ -43,17 +43,17 @@ use crate::{causal_order, causality, convergence, dots, durability, once, overla
 
 /// Most home replicas that the overlap check can count.
 pub const REPLICAS_MAX: u8 = 62;
-/// N where nobody says it: see the module's rules.
+/// The number of replicas, N, that is assumed if none is given: see the module's rules.
 const REPLICAS_ASSUMED: u8 = 3;
 /// The first cluster version that promises [`replacement`].
 const REPLACEMENT_VERSION_MIN: u64 = 20;
 
-/// What a history's header says that a checker cannot find out.
+/// The facts in a history's header that a checker cannot find out itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Facts {
     /// Home replicas of each key; `None` if nobody says it.
     pub replicas: Option<u8>,
-    /// From then on all faults were healed and repairs done.
+    /// The time from which all faults were healed and all repairs done.
     pub quiet: Option<Nanos>,
     /// Writes of which every copy went with a lost disk or memory, as positions in the history.
     pub vanished: BTreeSet<usize>,
@@ -65,18 +65,19 @@ pub struct Facts {
     pub unsynced: BTreeSet<String>,
     /// The lowest cluster version during the history; the newest if nobody says it.
     pub cluster_version: Option<u64>,
-    /// From then on every node worked at cluster version 20 or later. It matters only if `cluster_version` is lower.
+    /// The time from which every node worked at cluster version 20 or later. It matters only if `cluster_version` is
+    /// lower.
     pub upgraded: Option<Nanos>,
     /// Retried writes whose earlier attempts no majority may have remembered, after restarts or moves, as positions.
     pub forgotten_retries: BTreeSet<usize>,
-    /// What the recorder found broken that no history shows, each in a word.
+    /// The names of the violations that the recorder found and that no history shows.
     pub beyond: Vec<String>,
     /// Versions that no operation of the history became. No header has them.
     pub sightings: Vec<Sighting>,
 }
 
 impl Default for Facts {
-    /// Those of a history whose header says nothing.
+    /// Returns the facts of a history whose header says nothing.
     fn default() -> Self {
         Self {
             replicas: None,
@@ -95,7 +96,7 @@ impl Default for Facts {
 }
 
 impl Facts {
-    /// Those of a history's header; `replicas` (at most [`REPLICAS_MAX`]) overrules it.
+    /// Reads the facts from a history's header. `replicas` (at most [`REPLICAS_MAX`]) overrules the header.
     pub fn of(history: &History, replicas: Option<u8>) -> Self {
         let number = |name: &str| history.header.get(name).and_then(Value::as_u64);
         let list = |name: &str| history.header.get(name).and_then(Value::as_array);
@@ -123,7 +124,7 @@ impl Facts {
         }
     }
 
-    /// What a history's header says of them: [`Facts::of`] reads it.
+    /// Returns the facts as members of a history's header, which [`Facts::of`] reads back.
     pub fn header(&self) -> BTreeMap<&'static str, Value> {
         let texts = |texts: &mut dyn Iterator<Item = &String>| -> Option<Value> {
             let texts: Vec<Value> = texts.map(|text| text.as_str().into()).collect();
@@ -170,7 +171,8 @@ impl Facts {
             || self.upgraded.is_some_and(|upgraded| upgraded < call)
     }
 
-    /// What eventual and linearizable operations owe each other by their levels.
+    /// Returns the overlap promise of an operation: what eventual and linearizable operations owe each other by their
+    /// levels.
     fn promise(&self, history: &History, operation: &Operation) -> overlap::Promise {
         let reads = Access::of(operation) == Access::Read;
         match Promise::of(history, operation) {
@@ -185,7 +187,7 @@ impl Facts {
         }
     }
 
-    /// Of how many replicas an answer speaks; 0 if nobody knows.
+    /// Returns the number of replicas that an operation's answer vouches for, or 0 if that is unknown.
     fn copies(&self, history: &History, operation: &Operation) -> u32 {
         let access = Access::of(operation);
         let is_weak = Promise::of(history, operation) == Promise::Weak;
@@ -199,14 +201,14 @@ impl Facts {
     }
 }
 
-/// What one check says.
+/// The result of one check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Judged {
     /// The check.
     pub name: &'static str,
     /// How many cases were judged; the check says what a case is.
     pub judged: u64,
-    /// What broke the promise.
+    /// The violations of the promise.
     pub violations: Vec<Violation>,
 }
 
@@ -262,13 +264,13 @@ fn where_said(name: &'static str, judgement: Judgement) -> Option<Judged> {
     (judgement.judged > 0).then(|| Judged::new(name, judgement))
 }
 
-/// A level as the history spells it, and whether it belongs to a session.
+/// Returns an operation's level as the history spells it, and whether the operation belongs to a session.
 fn level<'a>(history: &'a History, operation: &Operation) -> Option<(&'a str, bool)> {
     Some(split_session(history.names.word_text(operation.level?)))
 }
 
-/// What local quorums promise. A local majority need not meet a majority of all, so each region is judged by itself,
-/// as if it had one copy.
+/// Checks the promise of local quorums. A local majority need not meet a majority of all replicas, so each region is
+/// checked by itself, as if it had one copy.
 fn of_regions(history: &History, allow: &Allowances<'_>) -> Judgement {
     let mut all = Judgement::default();
     for local in BTreeSet::from_iter(history.operations.iter().filter_map(|it| region(level(history, it)?.0))) {
@@ -303,7 +305,7 @@ fn of_bounds(history: &History, allow: &Allowances<'_>) -> Judgement {
     all
 }
 
-/// What sessions promise at any level; `None` without any session.
+/// Checks the promises that sessions make at any level. Returns `None` if the history has no session.
 fn of_sessions(history: &History, allow: &Allowances<'_>) -> Option<Judged> {
     let promised = |guarantee: Guarantee| matches!(guarantee, Guarantee::ReadYourWrites | Guarantee::MonotonicReads);
     let in_session = |index: usize| level(history, &history.operations[index]).is_some_and(|(_, session)| session);

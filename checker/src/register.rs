@@ -50,7 +50,7 @@ use crate::verdict::Rule;
 /// A broken rule, with the puts that show whose an absence was not.
 type Broken = (Rule, Vec<usize>);
 
-/// What the exact check says of a key.
+/// The result of the exact check for one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Exact {
     Linearizable,

@@ -68,7 +68,7 @@ impl Class<'_> {
     }
 }
 
-/// Which writes are held to the promise.
+/// Selects the writes that are held to the promise.
 #[derive(Clone, Copy)]
 struct Rules<'a> {
     history: &'a History,
@@ -95,7 +95,7 @@ impl Rules<'_> {
     }
 }
 
-/// When a write was dead, and the write that replaced it.
+/// The time at which a write had been replaced, and the write that replaced it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Death {
     At(Nanos, usize),
@@ -103,7 +103,7 @@ enum Death {
 }
 
 impl Death {
-    /// The replacing write, if it returned before this time.
+    /// Returns the replacing write, if that write returned before `time`.
     fn before(self, time: Nanos) -> Option<usize> {
         match self {
             Self::At(at, by) => (at < time).then_some(by),
@@ -124,9 +124,9 @@ struct Lifetime {
 
 /// The lifetimes of a key's writes in one class.
 struct Lifetimes {
-    /// For each value, at each call of a write of it: the longest lifetime so far.
+    /// For each value, the call times of its writes, each with the longest lifetime so far.
     by_value: BTreeMap<Option<ValueId>, Vec<(Nanos, Lifetime)>>,
-    /// At each call of a write: the longest lifetime so far, and the longest of another value.
+    /// The call times of all writes, each with the longest lifetime so far, and the longest lifetime of another value.
     longest: Vec<(Nanos, (Lifetime, Option<Lifetime>))>,
     first_death: Death,
 }
@@ -247,7 +247,7 @@ pub(crate) fn replaces_all(history: &History, write: &Operation) -> bool {
     !has_context || Promise::of(history, write) == Promise::Linearizable
 }
 
-/// What a read or a cas found.
+/// Returns the values that a read or a cas found.
 fn found(operation: &Operation) -> Option<&Seen> {
     match (&operation.action, operation.outcome) {
         (Action::Cas { expect, .. }, Outcome::Ok) => Some(expect),
@@ -256,7 +256,7 @@ fn found(operation: &Operation) -> Option<&Seen> {
     }
 }
 
-/// What a cas expected, if it failed because the key held something else.
+/// Returns the expectation of a cas that failed because the key held something else.
 fn rejected(operation: &Operation) -> Option<&Seen> {
     let Action::Cas { expect, .. } = &operation.action else { return None };
     let is_refused = operation.detail.as_ref().is_some_and(|detail| detail.refused);

@@ -44,13 +44,13 @@ pub(crate) use self::shrink::shrink;
 use self::stranded::Stranded;
 use crate::history::Nanos;
 
-/// What a sequence of operations may do.
+/// A sequential specification: says which sequences of operations are allowed.
 pub trait Specification {
-    /// What the object remembers.
+    /// The state of the object.
     type State: Clone + Ord;
     /// An operation with its answer.
     type Operation: PartialEq;
-    /// What an operation may need of a state, and another provide.
+    /// A property of a state that one operation may need, and another may provide.
     type Trait: Ord;
 
     /// The state before everything.
@@ -59,23 +59,23 @@ pub trait Specification {
     /// The state after `operation`, or `None` if it cannot have answered so in `state`.
     fn apply(&self, state: &Self::State, operation: &Self::Operation) -> Option<Self::State>;
 
-    /// Whether the operation leaves every state as it is.
+    /// Returns whether the operation leaves every state unchanged.
     fn observes(&self, operation: &Self::Operation) -> bool;
 
-    /// What a state must have for the operation to be possible, if that is known.
+    /// Returns the trait that a state must have for the operation to be possible, if that is known.
     fn need(&self, operation: &Self::Operation) -> Option<Self::Trait> {
         let _ = operation;
         None
     }
 
-    /// What every state after the operation has that may be needed. Whatever has a trait that is needed, some operation
-    /// provided, or it was there in the beginning.
+    /// Returns the trait that every state has after the operation. If a state has a needed trait, some operation
+    /// provided that trait, or the initial state had it.
     fn provides(&self, operation: &Self::Operation) -> Option<Self::Trait> {
         let _ = operation;
         None
     }
 
-    /// What a state has that may be needed.
+    /// Returns the trait of a state that an operation may need.
     fn has(&self, state: &Self::State) -> Option<Self::Trait> {
         let _ = state;
         None
@@ -93,11 +93,12 @@ pub trait Specification {
 /// An operation in time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Task<O> {
-    /// What.
+    /// The operation.
     pub operation: O,
-    /// When it was called.
+    /// The time at which the operation was called.
     pub call: Nanos,
-    /// When it had taken effect at the latest; `None`: it may take effect any time after the call, or never.
+    /// The latest time at which the operation can have taken effect. With `None`, it may take effect at any time after
+    /// the call, or never.
     pub end: Option<Nanos>,
     /// Real time does not order it against others that say so too.
     pub unordered: bool,
@@ -112,7 +113,7 @@ pub struct Budget<'a> {
     pub keep_going: &'a mut dyn FnMut() -> bool,
 }
 
-/// `keep_going` is asked once in so many configurations.
+/// The search asks `keep_going` once in this many configurations.
 const STATES_PER_QUESTION: u64 = 1024;
 
 impl Budget<'_> {
@@ -138,16 +139,16 @@ pub enum Exhausted {
     Stopped,
 }
 
-/// What a search found. Numbers are positions in the list of tasks.
+/// The result of a search. Numbers are positions in the list of tasks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the variants say what their fields are")]
 pub enum Answer {
     /// This order explains everything. Optional tasks that are not in it never took effect.
     Linearizable { order: Vec<usize> },
-    /// Nothing explains everything. The search never got beyond the moment `reached`: tasks that were called later play
-    /// no part in the violation.
+    /// No order explains all tasks. The search never got beyond the moment `reached`, so tasks that were called later
+    /// play no part in the violation.
     Violation { reached: Nanos },
-    /// Nobody knows.
+    /// The search exhausted its budget without an answer.
     Undecided(Exhausted),
 }
 
@@ -159,13 +160,13 @@ pub fn search<S: Specification>(specification: &S, tasks: &[Task<S::Operation>],
     }
 }
 
-/// One choice that was made, with what else could have been chosen.
+/// One choice that the search has made, with its alternatives.
 struct Frame<State> {
-    /// Before the choice.
+    /// The state before the choice.
     state: State,
     lo: usize,
     placed: usize,
-    /// What may be chosen is `choices[begin..]`, up to the next frame's; taken from the end.
+    /// The alternatives are `choices[begin..]`, up to those of the next frame. They are taken from the end.
     begin: usize,
 }
 
@@ -185,10 +186,10 @@ struct Search<'a, S: Specification> {
     required: Vec<u32>,
     /// Tasks without, by call.
     optional: Vec<u32>,
-    /// For every task that is optional, an equal one that was called earlier, if there is any.
+    /// For every optional task, an equal task that was called earlier, if there is one.
     elder: Vec<Option<u32>>,
     is_placed: Vec<bool>,
-    /// In the order of placing.
+    /// The tasks that are placed, in the order of placing.
     order: Vec<u32>,
     /// Required tasks before this position are all placed.
     lo: usize,
@@ -331,7 +332,7 @@ impl<'a, S: Specification> Search<'a, S> {
         false
     }
 
-    /// Places a task if the state allows it, and nobody is stranded by it.
+    /// Places a task if the state allows it, and if placing it strands no other task.
     fn place(&mut self, at: u32) -> bool {
         let task = &self.tasks[at as usize];
         let Some(state) = self.specification.apply(&self.state, &task.operation) else {
@@ -374,13 +375,13 @@ impl<'a, S: Specification> Search<'a, S> {
 
 /// The required tasks that matter in a configuration.
 struct Window {
-    /// Not placed, and nothing has to precede them that is not placed.
+    /// The tasks that are not placed, and that no unplaced task has to precede.
     ready: Vec<u32>,
     /// Placed, although something called earlier is not.
     beyond: Vec<u32>,
     /// The least end of what is not placed: tasks called later have to wait for it.
     until: Nanos,
-    /// The same for unordered tasks.
+    /// As `until`, for unordered tasks.
     until_unordered: Nanos,
 }
 

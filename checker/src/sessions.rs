@@ -21,8 +21,8 @@
 //! **Registers** (keys on which nobody saw siblings and nobody says what was covered): a delete counts as a write of
 //! absence.
 //!
-//! A *case* is a read and what it is compared with; it counts for the level of that read. O(n log n), plus the writes
-//! between a read and what it is compared with.
+//! A *case* is a read together with the operation that it is compared with, and counts for the level of that read. The
+//! check takes O(n log n), plus the writes between a read and the operation that it is compared with.
 //!
 //! Source: Terry et al., Session Guarantees for Weakly Consistent Replicated Data (PDIS 1994).
 
@@ -34,7 +34,7 @@ use crate::finding::{Allowances, Violation, op};
 use crate::history::{History, KeyId, WordId};
 use crate::lineage::{Lineage, Model, Reading, Walker};
 
-/// One of the four.
+/// One of the four session guarantees.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Guarantee {
     /// Read your writes.
@@ -70,14 +70,14 @@ impl fmt::Display for Guarantee {
 pub struct Rate {
     /// How often the guarantee could be judged.
     pub judged: u64,
-    /// How often it was broken.
+    /// The number of cases in which the guarantee was broken.
     pub violations: u64,
 }
 
-/// What became of the guarantees in a history.
+/// The results for the session guarantees in a history.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
-    /// By guarantee and the level of the read; `None` where no level is said.
+    /// The rates, by guarantee and by the level of the read. The level is `None` where the history gives none.
     pub by_level: BTreeMap<(Guarantee, Option<WordId>), Rate>,
     /// The violations, in order of key and of the read's call.
     pub violations: Vec<Violation>,
@@ -110,13 +110,13 @@ pub fn check_reads(history: &History, allow: &Allowances<'_>, wanted: &dyn Fn(us
 struct Broken {
     guarantee: Guarantee,
     read: usize,
-    /// What the process did before whose guarantee it was: its write, or its read.
+    /// The earlier write or read of the process that the guarantee was made to.
     earlier: usize,
-    /// For the last two guarantees: the process's write after that, which the read shows.
+    /// For the last two guarantees: the process's write after `earlier`, which the read shows.
     follower: Option<usize>,
     /// The write that the read should show, or should show no more.
     write: usize,
-    /// If it should show it no more: the write or delete that covered it.
+    /// If the read should no longer show `write`: the write or delete that covered it.
     by: Option<usize>,
 }
 
@@ -141,7 +141,7 @@ impl Broken {
     }
 }
 
-/// What each process had done last on this key before each of its operations.
+/// For each operation on this key, the last earlier write and read of the same process.
 struct Order {
     write_before_read: Vec<Option<u32>>,
     read_before_read: Vec<Option<usize>>,
@@ -213,7 +213,7 @@ struct Judge<'a, 'r> {
     report: &'r mut Report,
 }
 
-/// What is wrong with a result: a write hidden, or back although another covered it.
+/// An error in a read's result: a write is hidden, or is back although another write covered it.
 struct Wrong {
     write: u32,
     by: Option<u32>,
@@ -243,7 +243,7 @@ impl Judge<'_, '_> {
         self.count(Guarantee::MonotonicReads, read, earlier.op, None, wrong);
     }
 
-    /// For each write in the result, what its writer had done before.
+    /// Checks a read against the earlier operations of the writer of each write in the result.
     fn others(&mut self, read: &Reading, order: &Order) {
         let lineage = self.lineage;
         for follower in lineage.shown(read).iter().copied() {
@@ -269,7 +269,7 @@ impl Judge<'_, '_> {
         !self.lineage.node(node).twin && !(self.allow.vanished)(self.lineage.node(node).op)
     }
 
-    /// One of the writes `due` hidden, or one that they covered back.
+    /// Finds a write of `due` that the read hides, or a write that the read shows although one of `due` covered it.
     fn wrong(&mut self, read: &Reading, due: &[u32]) -> Option<Wrong> {
         let lineage = self.lineage;
         for node in due.iter().copied() {
@@ -287,7 +287,7 @@ impl Judge<'_, '_> {
         None
     }
 
-    /// One of the writes `older` in the result although `newer` covered it.
+    /// Finds a write of `older` that is in the read's result although `newer` covered it.
     fn beside(&self, read: &Reading, older: &[u32], newer: u32) -> Option<Wrong> {
         let lineage = self.lineage;
         let repeated = |node: u32| lineage.node(node).twin || (self.allow.repeated)(lineage.node(node).op);

@@ -40,14 +40,14 @@ use crate::lineage::{Lineage, Writer};
 /// Where a value was seen.
 #[derive(Clone, Copy)]
 enum SeenAt {
-    /// In the final state of this replica.
+    /// The value was seen in the final state of this replica.
     Replica(WordId),
-    /// In the result of this operation.
+    /// The value was seen in the result of this operation.
     Read(usize),
 }
 
 impl SeenAt {
-    /// Some operations, with the read if it is one.
+    /// Returns `operations`, followed by the read if the value was seen in a read.
     fn after<const N: usize>(self, operations: [usize; N]) -> Vec<usize> {
         operations.into_iter().chain(if let Self::Read(read) = self { Some(read) } else { None }).collect()
     }
@@ -82,7 +82,8 @@ pub fn check(history: &History, quiet: Option<Nanos>, allow: &Allowances<'_>) ->
     judgement
 }
 
-/// Each wrong value is reported once, where it was first seen; values written after they were read likewise.
+/// Checks that every value that was seen has a write that can have produced it. Each wrong value, including a value
+/// that was written after it was read, is reported once, where it was first seen.
 fn check_origins(key: &KeyHistory<'_>, lineage: &Lineage, judgement: &mut Judgement) {
     let mut reported: BTreeSet<ValueId> = BTreeSet::new();
     let mut check = |value: ValueId, place: SeenAt, end: Nanos| {
@@ -194,7 +195,7 @@ fn check_view(
     }
 }
 
-/// For each write, one that covered it and certainly took effect.
+/// Returns, for each write, a write that covered it and certainly took effect.
 fn replaced(lineage: &Lineage, shown: &[bool], live: &[u32], allow: &Allowances<'_>) -> Vec<Option<u32>> {
     let mut replaced: Vec<Option<u32>> = vec![None; lineage.writes.len()];
     let trusted = |node: u32| !lineage.node(node).twin && !(allow.repeated)(lineage.node(node).op);

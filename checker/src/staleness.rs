@@ -36,7 +36,7 @@ use crate::measure::report::Quantiles;
 /// anything.
 pub const NEWER_MAX: usize = 1_000;
 
-/// One read.
+/// The staleness of one read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Staleness {
     /// The read.
@@ -58,13 +58,13 @@ pub struct Staleness {
 pub struct Level {
     /// Reads judged.
     pub reads: u64,
-    /// Reads that prove nothing, because it is not known who wrote what they returned.
+    /// The number of reads that prove nothing, because the writer of their result is not known.
     pub unjudged: u64,
     /// Reads that were behind.
     pub stale: u64,
-    /// The most writes that one of them was behind.
+    /// The largest number of writes that a read was behind.
     pub k_max: u32,
-    /// The `t` of those that were behind.
+    /// The quantiles of `t` among the reads that were behind.
     pub t: Quantiles,
     /// P(fresh | t): the reads by the time since the last acknowledgement, up to each of [`BOUNDS`] and beyond.
     pub curve: [Step; BOUNDS.len() + 1],
@@ -75,7 +75,7 @@ pub struct Level {
 pub struct Step {
     /// Reads.
     pub reads: u64,
-    /// Those of them that were fresh.
+    /// The number of the step's reads that were fresh.
     pub fresh: u64,
 }
 
@@ -188,7 +188,8 @@ impl<'a> Newer<'a> {
         (count.k, count.first.map(|first| first.1))
     }
 
-    /// By when all that the result may stand for had returned; `None` is before everything.
+    /// Returns the time by which all writes that a read's result may stand for had returned. `None` is before
+    /// everything.
     fn freshest(&self, read: &Reading) -> Option<Nanos> {
         let shown = self.lineage.shown(read);
         if shown.is_empty() {

@@ -8,8 +8,8 @@
 //! - *A change has its own*: no two changes share a token, and a change has a greater one than every change that had
 //!   returned before it was called.
 //!
-//! **Who takes part.** Operations that promise linearizability, took effect, and say a token; of failed cas those that
-//! say what they found. A *case* is such an operation. Changes are writes, deletes and cas.
+//! **Who takes part.** The operations that promise linearizability, took effect, and report a token. A failed cas takes
+//! part if it reports what it found. A *case* is such an operation. Changes are writes, deletes and cas.
 //!
 //! **How.** A token is whole numbers joined by dots (`9.2.1`), compared number by number; a shorter one that agrees so
 //! far is less. One pass over the calls in order, with the greatest token of what has returned by then: O(n log n).
@@ -32,7 +32,7 @@ use crate::level::Promise;
 struct Token(Vec<u64>);
 
 impl Token {
-    /// Reads a token; `None` if it has another form.
+    /// Parses a token. Returns `None` if the text has another form.
     fn of(text: &str) -> Option<Self> {
         let number = |part: &str| part.bytes().all(|byte| byte.is_ascii_digit()).then(|| part.parse().ok()).flatten();
         text.split('.').map(number).collect::<Option<Vec<u64>>>().map(Self)

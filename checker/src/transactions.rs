@@ -13,9 +13,9 @@
 //!  "writes":[{"key":"a","version":"7.2","value":"4"}]}
 //! ```
 //!
-//! A version is numbers with dots between them. A read without one has found a key that was never written, and one
-//! without a value has found none. A transaction of unknown outcome counts as committed if one of its writes has a
-//! version. A write without one may have happened at any time, with any value.
+//! A version is a sequence of numbers separated by dots. A read without a version has found a key that was never
+//! written, and a read without a value has found no value. A transaction of unknown outcome counts as committed if one
+//! of its writes has a version. A write without a version may have happened at any time, with any value.
 //!
 //! Sources: Adya, *Weak Consistency* (1999), the serialization graph; Kingsbury and Alvaro, *Elle* (VLDB'20).
 
@@ -31,31 +31,31 @@ use crate::timeline::{Row, Rows};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Transaction {
-    /// Who ran it.
+    /// The process that ran the transaction.
     pub process: u64,
-    /// When it began.
+    /// The time at which the transaction began.
     pub call: Nanos,
-    /// When it was answered.
+    /// The time at which the transaction was answered.
     #[serde(rename = "return", default, skip_serializing_if = "Option::is_none")]
     pub end: Option<Nanos>,
-    /// Whether it was committed.
+    /// Whether the transaction was committed.
     pub outcome: Outcome,
-    /// What it found, before its own writes.
+    /// The states of keys that the transaction found, before its own writes.
     pub reads: Vec<Access>,
-    /// What it left.
+    /// The states of keys that the transaction wrote.
     pub writes: Vec<Access>,
 }
 
-/// A key, as it was read or written.
+/// The state of a key, as a transaction read or wrote it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Access {
     /// The key.
     pub key: String,
-    /// Its version.
+    /// The key's version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<Version>,
-    /// Its value.
+    /// The key's value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value: Option<String>,
 }
@@ -80,7 +80,7 @@ impl From<Version> for String {
 }
 
 impl Transaction {
-    /// Whether it is known to be committed.
+    /// Returns whether the transaction is known to be committed.
     #[must_use]
     pub fn is_committed(&self) -> bool {
         let has_written = || self.writes.iter().any(|write| write.version.is_some());
@@ -95,17 +95,17 @@ impl Transaction {
 /// Why there is no order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Counterexample {
-    /// What kind, in words joined by hyphens.
+    /// The kind of violation, in words joined by hyphens.
     pub kind: &'static str,
     /// The transactions that prove it, as positions in the history.
     pub transactions: Vec<usize>,
-    /// What happened.
+    /// A description of the violation.
     pub words: String,
-    /// The same over time.
+    /// A drawing of the violation over time.
     pub drawing: String,
 }
 
-/// What is known of one version of a key.
+/// The writers and readers of one version of a key.
 #[derive(Default)]
 struct Uses<'a> {
     writers: Vec<(usize, &'a Access)>,
@@ -117,13 +117,13 @@ type Versions<'a> = BTreeMap<Option<&'a Version>, Uses<'a>>;
 /// Why one point of the graph comes before another.
 #[derive(Clone, Copy)]
 enum Because<'a> {
-    /// It has ended before the other began.
+    /// The earlier transaction ended before the later one began.
     Time,
-    /// It has written what the other reads.
+    /// The earlier transaction wrote the version that the later one reads.
     Read(&'a Access),
-    /// It has read what the other replaces.
+    /// The earlier transaction read the version that the later one replaces.
     Missed(&'a Access),
-    /// It has written what the other replaces.
+    /// The earlier transaction wrote the version that the later one replaces.
     Replaced(&'a str),
 }
 
@@ -158,7 +158,8 @@ pub fn check(history: &[Transaction]) -> Result<(), Counterexample> {
     graph.cycle().map_or(Ok(()), |cycle| Err(explain(history, &cycle)))
 }
 
-/// Each version has one value. It differs from that of the version before only if somebody may have written it.
+/// Checks that each version has one value, and that the value differs from that of the previous version only if some
+/// transaction may have written it.
 fn check_values(history: &[Transaction], versions: &Versions<'_>, is_uncertain: bool) -> Result<(), Counterexample> {
     let mut before: Option<(usize, &Access)> = None;
     for Uses { writers, readers } in versions.values() {

@@ -40,14 +40,14 @@ impl Default for Limits {
     }
 }
 
-/// Which operations are judged.
+/// Selects the operations that are checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
-    /// All, as if each had promised linearizability: shows what a level does *not* give.
+    /// All operations, as if each had promised linearizability. This shows what a level does *not* give.
     Everything,
-    /// What was promised. Keys on which nothing promised linearizability are left out, and so are reads below
-    /// `linearizable`. A key with writes below `linearizable` is a multi-value register, whether siblings were seen or
-    /// not.
+    /// Only the operations that promised linearizability. Keys without such operations are left out, and so are reads
+    /// below `linearizable`. A key with writes below `linearizable` is a multi-value register, whether siblings were
+    /// seen or not.
     Promises,
 }
 
@@ -55,22 +55,22 @@ pub enum Scope {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Method {
-    /// By clusters and zones.
+    /// The key was decided exactly, by clusters and zones.
     Exact,
-    /// By search, as a register.
+    /// The key was searched as a register.
     RegisterSearch,
-    /// By search, as a multi-value register.
+    /// The key was searched as a multi-value register.
     MultiValueSearch,
 }
 
-/// What is known of a key.
+/// The linearizability verdict for one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// Some order explains every answer.
     Linearizable,
-    /// None does.
+    /// No order explains every answer.
     Violation(Box<Violation>),
-    /// Nobody knows; not a pass.
+    /// The check could not decide. This is not a pass.
     Undecided(Undecided),
 }
 
@@ -82,7 +82,7 @@ pub enum Undecided {
     StatesExhausted,
     /// `keep_going` said no.
     Stopped,
-    /// An eventual write does not say what it covered.
+    /// An eventual write does not say which values it covered.
     CoversUnknown { write: usize },
     /// A context covered a value that several operations wrote: nobody knows which of them it covered.
     CoversAmbiguous { write: usize },
@@ -93,7 +93,7 @@ pub enum Undecided {
 pub struct Violation {
     /// The key.
     pub key: KeyId,
-    /// What was broken, and by whom.
+    /// The rule that was broken, and the operations that broke it.
     pub rule: Rule,
     /// Puts that ended before somebody met an absence: it was not that of the beginning. Only where the rule's own
     /// operations do not show it.
@@ -116,13 +116,13 @@ impl Violation {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the variants say what their fields are")]
 pub enum Rule {
-    /// What was met, nobody wrote.
+    /// An operation found a value that no operation wrote.
     NeverWritten { seen_by: usize },
-    /// What was met had a write, but that certainly did not take effect.
+    /// An operation found a value whose write certainly did not take effect.
     WriteFailed { write: usize, seen_by: usize },
     /// Somebody was done with a value before its write began.
     SeenBeforeWritten { write: usize, seen_by: usize },
-    /// Nothing was met, but something had been put and no delete can have come between.
+    /// An operation found no value, although a value had been put and no delete can have come between.
     NothingThere { write: usize, seen_by: usize },
     /// Two cas replaced the same version: one update is lost. `source` put it; `None` is the absence at the beginning.
     CasTwice { source: Option<usize>, first: usize, second: usize },
@@ -131,9 +131,10 @@ pub enum Rule {
     CasRing { cas: Vec<usize>, seen_by: Option<usize> },
     /// A cas succeeded although it observed something else than it expected.
     CasAgainstObservation { cas: usize },
-    /// A cas failed although it observed what it expected, and that was written only once.
+    /// A cas failed although it observed the value that it expected, and that value was written only once.
     CasFailedInVain { cas: usize },
-    /// An operation met an older value after another had already met what was made from it by cas.
+    /// An operation found an older value after another operation had already found a value that was made from the older
+    /// one by cas.
     Backwards { newer: usize, older: usize, links: Link },
     /// Two values (or chains of values linked by cas) each have to precede the other. Somebody met
     /// `stale` too late; `other` had to come before that, and after the begin of `stale`.
@@ -148,9 +149,9 @@ pub enum Rule {
 /// Cas, each from what the one before put.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Link {
-    /// In order.
+    /// The cas operations, in order.
     pub cas: Vec<usize>,
-    /// So many more are left out, in the middle.
+    /// The number of further cas operations that are left out, in the middle.
     pub left_out: usize,
 }
 
@@ -160,18 +161,18 @@ pub struct Link {
 pub struct Order {
     /// The first that was done with it; `None` is the beginning, before everything.
     pub ended: Option<usize>,
-    /// What put what that one met; `None` is the beginning.
+    /// The write of the value that `ended` found; `None` is the beginning.
     pub ended_put: Option<usize>,
-    /// The last that began with it.
+    /// The last operation that began with the value.
     pub began: usize,
-    /// What put what that one met; `None` is the beginning.
+    /// The write of the value that `began` found; `None` is the beginning.
     pub began_put: Option<usize>,
     /// How the one became the other, if they met different values.
     pub links: Link,
 }
 
 impl Rule {
-    /// Its name, in words joined by hyphens: stable, for reports.
+    /// Returns the rule's name, in words joined by hyphens. The name is stable, for reports.
     pub fn name(&self) -> &'static str {
         match self {
             Self::NeverWritten { .. } => "never-written",
@@ -189,7 +190,7 @@ impl Rule {
         }
     }
 
-    /// The operations it names, ascending.
+    /// Returns the operations that the rule names, ascending.
     pub fn operations(&self) -> Vec<usize> {
         let mut all = match self {
             Self::NeverWritten { seen_by } => vec![*seen_by],
@@ -219,7 +220,7 @@ impl Order {
     }
 }
 
-/// What is known of one key.
+/// The result of the check for one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyVerdict {
     /// The key.
@@ -228,11 +229,11 @@ pub struct KeyVerdict {
     pub operations: usize,
     /// How.
     pub method: Method,
-    /// What came out.
+    /// The verdict for the key.
     pub verdict: Verdict,
 }
 
-/// What is known of a history.
+/// The result of the linearizability check for a whole history.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
     /// Every key of the history that has operations, ascending.
@@ -245,9 +246,9 @@ pub struct Report {
 pub enum Overall {
     /// Every key is linearizable.
     Linearizable,
-    /// At least one is not.
+    /// At least one key is not linearizable.
     Violation,
-    /// None is known not to be, but at least one is undecided.
+    /// No key is known to have a violation, but at least one key is undecided.
     Undecided,
 }
 

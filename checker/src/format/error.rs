@@ -16,7 +16,7 @@ pub enum ReadError {
     },
 }
 
-/// What is wrong with a line.
+/// An error in one line of a history file.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages say it")]
 pub enum Problem {

@@ -15,7 +15,7 @@ use serde::de::{Deserializer, SeqAccess, Visitor};
 use super::error::Problem;
 use crate::history::{Kind, Outcome};
 
-/// A text, borrowed unless it has escapes.
+/// A string, which is borrowed from the input unless it has escapes.
 #[derive(Debug, Deserialize)]
 pub(super) struct Text<'a>(#[serde(borrow)] pub(super) Cow<'a, str>);
 
@@ -27,7 +27,7 @@ pub(super) enum Values<'a> {
     Many(Vec<Text<'a>>),
 }
 
-/// Any line.
+/// The members that any line of a history file can have.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Line<'a> {
@@ -98,7 +98,7 @@ fn present<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> R
     T::deserialize(deserializer).map(Some)
 }
 
-/// With a function of its own, a member must be there even if it is null.
+/// Deserializes a member that may be null. Giving a member its own function makes serde require the member.
 fn value_or_null<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<T, D::Error> {
     T::deserialize(deserializer)
 }
@@ -135,7 +135,7 @@ impl<'de: 'a, 'a> Deserialize<'de> for Values<'a> {
     }
 }
 
-/// What a member may be, apart from null where it need not be there.
+/// The JSON type that a member must have. An optional member may also be null.
 #[derive(Clone, Copy)]
 enum Shape {
     Whole,

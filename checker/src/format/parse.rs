@@ -135,7 +135,7 @@ fn seen(values: &Values<'_>, names: &mut Names) -> Seen {
     }
 }
 
-/// What the history says beyond the operation, if anything.
+/// Returns the optional details of a line's operation, if the line has any.
 fn detail(line: &Line<'_>, names: &mut Names) -> Option<Box<Detail>> {
     let covers = values(line.covers.as_deref(), names);
     let shown = values(line.shown.as_deref(), names);

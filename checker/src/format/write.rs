@@ -53,7 +53,7 @@ fn write_final(names: &Names, state: &FinalState, out: impl Write) -> io::Result
     line(&state, out)
 }
 
-/// An operation as it stands in a line.
+/// The JSON form of an operation, as one line of a history file.
 #[derive(Serialize)]
 pub(crate) struct OperationLine<'a> {
     process: u64,

@@ -14,7 +14,7 @@ const SLOTS_MIN: usize = 16;
 /// Texts of one kind.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Table {
-    /// All texts, one behind the other.
+    /// All texts, concatenated.
     bytes: String,
     /// Where each text ends in `bytes`.
     ends: Vec<usize>,

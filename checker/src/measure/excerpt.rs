@@ -17,7 +17,8 @@ use crate::by_key::{ByKey, KeyHistory};
 use crate::history::{self, Action, History, KeyId, Kind, Nanos, Outcome, Seen, ValueId};
 use crate::lineage::{Lineage, Writer};
 
-/// So many operations of one proof are listed. A proof is small, unless the search could not make it so.
+/// The maximum number of operations that are listed for one proof. A proof is small, unless the search could not shrink
+/// it.
 const PROOF_MAX: usize = 24;
 
 /// The most telling counter-examples: what breaks the promise comes first, and few operations before many.
@@ -53,7 +54,7 @@ pub(super) fn counter_examples(
     proofs.iter().enumerate().map(example).collect()
 }
 
-/// What is known of a key.
+/// The operations and the lineage of one key.
 #[derive(Clone, Copy)]
 struct KeyFacts<'a> {
     history: &'a History,
@@ -76,7 +77,7 @@ impl<'a> KeyFacts<'a> {
         &self.history.operations[at]
     }
 
-    /// What an operation met.
+    /// Returns the values that an operation found in the key.
     fn met(self, at: usize) -> &'a [ValueId] {
         match &self.operation(at).action {
             Action::Read { .. } => KeyHistory::seen(self.operation(at)).map_or(&[], Seen::values),
@@ -86,7 +87,7 @@ impl<'a> KeyFacts<'a> {
         }
     }
 
-    /// The operations that put these values, where they are known.
+    /// Returns the operations that wrote these values, where the writer is known.
     fn writers(self, values: &'a [ValueId]) -> impl Iterator<Item = usize> + 'a {
         values.iter().filter_map(move |value| match self.lineage.writer(*value) {
             Writer::Node(node) => Some(self.lineage.node(node).op),
@@ -113,7 +114,7 @@ impl<'a> Excerpt<'a> {
         operations.sort_by_key(|at| (ground.operation(*at).call, *at));
         let mut operations = operations.split_off(operations.len().saturating_sub(PROOF_MAX));
         if let Proof::Stale(staleness) = proof {
-            // That what was read is older needs its writes.
+            // To show that the read values are older, the proof needs their writes.
             operations.extend(ground.writers(ground.met(staleness.read)));
             operations.sort_by_key(|at| (ground.operation(*at).call, *at));
             operations.dedup();
@@ -131,7 +132,7 @@ impl<'a> Excerpt<'a> {
         excerpt
     }
 
-    /// The writes of what was met, and those that were missed.
+    /// Adds to the list the writes of the values that the proof's operations found, and the writes that were missed.
     fn add_causes(&mut self) {
         let met = self.proof.iter().flat_map(|at| self.ground.writers(self.ground.met(*at)));
         let missed = self.missed.iter().map(|(_, write)| *write);
@@ -143,7 +144,7 @@ impl<'a> Excerpt<'a> {
         }
     }
 
-    /// What happened at the same time.
+    /// Adds to the list the operations on the key that ran at the same time.
     fn add_context(&mut self) {
         let ground = self.ground;
         let (begin, end) = ground.span(self.listed.iter().copied());
@@ -200,7 +201,7 @@ impl<'a> Excerpt<'a> {
         }
     }
 
-    /// By the operation that they come from, and where they go.
+    /// Returns the arrows between listed operations, ordered by source and then by target.
     fn arrows(&self) -> Vec<Arrow> {
         let mut arrows: BTreeSet<(usize, usize, u8)> = BTreeSet::new();
         let listed = |from: usize, to: usize| from != to && self.listed.contains(&from) && self.listed.contains(&to);

@@ -1,6 +1,6 @@
 //! How far behind the measured reads were, and how far they were to be expected to be.
 //!
-//! A failed cas that says what it saw is no read here, though the checkers use it as one.
+//! A failed cas that says what it saw does not count as a read here, though the checkers use it as one.
 
 use super::numbers::{percent, quantile, quantiles, wilson};
 use super::report::{Delay, Delays, Freshness, Point, Predicted, Rate, Sessions, Staleness, Step};
@@ -12,7 +12,7 @@ use crate::prediction::{Prediction, Quorums, TRIALS, predict};
 use crate::sessions::{self, Guarantee};
 use crate::staleness::{self, BOUNDS};
 
-/// So many points draw the predicted curve, and two more.
+/// The predicted curve is drawn with this many points, plus two.
 const POINTS: usize = 60;
 
 /// The reads of the window.
@@ -110,8 +110,8 @@ fn step(
     })
 }
 
-/// What the model is to count; `None` for levels of which it says nothing. Reads here ask no more replicas than they
-/// need. With regions it says nothing: there, the delays of two links are not alike.
+/// Returns the quorum sizes for the staleness model, or `None` for levels that the model does not cover. Reads here ask
+/// no more replicas than they need. The model does not cover regions, where the delays of two links are not alike.
 fn quorums(Subject { level, replicas: n, regions, .. }: &Subject) -> Option<Quorums> {
     let linearizable = [&level.read, &level.write].map(|level| Promise::of_level(level) == Promise::Linearizable);
     if level.session || regions.len() > 1 || linearizable.contains(&true) {

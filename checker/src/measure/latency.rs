@@ -59,7 +59,8 @@ fn histogram(sorted: &[Nanos]) -> Vec<Bar> {
     bars
 }
 
-/// From 1 us on, for ever. What is shorter is in the first bar.
+/// Returns the bounds of the histogram's bars, from 1 us on and without an upper limit. Shorter times are in the first
+/// bar.
 fn bounds() -> impl Iterator<Item = Nanos> {
     let decades = std::iter::successors(Some(1), |decade: &Nanos| decade.checked_mul(10));
     let bounds = decades.flat_map(|decade| MANTISSAS.iter().map(move |mantissa| mantissa.saturating_mul(decade)));

@@ -3,7 +3,7 @@
 use super::report::{Quantiles, Rate};
 
 impl Rate {
-    /// So often in so many cases.
+    /// Creates the rate of `count` occurrences in `judged` cases.
     pub fn of(count: u64, judged: u64) -> Self {
         Self { judged, count, percent: percent(count, judged) }
     }

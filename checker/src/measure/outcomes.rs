@@ -11,7 +11,7 @@ use crate::history::{Kind, Nanos, Operation, Outcome};
 
 const BUCKET_NS: Nanos = 1_000_000_000;
 
-/// How an operation ended, for those who wait for it.
+/// The outcome of an operation, as its caller sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Answer {
     Ok,

@@ -1,4 +1,4 @@
-//! The level held to its own promise, and to linearizability whatever it promises.
+//! Checks a level against its own promise, and against linearizability whatever the level promises.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,23 +12,23 @@ use crate::promises::{self, Facts, Judged};
 use crate::staleness::Staleness;
 use crate::verdict::{self, Limits, Method, Overall, Report, Rule, Scope};
 
-/// So many violations are told in words.
+/// The maximum number of violations that are described in words.
 const TOLD_MAX: usize = 5;
 
-/// All that was judged.
+/// The results of all checks of one level.
 pub(super) struct Judgement {
-    /// What the level promises besides linearizability.
+    /// The results for the level's promises other than linearizability.
     checks: Vec<Judged>,
-    /// Linearizability where it was promised.
+    /// The result of the linearizability check of the operations that promised it.
     promised: Report,
     /// Linearizability of everything.
     everything: Report,
-    /// Of keys that are not linearizable a stale read, where there is one: that which missed the fewest writes, then
-    /// the first. It is the simplest proof there is. A key that was searched as a multi-value register is not
-    /// linearizable if it has one, whatever the search says: the search is milder with writes below `linearizable`, as
-    /// their levels are.
+    /// For each key that is not linearizable, a stale read if there is one: the read that missed the fewest writes, and
+    /// among those the first. A stale read is the simplest proof. A key that was searched as a multi-value register is
+    /// not linearizable if it has a stale read, whatever the search says: the search is milder with writes below
+    /// `linearizable`, as their levels are.
     stale: BTreeMap<KeyId, Staleness>,
-    /// The same of keys that promised it, among operations that did.
+    /// As `stale`, for the keys that promised linearizability, among the operations that promised it.
     stale_promised: BTreeMap<KeyId, Staleness>,
 }
 
@@ -40,7 +40,7 @@ pub(super) enum Proof<'a> {
     Stale(&'a Staleness),
 }
 
-/// What became of a level.
+/// Returns a level's grade, from the verdict on its promise and the reasons why the run was invalid.
 pub(super) fn verdict(promise: PromiseVerdict, invalid: &[String]) -> Grade {
     match promise {
         PromiseVerdict::Violation => Grade::Violation,
@@ -170,7 +170,7 @@ impl Judgement {
         durability.map_or(Rate::of(0, 0), |check| Rate::of(check.violations.len() as u64, check.judged))
     }
 
-    /// What breaks the level's own promise.
+    /// Returns the proofs that the level broke its own promise.
     pub(super) fn against_promise(&self) -> impl Iterator<Item = Proof<'_>> {
         let findings = self.checks.iter().flat_map(|check| &check.violations).map(Proof::Finding);
         let order = self.promised.violations().map(|violation| {
@@ -180,7 +180,7 @@ impl Judgement {
         order.chain(findings)
     }
 
-    /// What breaks linearizability, one for each key.
+    /// Returns the proofs against linearizability, one for each key.
     pub(super) fn against_linearizability(&self) -> impl Iterator<Item = Proof<'_>> {
         self.everything.keys.iter().filter_map(|key| match (&key.verdict, self.stale.get(&key.key)) {
             (_, Some(staleness)) => Some(Proof::Stale(staleness)),
@@ -190,7 +190,7 @@ impl Judgement {
     }
 }
 
-/// What a level promises, each in a word.
+/// Returns the names of a level's promises.
 fn promised(LevelName { read, write, session }: &LevelName, replicas: u8) -> Vec<&'static str> {
     use level::Promise::{Linearizable, Strict, Weak};
     let (reads, writes) =
@@ -239,7 +239,7 @@ impl Proof<'_> {
         }
     }
 
-    /// The operations that prove it, each once; none where final states do it alone.
+    /// Returns the operations of the proof, each once. There are none if final states alone are the proof.
     pub(super) fn operations(self) -> Vec<usize> {
         let mut operations = match self {
             Self::Finding(finding) => finding.operations.clone(),
@@ -268,7 +268,7 @@ impl Proof<'_> {
         }
     }
 
-    /// Reads with the writes that they should have shown, as far as the violation says it.
+    /// Returns pairs of a read and a write that the read should have shown, as far as the violation names them.
     pub(super) fn missed(self) -> Vec<(usize, usize)> {
         match self {
             Self::Stale(staleness) => staleness.first_missed.into_iter().map(|write| (staleness.read, write)).collect(),

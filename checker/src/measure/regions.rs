@@ -55,7 +55,7 @@ fn lasted(fault: &Fault) -> Option<std::ops::Range<Nanos>> {
 struct Predictor<'a> {
     model: Model<'a>,
     subject: &'a Subject,
-    /// By key and acknowledgement: where and when each write was sent to its replicas.
+    /// The region and the time at which each write was sent to its replicas, by key and time of acknowledgement.
     writes: BTreeMap<(KeyId, Nanos), (usize, Nanos)>,
 }
 
@@ -111,7 +111,8 @@ impl<'a> Predictor<'a> {
         asked(self.level(access), operation.call)
     }
 
-    /// Whether a read comes before the last acknowledged write of its key in every region that it asks.
+    /// Returns whether a read arrives before the last acknowledged write of its key, in every region that the read
+    /// asks.
     fn is_stale(&self, read: &Operation, here: usize) -> bool {
         let last = self.writes.range((read.key, 0)..(read.key, read.call)).next_back();
         last.zip(self.asked(read, here)).is_some_and(|((_, (from, sent)), asked)| {

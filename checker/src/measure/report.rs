@@ -27,7 +27,7 @@ pub struct Report {
     pub ratios: Vec<Ratio>,
 }
 
-/// What was done, the same for every level.
+/// The settings of the run, which are the same for every level.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Run {
     pub seed: String,
@@ -75,7 +75,7 @@ impl Grade {
     }
 }
 
-/// All that is measured of one level.
+/// All measurements of one level.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Level {
     pub name: String,
@@ -98,9 +98,9 @@ pub struct Level {
     pub lost_writes: Rate,
     #[serde(default)]
     pub failed_to_replace: Rate,
-    /// Reads, and those that missed a write which happened before them.
+    /// The rate of reads that missed a write which happened before them.
     pub missed_causes: Rate,
-    /// Reads at `within:T` between faults, and those that one replica answered alone.
+    /// The rate of the reads at `within:T` between faults that one replica answered alone.
     pub answered_alone: Rate,
     pub siblings: Siblings,
     pub conflicts: Rate,
@@ -113,7 +113,7 @@ pub struct Level {
     pub counter_examples: Vec<CounterExample>,
 }
 
-/// What the clients of one region got.
+/// The measurements for the clients of one region.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Region {
     pub name: String,
@@ -126,7 +126,7 @@ pub struct Region {
     pub predicted: RegionPrediction,
 }
 
-/// What distance and cuts alone would have given them.
+/// The results that distance and cuts alone would have given a region's clients.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct RegionPrediction {
     pub read_ns: Option<Nanos>,
@@ -142,7 +142,7 @@ pub struct Window {
     pub end_ns: Nanos,
 }
 
-/// A fault as it was made.
+/// A fault as it was actually injected.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Fault {
     pub kind: String,
@@ -163,7 +163,7 @@ pub enum PromiseVerdict {
     Empty,
 }
 
-/// What became of a level's own promise.
+/// The verdict on a level's own promise.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Promise {
     pub verdict: PromiseVerdict,
@@ -187,7 +187,7 @@ pub struct Check {
     pub violations: u64,
 }
 
-/// What became of linearizability.
+/// The verdict on a level's linearizability.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Linearizability {
     pub verdict: Overall,
@@ -196,7 +196,7 @@ pub struct Linearizability {
     pub words: Option<String>,
 }
 
-/// Keys by what is known of them.
+/// The numbers of keys, by their linearizability verdict.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Keys {
     pub total: u64,
@@ -205,7 +205,7 @@ pub struct Keys {
     pub undecided: u64,
 }
 
-/// So often in so many cases.
+/// A count of occurrences among a number of cases.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Rate {
     pub judged: u64,
@@ -261,7 +261,7 @@ pub struct Step {
     pub predicted_percent: Option<f64>,
 }
 
-/// A predicted curve and what it was made from.
+/// A predicted staleness curve, and the inputs of the prediction.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Predicted {
     pub n: u8,
@@ -389,7 +389,7 @@ pub struct Bar {
     pub count: u64,
 }
 
-/// What operations cost the cluster.
+/// The cost of the operations to the cluster.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Cost {
     pub messages: Option<u64>,
@@ -398,7 +398,7 @@ pub struct Cost {
     pub fsyncs_per_operation: Option<f64>,
 }
 
-/// What a counter-example breaks.
+/// The property that a counter-example breaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Breaks {
@@ -406,7 +406,7 @@ pub enum Breaks {
     Linearizability,
 }
 
-/// A few operations that prove something, and what happened around them.
+/// A few operations that prove a violation, and the operations around them.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct CounterExample {
     pub id: String,
@@ -423,7 +423,7 @@ pub struct CounterExample {
     pub left_out: u64,
 }
 
-/// One client.
+/// The row of one client in a counter-example.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Lane {
     pub process: u64,
@@ -465,7 +465,7 @@ pub enum ArrowKind {
     Replaced,
 }
 
-/// From one listed operation to another.
+/// An arrow from one listed operation to another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Arrow {
     pub from: usize,

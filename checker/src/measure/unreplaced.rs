@@ -18,7 +18,7 @@ pub(super) fn of(measured: Measured<'_>) -> Rate {
         let write = &operations[*index];
         write.end.filter(|_| replaces_all(history, write) || !was_retried(write))
     };
-    // Those of some writes that had to replace another of them.
+    // Selects, among `writes`, the writes that had to replace another of them.
     let replacing = |writes: Vec<usize>| {
         let first = writes.iter().filter_map(acknowledged).min();
         writes.into_iter().filter(move |index| {

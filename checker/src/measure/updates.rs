@@ -1,10 +1,11 @@
 //! Lost updates: read, change, write, and somebody else's change in between is gone.
 //!
 //! **What is counted.** A *read-modify-write* is a compare-and-set that was applied, or an acknowledged write of a
-//! client whose own previous operation on that key was a read with a result; where the history says which they are
-//! (`update`, or `updates` in its header), those alone. Its *base* is what it expected, or what was read. It loses an
-//! update if it replaced another client's acknowledged write that is provably newer than its base: one was told that it
-//! was done, and the other never saw it.
+//! client whose own previous operation on that key was a read with a result. If the history marks the
+//! read-modify-writes (`update`, or `updates` in its header), only the marked ones count. The *base* of a
+//! read-modify-write is the value that it expected, or that was read. A read-modify-write loses an update if it
+//! replaced another client's acknowledged write that is provably newer than the base: one client was told that its
+//! write was done, and the other client never saw that write.
 //!
 //! **What proves it.**
 //! - Where writes say what they covered: the update is among what this write covered itself, and neither in the base
@@ -13,8 +14,8 @@
 //!   called. The same holds for a blind write on a key whose writes are all at `quorum`, `each_quorum` or `all`.
 //! - Elsewhere (siblings, and nobody says what was covered) nothing is judged: the write may stand beside the update.
 //!
-//! That a client wrote *because* of what it read cannot be seen: without `update`, a workload whose clients write
-//! blindly has updates that nobody minds losing. A delete takes part as an update, not as a read-modify-write.
+//! A history cannot show that a client wrote *because* of what it read. So without `update`, a workload whose clients
+//! write blindly has updates that nobody minds losing. A delete takes part as an update, not as a read-modify-write.
 
 use super::Measured;
 use super::report::Rate;
@@ -25,7 +26,7 @@ use crate::lineage::{Lineage, Model, Reading, Walker};
 use crate::replacement::replaces_all;
 use crate::staleness::NEWER_MAX;
 
-/// The measured read-modify-writes, and those that lost somebody's update.
+/// Returns the rate of the measured read-modify-writes that lost another client's update.
 pub(super) fn lost(measured: Measured<'_>) -> Rate {
     let (mut judged, mut lost) = (0, 0);
     let is_update =
@@ -62,7 +63,7 @@ pub(super) fn lost(measured: Measured<'_>) -> Rate {
     Rate::of(lost, judged)
 }
 
-/// For each write, the read that its client made last on the key, if that is what it did last there.
+/// Returns, for each write, its client's previous operation on the key, if that operation was a read.
 fn previous_reads<'a>(history: &History, lineage: &'a Lineage) -> Vec<Option<&'a Reading>> {
     enum Step<'a> {
         Read(&'a Reading),
@@ -86,11 +87,11 @@ fn previous_reads<'a>(history: &History, lineage: &'a Lineage) -> Vec<Option<&'a
     previous
 }
 
-/// What a read-modify-write started from.
+/// The state from which a read-modify-write started.
 struct Base {
     /// Writes, ascending; none is absence.
     shown: Vec<u32>,
-    /// When at the latest that was so.
+    /// The latest time at which the key can have had that state.
     end: Nanos,
 }
 

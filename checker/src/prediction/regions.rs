@@ -16,20 +16,21 @@ use crate::level::{Access, copies, counted_as, reads_before_writing};
 /// One region of a run.
 #[derive(Clone, Debug)]
 pub struct Site {
-    /// Its name.
+    /// The region's name.
     pub name: String,
-    /// Its copies of each key; 0 if the bucket names none.
+    /// The number of the region's copies of each key; 0 if the bucket names none.
     pub copies: u8,
     /// The processes of the history that ran there.
     pub clients: BTreeSet<u64>,
-    /// To each region of the run, in their order, itself included. Empty if they are not known.
+    /// The round trips to each region of the run, in the order of the regions and including this one. Empty if they are
+    /// not known.
     pub round_trips: Vec<Nanos>,
 }
 
 /// Regions whose round trips are known. Each is named by its position.
 pub(crate) struct Model<'a> {
     pub(crate) sites: &'a [Site],
-    /// Which region was cut off when.
+    /// The cuts: each is the index of a region, and the interval in which that region was cut off.
     pub(crate) cuts: Vec<(usize, Range<Nanos>)>,
 }
 
@@ -69,7 +70,7 @@ impl Model<'_> {
             .unwrap_or(0)
     }
 
-    /// When a message arrives.
+    /// Returns the time at which a message between two regions arrives.
     pub(crate) fn arrival(&self, from: usize, to: usize, sent: Nanos) -> Nanos {
         self.open_from(from, to, sent).saturating_add(self.sites[from].round_trips[to] / 2)
     }

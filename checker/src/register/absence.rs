@@ -17,24 +17,25 @@ use crate::verdict::Rule;
 /// The cluster of the beginning; that of the put at position `p` is `p + 1`.
 pub(super) const BEGINNING: u32 = 0;
 
-/// For everyone who met an absence, whose it was.
+/// For every operation that found the key absent, the cause of that absence: the initial state or a delete.
 #[derive(Clone, Debug)]
 pub(super) struct Absence {
-    /// By position among the sights; [`NONE`] for those that met a value, or are left open.
+    /// The cause of the absence, by position among the sights. [`NONE`] for sights that met a value, or are left open.
     pub(super) sights: Vec<u32>,
-    /// By position among the puts, for cas from nothing; [`NONE`] for all others, and those that are left open.
+    /// The cause of the absence for each cas that expected absence, by position among the puts. [`NONE`] for all other
+    /// puts, and for those that are left open.
     pub(super) puts: Vec<u32>,
-    /// Some are guesses.
+    /// Whether some of the causes are guesses.
     pub(super) guessed: bool,
     guessed_sights: Vec<u32>,
     guessed_puts: Vec<u32>,
 }
 
-/// Positions among the puts of all deletes, and what is known about them.
+/// Indexes of all deletes, which are named by their positions among the puts.
 struct Deletes {
-    /// By call: the call, and the delete with the greatest end up to there.
+    /// The call times of the deletes, ascending, each with the delete that has the greatest end so far.
     by_call: Vec<(Nanos, u32)>,
-    /// By end: the end, the delete.
+    /// The end times of the deletes, ascending, each with its delete.
     by_end: Vec<(Nanos, u32)>,
     /// Ends of known puts of any kind, ascending, with the greatest call up to there and whose it is.
     puts: Vec<(Nanos, Nanos, u32)>,
@@ -85,7 +86,7 @@ impl Absence {
         Ok(absence)
     }
 
-    /// The same without guesses: guessed absences are left open, so whatever is wrong is wrong for certain.
+    /// Returns a copy in which guessed absences are left open, so that any violation that is found is certain.
     pub(super) fn certain(&self) -> Self {
         let mut certain = self.clone();
         certain.guessed_sights.drain(..).for_each(|position| certain.sights[position as usize] = NONE);
@@ -121,7 +122,7 @@ impl Absence {
 }
 
 impl Deletes {
-    /// Of the known puts that ended before `call`, the last called: when, and which.
+    /// Returns the call time and the position of the last called among the known puts that ended before `call`.
     fn put_before(&self, call: Nanos) -> Option<(Nanos, u32)> {
         let before = self.puts.partition_point(|(ended, _, _)| *ended < call);
         before.checked_sub(1).map(|last| (self.puts[last].1, self.puts[last].2))

@@ -7,7 +7,7 @@ use crate::history::{History, Outcome, ValueId};
 use crate::specification::register::Held;
 use crate::verdict::{Link, Order, Rule};
 
-/// So many cas of a chain are named at most; of longer ones, the ends.
+/// The maximum number of cas operations that are named of one chain. Of a longer chain, only the ends are named.
 const LINKS_MAX: usize = 6;
 
 /// A value that nobody can have put.
@@ -32,7 +32,7 @@ pub(super) fn backwards(facts: &Facts, clusters: &Clusters, older: &Edge, newer:
 /// A ring of cas: each needs the value of the one before.
 pub(super) fn ring(facts: &Facts, clusters: &Clusters, within: usize) -> Rule {
     let source = |cluster: usize| clusters.source[cluster] as usize;
-    // What hangs on a ring leads into it: after as many steps as there are clusters one is in it.
+    // A cluster that hangs on a ring leads into the ring, so as many steps as there are clusters end on the ring.
     let mut on_ring = within;
     for _ in 0..clusters.source.len() {
         on_ring = source(on_ring);
@@ -63,7 +63,8 @@ pub(super) fn ring(facts: &Facts, clusters: &Clusters, within: usize) -> Rule {
 
 /// Two chains that each have to precede the other. `stale` is a forward zone.
 ///
-/// The extremes prove it, but so may others that need fewer operations: what put the value, instead of one who read it.
+/// The extreme operations prove the violation, but others may prove it with fewer operations: the put of a value,
+/// instead of a read of that value.
 pub(super) fn two_orders(facts: &Facts, clusters: &Clusters, stale: &Zone, other: &Zone) -> Rule {
     let stale_began = stale.began;
     let other_ended =

@@ -4,7 +4,7 @@ use crate::history::{Action, History, Nanos, Outcome, Seen, ValueId};
 use crate::specification::register::Held;
 use crate::verdict::Rule;
 
-/// When an operation ended whose outcome nobody knows.
+/// The end time of an operation whose outcome is unknown.
 pub(super) const NEVER: Nanos = Nanos::MAX;
 
 /// No such position.
@@ -12,7 +12,7 @@ pub(super) const NONE: u32 = u32::MAX;
 /// More than one.
 const SEVERAL: u32 = u32::MAX - 1;
 
-/// When something is. Zero is free for the beginning, [`NEVER`] for what has no end.
+/// Converts a time to a moment. Zero stays free for the beginning, and [`NEVER`] for operations without an end.
 pub(super) fn moment(at: Nanos) -> Nanos {
     at.saturating_add(1).min(NEVER - 1)
 }
@@ -20,15 +20,15 @@ pub(super) fn moment(at: Nanos) -> Nanos {
 /// A write, delete or cas that took effect or may have.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Put {
-    /// Its position in the history.
+    /// The put's position in the history.
     pub(super) operation: u32,
-    /// What it put; a delete puts absence.
+    /// The value that was put; a delete puts absence.
     pub(super) value: Held,
-    /// What a cas replaced; `None` is not a cas.
+    /// The value that a cas replaced. `None` if the put is not a cas.
     pub(super) replaced: Option<Held>,
     pub(super) call: Nanos,
     pub(super) end: Nanos,
-    /// It takes part: its outcome is known, or somebody needs what it put.
+    /// Whether the put takes part in the check: its outcome is known, or another operation needs its value.
     pub(super) kept: bool,
 }
 
@@ -54,11 +54,11 @@ pub(super) struct Refusal {
     pub(super) not: Held,
     pub(super) call: Nanos,
     pub(super) end: Nanos,
-    /// What it observed is among the sights.
+    /// The value that the failed cas observed, which is also among the sights.
     pub(super) observed: Option<Held>,
 }
 
-/// All of one key.
+/// The puts, sights and refusals of one key.
 #[derive(Debug, Default)]
 pub(super) struct Facts {
     pub(super) puts: Vec<Put>,
@@ -109,7 +109,7 @@ impl Facts {
         true
     }
 
-    /// Whether a cas by itself contradicts what it says.
+    /// Checks that no cas contradicts its own report.
     pub(super) fn contradictions(&self, writers: &Writers) -> Result<(), Rule> {
         if let Some(cas) = self.against {
             return Err(Rule::CasAgainstObservation { cas: cas as usize });
@@ -146,8 +146,8 @@ impl Facts {
         Ok(())
     }
 
-    /// Whether every failed cas that does not say what it found surely found something else than it expected, in any
-    /// order that explains the rest.
+    /// Returns whether every failed cas that does not report its observation certainly found something other than it
+    /// expected, in any order that explains the other operations.
     pub(super) fn others_are_sure(&self, writers: &Writers) -> bool {
         let mut silent = self.refusals.iter().filter(|refusal| refusal.observed.is_none()).peekable();
         if silent.peek().is_none() {
@@ -157,7 +157,7 @@ impl Facts {
         silent.all(|refusal| self.expectation_is_later(refusal, writers) || calls.another_within(refusal))
     }
 
-    /// Nobody put what it expected before it was called.
+    /// Returns whether no operation put the value that a failed cas expected before that cas was called.
     fn expectation_is_later(&self, refusal: &Refusal, writers: &Writers) -> bool {
         let Some(value) = refusal.not else { return false };
         let put = writers.of(value).map(|writer| &self.puts[writer as usize]);
@@ -165,13 +165,14 @@ impl Facts {
     }
 }
 
-/// What took effect for certain, by call.
+/// The operations that certainly took effect, ordered by call time.
 struct Calls {
-    /// Call, end, and what was there at its moment; before and after it for a cas.
+    /// For each operation: its call, its end, and the key's value at the moment of its effect. A cas has the values
+    /// before and after.
     spans: Vec<(Nanos, Nanos, [Held; 2])>,
 }
 
-/// So many operations are looked at for one failed cas.
+/// The maximum number of operations that are examined for one failed cas.
 const WITHIN_MAX: usize = 64;
 
 impl Calls {
@@ -192,12 +193,12 @@ impl Calls {
     }
 }
 
-/// Who wrote a value.
+/// The writer of each value.
 #[derive(Debug)]
 pub(super) struct Writers {
-    /// By value: position among the puts.
+    /// The position of each value's writer among the puts, indexed by value.
     positions: Vec<u32>,
-    /// Some value has several.
+    /// Whether some value has several writers.
     pub(super) ambiguous: bool,
 }
 
@@ -221,7 +222,7 @@ impl Writers {
         }
     }
 
-    /// The only one who wrote it.
+    /// Returns the position of a value's writer, if the value has exactly one.
     pub(super) fn of(&self, value: ValueId) -> Option<u32> {
         Some(self.positions[value.0 as usize]).filter(|&writer| writer < SEVERAL)
     }

@@ -10,12 +10,12 @@ use crate::verdict::Rule;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Edge {
     pub(super) at: Nanos,
-    /// Its position in the history; [`NONE`] is the beginning.
+    /// The operation's position in the history; [`NONE`] is the beginning.
     pub(super) operation: u32,
     pub(super) cluster: u32,
 }
 
-/// What chains are made of.
+/// The clusters of operations, from which chains are made.
 #[derive(Debug)]
 pub(super) struct Clusters {
     /// The least end.
@@ -24,7 +24,8 @@ pub(super) struct Clusters {
     pub(super) began: Vec<Edge>,
     /// The cluster whose put is a cas from this one.
     pub(super) next: Vec<u32>,
-    /// The cluster that this one's put is a cas from; [`NONE`] if it is none, or it is left open.
+    /// For each cluster whose put is a cas, the cluster whose value the cas replaced. [`NONE`] if the put is no cas, or
+    /// the source is left open.
     pub(super) source: Vec<u32>,
     pub(super) kept: Vec<bool>,
 }

@@ -9,10 +9,10 @@
 
 use super::{Specification, Task};
 
-/// For an equal task so many optional ones before are looked at.
+/// The number of earlier optional tasks that are searched for an equal task.
 const ELDERS_MAX: usize = 64;
 
-/// For every optional task, an equal one that was called earlier. `optional` are in order of call.
+/// Returns, for every optional task, an equal task that was called earlier. `optional` is ordered by call time.
 pub(super) fn elders<O: PartialEq>(tasks: &[Task<O>], optional: &[u32]) -> Vec<Option<u32>> {
     let mut elders = vec![None; tasks.len()];
     for (position, &at) in optional.iter().enumerate() {

@@ -15,9 +15,9 @@ const TASKS_MAX: usize = 5_000;
 /// Tasks that have no order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Evidence {
-    /// Their positions, by call.
+    /// The positions of the tasks, ordered by call time.
     pub(crate) tasks: Vec<usize>,
-    /// None of them can be left out.
+    /// Whether the evidence is minimal, so that no task can be left out.
     pub(crate) least: bool,
 }
 
@@ -62,7 +62,7 @@ where
 }
 
 enum Removal {
-    /// These still have no order.
+    /// These fewer tasks still have no valid order.
     Smaller(Vec<usize>),
     Needed,
     OutOfBudget,
@@ -83,13 +83,13 @@ where
         self.specification.notices(&self.tasks[at].operation, missing)
     }
 
-    /// What stays if all goes that nobody who stays notices, of a range of `kept`.
+    /// Returns the tasks that remain after removing, from a range of `kept`, every task that no remaining task notices.
     fn unnoticed(&self, range: Range<usize>) -> Vec<usize> {
         let (mut missing, mut stays) = (Vec::new(), Vec::new());
         for (position, &at) in self.kept.iter().enumerate() {
             if range.contains(&position) { &mut missing } else { &mut stays }.push(at);
         }
-        // Who stays may bring back others, and they yet others.
+        // A task that stays may bring back other tasks, and those may bring back more.
         let mut asked = 0;
         while let Some(&other) = stays.get(asked) {
             asked += 1;
@@ -115,7 +115,8 @@ where
     }
 }
 
-/// The task as it stood at a moment: what had not ended then may have taken effect or not.
+/// Returns the task as it stood at the moment `reached`. A task that had not ended by then may or may not have taken
+/// effect.
 fn until<O: Clone>(task: &Task<O>, reached: Nanos) -> Task<O> {
     Task { end: task.end.filter(|&end| end <= reached), ..task.clone() }
 }

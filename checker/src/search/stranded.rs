@@ -1,4 +1,4 @@
-//! Who could never be placed any more if a state were left.
+//! Stranded tasks: those that could never be placed any more if the search left a state.
 //!
 //! A task that is not placed and needs a trait of the state is stranded when the state loses it and no task that is
 //! left provides it. With unique values this says at once that a value must not be overwritten while it has readers
@@ -12,14 +12,16 @@ const NONE: u32 = u32::MAX;
 /// Counts what is needed and what is provided by tasks that are not placed.
 #[derive(Debug)]
 pub(super) struct Stranded<T> {
-    /// All traits that somebody needs, ascending.
+    /// All traits that some task needs, ascending.
     traits: Vec<T>,
-    /// For every trait: who needs it and has an end, by end; and how many of them are not placed.
+    /// For every trait: the tasks that need the trait and have an end, ordered by end; and how many of them are not
+    /// placed.
     needed_by: Vec<Vec<(Nanos, u32)>>,
     needed: Vec<u32>,
-    /// For every trait: how many tasks provide it that are not placed.
+    /// For every trait: the number of unplaced tasks that provide the trait.
     provided: Vec<u32>,
-    /// For every task, its trait in `traits`; [`NONE`] if nobody needs it, or, for its own need, if it has no end.
+    /// For every task, the index of its trait in `traits`. [`NONE`] if no task needs the trait or, for the task's own
+    /// need, if the task has no end.
     need: Vec<u32>,
     provides: Vec<u32>,
     is_placed: Vec<bool>,

@@ -16,7 +16,7 @@
 use crate::history::{Seen, ValueId};
 use crate::search::Specification;
 
-/// What was done to a multi-value register, with what was seen.
+/// An operation on a multi-value register, with its result.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the variants say what their fields are")]
 pub enum MultiValueOperation {
@@ -30,18 +30,19 @@ pub enum MultiValueOperation {
     Other(Seen),
     /// Replaced what its context covered, ascending; `None` is a delete. `repeated`: it is one of several tries.
     EventualPut { value: Option<ValueId>, covered: Box<[ValueId]>, repeated: bool },
-    /// One of several tries, which replaced any part of `covered`, ascending; `None` is a delete.
+    /// One of several attempts of a put, which replaced any part of `covered` (ascending). A `value` of `None` is a
+    /// delete.
     UncertainPut { value: Option<ValueId>, covered: Box<[ValueId]> },
 }
 
-/// The live values, and what was covered before it was put.
+/// The state of a multi-value register: the live values, and the values that were covered before they were put.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Siblings {
     /// Ascending.
     live: Vec<ValueId>,
     /// Values that contexts named and that were not put up to now: so they never may be. Ascending.
     gone: Vec<ValueId>,
-    /// Those of the live values that may have been replaced. Ascending.
+    /// The live values that may have been replaced. Ascending.
     uncertain: Vec<ValueId>,
 }
 
@@ -87,7 +88,7 @@ pub struct MultiValue;
 impl Specification for MultiValue {
     type State = Siblings;
     type Operation = MultiValueOperation;
-    /// None is named: a live value stays live beside others.
+    /// This specification names no trait, because a live value stays live beside others.
     type Trait = ();
 
     fn initial(&self) -> Siblings {

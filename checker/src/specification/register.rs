@@ -6,7 +6,7 @@ use crate::search::Specification;
 /// A value, or `None` for absence.
 pub type Held = Option<ValueId>;
 
-/// What was done to a register, with what was seen.
+/// An operation on a register, with its result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the variants say what their fields are")]
 pub enum RegisterOperation {
@@ -64,8 +64,9 @@ impl Specification for Register {
         Some(*state)
     }
 
-    /// Nobody notices a write that nobody sees, except who only says what was *not* there: without the write, an older
-    /// value stays, and may be just that.
+    /// Returns whether `other` depends on the write `missing`. A write that no operation sees goes unnoticed, except by
+    /// an operation that only says which value was *not* there: without the write, an older value stays, and may be
+    /// just that value.
     fn notices(&self, other: &RegisterOperation, missing: &RegisterOperation) -> bool {
         let (RegisterOperation::Write(written) | RegisterOperation::Cas { value: written, .. }) = *missing else {
             return false;

@@ -99,7 +99,7 @@ impl Key<'_> {
         self.operations.iter().map(|&at| (at as usize, &self.history.operations[at as usize]))
     }
 
-    /// A write that leaves what it did not know beside it.
+    /// Returns whether an operation is an eventual write, which leaves the values that it did not know as siblings.
     fn is_eventual(&self, operation: &Operation) -> bool {
         let covers =
             operation.level.is_none() && operation.detail.as_ref().is_some_and(|detail| detail.covers.is_some());
@@ -132,8 +132,8 @@ impl Key<'_> {
         }
     }
 
-    /// An eventual write enters the order once for each dot it was given. With several, its acknowledgement may speak
-    /// of any of them.
+    /// Returns the search tasks of an eventual write, which enters the order once for each dot that it was given. With
+    /// several dots, the acknowledgement may refer to any of them.
     fn eventual_tries(
         &self,
         operation: &Operation,
@@ -181,7 +181,7 @@ impl Key<'_> {
     }
 }
 
-/// So many tries of one write enter an order at most; more would only cost time.
+/// The maximum number of attempts of one write that enter an order. More would only cost time.
 const TRIES_MAX: usize = 4;
 
 /// How often a write may have been applied: once for each dot, where the history tells them, else once for each
@@ -198,7 +198,8 @@ fn task<O>(operation: &Operation, what: O) -> Task<O> {
     Task { operation: what, call: operation.call, end, unordered: false }
 }
 
-/// What an operation of the linearizable level says about a multi-value register; `None` if nothing.
+/// Converts an operation at `linearizable` to an operation on a multi-value register. Returns `None` if the operation
+/// says nothing about the register.
 fn multi_value(operation: &Operation) -> Option<MultiValueOperation> {
     Some(match (&operation.action, operation.outcome) {
         (Action::Read { seen: Some(seen) }, Outcome::Ok)
@@ -213,7 +214,8 @@ fn multi_value(operation: &Operation) -> Option<MultiValueOperation> {
     })
 }
 
-/// The same about a register.
+/// Converts an operation at `linearizable` to an operation on a plain register. Returns `None` if the operation says
+/// nothing about the register.
 fn register(operation: &Operation) -> Option<RegisterOperation> {
     Some(match multi_value(operation)? {
         MultiValueOperation::Read(seen) => RegisterOperation::Read(seen.held()),
@@ -231,15 +233,15 @@ fn was_refused(operation: &Operation) -> bool {
     operation.detail.as_ref().is_some_and(|detail| detail.refused)
 }
 
-/// Without the unknown writes of which nobody who took effect can have noticed anything.
+/// Removes the writes of unknown outcome that no operation which took effect can have noticed.
 fn only_noticed(tasks: Vec<(usize, Task<MultiValueOperation>)>) -> Vec<(usize, Task<MultiValueOperation>)> {
     let (positions, tasks): (Vec<usize>, Vec<Task<MultiValueOperation>>) = tasks.into_iter().unzip();
     let kept = noticed(&MultiValue, &tasks);
     kept.into_iter().map(|at| (positions[at], tasks[at].clone())).collect()
 }
 
-/// Without the unknown writes whose value nobody needs who took effect: they can as well never have happened. If
-/// somebody only says what was not there, any write may be needed.
+/// Removes the writes of unknown outcome whose value no operation which took effect needs: they may as well never have
+/// happened. If an operation only says which value was not there, any write may be needed.
 fn only_needed(mut tasks: Vec<(usize, Task<RegisterOperation>)>) -> Vec<(usize, Task<RegisterOperation>)> {
     if tasks.iter().any(|(_, task)| matches!(task.operation, RegisterOperation::Other(_))) {
         return tasks;

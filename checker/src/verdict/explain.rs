@@ -11,9 +11,10 @@ use crate::format::OperationLine;
 use crate::history::{History, KeyId};
 use crate::timeline::Timeline;
 
-/// So many violations, and so many undecided keys, are told. The rest is counted; as data, all are there.
+/// The maximum number of violations, and of undecided keys, that are described in words. The rest are counted; the data
+/// has them all.
 const TOLD_MAX: usize = 10;
-/// So many operations of one violation are drawn.
+/// The maximum number of operations that are drawn for one violation.
 const DRAWN_MAX: usize = 24;
 
 impl Report {

@@ -7,7 +7,7 @@ use crate::finding::{self, SeenText};
 use crate::history::{Action, History, Outcome, ValueId};
 
 impl Violation {
-    /// The same in the common shape.
+    /// Converts the violation to the shape that all checkers share.
     pub fn told(&self, history: &History) -> finding::Violation {
         let words = Sentence { history, rule: &self.rule }.to_string();
         finding::Violation::new(self.rule.name(), self.key, self.operations(), words)
@@ -89,7 +89,7 @@ impl Sentence<'_> {
         self.way(&other.links, f)
     }
 
-    /// How one value became another, if it did.
+    /// Writes how one value became another by cas, if it did.
     fn way(&self, links: &Link, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (Some(first), Some(last)) = (links.cas.first(), links.cas.last()) else {
             return Ok(());
@@ -114,12 +114,12 @@ impl Sentence<'_> {
         self.history.names.value_text(value)
     }
 
-    /// What an operation put.
+    /// Returns the text of the value that an operation put.
     fn put(&self, at: usize) -> &str {
         self.history.operations[at].action.written().map_or("absent", |value| self.text(value))
     }
 
-    /// What a cas found.
+    /// Returns the text of the value that a cas found.
     fn observed(&self, at: usize) -> SeenText<'_> {
         let seen = match &self.history.operations[at].action {
             Action::Cas { observed, .. } => observed.as_ref(),
