@@ -9,13 +9,13 @@ use quorate_ring::NodeId;
 /// How an operation ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Ending {
-    /// It was answered.
+    /// The operation was answered.
     Ok,
-    /// A compare-and-set was answered that something else is there than it expected. It has no effect.
+    /// A compare-and-set was answered that the key holds something other than expected. The operation has no effect.
     Conflict,
-    /// It failed and has no effect.
+    /// The operation failed and has no effect.
     NotApplied,
-    /// It failed and may have an effect, or may have one yet.
+    /// The operation failed, and may have had an effect or may have one later.
     Unknown,
 }
 
@@ -31,11 +31,12 @@ impl From<Outcome> for Ending {
 /// The answer to one operation.
 #[derive(Clone, Debug)]
 pub struct Answer {
-    /// How it ended.
+    /// The outcome of the operation.
     pub ending: Ending,
-    /// What a read or a function returned, or a conflict found. Empty if the key is absent; several are siblings.
+    /// The values that a read or a function returned, or that a conflict found. Empty if the key is absent; several
+    /// values are siblings.
     pub values: Vec<Bytes>,
-    /// True if a conflict did not say what it found.
+    /// Whether a conflict did not report the values that it found.
     pub values_omitted: bool,
     /// The version that was read or made, if the level has versions.
     pub token: Option<Token>,
@@ -47,7 +48,7 @@ pub struct Answer {
     pub coordinator: Option<NodeId>,
     /// How many replicas its level needed, unless the operation failed.
     pub needed: Option<u8>,
-    /// What each home replica did, if known.
+    /// The report on each replica's part in the operation, if known.
     pub replicas: Vec<ReplicaReport>,
 }
 

@@ -39,7 +39,7 @@ struct Schedule {
     clients: usize,
 }
 
-/// When operations are due, from the begin on.
+/// The times at which operations are due, counted from the beginning of the run.
 #[derive(Clone, Debug)]
 pub(crate) struct Times(Arc<[Duration]>);
 

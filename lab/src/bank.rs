@@ -20,7 +20,7 @@ use crate::cluster::{Cluster, ClusterError};
 /// Most accounts of one transaction. A sum of more would hold up the transfers.
 const ACCOUNTS_AT_ONCE: usize = 128;
 
-/// What each account begins with.
+/// The initial balance of each account.
 pub const BALANCE: i64 = 100;
 
 /// How long a fault lasts, and the calm after it.
@@ -29,29 +29,29 @@ const FAULT: Duration = Duration::from_secs(3);
 /// Pause of a client after a failure, and of the one who sums.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// What to do.
+/// The plan of a bank run.
 #[derive(Clone, Copy, Debug)]
 pub struct Plan {
-    /// At least two. They are summed only if one transaction can read them all.
+    /// The number of accounts, at least two. The accounts are summed only if one transaction can read them all.
     pub accounts: u32,
-    /// Those who transfer.
+    /// The number of clients that transfer money.
     pub clients: u32,
-    /// For how long.
+    /// The duration of the run.
     pub duration: Duration,
     /// Whether the first account is part of every transfer.
     pub is_hot: bool,
-    /// Whether a transfer reads both accounts and puts them, instead of adding to them.
+    /// Whether a transfer reads both accounts and puts their new balances, instead of incrementing them.
     pub reads_first: bool,
 }
 
-/// What happened.
+/// The results of a bank run.
 #[derive(Debug, Default)]
 pub struct Report {
     /// Every transaction.
     pub history: Vec<Transaction>,
     /// How long each committed transfer took, with all its tries.
     pub transfers: Vec<Duration>,
-    /// Each sum.
+    /// The sums of all accounts, one for each time that they were summed.
     pub sums: Vec<i64>,
 }
 

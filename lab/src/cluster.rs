@@ -96,7 +96,7 @@ pub struct Cluster {
     sides: Sides,
     ports: Reservation,
     door_ports: Reservation,
-    /// Dropped after the nodes, which write into it.
+    /// The cluster's directory. It is dropped after the nodes, which write into it.
     home: Home,
 }
 
@@ -137,8 +137,8 @@ impl Cluster {
         cluster.bring_up().await.map(|()| cluster)
     }
 
-    /// Starts all nodes, and waits until they see each other. If they are new, each then coordinates all writes that it
-    /// is asked for: nodes with data need some time until they do.
+    /// Starts all nodes, and waits until they see each other. In a new cluster each node then coordinates all writes
+    /// that it is asked for; nodes with data need some time until they do.
     async fn bring_up(&mut self) -> Result<(), ClusterError> {
         let is_new = self.nodes().all(|node| node.files.is_fresh());
         self.ports.hand_over();
@@ -152,7 +152,7 @@ impl Cluster {
         if is_new { self.wait_until_compared().await } else { Ok(()) }
     }
 
-    /// Stops all nodes of a new cluster, forgets what they have begun to store, and takes other ports.
+    /// Stops all nodes of a new cluster, deletes the data that they have begun to store, and takes other ports.
     fn move_away(&mut self) -> Result<(), ClusterError> {
         for node in self.nodes.values_mut() {
             node.process = None;
@@ -161,7 +161,7 @@ impl Cluster {
             }
         }
         let count = self.spec.nodes;
-        // Those that were lost stay reserved until the others are: they are not taken again.
+        // The lost ports stay reserved until the new ports are, so they are not taken again.
         self.ports = Reservation::take(Ports::Free, count).map_err(|source| ClusterError::Ports { count, source })?;
         self.configure()
     }
@@ -208,8 +208,8 @@ impl Cluster {
         std::fs::write(&node.files.config, config).map_err(home::failed("write", &node.files.config))
     }
 
-    /// Gives a node ports for its doors, if it is to have some. The well-known ones go to the cluster that has the
-    /// ports it wished for.
+    /// Gives a node ports for its gateways, if it is to have gateways. The well-known ports go to the cluster that got
+    /// its preferred node ports.
     fn open_doors(&mut self, id: NodeId) -> Result<(), ClusterError> {
         let Some(node) = self.nodes.get_mut(&id).filter(|_| self.spec.doors) else { return Ok(()) };
         let offset = match self.spec.ports {
@@ -240,7 +240,7 @@ impl Cluster {
         self.join_in(id, None).await
     }
 
-    /// As [`Cluster::join`], into one of the cluster's regions if one is given.
+    /// Adds a node as [`Cluster::join`] does, into one of the cluster's regions if one is given.
     pub async fn join_in(&mut self, id: NodeId, region: Option<Region>) -> Result<(), ClusterError> {
         region.map_or(Ok(()), |region| self.regions().check(region))?;
         if self.home.names().any(|name| name == id) {
@@ -280,8 +280,8 @@ impl Cluster {
         self.wait_until_connected_to(id).await
     }
 
-    /// Lets go of a node that is no member any more, and stops it if it runs. Its directory stays as long as the
-    /// cluster's.
+    /// Forgets a node that is no longer a member, and stops the node if it runs. The node's directory stays as long as
+    /// the cluster's.
     pub async fn retire(&mut self, id: NodeId) -> Result<(), ClusterError> {
         if self.node(id)?.life() != Life::Dead {
             self.terminate(id).await?;
@@ -305,7 +305,7 @@ impl Cluster {
         self.nodes.values()
     }
 
-    /// One node.
+    /// Returns the node with this id.
     pub fn node(&self, id: NodeId) -> Result<&Node, ClusterError> {
         self.nodes.get(&id).ok_or(ClusterError::UnknownNode { node: id, nodes: self.ids() })
     }
@@ -314,7 +314,7 @@ impl Cluster {
         self.nodes.keys().copied().collect()
     }
 
-    /// All addresses, separated by commas, as clients and `QUORATE_CLUSTER` take them.
+    /// Returns the addresses of all nodes, separated by commas, as clients and `QUORATE_CLUSTER` take them.
     pub fn seeds(&self) -> String {
         let addresses: Vec<&str> = self.nodes().map(Node::address).collect();
         addresses.join(",")
@@ -330,12 +330,12 @@ impl Cluster {
         &self.facts.cluster
     }
 
-    /// What was asked for.
+    /// Returns the specification from which the cluster was started.
     pub fn spec(&self) -> &ClusterSpec {
         &self.spec
     }
 
-    /// Its regions, as they are now.
+    /// Returns the cluster's current regions.
     pub fn regions(&self) -> &RegionSpec {
         &self.faults.regions
     }
@@ -418,8 +418,8 @@ impl Cluster {
         Ok(status)
     }
 
-    /// Starts a node again on its own data, never as a new one; if it still runs it is stopped by SIGTERM first.
-    /// Returns when it answers and every running node that can reach it sees it up, and is seen up by it.
+    /// Restarts a node on its own data, never as a new node. A node that still runs is first stopped by SIGTERM.
+    /// Returns when the node answers, and when it and every running node that can reach it see each other as up.
     ///
     /// # Errors
     /// [`ClusterError`] when it does not come back; if it still runs then, it may come back later.
@@ -474,7 +474,7 @@ impl Cluster {
         self.change_faults(|faults| faults.latency(pair, round_trip)).await
     }
 
-    /// Makes a node's wall clock wrong by so many milliseconds; zero ends it.
+    /// Makes a node's wall clock wrong by `skew_ms` milliseconds. Zero ends the skew.
     pub async fn skew(&mut self, node: NodeId, skew_ms: i64) -> Result<(), ClusterError> {
         self.node(node)?;
         self.change_faults(|faults| faults.skew(node, skew_ms)).await
@@ -503,7 +503,7 @@ impl Cluster {
         home.close()
     }
 
-    /// Changes what is broken between the nodes, and tells them.
+    /// Changes the faults between the nodes, and tells the nodes.
     ///
     /// # Errors
     /// [`ClusterError`] if faults are not enabled, a node is unknown, the fault makes no sense, or a node cannot be
@@ -526,7 +526,7 @@ impl Cluster {
         self.sides.follow(self.nodes().map(|node| (node.address.clone(), node.id)).collect(), self.faults.clone());
     }
 
-    /// Tells every running node its faults, unless it has them already.
+    /// Sends every running node its faults, unless the node has them already.
     async fn tell_faults(&mut self) -> Result<(), ClusterError> {
         if !self.spec.enable_faults {
             return Ok(());
@@ -621,7 +621,7 @@ mod tests {
         (dir, spec)
     }
 
-    /// What the nodes of [`latecomer`] said, start by start.
+    /// Returns the lines that the nodes of [`latecomer`] logged, start by start.
     fn starts(dir: &tempfile::TempDir) -> Vec<String> {
         let log = std::fs::read_to_string(dir.path().join("kept/n1/log")).expect("a log");
         log.lines().map(str::to_owned).collect()

@@ -14,7 +14,7 @@ use serde::{Serialize, Serializer};
 
 use crate::answer::{Answer, Ending};
 
-/// What an operation asked for.
+/// The action that an operation asked for.
 #[derive(Clone, Debug)]
 pub(crate) enum Action {
     Read,
@@ -113,12 +113,12 @@ impl Line<'_> {
     }
 }
 
-/// A time as histories and reports count it.
+/// Converts a duration to nanoseconds, as histories and reports count time.
 pub(crate) fn nanos(time: Duration) -> u64 {
     u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// What was written, or what a read returned: null if absent, a list if there are siblings.
+/// The value that was written, or the values that a read returned: null if absent, a list if there are siblings.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Values(pub(crate) Vec<String>);
 

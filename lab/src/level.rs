@@ -25,7 +25,7 @@ pub struct Levels {
 const SESSION: &str = "+session";
 
 impl Levels {
-    /// The same level for reads and writes, as text.
+    /// Parses one level that applies to both reads and writes.
     ///
     /// # Errors
     /// [`InvalidLevel`], also for two levels.

@@ -17,18 +17,18 @@ use serde::Serialize;
 
 use crate::bench::Row;
 
-/// One operation of ours, the other store's that promises the same, and how we should compare.
+/// One of our operations, the other store's operation with the same promise, and the ratio that we aim for.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Contest {
-    /// Our operation and level, as [`Row::name`] says it.
+    /// Our operation and level, as [`Row::name`] spells it.
     pub ours: &'static str,
-    /// What it is compared with.
+    /// The operation with which ours is compared.
     pub against: Against,
     /// Least ratio of our throughput to that.
     pub target: f64,
 }
 
-/// What an operation of ours is compared with.
+/// The operation with which one of our operations is compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Against {
     /// An operation of the other store.
@@ -37,7 +37,7 @@ pub enum Against {
     Ours(&'static str),
 }
 
-/// What is compared.
+/// All pairs of operations that are compared.
 pub const CONTESTS: [Contest; 9] = [
     Contest { ours: "put@quorum", against: Against::Rival("put"), target: 1.0 },
     Contest { ours: "get@one", against: Against::Rival("serializable-get"), target: 2.0 },
@@ -115,8 +115,8 @@ pub struct Comparison {
     pub ours: Vec<Row>,
     /// Mean of our operations a second.
     pub ops_per_s: f64,
-    /// What it is compared with, if that was measured: of another operation of ours the first round, with the mean of
-    /// all in it.
+    /// The row with which ours is compared, if that was measured. For another of our operations, this is the first
+    /// round, holding the mean of all rounds.
     pub rival: Option<Row>,
     /// Our mean over its throughput.
     pub ratio: Option<f64>,
@@ -162,7 +162,7 @@ fn mean(rows: &[Row]) -> f64 {
 mod tests {
     use super::*;
 
-    /// As the load generator for the other store prints it.
+    /// Sample output of the load generator for the other store.
     const ETCD: &str = concat!(
         "warming up\n",
         r#"{"store":"etcd","op":"put","clients":64,"ops_per_s":4000,"p50_us":15000,"p99_us":30000,"failed":0}"#,

@@ -9,7 +9,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 pub struct StopSignals {
     interrupt: Signal,
     terminate: Signal,
-    /// None under `nohup`.
+    /// The listener for SIGHUP. `None` under `nohup`.
     hang_up: Option<Signal>,
 }
 
@@ -33,7 +33,7 @@ impl StopSignals {
         })
     }
 
-    /// Waits for the next of them. Returns the exit code of a process that a signal ended, as shells tell it.
+    /// Waits for the next stop signal. Returns the exit code that shells report for a process that this signal ended.
     pub async fn next(&mut self) -> u8 {
         let number = tokio::select! {
             _ = self.interrupt.recv() => nix::libc::SIGINT,

@@ -24,14 +24,14 @@ pub use distribution::{Distribution, Popularity};
 pub use mix::{InvalidMix, Mix};
 pub use value::{Damaged, Stamp, VALUE_BYTES_MIN, Writer};
 
-/// What all workers do together.
+/// The workload of all workers together.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Workload {
-    /// Everything random follows from it.
+    /// The seed of all random choices.
     pub seed: u64,
     /// Number of keys.
     pub keys: u64,
-    /// Which of them are popular.
+    /// The distribution that decides which keys are popular.
     pub distribution: Distribution,
     /// Reads, writes and compare-and-sets.
     pub mix: Mix,
@@ -63,7 +63,7 @@ impl KeyNumber {
     }
 }
 
-/// What is done to a key.
+/// The kind of an operation on a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Operation {

@@ -21,7 +21,7 @@ use crate::history::{Action, Line, append, cluster_version, header_line};
 use crate::level::Levels;
 use crate::workload::{KeyNumber, Stamp, Writer};
 
-/// Lines are handed over when they have so many bytes.
+/// Buffered lines are handed over for writing when they reach this many bytes.
 const PIECE_BYTES: usize = 64 * 1024;
 
 /// The history could not be written. What was written before is still there.
@@ -30,7 +30,7 @@ const PIECE_BYTES: usize = 64 * 1024;
 pub struct HistoryError {
     /// The file.
     pub path: PathBuf,
-    /// What the operating system said.
+    /// The error of the operating system.
     pub source: io::Error,
 }
 
@@ -152,7 +152,7 @@ impl Drop for Recorder<'_> {
     }
 }
 
-/// A value as the history names it: by its stamp, or by its bytes if it has no stamp.
+/// Returns the name of a value in the history: its stamp, or its bytes if it has no stamp.
 pub(super) fn name(value: &Bytes) -> String {
     Stamp::read(value).map_or_else(|_| text(value), |stamp| stamp.to_string())
 }
@@ -169,7 +169,7 @@ mod tests {
         Stamp { run: 1, writer: Writer(2), sequence, key: KeyNumber(7) }
     }
 
-    /// Held here because checkers, ours and others, read it.
+    /// This test fixes the history format, because checkers, ours and others, read that format.
     #[test]
     fn the_format_is_the_one_that_checkers_read() {
         let dir = tempfile::tempdir().expect("a directory");

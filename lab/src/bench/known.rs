@@ -5,7 +5,8 @@ use quorate_client::{Expect, Token};
 
 use crate::answer::Answer;
 
-/// A key as the last answer showed it. The default is an absent key; if that is wrong, the result is a conflict.
+/// The state of a key as the last answer showed it. The default is an absent key; if that is wrong, the next
+/// compare-and-set meets a conflict.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Known {
     value: Option<Bytes>,
@@ -13,7 +14,8 @@ pub(super) struct Known {
 }
 
 impl Known {
-    /// What a read or a conflict found. `None` for siblings: a compare-and-set here expects one value at most.
+    /// Returns the state that a read or a conflict found. Returns `None` for siblings, because a compare-and-set here
+    /// expects one value at most.
     pub(super) fn found(answer: &Answer) -> Option<Self> {
         match answer.values.as_slice() {
             _ if answer.values_omitted => None,
@@ -23,7 +25,7 @@ impl Known {
         }
     }
 
-    /// What was written.
+    /// Returns the state of a key after a write of `value`.
     pub(super) fn written(answer: &Answer, value: Bytes) -> Option<Self> {
         Some(Self { value: Some(value), token: answer.token })
     }
@@ -33,7 +35,7 @@ impl Known {
         self.value.as_ref()
     }
 
-    /// By token and by value in turn.
+    /// Returns the expectation for the next compare-and-set, by token and by value in turn.
     pub(super) fn expect(&self, turn: u64) -> Expect {
         match (&self.value, self.token) {
             (Some(_), Some(token)) if turn.is_multiple_of(2) => Expect::Token(token),

@@ -5,41 +5,42 @@ use std::time::Duration;
 use crate::level::Levels;
 use crate::workload::Workload;
 
-/// When an operation begins.
+/// Decides when a worker begins each operation.
 #[derive(Clone, Copy, Debug, PartialEq)]
 #[expect(missing_docs, reason = "the variants say what their fields are")]
 pub enum Pace {
-    /// As soon as the worker's last one is over: latencies never include waiting, and a stalled store is asked less.
+    /// An operation begins as soon as the worker's last one is over. Latencies never include waiting, and a stalled
+    /// store gets fewer requests.
     Closed,
-    /// At its time in the worker's own random schedule; `rate` is in operations a second, all workers together. Latency
-    /// counts from that time, also when the worker is still busy then: a stall is seen by everybody who would have
-    /// come.
+    /// An operation begins at its time in the worker's own random schedule. `rate` is in operations a second, for all
+    /// workers together. Latency counts from the scheduled time, even if the worker is still busy then, so a stall
+    /// shows in every operation that was due during it.
     Open { rate: f64 },
 }
 
-/// Who works on which keys.
+/// Decides which workers use which keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Sharing {
-    /// Everybody on all of them.
+    /// Every worker uses all keys.
     #[default]
     Shared,
-    /// Each worker on its own part of them, so that no two meet.
+    /// Each worker uses its own part of the keys, so that no two workers meet.
     Apart,
 }
 
-/// One measurement.
+/// The plan of one measurement.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// What the workers do.
+    /// The operations that the workers run.
     pub workload: Workload,
-    /// At which level.
+    /// The level of the operations.
     pub level: Levels,
-    /// Who works on which keys.
+    /// How the workers share the keys.
     pub sharing: Sharing,
     /// How fast.
     pub pace: Pace,
     /// Operations that begin in this time at the start are verified but not counted.
     pub warm_up: Duration,
-    /// How long it is counted.
+    /// The length of the period in which operations are counted.
     pub duration: Duration,
 }

@@ -18,7 +18,7 @@ pub struct Row {
     /// The level, where the store has levels.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub level: Option<String>,
-    /// What is special about the keys, if anything is: their bucket, or that there is only one.
+    /// The special property of the keys, if they have one: their bucket, or that there is only one key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keys: Option<String>,
     /// Callers with one operation at a time.
@@ -39,7 +39,7 @@ pub struct Row {
     pub wait_max_us: Option<u64>,
     /// Operations that failed.
     pub failed: u64,
-    /// Of those, the ones that may have had an effect.
+    /// The number of failed operations that may have had an effect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unknown: Option<u64>,
     /// Answers that something else was there than expected, of compare-and-sets.
@@ -89,8 +89,8 @@ impl Row {
         report.operations.iter().map(row).collect()
     }
 
-    /// The operation with its level, as a table names it: `get@quorum`, `put@linearizable(lin_only bucket)`,
-    /// `serializable-get`.
+    /// Returns the name of the operation with its level, as a table shows it: `get@quorum`, `put@linearizable(lin_only
+    /// bucket)`, `serializable-get`.
     pub fn name(&self) -> String {
         let name = self.level.as_ref().map_or_else(|| self.op.clone(), |level| format!("{}@{level}", self.op));
         self.keys.as_ref().map_or_else(|| name.clone(), |keys| format!("{name}({keys})"))

@@ -22,7 +22,7 @@ use crate::history::Action;
 use crate::level::Levels;
 use crate::workload::{KeyNumber, Operation, Stamp, Writer};
 
-/// What one measurement found.
+/// The results of one measurement.
 #[derive(Clone, Debug)]
 pub struct Report {
     /// The level of all operations.
@@ -31,7 +31,7 @@ pub struct Report {
     pub clients: usize,
     /// How long operations were counted.
     pub duration: Duration,
-    /// Per kind of operation that the mix has, what came of it.
+    /// The results for each kind of operation in the mix.
     pub operations: Vec<(Operation, Tally)>,
     /// The result of checking the reads.
     pub verdict: ReadCheck,
@@ -56,7 +56,7 @@ impl Report {
 pub struct LoadError {
     /// Keys whose write failed.
     pub failed: u64,
-    /// All keys.
+    /// The number of all keys.
     pub keys: u64,
 }
 
@@ -149,11 +149,11 @@ struct Start {
 
 /// The times of a measurement.
 struct Begun {
-    /// From here on operations are counted.
+    /// The time from which operations are counted.
     counted: Instant,
-    /// From here on none is begun.
+    /// The time from which no operation begins.
     end: Instant,
-    /// When they are due, in an open loop.
+    /// The arrival schedule of the operations, in an open loop.
     arrivals: Option<Arrivals>,
 }
 
@@ -238,7 +238,7 @@ struct Worker<'a, T> {
     ledger: &'a Ledger,
     judge: Judge,
     recorder: Option<Recorder<'a>>,
-    /// What is known of each key; kept only where it is needed for compare-and-sets.
+    /// The last known state of each key. Kept only if compare-and-sets need it.
     known: Option<HashMap<KeyNumber, Known>>,
     found: Found,
 }
@@ -350,7 +350,7 @@ impl<'a, T: Target> Worker<'a, T> {
         })
     }
 
-    /// What became of a write.
+    /// Records the outcome of a write.
     fn wrote(&mut self, stamp: &Stamp, value: Bytes, answer: &Answer) {
         match answer.ending {
             Ending::Ok => self.judge.acknowledged(self.ledger, stamp),

@@ -12,11 +12,11 @@ const DIGITS: u8 = 3;
 /// Violations kept to be shown; the others are only counted.
 const EXAMPLES_MAX: usize = 5;
 
-/// What came of the operations of one kind.
+/// The outcomes and latencies of the operations of one kind.
 #[derive(Clone, Debug)]
 pub struct Tally {
     micros: Histogram<u32>,
-    /// Operations that were answered, conflicts among them.
+    /// The number of operations that were answered, including conflicts.
     pub ok: u64,
     /// Compare-and-sets that were answered and changed nothing.
     pub conflicts: u64,
@@ -72,7 +72,7 @@ pub struct ReadCheck {
     pub verified: u64,
     /// Reads whose answer breaks a promise.
     pub violations: u64,
-    /// The first of those.
+    /// The first of the violations.
     pub examples: Vec<Violation>,
 }
 

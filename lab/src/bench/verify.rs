@@ -43,7 +43,7 @@ fn list(stamps: &[Stamp]) -> String {
     stamps.iter().map(Stamp::to_string).collect::<Vec<_>>().join(" and ")
 }
 
-/// What all workers of a run have sent and had acknowledged.
+/// The record of the writes that all workers of a run have sent, and of their acknowledgements.
 #[derive(Debug)]
 pub struct Ledger {
     run: u32,
@@ -118,7 +118,7 @@ impl Ledger {
         self.word(stamp.key).store(Acknowledged::UNJUDGED, Ordering::Release);
     }
 
-    /// Some write to the key that is acknowledged now, if the key can be judged.
+    /// Returns some write to the key that is acknowledged by now, if the key can be checked.
     fn acknowledged(&self, key: KeyNumber) -> Option<Stamp> {
         Acknowledged(self.word(key).load(Ordering::Acquire)).stamp(self.run, key)
     }
@@ -140,7 +140,7 @@ impl Ledger {
     }
 }
 
-/// What one worker's reads are held to.
+/// The checker of one worker's reads.
 #[derive(Debug)]
 pub(super) struct Judge {
     overlaps: bool,
@@ -148,7 +148,7 @@ pub(super) struct Judge {
     own: Option<HashMap<KeyNumber, Stamp>>,
 }
 
-/// What a read of one key must show, fixed when it begins.
+/// The writes that a read of one key must show, which are fixed when the read begins.
 #[derive(Debug)]
 pub(super) struct Expectation {
     key: KeyNumber,

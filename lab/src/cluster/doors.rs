@@ -6,19 +6,19 @@ use serde::Serialize;
 
 use super::ports::{Ports, Reservation};
 
-/// With this the doors begin in a configuration file. Nothing else follows them.
+/// The text with which the gateways' settings begin in a configuration file. Nothing else follows those settings.
 const HEADING: &str = "\n[redis]\n";
 
 /// The ports of one node's doors, on loopback.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct Doors {
-    /// For Redis clients, at the level of each bucket.
+    /// The port for Redis clients, at the level of each bucket.
     pub redis: u16,
-    /// For Redis clients, at `one`.
+    /// The port for Redis clients, at `one`.
     pub redis_one: u16,
-    /// For Redis clients, at `linearizable`.
+    /// The port for Redis clients, at `linearizable`.
     pub redis_linearizable: u16,
-    /// For HTTP and the console.
+    /// The port for HTTP and the console.
     pub http: u16,
 }
 
@@ -39,7 +39,7 @@ impl Doors {
         [self.redis, self.redis_one, self.redis_linearizable, self.http].map(|port| format!("127.0.0.1:{port}"))
     }
 
-    /// A configuration file with these doors in place of those that it had.
+    /// Returns the text of a configuration file with these gateway ports in place of its earlier ones.
     pub(super) fn written_into(self, config: &str) -> String {
         let [redis, one, linearizable, http] = self.addresses();
         let rest = config.split_once(HEADING).map_or(config, |(rest, _)| rest);

@@ -1,4 +1,4 @@
-//! Why a cluster could not do what it was asked to.
+//! The errors of a local cluster.
 
 use std::fmt;
 use std::io;

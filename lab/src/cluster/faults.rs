@@ -91,19 +91,19 @@ pub fn read_signed_ms(text: &str) -> Option<i64> {
 /// All faults of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FaultState {
-    /// From and to.
+    /// The links that are cut, each as sender and receiver.
     cuts: BTreeSet<(NodeId, NodeId)>,
     slow: BTreeMap<NodeId, Duration>,
     /// Round trips.
     latency: BTreeMap<Pair, Duration>,
     skew_ms: BTreeMap<NodeId, i64>,
     geography: BTreeMap<Pair, Duration>,
-    /// They give the round trip of pairs that have none of their own.
+    /// The regions, which give the round trip of node pairs that have none of their own.
     pub(super) regions: RegionSpec,
 }
 
 impl FaultState {
-    /// Nothing is broken; some pairs of nodes are far apart, by these round trips.
+    /// Creates a state without faults, in which the pairs of nodes in `geography` have these round trips.
     pub fn new(geography: BTreeMap<Pair, Duration>) -> Self {
         Self { geography, ..Self::default() }
     }
@@ -159,7 +159,7 @@ impl FaultState {
         others.flat_map(|(b, _)| self.regions.members(region).flat_map(|a| [(a, *b), (*b, a)])).collect()
     }
 
-    /// True when no node of a region has a link with `node`, in either direction.
+    /// Returns whether no node of `region` has a link with `node`, in either direction.
     pub fn parts(&self, region: Region, node: NodeId) -> bool {
         self.regions.members(region).all(|own| self.cuts.contains(&(own, node)) && self.cuts.contains(&(node, own)))
     }
@@ -227,22 +227,22 @@ impl FaultState {
         }
     }
 
-    /// True when nothing is broken.
+    /// Returns whether no fault is active.
     pub fn is_healed(&self) -> bool {
         self.cuts.is_empty() && self.slow.is_empty() && self.latency.is_empty() && self.skew_ms.is_empty()
     }
 
-    /// True when messages from or to `node` are lost.
+    /// Returns whether messages from or to `node` are lost.
     pub fn cuts_off(&self, node: NodeId) -> bool {
         self.cuts.iter().any(|(from, to)| *from == node || *to == node)
     }
 
-    /// True when messages from or to `node` are late by a fault that [`FaultState::heal`] mends.
+    /// Returns whether messages from or to `node` are delayed by a fault that [`FaultState::heal`] ends.
     pub fn delays(&self, node: NodeId) -> bool {
         self.slow.contains_key(&node) || self.latency.keys().any(|pair| pair.nodes().contains(&node))
     }
 
-    /// What `node` must be told about its links to `all` nodes.
+    /// Returns the faults that `node` must be told about, for its links to `all` nodes.
     pub fn of(&self, node: NodeId, all: impl IntoIterator<Item = NodeId>) -> Faults {
         let links = all.into_iter().filter(|other| *other != node).map(|other| (other, self.link(node, other)));
         Faults {

@@ -21,7 +21,7 @@ use super::error::ClusterError;
 use super::process::Files;
 use super::spec::{ClusterSpec, Dir, Facts};
 
-/// What a directory says of its cluster.
+/// The name of the file in which a directory describes its cluster.
 const DESCRIPTION: &str = "cluster.json";
 /// How the names of temporary directories begin.
 const PREFIX: &str = "quorate-";
@@ -37,7 +37,7 @@ pub(super) struct Home {
     temporary: Option<Temporary>,
 }
 
-/// Removed when dropped, unless somebody uses it.
+/// A temporary directory, which is removed when dropped unless a process uses it.
 #[derive(Debug)]
 struct Temporary {
     dir: TempDir,
@@ -49,14 +49,14 @@ struct Temporary {
 pub struct Stranger {
     /// The node.
     pub node: NodeId,
-    /// The process, as far as it has said.
+    /// The id of the process, if the process has recorded it.
     pub process: Option<u32>,
-    /// The data it uses, which stay where they are.
+    /// The data directory that the process uses, which is left in place.
     pub data: PathBuf,
 }
 
 impl Home {
-    /// Makes the directory, or finds it.
+    /// Creates the cluster's directory, or opens the existing one.
     pub(super) fn open(dir: &Dir) -> Result<Self, ClusterError> {
         match dir {
             Dir::Temporary => {
@@ -109,7 +109,7 @@ impl Home {
         node_directories(&self.path).map(|(node, _)| node)
     }
 
-    /// Removes what is temporary, unless a process uses it. The cluster's own must have ended.
+    /// Removes a temporary directory, unless a process uses it. The cluster's own processes must have ended.
     pub(super) fn close(mut self) -> Result<Vec<Stranger>, ClusterError> {
         let strangers = strangers(&self.path);
         match self.temporary.take() {
@@ -142,7 +142,8 @@ impl Temporary {
         Ok(Self { dir, _owned: owned })
     }
 
-    /// Leaves the directory to whoever uses it: from now on it looks like one that was meant to be kept.
+    /// Leaves the directory to the process that uses it. From now on the directory looks like one that was meant to be
+    /// kept.
     fn leave(self) {
         let path = self.dir.keep();
         // If it cannot be removed, a later sweep looks at the nodes' locks all the same.
@@ -189,7 +190,8 @@ fn sweep(parent: &Path) {
     }
 }
 
-/// All locks of a temporary directory that belongs to nobody any more; while they are held nobody can begin to use it.
+/// Takes all locks of a temporary directory that no longer has an owner. While the locks are held, nobody can begin to
+/// use the directory.
 fn abandoned(path: &Path) -> Option<Vec<File>> {
     described(&path.join(DESCRIPTION)).ok()?;
     let mut held = vec![locked(&path.join(OWNED))?];
@@ -202,7 +204,7 @@ fn abandoned(path: &Path) -> Option<Vec<File>> {
     Some(held)
 }
 
-/// The file, locked; none if it is not there, or somebody else holds it.
+/// Opens and locks a file. Returns `None` if the file does not exist, or another process holds the lock.
 fn locked(path: &Path) -> Option<File> {
     let file = File::open(path).ok()?;
     file.try_lock().ok()?;
@@ -214,7 +216,7 @@ fn described(path: &Path) -> Result<Facts, ClusterError> {
     serde_json::from_str(&text).map_err(|source| ClusterError::Description { path: path.to_owned(), source })
 }
 
-/// What a directory holds, if a cluster was kept there.
+/// Returns the description of the cluster that was kept in a directory, if there is one.
 pub fn kept(dir: &Path) -> Option<Facts> {
     described(&dir.join(DESCRIPTION)).ok()
 }

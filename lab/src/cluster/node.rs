@@ -17,7 +17,7 @@ pub struct Node {
     pub(super) doors: Option<Doors>,
     pub(super) files: Files,
     pub(super) process: Option<Process>,
-    /// The faults it has: those it was started with, or told later.
+    /// The node's current faults: those that it was started with, or was told later.
     pub(super) told: Faults,
 }
 
@@ -28,22 +28,22 @@ impl Node {
         Self { id, address: String::new(), doors: None, files, process: None, told: Faults::default() }
     }
 
-    /// Its name.
+    /// Returns the node's id.
     pub fn id(&self) -> NodeId {
         self.id
     }
 
-    /// Where it listens, as `host:port`.
+    /// Returns the address on which the node listens, as `host:port`.
     pub fn address(&self) -> &str {
         &self.address
     }
 
-    /// Where it listens for Redis clients and HTTP, if it does.
+    /// Returns the ports on which the node listens for Redis clients and HTTP, if it does.
     pub fn doors(&self) -> Option<Doors> {
         self.doors
     }
 
-    /// All addresses on which it listens.
+    /// Returns all addresses on which the node listens.
     pub(super) fn addresses(&self) -> impl Iterator<Item = String> {
         self.doors.into_iter().flat_map(Doors::addresses).chain([self.address.clone()])
     }
@@ -64,17 +64,17 @@ impl Node {
         &self.files.data
     }
 
-    /// What it wrote to stderr, over all its starts.
+    /// Returns the path of the file with the node's stderr, over all its starts.
     pub fn log(&self) -> &Path {
         &self.files.log
     }
 
-    /// Its configuration file.
+    /// Returns the path of the node's configuration file.
     pub fn config(&self) -> &Path {
         &self.files.config
     }
 
-    /// Its process, to be signalled.
+    /// Returns the node's process, so that it can be signalled.
     pub(super) fn process(&mut self) -> Result<&mut Process, ClusterError> {
         let node = self.id;
         self.process.as_mut().ok_or(ClusterError::NotRunning { node })

@@ -13,9 +13,9 @@ use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 /// Which ports the nodes of a cluster listen on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ports {
-    /// This one and those after it if all of them are free, otherwise any free ones.
+    /// This port and the following ones if all of them are free, otherwise any free ports.
     PreferredBase(u16),
-    /// Any free ones.
+    /// Any free ports.
     Free,
 }
 

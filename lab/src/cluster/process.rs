@@ -31,15 +31,15 @@ const STOPPED: char = 'T';
 /// How a node's process is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Life {
-    /// It runs.
+    /// The process runs.
     Running,
-    /// It is stopped, as by SIGSTOP.
+    /// The process is stopped, as by SIGSTOP.
     Paused,
     /// There is none.
     Dead,
 }
 
-/// What to run.
+/// The binary and the settings with which a node's process is started.
 #[derive(Debug)]
 pub(crate) struct Launch<'a> {
     pub(crate) binary: &'a Path,
@@ -47,9 +47,9 @@ pub(crate) struct Launch<'a> {
     pub(crate) log: &'a Path,
     pub(crate) settings: &'a [String],
     pub(crate) enable_faults: bool,
-    /// The faults it has from its first message on; none unless faults are enabled.
+    /// The faults that the node has from its first message on. There are none unless faults are enabled.
     pub(crate) faults: &'a Faults,
-    /// The rule that it breaks.
+    /// The planted bug with which the node runs, if any.
     pub(crate) bug: Option<Defect>,
     /// The data directory is new.
     pub(crate) init: bool,
@@ -106,7 +106,7 @@ impl Process {
         if self.paused { Life::Paused } else { Life::Running }
     }
 
-    /// How it ended, if it did.
+    /// Returns the exit status, if the process has ended.
     pub(crate) fn ended(&mut self) -> io::Result<Option<ExitStatus>> {
         self.child.try_wait()
     }
@@ -134,7 +134,7 @@ impl Process {
         Ok(())
     }
 
-    /// SIGKILL; returns when it is reaped.
+    /// Kills the process with SIGKILL, and returns when it is reaped.
     pub(crate) fn kill(mut self) -> io::Result<ExitStatus> {
         self.child.kill()?;
         self.child.wait()
@@ -198,7 +198,7 @@ impl Files {
         Self { config: dir.join("quorate.toml"), data: dir.join("data"), log: dir.join("log") }
     }
 
-    /// True when the node has never stored anything.
+    /// Returns whether the node has never stored anything.
     pub(crate) fn is_fresh(&self) -> bool {
         std::fs::read_dir(&self.data).map_or(true, |mut entries| entries.next().is_none())
     }

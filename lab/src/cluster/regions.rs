@@ -8,7 +8,8 @@ use std::time::Duration;
 use quorate_ring::{Copies, InvalidCopies, NodeId, REPLICAS_MAX, Region};
 use serde::{Deserialize, Serialize};
 
-/// By default regions lie on a line, at these round trips from the first. So three are 40, 80 and 120 ms apart.
+/// The default round trips from the first region to each region. Regions lie on a line, so three regions are 40, 80 and
+/// 120 ms apart.
 const PLACES_MS: [u64; REPLICAS_MAX as usize] = [0, 40, 120, 160, 200, 240, 280];
 /// Longer than any way around the earth, and short enough for heartbeats.
 const ROUND_TRIP_MAX: Duration = Duration::from_millis(500);
@@ -17,10 +18,10 @@ const ROUND_TRIP_MAX: Duration = Duration::from_millis(500);
 /// three nodes while the limit on copies allows it, and the rest one. The default has no regions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RegionSpec {
-    /// In the order in which they were written.
+    /// The regions with their numbers of copies, in the order in which they were written.
     copies: Vec<(Region, u8)>,
     pub(super) nodes: BTreeMap<NodeId, Region>,
-    /// Those that differ from the default, in both directions.
+    /// The round trips that differ from the default, in both directions.
     #[serde(skip)]
     round_trips: BTreeMap<[Region; 2], Duration>,
 }
@@ -61,7 +62,7 @@ fn listed(known: &BTreeSet<Region>) -> String {
 }
 
 impl RegionSpec {
-    /// True for a cluster without regions.
+    /// Returns whether the cluster has no regions.
     pub fn is_empty(&self) -> bool {
         self.copies.is_empty()
     }

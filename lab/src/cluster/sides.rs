@@ -39,7 +39,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use super::delay::delayed;
 use super::faults::FaultState;
 
-/// Who is separate from whom, shared by all clients. Clones are the same.
+/// The sides of a network partition, shared by all clients. Clones share one state.
 #[derive(Clone)]
 pub struct Sides {
     shared: Arc<Shared>,
@@ -57,18 +57,19 @@ struct State {
     faults: FaultState,
     /// The number of each node's side; a node that is not here is with everybody.
     side_of: BTreeMap<NodeId, usize>,
-    /// Those who wait, by the number of their gate.
+    /// The wakers of the waiting tasks, by the number of their gate.
     waiting: BTreeMap<u64, Waker>,
     gates: u64,
 }
 
 impl Sides {
-    /// All are together, on this machine's TCP. The addresses are those of the nodes, as clients will name them.
+    /// Creates an undivided network over this machine's TCP. The addresses are those of the nodes, as clients will name
+    /// them.
     pub fn new(addresses: impl IntoIterator<Item = (NodeId, String)>) -> Self {
         Self::over(Arc::new(Tcp), addresses)
     }
 
-    /// The same on another network.
+    /// Creates an undivided network over the network `inner`.
     pub fn over(inner: Arc<dyn Network>, addresses: impl IntoIterator<Item = (NodeId, String)>) -> Self {
         let nodes = addresses.into_iter().map(|(node, address)| (address, node)).collect();
         Self { shared: Arc::new(Shared { inner, state: Mutex::new(State { nodes, ..State::default() }) }) }

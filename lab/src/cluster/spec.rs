@@ -1,4 +1,4 @@
-//! What cluster to start, and the configuration files that follow from it.
+//! The specification of a cluster to start, and the configuration files that follow from it.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -23,16 +23,17 @@ const PARTITIONS_IN_REGIONS: u16 = 32;
 /// Where the nodes keep their data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Dir {
-    /// In a new directory, removed with the cluster.
+    /// The data is in a new directory, which is removed with the cluster.
     Temporary,
-    /// In this directory, which stays. If it holds a cluster of the same shape, that one is started again.
+    /// The data is in this directory, which stays. If the directory holds a cluster of the same shape, that cluster is
+    /// started again.
     Kept(PathBuf),
 }
 
 /// A bucket to declare. What is absent keeps the default of the configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct BucketSpec {
-    /// Its name.
+    /// The bucket's name.
     pub name: String,
     /// Home replicas per key.
     pub replicas: Option<u8>,
@@ -44,7 +45,7 @@ pub struct BucketSpec {
     pub blind_writes: Option<bool>,
     /// Whether a replica syncs a write before it acknowledges it.
     pub fsync_before_ack: Option<bool>,
-    /// Which writes it takes.
+    /// The kinds of write that the bucket accepts.
     pub write_mode: Option<WriteMode>,
 }
 
@@ -62,11 +63,11 @@ pub struct ClusterSpec {
     pub binary: PathBuf,
     /// How many nodes, named `n1` and so on.
     pub nodes: u16,
-    /// Where they keep their data.
+    /// The directory in which the nodes keep their data.
     pub dir: Dir,
-    /// Where they listen.
+    /// The ports on which the nodes listen.
     pub ports: Ports,
-    /// Whether they listen for Redis clients and HTTP too.
+    /// Whether the nodes also listen for Redis clients and HTTP.
     pub doors: bool,
     /// Whether faults can be made. Latencies need it too.
     pub enable_faults: bool,
@@ -82,7 +83,7 @@ pub struct ClusterSpec {
     pub settings: Vec<String>,
     /// Round trips between nodes, which stay when faults are healed.
     pub latency: Vec<(Pair, Duration)>,
-    /// Its regions, as [`ClusterSpec::in_regions`] sets them.
+    /// The cluster's regions, as [`ClusterSpec::in_regions`] sets them.
     pub regions: RegionSpec,
     /// How long starting, connecting and stopping may take before it counts as failed.
     pub patience: Duration,
@@ -109,7 +110,8 @@ impl ClusterSpec {
         }
     }
 
-    /// The same in these regions, if there are any. They decide the numbers of nodes and replicas.
+    /// Returns the specification with these regions, if there are any. The regions decide the numbers of nodes and
+    /// replicas.
     #[must_use]
     pub fn in_regions(self, regions: RegionSpec) -> Self {
         match regions.total() {
@@ -136,12 +138,12 @@ impl ClusterSpec {
     }
 }
 
-/// What a kept directory holds; a cluster with other facts cannot be started in it.
+/// The description of the cluster in a kept directory. A cluster with other facts cannot be started in that directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Facts {
     /// The cluster's name.
     pub cluster: String,
-    /// Number of nodes that it was founded with.
+    /// The number of nodes with which the cluster was founded.
     pub nodes: u16,
     /// Home replicas per key.
     pub replicas: u8,
@@ -151,10 +153,10 @@ pub struct Facts {
     /// by these addresses.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub members: BTreeMap<NodeId, SocketAddr>,
-    /// Some have joined or left.
+    /// Whether nodes have joined or left since the founding.
     #[serde(default)]
     pub has_changed: bool,
-    /// Its regions, with the nodes that are in them now.
+    /// The cluster's regions, with their current nodes.
     #[serde(default, skip_serializing_if = "RegionSpec::is_empty")]
     pub regions: RegionSpec,
 }
@@ -175,7 +177,7 @@ impl Facts {
         }
     }
 
-    /// True when both were founded alike, under whatever name.
+    /// Returns whether both clusters were founded with the same shape, under whatever name.
     pub(crate) fn same_shape(&self, other: &Self) -> bool {
         let shape = |facts: &Self| (facts.nodes, facts.replicas, facts.partitions, facts.regions.to_string());
         shape(self) == shape(other)
@@ -227,8 +229,8 @@ pub(crate) fn config_text<'a>(
     text
 }
 
-/// Threads for each of so many nodes. Were there more than cores, they would spend much of their time waking each
-/// other.
+/// Returns the number of worker threads for each of `nodes` nodes. With more threads than cores, the threads would
+/// spend much of their time waking each other.
 fn worker_threads(nodes: u16) -> usize {
     let cores = thread::available_parallelism().map_or(1, NonZero::get);
     (cores / usize::from(nodes)).max(1)

@@ -1,4 +1,4 @@
-//! Waiting until the nodes are as they should be: ask, and ask again, until it is true or the time-out ends.
+//! Waiting for a state of the nodes: polls them until the state is reached or the time-out ends.
 
 use std::time::Duration;
 
@@ -37,13 +37,14 @@ impl Cluster {
         self.wait_for_views(expected).await
     }
 
-    /// Waits until each running node has compared what it holds with all that it sees up.
+    /// Waits until each running node has finished an anti-entropy sync with every peer that it sees as up.
     pub(super) async fn wait_until_compared(&mut self) -> Result<(), ClusterError> {
         let until = Instant::now() + self.spec.patience;
         let has_compared = |status: Status| status.peers.iter().all(|peer| !peer.up || peer.compared_ms.is_some());
         while !self.look(&self.running()).await?.into_iter().all(|(_, answer)| answer.is_ok_and(has_compared)) {
             if Instant::now() >= until {
-                // It costs them a message for each write, and may have a reason that is to be looked at.
+                // A missing sync costs the nodes a message for each write, and may have a cause that is worth
+                // observing.
                 return Ok(());
             }
             sleep(LOOK_EVERY).await;
@@ -129,7 +130,7 @@ impl Cluster {
         }
     }
 
-    /// Asks the nodes how they are, all at once.
+    /// Asks the nodes for their status, all at once.
     async fn look(&mut self, ids: &[NodeId]) -> Result<Vec<(NodeId, Result<Status, LinkError>)>, ClusterError> {
         self.check()?;
         let nodes = ids.iter().filter_map(|id| self.nodes.get(id));

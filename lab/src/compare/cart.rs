@@ -21,43 +21,44 @@ use crate::arrivals::{Arrivals, Times, Turns};
 use crate::level::Levels;
 use crate::workload::{KeyNumber, Writer};
 
-/// How many of its items a client leaves in a cart before it takes the oldest out.
+/// The number of its own items that a client leaves in a cart before it takes the oldest out.
 const ITEMS_KEPT: usize = 2;
 
-/// What became of the changes of carts.
+/// The outcomes of the changes of carts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Kept {
     /// Changes that were acknowledged.
     pub done: u64,
-    /// Those that were refused, or met a conflict.
+    /// The number of changes that were refused, or met a conflict.
     pub refused: u64,
-    /// Those whose outcome is unknown.
+    /// The number of changes whose outcome is unknown.
     pub unknown: u64,
     /// Items that were put in, and are gone although nobody took them out.
     pub lost: u64,
     /// Items that were seen and taken out, and are there.
     pub back: u64,
-    /// Items that are there because their removal had not seen them, or all sendings of them.
+    /// The number of items that are still in a cart because their removal had not seen them, or not all attempts that
+    /// added them.
     pub missed: u64,
 }
 
-/// One level.
+/// The results of the cart workload at one level.
 #[derive(Clone, Debug, Serialize)]
 pub struct Carts {
     /// The level.
     pub level: String,
-    /// Of carts that are hashes.
+    /// The results for carts that are hashes.
     pub hash: Kept,
-    /// Of carts that are one value.
+    /// The results for carts that are one value.
     pub value: Kept,
-    /// Why the run was not what it was to be.
+    /// The reasons why the run did not go as planned.
     pub flaws: Vec<String>,
 }
 
-/// What a client has been told last of an item.
+/// The last state of an item that a client has been told.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Item {
-    /// It is in. A retry may have put it in twice.
+    /// The item is in the cart. A retry may have added it twice.
     In {
         was_retried: bool,
     },
@@ -66,11 +67,11 @@ enum Item {
     },
 }
 
-/// What one client has done with the carts of one form.
+/// The record of one client's changes to the carts of one form.
 #[derive(Default)]
 struct Basket {
     kept: Kept,
-    /// By key, and the item's number.
+    /// The states of the items, by key and item number.
     items: BTreeMap<(String, u64), Item>,
 }
 
@@ -226,7 +227,7 @@ impl Shopper {
         }))
     }
 
-    /// None upon a conflict.
+    /// Adds or removes an item in a cart that is one value. Returns `None` upon a conflict.
     async fn in_value(&self, key: &str, number: u64, adds: bool) -> Result<Option<Item>, Error> {
         let read = self.bucket.get(key).level(self.level.read.base()).scope(self.level.read.scope()).await?;
         let mut items = items(&read);

@@ -23,7 +23,7 @@ use crate::answer::{Answer, Ending, text};
 use crate::history::Action;
 use crate::level::Levels;
 
-/// Opens what answers say they have seen, if the cluster's secret is known.
+/// Opens the sealed contexts of answers, if the cluster's secret is known.
 #[derive(Clone, Debug)]
 pub(super) struct Contexts {
     pub(super) seal: ContextSeal,
@@ -31,7 +31,7 @@ pub(super) struct Contexts {
 }
 
 impl Contexts {
-    /// What a context has seen, if this cluster sealed it with the secret that is known.
+    /// Returns the dots that a context has seen, if this cluster sealed the context with the known secret.
     fn open(&self, key: &str, context: &Context) -> Option<Seen> {
         self.seal.open(self.bucket, key.as_bytes(), context.sealed()).ok()
     }
@@ -51,7 +51,7 @@ pub(super) struct Worker {
     notes: Vec<Note>,
 }
 
-/// When an operation was due, called and answered, and with which key.
+/// The key of an operation, and the times at which the operation was due, called and answered.
 #[derive(Clone, Copy)]
 struct Span {
     key: usize,
@@ -60,14 +60,14 @@ struct Span {
     returned: Instant,
 }
 
-/// What a put replaces.
+/// Selects the values that a put replaces.
 #[derive(Clone, Copy)]
 enum Put<'a> {
-    /// What its coordinator holds or reads.
+    /// The put replaces the values that its coordinator holds or reads.
     Blind,
-    /// The same, though the client decided on it by what it had just read.
+    /// The put is blind, although the client based it on a read that it had just made.
     BlindUpdate,
-    /// What was read, and nothing else.
+    /// The put replaces the values of this read, and nothing else.
     After(&'a Read),
 }
 
@@ -186,7 +186,7 @@ impl Actor for Worker {
         let due = self.notes.last().map(|read| due + read.returned.saturating_duration_since(read.called));
         if self.level.write != Level::Linearizable {
             let how = if self.blind_updates { Put::BlindUpdate } else { Put::After(&read) };
-            // It is noted, whatever became of it.
+            // The put is recorded, whatever its outcome.
             let _ = self.put(key, due, how).await;
             return;
         }

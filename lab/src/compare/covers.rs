@@ -11,12 +11,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_protocol::{Context, Dot};
 
-/// What is known of the puts of one key.
+/// The known versions and contexts of the puts of one key.
 #[derive(Debug, Default)]
 pub(super) struct Versions<'a> {
     /// The versions that anybody saw, by their values.
     dots: BTreeMap<&'a str, BTreeSet<Dot>>,
-    /// What the puts of these values had seen.
+    /// The context that the put of each value had seen.
     seen: BTreeMap<&'a str, &'a Context>,
 }
 

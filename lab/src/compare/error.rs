@@ -22,7 +22,7 @@ pub enum CompareError {
     Stage(#[from] StageError),
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// Somebody asked it to stop; faults were mended as far as they could be.
+    /// The comparison was asked to stop. Faults were healed as far as possible.
     #[error("asked to stop")]
     Stopped,
     #[error("cannot connect to the cluster")]

@@ -29,7 +29,7 @@ const DELAYS: &str = "quorate_peer_delay_seconds_bucket";
 const COMMITS: &str = "quorate_commit_duration_seconds_bucket";
 const HINTS: &str = "quorate_hints_pending";
 
-/// What was counted, of all nodes together.
+/// The counters of all nodes, added up.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Counted {
     /// Messages between nodes, without heartbeats.
@@ -155,8 +155,8 @@ fn bound(series: &str) -> Option<u64> {
     seconds.is_finite().then(|| whole(seconds * 1e9))
 }
 
-/// As many samples as a histogram counted, or as many in proportion: each in the middle of its bucket, on the scale of
-/// its bounds.
+/// Turns a histogram into samples: as many as the histogram counted, or fewer in proportion. Each sample lies in the
+/// middle of its bucket, on the scale of the bounds.
 ///
 /// `cumulated` has, by bound, how many were at or below it.
 fn samples(cumulated: &BTreeMap<u64, u64>) -> Vec<u64> {

@@ -1,4 +1,4 @@
-//! What clients did and saw, as they noted it; and the history that follows from the notes.
+//! The clients' notes of their operations and results, and the history that follows from the notes.
 //!
 //! Notes are kept in memory and written when all is over, so that writing disturbs nobody, and because what a write
 //! covered can be told only then: its context says which versions it replaced, and the notes of other operations say
@@ -16,20 +16,20 @@ use super::covers::Versions;
 use crate::answer::{Answer, Ending, text};
 use crate::history::{Action, Line, append, header_line, nanos};
 
-/// One operation.
+/// A client's note of one operation.
 #[derive(Clone, Debug)]
 pub(super) struct Note {
     pub(super) process: u64,
     pub(super) key: usize,
     pub(super) level: Arc<str>,
     pub(super) action: Action,
-    /// Its client computed this write from its last read.
+    /// Whether the client computed this write from its last read.
     pub(super) update: bool,
     pub(super) due: Option<Instant>,
     pub(super) called: Instant,
     pub(super) returned: Instant,
     pub(super) answer: Answer,
-    /// The values that it read or put, each with its version, if that is known.
+    /// The values that the operation read or put, each with its dot, where the dot is known.
     pub(super) dots: Vec<(String, Dot)>,
     /// The versions that a put had seen, if known.
     pub(super) seen: Option<Context>,
@@ -45,17 +45,19 @@ pub(super) struct Header {
     pub(super) faults: Vec<String>,
     pub(super) cluster: String,
     pub(super) replicas: u8,
-    /// From then on, in nanoseconds, all was healed and repaired; absent if that was not reached.
+    /// The time, in nanoseconds, from which all faults were healed and all repairs done. Absent if that was not
+    /// reached.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) quiet: Option<u64>,
-    /// The same moment, in place of `quiet`, if the store may lose writes. No promise is judged by it.
+    /// The time from which all was healed, in place of `quiet` if the store may lose writes. No promise is checked by
+    /// this time.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) settled: Option<u64>,
     /// Always `said`: every write that is an update is marked as one.
     pub(super) updates: &'static str,
     /// Positions of writes that were sent more than once, so that more than one sending may have been applied.
     pub(super) repeated: Vec<usize>,
-    /// Those of them whose earlier attempts the replicas may have forgotten.
+    /// The retried writes whose earlier attempts the replicas may have forgotten.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) forgotten_retries: Vec<usize>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -131,7 +133,7 @@ mod tests {
         Dot { actor: Actor::Node { node: NodeId(1), epoch: KeyEpoch(1) }, n }
     }
 
-    /// Held here because checkers, ours and others, read it.
+    /// This test fixes the history format, because checkers, ours and others, read that format.
     #[test]
     fn the_history_is_as_its_format_says() {
         let begin = Instant::now();

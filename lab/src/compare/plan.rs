@@ -7,15 +7,15 @@ use super::schedule::Planned;
 use crate::cluster::ClusterSpec;
 use crate::workload::{Distribution, KeyNumber, Mix, Operation, Workload, Writer};
 
-/// With inserts, one blind write in so many is an insert.
+/// With inserts, one blind write out of this many is an insert.
 const INSERT_EVERY: u64 = 4;
 /// Most inserts of one level. Long runs make them rarer.
 const INSERTS_MAX: u64 = 20_000;
 
-/// One comparison: every level gets the same.
+/// The plan of one comparison, which is the same for every level.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// Everything random follows from it: operations, faults, predictions.
+    /// The seed of all random choices: operations, faults and predictions.
     pub seed: u64,
     /// How long operations are due.
     pub window: Duration,
@@ -23,7 +23,7 @@ pub struct Plan {
     pub clients: u16,
     /// Number of keys.
     pub keys: u64,
-    /// Which of them are popular.
+    /// The distribution that decides which keys are popular.
     pub distribution: Distribution,
     /// Reads, blind writes, and updates: a read, and a write that replaces what was read and nothing else. An update's
     /// write is a compare-and-set where writes are linearizable, elsewhere a put with the read's context.
@@ -42,13 +42,13 @@ pub struct Plan {
     /// Whether an operation is refused if its client cannot begin it within the deadline. Otherwise a store that hangs
     /// during a fault answers the backlog afterwards, and looks more available than one that refuses at once.
     pub drops_late: bool,
-    /// All keys in a store that already runs begin with it.
+    /// The prefix of all keys that are used in a store that already runs.
     pub prefix: String,
     /// Makes and mends the faults of another store that already runs.
     pub fault_command: Option<String>,
 }
 
-/// What the levels are compared on.
+/// The cluster on which the levels are compared.
 #[derive(Clone, Debug)]
 #[expect(missing_docs, reason = "the variants say what their fields are")]
 pub enum WhichCluster {
@@ -64,7 +64,7 @@ impl Plan {
         format!("{}{:08x}:", self.prefix, rand::random::<u32>())
     }
 
-    /// The shared keys, and then those for inserts.
+    /// Returns the names of the shared keys, followed by the names of the keys for inserts.
     pub(super) fn key_names(&self, prefix: &str) -> Arc<[String]> {
         let width = self.keys.saturating_sub(1).to_string().len();
         let new = (0..self.inserts_max()).map(|key| format!("{prefix}new{key}"));
@@ -87,7 +87,7 @@ impl Plan {
         if self.inserts { INSERTS_MAX } else { 0 }
     }
 
-    /// What the clients do.
+    /// Returns the workload that the clients run.
     pub(super) fn workload(&self) -> Workload {
         let Self { seed, keys, distribution, mix, .. } = *self;
         Workload { seed, keys, distribution, mix, value_bytes: crate::workload::VALUE_BYTES_MIN }

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 
-/// What is being done.
+/// A phase of the run of one level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
     /// The cluster starts.
@@ -14,7 +14,7 @@ pub enum Phase {
     Loading,
     /// Operations are due, since then.
     Running(Instant),
-    /// Faults are mended, and what they left undone is done.
+    /// Faults are healed, and the nodes catch up on the work that the faults prevented.
     Mending,
     /// Every key is read for the last time.
     Reading,
@@ -34,12 +34,12 @@ impl Default for Progress {
 }
 
 impl Progress {
-    /// What is being done.
+    /// Returns the current phase of the run.
     pub fn phase(&self) -> Phase {
         *self.phase.lock()
     }
 
-    /// Operations that are over, whatever became of them.
+    /// Returns the number of operations that have ended, whatever their outcome.
     pub fn operations(&self) -> u64 {
         self.operations.load(Ordering::Relaxed)
     }

@@ -86,7 +86,7 @@ pub(super) struct Setup<'a> {
     pub(super) observer: Client,
     /// A client beside each node.
     pub(super) beside: Vec<Client>,
-    /// The region of each of them.
+    /// The region of each client in `beside`.
     homes: Vec<Option<Region>>,
     /// The regions of a cluster of our own. The round trips of another are not known.
     regions: Option<RegionSpec>,
@@ -98,7 +98,7 @@ pub(super) struct Setup<'a> {
 }
 
 impl<'a> Setup<'a> {
-    /// On a cluster of our own, or on the running one at these addresses.
+    /// Prepares the run of one level, on a cluster of our own or on the running cluster at `seeds`.
     async fn prepare(
         plan: &Plan,
         level: Levels,

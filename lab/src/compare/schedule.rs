@@ -39,9 +39,9 @@ use crate::cluster::RegionError;
 /// The nodes to which faults are done.
 #[derive(Clone, Copy, Debug)]
 pub struct Nodes<'a> {
-    /// All of them.
+    /// All nodes.
     pub all: &'a [NodeId],
-    /// The regions of those that have one.
+    /// The region of each node that has one.
     pub regions: &'a BTreeMap<NodeId, Region>,
 }
 
@@ -60,11 +60,11 @@ impl<'a> Nodes<'a> {
 /// A fault with its times, which count from the window's begin.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Planned {
-    /// The fault, and what it is done to.
+    /// The fault and its target.
     pub target: Target,
-    /// When it is made.
+    /// The time at which the fault is injected.
     pub from: Duration,
-    /// When it is mended.
+    /// The time at which the fault is healed.
     pub until: Duration,
 }
 
@@ -110,7 +110,7 @@ pub enum ScheduleError {
     AtOnce { pair: Box<[Planned; 2]> },
 }
 
-/// What a fault uses that another one cannot use, too.
+/// Returns the words for the resource that a fault uses, and that another fault cannot use at the same time.
 fn shared(target: &Target) -> &'static str {
     match target {
         Target::Kill(_) | Target::Pause(_) | Target::Slow { .. } | Target::Skew { .. } => "use the same process",
@@ -146,7 +146,7 @@ pub fn plan(faults: &Faults, nodes: Nodes<'_>, window: Duration, seed: u64) -> R
     if timed.is_empty() { steady::fill(&steady, nodes, window, seed) } else { stated(&timed, nodes, window, seed) }
 }
 
-/// Takes the times as they are.
+/// Plans faults whose requests state their times, and takes those times unchanged.
 fn stated(
     requests: &[&FaultRequest],
     nodes: Nodes<'_>,

@@ -50,16 +50,16 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// How long a running cluster may take until all nodes see each other again.
 const MENDED_WITHIN: Duration = Duration::from_secs(30);
 
-/// What became of one planned fault.
+/// The outcome of one planned fault.
 #[derive(Debug, Default)]
 pub struct Made {
-    /// When it was really made.
+    /// The time at which the fault was actually injected.
     pub begin: Option<Instant>,
-    /// When it was really mended.
+    /// The time at which the fault was actually healed.
     pub end: Option<Instant>,
-    /// Whether it was made, showed, and was mended.
+    /// Whether the fault was injected, had a visible effect, and was healed.
     pub took_effect: bool,
-    /// By what it showed, in a sentence with the figure; absent unless it took effect.
+    /// The evidence of the fault's effect, as a sentence with the figure. Absent unless the fault took effect.
     pub effect: Option<String>,
     /// Why it was not made or not mended, if so.
     pub trouble: Option<StageError>,

@@ -52,7 +52,7 @@ const NODES_MAX: usize = 9;
 /// Longest reply that is read.
 const REPLY_BYTES_MAX: usize = 1 << 20;
 
-/// What a mode is held to. Each includes those before it.
+/// The promise that a mode is checked against. Each promise includes the promises before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Promise {
@@ -67,7 +67,7 @@ pub enum Promise {
 }
 
 impl Promise {
-    /// Its name in reports.
+    /// Returns the promise's name in reports.
     pub fn name(self) -> &'static str {
         match self {
             Self::WrittenValues => "written-values",
@@ -81,9 +81,9 @@ impl Promise {
 /// One way to use a store: what a level is to Quorate.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Mode {
-    /// As after the colon of `--store`.
+    /// The mode's name, as it stands after the colon of `--store`.
     pub name: String,
-    /// What it is held to.
+    /// The promise that the mode is checked against.
     pub promise: Promise,
 }
 
@@ -92,18 +92,18 @@ pub struct Mode {
 pub struct Store {
     /// `valkey`, `redis`, `etcd`, or what an adapter says.
     pub name: String,
-    /// What it says of its version.
+    /// The version that the store reports.
     pub version: Option<String>,
     /// The modes to compare, in order.
     pub modes: Vec<Mode>,
     /// The number of its nodes.
     pub nodes: usize,
-    /// The addresses of its nodes, without logins, if it already runs.
+    /// The addresses of the store's nodes, without logins, if the store already runs.
     pub running: Option<Vec<String>>,
     driver: Driver,
 }
 
-/// What the clients of one store share.
+/// The state that the clients of one store share.
 #[derive(Clone, Debug)]
 enum Driver {
     Valkey(Arc<valkey::Topology>),
@@ -112,7 +112,7 @@ enum Driver {
 }
 
 impl Store {
-    /// Looks for a store, and writes nothing to it. One that does not run yet will have so many nodes.
+    /// Looks for a store, and writes nothing to it. A store that does not run yet will have `nodes` nodes.
     ///
     /// # Errors
     /// [`StoreError`] if its binary is missing, a node does not answer, or it has no such mode.

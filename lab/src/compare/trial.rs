@@ -31,12 +31,12 @@ use crate::workload::{KeyNumber, Operation};
 const CALM_BEFORE: Duration = Duration::from_millis(300);
 /// Operations that were due and could not begin within this time after the window never do.
 const LATE_MAX: Duration = Duration::from_secs(10);
-/// For so long after its start, a replica cannot tell that it knows all attempts of a new write: the allowance for
+/// The time after its start in which a replica cannot tell that it knows all attempts of a new write: the allowance for
 /// clocks, and as much again for delays.
 const FORGETFUL_AFTER_START: Duration = Duration::from_millis(2 * AHEAD_MS_MAX);
 /// A key that cannot be read at the end is tried so often.
 const LAST_READS_MAX: usize = 5;
-/// After so many such keys the others are not tried.
+/// After this many keys that cannot be read at the end, the other keys are not tried.
 const UNREAD_MAX: usize = 5;
 /// Search states per key, for checks of what a level does not promise. Fewer than `quorate check` allows: at weak
 /// levels many keys would use them all.
@@ -55,7 +55,8 @@ pub(super) trait Testbed {
     fn meters(&self) -> Option<Meters>;
     /// Makes and mends the faults at their times after `begin`.
     async fn play(&mut self, schedule: &[Planned], begin: Instant) -> Vec<Made>;
-    /// Our own processes go, and what was broken between them with them. Those of others are mended.
+    /// Ends a trial that was asked to stop. Our own processes are ended, and their faults end with them. Faults on the
+    /// processes of others are healed.
     async fn stopped(&mut self) -> CompareError;
     /// Mends everything, and waits until the nodes have caught up. Returns what kept it from that, such as a node that
     /// ended by itself: what was seen is judged all the same.
@@ -68,14 +69,14 @@ pub(super) trait Actor: Send + 'static {
     fn get(&mut self, key: usize, due: Option<Instant>) -> impl Future<Output = bool> + Send;
     /// Writes a new value blindly.
     fn set(&mut self, key: usize, due: Option<Instant>) -> impl Future<Output = Result<(), CompareError>> + Send;
-    /// Reads, and replaces what it read.
+    /// Reads a key, and replaces the values that were read.
     fn update(&mut self, key: usize, due: Instant) -> impl Future<Output = ()> + Send;
     /// Notes a read or write as refused, without sending it.
     fn give_up(&mut self, access: Access, key: usize, due: Instant);
     fn into_notes(self) -> Vec<Note>;
 }
 
-/// What history and report say of a testbed.
+/// The description of a testbed in the history and the report.
 pub(super) struct About {
     pub(super) level: LevelName,
     pub(super) cluster: String,
@@ -89,7 +90,7 @@ pub(super) struct About {
     pub(super) cluster_version: Option<u64>,
 }
 
-/// Writes the history to `file`, and returns what the checker needs beside it.
+/// Runs one trial and writes its history to `file`. Returns the facts that the checker needs beside the history.
 pub(super) async fn run(
     mut testbed: impl Testbed,
     plan: &Plan,
@@ -169,7 +170,7 @@ async fn record(
     })
 }
 
-/// What was done in the window.
+/// The record of the work that was done in the measured window.
 struct Worked {
     begin: Instant,
     notes: Vec<Note>,

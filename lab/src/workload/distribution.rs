@@ -26,7 +26,7 @@ pub enum Distribution {
 }
 
 impl Distribution {
-    /// Both of them.
+    /// All distributions.
     pub const ALL: [Self; 2] = [Self::Uniform, Self::Zipfian];
 }
 

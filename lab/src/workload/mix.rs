@@ -22,7 +22,7 @@ pub struct Mix {
      100, as in 50r50w, 40r40w20c, 50r50m or 100w"
 )]
 pub struct InvalidMix {
-    /// What was written.
+    /// The text that the user wrote.
     pub text: String,
 }
 
@@ -34,7 +34,7 @@ impl Mix {
     /// Compare-and-sets only.
     pub const CAS: Self = Self { reads: 0, writes: 0, cas: 100, modifies: 0 };
 
-    /// What an operation does that drew `percent`, below 100.
+    /// Returns the kind of operation for a random draw of `percent`, which is below 100.
     pub fn pick(self, percent: u8) -> Operation {
         match percent {
             percent if percent < self.reads => Operation::Get,

@@ -25,16 +25,16 @@ pub const VALUE_BYTES_MIN: usize = CHECKED_BYTES + 4;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Writer(pub u16);
 
-/// Which write made a value. Written `5e1f00c3.7.42`: run, writer, sequence.
+/// Identifies the write that made a value. A stamp is written `5e1f00c3.7.42`: run, writer, sequence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Stamp {
     /// Drawn per run, so that values of different runs differ.
     pub run: u32,
-    /// Who wrote it.
+    /// The writer of the value.
     pub writer: Writer,
     /// The writer's sequence number, from 1.
     pub sequence: u64,
-    /// The key it was written to.
+    /// The key to which the value was written.
     pub key: KeyNumber,
 }
 
@@ -42,7 +42,7 @@ pub struct Stamp {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a value of {bytes} bytes that no benchmark wrote, or that was changed afterwards")]
 pub struct Damaged {
-    /// Its length.
+    /// The length of the damaged value.
     pub bytes: usize,
 }
 
@@ -66,7 +66,7 @@ impl Stamp {
         value.freeze()
     }
 
-    /// Which write made this value.
+    /// Reads the stamp of the write that made this value.
     ///
     /// # Errors
     /// [`Damaged`] if it is not one of ours, unchanged.

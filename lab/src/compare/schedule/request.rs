@@ -1,4 +1,4 @@
-//! Faults as they are asked for: `KIND[:TARGET][@FROM-UNTIL]`, in a list with commas.
+//! Requests for faults: `KIND[:TARGET][@FROM-UNTIL]`, in a list with commas.
 //!
 //! | request | asks for |
 //! |---|---|
@@ -37,14 +37,14 @@ const SKEW_MS_MIN: u64 = 2 * AHEAD_MS_MAX;
 /// How the list of no faults is written.
 const NONE: &str = "none";
 
-/// What is to be done, as far as it was said.
+/// The requested fault, as far as the user has specified it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Wish {
     /// The seed picks the target.
     Any(FaultKind),
-    /// To this one.
+    /// The fault is done to this target.
     To(Target),
-    /// To cut this region off, whichever nodes it has.
+    /// This region is cut off, whichever nodes it has.
     Cut(Region),
 }
 
@@ -62,9 +62,10 @@ impl Wish {
 /// One fault that somebody asked for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FaultRequest {
-    /// What is to be done.
+    /// The requested fault.
     pub wish: Wish,
-    /// When, as times after the window's begin; the schedule's choice if absent. It ends after it begins.
+    /// The times of the fault, counted from the beginning of the window. If absent, the schedule chooses them. The end
+    /// is after the beginning.
     pub times: Option<Range<Duration>>,
 }
 
@@ -87,12 +88,12 @@ impl fmt::Display for FaultRequest {
 pub struct Faults(Vec<FaultRequest>);
 
 impl Faults {
-    /// One by one, as they were written.
+    /// Returns the requests in the order in which they were written.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &FaultRequest> {
         self.0.iter()
     }
 
-    /// True when nothing is to be broken.
+    /// Returns whether no fault is requested.
     pub fn is_none(&self) -> bool {
         self.0.is_empty()
     }

@@ -25,11 +25,11 @@ use super::{Nodes, Planned, ScheduleError};
 /// Calm before the first fault: there is something to compare with.
 const CALM_FIRST: Duration = Duration::from_millis(500);
 
-/// What is left over is given away in such pieces: times remain readable.
+/// Spare time is distributed in pieces of this length, so that the times remain readable.
 const STEP: Duration = Duration::from_millis(50);
 
-/// With regions, a silence and the calm after it last so much longer. Many pairs of nodes must notice, and the failure
-/// detector waits longer for far ones.
+/// With regions, a silence and the calm after it last longer by this many milliseconds. Many pairs of nodes must
+/// notice, and the failure detector waits longer for distant nodes.
 const LONGER_WITH_REGIONS_MS: u64 = 1_500;
 
 /// The least useful length of a fault. Silence is noticed after the heartbeat's time-out of 1.5 s at the next
@@ -124,7 +124,7 @@ impl<'a> Turns<'a> {
         regions[self.next % regions.len()]
     }
 
-    /// What is asked for, done to those whose turn it is.
+    /// Returns the target of a requested fault. If the request names no target, picks the nodes whose turn it is.
     pub(super) fn target(&mut self, wish: &Wish, random: &mut StdRng) -> Target {
         match wish {
             Wish::To(target) => target.clone(),

@@ -22,7 +22,7 @@ pub enum FaultKind {
     Partition,
     /// Messages from one node to another are lost, in this direction only.
     OneWay,
-    /// What a node sends to other nodes arrives late.
+    /// The messages that a node sends to other nodes arrive late.
     Slow,
     /// A node's wall clock is wrong.
     Skew,
@@ -31,7 +31,7 @@ pub enum FaultKind {
 }
 
 impl FaultKind {
-    /// All of them.
+    /// All kinds of fault.
     pub const ALL: [Self; 7] =
         [Self::Kill, Self::Pause, Self::Partition, Self::OneWay, Self::Slow, Self::Skew, Self::Cut];
 
@@ -51,7 +51,7 @@ impl fmt::Display for FaultKind {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("there is no fault {text:?}; write kill, pause, partition, one-way, slow, skew or cut")]
 pub struct UnknownKind {
-    /// What was written.
+    /// The text that the user wrote.
     pub text: String,
 }
 
@@ -63,7 +63,7 @@ impl FromStr for FaultKind {
     }
 }
 
-/// A fault and what it is done to.
+/// A fault and its target.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the variants say what their fields are")]
 pub enum Target {
@@ -75,7 +75,7 @@ pub enum Target {
     Partition(Vec<BTreeSet<NodeId>>),
     /// The lost direction.
     OneWay { from: NodeId, to: NodeId },
-    /// A sender whose messages arrive so much later.
+    /// A sender whose messages arrive later by `delay`.
     Slow { node: NodeId, delay: Duration },
     /// A wrong clock: so far ahead, or behind if negative.
     Skew { node: NodeId, skew_ms: i64 },
@@ -118,7 +118,7 @@ impl Target {
         }
     }
 
-    /// Adds what it does to links and clocks.
+    /// Adds the fault's effects on links and clocks to `faults`.
     pub(crate) fn add_to(&self, faults: &mut FaultState) -> Result<(), InvalidFault> {
         match self {
             Self::Kill(_) | Self::Pause(_) => Ok(()),
@@ -129,7 +129,7 @@ impl Target {
         }
     }
 
-    /// As a request spells it: without commas and blanks.
+    /// Returns the target as a request spells it: without commas and blanks.
     pub(super) fn spelling(&self) -> String {
         match self {
             Self::Kill(_) | Self::Pause(_) | Self::OneWay { .. } | Self::Cut { .. } => self.to_string(),

@@ -18,10 +18,10 @@ use crate::compare::schedule::{Planned, Target};
 
 /// How often a clock is asked before it is made wrong. Without an answer nothing can show afterwards.
 const ASKED_MAX: usize = 3;
-/// How long a process that was started again may take until it serves and another node sees it.
+/// The time that a restarted process may take until it serves and another node sees it.
 const BACK_WITHIN: Duration = Duration::from_secs(30);
 
-/// One fault.
+/// One scheduled fault, and its progress.
 #[derive(Debug)]
 pub(super) struct Act {
     target: Target,
@@ -34,9 +34,9 @@ pub(super) struct Act {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    /// It is to be made.
+    /// The fault is still to be injected.
     Due,
-    /// It was made, perhaps in part.
+    /// The fault was injected, perhaps only in part.
     Lasting,
     /// This process was started again at this moment.
     Returning(NodeId, Instant),
@@ -51,7 +51,7 @@ impl Act {
         Self { target: planned.target.clone(), from, until, phase: Phase::Due, evidence: None, made: Made::default() }
     }
 
-    /// When there is something to do next; never if it is over.
+    /// Returns the time of the fault's next step, or `None` if the fault is over.
     pub(super) fn next(&self, now: Instant) -> Option<Instant> {
         let shown = self.evidence.is_none() || self.made.effect.is_some();
         match self.phase {
@@ -82,7 +82,7 @@ impl Act {
         }
     }
 
-    /// What became of it.
+    /// Returns the outcome of the fault.
     pub(super) fn made(self) -> Made {
         let mut made = self.made;
         made.took_effect =

@@ -13,9 +13,9 @@ const LOOK_MAX: Duration = Duration::from_millis(500);
 /// A clock's error against the one here, within the time that asking took.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Offset {
-    /// At least so far ahead, in milliseconds; behind if negative.
+    /// The clock is ahead by at least this many milliseconds; behind if negative.
     pub(super) least_ms: i64,
-    /// At most so far ahead.
+    /// The clock is ahead by at most this many milliseconds.
     pub(super) most_ms: i64,
 }
 

@@ -22,7 +22,7 @@ use super::clock::Offset;
 use super::view::View;
 use crate::compare::schedule::Target;
 
-/// From this delay on, heartbeats may give up before they are answered.
+/// From this delay on, heartbeats may time out before they are answered.
 const HEARTBEAT_MAX: Duration = Duration::from_secs(1);
 /// How much further off a clock must be than time and its own past explain: half of the least skew.
 const CHANGE_MS_MIN: i64 = 500;
@@ -38,7 +38,7 @@ pub(super) struct Evidence {
 }
 
 impl Evidence {
-    /// Nothing is known but how it was before.
+    /// Starts to collect evidence for a fault, from the state before the fault.
     pub(super) fn new(target: Target, before: View, offset_before: Option<Offset>) -> Self {
         Self { target, before, offset_before, found: None }
     }
@@ -53,7 +53,7 @@ impl Evidence {
         self.before.boot(node)
     }
 
-    /// Looks at what the nodes said so long after the fault was made.
+    /// Looks for the fault's effect in a view that was taken the time `after` after the fault was injected.
     pub(super) fn look(&mut self, view: &View, after: Duration) {
         if self.found.is_some() {
             return;
@@ -124,13 +124,13 @@ impl Evidence {
     }
 }
 
-/// All links between nodes of different sides, in both directions.
+/// Returns all links between nodes of different sides, in both directions.
 pub(crate) fn across(sides: &[BTreeSet<NodeId>]) -> Vec<(NodeId, NodeId)> {
     let placed = || sides.iter().enumerate().flat_map(|(number, side)| side.iter().map(move |node| (number, *node)));
     placed().flat_map(|(side, a)| placed().filter(move |(other, _)| *other != side).map(move |(_, b)| (a, b))).collect()
 }
 
-/// A time as people say it: `640ms`, `1.6s`, `0.2ms`.
+/// Formats a duration for people: `640ms`, `1.6s`, `0.2ms`.
 pub(crate) fn told(time: Duration) -> String {
     match time.as_millis() {
         0..10 => format!("{:.1}ms", time.as_secs_f64() * 1_000.0),
@@ -259,7 +259,7 @@ mod tests {
         assert_eq!(after(-3_000, right, offset(-610, -605)), Some("n2's clock was 605ms behind the time".to_owned()));
         assert_eq!(after(3_000, right, offset(100, 900)), None, "the answer took so long that it may be right");
         assert_eq!(after(3_000, right, offset(-700, -690)), None, "wrong in the other direction");
-        // It was as wrong before.
+        // The clock was just as wrong before.
         assert_eq!(after(3_000, offset(2_700, 2_710), offset(2_600, 2_610)), None);
         assert_eq!(after(-3_000, offset(2_700, 2_710), offset(10, 20)), None);
     }

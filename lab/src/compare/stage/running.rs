@@ -1,8 +1,8 @@
 //! A cluster that runs already and is not ours: its links and clocks can be broken if its nodes take faults; its
 //! processes cannot.
 //!
-//! What its nodes had been told before, as the distances between them, stays: our faults come on top, and mending takes
-//! away only ours.
+//! The faults that the nodes had been told before, such as the distances between them, stay. Our faults come on top,
+//! and healing takes away only ours.
 
 use std::collections::BTreeMap;
 
@@ -19,13 +19,13 @@ use crate::cluster::{FaultState, InvalidFault, link};
 pub struct Running {
     cluster: String,
     addresses: BTreeMap<NodeId, String>,
-    /// What each node had been told before; of those that take faults.
+    /// The faults that each node had been told before, for the nodes that take faults.
     before: BTreeMap<NodeId, Faults>,
     faults: FaultState,
 }
 
 impl Running {
-    /// Looks at a cluster by its name and its nodes' addresses, as its topology says them.
+    /// Inspects a running cluster, given its name and its nodes' addresses as its topology reports them.
     ///
     /// # Errors
     /// [`StageError::Silent`] if a node does not answer.
@@ -78,13 +78,13 @@ impl Running {
         join_all(telling).await.into_iter().collect()
     }
 
-    /// True when nothing of ours is broken.
+    /// Returns whether none of our faults is active.
     pub(super) fn is_healed(&self) -> bool {
         self.faults.is_healed()
     }
 }
 
-/// One fault after another: a link is cut if either cuts it, and delays and errors of clocks add up.
+/// Combines two sets of faults: a link is cut if either set cuts it, and delays and clock skews add up.
 fn on_top(before: &Faults, ours: &Faults) -> Faults {
     let mut links = before.links.clone();
     for (node, fault) in &ours.links {

@@ -17,19 +17,19 @@ const ANSWER_MAX: Duration = Duration::from_millis(500);
 /// How one node sees another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct PeerView {
-    /// Whether it counts it as up.
+    /// Whether the observer counts the peer as up.
     pub(super) up: bool,
     /// The round trip of the last heartbeat.
     pub(super) round_trip: Option<Duration>,
 }
 
-/// What the nodes that answered said.
+/// The reports of the nodes that answered.
 #[derive(Clone, Debug)]
 pub(super) struct View {
-    /// When they were asked.
+    /// The time at which the nodes were asked.
     pub(super) at: Instant,
     boots: BTreeMap<NodeId, u32>,
-    /// By observer and peer.
+    /// How each observer sees each peer.
     sights: BTreeMap<(NodeId, NodeId), PeerView>,
 }
 
@@ -44,7 +44,7 @@ impl View {
         view
     }
 
-    /// Nobody was asked.
+    /// Creates an empty view, for which no node was asked.
     pub(super) fn at(at: Instant) -> Self {
         Self { at, boots: BTreeMap::new(), sights: BTreeMap::new() }
     }
@@ -67,7 +67,7 @@ impl View {
         self.boots.get(&node).copied()
     }
 
-    /// How one node sees another, if it answered.
+    /// Returns how `observer` sees `peer`, if the observer answered.
     pub(super) fn sight(&self, observer: NodeId, peer: NodeId) -> Option<PeerView> {
         self.sights.get(&(observer, peer)).copied()
     }

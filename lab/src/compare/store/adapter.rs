@@ -24,7 +24,7 @@ use super::local::{Launch, Place};
 use super::session::{Call, Op, Reply, patiently};
 use super::{CallError, Driver, Mode, REPLY_BYTES_MAX, Store, StoreError};
 
-/// Requests that wait for the adapter to read them. Beyond it callers wait.
+/// The maximum number of requests that wait for the adapter to read them. Beyond this limit, callers wait.
 const QUEUED_MAX: usize = 64;
 
 #[derive(Debug)]
@@ -40,7 +40,7 @@ pub(super) struct Adapter {
 struct State {
     last_id: u64,
     waiting: BTreeMap<u64, oneshot::Sender<Value>>,
-    /// Why it is of no more use.
+    /// The reason why the adapter is no longer usable.
     broken: Option<String>,
 }
 

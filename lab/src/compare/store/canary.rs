@@ -22,12 +22,12 @@ const ROUND_EVERY: Duration = Duration::from_millis(150);
 /// A node that takes longer does not answer.
 const ANSWER_MAX: Duration = Duration::from_millis(500);
 
-/// What the canaries have shown so far. Each moment is the begin of a call.
+/// The observations of the canaries so far. Each time is the beginning of a call.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Seen {
     /// The last read that each node answered.
     pub(super) answered: BTreeMap<NodeId, Instant>,
-    /// The last one that it did not.
+    /// The last read that each node did not answer.
     pub(super) silent: BTreeMap<NodeId, Instant>,
     /// The last write at one node that another one has shown.
     pub(super) arrived: BTreeMap<Link, Instant>,

@@ -38,16 +38,16 @@ const LOOKS_MAX: usize = 20;
 const LOOK_MAX: Duration = Duration::from_secs(2);
 /// How long the owner's command may take.
 const COMMAND_MAX: Duration = Duration::from_secs(60);
-/// No write may cross a partition for so long, before it counts as one.
+/// A partition counts as effective once no write has crossed it for this long.
 const APART_MIN: Duration = Duration::from_millis(800);
-/// What "just before" means.
+/// The longest time before a fault that still counts as "just before".
 const RECENT: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub(in crate::compare) struct Deployment {
     name: String,
     pub(super) access: Access,
-    /// All keys begin with it.
+    /// The prefix of all keys.
     pub(super) prefix: String,
     canaries: Canaries,
     /// `None` if the store was already running.
@@ -58,7 +58,7 @@ pub(in crate::compare) struct Deployment {
 }
 
 impl Deployment {
-    /// Starts the store unless it runs, and waits until its nodes agree.
+    /// Starts the store unless it already runs, and waits until its nodes agree.
     pub(super) async fn open(store: &Store, mode: &Mode, plan: &Plan) -> Result<Self, StoreError> {
         let (local, driver, addresses, prefix) = match &store.running {
             Some(addresses) => (None, store.driver.clone(), addresses.clone(), plan.unused_prefix()),
@@ -129,7 +129,7 @@ impl Deployment {
         Ok(self.settle().await?)
     }
 
-    /// By what a fault that was made at `begin` has shown, if it has.
+    /// Describes the visible effect of a fault that was injected at `begin`, if the fault has had one.
     pub(in crate::compare) fn effect(&self, target: &Target, begin: Instant) -> Option<String> {
         let (_, asked, before) = self.active.iter().find(|(active, ..)| active == target)?;
         let now = self.canaries.seen();

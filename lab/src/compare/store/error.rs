@@ -9,7 +9,7 @@ use quorate_ring::NodeId;
 use super::NODES_MAX;
 use crate::compare::FaultKind;
 
-/// What was asked for cannot be done. Nothing was written.
+/// The error for a store that cannot be compared as requested. Nothing was written.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages say it")]
 pub enum InvalidStore {
@@ -76,7 +76,7 @@ pub enum StoreError {
     CommandHangs { arguments: String, within: Duration },
 }
 
-/// One call failed.
+/// The error of one failed call.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages say it")]
 pub enum CallError {
@@ -84,13 +84,13 @@ pub enum CallError {
     Io(#[from] io::Error),
     #[error("no answer in time")]
     Timeout,
-    /// It was not applied.
+    /// The store refused the call, which was not applied.
     #[error("it refused: {words}")]
     Refused { words: String },
-    /// It was not applied.
+    /// The store refused the login, so the call was not applied.
     #[error("it refused the login: {words}; write USER:PASSWORD@HOST:PORT, or set {variable}")]
     Login { words: String, variable: &'static str },
-    /// It may have been applied.
+    /// The call failed, and may have been applied.
     #[error("it failed: {words}")]
     Failed { words: String },
     #[error("its answer is not {expected}")]

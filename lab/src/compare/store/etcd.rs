@@ -84,7 +84,7 @@ pub(super) fn launch(places: &[Place]) -> Vec<Launch> {
 pub(super) struct Client {
     members: Arc<Members>,
     network: Arc<dyn Network>,
-    /// By address. A connection in use is taken out, and closes if its call is given up.
+    /// The idle connections, by address. A connection in use is taken out, and closes if its call is given up.
     idle: BTreeMap<String, Connection>,
 }
 

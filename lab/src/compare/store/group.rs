@@ -16,7 +16,7 @@ use super::StoreError;
 /// The kernel sends SIGHUP to an orphaned group that has a stopped member.
 const GUARD: &str = "trap '' HUP; read -r line; kill -s KILL 0";
 
-/// A program and all that it starts. Dropping it kills them.
+/// A program and all processes that it starts. Dropping the group kills them.
 #[derive(Debug)]
 pub(super) struct Group {
     guard: Guard,

@@ -26,16 +26,16 @@ const LOG_LINES_MAX: usize = 8;
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct Place {
     pub(super) dir: PathBuf,
-    /// It may listen on these. Clients use the first.
+    /// The ports on which the node may listen. Clients use the first.
     pub(super) ports: [u16; 2],
-    /// Other nodes reach those ports through these.
+    /// The proxy ports through which other nodes reach `ports`.
     pub(super) proxies: [u16; 2],
 }
 
 /// A program with its arguments, and the position of its node.
 pub(super) type Launch = (usize, Vec<String>);
 
-/// Dropping it ends the processes, and then removes their files.
+/// The local processes of a store. Dropping this value ends the processes, and then removes their files.
 #[derive(Debug)]
 pub(super) struct Local {
     /// The server of each node, in order; then other processes, which get no signals. `None` is dead.
@@ -111,7 +111,7 @@ impl Local {
         let log = OpenOptions::new().create(true).append(true).open(self.places[*at].dir.join("log"))?;
         let mut command = Command::new(&words[0]);
         command.args(&words[1..]).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
-        // These are meant for the user's own etcd, and may name its data.
+        // Such variables are meant for the user's own etcd, and may name its data.
         let is_setting = |name: &str| name.starts_with("ETCD_") && name != "ETCD_UNSUPPORTED_ARCH";
         for (name, _) in std::env::vars_os().filter(|(name, _)| is_setting(&name.to_string_lossy())) {
             command.env_remove(name);

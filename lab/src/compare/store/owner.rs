@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use nix::unistd::{Pid, getpgid};
 
-/// The table of sockets can skip a row while it changes, so it is read up to so many times.
+/// The table of sockets can skip a row while it changes, so the table is read up to this many times.
 const READS_MAX: usize = 3;
 
 /// The one of these groups that connected from port `from` to port `to`.
@@ -22,7 +22,7 @@ pub(super) fn of(from: u16, to: u16, groups: &[Pid]) -> Option<Pid> {
     })
 }
 
-/// What a file descriptor of that socket links to.
+/// Returns the link target of a file descriptor for the socket from port `from` to port `to`.
 fn socket(table: &str, from: u16, to: u16) -> Option<PathBuf> {
     let [from, to] = [from, to].map(|port| format!(":{port:04X}"));
     let rows = BufReader::new(File::open(table).ok()?).lines().map_while(Result::ok);

@@ -33,7 +33,7 @@ const CONNECTIONS_MAX: usize = 256;
 /// Pause after a failed accept.
 const ACCEPT_AGAIN_AFTER: Duration = Duration::from_millis(50);
 
-/// From and to.
+/// A directed link: the sender and the receiver.
 pub(super) type Link = (NodeId, NodeId);
 
 /// The links between all nodes.
@@ -42,7 +42,7 @@ pub(super) struct Proxy {
     pub(super) faults: watch::Sender<FaultState>,
     /// The node of each process group.
     pub(super) groups: Mutex<BTreeMap<Pid, NodeId>>,
-    /// When each link last held back or delayed something.
+    /// The time at which each link last held back or delayed data.
     hindered: Mutex<BTreeMap<Link, Instant>>,
 }
 

@@ -1,4 +1,4 @@
-//! Stores as they are asked for: `NAME[:MODE+..]` in a list with commas. The last may end in `=ADDRESS,..`.
+//! Requests for stores: `NAME[:MODE+..]` in a list with commas. The last item may end in `=ADDRESS,..`.
 
 use std::fmt;
 
@@ -18,7 +18,7 @@ pub enum Choice {
 /// Another store that somebody asked for.
 #[derive(Clone, Debug)]
 pub struct StoreRequest {
-    /// Its name, as written.
+    /// The store's name, as the user wrote it.
     pub name: String,
     /// Empty: all that it has.
     pub(super) modes: Vec<String>,

@@ -21,7 +21,7 @@ use crate::compare::trial::{self, About, Actor, Testbed};
 use crate::compare::{CompareError, Phase, Plan, Planned, Progress};
 use crate::history::Action;
 
-/// What a history's header has in place of `quiet`, if the store may lose writes.
+/// The member that a history's header has in place of `quiet`, if the store may lose writes.
 pub const SETTLED: &str = "settled";
 
 /// Runs one mode, and writes its history to `file`. Returns what the checker needs beside that history.
@@ -117,7 +117,7 @@ struct Worker {
     process: u64,
     session: Session,
     route: Route,
-    /// Of reads and of writes.
+    /// The levels of reads and of writes.
     levels: [Arc<str>; 2],
     uses_cas: bool,
     keys: Arc<[String]>,
@@ -188,7 +188,7 @@ impl Actor for Worker {
         let Ok(Reply::Ok(found)) = self.call(Op::Read, key, Some(due), false).await else { return };
         let value = &self.next_value();
         let op = if self.uses_cas { Op::Cas { expect: found.as_deref(), value } } else { Op::Write { value } };
-        // It is noted, whatever became of it.
+        // The write is recorded, whatever its outcome.
         let _ = self.call(op, key, Some(due + called.elapsed()), true).await;
     }
 

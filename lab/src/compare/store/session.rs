@@ -21,7 +21,7 @@ use crate::cluster::Sides;
 /// How long a client avoids a node that did not answer.
 const AVOID_FOR: Duration = Duration::from_secs(1);
 
-/// What is done to a key.
+/// An operation on a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "op", rename_all = "lowercase")]
 pub(super) enum Op<'a> {
@@ -34,9 +34,9 @@ pub(super) enum Op<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Route {
-    /// As the mode says. Only these calls are measured.
+    /// The call is routed as the mode says. Only such calls are measured.
     Mode,
-    /// At this node alone. A read returns the node's own copy.
+    /// The call goes to this node alone. A read returns the node's own copy.
     Local,
     /// A read returns the newest value that the store has.
     Latest,

@@ -56,7 +56,7 @@ pub(super) async fn find(name: &str, endpoints: &[Endpoint], nodes: usize) -> Re
     Ok(Store { name: name.to_owned(), version, modes, nodes, running, driver: Driver::Valkey(Arc::new(topology)) })
 }
 
-/// Asks each endpoint what it is. Also returns a version.
+/// Asks each endpoint for its role, and returns the topology. Also returns a server version.
 async fn survey(endpoints: &[Endpoint]) -> Result<(Topology, Option<String>), StoreError> {
     let password = ["VALKEYCLI_AUTH", "REDISCLI_AUTH"].into_iter().find_map(|name| std::env::var(name).ok());
     let usual = endpoints[0].login.clone().or(password.map(|password| Login { user: String::new(), password }));

@@ -12,7 +12,7 @@ use crate::compare::store::request::Endpoint;
 use crate::compare::store::session::{Call, Op, Reply, Route};
 use crate::compare::store::{CallError, node_at};
 
-/// How long a client believes its Sentinel before it asks again. This stands in for a subscription.
+/// The time for which a client trusts its Sentinel's answer before asking again. This stands in for a subscription.
 const PRIMARY_KNOWN_FOR: Duration = Duration::from_millis(500);
 /// Compare-and-set. It returns what it found; the empty text stands for an absent key.
 const CAS: &str = "local found = redis.call('GET', KEYS[1]) \
@@ -21,7 +21,8 @@ const CAS: &str = "local found = redis.call('GET', KEYS[1]) \
 pub(in crate::compare::store) struct Client {
     topology: Arc<Topology>,
     network: Arc<dyn Network>,
-    /// By address. A connection in use is taken out, so that no late reply answers the next command.
+    /// The idle connections, by address. A connection in use is taken out, so that no late reply answers the next
+    /// command.
     idle: BTreeMap<String, Connection>,
     primary: Option<(Endpoint, Instant)>,
 }
@@ -118,7 +119,8 @@ impl Client {
     }
 }
 
-/// Waits until so many replicas have the last write. The primary has it already, so no failure here is a refusal.
+/// Waits until `replicas` replicas have the last write. The primary already has the write, so no failure here is a
+/// refusal.
 async fn wait(connection: &mut Connection, replicas: usize, timeout_ms: u64) -> Result<(), CallError> {
     let words = match connection.ask(&["WAIT", &replicas.to_string(), &timeout_ms.to_string()]).await {
         Ok(count) if count.text().and_then(|count| count.parse().ok()) >= Some(replicas) => return Ok(()),

@@ -7,7 +7,7 @@ use crate::compare::store::local::{Launch, Place};
 use crate::compare::store::request::Endpoint;
 
 const SERVICE: &str = "compare";
-/// Each write is synced before it is acknowledged, as in Quorate and etcd.
+/// The settings of each server. Each write is synced before it is acknowledged, as in Quorate and etcd.
 const SERVER: &str = "appendonly yes\nappendfsync always\nsave \"\"\nrepl-diskless-sync-delay 0\n\
     repl-ping-replica-period 1\n";
 /// Sentinel's own timers suit faults of minutes. Those of a comparison last seconds.
