@@ -3,8 +3,8 @@
 //! **Promise.** Both requests describe a state, so repeating one does no harm, and any number of programs may send the
 //! same one at once. When a request succeeds, all nodes that are up know the bucket.
 //!
-//! **Rights.** The requests are those of `quorate bucket`, over the same kind of connection. So the node checks the
-//! right `admin:BUCKET` or the cluster's secret, and writes the audit log, as it does for the command line.
+//! **Rights.** The client sends the same requests as `quorate bucket`, over the same kind of connection. So the node
+//! checks the right `admin:BUCKET` or the cluster's secret, and writes the audit log, as it does for the command line.
 //!
 //! **Rules.** A request takes one or two layout changes: first the bucket, then its feed.
 //! - *For each change*: read the newest layout, work out the change from that layout, and send it with the layout's
@@ -96,7 +96,8 @@ impl CreateBucket {
         self
     }
 
-    /// Gives the bucket a change feed that keeps its entries for so long, also if the bucket exists without a feed.
+    /// Gives the bucket a change feed that keeps its entries for the duration `keep`. A bucket that already exists
+    /// without a feed gets one too.
     pub fn feed(mut self, keep: Duration) -> Self {
         self.wanted.feed = Some(keep);
         self
@@ -147,13 +148,13 @@ pub struct EnableFeed {
 }
 
 impl EnableFeed {
-    /// As [`CreateBucket::deadline`].
+    /// Sets the deadline of this request, like [`CreateBucket::deadline`].
     pub fn deadline(mut self, deadline: Duration) -> Self {
         self.request.deadline = deadline;
         self
     }
 
-    /// As [`CreateBucket::secret`].
+    /// Authorises this request with the cluster's secret, like [`CreateBucket::secret`].
     pub fn secret(mut self, secret: &str) -> Self {
         self.request.prove(secret);
         self
@@ -176,7 +177,7 @@ impl IntoFuture for EnableFeed {
     }
 }
 
-/// What both requests have.
+/// The settings that `CreateBucket` and `EnableFeed` have in common.
 #[derive(Clone, Debug)]
 struct Request {
     client: Client,
@@ -229,7 +230,7 @@ impl Wanted {
         Ok(change)
     }
 
-    /// Refuses to change a feed that is on: its consumers may count on its entries.
+    /// Refuses to change the retention of a feed that is already on, because consumers may count on the feed's entries.
     fn check_feed(&self, layout: &Layout, name: &BucketName) -> Result<(), BucketProblem> {
         match self.feed.zip(layout.feed(name.id())) {
             Some((keep, feed)) if keep.as_millis() != u128::from(feed.keep_ms) => Err(BucketProblem::Exists),
@@ -254,7 +255,8 @@ struct Operator<'a> {
     until: Instant,
     /// Unknown once a change, or a part of the request, may have been applied.
     outcome: Outcome,
-    /// A node for each attempt that it has not finished. Such a node may be cut off from its peers.
+    /// The nodes that failed to finish an attempt, listed once for each attempt. These nodes may be cut off from their
+    /// peers.
     failed: Vec<NodeId>,
 }
 
@@ -321,8 +323,8 @@ impl<'a> Operator<'a> {
         Ok(answer??)
     }
 
-    /// The newest layout, and a node that has it. All programs prefer the same node, which takes their changes in
-    /// turn; several nodes would compete for each epoch.
+    /// Returns the newest layout, and a node that has that layout. All programs prefer the same node, which applies
+    /// their changes in turn; several nodes would compete for each epoch.
     async fn newest(&self) -> Result<(NodeId, Arc<Layout>), BucketProblem> {
         let own = self.client.inner.link_settings.local.as_ref().map(|node| vec![node.id()]);
         let mut nodes = own.unwrap_or_else(|| self.client.nodes());

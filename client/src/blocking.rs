@@ -29,7 +29,7 @@ use tokio::runtime::{Builder, Handle};
 #[doc(hidden)]
 pub use crate::compat::blocking::{Bucket, Call, Client, Iter, JsonBucket, StartError};
 
-/// What the clients of a process without async run on. The first call starts it.
+/// Returns the runtime on which the clients of a program without async run. The first call starts the runtime.
 pub(crate) fn runtime() -> io::Result<&'static Handle> {
     static RUNTIME: LazyLock<io::Result<Handle>> = LazyLock::new(|| {
         let runtime = Builder::new_current_thread().enable_all().build()?;
@@ -42,7 +42,7 @@ pub(crate) fn runtime() -> io::Result<&'static Handle> {
 
 /// Waits for whatever could be awaited.
 pub trait Wait: IntoFuture {
-    /// Blocks this thread until it ends.
+    /// Blocks this thread until the operation ends, and returns the result.
     ///
     /// # Panics
     /// When called from within an async task, because that would stop all others of its thread. Also if the system had

@@ -1,4 +1,4 @@
-//! A bucket: a named key space, and how its operations are done unless they say otherwise.
+//! Buckets: a bucket is a named key space, with default settings for the operations on its keys.
 
 use std::future::IntoFuture;
 use std::sync::Arc;
@@ -46,12 +46,12 @@ pub(crate) async fn at_once<F: IntoFuture>(operations: impl Iterator<Item = F>) 
     iter(operations.map(IntoFuture::into_future)).buffered(AT_ONCE_MAX).collect().await
 }
 
-/// A key that borrows nothing, so that a future which holds it can be spawned.
+/// Copies a key into owned bytes, so that a future which holds the key can be spawned.
 fn copied(key: &impl AsRef<[u8]>) -> Bytes {
     Bytes::copy_from_slice(key.as_ref())
 }
 
-/// One bucket of the cluster. Cheap to clone.
+/// A handle to one bucket of the cluster. Cheap to clone.
 ///
 /// ```no_run
 /// # async fn example(kv: quorate_client::Client) -> Result<(), quorate_client::Error> {
@@ -87,7 +87,7 @@ impl Bucket {
         self
     }
 
-    /// As [`at_level`](Self::at_level), for a level without a scope.
+    /// Sets the consistency level of this handle. Like [`at_level`](Self::at_level), but takes a level without a scope.
     #[must_use]
     pub fn level(mut self, level: Level) -> Self {
         self.settings.set_level(level);
@@ -101,7 +101,7 @@ impl Bucket {
         self
     }
 
-    /// As [`level`](Self::level) and [`scope`](Self::scope) together.
+    /// Sets both the [`level`](Self::level) and the [`scope`](Self::scope) of this handle.
     #[must_use]
     pub fn at(self, level: ScopedLevel) -> Self {
         self.level(level.base()).scope(level.scope())
@@ -137,16 +137,17 @@ impl Bucket {
         self
     }
 
-    /// The only node that reads and writes through this value are sent to, whoever owns the key; it coordinates, or
-    /// hands a write on to a home replica that it reaches. To look at a cluster from one side: without it the client
-    /// goes where it gets an answer.
+    /// Sends all reads and writes of this handle to `node` only, whichever nodes own the key. That node coordinates, or
+    /// forwards a write to a home replica that it can reach. Use this to look at a cluster from one side: by default
+    /// the client goes to any node that answers.
     #[must_use]
     pub fn via(mut self, node: NodeId) -> Self {
         self.settings.via = Some(node);
         self
     }
 
-    /// For gateways: the one write through this value has an id that their client has made, and is its first attempt.
+    /// For gateways: gives the one write through this handle an operation id that the gateway's client has made, and
+    /// marks the write as the first attempt of that operation.
     #[doc(hidden)]
     #[must_use]
     pub fn first_attempt(mut self, op: OpId) -> Self {
@@ -175,19 +176,20 @@ impl Bucket {
         Get::new(self.target(key))
     }
 
-    /// Reads at `quorum` in place of `within:T`, for those who were told of a change: no node may tell of it again.
+    /// Reads a key at `quorum` in place of `within:T`, for a caller that was notified of a change. A stale read could
+    /// lose the change, because no node might report it again.
     pub(crate) fn read_without_bound(&self, key: &[u8]) -> Get {
         let (get, level) = (self.get(key), self.scoped(self.settings.level.unwrap_or(Level::Quorum)));
         if level.scope().bound().is_some() { get.at_level(level.base()) } else { get.scope(self.settings.scope) }
     }
 
-    /// For gateways: reads a key, and takes steps on a copy of it.
+    /// For gateways: reads a key, and applies `steps` to a copy of its value.
     #[doc(hidden)]
     pub fn query(&self, key: impl AsRef<[u8]>, steps: Vec<Step>) -> Ask {
         Ask { target: self.target(key), steps }
     }
 
-    /// For gateways: the whole answer to a query, in pages of one version.
+    /// For gateways: reads the whole answer to a query, in pages that all come from one version of the key.
     #[doc(hidden)]
     pub fn entries(&self, key: impl AsRef<[u8]>, query: Query) -> Entries {
         Entries::new(self.target(key), query)
@@ -232,7 +234,7 @@ impl Bucket {
         self.write_bodies(pairs.into_iter().map(|(key, value)| (key, Body::Value(value.into_bytes()))), None)
     }
 
-    /// As [`write_many`](Self::write_many). Each value expires after `ttl`.
+    /// Writes several keys like [`write_many`](Self::write_many), and lets each value expire after `ttl`.
     pub fn write_many_for(
         &self,
         pairs: impl IntoIterator<Item = (impl AsRef<[u8]>, impl IntoBytes)>,
@@ -252,7 +254,8 @@ impl Bucket {
         batch::write_many(self.clone(), pairs, ttl).boxed()
     }
 
-    /// Sets or deletes a key if it is as expected: linearizable, whatever the level of this value.
+    /// Starts a compare-and-set, which sets or deletes a key only if the key is in the expected state. The operation is
+    /// linearizable, whatever the level of this handle.
     pub fn cas(&self, key: impl AsRef<[u8]>) -> Compare {
         Compare::new(self.target(key))
     }
@@ -268,8 +271,8 @@ impl Bucket {
         Change::append(self.target(key), tail.into_bytes())
     }
 
-    /// Puts a decimal number if the key holds a lower one or none, and gives what it holds then. Linearizable, and
-    /// applied once.
+    /// Stores `number` in decimal if the key holds a lower number or none, and returns the number that the key holds
+    /// afterwards. The operation is linearizable, and is applied once.
     pub fn set_if_greater(&self, key: impl AsRef<[u8]>, number: i64) -> Change<i64> {
         Change::set_if_greater(self.target(key), number)
     }
@@ -305,7 +308,8 @@ impl Bucket {
         List(self.target(key))
     }
 
-    /// For gateways: whether a command that [can merge](Command::merges) does so through this value.
+    /// For gateways: returns whether a command that [can merge](Command::merges) is run as a merging, eventual write
+    /// through this handle.
     #[doc(hidden)]
     pub async fn merges_commands(&self) -> Result<bool, Error> {
         let found = self.inner.bucket(&self.name, self.inner.clock.budget(self.settings.deadline)).await;
@@ -320,19 +324,20 @@ impl Bucket {
         Write::edit(self.target(key), command)
     }
 
-    /// Takes a lock, which is a key of this bucket while somebody holds it.
+    /// Acquires the lock `name`. While somebody holds the lock, it is stored as a key of this bucket.
     pub fn lock(&self, name: impl AsRef<[u8]>) -> Lock {
         Lock::new(self.clone(), Bytes::copy_from_slice(name.as_ref()))
     }
 
-    /// A transaction in one request: all its checks hold and all its changes are applied, or none is.
+    /// Starts a transaction that is sent in one request. Either all checks hold and all changes are applied, or no
+    /// change is applied.
     pub fn commit(&self) -> Commit {
         Commit::new(self.clone())
     }
 
-    /// Runs `decide`, and commits what it has written if nothing that it has read has changed. If something has, runs
-    /// a fresh clone of `decide`, within the deadline. So `decide` should have no other effects. No key is held while
-    /// it runs.
+    /// Runs `decide` as a transaction, and commits its writes if none of the keys that it read has changed. If a key
+    /// has changed, runs a fresh clone of `decide`, within the deadline. So `decide` should have no other effects. No
+    /// key is locked while `decide` runs.
     ///
     /// ```no_run
     /// # use quorate_client::{Client, TransactionError};
@@ -364,8 +369,8 @@ impl Bucket {
         }
     }
 
-    /// As [`transact`](Self::transact), for a function that changes what it has captured. If that function borrows,
-    /// Rust cannot prove that the future is `Send`, so it cannot be spawned.
+    /// Runs a transaction like [`transact`](Self::transact), but accepts a closure that changes its captured variables.
+    /// If that closure borrows, Rust cannot prove that the future is `Send`, so the future cannot be spawned.
     ///
     /// # Errors
     /// As for [`transact`](Self::transact).
@@ -383,12 +388,13 @@ impl Bucket {
         }
     }
 
-    /// Several keys as of one moment. It writes nothing, unless they keep changing: then it holds them for that moment.
+    /// Reads several keys as of one moment. The snapshot writes nothing, unless the keys keep changing: then it locks
+    /// them for that moment.
     pub fn snapshot(&self, keys: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Commit {
         keys.into_iter().fold(self.commit(), Commit::get)
     }
 
-    /// The log of this name. It begins with its first entry.
+    /// Returns a handle to the log `name`. A log is created by its first entry.
     pub fn log(&self, name: impl AsRef<[u8]>) -> Log {
         Log::new(self.clone(), Bytes::copy_from_slice(name.as_ref()))
     }
@@ -403,7 +409,7 @@ impl Bucket {
         JsonBucket::new(self)
     }
 
-    /// Finds the bucket's keys in byte order, without what they hold.
+    /// Lists the bucket's keys in byte order, without their values.
     pub fn keys(&self) -> Scan<Bytes> {
         Scan::of_keys(self.clone())
     }
@@ -413,7 +419,7 @@ impl Bucket {
         Scan::of_values(self.clone())
     }
 
-    /// Follows a key: tells what it holds, and again whenever that changes.
+    /// Watches a key: reports the key's current state, and then the new state whenever the key changes.
     pub fn watch(&self, key: impl AsRef<[u8]>) -> Watch {
         Watch::new(self.clone(), Bytes::copy_from_slice(key.as_ref()), true)
     }

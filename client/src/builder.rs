@@ -29,7 +29,7 @@ use crate::operation::Settings;
 use crate::operation::clock::Clock;
 use crate::operation::cluster_time::ClusterTime;
 
-/// How much longer a node may take to accept a connection if it has to check a password.
+/// The extra time that a node may take to accept a connection when it has to check a password.
 #[cfg(feature = "tls")]
 const PASSWORD_TIME: Duration = Duration::from_secs(2);
 
@@ -117,7 +117,8 @@ impl ClientBuilder {
         self
     }
 
-    /// As [`at_level`](Self::at_level), for a level without a scope.
+    /// Sets the client's default consistency level. Like [`at_level`](Self::at_level), but takes a level without a
+    /// scope.
     #[must_use]
     pub fn level(self, level: Level) -> Self {
         self.at_level(level)
@@ -130,7 +131,8 @@ impl ClientBuilder {
         self
     }
 
-    /// The region in which the client runs. It asks the replicas there first, and [`crate::Scope::Local`] means them.
+    /// Sets the region in which the client runs. The client asks the replicas in that region first, and
+    /// [`crate::Scope::Local`] refers to those replicas.
     #[must_use]
     pub fn region(mut self, region: Region) -> Self {
         self.region = Some(region);
@@ -200,8 +202,9 @@ impl ClientBuilder {
         self
     }
 
-    /// Whether reads keep to one coordinator for 10 ms at a time, where it is a replica. That is faster for a program
-    /// that reads one key after the other. By default each read draws one, which spreads a burst better.
+    /// Sets whether reads stay with one coordinator for 10 ms at a time, for the keys of which that node is a replica.
+    /// Affinity is faster for a program that reads one key after the other. By default each read picks a coordinator at
+    /// random, which spreads a burst better.
     #[must_use]
     pub fn affinity(mut self, is_on: bool) -> Self {
         self.affinity = is_on;
@@ -215,8 +218,9 @@ impl ClientBuilder {
         self
     }
 
-    /// A client that only asks nodes how they are, for [`Client::status_of`] and [`Client::metrics_of`]. It is let in
-    /// also where no place is left for clients, and nodes refuse whatever else it asks.
+    /// Makes an operator client, which only asks nodes about their state, as with [`Client::status_of`] and
+    /// [`Client::metrics_of`]. A node admits an operator client even when no connection slot is left for clients, and
+    /// refuses all its other requests.
     #[must_use]
     pub fn operator(mut self) -> Self {
         self.class = Class::Operator;
@@ -272,8 +276,8 @@ impl ClientBuilder {
         Ok(())
     }
 
-    /// A client in the process of a node. That node coordinates all its operations, unless they name another one.
-    /// Other nodes give it the same rights as that one does.
+    /// Builds a client inside the process of a node. That node coordinates all the client's operations, except those
+    /// that name another node. Other nodes give the client the same rights as the local node does.
     ///
     /// # Errors
     /// The node tells an impossible topology.

@@ -74,7 +74,7 @@ pub struct Client {
     settings: Settings,
 }
 
-/// What all clones of a client share.
+/// The state that all clones of a client share.
 #[derive(Debug)]
 pub(crate) struct Inner {
     pub(crate) options: AttemptOptions,
@@ -86,18 +86,19 @@ pub(crate) struct Inner {
     refreshed_at: AtomicU64,
     refreshing: tokio::sync::Mutex<()>,
     client: ClientId,
-    /// Who has logged in. Nodes take only operation ids of that user.
+    /// The user who has logged in. Nodes accept only operation ids of that user.
     pub(crate) user: Option<UserName>,
     pub(crate) lanes: Mutex<RequestSlots>,
-    /// Those of transactions, under another id: nothing is ever confirmed along them.
+    /// The request slots of transactions. They use another client id, because nothing is ever confirmed in these slots.
     pub(crate) transaction_lanes: Mutex<RequestSlots>,
     pub(crate) unknown_transactions: Mutex<UnknownTransactions>,
     pub(crate) unknown_writes: Mutex<UnknownWrites<KeyName>>,
-    /// Whose turn it is to settle those of a key.
+    /// Makes tasks take turns to resolve the operations of one key.
     pub(crate) settling: Session,
     /// A reply has shown that the cluster announces blind writes.
     pub(crate) announces: AtomicBool,
-    /// Whose turn it is to update a key at `linearizable`: a session that sees nothing.
+    /// Makes tasks take turns to update one key at `linearizable`. This session only orders tasks, and records nothing
+    /// that they see.
     pub(crate) updates: Session,
     /// Room for keys and prefixes that are followed.
     pub(crate) watches: Arc<Semaphore>,
@@ -149,7 +150,7 @@ impl Client {
         Self { inner: Arc::new(inner), default_bucket: Arc::from(DEFAULT_BUCKET), settings }
     }
 
-    /// A bucket by its name. Whether it exists is found out by its first operation.
+    /// Returns a handle to the bucket `name`. The first operation finds out whether the bucket exists.
     #[must_use]
     pub fn bucket(&self, name: &str) -> Bucket {
         let name = if name == DEFAULT_BUCKET { Arc::clone(&self.default_bucket) } else { Arc::from(name) };
@@ -174,7 +175,7 @@ impl Client {
         self.inner.client()
     }
 
-    /// As [`Bucket::now`].
+    /// Returns the current time, like [`Bucket::now`].
     #[must_use]
     pub fn now(&self) -> SystemTime {
         self.default_bucket().now()
@@ -206,12 +207,12 @@ impl Client {
 
     /// Learns the topology anew. Operations do so by themselves when they have reason to.
     ///
-    /// Returns false when no node told it; what was known stays.
+    /// Returns false when no node sent the topology. The client then keeps the topology that it knew.
     pub async fn refresh(&self) -> bool {
         self.inner.refresh().await
     }
 
-    /// Asks one node how it is, whatever is known of it.
+    /// Asks one node for its status, even if the client believes that the node is down.
     ///
     /// # Errors
     /// [`Error`] when the node is no member, cannot be reached, or does not answer within the client's deadline.
@@ -239,14 +240,14 @@ impl Client {
         Ok(Doors { redis: redis.collect(), http })
     }
 
-    /// As [`Client::doors_of`], with all listeners.
+    /// Asks one node where it listens, like [`Client::doors_of`], but includes the listeners whose level has a scope.
     #[doc(hidden)]
     pub async fn scoped_doors_of(&self, node: NodeId) -> Result<ScopedDoors, Error> {
         let ask = async |channel: Arc<Channel>, left| channel.calls.doors(call_context(left)).await;
         self.ask(Verb::Status, node, ask).await
     }
 
-    /// Asks one node what its own replica holds of a key. Nothing is repaired.
+    /// Asks one node for the siblings that its own replica holds of a key. The read repairs nothing.
     ///
     /// # Errors
     /// As [`Client::status_of`]. The answer may be a refusal, too.
@@ -297,8 +298,9 @@ impl Client {
         self.ask(Verb::Metrics, node, ask).await
     }
 
-    /// Has a node compare what it holds with its peers at once, and take what it lacks. Returns before it has:
-    /// [`Client::status_of`] tells. Needs an operator client, see [`crate::ClientBuilder::operator`].
+    /// Makes a node run an anti-entropy sync with its peers at once, and pull the data that it lacks. Returns before
+    /// the sync ends: [`Client::status_of`] shows the progress. Needs an operator client, see
+    /// [`crate::ClientBuilder::operator`].
     ///
     /// # Errors
     /// As [`Client::status_of`].
@@ -307,8 +309,8 @@ impl Client {
         self.ask(Verb::Status, node, ask).await
     }
 
-    /// Has a node read everything that it holds, to find damage. Returns before it has: [`Client::status_of`] tells.
-    /// Needs an operator client.
+    /// Makes a node read all its data, to find damage. Returns before the scrub ends: [`Client::status_of`] shows the
+    /// progress. Needs an operator client.
     ///
     /// # Errors
     /// As [`Client::status_of`].
@@ -329,8 +331,8 @@ impl Client {
         self.ask(Verb::Status, node, ask).await
     }
 
-    /// For each other region, the age in milliseconds of the oldest write from there that is not known to have arrived
-    /// at a node. Empty without regions.
+    /// Returns a node's replication lag behind each other region: the age in milliseconds of the oldest write from that
+    /// region that is not known to have arrived at the node. The map is empty in a cluster without regions.
     ///
     /// # Errors
     /// As [`Client::status_of`].
@@ -354,7 +356,8 @@ impl Client {
         self.ask(Verb::Status, node, ask).await
     }
 
-    /// What a node holds, and how fast it copies. None from a node of release 0.1.0. Needs an operator client.
+    /// Returns a node's progress in rebalancing: how much data the node holds, and how fast it copies. A node of
+    /// release 0.1.0 gives `None`. Needs an operator client.
     ///
     /// # Errors
     /// As [`Client::status_of`].
@@ -375,7 +378,8 @@ impl Client {
         self.ask(Verb::Status, node, ask).await
     }
 
-    /// What buckets and users with a size hold, as one node counts it with the others. Needs an operator client.
+    /// Returns the storage used by each bucket and user that has a size quota, as one node adds it up with its peers.
+    /// Needs an operator client.
     ///
     /// # Errors
     /// As [`Client::status_of`]. The answer may be a refusal, too.
@@ -430,9 +434,9 @@ impl Client {
         client.ask(Verb::Status, node, ask).await
     }
 
-    /// Tells nodes what they need not remember for this client any more. They are told anyway, a moment after its last
-    /// write: this is for programs that end right after it. Without it keys remember such writes for some seconds,
-    /// which makes them a little slower.
+    /// Tells the nodes which of this client's writes they no longer need to remember. The client tells them anyway, a
+    /// moment after its last write, so only a program that ends right after a write needs this call. Without the call,
+    /// keys remember those writes for some seconds, which makes the keys a little slower.
     pub async fn close(self) {
         let nodes: Vec<NodeId> = self.inner.lanes.lock().nodes_to_confirm().collect();
         let told = join_all(nodes.into_iter().map(|node| self.inner.confirm(node)));
@@ -475,7 +479,7 @@ impl Client {
 }
 
 impl Inner {
-    /// All members, as far as the client knows.
+    /// Returns all members of the cluster, as far as the client knows.
     pub(crate) fn members(&self) -> BTreeSet<NodeId> {
         self.snapshot.load().links.keys().copied().collect()
     }
@@ -500,8 +504,8 @@ impl Inner {
         time.now_ms(local.as_ref().and_then(|node| node.time()))
     }
 
-    /// Finds a bucket; learns the topology anew, once, if there seems to be none, or the node in this process knows
-    /// that it has changed.
+    /// Looks up a bucket. Refreshes the topology, once, if the bucket seems not to exist, or if the node in this
+    /// process knows that the bucket has changed.
     pub(crate) async fn bucket(
         &self,
         name: &Arc<str>,
@@ -520,7 +524,7 @@ impl Inner {
         Ok((snapshot, info))
     }
 
-    /// Tells a node what it need not remember any more, if there is anything and it is connected.
+    /// Tells a node which operations it no longer needs to remember, if there are any and the node is connected.
     pub(crate) async fn confirm(&self, node: NodeId) {
         let (client, confirmed) = self.lanes.lock().unconfirmed(node);
         let channel = self.snapshot.load().links.get(&node).and_then(|link| link.live());
@@ -543,7 +547,7 @@ impl Inner {
         }
     }
 
-    /// Learns the topology from the first node that tells it, those that answer before those that failed lately.
+    /// Fetches the topology from the first node that answers. Nodes that failed lately are asked last.
     pub(crate) fn refresh(&self) -> BoxFuture<'_, bool> {
         Box::pin(self.learn_topology())
     }

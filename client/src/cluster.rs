@@ -1,8 +1,8 @@
 //! The types of the calls that operators make, such as [`Client::status_of`](crate::Client::status_of) and
 //! [`Client::change_layout`](crate::Client::change_layout).
 //!
-//! They describe the cluster's own state, and grow with the protocol. So end a `match` on one of these enums with `_`,
-//! and a pattern of one of these structs with `..`.
+//! These types describe the cluster's own state, and grow with the protocol. So end a `match` on one of these enums
+//! with `_`, and a pattern of one of these structs with `..`.
 
 pub use quorate_protocol::ProtocolVersion;
 pub use quorate_protocol::admission::quota::{Payer, Quota, Rates, Usage};

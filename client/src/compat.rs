@@ -1,10 +1,10 @@
 //! Backward compatibility: the names of the first release, 24db7df, that the client has replaced since.
 //!
-//! **Promise.** A program that uses them compiles without a warning, and works. So they are hidden from the API
-//! documentation, and not deprecated: a warning would fail a build that denies warnings.
+//! **Promise.** A program that uses the old names compiles without a warning, and works. So the names are hidden from
+//! the API documentation, and not deprecated: a warning would fail a build that denies warnings.
 //!
-//! `Reason::Fenced` is in the module of this name of [`quorate_protocol`], because only the crate of a type can add to
-//! it. `docs/manual/upgrade.md` lists what no alias can serve.
+//! `Reason::Fenced` is in the module `compat` of [`quorate_protocol`], because only the crate that defines a type can
+//! add items to the type. `docs/manual/upgrade.md` lists the changes that no alias can cover.
 
 #[cfg(feature = "blocking")]
 pub(crate) mod blocking;
@@ -17,7 +17,7 @@ use crate::error::{Error, Verb};
 use crate::kv::get::Read;
 use crate::kv::scan::Scan;
 
-/// What [`Bucket::keys`](crate::Bucket::keys) returns.
+/// The scan that [`Bucket::keys`](crate::Bucket::keys) returns.
 pub type Keys = Scan<Bytes>;
 
 /// The earlier name of [`BucketProperties`].
@@ -36,7 +36,7 @@ impl Scan<Read> {
 }
 
 impl Error {
-    /// True when no replica that could be reached has seen all that the session has: [`Reason::Behind`].
+    /// Whether the error is [`Reason::Behind`]: no reachable replica has seen everything that the session has seen.
     #[doc(hidden)]
     pub fn is_session_behind(&self) -> bool {
         self.reason() == Some(&Reason::Behind)

@@ -1,4 +1,4 @@
-//! What a failed operation tells: what was asked, why it failed, and above all what became of it.
+//! Errors of operations. An error says which operation failed, why, and above all whether it may have been applied.
 //!
 //! Every error answers three questions by method: [`Error::outcome`], did it happen; [`Error::is_retryable`], is it
 //! worth another try; [`Error::replicas`], who answered and who did not. The text says the same.
@@ -21,7 +21,7 @@ use crate::net::link::LinkError;
 use crate::operation::clock::micros;
 use crate::session::SESSION_KEYS_MAX;
 
-/// What an operation does.
+/// The kind of an operation, such as a read or a compare-and-set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Verb {
     /// Reads a key.
@@ -30,7 +30,7 @@ pub enum Verb {
     Put,
     /// Deletes a key.
     Delete,
-    /// Sets or deletes a key if it is as expected.
+    /// Sets or deletes a key if the key is in the expected state.
     Cas,
     /// Adds to the number that a key holds.
     Increment,
@@ -54,20 +54,20 @@ pub enum Verb {
     Trim,
     /// Asks what became of an operation.
     Outcome,
-    /// The same, and makes sure that it is not applied later.
+    /// Asks for the outcome of an operation, and makes sure that the operation is not applied later.
     Settle,
     /// Reads keys in their order.
     Scan,
     /// Follows keys.
     Watch,
-    /// Asks a node how it is.
+    /// Asks a node for its status.
     Status,
     /// Asks a node for its metrics.
     Metrics,
 }
 
 impl Verb {
-    /// True for verbs that change something.
+    /// Whether operations of this kind change data.
     pub fn is_mutation(self) -> bool {
         match self {
             Self::Put
@@ -117,14 +117,14 @@ impl fmt::Display for Verb {
     }
 }
 
-/// What an operation is about.
+/// The keys or other target that an operation works on.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Subject {
     /// A key.
     Key(Bytes),
-    /// All keys that begin so.
+    /// All keys that begin with this prefix.
     Keys(Bytes),
-    /// A key, and so many others.
+    /// Several keys: one of the keys, and the number of the others.
     Several(Bytes, usize),
     /// All keys of a partition.
     Partition(PartitionId),
@@ -146,25 +146,26 @@ impl fmt::Display for Subject {
     }
 }
 
-/// An operation as it was asked for. Written `put "cart:7" in bucket carts at quorum`.
+/// A description of an operation as the caller requested it. Displayed as `put "cart:7" in bucket carts at quorum`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Operation {
-    /// What it does.
+    /// The kind of the operation.
     pub verb: Verb,
-    /// What it is about.
+    /// The keys or other target of the operation.
     pub subject: Subject,
-    /// Its bucket, if it has one and that is not the bucket `default`.
+    /// The operation's bucket. `None` for the bucket `default`, and for an operation without a bucket.
     pub bucket: Option<String>,
-    /// Its level, as far as it was known: the one asked for, else the bucket's.
+    /// The operation's consistency level, if known: the level that the caller named, or else the bucket's.
     pub level: Option<Level>,
-    /// Its name, once it has one.
+    /// The operation id, once the operation has one.
     pub op: Option<OpId>,
-    /// An earlier call has sent it under that name: whatever fails now, it may have been applied.
+    /// Whether an earlier call has sent the operation under the same id. If so, the operation may have been applied,
+    /// whatever fails now.
     pub was_sent_before: bool,
 }
 
 impl Operation {
-    /// What is known of its effect if this call has sent nothing.
+    /// Returns the outcome of the operation for the case that this call has sent nothing.
     pub(crate) fn outcome_unsent(&self) -> Outcome {
         if self.was_sent_before { Outcome::Unknown } else { Outcome::NotApplied }
     }
@@ -187,31 +188,31 @@ impl fmt::Display for Operation {
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// What was asked is impossible: an empty or too long key, a level the bucket cannot give, an unknown bucket. The
+    /// The request is impossible: an empty or too long key, a level the bucket cannot give, an unknown bucket. The
     /// client itself refused; nothing was sent.
     #[error("{operation}: {reason}{}", Conclusion::unsent(operation))]
     Invalid {
-        /// What was asked.
+        /// The operation that failed.
         operation: Box<Operation>,
-        /// What is wrong with it.
+        /// Why the request is invalid.
         reason: Box<Reason>,
     },
     /// A coordinator said what failed, and no other did better before the deadline.
     #[error("{operation}: {}{}", SeenBy(*coordinator, failure), Conclusion::of_failure(operation, *outcome, failure))]
     Failed {
-        /// What was asked.
+        /// The operation that failed.
         operation: Box<Operation>,
-        /// Who says so.
+        /// The node that reported the failure.
         coordinator: NodeId,
-        /// What it says, of its own part.
+        /// The coordinator's report, which covers only the attempt that this coordinator ran.
         failure: Box<Failure>,
-        /// What is known of the whole operation, earlier sendings included.
+        /// The outcome of the whole operation, earlier attempts included.
         outcome: Outcome,
     },
     /// No node could be reached; nothing was sent.
     #[error("{operation}: no node could be reached; {}{}", List(nodes), Conclusion::unsent(operation))]
     Unreachable {
-        /// What was asked.
+        /// The operation that failed.
         operation: Box<Operation>,
         /// The nodes tried, with the reason.
         nodes: Vec<Unreached>,
@@ -224,82 +225,83 @@ pub enum Error {
         Conclusion { asked, ..Conclusion::plain(operation, *outcome) }
     )]
     TimedOut {
-        /// What was asked.
+        /// The operation that failed.
         operation: Box<Operation>,
-        /// Nodes it was sent to; none if it waited until then for its turn or for a connection.
+        /// The nodes to which the operation was sent. Empty if the operation waited for its turn or for a connection
+        /// until the deadline.
         asked: Vec<NodeId>,
-        /// How long it took, in microseconds.
+        /// How long the operation took, in microseconds.
         micros: u64,
-        /// What is known of its effect.
+        /// Whether the operation may have been applied.
         outcome: Outcome,
     },
-    /// It was sent as often as it may be, and each time the connection broke before the answer.
+    /// The operation used all its attempts, and each time the connection broke before the answer.
     #[error(
         "{operation}: the connection broke before the answer{}{}",
         Asked(asked),
         Conclusion { asked, ..Conclusion::plain(operation, *outcome) }
     )]
     Lost {
-        /// What was asked.
+        /// The operation that failed.
         operation: Box<Operation>,
-        /// Nodes it was sent to.
+        /// The nodes to which the operation was sent.
         asked: Vec<NodeId>,
-        /// What is known of its effect.
+        /// Whether the operation may have been applied.
         outcome: Outcome,
     },
-    /// The session remembers as many keys as it may; nothing was sent.
+    /// The session has reached its limit of remembered keys; nothing was sent.
     #[error(
         "{operation}: the session remembers {SESSION_KEYS_MAX} keys, the most it may; begin another one{}",
         Conclusion::unsent(operation)
     )]
     SessionFull {
-        /// What was asked.
+        /// The operation that failed.
         operation: Box<Operation>,
     },
-    /// The client has as many writes in flight as it may; nothing was sent.
+    /// The client has reached its limit of writes in flight; nothing was sent.
     #[error("{operation}: {source}{}", Conclusion::unsent(operation))]
     TooManyWrites {
-        /// What was asked.
+        /// The operation that failed.
         operation: Box<Operation>,
         /// The limit.
         source: LanesExhausted,
     },
-    /// The client follows as many keys and prefixes as it may; nothing was sent.
+    /// The client has reached its limit of watched keys and prefixes; nothing was sent.
     #[error("{operation}: this client follows {WATCHES_MAX} keys or prefixes already, the most it may")]
     TooManyWatches {
-        /// What was asked.
+        /// The operation that failed.
         operation: Box<Operation>,
     },
-    /// A node answered a change with something that it cannot have returned. It was applied, and what it returned is
-    /// not known.
+    /// A node answered a change with a result that this kind of change cannot return. The change was applied, but its
+    /// result is not known.
     #[error(
         "{operation}: {coordinator} sent an answer that does not fit the request{}",
         Conclusion::plain(operation, Outcome::Unknown)
     )]
     Unreadable {
-        /// What was asked.
+        /// The operation that failed.
         operation: Box<Operation>,
-        /// Who answered.
+        /// The node that sent the answer.
         coordinator: NodeId,
     },
     /// The cluster has no such node; nothing was sent.
     #[error("{operation}: the cluster has no such node")]
     UnknownNode {
-        /// What was asked.
+        /// The operation that failed.
         operation: Box<Operation>,
     },
     /// A long read of a collection cannot go on: its node has restarted, or was not asked for half a minute.
     #[error("{operation}: the node no longer keeps the version of the collection that was being read; read it again")]
     VersionGone {
-        /// What was asked.
+        /// The operation that failed.
         operation: Box<Operation>,
     },
-    /// The bucket has no change feed, or the cursor is not of it.
+    /// The bucket has no change feed, or the cursor belongs to another feed.
     #[error("{problem}")]
     Feed {
         /// The operation.
         operation: Box<Operation>,
-        /// What is wrong.
+        /// The problem with the feed or the cursor.
         problem: crate::FeedProblem,
     },
     /// The cluster's version is too low for what was asked.
@@ -309,19 +311,19 @@ pub enum Error {
         Conclusion::unsent(operation)
     )]
     NeedsUpgrade {
-        /// What was asked.
+        /// The operation that failed.
         operation: Box<Operation>,
     },
     /// A collection of a transaction was used after the end of its try.
     #[error("{operation}: the transaction has ended: use its collections only within its function. not applied")]
     TransactionEnded {
-        /// What was asked.
+        /// The operation that failed.
         operation: Box<Operation>,
     },
-    /// The operation was given an option that it cannot apply, such as an expiry for a delete; nothing was sent.
+    /// The operation was given an option that does not apply to it, such as an expiry for a delete; nothing was sent.
     #[error("{operation}: this operation takes no {option}{}", Conclusion::unsent(operation))]
     Unsupported {
-        /// What was asked.
+        /// The operation that failed.
         operation: Box<Operation>,
         /// The option, in words.
         option: &'static str,
@@ -329,7 +331,7 @@ pub enum Error {
     /// A value cannot be encoded as JSON, or what a transaction has read is not JSON of the expected type.
     #[error("{operation}: the value and its type do not fit as JSON: {problem}{}", Conclusion::unsent(operation))]
     Json {
-        /// What was asked.
+        /// The operation that failed.
         operation: Box<Operation>,
         /// Where and why.
         problem: Arc<serde_json::Error>,
@@ -361,7 +363,7 @@ impl fmt::Display for Unreached {
 }
 
 impl Error {
-    /// What was asked.
+    /// Returns the operation that failed.
     pub fn operation(&self) -> &Operation {
         match self {
             Self::Invalid { operation, .. }
@@ -383,8 +385,8 @@ impl Error {
         }
     }
 
-    /// Did it happen? A read has no effect: always `NotApplied`. Of a question about an operation, whether that
-    /// happened.
+    /// Returns whether the operation may have been applied. A read has no effect, so its outcome is always
+    /// `NotApplied`. For a failed outcome query, this is the outcome of the operation that the query asked about.
     pub fn outcome(&self) -> Outcome {
         match self {
             Self::Failed { outcome, .. } | Self::TimedOut { outcome, .. } | Self::Lost { outcome, .. } => *outcome,
@@ -404,8 +406,8 @@ impl Error {
         }
     }
 
-    /// True when it is safe to send the request again, and that may succeed. If its outcome is unknown, send it under
-    /// its operation id: give [`crate::Write::op_id`] what [`Error::op`] says.
+    /// Whether sending the request again is safe and may succeed. If the outcome is unknown, send the request under the
+    /// same operation id: pass the result of [`Error::op`] to [`crate::Write::op_id`].
     pub fn is_retryable(&self) -> bool {
         self.is_transient() && !self.may_apply_twice()
     }
@@ -417,7 +419,7 @@ impl Error {
             && self.op().is_some_and(|op| op.is_eventual())
     }
 
-    /// True when its cause may pass, whether or not it is safe to send the request again.
+    /// Whether the cause of the error may go away. This does not say that sending the request again is safe.
     pub fn is_transient(&self) -> bool {
         match self {
             Self::Failed { failure, .. } => failure.reason.is_retryable(),
@@ -439,7 +441,7 @@ impl Error {
         }
     }
 
-    /// What became of each home replica, in ring order; empty when no coordinator could tell.
+    /// Returns a report on each home replica, in ring order. The list is empty when no coordinator sent one.
     pub fn replicas(&self) -> &[ReplicaReport] {
         match self {
             Self::Failed { failure, .. } => &failure.replicas,
@@ -456,13 +458,13 @@ impl Error {
         }
     }
 
-    /// The name of the operation, if it is a write that got one.
+    /// Returns the operation id, if the operation is a write that was given an id.
     pub fn op(&self) -> Option<OpId> {
         self.operation().op
     }
 
-    /// After `TooManySiblings`: a context that covers all of them. A write that gives it replaces them, so read and
-    /// merge them first.
+    /// Returns a context that covers all siblings, after the error `TooManySiblings`. A write with this context
+    /// replaces the siblings, so read and merge them first.
     pub fn context(&self) -> Option<Context> {
         match self.reason() {
             Some(Reason::TooManySiblings { context, .. }) => Some(Context::from(context.clone())),
@@ -470,7 +472,7 @@ impl Error {
         }
     }
 
-    /// What can be done about it, where that follows from the error.
+    /// Returns advice on how to deal with the error, where the error implies any.
     pub fn advice(&self) -> Option<&'static str> {
         match (self.reason(), self.outcome()) {
             (Some(Reason::Settled), _)
@@ -530,7 +532,7 @@ impl Error {
         }
     }
 
-    /// When to try again, if a quota was reached.
+    /// Returns how long to wait before a retry, if a quota was reached.
     #[must_use]
     pub fn retry_after(&self) -> Option<Duration> {
         let Some(Reason::OverQuota { retry_after_ms, .. }) = self.reason() else { return None };
@@ -538,7 +540,7 @@ impl Error {
     }
 }
 
-/// Why a client could not connect. It has asked the cluster only for its topology.
+/// Why a client could not connect. The client has asked the cluster for nothing but the topology.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConnectError {
@@ -548,7 +550,7 @@ pub enum ConnectError {
     /// A seed is no address.
     #[error("{text:?} is no address; write host:port, as in 127.0.0.1:7400")]
     InvalidSeed {
-        /// What was written.
+        /// The text that was given as a seed.
         text: String,
     },
     /// None of the seeds could be reached.
@@ -567,7 +569,7 @@ pub enum ConnectError {
     #[cfg(feature = "tls")]
     #[error(transparent)]
     Certificate(#[from] Box<quorate_rpc::tls::FileError>),
-    /// There is a password or a token, and no way to encrypt it.
+    /// A password or a token was given, but the client has no TLS settings to encrypt it.
     #[error("a password or token is sent over TLS only: name the cluster's authority.pem")]
     NoAuthority,
 }
@@ -597,13 +599,13 @@ pub enum SeedError {
     /// The connection broke before the node had sent the topology.
     #[error("its connection broke")]
     Broken,
-    /// It did not send the topology in time.
+    /// The seed did not send the topology in time.
     #[error("it was silent for {}", Micros(micros(*after)))]
     Silent {
         /// How long was waited.
         after: Duration,
     },
-    /// Its topology is invalid.
+    /// The seed sent an invalid topology.
     #[error(transparent)]
     Topology(#[from] crate::net::topology::InvalidTopology),
 }
@@ -623,7 +625,7 @@ impl<'a> Conclusion<'a> {
         Self { operation, outcome, holders: Vec::new(), asked: &[], was_sent_before: false }
     }
 
-    /// Of an operation that this call has not sent.
+    /// Builds the conclusion for an operation that this call has not sent.
     fn unsent(operation: &'a Operation) -> Self {
         Self { was_sent_before: operation.was_sent_before, ..Self::plain(operation, operation.outcome_unsent()) }
     }
@@ -664,7 +666,7 @@ impl fmt::Display for Conclusion<'_> {
     }
 }
 
-/// Who was asked, after "no answer".
+/// Displays the nodes that were asked, after the words "no answer".
 struct Asked<'a>(&'a [NodeId]);
 
 impl fmt::Display for Asked<'_> {

@@ -53,9 +53,9 @@
 //!
 //! # When an operation fails
 //!
-//! Every operation ends by its deadline, and [`Error::outcome`] says whether it may have been applied. After
-//! [`Outcome::NotApplied`], repeat it as you like. After [`Outcome::Unknown`], ask [`Error::settle`], or name the write
-//! beforehand, so that any repeat is safe:
+//! Every operation ends by its deadline, and [`Error::outcome`] says whether the operation may have been applied. After
+//! [`Outcome::NotApplied`], repeat the operation as you like. After [`Outcome::Unknown`], ask [`Error::settle`], or
+//! name the write beforehand, so that any repeat is safe:
 //!
 //! ```no_run
 //! # async fn example(kv: quorate_client::Client) -> Result<(), quorate_client::Error> {

@@ -1,6 +1,7 @@
 //! Operations: the settings, checks, routing and errors that all requests share.
 //!
-//! `driver` sends the attempts, `clock` keeps the deadline, `ids` issues operation ids, and `cluster_time` dates them.
+//! `driver` sends the attempts, `clock` keeps the deadline, `ids` issues operation ids, and `cluster_time` gives the
+//! ids their issue time.
 
 pub(crate) mod clock;
 pub(crate) mod cluster_time;
@@ -45,7 +46,8 @@ pub(crate) struct Settings {
     pub(crate) scope: Scope,
     /// The scope was named in one word with the level, so another level replaces both.
     is_scope_of_level: bool,
-    /// The level that was named before an option made the write linearizable, if it needs more than consensus gives.
+    /// The level that was set before an option made the write linearizable, if that level needs more than consensus
+    /// gives.
     raised_from: Option<ScopedLevel>,
     pub(crate) deadline: Duration,
     pub(crate) session: Option<Session>,
@@ -142,13 +144,13 @@ impl Settings {
 
 /// A mutation that was answered.
 pub(crate) struct Mutated<A> {
-    /// The operation id under which it succeeded.
+    /// The operation id under which the mutation succeeded.
     pub(crate) op: OpId,
     pub(crate) reply: A,
     pub(crate) sendings: u32,
 }
 
-/// One key of one bucket, and how to work on it.
+/// One key of one bucket, with the settings for operations on that key.
 #[derive(Clone, Debug)]
 pub(crate) struct Target {
     pub(crate) inner: Arc<Inner>,
@@ -215,8 +217,8 @@ impl Target {
         if is_linearizable { Some(Level::Linearizable.into()) } else { self.settings.level_sent(info, &self.inner) }
     }
 
-    /// Sends a mutation under a new operation id, or retries it under that of an earlier call. If the key refuses a new
-    /// id as too old and has not applied it, the mutation gets a later id.
+    /// Sends a mutation under a new operation id, or retries the mutation under the id of an earlier call. If the key
+    /// refuses a new id as too old and has not applied the mutation, the mutation gets a later id.
     pub(crate) async fn mutate<R: Request>(
         &self,
         verb: Verb,
@@ -276,7 +278,7 @@ impl Target {
         })
     }
 
-    /// Finds the bucket, and refuses a key or level that it cannot serve.
+    /// Looks up the bucket, and refuses a key or level that the bucket cannot serve.
     pub(crate) async fn prepare(
         &self,
         verb: Verb,
@@ -365,7 +367,7 @@ impl Inner {
         }
     }
 
-    /// Routes and runs one request about a partition; to one node alone if `via` names it.
+    /// Routes and runs one request about a partition. If `via` names a node, the request goes to that node alone.
     ///
     /// # Panics
     /// If the cluster has no node `via`.

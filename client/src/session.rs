@@ -1,4 +1,4 @@
-//! Sessions: a sequence of operations that remembers what it has seen.
+//! Sessions: a session is a sequence of operations that remembers the state it has seen of each key.
 //!
 //! **Promise.** Within a session, at any level: a read sees the session's own acknowledged writes of that key, or what
 //! replaced them (read-your-writes), and nothing older than what the session has read of it before (monotonic reads). A
@@ -47,7 +47,7 @@ const VERSION: &str = "1";
 /// Ends the line of a key that had no value.
 const GONE: &str = "gone";
 
-/// What has been seen of each key. Clones are the same session.
+/// A session, which remembers the state that its operations have seen of each key. Clones are the same session.
 #[derive(Clone, Debug, Default)]
 pub struct Session {
     memory: Arc<Mutex<Memory>>,
@@ -55,10 +55,10 @@ pub struct Session {
 
 #[derive(Debug, Default)]
 struct Memory {
-    /// By bucket name, then key.
+    /// The entry of each key, by bucket name and then by key.
     keys: BTreeMap<Arc<str>, BTreeMap<Bytes, Entry>>,
     count: usize,
-    /// It may remember any number of keys.
+    /// Whether the session may remember any number of keys.
     is_unbounded: bool,
 }
 
@@ -70,7 +70,7 @@ struct Entry {
     is_gone: bool,
     /// The strongest barrier that has passed since `seen` changed.
     published: Option<Barrier>,
-    /// Whose turn it is.
+    /// The lock by which the session's operations on this key take turns.
     queue: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -108,12 +108,12 @@ impl Session {
         self.memory.lock().keys.values().flat_map(BTreeMap::values).filter(|entry| entry.seen.is_some()).count()
     }
 
-    /// True when nothing has been seen.
+    /// Whether the session has seen no key.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// The keys of a bucket of which something was seen, and whether they had a value then.
+    /// Returns the keys of a bucket that the session has seen, each with whether the key had a value then.
     pub(crate) fn keys(&self, bucket: &str) -> Vec<(Bytes, bool)> {
         let memory = self.memory.lock();
         let seen = memory.keys.get(bucket).into_iter().flatten().filter(|(_, entry)| entry.seen.is_some());
@@ -132,7 +132,8 @@ impl Session {
         memory.is_unbounded || memory.count + new <= SESSION_KEYS_MAX
     }
 
-    /// So much was seen of a key, and whether it had a value, by somebody who has not waited for a turn.
+    /// Records the context that was seen of a key, and whether the key had a value, for a caller that has not waited
+    /// for the key's turn.
     pub(crate) fn remember(
         &self,
         bucket: &Arc<str>,
@@ -147,7 +148,7 @@ impl Session {
         Ok(())
     }
 
-    /// What was seen of a key does not count any more.
+    /// Forgets the state that the session has seen of a key.
     pub(crate) fn forget(&self, bucket: &str, key: &[u8]) {
         let mut memory = self.memory.lock();
         if let Some(entry) = memory.entry(bucket, key) {
@@ -192,8 +193,8 @@ impl Memory {
     }
 }
 
-/// Runs the read of a stream, in a task of its own if it has a session. A program may stop polling a stream in the
-/// middle of that read, which would then keep its [`Turn`], and block the key for the whole session.
+/// Runs the read of a stream, in a task of its own if the stream has a session. A program may stop polling a stream in
+/// the middle of the read. The read would then keep its [`Turn`], and block the key for the whole session.
 pub(crate) async fn detached<T: Send + 'static>(
     has_session: bool,
     read: impl Future<Output = T> + Send + 'static,
@@ -223,7 +224,7 @@ impl Turn {
         self.session.memory.lock().entry(&self.bucket, &self.key).and_then(|entry| entry.seen.clone())
     }
 
-    /// Keeps what was seen of the key, and whether it had a value.
+    /// Records the context that was seen of the key, and whether the key had a value.
     pub(crate) fn remember(&self, seen: SealedContext, is_there: bool) {
         let mut memory = self.session.memory.lock();
         let entry = memory.entry(&self.bucket, &self.key).expect("a key stays while it is somebody's turn");
@@ -235,7 +236,7 @@ impl Turn {
 }
 
 impl Drop for Turn {
-    /// A key of which nothing was seen takes no room, once nobody else waits for it.
+    /// Removes the key's entry if nothing was seen of the key and no other operation waits for its turn.
     fn drop(&mut self) {
         self.guard = None;
         let mut memory = self.session.memory.lock();
@@ -270,10 +271,10 @@ pub enum SessionTextError {
     /// The first line is not that of a session.
     #[error("this is no session; its first line would be {TITLE:?} and a version")]
     NotASession,
-    /// A later version wrote it.
+    /// A later version of the client wrote the session's text.
     #[error("the session is of version {found:?}, this client reads version {VERSION}")]
     OtherVersion {
-        /// The version it names.
+        /// The version that the text names.
         found: String,
     },
     /// A line does not name a bucket, a key and a context.
@@ -281,19 +282,19 @@ pub enum SessionTextError {
     Damaged {
         /// Counted from 1.
         line: usize,
-        /// What is wrong.
+        /// The problem with the line.
         problem: LineProblem,
     },
-    /// It has more keys than a session may have.
+    /// The text has more keys than a session may have.
     #[error("the session has more than {SESSION_KEYS_MAX} keys")]
     TooManyKeys,
 }
 
-/// What is wrong with a line of a session.
+/// A problem with one line of a session's text.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum LineProblem {
-    /// It has not three parts.
+    /// The line does not have three parts.
     #[error("a line is a bucket, a key and a context")]
     Parts,
     /// The key does not decode, is empty or too long.

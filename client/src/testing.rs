@@ -13,7 +13,7 @@
 //! # }
 //! ```
 //!
-//! It needs the feature `testing`, and the binary `quorate`: on `PATH`, or named by the variable `QUORATE`.
+//! This module needs the feature `testing`, and the binary `quorate`: on `PATH`, or named by the variable `QUORATE`.
 //!
 //! **Promise.** The nodes end, and their data is removed, when the [`Cluster`] is dropped or the test's process dies.
 //! No call blocks the runtime, so the other tasks of a test go on while a node restarts.
@@ -54,13 +54,13 @@ pub struct ClusterBuilder {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[non_exhaustive]
 pub struct Ports {
-    /// For HTTP and the console.
+    /// The port for HTTP and the console.
     pub http: u16,
-    /// For Redis clients, at the bucket's level.
+    /// The port for Redis clients, at the bucket's level.
     pub redis: u16,
-    /// For Redis clients, at `one`.
+    /// The port for Redis clients, at `one`.
     pub redis_one: u16,
-    /// For Redis clients, at `linearizable`.
+    /// The port for Redis clients, at `linearizable`.
     pub redis_linearizable: u16,
 }
 
@@ -71,15 +71,15 @@ pub enum ClusterError {
     /// The binary could not be run.
     #[error("cannot run {}: {source}; put `quorate` on PATH, or its path into QUORATE", binary.display())]
     NoBinary {
-        /// Its name or path.
+        /// The name or path of the binary.
         binary: PathBuf,
-        /// What the system says.
+        /// The error that the operating system reported.
         source: io::Error,
     },
     /// The nodes did not start, or have been stopped.
     #[error("the cluster has ended: {log}")]
     Ended {
-        /// The error of `quorate demo`, and what it wrote to stderr.
+        /// The error of `quorate demo`, and its output on stderr.
         log: String,
     },
     /// A command failed, as `kill n9` does. The cluster goes on.
@@ -87,7 +87,7 @@ pub enum ClusterError {
     Refused {
         /// The command.
         command: String,
-        /// Why it failed.
+        /// The demo's answer, which says why the command failed.
         answer: String,
     },
 }
@@ -106,7 +106,8 @@ impl ClusterBuilder {
         self
     }
 
-    /// The binary. By default it is what the variable `QUORATE` names, or else `quorate` on `PATH`.
+    /// Sets the path of the `quorate` binary. The default is the value of the variable `QUORATE`, or else `quorate` on
+    /// `PATH`.
     pub fn binary(mut self, path: impl Into<PathBuf>) -> Self {
         self.binary = Some(path.into());
         self
@@ -172,12 +173,12 @@ impl Cluster {
         self.prompt(&format!("kill {node}")).await.map(drop)
     }
 
-    /// Starts a node on its own data, and waits until it is back.
+    /// Starts a node again on its existing data, and waits until the node is back.
     pub async fn restart(&self, node: &str) -> Result<(), ClusterError> {
         self.prompt(&format!("restart {node}")).await.map(drop)
     }
 
-    /// Stops a node with SIGSTOP: it keeps its connections, and is silent.
+    /// Stops a node with SIGSTOP: the node keeps its connections, but answers nothing.
     pub async fn pause(&self, node: &str) -> Result<(), ClusterError> {
         self.prompt(&format!("pause {node}")).await.map(drop)
     }
@@ -231,7 +232,7 @@ impl Cluster {
         Err(ClusterError::Refused { command: words.join(" "), answer: if stderr.is_empty() { stdout } else { stderr } })
     }
 
-    /// Stops the nodes, and waits until they have ended and their data is removed. A drop does not wait for that.
+    /// Stops the nodes, and waits until they have ended and their data is removed. Dropping the cluster does not wait.
     pub async fn close(self) {
         self.demo.close().await;
     }

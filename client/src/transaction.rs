@@ -38,10 +38,11 @@ use crate::transaction::outcome::TransactionError;
 use crate::transaction::updates::{Expiry, incremented};
 use crate::{Hash, List, Set, SortedSet};
 
-/// After a conflict the client backs off in proportion to the time of the try. The factor doubles at most this often.
+/// The most times that the back-off factor doubles. After a conflict the client backs off in proportion to the duration
+/// of the try.
 const DOUBLINGS_MAX: u32 = 6;
 
-/// One try of a transaction.
+/// One try of an optimistic transaction: the keys that it has read, and the writes that it will commit.
 #[derive(Debug)]
 pub struct Transaction {
     pub(crate) commit: Commit,
@@ -58,7 +59,7 @@ impl Transaction {
         self
     }
 
-    /// A key as it was before this transaction, with all its siblings.
+    /// Reads a key as it was before this transaction, with all its siblings.
     ///
     /// # Errors
     /// It could not be read.
@@ -73,7 +74,7 @@ impl Transaction {
         Ok(&self.read[&name])
     }
 
-    /// The value of a key, with what this transaction has done to it so far.
+    /// Returns the value of a key, including the changes that this transaction has made to the key so far.
     ///
     /// # Errors
     /// It could not be read, has siblings, or holds a collection that is too large for a value.
@@ -101,7 +102,7 @@ impl Transaction {
         }
     }
 
-    /// The same as a number. No value counts as 0.
+    /// Returns the value of a key as a number, including this transaction's changes. A key without a value counts as 0.
     ///
     /// # Errors
     /// As for [`Transaction::get`], or it is no number.
@@ -218,7 +219,8 @@ impl Transaction {
         self.drafts.enter(&self.commit.bucket).deadline(self.budget.total_left())
     }
 
-    /// If conflicts use up its time, it fails with [`TransactionError::Contended`], and not with the last conflict.
+    /// Makes the transaction fail with [`TransactionError::Contended`], and not with the last conflict, if conflicts
+    /// use up its time.
     pub fn report_contention(&mut self) -> &mut Self {
         self.reports_contention = true;
         self
@@ -234,7 +236,7 @@ impl Transaction {
         self.update(key, Update::Modify(function), None)
     }
 
-    /// Commits what it has written, or only checks what it has read.
+    /// Commits the transaction's writes if `writes` is true, and otherwise only checks its reads.
     async fn end(mut self, writes: bool) -> Result<(), TransactionError> {
         let mut tokens = Vec::new();
         for (name, draft) in self.drafts.end() {

@@ -30,7 +30,7 @@ impl BucketError {
         self.outcome
     }
 
-    /// True if the same request may succeed later, because nodes were down or busy.
+    /// Whether the same request may succeed later, because nodes were down or busy.
     #[must_use]
     pub fn is_retryable(&self) -> bool {
         self.problem.is_transient()
@@ -62,7 +62,7 @@ pub enum BucketProblem {
     /// The user lacks the right `admin:BUCKET`, or the login has ended.
     #[error("{reason}")]
     Denied {
-        /// Which of the two.
+        /// Why the request was denied.
         reason: Reason,
     },
     /// The cluster has a secret and no TLS, and the request has not proven that secret.

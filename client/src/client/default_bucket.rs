@@ -66,7 +66,8 @@ impl Client {
         self.default_bucket().delete(key)
     }
 
-    /// Sets or deletes a key of the bucket `default` if it is as expected.
+    /// Starts a compare-and-set in the bucket `default`, which sets or deletes a key only if the key is in the expected
+    /// state.
     ///
     /// ```no_run
     /// # async fn example(kv: quorate_client::Client) -> Result<(), quorate_client::Error> {
@@ -83,52 +84,53 @@ impl Client {
         self.default_bucket().cas(key)
     }
 
-    /// As [`Bucket::incr`], in the bucket `default`.
+    /// Adds `by` to the number in a key of the bucket `default`. See [`Bucket::incr`].
     pub fn incr(&self, key: impl AsRef<[u8]>, by: i64) -> Change<i64> {
         self.default_bucket().incr(key, by)
     }
 
-    /// As [`Bucket::append`], in the bucket `default`.
+    /// Appends `tail` to the value of a key of the bucket `default`. See [`Bucket::append`].
     pub fn append(&self, key: impl AsRef<[u8]>, tail: impl IntoBytes) -> Change<u64> {
         self.default_bucket().append(key, tail)
     }
 
-    /// As [`Bucket::set_if_greater`], in the bucket `default`.
+    /// Stores `number` in a key of the bucket `default`, if the key holds a lower number or none. See
+    /// [`Bucket::set_if_greater`].
     pub fn set_if_greater(&self, key: impl AsRef<[u8]>, number: i64) -> Change<i64> {
         self.default_bucket().set_if_greater(key, number)
     }
 
-    /// As [`Bucket::hash`], in the bucket `default`.
+    /// Returns a handle to the hash at a key of the bucket `default`. See [`Bucket::hash`].
     pub fn hash(&self, key: impl AsRef<[u8]>) -> Hash {
         self.default_bucket().hash(key)
     }
 
-    /// As [`Bucket::set`], in the bucket `default`.
+    /// Returns a handle to the set at a key of the bucket `default`. See [`Bucket::set`].
     pub fn set(&self, key: impl AsRef<[u8]>) -> Set {
         self.default_bucket().set(key)
     }
 
-    /// As [`Bucket::sorted_set`], in the bucket `default`.
+    /// Returns a handle to the sorted set at a key of the bucket `default`. See [`Bucket::sorted_set`].
     pub fn sorted_set(&self, key: impl AsRef<[u8]>) -> SortedSet {
         self.default_bucket().sorted_set(key)
     }
 
-    /// As [`Bucket::list`], in the bucket `default`.
+    /// Returns a handle to the list at a key of the bucket `default`. See [`Bucket::list`].
     pub fn list(&self, key: impl AsRef<[u8]>) -> List {
         self.default_bucket().list(key)
     }
 
-    /// As [`Bucket::outcome`], in the bucket `default`.
+    /// Asks for the outcome of the operation `op` on a key of the bucket `default`. See [`Bucket::outcome`].
     pub fn outcome(&self, key: impl AsRef<[u8]>, op: OpId) -> AskFate {
         self.default_bucket().outcome(key, op)
     }
 
-    /// As [`Bucket::watch`], in the bucket `default`.
+    /// Watches a key of the bucket `default` for changes. See [`Bucket::watch`].
     pub fn watch(&self, key: impl AsRef<[u8]>) -> Watch {
         self.default_bucket().watch(key)
     }
 
-    /// As [`Bucket::lock`], in the bucket `default`.
+    /// Acquires the lock `name` in the bucket `default`. See [`Bucket::lock`].
     pub fn lock(&self, name: impl AsRef<[u8]>) -> Lock {
         self.default_bucket().lock(name)
     }
@@ -159,32 +161,32 @@ impl Client {
         self.default_bucket().log(name)
     }
 
-    /// As [`Bucket::put_json`], in the bucket `default`.
+    /// Writes a value as JSON to a key of the bucket `default`. See [`Bucket::put_json`].
     pub fn put_json(&self, key: impl AsRef<[u8]>, value: &(impl Serialize + ?Sized)) -> Write {
         self.default_bucket().put_json(key, value)
     }
 
-    /// As [`Bucket::write`], in the bucket `default`.
+    /// Writes `body` to a key of the bucket `default`. See [`Bucket::write`].
     pub fn write(&self, key: impl AsRef<[u8]>, body: Body) -> Write {
         self.default_bucket().write(key, body)
     }
 
-    /// As [`Bucket::edit`], in the bucket `default`.
+    /// Applies `command` to a key of the bucket `default`. See [`Bucket::edit`].
     pub fn edit(&self, key: impl AsRef<[u8]>, command: Command) -> Write {
         self.default_bucket().edit(key, command)
     }
 
-    /// As [`Bucket::expire`], in the bucket `default`.
+    /// Lets a key of the bucket `default` expire after `ttl`. See [`Bucket::expire`].
     pub fn expire(&self, key: impl AsRef<[u8]>, ttl: Duration) -> Change<bool> {
         self.default_bucket().expire(key, ttl)
     }
 
-    /// As [`Bucket::persist`], in the bucket `default`.
+    /// Removes the expiry of a key of the bucket `default`. See [`Bucket::persist`].
     pub fn persist(&self, key: impl AsRef<[u8]>) -> Change<bool> {
         self.default_bucket().persist(key)
     }
 
-    /// As [`Bucket::read_many`], in the bucket `default`.
+    /// Reads several keys of the bucket `default`. See [`Bucket::read_many`].
     pub fn read_many(
         &self,
         keys: impl IntoIterator<Item = impl AsRef<[u8]>>,
@@ -192,7 +194,7 @@ impl Client {
         self.default_bucket().read_many(keys)
     }
 
-    /// As [`Bucket::write_many`], in the bucket `default`.
+    /// Writes several keys of the bucket `default`. See [`Bucket::write_many`].
     pub fn write_many(
         &self,
         pairs: impl IntoIterator<Item = (impl AsRef<[u8]>, impl IntoBytes)>,
@@ -200,7 +202,7 @@ impl Client {
         self.default_bucket().write_many(pairs)
     }
 
-    /// As [`Bucket::write_many_for`], in the bucket `default`.
+    /// Writes several keys of the bucket `default`, which expire after `ttl`. See [`Bucket::write_many_for`].
     pub fn write_many_for(
         &self,
         pairs: impl IntoIterator<Item = (impl AsRef<[u8]>, impl IntoBytes)>,
@@ -209,32 +211,32 @@ impl Client {
         self.default_bucket().write_many_for(pairs, ttl)
     }
 
-    /// As [`Bucket::scan`], in the bucket `default`.
+    /// Scans the keys of the bucket `default`, with their values. See [`Bucket::scan`].
     pub fn scan(&self) -> Scan<Read> {
         self.default_bucket().scan()
     }
 
-    /// As [`Bucket::keys`], in the bucket `default`.
+    /// Lists the keys of the bucket `default`, without their values. See [`Bucket::keys`].
     pub fn keys(&self) -> Scan<Bytes> {
         self.default_bucket().keys()
     }
 
-    /// As [`Bucket::watch_prefix`], in the bucket `default`.
+    /// Watches the keys of the bucket `default` that begin with `prefix`. See [`Bucket::watch_prefix`].
     pub fn watch_prefix(&self, prefix: impl AsRef<[u8]>) -> Watch {
         self.default_bucket().watch_prefix(prefix)
     }
 
-    /// As [`Bucket::feed`], in the bucket `default`.
+    /// Reads the change feed of the bucket `default`. See [`Bucket::feed`].
     pub fn feed(&self) -> Feed {
         self.default_bucket().feed()
     }
 
-    /// As [`Bucket::json`], in the bucket `default`.
+    /// Returns a handle to the bucket `default` whose values are `T`, stored as JSON. See [`Bucket::json`].
     pub fn json<T>(&self) -> JsonBucket<T> {
         self.default_bucket().json::<T>()
     }
 
-    /// As [`Bucket::pin`], in the bucket `default`.
+    /// Pins a key of the bucket `default`, and returns the key's token. See [`Bucket::pin`].
     ///
     /// # Errors
     /// As there.
@@ -242,7 +244,7 @@ impl Client {
         self.default_bucket().pin(key).await
     }
 
-    /// As [`Bucket::token`], in the bucket `default`.
+    /// Returns the token of a key of the bucket `default`. See [`Bucket::token`].
     ///
     /// # Errors
     /// As there.
@@ -250,7 +252,7 @@ impl Client {
         self.default_bucket().token(key).await
     }
 
-    /// As [`Bucket::transact`], in the bucket `default`.
+    /// Runs `decide` as a transaction in the bucket `default`. See [`Bucket::transact`].
     ///
     /// # Errors
     /// As there.

@@ -46,7 +46,7 @@ pub enum StartError {
     /// The system has no room for the thread or the open files of the runtime.
     #[error("the runtime did not start")]
     Runtime {
-        /// What the system says.
+        /// The error that the operating system reported.
         source: io::Error,
     },
     /// No node could be reached.
@@ -61,7 +61,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// As [`crate::Client::connect`].
+    /// Connects to a cluster through `seeds`. The blocking form of [`crate::Client::connect`].
     ///
     /// # Errors
     /// [`StartError`] when an address is invalid, or no node answers.
@@ -69,7 +69,7 @@ impl Client {
         Self::from_builder(crate::Client::builder().seeds(seeds))
     }
 
-    /// As [`crate::ClientBuilder::connect`].
+    /// Connects with the settings of `builder`. The blocking form of [`crate::ClientBuilder::connect`].
     ///
     /// # Errors
     /// As [`Client::connect`].
@@ -78,71 +78,71 @@ impl Client {
         Ok(Self { client: builder.connect().wait()? })
     }
 
-    /// As [`crate::Client::get`].
+    /// Reads a key. The blocking form of [`crate::Client::get`].
     pub fn get(&self, key: impl AsRef<[u8]>) -> Call<Get> {
         Call(self.client.get(key))
     }
 
-    /// As [`crate::Client::put`].
+    /// Writes a value to a key. The blocking form of [`crate::Client::put`].
     pub fn put(&self, key: impl AsRef<[u8]>, value: impl Into<Bytes>) -> Call<Write> {
         Call(self.client.put(key, value.into()))
     }
 
-    /// As [`crate::Client::delete`].
+    /// Deletes a key. The blocking form of [`crate::Client::delete`].
     pub fn delete(&self, key: impl AsRef<[u8]>) -> Call<Write> {
         Call(self.client.delete(key))
     }
 
-    /// As [`crate::Client::cas`].
+    /// Starts a compare-and-set. The blocking form of [`crate::Client::cas`].
     pub fn cas(&self, key: impl AsRef<[u8]>) -> Call<Compare> {
         Call(self.client.cas(key))
     }
 
-    /// As [`crate::Client::incr`].
+    /// Adds `by` to the number in a key. The blocking form of [`crate::Client::incr`].
     pub fn incr(&self, key: impl AsRef<[u8]>, by: i64) -> Call<Change<i64>> {
         Call(self.client.incr(key, by))
     }
 
-    /// As [`crate::Client::append`].
+    /// Appends `tail` to a key's value. The blocking form of [`crate::Client::append`].
     pub fn append(&self, key: impl AsRef<[u8]>, tail: impl Into<Bytes>) -> Call<Change<u64>> {
         Call(self.client.append(key, tail.into()))
     }
 
-    /// As [`crate::Client::set_if_greater`].
+    /// Stores `number` if the key holds a lower one or none. The blocking form of [`crate::Client::set_if_greater`].
     pub fn set_if_greater(&self, key: impl AsRef<[u8]>, number: i64) -> Call<Change<i64>> {
         Call(self.client.set_if_greater(key, number))
     }
 
-    /// As [`crate::Client::outcome`].
+    /// Asks for the outcome of an operation. The blocking form of [`crate::Client::outcome`].
     pub fn outcome(&self, key: impl AsRef<[u8]>, op: OpId) -> Call<AskFate> {
         Call(self.client.outcome(key, op))
     }
 
-    /// As [`crate::Client::bucket`].
+    /// Returns a handle to the bucket `name`, like [`crate::Client::bucket`].
     #[must_use]
     pub fn bucket(&self, name: &str) -> Bucket {
         Bucket { bucket: self.client.bucket(name) }
     }
 
-    /// As [`crate::Client::session`].
+    /// Starts a new session, like [`crate::Client::session`].
     #[must_use]
     pub fn session(&self) -> Session {
         self.client.session()
     }
 
-    /// As [`crate::Client::topology`].
+    /// Returns the topology that the client knows, like [`crate::Client::topology`].
     #[must_use]
     pub fn topology(&self) -> Arc<Topology> {
         self.client.topology()
     }
 
-    /// As [`crate::Client::nodes`].
+    /// Returns the ids of the cluster's nodes, like [`crate::Client::nodes`].
     #[must_use]
     pub fn nodes(&self) -> Vec<NodeId> {
         self.client.nodes()
     }
 
-    /// As [`crate::Client::status_of`].
+    /// Asks one node for its status. The blocking form of [`crate::Client::status_of`].
     ///
     /// # Errors
     /// As there.
@@ -150,7 +150,7 @@ impl Client {
         self.client.status_of(node).wait()
     }
 
-    /// As [`crate::Client::metrics_of`].
+    /// Asks one node for its metrics. The blocking form of [`crate::Client::metrics_of`].
     ///
     /// # Errors
     /// As there.
@@ -166,60 +166,60 @@ pub struct Bucket {
 }
 
 impl Bucket {
-    /// As [`crate::Bucket::level`].
+    /// Sets the consistency level of this handle, like [`crate::Bucket::level`].
     #[must_use]
     pub fn level(self, level: Level) -> Self {
         Self { bucket: self.bucket.level(level) }
     }
 
-    /// As [`crate::Bucket::deadline`].
+    /// Sets the deadline of this handle's operations, like [`crate::Bucket::deadline`].
     #[must_use]
     pub fn deadline(self, deadline: Duration) -> Self {
         Self { bucket: self.bucket.deadline(deadline) }
     }
 
-    /// As [`crate::Bucket::session`].
+    /// Runs this handle's operations in `session`, like [`crate::Bucket::session`].
     #[must_use]
     pub fn session(self, session: &Session) -> Self {
         Self { bucket: self.bucket.session(session) }
     }
 
-    /// As [`crate::Bucket::get`].
+    /// Reads a key. The blocking form of [`crate::Bucket::get`].
     pub fn get(&self, key: impl AsRef<[u8]>) -> Call<Get> {
         Call(self.bucket.get(key))
     }
 
-    /// As [`crate::Bucket::put`].
+    /// Writes a value to a key. The blocking form of [`crate::Bucket::put`].
     pub fn put(&self, key: impl AsRef<[u8]>, value: impl Into<Bytes>) -> Call<Write> {
         Call(self.bucket.put(key, value.into()))
     }
 
-    /// As [`crate::Bucket::delete`].
+    /// Deletes a key. The blocking form of [`crate::Bucket::delete`].
     pub fn delete(&self, key: impl AsRef<[u8]>) -> Call<Write> {
         Call(self.bucket.delete(key))
     }
 
-    /// As [`crate::Bucket::cas`].
+    /// Starts a compare-and-set. The blocking form of [`crate::Bucket::cas`].
     pub fn cas(&self, key: impl AsRef<[u8]>) -> Call<Compare> {
         Call(self.bucket.cas(key))
     }
 
-    /// As [`crate::Bucket::incr`].
+    /// Adds `by` to the number in a key. The blocking form of [`crate::Bucket::incr`].
     pub fn incr(&self, key: impl AsRef<[u8]>, by: i64) -> Call<Change<i64>> {
         Call(self.bucket.incr(key, by))
     }
 
-    /// As [`crate::Bucket::append`].
+    /// Appends `tail` to a key's value. The blocking form of [`crate::Bucket::append`].
     pub fn append(&self, key: impl AsRef<[u8]>, tail: impl Into<Bytes>) -> Call<Change<u64>> {
         Call(self.bucket.append(key, tail.into()))
     }
 
-    /// As [`crate::Bucket::set_if_greater`].
+    /// Stores `number` if the key holds a lower one or none. The blocking form of [`crate::Bucket::set_if_greater`].
     pub fn set_if_greater(&self, key: impl AsRef<[u8]>, number: i64) -> Call<Change<i64>> {
         Call(self.bucket.set_if_greater(key, number))
     }
 
-    /// As [`crate::Bucket::outcome`].
+    /// Asks for the outcome of an operation. The blocking form of [`crate::Bucket::outcome`].
     pub fn outcome(&self, key: impl AsRef<[u8]>, op: OpId) -> Call<AskFate> {
         Call(self.bucket.outcome(key, op))
     }
@@ -253,102 +253,102 @@ impl<B: IntoFuture> Call<B> {
 }
 
 impl Call<Get> {
-    /// As [`Get::level`].
+    /// Sets the consistency level of the read, like [`Get::level`].
     pub fn level(self, level: Level) -> Self {
         Call(self.0.level(level))
     }
 
-    /// As [`Get::deadline`].
+    /// Sets the deadline of the read, like [`Get::deadline`].
     pub fn deadline(self, deadline: Duration) -> Self {
         Call(self.0.deadline(deadline))
     }
 
-    /// As [`Get::session`].
+    /// Runs the read in `session`, like [`Get::session`].
     pub fn session(self, session: &Session) -> Self {
         Call(self.0.session(session))
     }
 }
 
 impl Call<Write> {
-    /// As [`Write::level`].
+    /// Sets the consistency level of the write, like [`Write::level`].
     pub fn level(self, level: Level) -> Self {
         Call(self.0.level(level))
     }
 
-    /// As [`Write::deadline`].
+    /// Sets the deadline of the write, like [`Write::deadline`].
     pub fn deadline(self, deadline: Duration) -> Self {
         Call(self.0.deadline(deadline))
     }
 
-    /// As [`Write::session`].
+    /// Runs the write in `session`, like [`Write::session`].
     pub fn session(self, session: &Session) -> Self {
         Call(self.0.session(session))
     }
 
-    /// As [`Write::context`].
+    /// Makes the write replace the values that `context` covers, like [`Write::context`].
     pub fn context(self, context: &Context) -> Self {
         Call(self.0.context(context))
     }
 
-    /// As [`Write::concurrent`].
+    /// Makes the write concurrent with the key's existing values, like [`Write::concurrent`].
     pub fn concurrent(self) -> Self {
         Call(self.0.concurrent())
     }
 
-    /// As [`Write::op_id`].
+    /// Sends the write under the operation id `op`, like [`Write::op_id`].
     pub fn op_id(self, op: OpId) -> Self {
         Call(self.0.op_id(op))
     }
 }
 
 impl Call<Compare> {
-    /// As [`Compare::expect`].
+    /// Sets the state that the key must be in, like [`Compare::expect`].
     pub fn expect(self, expect: impl Into<Expect>) -> Call<Expecting> {
         Call(self.0.expect(expect))
     }
 }
 
 impl Call<Expecting> {
-    /// As [`Expecting::set`].
+    /// Sets the key to `value` if the expectation holds, like [`Expecting::set`].
     pub fn set(self, value: impl Into<Bytes>) -> Call<Change<Cas>> {
         Call(self.0.set(value.into()))
     }
 
-    /// As [`Expecting::delete`].
+    /// Deletes the key if the expectation holds, like [`Expecting::delete`].
     pub fn delete(self) -> Call<Change<Cas>> {
         Call(self.0.delete())
     }
 }
 
 impl<T> Call<Change<T>> {
-    /// As [`Change::deadline`].
+    /// Sets the deadline of the change, like [`Change::deadline`].
     pub fn deadline(self, deadline: Duration) -> Self {
         Call(self.0.deadline(deadline))
     }
 
-    /// As [`Change::session`].
+    /// Runs the change in `session`, like [`Change::session`].
     pub fn session(self, session: &Session) -> Self {
         Call(self.0.session(session))
     }
 
-    /// As [`Change::op_id`].
+    /// Sends the change under the operation id `op`, like [`Change::op_id`].
     pub fn op_id(self, op: OpId) -> Self {
         Call(self.0.op_id(op))
     }
 
-    /// As [`Change::in_full`].
+    /// Makes the change return its receipt, operation id, token and context too, like [`Change::in_full`].
     pub fn in_full(self) -> Call<InFull<T>> {
         Call(self.0.in_full())
     }
 }
 
 impl Call<AskFate> {
-    /// As [`AskFate::settle`].
+    /// Aborts the operation if it has not been applied so far, like [`AskFate::settle`].
     pub fn settle(self) -> Self {
         Call(self.0.settle())
     }
 
-    /// As [`AskFate::deadline`].
+    /// Sets the deadline of the outcome query, like [`AskFate::deadline`].
     pub fn deadline(self, deadline: Duration) -> Self {
         Call(self.0.deadline(deadline))
     }
@@ -361,7 +361,7 @@ pub struct JsonBucket<T> {
 }
 
 impl<T: Serialize + DeserializeOwned> JsonBucket<T> {
-    /// As [`crate::JsonBucket::get`].
+    /// Reads and decodes a key's value. The blocking form of [`crate::JsonBucket::get`].
     ///
     /// # Errors
     /// As there.
@@ -369,7 +369,7 @@ impl<T: Serialize + DeserializeOwned> JsonBucket<T> {
         self.bucket.get(key).wait()
     }
 
-    /// As [`crate::JsonBucket::read`].
+    /// Reads a key and decodes its siblings. The blocking form of [`crate::JsonBucket::read`].
     ///
     /// # Errors
     /// As there.
@@ -377,7 +377,7 @@ impl<T: Serialize + DeserializeOwned> JsonBucket<T> {
         self.bucket.read(key).wait()
     }
 
-    /// As [`crate::JsonBucket::put`].
+    /// Writes a value as JSON. The blocking form of [`crate::JsonBucket::put`].
     ///
     /// # Errors
     /// As there.
@@ -385,7 +385,7 @@ impl<T: Serialize + DeserializeOwned> JsonBucket<T> {
         self.bucket.put(key, value, context).wait()
     }
 
-    /// As [`crate::JsonBucket::cas`].
+    /// Runs a compare-and-set with a JSON value. The blocking form of [`crate::JsonBucket::cas`].
     ///
     /// # Errors
     /// As there.
@@ -398,7 +398,7 @@ impl<T: Serialize + DeserializeOwned> JsonBucket<T> {
         self.bucket.cas(key, expect, value).wait()
     }
 
-    /// As [`crate::JsonBucket::expect_value`].
+    /// Builds the expectation that a key holds `value`, like [`crate::JsonBucket::expect_value`].
     ///
     /// # Errors
     /// As there.
@@ -406,7 +406,7 @@ impl<T: Serialize + DeserializeOwned> JsonBucket<T> {
         self.bucket.expect_value(value)
     }
 
-    /// As [`crate::JsonBucket::update`].
+    /// Reads a key, applies `change`, and writes the result. The blocking form of [`crate::JsonBucket::update`].
     ///
     /// # Errors
     /// As there.

@@ -1,6 +1,6 @@
 //! Batched writes: many eventual writes in one call.
 //!
-//! **Promise.** Each write has the operation id, the outcome and the guarantees that it would have alone.
+//! **Promise.** Each write of a batch has the same operation id, outcome and guarantees as a write that is sent alone.
 //!
 //! **Rules.**
 //! - Writes whose keys have the same first replica share a call. [`Attempts`] treats that call as one eventual write:
@@ -154,7 +154,7 @@ impl Batch<'_> {
         outcomes
     }
 
-    /// Builds the requests for these pairs, each with its own operation id.
+    /// Builds the requests for the pairs at `indexes`, each with its own operation id.
     fn requests(&self, indexes: &[usize]) -> Writes {
         let (now_ms, mut lanes) = (self.bucket.inner.now_ms(), self.bucket.inner.lanes.lock());
         let write = |(key, body): &(Bytes, Body)| WriteRequest {

@@ -1,7 +1,7 @@
 //! Compare-and-set and built-in functions: atomic changes of one key that depend on its value.
 //!
-//! All of them are linearizable and take no other level. **Promise.** Each is applied at most once, despite retries and
-//! faults: the nodes remember the operation id and the result.
+//! All these changes are linearizable and take no other level. **Promise.** Each change is applied at most once,
+//! despite retries and faults: the nodes remember the operation id and the result.
 
 use std::future::IntoFuture;
 use std::time::Duration;
@@ -25,14 +25,14 @@ use crate::kv::value::IntoBytes;
 use crate::operation::{Mutated, Target, check_value, ttl_ms};
 use crate::session::Session;
 
-/// What a compare-and-set expects of the key.
+/// The state that a compare-and-set expects the key to be in.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Expect {
     /// The key has not changed since the answer that returned this token.
     Token(Token),
     /// The key is absent or deleted.
     Absent,
-    /// The key has exactly one value, and it is this.
+    /// The key has exactly one value, which equals these bytes.
     Value(Bytes),
 }
 
@@ -69,12 +69,12 @@ pub enum Cas<V = Bytes> {
     },
     /// Something else was there. Nothing was changed, and nothing will be.
     Conflict {
-        /// What was there.
+        /// The state that the key was in instead.
         current: Current<V>,
     },
 }
 
-/// What a compare-and-set found instead of what it expected.
+/// The state of a key that a compare-and-set found in place of the expected state.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Current<V = Bytes> {
     /// The values; empty if the key is absent. `None` if a retry found the recorded conflict of an earlier attempt: the
@@ -85,7 +85,7 @@ pub struct Current<V = Bytes> {
 }
 
 impl<V> Cas<V> {
-    /// True when the value was set.
+    /// Whether the compare-and-set was applied.
     pub fn is_applied(&self) -> bool {
         matches!(self, Self::Applied { .. })
     }
@@ -101,7 +101,7 @@ impl<V> Current<V> {
     }
 }
 
-/// A compare-and-set that does not say yet what it expects.
+/// A compare-and-set under construction, which still needs its expectation.
 #[derive(Clone, Debug)]
 #[must_use = "say what it expects"]
 pub struct Compare {
@@ -113,13 +113,13 @@ impl Compare {
         Self { target }
     }
 
-    /// What must hold for the value to be set.
+    /// Sets the condition that must hold for the value to be set.
     pub fn expect(self, expect: impl Into<Expect>) -> Expecting {
         Expecting { target: self.target, expect: expect.into() }
     }
 }
 
-/// A compare-and-set that does not say yet what it sets.
+/// A compare-and-set under construction, which has its expectation and still needs the new value or a delete.
 #[derive(Clone, Debug)]
 #[must_use = "say what is set"]
 pub struct Expecting {
@@ -222,7 +222,7 @@ impl<T> Change<T> {
         self
     }
 
-    /// Also returns the receipt, the operation id, the token and a context.
+    /// Makes the change return its receipt, operation id, token and context too.
     pub fn in_full(self) -> InFull<T> {
         InFull { change: self }
     }
@@ -238,7 +238,8 @@ impl<T> Change<T> {
         expiring.ok_or_else(|| self.target.unsupported(self.verb, "expiry"))
     }
 
-    /// What tells this change from another under the same idempotency key: the value, or the words that HTTP takes.
+    /// Returns the bytes that distinguish this change from another under the same idempotency key: the value, or the
+    /// words of the command as HTTP takes them.
     fn content(&self) -> Option<Bytes> {
         let function = match &self.change {
             paxos::Change::Cas { body, .. } => return body.value().cloned(),
@@ -316,7 +317,7 @@ impl Change<i64> {
         Self::new(target, Verb::Increment, paxos::Change::Modify(Function::Increment(by)), number)
     }
 
-    /// Puts a decimal number if it is greater than the value.
+    /// Builds a change that stores a decimal number if that number is greater than the key's value.
     pub(crate) fn set_if_greater(target: Target, than: i64) -> Self {
         Self::new(target, Verb::SetIfGreater, paxos::Change::Modify(Function::SetIfGreater(than)), number)
     }
@@ -371,7 +372,7 @@ impl<T: Send + 'static> IntoFuture for InFull<T> {
 /// The result of a change, with its details.
 #[derive(Clone, Debug)]
 pub struct Changed<T> {
-    /// What it returned.
+    /// The result of the change.
     pub value: T,
     op: OpId,
     token: Token,
@@ -391,12 +392,13 @@ impl<T> Changed<T> {
         self.token
     }
 
-    /// Covers the change and all that it had seen. It covers nothing if an earlier attempt had applied the change.
+    /// Returns a context that covers the change and all writes that the change had seen. The context covers nothing if
+    /// an earlier attempt had applied the change.
     pub fn context(&self) -> &Context {
         &self.context
     }
 
-    /// What was reached: replicas, rounds, times.
+    /// Returns the receipt of the change: the replicas that it reached, its rounds and its times.
     pub fn receipt(&self) -> &Receipt {
         &self.receipt
     }

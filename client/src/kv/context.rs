@@ -1,7 +1,8 @@
-//! Contexts: what an answer has seen of a key, given back with the write that replaces it.
+//! Contexts: a context records which writes of a key an answer has seen. Pass it to the write that replaces those
+//! writes.
 //!
-//! A context is opaque. A program can keep it as text (`c1.` and base64url) and hand it to another program. The nodes
-//! refuse it for any other key, bucket or cluster, and when it is damaged.
+//! A context is opaque. A program can keep a context as text (`c1.` and base64url) and hand it to another program. The
+//! nodes refuse a context that is damaged, or is used for any other key, bucket or cluster.
 
 use std::fmt;
 use std::str::FromStr;
@@ -14,7 +15,8 @@ use quorate_protocol::SealedContext;
 /// Marks a text as a context, and gives the version of its format.
 const PREFIX: &str = "c1.";
 
-/// What an answer has seen of one key. Written as text that needs no quoting in a shell, a URL or a file.
+/// A record of the writes of one key that an answer has seen. Its text form needs no quoting in a shell, a URL or a
+/// file.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Context(SealedContext);
 
@@ -31,13 +33,13 @@ pub enum ContextTextError {
         /// Where and how.
         source: base64::DecodeError,
     },
-    /// Nothing follows the prefix.
+    /// The text ends right after the prefix.
     #[error("the context is cut off")]
     Empty,
 }
 
 impl Context {
-    /// The context as messages carry it.
+    /// Returns the context in the form that messages carry.
     pub fn sealed(&self) -> &SealedContext {
         &self.0
     }
@@ -81,7 +83,7 @@ pub(crate) fn to_text(bytes: &[u8]) -> String {
     URL_SAFE_NO_PAD.encode(bytes)
 }
 
-/// What [`to_text`] wrote.
+/// Decodes the text that [`to_text`] wrote.
 pub(crate) fn from_text(text: &str) -> Result<Bytes, base64::DecodeError> {
     URL_SAFE_NO_PAD.decode(text).map(Bytes::from)
 }

@@ -30,17 +30,17 @@ pub struct AskFate {
     settle: bool,
 }
 
-/// What became of an operation.
+/// The outcome of an operation, as an outcome query finds it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Fate {
-    /// It was applied.
+    /// The operation was applied.
     Applied {
-        /// The key's version right after it, if it was linearizable.
+        /// The key's version right after the operation, if the operation was linearizable.
         token: Option<Token>,
-        /// What its function returned, if it was one.
+        /// The result of the operation, if the operation was a function such as an increment.
         result: Option<Bytes>,
     },
-    /// It had no effect and never will.
+    /// The operation had no effect and never will.
     NotApplied(NotAppliedWhy),
     /// The nodes do not know yet, or no longer know.
     Unknown(UnknownWhy),
@@ -57,8 +57,9 @@ impl From<OutcomeReply> for Fate {
 }
 
 impl Error {
-    /// Finds out whether the operation was applied, and makes sure that it will not be later. An eventual write that
-    /// has not arrived stays unknown. `through` is any bucket of the client that has sent it.
+    /// Finds out whether the operation was applied, and makes sure that it will not be applied later. The outcome of an
+    /// eventual write that has not arrived stays unknown. `through` is any bucket of the client that sent the
+    /// operation.
     ///
     /// # Errors
     /// Too few replicas have answered. Settle it again later.
@@ -84,7 +85,8 @@ impl Error {
 }
 
 impl TransactionError {
-    /// As [`Error::settle`].
+    /// Finds out whether the transaction was applied, and makes sure that it will not be applied later, like
+    /// [`Error::settle`].
     ///
     /// # Errors
     /// Too few replicas have answered. Settle it again later.
@@ -101,7 +103,7 @@ impl AskFate {
         Self { target, op, settle: false }
     }
 
-    /// Aborts the operation if it was not applied so far. An eventual write may still arrive.
+    /// Aborts the operation if it has not been applied so far. An eventual write may still arrive.
     pub fn settle(mut self) -> Self {
         self.settle = true;
         self

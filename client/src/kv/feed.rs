@@ -32,10 +32,11 @@ use crate::{Bucket, Items, Read};
 /// A consumer that hears of no change asks so often. That brings its cursor the positions at other replicas.
 const IDLE_PAUSE: Duration = Duration::from_secs(2);
 
-/// One that is up to date asks no more often, so that steady writes share pages.
+/// The shortest time between two requests of a consumer that is up to date, so that steady writes share pages.
 const PAGE_EVERY_MIN: Duration = Duration::from_millis(50);
 
-/// The cursor of an idle feed stays the same for so long. Then it takes the time, from which the next lag counts.
+/// How long the cursor of an idle feed stays the same. After that the cursor takes the current time, from which the
+/// next lag is counted.
 const IDLE_CURSOR_MS: u64 = 10_000;
 
 /// The change feed of a bucket: the last state of every key that changes, at least once, and never an older state after
@@ -63,7 +64,8 @@ pub struct Feed {
     reports_outages: bool,
 }
 
-/// Some events of a feed. Save the cursor after their effects, before those of the next page.
+/// One page of events from a change feed. Save the page's cursor after you have processed its events, and before you
+/// process the next page.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct FeedPage {
@@ -73,22 +75,24 @@ pub struct FeedPage {
     pub cursor: Cursor,
     /// The consumer now has every write that was acknowledged at `quorum` or above before this page was asked for.
     pub is_up_to_date: bool,
-    /// The same holds for a moment that lies so long before. None until the consumer has been up to date in every
-    /// partition, and until an upgrade of the cluster is finalised.
+    /// How far the consumer lags: it has every write that was acknowledged at `quorum` or above at least this long
+    /// before the page was requested. `None` until the consumer has been up to date in every partition, and until an
+    /// upgrade of the cluster is finalised.
     pub behind: Option<Duration>,
     /// Why some partition has not gone on. Later pages try it again.
     pub stalled: Option<Error>,
 }
 
-/// What a feed reports, each with its partition.
+/// An event of a change feed. Each event names its partition.
 #[derive(Clone, Debug)]
 #[expect(clippy::large_enum_variant, reason = "nearly all events are keys")]
 pub enum FeedEvent {
-    /// What a key holds now; no value if it was deleted.
+    /// The current state of a key. The read has no value if the key was deleted.
     Key(PartitionId, Read),
     /// Changes may be missing: all keys of the partition follow.
     Reset(PartitionId),
-    /// Those were all. Drop the partition's keys that have not come since its last reset.
+    /// The feed has listed all keys of the partition. Drop the partition's keys that were not reported since its last
+    /// reset.
     Listed(PartitionId),
     /// The siblings of this key are too large for any read. It comes again once a write replaces them.
     TooLarge(PartitionId, Bytes),
@@ -99,12 +103,12 @@ impl Feed {
         Self { bucket, prefix: Bytes::new(), share: Share::ALL, cursor: None, from_now: false, reports_outages: false }
     }
 
-    /// Only keys with this prefix.
+    /// Limits the feed to the keys with this prefix.
     pub fn prefix(self, prefix: impl AsRef<[u8]>) -> Self {
         Self { prefix: Bytes::copy_from_slice(prefix.as_ref()), ..self }
     }
 
-    /// Only a share of the partitions.
+    /// Limits the feed to a share of the partitions.
     pub fn share(self, share: Share) -> Self {
         Self { share, ..self }
     }
@@ -114,7 +118,7 @@ impl Feed {
         Self { cursor: Some(cursor), ..self }
     }
 
-    /// Without a cursor, lists no keys: reports only what changes after the first page.
+    /// Makes a feed without a cursor skip the existing keys, and report only the changes after the first page.
     pub fn skip_existing(self) -> Self {
         Self { from_now: true, ..self }
     }
@@ -125,7 +129,8 @@ impl Feed {
         Self { reports_outages: true, ..self }
     }
 
-    /// All pages, as changes come. The stream ends only after an error that a retry cannot fix.
+    /// Returns a stream of pages that follows the changes as they come. The stream ends only after an error that a
+    /// retry cannot fix.
     pub fn pages(self) -> Items<FeedPage> {
         let changes = self.bucket.watch_prefix(&self.prefix).changes().fuse();
         let (due, failing_since) = (Instant::now(), None);
@@ -139,7 +144,7 @@ impl Feed {
         Items::new(stream::unfold(Some(consumer), next).boxed())
     }
 
-    /// One page, without waiting for a change.
+    /// Fetches one page, without waiting for a change.
     ///
     /// # Errors
     /// [`Error::Feed`], or as for a scan.
@@ -225,7 +230,7 @@ struct Consumer {
     feed: Feed,
     changes: stream::Fuse<Items<Option<Vec<Bytes>>>>,
     is_up_to_date: bool,
-    /// It asks no sooner.
+    /// The earliest time of the consumer's next request.
     due: Instant,
     failing_since: Option<Instant>,
     has_reported: bool,
@@ -268,7 +273,7 @@ impl Consumer {
         }
     }
 
-    /// Returns the error if the caller is to hear of it.
+    /// Records a failed request, and returns the error if the caller must be told.
     fn has_failed(&mut self, error: &Error, pauses: bool) -> Result<(), Error> {
         if pauses {
             self.due = Instant::now() + pause_after(error);
@@ -284,7 +289,7 @@ impl Consumer {
     }
 }
 
-/// The request for a page, and how fresh the consumer is before it.
+/// The request for a page, with the consumer's freshness before that page.
 #[derive(Clone, Debug)]
 struct NextPage(FeedRequest, Freshness);
 

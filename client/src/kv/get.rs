@@ -39,7 +39,7 @@ impl Get {
         self
     }
 
-    /// As [`at_level`](Self::at_level), for a level without a scope.
+    /// Sets the consistency level of the read. Like [`at_level`](Self::at_level), but takes a level without a scope.
     pub fn level(mut self, level: Level) -> Self {
         self.target.settings.set_level(level);
         self
@@ -57,7 +57,8 @@ impl Get {
         self
     }
 
-    /// Covers what the session has seen, and adds to it.
+    /// Runs the read in `session`: the read shows at least what the session has seen, and the session remembers the
+    /// result.
     pub fn session(mut self, session: &Session) -> Self {
         self.target.settings.session = Some(session.clone());
         self
@@ -101,7 +102,7 @@ impl IntoFuture for Get {
     }
 }
 
-/// What a read found.
+/// The result of reading one key: its values, and the context for the next write.
 #[derive(Clone, Debug)]
 pub struct Read {
     key: Bytes,
@@ -124,13 +125,13 @@ impl Read {
         Self { key, siblings, context, token, unseen, is_hidden, scope, staleness, receipt, resolver: None }
     }
 
-    /// The same read, whose siblings [`Self::single`] gives to this resolver.
+    /// Attaches the resolver with which [`Self::single`] merges the siblings of this read.
     pub(crate) fn resolved_by(mut self, resolver: Option<&Resolver>) -> Self {
         self.resolver = resolver.filter(|_| self.siblings.len() > 1).cloned();
         self
     }
 
-    /// A key that a scan found. It carries the receipt of its page.
+    /// Builds the read for a key that a scan found. The read carries the receipt of its page.
     pub(crate) fn scanned(key: Bytes, found: ScannedValue, (receipt, scope): (&Receipt, Scope)) -> Self {
         let context = found.context.unwrap_or_else(|| SealedContext::from_bytes(Bytes::new()));
         let (siblings, token) = (found.siblings, found.token);
@@ -206,13 +207,14 @@ impl Read {
         left.min().map(Duration::from_millis)
     }
 
-    /// What this read has seen, for the write that replaces it. There is one even if the key is absent.
+    /// Returns the context of this read. Pass it to the write that replaces the values that were read. An absent key
+    /// has a context too.
     pub fn context(&self) -> &Context {
         &self.context
     }
 
-    /// At `linearizable`, the version that was read: what a compare-and-set may expect, and a fencing token. Other
-    /// levels have none.
+    /// Returns the version that a read at `linearizable` saw. A compare-and-set may expect this token, and it also
+    /// serves as a fencing token. Reads at other levels have no token.
     pub fn token(&self) -> Option<Token> {
         self.token
     }
@@ -229,12 +231,12 @@ impl Read {
         self.is_hidden
     }
 
-    /// At `within:T`, how far behind the answer can be, or why the read ran at `quorum`.
+    /// Returns how far behind the answer of a read at `within:T` can be, or why the read ran at `quorum`.
     pub fn staleness(&self) -> Option<Staleness> {
         self.staleness
     }
 
-    /// What was reached: level, replicas, repairs, times.
+    /// Returns the receipt of the read: the level and replicas that it reached, its repairs and its times.
     pub fn receipt(&self) -> &Receipt {
         &self.receipt
     }
@@ -245,7 +247,7 @@ impl Read {
     }
 }
 
-/// A key has several values, because writes that had not seen each other left them. None is better than the others; the
+/// A key has several values, left by writes that had not seen each other. No value is better than the others; the
 /// program decides.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{} has {} siblings; merge them and put the result with the context of this \
@@ -267,7 +269,7 @@ impl Conflict {
         &self.siblings
     }
 
-    /// What a write must have seen to replace them all.
+    /// Returns the context that a write needs to replace all the siblings.
     pub fn context(&self) -> &Context {
         &self.context
     }

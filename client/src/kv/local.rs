@@ -1,7 +1,7 @@
 //! Local writes: a gateway's put goes straight to the node in its process.
 //!
-//! That node answers by the deadline, so the first attempt needs no routing and no timers. If it fails, the usual
-//! [driver](drive) takes over as if it had sent that attempt itself.
+//! The local node answers by the deadline, so the first attempt needs no routing and no timers. If that attempt fails,
+//! the usual [driver](drive) takes over as if the driver had sent the attempt itself.
 
 use bytes::Bytes;
 use quorate_protocol::api::failure::{Failure, Reason};
@@ -17,7 +17,7 @@ use crate::operation::{Settings, check_value};
 use crate::{Bucket, Token};
 
 impl Bucket {
-    /// As `write`, for a gateway. It returns only the token, which a linearizable write has.
+    /// For gateways: writes a key like `write`, but returns only the token, which only a linearizable write has.
     #[doc(hidden)]
     pub async fn write_here(&self, key: &Bytes, body: Body) -> Result<Option<Token>, Error> {
         match self.try_here(key, &body).await {
@@ -26,7 +26,7 @@ impl Bucket {
         }
     }
 
-    /// None if it is no plain put. Nothing was sent then.
+    /// Tries the write on the node in this process. Returns `None`, and sends nothing, if the write is not a plain put.
     async fn try_here(&self, key: &Bytes, body: &Body) -> Option<Result<(), Error>> {
         let Self { inner, settings, .. } = self;
         let node = inner.link_settings.local.as_ref().filter(|node| Some(node.id()) == settings.via)?;

@@ -13,7 +13,7 @@ use crate::operation::operation;
 impl Bucket {
     /// Reads a token that stays the key's only while nobody writes, even if the key is absent.
     ///
-    /// That of an absent key also lapses ten minutes after the key's last operation.
+    /// The token of an absent key also lapses ten minutes after the key's last operation.
     ///
     /// # Errors
     /// No majority has answered, or the key is absent and the caller may not write it.

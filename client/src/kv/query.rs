@@ -1,4 +1,4 @@
-//! Collection queries: reads that cost what they touch.
+//! Collection queries: reads whose cost depends only on the part of the collection that they touch.
 //!
 //! **Rules.**
 //! - *Upon a query*: route, retry and hedge it as a read.
@@ -44,7 +44,7 @@ pub struct Ask {
     pub(crate) steps: Vec<Step>,
 }
 
-/// What the steps have found.
+/// The result of a query's steps.
 #[derive(Clone, Debug)]
 pub struct Answered {
     /// The key before the steps. A collection may be shown as its outline.
@@ -72,7 +72,8 @@ impl Ask {
         self
     }
 
-    /// Covers what the session has seen, and adds to it.
+    /// Runs the query in `session`: the query sees at least what the session has seen, and the session remembers the
+    /// result.
     pub fn session(mut self, session: &Session) -> Self {
         self.target.settings.session = Some(session.clone());
         self
@@ -240,7 +241,7 @@ fn answer_here(read: ReadReply, steps: &[Step]) -> QueryReply {
 }
 
 impl Request for QueryRequest {
-    /// None if the pin is gone. That is an answer, because no retry helps.
+    /// The reply is `None` if the pinned version is gone. That counts as an answer, because no retry helps.
     type Reply = Option<QueryReply>;
 
     fn level(&self) -> Option<ScopedLevel> {

@@ -42,7 +42,8 @@ impl Resolver {
         Self::new(move |siblings| Some(merge(siblings.iter().map(|it| it.value.clone()).collect()).into_bytes()))
     }
 
-    /// As [`merge`](Self::merge), for JSON values. Siblings that are not all of this type stay a conflict.
+    /// Builds a resolver for JSON values, like [`merge`](Self::merge). The siblings stay a conflict unless all of them
+    /// decode as `T`.
     pub fn merge_json<T: Serialize + DeserializeOwned>(merge: impl Fn(Vec<T>) -> T + Send + Sync + 'static) -> Self {
         Self::new(move |siblings| {
             let values = siblings.iter().map(|it| serde_json::from_slice(&it.value).ok()).collect::<Option<_>>()?;

@@ -42,7 +42,7 @@ use crate::session::{Session, detached};
 /// Default number of keys in a page.
 const PAGE_KEYS: u32 = 1_000;
 
-/// A scan builder: of keys with what they hold ([`Read`]), or of keys alone ([`Bytes`]).
+/// A scan builder. The scan returns keys with their values ([`Read`]), or keys alone ([`Bytes`]).
 ///
 /// ```no_run
 /// # async fn example(kv: quorate_client::Client) -> Result<(), quorate_client::Error> {
@@ -69,9 +69,9 @@ pub struct Scan<T = Read> {
 
 /// A key that a scan has found.
 enum Found<'a> {
-    /// On a page, with the page's receipt.
+    /// The key was found on a page of the scan, and comes with the page's receipt.
     Scanned(Bytes, ScannedValue, (&'a Receipt, Scope), Option<&'a Resolver>),
-    /// By a read in the session.
+    /// The key was found by a read in the session.
     Read(Read),
 }
 
@@ -122,20 +122,20 @@ impl<T: Send + 'static> Scan<T> {
         Self { bucket, range, partition, limit, page_keys: PAGE_KEYS, with_values, finishes: false, item }
     }
 
-    /// Only keys with this prefix. If it contains a whole `{tag}`, all of them live in one partition, and only its
-    /// replicas are asked.
+    /// Limits the scan to the keys with this prefix. If the prefix contains a whole `{tag}`, all those keys live in one
+    /// partition, and only that partition's replicas are asked.
     pub fn prefix(mut self, prefix: impl AsRef<[u8]>) -> Self {
         self.range.prefix = Bytes::copy_from_slice(prefix.as_ref());
         self
     }
 
-    /// Only keys above this one, in byte order. There need not be such a key.
+    /// Limits the scan to the keys above `key`, in byte order. `key` need not exist.
     pub fn after(mut self, key: impl AsRef<[u8]>) -> Self {
         self.range.after = Some(Bytes::copy_from_slice(key.as_ref()));
         self
     }
 
-    /// Only keys below this one, in byte order. There need not be such a key.
+    /// Limits the scan to the keys below `key`, in byte order. `key` need not exist.
     pub fn before(mut self, key: impl AsRef<[u8]>) -> Self {
         self.range.end.before = Some(Bytes::copy_from_slice(key.as_ref()));
         self
@@ -147,13 +147,13 @@ impl<T: Send + 'static> Scan<T> {
         self
     }
 
-    /// Only so many keys, at least one.
+    /// Limits the scan to at most `keys` keys. The limit must be at least one.
     pub fn limit(mut self, keys: u64) -> Self {
         self.limit = Some(keys);
         self
     }
 
-    /// Only the keys of one partition. This works even while other partitions cannot be read.
+    /// Limits the scan to the keys of one partition. This works even while other partitions cannot be read.
     pub fn partition(mut self, partition: PartitionId) -> Self {
         self.partition = Some(partition);
         self
@@ -165,7 +165,7 @@ impl<T: Send + 'static> Scan<T> {
         self
     }
 
-    /// As [`at_level`](Self::at_level), for a level without a scope.
+    /// Sets the consistency level of the scan. Like [`at_level`](Self::at_level), but takes a level without a scope.
     pub fn level(mut self, level: Level) -> Self {
         self.bucket.settings.set_level(level);
         self
@@ -220,7 +220,8 @@ impl<T: Send + 'static> Scan<T> {
         Some((items, goes_on.then_some(self)))
     }
 
-    /// A page that ends with the key `last`, in which the keys that the session knows are as the session reads them.
+    /// Corrects a page that ends with the key `last`: each key that the session knows is shown as a read in the session
+    /// finds it.
     async fn with_session(
         &self,
         session: &Session,

@@ -1,8 +1,8 @@
 //! Tokens: a key's version in the order of its linearizable operations.
 //!
-//! A token is what a compare-and-set may expect, and what an external resource may check. It is another type than a
-//! [`Context`](crate::Context), which says what a reader has seen and orders nothing: neither is accepted for the
-//! other, nor is its text.
+//! A compare-and-set may expect a token, and an external resource may check one. A token is not a
+//! [`Context`](crate::Context), which says what a reader has seen and orders nothing. Neither type, nor its text, is
+//! accepted in place of the other.
 
 use std::fmt;
 use std::str::FromStr;
@@ -15,9 +15,9 @@ use quorate_ring::{NodeId, RingEpoch};
 /// *fencing token*. A resource that remembers the highest token it has seen, and refuses lower ones, is safe from a
 /// holder that has lost its lock.
 ///
-/// Tokens of one key compare; those of different keys say nothing of each other. Written as five numbers, the last of
-/// which counts the changes since the key's history began: `1.7.2.3.12`. A key that was never written has the lowest of
-/// all, `0.0.0.0.0`.
+/// Only tokens of the same key can be compared. A token is written as five numbers, the last of which counts the
+/// changes since the key's history began: `1.7.2.3.12`. A key that was never written has the lowest token of all,
+/// `0.0.0.0.0`.
 ///
 /// ```
 /// # use quorate_client::Token;
@@ -35,7 +35,7 @@ pub struct Token(paxos::Token);
      linearizable answer"
 )]
 pub struct TokenTextError {
-    /// What was written.
+    /// The text that was given as a token.
     pub text: String,
 }
 

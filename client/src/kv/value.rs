@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 
 /// Text or bytes, borrowed or owned, as the bytes that are sent.
 ///
-/// [`Bytes`], `Vec<u8>`, `String` and other owned bytes are taken over as they are; what is borrowed is copied.
+/// [`Bytes`], `Vec<u8>`, `String` and other owned bytes are taken over without a copy; borrowed bytes are copied.
 ///
 /// ```no_run
 /// # async fn example(kv: quorate_client::Client) -> Result<(), quorate_client::Error> {

@@ -62,7 +62,7 @@ use crate::session::{SESSION_KEYS_MAX, Session, detached};
 /// Most keys and prefixes that a client can watch at a time. Each keeps one request open on every connection.
 pub const WATCHES_MAX: usize = 512;
 
-/// Keys that one watch reads at a time. It holds their values for as long as its program takes no update.
+/// The most keys that one watch reads at a time. The watch holds their values until the program takes the updates.
 const READS_MAX: usize = 32;
 
 /// How long a node may hold a long poll.
@@ -72,11 +72,11 @@ const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(300);
 const RETRY_PAUSE: Duration = Duration::from_millis(300);
 const OVERLOADED_PAUSE_MAX: Duration = Duration::from_secs(5);
 
-/// If no replica has the session's state of a key in this many reads in a row, the watch forgets that state. It was
-/// purged, or lost with a disk.
+/// The number of reads in a row that may find no replica with the session's state of a key. Then the watch forgets that
+/// state, which was purged, or lost with a disk.
 const BEHIND_MAX: u32 = 30;
 
-/// Most deleted keys that a watch remembers, so that a stale replica cannot bring them back.
+/// The most deleted keys that a watch remembers, so that a stale replica cannot bring those keys back.
 const DELETED_MAX: usize = SESSION_KEYS_MAX / 2;
 
 /// Keys to be followed, by [`Watch::stream`].
@@ -91,11 +91,11 @@ pub struct Watch {
     reports_outages: bool,
 }
 
-/// What a watch reports.
+/// An update that a watch reports.
 #[derive(Clone, Debug)]
 #[expect(clippy::large_enum_variant, reason = "nearly all updates are keys, and the variants are released")]
 pub enum Update {
-    /// What a key holds now; no value if it was deleted or has expired.
+    /// The current state of a key. The read has no value if the key was deleted or has expired.
     Key(Read),
     /// The watch has caught up. This follows the first state of every key, and each later rescan of all keys.
     UpToDate,
@@ -113,7 +113,7 @@ impl Watch {
         self
     }
 
-    /// As [`at_level`](Self::at_level), for a level without a scope.
+    /// Sets the consistency level of the watch. Like [`at_level`](Self::at_level), but takes a level without a scope.
     pub fn level(mut self, level: Level) -> Self {
         self.bucket.settings.set_level(level);
         self
@@ -139,7 +139,8 @@ impl Watch {
         self
     }
 
-    /// For a server that watches on behalf of its clients: it counts the watch's memory, and runs its requests.
+    /// Sets the host, for a server that watches on behalf of its clients. The host counts the watch's memory, and runs
+    /// the watch's requests.
     pub fn host(mut self, host: impl WatchHost + 'static) -> Self {
         self.host = Host::new(host);
         self
@@ -172,7 +173,7 @@ impl Watch {
         if self.is_key { Subject::Key(self.name.clone()) } else { Subject::Keys(self.name.clone()) }
     }
 
-    /// All keys with what they hold.
+    /// Lists all watched keys with their values.
     fn list(&self) -> Items<Read> {
         let pages = if self.is_key {
             let get = self.bucket.read_without_bound(&self.name).into_future();
@@ -203,7 +204,7 @@ impl Watch {
 /// The state of a running watch.
 struct RunningWatch {
     watch: Watch,
-    /// What the watch has read. The session in `watch` holds only what it has reported.
+    /// The states that the watch has read. The session in `watch` holds only the states that the watch has reported.
     session: Session,
     machine: Machine<Bytes, Vec<(Dot, u64)>>,
     effects: Vec<WatchEffect<Bytes>>,
@@ -211,7 +212,7 @@ struct RunningWatch {
     /// A permit for each read under way.
     reads: Arc<Semaphore>,
     ready: VecDeque<Update>,
-    /// When values may have expired. Their keys are read then.
+    /// For each key, the time at which a value may have expired. The watch reads the key at that time.
     expiries: BTreeMap<Bytes, Instant>,
     next_expiries: BTreeSet<(Instant, Bytes)>,
     /// Deleted keys, the oldest first.
@@ -223,9 +224,9 @@ struct RunningWatch {
 
 /// The result of a request or a timer of the watch.
 enum Event {
-    /// A long poll has ended; `None` if it failed.
+    /// A long poll has ended. The news is `None` if the poll failed.
     News(NodeId, Option<News<Bytes>>),
-    /// There is no such bucket, or the user may not read these keys.
+    /// The bucket does not exist, or the user may not read the watched keys.
     Fatal(Error),
     /// The topology may have changed.
     Topology,
@@ -411,7 +412,7 @@ impl RunningWatch {
         }
     }
 
-    /// Records an update in the caller's session, so that a resumed watch skips it.
+    /// Records an update in the caller's session, so that a resumed watch skips the update.
     fn record_reported(&self, update: &Update) -> Result<(), Error> {
         let (Update::Key(read), Some(reported)) = (update, &self.watch.session) else { return Ok(()) };
         let (Bucket { name, settings, .. }, seen) = (&self.watch.bucket, read.context().sealed().clone());
@@ -439,7 +440,8 @@ impl RunningWatch {
     }
 }
 
-/// True if no replica has the reported state of a key. A replica that does not answer may have it.
+/// Whether the error shows that no replica has the reported state of a key. A replica that does not answer may still
+/// have the state.
 fn seems_lost(error: &Error) -> bool {
     use ReplicaStatus::{Down, Refused, TimedOut};
     error.reason() == Some(&Reason::Behind)

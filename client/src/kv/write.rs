@@ -75,7 +75,7 @@ impl Write {
         self
     }
 
-    /// As [`at_level`](Self::at_level), for a level without a scope.
+    /// Sets the consistency level of the write. Like [`at_level`](Self::at_level), but takes a level without a scope.
     pub fn level(mut self, level: Level) -> Self {
         self.target.settings.set_level(level);
         self
@@ -104,7 +104,8 @@ impl Write {
     /// Does nothing if the key was changed with a greater fencing token: this holder has lost the lock, and a later
     /// holder has written. The write is linearizable. Guard a key by one lock: only tokens of the same one compare.
     ///
-    /// A level that was named before, such as `all`, still holds: the write also waits until those replicas show it.
+    /// A level that was set earlier, such as `all`, still holds: the write also waits until the replicas of that level
+    /// show the write.
     pub fn fence(mut self, fence: impl Into<Token>) -> Self {
         self.target.settings.fence(fence.into());
         self
@@ -130,7 +131,7 @@ impl Write {
         self
     }
 
-    /// For Redis listeners: a command merges at the bucket's own level, as if the caller had named that level.
+    /// For Redis listeners: makes a command merge at the bucket's own level, as if the caller had named that level.
     #[doc(hidden)]
     pub fn merging(mut self) -> Self {
         self.is_merging = true;
@@ -257,8 +258,8 @@ impl Write {
     }
 }
 
-/// What tells one command from another under the same idempotency key. The gateway uses it too, so neither the client
-/// nor the spelling of a command matters.
+/// Returns the bytes that distinguish one command from another under the same idempotency key. The gateway uses this
+/// function too, so neither the client nor the spelling of a command matters.
 #[must_use]
 pub fn content_of_command(key: &[u8], command: &Command) -> Bytes {
     let mut command = command.clone();
@@ -343,12 +344,14 @@ impl Written {
         self.dot
     }
 
-    /// Covers this write and what it had seen, but no other sibling. Pass it to the write that replaces this one.
+    /// Returns a context that covers this write and the writes that it had seen, but no other sibling. Pass the context
+    /// to the write that replaces this one.
     pub fn context(&self) -> &Context {
         &self.context
     }
 
-    /// At `linearizable`, the key's new version: a fencing token. Other levels have none.
+    /// Returns the key's new version after a write at `linearizable`, which serves as a fencing token. Writes at other
+    /// levels have no token.
     pub fn token(&self) -> Option<Token> {
         self.token
     }
@@ -358,7 +361,7 @@ impl Written {
         self.result.as_ref()
     }
 
-    /// What was reached: level, replicas, hints, times.
+    /// Returns the receipt of the write: the level and replicas that it reached, its hints and its times.
     pub fn receipt(&self) -> &Receipt {
         &self.receipt
     }

@@ -11,13 +11,13 @@ use quorate_protocol::client::hedging::{Heard, Latency};
 
 use crate::net::routing::Standing;
 
-/// How long the client avoids a node after it failed a request, in microseconds.
+/// How long the client avoids a node that has failed a request, in microseconds.
 const AVOID_MICROS: u64 = 1_000_000;
 
 /// A new sample has the weight `1 / INERTIA` in the moving average.
 const INERTIA: u64 = 8;
 
-/// One node's record.
+/// The client's record of one node's latency and failures.
 #[derive(Debug, Default)]
 pub(crate) struct Health {
     /// Moving average; zero while unknown.
@@ -29,9 +29,9 @@ pub(crate) struct Health {
     /// The node answered no operation for long, and is avoided until this tick or its next answer.
     stuck_until: AtomicU64,
     pub(crate) heard: Mutex<Heard>,
-    /// Of the operations that may be hedged.
+    /// The latency of the operations that may be hedged.
     latency: Mutex<Latency>,
-    /// Of those among them that wait for another region.
+    /// The latency of the operations that may be hedged and that wait for another region.
     far_latency: OnceLock<Mutex<Latency>>,
 }
 

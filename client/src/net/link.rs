@@ -58,7 +58,7 @@ pub enum LinkError {
     /// The address does not resolve, or nothing accepts connections there.
     #[error("cannot connect: {}", IoErrorText(source))]
     Unreachable {
-        /// What the system says.
+        /// The error that the operating system reported.
         source: io::Error,
     },
     /// The node did not accept, or did not introduce itself, in time.
@@ -232,7 +232,7 @@ impl Channel {
         Ok(self.remote_clock.lock().at_least(at).0)
     }
 
-    /// The node refused a write because it came too late.
+    /// Records that the node refused a write because the write arrived too late.
     pub(crate) fn came_late(&self) {
         self.came_late.store(true, Ordering::Relaxed);
     }
@@ -258,7 +258,7 @@ pub(crate) fn call_context(left: Duration) -> tarpc::context::Context {
     context
 }
 
-/// One node as the client knows it.
+/// The client's link to one node: the node's address, connection and health.
 #[derive(Debug)]
 pub(crate) struct Link {
     pub(crate) node: NodeId,

@@ -27,18 +27,18 @@ const OTHERS_MAX: usize = 4;
 /// How many times slower a node must be to be passed over.
 const CLEARLY_SLOWER: u64 = 2;
 
-/// One operation in so many ignores what is known of latencies.
+/// Routing ignores the known latencies for one operation in this many.
 const EXPLORE_ONE_IN: u64 = 64;
 
 /// How long a client with affinity keeps its favourites.
 const AFFINITY_MICROS: u64 = 10_000;
 
-/// What is known of a node.
+/// The health of a node, as routing sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Standing {
-    /// It answers; its usual latency in microseconds, zero while unknown.
+    /// The node answers. `micros` is its usual latency in microseconds, zero while unknown.
     Answers { micros: u64 },
-    /// It failed lately.
+    /// The node failed lately.
     Failing,
 }
 
@@ -57,7 +57,8 @@ impl Standing {
     }
 }
 
-/// Replicas with their health. Other operations may change it at any time, so it is read only once.
+/// Replicas with their health. Other operations may change a node's health at any time, so routing reads the health
+/// only once.
 type Seen<T> = SmallVec<[(T, Standing); 4]>;
 
 /// Orders the candidates of one operation; `draw` is a fresh random number.
@@ -79,7 +80,7 @@ pub(crate) fn order<T: Copy>(
     ranked(answering, failing, others, standing)
 }
 
-/// Changes a draw so that it begins with the favourite of this moment, by rendezvous hashing.
+/// Changes a random draw so that routing begins with the current favourite replica, chosen by rendezvous hashing.
 pub(crate) fn with_affinity(draw: u64, replicas: impl Iterator<Item = NodeId>, seed: u64, now_micros: u64) -> u64 {
     let favourite = replicas.zip(0_u64..).max_by_key(|(node, _)| {
         let mut hasher = DefaultHasher::new();
@@ -99,7 +100,7 @@ pub(crate) fn in_ring_order<T: Copy>(
     ranked(answering, failing, others, standing)
 }
 
-/// The replicas from `start` on: those that answer, and those that failed lately.
+/// Splits the replicas, rotated to begin at `start`, into those that answer and those that failed lately.
 fn replicas_from<T: Copy>(start: usize, replicas: &[T], standing: impl Fn(T) -> Standing) -> (Seen<T>, Seen<T>) {
     let drawn = replicas[start..].iter().chain(&replicas[..start]);
     drawn.map(|node| (*node, standing(*node))).partition(|(_, standing)| standing.answers())

@@ -5,8 +5,8 @@
 //!   first node that answers; at most once per [`REFRESH_WAIT`] and one at a time.
 //! - *Upon a new topology*: make a new snapshot and swap it in. Links to nodes whose address did not change are kept.
 //!
-//! **Invariants.** A snapshot's ring has a table for the replica count of every bucket in it, and a link for every
-//! member.
+//! **Invariants.** A snapshot's ring has a table for the replica count of each of the snapshot's buckets, and the
+//! snapshot has a link for every member.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -37,7 +37,7 @@ pub(crate) struct LinkSettings {
     pub(crate) connect_timeout: Duration,
     /// Operations leave a stalled node early.
     pub(crate) hedges: bool,
-    /// The seed of this client's favourite coordinators, if its reads keep to them.
+    /// The seed that picks this client's favourite coordinators. `None` if reads have no affinity.
     pub(crate) affinity: Option<u64>,
     pub(crate) clock: Clock,
     pub(crate) time: Arc<ClusterTime>,
@@ -84,7 +84,7 @@ pub enum InvalidTopology {
         /// The member.
         node: NodeId,
     },
-    /// The node that sent it belongs to another cluster than the client.
+    /// The node that sent the topology belongs to another cluster than the client.
     #[error("it is of cluster {found:?}, not {expected:?}")]
     OtherCluster {
         /// The cluster that was meant.

@@ -5,8 +5,8 @@ use std::time::Duration;
 use quorate_protocol::Tick;
 use tokio::time::Instant;
 
-/// Longest deadline an operation can have; a longer one is cut to it. It exists so that arithmetic on deadlines cannot
-/// overflow.
+/// The longest deadline that an operation can have; a longer deadline is cut to this one. The limit keeps arithmetic on
+/// deadlines from overflowing.
 pub const DEADLINE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Most time cut from the coordinator's deadline, so that its failure report arrives before the client's deadline.
@@ -45,19 +45,19 @@ impl Clock {
     }
 }
 
-/// One operation's time.
+/// The time budget of one operation: its start and its deadline.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Budget {
     pub(crate) clock: Clock,
     pub(crate) started: Tick,
-    /// Of a write that has failed in a batch: when that began.
+    /// For a write that has failed in a batch, the time at which the batch was sent.
     pub(crate) batch_sent_at: Option<Tick>,
     pub(crate) deadline: Tick,
     return_micros: u64,
 }
 
 impl Budget {
-    /// Microseconds that a coordinator may use, zero when it is too late to ask one.
+    /// Returns the microseconds that a coordinator may use, or zero when it is too late to ask a coordinator.
     pub(crate) fn micros_left(&self) -> u64 {
         self.deadline.since(self.clock.now()).saturating_sub(self.return_micros)
     }
@@ -66,7 +66,7 @@ impl Budget {
         Duration::from_micros(self.micros_left())
     }
 
-    /// All that is left, for an operation that is made of several.
+    /// Returns all the time left until the deadline, for an operation that is made of several requests.
     pub(crate) fn total_left(&self) -> Duration {
         Duration::from_micros(self.deadline.since(self.clock.now()))
     }
@@ -75,7 +75,7 @@ impl Budget {
         self.clock.now().since(self.started)
     }
 
-    /// When the operation must have ended.
+    /// Returns the instant by which the operation must have ended.
     pub(crate) fn end(&self) -> Instant {
         self.clock.instant(self.deadline)
     }

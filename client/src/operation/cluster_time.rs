@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use crate::net::link::{Channel, call_context};
 use crate::operation::clock::Clock;
 
-/// What a client knows of the time.
+/// A client's estimate of the cluster's time.
 #[derive(Debug)]
 pub(crate) struct ClusterTime {
     clock: Clock,
@@ -33,7 +33,7 @@ impl ClusterTime {
         known.now_ms(now, u64::try_from(wall.as_millis()).unwrap_or(u64::MAX))
     }
 
-    /// True if the caller should ask a node now. Only one caller per interval gets true.
+    /// Returns whether the caller should ask a node for the time now. Only one caller per interval gets true.
     pub(crate) fn claim_refresh(&self) -> bool {
         self.known.lock().claim_refresh(self.clock.now())
     }

@@ -46,7 +46,7 @@ use crate::error::Unreached;
 use crate::net::link::{Channel, Link, LinkError, call_context};
 use crate::operation::clock::{Budget, micros};
 
-/// So many keys of a transaction get one attempt time-out.
+/// The number of keys of a transaction for which an attempt gets one time-out.
 const KEYS_PER_TIMEOUT: usize = 128;
 
 /// The coordinator's reply or failure, unless the call itself failed.
@@ -55,7 +55,7 @@ pub(crate) type CallResult<R> = Result<Result<R, Failure>, RpcError>;
 /// A request that the driver can send.
 pub(crate) trait Request: Clone + Send + Sync {
     type Reply: Send;
-    /// The kind of operation, which decides when it may be sent again.
+    /// Returns the kind of the operation, which decides when the request may be sent again.
     fn nature(&self) -> Nature;
 
     /// The number of its first attempt.
@@ -70,7 +70,7 @@ pub(crate) trait Request: Clone + Send + Sync {
 
     fn receipt(reply: &Self::Reply) -> Option<&Receipt>;
 
-    /// Refuses it if a node of this version could not read or apply it.
+    /// Refuses the request if a node of this protocol version could not read or apply it.
     fn check_version(&self, _: ProtocolVersion) -> Result<(), Reason> {
         Ok(())
     }
@@ -80,7 +80,7 @@ pub(crate) trait Request: Clone + Send + Sync {
         1
     }
 
-    /// Its level, unless that is the bucket's.
+    /// Returns the request's level, or `None` if the request uses the bucket's level.
     fn level(&self) -> Option<ScopedLevel> {
         Some(Level::Linearizable.into())
     }
@@ -95,7 +95,7 @@ pub(crate) trait Request: Clone + Send + Sync {
         false
     }
 
-    /// Adds the age of the operation id, if the node needs it.
+    /// Adds the age of the operation id to the request, if the node needs the age.
     fn with_age(self, _: &Inner) -> Self {
         self
     }
@@ -110,7 +110,7 @@ pub(crate) trait Request: Clone + Send + Sync {
         None
     }
 
-    /// True if the answer holds only when no other attempt gets a different one.
+    /// Whether the reply is valid only if no other attempt gets a different reply.
     fn is_provisional(_: &Self::Reply) -> bool {
         false
     }
@@ -120,7 +120,7 @@ pub(crate) trait Request: Clone + Send + Sync {
 pub(crate) trait KeyRead: Request {
     fn message(self) -> KeyValueRequest;
 
-    /// None if the response is that of another call.
+    /// Extracts the reply from a response. Returns `None` if the response belongs to another kind of call.
     fn answer(response: KeyValueResponse) -> Option<Result<Self::Reply, Failure>>;
 }
 
@@ -298,7 +298,7 @@ impl Request for ChangeRequest {
 impl Request for OutcomeRequest {
     type Reply = OutcomeReply;
 
-    /// If the query fails, the outcome of the write stays unknown.
+    /// An outcome query counts as a change: if the query fails, the outcome of the write stays unknown.
     fn nature(&self) -> Nature {
         Nature::Change
     }
@@ -334,7 +334,7 @@ impl Request for CommitRequest {
 
     fn timeouts(&self) -> usize {
         if self.bulk.is_some() {
-            // Its node is in this process, so only the deadline ends the wait.
+            // The node of a bulk transaction is in this process, so only the deadline ends the wait.
             return u32::MAX as usize;
         }
         let bytes: usize = self.parts.iter().flat_map(|it| it.part.values()).map(|value| value.len()).sum();
@@ -409,7 +409,7 @@ pub(crate) struct Ended {
     /// The last failure from a coordinator. An earlier one stays if it says more.
     pub(crate) failure: Option<(NodeId, Failure)>,
     pub(crate) unreached: Vec<Unreached>,
-    /// Nodes that it was sent to and that did not answer.
+    /// The nodes that were sent the request and did not answer.
     pub(crate) silent: Vec<NodeId>,
     pub(crate) timed_out: bool,
     /// The key refuses operation ids issued up to this time as too old. Nothing was applied; a later id helps.
@@ -443,8 +443,8 @@ impl<R> Driven<R> {
     }
 }
 
-/// Sends `request` to the candidates, in order and as often as it takes. Ends by the budget's deadline. `is_far`
-/// says that it may wait for another region. With a `first_failure`, the caller has made the first attempt itself.
+/// Sends `request` to the candidates, in order and as often as needed. Ends by the budget's deadline. `is_far` says
+/// that the request may wait for another region. With a `first_failure`, the caller has made the first attempt itself.
 ///
 /// # Panics
 /// If there is no candidate.
@@ -527,8 +527,9 @@ pub(crate) async fn drive<R: Request>(
     }
 }
 
-/// Waits for the first attempt to end, and removes it. `FuturesUnordered` would wake its task at once. A caller that
-/// joins many operations would then yield, and its requests would leave two by two.
+/// Waits until one of the attempts ends, and removes that attempt. `FuturesUnordered` is not used, because it would
+/// wake its task at once. A caller that joins many operations would then yield, and its requests would leave two by
+/// two.
 async fn first<F: Future + Unpin>(in_flight: &mut SmallVec<[F; 1]>) -> F::Output {
     poll_fn(|cx| {
         for index in 0..in_flight.len() {
@@ -614,7 +615,8 @@ struct Sent<'a> {
 #[derive(Default)]
 struct AttemptLog<'a> {
     sent: SmallVec<[Sent<'a>; 1]>,
-    /// It waits for another region. If that fails, its coordinator is still the best one for local operations.
+    /// Whether the operation waits for another region. If such an operation fails, its coordinator is still the best
+    /// one for local operations.
     is_far: bool,
     /// The last node that answered with success.
     answered_by: Option<NodeId>,
@@ -715,8 +717,9 @@ impl AttemptLog<'_> {
     }
 }
 
-/// True if only the earlier failure names replicas that hold the write, as when a retry reached no replica. Also if it
-/// names a full disk, and the deadline has cut the later attempt short.
+/// Whether the earlier failure tells more than the later one. That is so if only the earlier failure names replicas
+/// that hold the write, as when a retry reached no replica. It is also so if the earlier failure names a full disk, and
+/// the deadline cut the later attempt short.
 fn is_more_informative(earlier: &Failure, later: &Failure) -> bool {
     let is_unknown = earlier.outcome == Outcome::Unknown;
     let is_full = earlier.replicas.iter().any(|it| it.status == ReplicaStatus::Refused(Refusal::DiskFull));

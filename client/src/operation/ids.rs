@@ -1,4 +1,5 @@
-//! The id of a write: issuing it, ending its request slot, and [settling](quorate_protocol::client::unsettled) it.
+//! Operation ids: issuing the id of a write, ending its request slot, and
+//! [resolving](quorate_protocol::client::unsettled) an unknown outcome.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +17,7 @@ use crate::net::topology::Snapshot;
 use crate::operation::clock::Budget;
 use crate::operation::driver::{Driven, Ended, Request};
 
-/// The id of a write while it is in flight.
+/// The operation id of a write that is in flight.
 #[derive(Debug)]
 pub(crate) struct Issued<'a> {
     inner: &'a Arc<Inner>,
@@ -25,16 +26,16 @@ pub(crate) struct Issued<'a> {
     end: SlotEnd,
 }
 
-/// What becomes of a request slot when nobody waits for its write any more.
+/// How a request slot is ended when nobody waits for its write any more.
 #[derive(Clone, Copy, Debug)]
 enum SlotEnd {
-    /// Nothing: an eventual write has none, and a caller that gives the id has its own.
+    /// There is no slot to end: an eventual write has none, and a caller that supplies the id has its own slot.
     NotOurs,
     /// The write was not applied.
     Released,
-    /// It may yet be applied.
+    /// The write may still be applied.
     Unknown,
-    /// It was answered, and another attempt is outstanding.
+    /// The write was answered, but another attempt is outstanding.
     Abandoned,
     /// This node has answered the last of its attempts.
     Confirmed(NodeId),
@@ -144,11 +145,12 @@ impl Inner {
         let reply =
             self.run(&request, (snapshot, info), snapshot.ring.partitions().of_key(&key.key), via, budget).await?;
         self.unknown_writes.lock().learn(key, &op, &reply);
-        // Another thread may have learnt it meanwhile.
+        // Another thread may have learnt the outcome meanwhile.
         Ok(remembered().unwrap_or(reply))
     }
 
-    /// After a retry under an earlier id: ends its note, or fills in an outcome that only this client still knows.
+    /// Finishes a retry under an earlier id: closes the record of the unknown write, or fills in an outcome that only
+    /// this client still knows.
     pub(crate) fn end_retry<R: Request>(&self, key: &KeyName, op: &OpId, driven: &mut Driven<R::Reply>) {
         let mut writes = self.unknown_writes.lock();
         if !driven.is_unknown() {

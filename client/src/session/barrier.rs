@@ -1,10 +1,11 @@
 //! The causal barrier of a session: it brings all that the session has seen to every reader of a local level.
 //!
-//! It reads each key that is new since the last barrier, in the session, at a level that meets every such reader. That
-//! read repairs before it answers.
+//! The barrier reads each key that is new since the last barrier, in the session, at a level whose replicas overlap
+//! with those of every reader at a local level. That read repairs before it answers.
 //!
-//! Such a read is content with a replica that has only accepted a linearizable write, which a local read does not show.
-//! So for a key with such a write, the barrier then asks the replicas as those readers would.
+//! The barrier's read is satisfied by a replica that has only accepted a linearizable write, but a local read does not
+//! show a write that is only accepted. So for a key with a linearizable write, the barrier then asks the replicas as
+//! local readers would.
 
 use std::collections::BTreeSet;
 use std::str::FromStr;
@@ -23,13 +24,13 @@ use crate::{Bucket, Error, Reason, ReplicaStatus};
 /// The time for a read repair, before the barrier looks again.
 const REPAIR_PAUSE: Duration = Duration::from_millis(5);
 
-/// The level of a barrier, which decides for whom it holds.
+/// The level of a causal barrier, which decides for which readers the barrier holds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Barrier {
-    /// For readers at `local_quorum`. It needs a majority in each region.
+    /// The barrier holds for readers at `local_quorum`, and needs a majority in each region.
     EachQuorum,
-    /// For readers at any level. It needs every replica.
+    /// The barrier holds for readers at any level, and needs every replica.
     #[default]
     All,
 }
@@ -54,7 +55,8 @@ impl FromStr for Barrier {
 impl Session {
     /// A causal barrier: whoever reads a write that follows it then sees all that this session had written or read.
     ///
-    /// It covers the session's keys of all buckets. `through` gives only the client and the deadline of each read.
+    /// The barrier covers the session's keys of all buckets. `through` gives only the client and the deadline of each
+    /// read.
     ///
     /// # Errors
     /// A key has not reached enough replicas. The next barrier tries it again.

@@ -48,7 +48,7 @@ struct PrintedNode {
 }
 
 impl Demo {
-    /// Starts the demo, and waits until it has printed its nodes. It keeps `members` up to date.
+    /// Starts the demo, and waits until the demo has printed its nodes. A background thread keeps `members` up to date.
     pub(super) async fn start(mut command: Command, members: Arc<Mutex<Members>>) -> Result<Self, ClusterError> {
         let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
         let child = child.map_err(|source| ClusterError::NoBinary { binary: command.get_program().into(), source })?;

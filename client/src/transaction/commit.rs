@@ -1,7 +1,7 @@
 //! Transaction commit: checks and changes of several keys, of any buckets, in one request.
 //!
-//! **Promise.** All of it is applied or nothing, once, however often it is sent. Transactions and linearizable
-//! operations have one order that keeps to real time.
+//! **Promise.** A transaction is applied completely or not at all, and only once, however often it is sent.
+//! Transactions and linearizable operations have one order that agrees with real time.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::IntoFuture;
@@ -46,10 +46,10 @@ pub(crate) type Name = (Arc<str>, Bytes);
 /// Pause before a transaction is tried again that has found a log full.
 const LOG_FULL_PAUSE: Duration = Duration::from_millis(5);
 
-/// Of so many keys, a client remembers the transactions whose outcome is unknown.
+/// The most keys, in total, of the transactions with an unknown outcome that a client remembers.
 const UNKNOWN_KEYS_MAX: usize = 16_384;
 
-/// Those transactions with their keys, oldest first.
+/// The transactions whose outcome is unknown, with their keys, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct UnknownTransactions {
     all: VecDeque<(TransactionId, Vec<Name>)>,
@@ -68,7 +68,7 @@ pub struct Commit {
     /// The bucket that the transaction began with.
     home: Arc<str>,
     pub(crate) parts: BTreeMap<Name, (Part, Expiry)>,
-    /// Some key was used in two ways that do not go together.
+    /// Whether some key was used in two ways that do not go together.
     has_key_clash: bool,
     sent_before: Option<TransactionId>,
     pub(crate) since_ms: Option<u64>,
@@ -102,7 +102,7 @@ impl Commit {
         self
     }
 
-    /// Nothing is applied unless this holds of the key.
+    /// Adds a check: the transaction applies nothing unless the key is in the state `expect`.
     pub fn check(mut self, key: impl AsRef<[u8]>, expect: impl Into<Expect>) -> Self {
         let (expect, name) = (expect.into().into(), self.name(key));
         self.has_key_clash |= self.parts.get(&name).is_some_and(|(part, _)| part.is_get());
@@ -137,7 +137,7 @@ impl Commit {
         self.write(key, body)
     }
 
-    /// As [`put_for`](Self::put_for), for a value that may have a media type.
+    /// Writes a value that expires after `ttl`, like [`put_for`](Self::put_for), but the value may have a media type.
     pub fn write_for(self, key: impl AsRef<[u8]>, body: Body, ttl: Duration) -> Self {
         self.with(key, Update::Write(body), Some(ttl))
     }
@@ -172,21 +172,22 @@ impl Commit {
         self.with(log, Update::Modify(Function::Log(LogChange::Push(vec![entry.into_bytes()]))), None)
     }
 
-    /// Has a key expire after this time, if it has a value after the transaction. The transaction may count, append or
-    /// edit a collection there, before or after this call. Only a later put or delete of the key replaces the expiry.
+    /// Lets a key expire after `ttl`, if the key has a value after the transaction. The transaction may also increment
+    /// the key, append to it or edit its collection, before or after this call. Only a later put or delete of the key
+    /// replaces the expiry.
     pub fn expire(mut self, key: impl AsRef<[u8]>, ttl: Duration) -> Self {
         self.set_expiry(key, Expiry::After(ttl));
         self
     }
 
-    /// Has a key stay, as [`expire`](Self::expire) has it expire.
+    /// Removes the expiry of a key, under the same rules by which [`expire`](Self::expire) sets one.
     pub fn persist(mut self, key: impl AsRef<[u8]>) -> Self {
         self.set_expiry(key, Expiry::Never);
         self
     }
 
-    /// Nothing is applied if a key that the transaction writes was written with a greater fencing token. See
-    /// [`Write::fence`](crate::Write::fence) and [`TransactionError::is_fenced`].
+    /// Guards the transaction with a fencing token: nothing is applied if a key that the transaction writes was written
+    /// with a greater token. See [`Write::fence`](crate::Write::fence) and [`TransactionError::is_fenced`].
     pub fn fence(mut self, fence: impl Into<Token>) -> Self {
         self.bucket.settings.fence(fence.into());
         self
@@ -218,7 +219,7 @@ impl Commit {
         self
     }
 
-    /// Makes it a bulk transaction. Only for a gateway, whose node is in the same process.
+    /// Makes this a bulk transaction. Only for a gateway, whose node is in the same process.
     #[doc(hidden)]
     pub fn bulk(mut self, bulk: Bulk) -> Self {
         self.bulk = Some(Arc::new(bulk));
@@ -257,7 +258,8 @@ impl Commit {
         }
     }
 
-    /// With the keys of a remembered transaction, and its id.
+    /// Looks up the remembered transaction with the operation id `op`. Returns a commit with that transaction's keys,
+    /// and the transaction's id.
     pub(crate) fn with_keys_of(self, op: OpId) -> Option<(Self, TransactionId)> {
         let (id, names) =
             self.bucket.inner.unknown_transactions.lock().all.iter().rfind(|(id, _)| id.op == op)?.clone();
@@ -323,7 +325,7 @@ impl Commit {
         Error::Unsupported { operation: self.operation(Verb::Commit, None), option }
     }
 
-    /// What is sent for one key: its part with the expiry and the fence.
+    /// Builds the part of the request for one key, including the expiry and the fencing token.
     fn key_part(&self, key: KeyName, (part, expiry): &(Part, Expiry)) -> Result<KeyPart, Error> {
         let Part { expect, mut update } = part.clone();
         if *expiry != Expiry::OfUpdate {

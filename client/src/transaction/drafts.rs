@@ -1,4 +1,4 @@
-//! Collections in a transaction: the client buffers their commands, and a node tries them out.
+//! Collections in a transaction: the client buffers the commands on a collection, and a node runs them on trial.
 //!
 //! Each query or command is a linearizable read that first applies the buffered commands to a copy. So it costs what it
 //! touches, and sees the transaction's own changes. The commit checks the token of that read, and applies the commands.
@@ -17,12 +17,12 @@ use super::commit::Name;
 use crate::operation::Target;
 use crate::{Answered, Body, Bucket, Command, Error, Inapplicable, Level, NodeId, Reason, Token, Verb};
 
-/// What one try has read, and done to collections.
+/// The reads of one try of a transaction, and the try's buffered commands on collections.
 #[derive(Debug)]
 pub struct Drafts {
-    /// None once the try has ended.
+    /// The draft of each key. `None` once the try has ended.
     keys: Mutex<Option<BTreeMap<Name, Draft>>>,
-    /// A command must see the one before it.
+    /// Makes commands run one at a time, because each command must see the one before it.
     turn: tokio::sync::Mutex<()>,
 }
 
@@ -31,11 +31,11 @@ pub(super) struct Draft {
     pub(super) token: Option<Token>,
     /// Two reads have found different versions.
     pub(super) has_changed: bool,
-    /// Since the last put. A delete is the first of them.
+    /// The commands since the last put of the key. A delete counts as the first command.
     pub(super) commands: Vec<Command>,
     /// The transaction has given the key a plain value.
     pub(super) is_plain: bool,
-    /// How often it has done that, or deleted the key.
+    /// How often the transaction has given the key a plain value, or deleted the key.
     updates: u32,
 }
 
@@ -59,20 +59,21 @@ impl Draft {
 }
 
 impl Drafts {
-    /// Those of a new try.
+    /// Creates the empty drafts for a new try.
     #[must_use]
     pub fn new() -> Arc<Self> {
         Arc::new(Self { keys: Some(BTreeMap::new()).into(), turn: ().into() })
     }
 
-    /// A bucket whose collections and queries work on these drafts. Nothing else of it does.
+    /// Returns a handle to `bucket` whose collections and queries work on these drafts. The handle's other operations
+    /// ignore the drafts.
     pub fn enter(self: &Arc<Self>, bucket: &Bucket) -> Bucket {
         let mut bucket = bucket.clone();
         bucket.settings.drafts = Some(Arc::clone(self));
         bucket
     }
 
-    /// Buffers a command without trying it.
+    /// Buffers a command without a trial run.
     pub fn push(&self, bucket: &Bucket, key: &Bytes, command: Command) {
         self.with((Arc::clone(&bucket.name), key.clone()), |draft| draft.commands.push(command));
     }
@@ -82,7 +83,7 @@ impl Drafts {
         self.with((Arc::clone(&bucket.name), key.clone()), |draft| draft.token.filter(|_| !draft.has_changed))?
     }
 
-    /// Tries a command, buffers it, and returns its result.
+    /// Runs a command on trial, buffers the command, and returns its result.
     ///
     /// # Errors
     /// The key could not be read, or the command does not apply to it.
@@ -120,7 +121,7 @@ impl Drafts {
         Ok((answered, pin))
     }
 
-    /// Also returns the node that has answered.
+    /// Runs and buffers a command like `run`, and also returns the node that answered.
     pub(crate) async fn edit(&self, target: &Target, command: Command) -> Result<(Bytes, NodeId), Error> {
         let _turn = self.turn.lock().await;
         loop {

@@ -45,9 +45,9 @@ pub struct Log {
 /// An entry of a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Its index in the log, from 0.
+    /// The entry's index in the log, from 0.
     pub position: u64,
-    /// What was pushed.
+    /// The value that was pushed.
     pub value: Bytes,
 }
 
@@ -72,7 +72,7 @@ pub enum LogError {
 }
 
 impl LogError {
-    /// True if a later retry may succeed.
+    /// Whether a later retry may succeed.
     #[must_use]
     pub fn is_transient(&self) -> bool {
         match self {
@@ -96,7 +96,8 @@ impl Log {
         self
     }
 
-    /// As [`at_level`](Self::at_level), for a level without a scope.
+    /// Sets the consistency level of this log handle. Like [`at_level`](Self::at_level), but takes a level without a
+    /// scope.
     pub fn level(mut self, level: Level) -> Self {
         self.bucket.settings.set_level(level);
         self
@@ -150,7 +151,7 @@ impl Log {
         }
     }
 
-    /// One attempt to push, for a gateway whose caller has the operation id.
+    /// Builds one attempt to push entries, for a gateway whose caller has the operation id.
     #[doc(hidden)]
     pub fn push_once(&self, entries: Vec<Bytes>) -> Result<Change<u64>, Error> {
         let (target, push) = (self.bucket.target_of(self.name.clone()), LogChange::Push(entries));
@@ -177,7 +178,7 @@ impl Log {
         Ok(())
     }
 
-    /// Some entries from a position on. None only at the end of the log.
+    /// Reads a batch of entries, starting at the position `from`. The batch is empty only at the end of the log.
     ///
     /// # Errors
     /// [`LogError`]: it is trimmed, or could not be read.
@@ -192,7 +193,7 @@ impl Log {
         Ok((from..).zip(entries).map(|(position, value)| Entry { position, value }).collect())
     }
 
-    /// All entries from a position on, also those that are pushed later.
+    /// Follows the log: returns all entries from the position `from` on, including those that are pushed later.
     pub fn follow(&self, from: u64) -> Follow {
         Follow { log: self.clone(), next: from, entries: VecDeque::new(), changes: None, reports_outages: false }
     }
@@ -203,7 +204,7 @@ impl Log {
         Consumer { log: self.clone(), key, batch: 1 }
     }
 
-    /// Only a push is named by an idempotency key.
+    /// Refuses the operation if this handle has an idempotency key, which only a push can take.
     fn refuse_idempotency_key(&self, verb: Verb) -> Result<(), Error> {
         let refusal = |_| Err(self.bucket.target_of(self.name.clone()).unsupported(verb, "idempotency key"));
         self.idempotency_key.as_ref().map_or(Ok(()), refusal)
@@ -223,7 +224,7 @@ impl Log {
 #[must_use = "nothing happens until it is asked"]
 pub struct Follow {
     log: Log,
-    /// The position after those that were read.
+    /// The position of the next entry to read.
     next: u64,
     entries: VecDeque<Entry>,
     changes: Option<Items<Update>>,
@@ -273,7 +274,8 @@ pub struct Consumer {
 }
 
 impl Consumer {
-    /// Most entries of one transaction, instead of one. Their effects together must fit into it.
+    /// Sets the most entries that one transaction processes; the default is one. The effects of a whole batch must fit
+    /// into one transaction.
     pub fn batch(mut self, entries: usize) -> Self {
         self.batch = entries.max(1);
         self
@@ -295,7 +297,7 @@ impl Consumer {
         }
     }
 
-    /// Processes entries until it has come to the end of the log, and gives that position.
+    /// Processes entries up to the end of the log, and returns the position of the end.
     ///
     /// # Errors
     /// As for [`Consumer::run`].
@@ -318,8 +320,8 @@ impl Consumer {
         }
     }
 
-    /// As [`Consumer::run`], for a function that changes what it has captured. If that function borrows, the future
-    /// cannot be spawned.
+    /// Processes entries like [`Consumer::run`], but accepts a closure that changes its captured variables. If that
+    /// closure borrows, the future cannot be spawned.
     ///
     /// # Errors
     /// As for [`Consumer::run`].
@@ -334,7 +336,8 @@ impl Consumer {
         }
     }
 
-    /// As [`Consumer::catch_up`], for a function as [`Consumer::each`] takes.
+    /// Processes entries up to the end of the log like [`Consumer::catch_up`], but accepts the same kind of closure as
+    /// [`Consumer::each`].
     ///
     /// # Errors
     /// As for [`Consumer::run`].
@@ -356,7 +359,8 @@ impl Consumer {
         }
     }
 
-    /// The next entries, and the consumer's position before them. The transaction moves the position behind them.
+    /// Returns the next entries, and the consumer's position before them. The transaction moves the position past these
+    /// entries.
     async fn next_entries(&self, transaction: &mut Transaction) -> Result<(Vec<Entry>, u64), LogError> {
         let read = self.log.bucket.get(&self.key).level(Level::Linearizable).await.map_err(TransactionError::from)?;
         let text = read.single().map_err(TransactionError::from)?;
@@ -375,11 +379,12 @@ impl Consumer {
     }
 }
 
-/// The end of the log, if a consumer's transaction has come to it. Pauses after a failure that may pass.
+/// Returns the position of the log's end, if a consumer's transaction has reached the end. Pauses after a transient
+/// failure.
 async fn end_after<E: From<LogError>>(step: Result<Option<u64>, Stop<E>>) -> Result<Option<u64>, E> {
     match step {
         Ok(end) => return Ok(end),
-        // If it was committed after all, the position shows it.
+        // If the transaction was committed after all, the stored position shows that.
         Err(Stop::Log(error)) if error.is_transient() => {}
         Err(Stop::Log(error)) => return Err(error.into()),
         Err(Stop::Effect(error)) => return Err(error),

@@ -21,15 +21,16 @@ use crate::kv::resolver::Resolver;
 use crate::kv::token::Token;
 use crate::types::typed::TypedError;
 
-/// What a committed transaction has done and found.
+/// The results of a committed transaction: the tokens and values of its keys.
 ///
-/// A retry that comes long after the commit may find that a key remembers nothing of it. That key has no answer here.
+/// A retry that comes long after the commit may find that a key no longer remembers the transaction. That key has no
+/// result here.
 #[derive(Clone, Debug)]
 pub struct Committed {
     id: TransactionId,
     home: Arc<str>,
     keys: BTreeMap<Name, Option<KeyReply>>,
-    /// What the resolver has made of the keys with siblings.
+    /// The value that the resolver has made for each key with siblings.
     resolved: BTreeMap<Name, Bytes>,
     is_repeat: bool,
 }
@@ -52,8 +53,8 @@ impl Committed {
         Self { is_repeat: true, ..Self::new(id, home, BTreeMap::new(), None) }
     }
 
-    /// True if an earlier transaction had the same [idempotency key](crate::Commit::idempotency_key). This one has then
-    /// changed nothing, and no key has an answer.
+    /// Whether an earlier transaction had the same [idempotency key](crate::Commit::idempotency_key). If so, this
+    /// transaction has changed nothing, and no key has a result.
     pub fn is_repeat(&self) -> bool {
         self.is_repeat
     }
@@ -69,7 +70,7 @@ impl Committed {
         Self { home: Arc::from(name), ..self }
     }
 
-    /// The version of a key right after it.
+    /// Returns the version of a key right after the transaction.
     pub fn token(&self, key: impl AsRef<[u8]>) -> Option<Token> {
         Some(self.reply(key)?.token.into())
     }
@@ -79,17 +80,19 @@ impl Committed {
         number(self.reply(key)?.result.as_ref()?).ok()
     }
 
-    /// The values of a key that it got. A transaction that also writes has none if a retry found it committed.
+    /// Returns the siblings of a key that the transaction read with `get`. A transaction that also writes has no such
+    /// values if a retry found it already committed.
     pub fn siblings(&self, key: impl AsRef<[u8]>) -> Option<&[Sibling]> {
         self.reply(key)?.siblings.as_deref()
     }
 
-    /// The value of a key that it got. Of siblings it is what the [`Resolver`] makes of them, or else the newest.
+    /// Returns the value of a key that the transaction read with `get`. If the key has siblings, this is the value that
+    /// the [`Resolver`] makes of them, or else the newest sibling.
     pub fn value(&self, key: impl AsRef<[u8]>) -> Option<&Bytes> {
         self.resolved.get(&self.name(&key)).or_else(|| Some(&self.siblings(key)?.last()?.value))
     }
 
-    /// The same value, decoded from JSON.
+    /// Returns the value of a key like `value`, decoded from JSON.
     ///
     /// # Errors
     /// The value is not JSON of this type.
@@ -124,19 +127,19 @@ pub enum TransactionError {
         /// Why.
         why: Inapplicable,
     },
-    /// A competing operation on its keys aborted it.
+    /// A competing operation on the same keys aborted the transaction.
     #[error("the transaction was aborted by others that wanted its keys. not applied")]
     Aborted,
     /// A key that was read as one value has several.
     #[error(transparent)]
     Siblings(#[from] Conflict),
-    /// It was refused, or got no answer.
+    /// The transaction was refused, or got no answer.
     #[error("{error}")]
     Failed {
-        /// What happened.
+        /// The error of the request.
         error: Error,
-        /// Its id, if it may have been applied: for [`Commit::retry`](crate::Commit::retry) and
-        /// [`Commit::outcome`](crate::Commit::outcome).
+        /// The transaction's id, if the transaction may have been applied. Pass it to
+        /// [`Commit::retry`](crate::Commit::retry) or [`Commit::outcome`](crate::Commit::outcome).
         id: Option<TransactionId>,
     },
     /// Every try has met a conflict. See [`Transaction::report_contention`](crate::Transaction::report_contention).
@@ -144,13 +147,13 @@ pub enum TransactionError {
     Contended {
         /// The key of the last conflict.
         key: Bytes,
-        /// How often it was tried.
+        /// How often the transaction was tried.
         tries: u32,
     },
 }
 
 impl TransactionError {
-    /// True when nothing was applied, and the transaction may succeed if it is run again.
+    /// Whether nothing was applied, and the transaction may succeed if it is run again.
     pub fn is_retryable(&self) -> bool {
         match self {
             Self::Failed { error, .. } => error.is_retryable() && error.outcome() == Outcome::NotApplied,
@@ -158,12 +161,12 @@ impl TransactionError {
         }
     }
 
-    /// True if a later holder of the lock has written one of the keys, see [`Commit::fence`](crate::Commit::fence).
+    /// Whether a later holder of the lock has written one of the keys, see [`Commit::fence`](crate::Commit::fence).
     pub fn is_fenced(&self) -> bool {
         matches!(self, Self::Inapplicable { why: Inapplicable::LockLost, .. })
     }
 
-    /// What is known of its effect.
+    /// Returns whether the transaction may have been applied.
     pub fn outcome(&self) -> Outcome {
         if let Self::Failed { error, .. } = self { error.outcome() } else { Outcome::NotApplied }
     }
@@ -186,7 +189,7 @@ pub struct TransactionId {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is no transaction id; write the one that an error or --output json gave, in its five parts")]
 pub struct TransactionIdTextError {
-    /// What was written.
+    /// The text that was given as a transaction id.
     pub text: String,
 }
 

@@ -11,7 +11,7 @@ use quorate_protocol::transaction::votes::Update;
 /// When a key expires after the transaction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Expiry {
-    /// As its update has it: a put replaces the expiry, and a function keeps it.
+    /// The key's update decides: a put replaces the expiry, and a function keeps the expiry.
     #[default]
     OfUpdate,
     After(Duration),
@@ -21,7 +21,7 @@ pub(crate) enum Expiry {
 /// The update of a key of which only the [`Expiry`] changes.
 pub(super) const ONLY_EXPIRY: Update = Update::Modify(Function::Expire(None));
 
-/// One update that does what two do after each other, if there is one.
+/// Returns one update with the same effect as `earlier` followed by `later`, if such an update exists.
 pub(super) fn combined(earlier: Update, later: Update) -> Option<Update> {
     use Function as F;
     use Update::{Modify, Write};

@@ -5,7 +5,8 @@
 //! knew. There the client does not retry a removal, a push or an increment that may have been applied: it reports the
 //! outcome as unknown.
 //!
-//! A read costs what it returns, and shows one version. Iteration holds about 1 MiB at a time.
+//! The cost of a read depends on the entries that it returns, and a read shows one version. Iteration holds about 1 MiB
+//! at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, RangeBounds};
@@ -49,7 +50,8 @@ pub struct Hash(pub(crate) Target);
 #[derive(Clone, Debug)]
 pub struct Set(pub(crate) Target);
 
-/// Members in the order of their scores. It merges as a [`Hash`](struct@Hash) from member to score.
+/// A sorted set: members in the order of their scores. Concurrent changes merge as in a [`Hash`](struct@Hash) from
+/// member to score.
 #[derive(Clone, Debug)]
 pub struct SortedSet(pub(crate) Target);
 
@@ -67,7 +69,8 @@ macro_rules! collections {
                 self
             }
 
-            /// As [`at_level`](Self::at_level), for a level without a scope.
+            /// Sets the consistency level of this handle. Like [`at_level`](Self::at_level), but takes a level without
+            /// a scope.
             #[must_use]
             pub fn level(mut self, level: Level) -> Self {
                 self.0.settings.set_level(level);
@@ -89,7 +92,7 @@ macro_rules! collections {
                 self
             }
 
-            /// How many entries it has. An absent key has none.
+            /// Returns the number of entries in the collection. An absent key has none.
             ///
             /// # Errors
             /// As for every read and write; also if the key holds another type.
@@ -97,7 +100,7 @@ macro_rules! collections {
                 Ok(self.0.find(Query::all(Kind::$kind).counting()).await?.len as usize)
             }
 
-            /// Whether it has no entries.
+            /// Returns whether the collection has no entries.
             pub async fn is_empty(&self) -> Result<bool, Error> {
                 Ok(self.len().await? == 0)
             }
@@ -122,7 +125,7 @@ impl Hash {
         self.0.count(Command::put(Kind::Hash, words.collect()))
     }
 
-    /// Sets a field if it is not there, and gives whether it did. Linearizable.
+    /// Sets a field if the field is absent, and returns whether it was set. The operation is linearizable.
     pub async fn set_if_absent(&self, field: impl IntoBytes, value: impl IntoBytes) -> Result<bool, Error> {
         let (words, only) =
             (vec![field.into_bytes(), value.into_bytes()], Only { if_present: Some(false), toward: None });
@@ -144,13 +147,13 @@ impl Hash {
         Ok(self.0.entry(Kind::Hash, field.as_ref()).await?.pop())
     }
 
-    /// All fields with their values.
+    /// Returns all fields with their values.
     pub async fn all(&self) -> Result<BTreeMap<Bytes, Bytes>, Error> {
         self.0.of_one_version(Query::all(Kind::Hash), pair).try_collect().await
     }
 
-    /// The fields in their order, with their values. It is no snapshot, and goes on if a node is lost. A field that is
-    /// there all along comes once. An error ends it.
+    /// Streams the fields in order, with their values. The stream is not a snapshot, and goes on if a node is lost. A
+    /// field that exists all along comes exactly once. An error ends the stream.
     pub fn stream(&self) -> Items<(Bytes, Bytes)> {
         self.0.by_name(Kind::Hash, pair)
     }
@@ -180,12 +183,12 @@ impl Set {
         Ok(self.0.pop(Kind::Set, End::Front).await?.words.pop())
     }
 
-    /// Whether it has a member.
+    /// Returns whether the set contains `member`.
     pub async fn contains(&self, member: impl AsRef<[u8]>) -> Result<bool, Error> {
         Ok(!self.0.entry(Kind::Set, member.as_ref()).await?.is_empty())
     }
 
-    /// All members.
+    /// Returns all members of the set.
     pub async fn members(&self) -> Result<BTreeSet<Bytes>, Error> {
         self.0.of_one_version(Query::all(Kind::Set), single).try_collect().await
     }
@@ -197,7 +200,7 @@ impl Set {
 }
 
 impl SortedSet {
-    /// Adds a member, or gives it another score. Gives whether it is new.
+    /// Adds a member, or changes the member's score. Returns whether the member is new.
     pub async fn add(&self, member: impl IntoBytes, score: f64) -> Result<bool, Error> {
         Ok(self.add_many([(member, score)]).await? > 0)
     }
@@ -243,7 +246,8 @@ impl SortedSet {
         self.0.of_one_version(Query::new(Kind::SortedSet, Select::Ranks(first, last)), scored).try_collect().await
     }
 
-    /// At most `limit` members with these scores, beginning at one end. The best ten are `(End::Back, .., 10)`.
+    /// Returns at most `limit` members whose scores lie in `scores`, beginning at the end `from`. The best ten are
+    /// `(End::Back, .., 10)`.
     pub async fn range_by_score(
         &self,
         from: End,
@@ -311,7 +315,7 @@ impl Target {
         Ok(self.found(answered)?.1)
     }
 
-    /// The words of an entry; none if it is absent.
+    /// Reads the words of the entry `name`. The list is empty if the entry is absent.
     async fn entry(&self, kind: Kind, name: &[u8]) -> Result<Vec<Bytes>, Error> {
         Ok(self.find(Query::new(kind, Select::Named(vec![sought(name)]))).await?.words)
     }
@@ -328,7 +332,8 @@ impl Target {
         items(pages, kind, item)
     }
 
-    /// Each page is a read of its own, of the names behind the last one.
+    /// Streams the entries in the order of their names. Each page is a separate read, of the names after the last name
+    /// of the previous page.
     fn by_name<T: Send + 'static>(&self, kind: Kind, item: fn(&[Bytes]) -> T) -> Items<T> {
         let next = move |rest: Option<(Self, Bound<Bytes>)>| async move {
             let Some((target, after)) = rest else { return Ok(None) };
@@ -360,7 +365,8 @@ impl Target {
         })
     }
 
-    /// The future borrows nothing, so it can be spawned whatever iterator the command was made from.
+    /// Runs a command whose result is a number. The future borrows nothing, so it can be spawned whatever iterator the
+    /// command was made from.
     fn count(&self, command: Command) -> BoxFuture<'static, Result<i64, Error>> {
         let target = self.clone();
         async move { target.edit(command, |result| number(result).ok()).await }.boxed()

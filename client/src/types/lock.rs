@@ -16,8 +16,9 @@
 //! # }
 //! ```
 //!
-//! **How.** A compare-and-set creates the lock's key if it is absent. The key names its holder, and expires unless the
-//! holder renews it. For leader election, candidates take the lock, and other programs read it to find the leader.
+//! **How.** A compare-and-set creates the lock's key if the key is absent. The key names its holder, and expires unless
+//! the holder renews it. For leader election, candidates take the lock, and other programs read the key to find the
+//! leader.
 //!
 //! **Cancelling.** The nodes may grant a lock to a caller that no longer waits, or that never gets the answer. So the
 //! client finishes such an attempt in the background, and releases what it has taken. It retries a failed release too.
@@ -62,7 +63,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// How long a caller waits for a lock while the cluster does not answer.
 const SILENT_MAX: Duration = Duration::from_secs(30);
 
-/// A lock to be taken by `.await`, which waits until it is free.
+/// A request for a lock. `.await` waits until the lock is free, and then takes it.
 #[derive(Clone, Debug)]
 #[must_use = "a lock is taken by `.await`"]
 pub struct Lock {
@@ -84,7 +85,7 @@ pub enum LockError {
     /// as soon as the cluster answers.
     #[error(transparent)]
     Operation(#[from] Error),
-    /// Another holder still has it.
+    /// Another holder still has the lock.
     #[error("{} is held by {}", KeyText(name), KeyText(holder))]
     Taken {
         /// The lock.
@@ -116,8 +117,8 @@ impl Lock {
         }
     }
 
-    /// How long the lock lasts without renewal, and so how long a dead holder can block it. The holder renews it three
-    /// times in this period.
+    /// Sets how long the lock lasts without renewal, and so how long a dead holder can block others. The holder renews
+    /// the lock three times in this period.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = ttl;
         self
@@ -204,7 +205,7 @@ impl Lock {
         self.permits.map_or_else(|| vec![self.name.clone()], numbered)
     }
 
-    /// Acquires one key, if it is free.
+    /// Acquires the lock key `name`, if that key is free.
     async fn acquire(&self, name: &Bytes) -> Result<Result<Lease, Held>, LockError> {
         let read = self.bucket.get(name).await?;
         if let Some(by) = read.values().next().cloned() {
@@ -239,7 +240,7 @@ impl Lock {
         }
     }
 
-    /// Settles an attempt to take the lock, and releases the lock if the attempt has taken it.
+    /// Resolves an attempt to take the lock, and releases the lock if the attempt succeeded.
     async fn undo(self, name: Bytes, op: OpId) {
         let end = Instant::now() + self.ttl;
         while Instant::now() < end {
@@ -259,7 +260,7 @@ fn unknown(error: &Error) -> Option<OpId> {
     error.op().filter(|_| error.outcome() == Outcome::Unknown)
 }
 
-/// A future that a background task finishes if it is dropped.
+/// A future that a background task runs to its end if the caller drops the future.
 struct Finishing<T: Send + 'static> {
     rest: Option<BoxFuture<'static, T>>,
     runtime: Handle,
@@ -304,7 +305,7 @@ struct Held {
     left: Duration,
 }
 
-/// A lock that was taken. It is renewed in the background until it is released or dropped.
+/// A lock that this program holds. The lease is renewed in the background until it is released or dropped.
 #[derive(Debug)]
 pub struct Lease {
     name: Bytes,
@@ -403,7 +404,8 @@ impl Renewal {
         }
     }
 
-    /// Rewrites the key, so that it expires later. Tries until the lease is over; false if it is lost.
+    /// Rewrites the lock's key, so that the key expires later. Tries until the lease is over, and returns false if the
+    /// lock is lost.
     async fn renew(&mut self) -> bool {
         let (asked, end) = (Instant::now(), *self.until.borrow());
         let mut sent = None;
@@ -449,7 +451,7 @@ struct Release {
     version: Token,
     /// A delete that may have been applied. Only its own answer tells whether the key is still this holder's.
     sent: Option<OpId>,
-    /// Until then only this holder's renewal can have changed the key.
+    /// The time until which only this holder's renewal can have changed the key.
     held_until: Option<Instant>,
 }
 

@@ -1,15 +1,15 @@
 //! Typed buckets: JSON values of one type, with one resolver for siblings.
 //!
-//! **Promise.** What a program stored is what it gets back, or a typed error. Siblings are merged by the bucket's
-//! resolver, in memory by a `get`, and for good by an `update`.
+//! **Promise.** A program gets back the value that it stored, or a typed error. The bucket's resolver merges siblings:
+//! a `get` merges them in memory, and an `update` stores the merged value.
 //!
 //! **`update` at `linearizable` is a transaction on its key**: it reads, changes, and writes by compare-and-set. After
 //! a conflict it retries with the new value, until its deadline. Among concurrent tries one always succeeds. The
 //! updates of one client wait for each other.
 //!
-//! At other levels it reads, merges, changes and writes with the context of its read, so it replaces only what it has
-//! seen. Two concurrent updates leave two siblings, which the next one merges. Choose a resolver that loses nothing
-//! then: a union, a maximum, or a sum of separate parts; not "the later one".
+//! At other levels `update` reads, merges, changes and writes with the context of its read, so the write replaces only
+//! the values that were read. Two concurrent updates leave two siblings, which the next update merges. Choose a
+//! resolver that loses nothing then: a union, a maximum, or a sum of separate parts; not "the later one".
 
 pub(crate) mod streams;
 
@@ -37,7 +37,7 @@ use crate::kv::token::Token;
 use crate::kv::write::{Write, Written};
 use crate::operation::clock::Budget;
 
-/// Most times that an update below `linearizable` reads and writes before it gives up; each write already retries by
+/// The most times that an update below `linearizable` reads and writes before giving up. Each write already retries by
 /// itself until its deadline.
 pub const UPDATE_TRIES_MAX: u32 = 8;
 
@@ -84,7 +84,7 @@ pub enum TypedError {
     /// The operation on the store failed.
     #[error(transparent)]
     Operation(#[from] Error),
-    /// There are siblings and nothing that merges them. Nothing was written.
+    /// The key has siblings, and there is no resolver to merge them. Nothing was written.
     #[error(transparent)]
     Conflict(#[from] Box<Conflict>),
     /// An update at `linearizable` lost to other updates, or waited for them, until its deadline. Nothing was written.
@@ -92,7 +92,7 @@ pub enum TypedError {
     Overtaken {
         /// The key.
         key: Bytes,
-        /// How often it was tried.
+        /// How often the update was tried.
         tries: u32,
     },
     /// A stored value is not JSON of the type. Nothing was written.
@@ -125,16 +125,16 @@ impl TypedError {
     }
 }
 
-/// What a typed read found.
+/// The result of a typed read: the decoded value, with its context and token.
 #[derive(Clone, Debug)]
 pub struct TypedRead<T> {
     /// The value, merged if there were several; none if the key is absent or deleted.
     pub value: Option<T>,
     /// How many values there were.
     pub siblings: usize,
-    /// What the read has seen.
+    /// The context of the read, for the write that replaces the value.
     pub context: Context,
-    /// At `linearizable`, the version that was read.
+    /// The version that was read. Only a read at `linearizable` has one.
     pub token: Option<Token>,
 }
 
@@ -143,7 +143,7 @@ pub struct TypedRead<T> {
 pub struct Updated<T> {
     /// The new value.
     pub value: T,
-    /// The write that put it.
+    /// The result of the write that stored the value.
     pub written: Written,
 }
 
@@ -167,7 +167,7 @@ impl<T> JsonBucket<T> {
         self.resolve_all_with(move |siblings| siblings.into_iter().reduce(&merge).expect("there are siblings to merge"))
     }
 
-    /// Merges all siblings at once; they come oldest first, and there are at least two.
+    /// Sets a resolver that merges all siblings at once. `merge` gets at least two siblings, oldest first.
     #[must_use]
     pub fn resolve_all_with(mut self, merge: impl Fn(Vec<T>) -> T + Send + Sync + 'static) -> Self {
         self.resolver = Some(Arc::new(merge));
@@ -184,7 +184,7 @@ impl<T: Serialize + DeserializeOwned> JsonBucket<T> {
         self.decode(&self.bucket.get(key).await?)
     }
 
-    /// As [`JsonBucket::get`], with the context for a later write.
+    /// Reads a key like [`JsonBucket::get`], and also returns the context for a later write.
     ///
     /// # Errors
     /// As [`JsonBucket::get`].
@@ -204,7 +204,8 @@ impl<T: Serialize + DeserializeOwned> JsonBucket<T> {
         self.bucket.delete(key)
     }
 
-    /// As [`JsonBucket::set`]. With a context it replaces what that has seen, without one the earlier values.
+    /// Writes a value like [`JsonBucket::set`]. With a context, the write replaces the values that the context has
+    /// seen; without one, it replaces the earlier values.
     ///
     /// # Errors
     /// [`TypedError`]; ask its outcome.
@@ -218,7 +219,7 @@ impl<T: Serialize + DeserializeOwned> JsonBucket<T> {
         Ok(context.into_iter().fold(self.write(key, body), Write::context).await?)
     }
 
-    /// Sets a value, or deletes the key, if it is as expected.
+    /// Sets a value, or deletes the key, if the key is in the expected state.
     ///
     /// # Errors
     /// [`TypedError`]; ask its outcome. A conflict is an error only if the value found is of another type.
@@ -241,7 +242,8 @@ impl<T: Serialize + DeserializeOwned> JsonBucket<T> {
         }
     }
 
-    /// What a compare-and-set expects when it expects this very value: exactly one, written as this program writes it.
+    /// Builds the expectation of a compare-and-set that the key holds exactly one value, equal to `value` as this
+    /// program encodes it.
     ///
     /// # Errors
     /// [`TypedError::Encode`].
@@ -310,7 +312,7 @@ impl<T: Serialize + DeserializeOwned> JsonBucket<T> {
         }
     }
 
-    /// The value that `change` makes of a read, and the body that stores it.
+    /// Applies `change` to the value of a read. Returns the new value, and the body that stores it.
     fn changed(&self, read: &Read, change: &mut impl FnMut(Option<T>) -> T) -> Result<(T, Body), TypedError> {
         let value = change(self.decode(read)?);
         let body = typed(read.replacement(encode(read.key(), &value)?));
@@ -352,7 +354,7 @@ fn encode<T: Serialize>(key: &[u8], value: &T) -> Result<Bytes, TypedError> {
     Ok(json.into())
 }
 
-/// A body with the media type of JSON, unless it has another.
+/// Gives a body the media type of JSON, unless the body already has a media type.
 fn typed(body: Body) -> Body {
     if body.media_type().is_some() { body } else { body.typed(Some(MediaType::json())) }
 }

@@ -1,4 +1,4 @@
-//! The cursor of a change feed, and its text: `feed1.`, then in base64url its fields and their checksum.
+//! The cursor of a change feed. Its text form is `feed1.`, followed by the fields and their checksum in base64url.
 
 use std::fmt;
 use std::str::FromStr;
@@ -21,7 +21,7 @@ pub struct Cursor {
     pub(super) freshness: Freshness,
 }
 
-/// Which keys a cursor is about. The order of the fields is a stored format.
+/// Identifies the keys that a cursor follows. The order of the fields is a stored format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Source {
     pub(super) cluster: String,
@@ -47,9 +47,9 @@ pub enum FeedProblem {
     /// The cursor is of another cluster, bucket, prefix or share.
     #[error("the cursor belongs to {its}, not to {wanted}; without a cursor the feed lists all keys again")]
     Foreign {
-        /// What it belongs to.
+        /// A description of the feed to which the cursor belongs.
         its: String,
-        /// What was asked for.
+        /// A description of the feed that was requested.
         wanted: String,
     },
 }
@@ -102,7 +102,7 @@ mod tests {
 
     use super::*;
 
-    /// Consumers store it, so every later release must read it.
+    /// A cursor in text form. Consumers store cursors, so every later release must read this one.
     const STORED: &str = "feed1.AWMIAWIBcAABBQEBAQIDBAEBawABAgYHY6rmo64ZLXM";
 
     #[test]

@@ -14,7 +14,7 @@ use super::{Watch, long_poll};
 use crate::error::Error;
 use crate::kv::scan::Items;
 
-/// A node, the position that it was asked from, and its answer.
+/// The result of a long poll: the node, the position from which the node was asked, and its answer.
 type Polled = (NodeId, Option<Position>, Result<Option<News<Bytes>>, Error>);
 
 struct Changes {
@@ -26,8 +26,9 @@ struct Changes {
 }
 
 impl Watch {
-    /// Tells which keys may have changed, without reading them. `None` stands for all keys: it comes first, and
-    /// whenever a node may have missed changes. A write is usually told several times, and an expiry is not told.
+    /// Returns a stream of the keys that may have changed, without reading them. `None` stands for all keys: it comes
+    /// first, and whenever a node may have missed changes. A write is usually reported several times, and an expiry is
+    /// not reported.
     pub fn changes(self) -> Items<Option<Vec<Bytes>>> {
         let changes = match self.permit() {
             Ok(permit) => {

@@ -1,7 +1,7 @@
-//! Hosted watches: a server runs the watch, and stops polling it whenever its client stops reading.
+//! Hosted watches: a server runs the watch, and stops polling the watch whenever the server's client stops reading.
 //!
-//! **Promise.** A request that has begun runs to its end, because it holds node memory that other requests need. Its
-//! result counts at its real size until the watch consumes it.
+//! **Promise.** A request that has begun runs to its end, because it holds node memory that other requests need. The
+//! result is counted at its real size until the watch consumes it.
 
 use std::fmt::Debug;
 use std::sync::Arc;

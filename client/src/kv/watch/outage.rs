@@ -1,4 +1,4 @@
-//! Outages of a watch: the times in which it cannot know whether its keys have changed.
+//! Outages of a watch: the times in which the watch cannot know whether its keys have changed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,15 +16,15 @@ use crate::error::Error;
 /// Reads that fail for this long are an outage. A failover takes less.
 pub(crate) const OUTAGE_AFTER: Duration = Duration::from_secs(5);
 
-/// How often a watch reads its keys while it hears from too few of their replicas.
+/// How often a watch reads its keys while too few replicas of those keys answer its long polls.
 const READ_EVERY: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 pub(super) struct Outages {
-    /// When the long poll of each node has last failed. That repeats while the node is away.
+    /// When the long poll of each node last failed. The poll keeps failing while the node is unreachable.
     unheard: BTreeMap<NodeId, Instant>,
     checked_at: Option<Instant>,
-    /// Since when the read of a key fails, or that of the list.
+    /// The time since which the read of each key has been failing. `None` stands for the listing of all keys.
     failing: BTreeMap<Option<Bytes>, Instant>,
     is_reported: bool,
 }
@@ -44,7 +44,7 @@ impl Outages {
 
     /// A read has failed. Returns whether an outage begins with it.
     pub(super) fn begins(&mut self, key: Option<Bytes>, error: &Error) -> bool {
-        // Those nodes are there, and a new watch would not do better.
+        // The nodes that gave these errors are reachable, and a new watch would not do better.
         if is_overloaded(error) || matches!(error.reason(), Some(Reason::Behind | Reason::OverQuota { .. })) {
             return false;
         }
@@ -58,8 +58,8 @@ impl Outages {
     }
 }
 
-/// Whether the nodes that it hears are enough for a read of each key. Then one of them has every write that such a read
-/// must show.
+/// Whether the nodes that the watch hears from are enough for a read of each key. If so, every write that such a read
+/// must show is on one of those nodes.
 fn hears_enough(watch: &Watch, hears: impl Fn(NodeId) -> bool) -> Option<bool> {
     let (bucket, snapshot) = (&watch.bucket, watch.bucket.inner.snapshot.load());
     let info = &snapshot.bucket(&bucket.name)?;

@@ -12,16 +12,16 @@ use serde::de::DeserializeOwned;
 use super::{JsonBucket, TypedError, encode, typed};
 use crate::{Cursor, Error, Feed, FeedEvent, FeedPage, Items, PartitionId, Scan, Update, Watch, Written};
 
-/// What a typed watch reports. See [`Update`].
+/// An update that a typed watch reports. See [`Update`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TypedUpdate<T> {
-    /// A key, and what it holds now; `None` if it was deleted or has expired.
+    /// A key and its current value; `None` if the key was deleted or has expired.
     Key(Bytes, Option<T>),
     /// The watch has caught up.
     UpToDate,
 }
 
-/// Some events of a typed feed. See [`FeedPage`].
+/// One page of events from a typed feed. See [`FeedPage`].
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct TypedPage<T> {
@@ -37,15 +37,16 @@ pub struct TypedPage<T> {
     pub stalled: Option<Error>,
 }
 
-/// What a typed feed reports, each with its partition. See [`FeedEvent`].
+/// An event of a typed feed. Each event names its partition. See [`FeedEvent`].
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum TypedEvent<T> {
-    /// A key, and what it holds now; `None` if it was deleted.
+    /// A key and its current value; `None` if the key was deleted.
     Key(PartitionId, Bytes, Result<Option<T>, TypedError>),
     /// Changes may be missing: all keys of the partition follow.
     Reset(PartitionId),
-    /// Those were all. Drop the partition's keys that have not come since its last reset.
+    /// The feed has listed all keys of the partition. Drop the partition's keys that were not reported since its last
+    /// reset.
     Listed(PartitionId),
     /// The siblings of this key are too large for any read.
     TooLarge(PartitionId, Bytes),
@@ -78,7 +79,8 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> JsonBucket<T> {
         self.bucket.write_bodies(bodies, self.ttl).map(in_order).boxed()
     }
 
-    /// Keys with their values, in byte order. `range` chooses them, as in `orders.scan(|all| all.prefix("kim:"))`.
+    /// Scans keys with their values, in byte order. `range` chooses the keys, as in `orders.scan(|all|
+    /// all.prefix("kim:"))`.
     pub fn scan(&self, range: impl FnOnce(Scan) -> Scan) -> Items<(Bytes, T), TypedError> {
         let this = self.clone();
         let entry = move |read: Result<_, Error>| {
@@ -89,12 +91,12 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> JsonBucket<T> {
         Items::new(entries.filter_map(|entry| std::future::ready(entry.transpose())).boxed())
     }
 
-    /// What a key holds, and again whenever that changes.
+    /// Watches a key: reports the key's current value, and then the new value whenever the key changes.
     pub fn watch(&self, key: impl AsRef<[u8]>) -> Items<TypedUpdate<T>, TypedError> {
         self.updates(self.bucket.watch(key))
     }
 
-    /// The same for all keys that begin so.
+    /// Watches all keys that begin with `prefix`: reports their current values, and then each change.
     pub fn watch_prefix(&self, prefix: impl AsRef<[u8]>) -> Items<TypedUpdate<T>, TypedError> {
         self.updates(self.bucket.watch_prefix(prefix))
     }
