@@ -13,7 +13,7 @@ pub fn at_most<'de, D: Deserializer<'de>, T: Deserialize<'de>, const MAX: usize>
     at_most_while::<_, _, MAX>(deserializer, |_| true)
 }
 
-/// The same, and it is refused at the first item for which there is no room.
+/// Decodes a list of at most `MAX` items, and fails at the first item for which `has_room` returns false.
 pub(crate) fn at_most_while<'de, D: Deserializer<'de>, T: Deserialize<'de>, const MAX: usize>(
     deserializer: D,
     has_room: impl FnMut(&T) -> bool,

@@ -23,7 +23,7 @@ impl Deref for BucketName {
     }
 }
 
-/// These serve `bucket.name == "carts"`.
+/// Implements comparisons of a bucket name with text, so that `bucket.name == "carts"` compiles.
 macro_rules! equals_text {
     ($($text:ty),*) => {$(
         impl PartialEq<$text> for BucketName {

@@ -22,7 +22,7 @@ macro_rules! defects {
             /// Every defect, in the order of the catalogue.
             pub const ALL: &[Self] = &[$(Self::$variant,)*];
 
-            /// Its name in kebab case, as the command line and the catalogue spell it.
+            /// Returns the bug's name in kebab case, as the command line and the catalogue spell it.
             #[must_use]
             pub fn name(self) -> &'static str {
                 match self {
@@ -30,7 +30,7 @@ macro_rules! defects {
                 }
             }
 
-            /// One sentence on what is done wrong.
+            /// Returns one sentence on what the bug does wrong.
             #[must_use]
             pub fn summary(self) -> &'static str {
                 match self {
@@ -608,7 +608,7 @@ impl fmt::Display for Defect {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is no planted bug; the first of the catalogue is {}", Defect::ALL[0])]
 pub struct UnknownDefect {
-    /// What was written.
+    /// The text that was given as the name of a bug.
     pub text: String,
 }
 
@@ -627,10 +627,10 @@ impl FromStr for Defect {
 /// A text names no defect that a real node can be told to have.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotOfNodes {
-    /// It names none at all.
+    /// The text names no planted bug at all.
     #[error(transparent)]
     Unknown(#[from] UnknownDefect),
-    /// Clients have it.
+    /// The text names a bug of clients, which no node can have.
     #[error("{defect} is a bug of clients, which no node can have; `quorate sim --bug {defect}` shows it")]
     OfClients {
         /// The defect.

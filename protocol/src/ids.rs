@@ -59,7 +59,8 @@ pub struct KeyEpoch(pub u64);
 impl KeyEpoch {
     /// Marks the runs of fallbacks. No node counts so far.
     const FALLBACK: u64 = 1 << 52;
-    /// Marks those of a [provisional](crate::membership::identity) node, which are not from its counter.
+    /// The bit that marks the key epochs of a [provisional](crate::membership::identity) node, which are not from the
+    /// node's counter.
     const PROVISIONAL: u64 = 1 << 63;
 
     /// The bits from this one on hold its [`Series`].
@@ -71,19 +72,19 @@ impl KeyEpoch {
         Self(self.base().0 | u64::from(series.0) << Self::SERIES_SHIFT)
     }
 
-    /// None unless its dots are announced.
+    /// Returns the key epoch's series, or `None` if the epoch's dots are not announced.
     #[must_use]
     pub fn series(self) -> Option<Series> {
         Some(Series((self.0 >> Self::SERIES_SHIFT) as u8)).filter(|series| series.0 > 0)
     }
 
-    /// The same without its series.
+    /// Returns the key epoch without its series.
     #[must_use]
     pub fn base(self) -> Self {
         Self(self.0 & ((1 << Self::SERIES_SHIFT) - 1))
     }
 
-    /// The same run, marked as one of a node that is no home of the key.
+    /// Returns the key epoch, marked as that of a fallback: a node that is not a home replica of the key.
     #[must_use]
     pub fn of_fallback(self) -> Self {
         Self(self.0 | Self::FALLBACK)
@@ -95,14 +96,14 @@ impl KeyEpoch {
         Self(Self::PROVISIONAL | (random % (Self::FALLBACK / 2))).of_fallback()
     }
 
-    /// Whether a provisional process drew it.
+    /// Whether a provisional process drew this key epoch.
     #[must_use]
     #[inline]
     pub fn is_provisional(self) -> bool {
         self.0 & Self::PROVISIONAL != 0
     }
 
-    /// Whether its node began it as a fallback: no record of that node tells how far it goes.
+    /// Whether a node began this key epoch as a fallback. No record of that node tells how far the epoch's dots go.
     #[must_use]
     pub fn is_of_fallback(self) -> bool {
         self.0 & Self::FALLBACK != 0
@@ -117,7 +118,7 @@ impl fmt::Display for KeyEpoch {
     }
 }
 
-/// Which of a key epoch's sequences of [announced](crate::quorum::announce) dots. Each counts from 1.
+/// One of a key epoch's sequences of [announced](crate::quorum::announce) dots. Each series counts from 1.
 ///
 /// A write covers the unused dots of its series, and a retry takes such a dot for replaced. So all puts and deletes of
 /// one series must read the same kind of quorum, and commands must not share it.
@@ -154,7 +155,7 @@ impl fmt::Display for ClientId {
 ///
 /// A client has at most one operation in flight per lane, and both `seq` and `issued_ms` grow strictly along a lane.
 ///
-/// Its text can be read back, so that another process can retry the operation:
+/// The text of an operation id can be parsed again, so that another process can retry the operation:
 ///
 /// ```text
 /// 0000000000000000000000000000feed.3.9.1700000000000
@@ -164,11 +165,11 @@ impl fmt::Display for ClientId {
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct OpId {
-    /// Who issued it.
+    /// The client that issued the operation.
     pub client: ClientId,
-    /// Which of the client's lanes it runs on, or [`OpId::EVENTUAL`].
+    /// The client's request slot in which the operation runs, or [`OpId::EVENTUAL`].
     pub lane: u16,
-    /// Its place on the lane.
+    /// The operation's sequence number in its request slot.
     pub seq: u64,
     /// Wall clock of the client when it was issued, in milliseconds since 1970.
     pub issued_ms: u64,
@@ -178,7 +179,7 @@ impl OpId {
     /// The lane in the ids of eventual writes. A key keeps these ids only in its versions, so they need no real lane.
     pub const EVENTUAL: u16 = u16::MAX;
 
-    /// True of an eventual write: nothing can keep a sending of it from being applied.
+    /// Whether this is the id of an eventual write. Such a write cannot be cancelled once it is sent.
     #[must_use]
     pub fn is_eventual(&self) -> bool {
         self.lane == Self::EVENTUAL
@@ -195,7 +196,7 @@ impl fmt::Display for OpId {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is no operation id; write the one that an error or --output json gave, in its four parts")]
 pub struct OpIdTextError {
-    /// What was written.
+    /// The text that was given as an operation id.
     pub text: String,
 }
 
@@ -224,7 +225,7 @@ fn parse_op_id(text: &str) -> Option<OpId> {
 
 /// How often the client has sent an operation before, when an earlier sending may have taken effect: 0 for the first.
 ///
-/// Its upper bits may hold [the operation's age](Self::aged). Nodes of earlier releases only compare it with 0.
+/// The upper bits may hold [the operation's age](Self::aged). Nodes of earlier releases only compare the number with 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Attempt(pub u32);
@@ -234,15 +235,15 @@ impl Attempt {
     const NUMBER_BITS: u32 = 12;
     const NUMBER_MAX: u32 = (1 << Self::NUMBER_BITS) - 1;
 
-    /// The same retry, whose start deadline is so long after the first attempt by the client's monotonic clock. An age
-    /// above 17 minutes is left out.
+    /// Adds an age to a retry: its start deadline lies `micros` after the first attempt, by the client's monotonic
+    /// clock. An age above 17 minutes is left out.
     #[must_use]
     pub fn aged(self, micros: u64) -> Self {
         let age = u32::try_from(micros / 1_000 + 1).ok().and_then(|ms| ms.checked_mul(1 << Self::NUMBER_BITS));
         Self(self.0 | age.filter(|_| self.is_retry()).unwrap_or(0))
     }
 
-    /// That age, rounded up, if the client has told it.
+    /// Returns the operation's age, rounded up, if the client has sent one.
     #[must_use]
     pub fn age_micros(self) -> Option<u64> {
         Some(u64::from(self.0 >> Self::NUMBER_BITS) * 1_000).filter(|micros| *micros > 0)
@@ -254,7 +255,7 @@ impl Attempt {
         Self(self.0 & Self::NUMBER_MAX)
     }
 
-    /// True when an earlier sending of the same operation may have been applied somewhere.
+    /// Whether an earlier attempt of the same operation may have been applied somewhere.
     #[must_use]
     pub fn is_retry(self) -> bool {
         self.0 > 0

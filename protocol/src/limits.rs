@@ -73,7 +73,7 @@ pub const COLLECTION_BYTES_MAX: usize = VALUE_BYTES_MAX;
 /// Most entries of a collection in pages. A garbage collection holds the ids of all its pages in memory.
 pub const PAGED_ENTRIES_MAX: u64 = 32_000_000;
 
-/// Most bytes of it.
+/// The most bytes of a paged collection.
 pub const PAGED_BYTES_MAX: u64 = 4 << 30;
 
 /// Most bytes of its counts that merge, with the notes of removed ones. A delete sends a note for each.

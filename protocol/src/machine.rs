@@ -20,9 +20,9 @@ use crate::version::siblings::Siblings;
 /// A key's new replicas, after a layout change during an operation.
 #[derive(Clone, Debug)]
 pub struct Moved {
-    /// Those that count from now on.
+    /// The replicas that count from now on.
     pub homes: PreferenceList,
-    /// Those of them that cannot be reached.
+    /// The replicas among `homes` that cannot be reached.
     pub down: BTreeSet<NodeId>,
     /// The ring epoch this node acts under now.
     pub epoch: RingEpoch,
@@ -37,7 +37,7 @@ impl Moved {
     }
 }
 
-/// Which of a machine's timers.
+/// Identifies one of a machine's timers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Timer {
     /// The operation's deadline: answer now, with what there is.
@@ -52,20 +52,20 @@ pub enum Timer {
     Retry,
 }
 
-/// What a driver tells a machine.
+/// An event that a driver reports to a machine.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Input {
     /// Begin. Given once, first.
     Start,
-    /// To `Mint`: the write has its dot. Its durability follows as a `Reply` from this node.
+    /// The answer to `Mint`: the write has its dot. The write's durability follows as a `Reply` from this node.
     Minted(Box<Minted>),
-    /// To `Mint`: the write got no dot and changed nothing.
+    /// The answer to `Mint`: the write got no dot and changed nothing.
     MintRefused(MintRefusal),
     /// A replica answered; from this node itself, the local store did.
     Reply {
         /// The replica.
         from: NodeId,
-        /// Its answer.
+        /// The replica's answer.
         reply: ReplicaReply,
     },
     /// A request to this replica will not be answered: it is known to be unreachable.
@@ -74,9 +74,9 @@ pub enum Input {
     HintKept(NodeId),
     /// No hint could be kept for this replica.
     HintRefused(NodeId),
-    /// To `DrawBallot`.
+    /// The answer to `DrawBallot`: a ballot was drawn.
     Drawn(Drawn),
-    /// To `DrawBallot`: the ballot that the machine has seen is too far ahead.
+    /// The answer to `DrawBallot`: the ballot that the machine has seen is too far ahead.
     BallotRefused,
     /// A timer that the machine had set went off.
     Timer(Timer),
@@ -104,41 +104,41 @@ pub enum MintRefusal {
     ContextTooLong,
     /// The key's versions would have so many bytes together, more than [`Options`](crate::Options) allow.
     TooLarge {
-        /// What they would have.
+        /// The size that the key's versions would have together, in bytes.
         bytes: usize,
     },
-    /// It does not apply to what the key holds.
+    /// The command does not apply to the key's value.
     Inapplicable(crate::paxos::state::Inapplicable),
-    /// It is to replace counts that may not have arrived here.
+    /// The write must replace counts that may not have arrived at this node.
     Behind,
-    /// It is a retried delete that cannot tell whether the values came after its first attempt.
+    /// The write is a retried delete that cannot tell whether the values came after its first attempt.
     NotDeleted,
     /// The local store cannot take the write.
     Store(Refusal),
 }
 
-/// What a machine asks of its driver; `A` is its answer.
+/// An action that a machine asks of its driver; `A` is the machine's answer.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Effect<A> {
     /// Send a request to a replica, this node included; answer with `Reply` or `PeerDown`.
     Send {
         /// The replica.
         to: NodeId,
-        /// What to ask.
+        /// The request to send.
         request: ReplicaRequest,
     },
     /// Give the write a dot. A home replica stores the write in its record; a fallback keeps no record.
     Mint {
         /// The write.
         mint: Box<Mint>,
-        /// What this node is to the key.
+        /// This node's role for the key.
         role: Role,
     },
     /// Keep a durable hint here for a replica that may lack `delta`; answer with `HintKept` or `HintRefused`.
     KeepHint {
         /// The replica.
         target: NodeId,
-        /// What the replica may lack.
+        /// The versions that the replica may lack.
         delta: Siblings,
         /// The hint may count for the write, and no home replica has acknowledged it: it may be the only copy.
         only_copy: bool,
@@ -150,9 +150,9 @@ pub enum Effect<A> {
     },
     /// Give a `Timer` input at a tick. Timers do not replace each other; one that is no longer wanted is ignored.
     SetTimer {
-        /// Which.
+        /// The timer to set.
         timer: Timer,
-        /// When.
+        /// When the timer fires.
         at: Tick,
     },
     /// An operation's answer, given exactly once for each operation. The machine may have work left.
@@ -192,7 +192,7 @@ impl fmt::Display for Input {
 /// The capacity that an empty outbox keeps.
 const EFFECTS_KEPT: usize = 128;
 
-/// Where a machine puts its effects and marks; the driver drains it after every step.
+/// The queue in which a machine puts its effects and marks. The driver drains the queue after every step.
 #[derive(Clone, Debug)]
 pub struct Outbox<A> {
     effects: VecDeque<Effect<A>>,

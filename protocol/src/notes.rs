@@ -18,7 +18,7 @@ macro_rules! marks {
 }
 
 marks! {
-    /// A write left a concurrent version beside it.
+    /// A write left a concurrent version as its sibling.
     SiblingCreated,
     /// A write was refused because the key has too many live versions.
     SiblingLimitReached,
@@ -38,11 +38,11 @@ marks! {
     FeedPositionGone,
     /// A replica answered a read at `within:T` alone.
     AnsweredAlone,
-    /// A replica was asked to store what it already held.
+    /// A replica was asked to store versions that it already held.
     RedundantReplicate,
     /// A replica refused a message of another ring epoch.
     EpochRefused,
-    /// A strict read repaired a replica before it answered.
+    /// A strict read repaired a replica before the read answered.
     BlockingRepair,
     /// A read repaired a replica after its answer.
     BackgroundRepair,
@@ -74,11 +74,11 @@ marks! {
     HintRefused,
     /// A hint was dropped for its age.
     HintExpired,
-    /// A replica took from another one what it lacked, because their hash trees differed.
+    /// A replica pulled the versions that it lacked from another replica, because their Merkle trees differed.
     Pulled,
     /// A replica removed its record of a deleted key.
     KeyPurged,
-    /// One of them had a chain.
+    /// A purged key had a Paxos register.
     ChainPurged,
     /// A write was handed on to a home replica.
     Forwarded,
@@ -92,17 +92,17 @@ marks! {
     BeganTooLate,
     /// A full disk held back writes that were under way.
     WritesHeldBack,
-    /// They were written once there was room.
+    /// Writes that a full disk had held back were written once there was room.
     WritesResumed,
     /// A replica had promised something higher than a proposer prepared.
     PrepareRejected,
-    /// A replica had promised something higher than what it was to accept.
+    /// A replica had promised a higher ballot than the one that it was asked to accept.
     AcceptRejected,
     /// A replica did not accept a state that had not seen all it holds.
     AcceptDirty,
     /// A linearizable read was answered in one round trip.
     ChainReadFast,
-    /// A linearizable read brought a majority to the state it returned before it answered.
+    /// A linearizable read brought a majority to the returned state before answering.
     ChainReadRepaired,
     /// A linearizable read found eventual versions that the chain had not seen.
     ChainReadDirty,

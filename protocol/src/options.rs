@@ -10,7 +10,7 @@
 use crate::defect::Defect;
 use crate::limits::STATE_BYTES_MAX;
 
-/// What a core is told about how to behave.
+/// The options that change how a protocol core behaves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Options {
     /// The one rule to break.
@@ -28,7 +28,7 @@ impl Default for Options {
 }
 
 impl Options {
-    /// True when this rule is to be broken.
+    /// Whether the planted bug `defect` is switched on.
     #[must_use]
     pub fn has(self, defect: Defect) -> bool {
         self.defect == Some(defect)

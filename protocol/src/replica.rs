@@ -44,7 +44,7 @@ use crate::replica::record::{KeyRecord, PartitionRecord, Role, WriteMode};
 use crate::version::context::{Actor, DOT_BYTES};
 use crate::version::siblings::Siblings;
 
-/// What a coordinator asks of a replica, about one key.
+/// A request from a coordinator to a replica, about one key.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum ReplicaRequest {
     /// Return the sibling set.
@@ -52,7 +52,7 @@ pub enum ReplicaRequest {
         /// Answer only at this ring epoch; `None` at levels that are not strict.
         strict: Option<RingEpoch>,
     },
-    /// Merge `delta` and make it durable.
+    /// Merge `delta` and make the result durable.
     Replicate {
         /// Act only at this ring epoch; `None` at levels that are not strict, and for hints.
         strict: Option<RingEpoch>,
@@ -63,17 +63,17 @@ pub enum ReplicaRequest {
     Paxos {
         /// Act only at this ring epoch. A `Learn` reports a chosen state, and is valid at any.
         epoch: RingEpoch,
-        /// What to do.
+        /// The Paxos request.
         request: PaxosRequest,
     },
-    /// From cluster version 20 on: note a write's dot, and return what its coordinator lacks.
+    /// Note a write's dot, and return the versions that the write's coordinator lacks. Since cluster version 20.
     Announce {
         /// Act only at this ring epoch.
         epoch: RingEpoch,
         /// The write.
         write: Box<Announcement>,
     },
-    /// From cluster version 20 on: the strict `Read` for a client.
+    /// The strict `Read` on behalf of a client. Since cluster version 20.
     QuorumRead {
         /// Answer only at this ring epoch.
         epoch: RingEpoch,
@@ -92,7 +92,7 @@ impl ReplicaRequest {
         matches!(self, Self::Read { strict: None } | Self::Replicate { strict: None, .. })
     }
 
-    /// True for requests that change a record.
+    /// Whether the request changes a record.
     #[must_use]
     pub fn is_mutation(&self) -> bool {
         match self {
@@ -102,7 +102,7 @@ impl ReplicaRequest {
         }
     }
 
-    /// True for requests that mostly take as long as a sync: they travel apart from the quick ones.
+    /// Whether the request usually takes as long as a disk sync. Slow requests travel apart from the quick ones.
     #[must_use]
     pub fn is_slow(&self) -> bool {
         match self {
@@ -112,7 +112,7 @@ impl ReplicaRequest {
         }
     }
 
-    /// Roughly how many bytes it takes on the wire.
+    /// Returns the approximate size of the request on the wire, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         match self {
@@ -123,7 +123,7 @@ impl ReplicaRequest {
         }
     }
 
-    /// Whether an answer says what the replica holds, or that it holds nothing.
+    /// Whether the answer to this request says what the replica holds, or that the replica holds nothing.
     fn reads_state(&self) -> bool {
         match self {
             Self::Read { .. } | Self::QuorumRead { .. } | Self::Announce { .. } => true,
@@ -152,61 +152,64 @@ impl fmt::Display for ReplicaRequest {
     }
 }
 
-/// What a replica answers. Everything it says is durable there, except that a Paxos state was chosen.
+/// A replica's answer to a request. Everything in the answer is durable at the replica, except the news that a Paxos
+/// state was chosen.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum ReplicaReply {
-    /// To `Read`: the sibling set.
+    /// The answer to `Read`: the sibling set.
     State {
-        /// All that the replica holds for the key.
+        /// All versions that the replica holds for the key.
         siblings: Siblings,
     },
-    /// To `Replicate`: the delta is merged.
+    /// The answer to `Replicate`: the delta is merged.
     Stored,
-    /// To `Paxos`.
+    /// The answer to `Paxos`.
     Paxos(Box<PaxosReply>),
-    /// Nothing was done.
+    /// The replica refused the request, and did nothing.
     Refused(Refusal),
-    /// To a strict `Read`, from cluster version 19 on: the sibling set, which may lack a linearizable write.
+    /// The answer to a strict `Read` whose sibling set may lack a linearizable write. Since cluster version 19.
     Undecided {
-        /// As in `State`.
+        /// All versions that the replica holds for the key, as in `State`.
         siblings: Siblings,
     },
-    /// To the `Announce` of a retry. That of a first attempt gets `State`, `Undecided` or `NothingNew`.
+    /// The answer to the `Announce` of a retry. The `Announce` of a first attempt gets `State`, `Undecided` or
+    /// `NothingNew`.
     Recalled {
-        /// What the coordinator lacks.
+        /// The versions that the coordinator lacks.
         siblings: Siblings,
-        /// They may lack a linearizable write.
+        /// Whether `siblings` may lack a linearizable write.
         is_undecided: bool,
         /// The other attempts.
         recalled: Box<Recalled>,
     },
-    /// To `QuorumRead`: in place of the `State` that has its digest.
+    /// The answer to `QuorumRead`, in place of a `State` that has the request's digest.
     Same,
-    /// To `Announce`: in place of an empty `State`.
+    /// The answer to `Announce`, in place of an empty `State`.
     NothingNew,
-    /// As `Recalled`, from cluster version 21 on.
+    /// The answer to the `Announce` of a retry, like `Recalled`. Since cluster version 21.
     RecalledStored {
-        /// What the coordinator lacks.
+        /// The versions that the coordinator lacks.
         siblings: Siblings,
-        /// They may lack a linearizable write.
+        /// Whether `siblings` may lack a linearizable write.
         is_undecided: bool,
         /// The other attempts.
         recalled: Box<Recalled>,
-        /// They include every attempt that the replica has stored within so many microseconds.
+        /// The recalled attempts include every attempt that the replica has stored within this many microseconds.
         stored_micros: u64,
     },
 }
 
-/// What a replica knows of a key that another one holds as deleted.
+/// A replica's state of a key that another replica holds as deleted.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Retired {
-    /// It does not hold the same.
+    /// The replica does not hold the same state.
     No,
-    /// It holds exactly the same, and gives out no more dots in these key epochs.
+    /// The replica holds exactly the same state, and gives out no more dots in the state's key epochs.
     Here,
-    /// So do all replicas, or did: the key was purged somewhere.
+    /// All replicas hold or held the same state, and give out no more dots in its key epochs: the key was purged
+    /// somewhere.
     Everywhere,
-    /// The same, but these key epochs are still open: they may have more dots, which were not deleted.
+    /// Like `Everywhere`, but the listed key epochs are still open: they may have more dots, which were not deleted.
     EverywhereBut(Vec<Actor>),
 }
 
@@ -280,7 +283,7 @@ impl ReplicaReply {
         }
     }
 
-    /// Roughly how many bytes it takes on the wire.
+    /// Returns the approximate size of the reply on the wire, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         match self {

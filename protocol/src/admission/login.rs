@@ -9,7 +9,7 @@ use crate::admission::users::Principal;
 /// Longest password or token, in bytes.
 pub const SECRET_BYTES_MAX: usize = 512;
 
-/// Who a caller claims to be. It counts in place of a certificate.
+/// The identity that a caller claims. A login counts in place of a certificate.
 #[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Login {
     /// A user, with its password or one of its tokens.
@@ -31,7 +31,7 @@ impl Login {
         secret.rsplit_once('.').is_some_and(|(_, digits)| is_random(digits))
     }
 
-    /// By a token, which is its user's name, a dot, and random digits.
+    /// Builds a login from a token, which consists of the user's name, a dot, and random digits.
     #[must_use]
     pub fn token(token: &str) -> Self {
         let (user, _) = token.rsplit_once('.').unwrap_or_default();
@@ -55,12 +55,12 @@ pub enum Denied {
     NoLogin,
     /// The name, the password or the token is wrong.
     Wrong,
-    /// It has guessed too often.
+    /// The caller has tried too many wrong secrets.
     Throttled {
-        /// For how long it is blocked.
+        /// How long the caller stays blocked, in milliseconds.
         retry_after_ms: u64,
     },
-    /// Its certificate is no longer valid.
+    /// The caller's certificate is no longer valid.
     Revoked,
     /// Only a node may act for another caller.
     NotThatNode,

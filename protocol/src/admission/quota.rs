@@ -42,24 +42,24 @@ pub struct Rates {
 /// The quota of a bucket or of a user. A user holds the keys that it may write. None stands for no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Quota {
-    /// Of a bucket: for all its users together.
+    /// The rate limits. A bucket's limits hold for all its users together.
     pub rates: Rates,
     /// Keys with a value, in the whole cluster.
     pub keys: Option<NonZeroU64>,
-    /// Their bytes and those of their values. Copies do not count.
+    /// The most bytes of keys and values. Copies on other replicas do not count.
     pub bytes: Option<NonZeroU64>,
 }
 
-/// What a bucket or a user holds, or a part of that.
+/// The keys and bytes that a bucket or a user holds, in total or in part.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Usage {
     /// Keys with a value.
     pub keys: u64,
-    /// Their bytes and those of their values.
+    /// The bytes of those keys and of their values.
     pub bytes: u64,
 }
 
-/// Whose quota it is.
+/// The user or bucket to which a quota belongs.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Payer {
     /// A user's.
@@ -68,7 +68,7 @@ pub enum Payer {
     Bucket(BucketName),
 }
 
-/// What a request costs.
+/// The cost of a request, as quotas count it.
 #[derive(Clone, Copy, Debug)]
 pub struct Cost {
     /// Operations.
@@ -85,7 +85,7 @@ pub struct Meters(BTreeMap<Payer, Meter>);
 struct Meter {
     /// The meter is reset when these change.
     rates: Rates,
-    /// For operations and for bytes: up to when the rate is used up, in nanoseconds of the node's clock.
+    /// The time up to which each rate (operations, bytes) is used up, in nanoseconds of the node's clock.
     used_until: [u64; 2],
 }
 
@@ -158,7 +158,7 @@ impl Usage {
         *self = Self { keys: keys.saturating_sub(before.keys), bytes: bytes.saturating_sub(before.bytes) };
     }
 
-    /// Both together.
+    /// Returns the sum of two usages.
     #[must_use]
     pub fn and(self, more: Self) -> Self {
         Self { keys: self.keys.saturating_add(more.keys), bytes: self.bytes.saturating_add(more.bytes) }
@@ -166,7 +166,7 @@ impl Usage {
 }
 
 impl Quota {
-    /// Whether it limits what is held.
+    /// Whether the quota limits the number of keys or bytes that are stored.
     #[must_use]
     pub fn limits_size(&self) -> bool {
         self.keys.is_some() || self.bytes.is_some()

@@ -49,14 +49,14 @@ pub struct InvalidUserName;
 /// The BLAKE3 hash of something secret.
 pub type Digest = [u8; 32];
 
-/// One user.
+/// One user's rights, credentials and quota.
 #[derive(Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct User {
-    /// What it may do.
+    /// The user's rights.
     pub grants: Vec<Grant>,
     /// The Argon2 hash of its password, as a PHC string.
     pub password: Option<String>,
-    /// Its tokens. They are random and long, so a fast hash is enough.
+    /// The hashes of the user's tokens. Tokens are random and long, so a fast hash is enough.
     pub tokens: Vec<Digest>,
     /// How much it may ask of each node, and how much the keys that it may write may hold.
     pub quota: Quota,
@@ -67,9 +67,10 @@ pub struct User {
 pub struct Access {
     /// The users, with `admin`.
     pub users: BTreeMap<UserName, User>,
-    /// Certificates of these names do not count if they were issued up to then, in seconds since 1970.
+    /// The revocation time for each name, in seconds since 1970. A certificate of that name is invalid if it was issued
+    /// up to that time.
     pub revoked: BTreeMap<UserName, u64>,
-    /// The quotas of those buckets that have some.
+    /// The quota of each bucket that has one.
     pub quotas: BTreeMap<BucketName, Quota>,
 }
 
@@ -82,11 +83,11 @@ pub enum Principal {
     Nobody,
     /// The holder of a node's certificate.
     Node(NodeId),
-    /// A user, and what it has logged in with.
+    /// A user, and the credential with which the user has logged in.
     User(UserName, Credential),
 }
 
-/// What a user has logged in with.
+/// The credential with which a user has logged in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Credential {
     /// The password whose stored hash has this digest.
@@ -95,9 +96,9 @@ pub enum Credential {
     Token(Digest),
     /// A certificate.
     Certificate {
-        /// In seconds since 1970.
+        /// When the certificate was issued, in seconds since 1970.
         issued_s: u64,
-        /// In seconds since 1970.
+        /// When the certificate expires, in seconds since 1970.
         expires_s: u64,
     },
 }
@@ -109,7 +110,7 @@ pub enum AccessChange {
     SetUser(UserName, User),
     /// A user's tokens do not count any more, nor its certificates that were issued up to this second.
     Revoke(UserName, u64),
-    /// The same, and the user goes.
+    /// Revokes a user's tokens and certificates like `Revoke`, and also removes the user.
     RemoveUser(UserName, u64),
     /// A bucket has this quota from now on.
     SetQuota(BucketName, Quota),
@@ -143,7 +144,7 @@ impl Default for Access {
 }
 
 impl Access {
-    /// The same after a change.
+    /// Returns the access rules with `change` applied.
     ///
     /// # Errors
     /// The user is unknown, a limit is exceeded, or `admin` would lose its right.
@@ -174,7 +175,8 @@ impl Access {
         if has_admin { Ok(next) } else { Err(AccessRefusal::AdminStays) }
     }
 
-    /// The same without the right [`Grant::BACKUP`], which earlier releases cannot decode, and the users that had it.
+    /// Returns the access rules without the right [`Grant::BACKUP`], which earlier releases cannot decode, and the
+    /// users that had this right.
     #[must_use]
     pub fn without_backup_right(&self) -> (Self, Vec<UserName>) {
         let (mut access, mut holders) = (self.clone(), Vec::new());
@@ -257,7 +259,7 @@ impl Principal {
         Err(Reason::Denied { who: self.to_string(), right: Grant::shown(right, bucket, prefix) })
     }
 
-    /// The user's name, if it is one.
+    /// Returns the user's name, if the principal is a user.
     #[must_use]
     pub fn user_name(&self) -> Option<&UserName> {
         if let Self::User(name, _) = self { Some(name) } else { None }
@@ -335,7 +337,7 @@ impl fmt::Display for Principal {
 }
 
 impl fmt::Display for User {
-    /// Without any hash.
+    /// Describes the user without showing the hash of any password or token.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let grants: Vec<String> = self.grants.iter().map(Grant::to_string).collect();
         let password = if self.password.is_some() { "a" } else { "no" };

@@ -24,7 +24,7 @@ use crate::replica::record::WriteMode;
 pub struct BucketProperties {
     /// The bucket's number, which follows from its name.
     pub id: BucketId,
-    /// Its name. A renamed bucket is another, empty one.
+    /// The bucket's name. A renamed bucket is another, empty bucket.
     pub name: BucketName,
     /// Nodes that keep a copy of each key.
     pub replicas: u8,
@@ -51,7 +51,7 @@ pub struct BucketProperties {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Counts {
-    /// As at `linearizable`: no sum is returned twice, so sums can serve as ids.
+    /// Increments run as at `linearizable`: no sum is returned twice, so sums can serve as ids.
     #[default]
     Linearizable,
     /// Each node counts by itself, and the counts are added up.
@@ -90,7 +90,7 @@ pub struct BucketName(String);
     BucketName::BYTES_MAX
 )]
 pub struct InvalidBucketName {
-    /// What was written.
+    /// The text that was given as a bucket name.
     pub text: String,
 }
 
@@ -118,7 +118,7 @@ pub enum InvalidBucket {
     SiblingsMax {
         /// The bucket.
         bucket: BucketName,
-        /// What was written.
+        /// The limit that was given.
         siblings_max: usize,
     },
 }

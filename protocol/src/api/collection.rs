@@ -19,12 +19,12 @@ pub use self::outline::Outline;
 use crate::api::media_type::MediaType;
 use crate::version::siblings::Body;
 
-/// What an entry takes of a collection's size beside its own bytes.
+/// The bytes that each entry adds to a collection's size, beside the entry's own bytes.
 pub const ENTRY_BYTES: usize = 16;
 
 const MEDIA_TYPE: &str = "application/vnd.quorate.";
 
-/// What kind a collection is.
+/// The kind of a collection: hash, set, sorted set or list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Kind {
     /// Fields with values, in the order of the fields.
@@ -38,10 +38,10 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// All kinds.
+    /// All kinds of collections.
     pub const ALL: [Self; 4] = [Self::Hash, Self::Set, Self::SortedSet, Self::List];
 
-    /// As Redis calls it.
+    /// Returns the name that Redis uses for this kind.
     #[must_use]
     pub fn name(self) -> &'static str {
         ["hash", "set", "zset", "list"][self as usize]
@@ -67,12 +67,13 @@ impl Kind {
     }
 }
 
-/// All that a collection holds.
+/// The whole content of a collection.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Collection {
-    /// Its kind.
+    /// The kind of the collection.
     pub kind: Kind,
-    /// Its entries, one after the other: a field and its value, a member, a member and its score, or a value.
+    /// The collection's entries, one after the other. An entry is a field and its value, a member, a member and its
+    /// score, or a value.
     pub words: Vec<Bytes>,
 }
 
@@ -97,7 +98,7 @@ impl Collection {
         Self::read(Kind::of(body.media_type())?, body.value()?)
     }
 
-    /// As one value.
+    /// Encodes the whole collection as one value.
     #[must_use]
     pub fn value(&self) -> Bytes {
         let mut value = Vec::with_capacity(self.bytes());
@@ -116,7 +117,7 @@ impl Collection {
         Body::Value(self.value()).typed(MediaType::try_from(format!("{MEDIA_TYPE}{}", self.kind.name())).ok())
     }
 
-    /// Its entries, each of [`Kind::width`] words.
+    /// Returns the collection's entries, each of [`Kind::width`] words.
     pub fn entries(&self) -> std::slice::Chunks<'_, Bytes> {
         self.words.chunks(self.kind.width())
     }
@@ -127,7 +128,7 @@ impl Collection {
         self.entries().find(|entry| entry[0] == name)
     }
 
-    /// Its size, as the limit counts it.
+    /// Returns the collection's size in bytes, as the size limit counts it.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let bytes = |entry: &[Bytes]| match (self.kind, entry) {
@@ -152,7 +153,7 @@ pub fn score_text(score: f64) -> Bytes {
     Bytes::copy_from_slice(text.strip_suffix(".0").unwrap_or(&text).as_bytes())
 }
 
-/// Which of so many entries lie from `first` to `last`. Those below zero count from the end.
+/// Returns the indexes from `first` to `last` among `count` entries. Negative indexes count from the end.
 #[must_use]
 pub fn span(first: i64, last: i64, count: usize) -> std::ops::Range<usize> {
     let count = count as i64;

@@ -25,12 +25,12 @@ use crate::replica::Refusal;
 use crate::transaction::log;
 use crate::version::sealed::SealedContext;
 
-/// What is known of a failed operation's effect.
+/// Whether a failed operation may have had an effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Outcome {
-    /// It had no effect and will have none.
+    /// The operation had no effect and will have none.
     NotApplied,
-    /// It may have had an effect, or may have one yet.
+    /// The operation may have had an effect, or may still have one.
     Unknown,
 }
 
@@ -43,37 +43,37 @@ impl fmt::Display for Outcome {
     }
 }
 
-/// What became of one replica's part in an operation.
+/// The result of one replica's part in an operation.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum ReplicaStatus {
-    /// It was not needed and not asked.
+    /// The replica was not needed and not asked.
     NotAsked,
-    /// It was asked and had not answered when the client got its answer.
+    /// The replica was asked, and had not answered when the client got its answer.
     Waiting,
-    /// It answered a read, or holds the write durably.
+    /// The replica answered a read, or holds the write durably.
     Answered,
-    /// It was known to be unreachable, or its connection broke.
+    /// The replica was known to be unreachable, or its connection broke.
     Down,
-    /// It did not answer within the deadline.
+    /// The replica did not answer within the deadline.
     TimedOut,
-    /// It answered that it did nothing.
+    /// The replica answered that it did nothing.
     Refused(Refusal),
 }
 
-/// One replica's part in an operation.
+/// A report on one replica's part in an operation.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ReplicaReport {
     /// The replica.
     pub node: NodeId,
-    /// What became of it.
+    /// The result of the request to this replica.
     pub status: ReplicaStatus,
     /// Microseconds from the start of the operation to this replica's answer or failure.
     pub micros: u64,
-    /// It answered a read with less than others did.
+    /// Whether the replica answered a read with less than other replicas did.
     pub stale: bool,
-    /// It was sent what it lacked.
+    /// Whether the replica was sent the versions that it lacked.
     pub repaired: bool,
-    /// A hint was kept for it.
+    /// Whether a hint was kept for the replica.
     pub hinted: bool,
 }
 
@@ -143,14 +143,14 @@ impl fmt::Display for After {
     }
 }
 
-/// What an operation reached: its level, and what each replica did.
+/// The receipt of an operation: the level that was met, and what each replica did.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Receipt {
     /// The level that was asked for and met.
     pub level: Level,
     /// The node that coordinated.
     pub coordinator: NodeId,
-    /// The ring epoch it acted under.
+    /// The ring epoch under which the coordinator acted.
     pub epoch: RingEpoch,
     /// Replicas the level needs.
     pub needed: u8,
@@ -174,7 +174,7 @@ impl Receipt {
     }
 }
 
-/// Why a coordinator did not do what it was asked to.
+/// Why a coordinator did not carry out a request.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
 pub enum Reason {
     /// Too few replicas could be reached for the level.
@@ -213,7 +213,7 @@ pub enum Reason {
     /// The coordinator's disk is full or its store failed; nothing was sent.
     #[error("the coordinating replica {refusal}")]
     Refused {
-        /// Why it refused.
+        /// The reason for the refusal.
         refusal: Refusal,
     },
     /// The key would have more live versions than its bucket allows.
@@ -224,7 +224,7 @@ pub enum Reason {
     TooManySiblings {
         /// The bucket's limit.
         siblings_max: u32,
-        /// A context that covers all of them.
+        /// A context that covers all the siblings.
         context: SealedContext,
     },
     /// The level does not exist for this operation or bucket.
@@ -239,9 +239,9 @@ pub enum Reason {
     /// The key or the value is too long.
     #[error("the {what} has {bytes} bytes; at most {bytes_max} are allowed")]
     TooLarge {
-        /// What is too long.
+        /// The part of the request that is too long.
         what: Sized,
-        /// Its length in bytes.
+        /// The length of that part, in bytes.
         bytes: u64,
         /// The longest allowed, in bytes.
         bytes_max: u64,
@@ -315,13 +315,13 @@ pub enum Reason {
         /// The most entries allowed.
         len_max: u32,
     },
-    /// All that the key holds would not fit into one message any more.
+    /// The key's whole state would no longer fit into one message.
     #[error(
         "the key with all its siblings comes to {bytes} bytes, and at most {bytes_max} are allowed; read and merge \
          them, or discard them all with a put or delete without a context"
     )]
     StateTooLarge {
-        /// What it would take.
+        /// The size that the key's state would have, in bytes.
         bytes: u64,
         /// The most allowed.
         bytes_max: u64,
@@ -333,7 +333,7 @@ pub enum Reason {
     /// A scan has a limit of 0 keys.
     #[error("a limit of 0 asks for nothing; give at least 1, or no limit to get all keys")]
     LimitOfZero,
-    /// The caller has not logged in, or what it has logged in with does not count any more.
+    /// The caller has not logged in, or its password, token or certificate is no longer valid.
     #[error("the caller is not logged in, or its password, token or certificate is no longer valid")]
     NotLoggedIn,
     /// The caller may not do this.
@@ -341,7 +341,7 @@ pub enum Reason {
     Denied {
         /// The caller.
         who: String,
-        /// The least right that allows it.
+        /// The least right that allows the request.
         right: String,
     },
     /// The operation's id is not one of the caller's.
@@ -357,7 +357,7 @@ pub enum Reason {
         of: String,
         /// The limit that is reached.
         limit: Limit,
-        /// When to try again, in milliseconds from the answer.
+        /// How long to wait before a retry, in milliseconds from the answer.
         retry_after_ms: u64,
     },
     /// A transaction has held the key until the deadline.
@@ -369,7 +369,7 @@ pub enum Reason {
     /// A transaction, a push to a log or a command is beyond a limit.
     #[error(transparent)]
     Excess(Excess),
-    /// What is to be a collection, or entries of one, is malformed.
+    /// A value that is meant to be a collection, or entries of a collection, is malformed.
     #[error(
         "these are not the entries of such a collection: a word is missing or malformed, or a score is no number \
          (a list takes no removal until an upgrade from 0.1.0 is finalised)"
@@ -380,10 +380,10 @@ pub enum Reason {
     NeedsConsensus,
 }
 
-/// Which limit a transaction, a push to a log or a command breaks.
+/// The limit that a transaction, a push to a log or a command breaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
 pub enum Excess {
-    /// It has no key, or too many.
+    /// The transaction has no key, or too many keys.
     #[error(
         "a transaction has 1 to {TRANSACTION_KEYS_MAX} keys, of at most {} KiB together \
          ({V18_TRANSACTION_KEYS_MAX} keys and {} KiB until an upgrade from 0.1.0 is finalised)",
@@ -391,10 +391,10 @@ pub enum Excess {
         V18_TRANSACTION_NAMES_BYTES_MAX >> 10
     )]
     Keys,
-    /// It names a key twice.
+    /// The transaction names a key twice.
     #[error("a transaction checks a key once and changes it once, and either gets it or does that")]
     KeyTwice,
-    /// It brings too many bytes.
+    /// The transaction carries too many bytes.
     #[error(
         "a transaction brings at most {} MiB in {TRANSACTION_WORDS_MAX} values, and {} MiB for one key \
          (for all keys until an upgrade from 0.1.0 is finalised)",
@@ -402,16 +402,16 @@ pub enum Excess {
         VALUE_BYTES_MAX >> 20
     )]
     Values,
-    /// It finds too many bytes.
+    /// The transaction reads too many bytes.
     #[error("a transaction reads at most {} MiB of values", TRANSACTION_READ_BYTES_MAX >> 20)]
     Read,
-    /// It pushes no entry, too many or too long ones.
+    /// The push has no entry, too many entries, or an entry that is too long.
     #[error("a push has 1 to {} entries of at most {} bytes each", log::PUSH_MAX, log::ENTRY_BYTES_MAX)]
     Entries,
     /// The name is too long to form the keys of the log's chunks.
     #[error("the name of a log has at most {} bytes", log::NAME_BYTES_MAX)]
     LogName,
-    /// It names too many entries of a collection.
+    /// The operation names too many entries of a collection.
     #[error(
         "a command names at most {COMMAND_ENTRIES_MAX} entries, and one operation has at most {COMMANDS_MAX} commands \
          and {OPERATION_ENTRIES_MAX} entries"
@@ -422,13 +422,13 @@ pub enum Excess {
 /// One limit of a quota.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Limit {
-    /// So many operations a second at each node.
+    /// The most operations per second at each node.
     OperationsPerSecond(NonZeroU64),
-    /// So many bytes a second at each node.
+    /// The most bytes per second at each node.
     BytesPerSecond(NonZeroU64),
-    /// So many keys.
+    /// The most keys that may be stored.
     Keys(NonZeroU64),
-    /// So many bytes of keys and values.
+    /// The most bytes of keys and values that may be stored.
     Bytes(NonZeroU64),
 }
 
@@ -443,7 +443,7 @@ impl fmt::Display for Limit {
     }
 }
 
-/// What can be too long.
+/// A part of a request whose length is limited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Sized {
     /// The key.
@@ -471,7 +471,7 @@ impl Reason {
         Self::StateTooLarge { bytes: bytes as u64, bytes_max: bytes_max as u64 }
     }
 
-    /// True when the same request may succeed at another coordinator or a little later.
+    /// Whether the same request may succeed at another coordinator or a little later.
     #[must_use]
     pub fn is_retryable(&self) -> bool {
         match self {
@@ -514,13 +514,13 @@ impl Reason {
         }
     }
 
-    /// True when the caller's identity or rights are the cause.
+    /// Whether the caller's identity or rights are the cause of the failure.
     #[must_use]
     pub fn is_denial(&self) -> bool {
         matches!(self, Self::NotLoggedIn | Self::Denied { .. } | Self::ForeignOperation)
     }
 
-    /// True when replicas that did not answer may be to blame.
+    /// Whether replicas that did not answer may be the cause of the failure.
     fn is_for_want_of_answers(&self) -> bool {
         matches!(
             self,
@@ -538,7 +538,7 @@ impl Reason {
 pub struct Failure {
     /// Why.
     pub reason: Reason,
-    /// What is known of the operation's effect. A read has none: always `NotApplied`.
+    /// Whether the operation may have had an effect. A read has none, so its outcome is always `NotApplied`.
     pub outcome: Outcome,
     /// Every replica, in ring order; empty when the request was refused before replicas were chosen.
     pub replicas: Vec<ReplicaReport>,
@@ -563,7 +563,8 @@ impl Failure {
         Self { reason, outcome: Outcome::NotApplied, replicas: Vec::new() }
     }
 
-    /// The same for this attempt: a refusal of a retry says nothing about the attempts before it.
+    /// Adjusts the failure to `attempt`. The outcome of a retry becomes unknown, because its refusal says nothing about
+    /// the earlier attempts.
     #[must_use]
     pub fn of(self, attempt: Attempt) -> Self {
         if attempt.is_retry() { Self { outcome: Outcome::Unknown, ..self } } else { self }
@@ -595,7 +596,7 @@ impl fmt::Display for SeenBy<'_> {
 
 impl Failure {
     fn write(&self, f: &mut fmt::Formatter<'_>, coordinator: Option<NodeId>) -> fmt::Result {
-        // Its reason stays the one upon which clients of all releases allow more time.
+        // A late read keeps the reason `Expired`, because clients of all releases allow more time after that reason.
         let is_late_read = self.reason == (Reason::Refused { refusal: Refusal::Expired })
             && self.replicas.iter().any(|report| report.status == ReplicaStatus::TimedOut && report.micros > 0);
         if is_late_read {

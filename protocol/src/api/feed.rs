@@ -32,7 +32,7 @@ pub struct LogPosition {
 pub struct Progress {
     /// The [feed](crate::membership::layout::Feed::id) that the positions belong to.
     pub feed: u64,
-    /// The next page begins with the first of them.
+    /// The consumer's progress in each partition. The next page begins with the first partition in this list.
     #[serde(deserialize_with = "at_most::<_, _, { SLOTS as usize }>")]
     pub partitions: Vec<PartitionProgress>,
     /// How much the members' data directories held by then. One that holds less was rolled back.
@@ -45,17 +45,18 @@ pub struct Progress {
 pub struct PartitionProgress {
     /// The partition.
     pub partition: PartitionId,
-    /// It has all that each of these replicas had logged by then, and follows the first. Without any, a reset is due.
+    /// Positions in the change logs of replicas. The consumer has everything that each replica had logged up to its
+    /// position, and follows the first replica. If the list is empty, a reset is due.
     #[serde(deserialize_with = "at_most::<_, _, { REPLICAS_MAX as usize }>")]
     pub positions: Vec<(NodeId, LogPosition)>,
-    /// After a reset: the keys above this one are still to be listed.
+    /// During the listing after a reset, the key above which the keys are still to be listed.
     pub listing: Option<Bytes>,
-    /// In how many pages in a row the followed replica has failed.
+    /// The number of pages in a row in which the followed replica has failed.
     pub failures: u8,
 }
 
 impl PartitionProgress {
-    /// That of a consumer that has nothing.
+    /// Returns the progress of a consumer that has read nothing of the partition.
     #[must_use]
     pub fn new(partition: PartitionId) -> Self {
         Self { partition, positions: Vec::new(), listing: None, failures: 0 }
@@ -87,7 +88,7 @@ impl PartitionProgress {
 /// stands for never. Consumers store it, so the order of the fields is a stored format.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Freshness {
-    /// When the node began the last page. That is the time of all partitions but the `older` ones.
+    /// When the node began the last page. This time holds for all partitions except the `older` ones.
     pub at_ms: u64,
     /// The partitions that were not up to date in that page, each with its time.
     #[serde(deserialize_with = "at_most::<_, _, { SLOTS as usize }>")]
@@ -110,7 +111,7 @@ impl Freshness {
     }
 }
 
-/// Which partitions one of several consumers follows: `1/4` is the second quarter.
+/// The partitions that one of several consumers follows: `1/4` is the second quarter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Share {
     index: u16,
@@ -123,7 +124,7 @@ pub struct Share {
 pub struct InvalidShare;
 
 impl Share {
-    /// All partitions.
+    /// The share that contains all partitions.
     pub const ALL: Self = Self { index: 0, count: 1 };
 
     /// The share of the consumer with this index, counted from 0.
@@ -134,7 +135,7 @@ impl Share {
         (index < count).then_some(Self { index, count }).ok_or(InvalidShare)
     }
 
-    /// Whether a partition belongs to it.
+    /// Whether a partition belongs to this share.
     #[must_use]
     pub fn has(self, partition: PartitionId) -> bool {
         partition.0.checked_rem(self.count) == Some(self.index)
@@ -161,9 +162,9 @@ impl fmt::Display for Share {
 pub struct FeedRequest {
     /// The bucket.
     pub bucket: BucketId,
-    /// Only keys that begin so.
+    /// The prefix of the keys to report.
     pub prefix: Bytes,
-    /// That of the last page. A new consumer names its partitions, without positions.
+    /// The progress that the last page returned. A new consumer names its partitions, without positions.
     pub progress: Progress,
     /// A new consumer wants no listing, only later changes.
     pub from_now: bool,
@@ -178,7 +179,7 @@ pub struct FeedRequest {
 pub struct FeedReply {
     /// The events.
     pub events: Vec<(PartitionId, FeedItem)>,
-    /// How far the consumer is after them.
+    /// The consumer's progress after the items of this page.
     pub progress: Progress,
     /// The consumer has every write that was acknowledged at `quorum` or above before the node began this page. Below
     /// cluster version 21 it has only reached the end of every log that it follows.
@@ -203,18 +204,18 @@ pub struct Stall {
 /// An event of one partition.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum FeedItem {
-    /// What a read at `quorum` has found.
+    /// A key, with the result of reading the key at `quorum`.
     Key(Bytes, Box<ReadReply>),
     /// Changes may be missing. All keys follow.
     Reset,
-    /// Those were all.
+    /// All keys of the partition have been listed.
     Listed,
     /// The siblings of this key are too large for any read.
     TooLarge(Bytes),
 }
 
 impl FeedItem {
-    /// Roughly how many bytes it takes.
+    /// Returns the approximate size of the item, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let Self::Key(key, read) = self else { return 0 };

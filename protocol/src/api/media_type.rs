@@ -22,7 +22,7 @@ impl MediaType {
         Self("application/json".into())
     }
 
-    /// As it was written.
+    /// Returns the media type as it was written.
     pub fn as_str(&self) -> &str {
         &self.0
     }

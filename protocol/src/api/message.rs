@@ -35,7 +35,7 @@ pub struct ReadRequest {
     pub key: Bytes,
     /// The level; the bucket's own if absent.
     pub level: Option<ScopedLevel>,
-    /// What the session has seen of this key; the answer covers it.
+    /// The context that the session has seen of this key. The answer covers that context.
     pub seen: Option<SealedContext>,
     /// Microseconds until the client stops waiting.
     pub micros_left: u64,
@@ -49,20 +49,20 @@ pub struct ReadRequest {
 pub struct Sibling {
     /// The value.
     pub value: Bytes,
-    /// The write that put it.
+    /// The dot of the write that put this value.
     pub dot: Dot,
-    /// When, by its coordinator's hybrid clock.
+    /// When the value was written, by the hybrid clock of the write's coordinator.
     pub hlc: Hlc,
-    /// The operation that put it.
+    /// The id of the operation that put this value.
     pub op: Option<OpId>,
-    /// When it expires; nothing if it stays.
+    /// When the value expires. `None` if the value does not expire.
     pub expiry: Option<Expiry>,
-    /// What kind it is, if its writer said so.
+    /// The value's media type, if the writer gave one.
     pub media_type: Option<MediaType>,
 }
 
 impl Sibling {
-    /// The collection that it is, if it is one.
+    /// Decodes the value as a collection, if the value is one.
     #[must_use]
     pub fn collection(&self) -> Option<Collection> {
         Collection::read(Kind::of(self.media_type.as_ref())?, &self.value)
@@ -74,7 +74,7 @@ impl Sibling {
         Outline::is(self.media_type.as_ref()).then(|| Outline::of(&self.body()))?
     }
 
-    /// What has to be written for a key to hold the same.
+    /// Returns the body that a write needs to give a key the same value, expiry and media type.
     #[must_use]
     pub fn body(&self) -> Body {
         Body::until(self.value.clone(), self.expiry.map(|expiry| expiry.at_ms)).typed(self.media_type.clone())
@@ -84,7 +84,7 @@ impl Sibling {
 /// When a value expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Expiry {
-    /// In milliseconds since 1970.
+    /// The time of the expiry, in milliseconds since 1970.
     pub at_ms: u64,
     /// Milliseconds from the answer until then, by the node's clock.
     pub left_ms: u64,
@@ -95,9 +95,10 @@ pub struct Expiry {
 pub struct ReadReply {
     /// The current values, oldest first; none if the key is absent or deleted, several if writes were concurrent.
     pub siblings: Vec<Sibling>,
-    /// What this answer has seen, for the writes that replace it and for the session.
+    /// The context of this answer, for the session and for the writes that replace the values that were read.
     pub context: SealedContext,
-    /// At `linearizable`, the version of what was read: what a compare-and-set may expect, and a fencing token.
+    /// The version that a read at `linearizable` saw. A compare-and-set may expect this token, and it also serves as a
+    /// fencing token.
     pub token: Option<Token>,
     /// About how many changes of the key this answer has seen and the request had not.
     pub unseen: u64,
@@ -107,16 +108,16 @@ pub struct ReadReply {
     /// How a read at `within:T` was answered. On the wire it travels beside the reply.
     #[serde(skip)]
     pub staleness: Option<Staleness>,
-    /// What was reached.
+    /// The receipt: the level that was met, and what each replica did.
     pub receipt: Receipt,
 }
 
 /// A read of parts of one key's collection.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct QueryRequest {
-    /// The key, and how it is read.
+    /// The key, and the settings for reading it.
     pub read: ReadRequest,
-    /// What to do with the version that the read finds.
+    /// The steps to run on the version that the read finds.
     #[serde(deserialize_with = "at_most::<_, _, STEPS_MAX>")]
     pub steps: Vec<Step>,
     /// Whether the client asks for the rest of an answer that is cut.
@@ -128,7 +129,7 @@ pub struct QueryRequest {
 pub enum Paging {
     /// There is only this request.
     Once,
-    /// If an answer is cut, the node pins the version that it has read.
+    /// The request is for the first page. If an answer is cut, the node pins the version that it has read.
     First,
     /// Asks that node about the pinned version. It refuses as `Expired` if it has dropped the pin: after a request
     /// without steps, or half a minute without a request.
@@ -146,7 +147,7 @@ pub struct QueryReply {
     pub pin: Option<u64>,
 }
 
-/// What a write has seen.
+/// The versions that a write has seen, and so replaces.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum WriteContext {
     /// The context of an earlier answer about this key.
@@ -162,7 +163,7 @@ pub enum WriteContext {
 pub struct Edit {
     /// The change.
     pub command: Command,
-    /// How many milliseconds ago it was first sent. A retry replaces nothing that was written since.
+    /// How many milliseconds ago the edit was first sent. A retry replaces nothing that was written since.
     pub age_ms: u64,
 }
 
@@ -175,11 +176,12 @@ pub struct WriteRequest {
     pub key: Bytes,
     /// The value, or that there shall be none.
     pub body: Body,
-    /// The value expires so many milliseconds after the node receives the request; nothing if it stays.
+    /// The value's time to live, in milliseconds after the node receives the request. `None` if the value does not
+    /// expire.
     pub ttl_ms: Option<u64>,
     /// The fencing token of the client's lock. The write is refused if the key was written with a greater one.
     pub fence: Option<Token>,
-    /// What it replaces.
+    /// The versions that the write replaces.
     pub context: WriteContext,
     /// The level; the bucket's own if absent.
     pub level: Option<ScopedLevel>,
@@ -187,15 +189,16 @@ pub struct WriteRequest {
     pub op: OpId,
     /// Whether an earlier attempt may have been applied.
     pub attempt: Attempt,
-    /// What the session has seen of this key, to be returned with this write added.
+    /// The context that the session has seen of this key. The reply returns it with this write added.
     pub session: Option<SealedContext>,
     /// Microseconds until the client stops waiting.
     pub micros_left: u64,
-    /// For an eventual write: the last tick of the receiver's clock at which it may load what the write replaces. Later
-    /// it must refuse: the client may have retried, and other writes may have replaced the retry. A sender that omits
-    /// it must not retry. Senders translate it with a [`RemoteClock`](crate::membership::remote_clock::RemoteClock).
+    /// The start deadline of an eventual write: the last tick of the receiver's clock at which the receiver may load
+    /// the versions that the write replaces. Later the receiver must refuse: the client may have retried, and other
+    /// writes may have replaced the retry. A sender that omits the deadline must not retry. Senders translate the
+    /// deadline with a [`RemoteClock`](crate::membership::remote_clock::RemoteClock).
     pub begin_by: Option<u64>,
-    /// What is to happen instead of a put or delete: `body`, `ttl_ms` and `context` say nothing then.
+    /// An edit to apply in place of a put or delete. With an edit, `body`, `ttl_ms` and `context` have no meaning.
     pub edit: Option<Box<Edit>>,
     /// An earlier operation of the same client that need not be remembered any more.
     pub confirmed: Option<Confirmation>,
@@ -213,17 +216,17 @@ pub struct Writes(#[serde(deserialize_with = "at_most::<_, _, WRITES_MAX>")] pub
 /// A write's answer.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct WriteReply {
-    /// The version that it became: its dot. Absent at `linearizable`, which has a token instead.
+    /// The dot of the version that the write created. Absent at `linearizable`, which has a token instead.
     pub dot: Option<Dot>,
-    /// What the write had seen, and itself.
+    /// A context that covers the write and the versions that the write had seen.
     pub context: SealedContext,
-    /// What the session has seen now. Absent if the request named none, and `context` says it all.
+    /// The session's new context for this key. Absent if the request named no session; then `context` is enough.
     pub session: Option<SealedContext>,
     /// The result of its command.
     pub result: Option<Bytes>,
-    /// At `linearizable`, the key's version right after the write.
+    /// The key's version right after a write at `linearizable`.
     pub token: Option<Token>,
-    /// What was reached.
+    /// The receipt: the level that was met, and what each replica did.
     pub receipt: Receipt,
 }
 
@@ -234,17 +237,17 @@ pub struct ChangeRequest {
     pub bucket: BucketId,
     /// The key.
     pub key: Bytes,
-    /// What is to happen. Clients may ask for [`Change::Write`], [`Change::Cas`] and [`Change::Modify`].
+    /// The change to apply. Clients may ask for [`Change::Write`], [`Change::Cas`] and [`Change::Modify`].
     pub change: Change,
-    /// The value that it puts expires so many milliseconds after the node receives the request.
+    /// The time to live of the value that the change puts, in milliseconds after the node receives the request.
     pub ttl_ms: Option<u64>,
-    /// As for a write.
+    /// The fencing token that guards the change, as in a write.
     pub fence: Option<Token>,
     /// The operation, the same in every attempt.
     pub op: OpId,
     /// Whether an earlier attempt may have been applied.
     pub attempt: Attempt,
-    /// What the session has seen of this key, to be returned with this change added.
+    /// The context that the session has seen of this key. The reply returns it with this change added.
     pub session: Option<SealedContext>,
     /// Microseconds until the client stops waiting.
     pub micros_left: u64,
@@ -255,32 +258,33 @@ pub struct ChangeRequest {
 /// A change's answer.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ChangeReply {
-    /// What became of it.
+    /// The outcome of the change.
     pub changed: Changed,
     /// The key's version right after it; of a conflict, the version that was compared with.
     pub token: Token,
-    /// What the change had seen, and itself. It covers nothing if the change was found to have been applied earlier.
+    /// A context that covers the change and the versions that the change had seen. The context covers nothing if the
+    /// change was found to have been applied earlier.
     pub context: SealedContext,
-    /// What the session has seen now. Absent if the request named none, and `context` says it all.
+    /// The session's new context for this key. Absent if the request named no session; then `context` is enough.
     pub session: Option<SealedContext>,
-    /// What was reached.
+    /// The receipt: the level that was met, and what each replica did.
     pub receipt: Receipt,
 }
 
-/// What became of a change.
+/// The outcome of a change.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Changed {
-    /// It was applied, once.
+    /// The change was applied, once.
     Applied {
-        /// What its function returned.
+        /// The result of the change's function.
         result: Option<Bytes>,
     },
-    /// Its expectation did not hold, and nothing was changed.
+    /// The change's expectation did not hold, and nothing was changed.
     Conflict {
         /// The values at the version it was compared with; absent if the answer was recorded for an earlier attempt.
         current: Option<Vec<Bytes>>,
-        /// True if every attempt is answered so. Otherwise it is final only if it answers the operation's newest
-        /// attempt.
+        /// Whether every attempt gets this same answer. Otherwise the conflict is final only if it answers the
+        /// operation's newest attempt.
         recorded: bool,
     },
 }
@@ -294,7 +298,7 @@ pub struct OutcomeRequest {
     pub key: Bytes,
     /// The operation.
     pub op: OpId,
-    /// If it was not applied so far, ensure that it never is.
+    /// Whether to ensure that the operation is never applied, if it has not been applied so far.
     pub settle: bool,
     /// Microseconds until the client stops waiting.
     pub micros_left: u64,
@@ -315,9 +319,9 @@ pub struct ConfirmRequest {
 pub struct ScanRequest {
     /// The bucket.
     pub bucket: BucketId,
-    /// Which keys.
+    /// The range of keys to scan.
     pub range: Range,
-    /// Only those of this partition.
+    /// The partition to which the scan is limited, if any.
     pub partition: Option<PartitionId>,
     /// Whether their values are wanted.
     pub with_values: bool,
@@ -341,7 +345,7 @@ pub struct ScanReply {
     pub keys: Vec<ScannedKey>,
     /// Behind which key the next page begins; absent if this was the last.
     pub next: Option<Bytes>,
-    /// What was reached.
+    /// The receipt: the level that was met, and what each replica did.
     pub receipt: Receipt,
 }
 
@@ -350,12 +354,12 @@ pub struct ScanReply {
 pub struct ScannedKey {
     /// The key.
     pub key: Bytes,
-    /// What it holds.
+    /// The key's values, or the failure to read them.
     pub found: Result<ScannedValue, Failure>,
 }
 
 impl ScannedKey {
-    /// Roughly how many bytes it takes.
+    /// Returns the approximate size of the key and its values, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let value = self.found.as_ref().map_or(0, |value| {
@@ -366,23 +370,23 @@ impl ScannedKey {
     }
 }
 
-/// What a key of a page holds.
+/// The values of one key on a page of a scan.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ScannedValue {
     /// The current values, oldest first; none if only keys were wanted.
     pub siblings: Vec<Sibling>,
-    /// What this answer has seen, for the write that replaces them; absent if only keys were wanted.
+    /// The context of this answer, for the write that replaces these values; absent if only keys were wanted.
     pub context: Option<SealedContext>,
-    /// At `linearizable`, the version of what was read.
+    /// The version that a scan at `linearizable` read.
     pub token: Option<Token>,
 }
 
-/// Which of some keys have changed at this node's own replica?
+/// Asks a node which of the followed keys have changed at its own replica.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct NewsRequest {
     /// The keys.
     pub followed: Followed,
-    /// Since when; absent to get the current position.
+    /// The position after which changes are wanted; absent to get the current position.
     pub since: Option<Position>,
     /// Microseconds until the client stops waiting. If nothing changes, the node answers a little earlier.
     pub micros_left: u64,
@@ -391,20 +395,21 @@ pub struct NewsRequest {
 /// A transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct CommitRequest {
-    /// Its id, the same in every attempt. Its client never confirms it, nor anything else in its request slot.
+    /// The transaction's id, the same in every attempt. The client never confirms this id, nor any other in its request
+    /// slot.
     pub id: OpId,
     /// Whether an earlier attempt may have been applied.
     pub attempt: Attempt,
-    /// When it was first tried, under any id, in milliseconds since 1970.
+    /// When the transaction was first tried, under any id, in milliseconds since 1970.
     pub since_ms: u64,
-    /// Its keys, the same in every attempt and in the same order.
+    /// The transaction's keys with their parts, the same in every attempt and in the same order.
     #[serde(deserialize_with = "bounded_parts")]
     pub parts: Vec<KeyPart>,
     /// Whether the answer waits until the keys have the outcome. Only eventual operations can tell.
     pub until_written: bool,
     /// Microseconds until the client stops waiting.
     pub micros_left: u64,
-    /// Makes it a bulk transaction, in every attempt. Such a request cannot be encoded.
+    /// Marks a bulk transaction, in every attempt. A request with this mark cannot be encoded.
     #[serde(skip_deserializing, serialize_with = "Bulk::never_sent")]
     pub bulk: Option<Arc<Bulk>>,
     /// Leave out [hidden](crate::Siblings::is_hidden) values. Only a gateway in the node's process can ask for it.
@@ -420,43 +425,45 @@ fn bounded_parts<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<KeyPa
     })
 }
 
-/// What a transaction does to one key.
+/// The part of a transaction that concerns one key.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct KeyPart {
     /// The key.
     pub key: KeyName,
-    /// What it checks and changes.
+    /// The check and the change for this key.
     pub part: Part,
-    /// The value that it puts expires so many milliseconds after the node receives the request.
+    /// The time to live of the value that this part puts, in milliseconds after the node receives the request.
     pub ttl_ms: Option<u64>,
 }
 
-/// What became of a transaction.
+/// The outcome of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum CommitReply {
-    /// All of it was applied. A key has no answer if this was a late retry, and it has forgotten.
+    /// The whole transaction was applied. A key has no answer if this was a late retry, and the key has forgotten the
+    /// transaction.
     Committed(Vec<Option<KeyReply>>),
-    /// Nothing of it was, or ever will be.
+    /// No part of the transaction was applied, or ever will be.
     Aborted(Aborted),
 }
 
-/// What a committed transaction has done at one key.
+/// The result of a committed transaction at one key.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct KeyReply {
-    /// The key's version right after it.
+    /// The key's version right after the transaction.
     pub token: Token,
-    /// What its function returned.
+    /// The result of the function that the transaction applied to the key.
     pub result: Option<Bytes>,
-    /// Its values, if they were asked for. They are not remembered for the retry of a transaction that writes.
+    /// The key's values, if they were asked for. The values are not remembered for the retry of a transaction that
+    /// writes.
     pub siblings: Option<Vec<Sibling>>,
 }
 
 /// A request to resolve a transaction whose outcome its client does not know.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct SettleRequest {
-    /// Its id.
+    /// The transaction's id.
     pub id: OpId,
-    /// Its keys, in the same order.
+    /// The transaction's keys, in the same order as in the commit request.
     #[serde(deserialize_with = "at_most::<_, _, TRANSACTION_KEYS_MAX>")]
     pub keys: Vec<KeyName>,
     /// Microseconds until the client stops waiting.
@@ -471,7 +478,7 @@ impl CommitReply {
         }
     }
 
-    /// Roughly how many bytes it takes.
+    /// Returns the approximate size of the reply, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let Self::Committed(keys) = self else { return 0 };
@@ -527,7 +534,7 @@ pub enum NotChanged {
     /// The layout's replicas did not agree. The change may still be applied.
     #[error("the nodes that keep the layout did not agree: {why}")]
     Disagreed {
-        /// In words.
+        /// The reason, as text.
         why: String,
     },
     /// A member does not answer at the given address.
@@ -535,10 +542,10 @@ pub enum NotChanged {
     NotThere {
         /// The member.
         node: NodeId,
-        /// That address.
+        /// The address at which the member does not answer.
         address: String,
     },
-    /// The caller may not ask for it.
+    /// The caller has no right to ask for this change.
     #[error(transparent)]
     Denied(Reason),
 }
@@ -546,10 +553,10 @@ pub enum NotChanged {
 /// Why a transaction was aborted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Aborted {
-    /// What it expected of the key at this index did not hold.
+    /// The transaction's expectation of the key at this index did not hold.
     Conflict(usize),
-    /// Its function did not apply to the key at this index.
+    /// The transaction's function did not apply to the key at this index.
     Inapplicable(usize, Inapplicable),
-    /// It was resolved as aborted before it could commit. Under a new id it may succeed.
+    /// The transaction was resolved as aborted before it could commit. Under a new id it may succeed.
     Settled,
 }

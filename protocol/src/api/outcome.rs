@@ -15,17 +15,17 @@ use crate::paxos::{Confirmed, PaxosState, Token};
 
 const APPLIED_EVENTUALLY: OutcomeReply = OutcomeReply::Applied { token: None, result: None };
 
-/// What became of an operation.
+/// The outcome of an operation, as an outcome query finds it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum OutcomeReply {
-    /// It was applied.
+    /// The operation was applied.
     Applied {
-        /// The key's version right after it, if it was linearizable.
+        /// The key's version right after the operation, if the operation was linearizable.
         token: Option<Token>,
-        /// What its function returned.
+        /// The result of the operation's function.
         result: Option<Bytes>,
     },
-    /// It had no effect and never will.
+    /// The operation had no effect and never will.
     NotApplied(NotAppliedWhy),
     /// The node cannot tell yet, or any more.
     Unknown(UnknownWhy),
@@ -34,13 +34,13 @@ pub enum OutcomeReply {
 /// Why an operation had no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
 pub enum NotAppliedWhy {
-    /// It was resolved as never to be applied.
+    /// The operation was resolved as never to be applied.
     #[error("it was settled as never to be applied")]
     Settled,
-    /// Its expectation did not hold.
+    /// The operation's expectation did not hold.
     #[error("its expectation did not hold")]
     Conflict,
-    /// Its function did not apply to what was there.
+    /// The operation's function did not apply to the key's value.
     #[error("{0}")]
     Inapplicable(Inapplicable),
 }
@@ -48,7 +48,7 @@ pub enum NotAppliedWhy {
 /// Why an operation's outcome is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
 pub enum UnknownWhy {
-    /// The key does not contain it. An attempt of it may still be under way.
+    /// The key does not contain the operation. An attempt may still be under way.
     #[error(
         "the key does not contain it, and an attempt may still be under way; settle it, or retry it under the \
          same name"
@@ -57,17 +57,17 @@ pub enum UnknownWhy {
     /// A later operation of its request slot has been applied: it happened before that, or never will.
     #[error("a later operation of the same client has been applied: it happened before that one, or never will")]
     Superseded,
-    /// It is older than what the key remembers.
+    /// The operation is older than the operations that the key remembers.
     #[error("it is older than what the key remembers of its clients")]
     Forgotten,
-    /// It is an eventual write, and no live version has its id.
+    /// The operation is an eventual write, and no live version has its id.
     #[error("the key has no value of this eventual write: it was replaced, or may still arrive. Retry it under its id")]
     Eventual,
 }
 
 impl OutcomeReply {
-    /// What the key's newest chosen state says about an operation. An eventual write is found only while a live version
-    /// has its id.
+    /// Looks up an operation's outcome in the key's newest chosen state. An eventual write is found only while a live
+    /// version has its id.
     #[must_use]
     pub fn found(state: &PaxosState, op: &OpId, confirmed: &Confirmed) -> Self {
         match state.once.look(op) {

@@ -12,14 +12,14 @@ use crate::api::failure::{Reason, Sized};
 use crate::api::validate::check_length;
 use crate::replica::key::{StorageKey, after_prefix};
 
-/// Which keys are wanted.
+/// The range of keys that a scan reads.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Range {
-    /// Only keys that begin so.
+    /// The prefix with which all keys of the range begin.
     pub prefix: Bytes,
-    /// Only keys above this one, in byte order. It need not exist.
+    /// The lower bound: the range has only keys above this one, in byte order. This key need not exist.
     pub after: Option<Bytes>,
-    /// Its upper end and its direction. Only calls of version 20 carry them, beside the range.
+    /// The range's upper end and direction. Only calls of version 20 carry these two, beside the range.
     #[serde(skip)]
     pub end: RangeEnd,
 }
@@ -27,7 +27,7 @@ pub struct Range {
 /// Where a range ends, and whether it is read from there.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct RangeEnd {
-    /// Only keys below this one. It need not exist.
+    /// The upper bound: the range has only keys below this one. This key need not exist.
     pub before: Option<Bytes>,
     /// The order of the keys.
     pub order: Order,
@@ -66,7 +66,7 @@ impl Range {
         check_length(Sized::Key, self.after.iter().chain(&self.end.before).map(Bytes::len).max().unwrap_or(0))
     }
 
-    /// Whether it needs version 20.
+    /// Whether the range has an upper end or a direction, and so needs version 20.
     #[must_use]
     pub fn has_end(&self) -> bool {
         self.end != RangeEnd::default()
@@ -89,7 +89,7 @@ impl Range {
         (after.max(self.prefix.to_vec()), end)
     }
 
-    /// The partitions that can have keys of it: one, if the prefix contains a whole tag.
+    /// Returns the partitions that can have keys of this range: only one, if the prefix contains a whole tag.
     #[must_use]
     pub fn partitions(&self, all: Partitions) -> Vec<PartitionId> {
         all.of_prefix(&self.prefix).map_or_else(|| all.iter().collect(), |one| vec![one])
@@ -99,16 +99,16 @@ impl Range {
 /// The keys that a watch follows.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Followed {
-    /// The bucket that they are in.
+    /// The bucket of the followed keys.
     pub bucket: BucketId,
-    /// What they begin with, or the only one.
+    /// The prefix of the followed keys, or the one followed key.
     pub name: Bytes,
-    /// Whether it is only this one.
+    /// Whether `name` is a single key, and not a prefix.
     pub is_key: bool,
 }
 
 impl Followed {
-    /// Whether `key` is one of them.
+    /// Whether `key` is one of the followed keys.
     #[must_use]
     pub fn has(&self, key: &StorageKey) -> bool {
         let is_named = if self.is_key { key.key() == self.name } else { key.key().starts_with(&self.name) };

@@ -1,7 +1,7 @@
 //! Version gates: the requests that nodes of an earlier protocol can neither decode nor apply.
 //!
 //! A client checks the version of its connection before it sends. A node checks the cluster version before it asks any
-//! replica. Both give the reason that an old node has for such a request.
+//! replica. Both refuse with the reason that an old node would give for the request.
 
 use crate::ProtocolVersion;
 use crate::api::collection::{Command, Kind};

@@ -29,27 +29,28 @@ pub struct SnapshotId(pub u64);
 pub enum SnapshotRequest {
     /// Takes the snapshot.
     Begin {
-        /// With `all`, every replica takes part. Otherwise a majority of each partition does.
+        /// The level of the snapshot. With `all`, every replica takes part. Otherwise a majority of each partition
+        /// does.
         level: Level,
-        /// How long a node may hold its commits while it waits for the others.
+        /// How long a node may hold back its commits while it waits for the other nodes.
         hold_micros: u64,
     },
     /// Reads from one of [`Layout::parts`].
     Read(StoredPart, Query),
     /// Releases the snapshot.
     End,
-    /// From cluster version 20 on: takes a snapshot that lacks some buckets, and needs none of their replicas.
+    /// Takes a snapshot that leaves out some buckets, and needs none of their replicas. Since cluster version 20.
     BeginWithout {
-        /// As in `Begin`.
+        /// The level of the snapshot, as in `Begin`.
         level: Level,
-        /// As in `Begin`.
+        /// How long a node may hold back its commits, as in `Begin`.
         hold_micros: u64,
         /// The buckets.
         buckets: Vec<BucketId>,
     },
 }
 
-/// What to read.
+/// The data to read from a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Query {
     /// The leaves of the Merkle tree, unless this is their sum.
@@ -60,19 +61,19 @@ pub enum Query {
     Pages(Bytes, #[serde(deserialize_with = "at_most::<_, _, QUERY_LEN_MAX>")] Vec<PageId>),
 }
 
-/// Which keys a page has.
+/// Selects the keys of a page.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Selection {
-    /// Those above this key, in byte order.
+    /// The keys above this key, in byte order.
     After(Option<Bytes>),
-    /// These, which are in byte order.
+    /// The listed keys, which are in byte order.
     Keys(#[serde(deserialize_with = "at_most::<_, _, QUERY_LEN_MAX>")] Vec<Bytes>),
-    /// Those of some leaves, without their values, by leaf and then by key.
+    /// The keys of some Merkle tree leaves, without their values, ordered by leaf and then by key.
     Leaves {
-        /// In rising order.
+        /// The leaves, in rising order.
         #[serde(deserialize_with = "at_most::<_, _, QUERY_LEN_MAX>")]
         leaves: Vec<u16>,
-        /// Of the first leaf, only the keys above this one.
+        /// The key after which the page begins in the first leaf.
         after: Option<Bytes>,
     },
     /// In place of keys, the positions in one collection at which its next pieces end. Each has its piece as a value.
@@ -91,7 +92,7 @@ pub enum Selection {
 pub enum SnapshotReply {
     /// The snapshot is taken.
     Begun {
-        /// The layout by which it was taken.
+        /// The layout under which the snapshot was taken.
         layout: Arc<Layout>,
         /// Random ids of the data directories that take part. Fingerprints of two snapshots can be compared if they
         /// share one: a new cluster of the same name uses the same dots for other values.
@@ -108,11 +109,12 @@ pub enum SnapshotReply {
 /// The leaves of a Merkle tree.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Sums {
-    /// They have the sum that the query names.
+    /// The leaves have the sum that the query names.
     Unchanged,
     /// A replica has not built its tree, or its repair index.
     Unknown,
-    /// Those that are not 0. A leaf has no sum if replicas differ in it, or a write to it was under way.
+    /// The leaves whose sum is not 0. A leaf has no sum if replicas differ in that leaf, or a write to the leaf was
+    /// under way.
     Leaves(Vec<(u16, Option<u64>)>),
 }
 
@@ -130,17 +132,17 @@ pub struct KeyPage<T> {
 pub struct SnapshotKey<T> {
     /// The key.
     pub key: Bytes,
-    /// Its leaf in the Merkle tree.
+    /// The key's leaf in the Merkle tree.
     pub leaf: u16,
-    /// Its fingerprint; none if replicas differ. If it comes with values, every snapshot with this fingerprint has the
-    /// same values, until they expire.
+    /// The key's fingerprint; none if replicas differ. If the fingerprint comes with values, every snapshot with this
+    /// fingerprint has the same values, until they expire.
     pub print: Option<u64>,
-    /// What it holds.
+    /// The key's content.
     pub content: T,
 }
 
 impl SnapshotReply {
-    /// Roughly how many bytes it takes.
+    /// Returns the approximate size of the reply, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         match self {

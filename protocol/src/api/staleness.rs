@@ -31,7 +31,7 @@ impl StalenessBound {
         Self::new(Duration::from_millis(digits.parse::<u32>().ok()?.checked_mul(*ms)?.into()))
     }
 
-    /// In microseconds.
+    /// Returns the bound in microseconds.
     #[must_use]
     pub fn micros(self) -> u64 {
         u64::from(self.0) * 1_000
@@ -51,7 +51,8 @@ impl fmt::Display for StalenessBound {
 pub enum Staleness {
     /// One replica has answered alone.
     Local {
-        /// It had every write that a majority had acknowledged so long before.
+        /// How far the replica can be behind: it had every write that a majority had acknowledged this many
+        /// microseconds earlier.
         behind_micros: u64,
     },
     /// The bucket has no change feed.
@@ -62,7 +63,7 @@ pub enum Staleness {
     Moving,
     /// The replica's last sync with a majority is too old.
     Behind {
-        /// Its age, if there was one.
+        /// The age of the replica's last sync with a majority, if there was one.
         micros: Option<u64>,
     },
     /// A linearizable write or a transaction is under way.
@@ -78,7 +79,7 @@ impl Staleness {
         if let Self::Local { behind_micros } = self { Some(behind_micros.div_ceil(1_000)) } else { None }
     }
 
-    /// Its word in metrics and in JSON.
+    /// Returns the word that stands for this case in metrics and in JSON.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {

@@ -88,7 +88,8 @@ pub fn check_transaction(keys: &[KeyName], parts: &[Part]) -> Result<(), Reason>
     check_parts(keys, parts, usize::MAX)
 }
 
-/// The same for a [bulk transaction](crate::transaction::bulk). Its gateway bounds its values.
+/// Validates the keys and parts of a [bulk transaction](crate::transaction::bulk). The gateway bounds the transaction's
+/// values.
 ///
 /// # Errors
 /// It says which limit it is beyond.
@@ -101,7 +102,7 @@ pub fn check_bulk(keys: &[KeyName], parts: &[Part]) -> Result<(), Reason> {
     check_parts(keys, parts, 1)
 }
 
-/// So many commands `together` must fit into one operation.
+/// Validates each key and part of a transaction. Every group of `together` commands must fit into one operation.
 fn check_parts(keys: &[KeyName], parts: &[Part], together: usize) -> Result<(), Reason> {
     let mut seen = BTreeSet::new();
     for (name, part) in keys.iter().zip(parts) {

@@ -16,19 +16,19 @@ use crate::version::hlc::AHEAD_MS_MAX;
 /// How often a busy client asks. Monotonic clocks drift, and stop while a machine is suspended.
 pub const ASK_EVERY_MS: u64 = 5_000;
 
-/// What a client knows of the cluster time.
+/// A client's estimate of the cluster time.
 #[derive(Debug, Default)]
 pub struct TimeEstimate {
     /// The earliest and the latest time of day at which the monotonic clock showed zero.
     origin_ms: Option<[i64; 2]>,
-    /// What is added to the wall clock.
+    /// The milliseconds that are added to the wall clock.
     correction_ms: i64,
-    /// When a node was last asked.
+    /// When the client last asked a node for the time.
     asked: Tick,
 }
 
 impl TimeEstimate {
-    /// True if the caller should ask a node now. Only one caller per interval gets true.
+    /// Returns whether the caller should ask a node for the time now. Only one caller per interval gets true.
     pub fn claim_refresh(&mut self, now: Tick) -> bool {
         let is_due = now.since(self.asked) >= ASK_EVERY_MS * 1_000;
         if is_due {

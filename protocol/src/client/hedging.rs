@@ -22,7 +22,7 @@ const INTERVAL_MIN: u64 = 10_000;
 /// The interval for a node that has not answered yet, in microseconds.
 const INTERVAL_FIRST: u64 = 24_000;
 
-/// The same for operations that wait for another region.
+/// The interval for a node that has not answered yet, for operations that wait for another region, in microseconds.
 const INTERVAL_FIRST_FAR: u64 = 240_000;
 
 /// Checks in a row after which a node counts as stuck.
@@ -106,22 +106,23 @@ impl HedgeBudget {
 /// When a node last answered the client.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Heard {
-    /// Any operation.
+    /// When the node last answered any operation.
     pub operation: Tick,
     /// A probe.
     pub probe: Tick,
 }
 
-/// What a check says of a node.
+/// The result of a check on a node that may have stalled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// It answers operations.
+    /// The node answers operations.
     Working,
-    /// The driver must probe it.
+    /// The driver must probe the node.
     Probe,
-    /// It answers nothing. Other operations should avoid it until it does.
+    /// The node answers nothing. Other operations should avoid the node until it answers.
     Silent,
-    /// It answers only probes, as when it is cut off from its peers. Other operations should avoid it for a while.
+    /// The node answers only probes, as when it is cut off from its peers. Other operations should avoid the node for a
+    /// while.
     Stuck,
 }
 

@@ -51,7 +51,7 @@ const PROBES: u16 = 8;
 /// coordinators allow is for their own clocks.
 const AHEAD_MS_MAX: u64 = ISSUED_AHEAD_MS_MAX / 2;
 
-/// All slots of one client.
+/// All request slots of one client.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct RequestSlots {
     client: ClientId,
@@ -60,7 +60,7 @@ pub struct RequestSlots {
     last: BTreeMap<u16, (u64, u64)>,
     /// Slots that keys map to and that are in use or given up.
     busy: BTreeSet<u16>,
-    /// Of the others, those that were used and are free.
+    /// The free slots that no key maps to and that were used before.
     spare: BTreeSet<u16>,
     /// The first slot that no key maps to and that was never used.
     unused: u16,
@@ -70,7 +70,7 @@ pub struct RequestSlots {
     outstanding: BTreeSet<u16>,
     /// How many slots are given up.
     given_up: usize,
-    /// What is to be confirmed to each node that has a timer running: the last operation of each slot.
+    /// For each node that has a timer running, the operations to confirm to that node: the last operation of each slot.
     unconfirmed: BTreeMap<NodeId, BTreeMap<u16, u64>>,
 }
 
@@ -189,7 +189,7 @@ impl RequestSlots {
         }
     }
 
-    /// Stops using the slot of this operation, so that its keys keep remembering it.
+    /// Stops using the slot of this operation, so that the operation's keys keep remembering the operation.
     pub fn give_up(&mut self, op: &OpId) {
         self.given_up += usize::from(op.client == self.client);
     }
@@ -200,7 +200,7 @@ impl RequestSlots {
         slots.pop_first().map(confirmation)
     }
 
-    /// What is left to confirm to `node`, and under which client id. The node then has no timer.
+    /// Takes the operations that are left to confirm to `node`, with their client id. The node then has no timer.
     pub fn unconfirmed(&mut self, node: NodeId) -> (ClientId, Vec<Confirmation>) {
         let slots = self.unconfirmed.remove(&node).unwrap_or_default();
         (self.client, slots.into_iter().map(confirmation).collect())
@@ -264,7 +264,8 @@ mod tests {
         assert_eq!(issue(&mut slots).lane, first.lane);
     }
 
-    /// All on one key: first those near to its slot, then those that no key maps to, and in the end all there are.
+    /// Operations on one key use first the slots near the key's own, then the slots that no key maps to, and in the end
+    /// all slots.
     #[test]
     fn every_lane_is_used_once_and_more_operations_are_refused() {
         let mut slots = slots();

@@ -95,11 +95,12 @@ impl Default for AttemptOptions {
 /// The kind of an operation, for the rules of retries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Nature {
-    /// It has no effect.
+    /// The operation is a read, and has no effect.
     Read,
     /// A write below linearizable. It must not begin once another attempt of it may have been answered and replaced.
     Write,
-    /// Such a write whose retry supersedes the earlier attempts. Only the answer to the last attempt ends it.
+    /// A write below `linearizable` whose retry supersedes the earlier attempts. Only the answer to the last attempt
+    /// ends the write.
     Announced,
     /// A write below linearizable that must not be applied twice. It is not sent again once it may have been.
     Once,
@@ -108,7 +109,7 @@ pub enum Nature {
 }
 
 impl Nature {
-    /// That of a write whose level is named.
+    /// Returns the nature of a write whose level is named.
     #[must_use]
     pub fn of_write(write: &WriteRequest) -> Self {
         let level = write.level.map(ScopedLevel::base);
@@ -119,7 +120,7 @@ impl Nature {
         }
     }
 
-    /// That of a write below linearizable that may be sent again.
+    /// Returns the nature of a write below `linearizable` that may be sent again.
     #[must_use]
     pub fn of_repeatable(level: Level, context: &WriteContext) -> Self {
         if level.is_strict() && *context == WriteContext::Blind { Self::Announced } else { Self::Write }
@@ -162,7 +163,7 @@ pub enum Trouble {
     Failed(Failure),
 }
 
-/// What happens to an operation.
+/// An event that the driver reports to an operation's retry machine.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum ClientInput<A> {
     /// Begin. Given once, first.
@@ -191,18 +192,19 @@ pub enum ClientTimer {
     Deadline,
 }
 
-/// What the machine asks of its driver.
+/// An action that the retry machine asks of its driver.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum ClientEffect<A> {
     /// Send the operation to a coordinator.
     Send {
-        /// Which attempt this is.
+        /// The number of this attempt.
         sending: Sending,
         /// The coordinator.
         to: NodeId,
-        /// What to write into the request.
+        /// The attempt field to write into the request.
         attempt: Attempt,
-        /// Of an eventual write: when its coordinator must have begun it, in this client's ticks.
+        /// The start deadline of an eventual write: the time by which the coordinator must have begun it, in this
+        /// client's ticks.
         begin_by: Option<Tick>,
     },
     /// Give this timer at this tick.
@@ -214,19 +216,19 @@ pub enum ClientEffect<A> {
 /// How an operation ended without a good answer.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct GaveUp {
-    /// What is known of its effect.
+    /// Whether the operation may have had an effect.
     pub outcome: Outcome,
     /// The last thing that went wrong, if anything did before the deadline.
     pub last: Option<(NodeId, Trouble)>,
-    /// How many times it was sent.
+    /// How many times the operation was sent.
     pub sendings: u32,
-    /// True when the deadline ended it.
+    /// Whether the deadline ended the operation.
     pub timed_out: bool,
 }
 
 impl GaveUp {
-    /// If the key refused the operation as too old and it was not applied: the latest issue time that the key refuses,
-    /// in milliseconds since 1970. The client starts again with a newer id.
+    /// Returns the latest issue time that the key refuses, in milliseconds since 1970, if the key refused the operation
+    /// as too old and the operation was not applied. The client starts again with a newer id.
     #[must_use]
     pub fn forgotten_until_ms(&self) -> Option<u64> {
         match &self.last {
@@ -249,7 +251,7 @@ enum Status {
     Unknown,
 }
 
-/// One attempt.
+/// The record of one attempt that was sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Sent {
     to: NodeId,
@@ -259,11 +261,11 @@ struct Sent {
     begin_by: Option<Tick>,
 }
 
-/// What the attempts of one round through the candidates brought.
+/// The results of the attempts of one round through the candidates.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct Round {
-    /// Some coordinator said that too few replicas can be reached for the level, or that its clock and the client's
-    /// disagree.
+    /// Whether some coordinator said that too few replicas can be reached for the level, or that its clock and the
+    /// client's disagree.
     has_lasting_failure: bool,
     /// Something went wrong that a little time may fix.
     has_transient_failure: bool,
@@ -292,7 +294,7 @@ pub struct Attempts {
     candidates: Vec<NodeId>,
     nature: Nature,
     first: Attempt,
-    /// Of an operation that goes on from a batch: when that was first sent.
+    /// For an operation that continues from a batch, the time at which the batch was first sent.
     batch_sent_at: Option<Tick>,
     deadline: Tick,
     seed: u64,
@@ -300,14 +302,14 @@ pub struct Attempts {
     attempt: Attempt,
     /// Time within which a coordinator must begin an eventual write; longer after one was refused for it.
     begin_micros: u64,
-    /// Of the latest attempt, if the operation is hedged.
+    /// The stall checks of the latest attempt, if the operation is hedged.
     checks: Option<Checks>,
     next_candidate: usize,
     rounds: u32,
-    /// What the current round has brought.
+    /// The results of the current round.
     round: Round,
     waiting: bool,
-    /// Before this tick, silence of the last attempt is no reason for another.
+    /// The tick before which silence of the last attempt is no reason for another attempt.
     patient_until: Tick,
     /// Where to go on after the wait; nowhere if it has failed, and waits only until no attempt can begin.
     resume_at: Option<usize>,
@@ -497,7 +499,7 @@ impl Attempts {
             Trouble::Lost => (Status::Unknown, true),
             Trouble::Failed(failure) => {
                 if failure.reason == (Reason::Refused { refusal: Refusal::Expired }) {
-                    // Its first round may need far longer than the way to the coordinator.
+                    // The first round of an announced write may need far longer than the way to the coordinator.
                     let factor = if self.nature == Nature::Announced { 4 } else { 2 };
                     self.begin_micros = self.begin_micros.saturating_mul(factor).max(self.options.begin_micros);
                 }
@@ -655,13 +657,13 @@ impl Attempts {
         !self.options.options.has(Defect::ConfirmedWhileOutstanding) && self.sent.iter().any(is_outstanding)
     }
 
-    /// When its first attempt was sent.
+    /// Returns when the operation's first attempt was sent.
     #[must_use]
     pub fn first_sent_at(&self) -> Option<Tick> {
         self.sent.first().map(|sent| sent.at)
     }
 
-    /// What its attempts may still do. Asked when the operation is over.
+    /// Returns what the operation's attempts may still do. Called when the operation is over.
     #[must_use]
     pub fn leftover(&self) -> Leftover {
         let over_at = self.may_begin_until().unwrap_or(Tick(0)).after(1);
@@ -686,12 +688,12 @@ impl Attempts {
     }
 }
 
-/// What the attempts of an operation that is over may still do.
+/// The effects that the attempts of a finished operation may still have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Leftover {
     /// See [`Attempts::has_outstanding`].
     pub has_outstanding: bool,
-    /// From then on none of them begins.
+    /// The tick from which no attempt of the operation can begin.
     over_at: Tick,
     options: Options,
 }
@@ -699,9 +701,10 @@ pub struct Leftover {
 /// How a write goes on that has failed in a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Alone {
-    /// It was not applied. It may be sent as a new write at once.
+    /// The write was not applied, and may be sent as a new write at once.
     Anew,
-    /// It may have been applied. From this tick on, the client may report that, or retry under the same id.
+    /// The write may have been applied. From this tick on, the client may report an unknown outcome, or retry under the
+    /// same id.
     Again(Tick),
 }
 
@@ -717,7 +720,7 @@ impl Leftover {
 }
 
 impl Alone {
-    /// What is known of the write so far.
+    /// Returns whether the write may have been applied so far.
     #[must_use]
     pub fn outcome(self) -> Outcome {
         if self == Self::Anew { Outcome::NotApplied } else { Outcome::Unknown }

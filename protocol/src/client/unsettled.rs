@@ -24,14 +24,14 @@ pub const NOTES_MAX: usize = 4_096;
 #[derive(Clone, Debug)]
 pub struct UnknownWrites<K> {
     options: Options,
-    /// Those that may still be applied.
+    /// The writes that may still be applied, by key.
     open: BTreeMap<K, Vec<OpId>>,
-    /// All of them, oldest first, with the outcome once it is known.
+    /// All remembered writes, oldest first, each with its outcome once that is known.
     all: VecDeque<(K, OpId, Option<OutcomeReply>)>,
 }
 
 impl<K: Ord + Clone> UnknownWrites<K> {
-    /// None.
+    /// Creates an empty record of unknown writes.
     #[must_use]
     pub fn new(options: Options) -> Self {
         Self { options, open: BTreeMap::new(), all: VecDeque::new() }

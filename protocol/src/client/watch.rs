@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 /// A position in a node's sequence of changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Position {
-    /// The incarnation that counts them.
+    /// The incarnation of the node that counts the changes.
     pub run: u64,
     /// How many there were.
     pub changes: u64,
@@ -39,14 +39,14 @@ pub struct News<K> {
     pub is_all: bool,
 }
 
-/// What a watch asks of its driver.
+/// An action that a watch asks of its driver.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WatchEffect<K> {
     /// Ask a node for news.
     Ask(NodeId, Option<Position>),
     /// Read a key, until that succeeds.
     Read(K),
-    /// List all keys with what they hold, until that succeeds.
+    /// List all keys with their values, and retry until the listing succeeds.
     List,
 }
 
@@ -54,7 +54,7 @@ pub enum WatchEffect<K> {
 #[derive(Clone, Debug)]
 pub struct Watch<K, S> {
     nodes: BTreeMap<NodeId, Option<Position>>,
-    /// What each key showed when it was read last, if that is known, and whether it had a value.
+    /// The state of each key at its last read, if known, and whether the key had a value.
     known: BTreeMap<K, (Option<S>, bool)>,
     /// Keys that are being read, and whether they have changed again meanwhile.
     reads: BTreeMap<K, bool>,
@@ -64,11 +64,11 @@ pub struct Watch<K, S> {
 /// A list under way.
 #[derive(Clone, Debug)]
 struct List<K> {
-    /// Keys that were read since it began.
+    /// The keys that were read since the listing began.
     read: BTreeSet<K>,
-    /// Those that it has found.
+    /// The keys that the listing has found.
     found: BTreeSet<K>,
-    /// It is to be made again.
+    /// Whether the listing must be made again.
     again: bool,
 }
 
@@ -86,7 +86,7 @@ impl<K: Clone + Ord, S: PartialEq> Watch<K, S> {
         Self { known: seen.into_iter().map(|(key, is_there)| (key, (None, is_there))).collect(), ..Self::default() }
     }
 
-    /// These are the members now.
+    /// Sets the current members of the cluster, and asks each new member for news.
     pub fn members(&mut self, members: &BTreeSet<NodeId>, out: &mut Out<K>) {
         self.nodes.retain(|node, _| members.contains(node));
         for node in members {
@@ -125,7 +125,8 @@ impl<K: Clone + Ord, S: PartialEq> Watch<K, S> {
         }
     }
 
-    /// A key was read; `is_there` says whether it has a value. Returns whether it had one before.
+    /// Records that a key was read; `is_there` says whether the key has a value. Returns whether the key had a value
+    /// before.
     pub fn has_read(&mut self, key: K, state: S, is_there: bool, out: &mut Out<K>) -> bool {
         if let Some(list) = &mut self.list {
             list.read.insert(key.clone());
@@ -136,7 +137,7 @@ impl<K: Clone + Ord, S: PartialEq> Watch<K, S> {
         self.known.insert(key, (Some(state), is_there)).is_some_and(|(_, was_there)| was_there)
     }
 
-    /// Any key may show something else now.
+    /// Starts a listing of all keys, because any key may have changed.
     pub fn list(&mut self, out: &mut Out<K>) {
         if let Some(list) = &mut self.list {
             list.again = true;
@@ -168,7 +169,7 @@ impl<K: Clone + Ord, S: PartialEq> Watch<K, S> {
         let Some(List { found, again, .. }) = self.list.take() else { return };
         let missing: Vec<K> = self.known.keys().filter(|key| is_whole && !found.contains(key)).cloned().collect();
         for key in missing {
-            // That a key is gone need not be remembered for ever.
+            // The watch need not remember for ever that a key is gone.
             if self.is_there(&key) {
                 self.read(key, out);
             } else {
@@ -219,7 +220,7 @@ mod tests {
         (result, out)
     }
 
-    /// One that has listed `a`, shown as 1, and waits for news.
+    /// Returns a watch that has listed `a`, shown as 1, and waits for news.
     fn following() -> Watch<&'static str, u32> {
         let mut watch = Watch::default();
         let ((), asked) = effects(|out| watch.members(&BTreeSet::from([N1]), out));
@@ -231,7 +232,7 @@ mod tests {
         watch
     }
 
-    /// Once both the list and the read reported the key: twice the same, or the older state last.
+    /// The list and the read once both reported the key: the same state twice, or the older state last.
     #[test]
     fn a_list_does_not_tell_a_key_that_is_being_read() {
         let (mut watch, mut out) = (Watch::<u8, u8>::default(), Vec::new());
@@ -253,7 +254,7 @@ mod tests {
         assert_eq!(effects(|out| watch.has_read("a", 2, true, out)).1, []);
     }
 
-    /// Its successor does not know what has changed meanwhile; nor does a new member.
+    /// A restarted node does not know which keys have changed meanwhile; nor does a new member.
     #[test]
     fn all_keys_are_listed_once_somebody_does_not_know_all_changes() {
         let mut watch = following();

@@ -1,7 +1,7 @@
 //! Bootstrapping: whether a node with an empty data directory founds a cluster, joins one, or is rebuilt.
 //!
-//! **Promise.** It founds no second cluster because it cannot reach the first, and never takes part as a replica that
-//! has forgotten its votes.
+//! **Promise.** A node never founds a second cluster because it cannot reach the first, and never takes part as a
+//! replica that has forgotten its votes.
 //!
 //! **Rules.** The node asks all other nodes of its configuration for their [`Presence`], again and again.
 //! - *Upon one that is a member*: ask that one for admission. A node that is no member joins. A member is rebuilt
@@ -22,12 +22,12 @@ use serde::{Deserialize, Serialize};
 use crate::membership::layout::{Layout, LayoutChange, MemberChange, Rebuild, Site};
 use crate::{Defect, Options, ProtocolVersion};
 
-/// What a node says of itself to one that has an empty data directory.
+/// The state that a node reports to a peer with an empty data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Presence {
-    /// How far it has come.
+    /// The node's stage of bootstrapping.
     pub stage: Stage,
-    /// The cluster version of its layout, or of the one that it would found.
+    /// The cluster version of the node's layout, or of the layout with which the node would found a cluster.
     pub version: ProtocolVersion,
     /// The origin of that layout.
     pub origin: u64,
@@ -38,11 +38,11 @@ pub struct Presence {
 /// How far a node has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Stage {
-    /// It has no data directory.
+    /// The node has no data directory.
     Empty,
-    /// It has one, which has never served, and it has met no directory of the asker.
+    /// The node has a data directory that has never served, and has met no directory of the asking node.
     New,
-    /// It has served, or remembers a directory of the asker.
+    /// The node has served, or remembers a directory of the asking node.
     Member,
 }
 
@@ -51,13 +51,13 @@ impl Presence {
     pub const OF_V18: Self =
         Self { stage: Stage::Member, version: ProtocolVersion::V18, origin: 0, epoch: RingEpoch(0) };
 
-    /// Of a node that has no data directory, and would found the cluster with `first`.
+    /// Returns the presence of a node that has no data directory, and would found the cluster with `first`.
     #[must_use]
     pub fn empty(first: &Layout) -> Self {
         Self { stage: Stage::Empty, version: first.version(), origin: first.origin(), epoch: first.epoch() }
     }
 
-    /// Of a node that acts by `layout`.
+    /// Returns the presence of a node that acts by `layout`.
     #[must_use]
     pub fn of(layout: &Layout, has_served: bool, has_met_asker: bool) -> Self {
         Self { stage: if has_served || has_met_asker { Stage::Member } else { Stage::New }, ..Self::empty(layout) }
@@ -73,9 +73,9 @@ impl Presence {
 /// The calls that a node with an empty data directory has received.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Calls {
-    /// A node that takes it for a peer, and that its configuration does not list.
+    /// A node that has called this node as a peer, and that this node's configuration does not list.
     pub unlisted: Option<NodeId>,
-    /// It has listened for longer than members pause between two calls.
+    /// Whether this node has listened for longer than members pause between two calls.
     pub has_listened: bool,
 }
 
@@ -88,7 +88,7 @@ impl Calls {
     }
 }
 
-/// What a node with an empty data directory does next.
+/// The next step of a node with an empty data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     /// Make the directory with this layout.
@@ -99,14 +99,14 @@ pub enum Step {
     Called(NodeId),
     /// Ask all again later.
     Wait {
-        /// Those that have not answered.
+        /// The nodes that have not answered.
         silent: Vec<NodeId>,
-        /// Those that would found another cluster: their configuration differs.
+        /// The nodes that would found another cluster, because their configuration differs.
         differing: Vec<NodeId>,
     },
 }
 
-/// What to do after one round of peer requests. `first` is the layout that the configuration would found.
+/// Decides the next step after one round of peer requests. `first` is the layout that the configuration would found.
 #[must_use]
 pub fn step(first: &Layout, me: NodeId, answers: &BTreeMap<NodeId, Presence>, calls: Calls, options: Options) -> Step {
     let strangers = answers.iter().filter(|(_, presence)| !presence.is_founder_of(first));
@@ -142,8 +142,8 @@ pub fn founded_with(first: &Layout, answers: &BTreeMap<NodeId, Presence>) -> Lay
     first.founded_at(versions.fold(first.version(), Ord::min))
 }
 
-/// What a node asks of a member that knows this layout. It may make its directory with the first layout that is chosen
-/// upon this request and [admits](Layout::admits) its `claim`.
+/// Returns the change that a new node asks of a member that knows the layout `known`. The node may make its directory
+/// with the first layout that is chosen upon this request and [admits](Layout::admits) the node's `claim`.
 #[must_use]
 pub fn request(known: &Layout, node: NodeId, site: Site, claim: u64) -> LayoutChange {
     let Site { address, zone, weight, .. } = site;

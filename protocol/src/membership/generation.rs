@@ -37,31 +37,31 @@ impl Generation {
         (self < Self::MAX).then(|| Self(self.0 + 1))
     }
 
-    /// That of the directory on which a start was counted.
+    /// Returns the generation of the data directory on which the start `boot` was counted.
     #[must_use]
     pub fn of_boot(boot: BootId) -> Self {
         Self(u16::try_from(boot.0 >> BOOT_BITS).expect("ten bits are left"))
     }
 
-    /// That of the directory which states a position.
+    /// Returns the generation of the data directory that states `position`.
     #[must_use]
     pub fn of_position(position: Position) -> Self {
         Self(u16::try_from(position.0 >> POSITION_BITS).expect("twelve bits are left"))
     }
 
-    /// Its starts are counted from here.
+    /// Returns the boot id from which this generation's starts are counted.
     #[must_use]
     pub fn boot_base(self) -> BootId {
         BootId(u32::from(self.0) << BOOT_BITS)
     }
 
-    /// Its key epochs are above this one.
+    /// Returns the lower bound of this generation's key epochs: all of them are above it.
     #[must_use]
     pub fn key_epoch_base(self) -> KeyEpoch {
         KeyEpoch(u64::from(self.0) << KEY_EPOCH_BITS)
     }
 
-    /// Its positions are above this one.
+    /// Returns the lower bound of this generation's positions: all of them are above it.
     #[must_use]
     pub fn position_base(self) -> Position {
         Position(u64::from(self.0) << POSITION_BITS)

@@ -17,13 +17,13 @@ const PEERS_MAX: usize = 4_096;
 /// Why a node refuses a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unwelcome {
-    /// Its cluster was founded with other members, partitions or buckets.
+    /// The peer's cluster was founded with other members, partitions or buckets.
     OtherCluster,
-    /// It is no member, or this node has not heard of that yet. It may come again.
+    /// The peer is not a member, or this node has not yet heard that it is. The peer may try again.
     Unknown,
-    /// It is no member any more.
+    /// The peer is no longer a member.
     Former,
-    /// Its data directory lacks writes that it has reported to this node.
+    /// The peer's data directory lacks writes that the peer has reported to this node.
     Copied,
     /// This node cannot store its incarnation now, or has accepted another one meanwhile. It may try again.
     NotRemembered,
@@ -44,7 +44,7 @@ pub fn welcome(
     origin: u64,
     position: Position,
 ) -> Result<(), Unwelcome> {
-    // Its id may be in use again, by a generation of which this node has not heard.
+    // The peer's id may be in use again, by a generation of which this node has not heard.
     let (stated, known) = (Generation::of_position(position), layout.generation(peer));
     let is_member = layout.members().contains_key(&peer);
     if origin != layout.origin() {
@@ -79,8 +79,9 @@ pub fn meet(meeting: Meeting, others: impl FnOnce() -> usize) -> Result<bool, Un
     }
 }
 
-/// Whether the node confirms a peer's incarnation, after trying to store it. With a full disk it accepts the peer
-/// without confirming: it stores no writes, so it acknowledges nothing that depends on this record.
+/// Returns whether this node confirms a peer's incarnation, given the result of storing that incarnation. With a full
+/// disk the node accepts the peer without confirming: the node stores no writes, so it acknowledges nothing that
+/// depends on this record.
 ///
 /// # Errors
 /// The disk has failed otherwise.

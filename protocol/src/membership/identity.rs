@@ -18,8 +18,8 @@
 //! - *Upon a change of members*: ask the new ones. Stop waiting for those that left or were given up as lost.
 //! - *Upon a refusal by one peer*: serve nothing, also later, unless that same peer takes it back.
 //!
-//! **What can still be missed.** A copy made block by block looks as if it had never moved. If it returns while the
-//! peer that remembers more is down, it is accepted.
+//! **What can still be missed.** A copy of a data directory that was made block by block looks as if it had never
+//! moved. If such a copy returns while the peer that remembers more is down, the copy is accepted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,23 +32,23 @@ use crate::replica::Refusal;
 /// How long a node that starts waits for all others to answer, in microseconds.
 pub const PATIENCE_MICROS: u64 = 1_000_000;
 
-/// What a node knows of its own data directory when it starts.
+/// The history of a node's own data directory, as the node knows it at its start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Directory {
-    /// It has never served.
+    /// The directory has never served.
     New,
-    /// It served before, and is where it was.
+    /// The directory has served before, and is still in the same place.
     Known,
-    /// It served before, and its files are others now: it was moved or copied.
+    /// The directory has served before, but consists of other files now: it was moved or copied.
     Moved,
 }
 
 /// How far a node that serves is trusted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// It serves all levels.
+    /// The node serves all levels.
     Accepted,
-    /// It serves the weak levels only.
+    /// The node serves the weak levels only.
     Provisional,
 }
 
@@ -56,20 +56,20 @@ pub enum Verdict {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct IdentityCheck {
     others: BTreeSet<NodeId>,
-    /// Those of them in the same region.
+    /// The other members that are in this node's region.
     neighbours: BTreeSet<NodeId>,
     directory: Directory,
-    /// For each peer that has responded, whether it accepts the directory.
+    /// Whether each peer that has responded accepts the directory.
     responses: BTreeMap<NodeId, bool>,
     waits_for_all: bool,
-    /// Enough have accepted it. That stays so.
+    /// Whether enough peers have accepted the directory. Once true, this stays true.
     is_accepted: bool,
     serves_alone: bool,
     options: Options,
 }
 
 impl IdentityCheck {
-    /// Of a node that has just started; `others` are the other members of its cluster.
+    /// Starts the identity check of a node that has just started; `others` are the other members of the cluster.
     #[must_use]
     pub fn new(others: BTreeSet<NodeId>, directory: Directory, options: Options) -> Self {
         let mut check = Self {
@@ -102,15 +102,15 @@ impl IdentityCheck {
         members.into_iter().all(has_accepted)
     }
 
-    /// These are the other members from now on. A former member is not waited for; what it refused stays
-    /// refused.
+    /// Sets the other members of the cluster. The check does not wait for a former member, but a refusal by that member
+    /// still counts.
     pub fn members(&mut self, others: BTreeSet<NodeId>) {
         self.responses.retain(|member, accepts| !*accepts || others.contains(member));
         self.others = others;
         self.count();
     }
 
-    /// These of the other members are in the same region from now on.
+    /// Sets which of the other members are in this node's region.
     pub fn region(&mut self, neighbours: BTreeSet<NodeId>) {
         self.neighbours = neighbours;
         self.count();
@@ -149,7 +149,7 @@ impl IdentityCheck {
         }
     }
 
-    /// What the node serves at present.
+    /// Returns which levels the node serves at present.
     ///
     /// # Errors
     /// Why it serves nothing.

@@ -42,22 +42,22 @@ pub struct Position(pub u64);
 /// An incarnation: one start of a node on a data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Run {
-    /// Its number.
+    /// The id of the incarnation.
     pub id: IncarnationId,
-    /// What the directory held when it began.
+    /// The position of the data directory when the incarnation began.
     pub began_at: Position,
 }
 
-/// All starts on one data directory, oldest first. The last one is under way.
+/// All incarnations on one data directory, oldest first. The last incarnation is the running one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Incarnations(pub Vec<Run>);
 
-/// What became of an incarnation that a peer remembers, by the node's own data directory.
+/// The fate of an incarnation that a peer remembers, according to the node's own data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Since {
-    /// The directory knows nothing of it.
+    /// The directory knows nothing of the incarnation.
     Unknown,
-    /// It is under way.
+    /// The incarnation is still running.
     Same,
     /// The next one began at this position.
     NextBeganAt(Position),
@@ -74,7 +74,7 @@ impl Incarnations {
         self.0.last().expect("a node that runs was started").id
     }
 
-    /// What became of an incarnation.
+    /// Returns the fate of the incarnation `run`, according to this data directory.
     #[must_use]
     pub fn since(&self, run: IncarnationId) -> Since {
         match self.0.iter().rposition(|known| known.id == run) {
@@ -87,10 +87,10 @@ impl Incarnations {
     }
 }
 
-/// What a node remembers of a peer.
+/// A node's record of a peer's incarnation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Sighting {
-    /// The last incarnation that it accepted.
+    /// The peer's last incarnation that this node accepted.
     pub run: IncarnationId,
     /// The highest position that this incarnation has reported.
     pub position: Position,
@@ -101,20 +101,20 @@ pub struct Sighting {
 pub struct Asked {
     /// The incarnation that was remembered then.
     pub run: Option<IncarnationId>,
-    /// What became of it.
+    /// The fate of the incarnation `run`.
     pub since: Since,
 }
 
 /// A node's verdict on a peer's hello.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Meeting {
-    /// Its incarnation is the one that was accepted last.
+    /// The peer's incarnation is the one that was accepted last.
     Known,
-    /// Its incarnation is accepted. The node must store that before it confirms it.
+    /// The peer's incarnation is new and accepted. The node must store the incarnation before confirming it.
     New,
     /// The node has accepted another incarnation since its request. It must ask again.
     Overtaken,
-    /// Its data directory lacks writes that it has reported to this node.
+    /// The peer's data directory lacks writes that the peer has reported to this node.
     Copied,
 }
 

@@ -65,11 +65,11 @@ pub use upgrade::UpgradeBlocker;
 /// Buckets whose keys live together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Buckets {
-    /// All that keep so many copies of each key. 0 stands for the layout itself, whose copies depend on the cluster's
-    /// size.
+    /// All buckets that keep this number of copies of each key. 0 stands for the layout itself, whose copies depend on
+    /// the cluster's size.
     Keeping(u8),
-    /// One whose number of copies is changing, until it has the same replicas as other buckets with the new number.
-    /// One that keeps its copies by region stays so.
+    /// One bucket whose number of copies is changing, until it has the same replicas as other buckets with the new
+    /// number. A bucket that keeps its copies by region stays in this case.
     Changing(BucketId),
 }
 
@@ -98,7 +98,8 @@ impl Group {
 pub struct Layout {
     /// The cluster version.
     version: ProtocolVersion,
-    /// The same in all layouts of a cluster: nodes that were founded otherwise are not of it.
+    /// Identifies how the cluster was founded, and is the same in all its layouts. A node with another origin does not
+    /// belong to the cluster.
     origin: u64,
     epoch: RingEpoch,
     members: BTreeMap<NodeId, Site>,
@@ -106,13 +107,13 @@ pub struct Layout {
     headroom: Headroom,
     /// Former members. Peers remember their promises and purged dots, so an id returns only in a new generation.
     gone: BTreeSet<NodeId>,
-    /// By partition.
+    /// The placement of each set of buckets, indexed by partition.
     groups: BTreeMap<Buckets, Vec<Placed>>,
-    /// Those that clients can use.
+    /// The buckets that clients can use.
     buckets: BTreeMap<BucketId, BucketProperties>,
     /// Whether no group is to begin to move.
     is_paused: bool,
-    /// The members as they were before the changes whose keys still move: what an abort goes back to.
+    /// The members as they were before the changes whose keys are still moving. An abort goes back to these members.
     members_before: Option<BTreeMap<NodeId, Site>>,
     /// Users and quotas.
     access: Arc<Access>,
@@ -124,29 +125,29 @@ pub struct Layout {
     keyspaces: keyspace::Keyspaces,
     /// See [`Layout::move_rate`]: 0 is no limit, none the default. Since version 19.
     move_rate: Option<u64>,
-    /// Since version 19.
+    /// The regions of the members and buckets. Since version 19.
     regions: Regions,
-    /// For a removed bucket, the nodes that had its only copies and did not hear of the removal. Since version 20.
+    /// For each removed bucket, the nodes that had its only copies and did not hear of the removal. Since version 20.
     uninformed: BTreeMap<BucketId, BTreeSet<NodeId>>,
-    /// Since version 20.
+    /// The change feed settings of the buckets. Since version 20.
     feeds: BTreeMap<BucketId, Feed>,
 }
 
-/// What others must know of a member.
+/// The facts about a member that other nodes must know: its address, zone, weight and membership.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Site {
-    /// Host and port where others reach it.
+    /// The host and port at which other nodes reach the member.
     pub address: String,
-    /// Its failure domain.
+    /// The member's failure domain.
     pub zone: Option<Zone>,
-    /// How much it holds beside the others.
+    /// The member's share of the data, relative to the other members.
     pub weight: Weight,
-    /// Whether it is to stay.
+    /// Whether the member stays in the cluster.
     pub membership: Membership,
 }
 
 impl Site {
-    /// One that takes its share of the keys.
+    /// Creates the site of a member that takes its share of the keys.
     pub fn new(address: String, zone: Option<Zone>, weight: Weight) -> Self {
         Self { address, zone, weight, membership: Membership::Stays }
     }
@@ -155,14 +156,14 @@ impl Site {
 /// Whether a member is to stay.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Membership {
-    /// It takes its share of the keys.
+    /// The member takes its share of the keys.
     #[default]
     Stays,
-    /// It gives away all that it holds, and goes on to coordinate requests.
+    /// The member gives away all its data, and goes on coordinating requests.
     Drained,
-    /// It is to give away all that it holds.
+    /// The member is leaving, and must give away all its data.
     Leaves,
-    /// It is gone for good, with what it alone held. No node waits for it.
+    /// The member is gone for good, with the data that it alone held. No node waits for the member.
     Lost,
 }
 
@@ -170,15 +171,15 @@ pub enum Membership {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(try_from = "Written", into = "Written")]
 pub struct Placed {
-    /// The ring epoch at which its replicas became what they are.
+    /// The ring epoch at which the group got its current replicas.
     pub since: RingEpoch,
-    /// Its replicas: the old and the new ones joined, if it moves.
+    /// The group's replicas. While the group moves, these are the old and the new replicas joined.
     pub homes: PreferenceList,
-    /// The new ones, if it moves.
+    /// The group's new replicas, if the group is moving.
     pub next: Option<PreferenceList>,
     /// Former replicas that may still hold the only copy of a write.
     pub leaving: BTreeSet<NodeId>,
-    /// Replicas that have lost what they held.
+    /// The replicas that have lost their data of this group.
     pub refilling: BTreeSet<NodeId>,
 }
 
@@ -245,7 +246,7 @@ impl Placed {
         })
     }
 
-    /// Gives it other replicas. Former replicas are leaving.
+    /// Gives the group other replicas, and marks the former replicas as leaving.
     fn live_at(&mut self, homes: PreferenceList, next: Option<PreferenceList>, since: RingEpoch) {
         self.leaving.extend(&self.homes);
         self.leaving.retain(|node| !homes.contains(*node));
@@ -295,7 +296,7 @@ impl Layout {
         self.groups.len() > before
     }
 
-    /// A layout with these groups, those of the same buckets in the order of their partitions.
+    /// Builds a layout with these groups. Groups of the same buckets must come in the order of their partitions.
     pub fn of_groups(epoch: RingEpoch, homes: impl IntoIterator<Item = (Group, PreferenceList)>) -> Self {
         let mut groups: BTreeMap<Buckets, Vec<Placed>> = BTreeMap::new();
         for (Group { buckets, .. }, homes) in homes {
@@ -304,7 +305,7 @@ impl Layout {
         Layout { epoch, groups, ..Layout::default() }
     }
 
-    /// The same with one more bucket, whose groups it has.
+    /// Returns the layout with one more bucket. The layout must already have the bucket's groups.
     #[must_use]
     pub fn with_bucket(mut self, bucket: BucketProperties) -> Self {
         self.buckets.insert(bucket.id, bucket);
@@ -316,12 +317,12 @@ impl Layout {
         self.origin
     }
 
-    /// Which layout this is.
+    /// Returns the ring epoch, which numbers this layout.
     pub fn epoch(&self) -> RingEpoch {
         self.epoch
     }
 
-    /// Which layout follows it by agreement.
+    /// Returns the ring epoch of the next layout on which the nodes agree.
     pub fn next_epoch(&self) -> RingEpoch {
         RingEpoch(self.epoch.0 + 1).max(self.epoch_floor)
     }
@@ -331,14 +332,14 @@ impl Layout {
         &self.access
     }
 
-    /// The same for a caller that may not see the users.
+    /// Returns a copy of the layout without the users, for a caller that may not see them.
     #[must_use]
     pub fn without_users(&self) -> Self {
         let access = Access { quotas: self.access.quotas.clone(), users: BTreeMap::new(), revoked: BTreeMap::new() };
         Self { access: Arc::new(access), ..self.clone() }
     }
 
-    /// All members.
+    /// Returns all members of the cluster.
     pub fn members(&self) -> &BTreeMap<NodeId, Site> {
         &self.members
     }
@@ -365,7 +366,7 @@ impl Layout {
         self.members.get(&node).is_none_or(|site| site.membership == Membership::Lost)
     }
 
-    /// All members but this one that were not given up as lost.
+    /// Returns all members except `than` and those that were given up as lost.
     pub fn others(&self, than: NodeId) -> BTreeSet<NodeId> {
         let is_there = |(node, site): &(&NodeId, &Site)| **node != than && site.membership != Membership::Lost;
         self.members.iter().filter(is_there).map(|(node, _)| *node).collect()
@@ -393,7 +394,7 @@ impl Layout {
         Group { buckets: if is_alone { alone } else { Buckets::Keeping(bucket.replicas) }, partition }
     }
 
-    /// The keyspace of each bucket and its groups, those of the register too.
+    /// Returns the keyspace and the groups of each bucket, including those of the layout register.
     pub fn groups_by_bucket(&self) -> impl Iterator<Item = (BucketId, Buckets)> {
         let of_clients = self.buckets.values().map(|it| (self.keyspace_of(it), self.group(it, PartitionId(0)).buckets));
         of_clients.chain([(register::BUCKET, Group::OF_LAYOUT.buckets)])
@@ -408,7 +409,7 @@ impl Layout {
         self.groups_by_bucket().flat_map(parts).collect()
     }
 
-    /// What the buckets have in a group.
+    /// Returns the stored parts that make up a group: one keyspace and partition for each bucket of the group.
     #[must_use]
     pub fn parts_of(&self, group: Group) -> Vec<StoredPart> {
         let buckets = self.groups_by_bucket().filter(|(_, buckets)| *buckets == group.buckets);

@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 pub struct ProtocolVersion(pub u16);
 
 impl ProtocolVersion {
-    /// That of release 0.1.0, with data format 12.
+    /// The protocol version of release 0.1.0, with data format 12.
     pub const V18: Self = Self(18);
     /// Adds the cluster version, discovery, rebuilding a node under its name, the notice that a node stops, and the
     /// reply that makes strict reads see linearizable writes.
@@ -38,7 +38,7 @@ impl ProtocolVersion {
     /// The newest that this binary speaks.
     pub const NEWEST: Self = Self::V21;
 
-    /// Whether this binary speaks it.
+    /// Whether this binary speaks this protocol version.
     #[must_use]
     pub fn is_known(self) -> bool {
         (Self::OLDEST..=Self::NEWEST).contains(&self)
@@ -46,7 +46,7 @@ impl ProtocolVersion {
 }
 
 impl Default for ProtocolVersion {
-    /// What names no version is of the oldest.
+    /// Returns the oldest version, which is assumed wherever no version is named.
     fn default() -> Self {
         Self::OLDEST
     }

@@ -59,8 +59,8 @@ pub fn role(placed: &Placed, node: NodeId) -> Role {
     }
 }
 
-/// What a node's replica knows of a partition under the layout of `epoch`. It takes no part in what it is about to
-/// drop. The process before it may have promised up to `promise_floor`, for any key.
+/// Builds a replica's record of a partition under the layout of `epoch`. The replica takes no part in a partition that
+/// it is about to drop. The node's previous incarnation may have promised up to `promise_floor`, for any key.
 #[must_use]
 pub fn partition_record(
     (placed, epoch, version): (&Placed, RingEpoch, ProtocolVersion),
@@ -102,7 +102,8 @@ pub fn may_purge(placed: &Placed, node: NodeId) -> bool {
     placed.homes.contains(node) && placed.is_settled()
 }
 
-/// The layout without this node, if it leaves and may go. It must check for hints after it learns that it leaves.
+/// Returns the layout without this node, if the node is leaving and may go. The node must check for hints after it
+/// learns that it is leaving.
 #[must_use]
 pub fn without(layout: &Layout, me: NodeId, has_hints: impl FnOnce() -> bool, options: Options) -> Option<Layout> {
     let leaves = layout.members().get(&me)?.membership == Membership::Leaves;
@@ -197,7 +198,8 @@ impl Rebalancer {
         self.next_among(layout, aim, is_used, (is_up, |_| true), options)
     }
 
-    /// The same, where only the nodes for which `may_take` holds become new replicas.
+    /// Returns the next layout of the rebalancing, in which only the nodes for which `may_take` holds become new
+    /// replicas.
     #[must_use]
     pub fn next_among<'a>(
         &self,

@@ -29,7 +29,8 @@ use crate::{Body, BucketId, BucketProperties, Defect, Options, Tick};
 /// The bucket of the register. It takes linearizable writes only.
 pub const BUCKET: BucketId = BucketId(u32::MAX);
 
-/// How the nodes keep it, in [`Group::OF_LAYOUT`](super::layout::Group::OF_LAYOUT).
+/// Returns the bucket in which the nodes keep the layout register, in
+/// [`Group::OF_LAYOUT`](super::layout::Group::OF_LAYOUT).
 #[must_use]
 pub fn bucket() -> BucketProperties {
     let name = "internal".parse().expect("a name");
@@ -39,7 +40,7 @@ pub fn bucket() -> BucketProperties {
 /// The key of the register. Its name lies in partition 0, however many partitions there are.
 pub const KEY: &[u8] = b"layout-aoex";
 
-/// What to do about the next layout.
+/// A node's next step toward the next layout.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(clippy::large_enum_variant, reason = "it is returned once for each layout, and never stored")]
 pub enum Step {
@@ -47,11 +48,12 @@ pub enum Step {
     Learn(Layout),
     /// Change the register so.
     Write(Change),
-    /// Nothing. If this node had a proposal, it has learned a newer layout since.
+    /// Do nothing. If this node had a proposal, the node has learned a newer layout since.
     Rest,
 }
 
-/// What a node does after it has read `held` from the register. `next` is its proposal, derived from `known`.
+/// Decides a node's next step after the node has read `held` from the register. `next` is the node's proposal, derived
+/// from `known`.
 ///
 /// # Errors
 /// The register holds something that this build cannot read.
@@ -87,7 +89,7 @@ pub fn layout(state: &PaxosState) -> Result<Option<Layout>, postcard::Error> {
     state.values().next().map(|value| postcard::from_bytes(&value)).transpose()
 }
 
-/// Each member acts at least once in this many rounds, whichever other members are up.
+/// The number of rounds within which each member acts at least once, whichever other members are up.
 const ROUNDS: u64 = 16;
 
 /// Whether this node proposes the next layout. The first member that is up does so. But its disk may be full, or it may
@@ -120,8 +122,8 @@ pub fn backoff_micros(known: &Layout, me: NodeId, (began, failed): (Tick, Tick))
     xxh3_64_with_seed(&failed.0.to_le_bytes(), me.0) % (failed.since(began) * rivals + 1)
 }
 
-/// Whether a former replica of the register remembers that it has moved. Its stored layout and its promise floor both
-/// keep it from acting as a replica again.
+/// Whether a former replica of the register remembers that the register has moved. The node's stored layout and its
+/// promise floor both keep the node from acting as a replica again.
 #[must_use]
 pub fn remembers_move(options: Options) -> bool {
     !options.has(Defect::LayoutDroppedWithRegister)

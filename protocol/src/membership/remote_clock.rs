@@ -23,7 +23,7 @@ const RATE_DIVISOR: u64 = 100;
 /// Since a hundredth of the age is held back, a quarter of that time is lost at most.
 const AGE_FACTOR: u64 = 25;
 
-/// What is known of another process's clock. It holds for that process only, so for one connection to it.
+/// A lower bound on another process's clock. The bound holds for that process only, and so for one connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RemoteClock {
     /// A reading of the remote clock.
@@ -39,7 +39,7 @@ impl RemoteClock {
         Self { shown, heard }
     }
 
-    /// What it shows at least when the clock here shows `at`.
+    /// Returns the least time that the remote clock shows when the local clock shows `at`.
     #[must_use]
     pub fn at_least(&self, at: Tick) -> Tick {
         let (later, earlier) = (at.since(self.heard), self.heard.since(at));

@@ -17,7 +17,7 @@ use super::tree::{Link, Root, Tree};
 /// No page of this level ends early, so no tree is higher.
 const LEVEL_MAX: usize = 40;
 
-/// The key of a row, and its new value unless it is removed.
+/// A change of one row: the row's key, and its new value, or `None` to remove the row.
 pub(crate) type Change = (Vec<u8>, Option<Vec<u8>>);
 
 /// Adds a row to a summary, given its tree, key and value. None if it is malformed.
@@ -83,7 +83,8 @@ impl<'a> Builder<'a> {
         changes.iter().for_each(|change| self.change(change));
     }
 
-    /// An unchanged child stays as it is, unless rows before it are waiting for the end of their page.
+    /// Copies a child page with `changes` applied. An unchanged child is only linked, unless earlier rows are waiting
+    /// for the end of their page.
     fn copy_child(&mut self, link: Link<'_>, changes: &[Change]) {
         let above = usize::from(link.level) + 1;
         if changes.is_empty() && self.open.iter().take(above).all(|open| open.cells == 0) {

@@ -21,7 +21,7 @@ pub(super) const HEADER_BYTES: usize = 2;
 pub struct PageId(pub u128);
 
 impl PageId {
-    /// Its length.
+    /// The length of a page id, in bytes.
     pub const BYTES: usize = 16;
 
     fn of(page: &[u8]) -> Self {
@@ -53,7 +53,7 @@ impl fmt::Debug for PageId {
 pub struct Page {
     id: PageId,
     bytes: Bytes,
-    /// Where each cell's key begins, where its value begins, and where it ends.
+    /// The offsets of each cell: where the key begins, where the value begins, and where the value ends.
     cells: Vec<[u32; 3]>,
 }
 
@@ -88,31 +88,32 @@ pub(super) fn push_cell(page: &mut Vec<u8>, key: &[u8], value: &[u8]) {
 }
 
 impl Page {
-    /// Its id, computed from its bytes. So a damaged page is never taken for the one that was asked for.
+    /// Returns the page's id, which is computed from the page's bytes. So a damaged page is never taken for the one
+    /// that was asked for.
     #[must_use]
     pub fn id(&self) -> PageId {
         self.id
     }
 
-    /// As it is stored.
+    /// Returns the page's bytes, as they are stored.
     #[must_use]
     pub fn bytes(&self) -> &Bytes {
         &self.bytes
     }
 
-    /// About how much memory it takes, with its entry in a map.
+    /// Returns about how much memory the page takes, including its entry in a map.
     #[must_use]
     pub fn memory(&self) -> usize {
         self.bytes.len() + self.cells.capacity() * size_of::<[u32; 3]>() + 192
     }
 
-    /// Its height above the rows.
+    /// Returns the page's height above the rows.
     #[must_use]
     pub fn level(&self) -> u8 {
         self.bytes[1]
     }
 
-    /// Which of a key's trees it belongs to.
+    /// Returns the number of the key's tree to which the page belongs.
     pub(super) fn tree(&self) -> u8 {
         self.bytes[0]
     }

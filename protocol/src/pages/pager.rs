@@ -23,7 +23,7 @@ pub const WORKING_SET_BYTES_MAX: usize = 128 << 20;
 pub struct Shape {
     /// Most entries of a collection that lies inline, in its key's record.
     pub inline_entries: u64,
-    /// Most bytes of it.
+    /// The most bytes of a collection that lies inline, in its key's record.
     pub inline_bytes: u64,
     /// The mean size of a leaf.
     pub leaf_bytes: u64,
@@ -31,7 +31,7 @@ pub struct Shape {
     pub fan_out: u64,
     /// Most rows that a request compares to merge two versions. More are left to the background.
     pub join_rows: usize,
-    /// How many further rows one counts as if it changes: its path is written.
+    /// The extra rows that each changed row counts as, because the row's path of pages is written.
     pub change_rows: usize,
     /// Most bytes of pages that a request fetches from peers.
     pub fetch_bytes: usize,
@@ -80,11 +80,11 @@ impl Shape {
 /// Why work on pages has no result.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// It needs these pages, and perhaps more.
+    /// The work needs these pages, and perhaps more.
     Missing(BTreeSet<PageId>),
     /// Two versions differ in too many rows.
     Diverged,
-    /// It needs more pages than a working set holds.
+    /// The work needs more pages than a working set holds.
     TooLarge,
     /// A page does not hold what its tree needs.
     Malformed,
@@ -114,7 +114,7 @@ struct Pages {
     made: BTreeMap<PageId, Arc<Page>>,
     /// A page that was made twice counts twice. So what an edit adds does not depend on earlier ones.
     made_bytes: usize,
-    /// What earlier pieces of work have made, and no disk has.
+    /// The pages that earlier pieces of work have made, and that no disk has.
     kept: BTreeMap<PageId, Arc<Page>>,
     kept_bytes: usize,
     /// How much of that was still needed when it was last checked.
@@ -122,7 +122,7 @@ struct Pages {
 }
 
 impl WorkingSet {
-    /// One without pages.
+    /// Creates a working set without pages.
     #[must_use]
     #[inline]
     pub fn new(may_page: bool, options: Options) -> Self {
@@ -155,7 +155,7 @@ impl WorkingSet {
         }
     }
 
-    /// Whether it takes no further page.
+    /// Whether the working set has no room for a further page.
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.bytes() > WORKING_SET_BYTES_MAX
@@ -178,7 +178,7 @@ impl WorkingSet {
     }
 }
 
-/// Those of some new pages that these roots need. An old page has no new child.
+/// Returns the pages among `new` that these roots need. An old page has no new child.
 fn under(new: &BTreeMap<PageId, Arc<Page>>, roots: impl IntoIterator<Item = PageId>) -> Vec<Arc<Page>> {
     let (mut left, mut pages) = (Vec::from_iter(roots), Vec::new());
     while let Some(id) = left.pop() {
@@ -195,7 +195,7 @@ pub struct Pager<'a> {
 }
 
 impl Pager<'_> {
-    /// For work on inline collections, within their limit. It panics if a page is needed.
+    /// Returns a pager for work on inline collections, within their limit. This pager panics if a page is needed.
     #[must_use]
     pub fn none() -> Self {
         Self {
@@ -242,7 +242,7 @@ impl Pager<'_> {
         page
     }
 
-    /// Fails the attempt, unless it has failed already.
+    /// Fails the attempt with `fault`, unless the attempt has failed already.
     pub fn fail(&self, fault: Fault) {
         self.set.borrow_mut().fault.get_or_insert(fault);
     }
@@ -258,7 +258,7 @@ impl Pager<'_> {
         self.set.borrow_mut().fault.take_if(|fault| fault == from).is_some()
     }
 
-    /// What was decoded from a page.
+    /// Passes on a value that was decoded from a page, and fails the attempt as malformed if the decoding failed.
     pub(crate) fn decoded<T>(&self, decoded: Option<T>) -> Option<T> {
         if decoded.is_none() {
             self.fail(Fault::Malformed);
@@ -278,7 +278,7 @@ impl Pager<'_> {
         pages.made.insert(page.id(), page);
     }
 
-    /// The pages that this work has made, as far as these roots need them.
+    /// Returns the pages that this work has made and that these roots need.
     pub fn made_under(&self, roots: impl IntoIterator<Item = PageId>) -> Vec<Arc<Page>> {
         self.set.borrow().pages.as_ref().map_or_else(Vec::new, |pages| under(&pages.made, roots))
     }

@@ -1,4 +1,5 @@
-//! What a link says of the rows below it. The order of the fields is part of the disk format.
+//! Page summaries: the facts that a link records about the rows below it. The order of the fields is part of the disk
+//! format.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,7 +11,7 @@ use crate::version::hlc::Hlc;
 pub struct Summary {
     /// The rows that have a rank: those that readers see.
     pub(crate) count: u64,
-    /// Their size, as the limit of a collection counts it.
+    /// The size of the rows in bytes, as the limit of a collection counts it.
     pub(crate) bytes: u64,
     /// The time and the dot of the newest item.
     pub(crate) newest: Option<(Hlc, Dot)>,
@@ -27,7 +28,7 @@ pub(crate) struct DotRange {
     pub(crate) last: u64,
 }
 
-/// What the dots of a range have written.
+/// The kind of data that the dots of a range have written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum DotRole {
     /// Texts and counts.
@@ -79,7 +80,7 @@ impl Summary {
         self.dots.iter().any(|it| spans.iter().any(|span| meets(it, span)))
     }
 
-    /// Most bytes that it takes on disk and wire.
+    /// Returns the most bytes that the summary takes on disk and on the wire.
     pub(crate) fn encoded_bytes(&self) -> usize {
         (self.dots.len() + 2) * (DOT_BYTES + 12)
     }

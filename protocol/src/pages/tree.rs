@@ -15,12 +15,12 @@ use super::summary::Summary;
 use crate::api::collection::End;
 use crate::version::context::Context;
 
-/// What a record keeps of a tree that has rows.
+/// The root of a tree that has rows, as a key's record stores it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Root {
-    /// Which of a key's trees it is.
+    /// The number of this tree among the key's trees.
     pub(crate) tree: u8,
-    /// Its top page.
+    /// The id of the tree's top page.
     pub id: PageId,
     pub(crate) summary: Summary,
 }
@@ -138,7 +138,7 @@ impl<'a> Tree<'a> {
         self.cell(0, key, read)
     }
 
-    /// Whether it has the child of another tree's page.
+    /// Whether this tree also has the page to which `link`, from another tree, points.
     pub(crate) fn shares(&self, link: Link<'_>) -> bool {
         self.has(link.level, link.last_key, link.id())
     }

@@ -34,7 +34,7 @@ use crate::defect::Defect;
 use crate::options::Options;
 use crate::version::siblings::Siblings;
 
-/// A state and the ballot it was accepted at.
+/// An accepted state, and the ballot at which it was accepted.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Accepted {
     /// The ballot.
@@ -48,16 +48,17 @@ pub struct Accepted {
 pub struct PaxosRecord {
     /// The acceptor rejects lower ballots.
     pub promised: Ballot,
-    /// What it accepted last. Behind a pointer, so that records are small to copy.
+    /// The proposal that the acceptor accepted last. Behind a pointer, so that records are small to copy.
     pub accepted: Option<Arc<Accepted>>,
-    /// The highest ballot it knows to be chosen.
+    /// The highest ballot that the acceptor knows to be chosen.
     pub decided: Ballot,
 }
 
 /// Upper bounds on the Paxos state that a replica has forgotten. It applies them to every key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Past {
-    /// The highest ballot that it may have promised: before it started, or for a key whose record it has removed.
+    /// The highest ballot that the acceptor may have promised before it started, or for a key whose record it has
+    /// removed.
     pub promised: Ballot,
     /// The latest issue time of the operations that it may have forgotten with such a record, in milliseconds since
     /// 1970.
@@ -83,7 +84,7 @@ impl Past {
 pub struct Rejected {
     /// The ballot that was asked for.
     pub ballot: Ballot,
-    /// What it must be above.
+    /// The ballot that a proposal must exceed.
     pub limit: Ballot,
 }
 
@@ -103,7 +104,7 @@ impl PaxosRecord {
         self.accepted.as_ref().map_or(Ballot::ZERO, |accepted| accepted.ballot)
     }
 
-    /// What to remember after the record is removed.
+    /// Returns what the acceptor must remember after this record is removed.
     #[must_use]
     pub fn past(&self, options: Options) -> Past {
         let latest_ms = || self.accepted.as_ref().map_or(0, |accepted| accepted.state.once.latest_ms());

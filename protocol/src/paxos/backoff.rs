@@ -13,13 +13,14 @@ pub(super) const BACKOFF_MICROS_MAX: u64 = 50_000;
 /// until its deadline.
 const BACKOFF_MICROS_MIN: u64 = 100;
 
-/// By how much to outbid: the rival draws two ballots a round, and may run a few before it is overtaken.
+/// The amount by which a proposer outbids a rival's ballot. The rival draws two ballots a round, and may run a few
+/// rounds before it is overtaken.
 pub(super) const LEAD: u64 = 16;
 
 /// The wait for an answer grows by its shortest length for each so many bytes of the key's state.
 const RESEND_BYTES: usize = 128 << 10;
 
-/// It doubles at most this many times.
+/// The most times that the wait before a resend doubles.
 const RESEND_DOUBLINGS_MAX: u32 = 6;
 
 /// Microseconds to wait for an answer about a state of this size. A silent replica is usually busy and has the message.

@@ -21,7 +21,7 @@ use crate::options::Options;
 /// A proposal number. Compares by ring epoch, counter, node, boot, in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Deserialize)]
 pub struct Ballot {
-    /// The ring epoch it was proposed under.
+    /// The ring epoch under which the ballot was proposed.
     pub epoch: RingEpoch,
     /// Counts up past every ballot the proposer has seen.
     pub counter: u64,
@@ -48,7 +48,7 @@ pub struct TooFarAhead {
     pub last: u64,
 }
 
-/// As a derived one, but faster: a linearizable write encodes some sixty ballots.
+/// Encodes like a derived implementation, but faster: a linearizable write encodes some sixty ballots.
 impl Serialize for Ballot {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut fields = serializer.serialize_struct("Ballot", 4)?;
@@ -64,7 +64,7 @@ impl Ballot {
     /// Below every ballot that is ever proposed.
     pub const ZERO: Self = Self { epoch: RingEpoch(0), counter: 0, node: NodeId(0), boot: BootId(0) };
 
-    /// Whether it is [`Ballot::ZERO`].
+    /// Whether the ballot is [`Ballot::ZERO`].
     #[must_use]
     pub fn is_zero(self) -> bool {
         self == Self::ZERO
@@ -114,7 +114,7 @@ impl Ballots {
         Self { node, boot, last: 0 }
     }
 
-    /// The same, beginning above `floor`: replicas with this floor reject lower ballots.
+    /// Makes the ballots begin above `floor`, because replicas with this floor reject lower ballots.
     #[must_use]
     pub fn above(self, floor: Ballot) -> Self {
         Self { last: self.last.max(floor.counter), ..self }

@@ -34,7 +34,7 @@ pub struct Confirmation {
     pub seq: u64,
 }
 
-/// What clients have confirmed to a node since it was started.
+/// The operations that clients have confirmed to a node since the node started.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Confirmed {
     /// The last confirmed operation of each request slot.
@@ -79,7 +79,7 @@ impl Confirmed {
         self.finished.iter().any(|finished| finished.contains(transaction))
     }
 
-    /// True when this operation, or a later one of its request slot, is confirmed.
+    /// Whether this operation, or a later one of its request slot, is confirmed.
     #[must_use]
     pub fn covers(&self, op: &OpId) -> bool {
         self.has(&(op.client, op.lane), op.seq)

@@ -52,8 +52,8 @@ pub const SLOTS_KEPT: usize = 16;
 /// How many operations with an idempotency key a key keeps up to [`AGE_MS_MAX`], beside the others.
 pub const NAMED_KEPT: usize = 256;
 
-/// As [`SLOTS_KEPT`], if the oldest is a finished transaction. Clients do not confirm those, so they would always fill
-/// the table.
+/// The limit that replaces [`SLOTS_KEPT`] if the oldest entry is a finished transaction. Clients do not confirm
+/// transactions, so those would always fill the table.
 const TRANSACTIONS_KEPT: usize = 4;
 
 /// Age from which a request slot is forgotten in any case, in milliseconds: longer than any client retries by itself.
@@ -65,21 +65,22 @@ pub const YOUNG_MS: u64 = 10 * 1000;
 /// The recorded result of an operation.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Recorded {
-    /// It changed the state; its version is `token`. A function's result is short, unless it was popped.
+    /// The operation changed the state, to the version `token`. A function's result is short, unless the function was a
+    /// pop.
     Applied {
-        /// The state's version right after it.
+        /// The state's version right after the operation.
         token: Token,
-        /// What the function returned.
+        /// The result of the operation's function.
         result: Option<Bytes>,
     },
-    /// Its expectation did not hold at `token`.
+    /// The operation's expectation did not hold at `token`.
     CasFailed {
         /// The state's version that was compared with.
         token: Token,
     },
-    /// Its function did not apply to what was there.
+    /// The operation's function did not apply to the key's value.
     Inapplicable(Inapplicable),
-    /// It was resolved as aborted, and will never be applied.
+    /// The operation was resolved as aborted, and will never be applied.
     Settled,
 }
 
@@ -90,20 +91,20 @@ struct Entry {
     /// Latest issue time ever seen in the slot.
     issued_ms: u64,
     recorded: Recorded,
-    /// Wall clock of the coordinator that recorded it.
+    /// The wall clock of the coordinator that recorded the operation.
     at_ms: u64,
 }
 
-/// What the table knows of an operation.
+/// The result of looking up an operation in the deduplication table.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Lookup {
-    /// It is not contained: apply it.
+    /// The state does not contain the operation, which must be applied.
     New,
-    /// It is contained, with this result.
+    /// The state contains the operation, with this result.
     Known(Recorded),
     /// The request slot has a later operation: this attempt did nothing.
     Superseded,
-    /// It is older than what is remembered: this attempt did nothing.
+    /// The operation is older than the table remembers: this attempt did nothing.
     TooOld,
 }
 
@@ -115,9 +116,9 @@ pub struct TableFull;
 /// How many request slots have left a table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Pruned {
-    /// Those whose clients had confirmed the operation.
+    /// The number of pruned entries whose clients had confirmed the operation.
     pub confirmed: usize,
-    /// Those that were old. The horizon has risen for them.
+    /// The number of entries that were pruned for their age. The horizon has risen for these entries.
     pub forgotten: usize,
 }
 
@@ -140,13 +141,13 @@ impl DedupTable {
         self.slots.len()
     }
 
-    /// True when no operation is contained.
+    /// Whether the table contains no operation.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.slots.is_empty()
     }
 
-    /// Most bytes that it takes on disk and wire.
+    /// Returns the most bytes that the table takes on disk and on the wire.
     #[must_use]
     pub fn bytes(&self) -> usize {
         /// A request slot with its operation, two times, a token and the length of a result.
@@ -154,7 +155,7 @@ impl DedupTable {
         SLOT_BYTES * (self.slots.len() + 1) + self.results().map(Bytes::len).sum::<usize>()
     }
 
-    /// What functions have returned.
+    /// Returns the recorded results of functions.
     pub fn results(&self) -> impl Iterator<Item = &Bytes> {
         self.slots.values().filter_map(|entry| match &entry.recorded {
             Recorded::Applied { result, .. } => result.as_ref(),
@@ -287,7 +288,7 @@ mod tests {
         table.make_room(now_ms, &Confirmed::default(), Options::default());
     }
 
-    /// Without the entry the table cannot tell whether the operation was applied, so it refuses it.
+    /// Without its entry, the table cannot tell whether an operation was applied, and so refuses the operation.
     #[test]
     fn a_forgotten_operation_is_too_old_and_never_new() {
         let mut table = table(1..2, 0);

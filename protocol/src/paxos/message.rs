@@ -1,7 +1,7 @@
 //! Paxos messages between a coordinator and an acceptor.
 //!
-//! A state travels only where it is needed: it carries the table of operations, which makes it larger than the value. A
-//! reader asks one replica for the state and the others for its ballot; a proposer says which state it has already.
+//! A state is sent only where it is needed, because its table of operations makes the state larger than the value. A
+//! reader asks one replica for the state and the others for their ballots; a proposer says which state it has already.
 
 use std::fmt;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use super::ballot::Ballot;
 use super::state::PaxosState;
 use crate::version::siblings::{Known, Siblings};
 
-/// What a coordinator asks of a replica.
+/// A Paxos request from a coordinator to a replica.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum PaxosRequest {
     /// Say what was accepted. Changes nothing.
@@ -37,7 +37,7 @@ pub enum PaxosRequest {
         /// Accept only if the state has seen every eventual write that the replica knows.
         clean: bool,
     },
-    /// What was accepted at `ballot` is chosen.
+    /// The state that was accepted at `ballot` is chosen.
     Learn {
         /// The ballot.
         ballot: Ballot,
@@ -46,58 +46,58 @@ pub enum PaxosRequest {
     },
 }
 
-/// What a replica answers. All that it says is durable there.
+/// A replica's answer to a Paxos request. Everything in the answer is durable at the replica.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum PaxosReply {
-    /// To `Read`.
+    /// The answer to `Read`.
     View(View),
-    /// To `Prepare`.
+    /// The answer to `Prepare`: the replica has promised the ballot.
     Promised {
         /// The ballot promised.
         ballot: Ballot,
-        /// What was accepted.
+        /// The replica's promise, with the state that it accepted last.
         promise: Promise,
     },
-    /// To `Prepare` and `Accept`: something higher was promised.
+    /// The answer to `Prepare` or `Accept`: the replica has promised a higher ballot.
     Rejected(Rejected),
-    /// To `Accept`: accepted at this ballot.
+    /// The answer to `Accept`: the replica has accepted the state at this ballot.
     Accepted {
         /// The ballot.
         ballot: Ballot,
     },
-    /// To `Accept`: not accepted. The state's register has ended, or the request was `clean` and the state lacks an
-    /// eventual write that the replica knows.
+    /// The answer to `Accept`: the replica has not accepted the state. The state's register has ended, or the request
+    /// was `clean` and the state lacks an eventual write that the replica knows.
     Dirty {
         /// The ballot.
         ballot: Ballot,
     },
-    /// To `Learn`.
+    /// The answer to `Learn`.
     Learned,
 }
 
-/// What one replica holds, as far as a reader needs to know.
+/// One replica's state of a key, as far as a reader needs to know it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct View {
-    /// The ballot of what it accepted last, zero if nothing.
+    /// The ballot at which the replica accepted last, or zero if it has accepted nothing.
     pub accepted: Ballot,
-    /// The highest ballot it knows to be chosen.
+    /// The highest ballot that the replica knows to be chosen.
     pub decided: Ballot,
     /// The writes that its eventual view knows of.
     pub known: Known,
-    /// What it accepted last, if that was asked for.
+    /// The state that the replica accepted last, if the reader asked for it.
     pub state: Option<PaxosState>,
 }
 
-/// What one replica holds, as far as a proposer needs to know.
+/// One replica's state of a key, as far as a proposer needs to know it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Promise {
-    /// The ballot of what it accepted last, zero if nothing.
+    /// The ballot at which the replica accepted last, or zero if it has accepted nothing.
     pub accepted: Ballot,
-    /// The highest ballot it knows to be chosen.
+    /// The highest ballot that the replica knows to be chosen.
     pub decided: Ballot,
-    /// What it accepted last; absent if nothing, or if the proposer has it.
+    /// The state that the replica accepted last; absent if there is none, or if the proposer has that state.
     pub state: Option<PaxosState>,
-    /// Its eventual view; absent if it holds nothing but what the accepted state holds.
+    /// The replica's eventual view; absent if the view holds nothing beyond the accepted state.
     pub eventual: Option<Siblings>,
     /// The latest issue time of the operations that it may have forgotten with the key's record, in milliseconds since
     /// 1970.
@@ -105,13 +105,13 @@ pub struct Promise {
 }
 
 impl PaxosRequest {
-    /// True for requests that change a record.
+    /// Whether the request changes a record.
     #[must_use]
     pub fn is_mutation(&self) -> bool {
         !matches!(self, Self::Read { .. })
     }
 
-    /// Roughly how many bytes it takes on the wire.
+    /// Returns the approximate size of the request on the wire, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         match self {
@@ -123,7 +123,7 @@ impl PaxosRequest {
 }
 
 impl PaxosReply {
-    /// Roughly how many bytes it takes on the wire.
+    /// Returns the approximate size of the reply on the wire, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let state = |state: &Option<PaxosState>| state.as_ref().map_or(0, PaxosState::bytes);

@@ -22,69 +22,69 @@ use crate::version::context::Context;
 /// allowed: it hardly raises it.
 pub const ISSUED_AHEAD_MS_MAX: u64 = 60_000;
 
-/// Which operation of a proposer, as its driver numbers them.
+/// The number by which a proposer's driver identifies one of the proposer's operations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Ticket(pub u64);
 
-/// What a client asks of a register.
+/// An operation that a client asks of a Paxos register.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Operation {
-    /// What is to happen to the key.
+    /// The change to apply to the key.
     pub change: Change,
     /// The operation id; absent if the change is safe to repeat.
     pub op: Option<OpId>,
     /// An earlier attempt may have been sent.
     pub tainted: bool,
-    /// When to answer at the latest.
+    /// The latest tick at which the operation must be answered.
     pub deadline: Tick,
 }
 
-/// What became of an operation.
+/// The outcome of an operation on a Paxos register.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Decision {
-    /// It changed the state, or had nothing to change.
+    /// The operation changed the state, or had nothing to change.
     Applied {
-        /// The state's version right after it.
+        /// The state's version right after the operation.
         token: Token,
-        /// What its function returned.
+        /// The result of the operation's function.
         result: Option<Bytes>,
     },
     /// The key has voted yes, and is held until the outcome.
     Voted {
         /// The state's version after the commit.
         token: Token,
-        /// What its function returns.
+        /// The result of the function that the transaction applies to this key.
         result: Option<Bytes>,
         /// The transaction, as the key knows it.
         to: Arc<Transaction>,
     },
-    /// Its expectation did not hold.
+    /// The operation's expectation did not hold.
     Conflict {
         /// The version that was compared with.
         token: Token,
         /// The values at that version. Absent when the failure was recorded earlier: the values of now could equal what
         /// was expected.
         current: Option<Vec<Bytes>>,
-        /// True if every later attempt is answered the same. An unrecorded failure says nothing about later attempts.
+        /// Whether every later attempt gets the same answer. An unrecorded failure says nothing about later attempts.
         recorded: bool,
     },
-    /// Its function did not apply to what is there.
+    /// The operation's function did not apply to the key's value.
     Inapplicable {
         /// Why.
         why: Inapplicable,
-        /// As for a conflict.
+        /// Whether every later attempt gets the same answer, as for a conflict.
         recorded: bool,
     },
-    /// It was resolved as aborted, and will never be applied.
+    /// The operation was resolved as aborted, and will never be applied.
     Settled,
     /// A later operation of its request slot is contained: this attempt did nothing.
     Superseded,
-    /// It is older than what the key remembers: this attempt did nothing.
+    /// The operation is older than the key remembers: this attempt did nothing.
     TooOld {
         /// The latest issue time that the key refuses, in milliseconds since 1970.
         horizon_ms: u64,
     },
-    /// It was issued too far in the future: this attempt did nothing.
+    /// The operation's issue time is too far in the future: this attempt did nothing.
     TooNew,
     /// Too many clients change the key at once for it to be remembered: this attempt did nothing.
     Crowded,
@@ -93,7 +93,7 @@ pub enum Decision {
 /// A successful answer: a majority holds the state that it reports.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Done {
-    /// What became of the operation.
+    /// The outcome of the operation.
     pub decision: Decision,
     /// The state right after the operation. For a duplicate, the state in which the proposer found it.
     pub state: PaxosState,
@@ -106,7 +106,7 @@ pub struct Done {
     pub receipt: Receipt,
 }
 
-/// One operation's answer.
+/// The answer to one operation, with the operation's ticket.
 pub type Answer = (Ticket, Result<Box<Done>, Failure>);
 
 /// The result of applying one operation to a state.
@@ -117,12 +117,12 @@ pub(super) struct Step {
     pub(super) context: Context,
     /// The operation failed. That needs no record if it is a first attempt, alone in its round, on a chosen state.
     pub(super) is_failure: bool,
-    /// The state contained it before.
+    /// Whether the state already contained the operation.
     pub(super) is_found: bool,
 }
 
 impl Done {
-    /// What is known of the effect if the decision is that this attempt did nothing.
+    /// Returns whether the operation may have had an effect, given the decision that this attempt did nothing.
     #[must_use]
     pub fn outcome_of_nothing(&self) -> Outcome {
         if self.sent { Outcome::Unknown } else { Outcome::NotApplied }
@@ -162,7 +162,7 @@ impl Operation {
         Some((step.next, step.decision))
     }
 
-    /// Whether it has to wait for a transaction.
+    /// Whether the operation has to wait for a transaction.
     pub(super) fn waits(&self, state: &PaxosState, round: RoundStatus, options: Options) -> bool {
         votes::waits(state, &self.change, self.op.as_ref(), round, options)
     }
@@ -231,8 +231,8 @@ impl Operation {
         Step { decision, context: next.siblings.context().clone(), next, is_failure: false, is_found: false }
     }
 
-    /// What is known of the operation's effect when it is given up. `sent` says that a state with it was sent to a
-    /// replica.
+    /// Returns whether an operation that is given up may have had an effect. `sent` says that a state containing the
+    /// operation was sent to a replica.
     pub(super) fn outcome(&self, sent: bool, options: Options) -> Outcome {
         let has_effect = self.op.is_some() || matches!(self.change, Change::Cas { .. });
         let may_have_effect = has_effect && (self.tainted || sent);
@@ -246,7 +246,7 @@ impl Operation {
 
 fn look_up(once: &DedupTable, op: &OpId, confirmed: &Confirmed) -> Lookup {
     match once.look(op) {
-        // Its client has confirmed it, so this copy must not be applied.
+        // The client has confirmed the operation, so this copy must not be applied.
         Lookup::New if confirmed.covers(op) => Lookup::Superseded,
         verdict => verdict,
     }
@@ -288,12 +288,12 @@ impl Decision {
         }
     }
 
-    /// True if the new state contains the operation, so that other proposers may find it there.
+    /// Whether the new state contains the operation, so that other proposers may find the operation there.
     pub(super) fn is_contained(&self) -> bool {
         self.refusal().is_none()
     }
 
-    /// The same answer without the claim that it was recorded.
+    /// Returns the decision without the claim that it was recorded.
     #[must_use]
     pub(super) fn unrecorded(self) -> Self {
         match self {
@@ -303,7 +303,7 @@ impl Decision {
         }
     }
 
-    /// The same answer about another version.
+    /// Returns the decision with `token` as the version of a conflict. Other decisions are unchanged.
     #[must_use]
     pub(super) fn at(self, token: Token) -> Self {
         match self {

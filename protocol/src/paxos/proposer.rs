@@ -86,7 +86,7 @@ pub struct ProposerPlan {
     pub homes: PreferenceList,
     /// Which writes the key's bucket takes.
     pub write_mode: WriteMode,
-    /// What this node has accepted, if it is a replica. Acceptors need not send this state.
+    /// The proposal that this node has accepted, if the node is a replica. Acceptors need not send this state.
     pub local: Option<Arc<Accepted>>,
     /// The ballot that the key's previous proposer prepared, in the same incarnation of the node.
     pub prepared: Option<PreparedBallot>,
@@ -112,11 +112,11 @@ pub struct PreparedBallot {
 struct Waiting {
     ticket: Ticket,
     operation: Operation,
-    /// A state with it was sent to some replica.
+    /// Whether a state containing the operation was sent to some replica.
     sent: bool,
     since: Tick,
     rounds: u16,
-    /// The last round left it waiting for a transaction.
+    /// Whether the last round left the operation waiting for a transaction.
     is_blocked: bool,
 }
 
@@ -143,7 +143,7 @@ enum Phase {
 struct Accepting {
     proposal: Arc<Accepted>,
     next: Option<Ballot>,
-    /// One-round-trip write: nothing was prepared.
+    /// Whether this is a one-round-trip write, for which nothing was prepared.
     sticky: bool,
     tally: Tally,
     rejected: BTreeSet<NodeId>,
@@ -166,7 +166,7 @@ pub struct Proposer {
     promised_next: Option<Ballot>,
     reports: Reports,
     down: BTreeSet<NodeId>,
-    /// Some replica of this round has promised or accepted something higher.
+    /// Whether some replica of this round has promised or accepted a higher ballot.
     beaten: bool,
     defeats: u32,
     resends: u32,
@@ -212,13 +212,13 @@ impl Proposer {
         }
     }
 
-    /// True when the queue is empty and the proposer is not gathering a batch.
+    /// Whether the queue is empty and the proposer is not gathering a batch.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         self.queue.is_empty() && !matches!(self.phase, Phase::Gathering(_))
     }
 
-    /// True when the next operation can do with one round trip.
+    /// Whether the next operation needs only one round trip.
     #[must_use]
     pub fn is_sticky(&self) -> bool {
         self.promised_next.is_some()
@@ -241,7 +241,7 @@ impl Proposer {
         self.known.as_ref().filter(|known| known.ballot == self.decided).map(|known| &known.state)
     }
 
-    /// What to remember when this proposer has nothing left to do and is dropped.
+    /// Returns the prepared ballot to remember when this proposer has nothing left to do and is dropped.
     #[must_use]
     pub fn prepared(&self) -> Option<PreparedBallot> {
         let next = self.promised_next.filter(|_| self.is_idle())?;

@@ -49,7 +49,7 @@ use crate::replica::{ReplicaReply, ReplicaRequest};
 /// Rejected repairs after which a read falls back to a round.
 const REJECTED_MAX: u32 = 2;
 
-/// What a read found.
+/// The result of a linearizable read.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Found {
     /// The key's state: chosen, and the newest.
@@ -112,7 +112,7 @@ impl LinearizableRead {
         }
     }
 
-    /// True when no input can lead to anything any more.
+    /// Whether the read is over, so that no further input has any effect.
     #[must_use]
     pub fn is_done(&self) -> bool {
         self.over
@@ -335,8 +335,8 @@ impl LinearizableRead {
             .and_then(|view| view.state.clone())
     }
 
-    /// Asks a replica that holds the state for it. Nothing else need be asked: its answer, or its failure, resumes the
-    /// read.
+    /// Fetches the state from a replica that holds it. Nothing else need be asked: that replica's answer, or its
+    /// failure, resumes the read.
     fn fetch(&mut self, ballot: Ballot, out: &mut Out) {
         let holders: Vec<NodeId> =
             self.views.iter().filter(|(_, view)| view.accepted == ballot).map(|(node, _)| *node).collect();

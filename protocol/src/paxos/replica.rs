@@ -4,8 +4,8 @@
 //! the reply leaves. Two changes may stay in memory: a `Learn`, which a later read can repeat, and a promise below the
 //! ceiling ([`super::volatile`]).
 //!
-//! The rules are those of [`super::acceptor`]; this module puts them into messages and leaves out what the sender has
-//! already.
+//! The rules are those of [`super::acceptor`]. This module puts the rules into messages, and leaves out of a reply any
+//! state that the sender has already.
 
 use std::sync::Arc;
 

@@ -62,14 +62,14 @@ impl fmt::Display for Token {
     }
 }
 
-/// What a compare-and-set expects.
+/// The state that a compare-and-set expects the key to be in.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Expect {
     /// The key has this version: nothing was ordered since.
     Token(Token),
     /// No value is live.
     Absent,
-    /// Exactly one value is live, and it is this.
+    /// Exactly one value is live, and it equals these bytes.
     Value(Bytes),
 }
 
@@ -94,18 +94,18 @@ pub enum Function {
     AppendUntil(Bytes, Option<u64>),
 }
 
-/// What a linearizable operation does to the key.
+/// The change that a linearizable operation makes to a key.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Change {
-    /// Nothing: brings undecided and eventual versions into the register.
+    /// Changes no value, but brings undecided and eventual versions into the register.
     Identity,
     /// Puts a value, or deletes.
     Write(Body),
     /// Puts a value, or deletes, if an expectation holds.
     Cas {
-        /// What must hold.
+        /// The condition that must hold.
         expect: Expect,
-        /// What is put.
+        /// The value or tombstone to put.
         body: Body,
     },
     /// Puts what a function makes of the value.
@@ -115,7 +115,7 @@ pub enum Change {
     /// Ends the register, if no value is live, no fencing token is remembered, and no operation that it remembers was
     /// issued at this time or later.
     End {
-        /// In milliseconds since 1970.
+        /// The time before which all remembered operations must have been issued, in milliseconds since 1970.
         before_ms: u64,
     },
     /// Votes on a transaction, see [`votes`](crate::transaction::votes).
@@ -139,9 +139,9 @@ pub enum Change {
     /// would overflow the decoder's stack. Serde skips it, so it must stay the last variant.
     #[serde(skip)]
     Fenced {
-        /// The version of a lock at which its holder took it.
+        /// The fencing token: the version of a lock at which its holder took it.
         fence: Token,
-        /// What is to happen.
+        /// The change that the fencing token guards.
         change: Box<Change>,
     },
 }
@@ -153,13 +153,13 @@ impl Change {
         if let Self::Fenced { change, .. } = self { change } else { self }
     }
 
-    /// Whether it ends a transaction. Such a change reads no value, and must never wait.
+    /// Whether the change ends a transaction. Such a change reads no value, and must never wait.
     #[must_use]
     pub fn ends_transaction(&self) -> bool {
         matches!(self, Self::Poll | Self::Outcome { .. })
     }
 
-    /// The values that it carries.
+    /// Returns the values that the change carries.
     pub fn values(&self) -> impl Iterator<Item = &Bytes> {
         let (expect, body, function) = match self.without_fence() {
             Self::Write(body) => (None, Some(body), None),
@@ -179,7 +179,7 @@ impl Change {
             .chain(function.into_iter().flat_map(Function::values))
     }
 
-    /// Its commands, if it edits a collection outside a transaction.
+    /// Returns the change's commands, if the change edits a collection outside a transaction.
     #[must_use]
     pub fn commands(&self) -> &[Command] {
         if let Self::Modify(Function::Edit(commands)) = self.without_fence() { commands } else { &[] }
@@ -189,9 +189,9 @@ impl Change {
 /// The result of an operation.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Effect {
-    /// It changed the state, or had nothing to change; a function's result with it.
+    /// The operation changed the state, or had nothing to change. The field is the result of a function.
     Applied(Option<Bytes>),
-    /// Its expectation did not hold.
+    /// The operation's expectation did not hold.
     CasFailed,
     /// The function does not apply to what is there (several siblings, not a number, out of range). Nothing was
     /// changed.
@@ -248,7 +248,7 @@ pub enum Inapplicable {
     Expired,
 }
 
-/// One state of a key's register.
+/// One state of a key's Paxos register.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct PaxosState {
     /// The ballot at which this register began; zero before its first state.
@@ -257,15 +257,15 @@ pub struct PaxosState {
     pub seq: u64,
     /// The versions; at most one value among them was made by this register.
     pub siblings: Siblings,
-    /// The operations it contains.
+    /// The operations that the state contains.
     pub once: DedupTable,
     /// The greatest fencing token with which the key was changed.
     pub fence: Option<Token>,
-    /// Its votes on transactions.
+    /// The key's votes on transactions.
     pub votes: Votes,
 }
 
-/// Who writes, when, under which ballot.
+/// The author of a write: who writes, when, and under which ballot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Authorship {
     /// The ballot of the proposal.
@@ -283,7 +283,7 @@ impl PaxosState {
         Token { inc: self.inc, seq: self.seq }
     }
 
-    /// Most bytes that it takes on disk and wire.
+    /// Returns the most bytes that the state takes on disk and on the wire.
     #[must_use]
     pub fn bytes(&self) -> usize {
         /// A ballot and the number of changes since.
@@ -291,17 +291,17 @@ impl PaxosState {
         2 * TOKEN_BYTES + self.siblings.bytes() + self.once.bytes() + self.votes.bytes()
     }
 
-    /// The sibling sets whose pages it needs: its own, and a staged one.
+    /// Returns the sibling sets whose pages the state needs: its own set, and a staged one.
     pub fn versions(&self) -> impl Iterator<Item = &Siblings> {
         std::iter::once(&self.siblings).chain(self.votes.staged())
     }
 
-    /// The same, to change which pages they carry.
+    /// Returns the state's own and staged sibling sets mutably, to change which pages they carry.
     pub fn versions_mut(&mut self) -> impl Iterator<Item = &mut Siblings> {
         std::iter::once(&mut self.siblings).chain(self.votes.staged_mut())
     }
 
-    /// True before the first state of a register, and once it is ended.
+    /// Whether the register has not begun: true before its first state, and again once the register has ended.
     #[must_use]
     pub fn is_initial(&self) -> bool {
         self.inc.is_zero()
@@ -312,7 +312,7 @@ impl PaxosState {
         self.siblings.visible().into_iter().filter_map(|(_, version)| version.value().cloned())
     }
 
-    /// The same with the entries of a paged collection, if they fit into a value.
+    /// Returns the values that a read shows, with the entries of a paged collection if those fit into a value.
     pub(super) fn whole_values(&self, pager: &Pager<'_>) -> Vec<Bytes> {
         self.siblings.whole(pager).visible().iter().filter_map(|(_, version)| version.value().cloned()).collect()
     }
@@ -381,7 +381,7 @@ impl PaxosState {
         }
     }
 
-    /// The same state. If its register has not begun, it begins at `ballot`.
+    /// Returns a copy of the state. If the register has not begun, it begins at `ballot`.
     #[must_use]
     pub fn begun(&self, ballot: Ballot) -> Self {
         let inc = if self.is_initial() { ballot } else { self.inc };
@@ -472,7 +472,8 @@ impl PaxosState {
         Self { inc, seq: self.seq + 1, siblings, once: self.once.clone(), fence, votes: self.votes.clone() }
     }
 
-    /// One new version in place of all that is there. It has a new stamp, unless one is `kept`.
+    /// Returns the state with one new version in place of all existing versions. The version has a new stamp, unless
+    /// one is `kept`.
     fn with(&self, body: &Body, kept: Option<Hlc>, author: Authorship, pager: &Pager<'_>) -> Self {
         let base = self.past_lost_dots(author.ballot);
         let writer = base.writer(author);
@@ -480,8 +481,9 @@ impl PaxosState {
         base.next(base.siblings.for_replacing(pager).replaced(body, writer), author)
     }
 
-    /// The same for a write that may depend on the value. If it only renews the expiry, the value keeps its stamp: an
-    /// eventual put that this state has not seen must stay the newer sibling.
+    /// Returns the state after a write that may depend on the value, with one version in place of all others. If the
+    /// write only renews the expiry, the value keeps its stamp: an eventual put that this state has not seen must stay
+    /// the newer sibling.
     pub(crate) fn updated(&self, body: &Body, author: Authorship, pager: &Pager<'_>) -> Self {
         let has_expiry = body.expires_ms().or(self.siblings.expires_ms()).is_some();
         let may_renew = has_expiry && !self.siblings.is_hidden() && !pager.options().has(Defect::RenewalStampedAnew);
@@ -579,7 +581,7 @@ impl PaxosState {
 }
 
 impl Function {
-    /// The values that it carries.
+    /// Returns the values that the function carries.
     pub fn values(&self) -> impl Iterator<Item = &Bytes> {
         let (values, commands): (&[Bytes], &[Command]) = match self {
             Self::Append(tail) | Self::AppendUntil(tail, _) => (std::slice::from_ref(tail), &[]),
@@ -592,7 +594,8 @@ impl Function {
         values.iter().chain(commands.iter().flat_map(Command::values))
     }
 
-    /// The same function, which also makes the key expire at `at_ms`, or never. `None` if no function does both.
+    /// Returns a function that does the same, and also makes the key expire at `at_ms`, or never. `None` if no function
+    /// does both.
     #[must_use]
     pub fn until(self, at_ms: Option<u64>) -> Option<Self> {
         Some(match self {

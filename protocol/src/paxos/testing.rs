@@ -37,7 +37,7 @@ pub(super) struct Cluster {
     pub(super) down: BTreeSet<NodeId>,
     pub(super) write_mode: WriteMode,
     pub(super) options: Options,
-    /// What clients have confirmed, to all nodes.
+    /// The operations that clients have confirmed, to all nodes.
     pub(super) confirmed: Confirmed,
     pub(super) marks: Vec<Mark>,
     /// Every request that reached a replica.
@@ -77,7 +77,7 @@ impl Cluster {
         Drawn { ballot, next: ballots.fresh(EPOCH, ballot).expect("near"), hlc: Hlc::at_ms(self.hlc), now_ms: self.hlc }
     }
 
-    /// What a replica answers; nothing if it is down.
+    /// Returns a replica's answer to a request, or `PeerDown` if the replica is down.
     pub(super) fn ask(&mut self, to: NodeId, request: &ReplicaRequest) -> Input {
         if self.down.contains(&to) {
             return Input::PeerDown(to);

@@ -9,7 +9,7 @@ use crate::machine::{Effect, Outbox, Timer};
 /// The due times, and the pending timers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Timers {
-    /// When the present round is to be sent again.
+    /// When the current round must be sent again.
     resend_due: Tick,
     resend_armed: bool,
     /// The earliest deadline timer under way.
@@ -57,7 +57,7 @@ impl Timers {
         now >= self.wake_due
     }
 
-    /// Some operation must be answered by `at`.
+    /// Arms the deadline timer, because some operation must be answered by `at`.
     pub(super) fn deadline_at<A>(&mut self, at: Tick, out: &mut Outbox<A>) {
         if self.deadline_armed.is_none_or(|armed| at < armed) {
             self.deadline_armed = Some(at);

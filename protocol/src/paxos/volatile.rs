@@ -28,12 +28,12 @@ use super::ballot::{Ballot, COUNTER_JUMP_MAX, COUNTER_MAX};
 use crate::ids::BootId;
 use crate::replica::record::KeyRecord;
 
-/// What memory holds beyond one key's record.
+/// An acceptor's state of one key that is in memory only, beyond the key's record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Volatile {
     /// The acceptor rejects lower ballots.
     pub promised: Ballot,
-    /// What the record accepted at this ballot, if it did, is chosen.
+    /// A chosen ballot: if the record accepted a state at this ballot, that state is chosen.
     pub decided: Ballot,
 }
 
@@ -55,7 +55,7 @@ impl Volatile {
         record.paxos.accepted_at() == self.decided && record.paxos.decided < self.decided
     }
 
-    /// What memory must hold for the record on disk to stand for `after`; `None` if `after` must be written.
+    /// Returns the volatile state with which the record on disk stands for `after`; `None` if `after` must be written.
     #[must_use]
     pub fn between(stored: &KeyRecord, after: &KeyRecord, ceiling: Ballot) -> Option<Self> {
         let volatile = Self { promised: after.paxos.promised, decided: after.paxos.decided };
@@ -82,7 +82,7 @@ impl Volatile {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Ceiling {
     durable: Ballot,
-    /// As last asked to be made durable.
+    /// The latest ceiling that was asked to be made durable.
     asked: Ballot,
     block: u64,
 }

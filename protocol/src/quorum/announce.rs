@@ -1,8 +1,8 @@
 //! The first round of a write: a blind write at a strict level reads a majority, and announces its dot to it.
 //!
-//! **Promise.** An acknowledged blind write has replaced every write that was acknowledged at a strict level before it
-//! began. No earlier attempt of it comes back once a later write has replaced it. It replaces no write that had seen
-//! it. A command that may be retried, such as `HSET`, announces its dot too.
+//! **Promise.** An acknowledged blind write has replaced every write that was acknowledged at a strict level before the
+//! blind write began. No earlier attempt of the blind write comes back once a later write has replaced it. A blind
+//! write replaces no write that had seen it. A command that may be retried, such as `HSET`, announces its dot too.
 //!
 //! **Rules.**
 //! - *Upon start*: the coordinator reserves a dot, and sends an [`Announcement`].
@@ -29,14 +29,14 @@ use super::tally::{Needed, Progress, Tally};
 use crate::replica::Retry;
 use crate::{Actor, Context, Dot, OpId, Options, Siblings, Tick};
 
-/// What a coordinator tells the replicas before it writes.
+/// The announcement of a write, which a coordinator sends to the replicas before it writes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Announcement {
     /// The client's operation.
     pub op: OpId,
     /// The dot that this attempt will have, if it is applied.
     pub dot: Dot,
-    /// What the coordinator has seen of the key.
+    /// The context that the coordinator has seen of the key.
     pub context: Context,
     /// The attempt is applied within this time or never.
     pub begins_within_micros: u64,
@@ -47,23 +47,24 @@ pub struct Announcement {
 }
 
 impl Announcement {
-    /// What a replica that holds these versions sends back. None if the coordinator lacks nothing.
+    /// Returns the versions that a replica which holds `held` sends back. `None` if the coordinator lacks nothing.
     pub(crate) fn lacking(&self, held: &Siblings) -> Option<Siblings> {
         let lacks = !self.context.includes(held.context()) || held.known().is_ahead();
         lacks.then(|| if held.is_plain() && !self.needs_values { held.outline() } else { held.clone() })
     }
 }
 
-/// What a replica remembers of an operation's other attempts.
+/// A replica's memory of the other attempts of an operation.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Recalled {
     /// The dot of each, and for how many microseconds it may still begin.
     pub attempts: Vec<(Dot, u64)>,
-    /// How long ago it last lost notes: by a restart, a move of the key, or its limit. None if it never has.
+    /// How long ago the replica last lost notes of attempts: by a restart, a move of the key, or the limit on notes.
+    /// `None` if it never has.
     pub forgot_micros_ago: Option<u64>,
 }
 
-/// What a retry has learnt of the other attempts so far.
+/// The other attempts of an operation, as far as a retry has learnt of them.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct OtherAttempts {
     /// The dot of each, and the last tick at which it may begin.

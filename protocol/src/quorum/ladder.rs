@@ -6,7 +6,7 @@ use std::fmt;
 
 use crate::ScopedLevel;
 
-/// Each level as the manual spells it, and an example; the weakest first.
+/// All levels, the weakest first: each as the manual spells it, and an example.
 pub const LEVELS: [(&str, &str); 9] = [
     ("any", "any"),
     ("one", "one"),

@@ -1,4 +1,4 @@
-//! Consistency levels, as users name them, and the counts they stand for.
+//! Consistency levels: their names for users, and the number of replicas that each needs.
 //!
 //! **Promise.** A level means the same and is spelled the same everywhere: here, on the command line, in the
 //! configuration, in metrics and in reports. A level is never silently lowered; what cannot be reached is refused.
@@ -31,7 +31,7 @@ use super::scope::Scope;
 pub enum Level {
     /// Writes only: one durable copy anywhere, a hint on a fallback node included.
     Any,
-    /// One home replica.
+    /// One home replica must answer.
     One,
     /// A majority of the home replicas.
     Quorum,
@@ -44,7 +44,7 @@ pub enum Level {
         /// Home replicas that must store a write.
         w: u8,
     },
-    /// In one order that all replicas agree on and that keeps to real time.
+    /// Operations take effect in one order that all replicas agree on and that agrees with real time.
     Linearizable,
 }
 
@@ -63,7 +63,7 @@ pub enum InvalidLevel {
     /// The text names no level.
     #[error("{text:?} is not a level; {}", advice(text))]
     Unknown {
-        /// What was written.
+        /// The text that was given as a level.
         text: String,
     },
     /// `any` was asked of a read.
@@ -86,7 +86,7 @@ pub enum InvalidLevel {
     /// A level with a scope, where only a plain one is possible.
     #[error("level {text} cannot be used here: name it for a read, a write or a scan")]
     Scoped {
-        /// What was written.
+        /// The text that was given as a level.
         text: String,
     },
 }
@@ -100,14 +100,15 @@ fn advice(text: &str) -> String {
 }
 
 impl Level {
-    /// True for levels whose replicas answer only at the current ring epoch and whose reads repair before they answer.
+    /// Whether the level is strict: its replicas answer only at the current ring epoch, and its reads repair before
+    /// they answer.
     pub fn is_strict(self) -> bool {
         matches!(self, Self::Quorum | Self::All | Self::Linearizable)
     }
 
     /// Number of distinct home replicas that `access` needs, out of `replicas`.
     ///
-    /// For `any` it is 1: one home replica, or a durable hint instead.
+    /// For `any` the number is 1: one home replica, or a durable hint instead.
     ///
     /// # Errors
     /// [`InvalidLevel`] when the level does not exist for this access or this number of replicas.
@@ -204,7 +205,7 @@ impl FromStr for Level {
     }
 }
 
-/// A count as `rXwY` spells it: decimal digits only, no sign, no leading zero, so that a level has one spelling.
+/// Parses a count as `rXwY` spells it: decimal digits only, no sign, no leading zero, so that a level has one spelling.
 fn count(digits: &str) -> Option<u8> {
     let plain = digits.bytes().all(|b| b.is_ascii_digit()) && (digits.len() == 1 || !digits.starts_with('0'));
     if plain { digits.parse().ok() } else { None }

@@ -55,13 +55,13 @@ pub struct ReadPlan {
     pub since: RingEpoch,
     /// The cluster version.
     pub version: ProtocolVersion,
-    /// Who must answer.
+    /// The replicas that must answer.
     pub quorum: ReadQuorum,
     /// The replicas in the order in which to ask them.
     pub preferred: Vec<NodeId>,
     /// Replicas known to be unreachable.
     pub down: BTreeSet<NodeId>,
-    /// What the session has seen of the key; the answer covers it.
+    /// The context that the session has seen of the key. The answer covers that context.
     pub seen: Context,
     /// Ask the replicas that the level does not need, too, after the answer.
     pub repair_behind: bool,
@@ -71,7 +71,7 @@ pub struct ReadPlan {
     pub resend_micros: u64,
     /// The time of day, in milliseconds since 1970: what has expired by then is not shown.
     pub now_ms: u64,
-    /// When to answer at the latest.
+    /// The latest tick at which the read must be answered.
     pub deadline: Tick,
     /// How to behave.
     pub options: Options,
@@ -130,7 +130,7 @@ impl Read {
         }
     }
 
-    /// What its session has seen.
+    /// Returns the context that the read's session has seen.
     #[must_use]
     pub fn seen(&self) -> &Context {
         &self.plan.seen
@@ -147,7 +147,7 @@ impl Read {
         self.plan.quorum.needed().is_local(self.plan.quorum.homes())
     }
 
-    /// True when no input can lead to anything any more.
+    /// Whether the read is over, so that no further input has any effect.
     #[must_use]
     pub fn is_done(&self) -> bool {
         self.over || (self.answered && !self.reports.any_waiting() && self.repairing.is_empty())
@@ -252,7 +252,7 @@ impl Read {
         Repair::decide(self.replies.iter().map(|(node, siblings)| (node, siblings)))
     }
 
-    /// What all replicas have answered, unless they differ.
+    /// Returns the sibling set that all replicas have answered, or `None` if their answers differ.
     fn agreed(&self) -> Option<&Siblings> {
         let ((_, first), others) = self.replies.split_first()?;
         others.iter().all(|(_, other)| other == first).then_some(first)
@@ -274,8 +274,8 @@ impl Read {
 
     /// A further reply while a strict read is repairing: that replica holds the merge already, or is sent it.
     ///
-    /// The merge itself stays what it was. Enlarging it would make acknowledgements of the smaller one count for the
-    /// larger.
+    /// The merge itself does not change. Enlarging the merge would make acknowledgements of the smaller merge count for
+    /// the larger one.
     fn offer(&mut self, now: Tick, (from, mut held): (NodeId, Siblings), out: &mut Out) {
         let Some(holders) = &mut self.holders else { return };
         let checks_late_reply = !self.plan.options.has(Defect::RepairEnlargedMidway);

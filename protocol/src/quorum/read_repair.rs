@@ -1,13 +1,13 @@
 //! Read repair: decides from the replies which replicas are stale, and what to send them.
 //!
-//! **Promise.** What is sent is the merge of everything seen, so a replica that stores it holds at least what any
-//! replier held; it is never an older or partial version of it. A replica whose answer equals the merge is left alone.
+//! **Promise.** A repair sends the merge of all replies, never an older or partial version. So a replica that stores
+//! the repair holds at least what any replier held. A replica whose answer equals the merge is left alone.
 
 use quorate_ring::NodeId;
 
 use crate::version::siblings::Siblings;
 
-/// What a set of replies calls for.
+/// The read repair that a set of replies calls for.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Repair {
     /// Everything any replier holds.

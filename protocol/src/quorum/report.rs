@@ -88,7 +88,7 @@ impl Reports {
         self.change(node, |report| report.stale = true);
     }
 
-    /// The replica holds what it lacked.
+    /// Records that the replica now holds the versions that it lacked.
     pub fn repaired(&mut self, node: NodeId) {
         self.change(node, |report| report.repaired = true);
     }
@@ -98,25 +98,25 @@ impl Reports {
         self.change(node, |report| report.hinted = true);
     }
 
-    /// What became of a replica so far.
+    /// Returns a replica's status so far.
     #[must_use]
     pub fn status(&self, node: NodeId) -> Option<&ReplicaStatus> {
         self.of(node).map(|report| &report.status)
     }
 
-    /// True when a request to the replica is unanswered.
+    /// Whether a request to the replica is unanswered.
     #[must_use]
     pub fn is_waiting(&self, node: NodeId) -> bool {
         self.status(node) == Some(&ReplicaStatus::Waiting)
     }
 
-    /// True when some request is unanswered.
+    /// Whether the request to some replica is unanswered.
     #[must_use]
     pub fn any_waiting(&self) -> bool {
         self.all.iter().any(|report| report.status == ReplicaStatus::Waiting)
     }
 
-    /// All reports, in ring order.
+    /// Returns all reports, in ring order.
     #[must_use]
     pub fn list(&self) -> Vec<ReplicaReport> {
         let mut list = Vec::with_capacity(self.homes.len());

@@ -17,7 +17,7 @@ use crate::replica::record::Role;
 pub enum Route {
     /// Here, in this role.
     Here(Role),
-    /// At this home replica, the first in ring order that can be reached.
+    /// Forward the write to this home replica, the first in ring order that can be reached.
     Forward(NodeId),
     /// Nowhere: no home replica can be reached and the level does not count hints.
     Nowhere,

@@ -25,16 +25,17 @@ use crate::{InvalidLevel, Level, ProtocolVersion};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Scope {
-    /// All replicas: `quorum`.
+    /// A majority of all replicas: `quorum`.
     #[default]
     Cluster,
-    /// Those in the client's region: `local_quorum`.
+    /// A majority of the replicas in the client's region: `local_quorum`.
     Local,
-    /// Those in this region: `local_quorum@eu`.
+    /// A majority of the replicas in this region: `local_quorum@eu`.
     Region(Region),
-    /// Those in each region: `each_quorum`.
+    /// A majority of the replicas in each region: `each_quorum`.
     Each,
-    /// All replicas, but a read may rely on what they held so long ago: `within:2s`. Since version 20.
+    /// A majority of all replicas, but a read may rely on their state as of this long ago: `within:2s`. Since version
+    /// 20.
     Within(StalenessBound),
 }
 
@@ -58,19 +59,19 @@ impl Scope {
         format!("{operation} at {}: {why}", ScopedLevel::new(Level::Quorum, self))
     }
 
-    /// The bound that it names.
+    /// Returns the staleness bound, if the scope names one.
     #[must_use]
     pub fn bound(self) -> Option<StalenessBound> {
         if let Self::Within(bound) = self { Some(bound) } else { None }
     }
 
-    /// Whether it counts replicas by region.
+    /// Whether the scope counts replicas by region.
     #[must_use]
     pub fn is_regional(self) -> bool {
         matches!(self, Self::Local | Self::Region(_) | Self::Each)
     }
 
-    /// The first protocol version that has it.
+    /// Returns the first protocol version that has this scope.
     #[must_use]
     pub fn since(self) -> ProtocolVersion {
         match self {
@@ -80,7 +81,7 @@ impl Scope {
         }
     }
 
-    /// The region that it names.
+    /// Returns the region, if the scope names one.
     #[must_use]
     pub fn region(self) -> Option<Region> {
         if let Self::Region(region) = self { Some(region) } else { None }
@@ -126,13 +127,14 @@ impl ScopedLevel {
         !self.level.is_strict() || matches!(self.scope, Scope::Local | Scope::Region(_))
     }
 
-    /// The same for a node that speaks `version`. A cluster with a node of 18 has no regions, so nothing is lowered.
+    /// Returns the level without any scope that a node of `version` does not know. A cluster with a node of version 18
+    /// has no regions, so no guarantee is lowered.
     #[must_use]
     pub fn for_version(self, version: ProtocolVersion) -> Self {
         if version < self.scope.since() { self.level.into() } else { self }
     }
 
-    /// As [`Level::describe`].
+    /// Describes in words what the level promises, like [`Level::describe`].
     #[must_use]
     pub fn describe(self, replicas: u8) -> String {
         match self.scope {

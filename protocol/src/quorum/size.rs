@@ -65,30 +65,30 @@ pub struct PlainQuorum {
     needed: Needed,
 }
 
-/// One durable copy on any node, kept by a home replica or as a hint for one.
+/// A sloppy quorum: one durable copy on any node, kept by a home replica or as a hint for one.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct SloppyQuorum {
     homes: PreferenceList,
     needed: Needed,
 }
 
-/// Who must answer a read.
+/// The replicas that must answer a read.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum ReadQuorum {
-    /// At `quorum`, `all` and `linearizable`.
+    /// The quorum of a read at `quorum`, `all` or `linearizable`.
     Strict(StrictQuorum),
-    /// At `one` and `rXwY`.
+    /// The quorum of a read at `one` or `rXwY`.
     Plain(PlainQuorum),
 }
 
-/// Who must store a write.
+/// The replicas that must store a write.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum WriteQuorum {
-    /// At `quorum`, `all` and `linearizable`.
+    /// The quorum of a write at `quorum`, `all` or `linearizable`.
     Strict(StrictQuorum),
-    /// At `one` and `rXwY`.
+    /// The quorum of a write at `one` or `rXwY`.
     Plain(PlainQuorum),
-    /// At `any`.
+    /// The quorum of a write at `any`.
     Sloppy(SloppyQuorum),
 }
 
@@ -122,7 +122,7 @@ impl ReadQuorum {
         }
     }
 
-    /// Starts to count them.
+    /// Starts a tally of the replicas that answer the read.
     #[must_use]
     pub fn tally(&self, options: Options) -> Tally {
         Tally::new(self.homes().clone(), self.needed(), options)
@@ -186,7 +186,7 @@ impl WriteQuorum {
         }
     }
 
-    /// Starts to count them.
+    /// Starts a tally of the replicas that store the write.
     #[must_use]
     pub fn tally(&self, options: Options) -> Tally {
         Tally::new(self.homes().clone(), self.needed(), options)
@@ -211,7 +211,7 @@ impl WriteQuorum {
         }
     }
 
-    /// Among which replicas it counts.
+    /// Returns the scope: among which replicas the quorum is counted.
     #[must_use]
     pub fn scope(&self) -> Scope {
         if let Self::Strict(quorum) = self { quorum.scope } else { Scope::Cluster }
@@ -242,7 +242,7 @@ impl WriteQuorum {
         local.map_or(Series::MAJORITY, |(index, _)| Series::of_region(index))
     }
 
-    /// True only at `any`: a durable hint counts.
+    /// Whether a durable hint counts toward the quorum, which is true only at `any`.
     #[must_use]
     pub fn counts_hints(&self) -> bool {
         matches!(self, Self::Sloppy(_))

@@ -13,7 +13,7 @@ use crate::options::Options;
 use crate::quorum::level::{Access, InvalidLevel, Level, majority};
 use crate::quorum::scope::Scope;
 
-/// Some replicas of a key, as a rule without an allocation.
+/// A list of some replicas of a key, which usually needs no allocation.
 pub(crate) type Nodes = SmallVec<[NodeId; 4]>;
 
 /// How many replicas must take part: of the old and of the new preference list, which are usually the same.
@@ -22,7 +22,7 @@ pub struct Needed {
     counts: [u8; 2],
     /// The replicas that count in each list.
     among: [Places; 2],
-    /// Each region needs a majority too.
+    /// Whether each region needs a majority too.
     in_each_region: bool,
 }
 
@@ -33,12 +33,12 @@ impl Needed {
         Self::by(homes, |replicas| replicas / 2 + 1)
     }
 
-    /// As many as a rule gives for the length of each preference list.
+    /// Requires the number of replicas that `rule` gives for the length of each preference list.
     pub(crate) fn by(homes: &PreferenceList, rule: impl Fn(u8) -> u8) -> Self {
         Self { counts: homes.halves().map(Places::count).map(rule), among: homes.halves(), in_each_region: false }
     }
 
-    /// What a level needs, with or without a scope.
+    /// Returns the replicas that a level needs, with or without a scope.
     ///
     /// # Errors
     /// As [`Needed::of`] and [`Needed::in_scope`].
@@ -101,13 +101,13 @@ impl Needed {
         })
     }
 
-    /// All.
+    /// Requires all replicas.
     #[must_use]
     pub fn all(homes: &PreferenceList) -> Self {
         Self::by(homes, |replicas| replicas)
     }
 
-    /// As many as a level says.
+    /// Requires the number of replicas that `level` needs for `access`.
     ///
     /// # Errors
     /// [`InvalidLevel`] if the level does not exist for this access or this many replicas.
@@ -164,7 +164,7 @@ pub enum Progress {
     Lost,
 }
 
-/// Who said yes and who never will, among a key's replicas.
+/// A count of the replicas of a key that have said yes, and of those that never will.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Tally {
     homes: PreferenceList,
@@ -208,7 +208,7 @@ impl Tally {
         }
     }
 
-    /// True when the replica has said yes.
+    /// Whether the replica has said yes.
     #[must_use]
     pub fn has(&self, node: NodeId) -> bool {
         self.homes.position(node).is_some_and(|index| self.yes.contains(index))
@@ -226,7 +226,7 @@ impl Tally {
         usize::from(self.counts[0].min(self.counts[1]))
     }
 
-    /// True when no replica has said yes.
+    /// Whether no replica has said yes.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.yes == Places::default()
@@ -260,7 +260,7 @@ mod tests {
 
     use super::*;
 
-    /// A count that so many of these must meet.
+    /// Returns a tally that `needed` of the replicas `homes` must meet.
     fn tally(homes: PreferenceList, needed: u8, options: Options) -> Tally {
         let level = Level::Counts { r: needed, w: needed };
         let needed = Needed::of(level, Access::Read, &homes).expect("a possible level");

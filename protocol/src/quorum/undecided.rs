@@ -34,8 +34,9 @@ pub struct UndecidedReplies {
 }
 
 impl UndecidedReplies {
-    /// What the operation's machine hears of an input, unless that is held back. A machine that `needs_chosen` states
-    /// no longer, or never did, gets the replica's versions as they are.
+    /// Returns the input as the operation's machine should hear it, or `None` if the input is held back. If
+    /// `needs_chosen` is false, because the machine needs no chosen states now or never did, the machine gets the
+    /// replica's versions as they are.
     #[inline]
     pub fn filter(&mut self, input: Input, needs_chosen: bool) -> Option<Input> {
         let Input::Reply { from, reply: ReplicaReply::Undecided { siblings } } = input else { return Some(input) };

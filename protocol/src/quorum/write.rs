@@ -53,7 +53,7 @@ use crate::version::siblings::Siblings;
 pub struct WritePlan {
     /// This node.
     pub me: NodeId,
-    /// What this node is to the key.
+    /// This node's role for the key.
     pub role: Role,
     /// The level, for the receipt.
     pub level: Level,
@@ -61,19 +61,19 @@ pub struct WritePlan {
     pub epoch: RingEpoch,
     /// The ring epoch at which the key's replicas last changed.
     pub since: RingEpoch,
-    /// Who must store it.
+    /// The replicas that must store the write.
     pub quorum: WriteQuorum,
     /// Replicas known to be unreachable.
     pub down: BTreeSet<NodeId>,
-    /// What to write.
+    /// The content of the write, and the versions that it replaces.
     pub mint: Mint,
     /// Whether an earlier attempt of the same operation may have been applied.
     pub attempt: Attempt,
-    /// Its reserved dot, if it announces one.
+    /// The announcement with the write's reserved dot, if the write announces one.
     pub announcement: Option<Box<Announcement>>,
-    /// The last tick at which it may get its dot.
+    /// The last tick at which the write may get its dot.
     pub begin_by: Option<Tick>,
-    /// When to answer at the latest.
+    /// The latest tick at which the write must be answered.
     pub deadline: Tick,
     /// How long to wait for an acknowledgement before a hint is kept, in microseconds.
     pub hint_after_micros: u64,
@@ -88,7 +88,7 @@ pub struct WritePlan {
 pub struct Written {
     /// The write's dot. A retry that found an earlier attempt has that attempt's dot.
     pub dot: Dot,
-    /// What the write had seen, and its own dot.
+    /// A context that covers the write's own dot and the versions that the write had seen.
     pub context: Context,
     /// See [`Seen::Partial`](crate::replica::Seen::Partial).
     pub is_partial: bool,
@@ -103,7 +103,7 @@ pub struct Written {
 pub struct WriteFailure {
     /// Why.
     pub cause: WriteFailureCause,
-    /// What is known of its effect.
+    /// Whether the write may have had an effect.
     pub outcome: Outcome,
     /// Every replica, in ring order.
     pub replicas: Vec<ReplicaReport>,
@@ -121,9 +121,9 @@ pub enum WriteFailureCause {
 /// Where the write stands.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Phase {
-    /// Not started.
+    /// The write has not started.
     Planned,
-    /// It reads from a majority before it writes.
+    /// The coordinator is reading from a majority before it writes.
     Reading(FirstRound),
     /// The dot is asked for.
     Minting,
@@ -183,19 +183,19 @@ impl Write {
         self.plan.me
     }
 
-    /// What it was told to do.
+    /// Returns the plan with which the write was started.
     #[must_use]
     pub fn plan(&self) -> &WritePlan {
         &self.plan
     }
 
-    /// The write's dot, once it has one.
+    /// Returns the write's dot, once the write has one.
     #[must_use]
     pub fn dot(&self) -> Option<Dot> {
         self.dot
     }
 
-    /// True when no input can lead to anything any more.
+    /// Whether the write is over, so that no further input has any effect.
     #[must_use]
     pub fn is_done(&self) -> bool {
         self.over
@@ -229,7 +229,7 @@ impl Write {
         }
     }
 
-    /// What it sends to replicas, once it has its dot.
+    /// Returns the delta that the write sends to replicas, once the write has its dot.
     #[must_use]
     pub fn delta(&self) -> Option<&Siblings> {
         if let Phase::Replicating { delta, .. } = &self.phase { Some(delta) } else { None }
@@ -288,7 +288,7 @@ impl Write {
         self.plan.quorum.counts_hints() || self.plan.options.has(Defect::HintCountsTowardQuorum)
     }
 
-    /// True when the hints kept so far meet the level together with the replicas that stored the write. One hint is a
+    /// Whether the hints kept so far meet the level together with the replicas that stored the write. One hint is a
     /// durable copy, but its replica may never return. With hints for a majority, one will be delivered.
     fn is_met_with_hints(&self) -> bool {
         let homes = self.plan.quorum.homes();
@@ -414,7 +414,7 @@ impl Write {
         }
     }
 
-    /// A replica will not answer what it was asked.
+    /// Handles a replica that will not answer its request.
     fn lost(&mut self, now: Tick, node: NodeId, out: &mut Out) {
         match &mut self.phase {
             Phase::Reading(FirstRound { tally, .. }) => {
@@ -512,12 +512,12 @@ impl Write {
         self.over = true;
     }
 
-    /// What is known of a write that some replica may hold, or may come to hold.
+    /// Returns the outcome of a write that some replica may hold, or may come to hold.
     fn begun(&self) -> Outcome {
         if self.plan.options.has(Defect::DefiniteFailureAfterSpread) { Outcome::NotApplied } else { Outcome::Unknown }
     }
 
-    /// What is known of a write that this coordinator has not begun to apply.
+    /// Returns the outcome of a write that this coordinator has not begun to apply.
     fn untouched(&self) -> Outcome {
         if self.plan.attempt.is_retry() { Outcome::Unknown } else { Outcome::NotApplied }
     }

@@ -46,7 +46,7 @@ impl StorageKey {
         Self(SmallVec::from_buf_and_len(bytes, length))
     }
 
-    /// The partition it lies in.
+    /// Returns the partition in which the key lies.
     #[must_use]
     #[inline]
     pub fn partition(&self) -> PartitionId {
@@ -55,14 +55,14 @@ impl StorageKey {
         ))
     }
 
-    /// Its bucket and partition.
+    /// Returns the key's bucket and partition.
     #[must_use]
     #[inline]
     pub fn part(&self) -> (BucketId, PartitionId) {
         (self.bucket(), self.partition())
     }
 
-    /// The bucket it lies in.
+    /// Returns the bucket in which the key lies.
     #[must_use]
     #[inline]
     pub fn bucket(&self) -> BucketId {
@@ -70,14 +70,14 @@ impl StorageKey {
         BucketId(u32::from_be_bytes(bytes))
     }
 
-    /// The key as its client knows it.
+    /// Returns the key as clients know it, without the storage prefix.
     #[must_use]
     #[inline]
     pub fn key(&self) -> &[u8] {
         &self.0[PREFIX_BYTES..]
     }
 
-    /// As it is stored.
+    /// Returns the key's bytes as they are stored.
     #[must_use]
     #[inline]
     pub fn as_bytes(&self) -> &[u8] {
@@ -119,14 +119,14 @@ impl Key {
         Self(Arc::new(Located { bucket, name, stored }))
     }
 
-    /// Its bucket, as it was when the request came.
+    /// Returns the properties of the key's bucket, as they were when the request came.
     #[must_use]
     #[inline]
     pub fn bucket(&self) -> &BucketProperties {
         &self.0.bucket
     }
 
-    /// As its client knows it.
+    /// Returns the key as clients know it.
     #[must_use]
     pub fn name(&self) -> &Bytes {
         &self.0.name
@@ -138,7 +138,7 @@ impl Key {
         &self.0.stored
     }
 
-    /// A context of it, as clients are given it.
+    /// Seals a context of this key, in the form that clients are given.
     #[must_use]
     pub fn seal(&self, seal: &ContextSeal, context: &Context, is_partial: bool) -> SealedContext {
         seal.seal_in((self.0.bucket.id, self.0.stored.bucket()), &self.0.name, context, is_partial)
@@ -171,7 +171,7 @@ impl Ord for Key {
     }
 }
 
-/// What all keys of one bucket in one partition begin with.
+/// Returns the prefix of all storage keys of one bucket in one partition.
 #[must_use]
 pub fn prefix(partition: PartitionId, bucket: BucketId) -> [u8; PREFIX_BYTES] {
     let mut prefix = [0; PREFIX_BYTES];
@@ -201,7 +201,7 @@ pub fn after_prefix(prefix: &[u8]) -> Option<Vec<u8>> {
     Some(bound)
 }
 
-/// What one bucket has in one partition.
+/// The keys of one bucket in one partition.
 pub type StoredPart = (BucketId, PartitionId);
 
 #[cfg(test)]

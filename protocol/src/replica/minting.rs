@@ -30,14 +30,14 @@ use crate::version::hlc::Hlc;
 use crate::version::siblings::Writer;
 use crate::{Actor, Body, Context, Defect, Dot, KeyEpoch, OpId, Options, Siblings};
 
-/// What a write has seen, and so what it replaces.
+/// The versions that a write has seen, and so replaces.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Seen {
-    /// What the client read.
+    /// The write has seen the context that the client read.
     Context(Context),
     /// No context given: whatever the coordinating replica has seen or found.
     Blind,
-    /// Nothing, on purpose: every other version stays as a sibling.
+    /// The write has seen nothing, on purpose: every other version stays as a sibling.
     Nothing,
     /// A context that may have the dot of a removal from a collection, without the dots that were removed. A replica
     /// must not take the one without the others. So the coordinator must have seen it all, and sends its whole state.
@@ -59,9 +59,9 @@ impl Seen {
 /// A write that still lacks its dot.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Mint {
-    /// What it replaces.
+    /// The versions that the write replaces.
     pub seen: Seen,
-    /// What it puts.
+    /// The value or tombstone that the write puts.
     pub body: Body,
     /// The client's operation.
     pub op: Option<OpId>,
@@ -71,20 +71,20 @@ pub struct Mint {
     pub siblings_max: usize,
     /// The key may hold counts that merge.
     pub may_count: bool,
-    /// What it does instead of putting `body`.
+    /// An edit that the write applies in place of putting `body`.
     pub edit: Option<Box<Edit>>,
-    /// What its coordinator knows beside its own record.
+    /// The coordinator's knowledge for this write, beside its own record.
     pub basis: Box<Basis>,
 }
 
-/// What a coordinator knows for a write, beside its own record.
+/// A coordinator's knowledge for a write, beside its own record.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Basis {
-    /// What the read before the write has found on the replicas.
+    /// The versions that the read before the write has found on the replicas.
     pub found: Option<Siblings>,
-    /// What the session of a blind write has seen.
+    /// The context that the session of a blind write has seen.
     pub session: Context,
-    /// The dot that was announced for it.
+    /// The dot that was announced for the write.
     pub dot: Option<Dot>,
     /// Earlier dots of the same series that no write has used. Left as gaps, they would make contexts grow.
     pub unused: Vec<Dot>,
@@ -92,12 +92,12 @@ pub struct Basis {
     pub retry: Option<Retry>,
 }
 
-/// What the replicas have told a retry.
+/// The replicas' information about the other attempts of a retried write.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Retry {
     /// The dots that were announced for other attempts. None of them can begin any more.
     pub earlier: Vec<Dot>,
-    /// Every attempt that has stored anything is among them.
+    /// Whether `earlier` includes every attempt that has stored anything.
     pub is_complete: bool,
 }
 
@@ -119,9 +119,9 @@ impl Basis {
 pub struct Edit {
     /// The change.
     pub command: Command,
-    /// When it was first sent, if an earlier attempt may have been applied.
+    /// When the edit was first sent, if an earlier attempt may have been applied.
     pub first_try: Option<Hlc>,
-    /// What has expired by this time is removed first, in milliseconds since 1970.
+    /// The current time, in milliseconds since 1970. Data that has expired by this time is removed first.
     pub now_ms: u64,
 }
 
@@ -130,11 +130,11 @@ pub struct Edit {
 pub struct Minted {
     /// The new version's name.
     pub dot: Dot,
-    /// Its stamp. None for a retry that only writes back what it has found.
+    /// The write's stamp. `None` for a retry that only writes back the versions that it has found.
     pub hlc: Option<Hlc>,
-    /// It is a retried command that has spared what is newer than its first attempt.
+    /// Whether the write is a retried command that has spared the data that is newer than its first attempt.
     pub is_retry: bool,
-    /// The write as every replica merges it.
+    /// The write, in the form in which every replica merges it.
     pub delta: Siblings,
     /// The context for its client: what it had seen, and itself.
     pub context: Context,
@@ -151,13 +151,13 @@ pub struct Minted {
 pub struct TooManySiblings {
     /// Most live versions the bucket allows.
     pub siblings_max: usize,
-    /// What a write must have seen to replace all that is there.
+    /// The context that a write needs to replace all existing versions.
     pub context: Context,
     /// See [`Seen::Partial`].
     pub is_partial: bool,
 }
 
-/// True when [`mint`] will need a fresh key epoch for this record, at a node that its peers have accepted.
+/// Whether [`mint`] will need a fresh key epoch for this record, at a node that its peers have accepted.
 #[must_use]
 pub fn needs_fresh_epoch(record: &KeyRecord, epoch_floor: KeyEpoch, options: Options) -> bool {
     match record.own {
@@ -208,11 +208,12 @@ pub fn mint(
     Ok(minted)
 }
 
-/// One write at its coordinator.
+/// The state of one write while its coordinator mints it.
 struct Minting<'a> {
     /// The versions in the coordinator's record.
     stored: &'a Siblings,
-    /// The same with what was found. Values may be missing if the write replaces them all.
+    /// The stored versions, merged with those that the first round found. Values may be missing if the write replaces
+    /// them all.
     held: Siblings,
     mint: &'a Mint,
     writer: Writer,

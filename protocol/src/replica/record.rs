@@ -22,13 +22,13 @@ use crate::version::siblings::Siblings;
 /// The last dot this node gave out for a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct OwnDots {
-    /// Its key epoch.
+    /// The key epoch of this node's dots for the key.
     pub epoch: KeyEpoch,
     /// The last number given out in that key epoch.
     pub n: u64,
 }
 
-/// One key on one replica.
+/// The durable record of one key on one replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct KeyRecord {
     /// Where this node's own dots for the key stand; absent when it never gave one out, or forgot.
@@ -47,14 +47,14 @@ impl KeyRecord {
         self.own.is_none() && self.eventual.is_empty() && self.paxos == PaxosRecord::default()
     }
 
-    /// The roots of the trees that it needs. The replica stores all their pages.
+    /// Returns the roots of the trees that the record needs. The replica stores all pages of those trees.
     pub fn roots(&self) -> impl Iterator<Item = &Root> {
         self.eventual
             .roots()
             .chain(self.paxos.accepted.iter().flat_map(|accepted| accepted.state.versions()).flat_map(Siblings::roots))
     }
 
-    /// Whether it has a collection in pages.
+    /// Whether the record has a collection in pages.
     #[must_use]
     pub fn is_paged(&self) -> bool {
         self.eventual.is_paged()
@@ -126,22 +126,22 @@ impl KeyRecord {
     }
 }
 
-/// What this node is to a partition.
+/// This node's role for a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Role {
-    /// On the partition's preference list: its copies count.
+    /// The node is on the partition's preference list, so its copies count.
     Home,
-    /// On the list, but it has lost its data. It stores writes, but answers no read and gives no promise until it has
-    /// pulled everything from the other replicas.
+    /// The node is on the preference list, but has lost its data. The node stores writes, but answers no read and gives
+    /// no promise until it has pulled everything from the other replicas.
     Refilling,
-    /// It was on the list. The new replicas can read its data, but it accepts no writes.
+    /// The node was on the preference list. The new replicas can read its data, but the node accepts no writes.
     Leaving,
-    /// Not on the list: it may keep hints for those that are, and never counts.
+    /// The node is not on the preference list. It may keep hints for the listed replicas, and never counts.
     Stranger,
 }
 
 impl Role {
-    /// Whether it is on the partition's preference list.
+    /// Whether a node with this role is on the partition's preference list.
     #[must_use]
     pub fn is_listed(self) -> bool {
         matches!(self, Self::Home | Self::Refilling)
@@ -155,7 +155,7 @@ pub struct PartitionRecord {
     pub epoch: RingEpoch,
     /// The ring epoch at which the partition's replicas last changed.
     pub since: RingEpoch,
-    /// What the replica is to the partition at that epoch.
+    /// The replica's role for the partition at that epoch.
     pub role: Role,
     /// Which writes the key's bucket takes.
     pub write_mode: WriteMode,
@@ -181,7 +181,7 @@ pub enum WriteMode {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is not a write mode; write mixed or lin_only")]
 pub struct InvalidWriteMode {
-    /// What was written.
+    /// The text that was given as a write mode.
     pub text: String,
 }
 

@@ -18,23 +18,25 @@ use crate::{Options, Siblings};
 /// Most entries of a piece. Each may rewrite two paths of pages.
 pub const PIECE_ENTRIES_MAX: usize = 2 * COMMAND_ENTRIES_MAX;
 
-/// What a bulk transaction has beside its keys.
+/// The parts of a bulk transaction beside its keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Bulk {
-    /// It commits only if these still hold, but for its own keys.
+    /// Key listings that must still hold for the transaction to commit, except for changes to the transaction's own
+    /// keys.
     pub listings: Vec<Arc<Listing>>,
-    /// And only if these further keys, as its client names them, still have their tokens. They do not vote.
+    /// Further keys, as the client names them, that must still have these tokens for the transaction to commit. These
+    /// keys do not vote.
     pub reads: Vec<(KeyName, Token)>,
-    /// Keys, as its client names them, that become a copy before their commands are applied.
+    /// Keys, as the client names them, that become a copy of their source before their commands are applied.
     pub copies: Vec<(KeyName, Source)>,
 }
 
 /// A collection to copy. The transaction must check the token of this version: its vote then keeps the pages.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Source {
-    /// Its key, in its keyspace.
+    /// The source's key, in its keyspace.
     pub key: KeyName,
-    /// Its kind.
+    /// The kind of the source's collection.
     pub kind: Kind,
     /// The version.
     pub version: Siblings,

@@ -25,25 +25,26 @@ pub struct KeyNames {
     role: Role,
 }
 
-/// What the key that keeps a list is to its transaction.
+/// The role in its transaction of the key that keeps a key list.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Role {
-    /// One of several that all have the whole list.
+    /// The key is one of several keys that all have the whole list.
     Peer,
     /// The first key of a bulk transaction. It has the whole list, and records the outcome first.
     Primary,
-    /// Any other key of a bulk transaction over these keyspaces. Its list is the primary key and itself.
+    /// The key belongs to a bulk transaction over these keyspaces, and is not the primary key. Its list is the primary
+    /// key and itself.
     Secondary(Vec<BucketId>),
 }
 
 impl KeyNames {
-    /// The role of the key that keeps it.
+    /// Returns the role of the key that keeps this list.
     #[must_use]
     pub fn role(&self) -> &Role {
         &self.role
     }
 
-    /// The same list for a key of this role.
+    /// Returns the list as a key of `role` keeps it.
     #[must_use]
     pub fn kept_by(self, role: Role) -> Self {
         Self { role, ..self }
@@ -71,18 +72,18 @@ impl KeyNames {
         self.keys.len()
     }
 
-    /// Most bytes that they take on disk and wire.
+    /// Returns the most bytes that the key names take on disk and on the wire.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.names.len() + 8 * (self.count() + self.keyspaces().len())
     }
 
-    /// All of them. They share the buffer.
+    /// Iterates over all key names. The names share the list's buffer.
     pub fn iter(&self) -> impl Iterator<Item = KeyName> {
         self.borrowed().map(|Borrowed { bucket, key }| KeyName { bucket, key: self.names.slice_ref(key) })
     }
 
-    /// The same as a list.
+    /// Returns all key names in a vector.
     #[must_use]
     pub fn to_vec(&self) -> Vec<KeyName> {
         self.iter().collect()

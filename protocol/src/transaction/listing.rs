@@ -25,23 +25,24 @@ pub struct KeyRange {
     pub prefix: Bytes,
 }
 
-/// What a majority of the replicas has shown of a range.
+/// The keys of a range, as a majority of the replicas has shown them.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Listing {
     /// The range.
     pub range: KeyRange,
-    /// Its keys that have a record.
+    /// The keys of the range that have a record.
     pub keys: BTreeMap<Bytes, Listed>,
 }
 
 /// The version of a key, in short.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Listed {
-    /// Whether it has a value.
+    /// Whether the key has a value.
     pub exists: bool,
-    /// It has only [hidden](crate::Siblings::is_hidden) values, and counts as absent.
+    /// Whether the key has only [hidden](crate::Siblings::is_hidden) values, and so counts as absent.
     pub is_hidden: bool,
-    /// Its newest Paxos register has at most one dot, as after its end. So it has not both created and deleted it.
+    /// Whether the key's newest Paxos register has at most one dot, as after its end. If so, the key was not created
+    /// and then deleted in that register.
     is_idle: bool,
     /// Digests of the dots of nodes, and of those of Paxos.
     eventual: u64,
@@ -49,10 +50,10 @@ pub struct Listed {
 }
 
 impl Listed {
-    /// About how much memory it takes in a listing, without its key's bytes.
+    /// The approximate memory that one key takes in a listing, without the key's own bytes.
     pub const BYTES: usize = 96;
 
-    /// Of a key that has seen so much.
+    /// Summarises a key from its version vector.
     #[must_use]
     pub fn new(context: &Context, exists: bool) -> Self {
         let (mut listed, mut newest) = (Self { exists, ..Self::default() }, None);
@@ -90,7 +91,7 @@ impl Listing {
         self.keys.iter().filter(|(_, listed)| listed.exists).map(|(key, _)| key)
     }
 
-    /// About how much memory it takes.
+    /// Returns about how much memory the listing takes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.keys.keys().map(|key| key.len() + Listed::BYTES).sum()
@@ -103,7 +104,7 @@ mod tests {
     use crate::Dot;
     use crate::paxos::Ballot;
 
-    /// One key, with the number of changes in each of its registers.
+    /// Returns a listing of one key, given the number of changes in each of the key's registers.
     fn listing(changes: &[u64], exists: bool) -> Listing {
         let mut context = Context::empty();
         for (counter, n) in (1..).zip(changes) {

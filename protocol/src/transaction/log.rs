@@ -55,7 +55,7 @@ const DELETED_MAX: u64 = 256;
 /// No position is as high, so that sums of them fit.
 const POSITION_MAX: u64 = 1 << 62;
 
-/// What the value of a log begins with.
+/// The bytes with which the value of a log begins.
 const MAGIC: &[u8] = b"\0quorate-log\0";
 
 /// A function of the tail of a log.
@@ -67,7 +67,7 @@ pub enum LogChange {
     Trim(u64),
     /// Records a compaction. Its result is the position of the first entry that is left in the tail.
     Tidied {
-        /// Which log: the key may hold another one by now.
+        /// The id of the log, because the key may hold another log by now.
         id: Token,
         /// The entries before this position are in chunks.
         copied: u64,
@@ -104,7 +104,7 @@ impl Tail {
         [tail.deleted, tail.first, tail.start].iter().all(|position| *position < POSITION_MAX).then_some(tail)
     }
 
-    /// Encodes it as a value.
+    /// Encodes the tail as a value.
     #[must_use]
     pub fn value(&self) -> Bytes {
         postcard::to_extend(self, MAGIC.to_vec()).expect("numbers and bytes can be encoded").into()
@@ -171,7 +171,7 @@ impl Tail {
 }
 
 impl LogChange {
-    /// The value after it; `None` if it stays. The key has the version `token`.
+    /// Returns the key's value after this change, or `None` if the value stays. The key has the version `token`.
     pub(crate) fn applied(&self, value: Option<&Bytes>, token: Token) -> Result<Option<Bytes>, Inapplicable> {
         let mut tail = match (value, self) {
             (Some(value), _) => Tail::of(value).ok_or(Inapplicable::NotALog)?,
@@ -197,7 +197,7 @@ impl LogChange {
         Ok((Some(&next) != value).then_some(next))
     }
 
-    /// Its result, given the value after it.
+    /// Returns the result of this change, given the key's value after the change.
     pub(crate) fn result(&self, value: &[u8]) -> u64 {
         let tail = Tail::of(value).unwrap_or_default();
         match self {
@@ -275,7 +275,8 @@ pub async fn read<E, F: Future<Output = Result<Vec<Bytes>, E>>>(
     }))
 }
 
-/// What the transaction of a consumer does to the key of its position, which it has read at the version `read`.
+/// Returns the part of a consumer's transaction for the key that holds the consumer's position. The consumer has read
+/// that key at the version `read`.
 #[must_use]
 pub fn consumed(read: Token, next: u64, options: Options) -> Part {
     let expect = (!options.has(Defect::OffsetNotCompared)).then_some(Expect::Token(read));

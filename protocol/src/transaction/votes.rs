@@ -56,14 +56,14 @@ pub struct KeyName {
     pub key: Bytes,
 }
 
-/// What each key of a transaction knows of it: enough to finish it.
+/// A transaction as each of its keys knows it: enough to finish the transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Transaction {
-    /// Its operation id.
+    /// The transaction's operation id.
     pub id: OpId,
-    /// When it was first tried, in milliseconds since 1970. An older one goes first.
+    /// When the transaction was first tried, in milliseconds since 1970. An older transaction goes first.
     pub since_ms: u64,
-    /// All its keys, unless it is a bulk transaction and this is not its primary key.
+    /// All keys of the transaction. In a bulk transaction, only the primary key has the whole list.
     pub keys: KeyNames,
 }
 
@@ -81,25 +81,25 @@ impl Transaction {
         self.keys.count() > V18_TRANSACTION_KEYS_MAX
     }
 
-    /// Whether it is a [bulk transaction](super::bulk).
+    /// Whether this is a [bulk transaction](super::bulk).
     #[must_use]
     pub fn is_bulk(&self) -> bool {
         *self.keys.role() != Role::Peer
     }
 
-    /// Whether it goes before another one.
+    /// Whether this transaction is older than another, and so goes first.
     #[must_use]
     pub fn is_older(&self, than: &Self) -> bool {
         (self.since_ms, self.id) < (than.since_ms, than.id)
     }
 }
 
-/// What a transaction does to one key.
+/// The part of a transaction that concerns one key: a check, an update, or both.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Part {
-    /// What must hold of the key.
+    /// The condition that must hold of the key.
     pub expect: Option<Expect>,
-    /// How it is changed.
+    /// The change to the key.
     pub update: Option<Update>,
 }
 
@@ -112,9 +112,9 @@ pub enum Update {
     Modify(Function),
     /// Does this, unless the key was changed with a greater fencing token. Since version 21.
     Fenced {
-        /// The version of a lock at which its holder took it.
+        /// The fencing token: the version of a lock at which its holder took it.
         fence: Token,
-        /// What is to happen. It has no fence of its own.
+        /// The update that the fencing token guards. This inner update has no fence of its own.
         #[serde(deserialize_with = "unfenced")]
         update: Box<Update>,
     },
@@ -140,7 +140,7 @@ impl Part {
         *self == Self::default()
     }
 
-    /// Its commands, if it edits a collection.
+    /// Returns the part's commands, if the part edits a collection.
     #[must_use]
     pub fn commands(&self) -> &[Command] {
         if let Some(Function::Edit(commands)) = self.update.as_ref().and_then(Update::function) {
@@ -150,7 +150,7 @@ impl Part {
         }
     }
 
-    /// The values that it carries.
+    /// Returns the values that the part carries.
     pub fn values(&self) -> impl Iterator<Item = &Bytes> {
         let expected = if let Some(Expect::Value(value)) = &self.expect { Some(value) } else { None };
         expected.into_iter().chain(self.update.iter().flat_map(Update::values))
@@ -158,19 +158,19 @@ impl Part {
 }
 
 impl Update {
-    /// The values that it carries.
+    /// Returns the values that the update carries.
     pub fn values(&self) -> impl Iterator<Item = &Bytes> {
         self.body().and_then(Body::value).into_iter().chain(self.function().into_iter().flat_map(Function::values))
     }
 
-    /// The same update, guarded by a fencing token.
+    /// Returns the update, guarded by a fencing token.
     #[must_use]
     pub fn fenced(self, fence: Token) -> Self {
         let update = if let Self::Fenced { update, .. } = self { update } else { Box::new(self) };
         Self::Fenced { fence, update }
     }
 
-    /// What it puts, if it is a put or a delete.
+    /// Returns the body that the update writes, if the update is a put or a delete.
     #[must_use]
     pub fn body(&self) -> Option<&Body> {
         match self {
@@ -180,7 +180,7 @@ impl Update {
         }
     }
 
-    /// Its function, if it has one.
+    /// Returns the update's function, if there is one.
     #[must_use]
     pub fn function(&self) -> Option<&Function> {
         match self {
@@ -190,7 +190,8 @@ impl Update {
         }
     }
 
-    /// The same update, which also makes the key expire at `at_ms`, or never. See [`Function::until`].
+    /// Returns an update that does the same, and also makes the key expire at `at_ms`, or never. See
+    /// [`Function::until`].
     #[must_use]
     pub fn until(self, at_ms: Option<u64>) -> Option<Self> {
         Some(match self {
@@ -212,13 +213,13 @@ impl Update {
 /// A key's yes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Vote {
-    /// The transaction that it is for.
+    /// The transaction that the vote is for.
     pub transaction: Arc<Transaction>,
-    /// When it was given.
+    /// When the vote was given.
     pub hlc: Hlc,
     /// The key's version after the commit.
     pub token: Token,
-    /// What the function returns.
+    /// The result of the function that the transaction applies to this key.
     pub result: Option<Bytes>,
     /// How far the transaction has come here.
     pub stage: Stage,
@@ -227,17 +228,17 @@ pub struct Vote {
 /// How far a transaction has come at a key that has voted yes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Stage {
-    /// It holds the key and does not change it.
+    /// The transaction holds the key, and does not change it.
     Reads,
-    /// It holds the key, to change it so.
+    /// The transaction holds the key, and will change it by this update.
     Writes(Update),
-    /// It is committed. Its other keys may not know that yet.
+    /// The transaction is committed. Its other keys may not know that yet.
     Committed,
-    /// It holds the key, and builds its next version.
+    /// The transaction holds the key, and is building the key's next version.
     Staged {
-        /// How many pieces of commands it has applied.
+        /// The number of pieces of commands that the transaction has applied.
         pieces: u32,
-        /// None while they have changed nothing.
+        /// The staged version. `None` while the commands have changed nothing.
         version: Option<Siblings>,
     },
 }
@@ -249,7 +250,7 @@ impl Vote {
         self.stage != Stage::Committed
     }
 
-    /// Whether it does so to change it.
+    /// Whether the vote's transaction holds the key in order to change it.
     #[must_use]
     pub fn writes(&self) -> bool {
         matches!(self.stage, Stage::Writes(_) | Stage::Staged { .. })
@@ -314,7 +315,7 @@ impl Vote {
 pub struct Votes(#[serde(deserialize_with = "at_most::<_, _, VOTES_MAX>")] Vec<Arc<Vote>>);
 
 impl Votes {
-    /// All of them.
+    /// Iterates over all votes.
     pub fn iter(&self) -> impl Iterator<Item = &Vote> {
         self.0.iter().map(Arc::as_ref)
     }
@@ -331,7 +332,8 @@ impl Votes {
         self.iter().any(Vote::holds)
     }
 
-    /// Whether one does so to change it: it may be committed already, and the key's versions out of date.
+    /// Whether some transaction holds the key in order to change it. That transaction may be committed already, and the
+    /// key's versions out of date.
     #[must_use]
     pub fn has_writer(&self) -> bool {
         self.iter().any(Vote::writes)
@@ -359,7 +361,7 @@ impl Votes {
         self.iter().filter(move |vote| is_full || vote.holds())
     }
 
-    /// Most bytes that they take on disk and wire.
+    /// Returns the most bytes that the votes take on disk and on the wire.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.iter().map(Vote::bytes).sum()
@@ -379,7 +381,7 @@ impl Votes {
     }
 }
 
-/// What an operation must know of its round to tell whether it waits.
+/// The facts about a round that decide whether an operation has to wait.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RoundStatus {
     /// The state lacks an eventual version, or has a value that has expired, because the key is held or just was.

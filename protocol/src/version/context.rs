@@ -30,7 +30,7 @@ pub enum Actor {
     Node {
         /// The node.
         node: NodeId,
-        /// Its key epoch.
+        /// The key epoch under which the node counts its dots.
         epoch: KeyEpoch,
     },
     /// A key's Paxos register, by the ballot at which it began: a register that begins again issues other dots.
@@ -49,14 +49,14 @@ impl fmt::Display for Actor {
 /// The name of one eventual write: the `n`th that its actor gave out for the key. Never given out twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Dot {
-    /// Its issuer.
+    /// The actor that issued the dot.
     pub actor: Actor,
     /// Counts from 1.
     pub n: u64,
 }
 
 impl Dot {
-    /// Whether its coordinator has [announced](crate::quorum::announce) it before the write.
+    /// Whether the coordinator has [announced](crate::quorum::announce) this dot before the write.
     #[doc(hidden)]
     #[must_use]
     pub fn is_announced(self) -> bool {
@@ -70,7 +70,8 @@ impl fmt::Display for Dot {
     }
 }
 
-/// For each actor, the highest `n` such that all its dots up to `n` are contained. Actors without dots are absent.
+/// A version vector: for each actor, the highest `n` such that all the actor's dots up to `n` are contained. Actors
+/// without dots are absent.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct VersionVector(SortedMap<Actor, u64>);
@@ -127,20 +128,20 @@ impl Context {
         Self::default()
     }
 
-    /// True when it contains no dot.
+    /// Whether the context contains no dot.
     #[must_use]
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.vector.0.is_empty() && self.cloud.is_empty()
     }
 
-    /// True when `dot` is in the set.
+    /// Whether the context contains `dot`.
     #[must_use]
     pub fn covers(&self, dot: Dot) -> bool {
         dot.n <= self.vector.at(dot.actor) || self.cloud.contains(&dot)
     }
 
-    /// True when every dot of `other` is in the set.
+    /// Whether the context contains every dot of `other`.
     #[must_use]
     pub fn includes(&self, other: &Self) -> bool {
         // The dot above our vector is in no cloud of ours, so the contiguous parts compare alone.
@@ -148,7 +149,7 @@ impl Context {
             && (other.cloud.is_empty() || other.cloud.iter().all(|dot| self.covers(*dot)))
     }
 
-    /// True when it has `first` and the following dots of its actor, up to the number `last`.
+    /// Whether the context contains `first` and the following dots of the same actor, up to the number `last`.
     pub(crate) fn covers_all(&self, first: Dot, last: u64) -> bool {
         let above = first.n.max(self.vector.at(first.actor) + 1);
         (above..=last).all(|n| self.cloud.contains(&Dot { n, ..first }))
@@ -168,7 +169,7 @@ impl Context {
         (!self.covers_all(first, last)).then_some((Dot { n, ..first }, last))
     }
 
-    /// True when the two sets have a dot in common.
+    /// Whether the two contexts have a dot in common.
     pub(crate) fn meets(&self, other: &Self) -> bool {
         self.common_spans(other).next().is_some()
     }
@@ -190,14 +191,14 @@ impl Context {
         self.compact(actor);
     }
 
-    /// The same set with `dot` added.
+    /// Returns the context with `dot` added.
     #[must_use]
     pub fn with(mut self, dot: Dot) -> Self {
         self.insert(dot);
         self
     }
 
-    /// The same set without `dot`.
+    /// Returns the context without `dot`.
     ///
     /// Costs one exception for each later dot of the same actor.
     #[must_use]
@@ -236,7 +237,8 @@ impl Context {
         self
     }
 
-    /// What `other` needs to contain this set too. It depends on their union only, and is empty if nothing is needed.
+    /// Returns the dots that `other` needs in order to contain this context too. The result depends only on the union
+    /// of the two, and is empty if nothing is needed.
     pub(crate) fn beyond(&self, other: &Self) -> Self {
         if other.includes(self) {
             return Self::empty();
@@ -268,7 +270,7 @@ impl Context {
         self.vector.0.values().sum::<u64>() + self.cloud.len() as u64
     }
 
-    /// Most bytes that it takes on disk and wire.
+    /// Returns the most bytes that the context takes on disk and on the wire.
     #[must_use]
     #[inline]
     pub fn bytes(&self) -> usize {
@@ -305,14 +307,14 @@ impl Context {
         vector.chain(self.cloud.iter().map(|dot| (*dot, dot.n)))
     }
 
-    /// The same set without the dots of some actors.
+    /// Returns the context without the dots of the actors for which `left_out` holds.
     #[must_use]
     pub fn without_actors(&self, left_out: impl Fn(Actor) -> bool) -> Self {
         let left_out = self.actors().into_iter().filter(|actor| left_out(*actor));
         left_out.fold(self.clone(), Self::forgetting)
     }
 
-    /// The same set without any dot of `actor`.
+    /// Returns the context without any dot of `actor`.
     fn forgetting(mut self, actor: Actor) -> Self {
         self.vector.0.remove(&actor);
         self.cloud.retain(|dot| dot.actor != actor);

@@ -63,7 +63,7 @@ pub struct TooFarAhead {
 /// The highest stamp given out or followed so far.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct HybridClock {
-    /// That stamp.
+    /// The highest stamp that the clock has given out or followed.
     pub highest: Hlc,
 }
 
@@ -106,7 +106,8 @@ impl HybridClock {
 pub struct MajorityTime {
     /// The least and the most that each other member's clock shows, less the ticks, in milliseconds.
     others: BTreeMap<NodeId, [i64; 2]>,
-    /// Each kind of bound in order. Sorting them at each heartbeat would grow with the square of the members.
+    /// The lower bounds and the upper bounds, each kept sorted. The cost of sorting them at each heartbeat would grow
+    /// with the square of the number of members.
     sorted: [Vec<i64>; 2],
 }
 
@@ -142,7 +143,7 @@ impl MajorityTime {
         }
     }
 
-    /// What these readings say of the time.
+    /// Estimates the time from the readings of the other members' clocks.
     #[must_use]
     pub fn estimate(&self) -> TimeEstimate {
         let ([least, most], count) = (&self.sorted, self.others.len());

@@ -1,4 +1,4 @@
-//! Sealed contexts, as clients hold them: opaque, bound to one key, and authenticated.
+//! Sealed contexts: the form in which clients hold a context. It is opaque, bound to one key, and authenticated.
 //!
 //! **Promise.** A context that [`ContextSeal::open`] accepts was given out by this cluster for this very bucket and
 //! key. A forged or misapplied context would delete data, so it is refused instead.
@@ -28,7 +28,7 @@ const TAG_BYTES: usize = 16;
 const HEADER_BYTES: usize = 1 + TAG_BYTES;
 const KEY_DOMAIN: &str = "quorate 2026 context seal";
 
-/// A context as its holder sees it: bytes without meaning. Obtained from answers only.
+/// A context as a client holds it: opaque bytes, which are obtained from answers only.
 #[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct SealedContext(bytes::Bytes);
@@ -102,7 +102,7 @@ impl ContextSeal {
         self.seal_in((bucket, bucket), key, context, false)
     }
 
-    /// The same in a bucket that may have been cleared.
+    /// Seals a context of `key`, in a bucket that may have been cleared and so has its own keyspace.
     #[must_use]
     pub fn seal_in(
         &self,
@@ -132,7 +132,7 @@ impl ContextSeal {
         self.open_with_keyspace(bucket, key, sealed).map(|(context, _)| context)
     }
 
-    /// The same, with the keyspace in which it was sealed.
+    /// Opens a sealed context, and also returns the keyspace in which the context was sealed.
     ///
     /// # Errors
     /// As for [`ContextSeal::open`].

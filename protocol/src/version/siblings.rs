@@ -61,7 +61,7 @@ use crate::version::hlc::Hlc;
 use crate::version::sorted::SortedMap;
 use crate::{Defect, Options};
 
-/// What a write put there.
+/// The content of a version: a value or a tombstone.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Body {
     /// The value's bytes.
@@ -72,10 +72,10 @@ pub enum Body {
     Expiring {
         /// The value's bytes.
         value: Bytes,
-        /// When it expires, in milliseconds since 1970. The same on all replicas.
+        /// When the value expires, in milliseconds since 1970. This time is the same on all replicas.
         at_ms: u64,
     },
-    /// A value whose writer said what kind it is.
+    /// A value with a media type.
     Typed(Box<Typed>),
 }
 
@@ -97,7 +97,7 @@ impl Body {
         }
     }
 
-    /// The same value with this media type, or with none.
+    /// Returns the body with this media type, or with none.
     #[must_use]
     pub fn typed(self, media_type: Option<MediaType>) -> Self {
         let (Some(value), expires_ms) = (self.value().cloned(), self.expires_ms()) else { return self };
@@ -107,7 +107,7 @@ impl Body {
         }
     }
 
-    /// The same value, expiring at this time, or never.
+    /// Returns the body with its expiry set to `at_ms`, or to never.
     #[must_use]
     pub fn expiring(&self, at_ms: Option<u64>) -> Self {
         let body = self.value().map_or(Self::Tombstone, |value| Self::until(value.clone(), at_ms));
@@ -120,7 +120,7 @@ impl Body {
         Self::until(value, self.expires_ms()).typed(self.media_type().cloned())
     }
 
-    /// What kind the value is, if its writer said so.
+    /// Returns the value's media type, if the writer gave one.
     #[must_use]
     pub fn media_type(&self) -> Option<&MediaType> {
         if let Self::Typed(typed) = self { Some(&typed.media_type) } else { None }
@@ -136,7 +136,7 @@ impl Body {
         }
     }
 
-    /// When the value expires, in milliseconds since 1970, if it does.
+    /// Returns when the value expires, in milliseconds since 1970, if it expires.
     #[must_use]
     pub fn expires_ms(&self) -> Option<u64> {
         match self {
@@ -147,7 +147,7 @@ impl Body {
     }
 }
 
-/// One write's result: what it put, when, and for which operation.
+/// The version that one write created: its body, its time, and its operation.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Version {
     /// The value, or that there is none.
@@ -172,19 +172,19 @@ impl Version {
 
 /// The set of concurrent versions of a key, with the context of everything ever merged into it.
 ///
-/// Copies share their memory until one of them changes.
+/// Clones of a sibling set share their memory until one clone changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(try_from = "Content")]
 pub struct Siblings(Arc<Content>);
 
-/// What a sibling set holds, possibly not yet validated.
+/// The content of a sibling set, possibly not yet validated.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Deserialize)]
 #[serde(from = "encoding::Decoded")]
 struct Content {
     known: Known,
     live: SortedMap<Dot, Version>,
     places: Places,
-    /// With it, `places` has no entries of collections.
+    /// The collection entries that lie in pages. If this is set, `places` has no entries of collections.
     paged: Option<Box<Paged>>,
 }
 
@@ -217,7 +217,7 @@ impl Siblings {
         Self(Arc::new(Content { known, live, ..Content::default() }))
     }
 
-    /// All but the versions. Not to be merged: it says that they were replaced.
+    /// Returns the set without its versions. Never merge the result: it says that the versions were replaced.
     #[must_use]
     pub fn without_versions(&self) -> Self {
         self.with_live([])
@@ -239,26 +239,27 @@ impl Siblings {
         }))
     }
 
-    /// All dots ever merged in.
+    /// Returns the context: all dots ever merged into the set.
     #[must_use]
     pub fn context(&self) -> &Context {
         &self.0.known.seen
     }
 
-    /// The context, and what single CRDT fields have seen beyond it.
+    /// Returns the context, and the dots that single CRDT fields have seen beyond the context.
     #[must_use]
     pub fn known(&self) -> &Known {
         &self.0.known
     }
 
-    /// Whether it has nothing but versions: no entry of a collection, no count, and no trace of either.
+    /// Whether the set has nothing but versions: no entry of a collection, no count, and no trace of either.
     #[must_use]
     #[inline]
     pub fn is_plain(&self) -> bool {
         self.0.places.is_empty() && self.0.known.ahead.is_empty() && self.0.paged.is_none()
     }
 
-    /// The dots of what it holds beside versions. Of entries in pages, only the first and the last of each actor.
+    /// Returns the dots of the entries and counts that the set holds beside versions. For entries in pages, only the
+    /// first and the last dot of each actor are returned.
     pub fn item_dots(&self) -> impl Iterator<Item = Dot> {
         self.0.places.iter().map(|(_, (dot, _), _)| *dot).chain(self.paged_dots(|_| true))
     }
@@ -328,7 +329,7 @@ impl Siblings {
         self.0.live.len() + self.0.places.0.len() + self.0.known.ahead.len()
     }
 
-    /// Most bytes that it takes on disk and wire.
+    /// Returns the most bytes that the set takes on disk and on the wire.
     #[must_use]
     pub fn bytes(&self) -> usize {
         /// A dot, a stamp, an operation id, the length of a value and when it expires.
@@ -346,7 +347,8 @@ impl Siblings {
         values.sum::<usize>() + rest + 6
     }
 
-    /// The same dots and context without any value: what a writer needs to count on, not what a reader is shown.
+    /// Returns the set's dots and context without any value. A writer needs this outline to go on counting; it is not
+    /// for showing to a reader.
     #[must_use]
     pub fn outline(&self) -> Self {
         let bare = |version: &Version| Version { body: Body::Tombstone, op: None, ..version.clone() };
@@ -354,7 +356,8 @@ impl Siblings {
         Self(Arc::new(Content { known: self.0.known.clone(), live, ..Content::default() }))
     }
 
-    /// The same context without the values under some dots. Those of values in pages are `paged`.
+    /// Returns the set with the same context, but without the values whose dots are `left_out`. `paged` has the dots of
+    /// the values to drop from pages.
     #[must_use]
     pub fn without_values_of(&self, left_out: impl Fn(Dot) -> bool, paged: &Context) -> Self {
         let stays = |(dot, version): &(Dot, &Version)| version.value().is_none() || !left_out(*dot);
@@ -380,13 +383,13 @@ impl Siblings {
         self.live().any(|(_, version)| version.value().is_some()) || self.0.shown().next().is_some()
     }
 
-    /// When the first of its values expires, in milliseconds since 1970.
+    /// Returns when the first of the set's values expires, in milliseconds since 1970.
     #[must_use]
     pub fn expires_ms(&self) -> Option<u64> {
         self.live().filter_map(|(_, version)| version.body.expires_ms()).chain(self.0.collection_expires_ms()).min()
     }
 
-    /// When the last of its values expires that expire at all.
+    /// Returns the latest expiry among the set's values that expire at all.
     #[must_use]
     pub fn last_expires_ms(&self) -> Option<u64> {
         self.live().filter_map(|(_, version)| version.body.expires_ms()).chain(self.0.collection_expires_ms()).max()
@@ -413,7 +416,7 @@ impl Siblings {
         }
     }
 
-    /// True when nothing was ever written.
+    /// Whether nothing was ever written to the key.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.context().is_empty()
@@ -425,7 +428,7 @@ impl Siblings {
         self.0.live.keys().filter(|dot| !context.covers(**dot)).count()
     }
 
-    /// True when Paxos wrote all that is live.
+    /// Whether Paxos wrote all live versions and items.
     #[must_use]
     pub fn is_written_by_paxos(&self) -> bool {
         self.0.live.keys().copied().chain(self.item_dots()).all(|dot| matches!(dot.actor, Actor::Chain(_)))
@@ -463,7 +466,7 @@ impl Siblings {
         self.shown(false)
     }
 
-    /// The same. With `outlines`, an inline collection is its outline too.
+    /// Returns the values to show, like `visible`. With `outlines`, an inline collection is shown as its outline too.
     #[must_use]
     pub fn shown(&self, outlines: bool) -> SmallVec<[(Dot, Cow<'_, Version>); 1]> {
         if let Some((dot, version)) = self.only_value() {
@@ -498,7 +501,7 @@ impl Siblings {
         (shown.last().map_or(Body::Tombstone, |(_, version)| version.body.clone()), shown.len())
     }
 
-    /// Its value, if it holds one and nothing else.
+    /// Returns the set's value, if the set holds one value and nothing else.
     fn only_value(&self) -> Option<(Dot, &Version)> {
         self.live().next().filter(|(_, version)| self.live_count() == 1 && self.is_plain() && version.value().is_some())
     }
@@ -508,14 +511,14 @@ impl Siblings {
         Arc::make_mut(&mut self.0).known.insert(dot);
     }
 
-    /// The same for all dots of a context. Versions that it holds stay.
+    /// Adds all dots of a context as seen. Versions that the set holds stay.
     pub(crate) fn cover_all(&mut self, dots: &Context) {
         if !self.context().includes(dots) {
             Arc::make_mut(&mut self.0).known.merge(&dots.clone().into());
         }
     }
 
-    /// The same for a dot and all earlier ones of its actor. Versions that it holds stay.
+    /// Adds a dot and all earlier dots of the same actor as seen. Versions that the set holds stay.
     pub(crate) fn cover_up_to(&mut self, dot: Dot) {
         let known = &mut Arc::make_mut(&mut self.0).known;
         known.seen.insert_up_to(dot);
@@ -572,7 +575,7 @@ impl Content {
         self.knows(dot) && self.live.get(dot).is_none()
     }
 
-    /// Whether it has seen an item of `other` and holds it no more.
+    /// Whether this content has seen an item of `other`, and no longer holds that item.
     fn has_removed_of(&self, other: &Self) -> bool {
         !other.places.is_empty()
             && other.places.not_in(&self.places).any(|(place, (dot, _), _)| self.known.covers(place, *dot))
@@ -651,7 +654,7 @@ impl Content {
         Outline { kind, entries, bytes, digest }.body()
     }
 
-    /// What the newest value is, if there is one: a collection of some kind, or plain.
+    /// Returns the kind of the newest value, if there is a value: a collection of some kind, or plain.
     fn kind(&self) -> Option<Option<Kind>> {
         self.newest_value().filter(|_| !self.is_hidden()).map(|(kind, _)| kind)
     }

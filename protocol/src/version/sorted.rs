@@ -19,7 +19,7 @@ const PREALLOCATED_MAX: usize = 64;
 pub(crate) struct SortedMap<K, V>(SmallVec<[(K, V); 1]>);
 
 impl<K: Ord, V> SortedMap<K, V> {
-    /// With one entry.
+    /// Creates a map with one entry.
     pub(crate) fn of(key: K, value: V) -> Self {
         Self(SmallVec::from_buf([(key, value)]))
     }

@@ -10,7 +10,7 @@ use crate::BucketName;
 /// Longest prefix of a right, in bytes.
 const PREFIX_BYTES_MAX: usize = 128;
 
-/// What may be done. `Write` includes `Read`, and `Admin` includes all others.
+/// The kind of access that a grant allows. `Write` includes `Read`, and `Admin` includes all others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Right {
     /// Read, scan and watch keys.
@@ -28,7 +28,7 @@ pub enum Right {
 #[serde(try_from = "String", into = "String")]
 pub struct Grant {
     right: Right,
-    /// None for all.
+    /// The bucket to which the grant applies, or `None` for all buckets.
     bucket: Option<BucketName>,
     prefix: String,
 }

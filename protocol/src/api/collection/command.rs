@@ -20,17 +20,17 @@ pub enum Command {
         /// The entries, as in a [`Collection`].
         #[serde(deserialize_with = "at_most::<_, _, WORDS_MAX>")]
         words: Vec<Bytes>,
-        /// Which of them.
+        /// The condition under which each entry is put.
         only: Only,
-        /// Whether those count as new whose value changes.
+        /// Whether an entry whose value changes counts as new.
         counts_changed: bool,
     },
     /// Removes fields or members. Returns how many were there. Of a list, from cluster version 19 on, it removes the
     /// entries at these decimal indexes.
     Remove {
-        /// From what.
+        /// The kind of the collection.
         kind: Kind,
-        /// Which.
+        /// The names of the entries to remove.
         #[serde(deserialize_with = "at_most::<_, _, COMMAND_ENTRIES_MAX>")]
         names: Vec<Bytes>,
     },
@@ -42,16 +42,16 @@ pub enum Command {
         member: Bytes,
         /// How much, as a text.
         by: Bytes,
-        /// When.
+        /// The condition under which the score is changed.
         only: Only,
     },
     /// Pushes values onto a list, one after the other. Returns its length.
     Push(End, #[serde(deserialize_with = "at_most::<_, _, COMMAND_ENTRIES_MAX>")] Vec<Bytes>),
     /// Removes entries. Returns them as a [`Collection`], in the order of removal.
     Pop {
-        /// Of what.
+        /// The kind of the collection.
         kind: Kind,
-        /// At which end of a list or sorted set.
+        /// The end of a list or sorted set from which entries are popped.
         end: End,
         /// How many at most.
         count: u64,
@@ -71,7 +71,7 @@ pub enum Command {
     Take,
 }
 
-/// What is counted.
+/// The number that an increment changes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Counter {
     /// The key's value.
@@ -91,12 +91,12 @@ pub enum End {
     Back,
 }
 
-/// When an entry is put. By default always.
+/// The condition under which an entry is put. By default an entry is always put.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Only {
-    /// Only if it is there, or only if it is not.
+    /// `Some(true)` puts the entry only if it exists, and `Some(false)` only if it is absent.
     pub if_present: Option<bool>,
-    /// Only if that moves its score toward this end.
+    /// Puts the entry only if its score moves toward this end.
     pub toward: Option<End>,
 }
 
@@ -118,7 +118,7 @@ impl Command {
         Self::Put { kind, words, only: Only::default(), counts_changed: false }
     }
 
-    /// Puts these entries, or pushes them to the back.
+    /// Builds the command that puts these entries, or for a list pushes them to the back.
     #[must_use]
     pub fn adding(Collection { kind, words }: Collection) -> Self {
         if kind == Kind::List { Self::Push(End::Back, words) } else { Self::put(kind, words) }
@@ -133,8 +133,8 @@ impl Command {
         Self::AddScore { member, by: score_text(by), only: Only::default() }
     }
 
-    /// Whether it can run below `linearizable`. The others must see all that came before: two sides of a partition
-    /// would pop one entry twice.
+    /// Whether the command can run below `linearizable`. The other commands must see all earlier changes: two sides of
+    /// a network partition would pop one entry twice.
     #[must_use]
     pub fn merges(&self) -> bool {
         match self {
@@ -157,7 +157,8 @@ impl Command {
         matches!(self, Self::Put { .. } | Self::Add(..) | Self::Push(..))
     }
 
-    /// The kind of collection that it is for. None for a plain value, or if any will do.
+    /// Returns the kind of collection that the command needs. `None` if the command is for a plain value, or works on
+    /// any kind.
     #[must_use]
     pub fn kind(&self) -> Option<Kind> {
         match self {
@@ -169,7 +170,7 @@ impl Command {
         }
     }
 
-    /// The names and values that it brings.
+    /// Returns the names and values that the command carries.
     #[must_use]
     pub fn values(&self) -> &[Bytes] {
         match self {
@@ -186,12 +187,12 @@ impl Command {
         }
     }
 
-    /// How many entries it names.
+    /// Returns the number of entries that the command names.
     pub(crate) fn entries(&self) -> usize {
         self.values().len() / if let Self::Put { kind, .. } = self { kind.width() } else { 1 }
     }
 
-    /// False only for one that no honest client sends.
+    /// Whether the command is well-formed. No correct client sends a malformed command.
     pub(crate) fn is_well_formed(&self) -> bool {
         match self {
             Self::Put { kind: Kind::List, .. } => false,

@@ -10,11 +10,11 @@ const MEDIA_TYPE: &str = "application/vnd.quorate.outline+json";
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct Outline {
-    /// Its kind.
+    /// The kind of the collection.
     pub kind: Kind,
-    /// How many entries it has.
+    /// The number of entries in the collection.
     pub entries: u64,
-    /// Its size, as the limit counts it.
+    /// The collection's size in bytes, as the size limit counts it.
     pub bytes: u64,
     /// A number that changes with every change of its entries.
     pub digest: u64,

@@ -22,15 +22,16 @@ const CURSOR_BLOCK: u64 = 64;
 
 const _: () = assert!(CURSOR_RANKS + PAGED_ENTRIES_MAX / CURSOR_BLOCK < 1 << (53 - CURSOR_HASH_BITS));
 
-/// Each try to find the entry of a cursor: how many ranks before and behind its position, and most bytes of them.
+/// The tries to find the entry of a cursor. Each gives how many ranks before and after the cursor's position are
+/// searched, and the most bytes to search.
 const CURSOR_SEARCHES: [(u64, usize); 3] = [(0, usize::MAX), (128, 4 << 20), (8_192, 4 << 20)];
 
 /// A read of some entries of a collection.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Query {
-    /// What the key must hold, if anything.
+    /// The kind of collection that the key must hold, unless the key is absent.
     pub kind: Kind,
-    /// Which entries.
+    /// The entries that the query selects.
     pub select: Select,
     /// The end from which ranks count, and entries are read.
     pub from: End,
@@ -40,10 +41,10 @@ pub struct Query {
     pub count: u64,
 }
 
-/// Which entries a query means.
+/// The entries that a query selects.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Select {
-    /// Those of these fields or members that exist, in this order. `skip` and `count` refer to the names.
+    /// The existing entries with these fields or members, in this order. `skip` and `count` refer to the names.
     Named(#[serde(deserialize_with = "at_most::<_, _, QUERY_NAMES_MAX>")] Vec<Bytes>),
     /// A [`span`] of ranks. A sorted set is ranked by score, a hash and a set by name.
     Ranks(i64, i64),
@@ -55,7 +56,8 @@ pub enum Select {
     Member(Bytes),
     /// The fields or members from a [`cursor`] on, ranked by name. All of them if its entry is not found any more.
     Cursor(u64),
-    /// As `Names`, of a sorted set. But if that fits into a value, the members come by score.
+    /// The members of a sorted set in a range of names, like `Names`. But if the set fits into a value, the members
+    /// come in the order of their scores.
     Lexical(Bound<Bytes>, Bound<Bytes>),
 }
 
@@ -68,7 +70,7 @@ pub struct Found {
     pub ranks: Range<u64>,
     /// The entries, as in a [`Collection`].
     pub words: Vec<Bytes>,
-    /// If the answer was cut for its size: the `skip` and `count` of the query for the rest.
+    /// The `skip` and `count` of the query for the remaining entries, if the answer was cut because of its size.
     pub rest: Option<(u64, u64)>,
     /// Whether the collection is a hash that holds a [`stream`].
     pub is_stream: bool,
@@ -86,19 +88,19 @@ pub enum Step {
 /// The answer to a step.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Answer {
-    /// To a query.
+    /// The answer to a query.
     Found(Found),
-    /// To a command.
+    /// The answer to a command.
     Edited {
-        /// Its result.
+        /// The result of the command.
         result: Bytes,
-        /// Whether it would change anything.
+        /// Whether the command would change anything.
         has_changed: bool,
     },
 }
 
 impl Answer {
-    /// Roughly how many bytes it takes.
+    /// Returns the approximate size of the answer, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         match self {
@@ -115,7 +117,7 @@ pub fn cursor(rank: u64, name: &[u8]) -> u64 {
     position << CURSOR_HASH_BITS | (xxh3_64(name) >> (u64::BITS - CURSOR_HASH_BITS)).max(1)
 }
 
-/// What a query needs of a collection.
+/// The access to a collection's entries that a query needs.
 pub(crate) trait Index {
     fn len(&self) -> u64;
     fn fits_value(&self) -> bool;
@@ -142,19 +144,19 @@ impl Query {
         Self::new(kind, Select::Ranks(0, -1))
     }
 
-    /// Only counts the selected entries.
+    /// Makes the query only count the selected entries.
     #[must_use]
     pub fn counting(self) -> Self {
         Self { count: 0, ..self }
     }
 
-    /// Its answer for a whole collection of its kind. That is never cut.
+    /// Answers the query from a whole collection of the query's kind. The answer is never cut.
     #[must_use]
     pub fn of(&self, collection: &Collection) -> Found {
         self.answer(&Whole { ranked: collection.entries().collect(), by_name: OnceCell::new() }, usize::MAX)
     }
 
-    /// False only for one that no honest client sends.
+    /// Whether the query is well-formed. No correct client sends a malformed query.
     #[must_use]
     pub fn is_well_formed(&self) -> bool {
         let is_score = |bound: &Bound<Bytes>| match bound {

@@ -1,7 +1,8 @@
 //! Streams, as far as the store must tell them from other hashes.
 //!
-//! A hash is a stream if it has the field [`HEAD`], and its last field has a name that streams use. It refuses a
-//! command that names only other fields. So a hash command cannot damage it, but a restore can write it in pieces.
+//! A hash is a stream if it has the field [`HEAD`], and its last field has a name that streams use. A stream refuses a
+//! command that names only other fields. So a hash command cannot damage a stream, but a restore can write a stream in
+//! pieces.
 
 use bytes::Bytes;
 

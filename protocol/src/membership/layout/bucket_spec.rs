@@ -1,4 +1,5 @@
-//! A bucket as an operator describes it: its properties, and what the layout's [`Regions`] keep of it.
+//! Bucket specifications: a bucket as an operator describes it, with its properties and its settings in the layout's
+//! [`Regions`].
 
 use quorate_ring::Copies;
 use serde::{Deserialize, Serialize};
@@ -10,9 +11,10 @@ use crate::{BucketId, BucketName, BucketProperties, Scope, ScopedLevel};
 /// All settings of a bucket.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct BucketSpec {
-    /// Those that do not depend on regions.
+    /// The settings that do not depend on regions.
     pub properties: BucketProperties,
-    /// They overrule its replica count. With none, its copies may be anywhere.
+    /// The number of copies in each region, which overrules the bucket's replica count. With `None`, the copies may be
+    /// anywhere.
     pub copies: Option<Copies>,
     /// The scope of its default level.
     pub scope: Scope,
@@ -27,13 +29,13 @@ impl BucketSpec {
         Self { properties: BucketProperties::new(name, replicas, write_mode), copies, scope: Scope::Cluster }
     }
 
-    /// Its default level.
+    /// Returns the bucket's default level.
     #[must_use]
     pub fn level(&self) -> ScopedLevel {
         ScopedLevel::new(self.properties.level, self.scope)
     }
 
-    /// The options of `quorate bucket` that make it.
+    /// Returns the options of `quorate bucket` that create a bucket with these settings.
     #[must_use]
     pub fn options(&self) -> Vec<String> {
         let [count, write_mode, _level, others @ ..] = self.properties.options();
@@ -41,7 +43,8 @@ impl BucketSpec {
         [replicas, write_mode, format!("--level {}", self.level())].into_iter().chain(others).collect()
     }
 
-    /// The change that creates the bucket, or sets it. It is one of version 18 unless regions change.
+    /// Returns the layout change that creates the bucket, or sets its properties. The change is one of version 18
+    /// unless regions change.
     #[must_use]
     pub fn change(self, layout: &Layout, is_new: bool) -> LayoutChange {
         match (layout.regions.spec(&self.properties) == self, is_new) {
@@ -53,7 +56,8 @@ impl BucketSpec {
 }
 
 impl Regions {
-    /// The same for a client that speaks only `version`. It takes `within:T` for `quorum`.
+    /// Returns the regions as they are shown to a client that speaks only `version`. An old client sees `quorum` in
+    /// place of `within:T`.
     #[must_use]
     pub fn for_client_of(&self, version: crate::ProtocolVersion) -> Self {
         let mut regions = self.clone();
@@ -61,7 +65,7 @@ impl Regions {
         regions
     }
 
-    /// All settings of a bucket.
+    /// Returns all settings of a bucket.
     pub fn spec(&self, bucket: &BucketProperties) -> BucketSpec {
         let (copies, scope) = (self.copies.get(&bucket.id).cloned(), self.level(bucket).scope());
         BucketSpec { properties: bucket.clone(), copies, scope }

@@ -39,7 +39,7 @@ pub enum LayoutChange {
     Recover {
         /// The members that are gone for good.
         lost: BTreeSet<NodeId>,
-        /// By how much the ring epoch jumps: a random number.
+        /// The amount by which the ring epoch jumps: a random number.
         jump: u32,
     },
     /// The changes of members whose keys still move are taken back, and a pause ends. New members leave. Lost and
@@ -47,8 +47,8 @@ pub enum LayoutChange {
     Abort,
     /// Users or quotas change.
     Access(AccessChange),
-    /// Ring epochs go on from this one, so that fencing tokens are above those of a cluster whose data is restored. It
-    /// takes two such changes: the first announces the step, the second makes it.
+    /// Makes ring epochs go on from this one, so that fencing tokens are above those of a cluster whose data is
+    /// restored. Two of these changes are needed: the first announces the step, the second makes it.
     RaiseEpoch(RingEpoch),
     /// The cluster version rises to this one.
     Finalize(ProtocolVersion),
@@ -65,7 +65,7 @@ pub enum LayoutChange {
 }
 
 impl LayoutChange {
-    /// The first protocol version that has it.
+    /// Returns the first protocol version that has this change.
     #[must_use]
     pub fn since(&self) -> ProtocolVersion {
         match self {
@@ -86,7 +86,7 @@ impl LayoutChange {
     }
 }
 
-/// Why the layout stays as it is.
+/// Why a change of the layout is refused.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, Error)]
 pub enum LayoutRefusal {
     /// Members do not change.
@@ -116,7 +116,7 @@ pub enum LayoutRefusal {
     /// The cluster version has no change feeds. Since version 20.
     #[error("a bucket can have a change feed, or the level within:T, only after `quorate upgrade finalize`")]
     NoFeeds,
-    /// Only upon [`LayoutChange::Feed`].
+    /// The retention of a change feed is out of range. Only a [`LayoutChange::Feed`] is refused for this reason.
     #[error("a change feed keeps its entries for 1s to 366 days")]
     FeedRetention,
 }
@@ -128,11 +128,11 @@ pub enum MemberChange {
     Join {
         /// The node.
         node: NodeId,
-        /// Host and port where others reach it.
+        /// The host and port at which other nodes reach the new member.
         address: String,
-        /// Its failure domain.
+        /// The new member's failure domain.
         zone: Option<Zone>,
-        /// How much it holds beside the others.
+        /// The new member's share of the data, relative to the other members.
         weight: Weight,
     },
     /// A member gives away all that it holds, and is forgotten then.
@@ -140,7 +140,7 @@ pub enum MemberChange {
         /// The member.
         node: NodeId,
     },
-    /// A member is gone for good, with what it alone held.
+    /// A member is gone for good, with the data that it alone held.
     Lose {
         /// The member.
         node: NodeId,
@@ -159,17 +159,17 @@ pub enum MemberChange {
     Set {
         /// The member.
         node: NodeId,
-        /// Host and port where others reach it.
+        /// The host and port at which other nodes reach the member.
         address: Option<String>,
-        /// Its failure domain; `Some(None)` if it is to have none.
+        /// The member's failure domain; `Some(None)` if the member is to have none.
         zone: Option<Option<Zone>>,
-        /// How much it holds beside the others.
+        /// The member's share of the data, relative to the other members.
         weight: Option<Weight>,
     },
 }
 
 impl MemberChange {
-    /// The node that it concerns.
+    /// Returns the node that the change concerns.
     #[must_use]
     pub fn node(&self) -> NodeId {
         match self {
@@ -217,7 +217,8 @@ pub enum MemberRefusal {
         /// The member.
         node: NodeId,
     },
-    /// So many replicas of some keys are lost that the others do not know what was acknowledged.
+    /// The change would lose so many replicas of some keys that the remaining replicas do not know which writes were
+    /// acknowledged.
     #[error(
         "with {node} most copies of some keys would be lost: bring it back, or another one that was given up; only for \
          disks that are gone for good, see `quorate node recover` and its --lost"
@@ -226,7 +227,7 @@ pub enum MemberRefusal {
         /// The last one.
         node: NodeId,
     },
-    /// Nothing has to be recovered.
+    /// No recovery is needed, because most copies of all keys are left.
     #[error(
         "most copies of all keys are left: start the nodes that are down; `quorate node remove NODE --lost` gives up \
          one whose disk is gone"
@@ -249,7 +250,7 @@ pub enum MemberRefusal {
 /// Why buckets do not change.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, Error)]
 pub enum BucketRefusal {
-    /// Its properties contradict each other or a limit.
+    /// The bucket's properties contradict each other or a limit.
     #[error(transparent)]
     Invalid(#[from] InvalidBucket),
     /// The name is taken.
@@ -286,7 +287,7 @@ pub enum BucketRefusal {
     TooFewNodes {
         /// The bucket.
         bucket: BucketName,
-        /// How many copies it would keep.
+        /// The number of copies that the bucket would keep.
         replicas: u8,
         /// How many nodes are to stay.
         nodes: usize,
@@ -305,7 +306,7 @@ impl Layout {
         self.changed_by(change, Options::default())
     }
 
-    /// The same, by a node that may have a planted bug.
+    /// Returns the layout after `change`, as computed by a node that may have a planted bug.
     pub fn changed_by(&self, change: &LayoutChange, options: Options) -> Result<Self, LayoutRefusal> {
         let next = match change {
             LayoutChange::Region(change) => self.with_regions(change)?,
@@ -319,7 +320,7 @@ impl Layout {
                 let set = |next: &mut Self| std::mem::replace(&mut next.is_paused, *pause) != *pause;
                 self.after(set).unwrap_or_else(|| self.clone())
             }
-            // It may leave a region with too few nodes.
+            // A recovery may leave a region with too few nodes.
             LayoutChange::Recover { lost, jump } => return Ok(self.recovered(lost, *jump)?),
             LayoutChange::MoveRate(rate) => self.with_move_rate(*rate)?,
             LayoutChange::Feed(change) => self.with_feed(change)?,
@@ -382,8 +383,8 @@ impl Layout {
         Ok(self.after(add).expect("it is new"))
     }
 
-    /// While members change: the ring without those that hold nothing yet, if the others can keep so many copies. A new
-    /// bucket begins on it, since a node that has just joined may be unreachable.
+    /// Returns, while members change, the ring without the members that hold nothing yet, if the others can keep
+    /// `copies` copies. A new bucket begins on this ring, since a node that has just joined may be unreachable.
     fn ring_of_replicas(&self, copies: u8) -> Option<Ring> {
         self.members_before.as_ref()?;
         let (mut spec, replicas) = (self.ring(), self.replica_nodes());
@@ -438,7 +439,7 @@ impl Layout {
         Ok(next.moving_little_since(self))
     }
 
-    /// The same, with a ring that moves few copies of the bucket that keeps the most.
+    /// Returns the layout with a ring that, compared with `before`, moves few copies of the bucket that keeps the most.
     fn moving_little_since(self, before: &Self) -> Self {
         Self { headroom: self.ring().headroom_after(&before.ring(), self.most_replicas()), ..self }
     }

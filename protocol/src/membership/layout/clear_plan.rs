@@ -12,9 +12,9 @@ use crate::{BucketId, ProtocolVersion};
 /// How a clear does without the silent members. The default: it needs none of them.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct ClearPlan {
-    /// The other keyspaces whose votes may all be on them, each with such a member.
+    /// The other keyspaces whose votes may all be on silent members, each with one of those members.
     pub unheard: BTreeMap<BucketId, NodeId>,
-    /// Those that have the only copies of a bucket that is removed.
+    /// The silent members that have the only copies of a bucket that is removed.
     pub spared: BTreeSet<NodeId>,
 }
 
@@ -33,7 +33,7 @@ impl Layout {
         needed.map_or(Ok(ClearPlan { unheard, spared }), Err)
     }
 
-    /// One of the silent replicas that could serve a keyspace by themselves.
+    /// Returns one of the silent replicas of a keyspace, if those replicas could serve the keyspace by themselves.
     pub fn silent_quorum(&self, keyspace: BucketId, answered: &BTreeSet<NodeId>) -> Option<NodeId> {
         let in_region = || self.silent_region(keyspace, answered).filter(|_| keyspace != register::BUCKET);
         self.silent_majority(keyspace, answered).or_else(in_region)

@@ -14,7 +14,7 @@ use super::{Group, Layout, Membership, Placed};
 pub struct Damage<'a> {
     layout: &'a Layout,
     me: NodeId,
-    /// For each, the replicas that have sent no sum of it.
+    /// For each group, the replicas that have sent no sum of that group.
     groups: BTreeMap<Group, BTreeSet<NodeId>>,
 }
 
@@ -51,8 +51,9 @@ impl<'a> Damage<'a> {
 }
 
 impl Layout {
-    /// The groups that cannot heal, because too few of their copies are whole; each with the replicas that cannot read
-    /// theirs, or have dropped it. Only an operator may give up what those alone have acknowledged.
+    /// Returns the groups that cannot heal, because too few of their copies are whole. Each group comes with the
+    /// replicas that cannot read their copy, or have dropped it. Only an operator may give up the writes that those
+    /// replicas alone have acknowledged.
     pub fn beyond_healing(&self, is_unreadable: impl Fn(NodeId, Group) -> bool) -> BTreeMap<Group, BTreeSet<NodeId>> {
         let is_lost = |node| self.members.get(&node).is_some_and(|site| site.membership == Membership::Lost);
         let damaged = |(group, placed): (Group, &Placed)| {
@@ -97,7 +98,7 @@ mod tests {
         (Layout::of_groups(RingEpoch(1), [(group, homes)]), group)
     }
 
-    /// They once waited for each other for ever.
+    /// Two damaged replicas once waited for each other for ever.
     #[test]
     fn two_damaged_homes_of_five_heal() {
         let (layout, group) = at_homes(5);

@@ -119,7 +119,7 @@ impl<'de> Visitor<'de> for AnyVersion {
 #[derive(Default, Serialize, Deserialize)]
 struct ListRegions {
     distinct: Vec<Option<Copies>>,
-    /// For each partition, the index into `distinct` of its old list and of its new one.
+    /// For each partition, the indexes into `distinct` of the partition's old list and new list.
     groups: BTreeMap<Buckets, Vec<[usize; 2]>>,
 }
 

@@ -26,14 +26,14 @@ impl Feed {
 pub struct FeedChange {
     /// The bucket.
     pub bucket: BucketName,
-    /// As in [`Feed`].
+    /// How long replicas keep the feed's entries, in milliseconds, as in [`Feed`].
     pub keep_ms: u64,
     /// A random number, so that a restored cluster does not continue the cursors of the lost one.
     pub nonce: u64,
 }
 
 impl Layout {
-    /// The feed of a bucket, if it is on.
+    /// Returns the change feed of a bucket, if the feed is on.
     pub fn feed(&self, bucket: BucketId) -> Option<Feed> {
         self.feeds.get(&bucket).copied().filter(|feed| feed.keep_ms > 0)
     }

@@ -40,7 +40,8 @@ impl LayoutChange {
         Some((*node, address.as_deref()?))
     }
 
-    /// The bucket whose administrator may ask for it. None if that takes the right over all buckets.
+    /// Returns the bucket whose administrator may ask for this change. `None` if the change needs the right over all
+    /// buckets.
     #[must_use]
     pub fn bucket(&self) -> Option<&BucketName> {
         match self {
@@ -52,7 +53,8 @@ impl LayoutChange {
         }
     }
 
-    /// Whether the register must choose it first. False for a recovery: most of the register's replicas may be gone.
+    /// Whether the layout register must choose this change first. False for a recovery: most of the register's replicas
+    /// may be gone.
     #[must_use]
     pub fn needs_agreement(&self) -> bool {
         !matches!(self, Self::Recover { .. })
@@ -60,7 +62,7 @@ impl LayoutChange {
 }
 
 impl fmt::Display for LayoutChange {
-    /// For the audit log.
+    /// Describes the change for the audit log.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Member(MemberChange::Join { node, address, .. }) => write!(f, "let {node} join, at {address}"),

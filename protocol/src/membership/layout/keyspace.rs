@@ -28,7 +28,7 @@ use crate::{BucketId, BucketName, BucketProperties, ProtocolVersion};
 pub struct Clear {
     /// The bucket.
     pub bucket: BucketName,
-    /// Its keyspace when the operator asked. So a repeated request does not drop later writes.
+    /// The bucket's keyspace at the time when the operator asked. So a repeated request does not drop later writes.
     pub keyspace: BucketId,
     /// Whether the bucket goes too.
     pub removes: bool,
@@ -49,7 +49,7 @@ pub enum ClearRefusal {
          that are down, then try again; for a disk that is gone for good, see `quorate node recover`"
     )]
     NotBegun {
-        /// One of those replicas.
+        /// One of the replicas that have not answered.
         node: NodeId,
     },
     /// The keyspace is retired, but a majority of some partition may not know that.
@@ -58,7 +58,7 @@ pub enum ClearRefusal {
          reaches the other nodes"
     )]
     NotConfirmed {
-        /// One of those replicas.
+        /// One of the replicas that have not answered.
         node: NodeId,
     },
     /// A node would take writes for the removed bucket of this name. Nothing was created. Since version 20.
@@ -72,12 +72,12 @@ pub enum ClearRefusal {
     },
 }
 
-/// What a layout keeps of clears and removals.
+/// The layout's record of the buckets that were cleared or removed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) struct Keyspaces {
     /// The counted keyspace of a bucket, and its [horizon](Layout::horizon_ms).
     counted: BTreeMap<BucketId, (BucketId, u64)>,
-    /// The bucket of each of those keyspaces.
+    /// The bucket to which each counted keyspace belongs.
     owners: BTreeMap<BucketId, BucketId>,
     /// The last number that was counted.
     last: u32,

@@ -1,7 +1,7 @@
 //! Node rebuild: a member that has lost its data directory returns under its id.
 //!
-//! **Promise.** The member never votes with what it has forgotten, and its lost directory never serves by this layout
-//! or a later one.
+//! **Promise.** A rebuilt member never votes on the basis of state that it has forgotten, and its lost directory never
+//! serves by this layout or a later one.
 //!
 //! **Rules.**
 //! - *Upon a rebuild*: the member gets the next [`Generation`], for one new directory. It is refilling in every group
@@ -25,9 +25,10 @@ use crate::{Defect, Options, ProtocolVersion};
 pub struct Rebuild {
     /// The member.
     pub node: NodeId,
-    /// Where it listens. It must be the member's address: another machine may have the same id by mistake.
+    /// The address at which the node listens. This must be the member's address: another machine may have the same id
+    /// by mistake.
     pub address: String,
-    /// A random number of the asking process, by which it knows that the generation is its own.
+    /// A random number from the asking process, by which that process recognises the new generation as its own.
     pub claim: u64,
 }
 
@@ -58,7 +59,7 @@ pub enum RebuildRefusal {
     OtherAddress {
         /// The member.
         node: NodeId,
-        /// Its address in the layout.
+        /// The member's address in the layout.
         address: String,
     },
     /// The other replicas of some keys may not know all that was acknowledged.
@@ -71,7 +72,7 @@ pub enum RebuildRefusal {
         /// The member.
         node: NodeId,
     },
-    /// Its counters have no further range.
+    /// The node was rebuilt too often: its counters have no range left for another generation.
     #[error(
         "{node} was rebuilt {} times, which is the limit: let a node with a new id take its place",
         Generation::MAX
@@ -94,7 +95,7 @@ impl Layout {
         self.members.contains_key(&node) && self.rebuilt.get(&node).is_none_or(|rebuilt| rebuilt.claim == claim)
     }
 
-    /// Whether a member has yet to pull some keys from the others, because it has lost its copies.
+    /// Whether a member has lost its copies of some keys, and has yet to pull those keys from the other replicas.
     pub fn is_refilling(&self, node: NodeId) -> bool {
         self.iter().any(|(group, placed)| placed.refilling.contains(&node) && self.is_used(group))
     }

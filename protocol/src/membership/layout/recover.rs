@@ -3,7 +3,7 @@
 //! The register's replicas choose every other layout. Most of them may be gone too, and then no layout can follow. So
 //! on an operator's request one node makes this layout alone, and sends it to the surviving nodes.
 //!
-//! **Promise.** Every key is served again, by what is left of it. What was acknowledged may be missing.
+//! **Promise.** Every key is served again, from the copies that are left. Acknowledged writes may be missing.
 //!
 //! **Rules.**
 //! - Keys of which a majority is left keep their replicas, and lose nothing. They move as when one node is given up.
@@ -25,17 +25,18 @@ use crate::quorum::tally::Needed;
 /// The least jump that a recovery should ask for. Paxos tells a recovery from other layouts by it.
 pub const RECOVERY_JUMP_MIN: u32 = 1 << 20;
 
-/// What is gone of one bucket with some members.
+/// The partitions of one bucket that lose data when some members are lost.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Loss {
     /// The partitions of which no majority is left: what one has acknowledged may be gone.
     pub most: Vec<PartitionId>,
-    /// Those of them of which every copy is gone.
+    /// The partitions among `most` of which every copy is gone.
     pub all: Vec<PartitionId>,
 }
 
 impl Layout {
-    /// What is gone of a bucket if these members are lost, beside those that were given up before.
+    /// Returns what a bucket loses if the members `lost` are gone, in addition to the members that were given up
+    /// before.
     #[must_use]
     pub fn loss(&self, bucket: &BucketProperties, lost: &BTreeSet<NodeId>) -> Loss {
         let mut loss = Loss::default();
@@ -137,7 +138,7 @@ mod tests {
 
     const JUMP: u32 = 1_000;
 
-    /// Of so many nodes, with three copies of each key.
+    /// Returns the first layout of a cluster of `nodes` nodes, with three copies of each key.
     fn founded(nodes: u64) -> Layout {
         let members = (1..=nodes).map(|id| Member::new(NodeId(id))).collect();
         let spec = RingSpec::new(RingEpoch(1), Partitions::new(16).expect("a power of two"), members);

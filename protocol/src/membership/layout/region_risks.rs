@@ -10,10 +10,10 @@ use super::{Group, Layout};
 use crate::quorum::tally::Needed;
 use crate::{Access, BucketName, BucketProperties, Level, Scope, ScopedLevel};
 
-/// What clients in the other regions cannot do while one region is down or cut off.
+/// The operations that clients in the other regions cannot do while one region is down or cut off.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Outage {
-    /// That region.
+    /// The region that is down or cut off.
     pub region: Region,
     /// The levels that fail for some keys of a bucket. A bucket at which none fails is left out.
     pub stops: BTreeMap<BucketName, Vec<ScopedLevel>>,
@@ -21,21 +21,22 @@ pub struct Outage {
     pub stops_layout_changes: bool,
 }
 
-/// What is allowed and fragile. `Display` is one sentence without a full stop.
+/// A warning about a use of regions that is allowed but fragile. `Display` is one sentence without a full stop.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RegionWarning {
-    /// These members have no region, and others have one.
+    /// The listed members have no region, while other members have one.
     NoRegion(Vec<NodeId>),
     /// A bucket has a plain number of copies, though there are several regions or its level has a scope.
     NotByRegion(BucketName),
-    /// A majority of a bucket's copies in these regions is all of them.
+    /// A bucket has so few copies in the listed regions that a majority there needs every copy.
     FewCopies(BucketName, Vec<Region>),
     /// A bucket's level names a region in which it has no copy.
     NoCopy(BucketName, Region),
 }
 
 impl Layout {
-    /// What stops without each region, by where keys live now. Empty with fewer than two regions.
+    /// Returns the operations that stop when each region is down, given where keys live now. Empty with fewer than two
+    /// regions.
     pub fn outages(&self) -> Vec<Outage> {
         let names = self.regions.names();
         names.iter().filter(|_| names.len() > 1).map(|region| self.outage(*region)).collect()
@@ -60,7 +61,7 @@ impl Layout {
         Outage { region, stops, stops_layout_changes: fails(Group::OF_LAYOUT, Level::Linearizable.into()) }
     }
 
-    /// What is fragile about its regions.
+    /// Returns warnings about the fragile parts of the layout's use of regions.
     pub fn region_warnings(&self) -> Vec<RegionWarning> {
         let regions = self.regions.names().len();
         let without = Vec::from_iter(self.members.keys().copied().filter(|node| self.regions.of(*node).is_none()));

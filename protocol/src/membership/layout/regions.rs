@@ -1,7 +1,7 @@
 //! Regions in the layout: the region of each member, and the buckets that keep their copies by region.
 //!
-//! Such a bucket has groups of its own. A change here only says where they belong; they get there by ordinary
-//! [moves](crate::membership::rebalance).
+//! A bucket that keeps its copies by region has groups of its own. A change here only says where those groups belong;
+//! ordinary [rebalancing](crate::membership::rebalance) moves them there.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{BucketId, BucketName, BucketProperties, ProtocolVersion, Scope, ScopedLevel};
 
-/// What places keys by region.
+/// The settings that place keys by region.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Regions {
     /// The members that have a region.
@@ -90,21 +90,21 @@ pub enum RegionChange {
     Remove {
         /// The region.
         region: Region,
-        /// Its members are gone for good, with what they alone held.
+        /// Whether the region's members are gone for good, with the data that they alone held.
         is_lost: bool,
     },
     /// A bucket is created or changed, together with its copies by region.
     Place {
-        /// Its settings.
+        /// The bucket's settings.
         bucket: BucketSpec,
-        /// Whether it is created.
+        /// Whether the change creates the bucket.
         is_new: bool,
     },
-    /// As [`MemberChange::Join`], into a region. A node that is a member already stays where it is.
+    /// A node joins a region, as with [`MemberChange::Join`]. A node that is a member already stays where it is.
     Join {
         /// The node.
         node: NodeId,
-        /// Its address, zone and weight.
+        /// The node's address, zone and weight.
         site: Site,
         /// The region, new or not.
         region: Region,
@@ -112,7 +112,7 @@ pub enum RegionChange {
 }
 
 impl LayoutChange {
-    /// The same change, but a node that joins does so in this region.
+    /// Turns a join into a join of `region`. Any other change is returned as it is.
     #[must_use]
     pub fn in_region(self, region: Option<Region>) -> Self {
         match (self, region) {
@@ -149,7 +149,7 @@ pub enum RegionRefusal {
         region: Region,
         /// The bucket.
         bucket: BucketName,
-        /// Its copies there.
+        /// The number of copies that the bucket keeps in the region.
         copies: u8,
         /// The members that would stay there.
         nodes: usize,
@@ -177,8 +177,8 @@ impl Layout {
         Ok(possible(self.ring())?.with_regions(nodes, copies.values().chain(&self.register_copies())))
     }
 
-    /// The same first layout, of a cluster that has regions from its start. They are part of its origin, so founders
-    /// who disagree on them refuse each other.
+    /// Returns this first layout with `regions`, for a cluster that has regions from its start. The regions are part of
+    /// the cluster's origin, so founders who disagree on the regions refuse each other.
     #[must_use]
     pub fn founded_in(mut self, regions: Regions) -> Self {
         if regions.is_empty() {
@@ -204,7 +204,8 @@ impl Layout {
         }
     }
 
-    /// With three regions or more, the register has five or three copies, and no region has a majority of them.
+    /// Returns the copies of the layout register in each region. With three regions or more, the register has five or
+    /// three copies, and no region has a majority of them.
     fn register_copies(&self) -> Option<Copies> {
         let regions = self.regions.names();
         let with_more_than = |count| regions.iter().copied().filter(move |region| self.staying_in(*region) > count);
@@ -329,7 +330,7 @@ impl Layout {
 }
 
 impl fmt::Display for RegionChange {
-    /// For the audit log.
+    /// Describes the change for the audit log.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Add { region, nodes, copies } => {

@@ -24,7 +24,7 @@ pub enum UpgradeBlocker {
     OldBinary {
         /// The member.
         node: NodeId,
-        /// The newest version that it speaks.
+        /// The newest version that the node's binary speaks.
         speaks: ProtocolVersion,
     },
     /// A member could not write the new format into its data directory.
@@ -41,7 +41,7 @@ impl Layout {
         self.version
     }
 
-    /// The same first layout, of a cluster that is founded at `version`. Its origin differs from that of any other
+    /// Returns this first layout for a cluster that is founded at `version`. The origin differs from that of any other
     /// version, so founders who disagree on the version refuse each other.
     #[must_use]
     pub fn founded_at(&self, version: ProtocolVersion) -> Self {
@@ -49,7 +49,7 @@ impl Layout {
         Self { version, origin, ..self.clone() }
     }
 
-    /// The same for a client that speaks only `version`. No node may act by it.
+    /// Returns the layout as it is shown to a client that speaks only `version`. No node may act by this copy.
     #[must_use]
     pub fn for_client_of(&self, version: ProtocolVersion) -> Self {
         let rebuilt = if version < ProtocolVersion::V19 { BTreeMap::new() } else { self.rebuilt.clone() };
@@ -69,8 +69,8 @@ impl Layout {
         self.members.iter().filter(|(_, site)| site.membership != Membership::Lost).map(|(node, _)| *node)
     }
 
-    /// All that keeps the cluster version from rising to `target`. `speaks` gives the newest version of a member's
-    /// binary, or none if the member does not answer.
+    /// Returns everything that keeps the cluster version from rising to `target`. `speaks` gives the newest version of
+    /// a member's binary, or none if the member does not answer.
     pub fn upgrade_blockers(
         &self,
         target: ProtocolVersion,

@@ -22,7 +22,7 @@ impl Proposer {
         }
     }
 
-    /// Whether it has its promises, and takes no further one.
+    /// Whether the proposer has enough promises and waits only for pages. It then takes no further promise.
     #[must_use]
     pub fn awaits_pages(&self) -> bool {
         matches!(&self.phase, Phase::Preparing { tally, .. } if tally.progress() == Progress::Met)

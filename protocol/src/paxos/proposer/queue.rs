@@ -1,6 +1,6 @@
 //! Paxos proposer's queue: the order of operations, batching, and waiting for transactions.
 //!
-//! These rules only ensure progress. Safety never depends on a clock here.
+//! The rules of this module only ensure progress. Safety never depends on a clock here.
 //!
 //! **Rules.**
 //! - *Upon a round that has answered many callers*: wait a moment for them to ask again. A round costs as much as
@@ -30,21 +30,23 @@ use crate::transaction::log::Tail;
 use crate::transaction::votes::{RoundStatus, Transaction, Votes};
 use crate::version::siblings::Siblings;
 
-/// A round takes no further operation once it has made so many bytes of pages.
+/// The bytes of new pages after which a round takes no further operation.
 const ROUND_PAGES_BYTES_MAX: usize = 2 << 20;
 
-/// After a round that has answered so many callers, the next one waits for them.
+/// The number of callers that a round must answer so that the next round waits for their next operations.
 const GATHER_FROM: usize = 16;
 
 /// The longest wait for a batch: in round durations, and in microseconds.
 const GATHER_ROUNDS_MAX: u64 = 2;
 const GATHER_MICROS_MAX: u64 = 10_000;
 
-/// While many come during each round, only the first few of every so many rounds wait.
+/// While many operations arrive during each round, only the first `CROWDED_TRIES` of every `CROWDED_ROUNDS` rounds wait
+/// for a batch.
 const CROWDED_TRIES: u8 = 3;
 const CROWDED_ROUNDS: u8 = 128;
 
-/// For how many round durations a transaction may block an older transaction, and any other operation.
+/// How many round durations a transaction may block an older transaction (this constant), and any other operation
+/// (`TIMEOUT_ROUNDS`).
 const TIMEOUT_ROUNDS_OF_OLDER: u64 = 3;
 const TIMEOUT_ROUNDS: u64 = 30;
 
@@ -53,7 +55,7 @@ const TIMEOUT_ROUNDS: u64 = 30;
 const TIMEOUT_MICROS_MIN: u64 = 250_000;
 const TIMEOUT_MICROS_MAX: u64 = 500_000;
 
-/// After how many round durations the proposer reads a held key again.
+/// The number of round durations after which the proposer reads a held key again.
 const REREAD_AFTER_ROUNDS: u64 = 8;
 
 /// Work that a proposer has found but cannot do, because it involves other keys.
@@ -61,18 +63,19 @@ const REREAD_AFTER_ROUNDS: u64 = 8;
 pub enum RecoveryJob {
     /// Poll the keys of a transaction, and tell them the outcome.
     Settle(Arc<Transaction>),
-    /// The same even if its coordinator is at work: an older transaction waits for it, perhaps in a deadlock.
+    /// Poll the keys of a transaction and tell them the outcome, even if the transaction's coordinator is at work. An
+    /// older transaction waits for this one, perhaps in a deadlock.
     Wound(Arc<Transaction>),
     /// Copy or delete chunks of the log whose tail this key is.
     CompactLog,
 }
 
-/// What a proposer knows of the transactions at its key.
+/// A proposer's record of the transactions that hold its key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Holders {
     /// The votes after the last round.
     votes: Votes,
-    /// Since when each transaction has blocked an operation.
+    /// The tick since which each transaction has blocked an operation.
     blocking_since: Vec<(OpId, Tick)>,
     recovery_jobs: Vec<RecoveryJob>,
 }
@@ -214,7 +217,7 @@ impl Proposer {
                 state.siblings.settle(pager);
             }
             if matches!(waiting.operation.change, Change::Identity | Change::Vote(..)) {
-                // Its caller reads this state, which no replica may ever store.
+                // The operation's caller reads this state, which perhaps no replica will ever store.
                 step.next.siblings.carry_new(pager);
             }
             round.is_behind |= waiting.ends_transaction() && state.siblings.has_expired(now_ms);
@@ -269,7 +272,7 @@ impl Proposer {
         }
     }
 
-    /// After a round: begins the next one, or waits for a batch or for a transaction.
+    /// Begins the next round after a round has ended, or waits for a batch or for a transaction.
     pub(super) fn schedule_next_round(&mut self, now: Tick, (answered, round_micros): (usize, u64), out: &mut Out) {
         let is_blocked = |waiting: &Waiting| waiting.is_blocked;
         let Holders { votes, blocking_since, recovery_jobs } = &mut self.holders;

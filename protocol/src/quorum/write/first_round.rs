@@ -33,13 +33,14 @@ pub(super) struct FirstRound {
     replies: BTreeMap<NodeId, Siblings>,
     /// Set for an announced retry.
     others: Option<Box<OtherAttempts>>,
-    /// It no longer waits for replies that it can do without.
+    /// Whether the first round has stopped waiting for replies that it can do without.
     has_waited: bool,
 }
 
 impl Write {
-    /// Whether it reads what it is to replace or change, which must not lack a chosen state. A search for an earlier
-    /// attempt does not ask for those: it counts only replicas that show its write at every level.
+    /// Whether the write is reading the versions that it will replace or change, which must include every chosen state.
+    /// A search for an earlier attempt does not ask for chosen states: the search counts only replicas that show the
+    /// write at every level.
     #[must_use]
     pub fn needs_chosen(&self) -> bool {
         let is_local = || self.plan.quorum.needed().is_local(self.plan.quorum.homes());
@@ -70,8 +71,8 @@ impl Write {
         Input::Reply { from, reply: ReplicaReply::found(siblings, is_undecided) }
     }
 
-    /// At most so long ago the client sent its first attempt. If it has not said when, the id tells, by a clock that
-    /// may be a little ahead. An id from further in the future tells nothing.
+    /// Returns an upper bound on how long ago the client sent its first attempt. If the client has not sent an age, the
+    /// operation id gives one, by a clock that may be a little ahead. An id from further in the future gives no bound.
     fn age_micros(&self, now: Tick) -> Option<u64> {
         let WritePlan { attempt, begin_by, mint, .. } = &self.plan;
         if let Some((age, begin_by)) = attempt.age_micros().zip(*begin_by) {
@@ -87,7 +88,7 @@ impl Write {
         self.searches() || (level.is_strict() && mint.seen == Seen::Blind)
     }
 
-    /// Whether it reads only to find an earlier attempt.
+    /// Whether the first round reads only to find an earlier attempt.
     fn searches(&self) -> bool {
         self.plan.attempt.is_retry() && self.plan.announcement.is_none() && self.plan.mint.edit.is_none()
     }
@@ -187,7 +188,7 @@ impl Write {
         self.fail(WriteFailureCause::Reason(reason), self.untouched(), out);
     }
 
-    /// How long this write searches for its first attempt, if it can do without a majority.
+    /// Returns how long this write searches for its first attempt, if the write can do without a majority.
     fn search_micros(&self) -> Option<u64> {
         let WritePlan { mint, level, quorum, .. } = &self.plan;
         let is_weak = !level.is_strict() && self.needed() < Needed::majority(quorum.homes()).count();

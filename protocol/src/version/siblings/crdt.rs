@@ -41,12 +41,13 @@ pub enum Place {
     Scored(Bytes),
     /// An entry of a list: its rank, and a number that tells it from those that others gave the same rank.
     Entry(i64, u64),
-    /// When the collection expires. Its text is that time in milliseconds since 1970, or empty for never.
+    /// The field that says when the collection expires. Its text is that time in milliseconds since 1970, or empty for
+    /// never.
     Expiry,
 }
 
 impl Place {
-    /// Of a field or member.
+    /// Returns the CRDT field of a hash field or of a member.
     ///
     /// # Panics
     /// For a list, whose entries have no names.
@@ -84,7 +85,8 @@ impl Place {
         self.name().map_or(0, Bytes::len) + text.len() + ENTRY_BYTES
     }
 
-    /// Most bytes that it takes on disk and wire, with the length of what follows.
+    /// Returns the most bytes that the field's name takes on disk and on the wire, with the length of the data that
+    /// follows.
     fn bytes(&self) -> usize {
         self.name().map_or(24, |name| name.len() + 7)
     }
@@ -93,9 +95,9 @@ impl Place {
 /// The operations that a state has seen, for the whole key and for single fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Known {
-    /// Those whose whole effect is known.
+    /// The operations whose whole effect is known.
     pub(super) seen: Context,
-    /// What fields know beyond that. Empty at rest.
+    /// The operations that single fields know beyond `seen`. Empty at rest.
     pub(super) ahead: BTreeMap<Place, Context>,
 }
 
@@ -133,7 +135,7 @@ impl Known {
         self.ahead.values().fold(self.seen.clone(), Context::merged)
     }
 
-    /// Most bytes that it takes on disk and wire.
+    /// Returns the most bytes that these contexts take on disk and on the wire.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.seen.bytes() + self.ahead.iter().map(|(place, ahead)| place.bytes() + ahead.bytes()).sum::<usize>()
@@ -165,14 +167,14 @@ impl Known {
     }
 }
 
-/// What an operation has left in a field.
+/// An item that an operation has left in a CRDT field.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) enum Item {
     Put {
         text: Bytes,
         hlc: Hlc,
     },
-    /// What the node of its dot has counted here since its operation `from`.
+    /// The sum that the node of the item's dot has counted in this field since the node's operation `from`.
     Count {
         from: u64,
         total: i64,
@@ -183,8 +185,8 @@ pub(super) enum Item {
         n: u64,
         total: i64,
     },
-    /// A put that its command has counted in its result, so many `times`. A retry that finds it counts the same. Only
-    /// an announced dot has one, so no node or directory of an earlier version meets it.
+    /// A put that its command has counted `times` times in the command's result. A retry that finds this item counts
+    /// the same. Only an announced dot has such an item, so no node or directory of an earlier version meets one.
     Added {
         text: Bytes,
         hlc: Hlc,
@@ -193,12 +195,12 @@ pub(super) enum Item {
 }
 
 impl Item {
-    /// The text that it puts. None for a count and for its removal.
+    /// Returns the text that the item puts. `None` for a count and for the removal of a count.
     pub(super) fn text(&self) -> Option<&Bytes> {
         if let Self::Put { text, .. } | Self::Added { text, .. } = self { Some(text) } else { None }
     }
 
-    /// When it was written. None for a removal, which is never shown.
+    /// Returns when the item was written. `None` for a removal, which is never shown.
     pub(super) fn hlc(&self) -> Option<Hlc> {
         match self {
             Self::Put { hlc, .. } | Self::Added { hlc, .. } | Self::Count { hlc, .. } => Some(*hlc),
@@ -217,7 +219,7 @@ pub(super) type Slot = (Dot, Option<Actor>);
 /// The items in one field.
 pub(super) type Items = SortedMap<Slot, Item>;
 
-/// When something was written, in the order in which that is shown.
+/// The time and dot of a write. Values are shown in the order of their stamps.
 pub(super) type Stamp = (Hlc, Dot);
 
 /// The items in all fields that have any.
@@ -225,7 +227,8 @@ pub(super) type Stamp = (Hlc, Dot);
 #[serde(from = "Vec<(Place, Items)>")]
 pub(super) struct Places(pub(super) BTreeMap<Place, Items>);
 
-/// They come in order. Building the map at once is much faster than inserting them one by one.
+/// Builds the map from fields that come in order. Building the map at once is much faster than inserting the fields one
+/// by one.
 impl From<Vec<(Place, Items)>> for Places {
     fn from(places: Vec<(Place, Items)>) -> Self {
         Self(places.into_iter().collect())
@@ -305,7 +308,7 @@ impl Places {
         }
     }
 
-    /// Most bytes that they take on disk and wire.
+    /// Returns the most bytes that the fields take on disk and on the wire.
     pub(super) fn bytes(&self) -> usize {
         let bytes = |(place, (_, owner), item): (&Place, &Slot, &Item)| {
             place.bytes() + DOT_BYTES * (1 + usize::from(owner.is_some())) + 15 + item.text_bytes()
@@ -319,7 +322,7 @@ impl Places {
         items.map(|(place, _, item)| place.name().map_or(0, Bytes::len) + item.text_bytes() + ENTRY_BYTES).sum()
     }
 
-    /// When the collection expires, by the dates that were set since some time.
+    /// Returns when the collection expires, according to the expiries that were set at or after `since`.
     pub(super) fn expires_ms(&self, since: Hlc) -> Option<u64> {
         let date = |item: &Item| std::str::from_utf8(item.text()?).ok()?.parse::<u64>().ok();
         let dates = self.0.get(&Place::Expiry)?.values().filter(|item| item.hlc() >= Some(since));
@@ -345,7 +348,7 @@ impl Places {
     }
 }
 
-/// Entries as clients are shown them.
+/// Builds a collection from entries, in the form that clients are shown.
 pub(super) fn collection(kind: Kind, entries: Vec<(&Place, Bytes)>) -> Collection {
     let words =
         entries.into_iter().flat_map(|(place, text)| [place.name().cloned(), (kind != Kind::Set).then_some(text)]);

@@ -40,16 +40,16 @@ use crate::version::sorted::SortedMap;
 const WHOLE_EVERY: u64 = 64;
 const AHEAD_BYTES_MAX: usize = 4_096;
 
-/// One operation on a key.
+/// The identity of one operation that writes a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Writer {
-    /// Its dot.
+    /// The operation's dot.
     pub dot: Dot,
-    /// Its time.
+    /// The operation's time.
     pub hlc: Hlc,
-    /// Its operation id.
+    /// The operation's id.
     pub op: Option<OpId>,
-    /// It may have been applied before, at that time. So it replaces nothing newer.
+    /// Whether the operation may have been applied before, at the time `hlc`. A retry therefore replaces nothing newer.
     pub is_retry: bool,
     /// How to behave.
     pub options: Options,
@@ -67,27 +67,27 @@ impl Writer {
     }
 }
 
-/// What commands have made of a key.
+/// The result of applying commands to a key.
 #[derive(Clone, Debug)]
 pub struct Edited {
     /// The key afterwards.
     pub after: Siblings,
     /// The result of the last command.
     pub result: Bytes,
-    /// The fields that they have changed; none if it may be all.
+    /// The fields that the commands have changed; `None` if all fields may have changed.
     touched: Option<BTreeSet<Place>>,
     /// The items of those fields, if the key is in pages.
     stored: Option<BTreeMap<Place, Items>>,
 }
 
 impl Edited {
-    /// Whether they have done anything.
+    /// Whether the commands have changed anything.
     #[must_use]
     pub fn has_changed(&self) -> bool {
         self.touched.as_ref().is_none_or(|touched| !touched.is_empty())
     }
 
-    /// What the other replicas merge.
+    /// Returns the delta that the other replicas merge.
     pub(crate) fn delta(&self, Writer { dot, options, .. }: Writer) -> Siblings {
         let is_paged = self.stored.is_some();
         let is_partial = |fields: usize| fields <= COMMAND_ENTRIES_MAX && !dot.n.is_multiple_of(WHOLE_EVERY);
@@ -134,7 +134,7 @@ impl Siblings {
         self.edited_after(&[], commands, writer, now_ms, pager)
     }
 
-    /// The same for an operation whose `earlier` attempts had these dots.
+    /// Applies commands like `edited`, for an operation whose earlier attempts had the dots `earlier`.
     pub(crate) fn edited_after(
         &self,
         earlier: &[Dot],
@@ -237,10 +237,10 @@ struct Editor<'a> {
     /// The dots of the operation's earlier attempts.
     earlier: &'a [Dot],
     touched: BTreeSet<Place>,
-    /// It has removed paged entries without reading them.
+    /// Whether the editor has removed paged entries without reading them.
     touches_all: bool,
     pager: &'a Pager<'a>,
-    /// The paged fields that this command works on, as they were before it.
+    /// The paged fields that this command works on, as they were before the command.
     loaded: BTreeMap<Place, Items>,
     /// The paged fields that commands have worked on, as they are now.
     stored: BTreeMap<Place, Items>,
@@ -425,7 +425,7 @@ impl<'a> Editor<'a> {
         let (len, step) = (self.len(Kind::List), if end == End::Front { -1 } else { 1 });
         let last = self.end_of_list(end).filter(|_| !self.has(Defect::PushRankedByLength));
         let mut rank = if let Some(Place::Entry(rank, _)) = last { rank } else { step * len as i64 };
-        // The same for every attempt of an operation.
+        // The name is the same for every attempt of an operation.
         let name = postcard::to_stdvec(&self.writer.op.ok_or(self.writer.dot)).expect("numbers can be encoded");
         let id = u64::from_le_bytes(*blake3::hash(&name).as_bytes().first_chunk().expect("a digest has 32 bytes"));
         for value in values {

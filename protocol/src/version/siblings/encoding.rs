@@ -17,7 +17,7 @@ const PAGED: u8 = 6;
 #[derive(Deserialize)]
 pub(super) struct Decoded(Known, SortedMap<Dot, Version>, Vec<Field>);
 
-/// Each [`Place`], in its order and with its items.
+/// The encoded form of a [`Place`] with its items. The variants have the same order as those of `Place`.
 #[derive(Deserialize)]
 enum Field {
     Value(Items),

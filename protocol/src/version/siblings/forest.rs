@@ -56,7 +56,7 @@ pub(super) fn key_of(place: &Place) -> Vec<u8> {
     }
 }
 
-/// What the keys of a score begin with.
+/// Returns the prefix with which the row keys of a score begin.
 pub(super) fn score_prefix(score: f64) -> u64 {
     score_order(score.to_bits().cast_signed()).cast_unsigned() ^ SIGN
 }
@@ -137,7 +137,7 @@ impl Forest {
         self.0.iter().filter_map(|root| Some((*Kind::ALL.get(usize::from(root.tree))?, &root.summary)))
     }
 
-    /// Its entries and its bytes.
+    /// Returns the number of the forest's entries, and their bytes.
     pub(super) fn size(&self) -> (u64, u64) {
         self.kinds()
             .fold((0, 0), |(count, bytes), (_, it)| (it.count.saturating_add(count), it.bytes.saturating_add(bytes)))
@@ -147,7 +147,7 @@ impl Forest {
         self.kinds().flat_map(|(_, summary)| &summary.dots)
     }
 
-    /// Whether its entries have at most so many bytes.
+    /// Whether the forest's entries have at most `bytes_max` bytes.
     pub(super) fn fits(&self, bytes_max: usize) -> bool {
         self.size().1 <= bytes_max as u64 + self.counts_bytes()
     }
@@ -251,7 +251,8 @@ impl Forest {
         Tree::of(&self.0, tree, pager).rank(&key)
     }
 
-    /// The ranks of the entries whose names are cut like this one, and those entries by name if they fit into a value.
+    /// Returns the ranks of the entries whose truncated names equal that of `entry`. Also returns those entries, sorted
+    /// by name, if they fit into a value.
     fn run(&self, order: (Kind, bool), entry: &(Place, Bytes), pager: &Pager<'_>) -> (Range<u64>, Vec<(Place, Bytes)>) {
         let (tree, key) = position(order, entry);
         let rank = |end: &[u8]| Tree::of(&self.0, tree, pager).rank(&[&key[..key.len() - HASH_BYTES], end].concat());
@@ -288,17 +289,17 @@ impl Forest {
         entries
     }
 
-    /// All its entries, inline.
+    /// Returns all entries of the forest in inline form.
     pub(super) fn entries(&self, pager: &Pager<'_>) -> Places {
         Places(self.kinds().flat_map(|(kind, _)| self.rows(kind as u8, &|_| true, usize::MAX, pager)).collect())
     }
 
-    /// All its counts and notes of removed counts, inline.
+    /// Returns all counts and notes of removed counts, in inline form.
     pub(super) fn counts(&self, pager: &Pager<'_>) -> Places {
         self.rows(COUNTS, &|_| true, usize::MAX, pager).into()
     }
 
-    /// Some fields in which an owner may drop a note.
+    /// Returns some of the fields in which an owner may drop a note.
     pub(super) fn spent(&self, is_own: impl Fn(Actor) -> bool, pager: &Pager<'_>) -> Vec<Place> {
         let has_spent = |summary: &Summary| summary.dots.iter().any(|range| is_own(range.actor));
         if !Tree::of(&self.0, COUNTS, pager).summary().is_some_and(has_spent) {

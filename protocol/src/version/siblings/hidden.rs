@@ -13,13 +13,14 @@ use crate::{ClientId, Dot, OpId};
 const EXPIRY: OpId = OpId { client: ClientId(0), lane: OpId::EVENTUAL, seq: 0, issued_ms: 0 };
 
 impl Siblings {
-    /// Whether it has values, and a newer sibling of all of them has expired.
+    /// Whether the set has values, and a sibling that is newer than all those values has expired.
     #[must_use]
     pub fn is_hidden(&self) -> bool {
         self.0.is_hidden()
     }
 
-    /// The same context, and no value if all are hidden. Not for replicas.
+    /// Returns the set with the same context, but without values if all values are hidden. Replicas must not store the
+    /// result.
     #[must_use]
     pub fn without_hidden(self) -> Self {
         if self.is_hidden() {
@@ -36,7 +37,8 @@ impl Content {
         expired.is_some_and(|expired| self.newest_value().is_some_and(|(_, (hlc, _))| hlc <= expired))
     }
 
-    /// After values have expired: leaves a tombstone under `dot`, if the `newest` was among them and others stay.
+    /// Leaves a tombstone under `dot` after values have expired, if the `newest` value has expired and other values
+    /// stay.
     pub(super) fn keep_hidden(&mut self, newest: Stamp, dot: Dot) {
         if !self.is_hidden() && self.newest_value().is_some_and(|(_, left)| left < newest) {
             self.live.insert(dot, Version { body: Body::Tombstone, hlc: newest.0, op: Some(EXPIRY) });

@@ -32,7 +32,7 @@ pub struct Joined {
     pub version: Siblings,
     /// The replica's view when the join began.
     pub view: Siblings,
-    /// Their merge.
+    /// The merge of `version` and `view`.
     pub result: Siblings,
 }
 
@@ -80,7 +80,7 @@ impl Join {
         self.sides.iter().flat_map(|(_, forest)| &forest.0).chain(&self.merged.0)
     }
 
-    /// Compares about so many rows. True if the merge is complete.
+    /// Compares about `rows_left` rows, and returns whether the merge is complete.
     pub fn step(&mut self, mut rows_left: usize, pager: &Pager<'_>) -> bool {
         while self.pass < PASSES {
             let (fields, last) = self.search(&mut rows_left, pager);
@@ -94,7 +94,8 @@ impl Join {
         true
     }
 
-    /// Completes the merge if that compares at most so many rows. It builds no page before it knows that.
+    /// Completes the merge if that takes comparing at most `rows_left` rows. Builds no page before knowing that the
+    /// limit holds.
     fn complete(&mut self, mut rows_left: usize, pager: &Pager<'_>) -> bool {
         let mut fields = BTreeSet::new();
         while self.pass < PASSES {
@@ -176,7 +177,8 @@ pub(super) fn join(one: &Layer, other: &Layer, pager: &Pager<'_>) -> Forest {
     Forest::default()
 }
 
-/// The same for a base into which `ancestor` was merged. It costs what `other` differs from that.
+/// Joins two layers, where `ancestor` was already merged into `base`. The cost depends on how much `other` differs from
+/// `ancestor`.
 pub(super) fn join_since(base: &Layer, ancestor: &Layer, other: &Layer, pager: &Pager<'_>) -> Forest {
     let mut since = Join { ancestor: ancestor.forest(pager), ..Join::new([base, other], pager) };
     since.common = since.common.into_iter().filter_map(|span| ancestor.known.seen.rest_of(span)).collect();

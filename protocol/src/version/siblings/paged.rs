@@ -31,7 +31,8 @@ use crate::version::context::{Actor, Context, DOT_BYTES, Dot};
 #[derive(Clone, Debug, Eq, Serialize, Deserialize)]
 pub(super) struct Paged {
     pub(super) form: Form,
-    /// New pages that travel with it, so that the receiver need not fetch them. They are no part of its value.
+    /// New pages that travel with the sibling set, so that the receiver need not fetch them. These pages are no part of
+    /// the set's value.
     carried: Vec<Arc<Page>>,
 }
 
@@ -69,19 +70,20 @@ impl Layer {
         if self.inline.is_empty() { self.paged.clone() } else { Forest::of(&self.inline, pager) }
     }
 
-    /// Its entries and its bytes.
+    /// Returns the number of the layer's entries, and their bytes.
     pub(super) fn size(&self) -> (u64, u64) {
         self.paged.size().max(self.inline.entries_size())
     }
 
-    /// Whether merging `other` in leaves its entries as they are.
+    /// Whether merging `other` into this layer leaves the layer's entries as they are.
     fn contains(&self, other: &Self) -> bool {
         // A replica that has not written a record since its upgrade holds the same entries inline.
         let is_same = || (self.paged == other.paged || other.paged.0.is_empty()) && self.size() == other.size();
         self.known.includes(&other.known) && (self.known != other.known || is_same()) && !other.has_removed_of(self)
     }
 
-    /// True if it has seen a value in the pages of `other`, and the dot ranges show that it holds it no more.
+    /// Whether this layer has seen a value in the pages of `other`, and the dot ranges show that the layer no longer
+    /// holds that value.
     fn has_removed_of(&self, other: &Self) -> bool {
         let values = |it: &&DotRange| it.role == DotRole::Value;
         let may_hold =
@@ -120,7 +122,7 @@ impl Paged {
         self.forest().into_iter().chain(self.layers().iter().map(|layer| &layer.paged))
     }
 
-    /// Some items that readers see, among them the newest of each kind.
+    /// Returns some items that readers see, among them the newest item of each kind.
     pub(super) fn shown(&self) -> impl Iterator<Item = (Option<Kind>, Stamp)> {
         let newest = self.forests().flat_map(Forest::kinds).filter_map(|(kind, it)| Some((Some(kind), it.newest?)));
         newest.chain(self.layers().iter().flat_map(|layer| layer.inline.shown()))
@@ -136,7 +138,7 @@ impl Paged {
         sizes.map(|(_, bytes)| bytes).fold(0, u64::saturating_add)
     }
 
-    /// Most bytes that it takes on disk and wire, without the pages that it carries.
+    /// Returns the most bytes that the paged part takes on disk and on the wire, without the carried pages.
     pub(super) fn bytes(&self) -> usize {
         let roots = self.forests().flat_map(|it| &it.0).map(|root| PageId::BYTES + root.summary.encoded_bytes());
         let layers =
@@ -169,7 +171,7 @@ impl Content {
         vec![Layer { known, versions, inline: self.places.only(true), paged }]
     }
 
-    /// All but the entries.
+    /// Returns the content without the entries of collections.
     fn head(&self) -> Self {
         Self { known: self.known.clone(), live: self.live.clone(), places: self.places.only(false), paged: None }
     }
@@ -189,7 +191,7 @@ impl Siblings {
         self.0.paged.is_some()
     }
 
-    /// False for a merge whose entries are not joined yet.
+    /// Whether the set is settled. False for a merge whose entries are not joined yet.
     #[must_use]
     pub fn is_settled(&self) -> bool {
         self.0.paged.as_ref().is_none_or(|paged| paged.forest().is_some())
@@ -201,7 +203,8 @@ impl Siblings {
         !(self.is_paged() || other.is_paged()) || self.clone().merged(other).is_settled()
     }
 
-    /// Those dots that paged values may have, among the first and last numbers that `spans` gives for each actor.
+    /// Returns the dots that paged values may have, within the first and last numbers that `spans` gives for each
+    /// actor.
     pub fn paged_values_in<I: Iterator<Item = (u64, u64)>>(&self, spans: impl Fn(Actor) -> I) -> Context {
         let mut dots = Context::empty();
         for held in self.0.paged.iter().flat_map(|it| it.dot_ranges()).filter(|it| it.role == DotRole::Value) {
@@ -216,24 +219,24 @@ impl Siblings {
         dots
     }
 
-    /// The roots of all trees that it needs.
+    /// Returns the roots of all trees that the set needs.
     pub fn roots(&self) -> impl Iterator<Item = &Root> {
         self.0.paged.iter().flat_map(|paged| paged.forests()).flat_map(|forest| &forest.0)
     }
 
-    /// The pages that travel with it.
+    /// Returns the pages that travel with the set.
     #[must_use]
     pub fn carried(&self) -> &[Arc<Page>] {
         self.0.paged.as_ref().map_or(&[], |paged| &paged.carried)
     }
 
-    /// Their bytes on the wire.
+    /// Returns the bytes that the carried pages take on the wire.
     #[must_use]
     pub fn carried_bytes(&self) -> usize {
         self.carried().iter().map(|page| page.bytes().len() + 5).sum()
     }
 
-    /// Lets these pages travel with it, and no others.
+    /// Makes exactly these pages travel with the set.
     pub fn carry(&mut self, pages: Vec<Arc<Page>>) {
         if self.carried() != pages
             && let Some(paged) = &mut Arc::make_mut(&mut self.0).paged
@@ -242,7 +245,7 @@ impl Siblings {
         }
     }
 
-    /// Lets its pages travel with it that this work has made.
+    /// Makes those pages travel with the set that the set needs and that this work has made.
     pub fn carry_new(&mut self, pager: &Pager<'_>) {
         if self.is_paged() {
             self.carry(pager.made_under(self.roots().map(|root| root.id)));
@@ -292,7 +295,7 @@ impl Siblings {
         }
     }
 
-    /// The same, but inline entries stay inline.
+    /// Joins the set's layers like `settle`, but inline entries stay inline.
     pub fn join_layers(&mut self, pager: &Pager<'_>) {
         let Some(paged) = &self.0.paged else { return };
         pager.offer(&paged.carried);
@@ -335,7 +338,7 @@ impl Siblings {
         self.whole_within(COLLECTION_BYTES_MAX, pager)
     }
 
-    /// The same for a reader that takes so many bytes.
+    /// Returns the set for a reader of whole values: settled, and inline if its entries fit into `bytes_max` bytes.
     #[must_use]
     pub fn whole_within(&self, bytes_max: usize, pager: &Pager<'_>) -> Self {
         let mut settled = self.clone();
@@ -351,7 +354,7 @@ impl Siblings {
         whole.0.forest().map(|forest| whole.with_entries(forest.entries(pager))).unwrap_or(whole)
     }
 
-    /// What a put or delete needs of a settled set: of paged entries, only the counts.
+    /// Returns the parts of a settled set that a put or delete needs. Of paged entries, these are only the counts.
     #[must_use]
     pub(crate) fn for_replacing(&self, pager: &Pager<'_>) -> Self {
         pager.offer(self.carried());
