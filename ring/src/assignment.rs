@@ -44,9 +44,9 @@ pub(crate) struct Assignment<'a> {
 /// How the search for a chain of exchanges came to a member.
 #[derive(Clone, Copy)]
 enum Reached {
-    /// The partition that lacks a home would take it.
+    /// The partition that lacks a replica would take this member.
     First,
-    /// It would be handed a partition by another member.
+    /// The member would be handed a partition by another member.
     Handed { partition: usize, from: usize },
 }
 

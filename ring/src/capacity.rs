@@ -24,12 +24,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::node::{Member, Weight, Zone};
 
-/// What a node may hold beyond its share, in thousandths of it. It is 100 unless that would have moved too many copies.
+/// The headroom: how much a node may hold beyond its share, in thousandths of that share. The headroom is 100 unless
+/// that would have moved too many copies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Headroom {
     permille: u8,
-    /// Never written or sent: a ring that was read has slack.
+    /// Whether members get no slack. This flag is never stored or sent, so a ring that was decoded has slack.
     #[serde(skip)]
     is_without_slack: bool,
 }
@@ -48,7 +49,8 @@ impl Headroom {
         Self { permille, is_without_slack: false }
     }
 
-    /// All that are used: the usual one, whole percents by their distance from it, then those in between.
+    /// Returns all headrooms that are used: the usual one, then whole percents by their distance from the usual one,
+    /// then the values in between.
     pub(crate) fn all() -> impl Iterator<Item = Self> {
         let mut all: Vec<u8> = (50..=150).collect();
         all.sort_by_key(|headroom| (headroom % 10 != 0, headroom.abs_diff(100)));
@@ -59,8 +61,9 @@ impl Headroom {
 /// Slack is counted in so many parts of a copy.
 const SLACK_PARTS: u64 = 1 << 10;
 
-/// What a member of a cluster of so many may take beyond that, in parts of a copy: none up to 16 members, one to
-/// two copies from 40 on. It differs by id, so that a join does not lower the capacity of all members at once.
+/// Returns the slack that a member may take beyond its share and headroom, in parts of a copy: none up to 16 members,
+/// one to two copies from 40 on. The slack differs by id, so that a join does not lower the capacity of all members at
+/// once.
 fn slack(member: &Member, members: usize) -> u64 {
     let own = member.id.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (u64::BITS - SLACK_PARTS.ilog2());
     (SLACK_PARTS + own) * members.saturating_sub(16).min(24) as u64 / 24
@@ -120,7 +123,7 @@ impl Zones {
         Zones { of, sizes: sizes_by_zone.into_values().collect(), weights, slacks, headroom }
     }
 
-    /// In how many zones a partition of so many copies lies.
+    /// Returns the number of zones in which a partition with `replicas` copies lies.
     pub(crate) fn spread(&self, replicas: usize) -> usize {
         replicas.min(self.sizes.len())
     }
@@ -204,7 +207,7 @@ mod tests {
     use super::*;
     use crate::node::NodeId;
 
-    /// One member for each letter; the letter is its zone, a dot is none.
+    /// Builds zones with one member for each letter. The letter is the member's zone, and a dot means no zone.
     fn zones(letters: &str) -> Zones {
         let zone = |letter: char| (letter != '.').then(|| Zone::new(letter).expect("one byte"));
         let members: Vec<Member> = letters

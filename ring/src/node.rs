@@ -1,4 +1,4 @@
-//! Who takes part: node ids, zones and the members of a ring.
+//! Ring membership: node ids, zones and the members of a ring.
 //!
 //! A node keeps its id for life; the id, not the address, decides where its tokens lie, so a node that comes back under
 //! another address keeps its copies. A zone is a failure domain (a rack, a room, a provider's availability zone): what
@@ -31,10 +31,10 @@ pub enum NodeIdError {
     /// The text neither begins with `n` nor is a numbered host name.
     #[error("a node id begins with `n`, as in `n1`, or is a host name that ends in a number, as in `quorate-0`")]
     Prefix,
-    /// What follows the `n` is not a number below 2^64.
+    /// The text after the `n` is not a number below 2^64.
     #[error("a node id is `n` and a number, as in `n1`")]
     Number {
-        /// What is wrong with the number.
+        /// The error from parsing the number.
         #[source]
         source: ParseIntError,
     },
@@ -84,7 +84,7 @@ impl Zone {
         }
     }
 
-    /// The name as it was given.
+    /// Returns the zone's name as it was given.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -202,10 +202,10 @@ pub struct WeightError;
 pub struct Member {
     /// The node.
     pub id: NodeId,
-    /// Its failure domain. As soon as one member of a ring names a zone, all members without one count as sharing a
-    /// zone: nothing says that they fail independently.
+    /// The member's failure domain. As soon as one member of a ring names a zone, all members without a zone count as
+    /// sharing one: nothing says that they fail independently.
     pub zone: Option<Zone>,
-    /// How much it holds relative to the others.
+    /// The member's share of the data, relative to the other members.
     pub weight: Weight,
 }
 

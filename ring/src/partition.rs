@@ -53,7 +53,7 @@ impl Partitions {
         self.0
     }
 
-    /// All partitions, in order.
+    /// Iterates over all partitions, in order.
     pub fn iter(self) -> impl ExactSizeIterator<Item = PartitionId> {
         (0..self.0).map(PartitionId)
     }

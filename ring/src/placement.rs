@@ -71,7 +71,7 @@ pub struct PlacementTable {
     epoch: RingEpoch,
     partitions: Partitions,
     replicas: u8,
-    /// By partition.
+    /// The preference lists, indexed by partition.
     lists: Vec<PreferenceList>,
     /// The nodes beyond the homes: partition after partition, equally many for each.
     walks: Vec<NodeId>,
@@ -89,7 +89,8 @@ impl PlacementTable {
         Self::with_tokens(spec, replicas, &mut None)
     }
 
-    /// The same. Laying out the `tokens` is much of the work, so tables of equal members and partitions share them.
+    /// Computes the table like `compute`. Laying out the `tokens` is much of the work, so tables of equal members and
+    /// partitions share the tokens.
     pub(crate) fn with_tokens(
         spec: &RingSpec,
         replicas: u8,
@@ -156,7 +157,8 @@ impl PlacementTable {
         &self.lists[usize::from(partition.0)]
     }
 
-    /// All nodes that are not home to a partition, in ring order: who keeps hints when homes are unreachable.
+    /// Returns all nodes that are not replicas of a partition, in ring order. These nodes keep hints when replicas are
+    /// unreachable.
     ///
     /// # Panics
     /// If the cluster has no such partition.

@@ -27,18 +27,19 @@ use crate::region::{Copies, Region};
 /// caches.
 pub const REPLICAS_MAX: u8 = 7;
 
-/// One to [`REPLICAS_MAX`] distinct nodes in ring order, or two such lists joined. Cheap to clone.
+/// A preference list: one to [`REPLICAS_MAX`] distinct nodes in ring order, or two such lists joined. Cheap to clone.
 /// Written `[n4 n1 n7]`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PreferenceList {
     nodes: Arc<[NodeId]>,
     /// The places of those that belong to the old and to the new list; all, twice, if there is one list.
     halves: [Places; 2],
-    /// The same for each region. None if neither list is placed by region.
+    /// For each region, the indexes of its nodes in the old and in the new list. `None` if neither list is placed by
+    /// region.
     regions: Option<Arc<BTreeMap<Region, [Places; 2]>>>,
 }
 
-/// Some places of a preference list.
+/// A set of indexes into a preference list.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Places(u16);
 
@@ -60,19 +61,19 @@ impl Places {
         self.0 &= !(1 << place);
     }
 
-    /// Whether a place is among them.
+    /// Whether the set contains the index `place`.
     #[inline]
     pub fn contains(self, place: usize) -> bool {
         self.0 & 1 << place != 0
     }
 
-    /// Those that are among others, too.
+    /// Returns the indexes that are in both sets.
     #[must_use]
     pub fn and(self, others: Self) -> Self {
         Places(self.0 & others.0)
     }
 
-    /// All other places.
+    /// Returns the indexes that are not in this set.
     #[must_use]
     pub fn others(self) -> Self {
         Places(!self.0)
@@ -122,12 +123,13 @@ impl PreferenceList {
         PreferenceList { halves: [self.halves[0], in_joined(next.halves[0])], nodes, regions }
     }
 
-    /// Whether it is two lists joined.
+    /// Whether this list is an old and a new list joined.
     pub fn is_joined(&self) -> bool {
         self.halves[0] != self.halves[1] || self.regions().map(|it| self.in_region(it)).any(|[old, new]| old != new)
     }
 
-    /// The same nodes, divided among regions in the order of `copies`. None unless it is one list of that many nodes.
+    /// Returns the list with its nodes divided among regions, in the order of `copies`. `None` if the list is joined,
+    /// or its length differs from the total of `copies`.
     pub fn by_region(&self, copies: &Copies) -> Option<Self> {
         let mut next = 0;
         let regions = copies.iter().map(|(region, count)| {

@@ -100,7 +100,7 @@ impl Copies {
         self.iter().find(|(name, _)| *name == region).map_or(0, |(_, count)| count)
     }
 
-    /// The same with another count for one region. With 0 it keeps none.
+    /// Returns the copies with another count for one region. With 0 the region keeps no copy.
     ///
     /// # Errors
     /// No copy would be left, or too many.

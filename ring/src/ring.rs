@@ -31,10 +31,11 @@ impl fmt::Display for RingEpoch {
     }
 }
 
-/// All that decides where keys live. Small: this, not the table, is what nodes exchange.
+/// The description of a ring: all that decides where keys live. It is small, so nodes exchange the description and not
+/// the table.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct RingSpec {
-    /// Which membership this is.
+    /// The ring epoch, which numbers this membership.
     pub epoch: RingEpoch,
     /// How the slots are cut; the same in every epoch of a cluster.
     pub partitions: Partitions,
@@ -45,7 +46,7 @@ pub struct RingSpec {
 }
 
 impl RingSpec {
-    /// One with the usual headroom.
+    /// Creates a ring description with the usual headroom.
     pub fn new(epoch: RingEpoch, partitions: Partitions, members: Vec<Member>) -> Self {
         Self { epoch, partitions, members, headroom: Headroom::default() }
     }
@@ -81,7 +82,7 @@ impl RingSpec {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ring {
     spec: RingSpec,
-    /// By replica count.
+    /// The placement tables, by replica count.
     tables: BTreeMap<u8, PlacementTable>,
     regional: BTreeMap<Copies, PlacementTable>,
 }
@@ -125,7 +126,7 @@ impl Ring {
         &self.spec
     }
 
-    /// Which membership this is.
+    /// Returns the ring epoch, which numbers this membership.
     pub fn epoch(&self) -> RingEpoch {
         self.spec.epoch
     }
@@ -155,7 +156,7 @@ impl Ring {
         self.tables.range(..=replicas).next_back().map(|(_, table)| table)
     }
 
-    /// All tables, by increasing replica count.
+    /// Returns all placement tables, by increasing replica count.
     pub fn tables(&self) -> impl Iterator<Item = &PlacementTable> {
         self.tables.values()
     }

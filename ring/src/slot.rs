@@ -1,7 +1,7 @@
 //! The slot function: which of 16384 slots a key falls into.
 //!
-//! It is the function of Redis Cluster, bit for bit, because clients in every language know it: CRC16 in the XMODEM
-//! variant (polynomial 0x1021, start value 0, nothing reflected), modulo 16384.
+//! The slot function is that of Redis Cluster, bit for bit, because clients in every language know it: CRC16 in the
+//! XMODEM variant (polynomial 0x1021, start value 0, nothing reflected), modulo 16384.
 //!
 //! Keys that shall live together carry a *tag*: upon a key that contains `{`, and after the first of them a `}`, and
 //! between this `{` and the first `}` after it at least one byte, only these bytes are hashed. Every other key is
@@ -19,7 +19,7 @@ pub const SLOTS: u16 = 16384;
 
 const _: () = assert!(SLOTS.is_power_of_two(), "partitions are equal runs of slots only if both are powers of two");
 
-/// One of [`SLOTS`] classes of keys, `0..SLOTS`.
+/// A hash slot: one of [`SLOTS`] classes of keys, `0..SLOTS`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "u16", into = "u16")]
 pub struct Slot(u16);
@@ -33,7 +33,7 @@ impl Slot {
         if number < SLOTS { Ok(Slot(number)) } else { Err(SlotError { number }) }
     }
 
-    /// Its number, `0..SLOTS`.
+    /// Returns the slot's number, in `0..SLOTS`.
     pub fn number(self) -> u16 {
         self.0
     }
@@ -81,7 +81,7 @@ fn slot_of_tag(tag: &[u8]) -> Slot {
     Slot(crc16::State::<crc16::XMODEM>::calculate(tag) % SLOTS)
 }
 
-/// What stands between the first `{` and the first `}` after it, unless that is nothing.
+/// Returns the key's tag: the bytes between the first `{` and the next `}`, unless there are none.
 fn tag(key: &[u8]) -> Option<&[u8]> {
     let open = key.iter().position(|&byte| byte == b'{')?;
     let content = &key[open + 1..];
