@@ -21,7 +21,7 @@ const ID: u8 = 0;
 const EXTENT: u8 = 1;
 const ENTRY: u8 = 2;
 
-/// What an entry takes beside its key.
+/// The bytes that a log entry takes beside its key.
 pub const ENTRY_BYTES: usize = 2 + PREFIX_BYTES + size_of::<u32>() + size_of::<u64>();
 
 /// The time for which entries are kept is divided into so many segments.
@@ -47,10 +47,10 @@ impl LogWrite {
     }
 }
 
-/// Which entries a log has. The order of the fields is part of the disk format.
+/// The range of entries that a change log has. The order of the fields is part of the disk format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Extent {
-    /// It has all entries above this position.
+    /// The position above which the log has all entries.
     pub start: LogPosition,
     segments: Vec<Segment>,
 }
@@ -65,7 +65,7 @@ struct Segment {
 }
 
 impl Extent {
-    /// That of an empty log.
+    /// Returns the extent of an empty log.
     #[must_use]
     pub fn new(start: LogPosition) -> Self {
         Self { start, segments: Vec::new() }
@@ -117,19 +117,19 @@ impl Extent {
     }
 }
 
-/// All rows of a part's log.
+/// Returns the span of all rows of a part's log.
 #[must_use]
 pub fn all(part: StoredPart) -> Span {
     index::all(LOG, part)
 }
 
-/// Its first two rows.
+/// Returns the span of the first two rows of a part's log.
 #[must_use]
 pub fn header(part: StoredPart) -> Span {
     index::at(LOG, part, &[ID])..index::at(LOG, part, &[ENTRY])
 }
 
-/// Its entries above a position.
+/// Returns the span of the entries of a part's log above `position`.
 #[must_use]
 pub fn above(part: StoredPart, position: LogPosition) -> Span {
     [&entry(part, position)[..], &[0]].concat()..all(part).end

@@ -45,18 +45,18 @@ pub struct HandoffOptions {
     pub options: Options,
 }
 
-/// What happens to a handoff.
+/// An event that the driver reports to a hinted handoff.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum HandoffInput {
     /// The replica answers.
     PeerUp,
     /// The replica does not answer.
     PeerDown,
-    /// A hint for it was kept.
+    /// A hint for the replica was kept.
     Kept,
-    /// To `Load`: a page of what is kept, empty when there is nothing more.
+    /// The answer to `Load`: a page of the kept hints, empty when there are no more.
     Loaded {
-        /// In the order in which they were kept.
+        /// The hints with their numbers, in the order in which they were kept.
         hints: Vec<(u64, Found)>,
         /// Wall clock, in milliseconds since 1970.
         now_ms: u64,
@@ -72,7 +72,7 @@ pub enum HandoffInput {
     Timer,
 }
 
-/// What was found where a hint is kept.
+/// The result of loading one stored hint.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Found {
     /// The hint.
@@ -81,7 +81,7 @@ pub enum Found {
     Damaged,
 }
 
-/// True when asking again will be refused again.
+/// Whether the refusal is permanent, so that the same request would be refused again.
 fn is_permanent(refusal: &Refusal) -> bool {
     match refusal {
         Refusal::Stranger | Refusal::Malformed | Refusal::TooLarge | Refusal::LinOnly | Refusal::Damaged => true,
@@ -97,12 +97,12 @@ fn is_permanent(refusal: &Refusal) -> bool {
     }
 }
 
-/// What a handoff asks of its driver.
+/// An action that a hinted handoff asks of its driver.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum HandoffEffect {
     /// Load the oldest hints kept for the replica.
     Load {
-        /// With numbers above this one.
+        /// Only hints with numbers above this one are loaded.
         after: u64,
         /// How many at most.
         count_max: usize,
@@ -116,7 +116,7 @@ pub enum HandoffEffect {
     },
     /// Delete hints, now or as soon as the store can. Until then `Load` may return them again.
     Remove {
-        /// Their numbers.
+        /// The numbers of the hints to remove.
         seqs: Vec<u64>,
         /// Why.
         why: Removed,
@@ -128,11 +128,11 @@ pub enum HandoffEffect {
 /// Why a hint is not needed any more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Removed {
-    /// The replica has it.
+    /// The replica has the hint's write.
     Delivered,
-    /// It became too old.
+    /// The hint became too old.
     Expired,
-    /// The replica refuses it permanently, or it is unreadable.
+    /// The replica refuses the hint permanently, or the hint is unreadable.
     GivenUp,
 }
 
@@ -143,7 +143,7 @@ enum Phase {
     Empty,
     Loading,
     Delivering {
-        /// Those without an answer, and whether each may be the only copy.
+        /// The hints that have no answer yet, and whether each may be the only copy of its write.
         waiting: BTreeMap<u64, bool>,
         delivered: Vec<u64>,
         given_up: Vec<u64>,

@@ -14,7 +14,7 @@ use quorate_protocol::{BucketId, Defect, Options, Siblings};
 use quorate_ring::RingEpoch;
 use serde::{Deserialize, Serialize};
 
-/// What is kept for one replica about one write.
+/// A hint: one write that is kept for one replica.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Hint {
     /// The bucket.
@@ -32,13 +32,13 @@ pub struct Hint {
 }
 
 impl Hint {
-    /// How many bytes it takes when it is stored.
+    /// Returns how many bytes the hint takes when it is stored.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         postcard::experimental::serialized_size(self).map_or(u64::MAX, |bytes| bytes as u64)
     }
 
-    /// True when age alone allows it to be dropped.
+    /// Whether the hint may be dropped because of its age alone.
     #[must_use]
     pub fn is_expired(&self, now_ms: u64, age_ms_max: u64, options: Options) -> bool {
         let stays = self.only_copy && !options.has(Defect::OnlyCopyExpires);
@@ -51,7 +51,7 @@ impl Hint {
 pub struct HintLimits {
     /// Hints.
     pub count_max: u64,
-    /// Their bytes.
+    /// The most bytes that the hints may take together.
     pub bytes_max: u64,
 }
 
@@ -60,12 +60,12 @@ pub struct HintLimits {
 pub struct HintLoad {
     /// Hints.
     pub count: u64,
-    /// Their bytes.
+    /// The bytes that the hints take together.
     pub bytes: u64,
 }
 
 impl HintLimits {
-    /// True when one more hint of `bytes` may be kept.
+    /// Whether one more hint of `bytes` may be kept.
     #[must_use]
     pub fn admit(&self, load: HintLoad, bytes: u64) -> bool {
         load.count < self.count_max && load.bytes.saturating_add(bytes) <= self.bytes_max

@@ -20,7 +20,7 @@ use quorate_protocol::replica::key::{PREFIX_BYTES, StoredPart, after_prefix, pre
 use crate::merkle::{LEAVES, leaf, print};
 use crate::sync::Listed;
 
-/// Some keys of the index.
+/// A range of keys of the index.
 pub type Span = Range<Vec<u8>>;
 
 /// A key of the index, and its value.
@@ -31,13 +31,14 @@ const DUE: u8 = b'd';
 const EXPIRY: u8 = b'e';
 const UNFINISHED: u8 = b'u';
 
-/// What the index says of a key. The default is that of a key without a record.
+/// The index's summary of a key. The default is the summary of a key without a record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
     /// See [`fn@print`].
     pub print: u64,
     has_paxos_state: bool,
-    /// Rounded, so that learning a state seldom changes it: the record has at most two to this power bytes.
+    /// The record's size: it has at most two to this power bytes. The size is rounded so that learning a state seldom
+    /// changes the summary.
     size: u8,
     due_ms: Option<u64>,
     /// When the first and the last value expire, unless `due_ms` says so.
@@ -46,7 +47,7 @@ pub struct Summary {
 }
 
 impl Summary {
-    /// That of a record.
+    /// Summarises a key's record.
     #[must_use]
     pub fn of(key: &[u8], record: &KeyRecord) -> Self {
         if record.is_empty() {
@@ -103,7 +104,7 @@ pub(crate) fn all(kind: u8, part: StoredPart) -> Span {
     at(kind, part, &[])..after_prefix(&at(kind, part, &[])).expect("a letter has a successor")
 }
 
-/// All entries of a part, with its change log.
+/// Returns the spans of all index entries of a part, including its change log.
 #[must_use]
 pub fn of_part(part: StoredPart) -> [Span; 5] {
     [DUE, EXPIRY, crate::change_log::LOG, PRINTS, UNFINISHED].map(|kind| all(kind, part))
@@ -142,7 +143,7 @@ pub fn unfinished(part: StoredPart) -> Span {
     all(UNFINISHED, part)
 }
 
-/// What is left of some spans behind an entry.
+/// Returns the parts of `spans` that lie after the entry `last`.
 #[must_use]
 pub fn behind(spans: Vec<Span>, last: &[u8]) -> Vec<Span> {
     let next = [last, &[0]].concat();

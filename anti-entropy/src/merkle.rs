@@ -51,7 +51,7 @@ const SHORT_RESULT_BYTES: usize = 256;
 /// A subtree, or the trees of a whole bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Part {
-    /// All of a bucket that the two replicas have in common.
+    /// All partitions of a bucket that the two replicas have in common.
     Bucket(BucketId),
     /// Part of one partition of a bucket.
     Partition {
@@ -73,7 +73,7 @@ impl Part {
         Self::Partition { bucket, partition, depth: 0, index: 0 }
     }
 
-    /// One leaf.
+    /// Returns the part that is one leaf of a partition's tree.
     #[must_use]
     pub fn leaf(bucket: BucketId, partition: PartitionId, index: u16) -> Self {
         Self::Partition { bucket, partition, depth: DEPTH, index }
@@ -86,7 +86,8 @@ impl Part {
         }
     }
 
-    /// Its children; none for a leaf. `partitions` are those that the replicas have in common.
+    /// Returns the children of this part; a leaf has none. `partitions` are the partitions that the replicas have in
+    /// common.
     pub(crate) fn parts(self, partitions: &[PartitionId]) -> Vec<Self> {
         match self {
             Self::Bucket(bucket) => partitions.iter().map(|partition| Self::whole(bucket, *partition)).collect(),
@@ -141,18 +142,18 @@ fn missed_writes_hash(seen: &Context, seen_by_paxos: &Context) -> u64 {
     xxh3_64(&postcard::to_stdvec(&seen).expect("a context has a known length"))
 }
 
-/// What a change of a key's record means to its tree, and to the [index](crate::index).
+/// The effect of a change of a key's record on the Merkle tree and on the [index](crate::index).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Difference {
-    /// What the tree gains.
+    /// The delta to add to the tree.
     pub delta: Delta,
     /// The key before and after.
     pub summaries: [Summary; 2],
-    /// What it counts toward a size quota, before and after.
+    /// The key's usage for a size quota, before and after the change.
     pub usage: [Usage; 2],
 }
 
-/// What one record adds to its tree and to the index.
+/// The contribution of one record to its Merkle tree and to the index.
 #[derive(Clone, Copy, Debug)]
 pub struct Footprint {
     summary: Summary,
@@ -160,14 +161,14 @@ pub struct Footprint {
 }
 
 impl Footprint {
-    /// That of a key's record.
+    /// Computes the footprint of a key's record.
     #[must_use]
     pub fn of(key: &[u8], record: &KeyRecord) -> Self {
         Self { summary: Summary::of(key, record), counts: KeyCounts::of(key, record) }
     }
 }
 
-/// What one write adds to a tree. All sums wrap.
+/// The amounts that one write adds to a tree. All sums wrap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Delta {
     leaf: u16,
@@ -180,24 +181,25 @@ pub struct Delta {
 pub struct KeyCounts {
     /// Deleted ones that still have a record.
     pub deleted: u64,
-    /// Those with a value that expires some time, or has.
+    /// The number of keys with a value that will expire, or has expired.
     pub expiring: u64,
-    /// Those whose record has a state that it does not know to be chosen.
+    /// The number of keys whose record has a state that is not known to be chosen.
     pub undecided: u64,
-    /// Those with a value.
+    /// The number of keys with a value.
     pub live: u64,
-    /// Their bytes and those of their values; and what was popped from any key and is kept for a retry.
+    /// The bytes of the live keys and of their values, plus the entries that were popped from any key and are kept for
+    /// a retry.
     pub live_bytes: u64,
 }
 
 impl KeyCounts {
-    /// Of one key.
+    /// Returns the counts of one key.
     #[must_use]
     pub fn of(key: &[u8], record: &KeyRecord) -> Self {
         if record.is_empty() {
             return Self::default();
         }
-        // That the accepted state was chosen may be known in memory only.
+        // The news that the accepted state was chosen may be in memory only.
         let accepted = record.paxos.accepted.as_ref().filter(|accepted| accepted.ballot > record.paxos.decided);
         let versions = accepted.map_or(&record.eventual, |accepted| &accepted.state.siblings);
         let values = versions.live().filter_map(|(_, version)| Some(version.value()?.len()));
@@ -214,7 +216,7 @@ impl KeyCounts {
         }
     }
 
-    /// What counts toward a size quota.
+    /// Returns the keys and bytes that count toward a size quota.
     #[must_use]
     pub fn usage(self) -> Usage {
         Usage { keys: self.live, bytes: self.live_bytes }
@@ -243,7 +245,7 @@ impl KeyCounts {
 }
 
 impl Difference {
-    /// By how many bytes the key and its values have shrunk.
+    /// Returns by how many bytes the key and its values have shrunk.
     #[must_use]
     pub fn freed_bytes(&self) -> u64 {
         self.delta.counts.live_bytes.cast_signed().min(0).unsigned_abs()
@@ -255,7 +257,7 @@ impl Difference {
         Self::of(key, [&Footprint::of(key, before), &Footprint::of(key, after)], after, options)
     }
 
-    /// The same from the footprints of both records.
+    /// Computes the difference from the footprints of the record before and after a change.
     #[must_use]
     pub fn of(key: &[u8], footprints: [&Footprint; 2], after: &KeyRecord, options: Options) -> Option<Self> {
         let has_value = || after.eventual.live().any(|(_, version)| version.value().is_some());
@@ -272,7 +274,7 @@ impl Difference {
     }
 }
 
-/// What a replica holds, by bucket and partition.
+/// The Merkle trees of a replica, by bucket and partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MerkleTrees(BTreeMap<BucketId, Vec<Tree>>);
 
@@ -280,10 +282,10 @@ pub struct MerkleTrees(BTreeMap<BucketId, Vec<Tree>>);
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tree {
     leaves: LeafSums,
-    /// Their sum.
+    /// The sum of all leaves.
     sum: u64,
     counts: KeyCounts,
-    /// It holds changes only until the records that were there before are counted.
+    /// Whether the records that existed before the tree have been counted. Until then the tree holds only changes.
     is_counted: bool,
 }
 
@@ -307,13 +309,13 @@ impl Tree {
 /// The leaves of a tree. Every write changes one, so it must be found without a walk through memory.
 #[derive(Clone, Debug, Eq)]
 enum LeafSums {
-    /// Those that are not 0, in their order: a small bucket takes little memory.
+    /// The leaves whose sum is not 0, in order. So a small bucket takes little memory.
     Few(Vec<(u16, u64)>),
     All(Box<[u64]>),
 }
 
 impl LeafSums {
-    /// With more, all leaves take at most 256 bytes for each key.
+    /// The most leaves that `Few` holds. With more, storing all leaves takes at most 256 bytes for each key.
     const FEW_MAX: usize = 128;
 
     fn add(&mut self, leaf: u16, more: u64) {
@@ -334,7 +336,7 @@ impl LeafSums {
         }
     }
 
-    /// Those that are not 0, in their order.
+    /// Returns the leaves whose sum is not 0, in order.
     fn used(&self) -> Vec<(u16, u64)> {
         match self {
             Self::Few(few) => few.clone(),
@@ -437,7 +439,7 @@ impl MerkleTrees {
         self.counted_keys(bucket, partition).unwrap_or_default()
     }
 
-    /// The same, if it is counted.
+    /// Returns the key counts of a bucket in a partition, if that tree is fully counted.
     #[must_use]
     pub fn counted_keys(&self, bucket: BucketId, partition: PartitionId) -> Option<KeyCounts> {
         self.counted_tree(bucket, partition).map(|tree| tree.counts)

@@ -26,14 +26,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::merkle::{MerkleTrees, Part, print};
 
-/// What to ask the other replica for next.
+/// The next request of a pull to the other replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Ask {
     /// The sums of these parts; the answer goes to [`Pull::compare`].
     Sums(Vec<Part>),
-    /// The keys of these leaves of a partition, and what differs of them.
+    /// The keys of these leaves of a partition, and the records of those keys that differ.
     Keys(Leaves),
-    /// Nothing more.
+    /// Nothing is left to ask for.
     Nothing,
 }
 
@@ -44,11 +44,11 @@ pub struct Leaves {
     pub bucket: BucketId,
     /// The partition.
     pub partition: PartitionId,
-    /// Which, in order.
+    /// The indexes of the leaves, in order.
     pub leaves: Vec<u16>,
 }
 
-/// A key as another replica has it.
+/// A summary of a key's record, as another replica lists it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Listed {
     /// The key.
@@ -61,7 +61,7 @@ pub struct Listed {
     pub bytes: u64,
 }
 
-/// One pull from one other replica.
+/// The state of one pull from one other replica.
 #[derive(Clone, Debug)]
 pub struct Pull {
     /// The partitions that the two replicas have in common.
@@ -91,7 +91,7 @@ impl Pull {
         !self.left_out.is_empty()
     }
 
-    /// The same of one partition.
+    /// Whether the pull has left out some keys of one partition.
     #[must_use]
     pub fn has_left_out_of(&self, bucket: BucketId, partition: PartitionId) -> bool {
         self.left_out.contains(&(bucket, partition))
@@ -164,7 +164,7 @@ impl Pull {
 }
 
 impl Listed {
-    /// A key as this replica has it.
+    /// Summarises this replica's record of a key, for a listing.
     #[must_use]
     pub fn new(key: &[u8], record: &KeyRecord) -> Self {
         let (has_paxos_state, bytes) = (record.paxos.accepted.is_some(), Self::bytes_of(record));
@@ -185,27 +185,29 @@ impl Listed {
         }
     }
 
-    /// What to fetch next if the key still differs: the versions that its Paxos state has not seen.
+    /// Returns what to fetch next if the key still differs: the versions that the key's Paxos state has not seen.
     #[must_use]
     pub fn rest(self) -> Option<Self> {
         self.has_paxos_state.then_some(Self { has_paxos_state: false, ..self })
     }
 }
 
-/// What to do with another replica's answer about a key.
+/// The action that a replica takes upon another replica's answer about a key.
 #[derive(Debug)]
 pub enum Taking {
     /// This replica applies this request to its own record.
     Apply(ReplicaRequest),
-    /// It is undecided, and this replica has accepted as much or more.
+    /// The other replica's state is undecided, and this replica has accepted as much or more.
     Nothing,
-    /// This replica may lack it, but cannot copy it now.
+    /// This replica may lack the other replica's data, but cannot copy it now.
     LeftOut,
-    /// The same, because it is a newer Paxos state that is undecided.
+    /// This replica cannot copy the other replica's data now, because the data is a newer Paxos state that is
+    /// undecided.
     Undecided,
 }
 
-/// What a replica that has accepted a state at `ours` does with another one's answer to [`Listed::request`].
+/// Decides what a replica that has accepted a state at `ours` does with another replica's answer to
+/// [`Listed::request`].
 #[must_use]
 pub fn taking(reply: ReplicaReply, ours: Ballot, epoch: RingEpoch, options: Options) -> Taking {
     let reply = match reply {

@@ -54,18 +54,18 @@ const EPOCHS_PER_PART: u64 = 1 << 16;
 /// The first and last number of consecutive dots.
 type Span = (u64, u64);
 
-/// All dots of a key epoch that has ended.
+/// The span of all dots of a key epoch that has ended.
 const WHOLE: Span = (1, u64::MAX);
 
 /// Comes before each other span in a stored part. No bitmap begins with it.
 const SPAN_FOLLOWS: u8 = 0;
 
-/// What a replica notes when it purges a key.
+/// The note that a replica keeps when it purges a key.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Purge {
-    /// What the record held.
+    /// The context that the key's record held.
     pub deleted: Context,
-    /// Its key epochs that may have more dots.
+    /// The key epochs of that context that may have more dots.
     pub open: Vec<Actor>,
 }
 
@@ -77,7 +77,7 @@ impl Purge {
     }
 }
 
-/// Which key epochs of a node are stored together.
+/// Identifies a group of a node's key epochs that are stored together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
 pub struct PartId {
     /// The node that gave out the dots.
@@ -99,10 +99,11 @@ impl PartId {
     }
 }
 
-/// What a replica remembers of purged keys.
+/// A replica's memory of purged keys.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Purged {
-    /// For each span, the key epochs in which these dots were deleted. Most have ended or are short, so spans are few.
+    /// For each span of dots, the key epochs in which those dots were deleted. Most key epochs have ended or are short,
+    /// so spans are few.
     epochs: BTreeMap<PartId, BTreeMap<Span, RoaringBitmap>>,
     past: Past,
 }
@@ -157,7 +158,7 @@ impl Purged {
         dots.filter(|dot| !self.covers(*dot)).fold(context.without_actors(is_noted), Context::with)
     }
 
-    /// What to answer a replica that holds a key as `deleted`, if that was purged.
+    /// Returns the answer for a replica that holds a key as `deleted`, if those dots were purged.
     pub fn retired(&self, deleted: &Context, options: Options) -> Option<Retired> {
         self.has_all(deleted).then(|| {
             let open: Vec<Actor> = deleted.each_actor().filter(|actor| !self.has(*actor)).collect();
@@ -178,7 +179,7 @@ impl Purged {
         self.has(Actor::Chain(state.inc)) || self.has_value_of(&state.siblings)
     }
 
-    /// What this replica remembers of purged Paxos registers.
+    /// Returns this replica's memory of purged Paxos registers.
     #[must_use]
     pub fn past(&self) -> Past {
         self.past
@@ -240,12 +241,12 @@ impl Purged {
         changed
     }
 
-    /// All parts.
+    /// Returns the ids of all stored parts.
     pub fn parts(&self) -> impl Iterator<Item = PartId> {
         self.epochs.keys().copied()
     }
 
-    /// A part as it is stored: its bitmaps, each after its span unless that is the whole key epoch.
+    /// Encodes a part for storage: its bitmaps, each after its span unless the span is the whole key epoch.
     #[must_use]
     pub fn part(&self, part: PartId) -> Vec<u8> {
         let mut bytes = Vec::new();
@@ -279,7 +280,8 @@ fn parse_part(mut bytes: &[u8]) -> Option<BTreeMap<Span, RoaringBitmap>> {
     Some(spans)
 }
 
-/// If a deleted key's Paxos register can end now: the time before which all its operations must have been issued.
+/// Returns the time before which all operations of a deleted key's Paxos register must have been issued, if the
+/// register can end now.
 #[must_use]
 pub fn to_end(record: &KeyRecord, now_ms: u64, options: Options) -> Option<u64> {
     let accepted = record.paxos.accepted.as_ref().filter(|accepted| accepted.ballot == record.paxos.decided)?;
@@ -339,13 +341,13 @@ impl Purging {
         Self { purge, missing: asked.clone(), asked, is_second: options.has(Defect::PurgedAskedOnce) }
     }
 
-    /// What the key's record held when it was deleted.
+    /// Returns the context that the key's record held when the key was deleted.
     #[must_use]
     pub fn deleted(&self) -> &Context {
         &self.purge.deleted
     }
 
-    /// What to note, once all have seen the key deleted.
+    /// Returns the note to keep, once all replicas have seen the key deleted.
     #[must_use]
     pub fn into_purge(self) -> Purge {
         self.purge

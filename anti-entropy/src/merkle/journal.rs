@@ -32,7 +32,7 @@ enum Entry {
     Unknown,
     /// A counter is set, or removed.
     Prefix(Bytes, Option<Usage>),
-    /// What a key under the prefix took before a write, and after it.
+    /// The usage of a key under the prefix, before a write and after it.
     PrefixChange(Bytes, [Usage; 2]),
 }
 
@@ -100,12 +100,12 @@ impl MerkleTrees {
     }
 }
 
-/// What the entries so far give.
+/// The state that results from replaying the journal's entries so far.
 #[derive(Debug, Default)]
 pub struct Replay {
     /// The trees.
     pub trees: MerkleTrees,
-    /// What each part holds under the prefixes that are counted.
+    /// The usage of each part under each prefix that is counted.
     pub prefixes: BTreeMap<StoredPart, BTreeMap<Bytes, Usage>>,
     /// The entries that a checkpoint would save.
     pub changes: u64,
