@@ -4,7 +4,7 @@ use bytes::Bytes;
 use quorate_protocol::BucketName;
 use serde::{Deserialize, Serialize};
 
-/// That of one node.
+/// The recent activity of one node: its slow log, top keys and disk speed.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Activity {
     /// Newest first.
@@ -13,11 +13,11 @@ pub struct Activity {
     pub slow_after: u64,
     /// Keys by requests a second.
     pub hot: Vec<(ShownKey, f64)>,
-    /// By conflicts and repeated Paxos rounds a second.
+    /// The top keys by conflicts and repeated Paxos rounds per second.
     pub contended: Vec<(ShownKey, f64)>,
-    /// By bytes.
+    /// The top keys by bytes.
     pub large: Vec<(ShownKey, f64)>,
-    /// By their number of siblings.
+    /// The top keys by number of siblings.
     pub siblings: Vec<(ShownKey, f64)>,
     /// The mean time until a write was durable, in microseconds, if there were any lately.
     pub sync_micros: Option<u64>,
@@ -28,9 +28,9 @@ pub struct Activity {
 /// A key, or the prefix of a scan.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ShownKey {
-    /// Its bucket.
+    /// The key's bucket.
     pub bucket: BucketName,
-    /// None if the caller may not read it.
+    /// The key, or `None` if the caller may not read it.
     pub name: Option<Bytes>,
 }
 
@@ -39,30 +39,30 @@ pub struct ShownKey {
 pub struct SlowRequest {
     /// Counts the entries of its node.
     pub id: u64,
-    /// When it ended, in milliseconds since 1970.
+    /// When the request ended, in milliseconds since 1970.
     pub at_ms: u64,
-    /// How long it took.
+    /// How long the request took, in microseconds.
     pub micros: u64,
-    /// Such as `put`, or in capitals a Redis command.
+    /// The kind of request, such as `put`, or a Redis command in capitals.
     pub request: String,
-    /// Its first key.
+    /// The request's first key.
     pub key: ShownKey,
-    /// Who sent it. Only administrators and that user see it.
+    /// The user who sent the request. Only administrators and that user see this field.
     pub user: Option<String>,
     /// The address of a Redis client. Likewise.
     pub from: Option<String>,
-    /// Its level.
+    /// The request's consistency level.
     pub level: String,
-    /// As in the metrics, or `error`.
+    /// The request's outcome, named as in the metrics, or `error`.
     pub outcome: String,
     /// Where the time went, in words.
     pub phases: String,
-    /// The id of its trace, if it has one.
+    /// The id of the request's trace, if it has one.
     pub trace: Option<u128>,
 }
 
 impl Activity {
-    /// About how many bytes it takes.
+    /// Returns the approximate size of the report, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let top = [&self.hot, &self.contended, &self.large, &self.siblings].into_iter().flatten().map(|(key, _)| key);

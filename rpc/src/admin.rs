@@ -9,16 +9,16 @@ use serde::{Deserialize, Serialize};
 /// The longest pause. A paused node cannot be told to resume.
 pub const PAUSE_MS_MAX: u64 = 30_000;
 
-/// What happens to messages from this node to another one, answers included.
+/// A fault on the messages from this node to another node, answers included.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LinkFault {
-    /// They are lost.
+    /// Whether the messages are lost.
     pub cut: bool,
-    /// They arrive this many microseconds later.
+    /// The extra delay of the messages, in microseconds.
     pub delay_micros: u64,
 }
 
-/// All faults of one node. Setting it replaces what was set before.
+/// All faults of one node. Setting them replaces all faults that were set before.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Faults {
     /// Links from this node to others; one direction only.

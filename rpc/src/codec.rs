@@ -47,7 +47,7 @@ pub enum CodecError {
     Decode {
         /// Length of the frame.
         bytes: usize,
-        /// What the decoder met.
+        /// The decoder's error.
         source: postcard::Error,
     },
     /// The message decodes but leaves bytes over.

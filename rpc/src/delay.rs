@@ -37,16 +37,16 @@ pub const SPAN: Duration = Duration::from_secs(60);
 /// A question and its answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Exchange {
-    /// When the question was asked.
+    /// When the request was sent.
     pub sent: Instant,
-    /// What the other process's monotonic clock showed when it answered, in microseconds.
+    /// The reading of the other process's monotonic clock when that process answered, in microseconds.
     pub shown: u64,
-    /// When the answer was here.
+    /// When the answer arrived.
     pub heard: Instant,
 }
 
 impl Exchange {
-    /// How long it took in all, in microseconds.
+    /// Returns the round-trip time of the exchange, in microseconds.
     #[must_use]
     pub fn round_trip_micros(&self) -> u64 {
         u64::try_from(self.heard.saturating_duration_since(self.sent).as_micros()).unwrap_or(u64::MAX)
@@ -56,13 +56,14 @@ impl Exchange {
 /// How long one exchange took, each way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Delays {
-    /// From here to there.
+    /// The delay from this process to the other.
     pub out: Duration,
-    /// From there to here.
+    /// The delay from the other process to this one.
     pub back: Duration,
 }
 
-/// What is known of the ways to one other process. It holds for that process only, so for one connection to it.
+/// An estimator of the one-way delays to and from one other process. The estimate holds for that process only, and so
+/// for one connection.
 #[derive(Clone, Debug)]
 pub struct Ways {
     /// Where this process's clock begins to count.
@@ -72,13 +73,14 @@ pub struct Ways {
 }
 
 impl Ways {
-    /// Nothing is known yet.
+    /// Creates an estimator that has no measurements yet.
     #[must_use]
     pub fn new(now: Instant) -> Self {
         Self { origin: now, out: Fastest::new(now), back: Fastest::new(now) }
     }
 
-    /// How long an exchange took each way, estimated from it and those before it. The first is split in halves.
+    /// Estimates how long an exchange took each way, from this exchange and the earlier ones. The first exchange is
+    /// split in halves.
     pub fn measure(&mut self, exchange: &Exchange) -> Delays {
         let Exchange { sent, shown, heard } = *exchange;
         let shown = i128::from(shown) * 1_000;
@@ -152,7 +154,8 @@ mod tests {
             Self { start, ways: Ways::new(start) }
         }
 
-        /// What is measured of an exchange that begins `at` and truly takes so long each way, all in microseconds.
+        /// Returns the measured delays of an exchange that begins at `at` and truly takes `out` and `back`, all in
+        /// microseconds.
         fn exchange(&mut self, at: u64, out: u64, back: u64) -> (u64, u64) {
             let sent = self.start + micros(at);
             let exchange = Exchange { sent, shown: OFFSET + at + out, heard: sent + micros(out + back) };

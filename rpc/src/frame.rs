@@ -8,7 +8,7 @@
 //! frame above the limit ends the connection before any of it is kept. A connection that is idle keeps small buffers
 //! only, however large its last message was.
 //!
-//! Whoever wants to know whether the far side lives, and what the connection costs, gives it a [`Watch`].
+//! To learn whether the far side is alive, and how much memory the connection takes, give the connection a [`Watch`].
 
 use std::io;
 use std::pin::{Pin, pin};
@@ -23,8 +23,8 @@ use crate::codec::CodecError;
 
 const LENGTH_BYTES: usize = 4;
 
-/// What is read at a time, unless a longer message is known to come; and how much may wait to be written before further
-/// messages do.
+/// The bytes that are read at a time, unless a longer message is known to come. Also the bytes that may wait to be
+/// written before further messages have to wait.
 const BUFFER_BYTES: usize = 8 << 10;
 
 /// Least room to read into, since every read is a system call.
@@ -38,12 +38,12 @@ pub trait Watch: Unpin {
     /// More of a large message has arrived, or a socket that was full has taken more bytes. Either shows that the far
     /// side lives, although answers may be stuck behind these bytes.
     fn moved(&self);
-    /// The connection's large buffers take so many bytes now: a message that has not arrived whole, or has not been
-    /// written whole.
+    /// Reports that the connection's large buffers now take `bytes` bytes, for a message that has not arrived whole, or
+    /// has not been written whole.
     fn holds(&self, bytes: usize);
 }
 
-/// Nobody watches.
+/// A watch that ignores all reports.
 impl Watch for () {
     fn moved(&self) {}
     fn holds(&self, _: usize) {}
@@ -64,7 +64,8 @@ impl<W: Watch> Watch for Arc<W> {
 pub(crate) struct Limits {
     pub(crate) received_max: usize,
     pub(crate) sent_max: usize,
-    /// Whether a longer frame may be received, by its length and what has arrived of it.
+    /// Decides whether a frame above the limit may be received, given the frame's length and the bytes that have
+    /// arrived.
     pub(crate) is_exempt: fn(usize, &[u8]) -> bool,
 }
 
@@ -96,7 +97,7 @@ impl<S, W: Watch> Frames<S, W> {
         Self { stream, watch, limits, received: BytesMut::new(), unsent: BytesMut::new(), is_full: false, held: 0 }
     }
 
-    /// The next frame, if it has arrived whole; else makes room for what is missing of it.
+    /// Returns the next frame if it has arrived whole, and otherwise makes room for the missing bytes.
     fn cut(&mut self) -> Result<Option<BytesMut>, CodecError> {
         let Some(length) = self.received.first_chunk::<LENGTH_BYTES>() else {
             self.make_room(BUFFER_BYTES);
@@ -229,7 +230,7 @@ mod tests {
 
     const LIMITS: Limits = Limits::both(1 << 20);
 
-    /// Notes what it is told.
+    /// A watch that records the reports it gets.
     #[derive(Clone, Default)]
     struct Noted(Rc<RefCell<(u32, usize)>>);
 

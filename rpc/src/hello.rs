@@ -52,10 +52,10 @@ pub const PROTOCOL_VERSION: u16 = ProtocolVersion::NEWEST.0;
 /// Longest hello in bytes; a hello is a few names and numbers.
 const HELLO_BYTES_MAX: u16 = 4096;
 
-/// What an answer of the wrong kind, or without its proof, counts as.
+/// The error for an answer of the wrong kind, or an answer without its proof.
 const UNPROVEN: HelloError = HelloError::Refused(HelloRefusal::Unproven);
 
-/// What a connection is for.
+/// The purpose of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Class {
     /// Operations of a client.
@@ -75,9 +75,10 @@ pub enum Class {
 /// A node that calls another one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Caller {
-    /// Who calls.
+    /// The node that calls.
     pub node: NodeId,
-    /// Whom it means to reach. Whoever else answers is refused, and cannot reuse these messages elsewhere.
+    /// The node that the caller means to reach. Any other node that answers is refused, and cannot reuse these messages
+    /// elsewhere.
     pub to: NodeId,
     /// The last run of the other node that it accepted.
     pub remembers: Option<IncarnationId>,
@@ -86,21 +87,21 @@ pub struct Caller {
 /// The caller's introduction.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Hello {
-    /// The cluster it means to reach; a client that only knows addresses leaves it out.
+    /// The cluster that the caller means to reach. A client that only knows addresses leaves the cluster out.
     pub cluster: Option<String>,
-    /// What the connection is for.
+    /// The purpose of the connection.
     pub class: Class,
     /// The calling node; absent for clients.
     pub from: Option<Caller>,
-    /// What all layouts of the caller's cluster have in common; zero for clients. Nodes of different clusters must not
-    /// talk.
+    /// The number that all layouts of the caller's cluster have in common; zero for clients. Nodes of different
+    /// clusters must not talk.
     pub topology: u64,
-    /// Who a client is, if no certificate says so.
+    /// The client's login, if no certificate identifies the client.
     pub login: Option<Login>,
 }
 
 impl Hello {
-    /// Of a caller that is no node, and has a certificate or needs none.
+    /// Builds the hello of a caller that is not a node, and has a certificate or needs none.
     #[must_use]
     pub fn of_client(cluster: Option<&str>, class: Class) -> Self {
         Self { cluster: cluster.map(str::to_owned), class, from: None, topology: 0, login: None }
@@ -110,24 +111,24 @@ impl Hello {
 /// The listener's first answer.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum HelloReply {
-    /// To a client: go ahead.
+    /// The answer to a client: the connection is accepted.
     Welcome(Welcome),
     /// The connection is about to be closed. Nobody has proven anything yet.
     Refused(HelloRefusal),
-    /// To a node: say which one you are.
+    /// The answer to a node: the caller must now identify itself.
     Challenge(Challenge),
-    /// To [`Class::Discovery`]. The connection is about to be closed.
+    /// The answer to [`Class::Discovery`]. The connection is about to be closed.
     Presence(Presence),
 }
 
-/// Who listens.
+/// The listener's description of itself.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Welcome {
-    /// Its cluster.
+    /// The listener's cluster.
     pub cluster: String,
     /// The node.
     pub node: NodeId,
-    /// What its monotonic clock shows, in microseconds: for
+    /// The reading of the listener's monotonic clock, in microseconds, for a
     /// [`RemoteClock`](quorate_protocol::membership::remote_clock::RemoteClock).
     pub tick: u64,
     /// The user who has logged in.
@@ -137,23 +138,24 @@ pub struct Welcome {
 /// A number that is used once, so that no proof is valid twice.
 pub type Once = [u8; 16];
 
-/// What the listener wants to know of a node that calls.
+/// The listener's challenge to a node that calls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Challenge {
     /// Drawn for this connection.
     pub once: Once,
-    /// The last run of the caller that it accepted.
+    /// The last incarnation of the caller that the listener accepted.
     pub remembers: Option<IncarnationId>,
 }
 
-/// Which process of a node this is, and what became of the run that the other side remembers.
+/// A node's current incarnation, and the fate of the incarnation that the other side remembers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Standing {
     /// The run that is under way.
     pub run: IncarnationId,
-    /// What the node's data directory says of the remembered one; anything if none is.
+    /// The fate of the remembered incarnation, according to the node's data directory. Any value if no incarnation is
+    /// remembered.
     pub since: Since,
-    /// What the directory holds, as of its last sync.
+    /// The position of the node's data directory, as of its last sync.
     pub position: Position,
 }
 
@@ -162,20 +164,20 @@ pub struct Standing {
 pub struct Response {
     /// Drawn for this connection.
     pub once: Once,
-    /// Which process calls.
+    /// The incarnation of the caller.
     pub standing: Standing,
-    /// That the caller said all this, if it knows a secret.
+    /// The proof that the caller sent these fields, if the caller knows a secret.
     pub proof: Option<Proof>,
 }
 
 /// A node that has accepted another one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Host {
-    /// Which process listens.
+    /// The incarnation of the listener.
     pub standing: Standing,
-    /// What its monotonic clock shows, in microseconds.
+    /// The reading of the listener's monotonic clock, in microseconds.
     pub tick: u64,
-    /// That it remembers the caller's run, durably. A node whose disk is full cannot.
+    /// Whether the listener has durably stored the caller's incarnation. A node whose disk is full cannot.
     pub remembers: bool,
 }
 
@@ -184,7 +186,7 @@ pub struct Host {
 pub struct NodeWelcome {
     /// Go ahead; or the connection is about to be closed.
     pub answer: Result<Host, HelloRefusal>,
-    /// That the listener said all this, if it knows a secret.
+    /// The proof that the listener sent these fields, if the listener knows a secret.
     pub proof: Option<Proof>,
 }
 
@@ -221,13 +223,13 @@ pub enum HelloRefusal {
         /// The listener.
         node: NodeId,
     },
-    /// The data directory of a node lacks what the other side was told it holds.
+    /// A node's data directory lacks data that the node has reported to the other side.
     #[error(
         "{node} came back without data that it had: its data directory is new, an old copy, or in use twice; stop it, \
          its peers serve on without it"
     )]
     Copied {
-        /// Whose directory it is.
+        /// The node that owns the directory.
         node: NodeId,
     },
     /// The class of connection is not served here.
@@ -236,7 +238,7 @@ pub enum HelloRefusal {
     /// A peer connection without an identity, or a client connection with one.
     #[error("the hello does not fit its class of connection")]
     Malformed,
-    /// As many clients are connected as may be, and all of them are busy.
+    /// The node has reached its limit of client connections, and all those connections are busy.
     #[error(
         "it has reached its connection limit, and no connection is idle; try another node, let clients share \
          connections, or raise node.connections_max"
@@ -245,8 +247,8 @@ pub enum HelloRefusal {
     /// One of the two nodes does not prove that it knows the cluster's secret.
     #[error("the two sides do not know the same cluster.secret; give all nodes the same")]
     Unproven,
-    /// One of the two could not remember the other durably, and trusts nobody whom it may forget; or it has just
-    /// accepted another process of that node. A later attempt may succeed.
+    /// One of the two nodes could not store the other's incarnation durably, and trusts no peer that it may forget; or
+    /// that node has just accepted another process of the other node. A later attempt may succeed.
     #[error("the identity check between the two nodes failed; trying again")]
     NotRemembered,
     /// The caller was a member.
@@ -258,13 +260,13 @@ pub enum HelloRefusal {
         /// The caller.
         node: NodeId,
     },
-    /// The caller has not shown who it is.
+    /// The caller has not proven its identity.
     #[error(transparent)]
     Login(LoginRefusal),
 }
 
 impl HelloRefusal {
-    /// What a node is told that is unwelcome.
+    /// Returns the refusal that is sent to an unwelcome node.
     #[must_use]
     pub fn of(node: NodeId, why: Unwelcome) -> Self {
         match why {
@@ -295,7 +297,7 @@ pub enum HelloError {
     /// The other side speaks another version.
     #[error("the other side speaks protocol version {theirs}, this side {PROTOCOL_VERSION}")]
     OtherVersion {
-        /// Its version.
+        /// The other side's protocol version.
         theirs: u16,
     },
     /// The hello did not decode.
@@ -304,7 +306,7 @@ pub enum HelloError {
     /// The hello is longer than any real one.
     #[error("the hello has {bytes} bytes, more than {HELLO_BYTES_MAX}")]
     TooLong {
-        /// Its length.
+        /// The length of the message, in bytes.
         bytes: u16,
     },
     /// The other side refused.
@@ -335,7 +337,7 @@ where
     introduce_in(stream, ProtocolVersion::NEWEST, hello).await
 }
 
-/// The same in any version.
+/// Sends a hello in the protocol version `version`, and returns the listener's welcome.
 ///
 /// # Errors
 /// As there.
@@ -390,7 +392,7 @@ impl Speaker<'_> {
         self.key.map(|key| key.prove(side, &self.covering(said)))
     }
 
-    /// What a proof covers. That of version 18 does not name its version.
+    /// Returns the data that a proof covers. A proof of version 18 does not cover the version number.
     fn covering<T: Serialize>(&self, said: T) -> impl Serialize {
         #[derive(Serialize)]
         #[serde(untagged)]
@@ -404,7 +406,7 @@ impl Speaker<'_> {
         }
     }
 
-    /// Whether the other side has proven what it said, if there is a secret.
+    /// Checks the other side's proof of its message, if there is a secret.
     fn believes(&self, proof: Option<Proof>, side: Side, said: &impl Serialize) -> Result<(), HelloError> {
         let is_proven = |key: &PeerKey| proof.is_some_and(|proof| key.accepts(proof, side, &self.covering(said)));
         if self.key.is_none_or(is_proven) { Ok(()) } else { Err(UNPROVEN) }
@@ -414,7 +416,7 @@ impl Speaker<'_> {
 /// Why a node was not welcomed by another one.
 #[derive(Debug, thiserror::Error)]
 pub enum NotWelcome {
-    /// Some trouble, or a refusal by somebody who has proven nothing: it says nothing about this node.
+    /// Some trouble, or a refusal by a listener that has proven nothing. This error says nothing about this node.
     #[error(transparent)]
     Trouble(#[from] HelloError),
     /// The other node itself, with a proof if there is a secret, refuses this one.
@@ -472,12 +474,12 @@ where
     }
 }
 
-/// What both sides have said between hello and verdict.
+/// The data that both sides have exchanged between the hello and the verdict.
 #[derive(Clone, Copy, Debug)]
 pub struct Said {
     challenge: Challenge,
     once: Once,
-    /// Which process calls.
+    /// The incarnation of the caller.
     pub standing: Standing,
 }
 

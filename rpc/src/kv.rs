@@ -36,7 +36,7 @@ pub const IN_FLIGHT_MAX: usize = 1_024;
 pub struct Topology {
     /// The cluster's name.
     pub cluster: String,
-    /// Members, partitions, epoch; placement follows from it.
+    /// The ring's members, partitions and epoch, from which the placement follows.
     pub ring: RingSpec,
     /// Where each member listens.
     pub addresses: Vec<(NodeId, String)>,
@@ -47,7 +47,7 @@ pub struct Topology {
 /// Somebody wants members to come or go, or a bucket to be made or changed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LayoutRequest {
-    /// What is to change.
+    /// The requested change of the layout.
     pub change: LayoutChange,
     /// The ring epoch of the layout that it is to follow: this prevents a replay.
     pub epoch: RingEpoch,
@@ -94,20 +94,20 @@ impl LayoutReply {
         key.is_none_or(|key| self.proof.is_some_and(|proof| accepts(key, proof))).then_some(self.layout)
     }
 
-    /// Tells these proofs from those of a hello.
+    /// The domain that distinguishes proofs of a layout from the proofs of a hello.
     const DOMAIN: &str = "layout";
 }
 
 /// One line of a node's audit log.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Act {
-    /// When it was asked for, in RFC 3339.
+    /// When the action was requested, in RFC 3339.
     pub at: String,
-    /// Who asked.
+    /// The caller who requested the action.
     pub who: String,
-    /// From which address.
+    /// The caller's address.
     pub from: String,
-    /// For what.
+    /// A description of the requested action.
     pub what: String,
     /// `begun`, and in a second line `done` or `unknown`.
     pub outcome: String,
@@ -119,19 +119,20 @@ pub enum PeerTrouble {
     /// No connection has been tried yet.
     #[error("not connected yet")]
     NotYetConnected,
-    /// Nothing accepts connections at its address.
+    /// Nothing accepts connections at the peer's address.
     #[error("unreachable")]
     Unreachable,
-    /// It refused this node's connection.
+    /// The peer refused this node's connection.
     #[error("refused: {0}")]
     Refused(HelloRefusal),
-    /// It is connected and answers no heartbeat.
+    /// The peer is connected, but answers no heartbeat.
     #[error("connected but silent")]
     Silent,
-    /// Its connection broke and is being made again.
+    /// The connection to the peer broke, and is being made again.
     #[error("connection broke")]
     Broken,
-    /// It is no member any more; what is kept for it waits until it is one again, or expires.
+    /// The peer is no longer a member. The hints kept for the peer wait until it is a member again, or until they
+    /// expire.
     #[error("no member of this cluster")]
     NoMember,
     /// The name in its address is not known.
@@ -147,17 +148,17 @@ pub enum PeerTrouble {
 pub struct PeerStatus {
     /// The other node.
     pub node: NodeId,
-    /// Where it listens.
+    /// The address at which the peer listens.
     pub address: String,
-    /// Whether it answers.
+    /// Whether the peer answers.
     pub up: bool,
-    /// Why it does not, if it does not.
+    /// Why the peer does not answer, if it does not.
     pub trouble: Option<PeerTrouble>,
     /// Round-trip time of the last heartbeat, in microseconds.
     pub rtt_micros: Option<u64>,
-    /// Hints kept for it here.
+    /// The number of hints that this node keeps for the peer.
     pub hints: u64,
-    /// Their bytes.
+    /// The bytes of the hints that this node keeps for the peer.
     pub hint_bytes: u64,
     /// How many milliseconds the oldest of them has been kept.
     pub hint_ms: Option<u64>,
@@ -166,7 +167,7 @@ pub struct PeerStatus {
     pub compared_ms: Option<u64>,
     /// Records that this node lacked and has taken from the other one since it was started.
     pub pulled: u64,
-    /// Their bytes.
+    /// The bytes of the records that `pulled` counts.
     pub pulled_bytes: u64,
     /// How many milliseconds ago a hint for it was last not kept, or given up.
     pub hint_dropped_ms: Option<u64>,
@@ -182,7 +183,7 @@ pub struct PartitionStatus {
     pub compared_ms: Option<u64>,
     /// Records that differed and were taken from other replicas since the node was started.
     pub pulled: u64,
-    /// Their bytes.
+    /// The bytes of the records that `pulled` counts.
     pub pulled_bytes: u64,
     /// Deleted keys that still have a record.
     pub records_deleted: u64,
@@ -192,7 +193,7 @@ pub struct PartitionStatus {
     pub hints: u64,
     /// How many milliseconds the oldest of them has been kept.
     pub hint_ms: Option<u64>,
-    /// Whom the records of deleted keys wait for: replicas that are down, are being filled, or are leaving.
+    /// The replicas for which the records of deleted keys wait: those that are down, are being filled, or are leaving.
     pub waits_for: Vec<NodeId>,
 }
 
@@ -201,43 +202,46 @@ pub struct PartitionStatus {
 pub struct Status {
     /// The node.
     pub node: NodeId,
-    /// Its software version.
+    /// The node's software version.
     pub version: String,
-    /// How often it has been started.
+    /// How often the node has been started.
     pub boot: u32,
-    /// Seconds since it was started.
+    /// The seconds since the node was started.
     pub uptime_seconds: u64,
-    /// Whether it takes writes: false while its disk is full.
+    /// Whether the node takes writes: false while its disk is full.
     pub writable: bool,
-    /// Whether it was started with `--enable-faults`.
+    /// Whether the node was started with `--enable-faults`.
     pub faults_enabled: bool,
     /// Partitions it is a home replica of, over all replica counts.
     pub partitions: u64,
-    /// Records it holds, estimated.
+    /// The estimated number of records that the node holds.
     pub records: u64,
-    /// Deleted keys among them: the record of each goes once all its home replicas have seen the delete.
+    /// The number of those records that belong to deleted keys. Each such record is removed once all its home replicas
+    /// have seen the delete.
     pub records_deleted: u64,
-    /// Bytes it occupies on disk.
+    /// The bytes that the node occupies on disk.
     pub disk_bytes: u64,
-    /// Client requests it is working on.
+    /// The number of client requests that the node is working on.
     pub requests_in_flight: u64,
     /// The other members, and non-members for which hints are kept.
     pub peers: Vec<PeerStatus>,
     /// Why it serves no client and is no replica at present, if so.
     pub refusal: Option<Refusal>,
-    /// The name of the planted bug that it was started with: it breaks its promises.
+    /// The name of the planted bug with which the node was started. A node with a planted bug breaks its promises.
     pub bug: Option<String>,
     /// Milliseconds since 1970 by its machine's clock.
     pub wall_ms: u64,
-    /// Table files that it has found damaged, and not replaced yet. It leaves keys in them to the other replicas.
+    /// The table files that the node has found damaged, and not replaced yet. The node leaves the keys in those files
+    /// to the other replicas.
     pub damaged_files: Vec<String>,
     /// How many milliseconds ago its last complete scrub began.
     pub scrubbed_ms: Option<u64>,
-    /// How many partitions it has seen arrive since all were last where they belong, or since it started.
+    /// How many partitions the node has seen arrive since all partitions were last where they belong, or since the node
+    /// started.
     pub moved: u64,
     /// How many milliseconds that took, without pauses.
     pub moved_in_ms: u64,
-    /// The groups of which it cannot read something.
+    /// The groups of which the node cannot read some data.
     pub unreadable: Vec<Group>,
 }
 
@@ -246,7 +250,7 @@ pub struct Status {
 pub struct MoveProgress {
     /// The bytes of keys and values in each group of which it is a replica.
     pub held: BTreeMap<Group, u64>,
-    /// How many such bytes it has lately copied in a second; 0 if it has not measured that.
+    /// How many bytes of keys and values the node has lately copied per second; 0 if the node has not measured that.
     pub bytes_per_second: u64,
 }
 
@@ -269,7 +273,7 @@ pub struct ScopedDoors {
 }
 
 impl ScopedDoors {
-    /// Only the listeners that a caller of this version can decode.
+    /// Keeps only the listeners that a caller of this version can decode.
     #[must_use]
     pub fn for_client_of(mut self, version: ProtocolVersion) -> Self {
         self.redis.retain(|(level, _)| level.is_none_or(|level| level.scope().since() <= version));
@@ -288,25 +292,25 @@ pub struct TimeBounds {
 
 /// A node in the caller's own process. It takes the calls of [`KeyValue`] without a connection.
 pub trait Local: std::fmt::Debug + Send + Sync {
-    /// Which node it is.
+    /// Returns the node's id.
     fn id(&self) -> NodeId;
-    /// What its monotonic clock shows, in microseconds.
+    /// Returns the reading of the node's monotonic clock, in microseconds.
     fn tick(&self) -> u64;
-    /// As [`KeyValue::time`].
+    /// Returns the node's bounds on the time of day, like [`KeyValue::time`].
     fn time(&self) -> Option<TimeBounds> {
         None
     }
     /// Where things are.
     fn topology(&self) -> Topology;
-    /// As [`KeyValue::regions`].
+    /// Returns the regions of members and buckets, like [`KeyValue::regions`].
     fn regions(&self) -> Regions {
         Regions::default()
     }
-    /// Its own region.
+    /// Returns the node's own region.
     fn region(&self) -> Option<Region> {
         None
     }
-    /// For whom it serves the calls.
+    /// Returns the principal on whose behalf the node serves the calls.
     fn principal(&self) -> Principal;
     /// Whether a bucket still has these properties, and the default level that `regions` give it.
     fn is_current(&self, bucket: &BucketProperties, regions: &Regions) -> bool;
@@ -335,7 +339,7 @@ pub trait KeyValue {
     async fn status() -> Status;
     /// The node's metrics, in Prometheus' text format.
     async fn metrics() -> String;
-    /// What the node's monotonic clock shows, in microseconds.
+    /// Returns the reading of the node's monotonic clock, in microseconds.
     async fn tick() -> u64;
     /// Lets the node forget operations.
     async fn confirm(request: ConfirmRequest);
@@ -343,7 +347,7 @@ pub trait KeyValue {
     async fn layout() -> Option<Arc<Layout>>;
     /// Changes members or buckets; returns the resulting layout. Only operators may ask.
     async fn change_layout(request: LayoutRequest) -> Result<LayoutReply, NotChanged>;
-    /// Has the node compare what it holds with its peers at once. Only operators may ask.
+    /// Makes the node run an anti-entropy sync with its peers at once. Only operators may ask.
     async fn compare();
     /// Has the node read everything that it holds, to find damage. Only operators may ask.
     async fn scrub();
@@ -353,21 +357,23 @@ pub trait KeyValue {
     async fn write_many(writes: Writes) -> Result<Vec<Result<WriteReply, Failure>>, Failure>;
     /// Where else the node listens.
     async fn doors() -> ScopedDoors;
-    /// What the node's own replica holds of a key. No other one is asked, and nothing is repaired.
+    /// Returns the siblings that the node's own replica holds of a key. No other replica is asked, and nothing is
+    /// repaired.
     async fn copy(bucket: BucketId, key: Bytes) -> Result<Vec<Sibling>, Failure>;
-    /// What each bucket holds, and each user with a size, as far as nodes answer. Only operators may ask.
+    /// Returns the storage used by each bucket, and by each user with a size quota, as far as nodes answer. Only
+    /// operators may ask.
     async fn usage() -> Result<BTreeMap<Payer, Usage>, Failure>;
     /// The newest lines of the node's audit log. Only operators may ask.
     async fn audit() -> Result<Vec<Act>, Failure>;
     /// Applies all parts of a transaction, or none.
     async fn commit(request: CommitRequest) -> Result<CommitReply, Failure>;
-    /// Says what became of a transaction, and ends it if that was open.
+    /// Returns the outcome of a transaction, and ends the transaction if it was still open.
     async fn settle(request: SettleRequest) -> Result<OutcomeReply, Failure>;
     /// The versions of the node's binary and data directory. Since version 19.
     async fn versions() -> Versions;
     /// The time of day, unless the node has peers and has heard the clock of none. Since version 19.
     async fn time() -> Option<TimeBounds>;
-    /// What the node holds, and how fast it copies. Empty unless an operator asks. Since version 19.
+    /// Returns how much data the node holds, and how fast it copies. Empty unless an operator asks. Since version 19.
     async fn move_progress() -> MoveProgress;
     /// Takes, reads or releases a snapshot of the cluster. Since version 19.
     async fn snapshot(id: SnapshotId, request: SnapshotRequest) -> Result<SnapshotReply, Failure>;
@@ -379,15 +385,16 @@ pub trait KeyValue {
     async fn query(request: QueryRequest) -> Result<QueryReply, Failure>;
     /// The next page of a change feed; none if the bucket has no feed. Since version 20.
     async fn feed(request: FeedRequest) -> Result<Option<FeedReply>, Failure>;
-    /// As `read`, and says how a read at `within:T` was answered. Since version 20.
+    /// Reads one key like `read`, and also says how a read at `within:T` was answered. Since version 20.
     async fn read_bounded(request: ReadRequest) -> Result<(ReadReply, Option<Staleness>), Failure>;
-    /// As `scan`, with the end of the range. Since version 20.
+    /// Scans keys like `scan`, with the end of the range. Since version 20.
     async fn scan_to(request: ScanRequest, end: RangeEnd) -> Result<ScanReply, Failure>;
-    /// Its slow log and its top keys. Since version 20.
+    /// Returns the node's slow log and top keys. Since version 20.
     async fn activity() -> Result<Activity, Failure>;
     /// Another call, encoded, as part of a trace. It gets the response of that call. Since version 20.
     async fn traced(parent: TraceParent, call: Bytes);
-    /// As `feed`, and says how far behind the consumer is. Since version 21.
+    /// Returns the next page of a change feed like `feed`, and also says how far behind the consumer is. Since version
+    /// 21.
     async fn feed_dated(request: FeedRequest, freshness: Freshness) -> Result<Option<(FeedReply, Freshness)>, Failure>;
     /// Writes to the audit log that the caller restores `what`, or has done so. Since version 21.
     async fn audit_restore(what: String, is_done: bool);

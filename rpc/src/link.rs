@@ -20,7 +20,7 @@ use crate::transport;
 /// down.
 const CALL_MAX: Duration = Duration::from_secs(5);
 
-/// A node did not do what it was asked to.
+/// Why a short call to a node failed.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages say it")]
 pub enum LinkError {
@@ -40,7 +40,7 @@ pub async fn status(network: &dyn Network, address: &str, cluster: &str) -> Resu
         .await
 }
 
-/// Who takes part in the cluster, as far as the node at `address` knows, and the ring epoch of that.
+/// Returns the ring epoch and the members of the cluster, as far as the node at `address` knows them.
 pub async fn members(
     network: &dyn Network,
     address: &str,
@@ -72,7 +72,7 @@ pub async fn initial_faults(network: &dyn Network, address: &str, cluster: &str)
         .await
 }
 
-/// Pauses the node at `address` for so many milliseconds.
+/// Pauses the node at `address` for `ms` milliseconds.
 pub async fn pause(network: &dyn Network, address: &str, cluster: &str, ms: u64) -> Result<(), LinkError> {
     ask(network, address, cluster, Class::Admin, async |stream| admin(stream).pause(context::current(), ms).await).await
 }

@@ -1,4 +1,4 @@
-//! How a caller says who it is, beside a certificate, and why it is not believed.
+//! Logins: how a caller identifies itself other than by a certificate, and why a node refuses a login.
 
 use quorate_protocol::admission::login::Denied;
 pub use quorate_protocol::admission::login::{Login, SECRET_BYTES_MAX};
@@ -28,13 +28,13 @@ pub enum LoginRefusal {
         Micros(retry_after_ms.saturating_mul(1_000))
     )]
     Throttled {
-        /// In milliseconds from the answer.
+        /// How long to wait before a retry, in milliseconds from the answer.
         retry_after_ms: u64,
     },
     /// The certificate is sound, and counts for nothing.
     #[error("the certificate is revoked, or its user or node is not there; `quorate user list` shows the users")]
     Revoked,
-    /// Only a node may.
+    /// Only a node may act for another caller, and the caller does not hold that node's certificate.
     #[error("the caller does not hold the certificate of the node that it claims to be")]
     NotThatNode,
     /// Faults are for administrators.

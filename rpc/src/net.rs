@@ -1,4 +1,4 @@
-//! The network as nodes and clients use it: streams of bytes between addresses.
+//! The network interface of nodes and clients: streams of bytes between addresses.
 //!
 //! **Promise.** Whoever speaks this crate's protocol reaches others through a [`Network`] only, so the same drivers run
 //! over TCP and over a simulated network.

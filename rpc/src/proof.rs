@@ -1,4 +1,4 @@
-//! How nodes show each other that they belong to the cluster: by knowing its secret.
+//! Peer authentication: nodes prove that they belong to the cluster by knowing the cluster's secret.
 //!
 //! **Promise.** A [`Proof`] that [`PeerKey::accepts`] was made by somebody who knows the cluster's secret, on that
 //! side, and covers every word that both sides have said on this connection: who calls whom, for what, and what they
@@ -24,12 +24,12 @@ const KEY_DOMAIN: &str = "quorate 2026 peer proof of a conversation";
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Proof([u8; 32]);
 
-/// Who proves. Without it a proof could be sent back to the one who made it.
+/// The side of a connection that makes a proof. Without the side, a proof could be sent back to its maker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Side {
-    /// Who opened the connection.
+    /// The side that opened the connection.
     Caller,
-    /// Who accepted it.
+    /// The side that accepted the connection.
     Listener,
 }
 

@@ -19,7 +19,7 @@ use futures::{Sink, Stream};
 /// Yielding stops after this many flushes without a second message.
 const PATIENCE: u32 = 8;
 
-/// So many messages gain little from more company.
+/// The number of waiting messages from which a write gains little by waiting for more.
 const ENOUGH: u32 = 8;
 
 /// A connection whose messages leave together when they come together.

@@ -38,7 +38,7 @@ pub const AUTHORITY_FILE: &str = "authority.pem";
 /// The file with the cluster's secret there.
 pub const SECRET_FILE: &str = "secret";
 
-/// A certificate is valid from so many seconds before it is issued, because clocks differ.
+/// How many seconds before its issue a certificate becomes valid, because clocks differ.
 pub const BACKDATED_S: u64 = 60;
 
 /// How often files are read again at most.
@@ -49,7 +49,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 pub struct Files {
     /// The certificate of the authority; several while it is replaced.
     pub authority: PathBuf,
-    /// One's own key and certificate, in one file.
+    /// The file with this side's own key and certificate.
     pub certificate: Option<PathBuf>,
     /// The node whose certificate that must be. Only a node accepts connections.
     pub node: Option<NodeId>,
@@ -64,19 +64,19 @@ pub struct Tls {
 
 struct State {
     looked: Instant,
-    /// What the files held then. None if they could not be read.
+    /// The contents of the files when they were last read. `None` if they could not be read.
     texts: Option<Texts>,
     loaded: Loaded,
 }
 
-/// Of the authority, and of one's own certificate.
+/// The contents of the authority's file, and of the file with this side's own certificate.
 type Texts = (Vec<u8>, Option<Vec<u8>>);
 
 #[derive(Clone)]
 struct Loaded {
     client: Arc<ClientConfig>,
     server: Option<Arc<ServerConfig>>,
-    /// When one's own certificate or the last authority expires, in seconds since 1970.
+    /// When this side's own certificate or the last authority expires, in seconds since 1970.
     expires_s: u64,
 }
 
@@ -86,11 +86,11 @@ struct Loaded {
 pub struct FileError {
     /// The file.
     pub path: PathBuf,
-    /// What is wrong with it.
+    /// The problem with the file.
     pub problem: FileProblem,
 }
 
-/// What is wrong with a file.
+/// A problem with a file of certificates or keys.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages say it")]
 pub enum FileProblem {
@@ -112,7 +112,7 @@ pub enum FileProblem {
 
 /// A connection that was accepted.
 pub enum Accepted {
-    /// It is encrypted. The caller has shown a certificate, or is [`Principal::Nobody`].
+    /// The connection is encrypted. The caller has shown a certificate, or is [`Principal::Nobody`].
     Encrypted(Stream, Principal),
     /// The caller does not speak TLS. Nothing of it was consumed.
     Plain(Stream),
@@ -129,7 +129,7 @@ impl Tls {
         Ok(Self { files, network, state: Mutex::new(state) })
     }
 
-    /// When its own certificate or the authority expires, in seconds since 1970.
+    /// Returns when this side's own certificate or the authority expires, in seconds since 1970.
     pub fn expires_s(&self) -> u64 {
         self.current().expires_s
     }
@@ -186,7 +186,8 @@ impl Network for Tls {
         })
     }
 
-    /// Its connections are not encrypted before [`Tls::accept`]: a slow handshake must hold up no other.
+    /// Listens at `address`. Accepted connections are not encrypted before [`Tls::accept`], because a slow handshake
+    /// must hold up no other connection.
     fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
         self.network.listen(address)
     }
@@ -199,7 +200,7 @@ impl fmt::Debug for Tls {
 }
 
 impl Files {
-    /// Those of a node, in a directory of `quorate cert`.
+    /// Returns the TLS files of a node, in a directory that `quorate cert` has made.
     #[must_use]
     pub fn of_node(directory: &Path, node: NodeId) -> Self {
         let certificate = Some(directory.join(format!("{node}.pem")));
@@ -286,7 +287,7 @@ fn only_tls13<S: ConfigSide>(
     begin(Arc::new(provider())).with_protocol_versions(&[&rustls::version::TLS13]).expect("ring has TLS 1.3")
 }
 
-/// All certificates of a file; at least one.
+/// Parses all certificates of a file, which must have at least one.
 fn certificates(text: &[u8]) -> Result<Vec<CertificateDer<'static>>, FileProblem> {
     let all = CertificateDer::pem_slice_iter(text).collect::<Result<Vec<_>, _>>();
     all.ok().filter(|all| !all.is_empty()).ok_or(FileProblem::NoCertificate)
@@ -329,14 +330,14 @@ fn server(
     Ok(Arc::new(config))
 }
 
-/// When a certificate was issued and when it expires, in seconds since 1970.
+/// Returns when a certificate was issued and when it expires, in seconds since 1970.
 fn validity(certificate: &CertificateDer<'_>) -> Option<(u64, u64)> {
     let (_, parsed) = parse_x509_certificate(certificate).ok()?;
     let [from, until] = [parsed.validity.not_before, parsed.validity.not_after].map(|at| at.timestamp().try_into());
     Some((from.unwrap_or(0) + BACKDATED_S, until.unwrap_or(0)))
 }
 
-/// Whose certificate it is, by its common name.
+/// Returns the holder of a certificate, according to the certificate's common name.
 fn holder(certificate: &CertificateDer<'_>) -> Option<Principal> {
     let (_, parsed) = parse_x509_certificate(certificate).ok()?;
     let (issued_s, expires_s) = validity(certificate)?;

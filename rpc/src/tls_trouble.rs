@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 /// The first byte of every TLS connection.
 pub(crate) const HANDSHAKE: u8 = 0x16;
 
-/// What a node without TLS answers to that: the fatal alert `handshake_failure` (RFC 8446 §6). If it only hung up, the
-/// caller could not tell it from a node that has died.
+/// The answer of a node without TLS to a TLS handshake: the fatal alert `handshake_failure` (RFC 8446 §6). If the node
+/// only hung up, the caller could not tell it from a node that has died.
 pub(crate) const HANDSHAKE_FAILURE: [u8; 7] = [0x15, 3, 3, 0, 2, 2, 40];
 
 /// Why there is no encrypted connection.

@@ -15,7 +15,7 @@ pub struct TraceParent {
     pub trace: u128,
     /// The id of the span.
     pub span: u64,
-    /// Whether the caller records it.
+    /// Whether the caller records the trace.
     pub is_sampled: bool,
 }
 
@@ -30,7 +30,7 @@ impl TraceParent {
         CURRENT.scope(parent, work)
     }
 
-    /// That of the surrounding [`Self::within`].
+    /// Returns the trace context of the surrounding [`Self::within`].
     #[inline]
     pub fn current() -> Option<Self> {
         CURRENT.try_get().ok()?

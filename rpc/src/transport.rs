@@ -43,8 +43,9 @@ pub const KEEPALIVE_IDLE: Duration = Duration::from_secs(15);
 /// How long the system waits for the answer before it asks again.
 pub const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How often it asks before it breaks the connection: 30 s after the last sign of life. The kernel also answers for a
-/// stopped process. What was sent and never acknowledged has a limit of its own, the system's.
+/// How many keepalive probes the kernel sends before it breaks the connection, which is 30 s after the last sign of
+/// life. The kernel also answers for a stopped process. Data that was sent and never acknowledged has a separate limit,
+/// set by the system.
 pub const KEEPALIVE_PROBES: u32 = 3;
 
 /// Prepares a TCP socket for either side: small messages leave at once, and a far side that vanished is noticed.
@@ -63,7 +64,7 @@ pub fn framed<In, Out, S: AsyncRead + AsyncWrite>(stream: S) -> Transport<In, Ou
     framed_under(stream, ())
 }
 
-/// The same, for somebody who watches the connection.
+/// Wraps a stream as a transport of messages, and reports on the connection to `watch`.
 pub fn framed_under<In, Out, S: AsyncRead + AsyncWrite, W: Watch>(stream: S, watch: W) -> Transport<In, Out, S, W> {
     over(Frames::new(stream, Limits::both(FRAME_BYTES_MAX), watch))
 }
@@ -78,7 +79,8 @@ pub fn framed_for_client<In, Out, S: AsyncRead + AsyncWrite, W: Watch>(
     over(Frames::new(stream, limits, watch))
 }
 
-/// Only a transaction may be longer. For other calls, the frame's length is what bounds their memory once decoded.
+/// Whether an overlong frame may be the commit of a transaction, the only call that may be longer. For other calls, the
+/// frame's length bounds their memory once decoded.
 fn may_be_commit(bytes: usize, arrived: &[u8]) -> bool {
     let is_commit = || match postcard::from_bytes::<ClientMessage<u32>>(arrived) {
         Ok(message) => matches!(message, ClientMessage::Request(Request { message: COMMIT_METHOD, .. })),

@@ -40,9 +40,9 @@ pub async fn negotiate<T, E, F: Future<Output = Result<T, E>>>(
 pub struct Welcomed {
     /// The connection.
     pub stream: Stream,
-    /// Who listens.
+    /// The listener's description of itself.
     pub welcome: Welcome,
-    /// What both sides speak on it.
+    /// The protocol version that both sides speak on this connection.
     pub version: ProtocolVersion,
 }
 
