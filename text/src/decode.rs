@@ -11,7 +11,7 @@ use crate::{TextError, line_feeds};
 
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// So many bytes tell the encoding.
+/// The number of bytes at the start of a file from which its encoding is detected.
 const HEAD_BYTES: usize = 4;
 
 /// How files begin that people take for text.
@@ -32,7 +32,7 @@ pub struct Decoded<R> {
     has_bom: bool,
     has_begun: bool,
     has_ended: bool,
-    /// None for UTF-8.
+    /// The decoder that transcodes the input. `None` for UTF-8.
     decoder: Option<Decoder>,
     /// The line that the decoder is in.
     line: u64,
@@ -47,7 +47,7 @@ impl<R: Read> Decoded<R> {
         Self { input, encoding, has_bom, has_begun, has_ended, decoder: None, line: 1, chunk: Vec::new(), consumed: 0 }
     }
 
-    /// Passes every byte as it is.
+    /// Creates a reader that passes every byte through unchanged.
     pub fn verbatim(input: R) -> Self {
         Self { has_begun: true, ..Self::new(input, None) }
     }
@@ -134,7 +134,7 @@ fn unmarked_utf16(head: &[u8]) -> Option<&'static Encoding> {
     let fits = |low: usize| {
         let is_ascii = |unit: &[u8; 2]| unit[1 - low] == 0 && matches!(unit[low], b'\t' | b'\n' | b'\r' | b' '..=b'~');
         let is_wide = |byte: &u8| units.iter().find(|unit| unit.contains(byte)).is_none_or(is_ascii);
-        // Nor does it begin with a tab, as a dump seems to whose first key is a zero byte.
+        // UTF-16 text does not begin with a tab, but a dump whose first key is a zero byte seems to.
         units.get(..2).is_some_and(|first| first.iter().all(is_ascii) && first[0] != [0, b'\t'])
             && b"\t\n".iter().all(is_wide)
     };

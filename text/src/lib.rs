@@ -66,7 +66,7 @@ pub fn read_to_string(path: &Path, limits: Limits) -> io::Result<String> {
     })
 }
 
-/// The same for a format such as PEM, whose comments may have bytes that are not UTF-8.
+/// Reads a whole file as bytes, for a format such as PEM, whose comments may have bytes that are not UTF-8.
 ///
 /// # Errors
 /// It cannot be read, or is beyond a limit.
@@ -79,7 +79,7 @@ pub fn read(path: &Path, limits: Limits) -> io::Result<Vec<u8>> {
     Ok(all)
 }
 
-/// A message that quotes input, without its middle if it is long.
+/// Shortens a message that quotes input, by leaving out the middle of a long message.
 pub fn shortened(message: impl fmt::Display) -> String {
     const HALF_CHARS: usize = 150;
     let text = message.to_string();

@@ -1,4 +1,4 @@
-//! Lines of bounded length, whichever way they end.
+//! Line reading: lines of bounded length, with any kind of line end.
 
 use std::io::{self, BufRead, Read};
 
@@ -9,12 +9,12 @@ use crate::{BOM, Decoded, TextError, UTF_8};
 pub struct Limits {
     /// The longest line, without its end.
     pub line_bytes_max: usize,
-    /// All lines together.
+    /// The most bytes of all lines together.
     pub bytes_max: u64,
 }
 
 impl Limits {
-    /// For a configuration, a certificate or a password: far more than any needs.
+    /// The limits for a configuration, a certificate or a password: far more than any of those needs.
     pub const SMALL_FILE: Self = Self { line_bytes_max: 64 << 10, bytes_max: 1 << 20 };
 
     /// Limits only the whole.
@@ -28,7 +28,7 @@ impl Limits {
     }
 }
 
-/// What ends a line.
+/// The characters that end a line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LineEnd {
     /// A line feed, as on Unix.
@@ -42,7 +42,7 @@ pub enum LineEnd {
 }
 
 impl LineEnd {
-    /// Its characters.
+    /// Returns the characters of this line end.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Lf => "\n",

@@ -10,7 +10,7 @@ pub struct Lookalike {
 }
 
 impl Lookalike {
-    /// The character, if it is one.
+    /// Returns the lookalike for `character`, if the character is confusable with ASCII.
     pub fn of(character: char) -> Option<Self> {
         let name = match character {
             '\u{a0}' | '\u{2007}' | '\u{202f}' => "a no-break space",
@@ -45,7 +45,7 @@ impl Lookalike {
         quoted.filter(|(_, found)| found.is_quote())
     }
 
-    /// Whether it looks like `"` or `'`.
+    /// Whether the character looks like `"` or `'`.
     pub fn is_quote(self) -> bool {
         self.name.ends_with("quote")
     }
