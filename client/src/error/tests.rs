@@ -74,7 +74,8 @@ fn a_write_that_reached_nobody_is_not_applied() {
     let replicas = vec![report(2, ReplicaStatus::Down, 0), report(3, ReplicaStatus::Down, 0)];
     let failure =
         Failure { reason: Reason::Unreachable { needed: 2, alive: 1 }, outcome: Outcome::NotApplied, replicas };
-    let text = "put \"cart:7\" at quorum: 1 of 2 needed replicas are reachable; n1 cannot reach n2, n1 cannot reach n3. not applied";
+    let text = "put \"cart:7\" at quorum: 1 of 2 needed replicas are reachable; \
+                n1 cannot reach n2, n1 cannot reach n3. not applied";
     assert_eq!(failed(Verb::Put, failure).to_string(), text);
 }
 

@@ -10,9 +10,15 @@ use quorate_ring::{NodeId, PreferenceList};
 
 use crate::message::NoAnswer;
 
-/// The failure of a write that can reach no replica. Nothing was sent.
+/// The failure of a write that the node `me` can neither coordinate nor forward. Nothing was sent.
+///
+/// A node with an older layout may forward a write to a former or a refilling replica, which never forwards a second
+/// time. That failure ends as soon as the layouts agree. So it must not be `Unreachable`, at which a client gives up.
 #[must_use]
-pub fn no_replica_reachable(quorum: &WriteQuorum, down: &BTreeSet<NodeId>) -> Failure {
+pub fn without_coordinator(me: NodeId, quorum: &WriteQuorum, down: &BTreeSet<NodeId>) -> Failure {
+    if quorum.homes().iter().any(|replica| replica != me && !down.contains(&replica)) {
+        return if quorum.homes().contains(me) { Refusal::Damaged } else { Refusal::Stranger }.into();
+    }
     let status = |replica| if down.contains(&replica) { ReplicaStatus::Down } else { ReplicaStatus::NotAsked };
     let replicas = quorum
         .homes()
@@ -51,4 +57,23 @@ pub fn unanswered(
         false => ReplicaReport::not_asked(node),
     });
     Failure { reason, outcome, replicas: replicas.collect() }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_protocol::Level;
+    use quorate_ring::RingEpoch;
+
+    use super::*;
+
+    /// At the end of a move, a Redis client was told "0 of 2 needed replicas are reachable" while all nodes were up.
+    #[test]
+    fn a_write_forwarded_to_a_former_replica_is_worth_another_attempt() {
+        let replicas = [1, 2, 3].map(NodeId);
+        let homes = PreferenceList::new(replicas.to_vec()).unwrap();
+        let quorum = WriteQuorum::of(Level::Quorum, homes, RingEpoch(1), Options::default()).unwrap();
+        let reason = |down: &[NodeId]| without_coordinator(NodeId(9), &quorum, &down.iter().copied().collect()).reason;
+        assert_eq!(reason(&[]), Reason::Refused { refusal: Refusal::Stranger });
+        assert_eq!(reason(&replicas), Reason::Unreachable { needed: 2, alive: 0 });
+    }
 }

@@ -18,7 +18,7 @@ use quorate_protocol::{Body, Context, Defect, Level, Scope, ScopedLevel, Tick};
 use quorate_ring::{NodeId, PreferenceList, Region};
 
 use super::Origin;
-use super::forwarding::no_replica_reachable;
+use super::forwarding::without_coordinator;
 use crate::coordinator::request::{Operation, Request};
 use crate::membership::failure_detector::may_lack_writes;
 use crate::membership::placement::Location;
@@ -141,9 +141,9 @@ fn write(
             Ok(Plan::Write(Box::new(Write::new(plan, now))))
         }
         Route::Forward(replica) => {
-            Ok(Plan::Forward(responsive(node, location, nearby.as_ref(), replica), quorum.needed().count()))
+            Ok(Plan::Forward(responsive(node, &request.key, nearby.as_ref(), replica), quorum.needed().count()))
         }
-        Route::Here(_) | Route::Nowhere => Err(no_replica_reachable(&quorum, &down)),
+        Route::Here(_) | Route::Nowhere => Err(without_coordinator(me, &quorum, &down)),
     }
 }
 
@@ -195,12 +195,17 @@ fn nearby(node: &Node<impl Env>, named: Option<Region>, homes: &PreferenceList) 
     PreferenceList::new(Vec::from_iter(homes.at(old))).ok()
 }
 
-/// The replica to forward to: a `nearby` one that answers; else `first`, unless it is silent and another one is not.
-fn responsive(node: &Node<impl Env>, location: &Location, nearby: Option<&PreferenceList>, first: NodeId) -> NodeId {
-    let answers =
-        |replica: &NodeId| *replica != node.me() && node.is_up(*replica) && !stalls::is_silent(node, *replica);
-    let other = || stalls::is_silent(node, first).then(|| location.homes.old().iter().find(answers))?;
-    nearby.into_iter().flatten().find(answers).or_else(other).unwrap_or(first)
+/// The replica to forward a write of `key` to: a `nearby` one that is fit; else `first`, unless it is unfit and another
+/// one is fit. A silent replica is unfit, and so is a refilling one, which has no record to assign a dot from.
+fn responsive(node: &Node<impl Env>, key: &Key, nearby: Option<&PreferenceList>, first: NodeId) -> NodeId {
+    let layout = node.layout();
+    let placed = layout.of(layout.group(key.bucket(), key.stored().partition()));
+    let is_fit = |replica: &NodeId| {
+        let answers = node.is_up(*replica) && !stalls::is_silent(node, *replica);
+        *replica != node.me() && answers && !placed.refilling.contains(replica)
+    };
+    let other = || (!is_fit(&first)).then(|| placed.homes.old().iter().find(is_fit))?;
+    nearby.into_iter().flatten().find(is_fit).or_else(other).unwrap_or(first)
 }
 
 /// Builds the request that assigns a write its dot.
