@@ -1,4 +1,4 @@
-//! Memory budget: the sizes that follow from `node.memory` and the cores. `docs/manual/operations.md` has them as a
+//! Memory budget: the sizes that follow from `node.memory` and the cores. `docs/internals/capacity.md` has them as a
 //! table.
 //!
 //! A size with a setting of its own follows that, and changes no other size. What the sizes leave of the budget is for
