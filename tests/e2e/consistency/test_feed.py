@@ -256,7 +256,7 @@ def test_a_restored_cluster_has_the_feed_and_refuses_the_old_cursors(tmp_path):
 
 
 def test_the_index_of_the_manual_ends_equal_to_its_bucket(tmp_path):
-    assert EXAMPLE.read_text() in read("feed.md")
+    assert EXAMPLE.read_text() in read("feed-consumers.md")
     stop, file = threading.Event(), tmp_path / "index.db"
 
     def write(users):

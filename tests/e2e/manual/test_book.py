@@ -20,6 +20,7 @@ WITH_A_DEMO = [
     "command-line.md",
     "compare.md",
     "diagnose.md",
+    "feature-tests.md",
     "feed.md",
     "first-hour.md",
     "how-it-works.md",
@@ -74,6 +75,11 @@ INSTEAD = {
         "partition,kill,slow --seconds 20": "kill --seconds 4",
         "--out regions/": "--out regions/ --levels each_quorum --faults none --seconds 1 --keys 4",
     },
+    "feature-tests.md": {
+        "--duration 60s": "--duration 3s --clients 4",
+        "--out carts": "--out carts --faults kill --seconds 4",
+        "--seeds 20000": "--seeds 5 --from 1",
+    },
     "live-check.md": {"--duration 1m": "--duration 1s"},
     "performance.md": {"--seconds 10": "--seconds 1", "--ycsb a,b,c,f": "--ycsb a,b,c,f --seconds 1 --keys 1000"},
     "testing.md": {
@@ -83,12 +89,7 @@ INSTEAD = {
         "--keys 50": "--keys 50 --seconds 1",
         "1000000": "10000",
     },
-    "transactions.md": {"--duration 60s": "--duration 3s --clients 4"},
-    "types.md": {
-        "milk 1 tea 2": "milk 1 tea 2 --level all",
-        "--out carts": "--out carts --faults kill --seconds 4",
-        "--seeds 20000": "--seeds 5 --from 1",
-    },
+    "types.md": {"milk 1 tea 2": "milk 1 tea 2 --level all"},
     "try-it.md": {"make -s demo": "quorate demo"},
     # A drawing differs from run to run. The command itself checks that the story went as it is told.
     "stories.md": {shown: "..\n" for _, *block in blocks(read("stories.md")) for _, shown in commands(*block) if shown},
