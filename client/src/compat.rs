@@ -4,7 +4,7 @@
 //! documentation, and not deprecated: a warning would fail a build that denies warnings.
 //!
 //! `Reason::Fenced` is in the module of this name of [`quorate_protocol`], because only the crate of a type can add to
-//! it. `docs/manual/upgrade.md` lists what no alias can serve.
+//! it. `docs/internals/first-format.md` lists what no alias can serve.
 
 #[cfg(feature = "blocking")]
 pub(crate) mod blocking;
