@@ -10,7 +10,7 @@ groups:
           severity: critical
         annotations:
           summary: >-
-            The node reaches no majority of the cluster. Its requests at `quorum` and above fail for many keys, or all.
+            The node reaches no majority of the cluster. Its requests at `quorum` and above fail for many or all keys.
           description: >-
             Run `quorate status`. Start the nodes that are down, or repair the network.
       - alert: QuorateSecondCluster
@@ -21,10 +21,10 @@ groups:
           severity: critical
         annotations:
           summary: >-
-            Two clusters have this name. Their clients see different data, and a lock can have a holder in each.
+            Two clusters have the same name. Their clients see different data, and a lock can have a holder in each.
           description: >-
             Stop the nodes of the newer cluster, move their data directories away, and start them with `--auto --join`.
-            What was written to them is only in those directories.
+            Keep those directories: they alone hold what was written to the newer cluster.
       - alert: QuorateRequestsFail
         expr: >-
           (sum by (job, level) (rate(quorate_requests_failed_total[5m])) > 0.02) / sum by (job, level)
@@ -34,8 +34,8 @@ groups:
           severity: critical
         annotations:
           summary: >-
-            More than 5% of the requests at one level fail, or end with an unknown outcome, and more than one a minute.
-            Mistakes of clients do not count.
+            More than 5% of the requests at one level, and more than one request a minute, fail or end with an unknown
+            outcome. Mistakes of clients do not count.
           description: >-
             Run `quorate status`, and look for a full disk. The errors that clients get name the cause.
       - alert: QuorateStoreFails
@@ -70,8 +70,8 @@ groups:
           severity: critical
         annotations:
           summary: >-
-            Two states of a key came with one ballot. This is a bug: linearizable operations may have given wrong
-            answers.
+            Two states of a key came with one Paxos ballot, the number of a round. This is a bug: linearizable
+            operations may have given wrong answers.
           description: >-
             Keep the logs of all nodes, and report the bug.
       - alert: QuoratePromiseBroken
@@ -82,11 +82,11 @@ groups:
           severity: critical
         annotations:
           summary: >-
-            The probe, `quorate check --live`, got an answer that its level forbids. Other clients may get wrong ones
-            too.
+            The probe, `quorate check --live`, got an answer that the level of the request forbids. Other clients may
+            get wrong answers too.
           description: >-
-            The log of the probe names a history: run `quorate check` on it. Unless something else wrote the probe's
-            keys, report the bug with that file and the logs of all nodes. Restart the probe to end the alert.
+            The log of the probe names a history file: run `quorate check` on that file. Unless another client wrote the
+            probe's keys, report the bug with that file and the logs of all nodes. Restart the probe to end the alert.
       - alert: QuorateProbeJudgesNothing
         expr: >-
           sum without (verdict) (increase(quorate_probe_rounds_total{verdict=~"kept|violation"}[15m])) == 0 or
@@ -111,7 +111,8 @@ groups:
             The last good backup is older than two intervals and a minute, or the backup service is down. Newer writes
             are in no backup.
           description: >-
-            Start the service, or read in its log why backups fail. If each takes that long, choose a longer `--every`.
+            Start the service, or read in its log why backups fail. If each backup takes that long, choose a longer
+            `--every`.
       - alert: QuorateDiskFillsUp
         expr: >-
           quorate_disk_room_bytes < 0.15 * quorate_disk_size_bytes or predict_linear(quorate_disk_room_bytes[1h], 4 *
@@ -121,7 +122,7 @@ groups:
           severity: warning
         annotations:
           summary: >-
-            Less than 15% of the disk is left for values, or it will be full within four hours at this rate.
+            Less than 15% of the disk is left for values, or the disk will be full within four hours at this rate.
           description: >-
             Delete keys, enlarge the disk, or add nodes.
       - alert: QuorateNodeDown
@@ -143,9 +144,10 @@ groups:
           severity: warning
         annotations:
           summary: >-
-            A node does not answer some other node. One more failure may stop requests at `quorum`.
+            Some node cannot reach this peer. One more failure may stop requests at `quorum`.
           description: >-
-            Start the node, or repair the network. If its disk is lost, use `quorate node replace`.
+            Start the peer, or repair the network. If the peer's disk is lost, rebuild the peer with `--auto`, or use
+            `quorate node replace`.
       - alert: QuorateDamagedFile
         expr: >-
           quorate_damaged_files > 0
@@ -156,8 +158,8 @@ groups:
           summary: >-
             The node has a damaged file, and has not yet replaced it.
           description: >-
-            Start all other nodes: the node takes the data from them. `quorate scrub` names what cannot heal. Check the
-            disk.
+            Start all other nodes, so that the node can fetch the data from them. `quorate scrub` names what cannot
+            heal. Check the disk.
       - alert: QuorateHintsDropped
         expr: >-
           increase(quorate_hints_dropped_total[15m]) > 0
@@ -166,9 +168,10 @@ groups:
           severity: warning
         annotations:
           summary: >-
-            The node dropped writes that it kept for another node. That node is stale until it has compared its data.
+            The node has dropped hints: writes that it kept for a peer. That peer has stale data until its next
+            anti-entropy sync.
           description: >-
-            Start the node that is away, then run `quorate repair`.
+            Start the peer or repair the network, then run `quorate repair`.
       - alert: QuorateRegionLags
         expr: >-
           max by (job, from, to) (quorate_region_lag_seconds) > 60
@@ -177,10 +180,11 @@ groups:
           severity: warning
         annotations:
           summary: >-
-            A region may lack writes of another that are over a minute old. Its reads at `local_quorum` may be that
-            stale.
+            A region may lack writes that another region took over a minute ago. Reads at `local_quorum` may miss those
+            writes.
           description: >-
-            Run `quorate status`. Start the nodes that are down, or repair the link. If both work, widen the link.
+            Run `quorate status`. Start the nodes that are down, or repair the link. If nodes and link work, give the
+            link more bandwidth.
       - alert: QuorateComparisonLate
         expr: >-
           quorate_peer_compared_seconds > 3600 and quorate_peer_up == 1
@@ -191,8 +195,8 @@ groups:
           summary: >-
             Two nodes reach each other, but have not compared their data for an hour. Missed writes stay missing.
           description: >-
-            Run `quorate repair`, and read what it says. If `peer.compare_every` is near an hour or more, raise this
-            limit.
+            Run `quorate repair`, and read what it says. If `peer.compare_every` is near an hour or more, raise the
+            limit in the rule of this alert.
       - alert: QuorateComparisonMissing
         expr: >-
           quorate_peer_up == 1 unless quorate_peer_compared_seconds
@@ -212,10 +216,10 @@ groups:
           severity: warning
         annotations:
           summary: >-
-            The node's configuration lists too few members. If it lost its disk while the others are out of reach,
-            `--auto` would found a second cluster.
+            The node's configuration lists too few members. If the node lost its disk while the other members are out of
+            reach, `--auto` would found a second cluster.
           description: >-
-            List all members under `[[cluster.node]]`, or add `--join` to its command. Then restart it.
+            List all members under `[[cluster.node]]`, or add `--join` to the node's command. Then restart the node.
       - alert: QuorateOverloaded
         expr: >-
           rate(quorate_overloaded_total[5m]) > 0
@@ -249,7 +253,7 @@ groups:
           summary: >-
             More than 1% of the writes wait longer than 100 ms for the disk.
           description: >-
-            Check the disk, and what else uses it. `quorate node drain` moves the keys to other nodes.
+            Check the disk, and what else uses it. `quorate node drain` moves the node's keys to other nodes.
       - alert: QuorateCertificateExpires
         expr: >-
           quorate_certificate_valid_seconds < 14 * 86400
@@ -261,7 +265,7 @@ groups:
             The certificate of the node, or its authority, expires within 14 days. Then nodes and clients refuse the
             node.
           description: >-
-            Make a new one with `quorate cert`, and copy it into `tls.directory`. The node loads it while it runs.
+            Make a new certificate with `quorate cert`, and copy it into `tls.directory`. The node needs no restart.
       - alert: QuorateReloadRefused
         expr: >-
           quorate_reload_refused > 0
@@ -296,7 +300,7 @@ groups:
           summary: >-
             Users send more than six requests a minute for which they have no right.
           description: >-
-            The error that the client gets names the right. Give it with `quorate user`, or correct the client.
+            The error that the client gets names the right. Grant that right with `quorate user`, or correct the client.
       - alert: QuorateOverQuota
         expr: >-
           rate(quorate_over_quota_total[5m]) > 0
