@@ -1,4 +1,4 @@
-"""The two programs of docs/manual/go-and-java.md stay exact through unknown outcomes and broken connections.
+"""The two programs of docs/internals/go-and-java-shop.md stay exact through unknown outcomes and broken connections.
 
 Debian has no Jedis, so the Java program runs with the stand-in in `jedis/`. Debian 12 has go-redis 5, so the Go program
 is adapted to that version, unless GOPATH has version 9.
@@ -18,7 +18,7 @@ from pages import blocks, read
 from resp import PATIENCE, encode
 from wire import listening
 
-SOURCES = {kind: text for _, kind, text in blocks(read("go-and-java.md"))}
+SOURCES = {kind: text for _, kind, text in blocks(read("go-and-java-shop.md"))}
 GOPATH = os.environ.get("GOPATH", "") + ":/usr/share/gocode"
 FOR_GO_REDIS_5 = {
     '"github.com/redis/go-redis/v9"': '"gopkg.in/redis.v5"',

@@ -1,5 +1,5 @@
-// A stand-in for the part of Jedis that docs/manual/go-and-java.md uses: one connection, which speaks RESP2 and never
-// retries.
+// A stand-in for the part of Jedis that docs/internals/go-and-java-shop.md uses: one connection, which speaks RESP2
+// and never retries.
 package redis.clients.jedis;
 
 import java.io.BufferedReader;
