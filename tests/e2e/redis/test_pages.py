@@ -2,6 +2,7 @@
 
 import os
 import re
+from collections import defaultdict
 from pathlib import Path
 
 from resp import Connection
@@ -11,6 +12,7 @@ from test_redis_waiting import SCENES
 DOCS = Path(__file__).parents[3] / "docs/manual"
 MARK = "<!-- The rest is generated: REWRITE=1 make test-e2e ARGS='-k pages' -->\n"
 SAME = "The same as in Redis."
+VERDICTS = ["same", "different", "added", "not there"]
 
 # Of these groups, the page also lists what Quorate lacks.
 TYPES = {"string": "Strings", "hash": "Hashes", "set": "Sets", "sorted-set": "Sorted sets", "list": "Lists"}
@@ -26,20 +28,24 @@ def commands(address):
     return {name.upper().replace("|", " "): docs for name, docs in flat}
 
 
+def last_cells(name, theirs, ours):
+    """The last two cells of a command's row. Commands with equal cells share a row."""
+    if name not in ours:
+        return "not there", ""
+    if ours[name]["summary"] == SAME:
+        return "same", ""
+    return "different" if name in theirs else "added", ours[name]["summary"]
+
+
 def tables(theirs, ours):
     for group, heading in HEADINGS.items():
         yield f"\n### {heading}\n\n| command | compared with Redis | how |\n|---|---|---|\n"
         listed = {**theirs, **ours} if group in COMPLETE else ours
-        missing = []
+        rows = defaultdict(list)
         for name in sorted(name for name, docs in listed.items() if docs["group"] == group):
-            if name not in ours:
-                missing.append(f"`{name}`")
-            elif ours[name]["summary"] == SAME:
-                yield f"| `{name}` | same | |\n"
-            else:
-                yield f"| `{name}` | {'different' if name in theirs else 'added'} | {ours[name]['summary']} |\n"
-        if missing:
-            yield f"| {', '.join(missing)} | not there | |\n"
+            rows[last_cells(name, theirs, ours)].append(f"`{name}`")
+        for verdict, how in sorted(rows, key=lambda row: VERDICTS.index(row[0])):
+            yield f"| {', '.join(rows[verdict, how])} | {verdict} | {how}".rstrip() + " |\n"
 
 
 def test_the_tables_of_commands_are_current(cluster, real_redis):
