@@ -1,4 +1,4 @@
-"""`docs/manual/errors.md` names every error that a user can meet, and none that does not exist."""
+"""`errors.md` and `rare-errors.md` name every error that a user can meet, and none that does not exist."""
 
 import re
 from http import HTTPStatus
@@ -66,7 +66,8 @@ def messages(file, name):
 
 def first_column(heading):
     """The first cells of all tables whose first column has this heading."""
-    tables = re.findall(rf"^\| {heading} \|.*\n.*\n((?:\|.*\n)+)", read("errors.md"), re.M)
+    pages = read("errors.md") + read("rare-errors.md")
+    tables = re.findall(rf"^\| {heading} \|.*\n.*\n((?:\|.*\n)+)", pages, re.M)
     return [row.split("|")[1].strip() for table in tables for row in table.splitlines()]
 
 
@@ -84,7 +85,7 @@ def test_each_message_is_on_the_page():
         assert len(meant) == 1, f"`{quoted}` must be part of one message, and is part of {meant or 'none'}"
         explained |= meant
     missing = sorted(said - explained - WRAPPERS)
-    assert not missing, "docs/manual/errors.md lacks:\n" + "\n".join(missing)
+    assert not missing, "docs/manual/errors.md and docs/internals/rare-errors.md lack:\n" + "\n".join(missing)
 
 
 def test_each_exit_code_is_on_the_page():
