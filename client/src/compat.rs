@@ -4,7 +4,7 @@
 //! the API documentation, and not deprecated: a warning would fail a build that denies warnings.
 //!
 //! `Reason::Fenced` is in the module `compat` of [`quorate_protocol`], because only the crate that defines a type can
-//! add items to the type. `docs/manual/upgrade.md` lists the changes that no alias can cover.
+//! add items to the type. `docs/internals/first-format.md` lists the changes that no alias can cover.
 
 #[cfg(feature = "blocking")]
 pub(crate) mod blocking;
