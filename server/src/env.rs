@@ -111,7 +111,7 @@ impl Network for TokioEnv {
     }
 
     async fn ask(&self, peer: NodeId, request: TaskRequest, micros: u64) -> Result<TaskResponse, NoAnswer> {
-        // Boxed: it has kilobytes, which would enlarge every task.
+        // Boxed: the future takes kilobytes, which would enlarge every task.
         Box::pin(links::ask(&self.server(), peer, request, Duration::from_micros(micros))).await
     }
 

@@ -1,7 +1,7 @@
 //! One node on tokio, tarpc and RocksDB.
 //!
-//! **Promise.** [`start`] opens the data directory, listens, and serves until told to stop. It decides nothing about
-//! consistency: `quorate-node` does, and this crate carries out what it says.
+//! **Promise.** [`start`] opens the data directory, listens, and serves until told to stop. This crate decides nothing
+//! about consistency: it carries out the decisions of `quorate-node`.
 //!
 //! ```text
 //!   clients, peers --> net/ --> quorate_node::Node --> env.rs --> net/links --> other nodes

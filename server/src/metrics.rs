@@ -124,7 +124,7 @@ pub(crate) struct Metrics {
     pub(crate) cut_short: Counter,
     /// Retries of blind writes whose earlier attempts no majority remembered.
     pub(crate) writes_retried_unsure: Counter,
-    /// Calls that brought many writes.
+    /// The number of calls that carried a batch of writes.
     pub(crate) batches: Counter,
     pub(crate) access: admission::AccessMetrics,
     /// Client requests being worked on.
@@ -389,7 +389,7 @@ impl Metrics {
         }
     }
 
-    /// A request was answered.
+    /// Counts an answered request, and records its duration.
     pub(crate) fn answered(&self, op: Op, level: ScopedLevel, ending: Ending<'_>, took: Duration) {
         let ended = Ended::of(ending);
         if let Ending::Failed(Failure { reason: Reason::Inapplicable { why: Inapplicable::LockLost }, .. }) = ending {
@@ -421,12 +421,13 @@ impl Metrics {
         self.stale.get_or_create(&LevelLabels { level: LevelLabel::of(level) }).inc();
     }
 
-    /// A read found siblings.
+    /// Counts a read that found siblings.
     pub(crate) fn conflict(&self, level: ScopedLevel) {
         self.conflicts.get_or_create(&LevelLabels { level: LevelLabel::of(level) }).inc();
     }
 
-    /// A change has left a collection of this size. Each change of it writes all of it.
+    /// Counts a change of a collection if the collection, now of this size, is large. Each change writes the whole
+    /// collection.
     pub(crate) fn collection_left(&self, bytes: usize) {
         if bytes >= 64 * 1024 {
             self.large_collections.inc();
@@ -438,7 +439,7 @@ impl Metrics {
         self.scanned.get_or_create(&LevelLabels { level: LevelLabel::of(level) }).inc_by(keys as u64);
     }
 
-    /// A hint of a write at `level` is on its way to the store.
+    /// Counts a hint, of a write at `level`, that is on its way to the store.
     pub(crate) fn hint_stored(&self, level: ScopedLevel) {
         self.hints_stored.get_or_create(&LevelLabels { level: LevelLabel::of(level) }).inc();
     }

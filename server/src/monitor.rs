@@ -35,7 +35,7 @@ const SAMPLE_EVERY: u64 = 32;
 /// A write of this size is always noted.
 const LARGE_BYTES: usize = 16 << 10;
 
-/// Seconds after which the figures of keys begin anew. A report covers one to two such periods.
+/// Seconds after which the per-key figures are reset. A report covers one to two of these periods.
 const RATES_PERIOD_S: u64 = 15;
 const SIBLINGS_PERIOD_S: u64 = 5 * 60;
 const SIZES_PERIOD_S: u64 = 60 * 60;
@@ -48,7 +48,7 @@ pub(crate) struct Monitor {
     pub(crate) slow_after: AtomicU64,
     pub(crate) by_bucket: AtomicBool,
     slow_max: AtomicUsize,
-    /// Newest first.
+    /// The slow log, newest request first.
     pub(crate) slow: Mutex<VecDeque<SlowRequest>>,
     first_left: AtomicI64,
     keys: Mutex<Keys>,
@@ -87,7 +87,7 @@ pub(crate) struct Answered<'a> {
 }
 
 impl Answered<'_> {
-    /// Where its time went.
+    /// Describes the phases in which the request spent its time.
     pub(crate) fn phases(&self) -> String {
         let (Detail { receipt, transaction, .. }, mut phases) = (self.detail, Vec::new());
         let queued = transaction.map(|(_, admitted)| admitted.since(self.begun));

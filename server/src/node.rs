@@ -63,7 +63,7 @@ pub(crate) struct Server {
     /// Held while a password is hashed.
     pub(crate) hashing: Arc<Mutex<()>>,
     pub(crate) audit: Audit,
-    /// The addresses of its gateways.
+    /// The addresses of this node's gateways.
     pub(crate) doors: ScopedDoors,
     pub(crate) links: Arc<Links>,
     pub(crate) faults: FaultTable,
@@ -98,7 +98,7 @@ pub(crate) struct Inspections {
 }
 
 impl Server {
-    /// Starts the tasks that run as long as the node does. Those for one peer start with its connection.
+    /// Starts the tasks that run as long as the node does. The tasks for one peer start with that peer's connection.
     pub(crate) fn start_tasks(self: &Arc<Self>) {
         self.spawn(|server| async move { sync::run(&server.node).await });
         self.spawn(|server| async move { quota::run(&server.node).await });
@@ -126,7 +126,7 @@ impl Server {
         tokio::spawn(self.stopping.clone().run_until_cancelled_owned(task));
     }
 
-    /// Makes it ready to run, and starts the coordinator's timers.
+    /// Makes the server ready to run, and starts the coordinator's timers.
     pub(crate) fn into_shared(self) -> Arc<Self> {
         let server = Arc::new(self);
         server.node.env.attach(&server);
@@ -140,7 +140,8 @@ impl Server {
         server
     }
 
-    /// Runs `work` to its end, even if the caller stops waiting. None if it panics or the runtime shuts down.
+    /// Runs `work` to its end, even if the caller stops waiting. Returns `None` if the work panics or the runtime shuts
+    /// down.
     pub(crate) async fn detach<F>(self: &Arc<Self>, work: impl FnOnce(Arc<Self>) -> F) -> Option<F::Output>
     where
         F: Future<Output: Send> + Send + 'static,
@@ -148,7 +149,7 @@ impl Server {
         tokio::spawn(work(Arc::clone(self))).await.ok()
     }
 
-    /// Why it should get no requests, or none at a level, in words, if so.
+    /// Returns why this node should get no requests, or no requests at `level`. Returns `None` if the node is ready.
     pub(crate) fn why_not_ready(&self, level: Option<ScopedLevel>) -> Option<String> {
         if self.is_leaving.load(Ordering::Relaxed) {
             return Some("stopping".to_owned());
@@ -169,7 +170,7 @@ impl Server {
         (!is_served).then(|| self.node.check_ready().err())?.map(|why| why.to_string())
     }
 
-    /// Why it cannot serve every key of a bucket at a level, in words, if so.
+    /// Returns why this node cannot serve every key of a bucket at a level, or `None` if it can.
     pub(crate) fn why_not_at(
         &self,
         bucket: &BucketProperties,
@@ -189,7 +190,7 @@ impl Server {
     /// Runs `read` on a thread that may block, after earlier inspections by the same kind of caller.
     ///
     /// # Panics
-    /// If `read` does.
+    /// If `read` panics.
     pub(crate) async fn inspect<T: Send + 'static>(
         self: &Arc<Self>,
         is_operators: bool,

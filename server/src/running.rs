@@ -63,7 +63,7 @@ enum Shown {
     Newest,
 }
 
-/// See [`Running::auditor`].
+/// A function that writes to the audit log: see [`Running::auditor`].
 pub type Auditor = Box<dyn Fn(&str) -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// A connection to a gateway.
@@ -151,7 +151,7 @@ impl Running {
     /// Whether `principal` may inject faults.
     ///
     /// # Errors
-    /// Why not.
+    /// The reason why `principal` may not inject faults.
     pub fn allows_faults_by(&self, principal: &Principal) -> Result<(), Reason> {
         let allowed = NodeCall::Faults.check(principal, &self.layout(), self.0.server.now_s());
         allowed.inspect_err(|reason| self.0.server.metrics.access.refused(reason))
@@ -203,7 +203,7 @@ impl Running {
         self.0.server.log_slow(entry);
     }
 
-    /// Counts commands of a gateway for the hot keys: those that have shared the request of another command.
+    /// Counts, for the hot keys, the gateway commands that have shared the request of another command.
     pub fn count_shared(&self, bucket: BucketId, key: &[u8], commands: usize) {
         let node = &self.0.server.node;
         if let Some(keyspace) = node.layout().keyspace(bucket) {
@@ -306,7 +306,7 @@ impl Running {
         Box::pin(listing::still_holds(&self.0.server.node, listing, Default::default()))
     }
 
-    /// Passes the messages of other gateways to this one.
+    /// Sets the inbox through which this node's gateway receives the messages of other gateways.
     pub fn set_inbox(&self, inbox: Weak<dyn GatewayInbox>) {
         *self.0.server.node.gateway.lock().unwrap_or_else(PoisonError::into_inner) = Some(inbox);
     }
@@ -318,7 +318,7 @@ impl Running {
         peers.into_iter().collect()
     }
 
-    /// Sends a message to the gateway of such a peer, at most once. None if it has not answered in time.
+    /// Sends a message to a peer's gateway, at most once. Returns `None` if the peer has not answered in time.
     pub fn ask_gateway(&self, peer: NodeId, message: Bytes, within: Duration) -> BoxFuture<'_, Option<Bytes>> {
         Box::pin(async move {
             let node = &self.0.server.node;
@@ -365,12 +365,12 @@ impl Running {
         self.0.server.faults_enabled
     }
 
-    /// Why it should get no requests at present, in words, if so.
+    /// Returns why this node should get no requests at present, or `None` if the node is ready.
     pub fn why_not_ready(&self, level: Option<ScopedLevel>) -> Option<String> {
         self.0.server.why_not_ready(level)
     }
 
-    /// Why it cannot serve every key of a bucket at a level, in words, if so.
+    /// Returns why this node cannot serve every key of a bucket at a level, or `None` if it can.
     ///
     /// # Errors
     /// The bucket has too few copies for the level.
@@ -378,7 +378,7 @@ impl Running {
         self.0.server.why_not_at(bucket, level)
     }
 
-    /// How many partitions of a bucket can be read and written at a level through it.
+    /// Returns how many partitions of a bucket can be read and written at a level through this node.
     pub fn available(&self, bucket: &BucketProperties, level: ScopedLevel) -> usize {
         self.0.server.node.available(bucket, level)
     }
@@ -428,7 +428,7 @@ impl Running {
         }
     }
 
-    /// Does some work until it ends, or the node stops.
+    /// Runs `work` until the work ends or the node stops.
     pub async fn until_stopped(&self, work: impl Future<Output = ()>) {
         self.0.server.stopping.run_until_cancelled(work).await;
     }

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Most lines per second.
+/// The maximum number of log lines per second.
 const LINES_MAX: u32 = 8;
 
 /// The rate limiter for one kind of event.

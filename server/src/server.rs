@@ -72,7 +72,7 @@ const LAYOUT_CHANGES_MAX: usize = 64;
 /// How long requests in flight may take to finish when the node stops.
 const GRACE: Duration = Duration::from_secs(5);
 
-/// How long a connection may take to write the answers that it was given last.
+/// How long a connection may take to write its last answers when the node stops.
 const FLUSH_WITHIN: Duration = Duration::from_millis(10);
 
 /// The options for a node that come from the command line.
@@ -86,9 +86,9 @@ pub struct ServeOptions {
     /// Whether the command that started the node would found a cluster if all nodes of the configuration had lost their
     /// data directories.
     pub may_found_again: bool,
-    /// Join a cluster that runs: the address of any of its members.
+    /// The address of any member of a running cluster that this node should join.
     pub join: Option<String>,
-    /// Let others inject faults.
+    /// Whether other processes may inject faults into this node.
     pub enable_faults: bool,
     /// Faults in force before the first message. A node that is started again into a partition must not speak across
     /// it.
@@ -104,7 +104,7 @@ pub struct ServeOptions {
 /// configuration. Simulations replace these resources.
 #[derive(Clone)]
 pub struct Surroundings {
-    /// Where nodes and clients are reached. Metrics over HTTP are not part of it.
+    /// The network over which nodes and clients are reached. Metrics over HTTP do not use this network.
     pub network: Arc<dyn Network>,
     /// A disk in memory in place of the data directory. Each writer commits its own writes, so the node needs no
     /// committing thread.
@@ -153,7 +153,7 @@ pub enum ServeError {
 /// Starts a node. It runs until [`Running::stop`].
 ///
 /// # Errors
-/// [`ServeError`] when it cannot start; nothing was served then.
+/// [`ServeError`] when the node cannot start; nothing was served then.
 pub fn start(
     surroundings: Surroundings,
     config: Config,
@@ -194,7 +194,7 @@ async fn start_node(
     compare_file(&server);
     server.spawn(identity::wait);
     server.spawn(remember_peers);
-    // With port 0 the system chose them.
+    // With port 0 the system chose the ports.
     let metrics_address = metrics_listener.as_ref().and_then(|listener| listener.local_addr().ok());
     let address = listener.local_addr().ok();
     let (address, metrics_address) =
@@ -311,7 +311,8 @@ pub(crate) fn open(
         tracing::info!("last stop was not clean: recovered from the log");
     }
     if opened.layout.is_none() {
-        // The configuration file counts no more. No need to wait: later writes become durable after this one.
+        // From now on the stored layout counts, and not the configuration file. No need to wait: later writes become
+        // durable after this one.
         drop(store.keep_layout(&first)?);
     }
     // A newer layout than the stored one must be applied step by step.
@@ -380,7 +381,7 @@ pub(crate) fn settings(config: &Config, options: Options) -> Settings {
         },
         read_repair_chance: config.coordination.background_repair_chance,
         fallback_keys_max: FALLBACK_KEYS_MAX,
-        // Few enough to check them all for timers.
+        // Few enough shards to check them all for timers.
         shards: 64,
         overrides: None,
     }

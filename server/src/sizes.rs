@@ -1,7 +1,7 @@
 //! Memory budget: the sizes that follow from `node.memory` and the cores. `docs/internals/capacity.md` has them as a
 //! table.
 //!
-//! A size with a setting of its own follows that, and changes no other size. What the sizes leave of the budget is for
+//! A size that has a setting of its own follows that setting, and changes no other size. The rest of the budget is for
 //! decoded records and pages, Merkle trees, connections, open files and compactions.
 
 use std::num::NonZero;
@@ -14,7 +14,7 @@ use crate::admission::descriptors;
 
 const MIB: usize = 1 << 20;
 
-/// The default of `node.connections_max` lies between these. The second is that of Redis, whose clients keep pools.
+/// The bounds of the default of `node.connections_max`. The upper bound is that of Redis, whose clients keep pools.
 const CLIENTS_MIN: usize = 1_024;
 const CLIENTS_MAX: usize = 10_000;
 

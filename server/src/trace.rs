@@ -81,7 +81,7 @@ pub(crate) struct Span {
 
 #[derive(Clone, Debug)]
 struct Record {
-    /// 0 of a root.
+    /// The id of the parent span, or 0 for a root span.
     parent: u64,
     name: String,
     kind: Kind,
@@ -182,7 +182,8 @@ impl Tracer {
         self.is_on.load(Ordering::Relaxed)
     }
 
-    /// The span of a client's request, if it is sampled. A caller's decision counts.
+    /// Starts the span of a client's request, if the request is sampled. The caller's sampling decision takes
+    /// precedence.
     pub(crate) fn of_client(&self, parent: Option<TraceParent>) -> Option<Arc<Span>> {
         let exporter = self.exporter.load();
         let (exporter, parent) =

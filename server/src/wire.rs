@@ -23,14 +23,15 @@ pub struct Header {
     pub position: Position,
     /// The ring epoch that the sender acts under.
     pub epoch: RingEpoch,
-    /// The layout of that epoch, if the other one may have an older one. It learns that first.
+    /// The layout of the header's epoch, if the receiver may have an older layout. The receiver applies this layout
+    /// first.
     pub layout: Option<Arc<Layout>>,
 }
 
 /// A node's answer to a heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Pong {
-    /// Milliseconds since 1970 by its machine's clock.
+    /// Milliseconds since 1970 by the clock of the answering node's machine.
     pub wall_ms: u64,
     /// The node's monotonic clock, in microseconds.
     pub tick: u64,
@@ -54,7 +55,7 @@ pub trait Peer {
     async fn replica(calls: Calls, header: Header) -> Replies;
     /// Coordinates a client's write that reached a node which is no home replica.
     async fn forward(request: WriteRequest) -> Result<WriteReply, Failure>;
-    /// Shows that both nodes live.
+    /// Sends a heartbeat, which shows that both nodes are alive.
     async fn ping(header: Header) -> Pong;
     /// Answers a request from a task of another node.
     async fn ask(question: TaskRequest, header: Header) -> (TaskResponse, Header);

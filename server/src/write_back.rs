@@ -20,7 +20,7 @@ const EVERY: Duration = Duration::from_millis(500);
 /// Sweeps that a key rests in memory, unless the disk is busy.
 const AFTER: u32 = 10;
 
-/// Most keys of a stripe that one sweep writes: a thousand a second over all stripes.
+/// The maximum number of keys of a stripe that one sweep writes: a thousand a second over all stripes.
 const COUNT_MAX: usize = 2;
 
 /// Sweeps, as long as the node runs.
@@ -32,7 +32,7 @@ pub(crate) async fn run(server: Arc<Server>) {
 }
 
 async fn sweep(server: &Server) {
-    // Asked once: what the sweep itself writes must not count.
+    // Read the pending writes only once: the sweep's own writes must not count.
     let rest = Rest::new(AFTER, server.store.pending().writes);
     for stripe in 0..Store::STRIPES {
         if let Err(error) = server.store.write_back(stripe, rest, COUNT_MAX) {

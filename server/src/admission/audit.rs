@@ -1,7 +1,8 @@
 //! The audit log: who has asked this node to change the cluster or to flush, in `audit.jsonl` of its data directory.
 //!
-//! **Promise.** An act is on the disk before it is begun, and its outcome follows in a second line. If the disk does
-//! not take a line, the act goes on all the same: it may be what frees the disk. Each line also goes to the node's log.
+//! **Promise.** An action is logged on the disk before it begins, and its outcome follows in a second line. If a line
+//! cannot be written, the action goes on all the same, because the action may be what frees the disk. Each line also
+//! goes to the node's log.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -27,7 +28,7 @@ const FILE_BYTES_MAX: u64 = 64 << 20;
 /// How much of the file's end [`Audit::newest`] reads.
 const SHOWN_BYTES_MAX: u64 = 1 << 20;
 
-/// Where the log is. A node with a disk in memory has none.
+/// The audit log, which holds the path of its file. A node with a disk in memory has no such file.
 #[derive(Debug, Default)]
 pub(crate) struct Audit(Mutex<Option<PathBuf>>);
 
@@ -54,7 +55,7 @@ impl Audit {
         file.sync_data()
     }
 
-    /// The newest lines. Blocks.
+    /// Returns the newest entries of the audit log. Blocks on the disk.
     pub(crate) fn newest(&self) -> io::Result<Vec<Act>> {
         let Some(path) = self.0.lock().clone().filter(|path| path.exists()) else { return Ok(Vec::new()) };
         let (mut file, mut end) = (File::open(path)?, Vec::new());

@@ -39,7 +39,7 @@ const WARN_EVERY: Duration = Duration::from_secs(10);
 pub(crate) struct Connections {
     open: Mutex<Open>,
     clients_max: AtomicUsize,
-    /// The highest limit so far. `sockets` has permits for it.
+    /// The highest limit on clients so far. `sockets` has permits for that many clients.
     clients_peak: AtomicUsize,
     bytes_max: usize,
     /// The bytes of memory that all connections hold.
@@ -100,7 +100,7 @@ impl Connections {
         self.clients_max.load(Ordering::Relaxed)
     }
 
-    /// Changes the limit. Clients beyond a lower one stay connected.
+    /// Changes the limit on client connections. Clients beyond a lowered limit stay connected.
     pub(crate) fn set_clients_max(&self, limit: usize) {
         self.sockets.add_permits(limit.saturating_sub(self.clients_peak.fetch_max(limit, Ordering::Relaxed)));
         self.clients_max.store(limit, Ordering::Relaxed);
@@ -109,7 +109,7 @@ impl Connections {
     /// Takes a slot for a new connection. Waits only for evicted connections to close.
     ///
     /// # Panics
-    /// For a client: it was a newcomer first.
+    /// If `kind` is that of a client: a client enters as a newcomer first.
     pub(crate) async fn enter(self: &Arc<Self>, kind: CallerKind, caller: SocketAddr) -> Permit {
         let socket = Arc::clone(&self.sockets).acquire_owned().await.expect("the semaphore is never closed");
         let slot = Arc::new(ConnectionSlot {
@@ -191,7 +191,7 @@ impl Permit {
     /// Moves the connection to a slot of another kind, once its caller is known.
     ///
     /// # Errors
-    /// [`Full`]; it keeps its old slot.
+    /// [`Full`] if no slot of that kind can be freed. The connection keeps its old slot.
     pub(crate) fn assign(&mut self, kind: CallerKind) -> Result<(), Full> {
         let connections = &self.slot.connections;
         let mut open = connections.open.lock();
@@ -204,7 +204,7 @@ impl Permit {
         Ok(())
     }
 
-    /// The connection.
+    /// Returns the slot of this permit's connection.
     pub(crate) fn slot(&self) -> &Arc<ConnectionSlot> {
         &self.slot
     }

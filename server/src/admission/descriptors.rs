@@ -1,8 +1,8 @@
 //! File descriptors: how many the process may have, and who gets them.
 //!
-//! **Promise.** The store and the connections together never need more descriptors than there are. A store that finds
-//! none for its next log file cannot go on, so its share is taken first, and clients get what is left. A node that
-//! would have none for clients does not start.
+//! **Promise.** The store and the connections together never need more descriptors than the process may have. A store
+//! that cannot open its next log file cannot go on, so the store's share is taken first, and clients get the rest. A
+//! node that would have no descriptors for clients does not start.
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use quorate_node::admission::connections::others_max;
@@ -41,10 +41,11 @@ pub struct TooFewFiles {
 }
 
 impl Shares {
-    /// Raises the process's limit as far as needed, and divides up what there is.
+    /// Raises the process's limit on open files as far as needed, and divides the descriptors between the store and
+    /// clients.
     ///
     /// # Errors
-    /// [`TooFewFiles`]
+    /// [`TooFewFiles`] if the limit is too low for the store and a minimum of clients.
     pub(crate) fn claim(tables_max: usize, clients_max: usize, members: usize) -> Result<Self, TooFewFiles> {
         let needed = TABLES_FIRST + clients_max + rest(members);
         let limit = raise(needed + tables_max.saturating_sub(TABLES_FIRST));
@@ -113,7 +114,7 @@ mod tests {
         }
     }
 
-    /// A node once started with 160, and any stranger who connected a few times made its store fail.
+    /// A node once started with 160 descriptors, and any stranger who connected a few times made its store fail.
     #[test]
     fn with_too_few_a_node_does_not_start() {
         let needed = TABLES_MIN + CLIENTS_MIN + rest(3);

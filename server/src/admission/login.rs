@@ -22,7 +22,7 @@ const HASH_PASSES_MAX: u32 = 8;
 /// Opens the certificates that a configuration names, if any, and takes the cluster's secret from beside them.
 ///
 /// # Errors
-/// A file cannot be used.
+/// A certificate, key or secret file cannot be used.
 pub fn open_tls(config: &mut Config, network: Arc<dyn Network>) -> Result<Option<Arc<Tls>>, FileError> {
     let Some(directory) = &config.tls.directory else { return Ok(None) };
     let tls = Tls::open(Files::of_node(directory, config.node.id), network)?;

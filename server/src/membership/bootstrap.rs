@@ -47,7 +47,7 @@ const CALLERS_MAX: usize = 64;
 /// A node without a data directory.
 pub(crate) struct Bootstrap<'a> {
     pub(crate) config: &'a Config,
-    /// The layout that its configuration would found.
+    /// The layout with which this node's configuration would found a cluster.
     pub(crate) first: &'a Layout,
     pub(crate) network: &'a dyn Network,
     pub(crate) listener: &'a dyn Listener,

@@ -22,11 +22,11 @@ pub(crate) fn speaker(server: &Server, version: ProtocolVersion) -> Speaker<'_> 
     Speaker { key: server.peer_key.as_ref(), once, version }
 }
 
-/// Accepts a peer's incarnation, given its account of the `remembered` one. Returns whether the store has it durably,
-/// which it does unless the disk is full.
+/// Accepts a peer's incarnation, given the peer's account of the `remembered` incarnation. Returns whether the store
+/// has recorded the incarnation durably, which is the case unless the disk is full.
 ///
 /// # Errors
-/// A refusal when the peer's data directory lacks what it had, or when the store cannot remember it now.
+/// A refusal when the peer's data directory has lost data, or when the store cannot record the incarnation now.
 pub(crate) async fn accept(
     server: &Server,
     peer: NodeId,
@@ -49,8 +49,8 @@ pub(crate) async fn accept(
     handshake::vouches(&stored.map_err(Refusal::from)).map_err(|why| HelloRefusal::of(peer, why))
 }
 
-/// Resolves when this node has accepted a newer incarnation of the peer. So it talks to at most one of two processes
-/// that run on copies of one data directory.
+/// Resolves when this node has accepted a newer incarnation of the peer. So this node talks to at most one of two
+/// processes that run on copies of one data directory.
 pub(crate) async fn replaced(server: &Server, peer: NodeId, incarnation: IncarnationId) {
     let Some(mut met) = server.links.peer(peer).map(|link| link.meetings()) else { return };
     while server.node.storage.peers.incarnation(peer).is_none_or(|accepted| accepted == incarnation) {

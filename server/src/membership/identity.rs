@@ -53,7 +53,7 @@ pub(crate) async fn wait(server: Arc<Server>) {
     }
 }
 
-/// Makes the node provisional if it has dialled every peer, and still waits.
+/// Makes the node provisional if it has dialled every peer and its identity check is still pending.
 async fn serve_alone(server: &Server) {
     let node = &server.node;
     let is_dialling = |peer| server.links.peer(peer).and_then(|it| it.trouble()) == Some(PeerTrouble::NotYetConnected);

@@ -47,7 +47,7 @@ pub enum JoinError {
         /// The cause.
         source: std::io::Error,
     },
-    /// The member broke off.
+    /// The call to the member failed, so it is unknown whether this node has joined.
     #[error("the member at {address} did not answer in time; whether this node was let in is not known: ask again")]
     Broken {
         /// The member's address.
@@ -114,7 +114,7 @@ fn only_copies(layout: &Layout, node: NodeId) -> Option<JoinError> {
     (!buckets.is_empty()).then_some(JoinError::OnlyCopies { node, buckets })
 }
 
-/// Names the likely mistake.
+/// Returns a hint at the likely mistake behind a failed handshake, or an empty string.
 fn advice(failure: &HelloError) -> &'static str {
     if matches!(failure, HelloError::Io(_) | HelloError::NotOurProtocol) {
         " (no Quorate peer port answers there; use a member's `node.listen` port, not its HTTP or Redis port)"
@@ -128,7 +128,7 @@ fn advice(failure: &HelloError) -> &'static str {
 /// The change by which the node of this configuration becomes a member.
 ///
 /// # Panics
-/// If the configuration does not name its own node, as every checked one does.
+/// If the configuration does not name its own node. Every validated configuration names it.
 #[must_use]
 pub fn joining(config: &Config) -> LayoutChange {
     let me = config.cluster.node(config.node.id).expect("a configuration names its own node");
@@ -140,7 +140,7 @@ pub fn joining(config: &Config) -> LayoutChange {
 /// Asks the member at `address` for the change that `request` makes of its layout. Returns the layout to begin with.
 ///
 /// # Errors
-/// [`JoinError`].
+/// A [`JoinError`] if the member cannot be reached, or does not make the change.
 pub(crate) async fn ask(
     network: &dyn Network,
     config: &Config,
@@ -164,7 +164,7 @@ pub(crate) async fn ask(
         let known = member.layout(context(GREET_WITHIN)).await.map_err(broken)?.ok_or(NotChanged::NotProven)?;
         let change = request(&known)?;
         if change.since() > version {
-            // The member's binary does not know the change. Its layout refuses it, and says why.
+            // The member's binary does not know the change. The member's layout refuses the change, and says why.
             return Err(known.changed(&change).err().map_or(NotChanged::Changed, NotChanged::from).into());
         }
         let request = LayoutRequest::new(change, known.epoch(), key.as_ref());

@@ -44,7 +44,8 @@ pub(crate) fn log_change(me: NodeId, before: &Layout, layout: &Layout, dropping:
     }
 }
 
-/// Applies a newer layout in a peer's header ([`peer::hear`]). That must not stop half way, so it is detached.
+/// Applies a newer layout in a peer's header ([`peer::hear`]). The work runs in a detached task, because it must not
+/// stop half way.
 pub(crate) async fn hear(server: &Arc<Server>, peer: NodeId, header: &Header) -> Result<(), Refusal> {
     if let Some(link) = server.links.peer(peer) {
         link.acts_by(header.epoch);
@@ -102,7 +103,7 @@ async fn is_at(server: &Server, member: NodeId, address: String) -> bool {
     dialled.is_ok_and(|welcomed| welcomed.welcome.node == member)
 }
 
-/// Logs where the configuration file differs from the cluster, which no longer follows it.
+/// Logs where the configuration file differs from the cluster's layout, which no longer follows the file.
 pub(crate) fn compare_file(server: &Server) {
     let layout = server.node.layout();
     let (configured, fixed) = (server.config.cluster.partitions, layout.ring().partitions);

@@ -31,7 +31,7 @@ pub(crate) struct Trace {
 impl Observer for TokioEnv {
     type Trace = Trace;
 
-    // Each caller names one variant, so inlining leaves only its arm.
+    // Each caller names one variant, so inlining leaves only the arm of that variant.
     #[inline(always)]
     fn observe(&self, event: Event<'_, Trace>) {
         let metrics = &*self.metrics;
@@ -110,7 +110,7 @@ impl TokioEnv {
             Step::Decided(_, done) => metrics.lin_rounds.observe(f64::from(done.receipt.rounds)),
             Step::Answering => {
                 trace.repairs.answered();
-                // Before the answer leaves: its client may then stop the node.
+                // Take the token before the answer leaves: the client may then stop the node.
                 trace.background = Some(self.background.token());
             }
             Step::CutShort => _ = metrics.cut_short.inc(),
@@ -119,7 +119,7 @@ impl TokioEnv {
     }
 }
 
-/// The events of background tasks.
+/// Handles the events of background tasks.
 fn observe_background(server: &Server, event: Event<'_, Trace>) {
     let Server { node, healing, metrics, links, .. } = server;
     match event {

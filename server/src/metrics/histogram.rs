@@ -8,7 +8,7 @@ use prometheus_client::encoding::{EncodeMetric, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::{MetricType, TypedMetric};
 
-/// Clones share their counts.
+/// A lock-free histogram. Clones share their counts.
 #[derive(Clone, Debug)]
 pub(crate) struct Histogram {
     /// Upper bounds, rising, each with its count.

@@ -41,7 +41,7 @@ struct Pace {
 }
 
 impl Healing {
-    /// Another layout is in force.
+    /// Updates the progress of rebalancing after another layout has come into force.
     pub(crate) fn placed(&self, Map { layout, ring, .. }: &Map, now: Tick) {
         let misplaced = layout.misplaced(|group| layout.aim(group, ring.as_deref()?));
         let left = misplaced.filter(|group| *group != Group::OF_LAYOUT).count() as u64;
@@ -71,14 +71,14 @@ impl Healing {
     }
 }
 
-/// The nodes that are no members and have hints kept for them here.
+/// Returns the nodes that are not members, but for which this node keeps hints.
 fn departed(server: &Server) -> impl Iterator<Item = (NodeId, HintLoad)> {
     let layout = server.node.layout();
     server.store.hint_loads().into_iter().filter(move |(target, _)| !layout.members().contains_key(target))
 }
 
 impl Server {
-    /// Counts dropped hints for a peer. Anti-entropy brings it their writes.
+    /// Counts dropped hints for a peer. Anti-entropy brings the peer the writes of those hints.
     pub(crate) fn hints_dropped(&self, peer: NodeId, reason: Dropped, count: u64) {
         self.metrics.hints_dropped(reason, count);
         self.healing.hints_dropped.lock().insert(peer, self.node.now());

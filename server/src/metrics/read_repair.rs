@@ -1,8 +1,8 @@
 //! Read repair metrics: stale replicas and completed repairs, counted when they happen and not when they are planned.
 //!
-//! A read sends a replica the merge exactly because its answer lacked something, so a repair sent is a stale answer
-//! found. It has repaired the replica once the replica says that it stored the merge. A linearizable read sends the
-//! accepted state instead.
+//! A read sends a replica the merged state exactly when the replica's answer lacked something, so each repair sent
+//! counts one stale answer. The repair is complete once the replica says that it stored the merged state. A
+//! linearizable read sends the accepted state instead.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,7 +27,7 @@ impl Repairs {
         self.answered = true;
     }
 
-    /// The read sends a request.
+    /// Notes a request that the read sends. A repair counts its receiver as stale.
     pub(crate) fn sent(&mut self, level: ScopedLevel, to: NodeId, request: &ReplicaRequest, metrics: &Metrics) {
         let (ReplicaRequest::Replicate { .. } | ReplicaRequest::Paxos { request: PaxosRequest::Accept { .. }, .. }) =
             request
@@ -40,7 +40,7 @@ impl Repairs {
         self.under_way.insert(to, if self.answered { RepairKind::Background } else { RepairKind::Blocking });
     }
 
-    /// A replica answers.
+    /// Notes a replica's reply, which may complete a repair.
     pub(crate) fn replied(&mut self, level: ScopedLevel, from: NodeId, reply: &ReplicaReply, metrics: &Metrics) {
         let has_it = match reply {
             ReplicaReply::Stored => true,

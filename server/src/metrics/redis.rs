@@ -76,12 +76,12 @@ impl RedisMetrics {
         self.lock_waits.observe(took.as_secs_f64());
     }
 
-    /// A script has run.
+    /// Records the duration of a script that has run.
     pub fn script(&self, took: Duration) {
         self.scripts.observe(took.as_secs_f64());
     }
 
-    /// An entry has gone back to its list.
+    /// Counts an entry that has gone back to its list.
     pub fn redelivery(&self) {
         self.redelivered.inc();
     }

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use quorate_protocol::BucketId;
 
-/// Most keys of one period.
+/// The maximum number of keys that are kept for one period.
 const KEYS_MAX: usize = 256;
 
-/// Most keys that are reported.
+/// The maximum number of keys that are reported.
 const SHOWN_MAX: usize = 100;
 
 /// A keyspace and a key.
@@ -43,7 +43,7 @@ impl Top {
         self.periods.iter_mut().for_each(|keys| _ = keys.remove(&hash(keyspace, key)));
     }
 
-    /// A second has passed.
+    /// Advances the table's age by one second, and starts a new period when one is due.
     pub(super) fn tick(&mut self) {
         self.age_s += 1;
         if self.age_s.is_multiple_of(self.period_s) {
@@ -51,12 +51,12 @@ impl Top {
         }
     }
 
-    /// How many seconds its figures cover.
+    /// Returns how many seconds the table's figures cover.
     pub(super) fn seconds(&self) -> u64 {
         self.age_s.min(self.period_s + self.age_s % self.period_s) + 1
     }
 
-    /// The greatest first.
+    /// Returns the top keys with their figures, the greatest figure first.
     pub(super) fn ranked(&self) -> Vec<(Name, u64)> {
         let mut all = BTreeMap::new();
         for (name, figure) in self.periods.iter().flat_map(|keys| keys.values()) {

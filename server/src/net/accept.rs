@@ -52,7 +52,7 @@ pub(crate) const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause after the listener itself failed, which it does when the process has no file descriptors left.
 pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// How long a connection stays open after its login has ended. It is served nothing new meanwhile.
+/// How long a connection stays open after its login has ended. No new request is served meanwhile.
 const LAST_ANSWERS: Duration = Duration::from_secs(1);
 
 /// Requests under way on one connection that injects faults. Tests and demonstrations send one after the other.
@@ -98,7 +98,7 @@ async fn attend(server: &Arc<Server>, stream: Connection, caller: SocketAddr, mu
     };
     match timeout(HELLO_TIMEOUT, greeted).await {
         Ok(Ok(Some((stream, served)))) => serve(server, stream, served, permit.slot()).await,
-        // A fault cuts this caller off, it has its answer, or its refusal is logged already.
+        // A fault cuts this caller off, the caller has its answer, or the refusal is logged already.
         Ok(Ok(None) | Err(HelloError::Refused(HelloRefusal::Login(_)))) => {}
         Ok(Err(HelloError::Io(_))) => tracing::debug!(%caller, "caller left before its hello"),
         Ok(Err(error)) => {
@@ -135,8 +135,8 @@ enum Served {
     },
 }
 
-/// Reads and answers the hello, and notes which node the caller `claims` to be. `None` when the link to it is cut by a
-/// fault, or the answer was all that it wanted.
+/// Reads and answers the hello, and notes which node the caller `claims` to be. Returns `None` when a fault cuts the
+/// link to the caller, or the caller wanted only that answer.
 async fn greet(
     server: &Server,
     stream: &mut Connection,
@@ -287,7 +287,7 @@ pub(crate) fn is_for_this_node(config: &Config, hello: &Hello) -> Result<(), Hel
     Ok(())
 }
 
-/// Refuses a hello that this node does not take; otherwise says which node it claims to be from, if any.
+/// Validates a hello, and returns the node that the hello claims to be from, if any.
 fn check(server: &Server, hello: &Hello, version: ProtocolVersion) -> Result<Option<NodeId>, HelloRefusal> {
     is_for_this_node(&server.config, hello)?;
     match (hello.class, hello.from) {

@@ -4,9 +4,9 @@
 //! until its answer is written; calls above the limit are refused at once. A call that arrives together with its
 //! cancellation, as after a network stall, never begins.
 //!
-//! Calls that arrive together run together, and their ready answers share a flush. The messages are tarpc's. Its own
-//! server gives each call a span, a timer, an abort handle and a channel slot. Our calls need none of these: they carry
-//! their own deadlines (`docs/internals/design/overload.md`).
+//! Calls that arrive together run together, and their ready answers share a flush. The messages are tarpc's, but
+//! tarpc's server is not used: it gives each call a span, a timer, an abort handle and a channel slot. Our calls need
+//! none of these, because they carry their own deadlines (`docs/internals/design/overload.md`).
 
 use std::collections::VecDeque;
 use std::convert::Infallible;

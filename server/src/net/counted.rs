@@ -1,8 +1,8 @@
 //! Message counters for traffic to other nodes.
 //!
-//! **Promise.** Every frame that this node sends to another one after their greeting counts once, whatever it is about:
-//! requests that share a frame are one message. One that a fault loses counts too: it was sent. Costs one addition to
-//! an atomic number.
+//! **Promise.** Every frame that this node sends to another node after the handshake counts once, whatever its content:
+//! requests that share a frame are one message. A frame that a fault loses counts too, because it was sent. Counting
+//! costs one atomic addition.
 
 use prometheus_client::metrics::counter::Counter;
 use quorate_node::message::{TaskRequest, TaskResponse};
@@ -66,7 +66,7 @@ impl Sent {
         }
     }
 
-    /// A message leaves.
+    /// Counts an outgoing message by its kind.
     pub(crate) fn count(&self, message: &impl Message) {
         match message.kind() {
             MessageKind::Request => self.requests.inc(),

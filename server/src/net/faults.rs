@@ -51,7 +51,7 @@ impl FaultTable {
         self.links.lock().get(&to).is_some_and(|link| link.load().cut)
     }
 
-    /// Links that were asked for.
+    /// Returns the number of links in the table.
     #[cfg(test)]
     pub(crate) fn known_links(&self) -> usize {
         self.links.lock().len()
@@ -99,7 +99,7 @@ impl<T: Stream + Unpin, Out: Unpin> Stream for Faulty<T, Out> {
 }
 
 impl<T: Sink<Out> + Unpin, Out: Unpin> Faulty<T, Out> {
-    /// Passes on what has been held for long enough, and arms the timer for the rest.
+    /// Sends the delayed messages that are due, and arms the timer for the rest.
     fn release(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), T::Error>> {
         while let Some((due, _)) = self.held.front() {
             if *due > Instant::now() {
@@ -147,7 +147,7 @@ impl<T: Sink<Out> + Unpin, Out: Message + Unpin> Sink<Out> for Faulty<T, Out> {
         if !self.held.is_empty() {
             std::task::ready!(self.release(cx))?;
         }
-        // What is still held has its timer: the task is polled, and flushes, again when it goes off.
+        // Messages that are still delayed have a timer: when it fires, the task is polled and flushes again.
         Pin::new(&mut self.inner).poll_flush(cx)
     }
 

@@ -98,7 +98,7 @@ impl KvService {
     }
 }
 
-/// Drops the answer to a read. Returns what makes its refusal.
+/// Drops the answer to a read. Returns the function that builds a refusal of the same kind of request.
 fn withheld(answer: Response) -> fn(Failure) -> Response {
     match answer {
         Response::Scan(_page) => |failure| Response::Scan(Err(failure)),

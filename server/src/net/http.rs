@@ -53,7 +53,8 @@ pub fn spawn_http(listener: TcpListener, routes: Router, until: BoxFuture<'stati
     tokio::spawn(serve(Scrapers { server: None, listener }, routes, until));
 }
 
-/// The only call of `axum::serve`: each type of listener compiles HTTP/1 and HTTP/2 again.
+/// Serves `routes` on `listener`. This is the only call of `axum::serve`, because each type of listener compiles HTTP/1
+/// and HTTP/2 again.
 async fn serve(listener: Scrapers, routes: Router, until: BoxFuture<'static, ()>) {
     if let Err(error) = axum::serve(listener, routes).with_graceful_shutdown(until).await {
         tracing::error!(%error, "metrics are no longer served");

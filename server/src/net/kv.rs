@@ -53,7 +53,7 @@ const RESTORED_CHARS_MAX: usize = 1_000;
 #[derive(Clone)]
 pub(crate) struct KvService {
     pub(crate) server: Arc<Server>,
-    /// An operator's connection. It cannot read or write keys.
+    /// Whether this is an operator's connection, which cannot read or write keys.
     pub(crate) is_operators: bool,
     pub(crate) asker: Arc<Asker>,
     /// No answer may hold anything of a later version.
@@ -178,7 +178,7 @@ impl KeyValue for KvService {
         if go_together && self.is_free() {
             return Ok(Box::pin(service::write_many(node, writes)).await);
         }
-        // Each owns its request: the value of one that was refused does not stay while another one waits.
+        // Each call owns its request, so the value of a refused write is freed while another write waits.
         let answers = join_all(writes.into_iter().map(|request| self.begin(KeyValueRequest::Write { request }))).await;
         let of_write = |answer| match answer {
             Ok(KeyValueResponse::Write(answer)) => answer,

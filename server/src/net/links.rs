@@ -1,8 +1,8 @@
 //! Peer links: a connection to each other member.
 //!
 //! **Promise.** A request to a peer is answered once: by its reply, or by `PeerDown` as soon as the peer is known not
-//! to answer. Nothing waits for a peer that is down, requests wait in a bounded queue, and answers are no more than
-//! requests.
+//! to answer. Nothing waits for a peer that is down, requests wait in a bounded queue, and there are never more answers
+//! than requests.
 //!
 //! A peer is *up* while it is connected, has answered a heartbeat, and gives signs of life. The link replaces a
 //! connection that stays silent for long.
@@ -54,8 +54,8 @@ use crate::wire::Header;
 /// How often hinted handoff checks for new hints.
 const HINTS_EVERY: Duration = Duration::from_millis(250);
 
-/// Peers to which a node passes a new layout at once. Its proposer sends it to all; if every node did, each would
-/// decode it once for every member.
+/// The number of peers to which a node passes a new layout at once. The layout's proposer sends it to all peers; if
+/// every node did so, each node would decode the layout once for every member.
 const SUCCESSORS: usize = 4;
 
 /// A connection to one incarnation of a peer. The remote clock bound ends with it.
@@ -102,7 +102,7 @@ impl Connection {
 pub(crate) struct Link {
     /// The peer's entry in the node's peer table.
     pub(crate) member: Arc<Peer>,
-    /// Whether the peer answers. One that is about to stop still does.
+    /// Whether the peer answers. A peer that is about to stop still answers.
     up: watch::Sender<bool>,
     trouble: Mutex<Option<PeerTrouble>>,
     rtt_micros: AtomicU64,
@@ -111,7 +111,7 @@ pub(crate) struct Link {
     epoch: AtomicU64,
     /// This node's ring epoch at its last heartbeat to the peer.
     beat_epoch: AtomicU64,
-    /// Cancelled when it is no member any more, or has another address, or this node stops.
+    /// Cancelled when the peer is no longer a member, or has another address, or this node stops.
     pub(crate) ended: CancellationToken,
     /// The memory pool for requests that are queued for the peer or in flight.
     memory: Arc<Memory>,
@@ -182,8 +182,8 @@ impl Link {
         layout::header(server, RingEpoch(self.epoch.load(Ordering::Relaxed)))
     }
 
-    /// The header of a heartbeat. The first after a new layout omits it: as a rule, the answer shows that the peer
-    /// has it already.
+    /// Returns the header of a heartbeat. The first heartbeat after a new layout omits the layout: as a rule, the
+    /// answer shows that the peer has the layout already.
     fn heartbeat_header(&self, server: &Server) -> Header {
         let mut header = self.header(server);
         let is_first = self.beat_epoch.swap(header.epoch.0, Ordering::Relaxed) != header.epoch.0;
@@ -259,7 +259,8 @@ impl Link {
         self.member.update_then(|_| (), report);
     }
 
-    /// Feeds the failure detector, and reports if the peer has come up or gone down. `trouble` says why it is down.
+    /// Feeds the failure detector, and reports if the peer has come up or gone down. `trouble` says why the peer is
+    /// down.
     fn change(&self, trouble: Option<PeerTrouble>, change: impl FnOnce(&mut FailureDetector)) -> FailureDetector {
         self.member.update_then(change, |before, after| {
             if before.is_up() != after.is_up() {
@@ -286,7 +287,7 @@ pub(crate) struct Links {
 }
 
 impl Links {
-    /// Makes links to these peers, and ends all others. The new ones are not started.
+    /// Makes links to these peers, and ends all other links. The new links are not started.
     pub(crate) fn set(server: &Server, peers: &[Arc<Peer>]) {
         let link = |peer: &Arc<Peer>| {
             let known = server.links.peer(peer.id).filter(|link| Arc::ptr_eq(&link.member, peer));

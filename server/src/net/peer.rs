@@ -31,8 +31,8 @@ pub(crate) struct PeerService {
     /// The other node, and its incarnation.
     pub(crate) from: NodeId,
     pub(crate) incarnation: IncarnationId,
-    /// A node of any version sends its next heartbeat only after it has handled the last answer. So a second heartbeat
-    /// on a connection shows that it sees this node as up.
+    /// Whether this connection has answered a heartbeat. A node of any version sends its next heartbeat only after it
+    /// has handled the last answer. So a second heartbeat on a connection shows that the peer sees this node as up.
     pub(crate) has_answered_ping: Arc<AtomicBool>,
 }
 

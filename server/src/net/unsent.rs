@@ -28,7 +28,7 @@ use crate::wire::PeerResponse;
 pub(crate) trait Weighed {
     /// Roughly how many bytes a refusal would save.
     fn bytes(&self) -> usize;
-    /// Replaces what is large by a refusal, as far as the node allows that.
+    /// Replaces the large parts of the answer by a refusal, as far as the node allows that.
     fn refuse(&mut self);
 }
 

@@ -53,8 +53,8 @@ use super::repair::hints::Hints;
 use super::repair::{hints, index};
 use crate::metrics::histogram::Histogram;
 
-/// The thread gathers the next batch only if this one had so many waiters. With fewer, the delay costs more than it
-/// saves. A peer's message counts as one waiter.
+/// The committing thread gathers the next batch only if the last batch had at least this many waiters. With fewer, the
+/// delay costs more than it saves. A peer's message counts as one waiter.
 const SHARED_MIN: usize = 4;
 
 /// How long a batch is gathered at most: the time of a sync on a common disk.
@@ -71,7 +71,7 @@ pub struct Counters {
     pub fsyncs: u64,
     /// The number of writes in those batches.
     pub writes: u64,
-    /// Bytes of keys and values in them, with a small allowance for each write.
+    /// The bytes of keys and values in the committed writes, with a small allowance for each write.
     pub bytes: u64,
     /// The number of pages of large collections that the writes stored.
     pub pages_written: u64,

@@ -16,8 +16,8 @@
 //! ```
 //!
 //! **Promise.** A directory is used only by the node it was made for, under the facts it was made with, by one process,
-//! and whole. An empty one becomes a node only when asked to: a node whose disk was lost or not mounted must not come
-//! back empty under its old id, because it has forgotten what it promised to others.
+//! and whole. An empty directory becomes a node's only on request: a node whose disk was lost or not mounted must not
+//! come back empty under its old id, because the node has forgotten what it promised to others.
 //!
 //! **Rules.**
 //! - *Upon `--init`*: the database is made as `db.new`, with its first layout. Then the identity is written, then
@@ -185,8 +185,8 @@ pub(super) fn check(directory: &Path, init: Init) -> Result<(), OpenError> {
     decide(directory, init).map(drop)
 }
 
-/// Whether no node was made in the directory yet. Then it also makes sure that one could be: the directory exists,
-/// and this process can write there.
+/// Whether no node was created in the directory yet. If so, also makes sure that a node could be created: the directory
+/// exists, and this process can write there.
 pub(super) fn is_empty(directory: &Path) -> Result<bool, OpenError> {
     if !matches!(decide(directory, Init::Fresh), Ok(Step::Create)) {
         return Ok(false);

@@ -1,8 +1,8 @@
 //! Storage engine: RocksDB's tables and options. [`database`] reopens it after errors, and [`stall`] handles write
 //! stalls. [`wal`], [`tables`] and [`manifest`] check and repair its files. [`memory`] runs it without a disk.
 //!
-//! **Promise.** What a synced write put there is there after any crash, or opening fails; and no read shows a write
-//! whose sync has not returned.
+//! **Promise.** The data of a synced write survives any crash, or else opening fails; and no read shows a write whose
+//! sync has not returned.
 //!
 //! Five tables (column families): `default` holds the records, so that the hot path needs no handle; `meta` the node
 //! record, what is remembered of peers, and which deleted keys are purged; `hints` what is kept for other nodes.
@@ -88,12 +88,12 @@ const MEMTABLE_BLOOM: f64 = 0.02;
 /// Bytes of a table block before compression. A read of one record or page checks and decompresses all of it.
 const BLOCK_BYTES: usize = 4 << 10;
 
-/// Files of records have whole indexes and filters, which stay in the block cache, until they are this many times as
-/// large as that. With records of 200 bytes those take a tenth of it then.
+/// Files of records have unpartitioned indexes and filters, which stay in the block cache, until the files are this
+/// many times as large as the cache. With records of 200 bytes, the indexes and filters then take a tenth of the cache.
 const WHOLE_INDEX_FACTOR: u64 = 8;
 
-/// Later files have them in small blocks, which the cache can evict. A read then makes two more searches. Larger
-/// blocks of records halve the index.
+/// The options for later files, which keep indexes and filters in small blocks that the cache can evict. A read then
+/// makes two more searches. Larger blocks of records halve the index.
 const PARTITIONED_INDEX: &str = "{index_type=kTwoLevelIndexSearch;partition_filters=true;block_size=8192}";
 
 /// A false positive in about a hundred lookups of absent keys.
@@ -130,7 +130,7 @@ enum Of {
     EveryTable(&'static PropName),
     /// The value for the table of records, or for all tables together where RocksDB does not tell the tables apart.
     Records(&'static PropName),
-    /// The background errors of all openings. RocksDB resets its own count at each.
+    /// The background errors, summed over all openings of the database. RocksDB resets its own count at each opening.
     Errors,
 }
 
@@ -308,8 +308,8 @@ impl Engine {
         Self::of((path, &settings), options, |tables| DB::open_cf_descriptors_read_only(&settings, path, tables, false))
     }
 
-    /// Opens a database that has no logs, and every table file of it. If `is_strict`, one that does not open is an
-    /// error.
+    /// Opens a database that has no logs, and every one of its table files. If `is_strict`, a table file that does not
+    /// open is an error.
     pub(super) fn open_tables(path: &Path, options: &StoreOptions, is_strict: bool) -> Result<Self, rocksdb::Error> {
         let mut settings = Options::default();
         settings.set_paranoid_checks(is_strict);
@@ -410,7 +410,7 @@ impl Engine {
         self.db.cf_handle(INDEX)
     }
 
-    /// Adds that table. An earlier release cannot open the database any more.
+    /// Adds the table `index`. An earlier release cannot open the database afterwards.
     pub(super) fn create_index(&self, options: &StoreOptions, compacts: bool) -> Result<(), rocksdb::Error> {
         self.create_table(INDEX, options, compacts)
     }
@@ -420,7 +420,7 @@ impl Engine {
         self.db.cf_handle(PAGES)
     }
 
-    /// Adds that table.
+    /// Adds the table `pages`.
     pub(super) fn create_pages(&self, options: &StoreOptions, compacts: bool) -> Result<(), rocksdb::Error> {
         self.create_table(PAGES, options, compacts)
     }
@@ -447,7 +447,7 @@ impl Engine {
         self.db.get_cf(table, key)
     }
 
-    /// Fixes the state of all tables. It reads nothing.
+    /// Takes a snapshot of all tables, without reading any data.
     pub(super) fn snapshot(&self) -> Snapshot<'_> {
         self.db.snapshot()
     }
@@ -721,7 +721,7 @@ fn table_settings(name: &str, cache: &Cache, options: &StoreOptions) -> Options 
     blocks.set_pin_l0_filter_and_index_blocks_in_cache(true);
     // An insert searches from the last insert of its partition, not from the top of the memtable.
     let hint = format!("memtable_insert_with_hint_prefix_extractor=capped:{PREFIX_BYTES}");
-    // After each range deletion, a read sorts all those of the memtable again. A flush ends that.
+    // After each range deletion, a read sorts all range deletions of the memtable again. A flush ends that.
     let mut table = Options::default()
         .get_options_from_string(format!("{hint};memtable_max_range_deletions=2048"))
         .expect("the linked RocksDB knows the option");

@@ -1,4 +1,4 @@
-//! What can go wrong while a store runs.
+//! The errors of a running store.
 //!
 //! The errors of opening a store are in [`OpenError`](super::OpenError), and the reasons for refusing a peer in
 //! [`PeerError`](super::PeerError).
@@ -17,9 +17,9 @@ pub enum StoreError {
         /// Writes queued or being synced.
         pending: usize,
     },
-    /// The disk is full. Writes are refused until there is room; reads go on. Said before queueing, nothing was
-    /// changed; said by a [`Commit`](super::Commit), the write is written once there is room, unless the process ends
-    /// before.
+    /// The disk is full. Writes are refused until there is space; reads go on. If this error comes before the write is
+    /// queued, nothing was changed. If it comes from a [`Commit`](super::Commit), the write is stored once there is
+    /// space, unless the process ends first.
     #[error("the disk is full, the store takes no writes until there is room")]
     DiskFull,
     /// The database is opened anew, which takes a moment. Nothing was changed.
@@ -46,7 +46,7 @@ pub enum StoreError {
     DamagedTable {
         /// The name of the table file.
         file: String,
-        /// RocksDB's own words.
+        /// RocksDB's error.
         #[source]
         source: rocksdb::Error,
     },
@@ -80,7 +80,7 @@ impl StoreError {
 }
 
 impl From<StoreError> for Refusal {
-    /// Logs what nobody else has: the refusal does not say it.
+    /// Converts the error, and logs an engine error, whose details the refusal does not carry and no other code logs.
     fn from(error: StoreError) -> Self {
         if matches!(error, StoreError::Engine { .. }) {
             tracing::error!(%error, "store failed");

@@ -131,13 +131,13 @@ pub struct Store {
     /// Limits the threads that read ranges of keys.
     range_reads: Arc<Semaphore>,
     snapshots: snapshot::Snapshots,
-    /// Callers commit.
+    /// Whether callers commit their own writes, without a committing thread.
     commits_in_place: bool,
     shared: Arc<Shared>,
     directory: PathBuf,
     /// The identity of the node that owns the data. A disk in memory has none.
     identity: Option<Mutex<identity::Identity>>,
-    /// Released last. A disk in memory has none.
+    /// The lock on the data directory, which is released last. A disk in memory has no lock.
     _lock: Option<File>,
 }
 
@@ -180,7 +180,7 @@ pub(crate) struct Shared {
     rules: Options,
     commit_threads: usize,
     tally: commit::Tally,
-    /// This start.
+    /// The boot id of this start.
     boot: BootId,
     /// The position of the database as of the last sync, see [`Position`].
     position: AtomicU64,
@@ -212,10 +212,10 @@ impl Store {
         Ok((store, opened))
     }
 
-    /// Whether a directory is empty, or is not, as [`Store::open`] wants it. Changes nothing.
+    /// Checks that a directory is empty or not empty, as [`Store::open`] requires for `init`. Changes nothing.
     ///
     /// # Errors
-    /// What that would say of it.
+    /// The error that `Store::open` would return for the directory.
     pub fn check_directory(directory: &Path, init: Init) -> Result<(), OpenError> {
         directory::check(directory, init)
     }
@@ -223,7 +223,7 @@ impl Store {
     /// Whether a directory holds no node yet, and is ready for one.
     ///
     /// # Errors
-    /// It holds none, and cannot be written.
+    /// The directory holds no node, and cannot be written.
     pub fn is_empty(directory: &Path) -> Result<bool, OpenError> {
         directory::is_empty(directory)
     }
@@ -250,7 +250,7 @@ impl Store {
     /// all calls belong on one thread or wait for each other.
     ///
     /// # Errors
-    /// When it is open already.
+    /// The disk is open already.
     pub fn open_in_memory(disk: &MemoryDisk, options: &StoreOptions) -> Result<(Self, Opened), OpenError> {
         let directory = Path::new(memory::PATH);
         let (engine, last) = disk.open(options).map_err(|error| directory::engine_failed(directory, error))?;
@@ -262,7 +262,7 @@ impl Store {
         Ok((store, opened))
     }
 
-    /// Reads what is kept in memory beside the database, and counts the start.
+    /// Loads the state that the store keeps in memory beside the database, and counts the start.
     fn load(
         directory: &Path,
         path: Option<PathBuf>,
@@ -375,9 +375,9 @@ impl Store {
         self.shared.queue.listen(seq, listener)
     }
 
-    /// Applies `transition` to the key's latest record and queues what it changed, with what only memory held of the
-    /// key. Other updates of the key wait meanwhile, so the transition must be pure and short, and must not call this
-    /// store.
+    /// Applies `transition` to the key's latest record and queues the changes, together with any state of the key that
+    /// only memory held. Other updates of the key wait meanwhile, so the transition must be pure and short, and must
+    /// not call this store.
     ///
     /// Returns the transition's result, and the moment from which the resulting record is durable.
     ///
@@ -399,8 +399,8 @@ impl Store {
         Ok(self.queued((result, commit)))
     }
 
-    /// Writes what memory has held alone for long enough, of `count_max` keys of a stripe at most. The stripes are 0 to
-    /// [`Store::STRIPES`] - 1.
+    /// Writes the state that only memory has held for long enough, for at most `count_max` keys of a stripe. The
+    /// stripes are 0 to [`Store::STRIPES`] - 1.
     ///
     /// # Errors
     /// As for [`Store::update`]; memory goes on to hold the rest.
@@ -411,7 +411,7 @@ impl Store {
     /// Stores a newer layout. The caller must wait for the commit before it acts on the layout.
     ///
     /// # Errors
-    /// `Overloaded`, `DiskFull`, `Closed`: it is not kept.
+    /// `Overloaded`, `DiskFull`, `Closed`: the layout is not stored.
     pub fn keep_layout(&self, layout: &Layout) -> Result<Commit, StoreError> {
         let value = Bytes::from(postcard::to_stdvec(layout).expect("a layout can be written"));
         let queued = self.shared.queue.push(queue::Change::Layout { value }, Durability::Synced);
@@ -421,7 +421,7 @@ impl Store {
     /// Records for all later starts that the node's peers have accepted its directory, and that the node has served.
     ///
     /// # Errors
-    /// `Overloaded`, `DiskFull`, `Closed`: it is not noted.
+    /// `Overloaded`, `DiskFull`, `Closed`: the acceptance is not recorded.
     pub fn mark_accepted(&self) -> Result<Commit, StoreError> {
         self.queued(self.shared.storage.mark_accepted(&mut &*self.shared))?;
         Ok(self.after(self.shared.queue.last()))
@@ -435,7 +435,7 @@ impl Store {
     /// Records the new location of a moved directory. Takes as long as two syncs.
     ///
     /// # Errors
-    /// What the system says; the next start then finds it moved again.
+    /// The operating system's error. The next start then finds the directory moved again.
     pub fn settle_directory(&self) -> io::Result<()> {
         self.identity.as_ref().map_or(Ok(()), |identity| {
             identity.lock().write_here(&self.directory, &directory::database_path(&self.directory))
@@ -448,10 +448,10 @@ impl Store {
         self.identity.as_ref().map_or(ProtocolVersion::NEWEST, |identity| identity.lock().version)
     }
 
-    /// Raises that version, durably. Takes as long as two syncs.
+    /// Raises the cluster version in the directory's identity file, durably. Takes as long as two syncs.
     ///
     /// # Errors
-    /// What the system says. The directory may have either version then.
+    /// The operating system's error. The directory may have either version then.
     pub fn mark(&self, version: ProtocolVersion) -> io::Result<()> {
         let Some(mut identity) = self.identity.as_ref().map(Mutex::lock) else { return Ok(()) };
         let marked = identity::Identity { version: version.max(identity.version), ..identity.clone() };
@@ -467,12 +467,12 @@ impl Store {
         metadata::position(self.shared.boot, Position(self.shared.position.load(Ordering::Acquire)))
     }
 
-    /// Accepts an incarnation of a peer that was asked about the last one. The node may
-    /// trust it once the commit has resolved.
+    /// Accepts a new incarnation of a peer that was asked about its previous incarnation. The node may trust the peer
+    /// once the commit has resolved.
     ///
     /// # Errors
-    /// `Copied` if its data directory lacks what it had, `Overtaken` if it must be asked again, `TooMany` if too many
-    /// peers are known; `Store` if it could not be remembered. Nothing was changed.
+    /// `Copied` if the peer's data directory has lost data, `Overtaken` if the peer must be asked again, `TooMany` if
+    /// too many peers are known; `Store` if the incarnation could not be stored. Nothing was changed.
     pub fn remember_peer(
         &self,
         node: NodeId,
@@ -487,15 +487,15 @@ impl Store {
     /// Queues the positions that peers have reported, for the next sync.
     ///
     /// # Errors
-    /// `Overloaded`, `DiskFull`, `Closed`: they stay in memory.
+    /// `Overloaded`, `DiskFull`, `Closed`: the positions stay in memory.
     pub fn write_peers(&self) -> Result<(), StoreError> {
         self.queued(self.shared.storage.peers.write_back(&mut &*self.shared))
     }
 
-    /// Keeps a hint for `target`. How many there may be is the caller's to decide, see [`Store::hint_load`].
+    /// Stores a hint for `target`. The caller limits the number of hints, see [`Store::hint_load`].
     ///
     /// # Errors
-    /// `Overloaded`, `DiskFull`, `Closed`: it is not kept.
+    /// `Overloaded`, `DiskFull`, `Closed`: the hint is not stored.
     ///
     /// # Panics
     /// If the hint has 4 GiB or more.
@@ -515,7 +515,7 @@ impl Store {
     /// Removes hints that were delivered. Takes effect with the next batch; a crash may undo it.
     ///
     /// # Errors
-    /// `Overloaded`, `DiskFull`, `Closed`: those from the first refused one on are still there.
+    /// `Overloaded`, `DiskFull`, `Closed`: the first refused hint and all later hints are still stored.
     pub fn remove_hints(&self, target: NodeId, seqs: impl IntoIterator<Item = u64>) -> Result<(), StoreError> {
         self.queued(seqs.into_iter().try_for_each(|seq| {
             let change = queue::Change::HintGone { target, seq };
@@ -541,8 +541,8 @@ impl Store {
         self.shared.hints.all_stats()
     }
 
-    /// The first keys of a range in some partitions, with what they hold at this time. Durable state only; runs as long
-    /// as the page is large.
+    /// Returns the first keys of a range in some partitions, with their contents at `now_ms`. Reads durable state only.
+    /// The time taken grows with the size of the page.
     ///
     /// # Errors
     /// `Engine` if RocksDB cannot read, `DamagedRecord` if one on the page is no record.

@@ -1,4 +1,4 @@
-//! What an operator may tune about the store, with the motive of every default.
+//! The store's tuning options, with the reason for every default.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,8 +14,8 @@ pub struct StoreOptions {
     /// Bytes of decompressed blocks, indexes and filters kept in memory. Choose what is left after the memtables; point
     /// reads that miss it decompress one block. It also sizes the caches of decoded records and pages.
     pub block_cache_bytes: usize,
-    /// Bytes of one memtable. Larger ones make fewer, larger files and a longer replay after a crash. All tables are
-    /// flushed when one has so much, or all together twice as much.
+    /// The bytes of one memtable. Larger memtables make fewer, larger files and a longer replay after a crash. All
+    /// tables are flushed when one memtable has this size, or all together have twice this size.
     pub memtable_bytes: usize,
     /// Bytes of log after which memtables are flushed. Bounds the replay after a crash.
     pub wal_bytes_max: u64,
@@ -33,7 +33,7 @@ pub struct StoreOptions {
     pub pending_bytes_max: usize,
     /// Most writes in one synced batch. Bounds how long the first of them waits for the last.
     pub batch_writes_max: usize,
-    /// Bytes after which a batch is closed. The write that reaches it still belongs to it.
+    /// The size in bytes at which a batch is closed. The write that reaches this size still belongs to the batch.
     pub batch_bytes_max: usize,
     /// Most bytes of the disk that are kept free for deletes and compactions, if any. Table files are sized to fit.
     pub reserve_bytes_max: Option<u64>,

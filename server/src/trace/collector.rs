@@ -1,4 +1,4 @@
-//! The OTLP/HTTP client: sends a batch of spans, and reads from the answer what has become of them.
+//! The OTLP/HTTP client: sends a batch of spans, and reads from the answer how many spans were accepted.
 //!
 //! - *Upon a success*: the collector has the batch, except the spans that `partialSuccess` counts as rejected.
 //! - *Upon 429, 502, 503, 504 or no answer*: send the batch again, with exponential backoff and not before

@@ -1,7 +1,7 @@
 //! The export of spans by OTLP/HTTP, in its JSON encoding.
 //!
-//! **Promise.** No request waits for the collector. A span counts as sent only if the [`Collector`] has taken it. Spans
-//! that it refuses, or that do not fit into the queue, are counted as dropped.
+//! **Promise.** No request waits for the collector. A span counts as sent only if the [`Collector`] has accepted it.
+//! Spans that the collector refuses, or that do not fit into the queue, are counted as dropped.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

@@ -1,6 +1,7 @@
 //! The spans of one operation of the coordinator, from its steps.
 //!
-//! A proposer works for several requests at a time. Its rounds go to the oldest traced one that still waits.
+//! A proposer works for several requests at a time. The spans of its rounds belong to the oldest traced request that
+//! still waits.
 
 use std::sync::{Arc, Weak};
 

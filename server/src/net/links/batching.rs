@@ -23,8 +23,9 @@ use super::lane::Queued;
 use crate::trace::Span;
 use crate::wire::{CALLS_MAX, ReplicaCall};
 
-/// Most bytes of keys and values in one message; a single request may be larger. Far below the frame limit, so that no
-/// message is refused for its length, and small enough that reads behind it do not wait long.
+/// The maximum bytes of keys and values in one message; a single request may be larger. The value is far below the
+/// frame limit, so that no message is refused for its length, and small enough that reads behind a message do not wait
+/// long.
 const MESSAGE_BYTES_MAX: usize = 4 << 20;
 
 /// Most yields before a message is sent.
@@ -86,12 +87,12 @@ impl Notifications {
         }
     }
 
-    /// Takes notifications out of `waiting`. Puts them back if it holds another kind of request, or if there are
-    /// `count_max` of them.
+    /// Takes notifications out of `waiting`. Puts all notifications back if `waiting` holds another kind of request, or
+    /// if there are `count_max` notifications.
     pub(super) fn set_aside(&mut self, waiting: &mut Vec<Queued>, count_max: usize) {
         let has_company = waiting.iter().any(|outgoing| outgoing.reply.is_awaited());
         if has_company || waiting.len() + self.requests.len() >= count_max {
-            // Ahead of the others: a read that comes after a write finds it chosen.
+            // Notifications go ahead of the other requests, so a read that comes after a write finds the write chosen.
             waiting.splice(..0, self.requests.drain(..));
         } else if !waiting.is_empty() {
             if self.requests.is_empty() {
@@ -112,8 +113,8 @@ pub(super) struct Batch {
     bytes: usize,
 }
 
-/// Splits what waits into messages of requests that wait for nothing, for a disk read and for a sync, none above
-/// [`MESSAGE_BYTES_MAX`] unless it holds one request.
+/// Splits the waiting requests into messages of three kinds: requests that wait for nothing, for a disk read, and for a
+/// sync. No message exceeds [`MESSAGE_BYTES_MAX`] unless it holds a single request.
 pub(super) fn batches(waiting: &mut Vec<Queued>, now: Tick) -> Vec<Batch> {
     let (mut batches, mut quick_and_slow) = (Vec::new(), <[Batch; 3]>::default());
     let count = waiting.len();
@@ -149,7 +150,7 @@ mod tests {
     use super::*;
     use crate::tests::N2;
 
-    /// Otherwise a read would overtake the news that the write before it was chosen.
+    /// Notifications go first. Otherwise a read would overtake the news that the preceding write was chosen.
     #[tokio::test]
     async fn what_was_set_aside_goes_first() {
         let (mut notifications, mut waiting) = (Notifications::default(), Vec::new());

@@ -55,7 +55,7 @@ pub(super) async fn keep(server: Arc<Server>, link: Arc<Link>) {
     }
 }
 
-/// Repeats the handshake until the peer has stored this incarnation. It cannot while its disk is full.
+/// Repeats the handshake until the peer has stored this incarnation. The peer cannot do so while its disk is full.
 async fn greet_until_remembered(server: &Server, link: &Link) -> Infallible {
     while !server.node.identity.is_accepted_by([link.member.id]) {
         tokio::time::sleep(GREET_EVERY).await;
@@ -106,7 +106,7 @@ async fn dial_until_welcome(server: &Server, link: &Link) -> Connection {
                 link.went_down(trouble, server.node.now());
             }
         }
-        // A peer that starts dials this node. It is not ready before this node has dialled back.
+        // A peer that starts dials this node. That peer is not ready before this node has dialled back.
         let (wait, mut met) = (waits.next().unwrap_or(Duration::MAX).min(config.reconnect_max), link.meetings());
         tokio::time::sleep(config.reconnect_min).await;
         let _either = timeout(wait.saturating_sub(config.reconnect_min), met.changed()).await;
@@ -116,7 +116,7 @@ async fn dial_until_welcome(server: &Server, link: &Link) -> Connection {
 /// Opens a connection of the given class to another node.
 ///
 /// # Errors
-/// Why there is none.
+/// The reason why no connection could be opened.
 pub(crate) async fn dial(server: &Server, to: NodeId, address: &str, class: Class) -> Result<Connection, PeerTrouble> {
     if server.faults.is_cut(to) {
         return Err(PeerTrouble::Unreachable);
@@ -139,7 +139,7 @@ pub(crate) async fn dial(server: &Server, to: NodeId, address: &str, class: Clas
     let ((stream, Host { standing, tick, remembers: is_remembered }), version) = greeted?;
     let heard = server.node.now();
     handshake::accept(server, to, remembers, standing).await.map_err(PeerTrouble::Refused)?;
-    // Before this node may serve: its readiness waits for every peer that has answered.
+    // Record the handshake before this node may serve: its readiness waits for every peer that has answered.
     link.member.update(FailureDetector::greeted);
     let (incarnation, clock) = (standing.run, RemoteClock::new(Tick(tick), heard).into());
     let lanes = vec![pump::start(server.node.env.server(), link, incarnation, stream)];
@@ -151,8 +151,8 @@ pub(crate) async fn dial(server: &Server, to: NodeId, address: &str, class: Clas
     Ok(connection)
 }
 
-/// Learns a peer's layout before its word lets this node serve. A bucket may have been cleared while this node was
-/// down, and a read at `one` asks no peer.
+/// Learns a peer's layout before that peer's acceptance lets this node serve. A bucket may have been cleared while this
+/// node was down, and a read at `one` asks no peer.
 async fn catch_up(server: &Server, peer: NodeId, connection: &Connection) {
     if server.node.identity.refusal().is_none() || server.node.layout().version() < ProtocolVersion::V19 {
         return;
@@ -245,7 +245,7 @@ pub(crate) async fn ask(
     Ok(answer)
 }
 
-/// The second connection to a peer. It is made once, however many tasks want it.
+/// Returns the connection to a peer for bulk traffic. The connection is opened once, however many tasks want it.
 async fn bulk(server: &Server, link: &Link, main: &Connection) -> Result<Arc<Connection>, NoAnswer> {
     let mut bulk = main.bulk.lock().await;
     if bulk.is_none() {

@@ -1,7 +1,7 @@
 //! Heartbeats: whether a peer lives, and how long messages take to it and back.
 //!
-//! **Promise.** A peer that is stopped or gone is noticed within the time-out, however much is sent to it. One that
-//! lives is not taken for dead because it is busy with large messages, nor because this process was held up.
+//! **Promise.** A peer that is stopped or gone is noticed within the time-out, however much is sent to it. A live peer
+//! is not taken for dead because it is busy with large messages, nor because this process was held up.
 //!
 //! **Rules.**
 //! - *A heartbeat* tests an idle connection. On a busy one the heartbeat and its answer wait behind data.
@@ -36,7 +36,7 @@ use crate::wire::{Header, PeerRequest, PeerResponse, Pong};
 pub(super) struct Signs(AtomicBool);
 
 impl Signs {
-    /// Starts as true: the handshake was a sign.
+    /// Creates the flag as true, because the handshake was a sign of life.
     pub(super) fn new() -> Arc<Self> {
         Arc::new(Self(AtomicBool::new(true)))
     }
@@ -87,7 +87,8 @@ pub(super) async fn run(server: &Arc<Server>, link: &Link, connection: &Connecti
                 }
             }
             Ok(()) = layouts.changed() => if link.is_successor(server) {
-                // Send the layout at once. Until the peer has it, it accepts stale requests and has its own refused.
+                // Send the layout at once. A peer without the layout accepts stale requests, and its own requests are
+                // refused.
                 beats.push(beat(link.header(server)));
             },
             Some(answers) = beats.next() => match answers.as_deref() {

@@ -47,7 +47,7 @@ pub(super) enum Job {
 pub(crate) struct Lane {
     queue: Mutex<Queue>,
     requests_max: usize,
-    /// Further callers wait, and their deadlines decide.
+    /// Limits the concurrent calls. Further callers wait until their deadlines.
     calls: Semaphore,
     next_id: AtomicU64,
     pub(super) signs: Arc<Signs>,
@@ -165,7 +165,7 @@ impl Lane {
         (std::mem::take(&mut queue.jobs), queue.is_closed)
     }
 
-    /// Ready if the pump has capacity, and there are requests. Any other work wakes it too.
+    /// Returns `Ready` if the pump has capacity and there are requests. Any other work wakes the pump too.
     pub(super) fn poll_requests(&self, cx: &Context<'_>, has_capacity: bool) -> Poll<()> {
         let mut queue = self.queue.lock();
         if has_capacity && !queue.requests.is_empty() {

@@ -3,7 +3,8 @@
 //! **Promise.** Each request is answered once: by the peer, or by a failure when it expires or the pump ends. The pump
 //! reads answers also while the socket is full. A message that is given up before it is written never leaves.
 //!
-//! The messages are tarpc's. Its own client would add a second task, and a span, a timer and two channels to each.
+//! The messages are tarpc's, but tarpc's client is not used: it would add a second task, and a span, a timer and two
+//! channels to each message.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -54,7 +55,7 @@ struct Pump {
     calls: HashMap<u64, oneshot::Sender<Answer>>,
 }
 
-/// Serves a greeted stream until it breaks, or the lane is closed.
+/// Starts a pump on a stream whose handshake is done. The pump runs until the stream breaks, or the lane is closed.
 pub(super) fn start(server: Arc<Server>, link: Arc<Link>, incarnation: IncarnationId, stream: Stream) -> Arc<Lane> {
     let lane = Arc::new(Lane::new(server.config.peer.queue_max));
     let socket = framed_under(stream, Arc::clone(&lane.signs));
@@ -204,7 +205,7 @@ impl Pump {
         }
         let server = Arc::clone(&self.server);
         tokio::spawn(async move {
-            // Before the answers: they may be refusals of what was asked by an earlier layout.
+            // Apply the header before the answers, which may refuse requests that were made under an earlier layout.
             let _answers_count = layout::hear(&server, peer, &header).await;
             ReplyTo::answer_all(&server, peer, waiting, replies);
         });

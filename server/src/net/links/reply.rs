@@ -43,7 +43,7 @@ impl ReplyTo {
         coordinator::deliver_replies(&server.node, from, awaited);
     }
 
-    /// The peer does not answer.
+    /// Answers the request with `PeerDown`.
     pub(crate) fn down(self) {
         drop(self);
     }

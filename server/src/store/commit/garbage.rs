@@ -1,8 +1,9 @@
 //! Space reclamation: compacts the key ranges from which much was removed. RocksDB would wait for more writes.
 //!
-//! **Promise.** The cost follows what was removed: a range is compacted only if that frees about an eighth of the files
-//! that it rewrites. Only compactions remove files. So a crash never finds records gone that their Merkle tree counts,
-//! and snapshots stay whole. Neither would hold if the files of a wiped part were deleted directly.
+//! **Promise.** The cost follows the amount of removed data: a range is compacted only if that frees about an eighth of
+//! the files that the compaction rewrites. Only compactions remove files. So after a crash no record is missing that
+//! its Merkle tree counts, and snapshots stay whole. Neither would hold if the files of a wiped part were deleted
+//! directly.
 //!
 //! **Rules.**
 //! - *Upon a write that frees bytes, a sweep of pages, or a wipe*: add them to the part's garbage.
@@ -31,7 +32,7 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 const BYTES_MIN: u64 = 128 << 10;
 /// Less garbage is not worth the file.
 const SAVED_BYTES_MIN: u64 = 16 << 20;
-/// About what a record and its index entries take beside key and values.
+/// The approximate bytes that a record and its index entries take beside the key and values.
 pub(crate) const RECORD_BYTES: u64 = 128;
 /// Bytes that a compaction may rewrite for each byte that it frees.
 const COST_MAX: u64 = 8;
@@ -195,7 +196,7 @@ fn compact(Shared { garbage, database, .. }: &Shared, range: &[Due]) -> Result<(
     Ok(())
 }
 
-/// Takes from the counts what is gone now.
+/// Subtracts the garbage of the compacted parts from the counts.
 fn forget(garbage: &Garbage, done: &[Due]) {
     for Due { part, garbage_bytes, .. } in done {
         let mut parts = garbage.parts.lock();

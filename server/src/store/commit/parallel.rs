@@ -18,7 +18,7 @@ const SHARES_MIN: usize = 4;
 /// The fewest writes in a share. This many records take some twenty times as long as the start of a thread.
 const SHARE_WRITES_MIN: usize = 64;
 
-/// How many threads write a batch at most, on a machine with so many cores.
+/// Returns the maximum number of threads that write one batch on a machine with `cores` cores.
 pub(crate) fn threads(cores: usize) -> usize {
     if cores / 2 >= SHARES_MIN { cores / 2 } else { 1 }
 }
@@ -39,7 +39,7 @@ pub(super) fn divide(batch: &Batch, threads: usize) -> Option<Vec<Vec<&Entry>>> 
     (shares.len() >= SHARES_MIN).then_some(shares)
 }
 
-/// Writes each share on a thread of its own, or on this one if the system has none.
+/// Writes each share of a batch on a thread of its own, or on the calling thread if no thread can be started.
 pub(super) fn write_all(
     shares: &[Vec<&Entry>],
     write: &(impl Fn(&[&Entry]) -> Result<(), WriteError> + Sync),

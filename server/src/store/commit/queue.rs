@@ -48,8 +48,9 @@ const PEER_STARTS_MAX: usize = 4_096;
 pub enum Durability {
     /// The commit resolves once the state is synced.
     Synced,
-    /// The commit is ready as soon as the write is queued: a crash may lose it. It is synced all the same, with its
-    /// batch, and reads show it only then. For buckets that gave up `fsync_before_ack`, and never for strict levels.
+    /// The commit is ready as soon as the write is queued, so a crash may lose the write. The write is still synced
+    /// with its batch, and reads show it only then. This is for buckets that gave up `fsync_before_ack`, and never for
+    /// strict levels.
     Buffered,
 }
 
@@ -90,7 +91,7 @@ impl Commit {
     /// Blocks the thread until the write is durable.
     ///
     /// # Errors
-    /// As when awaited.
+    /// The same errors as from awaiting the commit: `DiskFull` or `Closed`. The write's outcome is unknown.
     ///
     /// # Panics
     /// On a thread that runs async tasks.
@@ -126,7 +127,7 @@ fn commit_result(received: Result<Synced, oneshot::error::RecvError>) -> Result<
 pub struct Pending {
     /// Number of writes.
     pub writes: usize,
-    /// Bytes of their keys and values, with a small allowance for each.
+    /// The bytes of the pending writes' keys and values, with a small allowance for each write.
     pub bytes: usize,
 }
 
@@ -180,8 +181,8 @@ pub(crate) enum Change {
     Wipe { parts: Vec<StoredPart>, since: Vec<String> },
     /// Some records are written once more, unchanged.
     Rewrite(Arc<rewrite::Page>),
-    /// Damaged table files are taken out of the database. If they are of hints, some up to `last_hint` may go with
-    /// them.
+    /// Damaged table files are removed from the database. If the files hold hints, some hints up to `last_hint` may be
+    /// lost with them.
     FilesGone { files: Vec<String>, last_hint: Option<u64> },
     /// The database reopens after this batch, and compacts unless a file is damaged.
     Reopen,
@@ -252,7 +253,7 @@ impl Change {
     }
 }
 
-/// A change on its way.
+/// A change that waits in the commit queue.
 pub(crate) struct Write {
     pub(crate) change: Change,
     /// The time when the write was queued.
@@ -318,7 +319,7 @@ struct State {
     queue: quorate_node::replica::write_queue::Queue<Write, Waiter>,
     is_closed: bool,
     pending: Pending,
-    /// The committing thread sleeps.
+    /// Whether the committing thread sleeps.
     idle: bool,
     has_held_back: bool,
 }
@@ -407,16 +408,16 @@ impl Queue {
         self.state.lock().wait_for(seq)
     }
 
-    /// Calls the listener once the write `seq` is durable. If it is already, returns true instead.
+    /// Calls the listener once the write `seq` is durable. If the write is durable already, returns true instead.
     pub(crate) fn listen(&self, seq: WriteSeq, listener: impl FnOnce() -> Listener) -> Result<bool, StoreError> {
         let waiter = || Waiter::Listens(listener(), Handle::current());
         self.state.lock().queue.wait(seq, waiter).map_err(|Full| StoreError::DiskFull)
     }
 
-    /// Whether writes are taken. Without a lock while they are.
+    /// Checks that the queue accepts writes. Takes no lock while the queue accepts them.
     ///
     /// # Errors
-    /// `DiskFull` or `Closed` if not.
+    /// `DiskFull` or `Closed` if the queue refuses writes.
     pub(crate) fn admit(&self) -> Result<(), StoreError> {
         if self.refusing.load(Ordering::Relaxed) { self.state.lock().admit(Subject::Own) } else { Ok(()) }
     }
@@ -430,7 +431,7 @@ impl Queue {
         self.state.lock().queue.is_written()
     }
 
-    /// Takes no more writes; those queued are still taken by [`Queue::take_batch`].
+    /// Closes the queue to new writes. [`Queue::take_batch`] still returns the writes that are queued.
     pub(crate) fn close(&self) {
         let mut state = self.state.lock();
         state.is_closed = true;

@@ -81,7 +81,8 @@ impl StoreOptions {
 pub(crate) struct Reserve {
     /// The database and the largest reserve. None if the store keeps no reserve.
     kept: Option<(PathBuf, u64)>,
-    /// The reserve of an empty store. It grows with the data: no compaction writes more than there is.
+    /// The reserve of an empty store. The reserve grows with the data, because no compaction writes more bytes than the
+    /// store holds.
     bytes_min: u64,
     space: Mutex<Space>,
     is_reached: AtomicBool,
@@ -212,12 +213,12 @@ impl Reserve {
 }
 
 impl Store {
-    /// Whether all writes are taken, and not only those that add no value.
+    /// Whether the store accepts all writes, and not only writes that add no value.
     pub(crate) fn takes_values(&self) -> bool {
         self.is_writable() && !self.shared.reserve.is_reached()
     }
 
-    /// The disk as it was last measured; all 0 without a reserve.
+    /// Returns the disk space as last measured. All figures are 0 if the store has no reserve.
     pub(crate) fn space(&self) -> Space {
         *self.shared.reserve.space.lock()
     }
@@ -234,7 +235,7 @@ fn release(database: &Path, needed_bytes: u64) {
     }
 }
 
-/// The size of a file system, and what is free.
+/// Returns the total and the free bytes of a file system.
 fn disk(path: &Path) -> io::Result<(u64, u64)> {
     let disk = statvfs(path)?;
     Ok([disk.blocks(), disk.blocks_available()].map(|blocks| blocks.saturating_mul(disk.fragment_size())).into())

@@ -9,12 +9,13 @@ use std::time::{Duration, Instant};
 
 use crate::store::{Shared, Store};
 
-/// Bytes a second at the least pressure and at the most. Between them the rate falls exponentially.
+/// The write rates, in bytes a second, at the lowest and the highest pressure. Between the two the rate falls
+/// exponentially.
 const RATE_MAX: f64 = (512 << 20) as f64;
 const RATE_MIN: f64 = (2 << 20) as f64;
 /// The longest pause for one batch.
 const PAUSE_MAX: Duration = Duration::from_millis(250);
-/// Shorter pauses are added up: a sleep takes longer than they are.
+/// The shortest pause. Shorter pauses are added up, because a sleep would take longer than they do.
 const PAUSE_MIN: Duration = Duration::from_micros(500);
 const MEASURE_EVERY: Duration = Duration::from_millis(20);
 
@@ -57,7 +58,7 @@ impl Throttle {
     }
 }
 
-/// Zero while compactions are off: no pause would help.
+/// Returns the highest pressure of any table. Returns zero while compactions are off, because no pause would help.
 fn pressure(Shared { database, .. }: &Shared) -> f64 {
     let Some(engine) = database.open().ok().filter(|_| database.compacts()) else { return 0.0 };
     engine.backlogs().map(Backlog::pressure).fold(0.0, f64::max)

@@ -29,7 +29,7 @@ const POLL_EVERY: Duration = Duration::from_millis(250);
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
-/// The threads. Each ends when its sender is dropped.
+/// The maintenance threads. Each thread ends when its sender is dropped.
 #[derive(Default)]
 pub(crate) struct Upkeep(Vec<(Sender<()>, JoinHandle<()>)>);
 
@@ -138,7 +138,7 @@ impl Jobs {
     }
 }
 
-/// Compacts everything. False if that has failed.
+/// Compacts the whole database. Returns false if the compaction has failed.
 fn compact(shared: &Shared) -> Result<bool, StoreError> {
     // Once a compaction has found the disk full, RocksDB wants space for twice the input, however little of it is live.
     let has_failed = shared.database.open()?.background_errors() > 0;
@@ -155,7 +155,7 @@ fn reopen(shared: &Shared) -> Result<(), StoreError> {
 }
 
 impl Store {
-    /// Whether table files are compacted. After an error they are not, until its cause is gone.
+    /// Whether compactions run. After an error they stop until the error's cause is gone.
     pub(crate) fn compacts(&self) -> bool {
         self.shared.database.compacts()
     }

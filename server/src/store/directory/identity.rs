@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 
 use super::witness::Verdict;
 
-/// The newest format.
+/// The newest format of the data directory.
 pub const FORMAT: u32 = 15;
 
 /// The formats that are opened as they are, each with the cluster version whose stored forms it may hold.
@@ -243,7 +243,7 @@ mod tests {
         }
     }
 
-    /// The file is on disks. A change needs a new format number.
+    /// Existing disks hold this text. A change needs a new format number.
     #[test]
     fn the_text_of_format_12_is_frozen() {
         insta::assert_snapshot!(sample().text(), @r#"

@@ -19,7 +19,7 @@ const LEAVE_OUT: &str = "leave this node stopped. If it has the only copy of som
 /// A data directory was not opened.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// There is no node in it, and making one was not asked for.
+    /// The directory holds no node, and the caller did not ask to create one.
     #[error(
         "{} holds no data of a node; if it stored data before, check its disk and path; if this node is new, or its \
          data is lost, start it with --auto: it then founds, joins, or is rebuilt from the others, and a cluster of \
@@ -202,7 +202,7 @@ pub enum OpenError {
         /// The directory.
         directory: PathBuf,
     },
-    /// The system refused something.
+    /// The operating system refused a file operation.
     #[error("cannot {action} {}; check that it exists and that this user may write there", path.display())]
     Io {
         /// The action that failed.

@@ -4,8 +4,9 @@
 //! witness-BOOT-POSITION-INODE-BIRTH
 //! ```
 //!
-//! **Promise.** A backup that is written over the files of a database is noticed, although they keep their inodes. A
-//! change of owners, modes, labels or times is not taken for that. The times of a file cannot tell these two apart.
+//! **Promise.** A backup that is written over the files of a database is noticed, although the files keep their inodes.
+//! A change of owners, modes, labels or times is not mistaken for a restore. The times of a file cannot tell these two
+//! cases apart.
 //!
 //! The store renames the witness as it writes. A restore brings an earlier name back, as a new directory whose inode
 //! and birth time differ from those in its name. A restore that omits the witness leaves behind a witness that is ahead

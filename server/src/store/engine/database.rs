@@ -76,7 +76,7 @@ pub(crate) struct Database {
     pub(crate) damages: Damages,
 }
 
-/// The open database. It is not closed before this is dropped, so drop it soon.
+/// A guard of the open database. The database cannot close before the guard is dropped, so drop the guard soon.
 pub(crate) struct Open(Guard<Option<Arc<Engine>>>);
 
 impl Deref for Open {
@@ -191,7 +191,7 @@ impl Database {
         engine.create_pages(&self.options, self.compacts())
     }
 
-    /// Keeps so many zeros ahead of the log, where that makes syncs faster.
+    /// Keeps `bytes` zeros ahead of the write-ahead log, where that makes syncs faster.
     pub(crate) fn preallocate(&self, bytes: u64) {
         // While the database is open, no other thread checks or replays the logs.
         let (Some(path), Ok(_open)) = (&self.path, self.open()) else { return };
@@ -279,13 +279,13 @@ impl Database {
         }
         match engine.files().unwrap_or_default().into_iter().find(|found| engine::file_name(found) == file) {
             Some(found) => self.damages.note(found, error),
-            // A compaction could read what it held, or has not begun to use it.
+            // A compaction has read the file's contents, or has not begun to use the file.
             None => tracing::warn!(file, %error, "a table file is damaged that is not in use any more"),
         }
     }
 
-    /// Reads what only a start reads, and tries to open every table file.
-    /// Notes what is damaged. Not for threads that run async tasks.
+    /// Reads the data that only a start reads, and tries to open every table file. Records any damage. Not for threads
+    /// that run async tasks.
     ///
     /// # Errors
     /// The check could not run. That does not imply damage.
@@ -296,7 +296,8 @@ impl Database {
                 self.failed(&engine, error);
             }
         }
-        // So that the next start needs no old log. If it fails, the next write does, and says so.
+        // Flush, so that the next start needs no old log. If the flush fails, the next write fails too, and reports the
+        // error.
         drop(engine.flush());
         drop(engine);
         self.search_damage()
@@ -417,8 +418,8 @@ impl Database {
     }
 }
 
-/// Opens the database in `path`, once it is sure that its logs are whole but for what a crash leaves unfinished. Table
-/// files that cannot be opened are taken out, see [`lost`].
+/// Opens the database in `path`, after checking that its logs are whole, except for an end that a crash left
+/// unfinished. Table files that cannot be opened are removed, see [`lost`].
 pub(crate) fn open(path: &Path, options: &StoreOptions) -> Result<Engine, NotOpened> {
     check_logs(path)?;
     loop {

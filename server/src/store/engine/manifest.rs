@@ -1,14 +1,16 @@
 //! Manifest editing: removes damaged table files from a closed database.
 //!
-//! RocksDB has no call that does it for every file: its own spares the newest ones (level 0), and a small store has no
-//! others. A compaction would have to read them. So this does what RocksDB's tool `ldb unsafe_remove_sst_file` does:
-//! the manifest, from which the database learns at every opening which files it has, gets one more change.
+//! RocksDB has no call that removes any given file: its own call spares the newest files (level 0), and a small store
+//! has no others. A compaction would have to read the damaged files. So this module does what RocksDB's tool `ldb
+//! unsafe_remove_sst_file` does: it appends one change to the manifest, from which the database learns at every opening
+//! which files it has.
 //!
 //! ```text
 //! change: | 200 | number of the table | for each file: | 6 | level | number of the file |     all of them varints
 //! ```
 //!
-//! **Promise.** The files are gone, all of them, also after a crash, or the database opens with all of them.
+//! **Promise.** Removal is atomic, also across a crash: either all the files are gone, or the database opens with all
+//! of them.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -24,8 +26,8 @@ use crate::store::engine;
 const OF_TABLE: u64 = 200;
 const FILE_GONE: u64 = 6;
 
-/// Opens a closed database without `files`, which all belong to one table. Its logs must have no torn end. If it does
-/// not open without them, the files stay.
+/// Opens a closed database without `files`, which all belong to one table. The database's logs must have no torn end.
+/// If the database does not open without the files, the files stay.
 pub(crate) fn open_without<T>(
     database: &Path,
     files: &[LiveFile],
@@ -60,7 +62,7 @@ pub(crate) fn copy(database: &Path, to: &Path) -> io::Result<()> {
     fs::write(to.join("CURRENT"), name)
 }
 
-/// Takes table files out of such a copy while `inspect` runs. Nothing is synced.
+/// Takes table files out of a scratch copy of a database while `inspect` runs. Nothing is synced.
 pub(crate) fn while_without<T>(copy: &Path, files: &[&[LiveFile]], inspect: impl FnOnce() -> T) -> io::Result<T> {
     let (mut manifest, length) = manifest(copy)?;
     let mut end = usize::try_from(length).expect("a file that is read into memory");
@@ -89,7 +91,7 @@ fn append(manifest: &mut File, length: u64, change: &[u8]) -> io::Result<()> {
     manifest.sync_all()
 }
 
-/// The change that says that these files are gone; none if there are none.
+/// Encodes the manifest change that deletes `files`. Returns `None` if there are no files.
 fn change(files: &[LiveFile]) -> Option<Vec<u8>> {
     let mut numbers = vec![OF_TABLE, engine::table_number(&files.first()?.column_family_name)?];
     for file in files {

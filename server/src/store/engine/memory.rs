@@ -41,7 +41,7 @@ impl MemoryDisk {
         Self { env: Env::mem_env().expect("RocksDB has an environment in memory"), is_full: Arc::default() }
     }
 
-    /// Fills it up to the store's reserve, or frees that space.
+    /// Fills the disk up to the store's reserve, or frees that space.
     pub fn set_full(&self, is_full: bool) {
         self.is_full.store(is_full, Ordering::Relaxed);
     }

@@ -24,7 +24,7 @@ use crate::store::Counters;
 const SYNCS_MIN: u64 = 25;
 const BATCH_BYTES_MAX: u64 = 32 << 10;
 
-/// Zeros per sync. A commit may have to wait for that many.
+/// The bytes of zeros that are written per sync. A commit may have to wait for one such step.
 const STEP_BYTES: u64 = 256 << 10;
 const AHEAD_BYTES_MAX: u64 = 8 << 20;
 

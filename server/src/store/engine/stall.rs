@@ -15,7 +15,7 @@ use super::Engine;
 
 /// How often to check whether the stall is over.
 const POLL_EVERY: Duration = Duration::from_millis(2);
-/// Longest that one memtable takes to become a table file on a disk that is slow but not full.
+/// The longest time that one memtable takes to become a table file on a disk that is slow but not full.
 const STALL_MAX: Duration = Duration::from_secs(10);
 
 /// Memtables are full, and the disk too full for them to become table files.

@@ -1,11 +1,12 @@
 //! Table file check: finds the files that RocksDB cannot open.
 //!
-//! A start opens only a few of them, and some errors name no file: a table's properties are parsed before their
-//! checksum is checked. So the files are tried in a scratch database. It has a copy of the manifest, from which all but
-//! a few files are removed, and links to them. If it does not open, each of the few is tried alone.
+//! A start opens only a few table files, and some errors name no file: a table's properties are parsed before their
+//! checksum is checked. So the files are tried in a scratch database, which has a copy of the manifest with all but a
+//! few files removed, and links to those few. If the scratch database does not open, each of the few files is tried
+//! alone.
 //!
-//! **Promise.** The descriptors that this takes do not grow with the database. It changes nothing there, and needs no
-//! working database.
+//! **Promise.** The number of file descriptors that the check takes does not grow with the database. The check changes
+//! nothing in the database, and needs no working database.
 
 use std::fs::{self, File};
 use std::io;
@@ -22,7 +23,7 @@ use super::{Engine, manifest};
 use crate::store::engine;
 use crate::store::options::StoreOptions;
 
-/// Files that are open at a time. They count among the process's other descriptors.
+/// The maximum number of table files that are open at a time. They count among the process's other descriptors.
 const AT_ONCE_MAX: usize = 24;
 
 /// Allows one search at a time: the file descriptors suffice for only one.
@@ -47,7 +48,7 @@ pub(crate) fn blamed(database: &Path, error: &rocksdb::Error, options: &StoreOpt
     engine::damaged_table(error).or_else(|| engine::is_corruption(error).then(search)?)
 }
 
-/// Removes what a search has left.
+/// Removes the scratch database that a search has left.
 pub(crate) fn remove_scratch(database: &Path) -> io::Result<()> {
     match fs::remove_dir_all(scratch_path(database)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -93,7 +94,7 @@ impl<'a> Scratch<'a> {
     }
 
     fn search(&self) -> Result<Vec<(String, rocksdb::Error)>, NotOpened> {
-        // If it fails without any table file, the cause is not a table file.
+        // If opening fails without any table file, the cause is not a table file.
         self.open_with(0..0)??;
         let mut found = Vec::new();
         for first in (0..self.files.len()).step_by(AT_ONCE_MAX) {

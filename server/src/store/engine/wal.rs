@@ -4,10 +4,10 @@
 //! that end is cut off. Every batch is synced before the next is written, so only the last one can be unfinished.
 //! Whatever else is unreadable is damage, and what lies behind it may have been acknowledged.
 //!
-//! RocksDB alone does not keep this promise, even with the strictest recovery mode that forgives a torn end: one
-//! flipped bit in a length near the end of a file makes it take all that follows as torn and open without it, and one
-//! in a type can make it search for the end of the file for ever. A batch with a page that was never written it calls
-//! damaged.
+//! RocksDB alone does not keep this promise, even with the strictest recovery mode that forgives a torn end. One
+//! flipped bit in a length near the end of a file makes RocksDB take all that follows as torn, and open without it. One
+//! flipped bit in a type can make RocksDB search for the end of the file for ever. And RocksDB reports a batch as
+//! damaged if one of its pages was never written.
 //!
 //! ```text
 //! file:    blocks of 32 KiB, the last one shorter; a block ends in less than 7 unused bytes
@@ -19,9 +19,9 @@
 //! its sectors may never have been written and read as zeros, also in the middle. So the end of a log is unfinished if
 //! its first unreadable record is longer than the file or has such a sector, and no other batch begins behind it.
 //!
-//! **Which files.** Of the logs only the newest may end so: the next one is begun after the last batch was synced. Of
-//! the manifests only the one that `CURRENT` names is checked. RocksDB makes a new one whole, synced, before it names
-//! it by a rename, so one that is not named may look like anything.
+//! **Which files.** Only the newest log may have an unfinished end, because a log is begun after the last batch of the
+//! previous log was synced. Only the manifest that `CURRENT` names is checked. RocksDB completes and syncs a new
+//! manifest before naming it by a rename, so a manifest that is not named may look like anything.
 //!
 //! Any log may end in [preallocated](super::preallocation) zeros. They are cut off too. The next log has the length of
 //! its predecessor, so RocksDB refuses one in which zeros have replaced batches.
@@ -170,7 +170,8 @@ fn has_unwritten_sector(block: &[u8], record: Range<usize>) -> bool {
     })
 }
 
-/// Whether a batch begins in the blocks that follow upon an unfinished one, and so was written after it was synced.
+/// Whether a new batch begins in the blocks that follow an unfinished batch. Such a batch was written after the
+/// unfinished one was synced.
 fn begins_batch(blocks: &[u8]) -> bool {
     let mut blocks = blocks.chunks(BLOCK_BYTES);
     while let Some(block) = blocks.next() {

@@ -83,7 +83,7 @@ fn node_record(conversion: &Conversion<'_>, old: &Engine) -> Result<NodeRecord, 
     Ok(NodeRecord { nonce: conversion.identity.nonce, ..last })
 }
 
-/// Returns how many there were.
+/// Copies the records to the new database. Returns the number of records.
 fn copy_records(conversion: &Conversion<'_>, old: &Engine, writer: &mut Writer<'_>) -> Result<u64, OpenError> {
     let Conversion { directory, layout, identity, .. } = conversion;
     let failed = |error| engine_failed(directory, error);
@@ -113,7 +113,7 @@ fn copy_records(conversion: &Conversion<'_>, old: &Engine, writer: &mut Writer<'
     Ok(records)
 }
 
-/// Returns how many there were.
+/// Copies the hints to the new database. Returns the number of hints.
 fn copy_hints(directory: &Path, old: &Engine, writer: &mut Writer<'_>) -> Result<u64, OpenError> {
     let failed = |error| engine_failed(directory, error);
     let (mut hints, mut progress) = (0_u64, Progress::new());

@@ -1,4 +1,4 @@
-//! Why a data directory of format 1 was not converted. After each of these it still has format 1, and is whole.
+//! Errors of converting a data directory of format 1. After each error the directory still has format 1, and is whole.
 
 use std::path::PathBuf;
 
@@ -56,7 +56,7 @@ pub enum ConversionError {
         directory: PathBuf,
         /// The table of the entry.
         table: &'static str,
-        /// The first bytes of its key, in hexadecimal.
+        /// The first bytes of the entry's key, in hexadecimal.
         key: String,
     },
     /// The disk became full.

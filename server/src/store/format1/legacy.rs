@@ -1,4 +1,4 @@
-//! The stored forms of format 1, frozen, and what each becomes.
+//! The frozen stored forms of format 1, and their conversions to format 12.
 //!
 //! ```text
 //! record:  | 1 | own dots, eventual view                              |   a key without a chain
@@ -30,7 +30,7 @@ const CHAINED: u8 = 2;
 /// The prefix of the keys of remembered peers in the table `meta`.
 pub(super) const PEER_PREFIX: &[u8] = b"peer";
 
-/// Whose directory it is, and the settings that could never change.
+/// The identity file of format 1: the directory's cluster and node, and the settings that could never change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Identity {
     pub(super) cluster: String,
@@ -56,7 +56,7 @@ impl Identity {
     pub(super) fn parse(text: &[u8]) -> Result<Self, IdentityError> {
         let IdentityText { format, cluster, node, nonce, partitions, replicas, crc32c } =
             serde_json::from_slice(text).map_err(|source| IdentityError::Malformed { source })?;
-        // What is no number fails the checksum.
+        // A nonce that is not a number fails the checksum.
         let nonce = Nonce(u128::from_str_radix(&nonce, 16).unwrap_or_default());
         let summed = format!("{format}/{cluster}/{node}/{nonce}/{partitions}/{replicas}");
         if crc32c::crc32c(summed.as_bytes()) != crc32c {
@@ -92,7 +92,7 @@ fn whole<'b, T: Deserialize<'b>>(bytes: &'b [u8]) -> Option<T> {
     postcard::take_from_bytes(bytes).ok().and_then(|(fields, rest)| rest.is_empty().then_some(fields))
 }
 
-/// A sibling set. It had no collections or counts, and so no places.
+/// A sibling set of format 1. That format had no collections or counts, and so no CRDT fields.
 #[derive(Clone, Deserialize)]
 #[serde(try_from = "Versions")]
 struct Siblings(quorate_protocol::Siblings);

@@ -109,7 +109,7 @@ struct Conversion<'a> {
 }
 
 impl<'a> Conversion<'a> {
-    /// Refuses what can be refused without opening the database. Changes nothing.
+    /// Prepares a conversion with all the checks that need no open database. Changes nothing.
     fn prepare(config: &'a Config, init: Init, options: &'a StoreOptions) -> Result<Self, OpenError> {
         let directory = config.node.data_dir.as_path();
         let file = directory.join(identity::FILE);
@@ -160,7 +160,7 @@ impl<'a> Conversion<'a> {
     fn copy(&self) -> Result<(), OpenError> {
         remove(self.directory, &UNFINISHED)?;
         copy::write_next(self)?;
-        // Only now is it sure that `db` has format 1, and so that they do not speak of it.
+        // Only now is it certain that `db` has format 1, and so that the notes of format 12 do not describe `db`.
         remove(self.directory, &NOTES_OF_FORMAT_12)?;
         sync(self.directory)
     }
@@ -194,7 +194,7 @@ fn set_aside(directory: &Path) -> Result<(), OpenError> {
     if database.exists() { rename(directory, &database, &directory.join(DATABASE_KEPT)) } else { Ok(()) }
 }
 
-/// Removes those of the files and directories that are there.
+/// Removes the named files and directories, if they exist.
 fn remove(directory: &Path, names: &[&str]) -> Result<(), OpenError> {
     for name in names {
         let path = directory.join(name);

@@ -7,7 +7,8 @@ use rocksdb::WriteBatch;
 
 use crate::store::engine::{Engine, INCARNATION_PREFIX};
 
-/// Most incarnations that are kept. A peer that has missed more takes the directory for another one.
+/// The maximum number of incarnations that are kept. A peer that has missed more treats the directory as a different
+/// one.
 const INCARNATIONS_MAX: usize = 65_536;
 
 /// An incarnation's key in the table `meta`. The keys sort by boot id.

@@ -20,10 +20,11 @@ const BLOCKS: Blocks = Blocks { epochs: 65_536, promises: 1 << 20 };
 /// The format that is written.
 const FORMAT: u8 = 3;
 
-/// The format before: without `promise_ceiling`, of nodes that wrote every promise.
+/// The previous format of the node record: without `promise_ceiling`, from nodes that wrote every promise.
 const FORMAT_WITHOUT_CEILING: u8 = 2;
 
-/// The format before that: also without `vouched`, of directories whose nodes served from their first start on.
+/// The oldest format of the node record: also without `vouched`, from directories whose nodes served from their first
+/// start on.
 const FORMAT_WITHOUT_VOUCHED: u8 = 1;
 
 /// The zero ballot in postcard.
@@ -113,7 +114,7 @@ mod tests {
         NodeRecord { nonce: Nonce(0x0102), own: postcard::from_bytes(&frozen).expect("a record") }
     }
 
-    /// The bytes are on disks. A change needs a new format, and this one must stay readable.
+    /// Existing disks hold these bytes. A change needs a new format, and this format must stay readable.
     #[test]
     fn the_bytes_of_format_3_are_frozen() {
         let frozen = [3, 0x82, 0x02, 1, 0, 1, 0x81, 0x80, 0x04, 0xac, 0x02, 0, 1, 0xac, 0x02, 2, 5];

@@ -21,7 +21,7 @@ pub enum PeerError {
     Store(#[from] StoreError),
 }
 
-/// Reads what is remembered; `None` if an entry does not decode.
+/// Reads the stored incarnation of each peer. Returns `None` if an entry does not decode.
 pub(crate) fn load(engine: &Engine) -> Result<Option<BTreeMap<NodeId, Sighting>>, rocksdb::Error> {
     let mut peers = BTreeMap::new();
     let mut walk = engine.entries_between(&engine.meta(), PEER_PREFIX, after_prefix(PEER_PREFIX));

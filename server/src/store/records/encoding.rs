@@ -32,7 +32,7 @@ pub enum RecordError {
     /// There are no bytes at all.
     #[error("the record is empty")]
     Empty,
-    /// A later version of the software wrote it, or the first byte is damaged.
+    /// A later version of the software wrote the record, or its first byte is damaged.
     #[error("the record has format {found}, this version reads formats {EVENTUAL} and {PAXOS}")]
     UnknownFormat {
         /// The first byte.
@@ -48,7 +48,7 @@ pub enum RecordError {
     /// The body decodes and bytes are left.
     #[error("the record has {count} bytes too many")]
     Trailing {
-        /// How many.
+        /// The number of trailing bytes.
         count: usize,
     },
 }
@@ -120,7 +120,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<KeyRecord, RecordError> {
 /// this function.
 ///
 /// # Panics
-/// Upon a bug: if a record that was read is not written as it is.
+/// On a bug: a decoded record changes when it is encoded and decoded again.
 #[doc(hidden)]
 pub fn read_any_record(bytes: &[u8]) {
     let Ok(record) = decode(bytes) else { return };
@@ -161,7 +161,7 @@ mod tests {
         KeyRecord { own: Some(OwnDots { epoch: KeyEpoch(300), n: 2 }), eventual, paxos: PaxosRecord::default() }
     }
 
-    /// The bytes are on disks. A change needs a new format, and this one must stay readable.
+    /// Existing disks hold these bytes. A change needs a new format, and this format must stay readable.
     #[test]
     fn the_bytes_of_format_1_are_frozen() {
         let hex: String = encode(&sample()).iter().map(|byte| format!("{byte:02x}")).collect();
@@ -203,7 +203,8 @@ mod tests {
         Change::Write(Body::Value(Bytes::from_static(value)))
     }
 
-    /// Promised above what was accepted, which is chosen: the value is there once.
+    /// Returns a record whose promised ballot is above its accepted ballot, and whose accepted state is chosen. The
+    /// value is stored once.
     fn at_rest() -> KeyRecord {
         let mut record = KeyRecord { own: Some(OwnDots { epoch: KeyEpoch(300), n: 2 }), ..KeyRecord::default() };
         let proposal = changed(&PaxosState::default(), 5, &put(b"kingfisher"));
@@ -212,7 +213,7 @@ mod tests {
         record
     }
 
-    /// The bytes are on disks, as those of format 1 are.
+    /// Existing disks hold these bytes, as they hold those of format 1.
     #[test]
     fn the_bytes_of_format_3_are_frozen() {
         let hex: String = encode(&at_rest()).iter().map(|byte| format!("{byte:02x}")).collect();

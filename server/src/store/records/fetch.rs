@@ -1,7 +1,7 @@
 //! Reads of records that are in no cache of this process. They may wait for the disk, so other threads make them.
 //!
-//! While the page cache answers them, waking a thread costs more than a read. So the reads of one turn of the runtime
-//! share a thread. While the disk is slower, each has its own.
+//! While the page cache answers the reads, waking a thread costs more than a read. So the reads of one turn of the
+//! runtime share a thread. While the disk is slower, each read has its own thread.
 //!
 //! A request first probes the block cache in its own thread. While most probes miss, it saves that lookup.
 

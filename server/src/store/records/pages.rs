@@ -107,7 +107,7 @@ fn part_end((bucket, partition): StoredPart) -> Vec<u8> {
     after_prefix(&prefix(partition, bucket)).expect("a prefix has room for more partitions")
 }
 
-/// Adds what a batch changes in the table, if there is one.
+/// Adds a batch's changes of pages to `changes`, if the table `pages` exists.
 pub(crate) fn add_batch(engine: &Engine, batch: &Batch, changes: &mut WriteBatch) {
     let Some(table) = engine.pages() else { return };
     let mut last = BTreeMap::<&StorageKey, BTreeMap<_, _>>::new();
@@ -128,7 +128,7 @@ pub(crate) fn add_batch(engine: &Engine, batch: &Batch, changes: &mut WriteBatch
             None => {}
         }
     }
-    // In their order, because an insert into the memtable searches from the one before.
+    // Write the pages in order, because an insert into the memtable searches from the previous insert.
     for (key, pages) in last {
         let mut rows = Rows::of(key);
         for (id, (is_new, page)) in pages {
@@ -152,7 +152,8 @@ pub(crate) fn swept_bytes(shared: &Shared, batch: &Batch) -> Vec<(StoredPart, u6
     swept.collect()
 }
 
-/// A leaky bucket of the time that recent reads of pages took. It stays empty while the system's page cache has them.
+/// A leaky bucket of the time that recent reads of pages took. The bucket stays empty while the system's page cache has
+/// the pages.
 #[derive(Default)]
 pub(crate) struct ReadDelay {
     micros: AtomicU64,
@@ -161,7 +162,7 @@ pub(crate) struct ReadDelay {
 impl ReadDelay {
     /// The microseconds that a fast read may take, plus one more for each KiB.
     const FAST_MICROS: u64 = 50;
-    /// Most that one read adds: its thread may just have lost the processor.
+    /// The most time that one read adds, because its thread may just have lost the processor.
     const READ_MICROS_MAX: u64 = 1_000;
     const SLOW_MICROS: u64 = 4_000;
 

@@ -43,7 +43,7 @@ impl<'a> Walks<'a> {
     }
 }
 
-/// The first keys of a range in these partitions. One that is damaged is refused.
+/// Returns the first keys of a range in these partitions. A damaged partition is refused.
 pub(crate) fn range(
     database: &Database,
     partitions: &[PartitionId],

@@ -14,7 +14,7 @@ pub(crate) fn key((bucket, partition): StoredPart) -> Vec<u8> {
     [PREFIX, &prefix(partition, bucket)].concat()
 }
 
-/// Reads the cursors. Without one, a copy only begins again.
+/// Reads the cursors of the bulk copies. If a cursor is missing, its copy merely begins again.
 pub(crate) fn load(engine: &Engine) -> BTreeMap<StoredPart, CopyCursor> {
     let (mut walk, mut cursors) =
         (engine.entries_between(&engine.meta(), PREFIX, after_prefix(PREFIX)), BTreeMap::new());

@@ -35,7 +35,7 @@ pub(crate) struct Damages {
     files: Mutex<BTreeMap<String, Damage>>,
     /// Whether one of the damaged files holds records. This is asked often.
     of_records: AtomicBool,
-    /// Whether one of them is no longer in the database. Asked for often.
+    /// Whether one of the damaged files is no longer in the database. This flag is read often.
     has_lost: AtomicBool,
 }
 
@@ -49,7 +49,7 @@ struct Damage {
     is_lost: bool,
     /// The first and the last key, if they are known.
     keys: Option<(Vec<u8>, Vec<u8>)>,
-    /// Parts that were wiped or rewritten since it was found.
+    /// The parts that were wiped or rewritten since the damage was found.
     replaced: BTreeSet<StoredPart>,
 }
 
@@ -100,7 +100,8 @@ impl Damages {
         );
     }
 
-    /// Notes bytes that are no record, although their block is whole. They count as a file with this one key.
+    /// Notes bytes that do not decode as a record, although their block is whole. The bytes count as a damaged file
+    /// with this one key.
     pub(crate) fn note_record(&self, key: &[u8], error: &RecordError) {
         let name = format!("record {}", shown(key));
         let mut files = self.files.lock();
@@ -134,7 +135,7 @@ impl Damages {
                 keys,
                 replaced: BTreeSet::new(),
             };
-            // Perhaps some of it could be read until now.
+            // Part of the file may have been readable until now.
             files.entry(name).or_insert(damage).is_lost = true;
         }
         self.count(&files);
@@ -209,15 +210,15 @@ impl Store {
         self.has_damage() && self.shared.database.damages.files.lock().values().any(concerns)
     }
 
-    /// Takes those damaged table files of records out of the database that hold nothing more of `parts`, see
-    /// [`Store::is_damaged`]. `parts` are all that the store may hold records of: what the files hold of any other is
-    /// lost, and older records of it may be back.
+    /// Removes from the database the damaged table files of records that no longer hold anything of `parts`, see
+    /// [`Store::is_damaged`]. `parts` must list every part of which the store may hold records: the files' records of
+    /// any other part are lost, and older records of such a part may reappear.
     ///
     /// Once the commit has resolved, [`Store::has_damage`] tells whether any are left. For a moment before, reads are
     /// refused with `Reopening`.
     ///
     /// # Errors
-    /// `Overloaded`, `DiskFull`, `Closed`: they are still there.
+    /// `Overloaded`, `DiskFull`, `Closed`: the files are still in the database.
     pub fn remove_damaged(&self, parts: &[StoredPart]) -> Result<Commit, StoreError> {
         let may_go = |damage: &Damage| damage.is_of_records && !parts.iter().any(|part| damage.concerns(*part));
         let files: Vec<String> = {

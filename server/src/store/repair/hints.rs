@@ -85,7 +85,8 @@ impl Index {
 }
 
 impl Hints {
-    /// Reads which hints there are; `None` if one has a malformed key. Time grows with their number.
+    /// Builds the index of the stored hints. Returns `None` if a hint has a malformed key. Time grows with the number
+    /// of hints.
     pub(crate) fn load(engine: &Engine) -> Result<Option<Self>, rocksdb::Error> {
         let mut index = Index::default();
         let mut walk = engine.entries_between(&engine.hints(), &[], None);
@@ -177,8 +178,8 @@ impl Target {
     }
 }
 
-/// Reads which hints there are, see [`Hints::load`]. Damaged table files of hints are removed from the database, which
-/// is in `path` unless it is in memory.
+/// Builds the index of the stored hints, see [`Hints::load`]. Damaged table files of hints are removed from the
+/// database, which is in `path` unless it is in memory.
 pub(crate) fn load_readable(
     mut engine: Engine,
     path: Option<&Path>,

@@ -46,7 +46,7 @@ const JOURNAL: &[u8] = b"j";
 /// Above every key of the records and of this table.
 const END: &[u8] = &[u8::MAX];
 
-/// Bytes of records after which a page ends. Other writes wait while it is added.
+/// The bytes of records after which a page ends. Other writes wait while a page is added.
 const PAGE_BYTES: usize = 256 << 10;
 
 /// The file extension of the mark.
@@ -62,7 +62,7 @@ pub(crate) fn drop_journal_from(shared: &Shared, engine: &Engine, first: WriteSe
     engine.index().inspect(|table| changes.delete_range_cf(table, from, until));
 }
 
-/// Adds what some writes change in the table, if there is one.
+/// Adds the index changes of some writes to `changes`, if the table `index` exists.
 pub(crate) fn add_writes(shared: &Shared, engine: &Engine, writes: &[&queue::Entry], changes: &mut WriteBatch) {
     let Some((table, (first, _))) = engine.index().zip(writes.first()) else { return };
     // Filling the index goes first, because it reads the state from before this batch.
@@ -245,7 +245,7 @@ pub(crate) fn replay_journal(database: &Database) -> Replay {
     replay().unwrap_or(Replay { changes: u64::MAX, ..Replay::default() })
 }
 
-/// The traces that the process `last` has left. Those of a damaged table rule nothing out.
+/// Loads the traces that the process `last` has left. Traces from a damaged table rule nothing out.
 pub(crate) fn load_traces(database: &Database, last: BootId) -> Earlier {
     let load = || {
         let (engine, Span { start, end }) = (database.open().ok()?, traces::rows());
@@ -266,7 +266,7 @@ pub(crate) fn mark_incomplete(database: &Path) -> io::Result<()> {
     replace_file(&database.with_extension(MARK), &[])
 }
 
-/// Empties the table of a database that was just opened, if a file of it may be gone.
+/// Empties the table `index` of a database that was just opened, if one of the table's files may be gone.
 pub(crate) fn clear_if_marked(database: &Path, engine: &Engine) -> Result<(), NotOpened> {
     let mark = database.with_extension(MARK);
     if mark.try_exists()? {

@@ -1,6 +1,6 @@
 //! Lost table files: RocksDB cannot open them, and does not start with them.
 //!
-//! **Promise.** The store refuses each part of such a file until that part is wiped, also after a crash.
+//! **Promise.** The store refuses each part of a lost file until that part is wiped, also after a crash.
 //!
 //! **Rules.**
 //! - *Upon one that holds records*: its name and its first and last key are written down beside the database. Then it
@@ -42,7 +42,7 @@ pub(crate) struct LostFile {
     pub(crate) keys: Option<(Vec<u8>, Vec<u8>)>,
 }
 
-/// Takes the table file `name` out of a closed database. False if it must not go.
+/// Takes the table file `name` out of a closed database. Returns false if the file must not be removed.
 pub(crate) fn take_out(database: &Path, name: &str, options: &StoreOptions) -> Result<bool, NotOpened> {
     let listed = Engine::open_to_list(database, options)?;
     let (files, at) = (listed.files()?, listed.position());

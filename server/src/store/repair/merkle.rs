@@ -24,8 +24,8 @@ const BURST: Duration = Duration::from_millis(1);
 const BURST_MAX: Duration = Duration::from_millis(20);
 
 impl Store {
-    /// Builds or corrects the Merkle tree of a part, and checks its index. Reads all of it, and rests `rest` times as
-    /// long as it works: not for threads that run async tasks.
+    /// Builds or corrects the Merkle tree of a part, and checks the part's index. Reads the whole part, and pauses
+    /// `rest` times as long as it works: not for threads that run async tasks.
     ///
     /// # Errors
     /// The records cannot be read. If they are damaged, the part is left without a hash.
@@ -45,7 +45,7 @@ impl Store {
                 changes(stored, summaries, |key, value| missing += hash(key, value.unwrap_or_default()));
                 Ok(())
             })?;
-            // Records without their pages are of no use: the part is refilled alike.
+            // Records without their pages are of no use, so damaged pages make the part be refilled too.
             engine.pages().map_or(Ok(()), |table| {
                 let pages = snapshot.raw_iterator_cf_opt(&table, bounded(after_prefix(&first)));
                 self.read_all(&engine, (pages, &first), rest, |_, _| Ok(()))

@@ -32,7 +32,7 @@ pub(crate) struct Page {
 }
 
 impl Page {
-    /// Adds the page to a batch that is still without other changes. Adds nothing if it cannot be read.
+    /// Adds the page to a batch that has no other changes yet. Adds nothing if the page cannot be read.
     pub(crate) fn add_to(&self, changes: &mut WriteBatch, database: &Database) {
         *self.next.lock() = self.read(changes, database);
     }
