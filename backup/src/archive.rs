@@ -26,7 +26,7 @@ use crate::place::{Place, Unread};
 use crate::spool::Spool;
 use crate::{ArchiveError, Identities, Layer, Manifest, Note, Page, collections};
 
-/// `create` and `list` read about so many bytes of earlier files, chosen at random.
+/// The approximate bytes of earlier files, chosen at random, that `create` and `list` read.
 const SAMPLE_BYTES: u64 = 8 << 20;
 
 /// Manifests that are read at a time.
@@ -38,7 +38,7 @@ const CHUNKS_MAX: usize = 512;
 /// The largest manifest that is read: about that of a backup of 5 TB.
 const MANIFEST_BYTES_MAX: u64 = 256 << 20;
 
-/// A place with backups.
+/// The backups in one directory or S3 store.
 #[derive(Clone)]
 pub struct Archive {
     pub(crate) place: Arc<Place>,
@@ -56,7 +56,8 @@ struct Cache {
 }
 
 impl Archive {
-    /// Opens a place. A directory is made if `may_make`, for its owner alone.
+    /// Opens the backups in a directory or an S3 store. If `may_make`, a missing directory is created, for its owner
+    /// alone.
     pub async fn open(place: &str, may_make: bool, identities: Identities, note: Note) -> Result<Self, ArchiveError> {
         for line in &identities.skipped {
             note(format_args!("warning: line {line} of the file of --identity {}", encryption::OTHER_KIND));
@@ -221,7 +222,7 @@ impl Archive {
         }
     }
 
-    /// Makes a backup visible, unless there is one with its number.
+    /// Makes a backup visible, unless a backup with the same number exists.
     pub async fn add(&self, manifest: &Manifest) -> Result<(), ArchiveError> {
         let (file, bytes) = (manifest_file(manifest.number), manifest.encode(&self.identities));
         if bytes.len() as u64 > MANIFEST_BYTES_MAX {
@@ -232,8 +233,8 @@ impl Archive {
         is_ours.then_some(()).ok_or(ArchiveError::Overtaken(manifest.number))
     }
 
-    /// Copies the wanted records of some layers to this machine, with their large collections. The archive that it
-    /// returns reads these layers without the place, and finds no other records in them.
+    /// Copies the wanted records of some layers to this machine, with their large collections. The returned archive
+    /// reads these layers from the local copy, and finds no other records in them.
     pub async fn spooled(&self, layers: &[Layer], is_wanted: impl Fn(&Entry) -> bool) -> Result<Self, ArchiveError> {
         let mut spool = Spool::new();
         for (backup, page) in layers.iter().flat_map(|it| it.pages.iter().map(|page| (it.backup, page))) {
@@ -349,8 +350,8 @@ impl Archive {
         (hash(&bytes) == pack.hash).then_some(()).ok_or_else(|| pack.damaged("damaged"))
     }
 
-    /// Reads the files that a backup has written. Of the earlier files that it needs, checks the sizes of all pages,
-    /// and reads a sample if it `samples`.
+    /// Reads back the files that a backup has written. For the earlier files that the backup needs, checks the sizes of
+    /// all pages, and reads a sample if `samples` is set.
     pub async fn read_back(&self, manifest: &Manifest, samples: bool) -> Result<(), ArchiveError> {
         enum File<'a> {
             Page(&'a Page),

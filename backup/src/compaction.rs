@@ -11,7 +11,7 @@ use crate::{Archive, ArchiveError, Layer, Manifest, collections};
 /// Reading takes a page of memory for each layer. A backup adds two layers, and one for each interruption.
 const CHAIN_MAX: usize = 16;
 
-/// Whether to build on these layers. Not once the changes have grown larger than what they were made to.
+/// Whether a new backup should build on these layers. False once the changes have grown larger than the full backup.
 pub fn is_worth_keeping(layers: &[Layer]) -> bool {
     let (full, changes) = layers.split_at(layers.partition_point(|layer| layer.backup == layers[0].backup));
     let bytes = |layers: &[Layer]| layers.iter().map(Layer::bytes).sum::<u64>();

@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use crate::ArchiveError;
 
-/// No plain page begins so: it would have 760 MB.
+/// The first bytes of an encrypted file. No plain page begins with these bytes, because it would have 760 MB.
 pub(crate) const MAGIC: &[u8] = b"age-encryption.org/";
 
 /// age encrypts in chunks of this size, and adds a tag to each.
@@ -21,7 +21,7 @@ const TAG_BYTES: u64 = 16;
 /// More than the header of a file with one recipient.
 const HEADER_BYTES_MAX: u64 = 1 << 10;
 
-/// How the kinds of keys begin that backups do not use, and what is said of a line that has one.
+/// The prefixes of the kinds of keys that backups do not use, and the warning for a line that has such a key.
 const OTHER_KINDS: [&str; 2] = ["AGE-SECRET-KEY-PQ-", "AGE-PLUGIN-"];
 pub(crate) const OTHER_KIND: &str = "has a post-quantum key or that of a plugin, which backups do not use";
 
@@ -88,7 +88,8 @@ impl Identities {
         }
     }
 
-    /// Decrypts one chunk from the [`ranges`] of its file, each with its offset. None if they are damaged.
+    /// Decrypts one chunk from the [`ranges`] of its file, each with its offset. Returns `None` if the ranges are
+    /// damaged.
     pub(crate) fn decrypt_chunk(&self, chunk: u64, pieces: Vec<(u64, Bytes)>) -> Option<Bytes> {
         let (mut reader, mut plain) = (self.open(Sparse { pieces, at: 0 }).ok()?, Vec::new());
         // A seek to the very start of a chunk would read the end of the file.

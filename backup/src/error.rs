@@ -1,4 +1,4 @@
-//! What can be wrong with the files of backups.
+//! Errors of reading and writing the files of backups.
 
 /// Why a place with backups cannot be read or written.
 #[derive(Debug, thiserror::Error)]

@@ -37,7 +37,7 @@ pub struct Index {
     root: Option<Link>,
 }
 
-/// Where a block lies.
+/// The location of a block of the index.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct Link {
     /// The sum of the fingerprints below this link, if all are known.

@@ -1,4 +1,4 @@
-//! Records in one order, layer upon layer: of each key the last layer counts that has it.
+//! Layers of sorted records. For each key, the last layer that has the key decides.
 //!
 //! Everything is read and written page by page, so memory does not grow with the backup.
 
@@ -14,13 +14,13 @@ use serde::{Deserialize, Serialize};
 use crate::archive::manifest_file;
 use crate::{Archive, ArchiveError, Layer, Manifest, Page, Progress, collections};
 
-/// A page ends with the record that makes it this long.
+/// The size in bytes at which a page ends. The record that reaches this size still belongs to the page.
 pub(crate) const PAGE_BYTES: usize = 4 << 20;
 
 /// The record of one key in a layer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
-    /// Records are in this order.
+    /// The record's bucket, partition and key. Records are sorted by this name.
     pub name: (BucketId, PartitionId, Bytes),
     /// The key's siblings, oldest first. Empty if the key was deleted since the previous layer.
     pub values: Vec<Body>,
@@ -29,7 +29,7 @@ pub struct Entry {
 /// A summary of a set of records in a few bytes, which does not depend on the order of the records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sum {
-    /// How many have values.
+    /// The number of keys that have values.
     pub keys: u64,
     /// The sum of the hashes of all values, each with its key.
     hashes: u64,
@@ -67,7 +67,7 @@ struct Unread {
 }
 
 impl Reader {
-    /// Begins at the first key.
+    /// Creates a reader that begins at the first key.
     pub fn new(archive: &Archive, layers: &[Layer]) -> Self {
         let unread = |Layer { backup, pages, .. }: &Layer| Unread {
             backup: *backup,
@@ -131,7 +131,7 @@ impl Writer {
         }
     }
 
-    /// Adds the next record in their order.
+    /// Adds a record. Records must be added in the order of their names.
     pub(crate) async fn push(&mut self, entry: Entry) -> Result<(), ArchiveError> {
         let values: usize = entry.values.iter().filter_map(Body::value).map(Bytes::len).sum();
         self.bytes += size_of::<Entry>() + entry.name.2.len() + values;
@@ -158,7 +158,7 @@ impl Writer {
     }
 }
 
-/// Stores a layer with what `now` has otherwise than `before`. Returns it, and the sum of `now`.
+/// Stores a layer with the differences between `before` and `now`. Returns the layer, and the sum of `now`.
 pub async fn write<E: From<ArchiveError>>(
     archive: &Archive,
     backup: u32,

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::layers::Sum;
 use crate::{ArchiveError, Identities, Index};
 
-/// Raised by every change of these files that an earlier version would misread.
+/// The format number of backup files. Every change that an earlier version would misread raises the number.
 pub const FORMAT: u32 = 3;
 
 /// The format of a backup that is not encrypted.
@@ -36,7 +36,7 @@ pub struct Manifest {
     pub begun: String,
     /// The cluster's ring epoch.
     pub epoch: RingEpoch,
-    /// Records are in the order of these.
+    /// The partitioning of the keys, by which the records are sorted.
     pub partitions: Partitions,
     /// The cluster's buckets.
     pub buckets: Vec<BucketProperties>,
@@ -61,13 +61,13 @@ pub struct Manifest {
     /// The number of keys that the backup has read from the cluster with their values.
     #[serde(default)]
     pub fetched_keys: u64,
-    /// The buckets that could not be read. It has their settings, and none of their keys.
+    /// The buckets that could not be read. The backup has their settings, but none of their keys.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missing: Vec<BucketName>,
     /// `begun` in milliseconds since 1970, rounded up.
     #[serde(default)]
     pub begun_ms: Option<u64>,
-    /// The public key with which all its files are encrypted.
+    /// The public key with which all files of the backup are encrypted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recipient: Option<String>,
 }
@@ -119,7 +119,7 @@ impl From<Manifest> for Summary {
 pub struct Layer {
     pub(crate) backup: u32,
     pub(crate) pages: Vec<Page>,
-    /// The pages of large collections, to which its records refer.
+    /// The pages of large collections, to which the layer's records refer.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) collections: Vec<Page>,
 }
@@ -129,7 +129,7 @@ pub struct Layer {
 pub struct Page {
     pub(crate) hash: String,
     pub(crate) bytes: u64,
-    /// The buckets of its first and last record. Release 0.1.0 did not note them.
+    /// The buckets of the page's first and last record. Release 0.1.0 did not record them.
     #[serde(default)]
     pub(crate) buckets: Option<(BucketId, BucketId)>,
 }
@@ -163,7 +163,7 @@ impl Manifest {
         self.layers.iter().map(|layer| layer.backup).filter(|backup| *backup != self.number).collect()
     }
 
-    /// The bytes of its own pages, and of its own packs.
+    /// Returns the bytes of the pages, and of the packs, that this backup has written itself.
     pub fn own_bytes(&self) -> (u64, u64) {
         let pages = self.layers.iter().filter(|layer| layer.backup == self.number).map(Layer::bytes);
         (pages.sum(), self.packs().filter(|pack| pack.backup == self.number).map(|pack| pack.bytes).sum())
@@ -186,7 +186,7 @@ impl Manifest {
         Self { format: if self.recipient.is_some() { FORMAT } else { plain }, ..self }
     }
 
-    /// The earliest time that is surely after its snapshot.
+    /// Returns the earliest time that is certainly after the backup's snapshot.
     pub fn instant(&self) -> SystemTime {
         let next_second = || humantime::parse_rfc3339(&self.begun).unwrap_or(UNIX_EPOCH) + Duration::from_secs(1);
         self.begun_ms.map_or_else(next_second, |ms| UNIX_EPOCH + Duration::from_millis(ms))

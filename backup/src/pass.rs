@@ -23,7 +23,7 @@ const PARTS_AT_ONCE: usize = 4;
 /// Keys that one query names.
 const KEYS_AT_ONCE: usize = QUERY_LEN_MAX / 4;
 
-/// The time until the first draft is saved. It doubles up to the second one.
+/// The time until the first draft is saved. The interval then doubles, up to `DRAFT_AFTER_MAX`.
 const DRAFT_AFTER_MIN: Duration = Duration::from_secs(2);
 const DRAFT_AFTER_MAX: Duration = Duration::from_secs(30);
 
@@ -76,7 +76,7 @@ struct Changes {
 
 struct Fetched {
     page: KeyPage<Vec<Body>>,
-    /// The page covers the keys up to this one, or else all.
+    /// The last key that the page covers, or `None` if the page covers all keys.
     until: Option<Bytes>,
 }
 

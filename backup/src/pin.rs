@@ -34,7 +34,7 @@ pub struct Pin {
 }
 
 impl Pin {
-    /// Pins a backup. None if the place cannot be written.
+    /// Pins a backup. Returns `None` if the directory or S3 store cannot be written.
     pub async fn take(archive: &Archive, manifest: &Manifest) -> Result<Option<Self>, ArchiveError> {
         let numbers = Vec::from_iter([manifest.number].into_iter().chain(manifest.needs()).map(|it| it.to_string()));
         let file = format!("{PREFIX}{}.{:016x}", numbers.join("-"), rand::random::<u64>());
@@ -63,7 +63,8 @@ impl Pin {
     }
 }
 
-/// The pins that count, each with its file and its backups. Deletes the other pins if it `may_delete`.
+/// Returns the pins that have not expired, each with its file and its backups. Deletes the expired pins if `may_delete`
+/// is set.
 pub(crate) async fn all(archive: &Archive, may_delete: bool) -> Result<Vec<(String, BTreeSet<u32>)>, ArchiveError> {
     let mut pins = Vec::new();
     for file in archive.place.listing("").await?.files {

@@ -93,7 +93,7 @@ impl Place {
         }
     }
 
-    /// A directory is made if `may_make`, for its owner alone.
+    /// Opens a directory or an S3 store. If `may_make`, a missing directory is created, for its owner alone.
     pub(crate) async fn open(place: &str, may_make: bool, note: Note) -> Result<Self, ArchiveError> {
         if let Some(rest) = place.strip_prefix("s3://") {
             let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
@@ -210,7 +210,7 @@ impl Place {
         self.put(file, bytes, PutMode::Overwrite).await
     }
 
-    /// Writes a file unless there is one. Returns whether the file then holds these bytes.
+    /// Writes a file unless the file exists. Returns whether the file then holds these bytes.
     pub(crate) async fn create(&self, file: &str, bytes: &Bytes) -> Result<bool> {
         let Err(error) = self.put(file, bytes, PutMode::Create).await else { return Ok(true) };
         if may_pass(&error) {
@@ -255,7 +255,7 @@ impl Place {
     }
 }
 
-/// Leaves out the names that are no text, broken links, and what is deleted meanwhile.
+/// Lists a local directory. Leaves out names that are not text, broken links, and files that are deleted meanwhile.
 fn local_listing(path: &std::path::Path) -> io::Result<Listing> {
     let mut listing = Listing::default();
     let is_gone = |error: &io::Error| matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory);
@@ -277,7 +277,7 @@ fn local_listing(path: &std::path::Path) -> io::Result<Listing> {
     Ok(listing)
 }
 
-/// The status of the store's answer. The library tells it only in words.
+/// Extracts the HTTP status of the store's answer. The library gives the status only in the error's text.
 fn status(error: &Error) -> Option<u16> {
     error.to_string().split_once("status code: ")?.1.get(..3)?.parse().ok()
 }

@@ -23,7 +23,7 @@ pub struct Rule {
     pub last: Option<NonZeroU32>,
     /// Keeps the backups that are at most this much older than the newest.
     pub within: Option<Duration>,
-    /// The last of each of so many hours that have one.
+    /// Keeps the last backup of each hour, for this many hours that have a backup.
     pub hourly: Option<NonZeroU32>,
     /// Keeps the last backup of each of this many days that have a backup. Days are in UTC.
     pub daily: Option<NonZeroU32>,
@@ -49,8 +49,8 @@ impl Rule {
     }
 }
 
-/// Prunes one place, once or again and again. It reads each manifest once. A backup that it has read to its end stays
-/// for a day, so it reads no other meanwhile.
+/// Prunes one archive, once or repeatedly. The pruner reads each manifest once. A backup that the pruner has read to
+/// its end stays for a day, so the pruner reads no other backup meanwhile.
 pub struct Pruner {
     archive: Archive,
     rule: Rule,
@@ -69,7 +69,8 @@ impl Pruner {
         self.known.len()
     }
 
-    /// Returns the backups that go. The cluster that made the backup `retired` keeps none.
+    /// Prunes the archive, and returns the backups to be deleted. The cluster that made the backup `retired` keeps no
+    /// backups.
     pub async fn run(
         &mut self,
         retired: Option<u32>,

@@ -39,7 +39,7 @@ pub(crate) fn endpoint(builder: &AmazonS3Builder) -> Option<String> {
     [Key::S3Endpoint, Key::Endpoint].iter().find_map(|key| builder.get_config_value(key))
 }
 
-/// The error says what the value must be.
+/// Validates the value of one S3 setting. The error says what the value must be.
 fn check(key: Key, value: &str) -> Result<(), &'static str> {
     match key {
         Key::Endpoint | Key::S3Endpoint | Key::StsEndpoint | Key::MetadataEndpoint if !is_url(value) => {
