@@ -27,7 +27,8 @@ impl Clients {
         self.nth_of(principal, 0)
     }
 
-    /// A login has further clients, because one takes only so many watches.
+    /// Returns the client of a login with this `number`. A login has several clients, because one client takes a
+    /// limited number of watches.
     pub(crate) fn nth_of(&self, principal: &Principal, number: usize) -> Client {
         let (mut kept, name) = (self.kept.lock(), (principal.clone(), number));
         if let Some(client) = kept.get(&name) {

@@ -20,7 +20,8 @@ pub(crate) enum Kind {
     Denied,
 }
 
-/// Whether a failed operation may have changed something. A snapshot never has, even if it was sent before.
+/// Whether a failed operation may have changed something. A snapshot never changes anything, even if it was sent
+/// before.
 pub(crate) fn may_be_applied(error: &Error) -> bool {
     error.outcome() == Outcome::Unknown && error.operation().verb != Verb::Snapshot
 }

@@ -1,4 +1,4 @@
-//! What a simulation replaces in the Redis gateway: its threads, and one rule.
+//! The parts of the Redis gateway that a simulation replaces: its threads, and one rule.
 
 use std::pin::Pin;
 
@@ -16,7 +16,7 @@ pub struct Harness {
 
 /// Threads that may block. Virtual time must stand still while one computes, and go on while it waits.
 pub trait Threads: Send + Sync {
-    /// Runs work on such a thread.
+    /// Runs `work` on a thread that may block.
     fn run(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture<'static, ()>;
 
     /// Blocks the calling thread until the future ends, or the runtime.

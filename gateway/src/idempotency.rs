@@ -70,7 +70,8 @@ pub(crate) fn fitting(bucket: Bucket, key: Option<IdempotencyKey>) -> Bucket {
     if key.is_some_and(|key| !key.op.is_eventual()) { bucket.raised() } else { bucket }
 }
 
-/// Calls an invalid write *not applied*, unless an earlier answer has said otherwise: every try of it is invalid.
+/// Marks an invalid write as *not applied*, unless an earlier answer has said otherwise: every attempt of the write is
+/// invalid.
 pub(crate) fn judged(mut error: Error, key: Option<IdempotencyKey>) -> Error {
     match &mut error {
         _ if !key.is_some_and(|key| key.is_text && key.attempt.is_none()) => {}

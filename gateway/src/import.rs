@@ -19,9 +19,9 @@ const DEPTH_MAX: usize = 8;
 pub struct Url {
     /// Whether the URL begins with `rediss`.
     pub has_tls: bool,
-    /// Empty for the default user.
+    /// The user name, which is empty for the default user.
     pub user: Vec<u8>,
-    /// Empty if there is none.
+    /// The password, which is empty if the URL has none.
     pub password: Vec<u8>,
     /// The host name or address, without brackets.
     pub host: String,
@@ -90,7 +90,7 @@ pub fn encode_command(words: &[&[u8]], out: &mut BytesMut) {
 /// Reads one reply, in bounded memory.
 ///
 /// # Errors
-/// Those of the input, or [`ErrorKind::InvalidData`].
+/// An I/O error of the input, or [`ErrorKind::InvalidData`] for a malformed reply.
 pub fn read_reply(input: &mut dyn BufRead) -> io::Result<Value> {
     read(input, DEPTH_MAX, &mut 0)
 }

@@ -9,9 +9,9 @@
 //!   curl, console -> http/ ---+
 //! ```
 //!
-//! The level of a request is its own, else that of its connection, else that of its listener, else that of its bucket.
-//! A gateway's connections share the connection and memory limits of the node's other clients ([`Running::accept`]).
-//! They are encrypted if those are, and the same users log in.
+//! A request runs at its own level, else at its connection's, else at its listener's, else at its bucket's. A gateway's
+//! connections share the connection and memory limits of the node's other clients ([`Running::accept`]). They are
+//! encrypted if the other clients' connections are, and the same users log in.
 
 pub mod activity;
 mod cached;
@@ -64,7 +64,7 @@ impl Listeners {
     /// Listens where the configuration says.
     ///
     /// # Errors
-    /// [`ServeError::Listen`].
+    /// [`ServeError::Listen`] if an address cannot be bound.
     pub async fn bind(config: &Config, network: &dyn Network) -> Result<Self, ServeError> {
         Ok(Self {
             redis: bind(config, network, &config.redis.listeners).await?,

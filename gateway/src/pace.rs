@@ -16,7 +16,7 @@ use tokio::task::coop::consume_budget;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep};
 
-/// Shorter polls are not counted.
+/// The shortest poll that counts as work.
 const LONG: Duration = Duration::from_millis(1);
 
 const WORK_MAX: Duration = Duration::from_millis(50);
@@ -26,7 +26,7 @@ const PAUSE: Duration = Duration::from_millis(2);
 pub(crate) struct Pace {
     /// The time in long polls since the last pause.
     worked_micros: AtomicU64,
-    /// After a pause, tasks resume in arrival order.
+    /// A fair lock, so that after a pause tasks resume in arrival order.
     queue: Mutex<()>,
 }
 

@@ -3,8 +3,8 @@
 //! **Promise.** No node keeps any state, so any node goes on with a cursor. A field or member that is there all along
 //! comes once, in the order of names.
 //!
-//! **Caveat.** Where a cursor has no whole name, it counts: in a list, and among names that share their first
-//! 1,024 bytes. A change before it then shifts the entries.
+//! **Caveat.** Where a cursor has no whole name, the cursor counts entries: in a list, and among names that share their
+//! first 1,024 bytes. A change before the cursor then shifts the entries.
 
 use std::fmt;
 use std::ops::Bound;
@@ -136,7 +136,8 @@ impl Cursor {
         Query { skip: self.skip, count, ..Query::new(self.kind, select) }
     }
 
-    /// The cursor behind the answer to this one's query, if more entries follow.
+    /// Returns the cursor of the next page, given what this cursor's query has found. Returns `None` if no more entries
+    /// follow.
     fn behind(&self, found: &Found) -> Option<Self> {
         let names = found.words.iter().step_by(self.kind.width());
         let (last, told) = (names.clone().next_back()?, self.skip.saturating_add(names.len() as u64));

@@ -1,8 +1,8 @@
 //! Redis gateway: RESP2 and RESP3.
 //!
-//! **Promise.** A command of the table answers as Redis does, byte for byte, unless its row says otherwise. One
-//! that only reads or only writes runs at the connection's level. So does one that merges. Any other that reads and
-//! then writes is linearizable.
+//! **Promise.** A command of the table answers as Redis does, byte for byte, unless its row says otherwise. A command
+//! that only reads, only writes, or merges runs at the connection's level. Any other command that reads and then writes
+//! is linearizable.
 //!
 //! Each folder imports only the folders before it in this list: [`resp`], [`engine`], [`commands`], [`server`].
 //!

@@ -118,8 +118,9 @@ pub(super) async fn run(request: ApiRequest, body: axum::body::Body) -> Result<R
     Ok((session.map(|token| [("quorate-session", token.to_string())]), Json(Answered { result })).into_response())
 }
 
-/// An operation id makes a command linearizable. A client that does not know the level of the bucket asks whether the
-/// command should merge instead, because it must not retry such a command.
+/// Answers 409 if the client has asked to be told that commands merge in this bucket, and they do. An operation id
+/// makes a command linearizable. A client that does not know the level of the bucket asks whether the command should
+/// merge instead, because the client must not retry such a command.
 async fn tell_of_merging(request: &ApiRequest, bucket: &Bucket) -> Result<(), Problem> {
     match request.head.header::<String>("quorate-merge")?.as_deref() {
         None => Ok(()),

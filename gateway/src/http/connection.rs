@@ -37,7 +37,8 @@ const HEAD_BYTES_MAX: usize = 64 << 10;
 
 pub(super) const TRANSFER_MAX: Duration = Duration::from_secs(30);
 
-/// Longer than load balancers keep an idle connection. If the node closed it first, a request on its way would fail.
+/// The longest pause between requests, which is longer than load balancers keep an idle connection. If the node closed
+/// the connection first, a request on its way would fail.
 const IDLE_MAX: Duration = Duration::from_secs(65 * 60);
 
 /// Chunks up to this size do not count as memory: hyper keeps only a few.

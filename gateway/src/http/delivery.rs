@@ -49,7 +49,7 @@ const ANSWER_BYTES_MAX: usize = 2 << 10;
 /// The requests that this process has begun.
 pub(super) struct Deliveries {
     node: NodeId,
-    /// Random, so that a restarted node takes no ticket of its earlier process.
+    /// A random id of this process, so that a restarted node accepts no ticket of its earlier process.
     process: u64,
     memory: Mutex<Memory>,
 }
@@ -79,7 +79,7 @@ struct Memory {
     slots: HashMap<Slot, Last>,
 }
 
-/// Users share no slots, so none of them gets the answer for another.
+/// Identifies a request slot. Users share no slots, so no user gets another user's answer.
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Slot {
     user: Option<UserName>,
@@ -98,7 +98,7 @@ struct Last {
     sequence: u64,
     /// A digest of the path and the query. A caller that reuses a number must not get the answer for another key.
     target: blake3::Hash,
-    /// The number of its ticket, or else of the last ticket at its time.
+    /// The number of the request's ticket, or else of the last ticket at the time of the request.
     age: u64,
     answer: Shared<oneshot::Receiver<Kept>>,
 }

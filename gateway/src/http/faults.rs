@@ -1,7 +1,7 @@
 //! Fault injection. Both this node and the target node must run with `--enable-faults`.
 //!
-//! A delay between regions that a node was started with is a *distance*, not a fault. It is not listed, other delays
-//! add to it, and mending keeps it.
+//! A delay between regions that a node was started with is a *distance*, not a fault. A distance is not listed, other
+//! delays add to it, and it stays when the faults are removed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -119,8 +119,9 @@ impl Gateway {
         found.ok_or_else(|| Problem::new(StatusCode::NOT_FOUND, format_args!("{node} is no member")))
     }
 
-    /// The distances from a node to those of other regions, in microseconds. That to a region is the least initial
-    /// delay to any of its nodes: a node may have been restarted behind a slow link, or before another has joined.
+    /// Returns the distances from a node to the nodes of other regions, in microseconds. The distance to a region is
+    /// the least initial delay to any of the region's nodes: a node may have been restarted behind a slow link, or
+    /// before another node has joined.
     async fn distances(&self, node: NodeId, address: &str) -> Option<BTreeMap<NodeId, u64>> {
         let (layout, cluster) = (self.node.layout(), self.node.config().cluster.id.as_str());
         let regions = layout.regions();

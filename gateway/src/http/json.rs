@@ -101,7 +101,7 @@ impl Item {
         self
     }
 
-    /// The key alone.
+    /// Creates an item that has only a key.
     pub(super) fn named(key: &[u8]) -> Self {
         let (key, key_base64) = text_or_base64(key);
         Self { key, key_base64, ..Self::default() }

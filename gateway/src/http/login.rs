@@ -18,7 +18,7 @@ use super::problem::Problem;
 /// The state that a request gets from its connection and its login.
 pub(super) struct Caller {
     pub(super) gateway: Arc<Gateway>,
-    /// The listener's level.
+    /// The default level of the listener.
     pub(super) level: Option<ScopedLevel>,
     pub(super) visit: Arc<ConnectionSlot>,
     pub(super) principal: Principal,

@@ -1,4 +1,4 @@
-//! Request parsing: path, query, headers and body. Keys are bytes, so none of it needs to be UTF-8.
+//! Request parsing: path, query, headers and body. Keys are bytes, so none of these parts needs to be UTF-8.
 
 use std::borrow::Cow;
 use std::convert::Infallible;
@@ -135,8 +135,8 @@ impl Head {
         KeyPath { bucket: next().decode_utf8_lossy(), key: next().into() }
     }
 
-    /// Refuses other parameters and options than these, so that none is ignored. The name of a header begins with a
-    /// capital letter. [`LEVEL`] also allows the parameter `level`.
+    /// Refuses any parameter or option that is not in `known`, so that none is silently ignored. In `known`, the name
+    /// of a header begins with a capital letter. [`LEVEL`] also allows the parameter `level`.
     pub(super) fn takes(&self, known: &[&str]) -> Result<(), Problem> {
         let names = || self.pairs().map(|(name, _)| name);
         // Among more names than are known, one is repeated or unknown.
@@ -296,7 +296,8 @@ impl ApiRequest {
         Ok(self.head.named()?.level.or(self.caller.level))
     }
 
-    /// Refuses a request that has waited in a stalled node: its client has gone on at another one.
+    /// Returns the time until the request's deadline, if it has one. Refuses a request that has waited past its
+    /// deadline in a stalled node, because its client has moved on to another node.
     pub(super) fn time_left(&self) -> Result<Option<Duration>, Problem> {
         let Some(deadline_ms) = self.head.attempted()?.deadline_ms else { return Ok(None) };
         match deadline_ms.saturating_sub(self.gateway().node.now_ms()) {
@@ -349,7 +350,8 @@ impl ApiRequest {
     }
 }
 
-/// The body has ended early. Another copy of the request gets the same answer, and its client may try again.
+/// Returns the error for a body that has ended early. Another copy of the request gets the same answer, and the client
+/// may try again.
 fn cut_off(error: axum::Error) -> Problem {
     let mut problem = Problem::invalid(error);
     problem.0.retryable = Some(true);

@@ -65,7 +65,8 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Joining<S> {
 /// One tokio timer for all waits of a connection. hyper starts a wait for each request, and cancels nearly all of them
 /// early. So a later deadline resets the timer only after it has fired.
 ///
-/// hyper has one wait for the idle time and the next head. From the first byte on, it lasts [`TRANSFER_MAX`] at most.
+/// hyper has one wait for the idle time and the next head. From the first byte on, that wait lasts [`TRANSFER_MAX`] at
+/// most.
 #[derive(Clone)]
 pub(super) struct SharedTimer(Arc<Shared>);
 

@@ -157,7 +157,7 @@ pub(super) async fn commit(request: ApiRequest, body: axum::body::Body) -> Resul
 struct Identity {
     /// An operation id that a client library has made.
     name: Option<IdempotencyKey>,
-    /// The operation of a 504.
+    /// The transaction that is retried, as a 504 answer named it.
     retried: Option<TransactionId>,
     text: Option<String>,
 }

@@ -62,7 +62,7 @@ pub(super) async fn watch(request: ApiRequest) -> Result<Response, Problem> {
             first => break (first?, updates),
         }
     };
-    // An outage ends the stream too: the client can turn to another node, which this one cannot do for it.
+    // An outage ends the stream too: the client can turn to another node, and this node cannot do that for the client.
     let updates = unfold(Some(updates), |updates| async {
         let mut updates = updates?;
         let update = updates.next().await?;

@@ -1,8 +1,8 @@
 //! Live workload for the console's fault page: it compares levels while the client reads the response.
 //!
-//! Each level has its own key. One writer increments it, through one node. Each replica has a reader, which asks only
-//! that node. A read is *stale* if it shows less than was acknowledged before it began. For `local_quorum`,
-//! each of them is in the region of its node.
+//! Each level has its own key. One writer increments the key, through one node. Each replica has a reader, which asks
+//! only that node. A read is *stale* if it shows less than was acknowledged before the read began. For `local_quorum`,
+//! the writer and each reader are in the region of their node.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

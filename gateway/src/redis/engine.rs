@@ -1,7 +1,8 @@
 //! The engine: what the connections of a node share. It knows no command.
 //!
-//! There is one way to read, change and commit: [`Caller::transact`] puts a function into a [`queue`]. That runs it on
-//! the [`Cell`]s of a [`Workspace`], commits, and after a conflict takes a [lock](locks) and runs it again.
+//! There is one way to read, change and commit: [`Caller::transact`] puts a function into a [`queue`]. The queue runs
+//! the function on the [`Cell`]s of a [`Workspace`] and commits. After a conflict the queue takes a [lock](locks) and
+//! runs the function again.
 
 mod cache;
 mod caller;
@@ -134,7 +135,7 @@ impl Gateway {
         self.buckets()[db].as_str()
     }
 
-    /// Tells `quorate top` that so many commands on a key have shared one request. The node has counted only one.
+    /// Tells `quorate top` how many commands on a key have shared one request. The node has counted only one of them.
     fn count_shared(&self, db: usize, key: &[u8], commands: usize) {
         if commands > 1 && key.len() <= KEY_BYTES_MAX {
             self.node.count_shared(self.bucket_ids[db], key, commands - 1);
@@ -190,7 +191,8 @@ impl Gateway {
         self.harness.bug == Some(bug)
     }
 
-    /// Microseconds since 1970 that no other call gets: they rise, and each member has its own remainder.
+    /// Returns microseconds since 1970 that no other call gets: the values rise, and each member has its own remainder
+    /// modulo the number of members.
     pub(crate) fn unique_micros(&self) -> u64 {
         let (layout, mut last) = (self.node.layout(), self.last_micros.lock());
         let (members, now) = (layout.members(), self.node.now_ms() * 1_000);
@@ -199,7 +201,8 @@ impl Gateway {
         *last
     }
 
-    /// Whether a command runs again, because a long transaction holds its key. That may slow the replicas too.
+    /// Whether a command should run again, because a long transaction holds its key. Such a transaction may slow the
+    /// replicas too.
     pub(crate) fn waits_for_holder(&self, error: &Error, since: &mut Option<Instant>) -> bool {
         let is_held = error.is_held() || (since.is_some() && error.is_timeout());
         let waits = is_held && since.get_or_insert_with(Instant::now).elapsed() < HELD_MAX;

@@ -57,8 +57,8 @@ fn resident_memory() -> String {
     fields.into_iter().filter_map(lines).collect()
 }
 
-/// Redis does not count its master, so one replica is left out. A linearizable command waits only for a majority, also
-/// on a connection at `all`.
+/// Runs `WAIT`. Redis does not count its master, so one replica is left out. A linearizable command waits only for a
+/// majority, also on a connection at `all`.
 pub(crate) fn wait(caller: &Caller, args: &[Bytes]) -> Answer {
     integer(&args[0])?;
     integer(&args[1]).or(Err(Error::invalid("timeout is not an integer or out of range")))?;

@@ -27,7 +27,7 @@ pub enum Said {
     Number(i64),
     /// A value, a score, or `OK`.
     Bytes(Bytes),
-    /// Several of these. A field with its value is a list of two, and so is a member with its score.
+    /// A list of replies. A field with its value is a list of two, and so is a member with its score.
     List(Vec<Said>),
 }
 
@@ -69,7 +69,7 @@ pub fn is_collection_command(name: &str) -> bool {
 /// Runs a Redis command that names one key, such as `HSET cart:7 milk 1`.
 ///
 /// # Errors
-/// [`CallError`].
+/// A [`CallError`] if the command is refused or its request fails.
 pub async fn call(bucket: &Bucket, words: Vec<Bytes>) -> Result<Said, CallError> {
     call_as(bucket, words, None).await
 }
@@ -123,7 +123,7 @@ pub(crate) async fn preview(
     let (drafts, key) = (Drafts::new(), words.get(1).cloned().unwrap_or_default());
     let answer = async {
         let (keys, commands): (Vec<_>, Vec<_>) = earlier.into_iter().map(edit_of).collect::<Result<_, _>>()?;
-        // No commit would take them, so the node must not spend its time on them.
+        // No commit would accept these commands, so the node must not spend its time on them.
         if let Err(excess @ Reason::Excess(_)) = check_commands(&commands) {
             return Err(Error::from(excess.to_string()).into());
         }

@@ -97,7 +97,7 @@ async fn masters(session: &Session) -> Result<Vec<Master>, Error> {
     Ok(masters)
 }
 
-/// Forty hexadecimal digits. Tools show the first eight.
+/// Returns a node's Redis Cluster id: forty hexadecimal digits. Tools show the first eight.
 fn id(node: NodeId) -> String {
     format!("{:08x}{:032x}", node.0 as u32, node.0)
 }

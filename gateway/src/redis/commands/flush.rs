@@ -27,7 +27,7 @@ use crate::failure::Kind::{Denied, Unknown};
 use crate::redis::engine::{Caller, JobKind, KEYS_MAX, Lock, Target, Workspace, audited};
 use crate::redis::resp::{Answer, Error, OK, SYNTAX, option};
 
-/// More keys take longer to delete than their bucket takes to clear.
+/// The most keys that are deleted in a transaction. More keys take longer to delete than their bucket takes to clear.
 const FEW_KEYS: u64 = 1_024;
 
 pub(crate) async fn flushdb(session: &mut Session, args: &[Bytes]) -> Answer {

@@ -4,7 +4,7 @@
 //! once, and the scan ends. This holds whichever nodes the calls go to.
 //!
 //! A cursor is a number, too short for a key. So a scan goes partition by partition, and the low bits of the cursor
-//! name the partition. Under the whole number the node remembers the last key. A node that does not know the number
+//! name the partition. The node remembers the last key under the whole number. A node that does not know the number
 //! begins that partition again, in the order of the keys' hashes. A hash fits into the cursor, so every node can go on
 //! from there. Each such call reads all keys of the partition; for a partition of a usual size one call is enough.
 //!

@@ -27,7 +27,7 @@ const WRONGPASS: Error = Error::verbatim("WRONGPASS invalid username-password pa
 pub(crate) struct Session {
     /// Follows from `db`, the levels and the transaction.
     pub(crate) caller: Arc<Caller>,
-    /// The index of its bucket in `redis.buckets`.
+    /// The index of the session's bucket in `redis.buckets`.
     pub(crate) db: usize,
     pub(crate) level: Option<ScopedLevel>,
     pub(crate) listener_level: Option<ScopedLevel>,
@@ -81,7 +81,7 @@ impl Session {
         (details.db, details.user) = (self.db, self.principal.user_name().cloned());
     }
 
-    /// Whether it is in RESP2's subscribed mode, where a client could not tell most replies from messages.
+    /// Whether the connection is in RESP2's subscribed mode, where a client could not tell most replies from messages.
     pub(crate) fn only_listens(&self) -> bool {
         !self.is_resp3 && self.subscriber.as_ref().is_some_and(Subscriber::is_subscribed)
     }

@@ -58,7 +58,7 @@ const fn across(keys: KeySpec, writes: bool, run: Within) -> Run {
 const PARENT: Run = Run::Plain(|_| Err(SYNTAX));
 const NOTHING: Run = Run::Plain(|_| Ok(OK));
 
-/// Under the names that Redis gives its groups.
+/// The groups of commands, under the names that Redis gives its groups.
 const GROUPS: [(&str, &[Command]); 14] = [
     ("string", data::STRING),
     ("hash", data::HASH),
@@ -138,7 +138,8 @@ pub(crate) fn named(name: &[u8]) -> Option<&'static Command> {
     NAMED.get(&name[..]).copied()
 }
 
-/// The command that the first words name, and the other words. There are as many as it needs.
+/// Returns the command that the first words name, and the remaining words. Checks that the command has the number of
+/// arguments that it needs.
 pub(crate) fn find(mut words: Vec<Bytes>) -> Result<(&'static Command, Vec<Bytes>), Error> {
     let (count, name) = (words.len(), words.remove(0));
     let mut command = named(&name).filter(|_| !name.contains(&b'|')).ok_or_else(|| {

@@ -28,9 +28,9 @@ pub(crate) struct Transaction {
     keys: BTreeMap<Name, Option<Token>>,
     /// The commands since `MULTI`, if that was sent.
     queued: Option<Queued>,
-    /// The memory of both.
+    /// The memory of the transaction's commands and keys, in bytes.
     pub(crate) bytes: usize,
-    /// The database of its last `SELECT`.
+    /// The database of the transaction's last `SELECT`.
     pub(crate) selected: Option<usize>,
     is_spoiled: bool,
 }
@@ -44,7 +44,7 @@ impl Transaction {
         self.keys.values().any(Option::is_some)
     }
 
-    /// A command was refused: `EXEC` will do nothing.
+    /// Marks an open transaction as failed after a refused command: `EXEC` will do nothing.
     pub(crate) fn spoil(&mut self) {
         self.is_spoiled |= self.is_open();
     }

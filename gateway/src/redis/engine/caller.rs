@@ -51,7 +51,7 @@ impl Caller {
         Self::new(&self.gateway, client, (&self.principal, db), Some(Level::Quorum.into()), Arc::clone(&self.slot))
     }
 
-    /// Whether it has a right over the keys with a prefix.
+    /// Checks that the caller has a right over the keys with a prefix.
     pub(crate) fn may(&self, right: Right, db: usize, prefix: &[u8]) -> Result<(), Reason> {
         self.gateway.allows(&self.principal, (right, Some(&self.gateway.buckets()[db]), prefix))
     }
@@ -107,7 +107,7 @@ impl Caller {
     }
 }
 
-/// Writes acts to the audit log before the work begins, and again with its outcome.
+/// Writes actions to the audit log before the work begins, and again with the work's outcome.
 pub(crate) async fn audited<T>(acts: Vec<Auditor>, work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
     join_all(acts.iter().map(|log| log("begun"))).await;
     let result = work.await;

@@ -49,7 +49,7 @@ pub(crate) struct Cell {
     body: Body,
     /// The commands that have changed the cell. `None` if something else has changed it.
     changes: Option<Changes>,
-    /// The body lacks the entries of its collection.
+    /// Whether the body lacks the entries of its collection, which lie in pages.
     is_paged: bool,
     /// The size of the paged collection when it was read.
     paged_bytes: u64,
@@ -58,13 +58,13 @@ pub(crate) struct Cell {
     pub(crate) trial: Option<Box<Trial>>,
     /// The first limit that a command has exceeded. Then nothing may be written.
     pub(crate) exceeded: Option<Error>,
-    /// The memory of its commands.
+    /// The memory of the commands that the cell has logged, in bytes.
     pub(crate) logged: usize,
-    /// About how many entries its commit copies or names.
+    /// The approximate number of entries that the cell's commit copies or names.
     pub(crate) staged_entries: u64,
-    /// The bytes that its queries and its changes of a string have processed.
+    /// The bytes that the cell's queries and its changes of a string have processed.
     pub(crate) copied: usize,
-    /// The bytes that its edits have processed.
+    /// The bytes that the cell's edits have processed.
     work: usize,
     /// An edit that a node can run instead of the last step, whatever the key holds.
     pub(crate) native: Option<Edit>,
@@ -181,7 +181,7 @@ impl Cell {
         self.trial.as_mut().map_or_else(rand::random, |trial| trial.next_seed())
     }
 
-    /// A second cell with all that it holds, for [`Self::replace`]. That reads no entries.
+    /// Returns a copy of the cell with all its contents, for [`Self::replace`]. Copying reads no entries.
     pub(crate) fn fork(&mut self) -> Result<Self, Error> {
         let mut fork = Self::new(self.read().clone(), 0);
         if let Some(kind) = self.kind().filter(|_| self.is_paged) {
@@ -256,7 +256,7 @@ impl Cell {
         exists
     }
 
-    /// Does what a node does at `linearizable`.
+    /// Applies an edit to the cell's collection, as a node does at `linearizable`.
     pub(crate) fn edit(&mut self, Edit(mut command, reply): Edit) -> Answer {
         let kind = command.kind().expect("steps edit only collections");
         self.holds(kind)?;
@@ -367,7 +367,7 @@ impl Cell {
         self.is_paged && self.commands().is_none()
     }
 
-    /// The collection that its commit must copy first, if any.
+    /// Returns the collection that the cell's commit must copy first, if any.
     pub(crate) fn source(&self) -> Option<Source> {
         self.changes.as_ref().filter(|changes| changes.is_copy)?;
         Some(self.trial.as_ref()?.draft.as_ref()?.lock().copy.as_ref()?.source(Kind::of(self.body.media_type())?))

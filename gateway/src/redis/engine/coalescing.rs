@@ -1,7 +1,7 @@
 //! Request coalescing: plain `SET`s of a busy key share a request, and so do its `INCR`s.
 //!
-//! **Promise.** A command is answered after a request that began after the command came. So the commands that share it
-//! are concurrent, and may be taken to have run one after the other, in the order in which they came.
+//! **Promise.** A command is answered after a request that began after the command arrived. So the commands that share
+//! a request are concurrent, and may be taken to have run one after the other, in the order in which they arrived.
 //!
 //! **Rules.**
 //! - *Upon a command while none of its kind runs for the key*: it runs by itself.
@@ -50,7 +50,7 @@ pub(crate) enum Blind {
     Add(i64),
 }
 
-/// The sum after an addition. None after a write, and if the key holds nothing that the node can add this to.
+/// The sum after an addition. `None` after a write, and if the key holds nothing that the node can add to.
 type Sum = Result<Option<i64>, Error>;
 
 /// Commands share a request only if they agree in all these fields.

@@ -16,7 +16,7 @@ use super::workspace::Workspace;
 use crate::failure::Kind::Unavailable;
 use crate::redis::resp::Error;
 
-/// A change competes with those of other nodes, and with the steps of a move.
+/// The time-out of a layout change, which competes with the changes of other nodes, and with the steps of rebalancing.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
 const CHANGE_PAUSE: Duration = Duration::from_millis(200);
 
@@ -41,7 +41,7 @@ impl Workspace {
     pub(crate) fn open(&mut self, number: &[u8]) -> Result<usize, Error> {
         let caller = self.caller()?;
         caller.gateway.database(number)?;
-        // Otherwise the commands behind it would go to the wrong database.
+        // Abort on failure: otherwise the later commands would go to the wrong database.
         self.wait(caller.open(number))?.map_err(|error| self.abort(error))
     }
 }

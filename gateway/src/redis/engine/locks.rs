@@ -35,7 +35,7 @@ const LEASE: Duration = Duration::from_millis(900);
 const WAIT_MAX: Duration = Duration::from_secs(2);
 const LONG_WAIT_MAX: Duration = Duration::from_secs(30);
 
-/// A lock on more keys than the first number may take long. One on more than the second locks their buckets.
+/// A lock on more than `FEW_KEYS` keys may take long. A lock on more than `KEYS_MAX` keys locks their buckets.
 const FEW_KEYS: usize = 256;
 const KEYS_MAX: usize = 16_384;
 const PREFIXES_MAX: usize = 64;
@@ -56,7 +56,7 @@ pub(crate) struct Locks {
 struct Known {
     keys: HashSet<u64>,
     prefixes: Vec<Target>,
-    /// The buckets of both.
+    /// The buckets of the locked keys and prefixes.
     buckets: HashSet<u64>,
     until: Instant,
     /// Dropping this sender tells the waiters that the lock has ended.
@@ -196,7 +196,7 @@ impl Locks {
 }
 
 impl Lock {
-    /// Draws a ticket.
+    /// Creates a lock with a new ticket, which is its place in the queue.
     pub(crate) fn new(gateway: &Arc<Gateway>) -> Self {
         let (ticket, message) = ((gateway.locks.next().0, rand::random()), watch::Sender::default());
         for node in gateway.node.gateway_peers().into_iter().chain([gateway.node.id()]) {
@@ -205,7 +205,7 @@ impl Lock {
         Self { gateway: Arc::clone(gateway), ticket, message }
     }
 
-    /// Waits for its turn at these targets.
+    /// Waits until this lock has its turn at these targets.
     pub(crate) async fn take(&self, targets: &[Target]) {
         let Self { ref gateway, ticket, .. } = *self;
         let needs_name = |it: &&Target| it.hash & KEY_BITS == 0 && !it.name.is_empty();
@@ -230,7 +230,7 @@ impl Drop for Lock {
     }
 }
 
-/// Keeps one gateway informed. One message at a time, so that the last one unlocks.
+/// Keeps one gateway informed of a lock. Sends one message at a time, so that the last message unlocks.
 async fn renew(gateway: Arc<Gateway>, node: NodeId, ticket: Ticket, mut message: watch::Receiver<Bytes>) {
     while !matches!(timeout(LEASE / 3, message.changed()).await, Ok(Err(_))) {
         let message = message.borrow_and_update().clone();

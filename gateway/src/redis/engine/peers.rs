@@ -95,7 +95,8 @@ impl Gateway {
         }
     }
 
-    /// The lists that the gateways answer, that of this one first. A peer that does not answer has an empty one.
+    /// Asks all gateways, and returns their lists, this gateway's first. A peer that does not answer gives an empty
+    /// list.
     pub(crate) async fn ask_all<T: DeserializeOwned>(&self, message: &Message) -> Result<Vec<Vec<T>>, Error> {
         let (message, mut lists, mut bytes) = (message.encoded(), Vec::new(), 0);
         let ask = |peer| self.node.ask_gateway(peer, message.clone(), LIST_TIMEOUT);

@@ -43,7 +43,8 @@ const GROUP_TIME: Duration = Duration::from_millis(200);
 /// Updates run on the threads of the runtime.
 const UPDATES_TIME: Duration = Duration::from_millis(2);
 
-/// Longest wait between two groups. It is also at most a quarter of the time that the first has taken.
+/// The longest wait between two groups. The wait is also at most a quarter of the time that the earlier group has
+/// taken.
 const GATHER_MAX: Duration = Duration::from_millis(10);
 
 /// A group is given up only after this number of conflicts, however long they take.

@@ -1,8 +1,9 @@
 //! Recent linearizable writes of this gateway. They matter until the upgrade from version 18 is finalised.
 //!
-//! In version 18 a read at `quorum` may miss such a write, until replicas learn that it was chosen. A Redis program
-//! does not know that `INCR` and `GET` run at different levels. So for a while its reads at `quorum` of such a key run
-//! at `linearizable`, which needs the same replicas. Keys that share a hash are only served more strictly.
+//! In version 18 a read at `quorum` may miss a linearizable write, until replicas learn that the write was chosen. A
+//! Redis program does not know that `INCR` and `GET` run at different levels. So for a while, reads at `quorum` of a
+//! key that was written in this way run at `linearizable`, which needs the same replicas. Keys that share a hash are
+//! only served more strictly.
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,6 +1,6 @@
 //! Workspace: the private copies of the keys that a transaction uses, as in optimistic concurrency control.
 //!
-//! **Promise.** Its commit applies all its writes at one moment at which all its reads held, or none.
+//! **Promise.** A workspace's commit applies all its writes at one moment at which all its reads held, or applies none.
 //!
 //! **Rules.**
 //! - *Upon the first use of a key*: read it, unless the command replaces it unseen. A first run takes what the local
@@ -43,7 +43,7 @@ use crate::redis::resp::{Answer, Error, REPLY_BYTES_MAX};
 pub(crate) const KEYS_MAX: usize = 32_768;
 const KEY_BYTES: usize = 1_024;
 
-/// Most memory of its commands on collections.
+/// The maximum memory of a workspace's commands on collections, in bytes.
 const LOGGED_BYTES_MAX: usize = 64 << 20;
 
 /// Most bytes that the commands of a transaction copy.
@@ -87,9 +87,9 @@ pub(crate) struct Workspace {
     is_snapshot: bool,
     /// The keys of the running command.
     touched: Vec<Name>,
-    /// The memory of its cells and replies.
+    /// The memory of the workspace's cells and replies, in bytes.
     bytes: usize,
-    /// The memory of its commands on collections.
+    /// The memory of the workspace's commands on collections, in bytes.
     logged: usize,
     /// All the memory that the workspace has reserved.
     reserved_bytes: usize,
@@ -116,7 +116,7 @@ struct Usage {
 }
 
 impl Workspace {
-    /// The next transaction of a group begins. Their callers have one login, but each its own connection.
+    /// Begins the next transaction of a group. The callers of a group have one login, but each has its own connection.
     pub(crate) fn begin(&mut self, caller: &Arc<Caller>) {
         (self.caller, self.db, self.time_micros) = (Some(Arc::clone(caller)), caller.db, None);
     }
@@ -129,7 +129,8 @@ impl Workspace {
         self.caller.clone().ok_or(Error::invalid("this command needs a node"))
     }
 
-    /// The cell of a key. It is not read if the command `is_blind`, and replaces whatever it holds.
+    /// Returns the cell of a key. The key is not read if the command `is_blind`, that is, replaces whatever the key
+    /// holds.
     pub(crate) fn cell_for(&mut self, key: &Bytes, is_blind: impl FnOnce(u64) -> bool) -> Result<&mut Cell, Error> {
         let (name, caller) = ((self.db, key.clone()), self.caller.as_deref());
         let is_new = !self.copies.contains_key(&name) && self.listings.is_empty();

@@ -112,7 +112,7 @@ impl Error {
         if let Self::Request(failed, _) = self { (!self.is_unknown()).then_some(&failed.error) } else { None }
     }
 
-    /// The first word of most errors of its kind.
+    /// Returns the first word of most errors of this error's kind.
     pub(crate) fn class(&self) -> &'static str {
         match self.kind() {
             Kind::Unknown => "UNKNOWN",

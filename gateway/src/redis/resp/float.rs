@@ -1,5 +1,5 @@
-//! Floating-point numbers, parsed and printed as Redis does. For `INCRBYFLOAT` it adds with the 80 bits of an x86 `long
-//! double` and prints 17 decimals, so that 0.1 and 0.2 make 0.3. The same is done here, on any processor.
+//! Floating-point numbers, parsed and printed as Redis does. For `INCRBYFLOAT`, Redis adds with the 80 bits of an x86
+//! `long double` and prints 17 decimals, so that 0.1 and 0.2 make 0.3. This module does the same, on any processor.
 
 use rustc_apfloat::Float;
 use rustc_apfloat::ieee::X87DoubleExtended as Extended;
@@ -51,7 +51,7 @@ fn read(text: &[u8]) -> Option<Extended> {
     is_in_range.then(|| text.parse().ok())?
 }
 
-/// A number that is not negative, without zeros at the end of its decimals.
+/// Prints a number that is not negative, without trailing zeros in its decimals.
 fn print(number: Extended) -> String {
     const BIAS: i32 = 16_383 + 63;
     const SCALE: u128 = 10_u128.pow(DECIMALS as u32);

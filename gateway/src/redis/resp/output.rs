@@ -1,7 +1,7 @@
 //! Output buffer: unsent replies, in chunks that are freed as the client reads them.
 //!
-//! The next page of a long reply is read when all before it is sent. Later replies wait behind it, so a client may
-//! write a whole pipeline before it reads.
+//! The next page of a long reply is read once all earlier output is sent. Later replies wait behind the long reply, so
+//! a client may write a whole pipeline before it reads.
 
 use std::collections::VecDeque;
 use std::io;

@@ -1,4 +1,5 @@
-//! Blocking commands: one whose answer is nil waits in a queue at each of its keys, and runs again when one changes.
+//! Blocking commands: a command whose answer is nil waits in a queue at each of its keys, and runs again when one of
+//! the keys changes.
 //!
 //! **Promise.** Each attempt is a transaction. No command goes on waiting while its key has an entry for it.
 //!
@@ -12,7 +13,7 @@
 //! - *Upon the time-out*: wait for the attempt under way, because its commit may take an entry.
 //! - *Upon a client that leaves*: drop its attempt. Nothing is applied unless the commit has begun.
 //!
-//! Nodes do not know each other's queues, so there is no order between them.
+//! Nodes do not know each other's queues, so there is no order between commands that wait at different nodes.
 
 pub(crate) mod redelivery;
 mod waiter;
@@ -69,14 +70,14 @@ struct Queue {
     parked: BTreeMap<(Wants, u64), Arc<Waiter>>,
     changed_at: u64,
     needs_round: bool,
-    /// Whether a task runs its rounds.
+    /// Whether a task runs the queue's rounds.
     is_served: bool,
     /// Locked during a round.
     round: Arc<RwLock<()>>,
     watch: Option<watches::Use>,
 }
 
-/// A command's place in its queues. Dropping it leaves them.
+/// A command's membership in the queues of its keys. Dropping this value leaves the queues.
 struct Place {
     waiter: Arc<Waiter>,
     joined_at: u64,
@@ -89,7 +90,8 @@ impl Waiters {
     }
 }
 
-/// Runs a command until its answer is not nil. A time-out of zero is for ever. Drop it only if the client has left.
+/// Runs a command until its answer is not nil. A time-out of zero means for ever. Drop the future only if the client
+/// has left.
 pub(crate) async fn run(
     (waiters, caller, listed): (Arc<Waiters>, Arc<Caller>, Arc<Listed>),
     command: &'static Command,
@@ -222,7 +224,7 @@ impl Waiters {
         is_needed
     }
 
-    /// Tries the commands that want one type. Returns why it has stopped.
+    /// Tries the parked commands that want one type of value. Returns why the attempts have stopped.
     async fn try_parked(&self, name: &Name, wants: Wants, may_retry: bool) -> Attempt {
         let mut untried = 0..self.state.lock().clock + 1;
         let mut size = if wants == Wants::Stream { BATCH_MAX } else { 1 };
@@ -246,7 +248,7 @@ impl Waiters {
         }
     }
 
-    /// Returns the worst result.
+    /// Tries each command of a batch again, and returns the worst result.
     async fn try_batch(&self, batch: &[Arc<Waiter>], may_retry: bool) -> Option<Attempt> {
         batch.first()?;
         let (_permit, mut attempts) = (self.batches.acquire().await, Vec::new());

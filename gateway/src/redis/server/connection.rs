@@ -51,10 +51,11 @@ const UNSENT_BYTES_MAX: usize = 32 << 20;
 /// The size of one read. A buffer that is much larger than needed is freed.
 const READ_BYTES: usize = 16 << 10;
 
-/// The size of a read until one has filled it, and while a command blocks. Thousands of connections may only wait.
+/// The size of a read until a read has filled the buffer, and while a command blocks. Thousands of connections may only
+/// wait.
 const SHORT_READ_BYTES: usize = 512;
 
-/// Most input behind a blocking command. A client that sends more loses its connection.
+/// The maximum bytes of input behind a blocking command. A client that sends more loses its connection.
 const UNREAD_BYTES_MAX: usize = 32 << 20;
 
 /// How long a command may take to arrive, and the last answers to leave.
@@ -166,7 +167,8 @@ impl Connection {
         Poll::Ready(Ok(()))
     }
 
-    /// Moves about so many bytes from the subscriber's mailbox to the output. Returns whether there were any.
+    /// Moves about `bytes` bytes of messages from the subscriber's mailbox to the output. Returns whether there were
+    /// any messages.
     fn take_pushes(&mut self, bytes: usize) -> bool {
         let Some(subscriber) = &self.session.subscriber else { return false };
         let pushes = subscriber.take(bytes);

@@ -7,10 +7,11 @@ use crate::redis::commands::table::{self, Run};
 use crate::redis::engine::{Cell, Workspace};
 use crate::redis::resp::{Malformed, Parsed, Parser, Reply, glob};
 
-/// Reads commands from the bytes and runs them in memory, also all on one key. Returns how many there were.
+/// Reads commands from the bytes and runs them in memory, also all on one key. Returns the number of commands.
 ///
 /// # Panics
-/// Upon a bug: if the commands depend on the pieces in which the bytes arrive, or one that fails has written.
+/// On a bug: if the parsed commands depend on the pieces in which the bytes arrive, or a command that fails has
+/// written.
 #[doc(hidden)]
 pub fn run_any_commands(bytes: &[u8]) -> usize {
     let whole = parse(bytes, usize::MAX);

@@ -5,9 +5,9 @@
 //!
 //! The error is `MOVED`: upon `CLUSTERDOWN` redis-rs asks the same node again, and node-redis gives up.
 //!
-//! Cluster clients do not say what they are, and most read the map over another connection, from any node. So a
-//! connection counts as theirs if it has asked for the map, or if its last keys are all of this node's slots, and are
-//! too many for chance.
+//! Cluster clients do not identify themselves, and most read the slot map over another connection, from any node. So a
+//! connection counts as a cluster client's if it has asked for the map, or if its last keys all lie in this node's
+//! slots, and are too many for chance.
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
@@ -35,7 +35,7 @@ pub(crate) const CUT_OFF: Error =
 #[derive(Default)]
 pub(crate) struct Routing {
     pub(crate) has_map: bool,
-    /// The partitions of its last keys, each once.
+    /// The distinct partitions of the connection's last keys.
     recent: VecDeque<PartitionId>,
 }
 
@@ -58,11 +58,11 @@ impl Session {
         Err(Error::Verbatim(format!("MOVED {} {host}:{port}", slot.number()).into()))
     }
 
-    /// An unreachable replica, if this node can neither read nor write the partition at the listener's level. One
-    /// in its own region comes first.
+    /// Returns an unreachable replica to redirect to, if this node can neither read nor write the partition at the
+    /// listener's level. A replica in this node's region comes first.
     ///
     /// # Errors
-    /// [`CUT_OFF`] if it knows the address of none.
+    /// [`CUT_OFF`] if this node knows the address of no such replica.
     pub(crate) fn other_master(&self, partition: PartitionId) -> Result<Option<Master>, Error> {
         let (gateway, layout) = (&self.caller.gateway, self.caller.gateway.node.layout());
         let placed = gateway.property(self.caller.bucket.name(), |rules| {

@@ -1,6 +1,7 @@
 //! Unions, intersections and differences of sets and sorted sets.
 //!
-//! An intersection reads its smallest operand, and a difference its first. They look these members up in the others.
+//! An intersection reads its smallest operand, and a difference reads its first operand. Each then looks those members
+//! up in the other operands.
 
 use std::collections::BTreeMap;
 

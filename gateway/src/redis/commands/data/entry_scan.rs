@@ -2,8 +2,8 @@
 //!
 //! **Promise.** An entry that is there from the first call to the last is returned, perhaps more than once.
 //!
-//! A scan goes by name. Its cursor stands for the next entry, whose name the gateway remembers. Any other node searches
-//! that entry near its former rank. If it is not there, the scan begins again.
+//! A scan goes in the order of names. The cursor stands for the next entry, whose name the gateway remembers. Any other
+//! node searches for that entry near its former rank. If the entry is not there, the scan begins again.
 
 use std::ops::Bound;
 
@@ -18,7 +18,7 @@ use crate::redis::commands::scan;
 use crate::redis::engine::{Caller, Cell, trial};
 use crate::redis::resp::{Answer, Error, Reply, SYNTAX, float, glob, integer, option};
 
-/// A collection of up to so many entries is one page, as in Redis.
+/// The maximum number of entries for which a whole collection is one page, as in Redis.
 const SMALL_ENTRIES_MAX: u64 = 128;
 
 /// Most entries of a page.

@@ -17,7 +17,8 @@ const RANK_ZERO: Error = Error::invalid(
      the end of the list",
 );
 
-/// The indexes of a value among so many entries from an end: at most `count`. Zero stands for no limit.
+/// Returns at most `count` indexes of a value, searching `among` entries from one end of the list. Zero stands for no
+/// limit.
 fn find(cell: &mut Cell, value: &Bytes, (from, among): (End, u64), count: u64) -> Result<Vec<u64>, Error> {
     let [among, count] = [among, count].map(|limit| if limit == 0 { u64::MAX } else { limit });
     let (mut indexes, mut skip) = (Vec::new(), 0_u64);
@@ -70,7 +71,7 @@ pub(crate) fn lrem(cell: &mut Cell, args: &[Bytes]) -> Answer {
     cell.edit(Edit(Command::Remove { kind: List, names }, number))
 }
 
-/// A list has no room between two entries. So those up to the nearer end are pushed again.
+/// Runs `LINSERT`. A list has no room between two entries, so the entries up to the nearer end are pushed again.
 pub(crate) fn linsert(cell: &mut Cell, args: &[Bytes]) -> Answer {
     let offset = ["before", "after"].iter().position(|it| *it == option(&args[0])).ok_or(SYNTAX)? as u64;
     if !cell.holds(List)? {

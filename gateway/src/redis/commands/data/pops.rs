@@ -11,7 +11,7 @@ use super::sorted::with_scores;
 use crate::redis::engine::{Edit, Workspace, popped};
 use crate::redis::resp::{Answer, Error, Reply, SYNTAX, at_least, option};
 
-/// A time-out in seconds.
+/// Parses a time-out in seconds.
 pub(crate) fn timeout(word: &[u8]) -> Result<Option<Duration>, Error> {
     let ms = (score(word).ok_or(Error::invalid("timeout is not a float or out of range"))? * 1e3).ceil();
     if !(0.0..i64::MAX as f64).contains(&ms) {
@@ -32,7 +32,7 @@ pub(crate) fn end(kind: Kind, word: &[u8]) -> Result<End, Error> {
     }
 }
 
-/// The key, followed by what `shown` makes of the popped words.
+/// Pops from the first key that has entries. The reply is the key, followed by what `shown` makes of the popped words.
 fn pop_first(
     space: &mut Workspace,
     keys: &[Bytes],

@@ -103,7 +103,7 @@ fn name_bound(word: &Bytes) -> Result<Bound<Bytes>, Error> {
     }
 }
 
-/// `ZRANGE`, or one of the older commands whose names say what `ZRANGE` has options for.
+/// Plans `ZRANGE`, or one of the older commands that have in their names what `ZRANGE` has as options.
 pub(crate) fn zrange(args: &[Bytes], named: Option<(By, End)>) -> Asked {
     let ((mut by, mut from), mut options) = (named.unzip(), &args[2..]);
     let (mut wants_scores, mut skipped, mut count) = (false, 0, -1);

@@ -17,7 +17,8 @@ use crate::redis::resp::{Answer, Error, integer, option};
 /// The function that runs a command in a workspace, given all the command's arguments.
 pub(crate) type Within = fn(&mut Workspace, &[Bytes]) -> Answer;
 
-/// How long a command waits while its answer is nil. Zero is for ever, and None not at all.
+/// A function that returns how long a command waits while its answer is nil. Zero means for ever, and `None` means not
+/// at all.
 pub(crate) type Timeout = fn(&[Bytes]) -> Result<Option<Duration>, Error>;
 
 #[derive(Clone, Copy)]
@@ -64,7 +65,8 @@ impl KeySpec {
         }
     }
 
-    /// The first and the last key and the step, as `COMMAND INFO` tells them; and whether those are not all.
+    /// Returns the first key, the last key and the step, as `COMMAND INFO` reports them; and whether the command has
+    /// keys that these positions miss.
     pub(crate) fn positions(self) -> ([i64; 3], bool) {
         match self {
             Self::All => ([1, -1, 1], false),
@@ -78,7 +80,7 @@ impl KeySpec {
 }
 
 impl Command {
-    /// The keys that its arguments name.
+    /// Returns the keys that the command's arguments name.
     pub(crate) fn keys<'a>(&self, args: &'a [Bytes]) -> Vec<&'a Bytes> {
         match self.run {
             Run::Keys(on_keys) => on_keys.shape.split(args).map(|part| &part[0]).collect(),
@@ -131,7 +133,7 @@ impl Caller {
 }
 
 impl Workspace {
-    /// Runs a command. If it fails it has changed nothing, or the run is aborted.
+    /// Runs a command. A command that fails has changed nothing, or else the whole run is aborted.
     pub(crate) fn run(&mut self, command: &Command, args: &[Bytes]) -> Answer {
         if let Ok(caller) = self.caller() {
             caller.check_rights(self.db, command, args).map_err(|denied| self.abort(denied))?;

@@ -1,7 +1,7 @@
 //! Deletes and expiry without consensus.
 //!
-//! At weak levels that is the rule for collections and merging counters. `redis.eventual_deletes` extends it to
-//! `local_quorum`, to strings, and to the removal of an expired collection before a write.
+//! At weak levels, collections and merging counters are deleted and expired without consensus. `redis.eventual_deletes`
+//! extends this rule to `local_quorum`, to strings, and to the removal of an expired collection before a write.
 
 use bytes::Bytes;
 use quorate_client::{Command, Inapplicable, Level, Read, Reason, Scope};
@@ -20,7 +20,7 @@ impl Caller {
         self.gateway.node.config().redis.eventual_deletes
     }
 
-    /// The level in force. None if deletes are linearizable at it.
+    /// Returns the level in force, or `None` if deletes are linearizable at that level.
     fn eventual_level(&self) -> Option<Level> {
         let layout = self.gateway.node.layout();
         let rules = layout.buckets().values().find(|rules| rules.name.as_str() == self.bucket.name())?;
@@ -35,7 +35,8 @@ impl Caller {
         Ok(if level == Level::Any { query.level(Level::One) } else { query }.await?.read)
     }
 
-    /// See [`Method::Merge`](super::one_key::Method::Merge). None if it has to be linearizable.
+    /// Runs a delete or a change of expiry without consensus, see [`Method::Merge`](super::one_key::Method::Merge).
+    /// Returns `None` if the command has to be linearizable.
     pub(crate) async fn merge(&self, step: Step, key: &Bytes, args: &[Bytes]) -> Result<Option<Reply>, Error> {
         let Some(level) = self.eventual_level() else { return Ok(None) };
         let read = self.read_outline(key, level).await?;

@@ -3,8 +3,8 @@
 //! **Promise.** At `linearizable` each is atomic, with as many keys as a command can name. There are two exceptions: a
 //! cluster whose upgrade is not finalised has only small transactions, and a full disk may take deletes but no votes.
 //!
-//! Few keys share a workspace with other transactions. More need none: the writes are blind, and the reads keep only
-//! their replies.
+//! A command with few keys shares a workspace with other transactions. A command with more keys needs no workspace: its
+//! writes are blind, and its reads keep only their replies.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -32,7 +32,8 @@ struct Version {
 }
 
 impl Version {
-    /// Whether the key is unchanged, or has only gone when its time was over. Among many keys, one always has.
+    /// Whether the key is unchanged since the `earlier` version, or has merely expired. Among many keys, some key has
+    /// always expired.
     fn follows(&self, earlier: &Self, now_ms: u64) -> bool {
         let has_expired = !self.exists && earlier.expires_ms.is_some_and(|at_ms| at_ms <= now_ms.cast_signed());
         self.token == earlier.token
@@ -70,7 +71,7 @@ impl Caller {
         self.run_key_by_key(command, args).await
     }
 
-    /// Sets pairs, or else deletes.
+    /// Sets the given pairs of key and value, or deletes the given keys, in one commit.
     async fn write_in_bulk(&self, shape: Shape, args: &[Bytes]) -> Answer {
         let (mut commit, mut deleted) = (self.bucket.commit().until_written(), BTreeSet::new());
         for part in shape.split(args) {
@@ -145,7 +146,7 @@ impl Caller {
     }
 }
 
-/// Runs writes side by side, and counts those that answer 1. After a failure none begins.
+/// Runs writes concurrently, and counts the writes that answer 1. After a failure no further write begins.
 pub(crate) async fn write_each(writes: impl Stream<Item: Future<Output = Answer>> + Unpin) -> Result<usize, Error> {
     let (failure, mut may_be_partial, mut count) = (SetOnce::new(), false, 0);
     let mut answers = writes.take_until(Box::pin(failure.wait())).buffer_unordered(AT_ONCE_MAX);

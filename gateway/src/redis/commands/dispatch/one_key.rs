@@ -35,13 +35,14 @@ pub(crate) enum Method {
     Query(fn(&[Bytes]) -> Asked),
     Scan(Kind),
     Write,
-    /// Adds its argument times this. Nodes can do that in one request.
+    /// The command adds its argument times this factor. Nodes can do that in one request.
     Add(i64),
-    /// Appends its argument. Nodes can do that too.
+    /// The command appends its argument. Nodes can do that in one request.
     Append,
-    /// Changes a collection, which nodes do at any level. If the arguments make no such change, it only reads.
+    /// The command changes a collection, which nodes do at any level. If the arguments make no such change, the command
+    /// only reads.
     Edit(fn(&[Bytes]) -> Planned),
-    /// Deletes, or changes the expiry. That may need [no consensus](super::eventual).
+    /// The command deletes the key or changes its expiry, which may need [no consensus](super::eventual).
     Merge,
     /// Reads entries in steps that depend on each other. That is a transaction.
     Search,
@@ -58,7 +59,7 @@ impl Method {
 /// Says which arguments are keys, and how the answers for the keys are combined.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Shape {
-    /// The first.
+    /// Only the first argument is a key.
     One,
     /// All arguments are keys, and the answer is a list.
     List,

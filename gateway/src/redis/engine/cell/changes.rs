@@ -1,7 +1,7 @@
 //! Write coalescing: turns the commands that have changed a collection into the few that one operation may have.
 //!
-//! The operation checks the token of the version on which they ran. So only their net effect matters. What does not
-//! fit even then is left to a bulk transaction.
+//! The operation checks the token of the version on which the commands ran. So only their net effect matters. Changes
+//! that do not fit even then are left to a bulk transaction.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +27,7 @@ pub(crate) struct Changes {
     log: Vec<(Command, Bytes)>,
     /// The number of commands in `log` after which the key was last empty.
     emptied_after: Option<usize>,
-    /// The entries before them, if the key held a list.
+    /// The number of entries before the changes, if the key held a list.
     list_len: usize,
     /// Whether the commands apply to a copy of the version that another key had.
     pub(crate) is_copy: bool,
@@ -129,7 +129,8 @@ fn effect(command: &Command, result: &Bytes) -> Option<Entries> {
     })
 }
 
-/// The put comes first: a collection that is empty in between loses its expiry.
+/// Returns the commands that write and remove these entries. The put comes first, because a collection that is empty in
+/// between loses its expiry.
 fn written(kind: Kind, entries: Entries) -> impl Iterator<Item = Command> {
     let names = entries.iter().filter(|(_, words)| words.is_empty()).map(|(name, _)| name.clone()).collect();
     let both = [Command::put(kind, entries.into_values().flatten().collect()), Command::Remove { kind, names }];

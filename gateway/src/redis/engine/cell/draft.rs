@@ -27,7 +27,7 @@ pub(crate) struct Draft {
     token: Option<Token>,
     pub(crate) copy: Option<quorate_server::Draft>,
     memory: Reservation,
-    /// Why its answers mean nothing any more.
+    /// The failure that has made the draft's answers invalid, if any.
     pub(crate) failure: Option<Error>,
 }
 
@@ -36,7 +36,7 @@ impl Draft {
         Self { gateway: Arc::clone(gateway), name, token, copy: None, memory: Reservation::default(), failure: None }
     }
 
-    /// A second one. It must have its copy.
+    /// Returns a second draft of the same version. This draft must already have its private copy.
     pub(crate) fn fork(&self) -> Self {
         let copy = self.copy.as_ref().map(|copy| self.gateway.node.fork(copy));
         Self { copy, ..Self::new(&self.gateway, self.name.clone(), self.token) }

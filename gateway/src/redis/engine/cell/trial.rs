@@ -1,6 +1,7 @@
 //! Speculative execution: commands that read and write a collection whose entries are not at hand.
 //!
-//! A workspace takes each step on its [`Draft`]. Only a direct call, which may have no node in its process, guesses.
+//! A workspace takes each step on its [`Draft`]. Only a direct call, which may have no node in its process, guesses the
+//! answers.
 //!
 //! **Promise.** The replies and changes of a confirmed run are those of one version of the key. The write checks that
 //! version's token.

@@ -32,7 +32,7 @@ const BATCH_BYTES: usize = 256 << 10;
 const OUTBOX_BYTES_MAX: usize = 16 << 20;
 
 pub(crate) struct Links {
-    /// Tells this process from the earlier ones of its node.
+    /// Distinguishes this process from the earlier processes of its node.
     run: u64,
     outboxes: Mutex<HashMap<NodeId, Outbox>>,
     /// The run and the number of each peer's last batch.
@@ -63,7 +63,7 @@ impl Default for Links {
     }
 }
 
-/// Sends at once. The future counts the receivers.
+/// Sends a publication at once. The returned future counts the receivers.
 pub(crate) fn send(gateway: &Arc<Gateway>, publication: &Publication) -> impl Future<Output = u64> + use<> {
     let (mut count, mut answers) = (publication.deliver(gateway), Vec::new());
     for peer in gateway.node.gateway_peers() {

@@ -105,7 +105,8 @@ impl Publication {
         ENTRY_BYTES + self.channel.len() + self.message.as_ref().map_or(0, Bytes::len)
     }
 
-    /// Rights are checked for each message, because they can be withdrawn.
+    /// Whether the publication may be delivered to `to`. Rights are checked for each message, because they can be
+    /// withdrawn.
     fn may_reach(&self, gateway: &Gateway, to: &Party) -> bool {
         let may =
             |who: &Party, right, bucket| gateway.allows(&who.principal, (right, Some(bucket), &self.channel)).is_ok();

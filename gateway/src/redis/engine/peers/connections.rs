@@ -1,4 +1,5 @@
-//! The list of connections, for `CLIENT LIST`. Any node stands for the cluster, so that shows those of all nodes.
+//! The list of connections, for `CLIENT LIST`. Any node stands for the cluster, so the command shows the connections of
+//! all nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -95,7 +96,7 @@ impl Drop for Listed {
 }
 
 impl Connections {
-    /// How many this node has, and how many of them wait in a blocking command.
+    /// Returns how many connections this node has, and how many of them wait in a blocking command.
     pub(crate) fn counts(&self) -> (usize, usize) {
         let all = self.all();
         (all.len(), all.iter().filter(|listed| listed.details.lock().is_blocked).count())

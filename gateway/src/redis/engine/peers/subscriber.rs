@@ -1,7 +1,7 @@
 //! Subscriber: the subscriptions of a connection, and the mailbox of what is pushed to it.
 //!
-//! Confirmations pass through the mailbox too. So no message comes before that of its subscription, or after that of
-//! its end.
+//! Confirmations pass through the mailbox too. So no message comes before the confirmation of its subscription, or
+//! after the confirmation of the subscription's end.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -22,7 +22,7 @@ use crate::redis::resp::{Answer, Reply};
 /// The answer of a command that has put its replies into the mailbox.
 pub(crate) const NO_REPLY: Reply = Reply::Push(Vec::new());
 
-/// A subscriber that is further behind loses its connection, as in Redis.
+/// The maximum bytes in a mailbox. A subscriber that is further behind loses its connection, as in Redis.
 const MAILBOX_BYTES_MAX: usize = 32 << 20;
 
 /// Most different patterns of a node. Every message is compared with each.
@@ -99,7 +99,7 @@ impl Subscriber {
             taken.push(push);
         }
         if !taken.is_empty() {
-            // When memory is scarce, the node first evicts those that have been quiet for long.
+            // When memory is scarce, the node first evicts connections that have been quiet for long.
             drop(self.mailbox.slot.asks());
         }
         if pushes.queued.is_empty() {

@@ -1,4 +1,4 @@
-//! What stops a running script: its time, the memory of the node, and `SCRIPT KILL`.
+//! The limits that stop a running script: its time, the memory of the node, and `SCRIPT KILL`.
 
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};

@@ -33,7 +33,8 @@ const WAYS: usize = 8;
 const EVAL_WAY: &str = "eval";
 const EVAL_TTL: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
-/// Most writes in the background. A text that finds no place, or fails, is stored upon a later use.
+/// The maximum number of writes in the background. A text that finds no free writer, or whose write fails, is stored
+/// upon a later use.
 pub(super) const WRITERS: u32 = 64;
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(5);
 

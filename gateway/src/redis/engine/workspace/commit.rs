@@ -1,4 +1,5 @@
-//! The commit of a workspace: a second read if it has only read, a compare-and-set for one key, or else a transaction.
+//! The commit of a workspace: a second read if the workspace has only read, a compare-and-set for one key, or else a
+//! transaction.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,14 +23,15 @@ use crate::redis::resp::Error;
 /// The deadline of a transaction whose keys are not all asked at once.
 const LARGE_DEADLINE: Duration = Duration::from_secs(30);
 
-/// A transaction of more keys is a bulk transaction: its further round costs less than all names in each vote.
+/// The most keys of a plain transaction. A transaction of more keys is a bulk transaction, whose extra round costs less
+/// than all names in each vote.
 const PLAIN_KEYS_MAX: usize = V18_TRANSACTION_KEYS_MAX;
 
 /// The time that the deadline of a bulk transaction allows for each key and for each entry.
 const KEY_MS: u64 = 10;
 const ENTRY_MS: u64 = 1;
 
-/// Makes a transaction of so many keys and entries a bulk transaction.
+/// Makes a commit a bulk transaction, with a deadline that grows with its numbers of keys and entries.
 pub(crate) fn in_bulk(commit: Commit, bulk: Bulk, keys: usize, entries: u64) -> Commit {
     commit.bulk(bulk).deadline(LARGE_DEADLINE + Duration::from_millis(keys as u64 * KEY_MS + entries * ENTRY_MS))
 }
@@ -91,8 +93,9 @@ impl Workspace {
         (is_needed && caller.gateway.has_pages()).then_some(Bulk { listings, ..Bulk::default() })
     }
 
-    /// Takes out the keys that were only read, if a second read of them is cheaper than their votes. That adds round
-    /// trips, and holds up no writer. So it is for a first run, within one region. A quota counts the keys that vote.
+    /// Takes out the keys that were only read, if a second read of them is cheaper than their votes. A second read adds
+    /// round trips, but holds up no writer. So it is used for a first run, within one region. A quota counts the keys
+    /// that vote.
     fn take_reads(&mut self, caller @ Caller { gateway, .. }: &Caller) -> Vec<(KeyName, paxos::Token)> {
         let reads = self.copies.values().filter(|copy| !copy.cell.was_written).count();
         let is_cheaper = 3 * reads >= self.copies.len() && self.reads_locally && gateway.has_pages();

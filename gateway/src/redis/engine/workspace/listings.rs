@@ -44,7 +44,7 @@ impl Workspace {
         Ok(keys)
     }
 
-    /// The keys that its listings of a bucket have left out, because their values are hidden.
+    /// Returns the keys that the workspace's listings of a bucket have left out, because their values are hidden.
     pub(crate) fn hidden(&self, db: usize) -> impl Iterator<Item = Bytes> {
         let keys = self.listings.iter().filter(move |(its_db, _)| *its_db == db).flat_map(|(_, it)| &it.keys);
         keys.filter(|(_, listed)| listed.is_hidden).map(|(key, _)| key.clone())
@@ -79,7 +79,8 @@ impl Workspace {
         Ok(listing)
     }
 
-    /// The commit checks a key that is used by its token alone. So earlier listings must agree with that version.
+    /// Whether the earlier listings agree that a key `exists` or not. The commit checks a used key by its token alone,
+    /// so earlier listings must agree with that version.
     pub(crate) fn agrees_with_listings(&self, (db, key): &Name, exists: bool) -> bool {
         let Some(caller) = self.caller.as_ref().filter(|_| !self.listings.is_empty()) else { return true };
         let partition = caller.gateway.node.layout().partitions().of_key(key);

@@ -33,7 +33,7 @@ pub(super) struct Waiter {
     args: Vec<Bytes>,
     /// The range of the arguments that are the keys for which the command waits.
     sources: Range<usize>,
-    /// Where its last run has kept the entry, if that may be delivered again.
+    /// Where the command's last run has kept the entry, if the entry may be delivered again.
     pub(super) pending: parking_lot::Mutex<Option<Pending>>,
 }
 
@@ -160,7 +160,7 @@ impl Waiter {
         }
     }
 
-    /// The first of its keys that has an entry to pop.
+    /// Returns the first of the command's keys that has an entry to pop.
     fn first_filled(&self, space: &mut Workspace) -> Result<Option<&Bytes>, Error> {
         let kind = if self.wants == Wants::List { Kind::List } else { Kind::SortedSet };
         for key in self.args[self.sources.clone()].iter().filter(|_| self.wants != Wants::Stream) {

@@ -22,10 +22,10 @@ const KEYS_MAX: usize = WATCHES_MAX / 2;
 
 const TICK: Duration = Duration::from_secs(1);
 
-/// An unused watch stays for so many ticks, because a worker soon waits again.
+/// The number of ticks for which an unused watch stays, because a worker soon waits again.
 const UNUSED_TICKS_MAX: usize = 5;
 
-/// A bucket, and one of its keys or all.
+/// The target of a watch: a bucket, and one of its keys or `None` for all keys.
 type Watched = (usize, Option<Bytes>);
 
 /// Keeps a watch running.
