@@ -39,7 +39,7 @@ use crate::net::topology::{LinkSettings, Snapshot};
 use crate::operation::Settings;
 use crate::operation::clock::DEADLINE_MAX;
 
-/// The default deadline. A change competes with those of other programs, and with the steps of a move.
+/// The default deadline of a request. A change competes with the changes of other programs, and with rebalancing steps.
 const AGREE_WITHIN: Duration = Duration::from_secs(15);
 
 /// How long one node may take to answer, before the request goes on at another one.
@@ -201,7 +201,8 @@ impl Request {
     }
 }
 
-/// The settings that a request names. It has no opinion on the others, which an operator may have changed.
+/// The bucket settings that a request names. The request ignores all other settings, which an operator may have
+/// changed.
 #[derive(Clone, Copy, Debug, Default)]
 struct Wanted {
     level: Option<ScopedLevel>,
@@ -246,7 +247,7 @@ fn feed_change(bucket: &BucketName, keep: Duration) -> Result<LayoutChange, Buck
     Ok(LayoutChange::Feed(FeedChange { bucket: bucket.clone(), keep_ms, nonce: rand::random() }))
 }
 
-/// A request under way.
+/// A bucket administration request that is in progress.
 struct Operator<'a> {
     request: &'a Request,
     name: BucketName,
@@ -337,7 +338,7 @@ impl<'a> Operator<'a> {
         })
     }
 
-    /// Lets the request's client learn the bucket: it may remember a removed bucket of the same name.
+    /// Refreshes the topology of the request's client, which may remember a removed bucket of the same name.
     async fn finish(self) {
         let _an_operation_asks_again = timeout_at(self.until, self.request.client.refresh()).await;
     }

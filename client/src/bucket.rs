@@ -68,8 +68,9 @@ pub struct Bucket {
 }
 
 impl Bucket {
-    /// The time by which values expire: that of most nodes' clocks, to about half a second, whatever this machine's
-    /// shows. It waits for no node. Nodes of release 0.1.0 do not tell their time; then it is this machine's.
+    /// Returns the cluster time, by which values expire: the time of most nodes' clocks, to about half a second,
+    /// whatever this machine's clock shows. The call waits for no node. Nodes of release 0.1.0 do not report their
+    /// time; with them, the call returns this machine's time.
     #[must_use]
     pub fn now(&self) -> SystemTime {
         UNIX_EPOCH + Duration::from_millis(self.inner.now_ms())
@@ -94,7 +95,7 @@ impl Bucket {
         self
     }
 
-    /// Among which replicas `quorum` needs its majority.
+    /// Sets the scope: the replicas among which `quorum` needs its majority.
     #[must_use]
     pub fn scope(mut self, scope: Scope) -> Self {
         self.settings.set_scope(scope);
@@ -163,8 +164,8 @@ impl Bucket {
         self
     }
 
-    /// Has all writes and transactions through this value come with a fencing token, see [`Write::fence`]. All that it
-    /// does is linearizable.
+    /// Attaches a fencing token to all writes and transactions through this handle, see [`Write::fence`]. All
+    /// operations of the handle are then linearizable.
     #[must_use]
     pub fn fence(mut self, fence: impl Into<Token>) -> Self {
         self.settings.fence(fence.into());
@@ -210,7 +211,7 @@ impl Bucket {
         self.write(key, Body::Tombstone)
     }
 
-    /// Puts a value with its expiry and media type, or deletes.
+    /// Puts a value with its expiry and media type, or deletes the key, as `body` says.
     pub fn write(&self, key: impl AsRef<[u8]>, body: Body) -> Write {
         Write::new(self.target(key), body)
     }
@@ -224,9 +225,9 @@ impl Bucket {
         async move { at_once(keys.into_iter().map(|key| Get::new(bucket.target_of(key)))).await }.boxed()
     }
 
-    /// Writes many keys at once. Each has an outcome of its own, in the order of the pairs: this is no transaction. Of
-    /// a key that is there twice, either value may win, or both. Below `linearizable` and without a session, the writes
-    /// that go to one node share a call, which costs less than a call for each.
+    /// Writes many keys at once. Each write has its own outcome, in the order of the pairs: this is not a transaction.
+    /// If a key appears twice, either value may win, or both may stay. Below `linearizable` and without a session, the
+    /// writes that go to one node share a call, which costs less than a call for each.
     pub fn write_many(
         &self,
         pairs: impl IntoIterator<Item = (impl AsRef<[u8]>, impl IntoBytes)>,
@@ -288,12 +289,12 @@ impl Bucket {
         Change::expire(self.target(key), None)
     }
 
-    /// The hash under a key.
+    /// Returns a handle to the hash stored under a key.
     pub fn hash(&self, key: impl AsRef<[u8]>) -> Hash {
         Hash(self.target(key))
     }
 
-    /// The set under a key.
+    /// Returns a handle to the set stored under a key.
     pub fn set(&self, key: impl AsRef<[u8]>) -> Set {
         Set(self.target(key))
     }
@@ -303,7 +304,7 @@ impl Bucket {
         SortedSet(self.target(key))
     }
 
-    /// The list under a key.
+    /// Returns a handle to the list stored under a key.
     pub fn list(&self, key: impl AsRef<[u8]>) -> List {
         List(self.target(key))
     }

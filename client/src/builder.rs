@@ -1,4 +1,4 @@
-//! Making a client: where to begin, and its settings.
+//! The client builder: the seed addresses and the settings of a new client.
 
 #[cfg(feature = "tls")]
 use std::path::PathBuf;
@@ -124,7 +124,8 @@ impl ClientBuilder {
         self.at_level(level)
     }
 
-    /// Every read makes one value of siblings so, unless its bucket has [another resolver](crate::Bucket::resolver).
+    /// Sets the resolver with which every read makes one value of siblings, unless the read's bucket has [another
+    /// resolver](crate::Bucket::resolver).
     #[must_use]
     pub fn resolver(mut self, resolver: Resolver) -> Self {
         self.resolver = Some(resolver);
@@ -171,7 +172,8 @@ impl ClientBuilder {
         self
     }
 
-    /// Logs in with a password. Needs an [authority](Self::authority): it is never sent in plain text.
+    /// Logs in with a password. Needs an [authority](Self::authority), because the password is never sent in plain
+    /// text.
     #[cfg(feature = "tls")]
     #[must_use]
     pub fn password(mut self, user: impl Into<String>, password: impl Into<String>) -> Self {
@@ -187,7 +189,7 @@ impl ClientBuilder {
         self
     }
 
-    /// How operations are retried.
+    /// Sets how operations are retried.
     #[must_use]
     pub fn attempts(mut self, attempts: AttemptOptions) -> Self {
         self.attempts = attempts;
@@ -230,8 +232,8 @@ impl ClientBuilder {
     /// Asks all seeds at once and takes the first that returns the topology.
     ///
     /// # Errors
-    /// [`ConnectError`] when there is no seed, one is no address, or none of them is of use; it names each with the
-    /// reason.
+    /// [`ConnectError`] when no seed was given, a seed is not an address, or no seed is usable. The error names each
+    /// seed with the reason.
     #[cfg_attr(not(feature = "tls"), expect(unused_mut, reason = "only TLS changes the settings"))]
     pub async fn connect(mut self) -> Result<Client, ConnectError> {
         if self.seeds.is_empty() {

@@ -49,8 +49,8 @@ use crate::transaction::commit::UnknownTransactions;
 /// Time-out for confirming operations to a node.
 const CONFIRMED_WITHIN: Duration = Duration::from_millis(100);
 
-/// A client of one cluster. Clones share everything: connections, what is known of the nodes, and the name that writes
-/// carry.
+/// A client of one cluster. Clones share everything: connections, what is known of the nodes, and the client id that
+/// writes carry.
 ///
 /// ```no_run
 /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -169,7 +169,7 @@ impl Client {
         Session::new()
     }
 
-    /// The client's random name, part of the name of each of its writes.
+    /// Returns the client's random id, which is part of the operation id of each of its writes.
     #[must_use]
     pub fn id(&self) -> ClientId {
         self.inner.client()
@@ -205,7 +205,7 @@ impl Client {
         self.inner.snapshot.load().links.keys().copied().collect()
     }
 
-    /// Learns the topology anew. Operations do so by themselves when they have reason to.
+    /// Fetches the topology again. Operations do this by themselves when they need to.
     ///
     /// Returns false when no node sent the topology. The client then keeps the topology that it knew.
     pub async fn refresh(&self) -> bool {
@@ -221,7 +221,7 @@ impl Client {
         self.ask(Verb::Status, node, ask).await
     }
 
-    /// Asks one node how each of its partitions is.
+    /// Asks one node for the status of each of its partitions.
     ///
     /// # Errors
     /// As [`Client::status_of`].
@@ -397,8 +397,8 @@ impl Client {
         self.ask(Verb::Status, node, ask).await
     }
 
-    /// Has a node write to its audit log that this client restores `what`, or has done so. Returns false for a node of
-    /// an earlier release, which writes nothing. Needs the right `admin:*`.
+    /// Makes a node record in its audit log that this client is restoring `what`, or has restored it. Returns false for
+    /// a node of an earlier release, which records nothing. Needs the right `admin:*`.
     ///
     /// # Errors
     /// As [`Client::status_of`].
@@ -414,7 +414,7 @@ impl Client {
     /// at least 15 s: the change competes with the steps of a move, over long round trips.
     ///
     /// # Errors
-    /// As [`Client::status_of`]. The answer may say no, too.
+    /// As [`Client::status_of`]. The node may also answer that the layout was not changed.
     pub async fn change_layout(
         &self,
         node: NodeId,
@@ -484,12 +484,12 @@ impl Inner {
         self.snapshot.load().links.keys().copied().collect()
     }
 
-    /// The client's random name.
+    /// Returns the client's random id.
     pub(crate) fn client(&self) -> ClientId {
         self.client
     }
 
-    /// Milliseconds since 1970, see [`crate::operation::cluster_time`].
+    /// Returns the cluster time in milliseconds since 1970, see [`crate::operation::cluster_time`].
     pub(crate) fn now_ms(&self) -> u64 {
         let LinkSettings { time, local, connect_timeout, .. } = &self.link_settings;
         if local.is_none()
@@ -517,7 +517,7 @@ impl Inner {
         {
             return Ok((snapshot, info));
         }
-        // A deadline that passes meanwhile leaves what was known, and the answer is the same.
+        // If the deadline passes during the refresh, the known topology stays and gives the same answer.
         let _ = Box::pin(timeout_at(budget.end(), self.refresh())).await;
         let snapshot = self.snapshot.load_full();
         let info = snapshot.bucket(name).ok_or_else(|| Reason::UnknownBucket { bucket: name.to_string() })?;
@@ -529,7 +529,7 @@ impl Inner {
         let (client, confirmed) = self.lanes.lock().unconfirmed(node);
         let channel = self.snapshot.load().links.get(&node).and_then(|link| link.live());
         if let Some(channel) = channel.filter(|_| !confirmed.is_empty()) {
-            // What does not arrive costs the node some room, for some seconds.
+            // A lost confirmation only costs the node some space, for some seconds.
             let _ = channel.calls.confirm(call_context(CONFIRMED_WITHIN), ConfirmRequest { client, confirmed }).await;
         }
     }

@@ -197,7 +197,7 @@ pub enum Error {
         /// Why the request is invalid.
         reason: Box<Reason>,
     },
-    /// A coordinator said what failed, and no other did better before the deadline.
+    /// A coordinator reported a failure, and no other coordinator succeeded before the deadline.
     #[error("{operation}: {}{}", SeenBy(*coordinator, failure), Conclusion::of_failure(operation, *outcome, failure))]
     Failed {
         /// The operation that failed.
@@ -290,7 +290,8 @@ pub enum Error {
         /// The operation that failed.
         operation: Box<Operation>,
     },
-    /// A long read of a collection cannot go on: its node has restarted, or was not asked for half a minute.
+    /// A paged read of a collection cannot continue: its node has restarted, or got no request for a page for half a
+    /// minute.
     #[error("{operation}: the node no longer keeps the version of the collection that was being read; read it again")]
     VersionGone {
         /// The operation that failed.
@@ -314,7 +315,7 @@ pub enum Error {
         /// The operation that failed.
         operation: Box<Operation>,
     },
-    /// A collection of a transaction was used after the end of its try.
+    /// A transaction's collection was used after that attempt of the transaction had ended.
     #[error("{operation}: the transaction has ended: use its collections only within its function. not applied")]
     TransactionEnded {
         /// The operation that failed.
@@ -333,7 +334,7 @@ pub enum Error {
     Json {
         /// The operation that failed.
         operation: Box<Operation>,
-        /// Where and why.
+        /// Where and why the JSON conversion failed.
         problem: Arc<serde_json::Error>,
     },
 }
@@ -350,9 +351,9 @@ fn newer_feature(verb: Verb) -> &'static str {
 /// A node that could not be reached, and why.
 #[derive(Clone, Debug)]
 pub struct Unreached {
-    /// The node.
+    /// The node that could not be reached.
     pub node: NodeId,
-    /// Why.
+    /// Why the node could not be reached.
     pub error: Arc<LinkError>,
 }
 
@@ -547,7 +548,7 @@ pub enum ConnectError {
     /// No seed was given.
     #[error("no address to connect to; give one or more, as in 127.0.0.1:7400,127.0.0.1:7401")]
     NoSeeds,
-    /// A seed is no address.
+    /// A seed is not a valid address.
     #[error("{text:?} is no address; write host:port, as in 127.0.0.1:7400")]
     InvalidSeed {
         /// The text that was given as a seed.
@@ -562,7 +563,7 @@ pub enum ConnectError {
     /// A node is there, and the two sides do not accept each other.
     #[error("{seed}")]
     NotLetIn {
-        /// The first such node, with the reason.
+        /// The first node where the client and the node did not accept each other, with the reason.
         seed: Box<FailedSeed>,
     },
     /// A file of certificates cannot be used.
@@ -577,9 +578,9 @@ pub enum ConnectError {
 /// A seed that was of no use, and why.
 #[derive(Debug)]
 pub struct FailedSeed {
-    /// The address.
+    /// The address of the seed.
     pub address: String,
-    /// Why.
+    /// Why the seed could not be used.
     pub error: SeedError,
 }
 
@@ -593,7 +594,7 @@ impl fmt::Display for FailedSeed {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SeedError {
-    /// No connection.
+    /// The client could not connect to the seed.
     #[error(transparent)]
     Link(#[from] LinkError),
     /// The connection broke before the node had sent the topology.
@@ -602,7 +603,7 @@ pub enum SeedError {
     /// The seed did not send the topology in time.
     #[error("it was silent for {}", Micros(micros(*after)))]
     Silent {
-        /// How long was waited.
+        /// How long the client waited.
         after: Duration,
     },
     /// The seed sent an invalid topology.

@@ -117,8 +117,8 @@ impl Settings {
         self.level.unwrap_or(if merges { info.level } else { Level::Linearizable })
     }
 
-    /// A level with this scope, or with the bucket's if neither level nor scope is set. [`Scope::Local`] becomes the
-    /// client's region, if it has one.
+    /// Returns `level` with the scope of these settings, or with the bucket's scope if neither level nor scope is set.
+    /// [`Scope::Local`] becomes the client's region, if the client has one.
     pub(crate) fn scoped(&self, level: Level, info: Option<&BucketProperties>, inner: &Inner) -> ScopedLevel {
         let region = || inner.link_settings.region();
         let scope = match (self.level, self.scope, info) {
@@ -249,7 +249,8 @@ impl Target {
             if self.sent_before.is_some() {
                 inner.end_retry::<R>(key, &op, &mut driven);
             }
-            // The key remembers an id until it has ended, so a retry after a failed wait is not applied again.
+            // The key remembers an operation id until its request slot has ended, so a retry after a failed wait is not
+            // applied again.
             if let (Some(level), Ok(_)) = (self.settings.raised_from, &driven.result) {
                 Box::pin(self.wait_for_replicas(level, (verb, op), budget)).await?;
             }
@@ -408,7 +409,7 @@ impl Inner {
             }
         });
         if let Some(region) = level.scope().region() {
-            // A far coordinator needs the local replicas too, also those that failed lately.
+            // A remote coordinator needs the local replicas too, even the replicas that failed lately.
             candidates.sort_by_key(|link| snapshot.regions.of(link.node) != Some(region));
         }
         let is_far = snapshot.is_far(candidates[0].node, level);

@@ -92,7 +92,8 @@ impl Session {
         Self::default()
     }
 
-    /// Another session that has seen the same of a bucket. It may remember any number of keys.
+    /// Returns a new session that has seen the same states of one bucket's keys. The copy may remember any number of
+    /// keys.
     pub(crate) fn copied(&self, bucket: &Arc<str>) -> Self {
         let copy = Self { memory: Arc::new(Mutex::new(Memory { is_unbounded: true, ..Memory::default() })) };
         for (key, entry) in self.memory.lock().keys.get(bucket).into_iter().flatten() {
@@ -210,7 +211,7 @@ pub(crate) async fn detached<T: Send + 'static>(
     }
 }
 
-/// The right to run an operation on one key of a session. Dropping it lets the next one in.
+/// The exclusive right to run an operation on one key of a session. Dropping it lets the next operation run.
 #[derive(Debug)]
 pub(crate) struct Turn {
     session: Session,
@@ -280,7 +281,7 @@ pub enum SessionTextError {
     /// A line does not name a bucket, a key and a context.
     #[error("line {line} of the session is damaged: {problem}")]
     Damaged {
-        /// Counted from 1.
+        /// The number of the damaged line, counted from 1.
         line: usize,
         /// The problem with the line.
         problem: LineProblem,
@@ -303,7 +304,7 @@ pub enum LineProblem {
     /// The context does not decode.
     #[error("its context is none")]
     Context,
-    /// The key was there before.
+    /// The key already appears on an earlier line.
     #[error("its key is there twice")]
     Twice,
 }

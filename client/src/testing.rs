@@ -34,7 +34,8 @@ use serde::Deserialize;
 use self::demo::Demo;
 use crate::{Client, ClientBuilder, ConnectError};
 
-/// Nodes `n1`, `n2` and so on, with their data in a temporary directory. Tasks can share a cluster in an `Arc`.
+/// A test cluster of nodes `n1`, `n2` and so on, with their data in a temporary directory. Tasks can share a cluster in
+/// an `Arc`.
 #[derive(Debug)]
 pub struct Cluster {
     demo: Demo,
@@ -85,7 +86,7 @@ pub enum ClusterError {
     /// A command failed, as `kill n9` does. The cluster goes on.
     #[error("`{command}` failed: {answer}")]
     Refused {
-        /// The command.
+        /// The command that was refused.
         command: String,
         /// The demo's answer, which says why the command failed.
         answer: String,
@@ -209,7 +210,7 @@ impl Cluster {
     /// # Errors
     /// The line is not exactly one command, that command failed, or the cluster has ended.
     pub async fn prompt(&self, line: &str) -> Result<String, ClusterError> {
-        // The demo would answer such a line never, or twice.
+        // The demo would not answer an empty command, and would answer several lines more than once.
         if line.contains('\n') || line.split('#').next().is_none_or(|command| command.trim().is_empty()) {
             return Err(ClusterError::Refused { command: line.to_owned(), answer: "pass exactly one command".into() });
         }

@@ -1,5 +1,5 @@
-//! Transactions: optimistic ones here, single requests in `commit`, their results in `outcome`, and logs
-//! with their consumers in `log`.
+//! Transactions. This module has optimistic transactions; `commit` has transactions of a single request, `outcome`
+//! their results, and `log` the logs with their consumers.
 //!
 //! A [`Transaction`] reads each key at `linearizable`, and buffers its writes. The commit checks that no key it read
 //! has changed. Only that proves the reads consistent, so the check also runs before the caller's error is returned.
@@ -62,7 +62,7 @@ impl Transaction {
     /// Reads a key as it was before this transaction, with all its siblings.
     ///
     /// # Errors
-    /// It could not be read.
+    /// The key could not be read.
     pub async fn read(&mut self, key: impl AsRef<[u8]>) -> Result<&Read, TransactionError> {
         let name = self.commit.name(key);
         if !self.read.contains_key(&name) {
@@ -77,7 +77,7 @@ impl Transaction {
     /// Returns the value of a key, including the changes that this transaction has made to the key so far.
     ///
     /// # Errors
-    /// It could not be read, has siblings, or holds a collection that is too large for a value.
+    /// The key could not be read, has siblings, or holds a collection that is too large for a value.
     pub async fn get(&mut self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>, TransactionError> {
         let name = self.commit.name(key);
         if self.drafts.with(name.clone(), |draft| draft.is_edited()) == Some(true) {
@@ -105,7 +105,7 @@ impl Transaction {
     /// Returns the value of a key as a number, including this transaction's changes. A key without a value counts as 0.
     ///
     /// # Errors
-    /// As for [`Transaction::get`], or it is no number.
+    /// As for [`Transaction::get`], or the value is not a number.
     pub async fn number(&mut self, key: impl AsRef<[u8]>) -> Result<i64, TransactionError> {
         let Some(value) = self.get(key.as_ref()).await? else { return Ok(0) };
         number(&value).ok().ok_or_else(|| no_number(key.as_ref()))
@@ -123,11 +123,12 @@ impl Transaction {
         })
     }
 
-    /// Claims the caller's own name for this transaction, such as an order number. False if a transaction with that
-    /// name was committed in the last 24 hours: then change nothing. See [`Commit::idempotency_key`].
+    /// Claims an idempotency key for this transaction: the caller's own name for it, such as an order number. Returns
+    /// false if a transaction with that name was committed in the last 24 hours; the caller should then change nothing.
+    /// See [`Commit::idempotency_key`].
     ///
     /// # Errors
-    /// The name is empty, or its receipt could not be read.
+    /// The idempotency key is empty, or its receipt could not be read.
     pub async fn claim(&mut self, idempotency_key: impl AsRef<[u8]>) -> Result<bool, TransactionError> {
         let receipt = receipt_key(idempotency_key.as_ref());
         if receipt == RECEIPT_PREFIX {
@@ -278,7 +279,7 @@ fn no_number(key: &[u8]) -> TransactionError {
     TransactionError::Inapplicable { key: Bytes::copy_from_slice(key), why: Inapplicable::NotANumber }
 }
 
-/// The tries of one transaction.
+/// The retry state of one transaction, across its attempts.
 pub(crate) struct Tries<'a> {
     bucket: &'a Bucket,
     budget: Budget,
@@ -307,8 +308,8 @@ impl<'a> Tries<'a> {
         }
     }
 
-    /// Ends a try, which commits if its function has succeeded. After a conflict it backs off, and asks for another
-    /// try.
+    /// Ends an attempt, and commits it if the transaction's function has succeeded. After a conflict, backs off and
+    /// asks for another attempt.
     pub(crate) async fn end(
         &mut self,
         transaction: Transaction,

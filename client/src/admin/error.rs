@@ -56,7 +56,7 @@ pub enum BucketProblem {
     /// The cluster cannot have such a bucket, as with five replicas on three nodes.
     #[error("{refusal}")]
     Refused {
-        /// Why not.
+        /// Why the cluster refused the bucket.
         refusal: LayoutRefusal,
     },
     /// The user lacks the right `admin:BUCKET`, or the login has ended.

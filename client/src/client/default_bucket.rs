@@ -39,7 +39,7 @@ impl Client {
         Self { settings: self.default_bucket().fence(fence).settings, ..self.clone() }
     }
 
-    /// A client whose operations and buckets have this node as their only one. See [`Bucket::via`].
+    /// Returns a client whose operations and buckets use only this node. See [`Bucket::via`].
     #[must_use]
     pub fn via(&self, node: NodeId) -> Self {
         Self { settings: self.default_bucket().via(node).settings, ..self.clone() }
@@ -143,7 +143,7 @@ impl Client {
     /// Reads, decides and writes as one transaction, see [`Bucket::transaction`].
     ///
     /// # Errors
-    /// As there.
+    /// The same errors as `Bucket::transaction`.
     pub async fn transaction<T, E: From<TransactionError>>(
         &self,
         decide: impl AsyncFnMut(&mut Transaction) -> Result<T, E>,
@@ -239,7 +239,7 @@ impl Client {
     /// Pins a key of the bucket `default`, and returns the key's token. See [`Bucket::pin`].
     ///
     /// # Errors
-    /// As there.
+    /// The same errors as `Bucket::pin`.
     pub async fn pin(&self, key: impl AsRef<[u8]>) -> Result<Token, Error> {
         self.default_bucket().pin(key).await
     }
@@ -247,7 +247,7 @@ impl Client {
     /// Returns the token of a key of the bucket `default`. See [`Bucket::token`].
     ///
     /// # Errors
-    /// As there.
+    /// The same errors as `Bucket::token`.
     pub async fn token(&self, key: impl AsRef<[u8]>) -> Result<Token, Error> {
         self.default_bucket().token(key).await
     }
@@ -255,7 +255,7 @@ impl Client {
     /// Runs `decide` as a transaction in the bucket `default`. See [`Bucket::transact`].
     ///
     /// # Errors
-    /// As there.
+    /// The same errors as `Bucket::transact`.
     pub async fn transact<T, E: From<TransactionError>>(
         &self,
         decide: impl AsyncFnOnce(&mut Transaction) -> Result<T, E> + Clone,

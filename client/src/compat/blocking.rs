@@ -1,4 +1,5 @@
-//! The client without async of the first release, 24db7df. Each type wraps the async one of its name, and [`Wait`]s.
+//! The blocking client of the first release, 24db7df. Each type wraps the async type of the same name, and [`Wait`]s
+//! for its operations.
 //!
 //! ```no_run
 //! # fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -39,7 +40,7 @@ use crate::kv::write::{Write, Written};
 use crate::session::Session;
 use crate::types::typed::{TypedError, TypedRead, Updated};
 
-/// A client was not made.
+/// Why a blocking client could not be created.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
@@ -145,7 +146,7 @@ impl Client {
     /// Asks one node for its status. The blocking form of [`crate::Client::status_of`].
     ///
     /// # Errors
-    /// As there.
+    /// The same errors as the async `Client::status_of`.
     pub fn status_of(&self, node: NodeId) -> Result<Status, Error> {
         self.client.status_of(node).wait()
     }
@@ -153,7 +154,7 @@ impl Client {
     /// Asks one node for its metrics. The blocking form of [`crate::Client::metrics_of`].
     ///
     /// # Errors
-    /// As there.
+    /// The same errors as the async `Client::metrics_of`.
     pub fn metrics_of(&self, node: NodeId) -> Result<String, Error> {
         self.client.metrics_of(node).wait()
     }
@@ -229,7 +230,7 @@ impl Bucket {
         JsonBucket { bucket: typed(self.bucket.json()) }
     }
 
-    /// Lists keys as `keys` says.
+    /// Lists the bucket's keys. The closure `keys` sets the options of the scan.
     pub fn keys(&self, keys: impl FnOnce(Keys) -> Keys) -> Iter<Bytes> {
         Iter { items: keys(self.bucket.keys()).stream() }
     }
@@ -364,7 +365,7 @@ impl<T: Serialize + DeserializeOwned> JsonBucket<T> {
     /// Reads and decodes a key's value. The blocking form of [`crate::JsonBucket::get`].
     ///
     /// # Errors
-    /// As there.
+    /// The same errors as the async `JsonBucket::get`.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<T>, TypedError> {
         self.bucket.get(key).wait()
     }
@@ -372,7 +373,7 @@ impl<T: Serialize + DeserializeOwned> JsonBucket<T> {
     /// Reads a key and decodes its siblings. The blocking form of [`crate::JsonBucket::read`].
     ///
     /// # Errors
-    /// As there.
+    /// The same errors as the async `JsonBucket::read`.
     pub fn read(&self, key: impl AsRef<[u8]>) -> Result<TypedRead<T>, TypedError> {
         self.bucket.read(key).wait()
     }
@@ -380,7 +381,7 @@ impl<T: Serialize + DeserializeOwned> JsonBucket<T> {
     /// Writes a value as JSON. The blocking form of [`crate::JsonBucket::put`].
     ///
     /// # Errors
-    /// As there.
+    /// The same errors as the async `JsonBucket::put`.
     pub fn put(&self, key: impl AsRef<[u8]>, value: &T, context: Option<&Context>) -> Result<Written, TypedError> {
         self.bucket.put(key, value, context).wait()
     }
@@ -388,7 +389,7 @@ impl<T: Serialize + DeserializeOwned> JsonBucket<T> {
     /// Runs a compare-and-set with a JSON value. The blocking form of [`crate::JsonBucket::cas`].
     ///
     /// # Errors
-    /// As there.
+    /// The same errors as the async `JsonBucket::cas`.
     pub fn cas(
         &self,
         key: impl AsRef<[u8]>,
@@ -401,7 +402,7 @@ impl<T: Serialize + DeserializeOwned> JsonBucket<T> {
     /// Builds the expectation that a key holds `value`, like [`crate::JsonBucket::expect_value`].
     ///
     /// # Errors
-    /// As there.
+    /// The same errors as the async `JsonBucket::expect_value`.
     pub fn expect_value(&self, value: &T) -> Result<Expect, TypedError> {
         self.bucket.expect_value(value)
     }
@@ -409,7 +410,7 @@ impl<T: Serialize + DeserializeOwned> JsonBucket<T> {
     /// Reads a key, applies `change`, and writes the result. The blocking form of [`crate::JsonBucket::update`].
     ///
     /// # Errors
-    /// As there.
+    /// The same errors as the async `JsonBucket::update`.
     pub fn update(&self, key: impl AsRef<[u8]>, change: impl FnMut(Option<T>) -> T) -> Result<Updated<T>, TypedError> {
         self.bucket.update(key, change).wait()
     }

@@ -207,7 +207,7 @@ impl Request for Writes {
         let count = self.0.len();
         self.0.iter_mut().for_each(|write| channel.adapt(&mut write.level));
         match channel.calls.write_many(call_context(left), self).await? {
-            // The client cannot match these answers to the writes.
+            // The number of answers is wrong, so the client cannot match the answers to the writes.
             Ok(answers) if answers.len() != count => Err(RpcError::Shutdown),
             answers => Ok(answers),
         }

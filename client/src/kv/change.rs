@@ -67,7 +67,7 @@ pub enum Cas<V = Bytes> {
         /// The key's new version. It can serve as a fencing token, for example of a lock.
         token: Token,
     },
-    /// Something else was there. Nothing was changed, and nothing will be.
+    /// The key was not as expected. Nothing was changed, and nothing will be.
     Conflict {
         /// The state that the key was in instead.
         current: Current<V>,
@@ -139,7 +139,7 @@ impl Expecting {
         Change { unencodable, ..self.write(body) }
     }
 
-    /// Deletes all that is there.
+    /// Deletes all values of the key.
     pub fn delete(self) -> Change<Cas> {
         self.write(Body::Tombstone)
     }
@@ -215,8 +215,8 @@ impl<T> Change<T> {
     /// once, whichever process repeats it within ten minutes: a repeat gets the first answer. The same text with
     /// another value names another change.
     ///
-    /// A key keeps only its last 256 texts for that long, and older ones for ten seconds. For a busier key, use
-    /// [`Commit::idempotency_key`](crate::Commit::idempotency_key).
+    /// A key keeps only its last 256 idempotency keys for ten minutes, and older ones for ten seconds. For a busier
+    /// key, use [`Commit::idempotency_key`](crate::Commit::idempotency_key).
     pub fn idempotency_key(mut self, text: impl AsRef<[u8]>) -> Self {
         self.target.idempotency_key = Some(Bytes::copy_from_slice(text.as_ref()));
         self
@@ -227,7 +227,7 @@ impl<T> Change<T> {
         InFull { change: self }
     }
 
-    /// The change, in the form that takes its time to live.
+    /// Returns the change in the form that can carry its time to live.
     fn expiring(&self) -> Result<paxos::Change, Error> {
         let expiring = match self.change.clone() {
             change if self.ttl.is_none() || self.verb == Verb::Expire => Some(change),

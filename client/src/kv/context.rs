@@ -30,7 +30,7 @@ pub enum ContextTextError {
     /// The text after the prefix is not base64url.
     #[error("the context is damaged")]
     Damaged {
-        /// Where and how.
+        /// Where and how the text is damaged.
         source: base64::DecodeError,
     },
     /// The text ends right after the prefix.
@@ -44,7 +44,7 @@ impl Context {
         &self.0
     }
 
-    /// Appends its text.
+    /// Appends the context's text form to `text`.
     pub fn write_to(&self, text: &mut String) {
         text.push_str(PREFIX);
         URL_SAFE_NO_PAD.encode_string(self.0.as_bytes(), text);
@@ -78,7 +78,7 @@ impl FromStr for Context {
     }
 }
 
-/// Bytes as unpadded base64url.
+/// Encodes bytes as unpadded base64url.
 pub(crate) fn to_text(bytes: &[u8]) -> String {
     URL_SAFE_NO_PAD.encode(bytes)
 }

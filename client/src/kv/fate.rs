@@ -62,7 +62,7 @@ impl Error {
     /// operation.
     ///
     /// # Errors
-    /// Too few replicas have answered. Settle it again later.
+    /// Too few replicas have answered. Settle the operation again later.
     pub async fn settle(&self, through: &Bucket) -> Result<Fate, Self> {
         let operation = self.operation();
         let Some(op) = self.op().filter(|_| self.outcome() == Outcome::Unknown) else {
@@ -89,7 +89,7 @@ impl TransactionError {
     /// [`Error::settle`].
     ///
     /// # Errors
-    /// Too few replicas have answered. Settle it again later.
+    /// Too few replicas have answered. Settle the transaction again later.
     pub async fn settle(&self, through: &Bucket) -> Result<Fate, Error> {
         let Self::Failed { error, .. } = self else { return Ok(Fate::NotApplied(NotAppliedWhy::Settled)) };
         error.settle(through).await

@@ -1,4 +1,4 @@
-//! Change feed: pages of the keys that have changed, each with the cursor behind it.
+//! Change feed: pages of the keys that have changed, each with the cursor for the next page.
 //!
 //! Any node builds a page, and keeps nothing of the consumer. A consumer that is up to date waits as a
 //! [watch](crate::Watch::changes) does.
@@ -29,7 +29,8 @@ use crate::operation::operation;
 use crate::session::detached;
 use crate::{Bucket, Items, Read};
 
-/// A consumer that hears of no change asks so often. That brings its cursor the positions at other replicas.
+/// How often a consumer asks for a page while no change is reported. Each page updates the cursor's positions at other
+/// replicas.
 const IDLE_PAUSE: Duration = Duration::from_secs(2);
 
 /// The shortest time between two requests of a consumer that is up to date, so that steady writes share pages.
@@ -71,7 +72,7 @@ pub struct Feed {
 pub struct FeedPage {
     /// The events. There may be none, and the cursor still moves.
     pub events: Vec<FeedEvent>,
-    /// Where to go on.
+    /// The cursor from which the next page continues.
     pub cursor: Cursor,
     /// The consumer now has every write that was acknowledged at `quorum` or above before this page was asked for.
     pub is_up_to_date: bool,
@@ -79,7 +80,7 @@ pub struct FeedPage {
     /// before the page was requested. `None` until the consumer has been up to date in every partition, and until an
     /// upgrade of the cluster is finalised.
     pub behind: Option<Duration>,
-    /// Why some partition has not gone on. Later pages try it again.
+    /// Why some partition has made no progress. Later pages retry that partition.
     pub stalled: Option<Error>,
 }
 
@@ -94,7 +95,7 @@ pub enum FeedEvent {
     /// The feed has listed all keys of the partition. Drop the partition's keys that were not reported since its last
     /// reset.
     Listed(PartitionId),
-    /// The siblings of this key are too large for any read. It comes again once a write replaces them.
+    /// The siblings of this key are too large for any read. The feed reports the key again once a write replaces them.
     TooLarge(PartitionId, Bytes),
 }
 
@@ -123,8 +124,8 @@ impl Feed {
         Self { from_now: true, ..self }
     }
 
-    /// Yields an error once some partition has stalled for five seconds. It is [retryable](Error::is_retryable), and
-    /// the stream goes on.
+    /// Makes the stream yield an error once some partition has stalled for five seconds. The error is
+    /// [retryable](Error::is_retryable), and the stream continues.
     pub fn report_outages(self) -> Self {
         Self { reports_outages: true, ..self }
     }
@@ -170,7 +171,8 @@ impl Feed {
                 Progress { partitions: partitions.map(PartitionProgress::new).collect(), ..Progress::default() }
             }
         };
-        // A different one each time, so that a node that is cut off from some partitions does not hold them up.
+        // Route by a random partition each time, so that a node that is cut off from some partitions does not hold them
+        // up.
         let near = progress.partitions.get(rand::random_range(0..progress.partitions.len().max(1)));
         let near =
             near.map(|it| it.partition).filter(|it| usize::from(it.0) < source.partitions).unwrap_or(PartitionId(0));
@@ -267,7 +269,7 @@ impl Consumer {
             sleep(IDLE_PAUSE).await;
         }
         sleep_until(self.due).await;
-        // The page covers what the other replicas have told by now.
+        // The next page covers the changes that the other replicas have reported so far.
         for _ in self.feed.bucket.inner.members().iter().filter(|_| self.is_up_to_date) {
             self.changes.next().now_or_never();
         }
@@ -313,7 +315,7 @@ impl Request for NextPage {
     }
 
     async fn call(self, channel: &Channel, left: Duration) -> CallResult<Self::Reply> {
-        // A cluster with such a node has no feeds.
+        // A cluster with a node below version 20 has no feeds.
         if channel.version < ProtocolVersion::V20 {
             Ok(Ok(None))
         } else if channel.version < ProtocolVersion::V21 {

@@ -45,7 +45,7 @@ impl Get {
         self
     }
 
-    /// Among which replicas `quorum` needs its majority.
+    /// Sets the scope: the replicas among which `quorum` needs its majority.
     pub fn scope(mut self, scope: Scope) -> Self {
         self.target.settings.set_scope(scope);
         self
@@ -172,8 +172,9 @@ impl Read {
         }
     }
 
-    /// A new value that keeps the expiry and the media type of what was read, for
-    /// [`Bucket::write`](crate::Bucket::write). Among siblings the latest expiry holds, and none over all.
+    /// Returns a new value that keeps the expiry and the media type of the value that was read, for
+    /// [`Bucket::write`](crate::Bucket::write). Among siblings the latest expiry wins. If any sibling has no expiry,
+    /// the new value has none.
     pub fn replacement(&self, value: impl IntoBytes) -> Body {
         let expiries: Option<Vec<u64>> = self.siblings.iter().map(|sibling| Some(sibling.expiry?.at_ms)).collect();
         let is_plain = |sibling: &&Sibling| {
@@ -219,8 +220,8 @@ impl Read {
         self.token
     }
 
-    /// About how many changes of the key this read has seen and its session had not. More than one: there were states
-    /// in between.
+    /// Returns about how many changes of the key this read has seen that its session had not seen. A number above one
+    /// means that the session missed states in between.
     pub fn unseen(&self) -> u64 {
         self.unseen
     }
@@ -259,7 +260,7 @@ pub struct Conflict {
 }
 
 impl Conflict {
-    /// The key.
+    /// Returns the key that has conflicting values.
     pub fn key(&self) -> &Bytes {
         &self.key
     }

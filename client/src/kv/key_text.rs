@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// Most characters shown of a key. A longer key is cut, and its length is added.
+/// The maximum number of characters shown of a key. A longer key is cut, and its length is added.
 const TEXT_CHARS_MAX: usize = 48;
 const BYTES_SHOWN_MAX: usize = 16;
 

@@ -1,4 +1,4 @@
-//! Local writes: a gateway's put goes straight to the node in its process.
+//! Local writes: a gateway's put goes straight to the node in the same process.
 //!
 //! The local node answers by the deadline, so the first attempt needs no routing and no timers. If that attempt fails,
 //! the usual [driver](drive) takes over as if the driver had sent the attempt itself.

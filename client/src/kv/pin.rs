@@ -1,7 +1,8 @@
 //! Pinning: a version for an absent key.
 //!
 //! A key without a Paxos register has the zero token, also after a write and a delete that were purged. Settling an
-//! unused operation id begins the register. The key is not purged while that lasts, and no later one has its tokens.
+//! unused operation id creates the register. The key is not purged while the register lasts, and no later register has
+//! the same tokens.
 
 use quorate_protocol::{Level, paxos};
 

@@ -60,7 +60,7 @@ impl Ask {
         self
     }
 
-    /// Among which replicas `quorum` needs its majority.
+    /// Sets the scope: the replicas among which `quorum` needs its majority.
     pub fn scope(mut self, scope: Scope) -> Self {
         self.target.settings.scope = scope;
         self
@@ -95,7 +95,7 @@ pub struct Entries {
     target: Target,
     /// The query for the next page.
     rest: Option<Query>,
-    /// The number of the pin. `target` then names its node.
+    /// The id of the pinned version of the collection. `target` then names the node that holds the pin.
     pin: Option<u64>,
     read: Option<Read>,
     renewing: Option<AbortHandle>,
@@ -106,7 +106,7 @@ impl Entries {
         Self { target, rest: Some(query), pin: None, read: None, renewing: None }
     }
 
-    /// The next page. There is at least one, and none after an error.
+    /// Returns the next page of entries. There is at least one page, and none after an error.
     pub async fn next(&mut self) -> Option<Result<Found, Error>> {
         let page = self.page(self.rest.clone()?).await;
         let rest = page.as_ref().ok().and_then(|found| found.rest);

@@ -16,7 +16,8 @@ use crate::kv::value::IntoBytes;
 /// Makes one value of at least two siblings, or gives up.
 type Resolve = dyn Fn(&[Sibling]) -> Option<Bytes> + Send + Sync;
 
-/// Makes one value of the siblings that concurrent writes have left. Give it to a client or to a bucket, once.
+/// A rule that makes one value of the siblings that concurrent writes have left. Set the resolver once, on a client or
+/// a bucket.
 ///
 /// ```no_run
 /// # async fn example(kv: quorate_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -36,8 +37,8 @@ impl Resolver {
         Self::new(|siblings| Some(siblings.last()?.value.clone()))
     }
 
-    /// Merges the values. There are at least two, oldest first. Clocks decide that order, so prefer a function that
-    /// does not depend on it, such as a union or a maximum.
+    /// Returns a resolver that merges the values with `merge`. The function gets at least two values, oldest first.
+    /// Clocks decide that order, so prefer a function that does not depend on it, such as a union or a maximum.
     pub fn merge<V: IntoBytes>(merge: impl Fn(Vec<Bytes>) -> V + Send + Sync + 'static) -> Self {
         Self::new(move |siblings| Some(merge(siblings.iter().map(|it| it.value.clone()).collect()).into_bytes()))
     }

@@ -86,8 +86,9 @@ impl Scan<Read> {
         })
     }
 
-    /// Reads undecided keys at `linearizable`, and repairs no others. At `quorum` or `all` it then finds every
-    /// acknowledged linearizable write, also in a cluster of version 18. That costs far less than `linearizable`.
+    /// Makes the scan read undecided keys at `linearizable`, and repair no other keys. At `quorum` or `all` the scan
+    /// then finds every acknowledged linearizable write, also in a cluster of version 18. This costs far less than a
+    /// scan at `linearizable`.
     pub fn finishing(mut self) -> Self {
         self.finishes = true;
         self
@@ -105,7 +106,7 @@ impl Scan<Bytes> {
     /// Counts the keys.
     ///
     /// # Errors
-    /// Some could not be read: how many there are is not known.
+    /// Some keys could not be read, so the count is unknown.
     pub async fn count(self) -> Result<u64, Error> {
         let (mut keys, mut count) = (self.stream(), 0);
         while let Some(key) = keys.next().await {
@@ -141,7 +142,7 @@ impl<T: Send + 'static> Scan<T> {
         self
     }
 
-    /// The greatest key first. To go on later, begin [`before`](Self::before) the last key.
+    /// Scans in descending order, the greatest key first. To resume later, begin [`before`](Self::before) the last key.
     pub fn reverse(mut self) -> Self {
         self.range.end.order = Order::Descending;
         self
@@ -171,7 +172,7 @@ impl<T: Send + 'static> Scan<T> {
         self
     }
 
-    /// Among which replicas `quorum` needs its majority.
+    /// Sets the scope: the replicas among which `quorum` needs its majority.
     pub fn scope(mut self, scope: Scope) -> Self {
         self.bucket.settings.set_scope(scope);
         self
@@ -189,7 +190,7 @@ impl<T: Send + 'static> Scan<T> {
         self
     }
 
-    /// Begins to scan when polled.
+    /// Returns the scan as a stream, which begins to scan when it is polled.
     pub fn stream(self) -> Items<T> {
         Items::new(self.pages().flat_map(stream::iter).boxed())
     }

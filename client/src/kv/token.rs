@@ -28,7 +28,7 @@ use quorate_ring::{NodeId, RingEpoch};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Token(paxos::Token);
 
-/// The text is no token. Nothing was sent.
+/// The text is not a valid token. Nothing was sent.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{text:?} is no token; a token is five numbers with dots between them, as in 1.7.2.3.12, and comes from a \

@@ -35,7 +35,7 @@ use bytes::{Bytes, BytesMut};
     note = "values are bytes: send a fraction as text, with `.to_string()`, and anything else by `Bucket::json`"
 )]
 pub trait IntoBytes {
-    /// The bytes.
+    /// Converts the value into the bytes to store.
     fn into_bytes(self) -> Bytes;
 }
 

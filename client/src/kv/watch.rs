@@ -119,14 +119,14 @@ impl Watch {
         self
     }
 
-    /// Among which replicas `quorum` needs its majority.
+    /// Sets the scope: the replicas among which `quorum` needs its majority.
     pub fn scope(mut self, scope: Scope) -> Self {
         self.bucket.settings.set_scope(scope);
         self
     }
 
-    /// Resumes an earlier watch: reports only what this session has not seen, and records each reported state in it.
-    /// Use the session for nothing else. If it is full, the watch ends.
+    /// Resumes an earlier watch: reports only what this session has not seen, and records each reported state in the
+    /// session. Use the session for nothing else. If the session is full, the watch ends.
     pub fn session(mut self, session: &Session) -> Self {
         self.session = Some(session.clone());
         self
@@ -233,7 +233,7 @@ enum Event {
     Read(Bytes, u32, Result<Read, Error>),
     /// The next key of a list, or its end.
     Found(Items<Read>, Option<Result<Read, Error>>),
-    /// Retry the read of a key. The number counts the reads in a row in which it seemed lost.
+    /// Retry the read of a key. The number counts the consecutive reads in which the key seemed lost.
     Again(Bytes, u32),
     ListAgain,
 }
@@ -309,7 +309,7 @@ impl RunningWatch {
         }
     }
 
-    /// Reads a key. `tries` counts the reads in a row in which it seemed lost.
+    /// Reads a key. `tries` counts the consecutive reads in which the key seemed lost.
     fn read(&self, key: Bytes, tries: u32) -> BoxFuture<'static, Event> {
         let get = self.watch.bucket.read_without_bound(&key).session(&self.session);
         let (reads, host) = (Arc::clone(&self.reads), self.watch.host.clone());
@@ -380,7 +380,8 @@ impl RunningWatch {
         Ok(())
     }
 
-    /// The read of a key, or of the list, will be tried again. Returns the error if the caller is to hear of it.
+    /// Records a failed read of a key, or of the key list, which will be retried. Returns the error if the caller must
+    /// be told of it.
     fn has_failed(&mut self, key: Option<Bytes>, error: Error) -> Result<(), Error> {
         if self.outages.begins(key, &error) {
             if self.watch.reports_outages {

@@ -81,7 +81,7 @@ impl Write {
         self
     }
 
-    /// Among which replicas `quorum` needs its majority.
+    /// Sets the scope: the replicas among which `quorum` needs its majority.
     pub fn scope(mut self, scope: Scope) -> Self {
         self.target.settings.set_scope(scope);
         self
@@ -111,21 +111,23 @@ impl Write {
         self
     }
 
-    /// Replaces what this context has seen, and nothing else. Not at `linearizable`, where a write replaces all that
-    /// was ordered before it: there, use [`crate::Bucket::cas`] with a token.
+    /// Makes the write replace the values that this context has seen, and nothing else. Do not use a context at
+    /// `linearizable`, where a write replaces all that was ordered before it: there, use [`crate::Bucket::cas`] with a
+    /// token.
     pub fn context(mut self, context: &Context) -> Self {
         self.context = WriteContext::Seen(context.sealed().clone());
         self
     }
 
-    /// Replaces nothing: every other value stays as a sibling. The raw behaviour of Dynamo, up to the bucket's limit.
+    /// Makes the write replace nothing: every other value stays as a sibling, up to the bucket's limit. This is the raw
+    /// behaviour of Dynamo.
     pub fn concurrent(mut self) -> Self {
         self.context = WriteContext::Concurrent;
         self
     }
 
-    /// An eventual command on an expired collection fails with [`Inapplicable::Expired`]. Otherwise the client repeats
-    /// it at `linearizable`.
+    /// Makes an eventual command on an expired collection fail with [`Inapplicable::Expired`]. Without this option, the
+    /// client repeats the command at `linearizable`.
     pub fn unless_expired(mut self) -> Self {
         self.removes_expired = false;
         self
@@ -159,8 +161,8 @@ impl Write {
     /// with another value names another write. With a context, the write keeps its level. Without one, a level
     /// such as `all` still holds, as beside a [fence](Self::fence).
     ///
-    /// A key keeps only its last 256 texts for that long, and older ones for ten seconds. For a busier key, use
-    /// [`Commit::idempotency_key`](crate::Commit::idempotency_key).
+    /// A key keeps only its last 256 idempotency keys for ten minutes, and older ones for ten seconds. For a busier
+    /// key, use [`Commit::idempotency_key`](crate::Commit::idempotency_key).
     pub fn idempotency_key(mut self, text: impl AsRef<[u8]>) -> Self {
         self.target.idempotency_key = Some(Bytes::copy_from_slice(text.as_ref()));
         self
@@ -186,7 +188,7 @@ impl Write {
         }
     }
 
-    /// Refuses what the write cannot apply.
+    /// Refuses the options that the write cannot apply.
     fn check_options(&self) -> Result<(), Error> {
         if let Some(problem) = self.unencodable.clone() {
             return Err(Error::Json { operation: self.target.operation(self.verb, None, None), problem });
@@ -356,7 +358,7 @@ impl Written {
         self.token
     }
 
-    /// The result of its [`Command`].
+    /// Returns the result of the write's [`Command`].
     pub fn result(&self) -> Option<&Bytes> {
         self.result.as_ref()
     }

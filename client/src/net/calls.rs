@@ -14,7 +14,7 @@ use tarpc::context::Context;
 
 use crate::net::link::call_context;
 
-/// Where calls go.
+/// The transport of calls: a connection to a remote node, or the node in this process.
 #[derive(Clone, Debug)]
 pub(crate) enum Calls {
     Remote(Channel<KeyValueRequest, KeyValueResponse>, ProtocolVersion),

@@ -20,7 +20,7 @@ const INERTIA: u64 = 8;
 /// The client's record of one node's latency and failures.
 #[derive(Debug, Default)]
 pub(crate) struct Health {
-    /// Moving average; zero while unknown.
+    /// The moving average of the node's latency; zero while unknown.
     latency_micros: AtomicU64,
     /// The node is silent or unreachable. Its next answer clears this.
     suspected: AtomicBool,

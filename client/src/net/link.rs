@@ -38,8 +38,8 @@ use crate::net::health::Health;
 use crate::net::topology::LinkSettings;
 use crate::operation::clock::{Clock, micros};
 
-/// Requests that wait to be written to one connection, beside the [`IN_FLIGHT_MAX`] under way. Beyond, operations wait
-/// and their deadline decides.
+/// The maximum number of requests that wait to be written to one connection, beside the [`IN_FLIGHT_MAX`] in flight.
+/// Further operations wait, until their deadline at most.
 const WAITING_MAX: usize = 4096;
 
 /// How much longer tarpc waits than the operation does; the operation's own deadline decides, this only tidies up.
@@ -73,15 +73,15 @@ pub enum LinkError {
     /// The address belongs to another cluster.
     #[error("it belongs to cluster {found:?}, not {expected:?}")]
     OtherCluster {
-        /// The cluster that was meant.
+        /// The cluster that the client expected.
         expected: String,
-        /// The cluster found.
+        /// The cluster to which the node belongs.
         found: String,
     },
     /// Another node answers at the address.
     #[error("{found} answers at its address")]
     OtherNode {
-        /// The node found.
+        /// The node that answered at the address.
         found: NodeId,
     },
     /// The connection is open, but nothing comes back.
@@ -132,7 +132,8 @@ pub(crate) struct Channel {
     remote_clock: parking_lot::Mutex<RemoteClock>,
     /// Held while a task samples the node's clock.
     sampling: Mutex<()>,
-    /// A write came too late. The bound may be too loose: it lags by the time that the welcome took to arrive.
+    /// Whether a write arrived too late. The remote clock bound may be too loose: it lags by the time that the welcome
+    /// took to arrive.
     came_late: AtomicBool,
     /// Tells the long polls of a heartbeat without an answer.
     silence: OnceLock<watch::Sender<()>>,

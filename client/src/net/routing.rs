@@ -21,7 +21,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use quorate_ring::NodeId;
 use smallvec::SmallVec;
 
-/// Most candidates that are not replicas. They only forward, so a few are enough.
+/// The maximum number of candidate coordinators that are not replicas. These nodes only forward, so a few are enough.
 const OTHERS_MAX: usize = 4;
 
 /// How many times slower a node must be to be passed over.
@@ -30,7 +30,7 @@ const CLEARLY_SLOWER: u64 = 2;
 /// Routing ignores the known latencies for one operation in this many.
 const EXPLORE_ONE_IN: u64 = 64;
 
-/// How long a client with affinity keeps its favourites.
+/// How long a client with affinity keeps its preferred coordinators.
 const AFFINITY_MICROS: u64 = 10_000;
 
 /// The health of a node, as routing sees it.

@@ -61,7 +61,7 @@ pub(crate) struct Snapshot {
     pub(crate) topology: Arc<Topology>,
     pub(crate) ring: Arc<Ring>,
     pub(crate) regions: Arc<Regions>,
-    /// The client's own.
+    /// The client's own region.
     region: Option<Region>,
     pub(crate) links: BTreeMap<NodeId, Arc<Link>>,
     buckets: Vec<Arc<BucketProperties>>,
@@ -74,22 +74,22 @@ pub enum InvalidTopology {
     /// The placement of keys cannot be computed.
     #[error("its ring is impossible")]
     Placement {
-        /// Why.
+        /// Why the replicas cannot be placed.
         #[from]
         source: PlacementError,
     },
     /// A member has no address.
     #[error("it names no address of {node}")]
     NoAddress {
-        /// The member.
+        /// The member that has no address.
         node: NodeId,
     },
     /// The node that sent the topology belongs to another cluster than the client.
     #[error("it is of cluster {found:?}, not {expected:?}")]
     OtherCluster {
-        /// The cluster that was meant.
+        /// The cluster that the client expected.
         expected: String,
-        /// The cluster found.
+        /// The cluster that the topology names.
         found: String,
     },
 }
@@ -129,8 +129,8 @@ impl Snapshot {
         self.buckets.iter().find(|bucket| bucket.name.as_str() == name).cloned()
     }
 
-    /// The replicas of a partition to ask first: those in `region`, or else in the client's, or all if that has none.
-    /// Then the other nodes, replicas first.
+    /// Returns the replicas of a partition to ask first: the replicas in `region`, or else in the client's region, or
+    /// all replicas if that region has none. Also returns the other nodes, replicas first.
     pub(crate) fn placed<'a>(
         &'a self,
         bucket: &BucketProperties,

@@ -9,7 +9,8 @@ use tokio::time::Instant;
 /// deadlines from overflowing.
 pub const DEADLINE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Most time cut from the coordinator's deadline, so that its failure report arrives before the client's deadline.
+/// The maximum time cut from the coordinator's deadline, so that its failure report arrives before the client's
+/// deadline.
 const RETURN_MICROS_MAX: u64 = 25_000;
 
 /// Ticks since the client was made.

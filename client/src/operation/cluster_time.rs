@@ -23,7 +23,8 @@ impl ClusterTime {
         Self { clock, known: Mutex::default() }
     }
 
-    /// Milliseconds since 1970. `local` holds the current bounds of the node in this process.
+    /// Returns the cluster time in milliseconds since 1970. `local` holds the current time bounds of the node in this
+    /// process.
     pub(crate) fn now_ms(&self, local: Option<TimeBounds>) -> u64 {
         let mut known = self.known.lock();
         let (now, wall) = (self.clock.now(), UNIX_EPOCH.elapsed().unwrap_or_default());

@@ -58,7 +58,7 @@ pub(crate) trait Request: Clone + Send + Sync {
     /// Returns the kind of the operation, which decides when the request may be sent again.
     fn nature(&self) -> Nature;
 
-    /// The number of its first attempt.
+    /// Returns the number of the request's first attempt.
     fn first_attempt(&self) -> Attempt {
         Attempt(0)
     }
@@ -105,7 +105,7 @@ pub(crate) trait Request: Clone + Send + Sync {
         self
     }
 
-    /// The reply to a retry whose outcome only the client remembers. It has no context.
+    /// Builds the reply to a retry whose outcome only the client remembers. The reply has no context.
     fn applied_earlier(_: Token, _: Option<Bytes>, _: Receipt) -> Option<Self::Reply> {
         None
     }
@@ -406,7 +406,7 @@ impl Request for SettleRequest {
 #[derive(Clone, Debug)]
 pub(crate) struct Ended {
     pub(crate) outcome: Outcome,
-    /// The last failure from a coordinator. An earlier one stays if it says more.
+    /// The last failure from a coordinator. An earlier failure stays if it is more informative.
     pub(crate) failure: Option<(NodeId, Failure)>,
     pub(crate) unreached: Vec<Unreached>,
     /// The nodes that were sent the request and did not answer.

@@ -37,7 +37,7 @@ enum SlotEnd {
     Unknown,
     /// The write was answered, but another attempt is outstanding.
     Abandoned,
-    /// This node has answered the last of its attempts.
+    /// This node has answered the last attempt of the write.
     Confirmed(NodeId),
 }
 
@@ -63,7 +63,7 @@ impl<'a> Issued<'a> {
         Self { inner, key, op, end: SlotEnd::NotOurs }
     }
 
-    /// The write has ended so.
+    /// Records how the write has ended, which decides how its request slot ends.
     pub(crate) fn end<A>(mut self, driven: &Driven<A>) {
         if matches!(self.end, SlotEnd::Unknown) && !driven.is_unknown() {
             let answered = driven.answered_by.map_or(SlotEnd::Released, SlotEnd::Confirmed);
@@ -102,7 +102,8 @@ impl Inner {
         self.unknown_writes.lock().to_settle(key)
     }
 
-    /// Settles all such writes. The failure is that of the new write, which was not sent.
+    /// Settles all earlier writes of `key` that must be settled before a new write. An error is reported as the failure
+    /// of the new write, which was not sent.
     pub(crate) async fn settle_first(
         self: &Arc<Self>,
         key: &KeyName,
@@ -110,7 +111,7 @@ impl Inner {
         via: Option<NodeId>,
         budget: Budget,
     ) -> Result<(), Ended> {
-        // The turn only saves calls, so a thread that does not get it goes on.
+        // Taking turns only avoids duplicate calls, so a thread that does not get its turn continues anyway.
         let _turn = timeout_at(budget.end(), self.settling.turn(&bucket.1.name.as_str().into(), &key.key)).await;
         while let Some(op) = self.to_settle(key) {
             let Err(mut ended) = self.outcome(key, (op, true), bucket, via, budget).await else {

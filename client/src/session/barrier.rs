@@ -53,13 +53,14 @@ impl FromStr for Barrier {
 }
 
 impl Session {
-    /// A causal barrier: whoever reads a write that follows it then sees all that this session had written or read.
+    /// Runs a causal barrier: a client that reads a write made after the barrier then sees all that this session had
+    /// written or read.
     ///
     /// The barrier covers the session's keys of all buckets. `through` gives only the client and the deadline of each
     /// read.
     ///
     /// # Errors
-    /// A key has not reached enough replicas. The next barrier tries it again.
+    /// A key has not reached enough replicas. The next barrier retries that key.
     pub async fn publish(&self, through: &Bucket, barrier: Barrier) -> Result<(), Error> {
         let mut due = Vec::new();
         for (name, keys) in &self.memory.lock().keys {
@@ -74,7 +75,8 @@ impl Session {
     }
 
     async fn publish_key(self, bucket: Bucket, key: Bytes, seen: SealedContext, barrier: Barrier) -> Result<(), Error> {
-        // In a copy: the program has not seen what these reads find, so its next write must not replace that.
+        // Read in a copy of the session: the program has not seen the values that these reads find, so its next write
+        // must not replace them.
         let read = |level, scope| {
             let copy = Self::new();
             copy.remember(&bucket.name, &key, seen.clone(), true).expect("it is empty");

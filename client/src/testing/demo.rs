@@ -74,7 +74,8 @@ impl Demo {
     }
 }
 
-/// Does work that blocks. A runtime that shuts down would wait for `spawn_blocking`, but does not wait for this.
+/// Runs blocking work on a new thread. A runtime that shuts down would wait for `spawn_blocking`, but does not wait for
+/// this thread.
 pub(super) async fn on_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     let (sender, result) = oneshot::channel();
     thread::spawn(move || drop(sender.send(work())));

@@ -74,7 +74,7 @@ pub struct Commit {
     pub(crate) since_ms: Option<u64>,
     until_written: bool,
     bulk: Option<Arc<Bulk>>,
-    /// The receipts of its idempotency keys.
+    /// The receipt keys of the transaction's idempotency keys.
     receipts: Vec<Name>,
     unencodable: Unencodable,
 }
@@ -114,7 +114,7 @@ impl Commit {
         self
     }
 
-    /// Reads a key, see [`Committed::siblings`]. It can be neither checked nor changed then.
+    /// Reads a key, see [`Committed::siblings`]. The transaction can then neither check nor change that key.
     pub fn get(mut self, key: impl AsRef<[u8]>) -> Self {
         let name = self.name(key);
         self.has_key_clash |= !self.parts.entry(name).or_default().0.is_get();
@@ -196,7 +196,8 @@ impl Commit {
     /// Names the transaction by the caller's own text, such as an order number. It is applied once, whichever process
     /// repeats it within 24 hours: a repeat succeeds and changes nothing, see [`Committed::is_repeat`].
     ///
-    /// The transaction writes a receipt for that: the key `idempotency:TEXT`, in the bucket that it began with.
+    /// To recognise a repeat, the transaction writes a receipt: the key `idempotency:TEXT`, in the bucket that the
+    /// transaction began with.
     pub fn idempotency_key(mut self, text: impl AsRef<[u8]>) -> Self {
         let name = (Arc::clone(&self.home), receipt_key(text.as_ref()));
         let update = Some(Update::Write(Body::Value(Bytes::from_static(RECEIPT_VALUE))));
@@ -212,8 +213,8 @@ impl Commit {
         self
     }
 
-    /// Waits one more round, until the keys have the outcome. Use it if later reads are below `quorum`. Reads from
-    /// `quorum` up see a transaction in any case.
+    /// Makes the commit wait one more round, until the keys have stored the outcome. Use this option if later reads are
+    /// below `quorum`. Reads from `quorum` up see a transaction in any case.
     pub fn until_written(mut self) -> Self {
         self.until_written = true;
         self
@@ -226,7 +227,7 @@ impl Commit {
         self
     }
 
-    /// Sends the same transaction again whose outcome was unknown. It is applied once at most.
+    /// Retries the transaction `id`, whose outcome was unknown. The transaction is applied at most once.
     pub fn retry(mut self, id: TransactionId) -> Self {
         self.sent_before = Some(id);
         self
@@ -235,7 +236,7 @@ impl Commit {
     /// Returns the outcome of the transaction `id`, which must have the same keys. Resolves it if it is still open.
     ///
     /// # Errors
-    /// It had other keys, or too few replicas have answered.
+    /// The transaction `id` had other keys, or too few replicas have answered.
     pub async fn outcome(self, id: TransactionId) -> Result<Fate, Error> {
         let budget = self.bucket.inner.clock.budget(self.bucket.settings.deadline);
         let commit = self.retry(id);
@@ -246,7 +247,7 @@ impl Commit {
         sent.map(Fate::from).map_err(|ended| ended.into_error(commit.operation(Verb::Settle, None), budget))
     }
 
-    /// Keeps its keys for [`Error::settle`].
+    /// Stores the transaction's keys in the client, for [`Error::settle`].
     fn remember(&self, id: TransactionId) {
         let UnknownTransactions { all, keys } = &mut *self.bucket.inner.unknown_transactions.lock();
         all.push_back((id, self.parts.keys().cloned().collect()));
@@ -416,8 +417,9 @@ impl Commit {
         Bucket { name: Arc::clone(bucket), ..self.bucket.clone() }.query(key, Vec::new()).level(Level::Linearizable)
     }
 
-    /// The result of a transaction that a key has refused: a repeat, if a receipt is there. Its first run may have
-    /// changed what it checks, so the key that has refused need not be the receipt.
+    /// Returns the result of a transaction that a key has refused: a repeat if a receipt exists, or else `error`. The
+    /// first run may have changed the keys that the transaction checks, so the key that has refused need not be the
+    /// receipt.
     async fn refused(&self, id: TransactionId, error: TransactionError) -> Result<Committed, TransactionError> {
         for receipt in &self.receipts {
             if !self.outline(receipt).await?.read.siblings().is_empty() {
@@ -429,7 +431,7 @@ impl Commit {
 
     fn committed(&self, id: TransactionId, replies: Vec<Option<KeyReply>>) -> Committed {
         let answer = |((name, (part, expiry)), mut reply): ((&Name, &(Part, Expiry)), Option<KeyReply>)| {
-            // The last command is the expiry, and its result would pass for that of the caller's command.
+            // The last command is the expiry, whose result would be mistaken for the result of the caller's command.
             if let Some(reply) = reply.as_mut().filter(|_| *expiry != Expiry::OfUpdate && !part.commands().is_empty()) {
                 reply.result = None;
             }

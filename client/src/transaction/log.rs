@@ -33,7 +33,7 @@ const PAUSE: Duration = Duration::from_millis(5);
 /// Pause of a reader after the cluster has not answered.
 const AFTER_FAILURE: Duration = Duration::from_millis(200);
 
-/// A log.
+/// A handle to a log: a sequence of entries in one order that all readers see.
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct Log {
@@ -55,12 +55,12 @@ pub struct Entry {
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LogError {
-    /// The entries are not there.
+    /// The requested entries cannot be read from the log.
     #[error("log {}: {why}", KeyText(log))]
     Unreadable {
-        /// The log.
+        /// The name of the log.
         log: Bytes,
-        /// Why.
+        /// Why the entries cannot be read.
         why: Unreadable,
     },
     /// A key could not be read.
@@ -90,7 +90,8 @@ impl Log {
         Self { bucket, name, idempotency_key: None }
     }
 
-    /// The level at which its end is read, instead of `linearizable`. Below `quorum` the log may seem shorter.
+    /// Sets the level at which the log's end is read, instead of `linearizable`. Below `quorum` the log may seem
+    /// shorter.
     pub fn at_level(mut self, level: impl Into<ScopedLevel>) -> Self {
         self.bucket.settings.at_level(level.into());
         self
@@ -103,7 +104,7 @@ impl Log {
         self
     }
 
-    /// Among which replicas `quorum` needs its majority.
+    /// Sets the scope: the replicas among which `quorum` needs its majority.
     pub fn scope(mut self, scope: Scope) -> Self {
         self.bucket.settings.set_scope(scope);
         self
@@ -116,10 +117,10 @@ impl Log {
         self
     }
 
-    /// Adds an entry, once, and gives its position.
+    /// Appends an entry to the log, exactly once, and returns the entry's position.
     ///
     /// # Errors
-    /// As for any linearizable change.
+    /// The push failed, as any linearizable change can.
     pub async fn push(&self, entry: impl IntoBytes) -> Result<u64, Error> {
         self.push_all([entry]).await
     }
@@ -127,7 +128,7 @@ impl Log {
     /// Adds up to [`PUSH_MAX`](log::PUSH_MAX) entries in a row, all or none, and gives the position of the first.
     ///
     /// # Errors
-    /// As for any linearizable change.
+    /// The push failed, as any linearizable change can.
     pub fn push_all(
         &self,
         entries: impl IntoIterator<Item = impl IntoBytes>,
@@ -163,7 +164,7 @@ impl Log {
     /// Removes the entries before a position, and waits until their space is given back.
     ///
     /// # Errors
-    /// As for any linearizable change. It can be asked for again.
+    /// The trim failed, as any linearizable change can. The call can be repeated.
     pub async fn trim(&self, before: u64) -> Result<(), Error> {
         self.refuse_idempotency_key(Verb::Trim)?;
         let trim = |before| Change::of_log(self.bucket.target_of(self.name.clone()), LogChange::Trim(before));
@@ -198,7 +199,8 @@ impl Log {
         Follow { log: self.clone(), next: from, entries: VecDeque::new(), changes: None, reports_outages: false }
     }
 
-    /// The consumer of this name. Its position is the key `<log>/consumer/<name>`, and begins at 0.
+    /// Returns the log's consumer with this name. The consumer's position is stored in the key `<log>/consumer/<name>`,
+    /// and begins at 0.
     pub fn consumer(&self, name: impl AsRef<[u8]>) -> Consumer {
         let key = [&self.name[..], b"/consumer/", name.as_ref()].concat().into();
         Consumer { log: self.clone(), key, batch: 1 }
@@ -232,14 +234,14 @@ pub struct Follow {
 }
 
 impl Follow {
-    /// [`next`](Self::next) fails once the log could not be read for five seconds. Such an error is
-    /// [transient](LogError::is_transient), and the next call goes on.
+    /// Makes [`next`](Self::next) fail once the log could not be read for five seconds. The error is
+    /// [transient](LogError::is_transient), and the next call continues.
     pub fn report_outages(mut self) -> Self {
         self.reports_outages = true;
         self
     }
 
-    /// The next entry. It waits for one, and for a cluster that does not answer.
+    /// Returns the next entry. Waits until there is one, and keeps waiting while the cluster does not answer.
     ///
     /// # Errors
     /// The entry is trimmed, or the key is no log.

@@ -116,15 +116,15 @@ pub enum TransactionError {
     /// A check did not hold, or a key has changed since it was read.
     #[error("{} is not as the transaction expects it. not applied", KeyText(key))]
     Conflict {
-        /// The key.
+        /// The key that was not as expected.
         key: Bytes,
     },
     /// A function does not apply to what a key holds.
     #[error("{}: {why}. not applied", KeyText(key))]
     Inapplicable {
-        /// The key.
+        /// The key to which the function does not apply.
         key: Bytes,
-        /// Why.
+        /// Why the function does not apply.
         why: Inapplicable,
     },
     /// A competing operation on the same keys aborted the transaction.

@@ -1,4 +1,4 @@
-//! The updates of a transaction: a key gets one, so the client combines what a program does to the same key.
+//! The updates of a transaction. Each key gets one update, so the client combines a program's changes of the same key.
 
 use std::time::Duration;
 
@@ -47,7 +47,7 @@ pub(super) fn combined(earlier: Update, later: Update) -> Option<Update> {
     })
 }
 
-/// Does not copy `head`: many steps on one key would take quadratic time.
+/// Appends `tail` to `head` without copying `head`: with a copy, many steps on one key would take quadratic time.
 fn joined<T>(mut head: Vec<T>, tail: Vec<T>) -> Vec<T> {
     head.extend(tail);
     head

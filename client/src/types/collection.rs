@@ -1,9 +1,9 @@
 //! Collections (CRDTs): hashes, sets, sorted sets and lists.
 //!
 //! **Promise.** A change is linearizable, as on one server, unless the program names a weaker level or the bucket's own
-//! is weak or local. Then concurrent changes merge and leave no siblings, and a change returns what its coordinator
-//! knew. There the client does not retry a removal, a push or an increment that may have been applied: it reports the
-//! outcome as unknown.
+//! level is weak or local. At those levels concurrent changes merge and leave no siblings, and a change returns what
+//! its coordinator knew. The client then does not retry a removal, a push or an increment that may have been applied:
+//! it reports the outcome as unknown.
 //!
 //! The cost of a read depends on the entries that it returns, and a read shows one version. Iteration holds about 1 MiB
 //! at a time.
@@ -33,7 +33,7 @@ use crate::session::detached;
 /// Most entries that an iteration by name asks for at a time.
 const PAGE_ENTRIES: u64 = 4_096;
 
-/// Fields with values. Of a field that was set on two sides of a partition, the newer value is shown.
+/// A hash: fields with values. If a field was set on both sides of a network partition, the newer value is shown.
 ///
 /// ```no_run
 /// # async fn example(kv: quorate_client::Client) -> Result<(), quorate_client::Error> {
@@ -46,7 +46,7 @@ const PAGE_ENTRIES: u64 = 4_096;
 #[derive(Clone, Debug)]
 pub struct Hash(pub(crate) Target);
 
-/// Members. An add wins over a removal that had not seen it.
+/// A set of members. An add wins over a removal that had not seen the add.
 #[derive(Clone, Debug)]
 pub struct Set(pub(crate) Target);
 
@@ -55,7 +55,7 @@ pub struct Set(pub(crate) Target);
 #[derive(Clone, Debug)]
 pub struct SortedSet(pub(crate) Target);
 
-/// Values in an order. What two sides of a partition have pushed is in the same order everywhere.
+/// A list of values. Values that were pushed on two sides of a network partition have the same order on every replica.
 #[derive(Clone, Debug)]
 pub struct List(pub(crate) Target);
 
@@ -77,7 +77,7 @@ macro_rules! collections {
                 self
             }
 
-            /// Among which replicas `quorum` needs its majority.
+            /// Sets the scope: the replicas among which `quorum` needs its majority.
             #[must_use]
             pub fn scope(mut self, scope: Scope) -> Self {
                 self.0.settings.set_scope(scope);
@@ -111,7 +111,7 @@ macro_rules! collections {
 collections!(Hash, Set, SortedSet, List);
 
 impl Hash {
-    /// Sets a field. Gives whether it is new.
+    /// Sets a field. Returns whether the field is new.
     pub async fn set(&self, field: impl IntoBytes, value: impl IntoBytes) -> Result<bool, Error> {
         Ok(self.set_many([(field, value)]).await? > 0)
     }
@@ -137,7 +137,7 @@ impl Hash {
         self.0.count(Command::Add(Counter::Field(field.into_bytes()), by)).await
     }
 
-    /// Removes a field. Gives whether it was there.
+    /// Removes a field. Returns whether the field existed.
     pub async fn remove(&self, field: impl IntoBytes) -> Result<bool, Error> {
         self.0.remove(Kind::Hash, field.into_bytes()).await
     }
@@ -160,7 +160,7 @@ impl Hash {
 }
 
 impl Set {
-    /// Adds a member. Gives whether it is new.
+    /// Adds a member. Returns whether the member is new.
     pub async fn add(&self, member: impl IntoBytes) -> Result<bool, Error> {
         Ok(self.add_many([member]).await? > 0)
     }
@@ -173,12 +173,12 @@ impl Set {
         self.0.count(Command::put(Kind::Set, members.into_iter().map(IntoBytes::into_bytes).collect()))
     }
 
-    /// Removes a member. Gives whether it was there.
+    /// Removes a member. Returns whether the member was in the set.
     pub async fn remove(&self, member: impl IntoBytes) -> Result<bool, Error> {
         self.0.remove(Kind::Set, member.into_bytes()).await
     }
 
-    /// Takes out any member. Linearizable.
+    /// Removes and returns an arbitrary member. The operation is linearizable.
     pub async fn pop(&self) -> Result<Option<Bytes>, Error> {
         Ok(self.0.pop(Kind::Set, End::Front).await?.words.pop())
     }
@@ -193,7 +193,7 @@ impl Set {
         self.0.of_one_version(Query::all(Kind::Set), single).try_collect().await
     }
 
-    /// The members in their order, as [`Hash::stream`] gives fields.
+    /// Streams the members in order, as [`Hash::stream`] streams fields.
     pub fn stream(&self) -> Items<Bytes> {
         self.0.by_name(Kind::Set, single)
     }
@@ -220,7 +220,7 @@ impl SortedSet {
         self.0.edit(Command::add_score(member.into_bytes(), by), |sum| score(sum)).await
     }
 
-    /// Removes a member. Gives whether it was there.
+    /// Removes a member. Returns whether the member was in the sorted set.
     pub async fn remove(&self, member: impl IntoBytes) -> Result<bool, Error> {
         self.0.remove(Kind::SortedSet, member.into_bytes()).await
     }
@@ -235,13 +235,15 @@ impl SortedSet {
         Ok(self.0.entry(Kind::SortedSet, member.as_ref()).await?.pop().and_then(|text| score(&text)))
     }
 
-    /// How many members stand between this one and an end. The lowest score is at the front.
+    /// Returns the rank of a member: the number of members between it and the end `from`. The lowest score is at the
+    /// front.
     pub async fn rank(&self, from: End, member: impl AsRef<[u8]>) -> Result<Option<u64>, Error> {
         let query = Query { from, ..Query::new(Kind::SortedSet, Select::Member(sought(member.as_ref()))) };
         Ok(self.0.find(query.counting()).await?.ranks.next())
     }
 
-    /// The members of these ranks, both included, the lowest score first. The last has the rank -1.
+    /// Returns the members with the ranks `first` to `last`, both included, the lowest score first. The last member has
+    /// the rank -1.
     pub async fn range(&self, first: i64, last: i64) -> Result<Vec<(Bytes, f64)>, Error> {
         self.0.of_one_version(Query::new(Kind::SortedSet, Select::Ranks(first, last)), scored).try_collect().await
     }
@@ -259,7 +261,8 @@ impl SortedSet {
         self.0.of_one_version(query, scored).try_collect().await
     }
 
-    /// The members with their scores, as [`Hash::stream`] gives fields: by name, so a new score does not move one.
+    /// Streams the members with their scores, as [`Hash::stream`] streams fields. The order is by name, so a new score
+    /// does not move a member.
     pub fn stream(&self) -> Items<(Bytes, f64)> {
         self.0.by_name(Kind::SortedSet, scored)
     }
@@ -291,12 +294,12 @@ impl List {
         self.0.edit(Command::Set(index, value.into_bytes()), |_| Some(())).await
     }
 
-    /// Keeps only what [`List::range`] gives.
+    /// Trims the list to the values that [`List::range`] returns for the same indexes.
     pub async fn trim(&self, first: i64, last: i64) -> Result<(), Error> {
         self.0.edit(Command::Trim(first, last), |_| Some(())).await
     }
 
-    /// The values at these indexes, both included. The last has the index -1.
+    /// Returns the values at the indexes `first` to `last`, both included. The last value has the index -1.
     pub async fn range(&self, first: i64, last: i64) -> Result<Vec<Bytes>, Error> {
         self.0.of_one_version(Query::new(Kind::List, Select::Ranks(first, last)), single).try_collect().await
     }
@@ -391,7 +394,8 @@ fn items<T: Send + 'static>(
     Items::new(pages.map_ok(move |page| stream::iter(of_page(page)).map(Ok)).try_flatten().boxed())
 }
 
-/// A name to look up. One that no entry can have is cut, so that it fits into a request and is still too long.
+/// Copies a name for a look-up. A name that is too long for any entry is cut, so that it fits into a request and is
+/// still too long.
 fn sought(name: &[u8]) -> Bytes {
     Bytes::copy_from_slice(&name[..name.len().min(2 * VALUE_BYTES_MAX)])
 }

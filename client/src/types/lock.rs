@@ -77,7 +77,7 @@ pub struct Lock {
     _alive: Option<mpsc::Sender<Infallible>>,
 }
 
-/// A lock was not taken.
+/// Why a lock was not acquired.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LockError {
@@ -88,15 +88,15 @@ pub enum LockError {
     /// Another holder still has the lock.
     #[error("{} is held by {}", KeyText(name), KeyText(holder))]
     Taken {
-        /// The lock.
+        /// The name of the lock.
         name: Bytes,
         /// The holder's name, see [`Lock::holder`].
         holder: Bytes,
     },
-    /// The key holds data.
+    /// The key holds ordinary data, not a lock.
     #[error("{} is no lock: its value does not expire; choose another name, or delete the key", KeyText(name))]
     NoLock {
-        /// The key.
+        /// The key that holds the data.
         name: Bytes,
     },
 }
@@ -130,7 +130,7 @@ impl Lock {
         self
     }
 
-    /// Gives up after this time. Without it, waits until the lock is free.
+    /// Sets how long to wait for the lock before giving up. By default, the call waits until the lock is free.
     pub fn wait_at_most(mut self, wait: Duration) -> Self {
         self.wait = Some(wait);
         self
@@ -330,13 +330,13 @@ impl Lease {
         &self.name
     }
 
-    /// The fencing token: greater than that of each earlier holder. For [`crate::Write::fence`], and for other systems
-    /// that remember the greatest one.
+    /// Returns the fencing token, which is greater than the token of each earlier holder. Pass it to
+    /// [`crate::Write::fence`], or to other systems that remember the greatest token.
     pub fn token(&self) -> Token {
         self.token
     }
 
-    /// How long the lock is surely held by this program's clock. Zero once it is lost.
+    /// Returns how much longer the lock is certainly held, by this program's clock. Zero once the lock is lost.
     pub fn left(&self) -> Duration {
         self.until.borrow().saturating_duration_since(Instant::now())
     }
@@ -449,7 +449,8 @@ struct Release {
     name: Bytes,
     /// The token of the lock's key, as far as its holder knows.
     version: Token,
-    /// A delete that may have been applied. Only its own answer tells whether the key is still this holder's.
+    /// The id of a delete that may have been applied. Only the answer to that delete tells whether the key is still
+    /// this holder's.
     sent: Option<OpId>,
     /// The time until which only this holder's renewal can have changed the key.
     held_until: Option<Instant>,

@@ -90,7 +90,7 @@ pub enum TypedError {
     /// An update at `linearizable` lost to other updates, or waited for them, until its deadline. Nothing was written.
     #[error("others were updating {} until the deadline; nothing was written, after {tries} tries", KeyText(key))]
     Overtaken {
-        /// The key.
+        /// The key that was not updated.
         key: Bytes,
         /// How often the update was tried.
         tries: u32,
@@ -98,17 +98,17 @@ pub enum TypedError {
     /// A stored value is not JSON of the type. Nothing was written.
     #[error("the value of {} is not of the expected type", KeyText(key))]
     Decode {
-        /// The key.
+        /// The key whose value could not be decoded.
         key: Bytes,
-        /// Where and why.
+        /// Where and why the decoding failed.
         source: serde_json::Error,
     },
     /// The value cannot be written as JSON. Nothing was written.
     #[error("the new value of {} cannot be written as JSON", KeyText(key))]
     Encode {
-        /// The key.
+        /// The key whose value could not be encoded.
         key: Bytes,
-        /// Why.
+        /// Why the encoding failed.
         source: serde_json::Error,
     },
 }
@@ -130,7 +130,7 @@ impl TypedError {
 pub struct TypedRead<T> {
     /// The value, merged if there were several; none if the key is absent or deleted.
     pub value: Option<T>,
-    /// How many values there were.
+    /// The number of siblings that the read found.
     pub siblings: usize,
     /// The context of the read, for the write that replaces the value.
     pub context: Context,
@@ -152,7 +152,7 @@ impl<T> JsonBucket<T> {
         Self { bucket, resolver: None, ttl: None, values: PhantomData }
     }
 
-    /// Every value that is written through this one expires after this time. Each write sets the expiry anew.
+    /// Makes every value that is written through this handle expire after `ttl`. Each write sets the expiry anew.
     #[must_use]
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = Some(ttl);
@@ -208,7 +208,7 @@ impl<T: Serialize + DeserializeOwned> JsonBucket<T> {
     /// seen; without one, it replaces the earlier values.
     ///
     /// # Errors
-    /// [`TypedError`]; ask its outcome.
+    /// [`TypedError`] if the write failed. The error's outcome says whether the write may have been applied.
     pub async fn put(
         &self,
         key: impl AsRef<[u8]>,
@@ -222,7 +222,8 @@ impl<T: Serialize + DeserializeOwned> JsonBucket<T> {
     /// Sets a value, or deletes the key, if the key is in the expected state.
     ///
     /// # Errors
-    /// [`TypedError`]; ask its outcome. A conflict is an error only if the value found is of another type.
+    /// [`TypedError`] if the operation failed. The error's outcome says whether it may have been applied. A conflict is
+    /// an error only if the value found is of another type.
     pub async fn cas(
         &self,
         key: impl AsRef<[u8]>,
@@ -246,13 +247,14 @@ impl<T: Serialize + DeserializeOwned> JsonBucket<T> {
     /// program encodes it.
     ///
     /// # Errors
-    /// [`TypedError::Encode`].
+    /// [`TypedError::Encode`] if `value` cannot be encoded as JSON.
     pub fn expect_value(&self, value: &T) -> Result<Expect, TypedError> {
         Ok(Expect::value(encode(&[], value)?))
     }
 
-    /// Reads, merges, changes and writes with the context of the read; at `linearizable`, sets the result if nothing
-    /// has changed since. The key keeps its expiry, unless this value has a [`ttl`](Self::ttl).
+    /// Updates a key: reads it, merges the siblings, applies `change`, and writes with the context of the read. At
+    /// `linearizable`, the result is set only if the key has not changed since the read. The key keeps its expiry,
+    /// unless this handle has a [`ttl`](Self::ttl).
     ///
     /// `change` gets `None` for an absent key. It runs again if the write was refused and a new read may help: up to
     /// [`UPDATE_TRIES_MAX`] times, or at `linearizable` until the deadline. One deadline covers all tries.
@@ -337,7 +339,7 @@ impl<T: Serialize + DeserializeOwned> JsonBucket<T> {
         level == Some(Level::Linearizable)
     }
 
-    /// The value of a read. This value's own resolver goes before that of its bucket.
+    /// Decodes the value of a read. The resolver of this typed handle takes precedence over the bucket's resolver.
     fn decode(&self, read: &Read) -> Result<Option<T>, TypedError> {
         match &self.resolver {
             Some(resolver) if read.siblings().len() > 1 && read.outline().is_none() => {
@@ -359,14 +361,15 @@ fn typed(body: Body) -> Body {
     if body.media_type().is_some() { body } else { body.typed(Some(MediaType::json())) }
 }
 
-/// A conflict has values without their media types. Only a read can tell whether such a one is data.
+/// Whether a value looks like the outline of a collection. A conflict has values without their media types, so only a
+/// read can tell whether such a value is ordinary data.
 fn may_be_outline(value: &[u8]) -> bool {
     let fields = || serde_json::from_slice::<BTreeMap<&str, IgnoredAny>>(value);
     value.starts_with(br#"{"type":"#)
         && fields().is_ok_and(|it| it.into_keys().eq(["bytes", "digest", "entries", "type"]))
 }
 
-/// Whether the write certainly did nothing, and others have written since its read.
+/// Whether the failed write was certainly not applied, and other clients have written since the update's read.
 fn a_new_read_may_help(error: &Error) -> bool {
     let too_many = matches!(error.reason(), Some(Reason::TooManySiblings { .. }));
     error.outcome() == Outcome::NotApplied && (too_many || error.is_retryable())

@@ -38,7 +38,7 @@ pub enum FeedProblem {
     /// The feed is off.
     #[error("bucket {bucket} has no change feed; `quorate bucket set {bucket} --feed 24h` turns it on")]
     Off {
-        /// The bucket.
+        /// The name of the bucket.
         bucket: String,
     },
     /// The text is no cursor, or was changed or cut.

@@ -55,7 +55,7 @@ impl Changes {
                 Some(News { is_all: true, keys, .. }) if keys.is_empty() => {}
                 Some(News { is_all: true, keys, .. }) => return Ok(Some(keys)),
                 None if since.is_none() => {}
-                // A node that has just failed may have completed a quorum before it could tell.
+                // A node that has just failed may have completed a write quorum before it could report the change.
                 None | Some(_) => {
                     self.watch.bucket.inner.refresh().await;
                     return Ok(None);

@@ -30,7 +30,7 @@ pub(super) struct Outages {
 }
 
 impl Outages {
-    /// A long poll has failed. Returns whether the watch must read its keys, since a change may go untold.
+    /// Records a failed long poll. Returns whether the watch must read its keys, since a change may go unreported.
     pub(super) fn must_read(&mut self, watch: &Watch, node: NodeId) -> bool {
         let now = Instant::now();
         self.unheard.insert(node, now);
@@ -42,7 +42,7 @@ impl Outages {
         hears_enough(watch, |node| !self.unheard.contains_key(&node)) == Some(false)
     }
 
-    /// A read has failed. Returns whether an outage begins with it.
+    /// Records a failed read. Returns whether an outage begins with this failure.
     pub(super) fn begins(&mut self, key: Option<Bytes>, error: &Error) -> bool {
         // The nodes that gave these errors are reachable, and a new watch would not do better.
         if is_overloaded(error) || matches!(error.reason(), Some(Reason::Behind | Reason::OverQuota { .. })) {

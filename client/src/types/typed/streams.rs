@@ -1,6 +1,6 @@
 //! Many typed values: batches, scans, watches and the feed of a [`JsonBucket`].
 //!
-//! A value of another type is an error of its own key. The stream goes on.
+//! A value of another type is an error for that key only. The stream continues.
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -27,13 +27,13 @@ pub enum TypedUpdate<T> {
 pub struct TypedPage<T> {
     /// The events. There may be none, and the cursor still moves.
     pub events: Vec<TypedEvent<T>>,
-    /// Where to go on.
+    /// The cursor from which the next page continues.
     pub cursor: Cursor,
     /// See [`FeedPage::is_up_to_date`].
     pub is_up_to_date: bool,
     /// See [`FeedPage::behind`].
     pub behind: Option<std::time::Duration>,
-    /// Why some partition has not gone on. Later pages try it again.
+    /// Why some partition has made no progress. Later pages retry that partition.
     pub stalled: Option<Error>,
 }
 
