@@ -60,7 +60,7 @@ pub trait Clock {
     fn sleep_until(&self, at: Tick) -> impl Future<Output = ()>;
     /// Lets other tasks of the process run.
     fn yield_now(&self) -> impl Future<Output = ()>;
-    /// Draws true with this probability.
+    /// Returns true at random, with this probability.
     fn chance(&self, probability: f64) -> bool;
 }
 
@@ -100,19 +100,21 @@ pub trait Observer {
     fn observe(&self, event: Event<'_, Self::Trace>);
 }
 
-/// Stored state. Writes become durable in their order. After an error nothing was done.
+/// The stored state of a node. Writes become durable in their order. A call that returns an error has done nothing.
 pub trait Disk {
     /// Why a record cannot be read or written.
     type Error: Into<Refusal> + From<Refusal>;
     /// The disk's synchronous calls, which never wait.
     type Tables<'a>: Tables<Error = Self::Error>;
 
-    /// Reads records and queues writes. The disk may commit those before it returns, so the caller holds no key lock.
+    /// Runs `work`, which reads records and queues writes. The disk may commit the writes before it returns, so the
+    /// caller holds no key lock.
     fn access<T>(&self, work: impl FnOnce(&mut Self::Tables<'_>) -> Result<T, Self::Error>) -> Result<T, Refusal>;
-    /// Reads a key's durable record, and its size in bytes. It only brings a large one into the disk's cache. The read
-    /// that follows reports any error.
+    /// Reads a key's durable record, and its size in bytes. A large record is only brought into the disk's cache. The
+    /// read that follows reports any error.
     fn fetch(&self, key: &StorageKey) -> impl Future<Output = Result<Option<(KeyRecord, usize)>, NotCached>>;
-    /// Reads the first `count_max` durable entries in some sorted spans of a part's index. None while it has no index.
+    /// Reads the first `count_max` durable entries in some sorted spans of a part's index. None while the part has no
+    /// index.
     fn read_index(
         &self,
         part: StoredPart,
@@ -152,7 +154,7 @@ pub trait Disk {
         count_max: usize,
     ) -> impl Future<Output = Vec<StorageKey>>;
 
-    /// Frees the space of a wiped part in the background. It `held` so much, if it was counted.
+    /// Frees the space of a wiped part in the background. `held` is how much the part held, if it was counted.
     fn reclaim_space(&self, part: StoredPart, held: Option<KeyCounts>);
 
     /// Whether the free space is near the reserve, or within it.
@@ -177,7 +179,7 @@ pub trait Disk {
     fn write_layout(&self, layout: &Arc<Layout>) -> Result<(), Refusal>;
     /// The oldest version whose binary opens the data directory.
     fn directory_version(&self) -> ProtocolVersion;
-    /// Raises that version, durably.
+    /// Durably raises the oldest version whose binary opens the data directory.
     fn mark_directory(&self, version: ProtocolVersion) -> impl Future<Output = Result<(), Refusal>>;
 
     /// The nodes for which hints are stored.
@@ -206,8 +208,8 @@ pub trait Disk {
     fn remove_damaged_files(&self, parts: &[StoredPart]) -> impl Future<Output = Result<(), Refusal>>;
 }
 
-/// The calls of a disk that wait for no sync, so that [`Storage`](crate::replica::storage::Storage) can make them
-/// under its locks. The disk reports to it each record, wipe and node record that becomes durable.
+/// The calls of a disk that wait for no sync, so that [`Storage`](crate::replica::storage::Storage) can make them under
+/// its locks. The disk reports to `Storage` each record, wipe and node record that becomes durable.
 pub trait Tables {
     /// Why nothing was read or written.
     type Error: Into<Refusal> + From<Refusal>;
@@ -220,7 +222,7 @@ pub trait Tables {
     fn read_record(&mut self, key: &StorageKey) -> Result<Option<(KeyRecord, usize)>, Self::Error>;
     /// Reads a key's durable record, if that is possible without waiting for the disk.
     fn read_cached(&mut self, key: &StorageKey) -> Result<Option<(KeyRecord, usize)>, NotCached>;
-    /// Reads a durable page of a key, if it has it and that needs no wait for the disk.
+    /// Reads a durable page of a key, if the page exists and can be read without waiting for the disk.
     fn read_page(&mut self, key: &StorageKey, id: PageId) -> Option<Bytes>;
 
     /// Queues a record, atomically with its pages, its changes to the index and the Merkle journal, and further
@@ -243,7 +245,7 @@ pub trait Tables {
 pub struct History {
     /// The change log gets an entry.
     pub is_logged: bool,
-    /// The [`traces`] of its new versions.
+    /// The [`traces`] of the record's new versions.
     pub traces: traces::New,
 }
 
@@ -252,7 +254,7 @@ pub struct History {
 pub enum Write<'a> {
     /// The node metadata.
     Node(&'a NodeRecord),
-    /// A peer's new incarnation. A full disk keeps it in the queue.
+    /// A peer's new incarnation. A full disk keeps this write in the queue.
     Peer(NodeId, Sighting),
     /// A later position of the same incarnation.
     Position(NodeId, Sighting),
@@ -270,11 +272,11 @@ pub enum Write<'a> {
     Logged(&'a StorageKey),
     /// The [`traces`] are marked or trimmed.
     Traces(&'a LogWrite),
-    /// How far the scrub is.
+    /// The progress of the scrub.
     Scrub(ScrubCursor),
     /// How far a new replica has copied a part.
     Copy(StoredPart, &'a CopyCursor),
-    /// Pages of a key, without its record. A nearly full disk takes no new ones.
+    /// Pages of a key, without its record. A nearly full disk accepts no new pages.
     Pages(&'a StorageKey, PageWrite<'a>),
 }
 
@@ -296,7 +298,7 @@ pub struct CopyCursor {
     pub since: RingEpoch,
     /// The last key that was copied, while more follow.
     pub after: Option<Bytes>,
-    /// The copy has ended.
+    /// Whether the copy has ended.
     pub is_done: bool,
 }
 
@@ -324,7 +326,7 @@ pub struct Walk {
     pub after: Option<Bytes>,
     /// Selects only keys in these leaves of the Merkle tree. The leaves are sorted.
     pub leaves: Option<Vec<u16>>,
-    /// How many.
+    /// The maximum size of the page that is read.
     pub limit: PageLimit,
 }
 
@@ -346,7 +348,7 @@ impl Walk {
 /// The size limits of a page. A page ends when it reaches either limit.
 #[derive(Clone, Copy, Debug)]
 pub struct PageLimit {
-    /// Entries.
+    /// The maximum number of entries in the page.
     pub count: usize,
     /// The total size of the entries, in bytes.
     pub bytes: usize,
@@ -391,7 +393,7 @@ pub enum Event<'a, T> {
     Served(&'a StorageKey, &'a ReplicaRequest, &'a Terms, &'a ReplicaReply),
     /// The replica is about to give a write its dot.
     Minting(&'a StorageKey, Role),
-    /// The write has its dot.
+    /// The replica has given the write its dot.
     Minted(&'a StorageKey, &'a Mint, &'a Minted),
 
     /// New requests use the second layout in place of the first. The node is about to wipe these parts.
@@ -405,9 +407,9 @@ pub enum Event<'a, T> {
 
     /// Anti-entropy has pulled a record of this many bytes from a peer.
     Pulled(NodeId, PartitionId, u64),
-    /// Repair has pulled so many bytes of pages from a peer.
+    /// Repair has pulled this number of bytes of pages from a peer.
     PagesPulled(NodeId, PartitionId, u64),
-    /// This node has all that a peer held of these groups at that tick.
+    /// This node has all the data that a peer held of these groups at the given tick.
     Synced(NodeId, &'a [Group], Tick),
     /// This node has all that a peer holds of the groups that move.
     Taken(NodeId),
@@ -421,7 +423,7 @@ pub enum Event<'a, T> {
     Resolving,
 }
 
-/// A step of one operation. The [`Proposer`] is given if the operation is one.
+/// A step of one operation. The [`Proposer`] is given if the operation is a proposer.
 #[derive(Clone, Copy, Debug)]
 pub enum Step<'a> {
     /// The operation is about to handle an input.

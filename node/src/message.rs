@@ -31,8 +31,9 @@ use crate::service::scan::page::{HeldKey, HeldPage};
 use crate::snapshot;
 use crate::transaction::commit::KeyResponse;
 
-/// Most requests in one message: as many as `peer.batch_max` and `hints.replay_batch` may be set to. The smallest ones
-/// take a few bytes each, so a frame could hold millions, and hold up a thread for as long as they take.
+/// The maximum number of requests in one message: as many as `peer.batch_max` and `hints.replay_batch` may be set to.
+/// The smallest requests take a few bytes each, so without a limit a frame could hold millions, and hold up a thread
+/// until all are handled.
 pub const CALLS_MAX: usize = 10_000;
 
 /// Most hashes that one message asks for: those of all leaves of a partition, or of all partitions of a bucket.
@@ -67,7 +68,7 @@ pub enum TaskRequest {
     /// Asks for the peer's versions of a key, skipping the given number of versions. Used when all versions together
     /// are too large for one message.
     Versions(BucketId, Bytes, u32),
-    /// How much do you hold of these buckets, and under the prefixes of users with a size quota?
+    /// Asks how much the peer holds of these buckets, and under the prefixes of users with a size quota.
     Usage(#[serde(deserialize_with = "at_most::<_, _, BUCKETS_MAX>")] Vec<BucketId>),
     /// Have your proposer take this step of a transaction.
     Propose(Box<Proposal>),
@@ -75,7 +76,7 @@ pub enum TaskRequest {
     Finished(#[serde(deserialize_with = "at_most::<_, _, FINISHED_MAX>")] Vec<OpId>),
     /// Mark your data directory, so that no binary below this version opens it.
     MarkDirectory(ProtocolVersion),
-    /// This process of mine is about to stop: send it no new requests.
+    /// Announces that this incarnation of the sender is about to stop, and must get no new requests.
     Stopping(IncarnationId),
     /// Asks which members the peer reaches at their addresses.
     Reached,
@@ -112,7 +113,7 @@ pub enum TaskRequest {
     RangeTo(RangeEnd, Box<RangeRequest>),
     /// Like `Changes`, but sent by the replica that a consumer follows to a [witness](crate::service::feed::witness).
     Witness(Box<ChangesRequest>),
-    /// Whether the peer's data directory holds all that it held then.
+    /// Asks whether the peer's data directory still holds all that it held at this sighting.
     Holds(Sighting),
 }
 
@@ -124,14 +125,14 @@ pub enum PagesRequest {
         /// The ids of the pages to fetch.
         #[serde(deserialize_with = "at_most::<_, _, { pages::MISSING_MAX }>")]
         ids: Vec<PageId>,
-        /// Add pages below them that have writes beyond this context.
+        /// Also send the pages below the requested ones that have writes beyond this context.
         seen: Option<Context>,
         /// Keep the pages of this version for a while, under this number.
         pin: Option<(u64, Siblings)>,
     },
     /// Releases a pin, so that the peer no longer keeps the pinned pages.
     Unpin(u64),
-    /// The versions of the replicas differ too much: pull those of the others.
+    /// The versions of the replicas differ too much: pull the versions of the other replicas.
     CatchUp,
 }
 
@@ -176,11 +177,11 @@ impl TaskRequest {
 /// A step at one key, see [`Registers::change`](crate::transaction::commit::Registers::change).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proposal {
-    /// The key.
+    /// The key to change.
     pub key: KeyName,
     /// The transaction that the step belongs to, if any.
     pub id: Option<OpId>,
-    /// The step.
+    /// The change to propose.
     pub change: Change,
     /// Microseconds until the answer is of no use.
     pub micros_left: u64,
@@ -195,7 +196,7 @@ pub enum TaskResponse {
     Refused(Refusal),
     /// The replica's replies.
     Replica(Vec<ReplicaReply>),
-    /// The keys.
+    /// The keys of the requested range.
     Range(HeldPage),
     /// The hashes; none where the node has not built its tree yet.
     Sums(Vec<Option<u64>>),
@@ -218,9 +219,9 @@ pub enum TaskResponse {
     Prints(Option<Page<Listed>>),
     /// The parts, in their order.
     PurgedPage(PurgedPage),
-    /// The records.
+    /// A page of copied records.
     Copy(Page<Copied>),
-    /// The result of the step.
+    /// The result of the snapshot step.
     Snapshot(snapshot::message::Response),
     /// The replies of the replicas that have answered in time.
     Relayed(#[serde(deserialize_with = "at_most::<_, _, NODES_MAX>")] Vec<Relayed>),
@@ -241,7 +242,8 @@ pub enum TaskResponse {
 }
 
 impl TaskResponse {
-    /// Replaces it by a small failure, when there is no memory to send it. A cast vote must not pass for refused.
+    /// Replaces the response by a small failure, when there is no memory to send the response. A vote that was cast
+    /// must not be mistaken for a refused one.
     pub fn shed(&mut self) {
         match self {
             Self::Proposed(response) => **response = Err(quorate_protocol::api::message::ask_again()),
@@ -314,7 +316,7 @@ pub struct Calls(#[serde(deserialize_with = "at_most::<_, _, CALLS_MAX>")] pub V
 pub struct Relay {
     /// The process that coordinates the relayed requests.
     pub origin: (NodeId, IncarnationId),
-    /// The requests.
+    /// The replica requests to relay.
     pub calls: Calls,
     /// The replicas beside the receiver. A partition that moves has two preference lists.
     #[serde(deserialize_with = "at_most::<_, _, { 2 * REPLICAS_MAX as usize }>")]
@@ -324,7 +326,7 @@ pub struct Relay {
 /// One replica's replies to a [`Relay`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Relayed {
-    /// The replica.
+    /// The replica whose replies are relayed.
     pub replica: NodeId,
     /// The incarnation of the replica's process.
     pub incarnation: IncarnationId,
@@ -359,7 +361,7 @@ pub struct RangeRequest {
     pub partitions: Vec<PartitionId>,
     /// The range of keys to read.
     pub range: Range,
-    /// Whether their values are wanted.
+    /// Whether the values of the keys are wanted.
     pub with_values: bool,
     /// Most keys to return.
     pub keys_max: u32,
@@ -368,7 +370,7 @@ pub struct RangeRequest {
 /// A page of the keys in some leaves of a Merkle tree.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeysRequest {
-    /// The leaves.
+    /// The Merkle tree leaves whose keys are requested.
     pub leaves: Leaves,
     /// Selects only keys greater than this key.
     pub after: Option<Bytes>,
@@ -402,7 +404,7 @@ impl Copied {
 pub struct Taken {
     /// The peer. The node has all that this peer holds of the groups.
     pub from: NodeId,
-    /// The groups.
+    /// The groups that the node has pulled from the peer.
     pub groups: Vec<Group>,
     /// The layout that both knew when the pull began.
     pub epoch: RingEpoch,
@@ -420,7 +422,7 @@ pub struct PurgedKeys {
 /// A moment in the history of a node's purge summary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PurgedMark {
-    /// The node's process.
+    /// The node's incarnation.
     pub incarnation: IncarnationId,
     /// How often that has changed the summary.
     pub changes: u64,
@@ -431,7 +433,7 @@ pub struct PurgedMark {
 pub struct PurgedPage {
     /// The parts.
     pub keys: PurgedKeys,
-    /// Whether more follow.
+    /// Whether more pages follow.
     pub more: bool,
     /// Marks the moment when the parts were read.
     pub mark: PurgedMark,

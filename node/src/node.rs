@@ -72,7 +72,7 @@ pub struct Node<E: Env> {
     pub(crate) deferred: Deferred,
     pub(crate) relays: relay::Queue,
     pub(crate) lags: Mutex<Lags>,
-    /// The replica continues no key epoch below this one.
+    /// The lowest key epoch that the replica continues.
     pub(crate) epoch_floor: KeyEpoch,
     pub(crate) provisional_epochs: ProvisionalEpochs,
     pub(crate) announcements: Announcements,
@@ -99,9 +99,9 @@ pub struct Node<E: Env> {
     pub(crate) transactions: Transactions,
     pub(crate) snapshots: Snapshots,
 
-    /// Starts an anti-entropy sync: with all peers if they are few, otherwise with those that something waits for.
+    /// Starts an anti-entropy sync: with all peers if they are few, otherwise with the peers whose sync is awaited.
     pub sync_now: Signal,
-    /// The next such sync is with all peers in any case.
+    /// Whether the next sync that `sync_now` starts is with all peers in any case.
     pub(crate) wants_full_sync: AtomicBool,
     /// The bulk copy of partitions that move here.
     pub copier: Copier,
@@ -123,7 +123,7 @@ pub struct Node<E: Env> {
 pub struct Settings {
     /// The node's id.
     pub id: NodeId,
-    /// The newest protocol version that its binary speaks.
+    /// The newest protocol version that the node's binary speaks.
     pub binary: ProtocolVersion,
     /// Planted bugs, and unusual but legal behaviour.
     pub options: Options,
@@ -139,11 +139,11 @@ pub struct Settings {
     pub hint_limits: HintLimits,
     /// How likely a weak read checks the other replicas after its answer.
     pub read_repair_chance: f64,
-    /// Keys per table of records for which a fallback remembers its dots.
+    /// The maximum number of keys, per table of records, for which a fallback remembers its dots.
     pub fallback_keys_max: usize,
-    /// Locks over which the coordinator spreads its operations; a power of two.
+    /// The number of shards, each with a lock, over which the coordinator spreads its operations; a power of two.
     pub shards: usize,
-    /// Set by the simulator only.
+    /// Overrides of key placement and bucket settings. Only the simulator sets them.
     pub overrides: Option<Arc<Overrides>>,
 }
 
@@ -194,7 +194,7 @@ pub struct Timing {
     pub hint_after: u64,
     /// The shortest wait for the reply to a Paxos message before the message is sent again.
     pub resend_after: u64,
-    /// Between two heartbeats.
+    /// The interval between two heartbeats.
     pub heartbeat_every: u64,
     /// How long a peer may give no sign of life before it counts as down.
     pub heartbeat_timeout: u64,

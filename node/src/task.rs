@@ -21,13 +21,13 @@ use crate::{Env, Node};
 
 /// A task rests this many times as long as it works, so that clients hardly notice the task.
 const REST: u32 = 6;
-/// Work after which a task rests, in microseconds. A request may have to wait so long for a core.
+/// The working time after which a task pauses, in microseconds. A request may have to wait this long for a core.
 const BURST: u64 = 250;
 /// How long after a client's last request tasks still rest, in microseconds.
 const BUSY_FOR: u64 = 2_000_000;
 /// Longest rest, in microseconds. Work may seem long only because a process stood still.
 const REST_MAX: u64 = 2_000_000;
-/// Records that a task reads or writes before it yields. Clients would feel many more as latency.
+/// The number of records that a task reads or writes before it yields. Many more would add to the latency of clients.
 const YIELD_EVERY: usize = 8;
 /// Most operations that a task has the coordinator work on at a time.
 pub(crate) const AT_ONCE_MAX: usize = 16;
@@ -105,7 +105,7 @@ impl Signal {
     }
 }
 
-/// Why a task did not come to the end of its work. It tries again later.
+/// Why a task did not finish its work. The task tries again later.
 #[derive(Debug, thiserror::Error)]
 pub enum Interrupted {
     /// A peer gave no answer.
@@ -162,7 +162,7 @@ pub(crate) fn note_within(node: &Node<impl Env>, peer: NodeId) -> u64 {
     node.settings.timing.note_within + node.peers.distance(peer)
 }
 
-/// Waits for an event, but not beyond `until`. True if it came.
+/// Waits for an event, but not beyond `until`. Returns true if the event came.
 pub(crate) async fn wait(node: &Node<impl Env>, event: impl Future<Output = ()>, until: Tick) -> bool {
     matches!(select(pin!(event), pin!(node.env.sleep_until(until))).await, Either::Left(_))
 }
@@ -174,7 +174,7 @@ pub(crate) async fn rest(node: &Node<impl Env>, worked: u64) {
     }
 }
 
-/// How many times as long as it works a task should rest now.
+/// Returns how long a task should pause now, as a multiple of the time that it works.
 pub(crate) fn rest_factor(node: &Node<impl Env>) -> u32 {
     let (ClientLoad { has_served, busy_until }, now) = (&node.client_load, node.now());
     if has_served.swap(false, Ordering::Relaxed) {

@@ -59,7 +59,7 @@ pub struct Logins {
     wrong: BTreeMap<Guesser, Failures>,
 }
 
-/// An address and a user. All unknown user names count as one.
+/// The source of login attempts: an address and a user. All unknown user names count as one.
 type Guesser = (Network, Option<UserName>);
 
 #[derive(Debug)]
@@ -120,7 +120,7 @@ impl Logins {
     /// Records the result of hashing a password.
     ///
     /// # Errors
-    /// It was wrong.
+    /// The password was wrong.
     pub fn verified(&mut self, layout: &Layout, guess: Guess, is_right: bool, now: Tick) -> Result<Principal, Denied> {
         let (hash, Guess { name, guesser, keyed, .. }) = (digest(&guess.hash), guess);
         if !is_right {
@@ -200,7 +200,7 @@ mod tests {
         assert_eq!(waits, [500, 1_000, 2_000, 4_000, 8_000, 16_000, 30_000, 30_000]);
     }
 
-    /// A full table once forgot each new guesser at once, and so never blocked it.
+    /// A full table once forgot each new source of guesses at once, and so never blocked that source.
     #[test]
     fn guessing_is_blocked_from_ever_new_addresses() {
         let mut logins = Logins::new([0; 32]);

@@ -13,8 +13,8 @@
 //!
 //! *When all slots of a kind other than clients are taken*: close the oldest connection of the address with the most.
 //!
-//! *When all client slots are taken*: close a connection that has sent no request, again of the address with the most
-//! of those; or else the one that has been idle longest. If all are busy, refuse the new one.
+//! *When all client slots are taken*: close a connection that has sent no request, from the address with the most such
+//! connections; or else the connection that has been idle longest. If all are busy, refuse the new connection.
 //!
 //! *Upon too much memory*: close the connection with the greatest product of bytes and waiting time. A healthy caller
 //! reads its replies and finishes its requests, so its product stays small.
@@ -24,10 +24,12 @@ use std::collections::BTreeMap;
 
 use quorate_ring::NodeId;
 
-/// Connections before their handshake. Each may stay until this many others have arrived.
+/// The maximum number of connections that have not finished their handshake. Each may stay until this many others have
+/// arrived.
 pub const NEWCOMERS_MAX: usize = 128;
 
-/// Connections of one other node: one for requests, one for hints, and what is left of those that broke silently.
+/// The connection slots of one other node: one for requests, one for hints, and the rest for connections that broke
+/// silently.
 const OF_A_NODE: usize = 4;
 
 /// The most peer connections (lanes) from a node to all its peers together, unless the node has more peers than this.
@@ -39,7 +41,7 @@ pub const OF_A_NODE_MAX: usize = OF_A_NODE - 1 + LANES_MAX / 2;
 /// Connections of operators, who ask something and leave.
 pub const OPERATORS_MAX: usize = 16;
 
-/// Connections over HTTP.
+/// The maximum number of scrapers' connections over HTTP.
 pub const SCRAPERS_MAX: usize = 16;
 
 /// A client that has sent a request keeps its slot for this many idle microseconds.
@@ -64,7 +66,8 @@ pub enum CallerKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Full;
 
-/// The address under which a caller counts. An IPv6 network is one: a caller may own very many addresses in it.
+/// The address under which a caller's connections are counted. An IPv6 network counts as one address, because a caller
+/// may own very many addresses in it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Network(u128);
 
@@ -104,7 +107,7 @@ impl Activity {
 /// open connections with their numbers, the oldest first.
 ///
 /// # Errors
-/// The new one is refused.
+/// The new connection is refused: all slots are taken, and no connection can be closed.
 pub fn choose_eviction(
     kind: CallerKind,
     clients_max: usize,
@@ -126,7 +129,8 @@ pub fn choose_eviction(
     oldest_of_busiest_address(evictable).or_else(longest).map(Some).ok_or(Full)
 }
 
-/// The oldest connection of the address that has the most. A caller that floods evicts only its own.
+/// Returns the oldest connection of the address that has the most connections. A caller that floods the node thus
+/// evicts only its own connections.
 fn oldest_of_busiest_address(open: impl Iterator<Item = (u64, Activity)>) -> Option<u64> {
     let mut by_address: BTreeMap<Network, (usize, Reverse<u64>)> = BTreeMap::new();
     for (number, activity) in open {

@@ -24,7 +24,7 @@ impl InFlight {
         Self { count: Arc::default(), limit: limit.into(), is_closed: false.into() }
     }
 
-    /// How many there are.
+    /// Returns the number of requests in flight.
     pub fn count(&self) -> usize {
         self.count.load(Ordering::SeqCst)
     }
@@ -90,8 +90,8 @@ pub(crate) fn admit_weak(node: &Node<impl Env>) -> Result<Permit, Failure> {
     Ok(permit)
 }
 
-/// Checks that the node serves a level. It keeps the last quarter of the limit for local levels: other requests pile up
-/// when a link to a region is cut.
+/// Checks that the node serves a level. The last quarter of the concurrency limit is kept for local levels, because
+/// other requests pile up when a link to a region is cut.
 #[inline]
 pub(crate) fn admit_level(node: &Node<impl Env>, level: ScopedLevel) -> Result<(), Failure> {
     node.serves_if(|| !level.base().is_strict())?;

@@ -32,7 +32,7 @@ use crate::replica::disk_latency;
 use crate::task::{lock, wait};
 use crate::{Env, Node};
 
-/// A request is large, or very large, if fewer than so many of its size fit into the window.
+/// A request is large, or very large, if fewer than this number of requests of its size fit into the window.
 const LARGE_IN_WINDOW: usize = 256;
 const VERY_LARGE_IN_WINDOW: usize = 32;
 
@@ -57,7 +57,7 @@ pub struct AdmissionQueue {
     /// Counts the reads in flight: each read holds a clone of the `Arc`.
     reads: Arc<()>,
     sizes: Mutex<Sizes>,
-    /// The tick from which all of them are too old.
+    /// The tick from which all cached sizes are too old.
     sizes_until: AtomicU64,
 }
 
@@ -68,7 +68,7 @@ type Sizes = BTreeMap<u64, (usize, Tick)>;
 struct Queue {
     window_bytes: usize,
     last: u64,
-    /// The sender is dropped when its request may begin.
+    /// The requests by their number of arrival. A request's sender is dropped when the request may begin.
     requests: BTreeMap<u64, (Weight, Option<oneshot::Sender<()>>)>,
 }
 
@@ -77,7 +77,7 @@ struct Queue {
 struct Weight {
     /// The bytes that the request itself carries.
     own: usize,
-    /// Bytes that its keys hold.
+    /// The number of bytes that the request's keys hold.
     stored: usize,
     kind: Kind,
 }
@@ -159,7 +159,8 @@ impl AdmissionQueue {
         Arc::clone(&self.reads)
     }
 
-    /// Joins the queue, unless that is full and the request would wait. The receiver ends when it may begin.
+    /// Adds a request to the queue, unless the queue is full and the request would wait. The receiver ends when the
+    /// request may begin.
     fn join(&self, weight: Weight) -> Option<(QueueEntry, oneshot::Receiver<()>)> {
         let (mut queue, (waits, admitted)) = (lock(&self.queue), oneshot::channel());
         queue.last += 1;
@@ -190,7 +191,7 @@ pub(crate) async fn of_key(
         return Ok(None);
     }
     let kind = if is_change { Kind::Change(hash(key.stored().bucket(), key.name())) } else { Kind::Read };
-    // Boxed: it is rare, and would enlarge every request.
+    // The future is boxed: waiting is rare, and the future would enlarge every request.
     Box::pin(wait_in_queue(node, Weight { own, stored, kind }, deadline)).await.map(Some)
 }
 

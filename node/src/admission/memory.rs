@@ -61,13 +61,13 @@ impl Budget {
         Self { large_requests, background, states, computed, far, requests, part_bytes_max }
     }
 
-    /// Reserves memory for a proposer whose key has a state of `bytes`: for that state, the next one, and its record.
-    /// The largest state fits if it is alone.
+    /// Reserves memory for a proposer whose key has a state of `bytes`: for that state, the next state, and its record.
+    /// The largest state fits if nothing else is reserved.
     pub fn for_state(&self, bytes: usize) -> Option<Reservation> {
         self.states.take((3 * bytes).saturating_sub(PROPOSER_BYTES).min(self.states.bytes_max()))
     }
 
-    /// Reserves memory for values that a gateway has computed. The largest fit if they are alone.
+    /// Reserves memory for values that a gateway has computed. The largest values fit if nothing else is reserved.
     pub fn for_computed(&self, bytes: usize) -> Option<Reservation> {
         self.computed.take(bytes.min(self.computed.bytes_max()))
     }
@@ -94,8 +94,8 @@ impl Held {
         Some(Self { state: budget.for_state(bytes)?, ..Self::default() })
     }
 
-    /// Reserves `bytes` for a reply, or turns it into a refusal. A proposer keeps only the last reply of each of its
-    /// `replicas`.
+    /// Reserves `bytes` for a reply, or turns the reply into a refusal if it does not fit. A proposer keeps only the
+    /// last reply of each of its `replicas`.
     pub(crate) fn take(&mut self, budget: &Budget, reply: &mut ReplicaReply, bytes: usize, replicas: Option<usize>) {
         let fits = match replicas {
             Some(replicas) => self.replies.grow_to(&budget.requests, bytes * replicas),
@@ -130,12 +130,12 @@ pub struct Memory {
 }
 
 impl Memory {
-    /// A pool of its own.
+    /// Creates a pool that is not part of a larger pool.
     fn new(bytes_max: usize) -> Arc<Self> {
         Arc::new(Self { bytes_max: bytes_max.into(), held: AtomicUsize::new(0), whole: None })
     }
 
-    /// A pool within this one.
+    /// Creates a pool that is part of this pool.
     fn part(self: &Arc<Self>, bytes_max: usize) -> Arc<Self> {
         Arc::new(Self { bytes_max: bytes_max.into(), held: AtomicUsize::new(0), whole: Some(Arc::clone(self)) })
     }

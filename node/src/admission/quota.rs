@@ -35,7 +35,7 @@ type Keys = (BucketId, Bytes);
 /// The usage of each set of keys (a bucket or a prefix), by partition.
 pub type Held = BTreeMap<Keys, BTreeMap<PartitionId, Usage>>;
 
-/// The last counts.
+/// The most recent usage counts.
 #[derive(Debug, Default)]
 pub struct Counts {
     /// The usage in the whole cluster of each payer that has a size quota.
@@ -95,7 +95,8 @@ pub async fn count(node: &Node<impl Env>) -> BTreeMap<Payer, Usage> {
     sums(wanted, &held)
 }
 
-/// The keys of a bucket, by the counts of its replicas. None unless some replica has counted each partition.
+/// Estimates the number of keys in a bucket from the counts of its replicas. None unless each partition was counted by
+/// some replica.
 pub async fn estimate_keys(node: &Node<impl Env>, name: BucketName) -> Option<u64> {
     let keys = (node.layout().keyspace(name.id())?, Bytes::new());
     let parts = gather(node, &[(Payer::Bucket(name), keys.clone())].into()).await.remove(&keys)?;

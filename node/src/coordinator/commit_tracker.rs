@@ -3,8 +3,8 @@
 //! **Promise.** Every other replica accepts the latest chosen state or gets a hint with it, unless the proposer's
 //! process dies first. Without a hint, weak reads there would go on showing the old value.
 //!
-//! A proposer waits for a majority only. The tracker follows the other replicas by watching its requests and replies. A
-//! state that it abandons, and that another proposer finds chosen, reaches only a majority.
+//! A proposer waits for a majority only. The tracker follows the other replicas by watching the proposer's requests and
+//! replies. A state that the proposer abandons, and that another proposer finds chosen, reaches only a majority.
 
 use quorate_protocol::Siblings;
 use quorate_protocol::machine::{Input, Timer};
@@ -17,7 +17,7 @@ use quorate_ring::NodeId;
 enum Awaited {
     Nothing,
     Accepted,
-    /// The proposer has sent it a `Learn` with the state.
+    /// The proposer has sent the replica a `Learn` with the state.
     Learned,
 }
 
@@ -70,8 +70,8 @@ impl CommitTracker {
         }
     }
 
-    /// Notes that the proposer answers from a chosen state with these versions. If it was pre-empted and then found its
-    /// own state chosen, it has sent no `Learn`.
+    /// Notes that the proposer answers from a chosen state with these versions. If the proposer was pre-empted and then
+    /// found its own state chosen, it has sent no `Learn`.
     pub(crate) fn on_answer(&mut self, chosen: &Siblings) {
         if !self.is_chosen && self.versions.as_ref() == Some(chosen) {
             self.is_chosen = true;
@@ -103,7 +103,7 @@ impl CommitTracker {
     pub(crate) fn take_hint(&mut self) -> Option<(NodeId, Siblings)> {
         let versions = self.versions.as_ref().filter(|_| self.is_chosen)?;
         let at = self.lacking.iter().position(|(_, awaited)| *awaited == Awaited::Nothing)?;
-        // A replica that was away needs more pages than those of the last round.
+        // A replica that was unreachable needs more pages than the pages of the last round.
         let mut versions = versions.clone();
         versions.carry(Vec::new());
         Some((self.lacking.swap_remove(at).0, versions))

@@ -1,6 +1,6 @@
-//! Deferred requests: those of this node's coordinator to its own replica that wait for a
-//! [record](crate::replica::loading). To the operation that is a delayed message, so it asks other replicas meanwhile.
-//! Steps that have missed [pages](crate::replica::pages) wait here too.
+//! Deferred requests: requests from this node's coordinator to its own replica that wait for a
+//! [record](crate::replica::loading) to load. The operation sees only a delayed message, so it asks other replicas
+//! meanwhile. Steps that have missed [pages](crate::replica::pages) wait here too.
 
 use std::sync::Mutex;
 
@@ -30,7 +30,7 @@ type Waiting = (Work, OperationId, Tick);
 pub(super) enum Work {
     /// A request to the local replica, perhaps after its record is loaded.
     Request(Key, Option<Load>, ReplicaRequest),
-    /// The pages of a step. Each operation has at most a few of these.
+    /// A step that waits for its pages to be fetched. Each operation has at most a few such steps.
     Pages(Key, Box<Faulted>),
 }
 
@@ -53,7 +53,8 @@ impl Default for Deferred {
     }
 }
 
-/// Defers a request, at most until a deadline. Returns the operation's input if it is refused.
+/// Defers a request, at most until a deadline. If the request is refused, returns the refusal as an input for the
+/// operation.
 pub(super) fn defer(node: &Node<impl Env>, waiting: Waiting) -> Option<Input> {
     let is_taken = (node.loads.count() <= WAITING_MAX || matches!(waiting.0, Work::Pages(..)))
         && node.deferred.0.unbounded_send(waiting).is_ok();

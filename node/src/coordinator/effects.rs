@@ -46,8 +46,8 @@ pub(super) type Timers = BTreeSet<(Tick, u64, Timer)>;
 /// A task that waits for an operation.
 #[derive(Debug)]
 pub(super) struct Caller {
-    /// An answer keeps its memory until that task runs, which takes long on a busy node. So a caller must poll its
-    /// request or drop it, even while its client does not read.
+    /// The channel for the answer. An answer keeps its memory until the waiting task runs, which takes long on a busy
+    /// node. So a caller must poll its request or drop it, even while its client does not read.
     pub(super) sender: oneshot::Sender<(Result<Response, Failure>, [Reservation; 2])>,
     pub(super) permit: Permit,
 }
@@ -63,7 +63,7 @@ pub(super) struct Effects<'a, E: Env> {
     pub(super) forward: Option<Forward>,
     shard: usize,
     timers: &'a mut Timers,
-    /// Goes with the next answer.
+    /// The memory reservations that are sent along with the next answer.
     answer_memory: [Reservation; 2],
 }
 
@@ -115,7 +115,7 @@ impl<'a, E: Env> Effects<'a, E> {
             }
             Effect::Mint { mint, role } => self.mint(task, ready, (mint, role), Fetcher::new(node)),
             Effect::KeepHint { target, delta, only_copy } => {
-                // Checked after the write: a node that leaves searches for hints after it has learnt that it does.
+                // Checked after the write: a leaving node searches for hints after it has learnt that it is leaving.
                 let is_leaving = || node.layout().is_going(node.me()) && !node.options().has(Defect::LeaverCountsHints);
                 match self.keep_hint(task, target, delta, only_copy).filter(|_| !(only_copy && is_leaving())) {
                     Some(seq) => ready.extend(node.env.resume_when_durable(seq, task, AfterSync::Hint(target))),
@@ -146,7 +146,7 @@ impl<'a, E: Env> Effects<'a, E> {
         match dots::assign(self.node, &task.key, (role, task.level.base()), &mut mint, task.begin_by, &mut fetcher.set)
         {
             Ok((minted, after)) => {
-                // A write that has read the key holds all of it, in several copies.
+                // A write that has read the key holds all of the key's versions, in several copies.
                 task.held.bytes += minted.delta.bytes() + mint.basis.found.as_ref().map_or(0, Siblings::bytes);
                 task.reserved = None;
                 // The reply of the local replica comes after the dot.
@@ -187,7 +187,7 @@ impl<'a, E: Env> Effects<'a, E> {
         out.pop()
     }
 
-    /// Writes a hint, unless too much is stored for its target, or this node is outside the bucket's regions.
+    /// Writes a hint, unless too many hints are stored for its target, or this node is outside the bucket's regions.
     pub(super) fn keep_hint(
         &self,
         task: &mut Task<E::Trace>,
@@ -251,7 +251,8 @@ impl<'a, E: Env> Effects<'a, E> {
         self.node.env.observe(Event::Operation(task, step));
     }
 
-    /// The reply of the local replica as an input, unless it must wait for the write `after`.
+    /// Returns the reply of the local replica as an input, unless the reply must wait until the write `after` is
+    /// durable.
     fn local_reply(&self, task: &Task<E::Trace>, reply: ReplicaReply, after: Option<WriteSeq>) -> Option<Input> {
         match after {
             Some(seq) => self.node.env.resume_when_durable(seq, task, AfterSync::Reply(reply)),

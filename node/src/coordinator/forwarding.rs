@@ -31,8 +31,8 @@ pub fn without_coordinator(me: NodeId, quorum: &WriteQuorum, down: &BTreeSet<Nod
     }
 }
 
-/// The failure of a forwarded write that has no answer after `micros`. Its level needs `needed` replicas. Once the
-/// write is sent, only its receiver knows the outcome.
+/// Returns the failure of a forwarded write that has no answer after `micros`. The write's level needs `needed`
+/// replicas. Once the write is sent, only its receiver knows the outcome.
 #[must_use]
 pub fn unanswered(
     no_answer: NoAnswer,
@@ -49,7 +49,7 @@ pub fn unanswered(
         NoAnswer::Broken => (ReplicaStatus::Down, Reason::Unavailable { needed, answered }, Outcome::Unknown),
         NoAnswer::TimedOut => (ReplicaStatus::TimedOut, Reason::TimedOut { needed, answered }, Outcome::Unknown),
     };
-    // A retry that was not sent on says nothing about the attempts before it.
+    // A retry that was not forwarded says nothing about the attempts before it.
     let is_in_doubt = (is_retry || outcome == Outcome::Unknown) && !options.has(Defect::DefiniteFailureAfterForward);
     let outcome = if is_in_doubt { Outcome::Unknown } else { Outcome::NotApplied };
     let replicas = homes.iter().map(|node| match node == replica {

@@ -76,12 +76,12 @@ use crate::replica::loading::is_in_memory;
 use crate::replica::pages::fetch::Fetcher;
 use crate::{Env, Node, replica};
 
-/// Rounds after which a read gives up on what its session has seen: it is a write at a weaker level, which a majority
-/// lacks.
+/// The number of rounds after which a read stops waiting for a write that its session has seen: a write at a weaker
+/// level, which a majority lacks.
 const ROUNDS_MAX: u8 = 3;
 
-/// Most operations that wait for one key's proposer: half of its deduplication table. So those of the next round fit
-/// while clients confirm those of the last.
+/// The maximum number of operations that wait for one key's proposer: half of its deduplication table. So the
+/// operations of the next round fit while clients confirm those of the last round.
 pub const WAITING_MAX: usize = 512;
 
 /// Most keys for which a shard keeps the last proposer's prepared ballot.
@@ -282,7 +282,8 @@ impl<E: Env> Coordinator<E> {
         for (number, operation) in &mut self.operations {
             let (is_read, task) = (operation.is_read_under_way(), &mut operation.task);
             let before = std::mem::replace(&mut task.location, effects.node.placement.location(&task.key));
-            // Replies from before the upgrade was finalised do not say what is undecided. Reads count on that now.
+            // Replies from before the upgrade was finalised do not say what is undecided. Reads now rely on that
+            // information.
             let is_outdated = is_read && task.location.partition.version > before.partition.version;
             if task.location.partition.since > before.partition.epoch || is_outdated {
                 moved.push(*number);
@@ -349,7 +350,7 @@ impl<E: Env> Coordinator<E> {
         self.run(effects, operation);
     }
 
-    /// Lets an operation do all that it can do now.
+    /// Runs an operation until it can make no further progress.
     fn run(&mut self, effects: &mut Effects<'_, E>, operation: Box<Running<E>>) {
         self.run_with(effects, operation, &mut Ready::new());
     }
@@ -377,7 +378,7 @@ impl<E: Env> Coordinator<E> {
         self.operations.insert(operation.task.id.number, operation);
     }
 
-    /// Carries out what the machine has asked for.
+    /// Carries out the effects that the operation's state machine has asked for.
     fn carry_out(&mut self, effects: &mut Effects<'_, E>, operation: &mut Running<E>, ready: &mut Ready) {
         let Running { task, machine, undecided, .. } = operation;
         match machine {
@@ -573,7 +574,8 @@ impl<E: Env> Coordinator<E> {
             }
             self.prepared.insert(task.key.clone(), prepared);
         }
-        // A restarted replica rejects ballots below its promise floor. The next proposer of any key draws above it.
+        // A restarted replica rejects ballots below its promise floor. The next proposer of any key draws a ballot
+        // above that floor.
         effects.node.with_ballots(|ballots| ballots.follow(proposer.seen()));
         effects.end(task);
     }
@@ -594,7 +596,7 @@ impl<E: Env> Running<E> {
         matches!(self.machine, Machine::Read(_, Some(_)) | Machine::Linearizable(_, Some(_)))
     }
 
-    /// Whether its hedge timer may go off now. If all replicas are slow, more reads would make them slower.
+    /// Whether the operation's hedge timer may fire now. If all replicas are slow, more reads would make them slower.
     fn may_hedge(&mut self, node: &Node<E>, budget: &mut HedgeBudget) -> bool {
         let is_limited = node.settings.timing.stall_after.is_some() && self.is_read_under_way();
         !is_limited
@@ -637,7 +639,7 @@ impl<E: Env> Running<E> {
         self.feed(effects, input, out);
     }
 
-    /// Gives its machine an input whose memory is already reserved.
+    /// Gives the operation's state machine an input whose memory is already reserved.
     fn feed(&mut self, effects: &mut Effects<'_, E>, input: Input, out: &mut Outboxes) {
         let now = effects.now;
         let input = if let Machine::Write(write, _) = &mut self.machine { write.recall(now, input) } else { input };

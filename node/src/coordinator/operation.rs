@@ -40,9 +40,9 @@ pub struct Task<T> {
     pub id: OperationId,
     /// The kind of the operation.
     pub kind: Kind,
-    /// The key.
+    /// The key that the operation reads or writes.
     pub key: Key,
-    /// The level.
+    /// The consistency level of the operation.
     pub level: ScopedLevel,
     /// The data that the observer attaches to the operation.
     pub trace: T,
@@ -86,7 +86,8 @@ impl<T: Default> Task<T> {
         }
     }
 
-    /// Puts the local replica's versions in place of `Same`. It keeps them only if they have fit into memory.
+    /// Replaces the reply `Same` by the local replica's versions. The task has those versions only if they have fit
+    /// into memory.
     pub(super) fn expand(&mut self, is_local: bool, reply: &mut ReplicaReply) {
         match reply {
             ReplicaReply::Same => {
@@ -124,9 +125,9 @@ impl AfterSync {
 /// A request to the replica of another node.
 #[derive(Debug)]
 pub struct Outgoing {
-    /// The node.
+    /// The node that receives the request.
     pub to: NodeId,
-    /// The request. The network sets its `micros_left` when it leaves.
+    /// The request. The network sets `micros_left` when it sends the request.
     pub call: ReplicaCall,
     /// The time after which serving the request is useless.
     pub deadline: Tick,

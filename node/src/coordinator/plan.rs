@@ -147,7 +147,8 @@ fn write(
     }
 }
 
-/// Reserves the dot of a write that announces it, unless too few replicas are up. Its operation must then start.
+/// Reserves the dot of a write that announces its dot, unless too few replicas are up. The write's operation must then
+/// start.
 fn announce(
     node: &Node<impl Env>,
     key: &Key,
@@ -174,7 +175,7 @@ fn announce(
     Ok(())
 }
 
-/// The level of a request. Its region holds at every coordinator.
+/// Returns the level of a request. The region that the level names holds at every coordinator.
 fn level_of(node: &Node<impl Env>, request: &Request<Key>) -> ScopedLevel {
     let keeps_region = !node.options().has(Defect::LocalIsCoordinators) || request.level.scope().region().is_none();
     let other = if keeps_region { None } else { node.region_of(node.me()) };
@@ -195,8 +196,9 @@ fn nearby(node: &Node<impl Env>, named: Option<Region>, homes: &PreferenceList) 
     PreferenceList::new(Vec::from_iter(homes.at(old))).ok()
 }
 
-/// The replica to forward a write of `key` to: a `nearby` one that is fit; else `first`, unless it is unfit and another
-/// one is fit. A silent replica is unfit, and so is a refilling one, which has no record to assign a dot from.
+/// Chooses the replica to which a write of `key` is forwarded: a fit replica among `nearby`; else `first`, unless
+/// `first` is unfit and another replica is fit. A silent replica is unfit, and so is a refilling one, which has no
+/// record to assign a dot from.
 fn responsive(node: &Node<impl Env>, key: &Key, nearby: Option<&PreferenceList>, first: NodeId) -> NodeId {
     let layout = node.layout();
     let placed = layout.of(layout.group(key.bucket(), key.stored().partition()));

@@ -34,7 +34,7 @@ use crate::{Env, Node};
 const BATCH_MAX: usize = 64;
 const BATCH_BYTES_MAX: usize = 1 << 20;
 
-/// A request for a relay, and the other replicas that it is for. The reservations bound the queue.
+/// A request for a relay, and the other replicas that the request is for. The reservations bound the queue.
 type Waiting = (Outgoing, Vec<NodeId>, Reservation);
 
 /// The queue to the task that talks to relays.
@@ -86,14 +86,14 @@ fn answer(node: &Node<impl Env>, request: &Outgoing, from: NodeId, reply: Replic
     }
 }
 
-/// Sends what is queued, as long as the node runs.
+/// Sends the queued requests to their relays, as long as the node runs.
 pub async fn run(node: &Node<impl Env>) {
     let Some(queue) = lock(&node.relays.1).take() else { return };
     let batches = queue.ready_chunks(BATCH_MAX).flat_map(|waiting| stream::iter(batches(waiting)));
     batches.for_each_concurrent(None, |batch| exchange(node, batch)).await;
 }
 
-/// Splits requests into messages for the same replicas. It keeps their order.
+/// Splits requests into batches for the same replicas, and keeps the order of the requests.
 fn batches(waiting: Vec<Waiting>) -> Vec<Vec<Waiting>> {
     let (mut full, mut open) = (Vec::new(), BTreeMap::<_, (Vec<Waiting>, usize)>::new());
     for next in waiting {
@@ -129,7 +129,8 @@ async fn exchange(node: &Node<impl Env>, batch: Vec<Waiting>) {
     }
 }
 
-/// Returns the replies that count. The relay gets half of the time, so that direct requests can follow.
+/// Sends a batch to its relay, and returns the replies that count. The relay gets half of the time, so that direct
+/// requests can follow.
 async fn ask_relay(node: &Node<impl Env>, batch: &[Waiting]) -> Vec<Relayed> {
     let (relay, others, now, epoch) = (batch[0].0.to, batch[0].1.clone(), node.now(), node.epoch());
     let call = |(it, ..): &Waiting| ReplicaCall { micros_left: it.deadline.since(now), ..it.call.clone() };

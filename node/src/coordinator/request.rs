@@ -22,9 +22,9 @@ const NO_EXPIRY: Reason = Reason::Refused { refusal: Refusal::Malformed };
 /// A client's request about the key `K`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Request<K> {
-    /// The key.
+    /// The key that the request reads or writes.
     pub key: K,
-    /// The level.
+    /// The consistency level of the request.
     pub level: ScopedLevel,
     /// The latest time at which to answer.
     pub deadline: Tick,
@@ -35,7 +35,7 @@ pub struct Request<K> {
 /// The operation that a request performs on its key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Operation {
-    /// Read; the answer covers `seen`.
+    /// Reads the key. The answer covers the context `seen`.
     Read {
         /// The context that the reader's session has seen.
         seen: Context,
@@ -63,7 +63,7 @@ pub enum Operation {
         attempt: Attempt,
         /// The last tick at which the edit may begin.
         begin_by: Option<Tick>,
-        /// The change.
+        /// The command that changes the collection or counter.
         command: Command,
         /// The number of milliseconds since the edit was first sent.
         age_ms: u64,
@@ -102,7 +102,7 @@ impl Operation {
     /// A change that a client asks for.
     ///
     /// # Errors
-    /// Only a node may ask for it, it has a call or a field of its own, or it breaks a limit of logs.
+    /// Only a node may ask for this change, the change has a call or a field of its own, or it breaks a limit of logs.
     pub fn of_client(key: &[u8], op: OpId, attempt: Attempt, change: paxos::Change) -> Result<Self, Reason> {
         if let paxos::Change::Modify(function) = &change {
             check_function(key, function)?;
@@ -149,7 +149,7 @@ impl Operation {
     /// Validates an operation, and applies its level and extras. Every client write and change of one key passes here.
     ///
     /// # Errors
-    /// A value is too long, a time to live is invalid, or the level or the bucket does not allow it.
+    /// A value is too long, a time to live is invalid, or the level or the bucket does not allow the operation.
     pub fn admit(
         self,
         level: Level,
@@ -195,7 +195,7 @@ impl Operation {
         Ok(Self::Change { op, attempt, change: paxos::Change::Write(body) })
     }
 
-    /// Makes its value expire after `ttl_ms`, if that is given.
+    /// Makes the operation's value expire after `ttl_ms`, if that is given.
     fn expiring(mut self, ttl_ms: Option<u64>, now_ms: impl Fn() -> u64) -> Result<Self, Reason> {
         let Some(ttl_ms) = ttl_ms else { return Ok(self) };
         let at_ms = expiry_ms(ttl_ms, now_ms())?;
@@ -212,7 +212,7 @@ impl Operation {
         Ok(self)
     }
 
-    /// Makes it apply only if the key was not changed with a greater fencing token.
+    /// Makes the operation apply only if the key was not changed with a greater fencing token.
     fn fenced(self, fence: Option<Token>) -> Result<Self, Reason> {
         let Some(fence) = fence else { return Ok(self) };
         let Self::Change { op, attempt, change } = self else { return Err(Reason::FencedBelowLinearizable) };
@@ -265,7 +265,7 @@ impl<'a> WritePolicy<'a> {
     /// Validates one key's part of a transaction, and applies its time to live.
     ///
     /// # Errors
-    /// The bucket takes no such write, or the time to live is invalid.
+    /// The bucket does not allow this kind of write, or the time to live is invalid.
     pub fn admit(self, mut part: Part, ttl_ms: Option<u64>, now_ms: u64) -> Result<Part, Reason> {
         if part.update.as_ref().and_then(Update::body).is_some() {
             self.check_blind(part.expect.is_none())?;
@@ -292,7 +292,7 @@ pub enum Response {
     Read(ReadAnswer),
     /// The response to a read at linearizable: the newest chosen state.
     State {
-        /// The state.
+        /// The Paxos state of the key.
         state: PaxosState,
         /// The level that the read reached, and what each replica did.
         receipt: Receipt,

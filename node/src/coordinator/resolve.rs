@@ -23,7 +23,8 @@ pub(super) enum Reader {
     Operation(u64),
 }
 
-/// Results of linearizable reads that their operations have not received yet. It is empty between two steps.
+/// A queue of results of linearizable reads that their operations have not received yet. The queue is empty between two
+/// steps.
 pub(super) type Resolved = VecDeque<(u64, Result<Siblings, Failure>)>;
 
 impl Reader {
@@ -43,8 +44,9 @@ impl Reader {
 }
 
 impl Waiter {
-    /// A read that shares its round may be shown a state between two changes. An operation gets the state at the end of
-    /// the round instead: it may send it to replicas, which hold versions of chosen states only.
+    /// Returns the result that this waiter is shown. A read that shares its round may be shown a state between two
+    /// changes. A quorum operation gets the state at the end of the round instead: the operation may send that state to
+    /// replicas, which hold versions of chosen states only.
     pub(super) fn shown(&self, done: Box<Done>, proposer: &Proposer) -> Box<Done> {
         let is_operation = matches!(self, Self::Read(read) if matches!(read.reader, Reader::Operation(_)));
         match proposer.chosen() {

@@ -1,7 +1,7 @@
 //! Coordinator shards: the entry points. Operations are sharded by key; each shard has a lock and timers.
 //!
-//! The task that brings an input steps the operation at once, under the shard's lock. What the step sends leaves after
-//! the lock is released, so that an immediate reply finds it free.
+//! The task that brings an input steps the operation at once, under the shard's lock. The step's requests are sent
+//! after the lock is released, so that an immediate reply finds the lock free.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -62,7 +62,7 @@ pub(crate) enum Origin<'a> {
 /// A write that another node must coordinate.
 #[derive(Debug)]
 pub(crate) struct Forward {
-    /// A replica of its key.
+    /// The replica of the write's key that is to coordinate the write.
     pub(crate) replica: NodeId,
     /// How many replicas the level needs.
     pub(crate) needed: u8,
@@ -99,14 +99,14 @@ impl<E: Env> Shards<E> {
 /// Begins an operation, which holds `permit` until it answers. The operation continues even if the future is dropped.
 ///
 /// # Errors
-/// It is an eventual write that another node must coordinate.
+/// The request is an eventual write that another node must coordinate.
 pub(crate) fn begin<E: Env>(
     node: &Node<E>,
     request: Request<Key>,
     permit: Permit,
     origin: Origin<'_>,
 ) -> Result<impl Future<Output = Result<Response, Failure>> + use<E>, Forward> {
-    // Eventual writes need no proposer. Those of a batch share a shard, which then stays in the processor's cache.
+    // Eventual writes need no proposer. The writes of a batch share a shard, which then stays in the processor's cache.
     let shard = match origin {
         Origin::Batch(first) if request.level != Level::Linearizable => node.shards.of(first),
         _ => node.shards.of(&request.key),
@@ -122,7 +122,7 @@ pub(crate) fn begin<E: Env>(
 /// Begins a read or a linearizable change.
 ///
 /// # Panics
-/// If it is an eventual write that must be forwarded.
+/// If the request is an eventual write that must be forwarded.
 pub fn run<E: Env>(
     node: &Node<E>,
     request: Request<Key>,

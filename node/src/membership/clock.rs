@@ -72,7 +72,7 @@ impl ClusterClock {
     }
 
     /// Notes that a peer's wall clock read `shown_ms`, at most `age_micros` ago. When this machine's clock begins to
-    /// disagree with the majority, returns how many milliseconds it is ahead.
+    /// disagree with the majority, returns how many milliseconds this machine's clock is ahead.
     pub fn hear(&self, peer: NodeId, shown_ms: u64, age_micros: u64, now: Moment) -> Option<i64> {
         let Readings { majority, former, is_off: was_off } = &mut *lock(&self.readings);
         if age_micros > AGE_MICROS_MAX || former.contains(&peer) {
@@ -96,7 +96,7 @@ impl ClusterClock {
         self.estimate.store(majority.estimate().into());
     }
 
-    /// The next stamp.
+    /// Returns the next timestamp of the hybrid logical clock.
     pub fn stamp(&self, now: Moment) -> Hlc {
         let now_ms = self.now_ms(now);
         self.update(|hybrid| hybrid.tick(now_ms, self.options))

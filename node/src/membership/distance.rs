@@ -20,12 +20,12 @@ pub struct Distance {
 }
 
 impl Distance {
-    /// Whether it and this node are in two different regions.
+    /// Whether the peer and this node are in two different regions.
     pub fn is_far(&self) -> bool {
         self.is_far.load(Relaxed)
     }
 
-    /// The round trip if it is far, and otherwise zero.
+    /// Returns the round-trip time to the peer if the peer is in another region, and otherwise zero.
     pub fn micros(&self) -> u64 {
         if self.is_far() { self.micros.load(Relaxed).max(1) } else { 0 }
     }

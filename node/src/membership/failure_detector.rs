@@ -37,11 +37,11 @@ pub struct FailureDetector {
     distance_micros: u64,
     /// The process of the peer that answers, if one does.
     answering: Option<IncarnationId>,
-    /// The last process of the peer that said that it stops.
+    /// The last incarnation of the peer that announced that it is stopping.
     stopping: Option<IncarnationId>,
     /// The peer has given a sign of life since it was last down.
     is_alive: bool,
-    /// The process of the peer that has shown that it considers this node up, since the peer was last down.
+    /// The incarnation of the peer that has shown that it considers this node up, since the peer was last down.
     used_by: Option<IncarnationId>,
     /// Heartbeats since the last sign of life.
     silent_beats: u64,
@@ -99,7 +99,7 @@ impl FailureDetector {
         }
     }
 
-    /// A process of the peer considers this node up: one of its own heartbeats was answered.
+    /// Notes that an incarnation of the peer considers this node up: one of the peer's own heartbeats was answered.
     pub fn uses_this_node(&mut self, incarnation: IncarnationId) {
         (self.is_alive, self.used_by) = (true, Some(incarnation));
     }
@@ -109,7 +109,8 @@ impl FailureDetector {
         self.stopping = Some(incarnation);
     }
 
-    /// A heartbeat is due. `had_sign` says whether the peer has given a sign of life since the last one.
+    /// Notes that a heartbeat is due. `had_sign` says whether the peer has given a sign of life since the last
+    /// heartbeat.
     pub fn beat(&mut self, now: Tick, had_sign: bool, sync_now: &Signal) {
         self.silent_beats = if had_sign { 0 } else { self.silent_beats.saturating_add(1) };
         let was_paused = self.last_beat.replace(now).is_some_and(|last| now.since(last) >= self.timeout_micros);
@@ -125,7 +126,7 @@ impl FailureDetector {
         }
     }
 
-    /// The peer does not answer.
+    /// Notes that the peer does not answer.
     pub fn lost(&mut self, now: Tick) {
         (self.answering, self.interrupted) = (None, Some(now));
         (self.is_alive, self.used_by) = (false, None);
@@ -161,7 +162,7 @@ impl FailureDetector {
         self.is_up() && self.used_by == self.answering
     }
 
-    /// Whether it has given no sign of life for the time-out.
+    /// Whether the peer has given no sign of life for the length of the time-out.
     #[must_use]
     pub fn is_silent(&self) -> bool {
         self.every_micros.saturating_mul(self.silent_beats) >= self.timeout_micros()
@@ -178,7 +179,7 @@ impl FailureDetector {
         self.synced = Some(began);
     }
 
-    /// Notes the end of a sync. One that `has_pulled` may have left out keys, such as undecided ones.
+    /// Notes the end of a sync. A sync that `has_pulled` may have left out keys, such as undecided ones.
     pub fn sync_ended(&mut self, has_pulled: bool) {
         self.first_syncs_left = if has_pulled { 0 } else { self.first_syncs_left.saturating_sub(1) };
     }
@@ -202,14 +203,15 @@ impl FailureDetector {
     }
 }
 
-/// Orders replicas for a read by their round-trip time: this node, which has none, comes first. Times are grouped by
-/// powers of two, so that noise does not send all reads to one replica.
+/// Returns the sort key that orders replicas for a read by their round-trip time. This node has no such time, and comes
+/// first. Times are grouped by powers of two, so that noise does not send all reads to one replica.
 #[must_use]
 pub fn distance(rtt_micros: Option<u64>) -> impl Ord {
     rtt_micros.map(|micros| (micros / RTT_MICROS_MIN).checked_ilog2())
 }
 
-/// The length of a Paxos round, given the round-trip time to the slowest replica. A rejected proposer backs off by it.
+/// Estimates the length of a Paxos round from the round-trip time to the slowest replica. A rejected proposer backs off
+/// by this length.
 pub fn round_trip(rtt_micros: u64) -> u64 {
     rtt_micros.clamp(RTT_MICROS_MIN, RTT_MICROS_MAX)
 }

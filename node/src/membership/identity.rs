@@ -92,7 +92,7 @@ impl<E: Env> Node<E> {
         (self.identity.verdict()? == Verdict::Accepted || is_weak()).then_some(()).ok_or(Refusal::NotVouched)
     }
 
-    /// Lets the node be provisional. Call it after the time-out, once every peer was dialled.
+    /// Lets the node become provisional. Call this after the time-out, once every peer was dialled.
     pub fn serve_alone(&self) {
         let (layout, me) = (self.layout(), self.me());
         let is_gone = layout.is_going(me) && layout.is_given_up(me);

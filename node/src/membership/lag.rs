@@ -1,7 +1,8 @@
 //! Replication lag: the age of the oldest write of another region that is not known to have arrived here.
 //!
 //! A write reaches a replica at once, or by a hint. If the hint is dropped or its coordinator dies, anti-entropy brings
-//! it. So a node keeps a watermark for each far peer: it has what that peer coordinated before then.
+//! the write. So a node keeps a watermark for each peer in another region: the node has all writes that the peer
+//! coordinated before the watermark.
 //!
 //! **Rules.**
 //! - *Every second*: ask each far peer for its [`Backlog`]. Advance the watermark to its oldest hint, unless the peer
@@ -42,7 +43,7 @@ struct Lag {
     complete_since: Tick,
     /// This node has all writes that the peer coordinated before this time.
     watermark: Option<Tick>,
-    /// The last measurement.
+    /// The last measured lag, in microseconds.
     micros: u64,
 }
 
@@ -106,7 +107,7 @@ pub async fn run(node: &Node<impl Env>) {
 }
 
 impl<E: Env> Node<E> {
-    /// The lag behind each other region, in milliseconds. It is at least a round trip.
+    /// Returns the replication lag behind each other region, in milliseconds. The lag is at least a round trip.
     pub fn lag_ms(&self) -> BTreeMap<Region, u64> {
         let (layout, mut by_region) = (self.layout(), BTreeMap::new());
         for (peer, lag) in lock(&self.lags).by_peer.iter().filter(|(peer, _)| self.is_far(**peer)) {

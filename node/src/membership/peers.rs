@@ -59,12 +59,12 @@ impl Peer {
         lock(&self.detector).set_distance(self.distance.micros());
     }
 
-    /// The state of its failure detector.
+    /// Returns the state of the peer's failure detector.
     pub fn detector(&self) -> FailureDetector {
         *lock(&self.detector)
     }
 
-    /// Gives its failure detector an input. Returns the new state.
+    /// Gives the peer's failure detector an input. Returns the new state.
     pub fn update(&self, change: impl FnOnce(&mut FailureDetector)) -> FailureDetector {
         self.update_then(change, |_, _| ())
     }
@@ -88,7 +88,7 @@ impl Peer {
         *detector
     }
 
-    /// The protocol version of its last handshake.
+    /// Returns the protocol version of the peer's last handshake.
     pub fn version(&self) -> ProtocolVersion {
         *lock(&self.version)
     }
@@ -143,7 +143,8 @@ impl Peers {
         self.by_id.load().get(&id).cloned()
     }
 
-    /// Whether a peer takes a request. If so, notes since when its answer is awaited, if it is.
+    /// Returns whether a peer takes requests. If so, and if `awaited_since` is given, notes since when the peer's
+    /// answer is awaited.
     pub(crate) fn begin_request(&self, id: NodeId, awaited_since: Option<Tick>) -> bool {
         let peers = self.by_id.load();
         let Some(peer) = peers.get(&id).filter(|peer| peer.is_up()) else { return false };
@@ -167,7 +168,7 @@ impl Peers {
 }
 
 impl<E: Env> Node<E> {
-    /// Whether a node takes requests. This one always does.
+    /// Whether a node takes requests. The local node always does.
     pub fn is_up(&self, node: NodeId) -> bool {
         node == self.me() || self.peers.by_id.load().get(&node).is_some_and(|peer| peer.is_up())
     }
@@ -185,7 +186,7 @@ impl<E: Env> Node<E> {
         self.peers.by_id.load().keys().copied().filter(is_member).collect()
     }
 
-    /// The newest protocol version that this node and another both speak, if that one is up.
+    /// Returns the newest protocol version that this node and `node` both speak, if `node` is up.
     pub fn version_with(&self, node: NodeId) -> Option<ProtocolVersion> {
         let own = self.settings.binary;
         if node == self.me() {

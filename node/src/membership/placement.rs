@@ -24,7 +24,7 @@ use crate::env::Event;
 use crate::task::FairMutex;
 use crate::{Env, Node, Settings};
 
-/// Pause between two checks whether code still holds the old map. It does so for microseconds.
+/// The pause between two checks whether any code still holds the old map. Code holds a map only for microseconds.
 const SWITCH_PAUSE_MICROS: u64 = 50;
 
 /// The current layout of a node.
@@ -53,7 +53,7 @@ pub struct Map {
     /// The layout's buckets, and the one that holds the layout register, by keyspace.
     buckets: BTreeMap<BucketId, Arc<BucketProperties>>,
     overridden: BTreeMap<StoredPart, Arc<BucketProperties>>,
-    /// Parts that this node is about to wipe. It is no replica of them meanwhile.
+    /// The parts that this node is about to wipe. Meanwhile the node is not a replica of these parts.
     dropping: BTreeSet<StoredPart>,
 }
 
@@ -62,11 +62,11 @@ pub struct Map {
 pub struct Location {
     /// The key's replicas.
     pub homes: PreferenceList,
-    /// This node's role in its partition.
+    /// This node's role in the key's partition.
     pub partition: PartitionRecord,
-    /// Most live versions.
+    /// The maximum number of siblings that the key may have.
     pub siblings_max: usize,
-    /// Whether counts merge in its bucket.
+    /// Whether counts merge in the key's bucket.
     pub may_count: bool,
 }
 
@@ -75,13 +75,13 @@ pub struct Location {
 pub struct Overrides {
     /// Gives each key a partition of its own.
     pub locate: fn(BucketId, &[u8]) -> StorageKey,
-    /// The rules of each part. Its name and replica count stay those of its bucket.
+    /// The bucket settings of each part. A part's name and replica count stay those of its bucket.
     pub rules: BTreeMap<StoredPart, BucketProperties>,
     /// All simulated nodes, including those that are not members.
     pub nodes: Vec<NodeId>,
     /// Whether a ring places the keys.
     pub has_ring: bool,
-    /// A fault: the node uses the ring epoch before that of its layout.
+    /// An injected fault: the node uses the ring epoch before the epoch of its layout.
     pub lags: AtomicBool,
     /// Whether anti-entropy is turned off, because it would hide other bugs. Blind writes then do not wait for
     /// anti-entropy.
@@ -105,10 +105,11 @@ impl Map {
         self.overridden.get(&part).or_else(|| self.buckets.get(&part.0))
     }
 
-    /// The ring of a later layout. The steps of a rebalancing do not change it; members and regions do.
+    /// Returns the ring of a later layout. The steps of a rebalancing do not change the ring; changes of members and
+    /// regions do.
     ///
     /// # Errors
-    /// Too few of its members stay.
+    /// Too few members stay in the layout.
     pub(crate) fn ring_of(&self, layout: &Layout) -> Result<Option<Arc<Ring>>, PlacementError> {
         let Some(ring) = &self.ring else { return Ok(None) };
         let is_same = RingSpec { epoch: ring.epoch(), ..layout.ring() } == *ring.spec()
@@ -183,7 +184,7 @@ impl Placement {
         self.stored.lock().await
     }
 
-    /// Where a key lives now. Its bucket may have changed since its request arrived.
+    /// Returns where a key lives now. The key's bucket may have changed since the request arrived.
     pub(crate) fn location(&self, key: &Key) -> Location {
         let (map, part) = (self.map(), key.stored().part());
         let bucket = map.bucket(part).map_or(key.bucket(), Arc::as_ref);

@@ -50,7 +50,7 @@ impl Readiness {
     /// Checks whether a node that serves is ready now.
     ///
     /// # Errors
-    /// Why it is not.
+    /// The node is not ready; the error says why.
     pub fn check(
         &mut self,
         (layout, me): (&Layout, NodeId),
@@ -79,7 +79,7 @@ impl<E: Env> Node<E> {
     /// Checks whether this node, which serves, is ready now.
     ///
     /// # Errors
-    /// Why it is not.
+    /// The node is not ready; the error says why.
     pub fn check_ready(&self) -> Result<(), NotReady> {
         let layout = self.layout();
         let peers = layout.others(self.me()).into_iter().filter_map(|id| Some((id, self.peers.get(id)?.detector())));

@@ -25,7 +25,7 @@ use crate::{Env, Node};
 /// field costs only time.
 #[derive(Debug, Default)]
 pub(crate) struct Stall {
-    /// The first request since its last answer.
+    /// When the first request since the peer's last answer was sent.
     asked_at: AtomicU64,
     /// Requests that wait share one ping.
     pinged_at: AtomicU64,
@@ -42,7 +42,7 @@ impl Stall {
         }
     }
 
-    /// The peer has answered, or the failure detector has changed its verdict.
+    /// Ends the stall: the peer has answered, or the failure detector has changed its verdict.
     pub(super) fn end(&self) {
         self.asked_at.store(0, Relaxed);
         self.silent_until.store(0, Relaxed);
@@ -78,7 +78,7 @@ fn margin(node: &Node<impl Env>, peer: NodeId) -> u64 {
     PreferenceList::new(vec![peer]).map_or(0, |peer| 2 * node.env.rtt_micros(&peer)).max(2 * node.peers.distance(peer))
 }
 
-/// Waits for the answer to a forwarded request. From `give_up_from` on, it times out if the peer is silent.
+/// Waits for the answer to a forwarded request. From `give_up_from` on, the wait times out if the peer is silent.
 pub(crate) async fn forwarded<T>(
     node: &Node<impl Env>,
     peer: NodeId,

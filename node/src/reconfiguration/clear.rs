@@ -43,13 +43,14 @@ use crate::{Env, Node};
 /// How far the time in an operation id may be ahead of the nodes' clocks, if a clear is to recognise its retries.
 const CLIENT_AHEAD_MS: u64 = 1_000;
 
-/// Parts that are wiped at a time. All keys are locked while their cached records go.
+/// The number of parts that are wiped at a time. All keys are locked while the cached records of these parts are
+/// removed.
 const PARTS_AT_ONCE: usize = 32;
 
 /// Records with votes that a search holds at a time.
 const PAGE: PageLimit = PageLimit { count: 256, bytes: 1 << 20 };
 
-/// Takes all steps. `closed` is the layout of the first.
+/// Runs all steps of a clear. `closed` is the layout that the first step has produced.
 pub(super) async fn run(node: &Node<impl Env>, clear: &Clear, closed: &Layout) -> Result<(), NotChanged> {
     let refused = |refusal| NotChanged::from(LayoutRefusal::Clear(refusal));
     if !closed.is_retired(clear.keyspace) {
@@ -77,7 +78,8 @@ pub(super) async fn run(node: &Node<impl Env>, clear: &Clear, closed: &Layout) -
     awaited(&answered).map_or(Ok(()), |node| Err(refused(ClearRefusal::NotConfirmed { node })))
 }
 
-/// The second step. Returns the members that it has spared, or fails with one that it needs.
+/// Runs the second step of a clear, which resolves transactions on the members. Returns the members that the step has
+/// spared, or fails with a member that the step needs.
 async fn resolve_everywhere(node: &Node<impl Env>, layout: &Layout, clear: &Clear) -> Result<BTreeSet<NodeId>, NodeId> {
     let is_enough = |answered: &BTreeSet<_>| layout.plan_clear(clear, answered) == Ok(ClearPlan::default());
     let answered = release_everywhere(node, layout, clear.keyspace, is_enough).await;
@@ -101,7 +103,8 @@ async fn resolve_everywhere(node: &Node<impl Env>, layout: &Layout, clear: &Clea
     layout.silent_majority(clear.keyspace, &searched).map_or(Ok(spared), |_| Err(silent))
 }
 
-/// Refuses a new bucket while a member may serve a removed one of its name. A member that answers has this layout.
+/// Refuses a new bucket while a member may still serve a removed bucket of the same name. A member that answers has
+/// this layout.
 pub(super) async fn check_created(node: &Node<impl Env>, layout: &Layout, next: &Layout) -> Result<(), ClearRefusal> {
     for member in Vec::from_iter(next.buckets().keys().flat_map(|bucket| layout.uninformed(*bucket))) {
         if member != node.me() && !(node.is_up(member) && ask(node, member, TaskRequest::Ping).await.is_ok()) {
@@ -118,7 +121,8 @@ async fn advance(node: &Node<impl Env>, next: &Layout) -> Result<(), NotChanged>
     if *node.layout() == *next { Ok(()) } else { Err(NotChanged::Changed) }
 }
 
-/// Has the members learn this node's layout and [`release`] a keyspace, until enough have. Returns those that have.
+/// Asks the members to learn this node's layout and to [`release`] a keyspace, until enough have done so. Returns those
+/// members.
 async fn release_everywhere(
     node: &Node<impl Env>,
     layout: &Layout,
@@ -195,8 +199,9 @@ async fn settle(node: &Node<impl Env>, open: Vec<Arc<Transaction>>) -> Result<()
     if ended.contains(&false) { Err(Refusal::Expired) } else { Ok(()) }
 }
 
-/// Wipes the keyspaces that a layout has retired. No request may use an earlier layout any more. Their Merkle trees
-/// show which are left, also after a crash: one is stored before that layout, and they go after the records.
+/// Wipes the keyspaces that a layout has retired. No request may use an earlier layout any more. The Merkle trees show
+/// which keyspaces are left, also after a crash: a tree is stored before that layout, and the trees are removed after
+/// the records.
 pub(super) async fn drop_retired(node: &Node<impl Env>, layout: &Layout) -> Result<(), Refusal> {
     let retired: Vec<_> =
         node.storage.with_trees(|trees| trees.buckets().filter(|it| layout.is_retired(*it)).collect());

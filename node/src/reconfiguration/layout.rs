@@ -46,7 +46,7 @@ pub enum LearnError {
     /// The layout has too few members.
     #[error("keys cannot be placed by it")]
     Placement(#[from] PlacementError),
-    /// The node was rebuilt, and this is its earlier data directory.
+    /// The node was rebuilt, and this process runs on the node's earlier data directory.
     #[error("this node was rebuilt on another data directory: stop it, and start it on that one")]
     Replaced,
 }
@@ -153,7 +153,7 @@ async fn without_damaged(node: &Node<impl Env>) -> Option<Layout> {
 /// tried to write the register.
 ///
 /// # Errors
-/// `next` may still be chosen.
+/// The read or the proposal has failed. `next` may still be chosen.
 pub async fn agree(node: &Node<impl Env>, next: Option<&Layout>) -> Result<bool, AgreeError> {
     let key = node.locate(register::BUCKET, register::KEY);
     let deadline = || node.now().after(node.settings.timing.agree_within);
@@ -188,7 +188,7 @@ async fn chosen(node: &Node<impl Env>, request: Request<StorageKey>) -> Result<P
 /// agree on a correction may be cut off too. `audit` writes a line of the audit log.
 ///
 /// # Errors
-/// Why the change was not made, or its outcome is unknown.
+/// The change was not made, or its outcome is unknown. The error says why.
 pub async fn change<A: Future<Output = bool>, B: Future<Output = ()>>(
     node: &Node<impl Env>,
     (change, epoch): (&LayoutChange, RingEpoch),
@@ -218,8 +218,8 @@ pub async fn change<A: Future<Output = bool>, B: Future<Output = ()>>(
             upgrade::prepare_all(node, &layout, next.version()).await.map_err(LayoutRefusal::from)?;
         }
         audit(Stage::Begun).await;
-        // If an earlier request has made this join, the node may have asked since to be rebuilt. That would replace the
-        // directory that it makes upon this answer.
+        // If an earlier request has made this join, the joining node may have asked since to be rebuilt. The rebuild
+        // would replace the directory that the joining node creates upon this answer.
         let is_join = change.is_join();
         let is_made = |has_proposed: bool| *node.layout() == next && (has_proposed || !is_join);
         let made = match change.needs_agreement() {
@@ -250,11 +250,12 @@ pub async fn tell(node: &Node<impl Env>) {
     notify_all(node, TaskRequest::Ping).await;
 }
 
-/// Applies a layout, if it is a newer one of this cluster. The future must not be dropped while the node runs: a layout
-/// that is half applied stays so. That holds for [`agree`] and [`change`] too, which call this.
+/// Applies a layout, if it is a newer layout of this cluster. The future must not be dropped while the node runs: a
+/// layout that is half applied stays half applied. The same holds for [`agree`] and [`change`], which call this
+/// function.
 ///
 /// # Errors
-/// The node keeps its layout, and must not answer a peer that uses the newer one.
+/// The layout cannot be applied. The node keeps its own layout, and must not answer a peer that uses the newer one.
 pub async fn learn(node: &Node<impl Env>, layout: &Arc<Layout>) -> Result<(), LearnError> {
     if layout.epoch() <= node.epoch() || layout.origin() != node.layout().origin() {
         return Ok(());
@@ -277,7 +278,7 @@ async fn apply(node: &Node<impl Env>, layout: Arc<Layout>) -> Result<(), LearnEr
         store(node, &layout).await.map_err(LearnError::Store)?;
         *stored = layout.epoch();
     }
-    // Requests can reach the damaged parts until the switch, so the node wipes them after it.
+    // Requests can reach the damaged parts until the switch, so the node wipes those parts after the switch.
     let lost = parts_to_wipe(node, &layout, Role::Refilling);
     node.switch(&layout, &lost).await;
     if !lost.is_empty() {
@@ -340,7 +341,8 @@ async fn store(node: &Node<impl Env>, layout: &Arc<Layout>) -> Result<(), Refusa
     node.disk.sync().await
 }
 
-/// A node stores every layout, also one that takes groups away. Else it would replicate them again after a restart.
+/// Whether the node must store a layout. A node stores every layout, even one that takes groups away from the node.
+/// Otherwise the node would replicate those groups again after a restart.
 fn must_store(node: &Node<impl Env>, layout: &Layout) -> bool {
     let (options, me) = (node.options(), node.me());
     let foreign = || layout.iter().filter(|(_, it)| !it.next.as_ref().unwrap_or(&it.homes).contains(me));
@@ -349,7 +351,7 @@ fn must_store(node: &Node<impl Env>, layout: &Layout) -> bool {
         && (register::remembers_move(options) || foreign().all(|(group, _)| group != Group::OF_LAYOUT))
 }
 
-/// The parts that this node must wipe for a newer layout, and in which it then has this role.
+/// Returns the parts that this node must wipe for a newer layout, and in which the node then has the role `wanted`.
 fn parts_to_wipe(node: &Node<impl Env>, next: &Layout, wanted: Role) -> Vec<StoredPart> {
     let (known, me) = (node.layout(), node.me());
     let is_new = |part: &StoredPart| {
@@ -359,8 +361,8 @@ fn parts_to_wipe(node: &Node<impl Env>, next: &Layout, wanted: Role) -> Vec<Stor
     known.parts().into_iter().filter(is_new).collect()
 }
 
-/// Drops the records of keys that live elsewhere, as long as the node runs: once no peer can need them, or once they
-/// are unreadable. Drops those of cleared buckets too.
+/// Drops the records of keys that live elsewhere, as long as the node runs: once no peer can need the records, or once
+/// they are unreadable. Also drops the records of cleared buckets.
 pub async fn keep_dropping(node: &Node<impl Env>) {
     loop {
         let layout = {

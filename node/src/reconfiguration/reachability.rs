@@ -1,7 +1,7 @@
 //! Reachability: whether the members reach a node at its address, before it becomes a replica.
 //!
-//! A node behind a firewall, or with a mistyped address, still dials the others. It could begin a move to itself, pull
-//! the keys, and get no requests for them. So its own view does not count.
+//! A node behind a firewall, or with a mistyped address, still dials the other nodes. It could begin to rebalance
+//! partitions to itself, pull the keys, and get no requests for them. So the node's own view does not count.
 //!
 //! **Rules.**
 //! - *Before a move begins*: ask each replica that is up which members it reaches over connections that it has dialled.
@@ -22,7 +22,7 @@ pub(crate) fn reached_by(node: &Node<impl Env>) -> Vec<NodeId> {
     node.peer_ids().into_iter().filter(|peer| node.is_up(*peer)).collect()
 }
 
-/// The members that are reached.
+/// Returns the members that the replicas can reach.
 pub(crate) async fn reached(node: &Node<impl Env>, layout: &Layout) -> BTreeSet<NodeId> {
     let views = join_all(layout.replica_nodes().into_iter().map(|replica| view_of(node, replica))).await;
     let views = views.into_iter().flatten().collect();

@@ -1,7 +1,7 @@
 //! Hinted handoff: the task that delivers hints. [`quorate_anti_entropy::handoff`] decides when to send and remove one.
 //!
 //! *Upon a newer layout, and periodically*: a hint whose target no longer replicates its key goes to its
-//! [`new_hint_targets`]. One for a bucket that was cleared since is removed.
+//! [`new_hint_targets`]. A hint for a bucket that was cleared since is removed.
 
 use std::collections::VecDeque;
 
@@ -19,7 +19,8 @@ use crate::message::{Calls, ReplicaCall, TaskRequest, TaskResponse};
 use crate::task::{ask, wait};
 use crate::{Env, Node, replica};
 
-/// Bytes after which a message of hints is closed. The hint that reaches it still belongs to it.
+/// The size in bytes at which a message of hints is closed. The hint that reaches this size still belongs to the
+/// message.
 const MESSAGE_BYTES_MAX: usize = 2 << 20;
 /// How often the node checks the targets of all hints, in microseconds.
 const READDRESS_EVERY: u64 = 60_000_000;
@@ -137,7 +138,7 @@ pub async fn keep_readdressing(node: &Node<impl Env>) {
 /// Readdresses the hints for `target` whose keys it no longer replicates.
 ///
 /// # Errors
-/// The remaining hints keep their target.
+/// The hints could not be readdressed. The remaining hints keep their target.
 pub async fn readdress(node: &Node<impl Env>, target: NodeId) -> Result<(), Refusal> {
     let mut after = 0;
     loop {
@@ -147,7 +148,7 @@ pub async fn readdress(node: &Node<impl Env>, target: NodeId) -> Result<(), Refu
         for (seq, found) in page {
             let layout = node.layout();
             let Found::Hint(hint) = found else {
-                // A former member has no delivery task that would remove it.
+                // A former member has no delivery task that would remove the entry.
                 if layout.is_former_member(target) {
                     node.disk.remove_hint(target, seq)?;
                 }

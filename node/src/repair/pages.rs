@@ -172,7 +172,7 @@ pub(crate) async fn pull(
     request: &ReplicaRequest,
 ) -> Result<Served, Refusal> {
     let version = brought(request).ok_or(Refusal::Malformed)?;
-    // A small collection has arrived before the peer's cache has forgotten it.
+    // A small collection needs no pin: it arrives before the peer's cache has evicted it.
     let is_large = version.collection_bytes() > Shape::of(node.options()).answer_bytes;
     let (number, mut is_pinned) = (pins::number(node), is_large);
     let mut source = Source { peer, since, joined: None, pin: is_large.then(|| (number, version.clone())) };
@@ -234,7 +234,7 @@ impl Source {
         pin: u64,
     ) -> Result<Option<Served>, Refusal> {
         let copy = Copy::begin(node, key).await?;
-        // Another copy may have brought it meanwhile.
+        // Another copy may have brought the version meanwhile.
         if let Some(served) = self.serve(node, key, request).await? {
             return Ok(Some(served));
         }

@@ -66,7 +66,8 @@ pub async fn finish_due(node: &Node<impl Env>, now: Tick) {
     stream::iter(due).for_each_concurrent(AT_ONCE_MAX, finish_one).await;
 }
 
-/// A read decides the key, and waits for a transaction that writes it. Recovery then resolves the remaining votes.
+/// Finishes an undecided key. A linearizable read decides the key, and waits for a transaction that writes the key.
+/// Recovery then resolves the remaining votes.
 async fn finish(node: &Node<impl Env>, key: StorageKey) -> Result<(), Failure> {
     let deadline = || node.now().after(FINISH_MICROS);
     let votes =
@@ -81,7 +82,7 @@ async fn finish(node: &Node<impl Env>, key: StorageKey) -> Result<(), Failure> {
 /// Notes the undecided keys among the records of a part.
 ///
 /// # Errors
-/// They cannot be read.
+/// The records cannot be read from the disk.
 pub async fn find(node: &Node<impl Env>, part: StoredPart) -> Result<(), Refusal> {
     let is_undecided = KeyRecord::is_unfinished;
     let mut search = Search::new(part, index::unfinished(part), PAGE);

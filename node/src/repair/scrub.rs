@@ -25,7 +25,7 @@ const EVERY: u64 = 7 * 24 * 60 * 60 * 1_000_000;
 /// How often to check whether a damaged file was found, in microseconds.
 const REPAIR_EVERY: u64 = 250_000;
 
-/// Pause after a check that could not be made, in microseconds. The scrub has not ended until it is made.
+/// The pause after a check that could not run, in microseconds. The scrub does not end until the check has run.
 const RETRY_AFTER: u64 = 5_000_000;
 
 /// How often a scrub stores its progress, in microseconds.

@@ -41,12 +41,13 @@ use crate::{Env, Node, replica};
 
 /// The delay before an incomplete sync is repeated, in microseconds. Paxos repair has finished undecided keys by then.
 pub(crate) const AGAIN: u64 = 5_000_000;
-/// Records asked for in one message, and bytes after which none is added: both nodes hold all of them in memory.
+/// The maximum number of records asked for in one message, and the size in bytes after which no record is added. Both
+/// nodes hold all these records in memory.
 const BATCH_MAX: usize = 64;
 const BATCH_BYTES_MAX: u64 = 2 << 20;
 /// Most messages for the versions of one key. Each carries as much as one coordinator lets a key hold.
 const VERSION_PAGES_MAX: usize = 32;
-/// Keys of one page. It is read and decoded in one go, so a larger one would be felt as latency.
+/// The limit of one page of keys. A page is read and decoded in one go, so a larger page would add latency to requests.
 const PAGE: PageLimit = PageLimit { count: 512, bytes: 256 << 10 };
 const PAGE_WITH_VERSIONS: PageLimit = PageLimit { count: 128, ..PAGE };
 
@@ -98,7 +99,7 @@ impl Rounds {
     /// Syncs with the peers that are due, and purges. Returns when the next round is due.
     async fn next(&mut self, node: &Node<impl Env>) -> Tick {
         let (timing, began, mut peers) = (node.settings.timing, node.now(), node.peer_ids());
-        // What the own region has need not cross a wide-area link.
+        // Sync with the nearest peers first: data that this node's region has need not cross a wide-area link.
         peers.sort_by_cached_key(|peer| node.peers.distance(*peer));
         let (is_with_all, mut is_whole) = (began >= self.all_due, true);
         let how = How { awaits_copy: true, reports_max: if is_with_all { usize::MAX } else { timing.few_peers } };
@@ -168,7 +169,7 @@ pub fn unreadable(node: &Node<impl Env>) -> Vec<Group> {
     layout.iter().map(|(group, _)| group).filter(|group| layout.parts_of(*group).iter().any(is_unreadable)).collect()
 }
 
-/// Pulls from one peer what this node lacks. False if it may still lack something.
+/// Pulls from one peer what this node lacks. Returns false if this node may still lack something.
 pub async fn with(node: &Node<impl Env>, peer: NodeId) -> bool {
     try_pull(node, peer, How { awaits_copy: false, reports_max: usize::MAX }).await
 }
@@ -183,7 +184,7 @@ async fn try_pull(node: &Node<impl Env>, peer: NodeId, how: How) -> bool {
 
 async fn pull(node: &Node<impl Env>, peer: NodeId, how: How) -> Result<bool, Interrupted> {
     node.serves()?;
-    // The peer learns this layout before it answers. From then on neither acts by an earlier one.
+    // The peer learns this layout before it answers. From then on neither node uses an earlier layout.
     let (began, epoch) = (node.now(), node.epoch());
     let layout = node.layout();
     let (mut session, mut next) = SyncSession::begin(Scope::new(layout.clone(), node.me(), peer), node.options());
@@ -277,7 +278,7 @@ impl<E: Env> Puller<'_, E> {
         let empty = node.storage.with_trees(|trees| {
             leaves.leaves.iter().filter(|leaf| trees.sum(Part::leaf(part.0, part.1, **leaf), &[]) == Some(0)).count()
         });
-        // A walk reads all of the part. That pays only if much of it is missing.
+        // A walk reads the whole part, which pays only if much of the part is missing.
         let held = node.storage.with_trees(|trees| trees.counts(part.0, part.1));
         let is_bulk = 2 * empty > leaves.leaves.len() && 4 * empty as u64 > held.live + held.deleted;
         if !is_bulk && self.pull_by_index(&leaves).await? {
@@ -375,7 +376,7 @@ impl<E: Env> Puller<'_, E> {
         self.node.partition(part).ok_or(Refusal::Stranger)
     }
 
-    /// A key of the peer, unless its record is the same here.
+    /// Returns a key that the peer has listed, unless the key's record is the same on this node.
     fn if_differs(&mut self, (bucket, partition): StoredPart, listed: Listed) -> Option<Listed> {
         let key = StorageKey::new(partition, bucket, &listed.key);
         let ours = latest(self.node, &key).inspect_err(|_unreadable| self.session.leave_out(key.part())).ok()?;
@@ -526,7 +527,7 @@ pub(crate) async fn keys(
     };
     let page = walk(node, Walk { after, leaves: Some(leaves.leaves), ..Walk::over(part, limit) }, pick).await;
     if page == Err(Refusal::Damaged) {
-        // This fails too, and leaves the part without a hash, so that no node considers it intact.
+        // This count fails too, and leaves the part without a hash, so that no node considers the part intact.
         count(node, part).await;
     }
     page

@@ -43,7 +43,7 @@ pub(crate) struct Purger {
     /// The node ends no Paxos register before this tick.
     ends_from: Tick,
     expired_due: Tick,
-    /// The first part that the last round had no time for, and whether it looked for expired values.
+    /// The first part that the last round had no time for, and whether that round looked for expired values.
     left: Option<(usize, bool)>,
 }
 
@@ -53,7 +53,7 @@ impl Purger {
         Self { ends_from: node.now().after(node.settings.timing.end_registers_after), ..Self::default() }
     }
 
-    /// Runs one round. It starts no part after one sync interval; the next round continues there.
+    /// Runs one round of purging. The round starts no part after one sync interval; the next round continues there.
     pub(crate) async fn purge(&mut self, node: &Node<impl Env>, began: Tick) {
         let every = node.settings.timing.compare_every;
         let until = node.now().after(every);
@@ -115,7 +115,7 @@ struct Gone {
     key: StorageKey,
     /// See [`to_end`].
     end_before_ms: Option<u64>,
-    /// The context of its tombstone. None while its Paxos register has not ended.
+    /// The context of the key's tombstone. None while the key's Paxos register has not ended.
     deleted: Option<Context>,
 }
 
@@ -205,11 +205,11 @@ async fn seen_by_all(
     Ok(purging.into_iter().map(|(key, purging)| (key, purging.into_purge())).collect())
 }
 
-/// Removes tombstones that all replicas have seen. Calls `done` for each key, with whether its record is gone: it stays
-/// if the key was written again.
+/// Removes tombstones that all replicas have seen. Calls `done` for each key, with whether the key's record is gone:
+/// the record stays if the key was written again.
 ///
 /// # Errors
-/// Some may be gone.
+/// The disk has refused a read or a write. Some of the tombstones may be gone already.
 pub fn remove(
     (storage, disk): (&Storage, &impl Disk),
     keys: &[(StorageKey, Purge)],
@@ -226,7 +226,7 @@ pub fn remove(
             disk.access(|disk| storage.with_record(disk, key, |records, store| records.past(store, key, options)))?,
         );
     }
-    // The summary is written first, so no crash keeps a removal without it.
+    // The purge summary is written first, so that no crash keeps a removal without the summary.
     let note = |purged: &mut Purged| {
         purged.add_past(past);
         purged.add(keys.iter().map(|(_, purge)| purge))
@@ -278,7 +278,7 @@ pub(crate) fn remembered(node: &Node<impl Env>) -> Result<PurgedKeys, Refusal> {
     Ok(PurgedKeys { past: purged.past(), parts: parts.collect() })
 }
 
-/// A page of the same.
+/// Returns a page of this node's purge summary, for a peer.
 pub(crate) fn page(
     node: &Node<impl Env>,
     since: Option<PurgedMark>,
@@ -288,8 +288,8 @@ pub(crate) fn page(
     Ok(node.storage.purged_page(since, after, PageLimit { count: node.settings.timing.purged_parts_max, ..PAGE }))
 }
 
-/// Pulls what is new in a peer's purge summary. This precedes its records, so that values deleted there do not come
-/// back here.
+/// Pulls what is new in a peer's purge summary. The summary is pulled before the peer's records, so that values deleted
+/// at the peer do not come back here.
 pub(crate) async fn pull_purged(node: &Node<impl Env>, peer: NodeId) -> Result<(), Interrupted> {
     if node.peers.get(peer).is_none_or(|peer| peer.version().min(node.settings.binary) < ProtocolVersion::V19) {
         let TaskResponse::Purged(all) = ask(node, peer, TaskRequest::Purged).await? else { return Err(WRONG_ANSWER) };

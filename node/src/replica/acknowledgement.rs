@@ -42,7 +42,7 @@ pub(super) fn waits(reply: &ReplicaReply, request: &ReplicaRequest, terms: &Term
     needs_sync && syncs_before_reply(terms.options)
 }
 
-/// Whether *stored* waits for its write, at the coordinator and at any other replica.
+/// Whether the reply *stored* waits until its write is durable, at the coordinator and at any other replica.
 pub(super) fn stored_waits(is_strict: bool, syncs_weak: bool, options: Options) -> bool {
     (is_strict || syncs_weak) && syncs_before_reply(options)
 }
@@ -51,8 +51,8 @@ fn syncs_before_reply(options: Options) -> bool {
     !options.has(Defect::UnsyncedWriteAcknowledged)
 }
 
-/// Waits until replies may leave. `waiting` has the write that each waits for, with its index. A reply whose write
-/// fails becomes a refusal.
+/// Waits until replies may be sent. `waiting` has the write that each reply waits for, with the reply's index. A reply
+/// whose write fails becomes a refusal.
 pub(crate) async fn until_durable(
     node: &Node<impl Env>,
     replies: &mut [ReplicaReply],

@@ -22,7 +22,7 @@ use crate::{Env, Node};
 /// Locks over which the notes are spread.
 const QUEUES: usize = 32;
 
-/// Most notes of one queue. All of them take 16 MiB.
+/// The maximum number of notes in one queue. The notes of all queues take 16 MiB.
 const NOTES_MAX: usize = 8_192;
 
 /// The number of a queue's newest notes that a write searches for its announcement.
@@ -31,14 +31,14 @@ const RECENT_MAX: usize = 256;
 /// Most ring epochs whose start is remembered.
 const EPOCHS_MAX: usize = 256;
 
-/// The notes of one process.
+/// The announcements that one process has noted.
 #[derive(Debug)]
 pub struct Announcements {
     queues: [Mutex<Queue>; QUEUES],
     notes_max: usize,
     /// The time when this process began, unless it is the node's first process.
     restarted_at: Option<Tick>,
-    /// The ring epoch at the start of the process, and when it has switched to each later one.
+    /// The ring epoch at the start of the process, and when the process switched to each later epoch.
     epochs: (RingEpoch, Mutex<BTreeMap<RingEpoch, Tick>>),
 }
 
@@ -68,15 +68,15 @@ impl Queue {
 }
 
 impl Announcements {
-    /// No notes, at a ring epoch. They may take about so many bytes.
+    /// Creates an empty table at a ring epoch. The notes may take about `bytes_max` bytes.
     #[must_use]
     pub fn new(epoch: RingEpoch, restarted_at: Option<Tick>, bytes_max: usize) -> Self {
         let notes_max = 1 << (bytes_max / QUEUES / size_of::<Note>()).clamp(1, NOTES_MAX).ilog2();
         Self { queues: Default::default(), notes_max, restarted_at, epochs: (epoch, Mutex::default()) }
     }
 
-    /// Notes an announcement. To a retry it returns the other attempts. The key has had its replicas `since` that
-    /// epoch.
+    /// Notes an announcement. For a retry, returns the other attempts of the write. `since` is the ring epoch since
+    /// which the key has had its replicas.
     pub fn note(&self, key: &StorageKey, heard: &Announcement, since: RingEpoch, now: Tick) -> Option<Recalled> {
         let (write, dot, within) = (hash(key, &heard.op), heard.dot, heard.begins_within_micros);
         let mut queue = lock(&self.queues[write as usize % QUEUES]);
@@ -117,7 +117,7 @@ impl Announcements {
         }
     }
 
-    /// Attempts up to now may be missing, because they were not announced.
+    /// Notes that attempts up to `now` may be missing, because they were not announced.
     pub fn forgot(&self, now: Tick) {
         self.queues.iter().for_each(|queue| lock(queue).forgot_at = Some(now));
     }

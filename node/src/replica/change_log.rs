@@ -131,7 +131,8 @@ impl ChangeLogs {
         Self { boot, buckets, has_any, poll_now, sync_due }
     }
 
-    /// Takes over the feeds of a layout. If they differ, it does so under the guard of `stop_writes`.
+    /// Adopts the feeds of a layout. If they differ from the current feeds, the change is made under the guard of
+    /// `stop_writes`.
     pub(super) fn follow<G>(&self, layout: &Layout, stop_writes: impl FnOnce() -> G) {
         let feeds = layout.feeds().filter(|(_, feed)| feed.keep_ms > 0);
         let wanted = BTreeMap::from_iter(feeds.map(|(keyspace, feed)| (keyspace, feed.id)));
@@ -182,7 +183,7 @@ impl PartLog {
         self.last.fetch_max(seq.0, Ordering::AcqRel);
     }
 
-    /// Notes a queued write of a record. It includes what the key has learnt.
+    /// Notes a queued write of a record. The write includes the Paxos state that the key has learnt.
     pub(super) fn written(&self, seq: WriteSeq, key: &StorageKey, is_logged: bool, is_unfinished: bool) {
         if is_unfinished {
             self.last_unfinished.fetch_max(seq.0, Ordering::AcqRel);
@@ -266,7 +267,8 @@ impl BucketLogs {
         Ok(())
     }
 
-    /// Queues the learnt states of some partitions, before a reader takes their heads. They then share their syncs.
+    /// Queues the writes of the learnt states of some partitions, before a reader takes the heads of their logs. The
+    /// partitions then share their syncs.
     pub(crate) async fn write_learnt(&self, node: &Node<impl Env>, partitions: Vec<PartitionId>) {
         if !shows_learnt(node.options()) {
             return;
@@ -286,7 +288,7 @@ impl BucketLogs {
         }
     }
 
-    /// The first entries above a position. None if the log does not reach back to it.
+    /// Reads the first log entries above a position. None if the log does not reach back to that position.
     pub(crate) async fn read(
         &self,
         node: &Node<impl Env>,

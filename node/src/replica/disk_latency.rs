@@ -26,10 +26,11 @@ const SLOW_MIN: u64 = 2_000;
 /// A slow disk takes more than this many times as long as the others.
 const SLOW_FACTOR: u64 = 4;
 
-/// A disk that finishes nothing for so long has stalled, in microseconds. It is also the time between two checks.
+/// The time after which a disk that finishes nothing has stalled, in microseconds. This is also the time between two
+/// checks.
 pub(crate) const STALL: u64 = 250_000;
 
-/// Reads that make an average, unless they took as long as a stall.
+/// The minimum number of reads for an average, unless the reads took as long as a stall.
 const READS_MIN: u64 = 32;
 
 /// How long a figure counts, in microseconds.
@@ -66,7 +67,7 @@ impl Reads {
     }
 }
 
-/// A read under way. It counts even if its request gives up.
+/// A disk read in progress. The read is measured even if its request gives up.
 struct Timed<'a, E: Env>(&'a Node<E>, Tick);
 
 impl<E: Env> Drop for Timed<'_, E> {
@@ -88,7 +89,7 @@ pub(crate) async fn timed(node: &Node<impl Env>, read: impl Future<Output = ()>)
     read.await;
 }
 
-/// Reports this node's figure when it has doubled or halved, as long as the node runs.
+/// Reports this node's disk latency when it has doubled or halved, as long as the node runs.
 pub async fn run(node: &Node<impl Env>) {
     let (mut sent, mut sent_at) = (0, node.now());
     loop {
@@ -114,7 +115,7 @@ pub(crate) fn hear(node: &Node<impl Env>, from: NodeId, micros: u64) {
     node.disk_latency.may_be_slow.store(reported.values().any(|(micros, _)| *micros >= SLOW_MIN), Ordering::Relaxed);
 }
 
-/// This node's figure, in microseconds.
+/// Returns this node's reported disk latency, in microseconds.
 pub fn own(node: &Node<impl Env>) -> u64 {
     lock(&node.disk_latency.reported).get(&node.me()).map_or(0, |(micros, _)| *micros)
 }

@@ -55,9 +55,9 @@ pub struct Minter<'a> {
     pub me: NodeId,
     /// This node's role for the key. A [`Role::Stranger`] acts as a fallback: it keeps no record.
     pub role: Role,
-    /// Most keys of which a fallback remembers its dots.
+    /// The maximum number of keys for which a fallback remembers its dots.
     pub fallback_keys_max: usize,
-    /// The node continues no key epoch below this one.
+    /// The lowest key epoch that the node continues.
     pub epoch_floor: KeyEpoch,
     /// Set while the node is provisional.
     provisional: Option<&'a ProvisionalEpochs>,
@@ -80,9 +80,10 @@ impl Minter<'_> {
     /// Gives a write its dot in a record that has just been loaded.
     ///
     /// The write must begin in time. Later, a retry may have succeeded elsewhere, and other writes may have replaced
-    /// it. This attempt must not bring it back or, if it is blind, replace them. So `is_late` reads the clock after the
-    /// load and before any change. If the process pauses before that check, the write is refused. A pause after it is
-    /// harmless, because what the write replaces is fixed. Never move the check ahead of the load.
+    /// the value. This attempt must not bring the value back or, if the attempt is blind, replace those writes. So
+    /// `is_late` reads the clock after the load and before any change. If the process pauses before that check, the
+    /// write is refused. A pause after the check is harmless, because what the write replaces is fixed. Never move the
+    /// check ahead of the load.
     ///
     /// # Errors
     /// The record is unchanged, and no dot was given out.
@@ -264,13 +265,13 @@ pub(crate) fn assign(
     let minter = minter(node, key, (role, level)).map_err(MintRefusal::Store)?;
     let (key, mut notes) = (key.stored(), Notes::default());
     let is_late = || begin_by.is_some_and(|begin_by| begin_by < node.now());
-    // Held, so that no record is written behind the wipe of its keyspace.
+    // The map is held, so that no record is written after the wipe of its keyspace.
     let map = node.placement.map();
     if map.layout.is_retired(key.bucket()) {
         return Err(MintRefusal::Store(Refusal::UnknownBucket));
     }
     if write.basis.dot.is_none() && announces(write, level, map.layout.version()) {
-        // The upgrade was finalised during its read. A retry now counts on an announcement.
+        // The upgrade was finalised during the write's read. A retry now relies on an announcement.
         return Err(MintRefusal::Store(Refusal::Expired));
     }
     node.env.observe(Event::Minting(key, role));

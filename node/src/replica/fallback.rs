@@ -1,9 +1,9 @@
 //! Fallback dots: the dots that a node has assigned at level `any` for keys that it does not replicate.
 //!
-//! A fallback keeps no record of such keys, only hints. Without any memory every one of its writes would be a sibling
-//! of the one before, under an actor of its own. So it remembers, for a bounded number of keys and until it stops, its
-//! own dots: a blind write then replaces the fallback's earlier ones, and the sibling limit holds. Forgetting costs a
-//! fresh key epoch, never a repeated dot.
+//! A fallback keeps no record of such keys, only hints. Without any memory, each of its writes would be a sibling of
+//! the write before, under an actor of its own. So the fallback remembers its own dots, for a bounded number of keys
+//! and until it stops: a blind write then replaces the fallback's earlier writes, and the sibling limit holds.
+//! Forgetting costs a fresh key epoch, never a repeated dot.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -12,8 +12,9 @@ use quorate_protocol::machine::MintRefusal;
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::StorageKey;
 
-/// Most bytes of counts and entries that a fallback remembers for a key. It must know a count to add to it. Beyond this
-/// it refuses a write: if it forgot them, nothing would limit the size of the key.
+/// The maximum size in bytes of the counts and entries that a fallback remembers for a key. The fallback must know a
+/// count to add to it. Beyond this size the fallback refuses a write: if it forgot the counts and entries, nothing
+/// would limit the size of the key.
 const ITEMS_BYTES_MAX: usize = 4_096;
 
 /// The dots of a fallback, without their plain values.

@@ -35,7 +35,7 @@ pub(crate) struct Loads {
     count: AtomicUsize,
     /// The hashes of the keys that requests have lately waited for.
     cold: Mutex<BTreeSet<u64>>,
-    /// Whether there is any. Otherwise requests need no lock.
+    /// Whether any key is cold. If none is, requests need no lock.
     has_cold: AtomicBool,
 }
 
@@ -75,7 +75,7 @@ impl Loads {
     }
 }
 
-/// A request's place in the queue of its key. The next request goes on when this is dropped.
+/// A request's position in the queue of its key. The next request continues when this value is dropped.
 #[derive(Debug)]
 pub(crate) struct Load {
     pub(crate) key: StorageKey,
@@ -114,7 +114,7 @@ impl Drop for Load {
     fn drop(&mut self) {
         let mut last = lock(&self.loads.last);
         if self.end.take().zip(last.get(&self.key)).is_some_and(|(end, last)| end.is_connected_to(last)) {
-            // A request that gives up leaves the one before it last.
+            // If the last request gives up, the request before it becomes the last.
             match self.before.take_if(|before| before.try_recv().is_ok()) {
                 Some(before) => last.insert(self.key.clone(), before),
                 None => last.remove(&self.key),

@@ -35,7 +35,7 @@ pub struct NodeRecord {
     pub boot: BootId,
     /// The last process stopped in an orderly way.
     pub clean_shutdown: bool,
-    /// The node continues no key epoch below this one.
+    /// The lowest key epoch that the node continues.
     pub epoch_floor: KeyEpoch,
     /// Key epochs below this one may have been used.
     pub epochs_reserved: KeyEpoch,
@@ -43,7 +43,7 @@ pub struct NodeRecord {
     pub refusal: u64,
     /// Enough peers remember the directory for no other one to be accepted under this node's id.
     pub vouched: bool,
-    /// Ballots up to it may have been promised without a trace in any key's record.
+    /// The promise ceiling: ballots up to this one may have been promised without a trace in any key's record.
     pub promise_ceiling: Ballot,
 }
 
@@ -88,14 +88,14 @@ impl NodeRecord {
         self.refusal == REFUSED
     }
 
-    /// A process that starts from this record rejects all ballots below this one.
+    /// Returns the promise floor: a process that starts from this record rejects all ballots below the floor.
     #[must_use]
     pub fn promise_floor(&self, options: Options) -> Ballot {
         let keeps_promises = !options.has(Defect::PromiseNotSynced) && register::remembers_move(options);
         if keeps_promises { self.promise_ceiling } else { Ballot::ZERO }
     }
 
-    /// The ballots of the process that finds this record: they name its boot.
+    /// Returns the ballots of the process that starts from this record. The ballots name that process's boot.
     #[must_use]
     pub fn ballots(&self, me: NodeId, options: Options) -> Ballots {
         let remembers_boots = !options.has(Defect::BallotReusedAfterRestart);
@@ -107,7 +107,7 @@ impl NodeRecord {
         BootId(self.boot.0.checked_add(1).expect("a node is started fewer than 2^32 times"))
     }
 
-    /// The record under which the process that finds this one runs.
+    /// Returns the record under which a process runs after it has started from this record.
     fn started(&self, blocks: Blocks) -> Self {
         Self {
             boot: self.next_boot(),
@@ -135,7 +135,7 @@ pub struct Reserved {
 /// How much one synced write reserves.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Blocks {
-    /// Key epochs. A crash wastes up to so many.
+    /// The number of key epochs that are reserved at a time. A crash wastes up to this many.
     pub epochs: u64,
     /// Ballot counters by which the ceiling of promises is raised.
     pub promises: u64,
@@ -177,15 +177,15 @@ impl Metadata {
         &self.record
     }
 
-    /// A key epoch that this node has never used. None if a whole block was used up within one sync. `write` queues a
-    /// record for the disk; call [`Metadata::reserved`] when it is durable.
+    /// Returns a key epoch that this node has never used. None if a whole block was used up within one sync. `write`
+    /// queues a record for the disk; call [`Metadata::reserved`] when the record is durable.
     ///
     /// # Errors
     /// No epoch is left, and `write` has failed.
     pub fn key_epoch<E>(&mut self, write: impl FnOnce(&NodeRecord) -> Result<(), E>) -> Result<Option<KeyEpoch>, E> {
         if self.is_running_low() {
             let epochs_reserved = KeyEpoch(self.record.epochs_reserved.0 + self.blocks.epochs);
-            // Refused: what is left is used up first, and the next call tries again.
+            // If the disk refuses the write, the remaining epochs are used up first, and the next call tries again.
             let refused = self.write(NodeRecord { epochs_reserved, ..self.record.clone() }, write).err();
             if let Some(refused) = refused.filter(|_| self.next_epoch >= self.durable_epochs) {
                 return Err(refused);
@@ -227,7 +227,7 @@ impl Metadata {
     /// Records that the data directory has passed the identity check. None if that is recorded already.
     ///
     /// # Errors
-    /// It could not be written.
+    /// The node record could not be written.
     pub fn vouch<T, E>(&mut self, write: impl FnOnce(&NodeRecord) -> Result<T, E>) -> Result<Option<T>, E> {
         if self.record.vouched && !self.record.is_refused() {
             return Ok(None);
@@ -238,7 +238,7 @@ impl Metadata {
     /// Records that a peer has refused the data directory.
     ///
     /// # Errors
-    /// It could not be written.
+    /// The node record could not be written.
     pub fn refuse<E>(&mut self, write: impl FnOnce(&NodeRecord) -> Result<(), E>) -> Result<(), E> {
         if self.record.is_refused() {
             return Ok(());

@@ -86,7 +86,7 @@ pub(crate) async fn serve_fetching(
             return Served::refused(Refusal::Overloaded);
         }
         if fetcher.fetch_until(node, key, deadline).await.is_err() {
-            // The pages of an old state may be gone everywhere. Catching up replaces its hint.
+            // The pages of an old state may be gone everywhere. Catching up replaces the hint with that state.
             return Served::refused(if is_hint && is_state { Refusal::TooLarge } else { Refusal::Overloaded });
         }
     }
@@ -106,7 +106,7 @@ pub(crate) fn serve_with(
     set: &mut WorkingSet,
     now: Tick,
 ) -> Served {
-    // The sender of a hint would delete what may be its only copy.
+    // A hint does not count as weak: its sender would delete what may be the only copy of the write.
     let is_weak = || (request.is_weak() && !is_hint) || node.options().has(Defect::ProvisionalReplicaVotes);
     if let Err(refusal) = node.serves_if(is_weak).and(check_key(key.key()).or(Err(Refusal::Malformed))) {
         return Served::refused(refusal);
@@ -175,7 +175,7 @@ pub struct Terms {
     pub partition: PartitionRecord,
     /// Whether the bucket acknowledges even a write below `quorum` only when it is durable.
     pub syncs_weak: bool,
-    /// The request comes from repair, not from a client. The sender of a hint deletes it after the reply.
+    /// Whether the request comes from repair, not from a client. The sender of a hint deletes the hint after the reply.
     pub is_hint: bool,
     /// Planted bugs, and unusual but legal behaviour.
     pub options: Options,
@@ -232,7 +232,8 @@ impl Records {
             ReplicaRequest::Read { .. } | ReplicaRequest::QuorumRead { .. } => {
                 self.serve_read(store, key, request, terms, notes)
             }
-            // No client is shown this, and a write may cover what a crash takes back. So it waits for no sync.
+            // No client is shown this reply, and a write may cover what a crash takes back. So the reply waits for no
+            // sync.
             ReplicaRequest::Announce { .. } => self
                 .latest(store, key)
                 .map(|mut it| Served::now(apply(&mut it, &terms.partition, request, terms.options, notes))),

@@ -120,7 +120,7 @@ impl Pages {
         Some((new, freed))
     }
 
-    /// Has a key catch up with its other replicas.
+    /// Schedules a key to catch up with its other replicas.
     pub(crate) fn catch_up(&self, key: &StorageKey, ahead_bytes: usize) {
         let mut behind = lock(&self.behind);
         if behind.len() < BEHIND_MAX || behind.contains_key(key) {
@@ -143,7 +143,7 @@ impl Pages {
     }
 }
 
-/// The page that stored bytes are, unless they are damaged.
+/// Decodes stored bytes as the page `id`. None if the bytes are damaged.
 fn checked(id: PageId, stored: bytes::Bytes) -> Option<Arc<Page>> {
     Page::try_from(stored).ok().filter(|page| page.id() == id).map(Arc::new)
 }

@@ -1,7 +1,7 @@
 //! Record table: the pending writes, volatile state and cached records of some of a replica's keys.
 //!
-//! **Promise.** A change starts from the key's latest record, durable or not. Changes are written in their order. One
-//! stays in memory only if it is safe to lose it in a crash ([`Volatile`]).
+//! **Promise.** A change starts from the key's latest record, durable or not. Changes are written in their order. A
+//! change stays in memory only if it is safe to lose in a crash ([`Volatile`]).
 //!
 //! **Rules.**
 //! - *Upon a change*: read the latest record, apply the transition to a copy, and write the copy if it differs. The
@@ -38,11 +38,12 @@ use crate::replica::fallback::Fallback;
 use crate::replica::reservations::Reservations;
 use crate::replica::write_queue::WriteSeq;
 
-/// Most keys with volatile state. The server has 256 of these tables: some thirty megabytes in all, and several times
-/// as much if all keys have the maximum length.
+/// The maximum number of keys with volatile state in one table. The server has 256 of these tables: some thirty
+/// megabytes in all, and several times as much if all keys have the maximum length.
 const HELD_MAX: usize = 256;
 
-/// Further keys that may hold a promise alone. Its `Accept` soon writes it, and a full table then adds no sync.
+/// The number of further keys whose volatile state may be a promise alone. The `Accept` that follows soon writes the
+/// promise, and a full table then adds no sync.
 const PROMISES_MAX: usize = 32;
 
 /// Where a change of a record is kept.
@@ -59,13 +60,13 @@ pub enum Keeping {
 pub struct Rest {
     /// The delay while the table holds more than half of its limit.
     pub sweeps: u32,
-    /// Otherwise.
+    /// The number of sweeps that volatile state rests while the table is at most half full.
     pub sweeps_with_room: u32,
 }
 
 impl Rest {
-    /// The delay while `writes` writes wait for the disk. It is longer on a busy disk, so that write-back does not slow
-    /// them. Most keys are written again meanwhile anyway.
+    /// Returns the write-back delay while `writes` writes wait for the disk. The delay is longer on a busy disk, so
+    /// that write-back does not slow those writes. Most keys are written again meanwhile anyway.
     #[must_use]
     pub fn new(sweeps: u32, writes: usize) -> Self {
         const BUSY_MIN: usize = 4;
@@ -87,7 +88,7 @@ pub trait RecordStore {
     }
     /// Reads a key's record as of the last sync, and its size in bytes. An absent one is the default record.
     fn record(&mut self, key: &StorageKey) -> Result<(KeyRecord, usize), Self::Error>;
-    /// Works on the pages of a key. It fails if one is not at hand.
+    /// Runs `work` on the pages of a key. Fails if a page is not at hand.
     fn with_pages<T>(&mut self, _key: &StorageKey, work: impl FnOnce(&Pager<'_>) -> T) -> Result<T, Self::Error> {
         Ok(work(&Pager::none()))
     }
@@ -128,7 +129,7 @@ pub struct Records {
 }
 
 impl Records {
-    /// An empty table with a cache of about so many bytes, which hashes keys with `seed`.
+    /// Creates an empty table with a cache of about `cache_bytes` bytes. The table hashes keys with `seed`.
     pub(crate) fn within(cache_bytes: usize, seed: u64) -> Self {
         Self { slots: Slots::within(cache_bytes, seed), ..Self::default() }
     }
@@ -264,7 +265,7 @@ impl Records {
     /// The Paxos history that the purge summary must have before the key's record is removed.
     ///
     /// # Errors
-    /// It cannot be read.
+    /// The record cannot be read from the disk.
     pub fn past<S: RecordStore>(
         &mut self,
         store: &mut S,
@@ -346,7 +347,7 @@ impl Records {
     /// A key's record as of the last sync.
     ///
     /// # Errors
-    /// It cannot be read.
+    /// The record cannot be read from the disk.
     pub fn durable<S: RecordStore>(&mut self, store: &mut S, key: &StorageKey) -> Result<KeyRecord, S::Error> {
         self.slots.update(key, |slot| match slot.pending {
             None => slot.load(store).cloned(),
@@ -354,10 +355,10 @@ impl Records {
         })
     }
 
-    /// A key's latest record, durable or not. A read must not return it.
+    /// Returns a key's latest record, durable or not. A client's read must not return this record.
     ///
     /// # Errors
-    /// It cannot be read.
+    /// The record cannot be read from the disk.
     pub fn latest<S: RecordStore>(&mut self, store: &mut S, key: &StorageKey) -> Result<KeyRecord, S::Error> {
         self.slots.update(key, |slot| {
             let mut record = slot.load(store)?.clone();
@@ -374,7 +375,7 @@ impl Records {
     /// The Paxos state that a key accepted last, durable or not.
     ///
     /// # Errors
-    /// It cannot be read.
+    /// The record cannot be read from the disk.
     pub fn accepted<S: RecordStore>(
         &mut self,
         store: &mut S,
@@ -420,8 +421,8 @@ impl Records {
         self.slots.volatile(key)
     }
 
-    /// Notes that the write `seq` of `key` is durable. A later one may be pending. Returns whether readers may see a
-    /// change. They do not see an accepted state until the replica knows that it was chosen.
+    /// Notes that the write `seq` of `key` is durable. A later write may be pending. Returns whether readers may see a
+    /// change. Readers do not see an accepted state until the replica knows that the state was chosen.
     pub fn synced(&mut self, key: &StorageKey, seq: WriteSeq, options: Options) -> bool {
         let is_shown = self.slots.update(key, |slot| {
             let learnt = slot.volatile().decided;

@@ -20,7 +20,7 @@ use quorate_protocol::{Actor, Context, Defect, Dot, KeyEpoch, KeyRecord, Options
 use quorate_ring::NodeId;
 use smallvec::SmallVec;
 
-/// Most keys of a table in which no write waits. The server has 256 of these tables.
+/// The maximum number of idle keys in a table: keys in which no write waits. The server has 256 of these tables.
 const IDLE_MAX: usize = 128;
 
 /// A write loses its reserved dot once this many later dots are reserved, because each later write that is applied
@@ -153,7 +153,7 @@ pub(crate) struct Claim {
 }
 
 impl Claim {
-    /// The earlier dots of its series that were never used, by the context of the coordinator's record.
+    /// Returns the earlier dots of the claim's series that were never used, by the context of the coordinator's record.
     pub(crate) fn unused(&self, context: &Context) -> Vec<Dot> {
         context.gaps_before(self.dot).filter(|it| !self.waiting.contains(&it.n)).take(OVERTAKEN_MAX as usize).collect()
     }

@@ -98,16 +98,17 @@ pub struct Storage {
     pub watchers: Watchers,
     pub(crate) logs: ChangeLogs,
     pub(super) traces: Traces,
-    /// The record of a key that has none. A clone of it needs no allocation.
+    /// The empty record, used for a key that has no record. A clone of it needs no allocation.
     absent: KeyRecord,
     options: Options,
 }
 
 impl Storage {
-    /// Spreads keys over `stripes` locks, by a hash with this `seed`. They share `cache_bytes` for decoded records.
+    /// Creates the storage. Keys are spread over `stripes` locks, by a hash with this `seed`. The stripes share
+    /// `cache_bytes` for decoded records.
     ///
     /// # Panics
-    /// Unless `stripes` is a power of two.
+    /// If `stripes` is not a power of two.
     #[must_use]
     pub fn new(loaded: Loaded, (stripes, cache_bytes): (usize, usize), seed: u64, options: Options) -> Self {
         assert!(stripes.is_power_of_two(), "a mask chooses the stripe");
@@ -176,7 +177,7 @@ impl Storage {
         self.records(key).preload(key, |key| self.read(key, || disk.read_cached(key)))
     }
 
-    /// About how many bytes a key's values have. None if that would wait for the disk, unless it `may_wait`.
+    /// Estimates how many bytes a key's values have. None if that would wait for the disk, unless `may_wait` is set.
     pub(crate) fn value_bytes(&self, disk: &mut impl Tables, key: &StorageKey, may_wait: bool) -> Option<usize> {
         let read = || if may_wait { disk.read_record(key).or(Err(NotCached)) } else { disk.read_cached(key) };
         self.records(key).bytes(key, |key| self.read(key, read))
@@ -286,7 +287,7 @@ impl Storage {
     pub fn stop(&self, all_written: bool) -> NodeRecord {
         let has_reserved_dots = self.stripes.iter().any(|stripe| !lock(stripe).reservations.is_empty());
         let record = lock(&self.metadata).stop(all_written);
-        // Dots that no record has were announced: the next process continues none of these key epochs.
+        // Some announced dots are in no record, so the next process continues none of these key epochs.
         if has_reserved_dots { NodeRecord { epoch_floor: record.epochs_reserved, ..record } } else { record }
     }
 }

@@ -60,7 +60,7 @@ struct Mark {
 pub struct Earlier {
     /// See [`Mark::complete`].
     complete: Option<RingEpoch>,
-    /// Sorted.
+    /// The traces that earlier processes have stored, sorted.
     traces: Vec<u64>,
 }
 
@@ -105,7 +105,8 @@ impl Earlier {
         Self { complete: start.and_then(|start| trim.unwrap_or(start).complete), traces }
     }
 
-    /// Whether no earlier process has stored an operation. Its key has had its replicas `since` that epoch.
+    /// Whether it is certain that no earlier process has stored an operation. `since` is the ring epoch since which the
+    /// operation's key has had its replicas.
     pub(super) fn rules_out(&self, trace: u64, since: RingEpoch) -> bool {
         Some(since) <= self.complete && self.traces.binary_search(&trace).is_err()
     }

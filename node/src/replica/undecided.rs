@@ -1,8 +1,9 @@
-//! Paxos repair schedule: which keys are undecided at this replica, and when it finishes them.
+//! Paxos repair schedule: which keys are undecided at this replica, and when the replica finishes them.
 //!
-//! **Promise.** An accepted state does not stay undecided for long, even if its proposer dies: it is chosen, or
-//! replaced by the chosen one. Safety does not depend on this. Without it, the next linearizable operation on the key
-//! would decide it, perhaps months later, and until then reads below `quorum` would not see the write.
+//! **Promise.** An accepted state does not stay undecided for long, even if its proposer dies: the state is chosen, or
+//! replaced by the chosen one. Safety does not depend on this repair. Without the repair, the next linearizable
+//! operation on the key would decide the state, perhaps months later, and until then reads below `quorum` would not see
+//! the write.
 //!
 //! **Rules.**
 //! - *Upon accepting a state*: note the key. *Upon learning that it is chosen, or dropping its record*: forget it.
@@ -58,7 +59,8 @@ pub enum Left {
 }
 
 impl Left {
-    /// A `Learn` is no sign of an active proposer: anti-entropy repeats it.
+    /// Returns what a Paxos request leaves to repair. A `Learn` is no sign of an active proposer, because anti-entropy
+    /// repeats it.
     pub(crate) fn after(request: &PaxosRequest, is_unfinished: bool) -> Self {
         match request {
             _ if !is_unfinished => Self::Nothing,

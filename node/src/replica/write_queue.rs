@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 
 use quorate_protocol::{Defect, Options};
 
-/// The disk is full: the write is not durable, but may become so later.
+/// The error that the disk is full: the write is not durable, but may become durable later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Full;
 
@@ -58,7 +58,8 @@ impl<C, W> Queue<C, W> {
         self.is_full
     }
 
-    /// Whether a write may be queued. A peer's incarnation always may, so that its earlier ones are refused meanwhile.
+    /// Whether a write may be queued. A peer's incarnation may always be queued, so that the peer's earlier
+    /// incarnations are refused meanwhile.
     #[must_use]
     pub fn takes(&self, subject: Subject) -> bool {
         !self.is_full || subject == Subject::Peer

@@ -19,7 +19,8 @@ use crate::message::ReplicaCall;
 use crate::replica::disk_latency::STALL;
 use crate::{Env, Node};
 
-/// How a read that has `begun` is to be answered, with the answer if it is local.
+/// Decides how a read with bounded staleness, which began at `begun`, is to be answered. Also returns the answer if the
+/// local replica can give it.
 pub(super) async fn read(
     node: &Node<impl Env>,
     (key, seen): (&Key, &Context),

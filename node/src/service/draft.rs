@@ -43,7 +43,7 @@ impl Draft {
     /// Reads a key. The caller checks rights.
     ///
     /// # Errors
-    /// As for any read.
+    /// The read has failed, as any read can.
     pub async fn read(node: &Node<impl Env>, request: ReadRequest) -> Result<Self, Failure> {
         let found = find(node, request).await?;
         Ok(Self {
@@ -55,8 +55,8 @@ impl Draft {
         })
     }
 
-    /// The last version that this node's replica knows to be chosen, with its values. That takes no message, but it
-    /// may be stale: the caller checks its token later, and rights now.
+    /// Returns the last version that this node's replica knows to be chosen, with its values. The call sends no
+    /// message, but the version may be stale: the caller checks the version's token later, and checks rights now.
     ///
     /// None if the node is no replica, or already knows that the key changes.
     pub async fn last_chosen(node: &Node<impl Env>, bucket: BucketId, name: Bytes) -> Option<(Self, Vec<Sibling>)> {
@@ -77,7 +77,7 @@ impl Draft {
         })
     }
 
-    /// Takes a step.
+    /// Applies one step to the draft, and returns the step's answer.
     ///
     /// # Errors
     /// The version is gone, or the draft is too large.
@@ -113,7 +113,7 @@ impl Draft {
         Source { key, kind, version: self.version.clone() }
     }
 
-    /// The memory of the pages that its commands have made.
+    /// Returns the memory in bytes of the pages that the draft's commands have made.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.fetcher.set.bytes()

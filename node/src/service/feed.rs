@@ -49,7 +49,7 @@ use crate::reconfiguration::layout::tell;
 use crate::task::AT_ONCE_MAX;
 use crate::{Env, Node};
 
-/// A page takes no further key beyond so many bytes.
+/// The size in bytes beyond which no further key is added to a page.
 const PAGE_BYTES: usize = 2 << 20;
 
 /// The size assumed for a key whose size the followed replica does not know.
@@ -252,7 +252,7 @@ async fn read_keys(
 }
 
 /// Whether a key cannot be read until a write replaces its siblings. One stale replica does not prove that: the
-/// followed one may have logged that write already.
+/// followed replica may have logged that write already.
 fn is_too_large(failure: &Failure, followed_bytes: usize) -> bool {
     let refused = failure.replicas.iter().filter(|it| it.status == ReplicaStatus::Refused(Refusal::TooLarge)).count();
     matches!(failure.reason, Reason::TooLarge { .. })

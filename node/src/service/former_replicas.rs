@@ -1,6 +1,7 @@
 //! Former replicas: the levels that count on more than a majority also need the nodes from which a key has just moved.
 //!
-//! A move needs only majorities. So a former replica may be cut off, and may still serve weak levels by its old layout.
+//! Rebalancing needs only majorities. So a former replica may be cut off, and may still serve weak levels by its old
+//! layout.
 //!
 //! **Promise.** A read and a write that name more replicas together than the key has meet across a move too. For
 //! example, a read at `one` sees a write at `all`, and a read at `all` sees a write at `one`.
@@ -107,7 +108,7 @@ pub(super) async fn read(
 async fn hand_over(node: &Node<impl Env>, read: &Request<Key>, placed: &Placed, former: NodeId) -> Result<(), Failure> {
     let delta = match ask(node, former, read, ReplicaRequest::Read { strict: None }).await {
         Ok(ReplicaReply::State { siblings }) if !siblings.is_empty() => siblings,
-        // A stranger has handed all its keys over meanwhile.
+        // A node that refuses as `Stranger` has handed all its keys over meanwhile.
         Ok(_) | Err(ReplicaStatus::Refused(Refusal::Stranger)) => return Ok(()),
         Err(status) => return Err(failure(placed, former, status)),
     };

@@ -77,7 +77,7 @@ impl NodeCall<'_> {
     /// Checks that `principal` may make this call at `now_s`.
     ///
     /// # Errors
-    /// Its login is not valid, or it lacks a right.
+    /// The principal's login is not valid, or the principal lacks a right.
     pub fn check(self, principal: &Principal, layout: &Layout, now_s: u64) -> Result<(), Reason> {
         let administers = |bucket| principal.may(layout, now_s, (Right::Admin, bucket, b""));
         match self {
@@ -108,7 +108,7 @@ pub struct Keys<'a> {
     right: Right,
     bucket: BucketId,
     key: &'a Bytes,
-    /// The client in its operation id.
+    /// The client id in the call's operation id.
     client: Option<ClientId>,
     /// Whether the call counts against quotas.
     is_metered: bool,
@@ -255,7 +255,8 @@ pub fn needs_secret(principal: &Principal) -> bool {
     *principal == Principal::Anybody
 }
 
-/// Holds back a refusal for a quota, for a time that is `drawn` at random. Its client has that much less to wait.
+/// Delays the refusal of a call that is over its quota, for a time that is `drawn` at random. The client then has that
+/// much less to wait.
 pub async fn hold_back(node: &Node<impl Env>, retry_after_ms: &mut u64, drawn: impl FnOnce(Range<u64>) -> u64) {
     let pause_ms = drawn(REFUSAL_PAUSE_MS);
     node.env.sleep_until(node.now().after(pause_ms * 1_000)).await;
@@ -299,7 +300,7 @@ impl<E: Env> Guard<'_, E> {
     /// Lets an answer leave the node, and charges the payers for the answer.
     ///
     /// # Errors
-    /// It is withheld: the caller has lost its right, or its payers owe too much.
+    /// The answer is withheld: the caller has lost its right, or the payers owe too much.
     pub async fn release(&self, payers: &Payers, answer: Leaving<'_>) -> Result<(), Reason> {
         let cost = |bytes, keys| Cost { operations: keys as u64 / KEYS_PER_OPERATION, bytes: bytes as u64 };
         match answer {

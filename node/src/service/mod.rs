@@ -44,7 +44,8 @@ use crate::admission::large_requests::QueueEntry;
 use crate::coordinator::request::{Operation, Request};
 use crate::{Env, Node};
 
-/// A bucket that clients can use. A node that was down when it was created learns of it with a peer's next message.
+/// Looks up a bucket that clients can use. A node that was down when the bucket was created learns of the bucket with a
+/// peer's next message.
 fn bucket(node: &Node<impl Env>, id: BucketId) -> Result<Arc<BucketProperties>, Failure> {
     node.placement.bucket(id).ok_or_else(|| unknown(node, id))
 }
@@ -54,7 +55,7 @@ fn keyspace(node: &Node<impl Env>, id: BucketId) -> Result<BucketId, Failure> {
     node.placement.map().layout.keyspace(id).ok_or_else(|| unknown(node, id))
 }
 
-/// Why there is no such bucket. Unless it was removed, the client asks another node.
+/// Returns the failure for an unknown bucket. Unless the bucket was removed, the client asks another node.
 fn unknown(node: &Node<impl Env>, id: BucketId) -> Failure {
     match node.layout().removed_name(id) {
         Some(name) => Reason::UnknownBucket { bucket: name.to_string() }.into(),
@@ -62,8 +63,9 @@ fn unknown(node: &Node<impl Env>, id: BucketId) -> Failure {
     }
 }
 
-/// Refuses an operation that may have been applied before its bucket was cleared: the new keyspace does not remember
-/// it. If it was not, the client repeats it under a newer id. Call this after the key's keyspace was looked up.
+/// Refuses an operation that may have been applied before its bucket was cleared, because the new keyspace does not
+/// remember the operation. If the operation was not applied, the client repeats it under a newer id. Call this after
+/// the key's keyspace was looked up.
 fn check_horizon(node: &Node<impl Env>, id: BucketId, op: OpId, margin_ms: u64) -> Result<(), Failure> {
     match node.placement.map().layout.horizon_ms(id) {
         Some(horizon_ms) if op.issued_ms <= horizon_ms + margin_ms => Err(Reason::OpIdTooOld { horizon_ms }.into()),
@@ -84,7 +86,8 @@ fn deadline(node: &Node<impl Env>, begun: Tick, micros_left: u64) -> Tick {
     begun.after(micros_left.min(node.settings.timing.deadline_max))
 }
 
-/// Opens a context that a client has sent back. One from before a clear has seen nothing of the bucket as it is.
+/// Opens a context that a client has sent back. A context from before a clear counts as empty: it has seen none of the
+/// bucket's current writes.
 fn open(node: &Node<impl Env>, key: &Key, sealed: &SealedContext) -> Result<Context, Failure> {
     match node.settings.seal.open_with_keyspace(key.bucket().id, key.name(), sealed) {
         Ok((context, keyspace)) if keyspace == key.stored().bucket() => Ok(context),
@@ -95,8 +98,8 @@ fn open(node: &Node<impl Env>, key: &Key, sealed: &SealedContext) -> Result<Cont
     }
 }
 
-/// Lets a large request wait in the admission queue. A read at `one` does not, because it rarely needs another node.
-/// Nor does an eventual write, which must begin before its client retries it.
+/// Lets a large request wait in the admission queue. A read at `one` does not wait, because it rarely needs another
+/// node. Nor does an eventual write, which must begin before its client retries it.
 async fn queue_if_large(
     node: &Node<impl Env>,
     request: &Request<Key>,

@@ -35,10 +35,11 @@ const YIELD_MICROS: u64 = 2_000;
 
 /// Learns the layout in a peer's message. This must come before any other use of the message.
 ///
-/// The caller must run this to its end, see [`layout::learn`].
+/// The caller must run this future to its end, see [`layout::learn`].
 ///
 /// # Errors
-/// The refusal for all requests in the message. Its replies to this node's own requests still count.
+/// The layout could not be applied. The error is the refusal for all requests in the message. The message's replies to
+/// this node's own requests still count.
 pub async fn hear(node: &Node<impl Env>, peer: NodeId, layout: &Arc<Layout>) -> Result<(), Refusal> {
     layout::learn(node, layout).await.map_err(|error| {
         tracing::warn!(%peer, epoch = %layout.epoch(), %error, "could not apply a newer layout");
@@ -179,8 +180,8 @@ pub async fn replica(node: &Node<impl Env>, calls: &[ReplicaCall], is_background
     replies
 }
 
-/// Serves the requests that have lacked pages, in their order. The other replies of the message wait for them, so they
-/// get little time.
+/// Serves the requests that have lacked pages, in their order. These requests get little time, because the other
+/// replies of the message wait for them.
 async fn serve_faulted(
     node: &Node<impl Env>,
     calls: &[ReplicaCall],

@@ -62,14 +62,15 @@ async fn next(node: &Node<impl Env>, request: QueryRequest, number: u64) -> Resu
     fetcher.pin = Some((number, version.clone()));
     let work = |pager: &Pager<'_>| answers(&version, &request.steps, pager);
     let answers = fetcher.run_until(node, (key.stored(), deadline), work).await?;
-    // The last page does not release the pin: a quota may withhold it, and the client then asks again.
+    // The last page does not release the pin: a quota may withhold that page, and the client then asks again.
     if request.steps.is_empty() {
         pins::unpin(node, key.stored(), number);
     }
     Ok(QueryReply { read, pin: is_cut(&answers).then_some(number), answers })
 }
 
-/// Several steps are those of a transaction, and may read as much as one.
+/// Answers the steps of a query from a version. Several steps come from a transaction, and may read as much as a
+/// transaction may.
 fn answers(version: &Siblings, steps: &[Step], pager: &Pager<'_>) -> Answers {
     let Shape { answer_bytes, .. } = *pager.shape();
     version.try_out(steps, if steps.len() > 1 { limits::TRANSACTION_READ_BYTES_MAX } else { answer_bytes }, pager)

@@ -23,7 +23,8 @@ use crate::service::scan::page;
 use crate::service::scan::page::Found;
 use crate::{Env, Node, coordinator};
 
-/// More than a collection could have in protocol 18, if each of seven replicas filled it apart from the others.
+/// The size limit of a collection for an old client: more than a collection could have in protocol 18, if each of seven
+/// replicas filled it apart from the others.
 const OLD_CLIENT_BYTES_MAX: usize = 8 << 20;
 
 /// Reads one key.
@@ -67,7 +68,7 @@ pub struct Newest {
     pub body: Body,
     /// How many values the key has.
     pub values: usize,
-    /// The version, at `linearizable`.
+    /// The key's token, if the read was at `linearizable`.
     pub token: Option<Token>,
 }
 
@@ -172,7 +173,7 @@ impl Version {
         Ok(())
     }
 
-    /// The reply. With `outlines`, it has no entries of collections.
+    /// Builds the reply to the read. With `outlines`, the reply has no entries of collections.
     pub(super) fn reply(self, node: &Node<impl Env>, outlines: bool) -> Result<ReadReply, Failure> {
         self.check_size(node)?;
         let Self { key, siblings, level, seen, is_hidden, token, receipt, staleness, .. } = self;

@@ -18,7 +18,8 @@ pub(super) async fn serve(
     node: &Node<impl Env>,
     Relay { origin, calls, others }: Relay,
 ) -> Result<Vec<Relayed>, Refusal> {
-    // Purging relies on this: once a node has accepted a process, it takes nothing more from the one before.
+    // Purging relies on this check: once a node has accepted a peer's incarnation, the node takes nothing more from the
+    // incarnation before.
     if node.storage.peers.incarnation(origin.0) != Some(origin.1) {
         return Err(Refusal::NotVouched);
     }

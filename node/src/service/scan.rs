@@ -29,7 +29,7 @@ const LAYOUT_WAIT_MICROS: u64 = 50_000;
 /// Reads a page, and starts again if keys move meanwhile. `reserve` reserves memory for the responses.
 ///
 /// # Errors
-/// Why there is no page.
+/// The page could not be read; the failure says why.
 pub async fn page<M>(
     node: &Node<impl Env>,
     mut request: RangeRequest,

@@ -68,7 +68,7 @@ pub struct Checked {
 /// Checks a transaction, and reserves memory for its keys and values.
 ///
 /// # Errors
-/// It is refused.
+/// The transaction is refused.
 pub fn check_commit<E: Env>(node: &Node<E>, request: CommitRequest) -> Result<Checked, Failure> {
     let CommitRequest { id, attempt, since_ms, parts, until_written, micros_left, bulk, shows_newest } = request;
     let check = || {
@@ -117,7 +117,8 @@ pub fn check_commit<E: Env>(node: &Node<E>, request: CommitRequest) -> Result<Ch
     check().map_err(|failure: Failure| failure.of(attempt))
 }
 
-/// Commits a transaction. This goes on after the `answer`, and must be run to its end even if the client leaves.
+/// Commits a transaction. The future continues after it has called `answer`, and must be run to its end even if the
+/// client leaves.
 pub async fn commit<E: Env>(node: &Node<E>, checked: Checked, answer: impl FnOnce(Result<CommitReply, Failure>)) {
     let (level, begun) = (Level::Linearizable.into(), checked.begun);
     let (transaction, reads) = (&checked.commit.transaction, &checked.reads);
@@ -164,8 +165,9 @@ pub async fn commit<E: Env>(node: &Node<E>, checked: Checked, answer: impl FnOnc
     coordinator::commit(node, &checked.commit, bulk, checked.deadline, checked.until_written, reply).await;
 }
 
-/// Reads keys again, while the transaction holds those that it writes. Two that have read each other's keys would wait
-/// for ever. So the older gives up if its own replica shows that, and either one after a short time.
+/// Reads keys again, while the transaction holds the keys that it writes, and returns whether they are as they were
+/// read. Two transactions that have read each other's keys would wait for ever. So the older one gives up if its own
+/// replica shows that conflict, and either one gives up after a short time.
 async fn reads_hold(node: &Node<impl Env>, own: &Transaction, reads: &[(KeyName, Token)], begun: Tick) -> bool {
     let deadline = node.now().after(REREAD_MICROS_MIN + REREAD_FACTOR * node.now().since(begun));
     let holds = |(KeyName { bucket, key }, token): &(KeyName, Token)| {
@@ -178,7 +180,8 @@ async fn reads_hold(node: &Node<impl Env>, own: &Transaction, reads: &[(KeyName,
     FuturesUnordered::from_iter(reads.iter().map(holds)).all(ready).await
 }
 
-/// An older writer does not count: this replica may only lack its outcome.
+/// Whether a transaction younger than `own` has a vote that writes `key`. An older writer does not count: this replica
+/// may only lack its outcome.
 fn has_younger_writer(node: &Node<impl Env>, key: &StorageKey, own: &Transaction) -> bool {
     let accepted = || node.with_record(key, |records, store| records.accepted(store, key)).ok().flatten();
     is_in_memory(node, key)
@@ -202,7 +205,7 @@ async fn listings_hold(node: &Node<impl Env>, bulk: &Bulk, transaction: &Transac
 /// Returns the outcome of a transaction, and resolves the transaction if it is undecided.
 ///
 /// # Errors
-/// There is no answer now.
+/// The outcome cannot be determined now.
 pub async fn settle(node: &Node<impl Env>, request: SettleRequest) -> Result<OutcomeReply, Failure> {
     let (_permit, SettleRequest { id, keys, micros_left }) = (admit(node)?, request);
     let stored = in_keyspaces(node, &keys)?;
@@ -221,8 +224,9 @@ fn in_keyspaces(node: &Node<impl Env>, keys: &[KeyName]) -> Result<Vec<KeyName>,
     keys.iter().map(stored).collect()
 }
 
-/// See [`check_horizon`]. If a transaction of several buckets `was_sent` before, the others may remember what the
-/// cleared one has forgotten. So that check allows for every clock that nodes accept.
+/// Applies [`check_horizon`] to each key of a transaction. If a transaction of several buckets `was_sent` before, the
+/// other buckets may remember what the cleared one has forgotten. So the check then allows for every clock that nodes
+/// accept.
 fn check_horizons(node: &Node<impl Env>, id: OpId, keys: &[KeyName], was_sent: bool) -> Result<(), Failure> {
     let spans_buckets = keys.iter().any(|key| key.bucket != keys[0].bucket);
     let margin_ms = if was_sent && spans_buckets { ISSUED_AHEAD_MS_MAX } else { 0 };

@@ -18,7 +18,8 @@ use crate::{Env, Node};
 /// The longest poll, whatever the client asks for: a day.
 const WAIT_MICROS_MAX: u64 = 24 * 60 * 60 * 1_000_000;
 
-/// Answers when some of the keys have changed, or with none shortly before the deadline. It holds no permit meanwhile.
+/// Answers a watch when some of its keys have changed, or with no keys shortly before the deadline. The waiting request
+/// holds no permit.
 ///
 /// # Errors
 /// The request is refused.

@@ -58,7 +58,7 @@ struct Pending {
 /// Puts or deletes one key, or applies a command to it.
 ///
 /// # Errors
-/// It says whether the write may have been applied.
+/// The write has failed. The failure says whether the write may have been applied.
 pub async fn write(node: &Node<impl Env>, request: WriteRequest) -> Answer {
     let begun = {
         let mut checked = check_write(node, &request)?;
@@ -77,11 +77,11 @@ pub async fn forwarded(node: &Node<impl Env>, request: WriteRequest) -> Answer {
     begun.await
 }
 
-/// Checks a batch as a whole. True if it may go to [`write_many`]. The answer to a linearizable write holds its key's
-/// state, and so must not wait there for other answers.
+/// Checks a batch as a whole. Returns true if the batch may go to [`write_many`]. The answer to a linearizable write
+/// holds its key's state, and so must not wait there for other answers.
 ///
 /// # Errors
-/// None of its writes is begun.
+/// The batch is refused, and none of its writes is begun.
 pub fn check_batch(node: &Node<impl Env>, writes: &[WriteRequest]) -> Result<bool, Failure> {
     admit_weak(node)?;
     // The results of commands might not fit into one reply.
@@ -120,7 +120,7 @@ pub async fn write_many(node: &Node<impl Env>, requests: Vec<WriteRequest>) -> V
 /// Changes one key by consensus.
 ///
 /// # Errors
-/// It says whether the change may have been applied.
+/// The change has failed. The failure says whether the change may have been applied.
 pub async fn change(node: &Node<impl Env>, request: ChangeRequest) -> Result<ChangeReply, Failure> {
     let Checked { request, mut permit, mut pending } = check_change(node, request)?;
     permit.queue_entry = super::queue_if_large(node, &request, pending.begun).await?;
@@ -138,7 +138,7 @@ pub async fn change(node: &Node<impl Env>, request: ChangeRequest) -> Result<Cha
 /// Returns an operation's outcome, and resolves it if the client asks. See [`quorate_protocol::api::outcome`].
 ///
 /// # Errors
-/// There is no answer now. That says nothing about the operation.
+/// The outcome cannot be determined now. That says nothing about the operation.
 pub async fn outcome(node: &Node<impl Env>, request: OutcomeRequest) -> Result<OutcomeReply, Failure> {
     let (op, permit) = (request.op, admit(node)?);
     let (key, deadline) =
@@ -221,7 +221,7 @@ fn begin_loaded<'a, E: Env>(
 ) -> Either<impl Future<Output = Answer> + use<'a, E>, impl Future<Output = Answer> + use<'a, E>> {
     let deadline = request.deadline;
     match coordinator::begin(node, request, permit, origin) {
-        // Boxed: these two are rare, and would enlarge every write.
+        // These two futures are boxed: they are rare, and would enlarge every write.
         Ok(answer) if former_replicas::count_for(&pending.key, pending.level, Access::Write) => {
             Either::Right(Either::Left(Box::pin(async move {
                 let answer = match answer.await {
@@ -252,7 +252,7 @@ async fn forward<E: Env>(
     pending: Pending,
 ) -> Answer {
     let is_retry = request.attempt.is_retry();
-    // Its client cannot retry it sooner.
+    // The write's client cannot retry the write before `begin_by`.
     let announces = node.layout().version() >= ProtocolVersion::V20;
     let give_up_from =
         request.begin_by.filter(|_| gains_from_hedge(&request, pending.level.base(), announces)).map(Tick);

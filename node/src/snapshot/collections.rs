@@ -1,7 +1,7 @@
 //! Large collections in a snapshot: the coordinator fetches their pages from the snapshots of the replicas.
 //!
-//! Each replica's snapshot has all pages of its own record. Ids are hashes, so it does not matter which one sends a
-//! page. No state is kept between two calls: each recovers the key again, with the same result.
+//! Each replica's snapshot has all pages of its own record. Page ids are hashes, so it does not matter which replica
+//! sends a page. No state is kept between two calls: each call recovers the key again, with the same result.
 
 use bytes::Bytes;
 use quorate_protocol::api::collection::Kind;

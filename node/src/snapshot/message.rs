@@ -20,7 +20,7 @@ const PAGE_BYTES: usize = 1 << 20;
 /// Bytes after which a disk adds no further page of a collection to its answer.
 pub const PAGES_BYTES: usize = 2 << 20;
 
-/// A node's tick at a freeze. It tells its snapshot from one that a repeated request takes later.
+/// A node's tick at a freeze. The tick tells this snapshot from one that a repeated request takes later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FrozenAt(pub u64);
 
@@ -34,7 +34,7 @@ pub enum Request {
         /// Release the snapshot after this time, unless it was thawed.
         hold_micros: u64,
     },
-    /// Commit again. Refuse if you have done so too early.
+    /// Resume commits. The replica refuses if it has already resumed them too early.
     Thaw(FrozenAt),
     /// Read from the snapshot.
     Read(FrozenAt, StoredPart, Query),
@@ -51,7 +51,7 @@ pub enum Response {
     Done,
     /// The node holds its commits.
     Frozen(Frozen),
-    /// The leaves of its tree.
+    /// The leaves of the replica's Merkle tree.
     Sums(Sums),
     /// A page of the replica's records.
     Page(KeyPage<Stored>),
@@ -64,7 +64,7 @@ pub enum Response {
 pub struct Frozen {
     /// The time when the snapshot was requested.
     pub at: FrozenAt,
-    /// The random id of its data directory.
+    /// The random id of the node's data directory.
     pub directory: u64,
     /// The parts for which the node counts as a replica.
     pub parts: Vec<StoredPart>,
@@ -82,9 +82,9 @@ pub struct Stored {
 /// A call of [`Disk::snapshot`](crate::env::Disk::snapshot).
 #[derive(Clone, Debug)]
 pub enum DiskCall {
-    /// Makes no further write durable, and takes a snapshot of those that are.
+    /// Stops making writes durable, and takes a snapshot of the writes that are durable.
     Freeze,
-    /// Makes writes durable again. Fails if the disk has done so since the freeze.
+    /// Resumes making writes durable. Fails if the disk has already resumed since the freeze.
     Thaw,
     /// Reads a page from the snapshot.
     Read(StoredPart, Selection),
@@ -101,7 +101,7 @@ pub enum DiskAnswer {
     Done,
     /// The random id of the data directory.
     Frozen(u64),
-    /// The page.
+    /// A page of keys with their records.
     Page(KeyPage<Stored>),
     /// The pages of a collection.
     Pages(Vec<Arc<Page>>),
@@ -132,7 +132,7 @@ impl Stored {
 }
 
 impl PageBuilder {
-    /// Adds the next record. False if the page ends before it.
+    /// Adds the next record. Returns false if the page ends before this record.
     pub fn record(&mut self, key: &[u8], record: KeyRecord) -> bool {
         // The coordinator adds the entries.
         self.bytes += record.roots().next().map_or(0, |_| paged_bytes(&record).min(PAGE_BYTES));
@@ -142,7 +142,7 @@ impl PageBuilder {
         self.push(key, print, Stored { eventual, accepted })
     }
 
-    /// Adds the next fingerprint. False if the page ends before it.
+    /// Adds the next fingerprint. Returns false if the page ends before this fingerprint.
     pub fn print(&mut self, key: &[u8], print: u64) -> bool {
         self.push(key, print, Stored::default())
     }

@@ -70,7 +70,8 @@ struct Cut {
     readers: BTreeMap<StoredPart, Vec<NodeId>>,
     /// The time by which values count as expired.
     at_ms: u64,
-    /// Whether each long transaction that holds keys in it is committed. Otherwise each key would read all others.
+    /// Whether each long transaction that holds keys in the snapshot is committed. Without this cache, each key of a
+    /// transaction would read all its other keys.
     outcomes: Mutex<BTreeMap<OpId, bool>>,
 }
 
@@ -203,7 +204,8 @@ impl<'a> Quorums<'a> {
     }
 }
 
-/// Finds a cut. Now and then it renews the leases of all its nodes, since hours may pass between two reads of one.
+/// Finds the cut of a snapshot. Now and then renews the leases of all the cut's nodes, since hours may pass between two
+/// reads from one node.
 async fn renewed(node: &Node<impl Env>, id: SnapshotId) -> Result<Arc<Cut>, Failure> {
     let (cut, is_due) = {
         let mut coordinated = lock(&node.snapshots.coordinated);
@@ -291,8 +293,8 @@ impl Cut {
         Ok(is_committed)
     }
 
-    /// Whether all keys of a transaction have voted yes in this snapshot. None drops its yes while another is held.
-    /// Of a bulk transaction only the commit at its primary key counts.
+    /// Whether all keys of a transaction have voted yes in this snapshot. No key drops its yes vote while another key
+    /// is held. For a bulk transaction, only the commit at its primary key counts.
     async fn have_all_voted(&self, node: &Node<impl Env>, transaction: &Transaction) -> Result<bool, Failure> {
         let mut all_yes = !transaction.is_bulk();
         for name in transaction.keys.primary().map_or_else(|| transaction.keys.to_vec(), |primary| vec![primary]) {
@@ -311,7 +313,7 @@ impl Cut {
     }
 }
 
-/// Asks a node, which may be this one.
+/// Sends a snapshot request to a node, which may be this node, and returns the response.
 async fn ask(
     node: &Node<impl Env>,
     to: NodeId,
@@ -332,7 +334,7 @@ async fn ask(
     }
 }
 
-/// Delivery is best effort.
+/// Sends a snapshot request to several nodes, and ignores their responses. Delivery is best effort.
 async fn notify(node: &Node<impl Env>, id: SnapshotId, nodes: Vec<NodeId>, request: Request) {
     join_all(nodes.into_iter().map(|to| ask(node, to, id, request.clone(), crate::task::note_within(node, to)))).await;
 }

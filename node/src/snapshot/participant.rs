@@ -27,10 +27,11 @@ use crate::{Env, Node};
 /// How long a node keeps a snapshot that is not renewed, in microseconds. Until then replaced values take disk space.
 pub(super) const LEASE_MICROS: u64 = 120_000_000;
 
-/// Most snapshots of a node. A further one replaces the one whose lease ends first.
+/// The maximum number of snapshots of a node. A further snapshot replaces the one whose lease ends first.
 pub(super) const SNAPSHOTS_MAX: usize = 4;
 
-/// The node does not rest after a smaller page. Its time is mostly the wait for a thread, not work.
+/// The page size from which the node pauses after a read. The time of a smaller page is mostly the wait for a thread,
+/// not work.
 const RESTS_FROM_BYTES: usize = 16 << 10;
 
 /// A snapshot of this node's disk.
@@ -43,7 +44,7 @@ pub(super) struct Local {
     parts: BTreeSet<StoredPart>,
     /// The parts that the node has dropped since.
     dropped: BTreeSet<StoredPart>,
-    /// The trees, and the leaves in which they are ahead of the snapshot.
+    /// The Merkle trees, and the leaves in which the trees are ahead of the snapshot.
     trees: Arc<(MerkleTrees, BTreeSet<(StoredPart, u16)>)>,
 }
 

@@ -86,7 +86,7 @@ pub(super) fn merge(pages: Vec<KeyPage<Stored>>, is_by_leaf: bool) -> KeyPage<Re
     KeyPage { keys: merged.into_values().collect(), more: end.is_some() }
 }
 
-/// The leaves of several replicas. A leaf has a sum only if all have the same.
+/// Merges the Merkle leaves of several replicas. A leaf has a sum only if all replicas have the same sum for it.
 pub(super) fn agreed_sums(trees: Vec<Vec<(u16, Option<u64>)>>) -> Sums {
     let (replicas, mut merged) = (trees.len(), BTreeMap::new());
     for (leaf, sum) in trees.into_iter().flatten() {

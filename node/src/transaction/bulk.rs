@@ -1,7 +1,7 @@
 //! Two-phase commit with a primary key, for [bulk transactions](quorate_protocol::transaction::bulk).
 //!
-//! **Promise.** That of any [transaction](super::commit). It is committed exactly if its first key, the *primary*, has
-//! committed it. Only that key's vote names all keys, so the cost is linear.
+//! **Promise.** A bulk transaction keeps the promise of any [transaction](super::commit). It is committed exactly if
+//! its first key, the *primary*, has committed it. Only that key's vote names all keys, so the cost is linear.
 //!
 //! ```text
 //!   commit:    vote, at all keys --> stage and validate --> commit the primary --> outcome, to the others --> finished

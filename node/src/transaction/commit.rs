@@ -80,11 +80,12 @@ pub trait Registers {
     fn finished(&self, transaction: &Transaction);
 }
 
-/// The first key of a transaction outside a bucket that is being cleared, or was. Two nodes may count the votes
-/// differently, one before the clear and one after. So this key gets the outcome first, and all follow its answer.
+/// An arbiter: a transaction's first key outside a bucket that is being cleared, or was cleared. Two nodes may count
+/// the votes differently, one before the clear and one after. So this key gets the outcome first, and all nodes follow
+/// its answer.
 #[derive(Clone, Copy, Debug)]
 pub struct Arbiter<'a> {
-    /// The key.
+    /// The key that acts as the arbiter.
     pub key: &'a KeyName,
     /// Whether the transaction may still commit. False once some votes are lost.
     pub may_commit: bool,
@@ -188,7 +189,7 @@ impl Tally {
                     result_bytes += result.as_ref().map_or(0, Bytes::len);
                     result.take_if(|it| result_bytes > TRANSACTION_VALUES_BYTES_MAX && it.len() > SHORT_RESULT_BYTES);
                 }
-                // Each response from another node has its own copy of all names. Keep one.
+                // Each response from another node has its own copy of all key names. Keep only one copy.
                 if let Decision::Voted { to, .. } = decision
                     && let Some(first) = tally.holder().filter(|first| *first == to)
                 {
@@ -204,8 +205,8 @@ impl Tally {
         tally
     }
 
-    /// Has the transaction's [`Arbiter`] record the outcome, if there is one. Unless it agrees with the votes, its
-    /// response alone counts.
+    /// Asks the transaction's [`Arbiter`], if there is one, to record the outcome. If the arbiter disagrees with the
+    /// votes, its response alone counts.
     async fn arbitrated(self, registers: &impl Registers, id: OpId, keys: &[KeyName]) -> Self {
         let is_other = self.holder().is_some_and(|holder| holder.keys.to_vec() != keys);
         let counted = self.outcome().filter(|_| !is_other);
@@ -255,8 +256,8 @@ impl Tally {
         (self.is_committed() || is_refused).then(|| self.is_committed())
     }
 
-    /// Why there is no outcome. It was not applied if it reached no key, or if a key that it never reached finds its id
-    /// too old.
+    /// Returns the failure of a transaction that has no outcome. The transaction was not applied if it reached no key,
+    /// or if a key that it never reached finds its id too old.
     fn failure(&self) -> Failure {
         let failures = self.0.iter().flatten().filter_map(|response| match response {
             Err(failure) => Some(failure.clone()),
@@ -272,7 +273,7 @@ impl Tally {
         match failures.iter().position(is_old) {
             Some(index) => failures.swap_remove(index),
             None if unheard == self.0.len() => failures.swap_remove(0),
-            // Another attempt may get the missing votes, and the votes of this one count for it.
+            // Another attempt may get the missing votes, and the votes of this attempt count for that one too.
             None => Failure { outcome: Outcome::Unknown, ..failures.swap_remove(0) },
         }
     }
@@ -343,7 +344,7 @@ pub async fn commit(registers: &impl Registers, commit: &Commit) -> (Result<Reso
     {
         return (resolution, Rest::NOTHING);
     }
-    // Once all keys have voted, it is too late to refuse it for reading too much.
+    // Once all keys have voted, it is too late to refuse the transaction for reading too much.
     let gets = || parts.iter().enumerate().filter(|(_, part)| part.is_get()).map(|(index, _)| index);
     if !only_reads && !attempt.is_retry() && gets().count() > TRANSACTION_READ_BYTES_MAX / VALUE_BYTES_MAX {
         let keys: Vec<_> = gets().map(|index| keys[index].clone()).collect();
@@ -364,7 +365,7 @@ pub async fn commit(registers: &impl Registers, commit: &Commit) -> (Result<Reso
     let is_settled = (only_reads && tally.has(is_applied)) || (!needs_recorded_no && tally.outcome() == Some(false));
     let resolution = match tally.aborted() {
         Some(aborted) => Ok(Resolution::Aborted(aborted)),
-        // Recovery has resolved it, and the keys do not remember what it read.
+        // Recovery has resolved the transaction, and the keys do not remember what it read.
         None if is_settled => Ok(Resolution::Aborted(Aborted::Settled)),
         None if only_reads && tally.is_committed() && gets().any(|index| !tally.has_values(index)) => {
             Err(Failure::refused(Reason::Excess(Excess::Read)))

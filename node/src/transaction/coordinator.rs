@@ -1,8 +1,8 @@
 //! The transaction coordinator: runs the [commit protocol](super::commit) against the keys of the cluster.
 //!
-//! A step at a key goes to its first replica that is up, as the requests of clients do. So all proposals for a key meet
-//! in one queue. Each region has its own first replica. If that node does not answer, this one proposes.
-//! A replica proposes a transaction of one key itself, as it does with the other writes that it gets.
+//! A step at a key goes to the key's first replica that is up, as the requests of clients do. So all proposals for a
+//! key meet in one queue. Each region has its own first replica. If that replica does not answer, this node proposes. A
+//! replica proposes a transaction of one key itself, as it does with the other writes that it gets.
 
 use std::collections::BTreeSet;
 use std::pin::pin;
@@ -47,7 +47,7 @@ const RETRY_AFTER_MAX: u64 = 320_000;
 /// Checks a client's transaction.
 ///
 /// # Errors
-/// It is beyond a limit, needs a later cluster version, or the time in its id is far ahead of the clock.
+/// The transaction is beyond a limit, needs a later cluster version, or the time in its id is far ahead of the clock.
 pub fn check(node: &Node<impl Env>, id: OpId, keys: &[KeyName], parts: &[Part]) -> Result<(), Failure> {
     check_transaction(keys, parts)
         .and(since::check_transaction(node.layout().version(), keys.iter(), parts.iter()))
@@ -109,7 +109,7 @@ pub(crate) async fn commit(
     rest.await;
 }
 
-/// See [`commit::outcome`].
+/// Returns the outcome of a transaction, and resolves the transaction if it is undecided. See [`commit::outcome`].
 ///
 /// # Errors
 /// As there, and as for [`check`].
@@ -187,7 +187,7 @@ impl<'a, E: Env> Cluster<'a, E> {
         Self { node, deadline: None }
     }
 
-    /// Forwards a step to a replica. It gets half of the time, so that this node can try after it.
+    /// Forwards a step to a replica. The replica gets half of the time, so that this node can try the step afterwards.
     async fn forward(&self, replica: NodeId, proposal: Proposal) -> Result<KeyResponse, Failure> {
         struct Counted<'a>(&'a AtomicUsize);
         impl Drop for Counted<'_> {

@@ -9,8 +9,8 @@ use quorate_protocol::{Body, Defect};
 
 use super::commit::{Registers, is_applied, read};
 
-/// Copies the full chunks of a [log](quorate_protocol::transaction::log) and deletes some trimmed ones. True if it has
-/// copied any.
+/// Copies the full chunks of a [log](quorate_protocol::transaction::log) and deletes some trimmed chunks. Returns true
+/// if any chunk was copied.
 ///
 /// # Errors
 /// A step has failed. The next compaction does the rest.

@@ -49,7 +49,8 @@ pub struct Transactions {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Subject {
     Transaction(OpId),
-    /// A long transaction, which is left alone while it runs. That job must not displace one that wounds it.
+    /// A long transaction, which recovery leaves alone while it runs. This job must not displace a job that wounds the
+    /// transaction.
     Abandoned(OpId),
     Log(KeyName),
 }
@@ -133,7 +134,7 @@ async fn run_job(node: &Node<impl Env>, subject: Subject, job: RecoveryJob) {
 
 /// Resolves a transaction that has left a vote behind.
 pub(crate) async fn resolve(node: &Node<impl Env>, vote: &Vote) {
-    // Otherwise each of its keys would poll all the others.
+    // Without this check, each key of the transaction would poll all the other keys.
     let is_over = is_tracked(&vote.transaction, node.options()) && node.confirmed().is_finished(&vote.transaction.id);
     if vote.holds() || !is_over {
         settle_if_abandoned(node, &vote.transaction).await;

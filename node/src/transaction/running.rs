@@ -1,8 +1,8 @@
 //! Running transactions: the long ones that this node commits or recovers now.
 //!
-//! A poll aborts a transaction whose keys have not all voted. With many keys that takes seconds, so a time-out cannot
-//! tell it from one whose coordinator has died. Recovery therefore asks the nodes first. This only ensures progress:
-//! any node may poll at any time.
+//! A poll aborts a transaction whose keys have not all voted. With many keys, voting takes seconds, so a time-out
+//! cannot tell a running transaction from one whose coordinator has died. Recovery therefore asks the nodes first. This
+//! only ensures progress: any node may poll at any time.
 
 use std::sync::Mutex;
 
@@ -65,6 +65,6 @@ pub(super) async fn is_anywhere(node: &Node<impl Env>, id: OpId) -> bool {
             return true;
         }
     }
-    // Another of its keys may have begun the recovery meanwhile.
+    // Another key of the transaction may have begun the recovery meanwhile.
     here.has(id)
 }

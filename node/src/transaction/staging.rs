@@ -16,7 +16,7 @@ use super::coordinator::Cluster;
 use crate::replica::pages::fetch::Fetcher;
 use crate::{Env, Node};
 
-/// The work of one transaction.
+/// The large changes that one bulk transaction has to stage.
 #[derive(Debug)]
 pub(crate) struct Staging {
     changes: Vec<LargeChange>,
@@ -31,7 +31,8 @@ struct LargeChange {
 }
 
 impl Staging {
-    /// Takes the large changes out of the parts, whose keys the client has `named` so. Their votes then only hold them.
+    /// Takes the large changes out of the parts. `named` has the parts' keys as the client named them. The votes of
+    /// those parts then only hold their keys.
     pub(crate) fn take(bulk: &Bulk, named: &[KeyName], parts: &mut [Part], options: Options) -> Self {
         let mut changes = Vec::new();
         for (index, part) in parts.iter_mut().enumerate() {

@@ -1,6 +1,7 @@
 //! Tree copy: stores a tree of any size batch by batch, before any record needs it.
 //!
-//! **Promise.** A crash leaves the record as it was, and garbage. The next copy finds those pages on the disk.
+//! **Promise.** A crash leaves the record as it was, and the copied pages as garbage. The next copy finds those pages
+//! on the disk.
 //!
 //! **Rules.**
 //! - *Upon the beginning*: end any sweep of the key. None of its pages is deleted until the copy ends.
@@ -25,7 +26,7 @@ use crate::replica::pages::garbage::{Copies, Freed, with_garbage};
 use crate::task::lock;
 use crate::{Env, Node};
 
-/// Most roots that are kept of a key: those of four versions.
+/// The maximum number of roots that are kept for a key: the roots of four versions.
 const ROOTS_MAX: usize = 24;
 
 /// How long an unfinished copy stays, and one that is made for Paxos, in microseconds.
@@ -42,7 +43,7 @@ impl<'a, E: Env> Copy<'a, E> {
     /// Waits for any other copy of the key, and begins.
     pub(super) async fn begin(node: &'a Node<E>, key: &'a StorageKey) -> Result<Self, Refusal> {
         let begin = || {
-            // Held, so that no page is written behind the wipe of its part.
+            // The map is held, so that no page is written after the wipe of its part.
             let _layout_stays = node.placement.map();
             node.partition(key.part()).filter(|it| it.role.is_listed()).ok_or(Refusal::Stranger)?;
             with_garbage(node, key, |garbage, _, _| {
@@ -64,7 +65,7 @@ impl<'a, E: Env> Copy<'a, E> {
         }
     }
 
-    /// Stores all pages of a version. Its `source` pins it under this number.
+    /// Stores all pages of a version. The node `source` pins the version under the number `pin`.
     pub(super) async fn tree(&self, version: &Siblings, source: Option<NodeId>, pin: u64) -> Result<(), Refusal> {
         let Self { node, key, .. } = *self;
         let mut stored: Vec<_> = latest(node, key)?.roots().cloned().collect();
@@ -141,7 +142,7 @@ impl<'a, E: Env> Copy<'a, E> {
         if !pages.is_empty() {
             let written = with_garbage(node, key, |garbage, _, write| {
                 garbage.copies(key).filter(|copies| copies.job == Some(job)).ok_or(Refusal::Stranger)?;
-                // About as much as it adds becomes garbage.
+                // About as many bytes become garbage as this write adds.
                 garbage.write(key, (pages, Freed::Bytes(pages.iter().map(|it| it.bytes().len()).sum()), false), write)
             });
             node.disk.durable(written?).await?;

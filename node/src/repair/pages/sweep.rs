@@ -74,7 +74,7 @@ pub async fn each_key(node: &Node<impl Env>, only_marked: bool) {
     }
 }
 
-/// Does what is due for a key.
+/// Runs the garbage collection that is due for a key.
 async fn collect(node: &Node<impl Env>, key: &StorageKey) -> Result<(), Refusal> {
     let (now, timing) = (node.now(), &node.settings.timing);
     if has_outdated_state(&latest(node, key)?) {
@@ -112,7 +112,7 @@ async fn collect(node: &Node<impl Env>, key: &StorageKey) -> Result<(), Refusal>
     }
 }
 
-/// No record needs a copied tree yet, so a sweep would delete it.
+/// Whether a sweep must wait for a copy. No record needs a copied tree yet, so a sweep would delete the tree.
 fn awaits_copy(node: &Node<impl Env>, garbage: &KeyGarbage) -> bool {
     garbage.copies.is_some() && !node.options().has(Defect::SweptDuringCopy)
 }
@@ -181,7 +181,7 @@ impl<E: Env> Sweep<'_, E> {
         self.stored.binary_search(&id).ok().map(|index| std::mem::replace(&mut self.is_marked[index], true))
     }
 
-    /// Marks the trees of the record, or of a pin with the pages that it carries. It reads no stored leaf.
+    /// Marks the trees of the record, or the trees of a pin with the pages that the pin carries. Reads no stored leaf.
     async fn mark(&mut self, mut left: Vec<PageId>, pinned: Option<&[Arc<Page>]>) -> Result<(), Refusal> {
         let Self { node, key, .. } = *self;
         left.retain(|id| self.mark_one(*id) != Some(true));

@@ -1,7 +1,7 @@
 //! Bulk copy: a new replica reads each part once from one old replica, in the order of the keys.
 //!
-//! **Promise.** The copy only saves time. The sync that follows finds what it has missed, and only that sync counts for
-//! rebalancing. So a cursor may be lost, and a part may go on at another source.
+//! **Promise.** The copy only saves time. The sync that follows finds what the copy has missed, and only that sync
+//! counts for rebalancing. So a cursor may be lost, and the copy of a part may continue from another source.
 //!
 //! **Rules.**
 //! - *Upon a part in which this node is new or refilling*: pull the source's purge summary, then page after page,
@@ -44,7 +44,8 @@ use crate::{Env, Node, replica};
 
 /// Parts that a node copies at a time, each with one page under way.
 const PARTS_AT_ONCE: usize = 8;
-/// The writes of clients share their commits with a page, so a larger one would be felt as latency.
+/// The limit of one copied page. The writes of clients share their commits with a page, so a larger page would add to
+/// their latency.
 const PAGE: PageLimit = PageLimit { count: 128, bytes: 96 << 10 };
 /// A larger record is left to the sync.
 const RECORD_BYTES_MAX: usize = 3 * VALUE_BYTES_MAX;
@@ -101,7 +102,7 @@ fn jobs(node: &Node<impl Env>, layout: &Layout, group: Group, placed: &Placed) -
     layout.parts_of(group).into_iter().filter_map(job).collect()
 }
 
-/// The replicas to copy from. After an error, any old one will do.
+/// Returns the replicas to copy from. After an error, any old replica will do.
 fn sources(node: &Node<impl Env>, layout: &Layout, placed: &Placed) -> Vec<NodeId> {
     let up = || placed.homes.iter().filter(|it| node.is_up(*it));
     let mut old: Vec<_> = up().filter(|it| !placed.is_newcomer(*it)).collect();
@@ -131,7 +132,7 @@ pub(super) async fn during(node: &Node<impl Env>, work: impl Future) {
     join(work, copy).await;
 }
 
-/// Copies what is due. True if the time was up first.
+/// Copies the parts that are due, for a limited time. Returns true if the time was up first.
 pub(super) async fn for_a_while(node: &Node<impl Env>) -> bool {
     let layout = node.layout();
     let mut due: Vec<_> = layout.iter().flat_map(|(group, placed)| jobs(node, &layout, group, placed)).collect();
@@ -196,7 +197,7 @@ impl Job {
         };
         let cost = entries.iter().map(|record| RECORD_BYTES_MIN.max(with_pages(record) as u64)).sum();
         lock(&node.copier.tokens).correct(PAGE.bytes as u64, cost);
-        // The key itself could keep its whole page in memory.
+        // The key is copied, because a reference to it could keep its whole page in memory.
         self.cursor.after = entries.last().filter(|_| more).map(|last| Bytes::copy_from_slice(&last.key));
         self.cursor.is_done = self.cursor.after.is_none();
         if entries.is_empty() {
@@ -250,7 +251,7 @@ fn requests(Copied { chosen, versions, .. }: Copied, epoch: RingEpoch) -> impl I
     learn.into_iter().chain(versions.map(|delta| ReplicaRequest::Replicate { strict: None, delta }))
 }
 
-/// The page that a new replica asks for. That node keeps the rate, so this one does not rest.
+/// Reads the page that a new replica asks for. The new replica limits the rate, so this node does not pause.
 pub(crate) async fn page(
     node: &Node<impl Env>,
     part: StoredPart,

@@ -41,7 +41,7 @@ use crate::{Env, Node};
 /// Most entries that an answer covers of one partition.
 const ENTRIES_MAX: usize = 1_024;
 
-/// An answer takes no further partition after so many bytes.
+/// The size in bytes after which no further partition is added to an answer.
 const BYTES_MAX: usize = 2 << 20;
 
 /// Most requests for records that one poll has under way.
@@ -52,9 +52,9 @@ const FETCHES_MAX: usize = 4;
 pub struct PollRequest {
     /// The bucket.
     pub keyspace: BucketId,
-    /// The id of its feed.
+    /// The id of the bucket's feed.
     pub feed: u64,
-    /// The replica's layout.
+    /// The ring epoch of the polling replica's layout.
     pub epoch: RingEpoch,
     /// The partitions to poll, each with the log position to read from. Without a position, only the head of the log is
     /// wanted.
@@ -195,7 +195,8 @@ impl Heads {
     }
 }
 
-/// Keeps a checkpoint, once all that was pulled for it is durable. None is made while too many keys are unfinished.
+/// Keeps a checkpoint, once all that was pulled for it is durable. No checkpoint is made while too many keys are
+/// unfinished.
 async fn note(node: &Node<impl Env>, peer: NodeId, (logs, partition): (&BucketLogs, PartitionId), new: Checkpoint) {
     let Ok(Some(unfinished)) = logs.unfinished(node, partition).await else { return };
     let mut records = Vec::new();

@@ -68,7 +68,7 @@ impl Scope {
     }
 }
 
-/// A key as a node in this role lists it for a peer.
+/// Returns a key in the form in which a node in this `role` lists it for a peer.
 #[must_use]
 pub fn offered(listed: Listed, role: Role) -> Listed {
     Listed { has_paxos_state: listed.has_paxos_state && role == Role::Home, ..listed }

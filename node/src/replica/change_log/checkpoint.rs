@@ -1,7 +1,8 @@
 //! Checkpoints: how much of a peer's change log this replica holds, and since when. They are in memory only.
 //!
-//! With one, a consumer of the feed can go on at that peer. With those of a majority, the replica knows how stale it
-//! can be: an acknowledged write is on a majority, so this replica or one of those peers had it.
+//! With a checkpoint, a consumer of the feed can continue at that peer. With the checkpoints of a majority, the replica
+//! knows how stale it can be: an acknowledged write is on a majority, so this replica or one of those peers had the
+//! write.
 //!
 //! A key whose Paxos state is undecided, here or at the peer, is an *exception*: this replica may not show its last
 //! write yet. Such a key keeps the time of an earlier checkpoint. That time advances once the replica shows the state
@@ -23,13 +24,14 @@ use super::PartLog;
 use crate::membership::clock::Moment;
 use crate::task::lock;
 
-/// This replica durably holds all that one peer had logged of one part, up to a position.
+/// A checkpoint: this replica durably holds all that one peer had logged of one part, up to a position.
 #[derive(Clone, Debug)]
 pub(crate) struct Checkpoint {
     pub(crate) position: LogPosition,
     /// The checkpoint counts only while the part has the replicas of this ring epoch.
     pub(crate) since: RingEpoch,
-    /// The replica shows all that it or the peer had acknowledged by then, except of the `exceptions`.
+    /// When the checkpoint was asked for. The replica shows all writes that it or the peer had acknowledged by then,
+    /// except for the keys in `exceptions`.
     pub(crate) asked: Moment,
     /// The newer states that were undecided at the peer.
     pub(crate) undecided: BTreeMap<Bytes, Undecided>,
@@ -62,7 +64,8 @@ impl Undecided {
 }
 
 impl Exception {
-    /// The exception after a checkpoint that was `asked` for then. `record` is what the replica shows.
+    /// Returns the exception as it is after a checkpoint that was asked for at `asked`. `record` is what the replica
+    /// shows.
     fn renewed(self, asked: Moment, state: Undecided, record: &KeyRecord) -> Self {
         match self.awaited {
             Some((at, Undecided { known: Some(known), .. })) if record.eventual.known().includes(&known) => {
@@ -75,8 +78,8 @@ impl Exception {
     }
 }
 
-/// The age of a moment at most, in microseconds. The monotonic clock may be 1% slow, and stops while the machine is
-/// suspended. The wall clock goes on then. If that one jumps, reads only fall back to `quorum`.
+/// Returns an upper bound of a moment's age, in microseconds. The monotonic clock may be 1% slow, and stops while the
+/// machine is suspended. The wall clock keeps running then. If the wall clock jumps, reads only fall back to `quorum`.
 fn age(then: Moment, now: Moment) -> u64 {
     let ticks = now.tick.since(then.tick);
     (ticks + ticks.div_ceil(99)).max(now.wall_ms.saturating_sub(then.wall_ms).saturating_mul(1_000))
@@ -100,8 +103,8 @@ impl Checkpoint {
 }
 
 impl PartLog {
-    /// Keeps a checkpoint, unless a later one has overtaken it. `records` are the durable ones of the keys that are
-    /// unfinished here or undecided at the peer.
+    /// Keeps a checkpoint, unless a later checkpoint has overtaken it. `records` are the durable records of the keys
+    /// that are unfinished here or undecided at the peer.
     pub(crate) fn note(&self, peer: NodeId, mut new: Checkpoint, records: &[(Bytes, KeyRecord)], options: Options) {
         let mut all = lock(&self.checkpoints);
         all.retain(|_, known| known.since >= new.since);

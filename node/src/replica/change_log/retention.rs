@@ -80,7 +80,7 @@ async fn trim_all(node: &Node<impl Env>, logs: &BucketLogs, keep_ms: u64) {
     *lock(&logs.size) = size;
 }
 
-/// Returns what is left of a part's log.
+/// Trims a part's change log, and returns the extent that is left.
 async fn trim(
     node: &Node<impl Env>,
     logs: &BucketLogs,

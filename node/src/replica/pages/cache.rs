@@ -13,7 +13,7 @@ use quorate_protocol::pages::{Page, PageId};
 use crate::replica::write_queue::WriteSeq;
 use crate::task::lock;
 
-/// Bytes for one lock. Ending a generation frees a third as much at once.
+/// The cache size in bytes under one lock. Ending a generation frees a third of that size at once.
 const SHARD_BYTES: usize = 4 << 20;
 
 #[derive(Debug)]

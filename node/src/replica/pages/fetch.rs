@@ -29,7 +29,7 @@ const READ_BYTES: usize = 2 << 20;
 /// Bytes up to which a response is filled with pages that were not asked for.
 const PREFETCH_BYTES: usize = 256 << 10;
 
-/// How long a request waits for a peer's pages, beside its distance, in microseconds.
+/// How long a request waits for a peer's pages, in addition to the peer's distance, in microseconds.
 pub(crate) const FETCH_MICROS: u64 = 1_000_000;
 
 /// The working set of one piece of work, and where its missing pages come from.
@@ -44,7 +44,7 @@ pub(crate) struct Fetcher {
     pub(crate) pin: Option<(u64, Siblings)>,
     /// Whether peers add the pages with writes that this replica lacks. That saves a round trip for each level.
     pub(crate) prefetches: bool,
-    /// The reservation of its memory.
+    /// The reservation of the fetcher's memory.
     memory: Option<Box<dyn Debug + Send + Sync>>,
 }
 
@@ -66,7 +66,7 @@ impl Fetcher {
         Self { bytes_left: usize::MAX, prefetches: false, ..Self::new(node) }
     }
 
-    /// Makes one attempt. The caller holds no key lock.
+    /// Runs `work` once with the pages that are at hand. The caller holds no key lock.
     pub(crate) fn attempt<T>(
         &mut self,
         node: &Node<impl Env>,
@@ -110,7 +110,7 @@ impl Fetcher {
         }
     }
 
-    /// Fetches for a request. If that fails, the key catches up, so that a later request succeeds.
+    /// Fetches the missing pages of a request. If that fails, the key catches up, so that a later request succeeds.
     pub(crate) async fn fetch_until(
         &mut self,
         node: &Node<impl Env>,
@@ -225,7 +225,7 @@ pub(crate) async fn held(
     pages
 }
 
-/// Answers a peer.
+/// Answers a peer's request about the pages of a key.
 pub(crate) async fn answer(
     node: &Node<impl Env>,
     key: StorageKey,

@@ -74,7 +74,7 @@ pub(crate) struct Copies {
 }
 
 impl KeyGarbage {
-    /// Leaves so many bytes, and all deferred pages, to a sweep.
+    /// Leaves this number of `bytes`, and all deferred pages, to a sweep.
     pub(crate) fn leak(&mut self, bytes: usize) {
         *self.leaked.get_or_insert(0) += bytes + std::mem::take(&mut self.deferred).len() * PAGE_BYTES;
     }
@@ -99,7 +99,8 @@ impl Garbage {
         has_job || self.pins.of(key).next().is_some()
     }
 
-    /// Has `write` store new pages, and delete freed ones if it may. With `is_noted`, the key is marked in any case.
+    /// Calls `write` to store new pages, and to delete freed pages where that is allowed. With `is_noted`, the key is
+    /// marked in any case.
     pub(crate) fn write<T, E>(
         &mut self,
         key: &StorageKey,
@@ -144,8 +145,8 @@ impl Garbage {
 /// Queues a write of one key's pages.
 pub(crate) type Writer<'a> = &'a mut dyn FnMut(PageWrite<'_>) -> Result<WriteSeq, Refusal>;
 
-/// Works on the garbage under a key's lock, with its written record. A crash brings back the view in that one, which
-/// volatile state may have replaced.
+/// Runs `work` on the garbage under a key's lock, with the key's written record. A crash brings back the view in that
+/// record, which volatile state may have replaced.
 pub(crate) fn with_garbage<T>(
     node: &Node<impl Env>,
     key: &StorageKey,

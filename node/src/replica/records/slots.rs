@@ -1,7 +1,7 @@
 //! Record cache: decoded records, within a number of bytes.
 //!
-//! **Promise.** *Dirty* slots, those with a pending write or volatile state, keep that. Other records are evicted by
-//! the *clock* algorithm: the hand evicts a record that was not used since it last passed.
+//! **Promise.** *Dirty* slots, which have a pending write or volatile state, never lose either. Other records are
+//! evicted by the *clock* algorithm: the hand evicts a record that was not used since the hand last passed.
 //!
 //! A table may have millions of records, so only the hand walks them. A wipe begins a new *generation*, in which the
 //! records of earlier ones count as absent.
@@ -19,7 +19,7 @@ use crate::replica::write_queue::WriteSeq;
 /// The least capacity of a table, apart from pending writes.
 const CAPACITY_MIN: usize = 256 << 10;
 
-/// A record that takes more than this part of a table stays only for its request.
+/// A record that takes more than `1 / LARGE_PART` of a table stays cached only for its request.
 const LARGE_PART: usize = 4;
 
 /// The memory of a record beyond its stored bytes: for its slot or its Paxos state, each with one set of siblings; and
@@ -45,7 +45,7 @@ pub(super) struct Slot {
     pub(super) held: Option<Held>,
     /// The footprint of `written`, if a write has computed it.
     pub(super) footprint: Option<Footprint>,
-    /// The memory of `written`.
+    /// The memory that `written` takes, in bytes.
     bytes: u32,
     generation: u64,
     /// The slot's index in [`Slots::dirty`], while the slot is dirty.
@@ -115,7 +115,7 @@ impl Slot {
         self.held.map_or_else(Volatile::default, |held| held.volatile)
     }
 
-    /// Lets a large record go although no request has used it.
+    /// Allows a large record to be evicted although no request has used it.
     pub(super) fn release(&mut self, capacity: usize) {
         self.is_preloaded &= self.bytes as usize <= capacity / LARGE_PART;
     }
@@ -131,7 +131,7 @@ impl Slot {
     }
 }
 
-/// About how much memory a record takes that is stored in so many bytes.
+/// Estimates how much memory a record takes whose stored size is `stored_bytes`.
 fn memory(key: &StorageKey, record: &KeyRecord, stored_bytes: usize) -> u32 {
     let of = |siblings: &Siblings| STATE_BYTES + siblings.items().saturating_sub(1) * ITEM_BYTES;
     let paxos =
@@ -142,7 +142,7 @@ fn memory(key: &StorageKey, record: &KeyRecord, stored_bytes: usize) -> u32 {
 /// A slot's contribution to the counts of its table.
 #[derive(Clone, Copy)]
 struct Usage {
-    /// Zero unless its record can be evicted.
+    /// The cached bytes of the slot's record. Zero unless the record can be evicted.
     cached_bytes: usize,
     is_held: bool,
     is_dirty: bool,

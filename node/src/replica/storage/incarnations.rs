@@ -27,7 +27,7 @@ struct Peer {
     sighting: Sighting,
     /// The sighting that was last queued for the disk.
     written: Sighting,
-    /// The write that accepted its incarnation.
+    /// The write that accepted the peer's incarnation.
     accepted_by: WriteSeq,
 }
 
@@ -50,8 +50,8 @@ impl PeerIncarnations {
         lock(&self.0).get(&node).map(|peer| peer.sighting)
     }
 
-    /// Accepts or refuses a peer's incarnation. `asked` is the peer's report on an earlier one. Returns the write that
-    /// remembers it.
+    /// Accepts or refuses a peer's incarnation. `asked` is the peer's report on an earlier incarnation. Returns the
+    /// write that stores the accepted incarnation.
     pub fn meet<D: Tables>(
         &self,
         disk: &mut D,

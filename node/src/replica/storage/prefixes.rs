@@ -27,14 +27,14 @@ const PAGE: PageLimit = PageLimit { count: 512, bytes: 1 << 20 };
 /// The counters of all prefixes.
 #[derive(Debug, Default)]
 pub struct Prefixes {
-    /// Whether there is any. Otherwise writes take no lock here.
+    /// Whether any prefix counter exists. If none does, writes take no lock here.
     is_used: AtomicBool,
     parts: Mutex<BTreeMap<StoredPart, Counters>>,
 }
 
 #[derive(Debug, Default)]
 struct Counters {
-    /// The lengths of the prefixes: a write looks up one prefix of each.
+    /// The lengths of the prefixes: a write looks up one prefix of each length.
     lengths: BTreeSet<usize>,
     by_prefix: BTreeMap<Bytes, Counter>,
 }
@@ -147,7 +147,8 @@ impl Prefixes {
 }
 
 impl Storage {
-    /// Drops all other prefix counters. Each leaves the journal before a write passes it by.
+    /// Drops the prefix counters that `is_wanted` rejects. Each counter leaves the journal before any write that it
+    /// does not count.
     pub fn retain_prefixes<D: Tables>(
         &self,
         disk: &mut D,
@@ -178,7 +179,7 @@ impl Storage {
         (part, prefix): (StoredPart, &Bytes),
         page: Option<Page<(Bytes, Usage)>>,
     ) -> Option<()> {
-        // No write is queued and not yet counted: the page may show it.
+        // With all keys locked, no write is queued but not yet counted. The page might show such a write.
         let _all_keys = self.lock_all();
         let mut parts = lock(&self.prefixes.parts);
         let by_prefix = &mut parts.get_mut(&part)?.by_prefix;

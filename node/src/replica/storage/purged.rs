@@ -13,7 +13,7 @@ use crate::env::{PageLimit, Tables, Write};
 use crate::message::{PurgedKeys, PurgedMark, PurgedPage};
 use crate::task::lock;
 
-/// The changes of the summary in this process. It is locked after the summary.
+/// The changes of the purge summary in this process. Their lock is taken after the summary's lock.
 #[derive(Debug)]
 pub(super) struct Changes {
     mark: PurgedMark,
@@ -71,7 +71,8 @@ impl Storage {
         disk.write(Write::Purged(&purged, &parts)).map(drop).inspect_err(|_| changes.unwritten = parts)
     }
 
-    /// The parts above `after` that have changed `since`. All of them if that mark is of another process.
+    /// Returns a page of the purge summary: the parts above `after` that have changed since the mark `since`. If that
+    /// mark is from another process, all parts count as changed.
     pub(crate) fn purged_page(&self, since: Option<PurgedMark>, after: Option<PartId>, limit: PageLimit) -> PurgedPage {
         let purged = self.purged();
         lock(&self.purged_changes).page(&purged, since, after, limit)

@@ -53,7 +53,7 @@ impl Trees {
     }
 }
 
-/// A count of all records of a part. Its tree stays in use meanwhile.
+/// A running count of all records of a part. The part's Merkle tree stays in use meanwhile.
 #[derive(Debug)]
 pub struct Count {
     part: StoredPart,
@@ -80,7 +80,8 @@ impl Storage {
         read(&lock(&self.trees).trees)
     }
 
-    /// Copies the trees. Also returns the leaves that have pending writes: only there the durable records differ.
+    /// Copies the Merkle trees. Also returns the leaves that have pending writes: the durable records differ from the
+    /// trees only in those leaves.
     pub(crate) fn copy_trees(&self) -> (MerkleTrees, BTreeSet<(StoredPart, u16)>) {
         let stripes = self.lock_all();
         let pending = stripes.iter().flat_map(|records| records.pending_keys());
@@ -124,7 +125,7 @@ impl Storage {
         }
     }
 
-    /// Queues a tree of a keyspace, so that the next start knows that it may have records.
+    /// Queues a Merkle tree of a keyspace, so that the next start knows that the keyspace may have records.
     pub(crate) fn note_keyspace<D: Tables>(&self, disk: &mut D, keyspace: BucketId) -> Result<WriteSeq, D::Error> {
         lock(&self.trees).trees.touch((keyspace, PartitionId(0)));
         self.write_tree(disk, (keyspace, PartitionId(0)))

@@ -1,4 +1,4 @@
-//! A replica's part in a page of the feed: it names the keys to read, and what it holds of each.
+//! The replica's side of a feed page: the replica names the keys to read, and what it holds of each key.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +22,7 @@ use crate::replica::write_queue::WriteSeq;
 use crate::task::{AT_ONCE_MAX, lock};
 use crate::{Env, Node};
 
-/// An answer takes no further partition after so many bytes.
+/// The size in bytes after which no further partition is added to an answer.
 const BYTES_MAX: usize = 1 << 20;
 
 /// The partitions in which a consumer follows one replica.
@@ -30,15 +30,15 @@ const BYTES_MAX: usize = 1 << 20;
 pub struct ChangesRequest {
     /// The bucket.
     pub keyspace: BucketId,
-    /// The id of its feed.
+    /// The id of the bucket's feed.
     pub feed: u64,
     /// Selects only keys with this prefix.
     pub prefix: Bytes,
     /// A partition without positions needs no listing.
     pub from_now: bool,
-    /// The answer takes no further partition after so many keys.
+    /// The number of keys after which no further partition is added to the answer.
     pub keys_max: u32,
-    /// How far the consumer is.
+    /// The consumer's progress in each partition.
     #[serde(deserialize_with = "at_most::<_, _, { SLOTS as usize }>")]
     pub partitions: Vec<PartitionProgress>,
 }
@@ -50,18 +50,18 @@ pub struct ChangedKey {
     pub key: Bytes,
     /// The context that the replica has seen of the key. The read must cover this context.
     pub seen: Context,
-    /// About how many bytes its values take.
+    /// The approximate size of the key's values, in bytes.
     pub bytes: usize,
     /// The position of the key's log entry, if the key comes from the log.
     pub position: Option<LogPosition>,
 }
 
-/// The next keys of one partition: from its log, or during a listing from its records.
+/// The next keys of one partition: from the partition's change log, or during a listing from its records.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangedKeys {
     /// The keys.
     pub keys: Vec<ChangedKey>,
-    /// Whether more follow, or may.
+    /// Whether more keys follow, or may follow.
     pub more: bool,
     /// The consumer's position once the consumer has these keys. `None` if the log does not reach back to the
     /// consumer's current position.

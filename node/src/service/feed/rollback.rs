@@ -15,7 +15,7 @@ use crate::{Env, Node};
 
 type Directories = Vec<(NodeId, Sighting)>;
 
-/// Whether this node's data directory holds all that it held then.
+/// Whether this node's data directory still holds all that it held at the sighting `seen`.
 pub(crate) fn holds(node: &Node<impl Env>, seen: Sighting) -> bool {
     seen.accepts(node.storage.runs.since(seen.run), node.options())
 }

@@ -51,9 +51,9 @@ struct Hearing<'a> {
     placed: &'a Placed,
     /// The consumer lists or begins, so every replica is wanted.
     wants_all: bool,
-    /// The replicas that were not asked, the nearest last. Those without a request only show their layout.
+    /// The replicas that were not asked, the nearest last. A replica without a request is asked only for its layout.
     unasked: Vec<(NodeId, Option<PartitionProgress>)>,
-    /// The replicas that have answered, with this one.
+    /// The replicas that have answered, including this replica.
     reached: Vec<NodeId>,
     /// The answers of some of the replicas that were reached.
     heard: BTreeMap<NodeId, ChangedKeys>,
@@ -129,8 +129,8 @@ impl<'a> Hearing<'a> {
     }
 }
 
-/// Completes the `answers` of the followed replica. They are for the first partitions of the request, and `expired_ms`
-/// says up to when each has logged its expired keys.
+/// Completes the `answers` of the followed replica. The answers are for the first partitions of the request, and
+/// `expired_ms` says up to when each partition has logged its expired keys.
 pub(super) async fn complete(
     node: &Node<impl Env>,
     (logs, request): (&BucketLogs, &ChangesRequest),
@@ -225,7 +225,8 @@ fn unite(own: ChangedKeys, heard: BTreeMap<NodeId, ChangedKeys>) -> ChangedKeys 
     ChangedKeys { keys, more: last.is_some(), end, checkpoints }
 }
 
-/// Appends keys. The read of a key that is there already must also cover what the further replica has seen.
+/// Appends the keys of a further replica. If a key is listed already, its read must also cover what the further replica
+/// has seen.
 fn add(keys: &mut Vec<ChangedKey>, further: impl Iterator<Item = ChangedKey>) {
     let mut indexes = BTreeMap::from_iter(keys.iter().map(|it| it.key.clone()).zip(0..));
     for new in further {

@@ -1,7 +1,7 @@
 //! Makes the [listing](quorate_protocol::transaction::listing) of a key range, by a scan at `quorum`.
 //!
-//! The scan waits for a transaction that holds a key to change it. Two that list each other's keys would wait for ever,
-//! so one that holds keys soon gives up.
+//! The scan waits for a transaction that holds a key in order to change the key. Two transactions that list each
+//! other's keys would wait for ever, so a transaction that holds keys soon gives up.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use crate::admission::in_flight::reserve;
 use crate::message::RangeRequest;
 use crate::{Env, Node};
 
-/// Most memory of a listing.
+/// The maximum memory of a listing, in bytes.
 const BYTES_MAX: usize = 32 << 20;
 
 /// How long a transaction that holds keys waits for another key, beside some round trips, in microseconds.
@@ -37,12 +37,13 @@ pub(super) fn read_micros(node: &Node<impl Env>, plan: &ScanPlan) -> Option<u64>
 /// Lists a range. The caller checks rights.
 ///
 /// # Errors
-/// It has too many keys, one could not be read, or keys have moved.
+/// The range has too many keys, a key could not be read, or keys have moved.
 pub async fn list(node: &Node<impl Env>, range: KeyRange) -> Result<Listing, Failure> {
     list_without(node, range, &Arc::default()).await
 }
 
-/// Whether a new listing confirms one, but for the keys that its transaction holds. False if it cannot be made.
+/// Whether a new listing confirms `listing`, except for the keys that the transaction holds. False if the new listing
+/// cannot be made.
 pub async fn still_holds(node: &Node<impl Env>, listing: &Listing, held: BTreeSet<Bytes>) -> bool {
     let held = Arc::new(held);
     list_without(node, listing.range.clone(), &held).await.is_ok_and(|now| now.confirms(listing, &held))
@@ -77,7 +78,7 @@ async fn list_without(
                 listed.is_hidden = is_hidden;
                 listed
             })?;
-            // The key itself would keep its whole page in memory.
+            // The key is copied, because a reference to it would keep its whole page in memory.
             keys.insert(Bytes::copy_from_slice(&key), listed);
         }
         after = page.next;

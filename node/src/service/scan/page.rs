@@ -1,8 +1,8 @@
 //! Range scan: the state machine for one page of a bucket's keys over all partitions, forwards or backwards.
 //!
-//! **Promise.** A page shows each key as a read of it at the level does. It holds every key of its range that was there
-//! all along, each once, in order; one that is written or deleted meanwhile may be on it or not. Pages are read one
-//! after the other: they are no snapshot.
+//! **Promise.** A page shows each key as a read of that key at the same level does. The page holds every key of its
+//! range that existed throughout, each once, in order; a key that is written or deleted meanwhile may or may not
+//! appear. Pages are read one after the other: they are not a snapshot.
 //!
 //! ```text
 //!   partitions   p0    p1    p2   ..        n1 answers for p0, p1: a d e f ..       complete up to f
@@ -50,7 +50,7 @@ pub const HEDGE_FACTOR: u64 = 4;
 /// Most keys of one page.
 pub const KEYS_MAX: u32 = 4_096;
 
-/// A page ends with the key that makes it this long, in bytes of keys and versions.
+/// The size at which a page ends, in bytes of keys and versions. The key that reaches this size is the page's last.
 pub const PAGE_BYTES: usize = 1 << 20;
 
 /// Keys of a page that are read at a time.
@@ -79,7 +79,8 @@ impl HeldKey {
     /// Builds a replica's copy of a key from what its record shows at the time `now_ms`.
     #[must_use]
     pub fn new(partition: PartitionId, key: Bytes, mut record: KeyRecord, with_values: bool, now_ms: u64) -> Self {
-        // Another replica may know a later date for the same entries. Merged with this, it would lose them.
+        // Another replica may know a later expiry for the same entries. Merged with this expired version, it would lose
+        // the entries.
         let is_in_doubt = !record.eventual.is_plain() && record.eventual.has_expired(now_ms);
         record.eventual.expire(now_ms);
         let is_in_doubt = is_in_doubt || record.eventual.is_hidden();
@@ -102,7 +103,7 @@ impl HeldKey {
 /// A node's answer for some partitions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct HeldPage {
-    /// The first keys of the range in all of these partitions, in its order. Deleted ones are among them.
+    /// The first keys of the range in all of these partitions, in the range's order. Deleted keys are included.
     pub keys: Vec<HeldKey>,
     /// The last key that the page covers; `None` if it covers the whole range.
     pub until: Option<Bytes>,
@@ -131,7 +132,7 @@ impl Fill {
 }
 
 impl HeldPage {
-    /// Adds the next key. False if the page ends with it.
+    /// Adds the next key. Returns false if the page ends with this key.
     pub fn push(&mut self, key: HeldKey, fill: &mut Fill, keys_max: u32) -> bool {
         fill.add(key.has_value, key.bytes());
         self.keys.push(key);
@@ -175,7 +176,7 @@ impl HeldPage {
 /// Checks that a replica may list a partition for a coordinator at `epoch`.
 ///
 /// # Errors
-/// It does not own the partition at that epoch, or is repairing it.
+/// The replica does not own the partition at that epoch, or is repairing the partition.
 pub fn may_list(partition: &PartitionRecord, epoch: RingEpoch) -> Result<(), Refusal> {
     match partition.role {
         Role::Home if epoch < partition.since || epoch > partition.epoch => {
@@ -202,9 +203,9 @@ pub fn has_moved(failure: &Failure) -> bool {
 pub struct ScanPlan {
     /// This node.
     pub me: NodeId,
-    /// How each key is read.
+    /// The level at which each key is read.
     pub level: ScopedLevel,
-    /// Whether it finishes undecided keys, and so finds every linearizable write that was acknowledged.
+    /// Whether the scan finishes undecided keys, and so finds every linearizable write that was acknowledged.
     pub finishes: bool,
     /// The keys that the scan leaves out, if the scan is for a listing.
     pub listing_skips: Option<Arc<BTreeSet<Bytes>>>,
@@ -231,7 +232,7 @@ pub struct ScanPlan {
 /// An input of a scan.
 #[derive(Clone, Debug)]
 pub enum ScanInput {
-    /// Begin. Given once, first.
+    /// Begins the scan. This input is given once, first.
     Start,
     /// The response to the peer request with this index.
     Held(usize, Result<HeldPage, ReplicaStatus>),
@@ -248,16 +249,16 @@ pub enum ScanEffect {
     Ask {
         /// The index of this peer request.
         question: usize,
-        /// The node.
+        /// The node to ask.
         to: NodeId,
-        /// The partitions.
+        /// The partitions whose keys are requested.
         partitions: Vec<PartitionId>,
     },
     /// Read a key at the level.
     Read(Bytes),
     /// Wake the scan at this tick.
     SetTimer(Timer, Tick),
-    /// Answer. Given once, last.
+    /// Answer the request. This effect is given once, last.
     Finish(Result<ScanPage, Failure>),
 }
 
@@ -278,7 +279,7 @@ impl Found {
     /// Takes the contents of a key from the response to a read.
     ///
     /// # Panics
-    /// If it was no read.
+    /// If the response is not that of a read.
     #[must_use]
     pub fn by(read: Response) -> Self {
         let (siblings, state) = match read {
@@ -296,7 +297,7 @@ impl Found {
     }
 }
 
-/// A page.
+/// One page of a scan.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScanPage {
     /// The keys that have a value, in the order of the scan, and the keys that could not be read.
@@ -311,7 +312,7 @@ pub struct ScanPage {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Progress {
     Asked,
-    /// The scan has hedged with another replica. This one may still answer.
+    /// The scan has hedged with another replica. The slow replica may still answer.
     Slow,
     Answered,
     Failed(ReplicaStatus),

@@ -5,12 +5,13 @@ use std::num::NonZeroU64;
 use quorate_protocol::Tick;
 
 const SECOND: u64 = 1_000_000;
-/// Tokens pile up for so many microseconds, which makes up for timers that fire late.
+/// The time for which tokens accumulate, in microseconds. The burst compensates for timers that fire late.
 const BURST: u64 = 10_000;
 /// The window over which the speed is measured, in microseconds. A longer pause begins a new measurement.
 const WINDOW: u64 = 4 * SECOND;
 
-/// Bytes that may be copied. It counts bytes and not time, so a new rate also applies to its debt.
+/// A token bucket for the bytes that may be copied. The bucket counts bytes and not time, so a new rate also applies to
+/// its debt.
 #[derive(Debug, Default)]
 pub(super) struct TokenBucket {
     /// The balance of the bucket, in millionths of a byte.

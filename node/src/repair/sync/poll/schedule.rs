@@ -27,7 +27,8 @@ const EVERY_MIN: u64 = 250_000;
 /// How long a read keeps the polls going, in microseconds.
 const DEMAND_FOR: u64 = 60_000_000;
 
-/// The bounds that the reads of one bucket have named, each with its last use. A longer one stays only if it was later.
+/// The staleness bounds that the reads of one bucket have named, each with its last use. A longer bound stays only if
+/// it was used later than the shorter ones.
 #[derive(Default)]
 struct Demand(BTreeMap<u64, Tick>);
 
