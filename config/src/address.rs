@@ -1,4 +1,4 @@
-//! Network addresses and names as the configuration spells them: parsed once, valid ever after.
+//! Network addresses and names as the configuration spells them. Each is validated once, when it is parsed.
 
 use std::fmt;
 use std::str::FromStr;
@@ -13,7 +13,7 @@ pub struct Address {
     port: u16,
 }
 
-/// The text is no `host:port`.
+/// The text is not of the form `host:port`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is not an address; write host:port such as 127.0.0.1:7400")]
 pub struct InvalidAddress {
@@ -104,12 +104,12 @@ impl FromStr for ClusterId {
 }
 
 impl Secret {
-    /// Takes the secret's text.
+    /// Creates a secret from its text.
     pub fn from_text(text: &str) -> Self {
         Self(text.to_owned())
     }
 
-    /// Whether it is empty, only white space, or one character repeated.
+    /// Whether the secret is empty, only white space, or one character repeated.
     pub(crate) fn is_trivial(&self) -> bool {
         let first = self.0.chars().next();
         self.0.trim().is_empty() || self.0.chars().all(|character| Some(character) == first)

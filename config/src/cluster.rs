@@ -1,7 +1,7 @@
 //! `[cluster]`: what all nodes of a cluster agree on, and who they are.
 //!
-//! Members, number of partitions and replicas count when a cluster is founded, or when this node joins one. From then
-//! on the nodes go by what they have agreed on.
+//! The members, the number of partitions and the number of replicas are used when a cluster is founded, or when this
+//! node joins one. From then on the nodes use the layout that they have agreed on.
 
 use quorate_ring::{Copies, NODES_MAX, NodeId, Partitions, Region, SLOTS, Weight, Zone};
 
@@ -45,12 +45,13 @@ pub struct ClusterNode {
     pub id: NodeId,
     /// `address`: host and port where peers and clients reach the node. Required.
     pub address: Address,
-    /// `region`: its data centre. Default: none. Zones lie within a region.
+    /// `region`: the node's data centre. Default: none. Zones lie within a region.
     pub region: Option<Region>,
     /// `zone`: what fails together with the node, such as a rack or data centre. Default: none. With zones, the
     /// replicas of a key are spread over as many zones as there are.
     pub zone: Option<Zone>,
-    /// `weight`: how much the node holds beside the others. Twice the weight holds twice as much.
+    /// `weight`: how much data the node holds relative to the other nodes. A node with twice the weight holds twice as
+    /// much.
     pub weight: Weight,
 }
 

@@ -37,13 +37,13 @@ pub struct Config {
     pub store: Store,
     /// `[peer]`: connections to other nodes.
     pub peer: Peer,
-    /// `[coordination]`: the conduct of requests.
+    /// `[coordination]`: how the node coordinates requests.
     pub coordination: Coordination,
     /// `[hints]`: hinted handoff.
     pub hints: Hints,
-    /// `[redis]`: the door for Redis clients.
+    /// `[redis]`: the gateway for Redis clients.
     pub redis: Redis,
-    /// `[http]`: the door for HTTP, with the console.
+    /// `[http]`: the HTTP gateway, with the console.
     pub http: Http,
     /// `[log]`: logging.
     pub log: Log,
@@ -51,7 +51,7 @@ pub struct Config {
     pub monitor: Monitor,
     /// `[trace]`: distributed tracing.
     pub trace: Trace,
-    /// `[[bucket]]`: `default` first, then in the order declared; numbers and names differ.
+    /// `[[bucket]]`: the buckets, `default` first, then in the order declared. No two have the same number or name.
     pub buckets: Vec<BucketProperties>,
     /// The regions of nodes and buckets, with which a cluster is founded.
     pub regions: Regions,
@@ -59,7 +59,8 @@ pub struct Config {
 }
 
 impl Config {
-    /// Reads the configuration from its sources: file, under environment, under command line.
+    /// Reads the configuration from its sources. The environment overrides the file, and the command line overrides
+    /// both.
     ///
     /// # Errors
     /// [`ConfigErrors`] with everything that is wrong. If the file is not TOML at all, only that is reported.
@@ -169,7 +170,7 @@ impl Config {
             .collect()
     }
 
-    /// The whole effective configuration as TOML, each line with a comment on who decided it.
+    /// Returns the whole effective configuration as TOML, each line with a comment on the source of its value.
     ///
     /// The text is a configuration file with the same effect, except that a secret is not shown.
     pub fn render(&self) -> String {

@@ -5,22 +5,22 @@ use std::time::Duration;
 use crate::reader::{Decoder, Subtable};
 use crate::setting::{MILLISECOND, SECOND};
 
-/// The conduct of coordinated requests. Section `[coordination]`.
+/// How the node coordinates requests. Section `[coordination]`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Coordination {
     /// `coordination.hedge_after`: how long a read waits for the replicas it asked before it asks a further one. Less
     /// than `deadline_max`. Choose a little more than the usual slowest answer (p99): less asks twice without need,
     /// more lets one slow replica be felt.
     pub hedge_after: Duration,
-    /// `coordination.background_repair_chance`: the share of reads below all replicas that also compare the others
-    /// behind the answer and repair what is stale, 0 to 1. Higher heals sooner and costs reads; strict levels always
-    /// repair what they saw.
+    /// `coordination.background_repair_chance`: among the reads that ask fewer than all replicas, the share that also
+    /// checks the other replicas after the answer and repairs the stale ones, 0 to 1. A higher share repairs sooner and
+    /// costs reads; strict levels always repair what they saw.
     pub background_repair_chance: f64,
-    /// `coordination.hint_after`: how long a write waits for the acknowledgement of a home replica before it keeps a
-    /// hint for it. Less than `deadline_max`. Replicas known to be down get their hint at once.
+    /// `coordination.hint_after`: how long a write waits for the acknowledgement of a replica before it keeps a hint
+    /// for that replica. Less than `deadline_max`. Replicas known to be down get their hint at once.
     pub hint_after: Duration,
-    /// `coordination.deadline_max`: the longest deadline a client may ask for; longer ones are shortened to it. It
-    /// bounds how long a stuck request can hold its place.
+    /// `coordination.deadline_max`: the longest deadline that a client may ask for; longer deadlines are shortened to
+    /// this one. The setting bounds how long a stuck request counts as in flight.
     pub deadline_max: Duration,
 }
 

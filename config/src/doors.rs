@@ -12,7 +12,7 @@ use crate::reader::{Decoder, Subtable, TableReader};
 /// The number of databases that a Redis server has by default.
 const DATABASES: usize = 16;
 
-/// The door for Redis clients. Section `[redis]`.
+/// The gateway for Redis clients. Section `[redis]`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Redis {
     /// `redis.address` at `redis.level`, and the further ones of `redis.listeners`. Default: none.
@@ -42,7 +42,7 @@ pub struct Http {
 pub struct Listener {
     /// Host and port. Port 0 lets the system choose.
     pub address: Address,
-    /// The level of requests that name none; that of their bucket if absent.
+    /// The level of requests that name no level. If absent, the level of the request's bucket applies.
     pub level: Option<ScopedLevel>,
 }
 

@@ -1,4 +1,4 @@
-//! The effective configuration as text: every key, its value, and who decided it.
+//! The effective configuration as text: every key, its value, and the source of that value.
 //!
 //! Law: the text of a configuration without a secret is itself a configuration file with the same effect. A secret is
 //! never printed; its line says only that there is one.

@@ -306,7 +306,8 @@ impl ConfigErrors {
         self.has_more
     }
 
-    /// The errors, at least one: down the file, then the environment, then the command line.
+    /// Returns the errors, at least one: first those of the file from top to bottom, then those of the environment,
+    /// then those of the command line.
     pub fn errors(&self) -> &[ConfigError] {
         &self.errors
     }

@@ -10,18 +10,18 @@ use crate::setting::{HOUR, MILLISECOND, SECOND};
 /// Hinted handoff. Section `[hints]`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Hints {
-    /// `hints.per_peer_max`: hints kept for one peer; further ones are not stored, and the peer takes those writes when
-    /// it compares, see `peer.compare_every`. About the writes a node takes in the longest outage that hints should
-    /// cover.
+    /// `hints.per_peer_max`: the maximum number of hints kept for one peer. Further hints are not stored, and the peer
+    /// pulls those writes in an anti-entropy sync, see `peer.compare_every`. Choose about the number of writes that a
+    /// node takes in the longest outage that hints should cover.
     pub per_peer_max: usize,
     /// `hints.per_peer_bytes_max`: bytes of hints kept for one peer, with the same effect. All peers together must fit
     /// on the disk beside the data.
     pub per_peer_bytes_max: ByteSize,
-    /// `hints.age_max`: age after which a hint is dropped and left to comparing. A hint for a write that no home
-    /// replica has acknowledged is kept however old it is.
+    /// `hints.age_max`: the age after which a hint is dropped and its write is left to anti-entropy. A hint for a write
+    /// that no replica has acknowledged is kept however old it is.
     pub age_max: Duration,
-    /// `hints.replay_batch`: hints delivered to a returned peer at a time. At most `per_peer_max`. More finish sooner
-    /// and press harder on a node that has just started.
+    /// `hints.replay_batch`: the number of hints delivered at a time to a peer that has returned. At most
+    /// `per_peer_max`. Larger batches finish sooner and put more load on a node that has just started.
     pub replay_batch: usize,
     /// `hints.replay_backoff_min`: pause after a failed delivery; it doubles with every failure.
     pub replay_backoff_min: Duration,

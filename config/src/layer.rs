@@ -47,7 +47,7 @@ pub(crate) struct Entry {
     pub(crate) item: Item,
 }
 
-/// A value somebody wrote.
+/// A value that the user wrote, with its origin.
 #[derive(Clone, Debug)]
 pub(crate) struct Item {
     pub(crate) origin: Origin,
@@ -60,9 +60,9 @@ pub(crate) struct Item {
 #[derive(Clone, Debug)]
 pub(crate) enum Shape {
     Text(String),
-    /// `None`: more than 64 bits.
+    /// An integer, or `None` if it has more than 64 bits.
     Integer(Option<i64>),
-    /// `None`: out of range.
+    /// A floating-point number, or `None` if it is out of range.
     Float(Option<f64>),
     Boolean(bool),
     Date,
@@ -70,7 +70,7 @@ pub(crate) enum Shape {
     Table(Table),
 }
 
-/// Merges all sources into one tree. Errors go to `errors`; what they concern is left out.
+/// Merges all sources into one tree. Errors go to `errors`, and the values that they concern are left out.
 pub(crate) fn merge_sources(sources: &Sources, errors: &mut Vec<ConfigError>) -> Table {
     let mut root = sources.file.as_ref().map_or_else(Table::new, |file| read_file(file, errors));
     let mut env: Vec<_> = sources.env.iter().filter(|(name, _)| name.starts_with(ENVIRONMENT_PREFIX)).collect();

@@ -40,7 +40,7 @@ pub struct LogFilter {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Rule {
-    /// `None` stands for all modules.
+    /// The module that the rule applies to. `None` stands for all modules.
     module: Option<String>,
     level: &'static str,
 }

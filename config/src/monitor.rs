@@ -13,7 +13,7 @@ use crate::setting::{HOUR, MILLISECOND};
 pub struct Monitor {
     /// `monitor.slow_after`: a request that takes this long enters the slow log.
     pub slow_after: Duration,
-    /// `monitor.slow_entries`: how many of the newest the node keeps.
+    /// `monitor.slow_entries`: how many of the newest slow log entries the node keeps.
     pub slow_entries: usize,
     /// `monitor.metrics_by_bucket`: whether requests are also counted and timed for each bucket.
     pub metrics_by_bucket: bool,
@@ -78,7 +78,7 @@ impl std::str::FromStr for Endpoint {
         let rest = text.strip_prefix("http://").or(text.strip_prefix("https://")).ok_or(())?;
         let (host, path) = rest.split_once('/').map_or((rest, "/v1/traces"), |(host, _)| (host, ""));
         let host = host.rsplit_once('@').map_or(host, |(_login, host)| host);
-        // One of these characters in a password would make a host of the user's name.
+        // With one of these characters in the password, a URL parser would take the user's name for the host.
         let is_login_whole = rest.rsplit_once('@').is_none_or(|(login, _)| !login.contains(['/', '\\', '?', '#']));
         let is_host = [host, &format!("{host}:80")].iter().any(|it| it.parse::<crate::Address>().is_ok());
         (is_host && is_login_whole && !text.contains(' ')).then(|| Self(format!("{text}{path}"))).ok_or(())

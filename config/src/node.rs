@@ -37,19 +37,21 @@ pub struct Node {
     /// `node.requests_in_flight_max`: client requests that this node coordinates at once; further ones are answered
     /// `Overloaded`. Latency under overload grows with it; 64 per core is enough to keep a node busy.
     pub requests_in_flight_max: usize,
-    /// `node.connections_max`: clients connected at once. For a further one the client that has been idle for longest
-    /// is disconnected; if all are busy, the further one is refused. Other nodes and operators have places of their
-    /// own. Each client takes an open file; the node raises the process's limit as far as it may. Default:
-    /// 10,000, or fewer with little memory or few open files.
+    /// `node.connections_max`: the maximum number of clients connected at once. For a further client, the client that
+    /// has been idle for longest is disconnected; if all are busy, the further client is refused. Other nodes and
+    /// operators have connection slots of their own. Each client takes an open file; the node raises the process's
+    /// limit as far as it may. Default: 10,000, or fewer with little memory or few open files.
     pub connections_max: Option<usize>,
     /// `node.memory`: the memory that this node plans with. Default: half of the machine's or of its cgroup's limit.
     /// Caches, buffers, open files and compaction threads follow from it, unless they have a setting that is set.
     pub memory: Option<ByteSize>,
-    /// `node.request_memory`: memory for requests: half for the values of those under way, half for what has not
-    /// arrived whole or waits for its reader. Beyond it requests are answered `Overloaded`, and connections that do not
-    /// finish requests or read answers are closed. A request takes up to 1 MiB for each copy of its value.
+    /// `node.request_memory`: memory for requests: half for the values of requests in flight, half for requests that
+    /// have not arrived whole and answers that wait for their reader. Beyond this memory, requests are answered
+    /// `Overloaded`, and connections that do not finish requests or read answers are closed. A request takes up to 1
+    /// MiB for each copy of its value.
     pub request_memory: Option<ByteSize>,
-    /// `node.serve_alone`: whether it serves the weak levels after a restart, while most members are out of reach.
+    /// `node.serve_alone`: whether the node serves the weak levels after a restart, while most members are out of
+    /// reach.
     pub serve_alone: bool,
 }
 

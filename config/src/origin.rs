@@ -29,7 +29,7 @@ pub struct FileSpan {
     pub line: usize,
     /// The first character within its line, counted from 1, in characters and not in bytes.
     pub column: usize,
-    /// The stretch as bytes of the file's text, for tools that underline it.
+    /// The byte range in the file's text, for tools that underline it.
     pub span: Range<usize>,
 }
 
@@ -53,7 +53,7 @@ pub enum Origin {
 }
 
 impl SourceFile {
-    /// Reads the file at `path`: the one place of this crate that touches the world.
+    /// Reads the file at `path`. This is the only I/O of this crate.
     ///
     /// # Errors
     /// [`ReadError`] if the file cannot be read as text, or is beyond [`Limits::SMALL_FILE`].
@@ -68,7 +68,7 @@ impl SourceFile {
         self.text.match_indices('\n').map(|(at, _)| at).collect()
     }
 
-    /// The place of the bytes `span` of this file, which may begin at its very end.
+    /// Returns the line and column of the bytes `span` of this file. The span may begin at the very end of the file.
     pub(crate) fn place(&self, line_ends: &[usize], span: Range<usize>) -> FileSpan {
         let lines_before = line_ends.partition_point(|end| *end < span.start);
         let line_start = line_ends[..lines_before].last().map_or(0, |end| end + 1);

@@ -28,8 +28,8 @@ pub struct Peer {
     /// `peer.batch_max`: requests that share one message. At most `queue_max`. More save work per request under load;
     /// on an idle node no request waits to fill a message.
     pub batch_max: usize,
-    /// `peer.compare_every`: how often this node compares what it holds with every peer, and takes what it lacks. A
-    /// replica that missed a write for which no hint was kept has it after that long.
+    /// `peer.compare_every`: how often this node runs an anti-entropy sync with every peer, and pulls what it lacks. A
+    /// replica that missed a write for which no hint was kept has the write after that long.
     pub compare_every: Duration,
 }
 

@@ -52,7 +52,7 @@ enum State<T> {
     Absent,
     /// The value has the wrong type or form. The error is not reported yet.
     Unreadable(Item),
-    /// Reported.
+    /// The value is wrong, and the error has been reported.
     Wrong,
     Read(T, Origin),
 }
@@ -100,7 +100,8 @@ impl Decoder {
         line.map_or(Origin::Default, |line| line.origin.clone())
     }
 
-    /// The origin that an error about several values should name: the last of those written.
+    /// Returns the origin that an error about several values should name: the origin of the value that was written
+    /// last.
     pub(crate) fn latest_origin(&self, paths: &[&str]) -> Origin {
         paths.iter().map(|path| self.origin(path)).max_by_key(Origin::rank).unwrap_or(Origin::Default)
     }
@@ -141,7 +142,8 @@ impl Decoder {
         if self.errors.is_empty() { Ok(self.tables) } else { Err(self.errors) }
     }
 
-    /// The most similar key of its own table, else the one key of that name in another section.
+    /// Suggests a key for an unknown one: the most similar key of the same table, else the only key of that name in
+    /// another section.
     fn suggestion(&self, unknown: &Unknown) -> Option<String> {
         if let Some(key) = most_similar(&unknown.name, &unknown.valid) {
             let parent = unknown.path.strip_suffix(&unknown.name).unwrap_or_default();
@@ -245,7 +247,7 @@ impl<'d> TableReader<'d> {
         self.lines.push(Line { path: self.path_of(name), key: name, value, origin });
     }
 
-    /// Ends the table: what is left in it is unknown, what was read is effective.
+    /// Finishes the table: the keys that are left in it are unknown, and the keys that were read are effective.
     pub(crate) fn finish(self) {
         for (name, entry) in &self.remaining {
             let (path, name) = (self.path_of(name), name.clone());

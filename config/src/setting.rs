@@ -32,7 +32,7 @@ pub(crate) trait Setting: Sized {
     /// Whether the value may be printed.
     const SHOWN: bool = true;
 
-    /// The value, unless it is of another type or form.
+    /// Reads the value from a TOML item. None if the item is of another type or form.
     fn read(item: &Item) -> Option<Self>;
 
     /// The value as TOML.

@@ -1,4 +1,4 @@
-//! What is allowed and probably not meant.
+//! Warnings about settings that are allowed, but probably not intended.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -25,17 +25,17 @@ pub enum Warning {
     SecretOnCommandLine,
     /// A bucket keeps one copy of each key.
     SingleCopy {
-        /// The bucket.
+        /// The bucket that has only one copy.
         bucket: BucketName,
     },
     /// A bucket acknowledges writes that a power failure may take back.
     NotSynced {
-        /// The bucket.
+        /// The bucket whose writes are not synced.
         bucket: BucketName,
     },
     /// Some nodes have a zone and others have none.
     PartlyZoned {
-        /// The nodes without.
+        /// The nodes that have no zone.
         without: Vec<NodeId>,
     },
     /// There are fewer zones than replicas, so that some replicas share a zone.
