@@ -6,7 +6,7 @@ use mlua::{Error, IntoLuaMulti, Lua, MultiValue, Result, Table, Value};
 
 use crate::run::error;
 
-/// Indices count from 0.
+/// The arguments of a library function. Indices count from 0.
 pub(crate) struct Args<'a> {
     pub(crate) lua: &'a Lua,
     pub(crate) values: MultiValue,

@@ -15,7 +15,7 @@ pub(crate) const SOURCE: &str = "@user_script";
 const TIME_MAX: Duration = Duration::from_secs(2);
 const PIECE_BYTES: usize = 1_024;
 
-/// The caller has to give the function its environment.
+/// Compiles source text into a function. The caller has to give the function its environment.
 pub(crate) fn compile(lua: &Lua, text: &[u8]) -> Result<Function> {
     let refuse = |message: &str| Err(Error::SyntaxError { message: message.into(), incomplete_input: false });
     if text.len() > TEXT_BYTES_MAX {

@@ -35,7 +35,7 @@ impl Host for NoHost {
 /// Reads the bytes as JSON, MessagePack and a script; and their first line as a format and a pattern for the rest.
 ///
 /// # Panics
-/// Upon a bug.
+/// If the bytes reveal a bug.
 #[doc(hidden)]
 pub fn parse_any_bytes(sandbox: &mut Option<Sandbox>, bytes: &[u8]) {
     drop(Script::new(bytes));

@@ -7,7 +7,7 @@ use crate::args::{Args, Library, number, shape};
 use crate::run::{Meter, error};
 use crate::{DEPTH_MAX, RESULTS_MAX};
 
-/// A table within so many others is packed as nil.
+/// The nesting depth at which a table is packed as nil.
 const PACKED_DEPTH_MAX: usize = 16;
 
 pub(crate) fn open(lua: &Lua) -> Result<()> {

@@ -46,7 +46,7 @@ fn search(args: &Args, is_find: bool) -> Result<MultiValue> {
 enum Capture<'a> {
     Open(usize),
     Closed(&'a [u8]),
-    /// Counted from 1.
+    /// A position capture, counted from 1.
     Position(usize),
 }
 

@@ -9,7 +9,7 @@ use crate::args::{Args, Library, number, printed};
 use crate::run::{Run, check, error};
 use crate::{Reply, Stop, sha1_hex};
 
-/// A line of the log is cut after so many bytes.
+/// The length in bytes after which a line of the log is cut.
 const LOGGED_BYTES_MAX: usize = 1_024;
 
 const CONSTANTS: [(&str, i32); 10] = [

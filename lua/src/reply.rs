@@ -18,7 +18,7 @@ pub enum Reply {
     Error(String),
     Array(Vec<Reply>),
     Set(Vec<Reply>),
-    /// Alternating names and values.
+    /// A map, as alternating names and values.
     Map(Vec<Reply>),
     Double(f64),
     Boolean(bool),

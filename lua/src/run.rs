@@ -17,10 +17,11 @@ const STEPS: usize = 4_096;
 /// The most stack frames that are searched for a line of the script.
 const FRAMES_MAX: usize = 16;
 
-/// Is asked often whether a script may go on, with the bytes that it has allocated.
+/// A callback that the sandbox often asks whether a script may continue. Its argument is the number of bytes that the
+/// script has allocated.
 pub type Monitor = Box<dyn FnMut(usize) -> bool + Send>;
 
-/// Why a script was ended. It cannot catch that.
+/// Why a script was stopped. The script cannot catch a stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Stop {
     /// The script's monitor or host has asked to stop the script.
@@ -108,7 +109,7 @@ pub(crate) fn caught(lua: &Lua, error: Value) -> Result<Value> {
             },
         },
         Value::String(text) if text == "not enough memory" => Err(Run::of(lua).stop(Stop::Memory)),
-        // A panic also ends so: mlua raises it again in each call of the error handler.
+        // A panic also ends with these errors: mlua raises the panic again in each call of the error handler.
         Value::String(text) if text == "C stack overflow" || text == "error in error handling" => {
             Err(Run::of(lua).stop(Stop::Stack))
         }

@@ -13,7 +13,8 @@ use crate::{bit, json, msgpack, pattern, redis, structs};
 /// The number of instructions after which the monitor is asked. A single instruction can copy megabytes.
 const INSTRUCTIONS: u32 = 200;
 
-/// A sandbox that has more memory after a run is collected. If half of that remains, it is not used again.
+/// The memory above which a sandbox runs garbage collection after a script. If half of this amount remains in use, the
+/// sandbox is not used again.
 const IDLE_BYTES_MAX: usize = 4 << 20;
 
 /// Runs scripts on the calling thread, which needs 2 MiB of stack.
@@ -22,16 +23,16 @@ pub struct Sandbox {
     /// The function that runs a script, as `environment.lua` returns it.
     run: Function,
     is_clean: Function,
-    /// Functions by digest.
+    /// The compiled functions, by the digest of their script.
     compiled: Table,
     was_stopped: bool,
 }
 
 /// The inputs of one run of a script.
 pub struct Call<'a> {
-    /// `KEYS`.
+    /// The script's `KEYS`.
     pub keys: &'a [Bytes],
-    /// `ARGV`.
+    /// The script's `ARGV`.
     pub args: &'a [Bytes],
     /// The seed of `math.random`.
     pub seed: u64,
@@ -71,7 +72,7 @@ impl Sandbox {
     /// Compiles a script, unless this sandbox has compiled the script before.
     ///
     /// # Errors
-    /// The script is no Lua.
+    /// The script is not valid Lua.
     pub fn compile(&mut self, script: &Script) -> Result<(), InvalidScript> {
         self.function(script).map(drop).map_err(|error| match error {
             Error::SyntaxError { message, .. } => InvalidScript::Syntax { message },
@@ -82,7 +83,7 @@ impl Sandbox {
     /// Runs a script that [compiles](Self::compile). An error that it raises is a reply.
     ///
     /// # Errors
-    /// It was ended. The commands that it has called should be undone.
+    /// The script was stopped. The commands that it has called should be undone.
     pub fn run(&mut self, script: &Script, call: Call, host: &mut dyn Host) -> Result<Reply, Stop> {
         let Call { keys, args, seed, monitor } = call;
         let bytes_before = self.lua.used_memory();

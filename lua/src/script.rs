@@ -32,10 +32,10 @@ pub enum InvalidScript {
 }
 
 impl Script {
-    /// Copies a text.
+    /// Creates a script from a copy of its text.
     ///
     /// # Errors
-    /// It is too long, or its shebang is wrong.
+    /// The text is too long, or its shebang is wrong.
     pub fn new(text: &[u8]) -> Result<Self, InvalidScript> {
         if text.len() > TEXT_BYTES_MAX {
             return Err(InvalidScript::TooLong);
