@@ -1,4 +1,5 @@
-//! Lists that do not decode if they are too long: a few bytes on the wire can become many in memory.
+//! Bounded decoding: lists that fail to decode if they are too long, because a few bytes on the wire can become many in
+//! memory.
 
 use std::fmt;
 use std::marker::PhantomData;

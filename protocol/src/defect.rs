@@ -12,7 +12,7 @@ use std::str::FromStr;
 
 macro_rules! defects {
     ($($variant:ident $name:literal $summary:literal)*) => {
-        /// A rule to break. The text of each says what is done wrong.
+        /// A planted bug: a rule of the protocol to break. The text of each variant says what is done wrong.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
         pub enum Defect {
             $(#[doc = $summary] $variant,)*
@@ -639,10 +639,10 @@ pub enum NotOfNodes {
 }
 
 impl Defect {
-    /// The defect of this name, if a real node can have it.
+    /// Returns the planted bug with this name, if a real node can have that bug.
     ///
     /// # Errors
-    /// [`NotOfNodes`] if there is none, or nodes do not act on it.
+    /// [`NotOfNodes`] if no bug has this name, or nodes do not act on the bug.
     pub fn of_nodes(name: &str) -> Result<Self, NotOfNodes> {
         let defect: Self = name.parse()?;
         if defect.is_of_clients() { Err(NotOfNodes::OfClients { defect }) } else { Ok(defect) }

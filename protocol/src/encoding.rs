@@ -32,7 +32,8 @@ impl Flavor for Appended {
         Ok(())
     }
 
-    /// Most numbers have one byte. A call of `memcpy` would cost more than they do.
+    /// Appends bytes, with a fast path for one byte. Most numbers have one byte, and a call of `memcpy` would cost more
+    /// than the copy.
     #[inline(always)]
     fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
         match bytes {

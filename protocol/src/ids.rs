@@ -47,8 +47,8 @@ impl fmt::Display for BootId {
     }
 }
 
-/// A number from a node's durable counter, drawn for one key whenever the node cannot prove which dots it has given out
-/// for it.
+/// A key epoch: a number from a node's durable counter, drawn for one key whenever the node cannot prove which dots it
+/// has issued for that key.
 ///
 /// A dot's actor is a node *and* such a number, so that a node which forgot its past (dropped the record, lost the end
 /// of its log) can never give one dot to two writes.
@@ -57,13 +57,13 @@ impl fmt::Display for BootId {
 pub struct KeyEpoch(pub u64);
 
 impl KeyEpoch {
-    /// Marks the runs of fallbacks. No node counts so far.
+    /// The bit that marks the key epochs of fallbacks. No node's counter reaches this value.
     const FALLBACK: u64 = 1 << 52;
     /// The bit that marks the key epochs of a [provisional](crate::membership::identity) node, which are not from the
     /// node's counter.
     const PROVISIONAL: u64 = 1 << 63;
 
-    /// The bits from this one on hold its [`Series`].
+    /// The bits from this one on hold the key epoch's [`Series`].
     const SERIES_SHIFT: u32 = 53;
 
     /// The key epoch under which its node issues the dots of a series.
@@ -90,7 +90,8 @@ impl KeyEpoch {
         Self(self.0 | Self::FALLBACK)
     }
 
-    /// The first one of a provisional process, which counts on from it. A purge takes them for a fallback's.
+    /// Returns the first key epoch of a provisional process, which counts on from there. A purge treats these epochs as
+    /// a fallback's.
     #[must_use]
     pub fn provisional(random: u64) -> Self {
         Self(Self::PROVISIONAL | (random % (Self::FALLBACK / 2))).of_fallback()
@@ -120,15 +121,15 @@ impl fmt::Display for KeyEpoch {
 
 /// One of a key epoch's sequences of [announced](crate::quorum::announce) dots. Each series counts from 1.
 ///
-/// A write covers the unused dots of its series, and a retry takes such a dot for replaced. So all puts and deletes of
-/// one series must read the same kind of quorum, and commands must not share it.
+/// A write covers the unused dots of its series, and a retry treats a covered dot as replaced. So all puts and deletes
+/// of one series must read the same kind of quorum, and commands must not share that series.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Series(u8);
 
 impl Series {
     /// Puts and deletes that read a majority of all replicas.
     pub const MAJORITY: Self = Self(1);
-    /// Commands on a collection.
+    /// The series for commands on a collection.
     pub const COMMANDS: Self = Self(2);
     /// Puts and deletes that read a majority in each region.
     pub const EACH_REGION: Self = Self(3);
@@ -171,12 +172,13 @@ pub struct OpId {
     pub lane: u16,
     /// The operation's sequence number in its request slot.
     pub seq: u64,
-    /// Wall clock of the client when it was issued, in milliseconds since 1970.
+    /// The client's wall clock when the id was issued, in milliseconds since 1970.
     pub issued_ms: u64,
 }
 
 impl OpId {
-    /// The lane in the ids of eventual writes. A key keeps these ids only in its versions, so they need no real lane.
+    /// The request slot in the ids of eventual writes. A key keeps these ids only in its versions, so they need no real
+    /// slot.
     pub const EVENTUAL: u16 = u16::MAX;
 
     /// Whether this is the id of an eventual write. Such a write cannot be cancelled once it is sent.
@@ -231,7 +233,7 @@ fn parse_op_id(text: &str) -> Option<OpId> {
 pub struct Attempt(pub u32);
 
 impl Attempt {
-    /// The bits of the number, below those of the age.
+    /// How many low bits hold the attempt's number. The bits above hold its age.
     const NUMBER_BITS: u32 = 12;
     const NUMBER_MAX: u32 = (1 << Self::NUMBER_BITS) - 1;
 

@@ -26,12 +26,12 @@ pub struct Moved {
     pub down: BTreeSet<NodeId>,
     /// The ring epoch this node acts under now.
     pub epoch: RingEpoch,
-    /// The ring epoch at which they became the key's replicas.
+    /// The ring epoch at which these nodes became the key's replicas.
     pub since: RingEpoch,
 }
 
 impl Moved {
-    /// Whether a refusal answers a request from before the change. The machine ignores it then.
+    /// Whether a refusal answers a request from before the replicas changed. The machine ignores such a refusal.
     pub(crate) fn is_past(since: RingEpoch, epoch: RingEpoch, refusal: &Refusal) -> bool {
         matches!(refusal, Refusal::OtherEpoch { here } if (since..=epoch).contains(here))
     }
@@ -55,7 +55,7 @@ pub enum Timer {
 /// An event that a driver reports to a machine.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Input {
-    /// Begin. Given once, first.
+    /// Starts the machine. This input is given once, before any other.
     Start,
     /// The answer to `Mint`: the write has its dot. The write's durability follows as a `Reply` from this node.
     Minted(Box<Minted>),
@@ -89,7 +89,7 @@ pub struct Drawn {
     pub now_ms: u64,
     /// A ballot above what the machine had seen.
     pub ballot: Ballot,
-    /// A higher one.
+    /// A ballot higher than `ballot`.
     pub next: Ballot,
     /// The node's clock.
     pub hlc: Hlc,
@@ -102,7 +102,7 @@ pub enum MintRefusal {
     TooManySiblings(Box<TooManySiblings>),
     /// The write's context would have more than [`CONTEXT_LEN_MAX`](crate::limits::CONTEXT_LEN_MAX) entries.
     ContextTooLong,
-    /// The key's versions would have so many bytes together, more than [`Options`](crate::Options) allow.
+    /// The key's versions together would have more bytes than [`Options`](crate::Options) allow.
     TooLarge {
         /// The size that the key's versions would have together, in bytes.
         bytes: usize,
@@ -140,7 +140,8 @@ pub enum Effect<A> {
         target: NodeId,
         /// The versions that the replica may lack.
         delta: Siblings,
-        /// The hint may count for the write, and no home replica has acknowledged it: it may be the only copy.
+        /// Whether the hint may be the only copy: the hint may count for the write, and no home replica has
+        /// acknowledged the write.
         only_copy: bool,
     },
     /// Draw ballots for a round, above `seen`; answer with `Drawn` or `BallotRefused`.
@@ -225,7 +226,7 @@ impl<A> Outbox<A> {
     pub fn pop(&mut self) -> Option<Effect<A>> {
         if self.effects.is_empty() {
             self.effects.shrink_to(EFFECTS_KEPT);
-            // The next ones go to the front, which the processor has in its cache.
+            // Clearing puts the next effects at the front of the buffer, which the processor has in its cache.
             self.effects.clear();
         }
         self.effects.pop_front()

@@ -1,4 +1,4 @@
-//! What a core tells its driver beside its effects: marks for the simulator, alarms for the operator.
+//! Notes: what a core reports to its driver beside its effects. Marks are for the simulator, alarms for the operator.
 
 use std::fmt;
 
@@ -58,7 +58,7 @@ marks! {
     RetryFound,
     /// A retried write was found nowhere and applied.
     RetryReapplied,
-    /// No majority could tell a retry all its earlier attempts.
+    /// No majority could report all earlier attempts to a retry.
     AttemptsForgotten,
     /// A write was answered as unknown, or a round was given up that may still be chosen.
     OutcomeUnknown,
@@ -82,9 +82,9 @@ marks! {
     ChainPurged,
     /// A write was handed on to a home replica.
     Forwarded,
-    /// A large request began in its turn.
+    /// A large request began after waiting in the admission queue.
     TookTurn,
-    /// A large request was refused, because its turn did not come in time.
+    /// A large request was refused, because it waited too long in the admission queue.
     GotNoTurn,
     /// A fallback gave a write its dot.
     FallbackMinted,
@@ -98,7 +98,7 @@ marks! {
     PrepareRejected,
     /// A replica had promised a higher ballot than the one that it was asked to accept.
     AcceptRejected,
-    /// A replica did not accept a state that had not seen all it holds.
+    /// A replica refused a Paxos state that had not seen all the writes that the replica holds.
     AcceptDirty,
     /// A linearizable read was answered in one round trip.
     ChainReadFast,
@@ -126,7 +126,7 @@ marks! {
     StickyRound,
     /// A retried linearizable operation was found in the chain.
     OnceFound,
-    /// A linearizable operation came after a later one of its lane.
+    /// A linearizable operation arrived after a later operation of its request slot.
     OnceSuperseded,
     /// An operation that its client had confirmed left the table of its key.
     OnceConfirmed,

@@ -1,4 +1,5 @@
-//! How a core may be told to behave otherwise than it does in a node: awkward but legal, or wrong on purpose.
+//! Options: how a core can be made to behave differently than in a node, either awkwardly but legally, or wrongly on
+//! purpose.
 //!
 //! **Promise.** With [`Options::default`], which is what a node passes that was not told otherwise, every core keeps
 //! all its promises. With any [`Awkward`] choice it still does, only along paths that are rare otherwise. With a
@@ -13,9 +14,9 @@ use crate::limits::STATE_BYTES_MAX;
 /// The options that change how a protocol core behaves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Options {
-    /// The one rule to break.
+    /// The planted bug, if any: the one rule of the protocol to break.
     pub defect: Option<Defect>,
-    /// Rare choices to make always.
+    /// The rare but legal choices that the core always makes.
     pub awkward: Awkward,
     /// [`STATE_BYTES_MAX`], or less where values are small, so that a simulation comes to the limit.
     pub state_bytes_max: usize,
@@ -43,7 +44,7 @@ pub struct Awkward {
     pub spread_minimal: bool,
     /// A strict read asks every home replica at once.
     pub ask_all_at_once: bool,
-    /// A strict read does so, and waits for every repair it has sent rather than for as many as its
+    /// A strict read asks all replicas at once, and waits for every repair it has sent rather than for as many as its
     /// level needs.
     pub repair_all_first: bool,
     /// A key remembers one operation that its client has not confirmed, however young the others are.

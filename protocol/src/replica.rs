@@ -56,7 +56,7 @@ pub enum ReplicaRequest {
     Replicate {
         /// Act only at this ring epoch; `None` at levels that are not strict, and for hints.
         strict: Option<RingEpoch>,
-        /// One write, or a merged state during repair and hand-over.
+        /// The versions to merge: one write, or a merged state during repair and hand-over.
         delta: Siblings,
     },
     /// A message for the key's Paxos acceptor.
@@ -77,8 +77,8 @@ pub enum ReplicaRequest {
     QuorumRead {
         /// Answer only at this ring epoch.
         epoch: RingEpoch,
-        /// Reads of its level [resolve undecided replies](crate::quorum::undecided). So the replica may forget that a
-        /// state was chosen, even after it has shown it.
+        /// Whether reads at this level [resolve undecided replies](crate::quorum::undecided). If so, the replica may
+        /// forget that a state was chosen, even after it has shown that state.
         resolves: bool,
         /// The [digest](Siblings::digest) of what the coordinator's own replica has answered.
         digest: Option<u64>,
@@ -86,7 +86,7 @@ pub enum ReplicaRequest {
 }
 
 impl ReplicaRequest {
-    /// Whether it is a read or write that counts toward no strict level.
+    /// Whether the request is a read or write that counts toward no strict level.
     #[must_use]
     pub fn is_weak(&self) -> bool {
         matches!(self, Self::Read { strict: None } | Self::Replicate { strict: None, .. })

@@ -19,7 +19,7 @@ pub enum Login {
         /// The password or token.
         secret: String,
     },
-    /// A node acts for a caller that has logged in at one of its gateways.
+    /// A node acts for a caller that has logged in at one of the node's gateways.
     For(Principal),
 }
 

@@ -33,7 +33,7 @@ const RECOUNTED_MS: u64 = 1_000;
 /// How much one node does in a second. None stands for no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Rates {
-    /// Operations.
+    /// The most operations per second.
     pub operations: Option<NonZeroU64>,
     /// Bytes of keys and values, written and read.
     pub bytes: Option<NonZeroU64>,
@@ -62,16 +62,16 @@ pub struct Usage {
 /// The user or bucket to which a quota belongs.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Payer {
-    /// A user's.
+    /// The quota of this user.
     User(UserName),
-    /// A bucket's.
+    /// The quota of this bucket.
     Bucket(BucketName),
 }
 
 /// The cost of a request, as quotas count it.
 #[derive(Clone, Copy, Debug)]
 pub struct Cost {
-    /// Operations.
+    /// The number of operations.
     pub operations: u64,
     /// Bytes of keys and values.
     pub bytes: u64,
@@ -83,7 +83,7 @@ pub struct Meters(BTreeMap<Payer, Meter>);
 
 #[derive(Debug, Default)]
 struct Meter {
-    /// The meter is reset when these change.
+    /// The rate limits in force. The meter is reset when they change.
     rates: Rates,
     /// The time up to which each rate (operations, bytes) is used up, in nanoseconds of the node's clock.
     used_until: [u64; 2],
@@ -93,7 +93,7 @@ impl Meters {
     /// Admits a request and charges its payers. Returns for how many microseconds it must wait.
     ///
     /// # Errors
-    /// It is over a quota. No payer is charged.
+    /// The request is over a quota. No payer is charged.
     pub fn admit(&mut self, now: Tick, payers: &[(Payer, Rates)], cost: Cost) -> Result<u64, Reason> {
         let mut wait = 0;
         for (payer, rates) in payers {
@@ -152,7 +152,7 @@ impl Meters {
 }
 
 impl Usage {
-    /// Counts a write, by what its key took before and after.
+    /// Updates the usage for a write, given the usage of the written key before and after the write.
     pub fn change(&mut self, [before, after]: [Self; 2]) {
         let Self { keys, bytes } = self.and(after);
         *self = Self { keys: keys.saturating_sub(before.keys), bytes: bytes.saturating_sub(before.bytes) };

@@ -54,11 +54,12 @@ pub type Digest = [u8; 32];
 pub struct User {
     /// The user's rights.
     pub grants: Vec<Grant>,
-    /// The Argon2 hash of its password, as a PHC string.
+    /// The Argon2 hash of the user's password, as a PHC string.
     pub password: Option<String>,
     /// The hashes of the user's tokens. Tokens are random and long, so a fast hash is enough.
     pub tokens: Vec<Digest>,
-    /// How much it may ask of each node, and how much the keys that it may write may hold.
+    /// The user's quota: how much the user may ask of each node, and how much the keys that the user may write may
+    /// hold.
     pub quota: Quota,
 }
 
@@ -92,7 +93,7 @@ pub enum Principal {
 pub enum Credential {
     /// The password whose stored hash has this digest.
     Password(Digest),
-    /// This token.
+    /// A login token, identified by its digest.
     Token(Digest),
     /// A certificate.
     Certificate {
@@ -108,7 +109,7 @@ pub enum Credential {
 pub enum AccessChange {
     /// Creates or replaces a user.
     SetUser(UserName, User),
-    /// A user's tokens do not count any more, nor its certificates that were issued up to this second.
+    /// Revokes a user's tokens, and the user's certificates that were issued up to the given second.
     Revoke(UserName, u64),
     /// Revokes a user's tokens and certificates like `Revoke`, and also removes the user.
     RemoveUser(UserName, u64),
@@ -187,7 +188,7 @@ impl Access {
         (access, holders)
     }
 
-    /// The user, if its credential is valid at this second.
+    /// Returns the user called `name`, if `credential` is valid at the second `now_s`.
     #[must_use]
     pub fn user(&self, name: &UserName, credential: Credential, now_s: u64) -> Option<&User> {
         self.users.get(name).filter(|user| match credential {
@@ -210,7 +211,7 @@ impl AccessChange {
 }
 
 impl User {
-    /// The prefixes of the keys of a bucket that it may write. None begins with another.
+    /// Returns the key prefixes in `bucket` that the user may write. No returned prefix begins with another.
     #[must_use]
     pub fn writable(&self, bucket: &BucketName) -> Vec<&[u8]> {
         let prefixes = self.grants.iter().map(|grant| (grant, grant.prefix()));
@@ -242,10 +243,10 @@ impl Principal {
         }
     }
 
-    /// Whether it has a right over all keys that begin with `prefix`, in one bucket or in all.
+    /// Checks that the caller has a right over all keys that begin with `prefix`, in one bucket or in all.
     ///
     /// # Errors
-    /// It is not logged in, or lacks the right.
+    /// The caller is not logged in, or lacks the right.
     pub fn may(
         &self,
         layout: &Layout,

@@ -36,8 +36,8 @@ pub struct BucketProperties {
     pub siblings_max: usize,
     /// Whether a write without a context is allowed.
     pub blind_writes: bool,
-    /// Whether a replica syncs a write below `quorum` before it acknowledges it. If not, a power failure may take the
-    /// write back, and a read may miss it until the next sync.
+    /// Whether a replica syncs a write below `quorum` to disk before acknowledging the write. If not, a power failure
+    /// may undo the write, and a read may miss the write until the next sync.
     pub fsync_before_ack: bool,
     /// Whether a Redis client, which expects one value, is shown the newest of several siblings. If not, it gets an
     /// error.
@@ -94,7 +94,7 @@ pub struct InvalidBucketName {
     pub text: String,
 }
 
-/// Why there can be no bucket with such properties.
+/// Why a bucket's properties are invalid.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
 pub enum InvalidBucket {
     /// A default level that requests could not use.
@@ -102,7 +102,7 @@ pub enum InvalidBucket {
     ImpossibleLevel {
         /// The bucket.
         bucket: BucketName,
-        /// Why not.
+        /// Why requests could not use the level.
         error: InvalidLevel,
     },
     /// A default level at which writes are refused.
@@ -113,7 +113,7 @@ pub enum InvalidBucket {
         /// The level.
         level: Level,
     },
-    /// A limit outside its range.
+    /// The bucket's `siblings_max` is outside its allowed range.
     #[error("bucket {bucket}: siblings_max cannot be {siblings_max}; write a value from 1 to {}", limits::SIBLINGS_MAX)]
     SiblingsMax {
         /// The bucket.
@@ -165,7 +165,7 @@ impl BucketProperties {
     /// Refuses properties that contradict each other or a limit. It does not check that there are enough nodes.
     ///
     /// # Errors
-    /// [`InvalidBucket`].
+    /// The properties contradict each other or a limit; [`InvalidBucket`] says how.
     pub fn check(&self) -> Result<(), InvalidBucket> {
         let (bucket, level) = (|| self.name.clone(), self.level);
         let needed = |access| level.needed(access, self.replicas);
@@ -224,7 +224,7 @@ impl TryFrom<String> for BucketName {
     fn try_from(text: String) -> Result<Self, Self::Error> {
         let plain =
             text.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"_-".contains(&byte));
-        // Commands would take it for an option.
+        // Commands would mistake a name that begins with `-` for an option.
         let plain = plain && !text.starts_with('-');
         if plain && (1..=Self::BYTES_MAX).contains(&text.len()) {
             Ok(Self(text))

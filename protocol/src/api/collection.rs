@@ -29,11 +29,11 @@ const MEDIA_TYPE: &str = "application/vnd.quorate.";
 pub enum Kind {
     /// Fields with values, in the order of the fields.
     Hash,
-    /// Members, in their order.
+    /// A set: members, in their order.
     Set,
     /// Members with scores, the lowest first.
     SortedSet,
-    /// Values, first to last.
+    /// A list: values, first to last.
     List,
 }
 
@@ -92,7 +92,7 @@ impl Collection {
         kind.takes(&words).then_some(Self { kind, words })
     }
 
-    /// The collection that a body is, if it is one.
+    /// Parses `body` as a collection. Returns `None` if the body is not a collection.
     #[must_use]
     pub fn of(body: &Body) -> Option<Self> {
         Self::read(Kind::of(body.media_type())?, body.value()?)

@@ -193,7 +193,7 @@ pub enum Reason {
         /// Replicas that were reachable.
         alive: u8,
     },
-    /// The deadline passed first.
+    /// The deadline passed before enough replicas had answered.
     #[error("{answered} of {needed} needed replicas answered before the deadline")]
     TimedOut {
         /// Replicas the level needs.
@@ -246,7 +246,7 @@ pub enum Reason {
         /// The longest allowed, in bytes.
         bytes_max: u64,
     },
-    /// A value cannot live for so long, or for no time.
+    /// The time to live is zero or too long.
     #[error("a value lives for 1 ms to {} days; without a time to live it stays", ms_max / 86_400_000)]
     InvalidTtl {
         /// The longest time, in milliseconds.
@@ -291,7 +291,7 @@ pub enum Reason {
     /// The function does not apply to what the key holds.
     #[error("{why}")]
     Inapplicable {
-        /// Why.
+        /// Why the function does not apply.
         why: Inapplicable,
     },
     /// The bucket takes linearizable writes only.
@@ -326,8 +326,8 @@ pub enum Reason {
         /// The most allowed.
         bytes_max: u64,
     },
-    /// A delete was sent again, and no replica that answered has its first attempt: what the key holds may be newer
-    /// than that.
+    /// A delete was retried, and no replica that answered has the delete's first attempt. The key's value may be newer
+    /// than that attempt.
     #[error("this delete has left no trace, and the key has a value that may be newer than it")]
     NotDeleted,
     /// A scan has a limit of 0 keys.
@@ -536,7 +536,7 @@ impl Reason {
 /// A coordinator's failed answer.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Failure {
-    /// Why.
+    /// Why the operation failed.
     pub reason: Reason,
     /// Whether the operation may have had an effect. A read has none, so its outcome is always `NotApplied`.
     pub outcome: Outcome,
@@ -570,7 +570,7 @@ impl Failure {
         if attempt.is_retry() { Self { outcome: Outcome::Unknown, ..self } } else { self }
     }
 
-    /// Replicas that answered or stored, if it failed because others did not.
+    /// Returns the replicas that answered or stored the write, if the operation failed because other replicas did not.
     pub fn answered(&self) -> impl Iterator<Item = NodeId> + '_ {
         let too_few_answered = self.reason.is_for_want_of_answers();
         let answered = move |report: &&ReplicaReport| too_few_answered && report.status == ReplicaStatus::Answered;

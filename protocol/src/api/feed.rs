@@ -21,13 +21,14 @@ pub const PAGE_KEYS: u32 = 2_048;
 /// A position in the change logs of one node. It grows with each write and each start, also after a rebuild.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct LogPosition {
-    /// The process.
+    /// The boot id of the node's process.
     pub boot: BootId,
-    /// The number of its write.
+    /// The number of the write within that process.
     pub write: u64,
 }
 
-/// How far a consumer is. Consumers store it, so the order of all fields below is a stored format.
+/// A consumer's progress through the feed. Consumers store this value, so the order of all fields below is a stored
+/// format.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Progress {
     /// The [feed](crate::membership::layout::Feed::id) that the positions belong to.
@@ -68,7 +69,7 @@ impl PartitionProgress {
         self.positions.iter().find(|(node, _)| *node == replica).map(|(_, position)| *position)
     }
 
-    /// Moves that position forward.
+    /// Advances the consumer's position in the log of `replica` to `to`. The position never moves back.
     pub fn advance(&mut self, replica: NodeId, to: LogPosition) {
         match self.positions.iter_mut().find(|(node, _)| *node == replica) {
             Some((_, position)) => *position = to.max(*position),
@@ -77,7 +78,7 @@ impl PartitionProgress {
         self.positions.truncate(REPLICAS_MAX.into());
     }
 
-    /// Whether it reads a log, and no listing is due or under way.
+    /// Whether the consumer follows a change log for this partition, with no listing due or under way.
     #[must_use]
     pub fn is_following(&self) -> bool {
         self.listing.is_none() && !self.positions.is_empty()
@@ -103,7 +104,8 @@ impl Freshness {
         Self { at_ms, older: behind.map(|it| (it, before.get(&it).copied().unwrap_or(self.at_ms))).collect() }
     }
 
-    /// How far the consumer was behind at its last page. None until each partition has been up to date once.
+    /// Returns how far the consumer was behind at its last page, or `None` until each partition has been up to date
+    /// once.
     #[must_use]
     pub fn behind_ms(&self) -> Option<u64> {
         let oldest_ms = self.older.iter().map(|(_, ms)| *ms).fold(self.at_ms, u64::min);
@@ -181,8 +183,9 @@ pub struct FeedReply {
     pub events: Vec<(PartitionId, FeedItem)>,
     /// The consumer's progress after the items of this page.
     pub progress: Progress,
-    /// The consumer has every write that was acknowledged at `quorum` or above before the node began this page. Below
-    /// cluster version 21 it has only reached the end of every log that it follows.
+    /// Whether the consumer has every write that was acknowledged at `quorum` or above before the node began this page.
+    /// Below cluster version 21, the flag only means that the consumer has reached the end of every log that it
+    /// follows.
     pub is_up_to_date: bool,
     /// A partition that cannot go on now.
     pub stall: Option<Stall>,
@@ -191,7 +194,7 @@ pub struct FeedReply {
 /// Why a partition cannot go on.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Stall {
-    /// The node that has tried.
+    /// The node that tried to read the partition.
     pub coordinator: NodeId,
     /// The partition.
     pub partition: PartitionId,

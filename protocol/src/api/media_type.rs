@@ -13,10 +13,10 @@ pub struct MediaType(Box<str>);
 pub struct InvalidMediaType;
 
 impl MediaType {
-    /// Bytes of the longest one.
+    /// The length of the longest media type, in bytes.
     pub const BYTES_MAX: usize = 127;
 
-    /// `application/json`.
+    /// Returns the media type `application/json`.
     #[must_use]
     pub fn json() -> Self {
         Self("application/json".into())

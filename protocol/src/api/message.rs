@@ -68,7 +68,8 @@ impl Sibling {
         Collection::read(Kind::of(self.media_type.as_ref())?, &self.value)
     }
 
-    /// The kind and the size of the collection that it stands for, if that is too large for a value.
+    /// Returns the kind and the size of the collection that this sibling stands for, if the collection is too large for
+    /// a value.
     #[must_use]
     pub fn outline(&self) -> Option<Outline> {
         Outline::is(self.media_type.as_ref()).then(|| Outline::of(&self.body()))?
@@ -131,8 +132,8 @@ pub enum Paging {
     Once,
     /// The request is for the first page. If an answer is cut, the node pins the version that it has read.
     First,
-    /// Asks that node about the pinned version. It refuses as `Expired` if it has dropped the pin: after a request
-    /// without steps, or half a minute without a request.
+    /// Continues a query on the version that the node has pinned. The node refuses with `Expired` if it has dropped the
+    /// pin, which happens after a request without steps, or after half a minute without a request.
     Next(u64),
 }
 
@@ -141,7 +142,7 @@ pub enum Paging {
 pub struct QueryReply {
     /// The key before the steps. A collection is shown as its outline, unless it is inline and there is no step.
     pub read: ReadReply,
-    /// The answer to each step. It is `TooLong` if the earlier ones have filled the reply.
+    /// The answer to each step. An answer is `TooLong` if the earlier answers have filled the reply.
     pub answers: Vec<Result<Answer, Inapplicable>>,
     /// The number for [`Paging::Next`].
     pub pin: Option<u64>,
@@ -222,7 +223,7 @@ pub struct WriteReply {
     pub context: SealedContext,
     /// The session's new context for this key. Absent if the request named no session; then `context` is enough.
     pub session: Option<SealedContext>,
-    /// The result of its command.
+    /// The result of the write's command, if the write had one.
     pub result: Option<Bytes>,
     /// The key's version right after a write at `linearizable`.
     pub token: Option<Token>,
@@ -260,7 +261,7 @@ pub struct ChangeRequest {
 pub struct ChangeReply {
     /// The outcome of the change.
     pub changed: Changed,
-    /// The key's version right after it; of a conflict, the version that was compared with.
+    /// The key's version right after the change. For a conflict, the version that the change was compared with.
     pub token: Token,
     /// A context that covers the change and the versions that the change had seen. The context covers nothing if the
     /// change was found to have been applied earlier.
@@ -281,7 +282,8 @@ pub enum Changed {
     },
     /// The change's expectation did not hold, and nothing was changed.
     Conflict {
-        /// The values at the version it was compared with; absent if the answer was recorded for an earlier attempt.
+        /// The values at the version that the change was compared with; absent if the answer was recorded for an
+        /// earlier attempt.
         current: Option<Vec<Bytes>>,
         /// Whether every attempt gets this same answer. Otherwise the conflict is final only if it answers the
         /// operation's newest attempt.
@@ -307,7 +309,7 @@ pub struct OutcomeRequest {
 /// Confirmations that no other request has carried: keys may forget these operations.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ConfirmRequest {
-    /// Whose operations.
+    /// The client whose operations are confirmed.
     pub client: ClientId,
     /// The last one of each request slot, at most [`CONFIRMATIONS_MAX`].
     #[serde(deserialize_with = "at_most::<_, _, CONFIRMATIONS_MAX>")]
@@ -323,7 +325,7 @@ pub struct ScanRequest {
     pub range: Range,
     /// The partition to which the scan is limited, if any.
     pub partition: Option<PartitionId>,
-    /// Whether their values are wanted.
+    /// Whether the reply should include the keys' values.
     pub with_values: bool,
     /// Most keys to return, at least one. A page may have fewer, or none, and not be the last.
     pub keys_max: u32,
@@ -384,7 +386,7 @@ pub struct ScannedValue {
 /// Asks a node which of the followed keys have changed at its own replica.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct NewsRequest {
-    /// The keys.
+    /// The keys that the client watches.
     pub followed: Followed,
     /// The position after which changes are wanted; absent to get the current position.
     pub since: Option<Position>,

@@ -54,7 +54,8 @@ pub enum UnknownWhy {
          same name"
     )]
     NotContained,
-    /// A later operation of its request slot has been applied: it happened before that, or never will.
+    /// A later operation of the same request slot has been applied. The queried operation was applied before that one,
+    /// or never will be.
     #[error("a later operation of the same client has been applied: it happened before that one, or never will")]
     Superseded,
     /// The operation is older than the operations that the key remembers.
@@ -77,7 +78,7 @@ impl OutcomeReply {
             Lookup::Known(Recorded::Settled) => Self::NotApplied(NotAppliedWhy::Settled),
             _ if state.siblings.dot_of(op).is_some() => APPLIED_EVENTUALLY,
             _ if op.is_eventual() => Self::Unknown(UnknownWhy::Eventual),
-            // A caller that took it for not applied might repeat it.
+            // A caller that believed the operation was not applied might repeat the operation.
             Lookup::New if confirmed.covers(op) => Self::Unknown(UnknownWhy::Superseded),
             Lookup::New => Self::Unknown(UnknownWhy::NotContained),
             Lookup::Superseded => Self::Unknown(UnknownWhy::Superseded),
@@ -94,7 +95,7 @@ impl OutcomeReply {
     /// The outcome after the Paxos round that was to resolve an operation.
     ///
     /// # Errors
-    /// The round did not resolve it. The caller can safely ask again.
+    /// The round did not resolve the operation. The caller can safely ask again.
     pub fn settled(done: &Done, op: &OpId) -> Result<Self, Reason> {
         Ok(match &done.decision {
             Decision::Applied { token, result } => Self::Applied { token: Some(*token), result: result.clone() },

@@ -24,7 +24,7 @@ pub struct Range {
     pub end: RangeEnd,
 }
 
-/// Where a range ends, and whether it is read from there.
+/// The upper bound of a range, and the order in which the range is read.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct RangeEnd {
     /// The upper bound: the range has only keys below this one. This key need not exist.
@@ -44,7 +44,7 @@ pub enum Order {
 }
 
 impl Order {
-    /// `Less` if `a` comes first.
+    /// Compares two keys in this order. Returns `Less` if `a` comes first.
     #[must_use]
     pub fn of(self, a: &[u8], b: &[u8]) -> Ordering {
         if self == Self::Ascending { a.cmp(b) } else { b.cmp(a) }
@@ -72,7 +72,7 @@ impl Range {
         self.end != RangeEnd::default()
     }
 
-    /// Leaves out this key, and all that come before it.
+    /// Shrinks the range to exclude `last` and all keys that come before `last` in the scan's order.
     pub fn resume(&mut self, last: Bytes) {
         match self.end.order {
             Order::Ascending => self.after = Some(last),
@@ -80,7 +80,8 @@ impl Range {
         }
     }
 
-    /// The least byte string that can be in it, and the least one above that is not; `None` if all are.
+    /// Returns the range's inclusive lower bound and exclusive upper bound, as byte strings. The upper bound is `None`
+    /// if the range has no end.
     #[must_use]
     pub fn bounds(&self) -> (Vec<u8>, Option<Vec<u8>>) {
         // The least byte string above a key is the key with a zero byte behind it.

@@ -18,7 +18,7 @@ pub const TOO_OLD: Reason = Reason::Refused { refusal: Refusal::Malformed };
 /// Refuses a change of one key that needs a later version.
 ///
 /// # Errors
-/// It removes from a list, or is a function with an expiry.
+/// The version is too old for a change that removes from a list, or that is a function with an expiry.
 pub fn check_change(version: ProtocolVersion, change: &Change) -> Result<(), Reason> {
     if version < ProtocolVersion::V21 && matches!(change.without_fence(), Change::Modify(it) if needs_21(it)) {
         return Err(TOO_OLD);
@@ -42,7 +42,7 @@ fn needs_21(function: &Function) -> bool {
 /// Refuses a transaction that needs a later version.
 ///
 /// # Errors
-/// It says what needs it.
+/// The transaction needs a feature or a size that `version` does not allow.
 pub fn check_transaction<'a>(
     version: ProtocolVersion,
     keys: impl ExactSizeIterator<Item = &'a KeyName>,
@@ -68,7 +68,7 @@ pub fn check_transaction<'a>(
 /// Refuses commands that need a later version.
 ///
 /// # Errors
-/// One removes from a list.
+/// A command removes from a list, and `version` is below 19.
 pub fn check_commands(version: ProtocolVersion, commands: &[Command]) -> Result<(), Reason> {
     let is_new = |command: &Command| matches!(command, Command::Remove { kind: Kind::List, .. });
     if version < ProtocolVersion::V19 && commands.iter().any(is_new) { Err(Reason::NoCollection) } else { Ok(()) }

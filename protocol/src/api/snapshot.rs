@@ -53,7 +53,7 @@ pub enum SnapshotRequest {
 /// The data to read from a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Query {
-    /// The leaves of the Merkle tree, unless this is their sum.
+    /// Asks for the leaves of the Merkle tree, unless their sum equals the given one.
     Sums(Option<u64>),
     /// A page of keys.
     Page(Selection),
@@ -80,7 +80,7 @@ pub enum Selection {
     Pieces {
         /// The key that was shown with an outline.
         key: Bytes,
-        /// The kind of that outline.
+        /// The kind of the collection, as its outline shows.
         kind: Kind,
         /// The last position so far.
         after: Option<Bytes>,
@@ -98,7 +98,7 @@ pub enum SnapshotReply {
         /// share one: a new cluster of the same name uses the same dots for other values.
         directories: Vec<u64>,
     },
-    /// The leaves.
+    /// The leaves of the Merkle tree.
     Sums(Sums),
     /// Keys with their values, oldest first. A deleted key has none. A large collection is an outline.
     Page(KeyPage<Vec<Body>>),
@@ -154,7 +154,7 @@ impl SnapshotReply {
 }
 
 impl<T> KeyPage<T> {
-    /// The bytes of its keys and their contents.
+    /// Returns the total size of the page's keys and their contents, in bytes.
     pub fn bytes(&self, of_content: impl Fn(&T) -> usize) -> usize {
         self.keys.iter().map(|it| it.key.len() + of_content(&it.content)).sum()
     }

@@ -15,16 +15,16 @@ const UNITS: [(&str, u32); 5] = [("h", 3_600_000), ("min", 60_000), ("m", 60_000
 pub struct StalenessBound(u32);
 
 impl StalenessBound {
-    /// A day.
+    /// The longest bound: one day.
     pub const MAX: Self = Self(86_400_000);
 
-    /// Rounds down. None outside the range.
+    /// Returns `time` as a bound, rounded down to whole milliseconds, or `None` if `time` is outside the allowed range.
     #[must_use]
     pub fn new(time: Duration) -> Option<Self> {
         u32::try_from(time.as_millis()).ok().filter(|ms| (1..=Self::MAX.0).contains(ms)).map(Self)
     }
 
-    /// A whole number with its unit, such as `500ms`.
+    /// Parses a whole number with its unit, such as `500ms`.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let (digits, unit) = text.split_at(text.find(|it: char| !it.is_ascii_digit())?);
         let (_, ms) = UNITS.iter().find(|(name, _)| *name == unit)?;
@@ -45,7 +45,7 @@ impl fmt::Display for StalenessBound {
     }
 }
 
-/// How a read at `within:T` was answered. All but the first say why it ran at `quorum`.
+/// How a read at `within:T` was answered. Every variant but the first says why the read ran at `quorum`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Staleness {

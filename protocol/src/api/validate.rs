@@ -30,7 +30,7 @@ use crate::version::siblings::Body;
 /// Refuses a key that is empty or too long.
 ///
 /// # Errors
-/// It says which.
+/// The key is empty or too long. The reason says which.
 pub fn check_key(key: &[u8]) -> Result<(), Reason> {
     if key.is_empty() {
         return Err(Reason::InvalidKey { bytes_max: KEY_BYTES_MAX as u32 });
@@ -41,7 +41,7 @@ pub fn check_key(key: &[u8]) -> Result<(), Reason> {
 /// Refuses a key, a prefix or a value of too many bytes.
 ///
 /// # Errors
-/// It says how many are allowed.
+/// The length is over the limit. The reason says how many bytes are allowed.
 pub fn check_length(what: Sized, bytes: usize) -> Result<(), Reason> {
     let bytes_max = if what == Sized::Value { VALUE_BYTES_MAX } else { KEY_BYTES_MAX };
     if bytes > bytes_max {
@@ -53,7 +53,7 @@ pub fn check_length(what: Sized, bytes: usize) -> Result<(), Reason> {
 /// Refuses a time to live that is zero or too long.
 ///
 /// # Errors
-/// It says how long one may be.
+/// The time to live is zero or too long. The reason gives the longest allowed.
 pub fn check_ttl(ms: u64) -> Result<u64, Reason> {
     if (1..=TTL_MS_MAX).contains(&ms) { Ok(ms) } else { Err(Reason::InvalidTtl { ms_max: TTL_MS_MAX }) }
 }
@@ -61,7 +61,7 @@ pub fn check_ttl(ms: u64) -> Result<u64, Reason> {
 /// Refuses a put or delete that its level or its bucket's write mode does not allow.
 ///
 /// # Errors
-/// It brings a context at `linearizable`, or is weaker in a bucket that takes only linearizable writes.
+/// The write has a context at `linearizable`, or has a weaker level in a bucket that takes only linearizable writes.
 pub fn check_write(level: Level, is_blind: bool, mode: WriteMode, bucket: &str) -> Result<(), Reason> {
     match (level, mode) {
         (Level::Linearizable, _) if !is_blind => Err(Reason::ContextAtLinearizable),
@@ -73,7 +73,7 @@ pub fn check_write(level: Level, is_blind: bool, mode: WriteMode, bucket: &str) 
 /// Refuses a transaction that is beyond a limit.
 ///
 /// # Errors
-/// It says which.
+/// The transaction exceeds a limit. The reason names the limit.
 pub fn check_transaction(keys: &[KeyName], parts: &[Part]) -> Result<(), Reason> {
     let names: usize = keys.iter().map(|name| name.key.len()).sum();
     let values: usize = parts.iter().flat_map(Part::values).map(Bytes::len).sum();
@@ -92,7 +92,7 @@ pub fn check_transaction(keys: &[KeyName], parts: &[Part]) -> Result<(), Reason>
 /// values.
 ///
 /// # Errors
-/// It says which limit it is beyond.
+/// The transaction exceeds a limit. The reason names the limit.
 pub fn check_bulk(keys: &[KeyName], parts: &[Part]) -> Result<(), Reason> {
     let names: usize = keys.iter().map(|name| name.key.len()).sum();
     if !(1..=BULK_KEYS_MAX).contains(&keys.len()) || names > BULK_NAMES_BYTES_MAX {
@@ -119,17 +119,19 @@ fn check_parts(keys: &[KeyName], parts: &[Part], together: usize) -> Result<(), 
     Ok(())
 }
 
-/// Whether these parts together bring no more than the largest value. An entry of that size still needs a name.
+/// Whether the values of these parts together are no larger than the largest value. An entry of that size still needs a
+/// name, so commands get extra bytes for names.
 pub(super) fn fit_one_value<'a>(parts: impl Iterator<Item = &'a Part> + Clone) -> bool {
     let edited: usize = parts.clone().flat_map(Part::commands).flat_map(Command::values).map(Bytes::len).sum();
     parts.flat_map(Part::values).map(Bytes::len).sum::<usize>() <= VALUE_BYTES_MAX + edited.min(KEY_BYTES_MAX)
 }
 
-/// Refuses a transaction id that is far ahead of the clock. A key allows more if its horizon is ahead. But a
-/// transaction would carry that horizon to its other keys, and could advance it without the right to write.
+/// Refuses a transaction id that is far ahead of the clock. A single key allows later ids if the key's horizon is
+/// ahead. But a transaction would carry that horizon to its other keys, and could advance the horizon without the right
+/// to write.
 ///
 /// # Errors
-/// [`Reason::OpIdTooNew`].
+/// [`Reason::OpIdTooNew`] if the id's issue time is too far ahead of `now_ms`.
 pub fn check_issued(id: &OpId, now_ms: u64) -> Result<(), Reason> {
     if id.issued_ms > now_ms.saturating_add(ISSUED_AHEAD_MS_MAX) { Err(Reason::OpIdTooNew) } else { Ok(()) }
 }
@@ -137,7 +139,7 @@ pub fn check_issued(id: &OpId, now_ms: u64) -> Result<(), Reason> {
 /// Refuses a function that no client may ask for.
 ///
 /// # Errors
-/// It breaks a limit of logs, or only nodes may ask for it.
+/// The function exceeds a limit of logs, or only nodes may ask for the function.
 pub fn check_function(key: &[u8], function: &Function) -> Result<(), Reason> {
     let is_allowed = |entries: &[Bytes]| {
         (1..=log::PUSH_MAX).contains(&entries.len()) && entries.iter().all(|entry| entry.len() <= log::ENTRY_BYTES_MAX)
@@ -154,7 +156,7 @@ pub fn check_function(key: &[u8], function: &Function) -> Result<(), Reason> {
 /// Refuses the commands of one operation.
 ///
 /// # Errors
-/// They are beyond a limit, or make no sense.
+/// The commands exceed a limit, or make no sense.
 pub fn check_commands(commands: &[Command]) -> Result<(), Reason> {
     let entries = || commands.iter().map(Command::entries);
     if commands.len() > COMMANDS_MAX
@@ -170,10 +172,10 @@ pub fn check_commands(commands: &[Command]) -> Result<(), Reason> {
     if commands.iter().all(Command::is_well_formed) { Ok(()) } else { Err(Reason::NoCollection) }
 }
 
-/// Refuses a value whose media type says that it is a collection.
+/// Validates a value whose media type says that the value is a collection.
 ///
 /// # Errors
-/// It is none, or too large.
+/// The value is not a valid collection, or is too large.
 pub fn check_body(body: &Body) -> Result<(), Reason> {
     if Outline::is(body.media_type()) {
         return Err(Reason::NoCollection);

@@ -31,15 +31,17 @@ const STUCK_AFTER: u8 = 4;
 /// Operations that earn one hedge.
 const OPERATIONS_PER_HEDGE: u32 = 10;
 
-/// The hedges of a new budget, and the most that it saves up. A stall hits all operations in flight at once.
+/// The number of hedges in a new budget, and the most that a budget saves up. A stall hits all operations in flight at
+/// once.
 const HEDGES_FIRST: u32 = 10;
 const HEDGES_MAX: u32 = 250;
 
 /// The transfer of a larger value may take longer than an interval.
 const VALUE_BYTES_MAX: usize = 64 << 10;
 
-/// Whether an early retry helps a write in a bucket with this level. One at `all` needs the stalled node in any case.
-/// The retry of a blind eventual delete fails unless it is announced, which takes a cluster that `announces`.
+/// Whether an early retry helps a write in a bucket with this level. A write at `all` needs the stalled node in any
+/// case. The retry of a blind eventual delete fails unless the delete is announced, which needs a cluster that
+/// `announces`.
 #[must_use]
 pub fn gains_from_hedge(write: &WriteRequest, bucket_level: Level, announces: bool) -> bool {
     let level = write.level.map_or(bucket_level, ScopedLevel::base);
@@ -67,7 +69,7 @@ impl Latency {
     /// The first estimate for operations that wait for another region.
     pub const FAR: Self = Self { mean: 0, deviation: INTERVAL_FIRST_FAR / 4 };
 
-    /// Adds the time of an answer. It is capped, so that one stall does not hide the next.
+    /// Records the latency of one answer. The sample is capped, so that one stall does not hide the next.
     pub fn record(&mut self, micros: u64) {
         let micros = micros.min(2 * self.interval_micros());
         self.deviation = (3 * self.deviation + micros.abs_diff(self.mean)) / 4;
@@ -92,7 +94,7 @@ impl Default for HedgeBudget {
 }
 
 impl HedgeBudget {
-    /// Counts an operation.
+    /// Credits the budget for one operation.
     pub fn earn(&mut self) {
         self.0 = (self.0 + 1).min(HEDGES_MAX * OPERATIONS_PER_HEDGE);
     }
@@ -108,7 +110,7 @@ impl HedgeBudget {
 pub struct Heard {
     /// When the node last answered any operation.
     pub operation: Tick,
-    /// A probe.
+    /// When the node last answered a probe.
     pub probe: Tick,
 }
 
@@ -141,7 +143,7 @@ impl Checks {
         Self { interval_micros, last: now, quiet: 0 }
     }
 
-    /// The time until the earliest hedge. An eventual write must begin within it.
+    /// Returns the time until the earliest hedge. An eventual write must begin within that time.
     pub(super) fn begin_micros(self) -> u64 {
         2 * self.interval_micros
     }

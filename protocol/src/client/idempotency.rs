@@ -4,8 +4,8 @@
 //! [deduplication table](crate::paxos::dedup) applies the write once, for as long as the table remembers it. The same
 //! text with another value names another write.
 //!
-//! A transaction cannot be named so: one of its keys could remember the id after another has forgotten it, and only a
-//! part would be applied again. It writes a [receipt](receipt_key) instead.
+//! A transaction cannot be named this way: one of its keys could remember the id after another has forgotten the id,
+//! and only a part would be applied again. A transaction writes a [receipt](receipt_key) instead.
 
 use std::time::Duration;
 
@@ -53,7 +53,8 @@ pub fn may_be_named(slot: u16, sequence: u64) -> bool {
     (slot, sequence) == SLOT_AND_SEQUENCE
 }
 
-/// The key that a transaction with this idempotency key writes, and that its repeat finds.
+/// Returns the receipt's key: the key that a transaction with this idempotency key writes, and that a repeat of the
+/// transaction finds.
 #[must_use]
 pub fn receipt_key(text: &[u8]) -> Bytes {
     [RECEIPT_PREFIX, text].concat().into()

@@ -31,8 +31,8 @@ use crate::paxos::Confirmation;
 use crate::paxos::operation::ISSUED_AHEAD_MS_MAX;
 use crate::version::hlc::may_step_back;
 
-/// Most slots of one client, and so most linearizable mutations it has in flight. One number less than there are: see
-/// [`OpId::EVENTUAL`].
+/// The most request slots of one client, and so the most linearizable mutations that the client has in flight. One slot
+/// number is reserved: see [`OpId::EVENTUAL`].
 pub const LANES_MAX: usize = u16::MAX as usize;
 
 /// Longest time that a confirmation waits for a request to carry it, in microseconds.
@@ -41,14 +41,15 @@ pub const CONFIRM_MICROS: u64 = 50_000;
 /// Most confirmations that wait for one node. The client drops further ones: they only save space.
 pub const CONFIRMATIONS_MAX: usize = 1_024;
 
-/// Slots that keys are spread over: so many that the few dozen writes a client has in flight seldom want the same one.
+/// The number of slots that keys are spread over. It is large enough that the few dozen writes a client has in flight
+/// seldom want the same slot.
 const SPREAD: u16 = 1_024;
 
 /// How many slots after a busy one are tried before a spare slot is taken.
 const PROBES: u16 = 8;
 
-/// How far a slot's last issue time may be ahead of the clock for it to be used, in milliseconds. The rest of what
-/// coordinators allow is for their own clocks.
+/// How far a slot's last issue time may be ahead of the clock for the slot to be used, in milliseconds. The rest of the
+/// coordinators' allowance covers the errors of their own clocks.
 const AHEAD_MS_MAX: u64 = ISSUED_AHEAD_MS_MAX / 2;
 
 /// All request slots of one client.
@@ -64,7 +65,7 @@ pub struct RequestSlots {
     spare: BTreeSet<u16>,
     /// The first slot that no key maps to and that was never used.
     unused: u16,
-    /// Eventual writes so far.
+    /// The number of eventual writes issued so far.
     eventual: u64,
     /// Slots with an outstanding attempt.
     outstanding: BTreeSet<u16>,
@@ -146,7 +147,8 @@ impl RequestSlots {
         occupy_near(SPREAD)
     }
 
-    /// The operation is over for the client, and no key remembers it: it was never sent, or did nothing.
+    /// Frees the slot of an operation that is over for the client, and that no key remembers: the operation was never
+    /// sent, or did nothing.
     pub fn release(&mut self, op: &OpId) {
         // The client has changed its id since, and no longer tracks this slot.
         if op.client != self.client {
@@ -181,7 +183,8 @@ impl RequestSlots {
         !has_timer
     }
 
-    /// A linearizable operation is over for the client, and some attempt of it is outstanding.
+    /// Frees the slot of a linearizable operation that is over for the client while one of its attempts is still
+    /// outstanding.
     pub fn abandon(&mut self, op: &OpId) {
         if op.client == self.client {
             self.outstanding.insert(op.lane);

@@ -61,8 +61,8 @@ use crate::{Level, ScopedLevel};
 /// How a client retries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct AttemptOptions {
-    /// Silence after which a further coordinator is asked, in microseconds. Choose above the slowest healthy answer: a
-    /// retried write costs its coordinator a read.
+    /// How long the client waits without an answer before it asks a further coordinator, in microseconds. Choose a time
+    /// above the slowest healthy answer: a retried write costs its coordinator a read.
     pub silence_micros: u64,
     /// Time from the send of an eventual write until its coordinator must begin, in microseconds; the deadline ends it
     /// sooner. Choose above the usual network delay, or every write is refused once first; and low, because a retry
@@ -74,7 +74,7 @@ pub struct AttemptOptions {
     pub backoff_micros_max: u64,
     /// Most attempts of one operation.
     pub sendings_max: u32,
-    /// How to behave. Only the simulator changes it.
+    /// The protocol options. Only the simulator changes them.
     #[doc(hidden)]
     pub options: Options,
 }
@@ -97,7 +97,8 @@ impl Default for AttemptOptions {
 pub enum Nature {
     /// The operation is a read, and has no effect.
     Read,
-    /// A write below linearizable. It must not begin once another attempt of it may have been answered and replaced.
+    /// A write below linearizable. An attempt must not begin once another attempt of the write may have been answered
+    /// and replaced.
     Write,
     /// A write below `linearizable` whose retry supersedes the earlier attempts. Only the answer to the last attempt
     /// ends the write.
@@ -137,8 +138,8 @@ impl Nature {
     }
 }
 
-/// The context of a client's own retry. A blind put that is retried at a weak level replaces nothing, so one in a
-/// session names what the session has seen. That has not changed since the first attempt.
+/// Returns the context for a client's own retry of `write`. A blind put that is retried at a weak level replaces
+/// nothing, so a put in a session names what the session has seen. The session has not changed since the first attempt.
 #[must_use]
 pub fn context_of_retry(write: &WriteRequest) -> WriteContext {
     let is_weak_blind =
@@ -159,14 +160,14 @@ pub enum Trouble {
     NotSent,
     /// The connection broke, or the request was lost, after it had been sent.
     Lost,
-    /// The coordinator says what failed.
+    /// The coordinator answered with this failure.
     Failed(Failure),
 }
 
 /// An event that the driver reports to an operation's retry machine.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum ClientInput<A> {
-    /// Begin. Given once, first.
+    /// Starts the operation. This input is given once, before any other.
     Start,
     /// A coordinator gave a good answer.
     Answered(Sending, A),
@@ -186,7 +187,7 @@ pub enum ClientTimer {
     Silence(Sending),
     /// Call [`Attempts::check`] for this attempt.
     Check(Sending),
-    /// Begin another round.
+    /// The back-off is over: begin another round of attempts.
     Backoff,
     /// The total deadline.
     Deadline,
@@ -244,10 +245,10 @@ impl GaveUp {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Status {
     InFlight,
-    /// A good answer.
+    /// The attempt got a successful answer.
     Answered,
     NotApplied,
-    /// No answer came, or none from the node that may have begun it.
+    /// No answer came, or none from the node that may have begun the operation.
     Unknown,
 }
 
@@ -300,7 +301,8 @@ pub struct Attempts {
     seed: u64,
     sent: Vec<Sent>,
     attempt: Attempt,
-    /// Time within which a coordinator must begin an eventual write; longer after one was refused for it.
+    /// The time within which a coordinator must begin an eventual write. The time grows after an attempt was refused as
+    /// too late.
     begin_micros: u64,
     /// The stall checks of the latest attempt, if the operation is hedged.
     checks: Option<Checks>,
@@ -311,7 +313,8 @@ pub struct Attempts {
     waiting: bool,
     /// The tick before which silence of the last attempt is no reason for another attempt.
     patient_until: Tick,
-    /// Where to go on after the wait; nowhere if it has failed, and waits only until no attempt can begin.
+    /// The index of the candidate to continue with after the wait. `None` if the operation has failed, and waits only
+    /// until no attempt can begin.
     resume_at: Option<usize>,
     last: Option<(NodeId, Trouble)>,
     over: bool,
@@ -356,7 +359,8 @@ impl Attempts {
         }
     }
 
-    /// The operation was first sent in a batch, not before this tick. Its retries can then tell their age.
+    /// Records that the operation was first sent in a batch, not before `sent_at`. The operation's retries can then
+    /// state their age.
     pub fn follow_batch(&mut self, sent_at: Tick) {
         self.batch_sent_at = Some(sent_at);
     }
@@ -371,7 +375,7 @@ impl Attempts {
         self
     }
 
-    /// Upon [`ClientTimer::Check`]: judges the node of that attempt, and hedges if it has stalled.
+    /// Handles [`ClientTimer::Check`]: checks the node of that attempt, and hedges if the node has stalled.
     pub fn check<A>(
         &mut self,
         now: Tick,
@@ -442,7 +446,8 @@ impl Attempts {
         needs_last && self.sent[sending.0 as usize + 1..].iter().any(|sent| sent.status != Status::NotApplied)
     }
 
-    /// An earlier attempt has succeeded. If nodes are only slow, further attempts would supersede each other for ever.
+    /// Waits longer for the last attempt after an earlier attempt has succeeded. If nodes are only slow, further
+    /// attempts would supersede each other for ever.
     fn await_last<A>(&mut self, now: Tick, sending: Sending, out: &mut Vec<ClientEffect<A>>) {
         let answered = &mut self.sent[sending.0 as usize];
         answered.status = Status::Answered;
@@ -641,7 +646,8 @@ impl Attempts {
         })));
     }
 
-    /// Doubles with every round, and lies between half and the whole of it, by the seed.
+    /// Returns the back-off in microseconds. Its upper bound doubles with every round, and the seed picks a value
+    /// between half of that bound and the bound.
     fn backoff(&self) -> u64 {
         let doubled = self.options.backoff_micros_min.saturating_mul(1 << self.rounds.min(16));
         let whole = doubled.min(self.options.backoff_micros_max).max(1);

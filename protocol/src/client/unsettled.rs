@@ -48,7 +48,7 @@ impl<K: Ord + Clone> UnknownWrites<K> {
         self.all.push_back((key, op, None));
     }
 
-    /// A write that the client must settle before it begins another on this key.
+    /// Returns a write that the client must resolve before it begins another write on this key.
     #[must_use]
     pub fn to_settle(&self, key: &K) -> Option<OpId> {
         self.open.get(key)?.first().copied().filter(|_| !self.options.has(Defect::UnknownNotSettled))
@@ -66,8 +66,8 @@ impl<K: Ord + Clone> UnknownWrites<K> {
         }
     }
 
-    /// Takes a node's refusal to settle a write. One that lasts would block the key for this client, so it ends the
-    /// note.
+    /// Handles a node's refusal to resolve a write. A lasting refusal would block the key for this client, so the
+    /// client then stops trying to resolve the write.
     pub fn refused(&mut self, key: &K, op: &OpId, reason: &Reason) {
         if !reason.is_retryable() || *reason == Reason::OpIdTooNew {
             self.close(key, op);

@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 pub struct Position {
     /// The incarnation of the node that counts the changes.
     pub run: u64,
-    /// How many there were.
+    /// The number of changes up to this position.
     pub changes: u64,
 }
 
@@ -35,7 +35,7 @@ pub struct News<K> {
     pub position: Position,
     /// Keys that have changed.
     pub keys: Vec<K>,
-    /// Whether these are all since the position that was asked from.
+    /// Whether `keys` holds all keys that have changed since the requested position.
     pub is_all: bool,
 }
 
@@ -61,7 +61,7 @@ pub struct Watch<K, S> {
     list: Option<List<K>>,
 }
 
-/// A list under way.
+/// A listing of the watched keys that is under way.
 #[derive(Clone, Debug)]
 struct List<K> {
     /// The keys that were read since the listing began.
@@ -97,7 +97,7 @@ impl<K: Clone + Ord, S: PartialEq> Watch<K, S> {
         }
     }
 
-    /// A node has answered.
+    /// Handles a node's answer about which keys have changed.
     pub fn heard(&mut self, node: NodeId, news: News<K>, out: &mut Out<K>) {
         let Some(position) = self.nodes.get_mut(&node) else { return };
         *position = Some(news.position);
@@ -147,7 +147,7 @@ impl<K: Clone + Ord, S: PartialEq> Watch<K, S> {
         }
     }
 
-    /// A list has found a key. Returns whether the caller must report it as listed.
+    /// Handles a key that the listing has found. Returns whether the caller must report the key as listed.
     pub fn found(&mut self, key: K, state: S, out: &mut Out<K>) -> bool {
         let Some(list) = &mut self.list else { return false };
         list.found.insert(key.clone());
@@ -164,7 +164,7 @@ impl<K: Clone + Ord, S: PartialEq> Watch<K, S> {
         }
     }
 
-    /// A list has come to its end, or has failed: then all is listed again.
+    /// Handles the end of a listing. If the listing has failed, all keys are listed again.
     pub fn has_listed(&mut self, is_whole: bool, out: &mut Out<K>) {
         let Some(List { found, again, .. }) = self.list.take() else { return };
         let missing: Vec<K> = self.known.keys().filter(|key| is_whole && !found.contains(key)).cloned().collect();
@@ -261,7 +261,7 @@ mod tests {
         assert_eq!(effects(|out| watch.members(&BTreeSet::from([N1, N2]), out)).1, [WatchEffect::Ask(N2, None)]);
         let ((), first) = effects(|out| watch.heard(N2, news(0, &[], false), out));
         assert_eq!(first[0], WatchEffect::List);
-        // Another one while the list is under way: it may have begun too early.
+        // Another incomplete answer arrives while the listing is under way: the listing may have begun too early.
         assert_eq!(effects(|out| watch.heard(N1, news(0, &["b"], false), out)).1.len(), 2);
         assert_eq!(effects(|out| watch.has_read("b", 5, true, out)).1, []);
         let (new, again) = effects(|out| listed(&mut watch, &[("b", 4), ("c", 1)], out));

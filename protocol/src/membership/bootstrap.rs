@@ -63,7 +63,7 @@ impl Presence {
         Self { stage: if has_served || has_met_asker { Stage::Member } else { Stage::New }, ..Self::empty(layout) }
     }
 
-    /// Whether it has founded, or would found, the cluster that begins with `first`.
+    /// Whether the answering node has founded, or would found, the cluster whose first layout is `first`.
     fn is_founder_of(&self, first: &Layout) -> bool {
         let is_same = self.epoch == first.epoch() && self.origin == first.founded_at(self.version).origin();
         is_same && self.stage != Stage::Member
@@ -80,7 +80,7 @@ pub struct Calls {
 }
 
 impl Calls {
-    /// A node has called this one as its peer.
+    /// Records that `caller` has called this node as its peer.
     pub fn hear(&mut self, first: &Layout, caller: NodeId) {
         if !first.members().contains_key(&caller) {
             self.unlisted.get_or_insert(caller);
@@ -95,9 +95,9 @@ pub enum Step {
     Found(Box<Layout>),
     /// Send [`request`] to any of these members.
     Ask(Vec<NodeId>),
-    /// This node is in a cluster with it, at an address that it does not know. Ask all again later.
+    /// This node is in a cluster with the given node, whose address this node does not know. Ask all nodes again later.
     Called(NodeId),
-    /// Ask all again later.
+    /// Ask all nodes again later.
     Wait {
         /// The nodes that have not answered.
         silent: Vec<NodeId>,
@@ -134,8 +134,8 @@ pub fn is_outgrown(listed: &BTreeSet<NodeId>, layout: &Layout) -> bool {
     listed.len() < copies.min(layout.members().len()) && listed.iter().all(|node| layout.members().contains_key(node))
 }
 
-/// The first layout, at the newest cluster version that all responding nodes support. One with regions keeps its
-/// version: an older one has no place for them.
+/// Returns the first layout, at the newest cluster version that all responding nodes support. A layout with regions
+/// keeps its version, because an older version cannot hold regions.
 #[must_use]
 pub fn founded_with(first: &Layout, answers: &BTreeMap<NodeId, Presence>) -> Layout {
     let versions = answers.values().map(|presence| presence.version).filter(|_| first.regions().is_empty());

@@ -25,12 +25,13 @@ pub enum Unwelcome {
     Former,
     /// The peer's data directory lacks writes that the peer has reported to this node.
     Copied,
-    /// This node cannot store its incarnation now, or has accepted another one meanwhile. It may try again.
+    /// This node cannot store the peer's incarnation now, or has accepted another incarnation meanwhile. The peer may
+    /// try again.
     NotRemembered,
 }
 
 impl Unwelcome {
-    /// A node that receives one of these stops serving.
+    /// The refusals that make the refused node stop serving.
     pub const QUARANTINING: [Self; 2] = [Self::Former, Self::Copied];
 }
 
@@ -56,10 +57,10 @@ pub fn welcome(
     }
 }
 
-/// Whether a peer that states this position comes with its newest data directory, as far as the layout knows.
+/// Checks that a peer that states this position runs on its newest data directory, as far as the layout knows.
 ///
 /// # Errors
-/// It was rebuilt on another one since.
+/// The peer has since been rebuilt on another data directory.
 pub fn is_current(layout: &Layout, peer: NodeId, position: Position) -> Result<(), Unwelcome> {
     (Generation::of_position(position) >= layout.generation(peer)).then_some(()).ok_or(Unwelcome::Copied)
 }
@@ -67,7 +68,7 @@ pub fn is_current(layout: &Layout, peer: NodeId, position: Position) -> Result<(
 /// Whether a peer's incarnation is new, so that the node must store it. `others` counts the other remembered peers.
 ///
 /// # Errors
-/// Why it is not accepted.
+/// The node does not accept the incarnation. The error says why.
 #[inline]
 pub fn meet(meeting: Meeting, others: impl FnOnce() -> usize) -> Result<bool, Unwelcome> {
     match meeting {
@@ -84,7 +85,7 @@ pub fn meet(meeting: Meeting, others: impl FnOnce() -> usize) -> Result<bool, Un
 /// depends on this record.
 ///
 /// # Errors
-/// The disk has failed otherwise.
+/// The sync has failed for a reason other than a full disk.
 pub fn vouches(synced: &Result<(), Refusal>) -> Result<bool, Unwelcome> {
     match synced {
         Ok(()) => Ok(true),

@@ -86,7 +86,7 @@ impl IdentityCheck {
         check
     }
 
-    /// A member says whether it accepts and durably remembers this incarnation.
+    /// Records whether the member `from` accepts and durably remembers this incarnation.
     pub fn heard(&mut self, from: NodeId, accepts: bool) {
         if self.responses.get(&from) != Some(&accepts) && self.others.contains(&from) {
             self.responses.insert(from, accepts);
@@ -94,8 +94,8 @@ impl IdentityCheck {
         }
     }
 
-    /// Whether all of these members that the node must ask have accepted this incarnation. They then refuse all that an
-    /// earlier one sent.
+    /// Whether every one of `members` that the node must ask has accepted this incarnation. Those members then refuse
+    /// everything that an earlier incarnation sent.
     #[must_use]
     pub fn is_accepted_by(&self, members: impl IntoIterator<Item = NodeId>) -> bool {
         let has_accepted = |member| !self.others.contains(&member) || self.responses.get(&member) == Some(&true);
@@ -152,7 +152,7 @@ impl IdentityCheck {
     /// Returns which levels the node serves at present.
     ///
     /// # Errors
-    /// Why it serves nothing.
+    /// The node serves no level. The refusal says why.
     pub fn verdict(&self) -> Result<Verdict, Refusal> {
         match self.refusal() {
             None => Ok(Verdict::Accepted),
@@ -182,7 +182,7 @@ mod tests {
         IdentityCheck::new((2..2 + others).map(NodeId).collect(), directory, Options::default())
     }
 
-    /// How many of so many others are needed after the time-out.
+    /// Returns how many of `others` peers must accept the node after the time-out.
     fn needed(others: u64, directory: Directory) -> usize {
         let mut check = check(others, directory);
         assert_eq!(check.needed(), usize::try_from(others).expect("few"), "all, at first");

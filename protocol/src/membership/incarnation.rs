@@ -67,7 +67,7 @@ impl Incarnations {
     /// The incarnation that is under way.
     ///
     /// # Panics
-    /// Before the first start.
+    /// If the node has never been started.
     #[must_use]
     #[inline]
     pub fn current(&self) -> IncarnationId {
@@ -112,14 +112,14 @@ pub enum Meeting {
     Known,
     /// The peer's incarnation is new and accepted. The node must store the incarnation before confirming it.
     New,
-    /// The node has accepted another incarnation since its request. It must ask again.
+    /// The node has accepted another incarnation of the peer since it sent its request. The node must ask again.
     Overtaken,
     /// The peer's data directory lacks writes that the peer has reported to this node.
     Copied,
 }
 
 impl Meeting {
-    /// An incarnation of a peer has said hello. `known` is what is remembered of the peer now.
+    /// Classifies the hello of a peer's incarnation. `known` is what the node now remembers of the peer.
     #[must_use]
     pub fn with(run: IncarnationId, asked: Asked, known: Option<Sighting>, options: Options) -> Self {
         match known {

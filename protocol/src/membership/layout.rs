@@ -62,7 +62,7 @@ pub use region_risks::{Outage, RegionWarning};
 pub use regions::{RegionChange, RegionRefusal, Regions};
 pub use upgrade::UpgradeBlocker;
 
-/// Buckets whose keys live together.
+/// A set of buckets whose keys are placed on the same nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Buckets {
     /// All buckets that keep this number of copies of each key. 0 stands for the layout itself, whose copies depend on
@@ -73,7 +73,7 @@ pub enum Buckets {
     Changing(BucketId),
 }
 
-/// The keys of one partition in some buckets: they live on the same nodes.
+/// A placement group: the keys of one partition in some buckets. These keys live on the same nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Group {
     /// The buckets.
@@ -83,10 +83,10 @@ pub struct Group {
 }
 
 impl Group {
-    /// The layout itself.
+    /// The group that stores the layout itself.
     pub const OF_LAYOUT: Group = Group::keeping(0, PartitionId(0));
 
-    /// The keys of one partition in all buckets that keep so many copies of each.
+    /// Returns the group of one partition's keys in all buckets that keep `replicas` copies of each key.
     #[must_use]
     pub const fn keeping(replicas: u8, partition: PartitionId) -> Self {
         Self { buckets: Buckets::Keeping(replicas), partition }
@@ -117,13 +117,13 @@ pub struct Layout {
     members_before: Option<BTreeMap<NodeId, Site>>,
     /// Users and quotas.
     access: Arc<Access>,
-    /// The layout after this one has this ring epoch at least.
+    /// The lowest ring epoch that the next layout may have.
     epoch_floor: RingEpoch,
     /// Members that were rebuilt under their names. Since version 19.
     rebuilt: BTreeMap<NodeId, rebuild::Rebuilt>,
     /// Where cleared buckets store their keys. Since version 19.
     keyspaces: keyspace::Keyspaces,
-    /// See [`Layout::move_rate`]: 0 is no limit, none the default. Since version 19.
+    /// The configured [`Layout::move_rate`]: 0 means no limit, and `None` the default. Since version 19.
     move_rate: Option<u64>,
     /// The regions of the members and buckets. Since version 19.
     regions: Regions,
@@ -206,7 +206,7 @@ impl TryFrom<Written> for Placed {
 }
 
 impl Placed {
-    /// A group that rests where it is since an epoch.
+    /// Returns the placement of a group that has been at rest on `homes` since the epoch `since`.
     fn at(homes: PreferenceList, since: RingEpoch) -> Self {
         Placed { since, homes, next: None, leaving: BTreeSet::new(), refilling: BTreeSet::new() }
     }
@@ -216,7 +216,7 @@ impl Placed {
         self.next.is_none() && self.leaving.is_empty() && self.refilling.is_empty()
     }
 
-    /// Whether one of its replicas may have begun with nothing.
+    /// Whether one of the group's replicas may have started without the group's data.
     pub fn has_newcomers(&self) -> bool {
         self.next.is_some() || !self.refilling.is_empty()
     }
@@ -232,10 +232,10 @@ impl Placed {
         self.homes.contains(node) && !self.is_newcomer(node)
     }
 
-    /// Whether the other replicas can refill those that have lost their data. They must know all that a majority has
-    /// acknowledged. They must also be a majority, or undecided states would stay undecided and the refill would never
-    /// end. Of two replicas only one can be left. That is enough unless a key is undecided, but not for the layout
-    /// itself: no further layout could be chosen.
+    /// Whether the other replicas can refill the replicas that have lost their data. The remaining replicas must know
+    /// all that a majority has acknowledged. They must also be a majority, or undecided states would stay undecided and
+    /// the refill would never end. Of two replicas only one can be left. One is enough unless a key is undecided, but
+    /// not for the layout's own group: no further layout could be chosen.
     fn can_refill(&self, group: Group, has_lost: impl Fn(NodeId) -> bool) -> bool {
         let is_left = |replica: NodeId| !has_lost(replica) && !self.refilling.contains(&replica);
         self.homes.halves().into_iter().all(|half| {
@@ -256,12 +256,12 @@ impl Placed {
 }
 
 impl Layout {
-    /// The layout that a cluster begins with: every group lives where the ring places it. There are groups for each
-    /// replica count that is possible, so other buckets may come later. It has the oldest cluster version: see
+    /// Returns the layout that a cluster begins with: every group lives where the ring places it. There are groups for
+    /// each possible replica count, so other buckets may come later. The layout has the oldest cluster version: see
     /// [`Layout::founded_at`].
     ///
     /// # Errors
-    /// [`PlacementError`] if there is no such ring.
+    /// [`PlacementError`] if no ring can be built from `spec`.
     pub fn found(
         spec: RingSpec,
         addresses: impl IntoIterator<Item = (NodeId, String)>,
@@ -382,7 +382,7 @@ impl Layout {
         &self.buckets
     }
 
-    /// Whether no group is to begin to move. Those that have begun go on.
+    /// Whether rebalancing is paused: no group may begin to move. Moves that have begun continue.
     pub fn is_paused(&self) -> bool {
         self.is_paused
     }
@@ -416,7 +416,7 @@ impl Layout {
         buckets.map(|(bucket, _)| (bucket, group.partition)).collect()
     }
 
-    /// Where a part lives. None if there is no such part.
+    /// Returns the placement of one partition of a keyspace, or `None` if there is no such part.
     #[must_use]
     pub fn of_part(&self, (bucket, partition): StoredPart) -> Option<&Placed> {
         self.get(match bucket {
@@ -486,7 +486,7 @@ impl Layout {
         })
     }
 
-    /// The groups in use that are not yet where they belong.
+    /// Returns the groups in use that are not yet at rest on the replicas that `aim` gives.
     pub fn misplaced<'a>(&self, aim: impl Fn(Group) -> Option<&'a PreferenceList>) -> impl Iterator<Item = Group> {
         self.iter().filter_map(move |(group, placed)| {
             let is_there = placed.is_settled() && aim(group).is_none_or(|aim| *aim == placed.homes);
@@ -494,13 +494,14 @@ impl Layout {
         })
     }
 
-    /// Into how many partitions keys are divided. A layout that is not made from a ring may lack the last of them.
+    /// Returns the number of partitions that keys are divided into. A layout that is not made from a ring may lack the
+    /// last partitions.
     pub fn partitions(&self) -> Partitions {
         let count = u16::try_from(self.groups.values().last().map_or(0, Vec::len).next_power_of_two());
         count.ok().and_then(|count| Partitions::new(count).ok()).expect("no more groups than a ring can have")
     }
 
-    /// The ring of the members that stay. The groups are where it places them, or on the way there.
+    /// Returns the ring of the members that stay. Each group is where this ring places it, or on the way there.
     pub fn ring(&self) -> RingSpec {
         let stays = self.members.iter().filter(|(_, site)| site.membership == Membership::Stays);
         RingSpec {
@@ -511,15 +512,16 @@ impl Layout {
         }
     }
 
-    /// The layout after this one, if there is a change.
+    /// Returns the next layout, with `change` applied, or `None` if `change` reports that nothing changed.
     #[must_use]
     pub fn after(&self, change: impl FnOnce(&mut Self) -> bool) -> Option<Self> {
         let mut next = Layout { epoch: self.next_epoch(), ..self.clone() };
         change(&mut next).then_some(next)
     }
 
-    /// Begins to move a group. False if it moves already, or lives there, or is to live where it is still leaving: a
-    /// node that returns begins with nothing, and so must have left.
+    /// Begins to move a group to the replicas `to`. Returns false if the group is already moving or already lives
+    /// there, or if a node of `to` is still leaving the group: a node that returns begins with nothing, and so must
+    /// have left first.
     pub fn begin(&mut self, group: Group, to: &PreferenceList) -> bool {
         self.change(group, |Placed { homes, next, leaving, .. }| {
             let may_begin = next.is_none() && homes != to && !to.iter().any(|node| leaving.contains(&node));
@@ -527,17 +529,17 @@ impl Layout {
         })
     }
 
-    /// Ends the move of a group, whose new replicas hold all that they must. False if it does not move.
+    /// Ends the move of a group whose new replicas hold all that they must. Returns false if the group is not moving.
     pub fn finish(&mut self, group: Group) -> bool {
         self.change(group, |placed| Some((placed.next.clone()?, None)))
     }
 
-    /// Gives up the move of a group. False if it does not move.
+    /// Aborts the move of a group. Returns false if the group is not moving.
     pub fn abort(&mut self, group: Group) -> bool {
         self.change(group, |Placed { homes, next, .. }| next.as_ref().map(|_| (homes.old(), None)))
     }
 
-    /// Gives an empty group other replicas at once. False if it has them.
+    /// Gives an empty group other replicas at once. Returns false if the group already has these replicas.
     pub fn place(&mut self, group: Group, to: &PreferenceList) -> bool {
         let since = self.epoch;
         let Some(placed) = self.placed(group) else { return false };
@@ -553,8 +555,8 @@ impl Layout {
         self.placed(group).is_some_and(|placed| placed.leaving.remove(&node))
     }
 
-    /// Marks a replica that has lost data of a group as refilling. False if it is no replica, or too few others are
-    /// intact.
+    /// Marks a replica that has lost data of a group as refilling. Returns false if `node` is not a replica of the
+    /// group, or too few other replicas are intact.
     pub fn refill(&mut self, group: Group, node: NodeId) -> bool {
         let since = self.epoch;
         let Some(placed) = self.placed(group) else { return false };
@@ -578,8 +580,8 @@ impl Layout {
         self.groups.insert(Buckets::Changing(bucket.id), placed);
     }
 
-    /// Merges a bucket's own groups into those of the buckets with as many copies. False unless all of them are at rest
-    /// on the same replicas.
+    /// Merges a bucket's own groups into the groups of the buckets with the same number of copies. Returns false unless
+    /// all these groups are at rest on the same replicas.
     pub fn rejoin<'a>(&mut self, bucket: BucketId, aim: impl Fn(Group) -> Option<&'a PreferenceList>) -> bool {
         let since = self.epoch;
         let Some(replicas) = self.buckets.get(&bucket).map(|bucket| bucket.replicas) else { return false };
@@ -597,14 +599,14 @@ impl Layout {
         true
     }
 
-    /// Adds a member, or changes what is known of one. False if that was known.
+    /// Adds a member, or changes a member's properties. Returns false if nothing changed.
     pub fn set_member(&mut self, node: NodeId, site: Site) -> bool {
         let before = self.members.insert(node, site);
         before.as_ref() != self.members.get(&node)
     }
 
-    /// Forgets a member. False if it is a replica of a group in use, or is still leaving one. Unused groups do not
-    /// count: they hold nothing, and cannot move if they have more replicas than members stay.
+    /// Forgets a member. Returns false if the member is a replica of a group in use, or is still leaving one. Unused
+    /// groups do not count: they hold nothing, and cannot move if they have more replicas than members stay.
     pub fn forget_member(&mut self, node: NodeId, is_used: impl Fn(Group) -> bool) -> bool {
         let holds = |(group, placed): (Group, &Placed)| {
             is_used(group) && (placed.homes.contains(node) || placed.leaving.contains(&node))
@@ -618,7 +620,8 @@ impl Layout {
         forgotten.is_some()
     }
 
-    /// Ends a change of members if all keys are where they belong: it cannot be aborted any more. False if none ends.
+    /// Ends a change of members if all keys are where they belong. The change cannot be aborted after that. Returns
+    /// false if no change ends.
     pub(crate) fn end_change<'a>(&mut self, aim: impl Fn(Group) -> Option<&'a PreferenceList>) -> bool {
         let ends = self.members_before.is_some() && self.misplaced(aim).next().is_none();
         self.members_before.take_if(|_| ends).is_some()

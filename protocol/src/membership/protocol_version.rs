@@ -33,7 +33,7 @@ impl ProtocolVersion {
     /// Adds fenced transactions, an expiry on counts, appends and transactions, and callers' idempotency keys.
     pub const V21: Self = Self(21);
 
-    /// The oldest that this binary speaks. Clients of it are served for good.
+    /// The oldest version that this binary speaks. Clients of this version are served for ever.
     pub const OLDEST: Self = Self::V18;
     /// The newest that this binary speaks.
     pub const NEWEST: Self = Self::V21;
@@ -61,8 +61,8 @@ impl fmt::Display for ProtocolVersion {
 /// How far one node has come with an upgrade.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Versions {
-    /// The newest version that its binary speaks.
+    /// The newest version that the node's binary speaks.
     pub binary: ProtocolVersion,
-    /// A binary that does not speak this version refuses its data directory.
+    /// The version of the node's data directory. A binary that does not speak this version refuses the directory.
     pub directory: ProtocolVersion,
 }

@@ -72,16 +72,17 @@ pub fn partition_record(
     PartitionRecord { epoch, since: placed.since.min(epoch), role, write_mode, past: Past::of(promise_floor), version }
 }
 
-/// Whether `by` pulls a partition from `from`. No node pulls from a new replica during the move: nearly all of its data
-/// differs, and some old replica has each acknowledged write.
+/// Whether `by` pulls a partition from `from`. No node pulls from a new replica during the move: nearly all of the new
+/// replica's data differs, and some old replica has each acknowledged write.
 #[must_use]
 pub fn takes(placed: &Placed, by: NodeId, from: NodeId) -> bool {
     let is_filling = placed.next.is_some() && placed.homes.contains(from) && !placed.homes.old().contains(from);
     by != from && !is_filling && placed.homes.contains(by) && matches!(role(placed, from), Role::Home | Role::Leaving)
 }
 
-/// Whether a node that learns a newer layout must first wipe its copy of a partition. Either it returns as a replica,
-/// and the others may have purged tombstones since; or it has lost some data, and no node relies on the rest.
+/// Whether a node that learns a newer layout must first wipe its copy of a partition. Either the node returns as a
+/// replica, and the others may have purged tombstones since; or the node has lost some data, and no node relies on the
+/// rest.
 ///
 /// No move ends without a replica that every majority needs. So a node that finds itself such a replica was put there
 /// by a recovery, and its copy is what is left.
@@ -113,7 +114,7 @@ pub fn without(layout: &Layout, me: NodeId, has_hints: impl FnOnce() -> bool, op
     layout.after(|next| next.forget_member(me, |group| layout.is_used(group)))
 }
 
-/// Whether a move keeps its keys from being served, which the old replicas alone could do.
+/// Whether a move prevents a group's keys from being served, although the old replicas alone could serve them.
 fn is_stuck(
     group: Group,
     placed: &Placed,
@@ -135,7 +136,7 @@ fn is_majority(homes: &PreferenceList, among: Places, counts: impl Fn(NodeId) ->
     2 * homes.at(among).filter(|node| counts(*node)).count() > usize::from(among.count())
 }
 
-/// Whether a majority of the new local replicas counts, in each region where a move changes them.
+/// Whether `counts` holds for a majority of the new local replicas, in each region where a move changes the replicas.
 fn has_local_majorities(
     group: Group,
     joined: &PreferenceList,
@@ -160,7 +161,7 @@ pub struct Rebalancer(BTreeMap<Group, Pulls>);
 /// The finished pulls of one group.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Pulls {
-    /// The ring epoch at which its replicas last changed.
+    /// The ring epoch at which the group's replicas last changed.
     since: RingEpoch,
     by: BTreeMap<NodeId, BTreeSet<NodeId>>,
 }
@@ -184,8 +185,8 @@ impl Rebalancer {
         taken.by.entry(by).or_default().insert(from);
     }
 
-    /// The layout after all steps that are due; none if there is nothing to do but wait. `aim` is where a group
-    /// belongs, and `is_used` whether a bucket has keys in it.
+    /// Returns the layout after all steps that are due, or `None` if there is nothing to do but wait. `aim` says where
+    /// a group belongs, and `is_used` whether a bucket has keys in the group.
     #[must_use]
     pub fn next<'a>(
         &self,
@@ -289,7 +290,7 @@ impl Rebalancer {
     }
 
     /// Whether a replica has pulled all that a majority of the old replicas has chosen or acknowledged: every such
-    /// majority contains one of its sources. So does every local majority that it is to stand for.
+    /// majority contains one of the replica's sources. So does every local majority that the replica is to stand for.
     fn is_bootstrapped(&self, layout: &Layout, group: Group, node: NodeId, options: Options) -> bool {
         let placed = layout.of(group);
         let (homes, old) = (&placed.homes, placed.homes.old());
@@ -453,7 +454,8 @@ mod tests {
         assert_eq!(next(&moves), lost.after(|next| next.refilled(MOVED, NodeId(3))));
     }
 
-    /// The register of layouts once moved so. It could then choose no further layout, not even the end of the refill.
+    /// The layout register once began such a move. The register could then choose no further layout, not even the end
+    /// of the refill.
     #[test]
     fn no_move_begins_while_most_of_its_new_homes_are_being_refilled() {
         let refill = |next: &mut Layout| next.refill(MOVED, NodeId(2)) && next.refill(MOVED, NodeId(3));

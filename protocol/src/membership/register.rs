@@ -44,9 +44,9 @@ pub const KEY: &[u8] = b"layout-aoex";
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(clippy::large_enum_variant, reason = "it is returned once for each layout, and never stored")]
 pub enum Step {
-    /// There is a newer one than this node knows: learn it.
+    /// The register holds a newer layout than this node knows: learn that layout.
     Learn(Layout),
-    /// Change the register so.
+    /// Apply this change to the register.
     Write(Change),
     /// Do nothing. If this node had a proposal, the node has learned a newer layout since.
     Rest,
@@ -84,7 +84,7 @@ pub fn step(
 /// The layout that a state of the register holds; none before the first change.
 ///
 /// # Errors
-/// It holds something that this build cannot read.
+/// The state holds a value that this build cannot decode.
 pub fn layout(state: &PaxosState) -> Result<Option<Layout>, postcard::Error> {
     state.values().next().map(|value| postcard::from_bytes(&value)).transpose()
 }
@@ -112,7 +112,8 @@ pub fn is_to_read(known: &Layout, me: NodeId, round: u64) -> bool {
 /// How long a node stays away from the register after an attempt that has failed, in microseconds.
 ///
 /// Members that leave each propose their last step. On slow disks a round takes longer than a proposer's own backoff,
-/// so they would preempt each other and all other steps. The pause is random, and grows with their number.
+/// so these members would preempt each other and all other steps. The pause is random, and grows with the number of
+/// leaving members.
 #[must_use]
 pub fn backoff_micros(known: &Layout, me: NodeId, (began, failed): (Tick, Tick)) -> u64 {
     if !known.is_going(me) {

@@ -16,11 +16,11 @@
 
 use crate::ids::Tick;
 
-/// Two clocks drift apart by less than one part in so many.
+/// The bound on clock drift: two clocks drift apart by less than one part in this number.
 const RATE_DIVISOR: u64 = 100;
 
-/// Clocks are compared again if the last comparison is older than so many times the time that is to be translated.
-/// Since a hundredth of the age is held back, a quarter of that time is lost at most.
+/// Clocks are compared again if the last comparison is older than this factor times the time that is to be translated.
+/// Since a hundredth of the age is held back, at most a quarter of that time is lost.
 const AGE_FACTOR: u64 = 25;
 
 /// A lower bound on another process's clock. The bound holds for that process only, and so for one connection.
@@ -53,7 +53,7 @@ impl RemoteClock {
         }
     }
 
-    /// Whether what is known of it is so old that too much of the time until `at` would be lost.
+    /// Whether the last reading of the remote clock is so old that too much of the time until `at` would be lost.
     #[must_use]
     pub fn is_too_old_for(&self, at: Tick, now: Tick) -> bool {
         now.since(self.heard) > at.since(now).saturating_mul(AGE_FACTOR)

@@ -20,7 +20,8 @@ const LEVEL_MAX: usize = 40;
 /// A change of one row: the row's key, and its new value, or `None` to remove the row.
 pub(crate) type Change = (Vec<u8>, Option<Vec<u8>>);
 
-/// Adds a row to a summary, given its tree, key and value. None if it is malformed.
+/// A function that adds a row to a summary, given the row's tree, key and value. Returns `None` if the row is
+/// malformed.
 pub(crate) type SummaryOf = fn(&mut Summary, u8, &[u8], &[u8]) -> Option<()>;
 
 impl Tree<'_> {
@@ -92,7 +93,8 @@ impl<'a> Builder<'a> {
         } else if let Some(child) = link.open(self.pager) {
             self.copy(&child, changes);
         } else {
-            // The attempt has failed. This keeps it from asking for the child's neighbours too.
+            // The attempt has failed. Clearing the open pages keeps the attempt from asking for the child's neighbours
+            // too.
             self.open.clear();
         }
     }

@@ -57,7 +57,7 @@ pub struct Page {
     cells: Vec<[u32; 3]>,
 }
 
-/// Bytes are no page.
+/// The bytes do not form a valid page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("not a page")]
 pub struct NoPage;
@@ -141,7 +141,7 @@ impl Page {
         self.cells.partition_point(|[start, end, _]| self.bytes[*start as usize..*end as usize] < *key)
     }
 
-    /// The cell with this key.
+    /// Returns the index of the cell with this key.
     pub(super) fn find(&self, key: &[u8]) -> Option<usize> {
         Some(self.seek(key)).filter(|index| *index < self.len() && self.key(*index) == key)
     }

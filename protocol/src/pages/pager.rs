@@ -93,15 +93,15 @@ pub enum Fault {
 /// The pages of one piece of work. They stay from one attempt to the next, whatever caches do.
 #[derive(Clone, Debug, Default)]
 pub struct WorkingSet {
-    /// Most work needs none.
+    /// The pages, allocated on first use, because most work needs none.
     pages: Option<Box<Pages>>,
     /// Why the last attempt has failed.
     pub fault: Option<Fault>,
     /// Whether the cluster version allows pages.
     pub may_page: bool,
-    /// The key is catching up, so work on it is likely to be in vain. It gives up early.
+    /// Whether the work gives up early. Set while the key is catching up, when work on the key is likely to be in vain.
     pub fails_fast: bool,
-    /// How to behave.
+    /// The protocol options.
     pub options: Options,
     /// A merge that was too large for a request, and was made in the background.
     pub merged: Option<Arc<Joined>>,
@@ -112,12 +112,13 @@ struct Pages {
     read: BTreeMap<PageId, Arc<Page>>,
     read_bytes: usize,
     made: BTreeMap<PageId, Arc<Page>>,
-    /// A page that was made twice counts twice. So what an edit adds does not depend on earlier ones.
+    /// The size of the pages made, in bytes. A page that was made twice counts twice, so what an edit adds does not
+    /// depend on earlier edits.
     made_bytes: usize,
     /// The pages that earlier pieces of work have made, and that no disk has.
     kept: BTreeMap<PageId, Arc<Page>>,
     kept_bytes: usize,
-    /// How much of that was still needed when it was last checked.
+    /// How many bytes of the kept pages were still needed at the last check.
     needed_bytes: usize,
 }
 
@@ -135,7 +136,7 @@ impl WorkingSet {
         pages.read_bytes += if pages.read.insert(page.id(), page).is_none() { memory } else { 0 };
     }
 
-    /// The memory of its pages.
+    /// Returns the memory that the working set's pages take, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.pages.as_ref().map_or(0, |it| it.read_bytes + it.made_bytes + it.kept_bytes)
@@ -161,7 +162,8 @@ impl WorkingSet {
         self.bytes() > WORKING_SET_BYTES_MAX
     }
 
-    /// Makes one attempt. `source` has the pages that need no wait. None after a [fault](Self::fault).
+    /// Runs one attempt of `work`. `source` has the pages that need no wait. Returns `None` after a
+    /// [fault](Self::fault).
     pub fn run<T>(
         &mut self,
         source: &dyn Fn(PageId) -> Option<Arc<Page>>,
@@ -187,7 +189,7 @@ fn under(new: &BTreeMap<PageId, Arc<Page>>, roots: impl IntoIterator<Item = Page
     pages
 }
 
-/// The pages of one attempt.
+/// Supplies the pages for one attempt at a piece of work.
 pub struct Pager<'a> {
     source: &'a dyn Fn(PageId) -> Option<Arc<Page>>,
     set: RefCell<WorkingSet>,
@@ -205,14 +207,14 @@ impl Pager<'_> {
         }
     }
 
-    /// A page. Without it, the attempt has failed.
+    /// Returns the page with this id. If the page is missing, the attempt has failed.
     pub fn get(&self, id: PageId) -> Option<Arc<Page>> {
         let page = self.find(id);
         self.misses.set(self.misses.get() + usize::from(page.is_none()));
         page
     }
 
-    /// How often a page was missing. If that grows during a lookup, its answer means nothing.
+    /// Returns how often a page was missing. If this number grows during a lookup, the lookup's answer means nothing.
     pub(crate) fn misses(&self) -> usize {
         self.misses.get()
     }
@@ -301,7 +303,7 @@ impl Pager<'_> {
         if self.set.borrow().fails_fast { limit / 32 } else { limit }
     }
 
-    /// How to behave.
+    /// Returns the protocol options.
     #[must_use]
     pub fn options(&self) -> Options {
         self.set.borrow().options

@@ -9,13 +9,13 @@ use crate::version::hlc::Hlc;
 /// The sums and extremes of some rows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Summary {
-    /// The rows that have a rank: those that readers see.
+    /// The number of rows that have a rank: the rows that readers see.
     pub(crate) count: u64,
     /// The size of the rows in bytes, as the limit of a collection counts it.
     pub(crate) bytes: u64,
     /// The time and the dot of the newest item.
     pub(crate) newest: Option<(Hlc, Dot)>,
-    /// Sorted by role and actor.
+    /// The ranges of the rows' dots, sorted by role and actor.
     pub(crate) dots: Vec<DotRange>,
 }
 
@@ -31,9 +31,9 @@ pub(crate) struct DotRange {
 /// The kind of data that the dots of a range have written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum DotRole {
-    /// Texts and counts.
+    /// The dot belongs to a text or a count.
     Value,
-    /// Notes of removed counts.
+    /// The dot belongs to the note of a removed count.
     Removal,
     /// Removed counts whose notes the actor may drop.
     Spent,

@@ -42,7 +42,7 @@ impl Link<'_> {
         pager.decoded(postcard::from_bytes(&self.value[PageId::BYTES..]).ok()).unwrap_or_default()
     }
 
-    /// The count and the bytes of its summary.
+    /// Returns the count and the bytes from the link's summary.
     pub(super) fn size(self) -> (u64, u64) {
         postcard::from_bytes(&self.value[PageId::BYTES..]).unwrap_or_default()
     }
@@ -97,7 +97,7 @@ struct RangeRead<'a> {
 }
 
 impl<'a> Tree<'a> {
-    /// The tree of this number among some roots. It is empty if there is none.
+    /// Returns the tree with this number among `roots`. The tree is empty if no root has the number.
     pub(crate) fn of(roots: &'a [Root], number: u8, pager: &'a Pager<'a>) -> Self {
         Self { number, root: roots.iter().find(|root| root.tree == number), pager, path: RefCell::default() }
     }
@@ -160,7 +160,8 @@ impl<'a> Tree<'a> {
         rank
     }
 
-    /// Reads the rows of some ranks, counted from an end. `row` returns their sizes. It ends once they reach `bytes`.
+    /// Reads the rows at `ranks`, counted from the end `from`. `row` returns each row's size. Reading stops once the
+    /// sizes add up to `bytes`.
     pub(crate) fn range(&self, ranks: Range<u64>, from: End, bytes: u64, row: &mut dyn FnMut(&[u8], &[u8]) -> u64) {
         if !ranks.is_empty()
             && let Some(top) = self.top()
@@ -191,7 +192,8 @@ impl<'a> Tree<'a> {
         }
     }
 
-    /// Reads the rows above `after` in the subtrees that it `enters`, while `row` returns true. True if it got through.
+    /// Reads the rows above `after` in the subtrees that `enters` selects, while `row` returns true. Returns true if
+    /// the walk reached the end.
     pub(crate) fn walk(
         &self,
         after: Option<&[u8]>,
@@ -238,7 +240,7 @@ impl<'a> Trees<'a> {
         trees
     }
 
-    /// Whether a page is the top of one of them.
+    /// Whether a page is the root of one of these trees.
     #[must_use]
     pub fn has_root(&self, id: PageId) -> bool {
         self.0.iter().any(|tree| tree.root.is_some_and(|root| root.id == id))
@@ -248,12 +250,13 @@ impl<'a> Trees<'a> {
         self.0.iter().filter(|tree| tree.number == page.tree())
     }
 
-    /// The children of a page that none of them has.
+    /// Returns the children of `page` that none of these trees has.
     pub fn lacked_children(&self, page: &Page) -> impl Iterator<Item = PageId> {
         page.links().filter(|link| !self.like(page).any(|tree| tree.shares(*link))).map(Link::id)
     }
 
-    /// The pages under some roots that none of them has. The attempt fails if they take more than `bytes_max`.
+    /// Returns the pages under `roots` that none of these trees has. The attempt fails if those pages take more than
+    /// `bytes_max`.
     pub fn lacked<'r>(&self, roots: impl IntoIterator<Item = &'r Root>, bytes_max: usize) -> Vec<Arc<Page>> {
         let tops = roots.into_iter().filter(|root| !self.has_root(root.id)).filter_map(|root| self.1.get(root.id));
         let has = |top: &Arc<Page>| self.like(top).any(|tree| tree.has(top.level(), top.last_key(), top.id()));
@@ -266,7 +269,7 @@ impl<'a> Trees<'a> {
                 self.1.fail(Fault::Diverged);
                 break;
             }
-            // Without a page of these trees, all that lies below it would seem to be lacked.
+            // If a page of these trees is missing, everything below that page would wrongly seem absent from the trees.
             let misses = self.1.misses();
             let children = Vec::from_iter(self.lacked_children(&page));
             left.extend(children.into_iter().filter(|_| self.1.misses() == misses));

@@ -46,7 +46,7 @@ pub struct Accepted {
 /// The acceptor's state for one key. It is part of the key's atomic record.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct PaxosRecord {
-    /// The acceptor rejects lower ballots.
+    /// The highest ballot promised. The acceptor rejects lower ballots.
     pub promised: Ballot,
     /// The proposal that the acceptor accepted last. Behind a pointer, so that records are small to copy.
     pub accepted: Option<Arc<Accepted>>,
@@ -60,8 +60,8 @@ pub struct Past {
     /// The highest ballot that the acceptor may have promised before it started, or for a key whose record it has
     /// removed.
     pub promised: Ballot,
-    /// The latest issue time of the operations that it may have forgotten with such a record, in milliseconds since
-    /// 1970.
+    /// The latest issue time of the operations that the replica may have forgotten with a removed record, in
+    /// milliseconds since 1970.
     pub forgotten_ms: u64,
 }
 
@@ -114,11 +114,11 @@ impl PaxosRecord {
         }
     }
 
-    /// Upon `Prepare`: the promise is in the record when this returns `Ok`. Up to `floor` this replica may have
-    /// promised before it started.
+    /// Handles `Prepare`. When this returns `Ok`, the promise is in the record. `floor` is the highest ballot that this
+    /// replica may have promised before it started.
     ///
     /// # Errors
-    /// [`Rejected`] with the record unchanged.
+    /// [`Rejected`] if the ballot is too low. The record is unchanged.
     pub fn prepare(&mut self, ballot: Ballot, floor: Ballot) -> Result<(), Rejected> {
         let again = ballot == self.promised && ballot > floor && self.accepted_at() < ballot;
         let limit = self.promised.max(floor);
@@ -129,11 +129,12 @@ impl PaxosRecord {
         Ok(())
     }
 
-    /// Upon `Accept`: the state, and the promise of `next`, are in the record when this returns `Ok(Ok(()))`. `floor`
-    /// as for [`PaxosRecord::prepare`].
+    /// Handles `Accept`. When this returns `Ok(Ok(()))`, the state and the promise of `next` are in the record. `floor`
+    /// is as for [`PaxosRecord::prepare`].
     ///
     /// # Errors
-    /// Outer: [`BallotUsedTwice`]; inner: [`Rejected`]. The record is unchanged.
+    /// The outer error is [`BallotUsedTwice`], if another state was accepted at this ballot. The inner error is
+    /// [`Rejected`], if the ballot is too low. The record is unchanged.
     pub fn accept(
         &mut self,
         proposal: &Arc<Accepted>,
@@ -156,10 +157,11 @@ impl PaxosRecord {
         Ok(Ok(()))
     }
 
-    /// Upon `Learn`: the state was chosen at its ballot. Its versions enter the eventual view.
+    /// Handles `Learn`, which says that the state was chosen at its ballot. The state's versions enter the eventual
+    /// view.
     ///
     /// # Errors
-    /// [`BallotUsedTwice`], with the record unchanged.
+    /// [`BallotUsedTwice`] if another state was accepted at this ballot. The record is unchanged.
     pub fn learn(&mut self, chosen: &Accepted, eventual: &mut Siblings) -> Result<(), BallotUsedTwice> {
         if chosen.ballot <= self.decided {
             return Ok(());

@@ -3,8 +3,8 @@
 //! Two proposers on one key can preempt each other for ever. Each waits a random time that doubles with every
 //! rejection, so that sooner or later one of them has the key to itself for long enough.
 //!
-//! A busy rival goes on during the wait, so the ballot drawn after it is too low again. Waiting alone would starve the
-//! loser. So it takes that rejection as news of where the rival is, and outbids it at once.
+//! A busy rival goes on during the wait, so the ballot drawn after the wait is too low again. Waiting alone would
+//! starve the loser. So the loser learns the rival's ballot from that rejection, and outbids the rival at once.
 
 /// Longest wait, in microseconds, unless a round takes longer.
 pub(super) const BACKOFF_MICROS_MAX: u64 = 50_000;
@@ -17,14 +17,14 @@ const BACKOFF_MICROS_MIN: u64 = 100;
 /// rounds before it is overtaken.
 pub(super) const LEAD: u64 = 16;
 
-/// The wait for an answer grows by its shortest length for each so many bytes of the key's state.
+/// The wait for an answer grows by its shortest length each time the key's state grows by this many bytes.
 const RESEND_BYTES: usize = 128 << 10;
 
 /// The most times that the wait before a resend doubles.
 const RESEND_DOUBLINGS_MAX: u32 = 6;
 
-/// Microseconds to wait for an answer about a state of this size. A silent replica is usually busy and has the message.
-/// Each copy makes it load the state once more.
+/// Returns how many microseconds to wait for an answer about a state of this size. A silent replica is usually busy and
+/// has the message. Each copy of the message makes the replica load the state once more.
 pub(super) fn resend_micros(resends: u32, base_micros: u64, bytes: usize) -> u64 {
     (base_micros * (1 + bytes / RESEND_BYTES) as u64) << resends.min(RESEND_DOUBLINGS_MAX)
 }

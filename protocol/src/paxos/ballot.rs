@@ -35,7 +35,7 @@ pub struct Ballot {
 /// node must be able to catch up with honest ones: this allows about 900 years of 10,000 ballots a second.
 pub const COUNTER_JUMP_MAX: u64 = 1 << 48;
 
-/// Highest counter. Proposers stop here rather than begin again from 0.
+/// The highest ballot counter. Proposers stop here rather than begin again from 0.
 pub const COUNTER_MAX: u64 = 1 << 62;
 
 /// A ballot was too far ahead to be followed, or there is none above it.
@@ -149,7 +149,7 @@ impl Ballots {
     /// Two fresh ballots, of which the second is higher.
     ///
     /// # Errors
-    /// As for [`Ballots::fresh`].
+    /// A ballot cannot be drawn, for the same reasons as in [`Ballots::fresh`].
     pub fn fresh_two(&mut self, epoch: RingEpoch, seen: Ballot) -> Result<(Ballot, Ballot), TooFarAhead> {
         let first = self.fresh(epoch, seen)?;
         Ok((first, self.fresh(epoch, first)?))

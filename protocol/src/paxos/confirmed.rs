@@ -41,7 +41,7 @@ pub struct Confirmed {
     last: BTreeMap<(ClientId, u16), u64>,
     /// The request slots, in the order of their first confirmation.
     order: VecDeque<(ClientId, u16)>,
-    /// Transactions whose keys all have the outcome: the latest, and those before them.
+    /// The transactions whose keys all have the outcome, in two sets: the latest transactions, and the ones before.
     finished: [BTreeSet<OpId>; 2],
 }
 

@@ -150,7 +150,7 @@ impl DedupTable {
     /// Returns the most bytes that the table takes on disk and on the wire.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        /// A request slot with its operation, two times, a token and the length of a result.
+        /// The size of one entry: a request slot with its operation, two times, a token and the length of a result.
         const SLOT_BYTES: usize = 110;
         SLOT_BYTES * (self.slots.len() + 1) + self.results().map(Bytes::len).sum::<usize>()
     }
@@ -203,7 +203,7 @@ impl DedupTable {
             let seq = if options.has(Defect::ConfirmationTakesNewer) { 0 } else { entry.seq };
             confirmed.has(lane, seq) || (options.has(Defect::TransactionConfirmed) && is_finished(lane, entry))
         };
-        // A clock that was wrong may have recorded it in the future. It is old then, too.
+        // A wrong clock may have dated the entry in the future. Such an entry counts as old, too.
         let age = |entry: &Entry| now_ms.abs_diff(entry.at_ms);
         let mut left: Vec<_> = self.slots.iter().filter(|(lane, entry)| !is_confirmed(lane, entry)).collect();
         left.sort_by_key(|(_, entry)| Reverse(age(entry)));
@@ -235,7 +235,7 @@ impl DedupTable {
     /// Records an operation, which [`DedupTable::look`] must have called new.
     ///
     /// # Errors
-    /// [`TableFull`], with nothing recorded.
+    /// [`TableFull`] if the operation needs a new entry and the table has no room. Nothing is recorded.
     pub fn record(&mut self, op: &OpId, recorded: Recorded, now_ms: u64) -> Result<(), TableFull> {
         let lane = (op.client, op.lane);
         let last = self.slots.get(&lane).map(|entry| entry.issued_ms);
@@ -375,7 +375,7 @@ mod tests {
         assert_eq!(table.len(), SLOTS_MAX);
     }
 
-    /// A clock that stepped back between two operations of a slot must not lower what is remembered of it.
+    /// A clock that stepped back between two operations of a slot must not lower the slot's remembered issue time.
     #[test]
     fn a_lane_remembers_its_latest_issue_time() {
         let mut table = DedupTable::default();

@@ -16,23 +16,23 @@ use crate::version::siblings::{Known, Siblings};
 /// A Paxos request from a coordinator to a replica.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum PaxosRequest {
-    /// Say what was accepted. Changes nothing.
+    /// Asks the acceptor what it has accepted. Changes nothing.
     Read {
-        /// Send the state, too.
+        /// Whether the reply should include the state, too.
         full: bool,
     },
-    /// Promise to take part in nothing below `ballot`, and say what was accepted.
+    /// Asks the acceptor to promise to take part in nothing below `ballot`, and to say what it has accepted.
     Prepare {
         /// The proposal's ballot.
         ballot: Ballot,
-        /// The proposer has the state of this ballot: it need not be sent.
+        /// The ballot whose state the proposer already has. The acceptor need not send that state.
         known: Ballot,
     },
     /// Accept a state.
     Accept {
         /// The state and its ballot.
         proposal: Arc<Accepted>,
-        /// Promise this ballot with it, for the same proposer's next state.
+        /// A ballot that the acceptor promises while it accepts, for the same proposer's next state.
         next: Option<Ballot>,
         /// Accept only if the state has seen every eventual write that the replica knows.
         clean: bool,
@@ -82,7 +82,7 @@ pub struct View {
     pub accepted: Ballot,
     /// The highest ballot that the replica knows to be chosen.
     pub decided: Ballot,
-    /// The writes that its eventual view knows of.
+    /// The writes that the replica's eventual view knows of.
     pub known: Known,
     /// The state that the replica accepted last, if the reader asked for it.
     pub state: Option<PaxosState>,
@@ -99,8 +99,8 @@ pub struct Promise {
     pub state: Option<PaxosState>,
     /// The replica's eventual view; absent if the view holds nothing beyond the accepted state.
     pub eventual: Option<Siblings>,
-    /// The latest issue time of the operations that it may have forgotten with the key's record, in milliseconds since
-    /// 1970.
+    /// The latest issue time of the operations that the replica may have forgotten with the key's record, in
+    /// milliseconds since 1970.
     pub forgotten_ms: u64,
 }
 

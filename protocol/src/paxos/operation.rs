@@ -17,9 +17,9 @@ use crate::transaction::votes;
 use crate::transaction::votes::{RoundStatus, Transaction};
 use crate::version::context::Context;
 
-/// How far ahead of a node's clock an operation may have been issued, in milliseconds. A later one would raise the
-/// horizon of the tables that forget it, and have honest operations refused. An issue time right after the horizon is
-/// allowed: it hardly raises it.
+/// How far ahead of a node's clock an operation may have been issued, in milliseconds. A later operation would raise
+/// the horizon of the tables that forget it, and honest operations would then be refused. An issue time right after the
+/// horizon is allowed, because it hardly raises the horizon.
 pub const ISSUED_AHEAD_MS_MAX: u64 = 60_000;
 
 /// The number by which a proposer's driver identifies one of the proposer's operations.
@@ -62,22 +62,22 @@ pub enum Decision {
     Conflict {
         /// The version that was compared with.
         token: Token,
-        /// The values at that version. Absent when the failure was recorded earlier: the values of now could equal what
-        /// was expected.
+        /// The values at the version that was compared with. Absent when the failure was recorded earlier: the current
+        /// values could equal what was expected.
         current: Option<Vec<Bytes>>,
         /// Whether every later attempt gets the same answer. An unrecorded failure says nothing about later attempts.
         recorded: bool,
     },
     /// The operation's function did not apply to the key's value.
     Inapplicable {
-        /// Why.
+        /// Why the function does not apply.
         why: Inapplicable,
         /// Whether every later attempt gets the same answer, as for a conflict.
         recorded: bool,
     },
     /// The operation was resolved as aborted, and will never be applied.
     Settled,
-    /// A later operation of its request slot is contained: this attempt did nothing.
+    /// The state contains a later operation of the same request slot: this attempt did nothing.
     Superseded,
     /// The operation is older than the key remembers: this attempt did nothing.
     TooOld {
@@ -86,7 +86,7 @@ pub enum Decision {
     },
     /// The operation's issue time is too far in the future: this attempt did nothing.
     TooNew,
-    /// Too many clients change the key at once for it to be remembered: this attempt did nothing.
+    /// Too many clients change the key at once for the key to remember this operation: this attempt did nothing.
     Crowded,
 }
 
@@ -97,7 +97,7 @@ pub struct Done {
     pub decision: Decision,
     /// The state right after the operation. For a duplicate, the state in which the proposer found it.
     pub state: PaxosState,
-    /// The context for its client. Empty when the state is a later one than the operation's own.
+    /// The context for the operation's client. Empty when the state is later than the operation's own.
     pub context: Context,
     /// This attempt or an earlier one may have sent a replica a state that contains the operation. If this attempt did
     /// nothing, the outcome is then unknown.
@@ -115,7 +115,8 @@ pub(super) struct Step {
     pub(super) decision: Decision,
     pub(super) next: PaxosState,
     pub(super) context: Context,
-    /// The operation failed. That needs no record if it is a first attempt, alone in its round, on a chosen state.
+    /// Whether the operation failed. A failure needs no record if it is a first attempt, alone in its round, on a
+    /// chosen state.
     pub(super) is_failure: bool,
     /// Whether the state already contained the operation.
     pub(super) is_found: bool,
@@ -135,7 +136,7 @@ impl Done {
             Decision::Applied { .. } | Decision::Conflict { .. } => return None,
             // Only if the operation uses the id of a transaction.
             Decision::Voted { .. } => (Reason::Held, Outcome::Unknown),
-            // A retry's failure is recorded, so it holds for every attempt.
+            // A retry's failure is recorded, so the failure holds for every attempt.
             Decision::Inapplicable { why, .. } => (Reason::Inapplicable { why }, Outcome::NotApplied),
             Decision::Settled => (Reason::Settled, Outcome::NotApplied),
             _ => (self.decision.refusal()?, self.outcome_of_nothing()),
@@ -145,8 +146,8 @@ impl Done {
 }
 
 impl Operation {
-    /// Evaluates the operation alone in a round. `None` if it waits for a transaction. For models, in which a key is
-    /// one state.
+    /// Evaluates the operation alone in a round. Returns `None` if the operation waits for a transaction. This is for
+    /// models, in which a key is one state.
     #[must_use]
     pub fn alone(
         &self,
@@ -276,7 +277,7 @@ fn decision_of(recorded: Recorded) -> Decision {
 }
 
 impl Decision {
-    /// Why this attempt did nothing, if that is all that it says.
+    /// Returns why this attempt did nothing, if the decision says no more than that.
     #[must_use]
     pub fn refusal(&self) -> Option<Reason> {
         match *self {

@@ -94,7 +94,7 @@ pub struct ProposerPlan {
     pub rtt_micros: u64,
     /// The shortest wait for an answer before a message is sent again, in microseconds.
     pub resend_micros: u64,
-    /// How to behave.
+    /// The protocol options.
     pub options: Options,
 }
 
@@ -103,7 +103,7 @@ pub struct ProposerPlan {
 pub struct PreparedBallot {
     /// The ballot of the state that was chosen last.
     pub chosen: Ballot,
-    /// The ballot that the acceptors of that state promised with it.
+    /// The ballot that the acceptors promised when they accepted the chosen state.
     pub next: Ballot,
 }
 
@@ -125,9 +125,9 @@ struct Waiting {
 enum Phase {
     /// The queue is empty.
     Idle,
-    /// A ballot is asked for.
+    /// The proposer waits for a fresh ballot.
     Drawing,
-    /// Promises are asked for.
+    /// The first phase: the proposer waits for promises.
     Preparing { drawn: Drawn, promises: Promises, tally: Tally },
     /// A state is to be accepted.
     Accepting(Box<Accepting>),
@@ -224,7 +224,7 @@ impl Proposer {
         self.promised_next.is_some()
     }
 
-    /// The ballot of a running first phase. A new operation is later than some of its promises.
+    /// Returns the ballot of a running first phase. A new operation arrives later than some of that phase's promises.
     #[must_use]
     pub fn preparing(&self) -> Option<Ballot> {
         if let Phase::Preparing { drawn, .. } = &self.phase { Some(drawn.ballot) } else { None }
@@ -236,7 +236,7 @@ impl Proposer {
         self.seen
     }
 
-    /// The state that was chosen last, as far as it knows.
+    /// Returns the state that was chosen last, as far as the proposer knows.
     pub fn chosen(&self) -> Option<&PaxosState> {
         self.known.as_ref().filter(|known| known.ballot == self.decided).map(|known| &known.state)
     }
@@ -268,7 +268,8 @@ impl Proposer {
         }
     }
 
-    /// Sets how long a round waits for silent replicas after a rejection. With none, it waits until after a resend.
+    /// Sets how long a round waits for silent replicas after a rejection. With `None`, the round waits until after a
+    /// resend.
     pub fn set_patience(&mut self, micros: Option<u64>) {
         self.patience_micros = micros.map(|micros| micros + self.plan.rtt_micros);
     }
@@ -445,7 +446,7 @@ impl Proposer {
         }
     }
 
-    /// A replica rejected a state that was then chosen, so a `Learn` without the state did not help it.
+    /// Sends the chosen state to a replica that rejected it. A `Learn` without the state did not help that replica.
     fn send_chosen(&self, node: NodeId, ballot: Ballot, out: &mut Out) {
         // What this node had accepted before the proposer was made need not be chosen.
         if let Some(known) = self.known.as_ref().filter(|known| known.ballot == ballot && ballot == self.decided) {
@@ -512,7 +513,7 @@ impl Proposer {
         }
         let Phase::Accepting(accepting) = std::mem::replace(&mut self.phase, Phase::Idle) else { return };
         let Accepting { proposal, next, rejected, steps, sticky, .. } = *accepting;
-        // A yes changes no value, and its outcome follows at once. Replicas learn only the outcome.
+        // A yes vote changes no value, and the transaction's outcome follows at once. Replicas learn only the outcome.
         let is_yes = matches!(&steps[..], [(_, Step { decision: Decision::Voted { .. }, .. })]);
         let is_news = !(is_yes && sticky && self.known.as_ref().is_some_and(|it| it.state.seq == proposal.state.seq));
         for node in self.plan.homes.iter().filter(|_| is_news) {
@@ -569,7 +570,7 @@ impl Proposer {
             versions: small(self.versions),
             micros: now.since(waiting.since),
             hint_only: false,
-            // One that joined a round under way has taken part in it.
+            // An operation that joined a round under way has taken part in that round.
             rounds: waiting.rounds.max(1),
         }
     }

@@ -184,7 +184,7 @@ impl LinearizableRead {
         self.plan.quorum.needed().count()
     }
 
-    /// Asks up to `count` further replicas, the first of all for its state.
+    /// Asks up to `count` further replicas. The very first replica asked must send its state too.
     fn ask(&mut self, count: usize, out: &mut Out) {
         let next: Vec<NodeId> = self.unasked().take(count).collect();
         for node in next {
@@ -211,7 +211,7 @@ impl LinearizableRead {
         }
     }
 
-    /// A replica is slow: asks one that was not asked.
+    /// Asks one more replica, because a replica is slow.
     fn hedge(&mut self, now: Tick, out: &mut Out) {
         let next = self.unasked().next();
         if let Some(node) = next {
@@ -232,7 +232,7 @@ impl LinearizableRead {
         }
     }
 
-    /// A message may be lost: repeats what is unanswered.
+    /// Resends the unanswered requests, because a message may be lost.
     fn resend(&mut self, now: Tick, out: &mut Out) {
         self.resends += 1;
         if let Some(repair) = self.repair.as_ref().filter(|repair| !repair.over) {
@@ -284,7 +284,7 @@ impl LinearizableRead {
         let highest = highest(self.views.values().map(|view| view.accepted), self.plan.options);
         let Some(state) = self.state_of(highest) else { return self.fetch(highest, out) };
         if state.siblings.has_expired(self.plan.now_ms) && !self.plan.options.has(Defect::ExpiryNotAgreed) {
-            // By another node's clock it may have some time left: a round must agree that it has expired.
+            // By another node's clock the value may have some time left: a round must agree that the value has expired.
             out.sometimes(Mark::ChainReadExpired);
             return self.finish(Found::Round, out);
         }
@@ -315,7 +315,7 @@ impl LinearizableRead {
         self.begin_repair(now, Repair { chosen, holders, beaten: false, over: false }, out);
     }
 
-    /// Whether the read brings replicas to the state that it returns.
+    /// Whether the read writes the state that it returns back to the replicas.
     fn writes_back(&self) -> bool {
         !self.plan.options.has(Defect::ChainReadUnrepaired)
     }
@@ -348,7 +348,8 @@ impl LinearizableRead {
         }
     }
 
-    /// The session has seen more than a majority shows: a write at a weaker level that has not reached them.
+    /// Asks a further replica, because the session has seen more than a majority shows: a write at a weaker level that
+    /// has not reached that majority.
     fn ask_for_more(&mut self, out: &mut Out) {
         out.sometimes(Mark::SessionBehind);
         if self.has_unasked() {
@@ -415,7 +416,7 @@ impl LinearizableRead {
         }
     }
 
-    /// A proposer is at work: a moment later it may be done.
+    /// Handles a rejection: a proposer is at work, and may be done a moment later.
     fn beaten(&mut self, now: Tick, out: &mut Out) {
         self.rejected += 1;
         if self.rejected > REJECTED_MAX {
@@ -447,7 +448,7 @@ impl LinearizableRead {
             repair.holders.no(node);
             return self.conclude(now, out);
         }
-        // What it said before is of no use if its state is still needed.
+        // The lost replica's earlier answer is of no use if its state is still needed.
         self.views.remove(&node);
         self.asked_full.remove(&node);
         self.recount();

@@ -53,10 +53,11 @@ impl PaxosState {
         Cow::Owned(next)
     }
 
-    /// The state that a round extends, if this is the highest that its promises have.
+    /// Returns the state that a round extends, given that `self` is the highest state in the round's promises.
     ///
-    /// A view may show a later register whose states are all lost. Its replica would refuse this state for ever. So the
-    /// round begins a new register, which absorbs the views. It keeps the versions of this state if that `is_chosen`.
+    /// A view may show a later register whose states are all lost. That view's replica would refuse this state for
+    /// ever. So the round begins a new register, which absorbs the views. The new register keeps the versions of this
+    /// state if `is_chosen` is true.
     pub(super) fn or_new_register(&self, views: &[Option<Siblings>], ballot: Ballot, is_chosen: bool) -> Self {
         if !self.may_be_recovered(ballot) || !views.iter().flatten().any(|view| self.is_over(view)) {
             return self.clone();

@@ -22,7 +22,7 @@ use crate::version::siblings::Known;
 /// Applies one request to one key's record. `past` bounds what this replica has forgotten, for any key.
 ///
 /// # Errors
-/// [`BallotUsedTwice`], with the record unchanged.
+/// [`BallotUsedTwice`] if the request has another state for a ballot that is already accepted. The record is unchanged.
 pub fn apply(
     record: &mut KeyRecord,
     past: Past,

@@ -52,7 +52,7 @@ use crate::version::siblings::{Body, Siblings, Writer};
 pub struct Token {
     /// The ballot at which the register began.
     pub inc: Ballot,
-    /// Changes since then.
+    /// The number of changes since the register began.
     pub seq: u64,
 }
 
@@ -80,9 +80,9 @@ pub enum Function {
     Increment(i64),
     /// Appends bytes; no value counts as empty. Its result is the new length in bytes.
     Append(Bytes),
-    /// Puts a decimal number if it is greater than the value, or there is none.
+    /// Puts a decimal number if the number is greater than the value, or the key has no value.
     SetIfGreater(i64),
-    /// Has the value expire at this time, in milliseconds since 1970, or never. Without a value it does nothing.
+    /// Makes the value expire at this time, in milliseconds since 1970, or never. Does nothing if the key has no value.
     Expire(Option<u64>),
     /// Changes the tail of a [log](crate::transaction::log).
     Log(LogChange),
@@ -108,9 +108,9 @@ pub enum Change {
         /// The value or tombstone to put.
         body: Body,
     },
-    /// Puts what a function makes of the value.
+    /// Applies a function to the value, and stores the result.
     Modify(Function),
-    /// Resolves an operation: unless the state contains it, it will never be applied.
+    /// Resolves an operation: unless the state already contains the operation, the operation will never be applied.
     Settle,
     /// Ends the register, if no value is live, no fencing token is remembered, and no operation that it remembers was
     /// issued at this time or later.
@@ -120,11 +120,12 @@ pub enum Change {
     },
     /// Votes on a transaction, see [`votes`](crate::transaction::votes).
     Vote(Arc<Transaction>, Part),
-    /// Returns the vote on a transaction to which another key has said yes. If there is none, it is no.
+    /// Returns the key's vote on a transaction for which another key has voted yes. If the key has not voted, its vote
+    /// is no.
     Poll,
     /// Ends a transaction at this key.
     Outcome {
-        /// Whether all its keys have voted yes.
+        /// Whether all keys of the transaction have voted yes.
         is_committed: bool,
     },
     /// Applies commands to the version that a bulk transaction stages at this key.
@@ -135,8 +136,8 @@ pub enum Change {
         #[serde(deserialize_with = "at_most::<_, _, COMMANDS_MAX>")]
         commands: Vec<Command>,
     },
-    /// Does this, unless the key was changed with a greater fencing token. It is never sent: nested a million times, it
-    /// would overflow the decoder's stack. Serde skips it, so it must stay the last variant.
+    /// Applies the inner change, unless the key was changed with a greater fencing token. This variant is never sent:
+    /// nested a million times, it would overflow the decoder's stack. Serde skips it, so it must stay the last variant.
     #[serde(skip)]
     Fenced {
         /// The fencing token: the version of a lock at which its holder took it.
@@ -231,13 +232,13 @@ pub enum Inapplicable {
     /// A sum or a count would be out of range.
     #[error("the sum would be out of range")]
     Overflow,
-    /// Infinity and its opposite were added.
+    /// The command adds infinity and negative infinity, so the score would not be a number.
     #[error("the score would not be a number")]
     NoScore,
     /// There is no list to set a value in.
     #[error("there is no such list")]
     NoSuchKey,
-    /// The list is shorter.
+    /// The index is outside the list.
     #[error("the list has no such index")]
     NoSuchIndex,
     /// The context of a write has seen a part of a count.
@@ -253,7 +254,7 @@ pub enum Inapplicable {
 pub struct PaxosState {
     /// The ballot at which this register began; zero before its first state.
     pub inc: Ballot,
-    /// Changes since then.
+    /// The number of changes since the register began.
     pub seq: u64,
     /// The versions; at most one value among them was made by this register.
     pub siblings: Siblings,
@@ -417,7 +418,7 @@ impl PaxosState {
         ended
     }
 
-    /// Whether it has something that must stay although the key has no value: a fencing token, or a vote.
+    /// Whether the state holds something that must stay although the key has no value: a fencing token, or a vote.
     #[must_use]
     pub fn outlives_values(&self) -> bool {
         self.fence.is_some() || !self.votes.is_empty()
@@ -430,7 +431,7 @@ impl PaxosState {
         !self.is_initial() && eventual.context().each_actor().any(is_later)
     }
 
-    /// Whether what a compare-and-set expects holds.
+    /// Whether the state meets the expectation of a compare-and-set.
     #[must_use]
     pub fn meets(&self, expect: &Expect, pager: &Pager<'_>) -> bool {
         match expect {
@@ -445,8 +446,8 @@ impl PaxosState {
         }
     }
 
-    /// The next version. Its dot is in the context whether or not a version has it, so that the register's dots stay
-    /// contiguous.
+    /// Advances the state to its next version. The new dot enters the context whether or not a version has that dot, so
+    /// that the register's dots stay contiguous.
     fn grow(&mut self, ballot: Ballot) {
         if self.is_initial() {
             self.inc = ballot;
@@ -523,7 +524,7 @@ impl PaxosState {
     ) -> Result<(Self, Option<Bytes>), Inapplicable> {
         let edit = |commands: &[Command]| {
             let base = self.past_lost_dots(author.ballot);
-            // What has expired was taken out before.
+            // Expired data was removed before this point.
             let edited = base.siblings.edited(commands, base.writer(author), 0, pager)?;
             Ok((if edited.has_changed() { base.next(edited.after, author) } else { self.clone() }, Some(edited.result)))
         };
@@ -611,7 +612,8 @@ impl Function {
         })
     }
 
-    /// The result when the function has made or left `value`: short, because it is remembered for retries.
+    /// Returns the function's result, given the `value` that it made or left. The result is short, because it is
+    /// remembered for retries.
     fn result(&self, value: &Bytes) -> Bytes {
         let length_or_number = match self {
             Self::Increment(_) | Self::IncrementUntil(..) | Self::SetIfGreater(_) => {
@@ -630,7 +632,7 @@ impl Function {
 /// The number that a value is. Each number has one spelling, as in Redis: `007`, `+7` and `-0` are text.
 ///
 /// # Errors
-/// It is none, or does not fit.
+/// The value is not a number in that spelling, or does not fit into an `i64`.
 pub fn number(value: &[u8]) -> Result<i64, Inapplicable> {
     let is_plain = matches!(value, [b'0'] | [b'1'..=b'9', ..] | [b'-', b'1'..=b'9', ..]);
     let text = std::str::from_utf8(value).ok().filter(|_| is_plain);

@@ -20,7 +20,7 @@ pub(super) struct Timers {
 }
 
 impl Timers {
-    /// The present round is to be sent again at `at`, unless it is over by then.
+    /// Schedules a resend of the present round at `at`, unless the round is over by then.
     pub(super) fn resend_at<A>(&mut self, at: Tick, out: &mut Outbox<A>) {
         self.resend_due = at;
         if !self.resend_armed {
@@ -29,7 +29,7 @@ impl Timers {
         }
     }
 
-    /// Upon the resend timer: whether what it was set for is due. If not, it is set again.
+    /// Handles the resend timer. Returns whether a resend is due. If not, sets the timer again.
     pub(super) fn resend_fired<A>(&mut self, now: Tick, out: &mut Outbox<A>) -> bool {
         self.resend_armed = false;
         if now < self.resend_due {
@@ -48,7 +48,8 @@ impl Timers {
         }
     }
 
-    /// Upon that timer: whether the wait is over. If not, it is set again.
+    /// Handles the timer of a wait for a held key or a batch. Returns whether the wait is over. If not, sets the timer
+    /// again.
     pub(super) fn wake_fired<A>(&mut self, now: Tick, out: &mut Outbox<A>) -> bool {
         self.wake_armed = self.wake_armed.filter(|armed| now < *armed);
         if now < self.wake_due {
@@ -65,7 +66,7 @@ impl Timers {
         }
     }
 
-    /// Upon the deadline timer.
+    /// Handles the deadline timer.
     pub(super) fn deadline_fired(&mut self, now: Tick) {
         self.deadline_armed = self.deadline_armed.filter(|armed| now < *armed);
     }

@@ -1,5 +1,5 @@
-//! Volatile Paxos state: what an acceptor keeps in memory only. That is promises below a ceiling, and that a state was
-//! chosen.
+//! Volatile Paxos state: what an acceptor keeps in memory only. These are the promises below a ceiling, and the
+//! knowledge that a state was chosen.
 //!
 //! **Promise.** A crash breaks no promise. After a restart the acceptor rejects, for every key, all ballots up to the
 //! *floor*: the ceiling that it had made durable before. A read of a majority finds out again that a state was chosen.
@@ -31,7 +31,7 @@ use crate::replica::record::KeyRecord;
 /// An acceptor's state of one key that is in memory only, beyond the key's record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Volatile {
-    /// The acceptor rejects lower ballots.
+    /// The highest ballot promised. The acceptor rejects lower ballots.
     pub promised: Ballot,
     /// A chosen ballot: if the record accepted a state at this ballot, that state is chosen.
     pub decided: Ballot,
@@ -49,7 +49,7 @@ impl Volatile {
         }
     }
 
-    /// Whether it shows eventual reads something of the key that the record on disk does not.
+    /// Whether this volatile state shows eventual reads something of the key that the record on disk does not.
     #[must_use]
     pub fn shows_more_than(self, record: &KeyRecord) -> bool {
         record.paxos.accepted_at() == self.decided && record.paxos.decided < self.decided
@@ -88,7 +88,8 @@ pub struct Ceiling {
 }
 
 impl Ceiling {
-    /// A process that starts under a durable ceiling, which is its floor, and raises it by `block` counters at a time.
+    /// Creates the ceiling of a process that starts under a `durable` ceiling, which is the process's floor. The
+    /// process raises the ceiling by `block` counters at a time.
     #[must_use]
     pub fn new(durable: Ballot, block: u64) -> Self {
         Self { durable, asked: durable, block }
@@ -100,8 +101,8 @@ impl Ceiling {
         self.durable
     }
 
-    /// Upon a promise: the ceiling that is to be made durable now, if this one comes near. A counter that no honest
-    /// proposer has reached raises nothing: its promise concerns its own key, the ceiling all of them.
+    /// Returns the ceiling to make durable now, if `promised` comes near the present ceiling. A counter that no honest
+    /// proposer has reached raises nothing: a promise concerns only its own key, but the ceiling concerns all keys.
     #[must_use]
     pub fn extend(&mut self, promised: Ballot) -> Option<Ballot> {
         let reached = if promised.epoch == self.durable.epoch { self.durable.counter } else { 0 };
@@ -126,7 +127,7 @@ impl Ceiling {
     }
 }
 
-/// Above every ballot of its epoch whose counter is at most `ahead` above that of `ballot`.
+/// Returns a ballot above every ballot of the same epoch whose counter is at most `ahead` above that of `ballot`.
 fn top(ballot: Ballot, ahead: u64) -> Ballot {
     let Ballot { epoch, counter, .. } = ballot;
     highest(epoch, counter.saturating_add(ahead))

@@ -18,7 +18,7 @@
 //! - *Upon a dot that its own coordinator has withdrawn*: leave it out, since it was not applied. A retry that finds
 //!   only some of its attempts waits a while to hear that, because it would otherwise write its value again.
 //!
-//! **Why.** An attempt that has stored anything was announced to a majority, so every retry learns its dot.
+//! **Why.** An attempt that has stored anything was announced to a majority, so every retry learns that attempt's dot.
 
 use std::collections::BTreeMap;
 
@@ -42,7 +42,7 @@ pub struct Announcement {
     pub begins_within_micros: u64,
     /// An earlier attempt may have been applied.
     pub is_retry: bool,
-    /// The write may leave versions in place, so the coordinator needs their values.
+    /// Whether the coordinator needs the versions' values, because the write may leave versions in place.
     pub needs_values: bool,
 }
 
@@ -57,7 +57,7 @@ impl Announcement {
 /// A replica's memory of the other attempts of an operation.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Recalled {
-    /// The dot of each, and for how many microseconds it may still begin.
+    /// The dot of each attempt, and for how many microseconds the attempt may still begin.
     pub attempts: Vec<(Dot, u64)>,
     /// How long ago the replica last lost notes of attempts: by a restart, a move of the key, or the limit on notes.
     /// `None` if it never has.
@@ -67,7 +67,7 @@ pub struct Recalled {
 /// The other attempts of an operation, as far as a retry has learnt of them.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct OtherAttempts {
-    /// The dot of each, and the last tick at which it may begin.
+    /// The dot of each attempt, and the last tick at which the attempt may begin.
     dots: BTreeMap<Dot, Tick>,
     /// The replicas whose notes reach back to the operation.
     complete: Tally,
@@ -96,7 +96,7 @@ impl OtherAttempts {
         }
     }
 
-    /// Adds for how long back a replica has named every attempt that it has stored.
+    /// Records how far back in time a replica has named every attempt that it has stored.
     pub(super) fn hear_of_stored(&mut self, from: NodeId, stored_micros: Option<u64>, age_micros: Option<u64>) {
         if stored_micros.is_some_and(|micros| age_micros.is_some_and(|age| age < micros)) {
             self.stored.yes(from);

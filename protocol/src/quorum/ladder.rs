@@ -1,6 +1,6 @@
 //! The table of all levels. Help, completion, errors, metrics and the console take their lists from it.
 //!
-//! `tests/tidy/levels.rs` compares it with the checker, the TypeScript client and the manual.
+//! `tests/tidy/levels.rs` compares this table with the checker, the TypeScript client and the manual.
 
 use std::fmt;
 

@@ -73,15 +73,15 @@ pub struct ReadPlan {
     pub now_ms: u64,
     /// The latest tick at which the read must be answered.
     pub deadline: Tick,
-    /// How to behave.
+    /// The protocol options.
     pub options: Options,
 }
 
 /// The answer of a successful read.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ReadAnswer {
-    /// Everything the repliers held, but for what has expired. Not for replicas: it would remove values that have not
-    /// expired by their clocks.
+    /// Everything that the repliers held, except expired values. This set must not be sent to replicas: it would remove
+    /// values that have not expired by their clocks.
     pub siblings: Siblings,
     /// Which replicas took part, and how.
     pub receipt: Receipt,
@@ -91,7 +91,7 @@ pub struct ReadAnswer {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Read {
     plan: ReadPlan,
-    /// Sorted by node.
+    /// The replies so far, sorted by node.
     replies: SmallVec<[(NodeId, Siblings); 2]>,
     tally: Tally,
     /// Set once enough replies are in at a strict level: who holds the merge.
@@ -136,8 +136,8 @@ impl Read {
         &self.plan.seen
     }
 
-    /// Whether a further reply would enter its answer, and so must not lack a chosen state. A local read may lack one:
-    /// only other regions could tell it what is chosen.
+    /// Whether a further reply would enter the read's answer, and so must not lack a chosen state. A local read may
+    /// lack a chosen state: only other regions could tell the read what is chosen.
     #[must_use]
     pub fn needs_chosen(&self) -> bool {
         !self.answered && self.holders.is_none() && !self.is_local()
@@ -272,7 +272,8 @@ impl Read {
         if self.holders.is_some() { self.offer(now, self.replies[at].clone(), out) } else { self.advance(now, out) }
     }
 
-    /// A further reply while a strict read is repairing: that replica holds the merge already, or is sent it.
+    /// Handles a further reply while a strict read is repairing: the replica either holds the merge already, or is sent
+    /// the merge.
     ///
     /// The merge itself does not change. Enlarging the merge would make acknowledgements of the smaller merge count for
     /// the larger one.
@@ -343,7 +344,7 @@ impl Read {
 
     fn send_repair(&mut self, node: NodeId, merged: &Siblings, out: &mut Out) {
         self.repairing.insert(node);
-        // From now on counted as holding it, so that no further repair sends it again.
+        // From now on the replica counts as holding the merge, so that no further repair sends the merge again.
         self.replies.iter_mut().filter(|(other, _)| *other == node).for_each(|(_, held)| _ = held.merge(merged));
         let strict = self.plan.quorum.strict_epoch();
         let delta = merged.clone();

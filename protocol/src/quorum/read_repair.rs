@@ -12,11 +12,11 @@ use crate::version::siblings::Siblings;
 pub struct Repair {
     /// Everything any replier holds.
     pub merged: Siblings,
-    /// Repliers that hold exactly that.
+    /// The repliers that hold exactly `merged`.
     pub fresh: Vec<NodeId>,
-    /// Repliers that lack some of it and should be sent `merged`.
+    /// The repliers that lack part of `merged`, and should be sent `merged`.
     pub stale: Vec<NodeId>,
-    /// Different states among the replies.
+    /// The number of different states among the replies.
     pub versions: usize,
 }
 

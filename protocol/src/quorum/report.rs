@@ -23,7 +23,7 @@ impl Reports {
         Self { homes, all, started }
     }
 
-    /// The key has new replicas.
+    /// Records that the key has new replicas.
     pub fn moved(&mut self, homes: PreferenceList) {
         for node in &homes {
             if self.of(node).is_none() {
@@ -53,18 +53,20 @@ impl Reports {
         self.change(node, |report| report.status = ReplicaStatus::NotAsked);
     }
 
-    /// The replica answered or stored. Later answers of the same replica keep the first one's time.
+    /// Records that a replica has answered or stored the write. Later answers of the same replica keep the time of the
+    /// first.
     pub fn answered(&mut self, node: NodeId, now: Tick) {
         self.set_status(node, ReplicaStatus::Answered, now);
     }
 
-    /// The replica has accepted a proposal. That is what the proposer waits for, so its time replaces the promise's.
+    /// Records that a replica has accepted a proposal. The proposer waits for acceptance, so the time of acceptance
+    /// replaces the time of the promise.
     pub fn accepted(&mut self, node: NodeId, now: Tick) {
         let micros = self.elapsed(now);
         self.change(node, |report| (report.status, report.micros) = (ReplicaStatus::Answered, micros));
     }
 
-    /// The replica cannot be reached.
+    /// Records that a replica cannot be reached.
     pub fn down(&mut self, node: NodeId, now: Tick) {
         self.set_status(node, ReplicaStatus::Down, now);
     }

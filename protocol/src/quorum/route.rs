@@ -15,7 +15,7 @@ use crate::replica::record::Role;
 /// Where a write that arrived here is coordinated.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Route {
-    /// Here, in this role.
+    /// This node coordinates the write, in this role.
     Here(Role),
     /// Forward the write to this home replica, the first in ring order that can be reached.
     Forward(NodeId),
@@ -23,8 +23,8 @@ pub enum Route {
     Nowhere,
 }
 
-/// Chooses the coordinator of a write that arrived at `me`, which has this role. `lacks_writes` says that it may not
-/// have what the write is to replace, `forwarded` that another node sent it here.
+/// Chooses the coordinator of a write that arrived at the node `me`, which has this role. `lacks_writes` says that `me`
+/// may not have what the write is to replace, and `forwarded` that another node sent the write here.
 ///
 /// A forwarded write is never forwarded again: with two views of who is reachable it could travel for ever.
 #[must_use]

@@ -114,14 +114,14 @@ impl ScopedLevel {
         self.scope
     }
 
-    /// Whether the replicas in a region can meet it alone.
+    /// Whether the replicas in one region can meet the level alone.
     #[must_use]
     pub fn is_local_in(self, region: Option<Region>) -> bool {
         matches!(self.level, Level::One | Level::Any) || region.map(Scope::Region) == Some(self.scope)
     }
 
-    /// Whether a bucket with this default level asks for availability more than for exact answers. Commands on its
-    /// collections then merge; in other buckets they are linearizable, unless their caller names a level.
+    /// Whether a bucket with this default level prefers availability to exact answers. Commands on that bucket's
+    /// collections then merge. In other buckets they are linearizable, unless their caller names a level.
     #[must_use]
     pub fn is_weak_or_local(self) -> bool {
         !self.level.is_strict() || matches!(self.scope, Scope::Local | Scope::Region(_))

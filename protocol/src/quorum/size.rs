@@ -50,7 +50,7 @@ impl StrictQuorum {
         Ok(Self { needed: Needed::in_scope(scope, &homes, options)?, homes, scope, epoch })
     }
 
-    /// Every replica.
+    /// Returns the quorum that needs every replica.
     #[must_use]
     pub fn all(homes: PreferenceList, epoch: RingEpoch) -> Self {
         let needed = Needed::all(&homes);
@@ -58,7 +58,7 @@ impl StrictQuorum {
     }
 }
 
-/// A number of replicas.
+/// A quorum that needs a plain number of replicas.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct PlainQuorum {
     homes: PreferenceList,
@@ -231,7 +231,8 @@ impl WriteQuorum {
         }
     }
 
-    /// The series of a blind put or delete that reads those replicas.
+    /// Returns the series of dots for a blind put or delete at `level`. The series depends on which replicas the write
+    /// reads first.
     #[must_use]
     pub fn series(&self, level: Level) -> Series {
         let (homes, scope) = (self.homes(), self.scope());

@@ -27,7 +27,7 @@ pub struct Needed {
 }
 
 impl Needed {
-    /// More than half.
+    /// Returns the requirement of more than half of the replicas.
     #[must_use]
     pub fn majority(homes: &PreferenceList) -> Self {
         Self::by(homes, |replicas| replicas / 2 + 1)
@@ -41,7 +41,7 @@ impl Needed {
     /// Returns the replicas that a level needs, with or without a scope.
     ///
     /// # Errors
-    /// As [`Needed::of`] and [`Needed::in_scope`].
+    /// The level is invalid for these replicas, as in [`Needed::of`] and [`Needed::in_scope`].
     pub fn at(level: crate::ScopedLevel, access: Access, homes: &PreferenceList) -> Result<Self, InvalidLevel> {
         match level.scope() {
             Scope::Cluster => Self::of(level.base(), access, homes),
@@ -52,7 +52,7 @@ impl Needed {
     /// A majority in a scope.
     ///
     /// # Errors
-    /// [`InvalidLevel::NoRegion`].
+    /// [`InvalidLevel::NoRegion`] if the scope is local and names no region, but the replicas are placed by region.
     pub fn in_scope(scope: Scope, homes: &PreferenceList, options: Options) -> Result<Self, InvalidLevel> {
         let most = |places: Places| majority(places.count()).min(places.count());
         let of_all = Self::majority(homes);
@@ -71,7 +71,7 @@ impl Needed {
         }
     }
 
-    /// Whether some replicas do not count. Then it need not meet a majority of all.
+    /// Whether some replicas do not count. Such a quorum need not overlap a majority of all replicas.
     #[must_use]
     pub fn is_local(self, homes: &PreferenceList) -> bool {
         self.among != homes.halves()
@@ -116,19 +116,19 @@ impl Needed {
         Ok(Self { counts: [old?, new?], among: homes.halves(), in_each_region: false })
     }
 
-    /// Whichever asks for more.
+    /// Returns the stricter of two requirements, for each preference list.
     #[must_use]
     pub fn max(self, other: Self) -> Self {
         Self { counts: [0, 1].map(|half| self.counts[half].max(other.counts[half])), ..self }
     }
 
-    /// The number shown to users.
+    /// Returns the number of needed replicas that users are shown.
     #[must_use]
     pub fn count(self) -> u8 {
         self.counts[0].max(self.counts[1])
     }
 
-    /// Whether those replicas are enough for which `takes_part` is true.
+    /// Whether the replicas for which `takes_part` is true are enough for the quorum.
     pub fn is_met(self, homes: &PreferenceList, takes_part: impl Fn(NodeId) -> bool) -> bool {
         self.is_met_by(homes, indexes(homes, takes_part))
     }
@@ -153,7 +153,7 @@ pub fn shown_count(homes: &PreferenceList, takes_part: impl Fn(NodeId) -> bool) 
     Needed::all(homes).shown_count(homes, takes_part)
 }
 
-/// Where a count stands.
+/// Whether a quorum is reached, out of reach, or still pending.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Progress {
     /// Neither reached nor out of reach.
@@ -214,7 +214,7 @@ impl Tally {
         self.homes.position(node).is_some_and(|index| self.yes.contains(index))
     }
 
-    /// Replicas that have said neither.
+    /// Returns the replicas that have said neither yes nor no.
     pub fn open(&self) -> impl Iterator<Item = NodeId> + '_ {
         let is_open = |index: usize| !self.yes.contains(index) && !self.no.contains(index);
         self.homes.iter().enumerate().filter(move |(index, _)| is_open(*index)).map(|(_, node)| node)
@@ -232,7 +232,7 @@ impl Tally {
         self.yes == Places::default()
     }
 
-    /// Where the count stands.
+    /// Returns whether the quorum is reached, out of reach, or still pending.
     #[must_use]
     pub fn progress(&self) -> Progress {
         let has_old_quorum = self.counts[0] >= self.needed.counts[0] || self.options.has(Defect::NewMajorityCounts);

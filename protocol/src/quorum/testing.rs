@@ -105,7 +105,7 @@ impl Replicas {
         }
     }
 
-    /// Carries out effects; what takes time is returned.
+    /// Carries out effects, and returns the messages and inputs that take time to arrive.
     pub(crate) fn carry_out<A>(&mut self, me: NodeId, effects: Vec<Effect<A>>, answer: &mut Option<A>) -> Vec<Waiting> {
         let mut waiting = Vec::new();
         for effect in effects {

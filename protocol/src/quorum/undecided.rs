@@ -58,7 +58,7 @@ impl UndecidedReplies {
         !self.held.is_empty() && !std::mem::replace(&mut self.has_begun, true)
     }
 
-    /// The linearizable read has ended. Returns the replies that were held back, which now pass the filter.
+    /// Takes the result of the linearizable read. Returns the replies that were held back, which now pass the filter.
     pub fn resolve(&mut self, chosen: Result<Siblings, Failure>) -> impl Iterator<Item = Input> + use<> {
         self.chosen = Some(Box::new(chosen));
         let held = std::mem::take(&mut self.held).into_iter();

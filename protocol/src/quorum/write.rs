@@ -77,9 +77,9 @@ pub struct WritePlan {
     pub deadline: Tick,
     /// How long to wait for an acknowledgement before a hint is kept, in microseconds.
     pub hint_after_micros: u64,
-    /// How long a retry at a weak level waits for a majority, in microseconds. With none, it needs one.
+    /// How long a retry at a weak level waits for a majority, in microseconds. With `None`, the retry needs a majority.
     pub search_micros: Option<u64>,
-    /// How to behave.
+    /// The protocol options.
     pub options: Options,
 }
 
@@ -90,9 +90,9 @@ pub struct Written {
     pub dot: Dot,
     /// A context that covers the write's own dot and the versions that the write had seen.
     pub context: Context,
-    /// See [`Seen::Partial`](crate::replica::Seen::Partial).
+    /// Whether the context is partial: see [`Seen::Partial`](crate::replica::Seen::Partial).
     pub is_partial: bool,
-    /// The result of its command.
+    /// The result of the write's command, if the write had one.
     pub result: Option<Bytes>,
     /// Which replicas took part, and how.
     pub receipt: Receipt,
@@ -101,7 +101,7 @@ pub struct Written {
 /// The answer of a failed write.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct WriteFailure {
-    /// Why.
+    /// Why the write failed.
     pub cause: WriteFailureCause,
     /// Whether the write may have had an effect.
     pub outcome: Outcome,
@@ -125,7 +125,7 @@ enum Phase {
     Planned,
     /// The coordinator is reading from a majority before it writes.
     Reading(FirstRound),
-    /// The dot is asked for.
+    /// The write waits for its dot.
     Minting,
     /// Replicas are being sent the delta.
     Replicating { delta: Siblings, context: Context },
@@ -144,7 +144,8 @@ pub struct Write {
     hints_asked: BTreeSet<NodeId>,
     /// Replicas that can be reached and are not sent the write unless another one fails.
     held_back: BTreeSet<NodeId>,
-    /// Replicas that have not answered the first round. Their next refusal is of that, and not of the write.
+    /// The replicas that have not answered the first round. Their next refusal belongs to the first round, and not to
+    /// the write.
     unanswered: Nodes,
     reports: Reports,
     dot: Option<Dot>,
@@ -235,11 +236,11 @@ impl Write {
         if let Phase::Replicating { delta, .. } = &self.phase { Some(delta) } else { None }
     }
 
-    /// The key has new replicas, or one has lost its data. Goes on with the new list, and sends the write again even to
-    /// replicas that have stored it.
+    /// Handles a layout in which the key has new replicas, or a replica has lost its data. Goes on with the new
+    /// preference list, and sends the write again even to replicas that have stored it.
     ///
     /// # Errors
-    /// [`InvalidLevel`] if the level does not exist for them; the write goes on as it was.
+    /// [`InvalidLevel`] if the level does not exist for the new replicas. The write then goes on as before.
     pub fn moved(&mut self, now: Tick, moved: Moved, out: &mut Out) -> Result<(), InvalidLevel> {
         let Moved { homes, down, epoch, since } = moved;
         let level = ScopedLevel::new(self.plan.level, self.plan.quorum.scope());

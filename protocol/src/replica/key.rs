@@ -18,7 +18,7 @@ use smallvec::SmallVec;
 use crate::version::sealed::ContextSeal;
 use crate::{BucketId, BucketProperties, Context, SealedContext};
 
-/// Bytes before the key's own.
+/// The length of the prefix before the key's own bytes: the partition and the bucket.
 pub const PREFIX_BYTES: usize = 6;
 
 /// Bytes of the key that `Debug` shows.
@@ -132,7 +132,7 @@ impl Key {
         &self.0.name
     }
 
-    /// Where its record lies.
+    /// Returns the storage key of the key's record.
     #[must_use]
     pub fn stored(&self) -> &StorageKey {
         &self.0.stored
@@ -180,7 +180,7 @@ pub fn prefix(partition: PartitionId, bucket: BucketId) -> [u8; PREFIX_BYTES] {
     prefix
 }
 
-/// A stored key for people: its partition, its bucket, and the first bytes of the key itself.
+/// Formats a storage key for people: its partition, its bucket, and the first bytes of the key itself.
 #[must_use]
 pub fn shown(stored: &[u8]) -> String {
     let Some((&[p0, p1, b0, b1, b2, b3], key)) = stored.split_first_chunk::<PREFIX_BYTES>() else {

@@ -35,12 +35,13 @@ use crate::{Actor, Body, Context, Defect, Dot, KeyEpoch, OpId, Options, Siblings
 pub enum Seen {
     /// The write has seen the context that the client read.
     Context(Context),
-    /// No context given: whatever the coordinating replica has seen or found.
+    /// The client gave no context: the write replaces whatever the coordinating replica has seen or found.
     Blind,
     /// The write has seen nothing, on purpose: every other version stays as a sibling.
     Nothing,
     /// A context that may have the dot of a removal from a collection, without the dots that were removed. A replica
-    /// must not take the one without the others. So the coordinator must have seen it all, and sends its whole state.
+    /// must not take the removal's dot without the removed dots. So the coordinator must have seen the whole context,
+    /// and sends its whole state.
     Partial(Context),
 }
 
@@ -88,7 +89,7 @@ pub struct Basis {
     pub dot: Option<Dot>,
     /// Earlier dots of the same series that no write has used. Left as gaps, they would make contexts grow.
     pub unused: Vec<Dot>,
-    /// Set for an announced retry.
+    /// What is known of the earlier attempts. Set only for an announced retry.
     pub retry: Option<Retry>,
 }
 
@@ -136,11 +137,11 @@ pub struct Minted {
     pub is_retry: bool,
     /// The write, in the form in which every replica merges it.
     pub delta: Siblings,
-    /// The context for its client: what it had seen, and itself.
+    /// The context for the write's client: what the write had seen, and the write's own dot.
     pub context: Context,
     /// Live versions, this one included, that the coordinator holds afterwards.
     pub live: usize,
-    /// The result of its command.
+    /// The result of the write's command, if the write had one.
     pub result: Option<Bytes>,
     /// The size of the key's collection afterwards.
     pub collection_bytes: usize,
@@ -153,7 +154,7 @@ pub struct TooManySiblings {
     pub siblings_max: usize,
     /// The context that a write needs to replace all existing versions.
     pub context: Context,
-    /// See [`Seen::Partial`].
+    /// Whether the context is partial: see [`Seen::Partial`].
     pub is_partial: bool,
 }
 
@@ -173,7 +174,7 @@ pub fn needs_fresh_epoch(record: &KeyRecord, epoch_floor: KeyEpoch, options: Opt
 /// holds for a write that was not announced.
 ///
 /// # Errors
-/// It is beyond a limit, or does not apply to what is there. The record is unchanged and no dot given out.
+/// The write exceeds a limit, or does not apply to what the key holds. The record is unchanged and no dot is given out.
 ///
 /// # Panics
 /// If a fresh epoch is needed and none is given.
@@ -334,8 +335,8 @@ impl Minting<'_> {
         if is_too_large { Err(MintRefusal::TooLarge { bytes }) } else { Ok(()) }
     }
 
-    /// Applies a command. A retry that others may have seen has the time of its first attempt, and spares what is
-    /// newer.
+    /// Applies a command. A retry that others may have seen takes the time of its first attempt, and spares newer
+    /// writes.
     fn edit(mut self, edit: &Edit) -> Applied {
         let (basis, options) = (&self.mint.basis, self.writer.options);
         let is_unseen = |retry: &Retry| {

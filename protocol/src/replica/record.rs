@@ -31,7 +31,8 @@ pub struct OwnDots {
 /// The durable record of one key on one replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct KeyRecord {
-    /// Where this node's own dots for the key stand; absent when it never gave one out, or forgot.
+    /// The counter of this node's own dots for the key; absent if the node never issued a dot, or has forgotten the
+    /// counter.
     pub own: Option<OwnDots>,
     /// The eventual view: what was written and not yet replaced. Holds the versions of chosen Paxos states, never of
     /// undecided ones.
@@ -41,7 +42,7 @@ pub struct KeyRecord {
 }
 
 impl KeyRecord {
-    /// Whether it is the default record, which is the same as none.
+    /// Whether this is the default record, which is the same as no record.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.own.is_none() && self.eventual.is_empty() && self.paxos == PaxosRecord::default()
@@ -67,8 +68,8 @@ impl KeyRecord {
         self.was_used() && !self.eventual.has_value() && !self.outlives_values()
     }
 
-    /// Whether the key was written, or a linearizable operation was decided that did nothing to it, such as a failed
-    /// compare-and-set: that must be remembered for a while, and then go.
+    /// Whether the key was written, or a linearizable operation was decided that did not change the key, such as a
+    /// failed compare-and-set. Such an operation must be remembered for a while, and then removed.
     fn was_used(&self) -> bool {
         let has_decided = self.paxos.accepted.as_ref().is_some_and(|last| last.ballot == self.paxos.decided);
         !self.eventual.is_empty() || has_decided
@@ -104,7 +105,8 @@ impl KeyRecord {
         self.paxos.accepted.as_ref().is_some_and(|accepted| is_open(&accepted.state))
     }
 
-    /// Whether the key has no value any more by the clock of any node: it was deleted, or all of them have expired.
+    /// Whether the key has no value any more by the clock of any node: the key was deleted, or all its values have
+    /// expired.
     #[must_use]
     pub fn is_gone(&self, now_ms: u64) -> bool {
         let has_value = self.eventual.has_value_at(now_ms.saturating_sub(AHEAD_MS_MAX));
@@ -173,7 +175,7 @@ pub enum WriteMode {
     /// Eventual and linearizable ones, on the same keys.
     #[default]
     Mixed,
-    /// Linearizable ones only; those of a steady writer then take one round trip.
+    /// Linearizable writes only. The writes of a steady writer then take one round trip.
     LinOnly,
 }
 

@@ -38,7 +38,7 @@ pub struct Source {
     pub key: KeyName,
     /// The kind of the source's collection.
     pub kind: Kind,
-    /// The version.
+    /// The version of the collection to copy.
     pub version: Siblings,
 }
 

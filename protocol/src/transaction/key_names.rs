@@ -50,7 +50,7 @@ impl KeyNames {
         Self { role, ..self }
     }
 
-    /// The primary key, if it is that of a bulk transaction.
+    /// Returns the primary key, if this is the key list of a bulk transaction.
     #[must_use]
     pub fn primary(&self) -> Option<KeyName> {
         (self.role != Role::Peer).then(|| self.iter().next()).flatten()
@@ -66,7 +66,7 @@ impl KeyNames {
         if let Role::Secondary(keyspaces) = &self.role { keyspaces } else { &[] }
     }
 
-    /// How many there are.
+    /// Returns the number of keys.
     #[must_use]
     pub fn count(&self) -> usize {
         self.keys.len()

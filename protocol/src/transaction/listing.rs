@@ -44,7 +44,7 @@ pub struct Listed {
     /// Whether the key's newest Paxos register has at most one dot, as after its end. If so, the key was not created
     /// and then deleted in that register.
     is_idle: bool,
-    /// Digests of the dots of nodes, and of those of Paxos.
+    /// The digests of the key's dots: one of the dots that nodes issued, and one of the dots that Paxos issued.
     eventual: u64,
     paxos: u64,
 }
@@ -79,7 +79,8 @@ impl Listed {
 }
 
 impl Listing {
-    /// Whether nothing was created or deleted since an earlier listing of the range. This one has `skipped` some keys.
+    /// Whether nothing was created or deleted since an `earlier` listing of the range. `skipped` holds the keys that
+    /// this listing left out.
     #[must_use]
     pub fn confirms(&self, earlier: &Self, skipped: &BTreeSet<Bytes>) -> bool {
         earlier.existing().all(|key| self.keys.contains_key(key) || skipped.contains(key))

@@ -43,7 +43,7 @@ pub const ENTRY_BYTES_MAX: usize = 4 * 1024;
 /// Most entries of one push.
 pub const PUSH_MAX: usize = 64;
 
-/// Longest name of a log, in bytes. Those of its chunks are longer.
+/// The longest name of a log, in bytes. The names of the log's chunks are longer.
 pub const NAME_BYTES_MAX: usize = KEY_BYTES_MAX - 160;
 
 /// Most entries of a tail.
@@ -52,7 +52,7 @@ const TAIL_MAX: usize = 4_096;
 /// Most trimmed chunks that are deleted in one go.
 const DELETED_MAX: u64 = 256;
 
-/// No position is as high, so that sums of them fit.
+/// An upper bound that no position reaches, so that sums of positions cannot overflow.
 const POSITION_MAX: u64 = 1 << 62;
 
 /// The bytes with which the value of a log begins.
@@ -61,9 +61,9 @@ const MAGIC: &[u8] = b"\0quorate-log\0";
 /// A function of the tail of a log.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum LogChange {
-    /// Adds entries. Its result is the position of the first.
+    /// Appends entries. The result is the position of the first new entry.
     Push(#[serde(deserialize_with = "at_most::<_, _, PUSH_MAX>")] Vec<Bytes>),
-    /// Entries before this position cannot be read any more. Its result is how many of them still take space.
+    /// Makes the entries before this position unreadable. The result is how many of those entries still take space.
     Trim(u64),
     /// Records a compaction. Its result is the position of the first entry that is left in the tail.
     Tidied {
@@ -226,7 +226,7 @@ pub enum Unreadable {
         /// The first position that can be read.
         first: u64,
     },
-    /// The key holds something else.
+    /// The key holds a value that is not a log.
     #[error("the key holds no log")]
     NotALog,
     /// A client has deleted or overwritten a key of the log.
@@ -240,7 +240,7 @@ pub enum Unreadable {
 /// Reads from a position on. `get` gives the values of a key. Below `quorum` the log may seem shorter than it is.
 ///
 /// # Errors
-/// Outer: `get` has failed.
+/// The outer error is a failure of `get`. The inner error says why the log cannot be read.
 pub async fn read<E, F: Future<Output = Result<Vec<Bytes>, E>>>(
     get: impl Fn(Bytes, Level) -> F,
     name: &Bytes,

@@ -43,7 +43,8 @@ use crate::paxos::state::{Authorship, Change, Effect, Expect, Function, Inapplic
 use crate::version::hlc::Hlc;
 use crate::version::siblings::{Body, Siblings};
 
-/// Votes of one key, and their bytes, beyond which further transactions wait. They travel with each of its rounds.
+/// The most votes of one key, and their most bytes. Beyond these limits further transactions wait. The votes travel
+/// with each of the key's rounds.
 const VOTES_MAX: usize = 256;
 const VOTES_BYTES_MAX: usize = 2 << 20;
 
@@ -75,7 +76,8 @@ pub fn digest(keys: &[KeyName]) -> u32 {
 }
 
 impl Transaction {
-    /// Whether its votes are too large to stay until the next change of their keys. None of protocol 18 is.
+    /// Whether the transaction's votes are too large to stay until the next change of their keys. No transaction of
+    /// protocol 18 is that large.
     #[must_use]
     pub fn is_large(&self) -> bool {
         self.keys.count() > V18_TRANSACTION_KEYS_MAX
@@ -108,7 +110,7 @@ pub struct Part {
 pub enum Update {
     /// Puts a value, or deletes.
     Write(Body),
-    /// Puts what a function makes of the value.
+    /// Applies a function to the value, and stores the result.
     Modify(Function),
     /// Does this, unless the key was changed with a greater fencing token. Since version 21.
     Fenced {
@@ -134,7 +136,7 @@ fn unfenced<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Box<Update>, D
 }
 
 impl Part {
-    /// Whether it asks for the key's values, and for nothing else.
+    /// Whether this part asks for the key's values, and for nothing else.
     #[must_use]
     pub fn is_get(&self) -> bool {
         *self == Self::default()
@@ -210,7 +212,7 @@ impl Update {
     }
 }
 
-/// A key's yes.
+/// A key's yes vote on a transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Vote {
     /// The transaction that the vote is for.
@@ -256,7 +258,8 @@ impl Vote {
         matches!(self.stage, Stage::Writes(_) | Stage::Staged { .. })
     }
 
-    /// The key after the commit. It has not changed since the vote, so an update has the same result.
+    /// Returns the key's state after the commit. The key has not changed since the vote, so an update has the same
+    /// result as at the vote.
     #[must_use]
     pub fn applied(&self, state: &PaxosState, ballot: Ballot, pager: &Pager<'_>) -> PaxosState {
         match &self.stage {
@@ -320,7 +323,7 @@ impl Votes {
         self.0.iter().map(Arc::as_ref)
     }
 
-    /// Whether there is none.
+    /// Whether the key has no votes.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
@@ -386,7 +389,7 @@ impl Votes {
 pub struct RoundStatus {
     /// The state lacks an eventual version, or has a value that has expired, because the key is held or just was.
     pub is_behind: bool,
-    /// An operation before this one waits. A further reader does not overtake it.
+    /// Whether an operation before this one is waiting. A further reader does not overtake the waiting operation.
     pub is_queued: bool,
 }
 
@@ -419,7 +422,7 @@ pub(crate) fn waits(
     }
 }
 
-/// Takes a step of the transaction `id`. None if the change is no such step.
+/// Applies `change` as a step of the transaction `id`. Returns `None` if the change is not a transaction step.
 pub(crate) fn step(
     state: &mut PaxosState,
     (change, id): (&Change, &OpId),

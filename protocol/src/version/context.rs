@@ -51,7 +51,7 @@ impl fmt::Display for Actor {
 pub struct Dot {
     /// The actor that issued the dot.
     pub actor: Actor,
-    /// Counts from 1.
+    /// The dot's number among its actor's dots, counted from 1.
     pub n: u64,
 }
 
@@ -100,7 +100,7 @@ struct Claimed {
 /// Most bytes that a dot takes on disk and wire.
 pub const DOT_BYTES: usize = 46;
 
-/// Highest number of a dot. No actor gives out as many; beyond it arithmetic would not be safe.
+/// The highest number of a dot. No actor issues that many dots; beyond this number arithmetic would not be safe.
 pub const DOT_MAX: u64 = 1 << 48;
 
 /// A decoded context is not in canonical form.
@@ -163,7 +163,7 @@ impl Context {
         vector.filter(|(_, last)| *last > 0).chain(ours.chain(theirs).map(|dot| (*dot, dot.n)))
     }
 
-    /// A span without the dots that the vector has. None if it has all.
+    /// Returns a span of dots without the dots that the vector has, or `None` if the context has the whole span.
     pub(crate) fn rest_of(&self, (first, last): (Dot, u64)) -> Option<(Dot, u64)> {
         let n = first.n.max(self.vector.at(first.actor) + 1);
         (!self.covers_all(first, last)).then_some((Dot { n, ..first }, last))
@@ -274,7 +274,7 @@ impl Context {
     #[must_use]
     #[inline]
     pub fn bytes(&self) -> usize {
-        /// The lengths of its two parts.
+        /// The bytes that encode the lengths of the vector and the cloud.
         const LENGTHS_BYTES: usize = 10;
         LENGTHS_BYTES + self.len() * DOT_BYTES
     }
@@ -351,7 +351,7 @@ impl FromIterator<Dot> for Context {
 }
 
 impl fmt::Display for Context {
-    /// `{n1.4:7, n2.1:3, +9@n1.4}`: the vector, then the exceptions.
+    /// Writes the vector, then the exceptions: `{n1.4:7, n2.1:3, +9@n1.4}`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("{")?;
         let mut separator = "";

@@ -56,7 +56,7 @@ impl fmt::Display for Hlc {
 /// A foreign stamp was too far ahead of our wall clock and was not followed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct TooFarAhead {
-    /// How far ahead of our wall clock it was, in milliseconds.
+    /// How far the stamp was ahead of this node's wall clock, in milliseconds.
     pub ahead_ms: u64,
 }
 
@@ -76,7 +76,8 @@ impl HybridClock {
         self.highest
     }
 
-    /// Follows a stamp unless it is of a later millisecond than this clock. That needs no wall clock.
+    /// Follows a stamp unless the stamp is from a later millisecond than this clock, and returns whether it did. This
+    /// check needs no wall clock.
     pub fn observe_past(&mut self, stamp: Hlc) -> bool {
         let is_past = stamp.ms() <= self.highest.ms();
         self.highest = if is_past { self.highest.max(stamp) } else { self.highest };
@@ -86,7 +87,7 @@ impl HybridClock {
     /// Follows a stamp seen from elsewhere, with the wall clock at `now_ms`.
     ///
     /// # Errors
-    /// [`TooFarAhead`] if it lies more than [`AHEAD_MS_MAX`] in the future; the clock is unchanged.
+    /// [`TooFarAhead`] if the stamp lies more than [`AHEAD_MS_MAX`] in the future; the clock is unchanged.
     pub fn observe(&mut self, stamp: Hlc, now_ms: u64) -> Result<(), TooFarAhead> {
         let ahead_ms = stamp.ms().saturating_sub(now_ms);
         if ahead_ms > AHEAD_MS_MAX {
@@ -163,13 +164,13 @@ pub enum TimeEstimate {
     Unheard,
     /// The least and the most that the only other clock shows.
     OneOther([i64; 2]),
-    /// The time lies between these.
+    /// The time lies between these two offsets from the process's ticks, in milliseconds.
     Between(i64, i64),
 }
 
 impl TimeEstimate {
-    /// The earliest and the latest that the time can be, this node's own clock showing `own_ms`: of two clocks either
-    /// may be wrong. With more it is known.
+    /// Returns the earliest and the latest that the time can be, when this node's own clock shows `own_ms`. Of two
+    /// clocks either may be wrong. With more clocks the time is known, and both bounds are equal.
     #[must_use]
     pub fn bounds_ms(&self, now: Tick, own_ms: u64) -> (u64, u64) {
         let known = self.now_ms(now, own_ms);
@@ -178,8 +179,9 @@ impl TimeEstimate {
         (known.min(most), known.max(least))
     }
 
-    /// Milliseconds since 1970, this node's own clock showing `own_ms`: the median. Of two in the middle neither is
-    /// known to be right, and what lies between them is as good, so the node stays as near to its own clock as it can.
+    /// Returns the median of the clocks in milliseconds since 1970, when this node's own clock shows `own_ms`. If two
+    /// clocks are in the middle, neither is known to be right, and any time between them is as good. So the node stays
+    /// as near to its own clock as it can.
     #[must_use]
     pub fn now_ms(&self, now: Tick, own_ms: u64) -> u64 {
         let Self::Between(low, high) = *self else { return own_ms };

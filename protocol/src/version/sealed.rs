@@ -52,7 +52,8 @@ impl SealedContext {
         postcard::from_bytes(self.0.get(HEADER_BYTES..)?).ok()
     }
 
-    /// Whether it may have the dot of a removal from a collection, without the dots that were removed. Unchecked too.
+    /// Whether the context may have the dot of a removal from a collection, without the dots that were removed. The
+    /// seal is not checked.
     #[doc(hidden)]
     #[must_use]
     pub fn is_partial(&self) -> bool {
@@ -72,7 +73,7 @@ impl fmt::Debug for SealedContext {
 #[error("the context does not belong to this key in this cluster")]
 pub struct InvalidContext;
 
-/// The cluster's key for contexts.
+/// The cluster's cryptographic key, which seals and opens contexts.
 #[derive(Clone)]
 pub struct ContextSeal {
     key: [u8; 32],
@@ -135,7 +136,7 @@ impl ContextSeal {
     /// Opens a sealed context, and also returns the keyspace in which the context was sealed.
     ///
     /// # Errors
-    /// As for [`ContextSeal::open`].
+    /// The context was not sealed for this bucket and key, as for [`ContextSeal::open`].
     pub fn open_with_keyspace(
         &self,
         bucket: BucketId,

@@ -114,7 +114,7 @@ impl Body {
         body.typed(self.media_type().cloned())
     }
 
-    /// Another value, which keeps the expiry and the media type of this one.
+    /// Returns a body with another value, and with the expiry and the media type of this body.
     #[must_use]
     pub fn holding(&self, value: Bytes) -> Self {
         Self::until(value, self.expires_ms()).typed(self.media_type().cloned())
@@ -223,7 +223,8 @@ impl Siblings {
         self.with_live([])
     }
 
-    /// Puts together again what [`Siblings::without_versions`] has taken apart. None if they do not fit.
+    /// Reassembles a set that [`Siblings::without_versions`] has taken apart. Returns `None` if the versions do not fit
+    /// the set.
     #[must_use]
     pub fn with_versions(&self, live: impl IntoIterator<Item = (Dot, Version)>) -> Option<Self> {
         Some(self.with_live(live)).filter(Self::is_well_formed)
@@ -270,8 +271,8 @@ impl Siblings {
         ranges.into_iter().flat_map(|it| [it.first, it.last].map(|n| Dot { actor: it.actor, n }))
     }
 
-    /// The dots of its values, entries, counts and expiry dates: of everything except removals. Of entries in
-    /// pages, as above.
+    /// Returns the dots of the set's values, entries, counts and expiry dates: of everything except removals. For
+    /// entries in pages, only the first and the last dot of each actor are returned.
     pub fn value_dots(&self) -> impl Iterator<Item = Dot> {
         let versions = self.live().filter(|(_, version)| version.value().is_some()).map(|(dot, _)| dot);
         versions
@@ -279,20 +280,20 @@ impl Siblings {
             .chain(self.paged_dots(|role| role == DotRole::Value))
     }
 
-    /// The times of its versions, and of the newest entry and count.
+    /// Returns the stamps of the set's versions, and of its newest entry or count.
     pub fn stamps(&self) -> impl Iterator<Item = Hlc> {
         let of_items = if self.is_plain() { None } else { self.0.shown().map(|(_, (hlc, _))| hlc).max() };
         self.live().map(|(_, version)| version.hlc).chain(of_items)
     }
 
-    /// The stamp of a write that comes after all of this, when its coordinator's clock shows `hlc`.
+    /// Returns the stamp for a write that comes after everything in this set, when the coordinator's clock shows `hlc`.
     #[must_use]
     pub fn stamp_after(&self, hlc: Hlc, options: Options) -> Hlc {
         let follows_versions = !options.has(Defect::StampedByClockAlone);
         self.stamps().filter(|_| follows_versions).map(|it| Hlc(it.0.saturating_add(1))).fold(hlc, Hlc::max)
     }
 
-    /// The size of its collection, with the notes of removed counts.
+    /// Returns the size of the set's collection in bytes, including the notes of removed counts.
     #[must_use]
     pub fn collection_bytes(&self) -> usize {
         if self.is_plain() {
@@ -304,7 +305,8 @@ impl Siblings {
             .saturating_add(self.0.paged.as_ref().map_or(0, |paged| paged.collection_bytes() as usize))
     }
 
-    /// The size of its entries. It is the same in both forms, but for those notes, which count only in pages.
+    /// Returns the size of the collection's entries in bytes. The size is the same inline and in pages, except that the
+    /// notes of removed counts count only in pages.
     #[must_use]
     pub fn entry_bytes(&self) -> usize {
         let inline = self.0.places.iter().filter(|(place, _, item)| place.kind().is_some() && item.hlc().is_some());
@@ -332,7 +334,7 @@ impl Siblings {
     /// Returns the most bytes that the set takes on disk and on the wire.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        /// A dot, a stamp, an operation id, the length of a value and when it expires.
+        /// The overhead of one version: a dot, a stamp, an operation id, the length of the value and its expiry.
         const VERSION_BYTES: usize = DOT_BYTES + 70;
         let values = self.0.live.values().map(|version| {
             let media_type = version.body.media_type().map_or(0, |_| MediaType::BYTES_MAX + 2);
@@ -491,7 +493,7 @@ impl Siblings {
         shown
     }
 
-    /// The last of those values, or a tombstone; and how many there are.
+    /// Returns the last of the visible values, or a tombstone if there is none, and the number of visible values.
     #[must_use]
     pub fn newest(&self, outlines: bool) -> (Body, usize) {
         if let Some((_, version)) = self.only_value() {
@@ -665,7 +667,8 @@ impl Content {
         self.shown().chain(plain).max_by_key(|(_, stamp)| *stamp)
     }
 
-    /// A date does not hold if the key was replaced after it was set, and has got entries since.
+    /// Returns when the collection expires. An expiry time does not hold if the key was replaced after the time was
+    /// set, and has received entries since.
     #[inline]
     fn collection_expires_ms(&self) -> Option<u64> {
         self.places.0.get(&Place::Expiry)?;

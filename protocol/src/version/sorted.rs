@@ -1,8 +1,8 @@
 //! Sorted maps: a few entries in one sorted array.
 //!
 //! Contexts, sibling sets and tables of operations mostly hold one to three entries and are made, copied and compared
-//! with every message: a tree would take a kilobyte or two for the first entry. Here that one needs no allocation.
-//! Their postcard bytes are those of any map.
+//! with every message: a tree would take a kilobyte or two for the first entry. Here the first entry needs no
+//! allocation. The postcard bytes are those of any map.
 
 use std::fmt;
 use std::marker::PhantomData;

@@ -33,7 +33,7 @@ pub struct Grant {
     prefix: String,
 }
 
-/// The text is no right.
+/// The text cannot be parsed as a grant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "write read:BUCKET, write:BUCKET or admin:BUCKET, with * for all buckets, or backup:*; read and write may have a \
@@ -51,7 +51,7 @@ impl Right {
 }
 
 impl Grant {
-    /// `admin:*`.
+    /// The grant `admin:*`.
     pub const EVERYTHING: Self = Self { right: Right::Admin, bucket: None, prefix: String::new() };
 
     /// `backup:*`. No release before protocol version 21 can decode a user that has this right.

@@ -15,7 +15,7 @@ const WORDS_MAX: usize = 2 * COMMAND_ENTRIES_MAX;
 pub enum Command {
     /// Puts entries into a hash, a set or a sorted set. Returns how many are new.
     Put {
-        /// Into what.
+        /// The kind of collection to put the entries into.
         kind: Kind,
         /// The entries, as in a [`Collection`].
         #[serde(deserialize_with = "at_most::<_, _, WORDS_MAX>")]
@@ -25,8 +25,8 @@ pub enum Command {
         /// Whether an entry whose value changes counts as new.
         counts_changed: bool,
     },
-    /// Removes fields or members. Returns how many were there. Of a list, from cluster version 19 on, it removes the
-    /// entries at these decimal indexes.
+    /// Removes fields or members, and returns how many of them existed. On a list, from cluster version 19 on, the
+    /// command removes the entries at the given decimal indexes.
     Remove {
         /// The kind of the collection.
         kind: Kind,
@@ -36,11 +36,11 @@ pub enum Command {
     },
     /// Adds a whole number. Returns the sum.
     Add(Counter, i64),
-    /// Adds to the score of a member. Returns the sum, or nothing if it was not to be put.
+    /// Adds to the score of a member. Returns the sum, or nothing if the condition `only` prevented the change.
     AddScore {
         /// The member.
         member: Bytes,
-        /// How much, as a text.
+        /// The amount to add, as text.
         by: Bytes,
         /// The condition under which the score is changed.
         only: Only,
@@ -53,19 +53,19 @@ pub enum Command {
         kind: Kind,
         /// The end of a list or sorted set from which entries are popped.
         end: End,
-        /// How many at most.
+        /// The most entries to remove.
         count: u64,
         /// Decides which members of a set.
         seed: u64,
     },
-    /// Keeps of a list what [`span`](super::span) says. Returns nothing.
+    /// Trims a list to the entries that [`span`](super::span) selects. Returns nothing.
     Trim(i64, i64),
     /// Replaces the value at an index of a list. Returns nothing.
     Set(i64, Bytes),
-    /// Has the key expire at this time, in milliseconds since 1970, or never. Returns whether it is there. Below
-    /// `linearizable` it must be a collection.
+    /// Makes the key expire at this time, in milliseconds since 1970, or never. Returns whether the key exists. Below
+    /// `linearizable` the key must hold a collection.
     Expire(Option<u64>),
-    /// Deletes the key. Returns whether it was there.
+    /// Deletes the key. Returns whether the key existed.
     Delete,
     /// Deletes a plain value. Returns it as a list of one value, or of none.
     Take,
@@ -87,7 +87,7 @@ pub enum Counter {
 pub enum End {
     /// The left one, or that of the lowest score.
     Front,
-    /// The other one.
+    /// The end opposite the front.
     Back,
 }
 
@@ -112,7 +112,7 @@ impl Only {
 }
 
 impl Command {
-    /// Puts entries, whatever is there.
+    /// Returns a command that puts entries unconditionally.
     #[must_use]
     pub fn put(kind: Kind, words: Vec<Bytes>) -> Self {
         Self::Put { kind, words, only: Only::default(), counts_changed: false }
@@ -124,7 +124,7 @@ impl Command {
         if kind == Kind::List { Self::Push(End::Back, words) } else { Self::put(kind, words) }
     }
 
-    /// Adds to a score: as a count if the number is whole.
+    /// Returns a command that adds `by` to a member's score. A whole number is added as a counter increment.
     #[must_use]
     pub fn add_score(member: Bytes, by: f64) -> Self {
         if by.fract() == 0.0 && by.abs() < 2_f64.powi(53) {
@@ -145,13 +145,13 @@ impl Command {
         }
     }
 
-    /// Whether a client may retry it below `linearizable` after an unknown outcome.
+    /// Whether a client may retry the command below `linearizable` after an unknown outcome.
     #[must_use]
     pub fn is_repeatable(&self) -> bool {
         matches!(self, Self::Put { .. })
     }
 
-    /// Whether it is of use on a node that does not hold the key.
+    /// Whether the command only adds data, and so is useful on a node that does not hold the key.
     #[must_use]
     pub fn only_adds(&self) -> bool {
         matches!(self, Self::Put { .. } | Self::Add(..) | Self::Push(..))

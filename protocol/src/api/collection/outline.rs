@@ -16,7 +16,7 @@ pub struct Outline {
     pub entries: u64,
     /// The collection's size in bytes, as the size limit counts it.
     pub bytes: u64,
-    /// A number that changes with every change of its entries.
+    /// A number that changes with every change of the collection's entries.
     pub digest: u64,
 }
 
@@ -27,7 +27,7 @@ impl Outline {
         media_type.is_some_and(|it| it.as_str() == MEDIA_TYPE)
     }
 
-    /// The outline that a body is, if it is one.
+    /// Parses `body` as an outline. Returns `None` if the body is not an outline.
     #[must_use]
     pub fn of(body: &Body) -> Option<Self> {
         let text = std::str::from_utf8(body.value().filter(|_| Self::is(body.media_type()))?).ok()?;

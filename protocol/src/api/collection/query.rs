@@ -13,10 +13,12 @@ use super::{Collection, Command, ENTRY_BYTES, End, Kind, score, span, stream};
 use crate::bounded::at_most;
 use crate::limits::{PAGED_ENTRIES_MAX, QUERY_NAMES_MAX};
 
-/// A cursor has 53 bits, so that JavaScript can hold it: a position, and so many bits of a name's hash.
+/// The number of bits that a cursor takes from the hash of an entry's name. The other bits hold a position. A cursor
+/// has 53 bits in all, so that JavaScript can hold it.
 const CURSOR_HASH_BITS: u32 = 33;
 
-/// The first positions are ranks, so that large entries are found without their neighbours. Later ones are blocks.
+/// The number of cursor positions that are exact ranks, so that large entries are found without their neighbours. Later
+/// positions stand for blocks of ranks.
 const CURSOR_RANKS: u64 = 1 << 19;
 const CURSOR_BLOCK: u64 = 64;
 
@@ -54,7 +56,8 @@ pub enum Select {
     Names(Bound<Bytes>, Bound<Bytes>),
     /// One member of a sorted set, ranked by score.
     Member(Bytes),
-    /// The fields or members from a [`cursor`] on, ranked by name. All of them if its entry is not found any more.
+    /// The fields or members from a [`cursor`] on, ranked by name. Selects all entries if the cursor's entry is no
+    /// longer found.
     Cursor(u64),
     /// The members of a sorted set in a range of names, like `Names`. But if the set fits into a value, the members
     /// come in the order of their scores.
@@ -127,7 +130,7 @@ pub(crate) trait Index {
     fn rank_of(&self, member: &Bytes) -> Option<u64>;
     fn below_name(&self, name: &Bytes, or_equal: bool) -> u64;
     fn below_score(&self, score: f64, or_equal: bool) -> u64;
-    /// The words of some ranks, counted from an end. It may stop once they reach `bytes`.
+    /// Returns the words of the entries at `ranks`, counted from the end `from`. May stop once the words reach `bytes`.
     fn range(&self, by_name: bool, ranks: Range<u64>, from: End, bytes: usize) -> Vec<Bytes>;
 }
 
@@ -251,7 +254,7 @@ fn has_one_score(index: &impl Index) -> bool {
     lowest == highest
 }
 
-/// The words of the first names, until they reach `bytes`, and how many names that were.
+/// Looks up `names` in order until the entries' words reach `bytes`. Returns the words and the number of names read.
 fn named(index: &impl Index, names: &[Bytes], mut bytes: usize) -> (Vec<Bytes>, u64) {
     let (mut words, mut read) = (Vec::new(), 0);
     while read < names.len() && bytes > 0 {

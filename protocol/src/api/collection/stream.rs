@@ -1,4 +1,4 @@
-//! Streams, as far as the store must tell them from other hashes.
+//! Streams: the little that the store must know to distinguish a stream from other hashes.
 //!
 //! A hash is a stream if it has the field [`HEAD`], and its last field has a name that streams use. A stream refuses a
 //! command that names only other fields. So a hash command cannot damage a stream, but a restore can write a stream in

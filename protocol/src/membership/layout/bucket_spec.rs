@@ -16,12 +16,12 @@ pub struct BucketSpec {
     /// The number of copies in each region, which overrules the bucket's replica count. With `None`, the copies may be
     /// anywhere.
     pub copies: Option<Copies>,
-    /// The scope of its default level.
+    /// The scope of the bucket's default level.
     pub scope: Scope,
 }
 
 impl BucketSpec {
-    /// The default settings of a new bucket. Its copies are as in the bucket `default`.
+    /// Returns the default settings of a new bucket. The new bucket keeps the same copies as the bucket `default`.
     #[must_use]
     pub fn new(layout: &Layout, name: BucketName, write_mode: WriteMode) -> Self {
         let replicas = layout.buckets.get(&BucketId(0)).map_or(1, |default| default.replicas);

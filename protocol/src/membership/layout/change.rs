@@ -18,7 +18,7 @@ use crate::{Options, ProtocolVersion};
 /// Most buckets up to which a caller can create more. Every layout that nodes exchange contains all of them.
 pub const BUCKETS_MAX: usize = 256;
 
-/// The highest ring epoch that can be asked for. Enough others are left above it.
+/// The highest ring epoch that a caller can ask for. Enough epochs are left above it.
 const EPOCH_FLOOR_MAX: RingEpoch = RingEpoch(1 << 52);
 
 const RETURNS: &str =
@@ -27,11 +27,11 @@ const RETURNS: &str =
 /// A requested change.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum LayoutChange {
-    /// A member comes or goes.
+    /// Adds, removes or changes a member.
     Member(MemberChange),
-    /// There is one more bucket.
+    /// Creates a bucket.
     CreateBucket(BucketProperties),
-    /// A bucket has these properties from now on.
+    /// Replaces the properties of a bucket.
     SetBucket(BucketProperties),
     /// Whether rebalancing is paused. Moves that have begun continue.
     Pause(bool),
@@ -42,8 +42,8 @@ pub enum LayoutChange {
         /// The amount by which the ring epoch jumps: a random number.
         jump: u32,
     },
-    /// The changes of members whose keys still move are taken back, and a pause ends. New members leave. Lost and
-    /// former members stay away, and addresses stay as they are.
+    /// Takes back the member changes whose keys are still moving, and ends a pause. New members leave. Lost and former
+    /// members stay away, and addresses stay as they are.
     Abort,
     /// Users or quotas change.
     Access(AccessChange),
@@ -56,7 +56,7 @@ pub enum LayoutChange {
     Rebuild(Rebuild),
     /// A bucket loses all its keys. [`Layout::changed`] takes the first step, [`Layout::cleared`] the second.
     Clear(Clear),
-    /// A new replica copies at most so many bytes a second; 0 for no limit.
+    /// Sets the most bytes that a new replica copies per second; 0 for no limit.
     MoveRate(u64),
     /// Regions change.
     Region(RegionChange),
@@ -89,10 +89,10 @@ impl LayoutChange {
 /// Why a change of the layout is refused.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, Error)]
 pub enum LayoutRefusal {
-    /// Members do not change.
+    /// The change of members is refused.
     #[error(transparent)]
     Member(#[from] MemberRefusal),
-    /// Buckets do not change.
+    /// The change of buckets is refused.
     #[error(transparent)]
     Bucket(#[from] BucketRefusal),
     /// Users and quotas do not change.
@@ -101,7 +101,7 @@ pub enum LayoutRefusal {
     /// The cluster version does not rise. Only upon [`LayoutChange::Finalize`].
     #[error(transparent)]
     Upgrade(#[from] UpgradeBlocker),
-    /// A member is not rebuilt. Only upon [`LayoutChange::Rebuild`].
+    /// The rebuild of a member is refused. Only [`LayoutChange::Rebuild`] can cause this refusal.
     #[error(transparent)]
     Rebuild(#[from] RebuildRefusal),
     /// A bucket is not cleared, or not everywhere. Only upon [`LayoutChange::Clear`].
@@ -110,7 +110,7 @@ pub enum LayoutRefusal {
     /// The cluster version has no move rate. Only upon [`LayoutChange::MoveRate`].
     #[error("moves have a rate only after the upgrade is finalised: run `quorate upgrade finalize`")]
     NoMoveRate,
-    /// Regions do not change, or could not keep their copies. Since version 19.
+    /// The change of regions is refused, or regions could not keep their copies. Since version 19.
     #[error(transparent)]
     Region(#[from] RegionRefusal),
     /// The cluster version has no change feeds. Since version 20.
@@ -135,7 +135,7 @@ pub enum MemberChange {
         /// The new member's share of the data, relative to the other members.
         weight: Weight,
     },
-    /// A member gives away all that it holds, and is forgotten then.
+    /// A member hands over all its data, and is then forgotten.
     Leave {
         /// The member.
         node: NodeId,
@@ -145,7 +145,7 @@ pub enum MemberChange {
         /// The member.
         node: NodeId,
     },
-    /// A member gives away all that it holds, and remains one.
+    /// A member hands over all its data, and remains a member.
     Drain {
         /// The member.
         node: NodeId,
@@ -183,7 +183,7 @@ impl MemberChange {
     }
 }
 
-/// Why members do not change.
+/// Why a change of members is refused.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, Error)]
 pub enum MemberRefusal {
     /// There is no such member.
@@ -192,15 +192,15 @@ pub enum MemberRefusal {
         /// The node in the request.
         node: NodeId,
     },
-    /// The name is taken.
+    /// Another member already has this node id.
     #[error(
         "{node} is a member already, at {address}: give a new node another id, and start one that has moved without \
          --join"
     )]
     Taken {
-        /// The name.
+        /// The node id that is taken.
         node: NodeId,
-        /// Where its owner is.
+        /// The address of the member that has the id.
         address: String,
     },
     /// Too few nodes would stay for a bucket's copies.
@@ -224,7 +224,7 @@ pub enum MemberRefusal {
          disks that are gone for good, see `quorate node recover` and its --lost"
     )]
     MostAreLost {
-        /// The last one.
+        /// The member whose loss would take the majority of the copies.
         node: NodeId,
     },
     /// No recovery is needed, because most copies of all keys are left.
@@ -247,13 +247,13 @@ pub enum MemberRefusal {
     },
 }
 
-/// Why buckets do not change.
+/// Why a change of buckets is refused.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, Error)]
 pub enum BucketRefusal {
     /// The bucket's properties contradict each other or a limit.
     #[error(transparent)]
     Invalid(#[from] InvalidBucket),
-    /// The name is taken.
+    /// A bucket with this name exists already.
     #[error("there is a bucket {bucket} already, with other properties; `quorate bucket set` changes it")]
     Exists {
         /// The name.
@@ -264,7 +264,7 @@ pub enum BucketRefusal {
     SameNumber {
         /// The new name.
         bucket: BucketName,
-        /// The other name.
+        /// The name of the existing bucket that has the same number.
         other: BucketName,
     },
     /// There is no such bucket.
@@ -292,13 +292,13 @@ pub enum BucketRefusal {
         /// How many nodes are to stay.
         nodes: usize,
     },
-    /// There are too many.
+    /// The cluster already has the most buckets allowed.
     #[error("there are {BUCKETS_MAX} buckets already, and no more can be added")]
     TooMany,
 }
 
 impl Layout {
-    /// The layout with this change. The same one if it has the change already.
+    /// Returns the layout with `change` applied, or the same layout if it has the change already.
     ///
     /// # Errors
     /// [`LayoutRefusal`] if the change is not allowed.
@@ -459,7 +459,7 @@ impl Layout {
         let known = self.members.get(&node);
         let becomes = |known: &Site, membership| Site { membership, ..known.clone() };
         let site = match (change, known) {
-            // Asked again, or started again while it leaves.
+            // The join was requested again, or the node was started again while it is leaving.
             (MemberChange::Join { address, .. }, Some(known))
                 if known.membership != Membership::Lost && known.address == *address =>
             {
@@ -524,7 +524,7 @@ mod tests {
         BucketProperties::new(name.parse().expect("a name"), replicas, WriteMode::Mixed)
     }
 
-    /// A cluster of so many nodes that keeps three copies of each key.
+    /// Returns the layout of a cluster of `nodes` nodes that keeps three copies of each key.
     fn founded(nodes: u64) -> Layout {
         let members = (1..=nodes).map(|id| Member::new(NodeId(id))).collect();
         let spec = RingSpec::new(RingEpoch(1), Partitions::new(4).expect("a power of two"), members);
@@ -697,7 +697,7 @@ mod tests {
         assert_eq!(full.with_new_bucket(&bucket("more", 3)), Err(BucketRefusal::TooMany));
     }
 
-    /// Groups that hold nothing are not waited for when a member leaves: those of four copies stay with it.
+    /// A leaving member does not wait for groups that hold nothing: the groups of four copies still list that member.
     #[test]
     fn a_bucket_begins_with_members_only_whoever_has_left_before() {
         let gone = |mut layout: Layout| {

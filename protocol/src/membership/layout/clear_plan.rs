@@ -1,4 +1,5 @@
-//! Which members a clear or a removal needs, and how it does without the silent ones.
+//! Clear plans: which members the clear or removal of a bucket needs, and how it proceeds without those that do not
+//! answer.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +10,7 @@ use crate::membership::register;
 use crate::quorum::tally::Needed;
 use crate::{BucketId, ProtocolVersion};
 
-/// How a clear does without the silent members. The default: it needs none of them.
+/// How a clear proceeds without the members that do not answer. The default plan needs none of those members.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct ClearPlan {
     /// The other keyspaces whose votes may all be on silent members, each with one of those members.
@@ -22,7 +23,7 @@ impl Layout {
     /// Plans a clear in which only some members have `answered`.
     ///
     /// # Errors
-    /// A member that it needs.
+    /// The clear needs a member that has not answered. The error is that member's id.
     pub fn plan_clear(&self, clear: &Clear, answered: &BTreeSet<NodeId>) -> Result<ClearPlan, NodeId> {
         let others = self.groups_by_bucket().filter(|(it, _)| *it != clear.keyspace);
         let unheard = BTreeMap::from_iter(others.filter_map(|(it, _)| Some((it, self.silent_majority(it, answered)?))));
@@ -39,8 +40,9 @@ impl Layout {
         self.silent_majority(keyspace, answered).or_else(in_region)
     }
 
-    /// A replica of a keyspace's partition in which the nodes that have not `answered` are a majority. During a move
-    /// the old replicas count: they have all that was acknowledged, and every operation needs a majority of them.
+    /// Returns a silent replica of a partition of `keyspace` in which the nodes that have not `answered` are a
+    /// majority. During a move the old replicas count: they have all that was acknowledged, and every operation needs a
+    /// majority of them.
     pub fn silent_majority(&self, keyspace: BucketId, answered: &BTreeSet<NodeId>) -> Option<NodeId> {
         self.placements(keyspace).find_map(|placed| {
             let is_silent = |node| !answered.contains(&node) || placed.refilling.contains(&node);
@@ -53,21 +55,22 @@ impl Layout {
         self.partitions().iter().filter_map(move |partition| self.of_part((keyspace, partition)))
     }
 
-    /// The nodes that a removal can do without: each has the only copy of some keys, and has not `answered`. What they
-    /// still take goes with the bucket, as was asked.
+    /// Returns the nodes that a bucket's removal can do without: each has the only copy of some keys, and has not
+    /// `answered`. Writes that these nodes still accept are removed with the bucket, as was asked.
     fn spared(&self, clear: &Clear, answered: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
         let all = || self.placements(clear.keyspace).map(|placed| placed.homes.old());
         let may_spare = clear.removes && self.version >= ProtocolVersion::V20 && all().all(|old| old.len() == 1);
         all().map(|old| old.as_slice()[0]).filter(|node| may_spare && !answered.contains(node)).collect()
     }
 
-    /// The members that the removal of this bucket has spared. They must answer before it is created
-    /// again.
+    /// Returns the members that the removal of this bucket went ahead without. They must answer before the bucket is
+    /// created again.
     pub fn uninformed(&self, bucket: BucketId) -> impl Iterator<Item = NodeId> {
         self.uninformed.get(&bucket).into_iter().flatten().copied().filter(|node| !self.is_given_up(*node))
     }
 
-    /// Like [`Self::silent_majority`], within one region. That would go on taking writes at `local_quorum`.
+    /// Like [`Self::silent_majority`], but within one region. A silent majority of a region would go on taking writes
+    /// at `local_quorum`.
     fn silent_region(&self, keyspace: BucketId, answered: &BTreeSet<NodeId>) -> Option<NodeId> {
         self.placements(keyspace).find_map(|placed| {
             let old = placed.homes.old();

@@ -1,7 +1,7 @@
 //! Damage repair: which groups a node drops and refills when its disk is damaged.
 //!
-//! **Promise.** It drops a group only if enough other replicas have sent a Merkle sum of their whole copy: with three
-//! replicas, both others. While one of those is unreachable or damaged too, the node keeps its copy.
+//! **Promise.** A node drops a group only if enough other replicas have sent a Merkle sum of their whole copy: with
+//! three replicas, both others. While one of those is unreachable or damaged too, the node keeps its copy.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,7 +30,8 @@ impl<'a> Damage<'a> {
         self.groups.keys().copied().filter(move |group| self.layout.of(*group).homes.contains(peer))
     }
 
-    /// A peer has answered. `asked` has the group of each sum that was asked for. Without an answer, `sums` is empty.
+    /// Records a peer's answer to a request for Merkle sums. `asked` has the group of each sum that was asked for.
+    /// Without an answer, `sums` is empty.
     pub fn shown(&mut self, peer: NodeId, asked: impl IntoIterator<Item = Group>, sums: &[Option<u64>]) {
         for (at, group) in asked.into_iter().enumerate() {
             if sums.get(at).is_none_or(Option::is_none) {

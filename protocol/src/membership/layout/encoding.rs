@@ -18,7 +18,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use super::{Buckets, Layout};
 use crate::ProtocolVersion;
 
-/// The origin of no cluster. A version follows it.
+/// A reserved value that is the origin of no cluster. In the encoding, a version follows this value.
 const RESERVED: u64 = u64::MAX;
 
 /// Most values that the decoder reads.
@@ -115,7 +115,8 @@ impl<'de> Visitor<'de> for AnyVersion {
     }
 }
 
-/// The regions of all preference lists. The form of a group is that of version 18, which has no place for them.
+/// The regions of all preference lists. They are encoded apart, because a group keeps its form of version 18, which has
+/// no field for regions.
 #[derive(Default, Serialize, Deserialize)]
 struct ListRegions {
     distinct: Vec<Option<Copies>>,

@@ -10,9 +10,11 @@ use crate::{BucketId, BucketName, ProtocolVersion};
 /// The change feed of a bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Feed {
-    /// Changes whenever cursors lose their meaning: when the feed is turned on or off, and upon a clear or a recovery.
+    /// The feed's id, which changes whenever cursors lose their meaning: when the feed is turned on or off, and upon a
+    /// clear or a recovery.
     pub id: u64,
-    /// How long replicas keep an entry. 0 once the feed is turned off: they must still remove their logs.
+    /// How long replicas keep an entry, in milliseconds. 0 once the feed is turned off: replicas must still remove
+    /// their logs.
     pub keep_ms: u64,
 }
 
@@ -38,7 +40,7 @@ impl Layout {
         self.feeds.get(&bucket).copied().filter(|feed| feed.keep_ms > 0)
     }
 
-    /// The feeds that are on or were, each with its keyspace.
+    /// Returns the feeds that are on or once were on, each with its keyspace.
     pub fn feeds(&self) -> impl Iterator<Item = (BucketId, Feed)> {
         self.feeds.iter().filter_map(|(bucket, feed)| Some((self.keyspace(*bucket)?, *feed)))
     }
@@ -63,7 +65,7 @@ impl Layout {
         Ok(next)
     }
 
-    /// Resets the consumers of a bucket: its keys have changed without entries.
+    /// Resets the consumers of a bucket's feed, because the bucket's keys have changed without feed entries.
     pub(super) fn renew_feed(&mut self, bucket: BucketId) {
         self.feeds.entry(bucket).and_modify(|feed| feed.id = digest(&(feed.id, self.epoch)));
     }

@@ -17,7 +17,8 @@ pub enum Objection {
 }
 
 impl LayoutChange {
-    /// Why to refuse it, if the caller saw the layout of the ring epoch `seen`.
+    /// Returns the reason to refuse this change, if there is one. `seen` is the ring epoch of the layout that the
+    /// caller saw.
     pub fn objection(&self, seen: RingEpoch, layout: &Layout, is_up: impl Fn(NodeId) -> bool) -> Option<Objection> {
         if seen != layout.epoch() {
             return Some(Objection::Outdated);

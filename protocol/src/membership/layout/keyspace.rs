@@ -30,7 +30,7 @@ pub struct Clear {
     pub bucket: BucketName,
     /// The bucket's keyspace at the time when the operator asked. So a repeated request does not drop later writes.
     pub keyspace: BucketId,
-    /// Whether the bucket goes too.
+    /// Whether the bucket itself is removed too.
     pub removes: bool,
 }
 
@@ -75,7 +75,7 @@ pub enum ClearRefusal {
 /// The layout's record of the buckets that were cleared or removed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) struct Keyspaces {
-    /// The counted keyspace of a bucket, and its [horizon](Layout::horizon_ms).
+    /// For each bucket that has a counted keyspace: that keyspace, and its [horizon](Layout::horizon_ms).
     counted: BTreeMap<BucketId, (BucketId, u64)>,
     /// The bucket to which each counted keyspace belongs.
     owners: BTreeMap<BucketId, BucketId>,
@@ -136,7 +136,8 @@ impl Layout {
         self.keyspaces.removed.iter().rev().find(|name| name.id() == bucket)
     }
 
-    /// The first step of a clear: its keyspace is closing. The same layout if it is so already, or the clear is done.
+    /// Takes the first step of a clear: marks the keyspace as closing. Returns the same layout if the keyspace is
+    /// already closing, or the clear is done.
     pub(super) fn closed(&self, clear: &Clear) -> Result<Self, LayoutRefusal> {
         if self.version < ProtocolVersion::V19 {
             return Err(ClearRefusal::NotFinalized.into());
@@ -160,7 +161,7 @@ impl Layout {
         self.after(|next| next.keyspaces.closing.take().is_some())
     }
 
-    /// The second step of a clear: its keyspace is retired. None unless it is closing.
+    /// Takes the second step of a clear: retires the keyspace. Returns `None` unless the keyspace is closing.
     #[must_use]
     pub fn cleared(&self, clear: &Clear, horizon_ms: u64, spared: BTreeSet<NodeId>) -> Option<Self> {
         let bucket = self.bucket_in(clear.keyspace).filter(|_| self.is_closing(clear.keyspace))?;

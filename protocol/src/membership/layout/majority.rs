@@ -6,8 +6,8 @@ use super::{Group, Layout, Placed};
 use crate::quorum::tally::Needed;
 
 impl Layout {
-    /// The groups in use of which `node` is a replica, and whose other replicas are no majority. Only those count that
-    /// serve and are not refilling. A group that moves needs a majority of its old replicas and of its new ones.
+    /// Returns the groups in use of which `node` is a replica, and whose other replicas are no majority. Only replicas
+    /// that serve and are not refilling count. A moving group needs a majority of its old replicas and of its new ones.
     pub fn without_majority_if_stopped(&self, node: NodeId, serves: impl Fn(NodeId) -> bool) -> Vec<Group> {
         let needs_node = |(group, placed): &(Group, &Placed)| {
             let counts = |replica| replica != node && serves(replica) && !placed.refilling.contains(&replica);

@@ -14,7 +14,7 @@ impl Layout {
         NonZeroU64::new(self.move_rate.unwrap_or(DEFAULT_BYTES_PER_SECOND))
     }
 
-    /// Whether new replicas copy partitions at that rate. Otherwise anti-entropy alone fills them.
+    /// Whether new replicas copy partitions in bulk, at the move rate. Otherwise anti-entropy alone fills new replicas.
     pub fn has_move_rate(&self) -> bool {
         self.version >= ProtocolVersion::V19
     }

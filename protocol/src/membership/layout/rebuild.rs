@@ -54,7 +54,7 @@ pub enum RebuildRefusal {
         /// The cluster version.
         version: ProtocolVersion,
     },
-    /// The member is elsewhere.
+    /// The member has a different address.
     #[error("{node} is a member at {address}, not at this node's address: give this node that address, or another id")]
     OtherAddress {
         /// The member.
@@ -89,8 +89,8 @@ impl Layout {
         self.rebuilt.get(&node).map(|rebuilt| rebuilt.generation).unwrap_or_default()
     }
 
-    /// Whether the process that has drawn `claim` may make a data directory with this layout: it is a member, and no
-    /// other process was granted its generation.
+    /// Whether the process that has drawn `claim` may make a data directory with this layout: `node` is a member, and
+    /// no other process was granted the node's generation.
     pub fn admits(&self, node: NodeId, claim: u64) -> bool {
         self.members.contains_key(&node) && self.rebuilt.get(&node).is_none_or(|rebuilt| rebuilt.claim == claim)
     }
@@ -133,7 +133,7 @@ impl Layout {
         let mut next = self.with_next_generation(rebuild)?;
         if site.membership == Membership::Lost {
             next.set_member(node, Site { membership: Membership::Stays, ..site.clone() });
-            // An abort must not give it up again.
+            // An abort must not mark the member as lost again.
             next.members_before = None;
         }
         for (group, placed) in self.iter().filter(|(group, _)| self.is_used(*group)) {

@@ -22,13 +22,14 @@ use super::{Group, Layout, MemberRefusal, Membership, Placed, possible};
 use crate::BucketProperties;
 use crate::quorum::tally::Needed;
 
-/// The least jump that a recovery should ask for. Paxos tells a recovery from other layouts by it.
+/// The least jump of the ring epoch that a recovery should ask for. Paxos distinguishes a recovery from other layouts
+/// by this jump.
 pub const RECOVERY_JUMP_MIN: u32 = 1 << 20;
 
 /// The partitions of one bucket that lose data when some members are lost.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Loss {
-    /// The partitions of which no majority is left: what one has acknowledged may be gone.
+    /// The partitions of which no majority is left: writes that they have acknowledged may be gone.
     pub most: Vec<PartitionId>,
     /// The partitions among `most` of which every copy is gone.
     pub all: Vec<PartitionId>,
@@ -58,19 +59,21 @@ impl Layout {
         Needed::majority(&old).is_met(&old, |node| !self.is_lost(node, lost) && !placed.refilling.contains(&node))
     }
 
-    /// The surviving old replicas of a group; else its surviving new ones; else former ones that may still hold data.
+    /// Returns the surviving old replicas of a group; else the surviving new replicas; else former replicas that may
+    /// still hold data.
     fn left_of(&self, placed: &Placed, lost: &BTreeSet<NodeId>) -> Option<PreferenceList> {
         let left = |nodes: Vec<NodeId>| {
             let left: Vec<NodeId> = nodes.into_iter().filter(|node| !self.is_lost(*node, lost)).collect();
             PreferenceList::new(left).ok()
         };
         let old = left(placed.homes.old().iter().collect());
-        // Two at most, so that each keeps its copy (`rebalance::must_wipe`). They pull what further ones hold.
+        // Two former replicas at most, so that each keeps its copy (`rebalance::must_wipe`). The two pull what further
+        // former replicas hold.
         let former = placed.leaving.iter().copied().filter(|node| !self.is_lost(*node, lost)).take(2);
         old.or_else(|| left(placed.homes.iter().collect())).or_else(|| left(former.collect()))
     }
 
-    /// Where a group begins anew whose values must stay in their regions.
+    /// Returns the replicas on which a group starts again empty, if the group's values must stay in their regions.
     fn survivors_in_regions(&self, group: Group) -> Option<PreferenceList> {
         let copies = self.copies_of(group)?;
         let of_region = |(region, count)| {
@@ -84,7 +87,7 @@ impl Layout {
         if let Some(node) = lost.iter().copied().find(|node| !self.members.contains_key(node)) {
             return Err(MemberRefusal::NoMember { node });
         }
-        // After a start a node waits for a majority of the members, also of those that hold nothing.
+        // After a start a node waits for a majority of the members, counting members that hold nothing too.
         let count_left = |lost| self.members.keys().filter(|node| !self.is_lost(**node, lost)).count();
         let nobody = BTreeSet::new();
         let can_start = 2 * count_left(lost) > count_left(&nobody);

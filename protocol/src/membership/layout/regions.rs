@@ -43,8 +43,8 @@ impl Regions {
         ScopedLevel::new(bucket.level, self.scopes.get(&bucket.id).copied().unwrap_or_default())
     }
 
-    /// The default level of a bucket for a client. Without a region, `local_quorum` becomes `each_quorum`, which meets
-    /// it in every region.
+    /// Returns the default level of a bucket for a client. For a client without a region, `local_quorum` becomes
+    /// `each_quorum`, which satisfies `local_quorum` in every region.
     pub fn level_for(&self, bucket: &BucketProperties, client: impl FnOnce() -> Option<Region>) -> ScopedLevel {
         match self.level(bucket).scope() {
             Scope::Local => ScopedLevel::new(bucket.level, client().map_or(Scope::Each, Scope::Region)),
@@ -83,7 +83,7 @@ pub enum RegionChange {
         region: Region,
         /// The members.
         nodes: BTreeSet<NodeId>,
-        /// How many copies these buckets keep there from now on.
+        /// How many copies each of these buckets keeps in the region from now on.
         copies: BTreeMap<BucketName, u8>,
     },
     /// No bucket keeps copies in a region any more, and its members leave.
@@ -171,7 +171,7 @@ impl Layout {
     /// The ring of the members that stay, with all tables that [`Layout::aim`] needs.
     ///
     /// # Errors
-    /// As [`possible`].
+    /// No ring can be built, for the same reasons as in [`possible`].
     pub fn placement(&self) -> Result<Ring, PlacementError> {
         let Regions { nodes, copies, .. } = &self.regions;
         Ok(possible(self.ring())?.with_regions(nodes, copies.values().chain(&self.register_copies())))
@@ -233,8 +233,8 @@ impl Layout {
         }
     }
 
-    /// Refuses a layout whose regions cannot keep their copies. What was missing `before`, as after a recovery, may
-    /// stay missing.
+    /// Refuses a layout whose regions cannot keep their copies. Copies that were already missing in `before`, as after
+    /// a recovery, may stay missing.
     pub(super) fn check_regions(&self, before: &Self) -> Result<(), RegionRefusal> {
         for bucket in self.buckets.values() {
             let Some(wanted) = self.regions.copies.get(&bucket.id) else { continue };
@@ -299,7 +299,7 @@ impl Layout {
         Ok(if next == *self { next } else { Self { epoch: self.next_epoch(), ..next } })
     }
 
-    /// The next layout, in which a bucket keeps so many copies in one region.
+    /// Returns the next layout, in which a bucket keeps `count` copies in one region.
     fn with_count(&self, name: &BucketName, region: Region, count: u8) -> Result<Self, LayoutRefusal> {
         let bucket = self.buckets.get(&name.id()).filter(|known| known.name == *name);
         let bucket = bucket.ok_or_else(|| BucketRefusal::NoBucket { bucket: name.clone() })?;

@@ -36,7 +36,7 @@ pub enum UpgradeBlocker {
 }
 
 impl Layout {
-    /// The cluster version: no node uses a stored form or a rule of a later one.
+    /// Returns the cluster version. No node uses a stored form or a rule of a later version.
     pub fn version(&self) -> ProtocolVersion {
         self.version
     }
@@ -83,7 +83,7 @@ impl Layout {
         self.members_to_upgrade().filter_map(blocker).collect()
     }
 
-    /// The layout at a cluster version. The same one if it has that version or a later one.
+    /// Returns the layout raised to a cluster version, or the same layout if it has that version or a later one.
     pub(super) fn finalized(&self, version: ProtocolVersion) -> Self {
         self.after(|next| std::mem::replace(&mut next.version, version) < version).unwrap_or_else(|| self.clone())
     }

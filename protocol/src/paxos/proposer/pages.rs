@@ -13,7 +13,8 @@ use crate::paxos::operation::{Step, Ticket};
 use crate::quorum::tally::Progress;
 
 impl Proposer {
-    /// Goes on after a step whose pager has failed. `has_pages` is false if the node could not fetch them.
+    /// Resumes the round after a step whose pager has failed. `has_pages` is false if the node could not fetch the
+    /// missing pages.
     pub fn resume(&mut self, now: Tick, has_pages: bool, confirmed: &Confirmed, out: &mut Out, pager: &Pager<'_>) {
         let Phase::Preparing { drawn, promises, tally } = &mut self.phase else { return };
         if tally.progress() == Progress::Met {

@@ -50,8 +50,8 @@ const CROWDED_ROUNDS: u8 = 128;
 const TIMEOUT_ROUNDS_OF_OLDER: u64 = 3;
 const TIMEOUT_ROUNDS: u64 = 30;
 
-/// Bounds of that time-out, in microseconds. The lower one does not apply if an older transaction waits. It gives the
-/// holder time to get through the queue of a busy key.
+/// The bounds of the time-out of a wait for a transaction, in microseconds. The lower bound does not apply if an older
+/// transaction waits. That bound gives the key's holder time to get through the queue of a busy key.
 const TIMEOUT_MICROS_MIN: u64 = 250_000;
 const TIMEOUT_MICROS_MAX: u64 = 500_000;
 
@@ -155,9 +155,9 @@ impl Proposer {
             && (for_removals || view.value_dots().any(|dot| !base.siblings.context().covers(dot)))
     }
 
-    /// The time by which the round expires values. None expires for a bulk transaction that has read this very version:
-    /// no operation has seen it expire, so it is as if the vote had held the key since that read. Otherwise a
-    /// transaction over thousands of expiring keys would never commit.
+    /// Returns the time by which the round expires values. No value expires for a bulk transaction that has read this
+    /// very version: no operation has seen the value expire, so it is as if the vote had held the key since that read.
+    /// Otherwise a transaction over thousands of expiring keys would never commit.
     pub(super) fn expiry_ms(&self, state: &PaxosState, now_ms: u64) -> u64 {
         let has_read_it = |waiting: &Waiting| match &waiting.operation.change {
             Change::Vote(transaction, part) => {
@@ -168,7 +168,8 @@ impl Proposer {
         if self.queue.iter().all(has_read_it) { 0 } else { now_ms }
     }
 
-    /// The state to apply operations to, and whether it is behind. `fresh` is `found` after absorption and expiry.
+    /// Returns the state to apply operations to, and whether that state is behind `fresh`. `fresh` is `found` after
+    /// absorption and expiry.
     pub(super) fn newest<'a>(&self, found: &'a PaxosState, fresh: &'a PaxosState) -> (&'a PaxosState, bool) {
         let is_held = found.votes.is_held() && !self.plan.options.has(Defect::AbsorbedWhileHeld);
         let is_frozen = if self.only_ends_transactions() { self.outcome_goes_first() } else { is_held };
@@ -213,7 +214,7 @@ impl Proposer {
                 idle.as_ref().unwrap_or(&waiting.operation).evaluate(state, author, confirmed, options, pager);
             state = step.next.clone();
             if state.seq != seq {
-                // At once, so that a vote finds the form that its outcome will find.
+                // Settle the collection's form at once, so that a vote finds the same form as its outcome will.
                 state.siblings.settle(pager);
             }
             if matches!(waiting.operation.change, Change::Identity | Change::Vote(..)) {
@@ -258,7 +259,7 @@ impl Proposer {
         forgotten.any(|(ticket, _)| self.queue.iter().any(|waiting| waiting.ticket == *ticket && asks(waiting)))
     }
 
-    /// Asks for log compaction if these steps of clients have left a log with chunks to copy or delete.
+    /// Asks for log compaction if these client operations have left a log with chunks to copy or delete.
     pub(super) fn request_log_compaction(&mut self, steps: &[(Ticket, Step)]) {
         let may_push = |waiting: &Waiting| {
             let Operation { change, op, .. } = &waiting.operation;

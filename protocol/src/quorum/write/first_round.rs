@@ -1,4 +1,4 @@
-//! The read before a write: who needs one, and what the coordinator does with its replies.
+//! The read before a write: which writes need one, and what the coordinator does with the replies.
 //!
 //! **Rules.**
 //! - *A blind write or a command at a strict level* reads a majority, and applies to what that holds. So it sees all
@@ -31,7 +31,7 @@ use crate::{Body, Context, Defect, Dot, Siblings, Tick};
 pub(super) struct FirstRound {
     pub(super) tally: Tally,
     replies: BTreeMap<NodeId, Siblings>,
-    /// Set for an announced retry.
+    /// The write's other attempts. Set only for an announced retry.
     others: Option<Box<OtherAttempts>>,
     /// Whether the first round has stopped waiting for replies that it can do without.
     has_waited: bool,
@@ -47,7 +47,7 @@ impl Write {
         matches!(self.phase, Phase::Reading(_)) && !self.searches() && !is_local()
     }
 
-    /// Takes out of a reply what its replica remembers of other attempts. The driver calls this before any other step.
+    /// Extracts from a reply what the replica remembers of other attempts. The driver calls this before any other step.
     #[inline]
     pub fn recall(&mut self, now: Tick, input: Input) -> Input {
         let (from, siblings, is_undecided, recalled, stored_micros) = match input {
@@ -139,7 +139,7 @@ impl Write {
         self.after_read(now, out);
     }
 
-    /// Upon the hedge timer.
+    /// Handles the hedge timer: the first round stops waiting for slow replicas.
     pub(super) fn stop_waiting(&mut self, now: Tick, out: &mut Out) {
         if let Phase::Reading(round) = &mut self.phase {
             round.has_waited = true;
@@ -228,7 +228,7 @@ impl Write {
         }
     }
 
-    /// The first attempt reached some replica: replicates what the read found, until the level is met.
+    /// Replicates what the read found until the level is met, because the first attempt has reached some replica.
     fn send_again(&mut self, now: Tick, repair: Repair, dot: Dot, out: &mut Out) {
         out.sometimes(Mark::RetryFound);
         self.dot = Some(dot);
@@ -247,7 +247,8 @@ impl Write {
         self.replicate(now, repair.merged, context, out);
     }
 
-    /// A blind write that is applied again must spare what was written since its first attempt.
+    /// Whether a retry replaces nothing. A blind write that is applied again must spare what was written since its
+    /// first attempt.
     fn retry_replaces_nothing(&self) -> bool {
         self.plan.mint.seen == Seen::Blind && !self.plan.options.has(Defect::RetryOverwrites)
     }

@@ -31,7 +31,7 @@ const SUM_BYTES: usize = 24;
 /// A CRDT field: the part of a key that an item belongs to.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Place {
-    /// The plain value. Its texts are the key's versions.
+    /// The plain value. The texts of this field are the key's versions.
     Value,
     /// A field of a hash.
     Field(Bytes),
@@ -39,7 +39,8 @@ pub enum Place {
     Member(Bytes),
     /// A member of a sorted set. Its text is the score.
     Scored(Bytes),
-    /// An entry of a list: its rank, and a number that tells it from those that others gave the same rank.
+    /// An entry of a list: its rank, and a number that distinguishes the entry from entries to which other nodes gave
+    /// the same rank.
     Entry(i64, u64),
     /// The field that says when the collection expires. Its text is that time in milliseconds since 1970, or empty for
     /// never.
@@ -287,7 +288,7 @@ impl Places {
         }
     }
 
-    /// The items that `other` does not hold. It walks through both once.
+    /// Returns the items that `other` does not hold, in one pass through both maps.
     pub(super) fn not_in<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = (&'a Place, &'a Slot, &'a Item)> {
         let mut theirs = other.iter().map(|(place, slot, _)| (place, slot)).peekable();
         self.iter().filter(move |(place, slot, _)| {

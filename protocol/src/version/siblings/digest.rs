@@ -8,7 +8,7 @@ use super::Siblings;
 use crate::{Actor, Dot};
 
 impl Siblings {
-    /// A hash of its context and its live versions. None unless it [is plain](Self::is_plain).
+    /// Returns a hash of the set's context and live versions, or `None` unless the set [is plain](Self::is_plain).
     #[must_use]
     pub fn digest(&self) -> Option<u64> {
         self.is_plain().then(|| {

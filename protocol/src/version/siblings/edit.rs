@@ -34,9 +34,9 @@ use crate::version::context::{Actor, Context, Dot};
 use crate::version::hlc::Hlc;
 use crate::version::sorted::SortedMap;
 
-/// A replica that has missed an operation keeps the field contexts of later deltas until it has caught up. To keep them
-/// small, every 64th delta is the whole state, and so is each whose contexts exceed `AHEAD_BYTES_MAX`. A replica of
-/// a paged collection catches up by itself instead.
+/// How often a delta is the whole state. A replica that has missed an operation keeps the field contexts of later
+/// deltas until it has caught up. To keep these contexts small, every 64th delta is the whole state, and so is each
+/// delta whose contexts exceed `AHEAD_BYTES_MAX`. A replica of a paged collection catches up by itself instead.
 const WHOLE_EVERY: u64 = 64;
 const AHEAD_BYTES_MAX: usize = 4_096;
 
@@ -51,12 +51,12 @@ pub struct Writer {
     pub op: Option<OpId>,
     /// Whether the operation may have been applied before, at the time `hlc`. A retry therefore replaces nothing newer.
     pub is_retry: bool,
-    /// How to behave.
+    /// The protocol options.
     pub options: Options,
 }
 
 impl Writer {
-    /// A first attempt.
+    /// Returns the writer for a first attempt.
     #[must_use]
     pub fn new(dot: Dot, hlc: Hlc, op: Option<OpId>) -> Self {
         Self { dot, hlc, op, is_retry: false, options: Options::default() }
@@ -70,13 +70,13 @@ impl Writer {
 /// The result of applying commands to a key.
 #[derive(Clone, Debug)]
 pub struct Edited {
-    /// The key afterwards.
+    /// The key's sibling set after the edit.
     pub after: Siblings,
     /// The result of the last command.
     pub result: Bytes,
     /// The fields that the commands have changed; `None` if all fields may have changed.
     touched: Option<BTreeSet<Place>>,
-    /// The items of those fields, if the key is in pages.
+    /// The items of the changed fields, if the key is in pages.
     stored: Option<BTreeMap<Place, Items>>,
 }
 
@@ -123,7 +123,7 @@ impl Siblings {
     /// Applies commands to a settled set, all or none, as of `now_ms`.
     ///
     /// # Errors
-    /// One does not apply to what is there, or the collection would be too large.
+    /// A command does not apply to what the key holds, or the collection would be too large.
     pub fn edited(
         &self,
         commands: &[Command],
@@ -173,17 +173,18 @@ impl Siblings {
         Ok(Edited { stored: after.is_paged().then_some(editor.stored), after, result, touched })
     }
 
-    /// The key after a put or delete that has seen all of this. That is its delta too. The set must be inline.
+    /// Returns the key's set after a put or delete that has seen everything in this set. The result is also the write's
+    /// delta. The set must be inline.
     #[must_use]
     pub fn replaced(&self, body: &Body, writer: Writer) -> Self {
         assert!(!self.is_paged(), "the counts in pages need their notes");
         replaced(self.0.known.clone(), self.0.places.clone(), body, writer)
     }
 
-    /// The delta of a put or delete that has seen so much.
+    /// Returns the delta of a put or delete whose context is `seen`.
     ///
     /// # Errors
-    /// It has seen a count that has grown since. The replica cannot tell how much of the count to replace.
+    /// The write has seen a count that has grown since. The replica cannot tell how much of the count to replace.
     pub(crate) fn replacing(&self, seen: Context, body: &Body, writer: Writer) -> Result<Self, Inapplicable> {
         let mut places = Places::default();
         for (place, slot @ (dot, _), item) in self.0.places.iter() {
@@ -363,7 +364,8 @@ impl<'a> Editor<'a> {
         places.filter_map(|place| self.counted(&place, self.earlier).map(|times| (place, times))).collect()
     }
 
-    /// How often an attempt with one of these dots has counted an entry. None if they have no item there.
+    /// Returns how often an attempt with one of these dots has counted an entry, or `None` if the dots have no item in
+    /// that field.
     fn counted(&mut self, place: &Place, dots: &[Dot]) -> Option<u32> {
         self.load(place);
         let items = self.content.places.0.get(place)?;
@@ -532,7 +534,8 @@ impl<'a> Editor<'a> {
             || (self.has(Defect::GoneDroppedAfterCrash) && self.is_my_node(owner))
     }
 
-    /// Drops the notes about this node's counts where it has none any more. Only it knows that none is under way.
+    /// Drops the notes about this node's counts in the fields where the node has no count any more. Only this node
+    /// knows that none of its counts is still under way.
     fn drop_own_gone(&mut self) {
         let paged = self.content.forest().map(|forest| forest.spent(|owner| self.owns_notes_of(owner), self.pager));
         paged.iter().flatten().for_each(|place| self.load(place));
@@ -570,7 +573,7 @@ impl<'a> Editor<'a> {
         }
     }
 
-    /// Changes when the plain value expires. It keeps its stamp, so that a concurrent put stays the newer one.
+    /// Changes the expiry of the plain value. The value keeps its stamp, so that a concurrent put stays the newer one.
     fn renew(&mut self, value: Bytes, at_ms: Option<u64>) {
         let (writer, stamp) = (self.writer, self.content.newest_value());
         self.writer.hlc = stamp.map_or(writer.hlc, |(_, (hlc, _))| hlc);

@@ -6,8 +6,9 @@
 //! | 4: the score index | the score, and the name | none |
 //! | 5: counts | the kind, and the name | the field's counts, and its notes of removed ones |
 //!
-//! The last two are derived from the others. A name of more than [`NAME_BYTES`] is cut in the key and followed by its
-//! hash, because links repeat keys. The value then has the whole name. Reads sort a *run* of names that are cut alike.
+//! The last two trees are derived from the others. A name of more than [`NAME_BYTES`] is cut in the key and followed by
+//! its hash, because links repeat keys. The value then has the whole name. Reads sort a *run* of names that are cut
+//! alike.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -25,7 +26,7 @@ use crate::version::context::{Actor, Dot};
 const SCORES: u8 = 4;
 const COUNTS: u8 = 5;
 
-/// The bytes of a name that its key has.
+/// The most bytes of a name that a row's key holds.
 const NAME_BYTES: usize = 1_024;
 
 const HASH_BYTES: usize = 16;
@@ -132,7 +133,7 @@ impl Forest {
         Tree::of(&self.0, SCORES, pager)
     }
 
-    /// The summary of each kind that it has rows of.
+    /// Returns the summary of each kind that the forest has rows of.
     pub(super) fn kinds(&self) -> impl Iterator<Item = (Kind, &Summary)> {
         self.0.iter().filter_map(|root| Some((*Kind::ALL.get(usize::from(root.tree))?, &root.summary)))
     }
@@ -195,7 +196,8 @@ impl Forest {
         for (tree, mut changes) in changes {
             changes.sort_unstable();
             if pager.has_failed() {
-                // Only names the pages that it lacks. Otherwise each command of many would take an attempt of its own.
+                // The attempt has failed, so only report the missing pages. Otherwise each of many commands would take
+                // an attempt of its own.
                 let tree = Tree::of(&self.0, tree, pager);
                 changes.iter().for_each(|(key, _)| _ = tree.get(key, |_| ()));
                 continue;
@@ -217,7 +219,8 @@ impl Forest {
         self.0.sort_by_key(|root| root.tree);
     }
 
-    /// The entries of some ranks with their texts, until they reach `bytes`. Only a sorted set can be read `by_score`.
+    /// Returns the entries at `ranks` with their texts, until their size reaches `bytes`. Only a sorted set can be read
+    /// `by_score`.
     pub(super) fn range(
         &self,
         order: (Kind, bool),
@@ -238,7 +241,8 @@ impl Forest {
         entries
     }
 
-    /// How many entries lie below one, which need not exist. Its text matters only by score.
+    /// Returns how many entries lie below `entry`, which need not exist. The entry's text matters only in the order by
+    /// score.
     pub(super) fn rank(&self, order: (Kind, bool), entry: &(Place, Bytes), or_equal: bool, pager: &Pager<'_>) -> u64 {
         if is_cut(&entry.0)
             && let (run, sorted) = self.run(order, entry, pager)

@@ -9,7 +9,8 @@ use super::crdt::Stamp;
 use super::{Body, Content, Siblings, Version};
 use crate::{ClientId, Dot, OpId};
 
-/// Marks such a tombstone. No client has this id: their writes count from 1.
+/// The operation id that marks the tombstone of an expired value. No client has this id: clients count their writes
+/// from 1.
 const EXPIRY: OpId = OpId { client: ClientId(0), lane: OpId::EVENTUAL, seq: 0, issued_ms: 0 };
 
 impl Siblings {

@@ -22,7 +22,7 @@ use crate::defect::Defect;
 use crate::pages::{Fault, Link, Pager, Root, Summary};
 use crate::version::context::Dot;
 
-/// The passes over trees: additions, removals, and removals since the ancestor, for each kind.
+/// The number of passes over trees: additions, removals, and removals since the ancestor, for each kind.
 const PASSES: usize = 3 * Kind::ALL.len();
 
 /// A finished join.

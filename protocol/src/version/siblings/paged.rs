@@ -185,7 +185,7 @@ impl Content {
 }
 
 impl Siblings {
-    /// Whether its entries lie in pages.
+    /// Whether the set's entries lie in pages.
     #[must_use]
     pub fn is_paged(&self) -> bool {
         self.0.paged.is_some()
@@ -252,7 +252,7 @@ impl Siblings {
         }
     }
 
-    /// [`Siblings::merge`] if either is paged.
+    /// Does the work of [`Siblings::merge`] if either set is paged.
     pub(super) fn merge_paged(&mut self, other: &Self) -> bool {
         let (mut merged, mut layers) = (self.0.head(), self.0.layers());
         merged.merge(&other.0.head());
@@ -285,7 +285,7 @@ impl Siblings {
         self.is_paged() || !(self.0.places.is_empty() || is_small(self.0.places.entries_size(), shape))
     }
 
-    /// Joins its layers, and gives its entries the form that their size calls for.
+    /// Joins the set's layers, and puts the entries inline or into pages, as their size calls for.
     pub fn settle(&mut self, pager: &Pager<'_>) {
         let may_page = pager.may_page() || pager.options().has(Defect::PagedBeforeFinalize);
         if self.is_paged() {

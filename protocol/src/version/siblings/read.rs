@@ -89,10 +89,10 @@ impl Siblings {
         steps.iter().map(&mut take).collect()
     }
 
-    /// Takes one such step. The set is then no version of its key any more.
+    /// Applies one step, a query or a command, to the set. The set is then no longer a real version of its key.
     ///
     /// # Errors
-    /// The step does not apply.
+    /// The step does not apply to what the key holds.
     pub fn take(&mut self, step: &Step, bytes: usize, pager: &Pager<'_>) -> Result<Answer, Inapplicable> {
         let command = match step {
             Step::Query(query) => return self.query(query, bytes, pager).map(Answer::Found),
@@ -109,8 +109,9 @@ impl Siblings {
         Ok(Answer::Edited { result: edited.result, has_changed })
     }
 
-    /// The next entries of a kind, by name or in the order of a list, and the position behind which more may follow.
-    /// One command can put them. The set need not be settled, and its layers may differ in any number of rows.
+    /// Returns the next entries of a kind, by name or in the order of a list, and the position after which more may
+    /// follow. The entries fit into one command that puts them. The set need not be settled, and its layers may differ
+    /// in any number of rows.
     #[must_use]
     pub fn piece(&self, kind: Kind, after: Option<&[u8]>, pager: &Pager<'_>) -> (Collection, Option<Bytes>) {
         pager.offer(self.carried());

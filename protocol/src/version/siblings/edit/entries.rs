@@ -1,5 +1,5 @@
-//! The editor's access to entries. Of a paged collection it loads the fields that a command names, changes them as
-//! inline ones, and stores them afterwards. So both forms follow the same rules.
+//! The editor's access to entries. For a paged collection the editor loads the fields that a command names, changes
+//! them like inline fields, and stores them afterwards. So both forms follow the same rules.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -54,7 +54,8 @@ impl Editor<'_> {
         }
     }
 
-    /// The entries of some ranks, counted from an end. Paged ones are cut where they exceed a value.
+    /// Returns the entries at `ranks`, counted from the end `from`. For a paged collection, the result is cut off once
+    /// it exceeds the size of a value.
     pub(super) fn range(&self, kind: Kind, ranks: Range<usize>, from: End) -> Vec<(Place, Bytes)> {
         if let Some(forest) = self.content.forest() {
             let ranks = (ranks.start as u64..ranks.end as u64, from);
@@ -67,7 +68,7 @@ impl Editor<'_> {
         entries.into_iter().take(ranks.end).skip(ranks.start).map(|(place, text)| (place.clone(), text)).collect()
     }
 
-    /// Whether the key holds a [`stream`], and a command names none of the fields that one has.
+    /// Whether the key holds a [`stream`], and `command` names none of the fields that a stream has.
     pub(super) fn would_damage_stream(&self, command: &Command) -> bool {
         let width = if let Command::Put { kind, .. } = command { kind.width() } else { 1 };
         let (words, head) = (command.values(), Place::Field(stream::HEAD));
@@ -92,7 +93,8 @@ impl Editor<'_> {
         }
     }
 
-    /// Draws distinct members of the set, by a Fisher-Yates shuffle of their ranks. They are cut as in a range.
+    /// Draws distinct members of the set, by a Fisher-Yates shuffle of their ranks. The result is cut off at the same
+    /// size as a range.
     pub(super) fn draw(&self, count: usize, from: End, mut seed: u64) -> Vec<(Place, Bytes)> {
         let (len, mut moved, mut drawn, mut bytes) = (self.len(Kind::Set), BTreeMap::new(), Vec::new(), 0);
         let inline = self.content.paged.is_none().then(|| self.range(Kind::Set, 0..len, from));
@@ -143,7 +145,7 @@ impl Editor<'_> {
         }
     }
 
-    /// Whether the edit is beyond a limit. It has made `made_bytes` of pages, some of which it has replaced again.
+    /// Whether the edit exceeds a limit. The edit has made `made_bytes` of pages, some of which it has replaced again.
     pub(super) fn is_too_large(&self, before: &Content, made_bytes: usize) -> bool {
         let Some((before, after)) = before.forest().zip(self.content.forest()) else {
             let size = |content: &Content| content.places.size(|item| item.hlc().is_some());
