@@ -1,4 +1,4 @@
-//! Which copies a node takes: every partition gets N homes, no node more than its capacity.
+//! Replica assignment: every partition gets N replicas, and no node gets more copies than its capacity.
 //!
 //! **Promise.** Every partition ends with exactly N distinct members in min(N, zones) different zones, and every member
 //! within its capacity. The outcome depends on the set of members only.
@@ -17,9 +17,10 @@
 //! nearer. A change at one node then reaches others only where a full node must let go its farthest copy, or may take
 //! one more.
 //!
-//! **Why repair always succeeds.** The sets of homes that can still be completed form a matroid for each partition, the
-//! capacities another, and capacities admit a complete assignment (`capacity.rs`): shortest augmenting paths find it.
-//! It is needed where few members share few partitions: with many, some member that a partition lacks still has room.
+//! **Why repair always succeeds.** The sets of replicas that can still be completed form a matroid for each partition,
+//! the capacities another, and capacities admit a complete assignment (`capacity.rs`): shortest augmenting paths find
+//! it. Repair is needed where few members share few partitions: with many, some member that a partition lacks still has
+//! room.
 //!
 //! Sources: Gale and Shapley 1962; Mirrokni et al. 2018 §1 (bounded loads); Lawler 1976 ch. 8 (matroid intersection).
 
@@ -28,7 +29,7 @@ use std::collections::VecDeque;
 use crate::capacity::Zones;
 use crate::token_ring::TokenRing;
 
-/// The homes of all partitions, while they are being found.
+/// The replicas of all partitions, while they are being assigned.
 pub(crate) struct Assignment<'a> {
     ring: &'a TokenRing,
     zones: &'a Zones,
@@ -125,7 +126,8 @@ impl<'a> Assignment<'a> {
         unreachable!("capacities admit a complete assignment, so a chain of exchanges exists");
     }
 
-    /// Walks a chain back from its last member, who has room, to the partition that lacked a home.
+    /// Applies a chain of exchanges, walking back from its last member, which has room, to the partition that lacked a
+    /// replica.
     fn apply_exchanges(&mut self, lacking: usize, last: usize, reached: &[Option<Reached>]) {
         self.loads[last] += 1;
         let mut to = last;
@@ -151,7 +153,7 @@ impl<'a> Assignment<'a> {
         homes.len() < self.replicas && self.can_be_completed(homes.iter().copied().chain([member]))
     }
 
-    /// Whether the homes of a partition can be completed after it goes from one member to another.
+    /// Whether the replicas of a partition can still be completed after the partition goes from one member to another.
     fn can_hand(&self, partition: usize, from: usize, to: usize) -> bool {
         let stay = self.homes[partition].iter().copied().filter(move |&home| home != from);
         self.can_be_completed(stay.chain([to]))
@@ -203,7 +205,7 @@ mod tests {
         assert!(assignment.loads.iter().zip(&assignment.capacities).all(|(load, capacity)| load <= capacity));
     }
 
-    /// The sweep alone, for tests that tell it from repair.
+    /// Runs the sweep alone, for tests that distinguish the sweep from the repair.
     fn swept(case: &Case, replicas: usize) -> Assignment<'_> {
         let mut assignment = Assignment {
             ring: &case.ring,

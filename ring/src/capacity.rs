@@ -13,8 +13,8 @@
 //! - The nodes of a zone divide its share in the same way: each takes at most one copy of a partition.
 //! - A node's capacity is ceil(1.1 x its share + its slack). The factor is that of the ring's [`Headroom`].
 //!
-//! **Invariant.** If everybody takes its share, all capacities and the rule are kept by fractions of copies; then,
-//! by the integrality theorem for network flows, whole copies can keep them too.
+//! **Invariant.** If every node takes its share, fractions of copies keep all capacities and the zone rule; then, by
+//! the integrality theorem for network flows, whole copies can keep them too.
 //!
 //! Sources: Mirrokni, Thorup, Zadimoghaddam 2018 (consistent hashing with bounded loads).
 
@@ -58,7 +58,7 @@ impl Headroom {
     }
 }
 
-/// Slack is counted in so many parts of a copy.
+/// The number of parts into which a copy is divided when slack is counted.
 const SLACK_PARTS: u64 = 1 << 10;
 
 /// Returns the slack that a member may take beyond its share and headroom, in parts of a copy: none up to 16 members,
@@ -97,7 +97,8 @@ struct Taker {
 }
 
 impl Zones {
-    /// Numbers the zones. If nobody names one, every member is its own; otherwise those who name none share one.
+    /// Numbers the zones. If no member names a zone, every member is its own zone. Otherwise the members that name none
+    /// share one zone.
     pub(crate) fn new(members: &[Member], headroom: Headroom) -> Self {
         let weights = members.iter().map(|member| member.weight).collect();
         let slack = |member| if headroom.is_without_slack { 0 } else { slack(member, members.len()) };
@@ -182,8 +183,8 @@ fn divide(Share { mut copies, of }: Share, takers: Vec<Taker>) -> Vec<Share> {
             let by_weight = copies * taker.weight;
             by_weight.clamp(taker.least * of * total, taker.most * of * total).cast_signed() - by_weight.cast_signed()
         };
-        // If the bounds add more than they take away, then only those who would get too little are sure to be at
-        // theirs; if they take away more, those who would get too much.
+        // If the bounds add more than they take away, only the takers that would get too little are sure to end at
+        // their bound. If the bounds take away more, only the takers that would get too much are.
         let sum: i64 = free().map(|(_, taker)| added(taker)).sum();
         let is_sure = |taker: &Taker| sum == 0 || added(taker).signum() == sum.signum();
         let settled: Vec<(usize, Share)> = free()

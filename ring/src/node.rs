@@ -46,7 +46,7 @@ pub enum NodeIdError {
 impl FromStr for NodeId {
     type Err = NodeIdError;
 
-    /// Reads what `Display` writes, or a numbered host name: `quorate-0` and `quorate-0.example.org` are `n0`.
+    /// Parses what `Display` writes, or a numbered host name: `quorate-0` and `quorate-0.example.org` are `n0`.
     fn from_str(text: &str) -> Result<Self, NodeIdError> {
         if let Some(number) = host_number(text) {
             return Ok(NodeId(number));
@@ -139,18 +139,18 @@ pub enum ZoneError {
 pub struct Weight(u16);
 
 impl Weight {
-    /// The greatest one.
+    /// The greatest weight.
     pub const MAX: Weight = Weight(1_000);
 
     /// Checks and wraps a weight.
     ///
     /// # Errors
-    /// [`WeightError`] if it is not from 1 to 1000.
+    /// [`WeightError`] if the weight is not from 1 to 1000.
     pub fn new(weight: u16) -> Result<Self, WeightError> {
         if (1..=Self::MAX.0).contains(&weight) { Ok(Weight(weight)) } else { Err(WeightError) }
     }
 
-    /// The number.
+    /// Returns the weight as a number.
     #[must_use]
     pub fn get(self) -> u16 {
         self.0
@@ -158,7 +158,7 @@ impl Weight {
 }
 
 impl Default for Weight {
-    /// 100, so that others can be given as percent of it.
+    /// Returns 100, so that other weights can be given as a percentage of the default.
     fn default() -> Self {
         Weight(100)
     }
@@ -192,7 +192,7 @@ impl From<Weight> for u16 {
     }
 }
 
-/// A number is no weight.
+/// The number is outside the range of weights.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error("a weight is a whole number from 1 to {}; most nodes have {}", Weight::MAX, Weight::default())]
 pub struct WeightError;

@@ -73,7 +73,8 @@ impl Partitions {
         self.of(slot_of(key))
     }
 
-    /// The partition of all keys with this prefix, if it contains a whole tag. Otherwise they are in many.
+    /// Returns the partition of all keys with this prefix, if the prefix contains a whole tag. Otherwise the keys are
+    /// in many partitions.
     pub fn of_prefix(self, prefix: &[u8]) -> Option<PartitionId> {
         slot_of_prefix(prefix).map(|slot| self.of(slot))
     }

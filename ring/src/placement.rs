@@ -73,7 +73,7 @@ pub struct PlacementTable {
     replicas: u8,
     /// The preference lists, indexed by partition.
     lists: Vec<PreferenceList>,
-    /// The nodes beyond the homes: partition after partition, equally many for each.
+    /// The nodes that are not replicas of a partition: partition after partition, equally many for each.
     walks: Vec<NodeId>,
     /// Nodes in order of their ids, with the number of their copies.
     loads: Vec<(NodeId, usize)>,
@@ -126,8 +126,8 @@ impl PlacementTable {
         Ok(table)
     }
 
-    /// The table in which each region places its copies on a ring of its own members. That ring has the usual headroom,
-    /// so a change in one region moves nothing in another. None if a region has too few members.
+    /// Computes the table in which each region places its copies on a ring of its own members. That ring has the usual
+    /// headroom, so a change in one region moves nothing in another. Returns `None` if a region has too few members.
     pub(crate) fn by_region(spec: &RingSpec, regions: &BTreeMap<NodeId, Region>, copies: &Copies) -> Option<Self> {
         let (&RingSpec { epoch, partitions, .. }, replicas) = (spec, copies.total());
         let members = checked_members(spec, replicas).ok()?;
@@ -179,17 +179,18 @@ impl PlacementTable {
         self.replicas
     }
 
-    /// How the slots are cut.
+    /// Returns how the slots are divided into partitions.
     pub fn partitions(&self) -> Partitions {
         self.partitions
     }
 
-    /// How many partition copies a node holds; none if it is not a member.
+    /// Returns how many partition copies a node holds; 0 if the node is not a member.
     pub fn load(&self, node: NodeId) -> usize {
         self.loads.binary_search_by_key(&node, |&(member, _)| member).map_or(0, |at| self.loads[at].1)
     }
 
-    /// How many copies lie on a node that did not have them in another table of as many partitions.
+    /// Returns how many copies lie on a node that did not have them in `before`, a table with the same number of
+    /// partitions.
     pub fn moved_since(&self, before: &Self) -> usize {
         let added =
             |(new, old): (&PreferenceList, &PreferenceList)| new.iter().filter(|node| !old.contains(*node)).count();

@@ -7,7 +7,7 @@
 //! While a partition moves it has two lists, the old and the new one. They are joined into one that knows which of its
 //! nodes belong to which: whoever needs a majority needs one of each.
 //!
-//! A list that is placed by region knows the region of each place. So a partition moves also when only its regions
+//! A list that is placed by region knows the region of each index. So a partition moves also when only its regions
 //! change, and a local quorum never changes without a move.
 //!
 //! Sources: Dynamo §4.3; Ongaro, *Consensus: Bridging Theory and Practice* (2014) §4.3, joint consensus.
@@ -32,7 +32,8 @@ pub const REPLICAS_MAX: u8 = 7;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PreferenceList {
     nodes: Arc<[NodeId]>,
-    /// The places of those that belong to the old and to the new list; all, twice, if there is one list.
+    /// The indexes of the nodes that belong to the old list and to the new list. With only one list, both hold all
+    /// indexes.
     halves: [Places; 2],
     /// For each region, the indexes of its nodes in the old and in the new list. `None` if neither list is placed by
     /// region.
@@ -44,19 +45,19 @@ pub struct PreferenceList {
 pub struct Places(u16);
 
 impl Places {
-    /// The first `count` places.
+    /// Returns the set of the first `count` indexes.
     fn first(count: usize) -> Self {
         Places((1 << count) - 1)
     }
 
-    /// Adds a place. False if it was there.
+    /// Adds an index. Returns false if the set already had it.
     pub fn insert(&mut self, place: usize) -> bool {
         let before = *self;
         self.0 |= 1 << place;
         *self != before
     }
 
-    /// Takes a place out.
+    /// Removes an index.
     pub fn remove(&mut self, place: usize) {
         self.0 &= !(1 << place);
     }
@@ -79,7 +80,7 @@ impl Places {
         Places(!self.0)
     }
 
-    /// How many there are.
+    /// Returns the number of indexes in the set.
     #[inline]
     pub fn count(self) -> u8 {
         u8::try_from(self.0.count_ones()).expect("there are sixteen")
@@ -105,8 +106,8 @@ impl PreferenceList {
         }
     }
 
-    /// This list joined with the one that is to follow it. Its own nodes come first: operations that meet at the first
-    /// node go on to do so until the old list is dropped.
+    /// Returns this list joined with `next`, the list that is to follow it. This list's nodes come first, so operations
+    /// that meet at the first node keep doing so until the old list is dropped.
     #[must_use]
     pub fn joined(&self, next: &Self) -> Self {
         assert!(!self.is_joined() && !next.is_joined(), "a partition has one change at a time");
@@ -162,13 +163,14 @@ impl PreferenceList {
         self.regions.as_ref().and_then(|regions| regions.get(&region).copied()).unwrap_or_default()
     }
 
-    /// The local replicas of a region in each list: its own, or all if it has none there.
+    /// Returns the local replicas of a region in the old and the new list: the region's own replicas, or all replicas
+    /// if the region has none in that list.
     pub fn local(&self, region: Region) -> [Places; 2] {
         let own = self.in_region(region);
         [0, 1].map(|half| if own[half].count() > 0 { own[half] } else { self.halves[half] })
     }
 
-    /// The nodes at some places.
+    /// Returns the nodes at the indexes `places`.
     pub fn at(&self, places: Places) -> impl Iterator<Item = NodeId> {
         self.iter().enumerate().filter(move |(place, _)| places.contains(*place)).map(|(_, node)| node)
     }
@@ -185,7 +187,7 @@ impl PreferenceList {
         PreferenceList { halves: [self.halves[0]; 2], nodes, regions }
     }
 
-    /// The places of the nodes of the old list and of the new one. If there is only one list, it comes twice.
+    /// Returns the indexes of the nodes of the old list and of the new list. If there is only one list, it comes twice.
     pub fn halves(&self) -> [Places; 2] {
         self.halves
     }
@@ -217,7 +219,7 @@ impl PreferenceList {
         self.nodes.contains(&node)
     }
 
-    /// The place of a node in the list, from 0; none if the node is not in it.
+    /// Returns the index of a node in the list, from 0, or `None` if the node is not in the list.
     #[inline]
     pub fn position(&self, node: NodeId) -> Option<usize> {
         self.iter().position(|home| home == node)
@@ -256,7 +258,7 @@ pub enum PreferenceListError {
     /// There are more nodes than a partition has copies.
     #[error("a preference list names at most {REPLICAS_MAX} nodes, not {nodes}")]
     TooLong {
-        /// How many there were.
+        /// The number of nodes in the refused list.
         nodes: usize,
     },
     /// A node comes twice.

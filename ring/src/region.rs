@@ -73,7 +73,7 @@ pub enum InvalidCopies {
     /// A part is not `REGION=COUNT`.
     #[error("write a number of copies, or one for each region as in eu=3,us=3,ap=1")]
     Syntax,
-    /// A name is wrong.
+    /// The name of a region is invalid.
     #[error(transparent)]
     Name(#[from] InvalidRegion),
     /// A region comes twice.

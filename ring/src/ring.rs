@@ -51,9 +51,10 @@ impl RingSpec {
         Self { epoch, partitions, members, headroom: Headroom::default() }
     }
 
-    /// The headroom for this ring if it follows `before` because one node joins or leaves. It is the one nearest to the
-    /// usual one with which at most 1.5 times the ideal moves: the share of a node that joins, the copies of one that
-    /// leaves. If there is none, it is the usual one. After any other change it stays what it was.
+    /// Returns the headroom for this ring if it follows `before` because one node joins or leaves. The result is the
+    /// headroom nearest to the usual one with which at most 1.5 times the ideal number of copies moves. The ideal is
+    /// the share of a node that joins, or the copies of a node that leaves. If no headroom achieves that, the result is
+    /// the usual one. After any other change the headroom stays what it was.
     pub fn headroom_after(&self, before: &RingSpec, replicas: u8) -> Headroom {
         let only_in = |one: &RingSpec, other: &RingSpec| -> Vec<Member> {
             one.members.iter().filter(|member| !other.members.contains(member)).cloned().collect()
@@ -131,7 +132,7 @@ impl Ring {
         self.spec.epoch
     }
 
-    /// How the slots are cut.
+    /// Returns how the slots are divided into partitions.
     pub fn partitions(&self) -> Partitions {
         self.spec.partitions
     }
@@ -151,7 +152,7 @@ impl Ring {
         self.tables.get(&replicas)
     }
 
-    /// The table for a replica count; that for the next lower one while there are too few members for it.
+    /// Returns the table for a replica count, or the table for the next lower count while there are too few members.
     pub fn nearest_table(&self, replicas: u8) -> Option<&PlacementTable> {
         self.tables.range(..=replicas).next_back().map(|(_, table)| table)
     }

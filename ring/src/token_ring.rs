@@ -64,12 +64,12 @@ impl Token {
         usize::from((self.0 >> 48) as u16)
     }
 
-    /// How far from the start of the arc it lies, in 2^-32 of an arc.
+    /// Returns how far the token lies from the start of its arc, in 2^-32 of an arc.
     pub(crate) fn distance(self) -> u32 {
         (self.0 >> 16) as u32
     }
 
-    /// The member it belongs to, counted in order of ids.
+    /// Returns the index of the token's member, counted in order of ids.
     pub(crate) fn member(self) -> usize {
         usize::from(self.0 as u16)
     }
@@ -148,8 +148,8 @@ impl TokenRing {
         &self.tokens[partition * self.members..][..self.members]
     }
 
-    /// The tokens of all arcs, the nearest to the start of its arc first. A member of twice the weight is met twice as
-    /// soon. Equals go by member, then by partition.
+    /// Returns the tokens of all arcs, the nearest to the start of its arc first. A member of twice the weight is met
+    /// twice as soon. Ties are broken by member, then by partition.
     pub(crate) fn by_distance(&self, weights: &[Weight]) -> Vec<Token> {
         let mut tokens = self.tokens.clone();
         // Finer than distances, however great the weight is: among equal ones the distance alone decides.
