@@ -24,7 +24,7 @@ const ENTRY: u8 = 2;
 /// The bytes that a log entry takes beside its key.
 pub const ENTRY_BYTES: usize = 2 + PREFIX_BYTES + size_of::<u32>() + size_of::<u64>();
 
-/// The time for which entries are kept is divided into so many segments.
+/// The number of segments into which a log's retention time is divided.
 const SEGMENTS: u64 = 16;
 
 /// One atomic change of a log, other than a new entry.
@@ -39,7 +39,7 @@ pub struct LogWrite {
 }
 
 impl LogWrite {
-    /// Removes a log. With the id of a feed, a new one begins, which still needs its [`Extent`].
+    /// Returns the write that removes a log. With the id of a feed, a new log begins, which still needs its [`Extent`].
     #[must_use]
     pub fn replace(part: StoredPart, feed: Option<u64>, freed_bytes: u64) -> Self {
         let put = feed.map(|id| (index::at(LOG, part, &[ID]), id.to_be_bytes().to_vec()));
@@ -71,14 +71,14 @@ impl Extent {
         Self { start, segments: Vec::new() }
     }
 
-    /// The id of the feed and the extent, from the first rows of a part. None if it has no log.
+    /// Reads the id of the feed and the extent from the first rows of a part. Returns `None` if the part has no log.
     #[must_use]
     pub fn read(part: StoredPart, rows: &[Entry]) -> Option<(u64, Self)> {
         let row = |kind: u8| rows.get(usize::from(kind)).filter(|(row, _)| *row == index::at(LOG, part, &[kind]));
         Some((u64::from_be_bytes(row(ID)?.1[..].try_into().ok()?), postcard::from_bytes(&row(EXTENT)?.1).ok()?))
     }
 
-    /// Notes that the log has reached `end` by now, with so many more bytes.
+    /// Records that the log has reached `end` by now, and has grown by `bytes`.
     pub fn grow(&mut self, end: LogPosition, bytes: u64, now_ms: u64, keep_ms: u64) {
         // A clock that was ahead must not keep entries for ever.
         for it in &mut self.segments {
@@ -104,13 +104,13 @@ impl Extent {
         LogWrite { remove: (count > 0).then(|| from..above(part, self.start).start), put, freed_bytes }
     }
 
-    /// About how many bytes its entries take, before compression.
+    /// Returns about how many bytes the log's entries take, before compression.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.segments.iter().map(|it| it.bytes).sum()
     }
 
-    /// About when its oldest entry was written.
+    /// Returns about when the log's oldest entry was written.
     #[must_use]
     pub fn oldest_ms(&self) -> Option<u64> {
         self.segments.iter().find(|it| it.bytes > 0).map(|it| it.begun_ms)

@@ -41,7 +41,7 @@ pub struct HandoffOptions {
     pub backoff_micros_max: u64,
     /// Age beyond which a hint is dropped instead, in milliseconds.
     pub age_ms_max: u64,
-    /// How to behave.
+    /// The protocol options.
     pub options: Options,
 }
 
@@ -104,7 +104,7 @@ pub enum HandoffEffect {
     Load {
         /// Only hints with numbers above this one are loaded.
         after: u64,
-        /// How many at most.
+        /// The most hints to load.
         count_max: usize,
     },
     /// Send a hint's write to the replica; `Answered` follows.
@@ -118,7 +118,7 @@ pub enum HandoffEffect {
     Remove {
         /// The numbers of the hints to remove.
         seqs: Vec<u64>,
-        /// Why.
+        /// Why the hints are removed.
         why: Removed,
     },
     /// Give `Timer` at this tick.

@@ -23,9 +23,9 @@ pub struct Hint {
     pub key: Bytes,
     /// The write.
     pub delta: Siblings,
-    /// The ring epoch under which its target was a replica of the key.
+    /// The ring epoch under which the hint's target was a replica of the key.
     pub epoch: RingEpoch,
-    /// Wall clock of the keeper when it was kept, in milliseconds since 1970.
+    /// The wall clock of the node that keeps the hint, when it stored the hint, in milliseconds since 1970.
     pub kept_ms: u64,
     /// No replica is known to hold the write.
     pub only_copy: bool,
@@ -49,7 +49,7 @@ impl Hint {
 /// How much may be kept for one replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct HintLimits {
-    /// Hints.
+    /// The most hints.
     pub count_max: u64,
     /// The most bytes that the hints may take together.
     pub bytes_max: u64,
@@ -58,7 +58,7 @@ pub struct HintLimits {
 /// How much is kept for one replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct HintLoad {
-    /// Hints.
+    /// The number of hints.
     pub count: u64,
     /// The bytes that the hints take together.
     pub bytes: u64,

@@ -34,7 +34,7 @@ const UNFINISHED: u8 = b'u';
 /// The index's summary of a key. The default is the summary of a key without a record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
-    /// See [`fn@print`].
+    /// The record's fingerprint: see [`fn@print`].
     pub print: u64,
     has_paxos_state: bool,
     /// The record's size: it has at most two to this power bytes. The size is rounded so that learning a state seldom
@@ -73,8 +73,8 @@ impl Summary {
     }
 }
 
-/// Calls `change` for each entry that a write changes: with its new value, or with none if it goes. `stored` are the
-/// bytes of the record's storage key.
+/// Calls `change` for each index entry that a write changes: with the entry's new value, or with `None` if the entry is
+/// removed. `stored` are the bytes of the record's storage key.
 pub fn changes(stored: &[u8], [before, after]: [Summary; 2], mut change: impl FnMut(&[u8], Option<&[u8]>)) {
     let (part, key) = stored.split_at(PREFIX_BYTES);
     let mut change = |kind: u8, order: &[u8], value: Option<&[u8]>| {
@@ -150,7 +150,7 @@ pub fn behind(spans: Vec<Span>, last: &[u8]) -> Vec<Span> {
     spans.into_iter().filter(|span| span.end > next).map(|span| span.start.max(next.clone())..span.end).collect()
 }
 
-/// Where a key's fingerprint stands.
+/// Returns the index key under which a key's fingerprint is stored.
 #[must_use]
 pub fn of_key(part: StoredPart, key: &[u8]) -> Vec<u8> {
     at(PRINTS, part, &[&leaf(key).to_be_bytes(), key].concat())

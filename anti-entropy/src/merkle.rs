@@ -33,10 +33,10 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::index::Summary;
 
-/// Children of an inner node.
+/// The number of children of an inner node.
 const FAN_OUT: u16 = 16;
 
-/// Levels below a partition.
+/// The number of tree levels below a partition.
 const DEPTH: u8 = 3;
 
 /// Leaves of one partition's tree. With a hundred million keys in 256 partitions, a leaf has a hundred.
@@ -147,7 +147,7 @@ fn missed_writes_hash(seen: &Context, seen_by_paxos: &Context) -> u64 {
 pub struct Difference {
     /// The delta to add to the tree.
     pub delta: Delta,
-    /// The key before and after.
+    /// The summaries of the key before and after the change.
     pub summaries: [Summary; 2],
     /// The key's usage for a size quota, before and after the change.
     pub usage: [Usage; 2],
@@ -251,7 +251,8 @@ impl Difference {
         self.delta.counts.live_bytes.cast_signed().min(0).unsigned_abs()
     }
 
-    /// Between a key's record before and after a change. None if neither shows it.
+    /// Returns the difference between a key's record before and after a change, or `None` if the change shows in
+    /// neither the tree nor the repair index.
     #[must_use]
     pub fn between(key: &[u8], before: &KeyRecord, after: &KeyRecord, options: Options) -> Option<Self> {
         Self::of(key, [&Footprint::of(key, before), &Footprint::of(key, after)], after, options)
@@ -290,7 +291,7 @@ pub struct Tree {
 }
 
 impl Tree {
-    /// Counts a record.
+    /// Adds a record's fingerprint and counts to the tree.
     pub fn add(&mut self, key: &[u8], record: &KeyRecord) {
         self.change(Delta { leaf: leaf(key), sum: print(key, record), counts: KeyCounts::of(key, record) });
     }
@@ -306,7 +307,7 @@ impl Tree {
     }
 }
 
-/// The leaves of a tree. Every write changes one, so it must be found without a walk through memory.
+/// The leaves of a tree. Every write changes one leaf, so a leaf must be found without a walk through memory.
 #[derive(Clone, Debug, Eq)]
 enum LeafSums {
     /// The leaves whose sum is not 0, in order. So a small bucket takes little memory.
@@ -370,12 +371,12 @@ impl PartialEq for LeafSums {
 }
 
 impl MerkleTrees {
-    /// A key's record changed.
+    /// Updates a tree after a key's record has changed.
     pub fn change(&mut self, tree_id: (BucketId, PartitionId), difference: Difference) {
         self.tree(tree_id).change(difference.delta);
     }
 
-    /// Leaves a part without a hash, until it is counted again.
+    /// Invalidates a part's tree: the part has no hash until it is counted again.
     pub fn forget(&mut self, part: StoredPart) {
         self.tree(part).is_counted = false;
     }
@@ -412,8 +413,8 @@ impl MerkleTrees {
         self.counted_tree(bucket, partition).map(|tree| tree.leaves.used()).unwrap_or_default()
     }
 
-    /// Corrects a tree: when it was `then`, the records added up to `found`. Later changes stay. Returns whether that
-    /// has changed what it shows.
+    /// Corrects a tree after a recount: when the tree was `then`, the records added up to `found`. Later changes stay.
+    /// Returns whether the correction has changed what the tree shows.
     pub fn counted(&mut self, part: StoredPart, then: &Tree, found: &Tree) -> bool {
         let tree = self.tree(part);
         if tree.is_counted && (then.counts, &then.leaves) == (found.counts, &found.leaves) {

@@ -29,7 +29,7 @@ use crate::merkle::{MerkleTrees, Part, print};
 /// The next request of a pull to the other replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Ask {
-    /// The sums of these parts; the answer goes to [`Pull::compare`].
+    /// Asks the peer for the sums of these parts; the answer goes to [`Pull::compare`].
     Sums(Vec<Part>),
     /// The keys of these leaves of a partition, and the records of those keys that differ.
     Keys(Leaves),
@@ -53,11 +53,11 @@ pub struct Leaves {
 pub struct Listed {
     /// The key.
     pub key: Bytes,
-    /// See [`crate::merkle::print`].
+    /// The fingerprint of the key's record: see [`crate::merkle::print`].
     pub print: u64,
     /// Whether that replica has accepted a Paxos state of the key.
     pub has_paxos_state: bool,
-    /// Roughly how many bytes its record takes on the wire.
+    /// Roughly how many bytes the key's record takes on the wire.
     pub bytes: u64,
 }
 
@@ -75,7 +75,7 @@ pub struct Pull {
 }
 
 impl Pull {
-    /// A pull from a replica with which this one has these partitions in common.
+    /// Creates a pull from a peer that shares these partitions with this replica.
     #[must_use]
     pub fn new(partitions: Vec<(BucketId, Vec<PartitionId>)>) -> Self {
         Self { partitions, asked: Vec::new(), differing: Vec::new(), left_out: BTreeSet::new() }
@@ -124,7 +124,7 @@ impl Pull {
                 (Some(theirs), Some(ours)) if theirs == ours => {}
                 (Some(_), Some(_)) => differing.push(part),
                 _ => match part {
-                    // Some of its partitions may be counted.
+                    // Some of the bucket's partitions may be counted.
                     Part::Bucket(_) => differing.push(part),
                     Part::Partition { bucket, partition, .. } => self.leave_out(bucket, partition),
                 },

@@ -57,7 +57,7 @@ type Span = (u64, u64);
 /// The span of all dots of a key epoch that has ended.
 const WHOLE: Span = (1, u64::MAX);
 
-/// Comes before each other span in a stored part. No bitmap begins with it.
+/// The byte that comes before each further span in a stored part. No bitmap begins with this byte.
 const SPAN_FOLLOWS: u8 = 0;
 
 /// The note that a replica keeps when it purges a key.
@@ -122,7 +122,7 @@ impl Purged {
         self.first_left(dot) > dot.n
     }
 
-    /// The number of the actor's first dot, from this one on, that is not purged.
+    /// Returns the number of the actor's first dot, at or after `from`, that is not purged.
     fn first_left(&self, from: Dot) -> u64 {
         let (part, bit) = PartId::of(from.actor);
         self.epochs.get(&part).into_iter().flatten().fold(from.n, |n, (&(first, last), epochs)| {
@@ -185,7 +185,8 @@ impl Purged {
         self.past
     }
 
-    /// Notes the past of a Paxos register. The caller must store it before it removes the record.
+    /// Records the bounds on a Paxos register's forgotten state. The caller must store these bounds before it removes
+    /// the record.
     pub fn add_past(&mut self, past: Past) {
         self.past = self.past.and(past);
     }
@@ -290,8 +291,8 @@ pub fn to_end(record: &KeyRecord, now_ms: u64, options: Options) -> Option<u64> 
     (goes_on && accepted.state.once.latest_ms() < before_ms).then_some(before_ms)
 }
 
-/// A register ends only if all its operations were issued before this time. A client's retry must not be refused
-/// because the key has forgotten the operation.
+/// Returns the time before which all of a register's operations must have been issued for the register to end. A
+/// client's retry must not be refused because the key has forgotten the operation.
 #[must_use]
 pub fn end_before_ms(now_ms: u64, options: Options) -> u64 {
     if options.awkward.remember_little { u64::MAX } else { now_ms.saturating_sub(AGE_MS_MAX) }
@@ -305,7 +306,7 @@ pub fn must_expire_first(record: &KeyRecord, may_count: bool, options: Options) 
     is_inherited && record.eventual.expires_ms().is_some() && !options.has(Defect::PurgedWithDate)
 }
 
-/// Whether this node ends the Paxos registers of some keys. Their first replica that is up does so.
+/// Whether this node ends the Paxos registers of the keys with these replicas. The first replica that is up does so.
 #[must_use]
 pub fn ends_registers(replicas: &PreferenceList, down: &BTreeSet<NodeId>, me: NodeId) -> bool {
     replicas.iter().find(|replica| !down.contains(replica)) == Some(me)
@@ -380,7 +381,7 @@ impl Purging {
         }
     }
 
-    /// Whether the record may go.
+    /// Whether all replicas have confirmed the tombstone, so that the record may be removed.
     #[must_use]
     pub fn is_seen_by_all(&self) -> bool {
         self.missing.is_empty()

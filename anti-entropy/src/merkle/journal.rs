@@ -84,7 +84,7 @@ pub fn add_prefix_change(journal: &mut Vec<u8>, part: StoredPart, prefix: &[u8],
 }
 
 impl MerkleTrees {
-    /// The entry that stores a part's tree whole, or says that it has no hash.
+    /// Returns the journal entry that stores a part's tree whole, or says that the part has no hash.
     #[must_use]
     pub fn journal_entry(&self, part: StoredPart) -> Vec<u8> {
         let mut bytes = Vec::new();
@@ -112,7 +112,7 @@ pub struct Replay {
 }
 
 impl Replay {
-    /// Applies some entries. None if they do not decode: no tree can be used then.
+    /// Applies journal entries. Returns `None` if they do not decode: no tree can be used then.
     pub fn apply(&mut self, mut entries: &[u8]) -> Option<()> {
         while !entries.is_empty() {
             let ((part, entry), rest) = postcard::take_from_bytes(entries).ok()?;
