@@ -7,11 +7,11 @@ use serde::{Deserialize, Serialize};
 /// The recent activity of one node: its slow log, top keys and disk speed.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Activity {
-    /// Newest first.
+    /// The slow log, newest first.
     pub slow: Vec<SlowRequest>,
     /// The threshold of the slow log, in microseconds.
     pub slow_after: u64,
-    /// Keys by requests a second.
+    /// The hottest keys, each with its requests per second.
     pub hot: Vec<(ShownKey, f64)>,
     /// The top keys by conflicts and repeated Paxos rounds per second.
     pub contended: Vec<(ShownKey, f64)>,
@@ -21,7 +21,8 @@ pub struct Activity {
     pub siblings: Vec<(ShownKey, f64)>,
     /// The mean time until a write was durable, in microseconds, if there were any lately.
     pub sync_micros: Option<u64>,
-    /// The mean time of recent reads from the disk, or that it stalls. 0 while all is in memory.
+    /// The mean time of recent reads from the disk, or how long the disk has stalled, in microseconds. 0 while all data
+    /// is in memory.
     pub read_micros: u64,
 }
 
@@ -37,7 +38,7 @@ pub struct ShownKey {
 /// An entry of the slow log.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SlowRequest {
-    /// Counts the entries of its node.
+    /// The entry's sequence number in its node's slow log.
     pub id: u64,
     /// When the request ended, in milliseconds since 1970.
     pub at_ms: u64,

@@ -27,14 +27,14 @@ pub struct Faults {
     pub skew_ms: i64,
 }
 
-/// Calls that break things.
+/// The calls that inject faults into a node.
 #[tarpc::service]
 pub trait Admin {
     /// Replaces the node's faults; returns once they are in force.
     async fn set_faults(faults: Faults);
     /// The faults in force.
     async fn faults() -> Faults;
-    /// Pauses the node for so many milliseconds, [`PAUSE_MS_MAX`] at most; returns before the pause.
+    /// Pauses the node for `ms` milliseconds, [`PAUSE_MS_MAX`] at most; returns before the pause.
     async fn pause(ms: u64);
     /// The faults that the node was started with. Since version 19.
     async fn initial_faults() -> Faults;

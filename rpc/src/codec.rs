@@ -42,7 +42,7 @@ pub enum CodecError {
     /// The value cannot be represented.
     #[error("message does not encode")]
     Encode(#[source] postcard::Error),
-    /// The bytes are no such message.
+    /// The bytes are not a message of the expected type.
     #[error("frame of {bytes} bytes does not decode")]
     Decode {
         /// Length of the frame.

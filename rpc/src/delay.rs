@@ -34,7 +34,7 @@ use tokio::time::Instant;
 /// enough for unsynchronised clocks.
 pub const SPAN: Duration = Duration::from_secs(60);
 
-/// A question and its answer.
+/// A request and its response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Exchange {
     /// When the request was sent.
@@ -104,7 +104,7 @@ impl Ways {
     }
 }
 
-/// The least of what was taken in within the last one to two spans.
+/// The minimum of the samples of the last one to two spans.
 #[derive(Clone, Debug)]
 struct Fastest {
     before: Option<i128>,

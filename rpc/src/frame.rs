@@ -1,4 +1,4 @@
-//! Where a message begins and ends: its length, then its bytes.
+//! Framing: where a message begins and ends. A frame is the message's length, then its bytes.
 //!
 //! ```text
 //! | length u32, big-endian | message |
@@ -33,10 +33,10 @@ const READ_BYTES_MIN: usize = 1 << 10;
 /// Buffers above this size are large: they are reported, and given back as soon as they are empty.
 const LARGE_BYTES: usize = 64 << 10;
 
-/// Is told what happens on a connection.
+/// An observer of what happens on a connection.
 pub trait Watch: Unpin {
-    /// More of a large message has arrived, or a socket that was full has taken more bytes. Either shows that the far
-    /// side lives, although answers may be stuck behind these bytes.
+    /// Reports that more of a large message has arrived, or that a full socket has taken more bytes. Either shows that
+    /// the other side is alive, although answers may be stuck behind these bytes.
     fn moved(&self);
     /// Reports that the connection's large buffers now take `bytes` bytes, for a message that has not arrived whole, or
     /// has not been written whole.
@@ -83,7 +83,7 @@ pub struct Frames<S, W = ()> {
     limits: Limits,
     received: BytesMut,
     unsent: BytesMut,
-    /// The socket took nothing when it was last offered something.
+    /// Whether the socket accepted no bytes at the last write.
     is_full: bool,
     /// Bytes last told to the watch.
     held: usize,
@@ -121,7 +121,8 @@ impl<S, W: Watch> Frames<S, W> {
         Ok(Some(frame))
     }
 
-    /// Makes room to read into: some, and for a long message no more than has arrived of it.
+    /// Reserves buffer space to read into: a little, and for a long message no more than has already arrived of that
+    /// message.
     fn make_room(&mut self, missing: usize) {
         let arrived = self.received.len();
         if self.received.capacity() - arrived < missing.min(READ_BYTES_MIN) {

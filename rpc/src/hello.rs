@@ -1,4 +1,4 @@
-//! How a connection begins: who calls, from which cluster, for what.
+//! The hello that begins a connection: who calls, from which cluster, and for what.
 //!
 //! **Rules.**
 //! - *The caller* sends magic, version and a [`Hello`], then waits for the [`HelloReply`].
@@ -80,7 +80,7 @@ pub struct Caller {
     /// The node that the caller means to reach. Any other node that answers is refused, and cannot reuse these messages
     /// elsewhere.
     pub to: NodeId,
-    /// The last run of the other node that it accepted.
+    /// The last incarnation of the other node that the caller accepted.
     pub remembers: Option<IncarnationId>,
 }
 
@@ -141,7 +141,7 @@ pub type Once = [u8; 16];
 /// The listener's challenge to a node that calls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Challenge {
-    /// Drawn for this connection.
+    /// A nonce, drawn for this connection.
     pub once: Once,
     /// The last incarnation of the caller that the listener accepted.
     pub remembers: Option<IncarnationId>,
@@ -162,7 +162,7 @@ pub struct Standing {
 /// The caller's answer to a challenge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Response {
-    /// Drawn for this connection.
+    /// A nonce, drawn for this connection.
     pub once: Once,
     /// The incarnation of the caller.
     pub standing: Standing,
@@ -251,7 +251,7 @@ pub enum HelloRefusal {
     /// that node has just accepted another process of the other node. A later attempt may succeed.
     #[error("the identity check between the two nodes failed; trying again")]
     NotRemembered,
-    /// The caller was a member.
+    /// The caller is a former member.
     #[error(
         "{node} is no member any more: it was removed, or given up as lost. Stop it; to use its machine again, join \
          with --auto and an empty data directory"
@@ -340,7 +340,7 @@ where
 /// Sends a hello in the protocol version `version`, and returns the listener's welcome.
 ///
 /// # Errors
-/// As there.
+/// The hello fails, for the same reasons as in `introduce`.
 pub async fn introduce_in<S>(stream: &mut S, version: ProtocolVersion, hello: &Hello) -> Result<Welcome, HelloError>
 where
     S: AsyncReadExt + AsyncWriteExt + Unpin,
@@ -354,7 +354,7 @@ where
 /// Asks a node whether it has a cluster, with a hello of [`Class::Discovery`].
 ///
 /// # Errors
-/// As for [`introduce`].
+/// The hello fails, for the same reasons as in [`introduce`].
 pub async fn discover<S>(stream: &mut S, hello: &Hello) -> Result<Presence, HelloError>
 where
     S: AsyncReadExt + AsyncWriteExt + Unpin,
@@ -381,7 +381,7 @@ where
 pub struct Speaker<'a> {
     /// The key of the cluster's secret, if it has one.
     pub key: Option<&'a PeerKey>,
-    /// Drawn for this connection alone.
+    /// A nonce, drawn for this connection alone.
     pub once: Once,
     /// The version of this connection.
     pub version: ProtocolVersion,
@@ -419,12 +419,13 @@ pub enum NotWelcome {
     /// Some trouble, or a refusal by a listener that has proven nothing. This error says nothing about this node.
     #[error(transparent)]
     Trouble(#[from] HelloError),
-    /// The other node itself, with a proof if there is a secret, refuses this one.
+    /// The other node refuses this node, and has proved its identity if there is a secret.
     #[error(transparent)]
     Refused(HelloRefusal),
 }
 
-/// Introduces a node to another one. `standing` says what became of the run of this node that the other one remembers.
+/// Introduces this node to another node. `standing` says what became of the incarnation of this node that the other
+/// node remembers.
 ///
 /// # Errors
 /// [`NotWelcome`] when the other side is not ours, refuses, breaks off, or gives no valid proof.
@@ -447,11 +448,11 @@ where
     answer.map_err(NotWelcome::Refused)
 }
 
-/// Challenges a node that calls, and returns which process it is, with a proof if there is a secret. Its [`Response`]
-/// has not been answered yet: [`answer_node`] does.
+/// Challenges a calling node, and returns which process the caller is, with a proof if there is a secret. The caller's
+/// [`Response`] has not been answered yet: [`answer_node`] does that.
 ///
 /// # Errors
-/// [`HelloError`] when the caller breaks off; `Refused` when it proves nothing.
+/// [`HelloError`] when the caller breaks off; `Refused` when the caller gives no valid proof.
 pub async fn challenge_node<S>(
     stream: &mut S,
     hello: &Hello,
@@ -504,8 +505,8 @@ pub async fn answer_node<S: AsyncWriteExt + Unpin>(
     send(stream, speaker.version, &NodeWelcome { answer, proof }).await
 }
 
-/// Reads the caller's hello, and in which version it is. When this binary does not speak that one, or the caller speaks
-/// TLS, the refusal has already been sent.
+/// Reads the caller's hello and its protocol version. When this binary does not speak that version, or the caller
+/// speaks TLS, the refusal has already been sent.
 ///
 /// # Errors
 /// [`HelloError`] when the bytes are no hello of a known version.
@@ -674,7 +675,8 @@ mod tests {
         );
     }
 
-    /// Somebody at the address of a dead node said that the living ones were copies, and they served nothing any more.
+    /// A stranger at the address of a dead node once told the living nodes that they were copies, and they stopped
+    /// serving.
     #[tokio::test]
     async fn the_refusal_of_somebody_who_proves_nothing_is_not_believed() {
         let (caller, _) = meet(Some("secret"), None, Err(HelloRefusal::Copied { node: NodeId(2) })).await;

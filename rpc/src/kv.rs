@@ -27,11 +27,11 @@ use crate::proof::{PeerKey, Proof, Side};
 use crate::tls_trouble::TlsTrouble;
 use crate::trace::TraceParent;
 
-/// A client's requests under way on one connection, counted until their answers are written. The client lets further
-/// ones wait, the node refuses them: more would only wait for each other.
+/// The most requests of a client under way on one connection, counted until their answers are written. The client makes
+/// further requests wait, and the node refuses them: more would only wait for each other.
 pub const IN_FLIGHT_MAX: usize = 1_024;
 
-/// Where things are: all that a client needs to route.
+/// The cluster's topology: all that a client needs to route requests.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Topology {
     /// The cluster's name.
@@ -49,7 +49,7 @@ pub struct Topology {
 pub struct LayoutRequest {
     /// The requested change of the layout.
     pub change: LayoutChange,
-    /// The ring epoch of the layout that it is to follow: this prevents a replay.
+    /// The ring epoch of the layout that the change is to follow. This prevents a replay.
     pub epoch: RingEpoch,
     /// Proves that the sender knows the cluster's secret, if there is one, and asks for this.
     pub proof: Option<Proof>,
@@ -63,7 +63,7 @@ impl LayoutRequest {
         Self { change, epoch, proof }
     }
 
-    /// Whether its proof is valid.
+    /// Whether the request's proof is valid. Without a key, every request counts as proven.
     #[must_use]
     pub fn is_proven(&self, key: Option<&PeerKey>) -> bool {
         let said = (&self.change, self.epoch);
@@ -135,7 +135,7 @@ pub enum PeerTrouble {
     /// expire.
     #[error("no member of this cluster")]
     NoMember,
-    /// The name in its address is not known.
+    /// The host name in the peer's address cannot be resolved.
     #[error("its host name cannot be resolved")]
     UnknownHost,
     /// The connection cannot be encrypted.
@@ -160,16 +160,16 @@ pub struct PeerStatus {
     pub hints: u64,
     /// The bytes of the hints that this node keeps for the peer.
     pub hint_bytes: u64,
-    /// How many milliseconds the oldest of them has been kept.
+    /// How many milliseconds the oldest hint for the peer has been kept.
     pub hint_ms: Option<u64>,
-    /// This node has all that the other one held this many milliseconds ago, if they have compared
-    /// since either was last away.
+    /// This node has all that the peer held this many milliseconds ago. Set if the two have run an anti-entropy sync
+    /// since either was last unreachable.
     pub compared_ms: Option<u64>,
-    /// Records that this node lacked and has taken from the other one since it was started.
+    /// The number of records that this node lacked and has pulled from the peer since this node was started.
     pub pulled: u64,
     /// The bytes of the records that `pulled` counts.
     pub pulled_bytes: u64,
-    /// How many milliseconds ago a hint for it was last not kept, or given up.
+    /// How many milliseconds ago a hint for the peer was last refused or dropped.
     pub hint_dropped_ms: Option<u64>,
 }
 
@@ -178,8 +178,8 @@ pub struct PeerStatus {
 pub struct PartitionStatus {
     /// The partition.
     pub partition: PartitionId,
-    /// This replica has all that the others held this many milliseconds ago. None until it has compared
-    /// with each of them since it was started.
+    /// This replica has all that the others held this many milliseconds ago. `None` until the replica has run an
+    /// anti-entropy sync with each of them since it was started.
     pub compared_ms: Option<u64>,
     /// Records that differed and were taken from other replicas since the node was started.
     pub pulled: u64,
@@ -191,7 +191,7 @@ pub struct PartitionStatus {
     pub records_expiring: u64,
     /// Hints kept here for the other replicas.
     pub hints: u64,
-    /// How many milliseconds the oldest of them has been kept.
+    /// How many milliseconds the oldest hint for the partition has been kept.
     pub hint_ms: Option<u64>,
     /// The replicas for which the records of deleted keys wait: those that are down, are being filled, or are leaving.
     pub waits_for: Vec<NodeId>,
@@ -212,7 +212,7 @@ pub struct Status {
     pub writable: bool,
     /// Whether the node was started with `--enable-faults`.
     pub faults_enabled: bool,
-    /// Partitions it is a home replica of, over all replica counts.
+    /// The number of partitions of which the node is a home replica, over all replica counts.
     pub partitions: u64,
     /// The estimated number of records that the node holds.
     pub records: u64,
@@ -225,16 +225,16 @@ pub struct Status {
     pub requests_in_flight: u64,
     /// The other members, and non-members for which hints are kept.
     pub peers: Vec<PeerStatus>,
-    /// Why it serves no client and is no replica at present, if so.
+    /// Why the node currently serves no client and does not act as a replica, if that is so.
     pub refusal: Option<Refusal>,
     /// The name of the planted bug with which the node was started. A node with a planted bug breaks its promises.
     pub bug: Option<String>,
-    /// Milliseconds since 1970 by its machine's clock.
+    /// The wall clock of the node's machine, in milliseconds since 1970.
     pub wall_ms: u64,
     /// The table files that the node has found damaged, and not replaced yet. The node leaves the keys in those files
     /// to the other replicas.
     pub damaged_files: Vec<String>,
-    /// How many milliseconds ago its last complete scrub began.
+    /// How many milliseconds ago the node's last complete scrub began.
     pub scrubbed_ms: Option<u64>,
     /// How many partitions the node has seen arrive since all partitions were last where they belong, or since the node
     /// started.
@@ -248,13 +248,13 @@ pub struct Status {
 /// One node's share in the progress of rebalancing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct MoveProgress {
-    /// The bytes of keys and values in each group of which it is a replica.
+    /// The bytes of keys and values in each group of which the node is a replica.
     pub held: BTreeMap<Group, u64>,
     /// How many bytes of keys and values the node has lately copied per second; 0 if the node has not measured that.
     pub bytes_per_second: u64,
 }
 
-/// Where a node listens for other protocols than this one.
+/// The addresses of a node's gateways, where it listens for protocols other than this one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Doors {
     /// The addresses for Redis clients, each with its level if it has one.
@@ -263,7 +263,7 @@ pub struct Doors {
     pub http: Option<String>,
 }
 
-/// [`Doors`] whose levels may have scopes. Without any, it has the same bytes.
+/// [`Doors`] whose levels may have scopes. Without any scope, the encoding is the same.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScopedDoors {
     /// The addresses for Redis clients, each with its level if it has one.
@@ -281,12 +281,12 @@ impl ScopedDoors {
     }
 }
 
-/// Between which bounds the time of day lies, by the members' clocks. They differ if a node knows only two clocks.
+/// The bounds on the time of day, by the members' clocks. The bounds differ if a node knows only two clocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct TimeBounds {
     /// The earliest, in milliseconds since 1970.
     pub earliest_ms: u64,
-    /// The latest.
+    /// The latest possible time, in milliseconds since 1970.
     pub latest_ms: u64,
 }
 
@@ -300,7 +300,7 @@ pub trait Local: std::fmt::Debug + Send + Sync {
     fn time(&self) -> Option<TimeBounds> {
         None
     }
-    /// Where things are.
+    /// Returns the topology, which a client needs to route requests.
     fn topology(&self) -> Topology;
     /// Returns the regions of members and buckets, like [`KeyValue::regions`].
     fn regions(&self) -> Regions {
@@ -333,7 +333,7 @@ pub trait KeyValue {
     async fn scan(request: ScanRequest) -> Result<ScanReply, Failure>;
     /// Says which keys have changed, once some have.
     async fn news(request: NewsRequest) -> Result<News<Bytes>, Failure>;
-    /// Where things are.
+    /// Returns the topology, which a client needs to route requests.
     async fn topology() -> Topology;
     /// The node's status.
     async fn status() -> Status;
@@ -341,7 +341,7 @@ pub trait KeyValue {
     async fn metrics() -> String;
     /// Returns the reading of the node's monotonic clock, in microseconds.
     async fn tick() -> u64;
-    /// Lets the node forget operations.
+    /// Confirms operations, so that the node may forget them.
     async fn confirm(request: ConfirmRequest);
     /// The current layout. Only operators may ask.
     async fn layout() -> Option<Arc<Layout>>;
@@ -355,7 +355,7 @@ pub trait KeyValue {
     async fn partitions() -> Vec<PartitionStatus>;
     /// Puts or deletes many keys; answers in their order.
     async fn write_many(writes: Writes) -> Result<Vec<Result<WriteReply, Failure>>, Failure>;
-    /// Where else the node listens.
+    /// Returns the addresses of the node's gateways.
     async fn doors() -> ScopedDoors;
     /// Returns the siblings that the node's own replica holds of a key. No other replica is asked, and nothing is
     /// repaired.
@@ -391,7 +391,8 @@ pub trait KeyValue {
     async fn scan_to(request: ScanRequest, end: RangeEnd) -> Result<ScanReply, Failure>;
     /// Returns the node's slow log and top keys. Since version 20.
     async fn activity() -> Result<Activity, Failure>;
-    /// Another call, encoded, as part of a trace. It gets the response of that call. Since version 20.
+    /// Runs another call, given in encoded form, as part of a trace. The response is that of the inner call. Since
+    /// version 20.
     async fn traced(parent: TraceParent, call: Bytes);
     /// Returns the next page of a change feed like `feed`, and also says how far behind the consumer is. Since version
     /// 21.
@@ -401,7 +402,7 @@ pub trait KeyValue {
 }
 
 impl KeyValueRequest {
-    /// Whether it reads or writes keys, and does not wait for changes.
+    /// Whether the call reads or writes keys, and does not wait for changes.
     #[must_use]
     pub fn is_traceable(&self) -> bool {
         let reads = matches!(self, Self::Read { .. } | Self::ReadBounded { .. } | Self::Query { .. });
@@ -409,7 +410,7 @@ impl KeyValueRequest {
         reads || writes || matches!(self, Self::Scan { .. } | Self::ScanTo { .. } | Self::Commit { .. })
     }
 
-    /// The call as part of a trace, unless it is too large for that: only a commit may have a longer frame.
+    /// Wraps the call as part of a trace, unless the call is too large for that: only a commit may have a longer frame.
     #[must_use]
     pub fn traced(self, parent: TraceParent) -> Self {
         let call = self.is_traceable().then(|| postcard::to_stdvec(&self).ok()).flatten();

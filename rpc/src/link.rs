@@ -77,7 +77,8 @@ pub async fn pause(network: &dyn Network, address: &str, cluster: &str, ms: u64)
     ask(network, address, cluster, Class::Admin, async |stream| admin(stream).pause(context::current(), ms).await).await
 }
 
-/// A connection after its hello. The compiler cannot tell that a closure over a bare [`Stream`] may change threads.
+/// A connection after its hello. The wrapper exists because the compiler cannot tell that a closure over a bare
+/// [`Stream`] may change threads.
 struct Greeted(Stream);
 
 fn key_value(Greeted(stream): Greeted) -> KeyValueClient {

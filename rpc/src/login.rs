@@ -13,7 +13,7 @@ pub enum LoginRefusal {
     /// The caller does not speak TLS.
     #[error("this node speaks TLS only: name the cluster's authority.pem, and log in")]
     NoTls,
-    /// The handshake has failed. The caller hears of it by TLS.
+    /// The TLS handshake has failed. The caller learns of the failure through TLS.
     #[error(transparent)]
     Tls(TlsTrouble),
     /// The caller says nothing of itself.
@@ -37,7 +37,7 @@ pub enum LoginRefusal {
     /// Only a node may act for another caller, and the caller does not hold that node's certificate.
     #[error("the caller does not hold the certificate of the node that it claims to be")]
     NotThatNode,
-    /// Faults are for administrators.
+    /// Only administrators may inject faults.
     #[error("making faults needs the right admin:*")]
     NoAdmin,
 }

@@ -18,7 +18,7 @@ use tokio::net::{TcpListener, TcpStream, lookup_host};
 
 use crate::transport::prepare;
 
-/// Bytes in order, both ways; what one side writes the other reads, unless the connection breaks.
+/// A two-way stream of ordered bytes: what one side writes the other reads, unless the connection breaks.
 pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Duplex for S {}
@@ -26,7 +26,7 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Duplex for S {}
 /// One side of a connection.
 pub type Stream = Box<dyn Duplex>;
 
-/// Connects and listens.
+/// A network on which a process connects and listens.
 pub trait Network: fmt::Debug + Send + Sync {
     /// Connects to an address, `host:port`. How long that may take is the caller's to limit.
     ///
@@ -41,7 +41,7 @@ pub trait Network: fmt::Debug + Send + Sync {
     fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>>;
 }
 
-/// An address at which connections are accepted, until it is dropped.
+/// A listener, which accepts connections at an address until it is dropped.
 pub trait Listener: Send + Sync {
     /// Waits for the next connection, and says where it comes from.
     ///
@@ -49,7 +49,7 @@ pub trait Listener: Send + Sync {
     /// When this machine can take none for the moment.
     fn accept(&self) -> BoxFuture<'_, io::Result<(Stream, SocketAddr)>>;
 
-    /// Where it really listens, when the address left the port to the system.
+    /// Returns the address at which the listener really listens, for when the system has chosen the port.
     ///
     /// # Errors
     /// When the system does not say.
@@ -111,7 +111,7 @@ async fn dial(address: &str) -> io::Result<TcpStream> {
 
 async fn take_call(listener: &TcpListener) -> io::Result<(TcpStream, SocketAddr)> {
     let (stream, caller) = listener.accept().await?;
-    // One that is closed already is no trouble of this listener: its first read says so.
+    // A connection that is already closed is no error of this listener: its first read reports the failure.
     let _ = prepare(&stream);
     Ok((stream, caller))
 }
@@ -123,7 +123,7 @@ mod tests {
     use super::*;
     use crate::transport::{KEEPALIVE_IDLE, KEEPALIVE_INTERVAL, KEEPALIVE_PROBES};
 
-    /// The system has no kind for this error, so it was told as an "uncategorized error".
+    /// The system has no error kind for an unknown host, so the error was once reported as an "uncategorized error".
     #[tokio::test]
     async fn a_name_that_nobody_knows_is_told() {
         let error = dial("no-such-host.invalid:7400").await.expect_err("that name is reserved for this");

@@ -22,7 +22,7 @@ const PATIENCE: u32 = 8;
 /// The number of waiting messages from which a write gains little by waiting for more.
 const ENOUGH: u32 = 8;
 
-/// A connection whose messages leave together when they come together.
+/// A connection that writes messages together when they become ready together.
 #[derive(Debug)]
 pub struct SharedFlush<T> {
     inner: T,
@@ -137,8 +137,8 @@ mod tests {
         }
     }
 
-    /// Sends so many messages and flushes; says whether the flush waited, and checks that it then asks to be polled
-    /// again.
+    /// Sends `count` messages and flushes. Returns whether the flush waited, and checks that a waiting flush asks to be
+    /// polled again.
     fn send(shared: &mut SharedFlush<Socket>, count: u32) -> bool {
         let woken = Arc::new(Woken::default());
         let waker = Arc::clone(&woken).into();

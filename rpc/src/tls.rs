@@ -44,7 +44,7 @@ pub const BACKDATED_S: u64 = 60;
 /// How often files are read again at most.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// Where certificates are.
+/// The paths of the certificate files.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Files {
     /// The certificate of the authority; several while it is replaced.
@@ -114,7 +114,7 @@ pub enum FileProblem {
 pub enum Accepted {
     /// The connection is encrypted. The caller has shown a certificate, or is [`Principal::Nobody`].
     Encrypted(Stream, Principal),
-    /// The caller does not speak TLS. Nothing of it was consumed.
+    /// The caller does not speak TLS. No bytes of the stream were consumed.
     Plain(Stream),
 }
 
@@ -122,7 +122,7 @@ impl Tls {
     /// Reads the files.
     ///
     /// # Errors
-    /// One cannot be used.
+    /// One of the files cannot be used.
     pub fn open(files: Files, network: Arc<dyn Network>) -> Result<Self, FileError> {
         let texts = files.read()?;
         let state = State { looked: Instant::now(), loaded: files.load(&texts)?, texts: Some(texts) };
@@ -160,7 +160,7 @@ impl Tls {
     /// The handshake failed; [`TlsTrouble::of`] says why.
     ///
     /// # Panics
-    /// If these are not the files of a node.
+    /// If the certificate files are not those of a node.
     pub async fn accept(&self, stream: Stream) -> io::Result<Accepted> {
         // Larger reads pass this buffer by.
         let mut stream = BufReader::with_capacity(1, stream);
@@ -210,7 +210,7 @@ impl Files {
     /// Checks the files. Returns a function that says whether the certificate names a host.
     ///
     /// # Errors
-    /// One cannot be used.
+    /// One of the files cannot be used.
     pub fn host_check(&self) -> Result<impl Fn(&str) -> bool + use<>, FileError> {
         let texts = self.read()?;
         self.load(&texts)?;
@@ -303,7 +303,8 @@ fn authorities(text: &[u8]) -> Result<(Arc<RootCertStore>, u64), FileProblem> {
     Ok((Arc::new(roots), expires_s))
 }
 
-/// How a node accepts connections. Its own certificate is checked as others will check it.
+/// Builds the configuration with which a node accepts connections. The node's own certificate is checked as others will
+/// check it.
 fn server(
     node: NodeId,
     roots: Arc<RootCertStore>,

@@ -19,13 +19,14 @@ pub struct TraceParent {
     pub is_sampled: bool,
 }
 
-/// The text is no `traceparent`.
+/// The text is not a valid `traceparent`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a traceparent is 00-TRACE-SPAN-FLAGS, with 32, 16 and 2 hexadecimal digits")]
 pub struct InvalidTraceParent;
 
 impl TraceParent {
-    /// Runs `work`. Its requests belong to this parent, but not those of tasks that it spawns.
+    /// Runs `work` under `parent`. The requests of `work` belong to that parent, but the requests of tasks that `work`
+    /// spawns do not.
     pub fn within<F: Future>(parent: Option<Self>, work: F) -> impl Future<Output = F::Output> {
         CURRENT.scope(parent, work)
     }

@@ -40,7 +40,7 @@ pub type Transport<In, Out, S = Stream, W = ()> =
 /// ever.
 pub const KEEPALIVE_IDLE: Duration = Duration::from_secs(15);
 
-/// How long the system waits for the answer before it asks again.
+/// How long the system waits for the answer to a keepalive probe before it sends another.
 pub const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How many keepalive probes the kernel sends before it breaks the connection, which is 30 s after the last sign of

@@ -21,7 +21,7 @@ impl HelloError {
 /// Has `dial` make a connection in the newest version that both sides speak, but in none below `oldest`.
 ///
 /// # Errors
-/// That of the last try. `trouble` shows what in it may be a refusal of the version.
+/// The error of the last dial. `trouble` extracts the part of an error that may be a refusal of the version.
 pub async fn negotiate<T, E, F: Future<Output = Result<T, E>>>(
     oldest: ProtocolVersion,
     dial: impl Fn(ProtocolVersion) -> F,
@@ -64,7 +64,7 @@ pub enum DialError {
 /// time-out that is enough for a node of this release is enough for an older one.
 ///
 /// # Errors
-/// [`DialError`].
+/// [`DialError`] if the connection or the hello fails.
 pub async fn connect(
     network: &dyn Network,
     address: &str,
