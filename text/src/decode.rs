@@ -25,7 +25,8 @@ const OTHER_KINDS: [(&[u8], &str); 7] = [
     (b"\xfd7zX", "compressed with xz; unpack it"),
 ];
 
-/// An input as UTF-8, without its byte-order mark. It does not wait for more than a line, so it can read a dialogue.
+/// A reader that gives an input as UTF-8, without its byte-order mark. The reader never waits for more than a line, so
+/// it can read interactive input.
 pub struct Decoded<R> {
     input: R,
     encoding: Option<&'static Encoding>,
@@ -41,7 +42,7 @@ pub struct Decoded<R> {
 }
 
 impl<R: Read> Decoded<R> {
-    /// Reads nothing yet. `encoding` is for an input without a byte-order mark.
+    /// Creates the reader, without reading anything yet. `encoding` is for an input without a byte-order mark.
     pub fn new(input: R, encoding: Option<&'static Encoding>) -> Self {
         let (has_bom, has_begun, has_ended) = (false, false, false);
         Self { input, encoding, has_bom, has_begun, has_ended, decoder: None, line: 1, chunk: Vec::new(), consumed: 0 }
@@ -55,7 +56,7 @@ impl<R: Read> Decoded<R> {
     /// The encoding of the input, and whether a byte-order mark says so.
     ///
     /// # Errors
-    /// Its beginning cannot be read, or is no text.
+    /// The beginning of the input cannot be read, or is not text.
     pub fn encoding(&mut self) -> io::Result<(&'static Encoding, bool)> {
         self.fill_buf()?;
         Ok((self.encoding.unwrap_or(UTF_8), self.has_bom))
@@ -127,8 +128,8 @@ impl<R: Read> Read for Decoded<R> {
     }
 }
 
-/// UTF-16 that begins with two ASCII characters. Its first tab and line feed must be UTF-16 too: in a dump whose keys
-/// have zero bytes they are not.
+/// Detects UTF-16 without a byte-order mark, if the text begins with two ASCII characters. The first tab and line feed
+/// must be UTF-16 too: in a dump whose keys have zero bytes they are not.
 fn unmarked_utf16(head: &[u8]) -> Option<&'static Encoding> {
     let (units, _) = head.as_chunks::<2>();
     let fits = |low: usize| {

@@ -58,7 +58,7 @@ impl fmt::Display for Size {
 /// Reads a whole file. Its lines end with LF or CRLF.
 ///
 /// # Errors
-/// It cannot be read, is no text, or is beyond a limit.
+/// The file cannot be read, is not text, or exceeds a limit.
 pub fn read_to_string(path: &Path, limits: Limits) -> io::Result<String> {
     String::from_utf8(read(path, limits)?).map_err(|error| {
         let line = 1 + line_feeds(&error.as_bytes()[..error.utf8_error().valid_up_to()]);
@@ -69,7 +69,7 @@ pub fn read_to_string(path: &Path, limits: Limits) -> io::Result<String> {
 /// Reads a whole file as bytes, for a format such as PEM, whose comments may have bytes that are not UTF-8.
 ///
 /// # Errors
-/// It cannot be read, or is beyond a limit.
+/// The file cannot be read, or exceeds a limit.
 pub fn read(path: &Path, limits: Limits) -> io::Result<Vec<u8>> {
     let (mut lines, mut all) = (Lines::new(Decoded::new(File::open(path)?, None), limits), Vec::new());
     while let Some((line, end)) = lines.next_bytes()? {

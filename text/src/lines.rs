@@ -4,7 +4,7 @@ use std::io::{self, BufRead, Read};
 
 use crate::{BOM, Decoded, TextError, UTF_8};
 
-/// How much of an input is read before it is refused. Both count bytes of UTF-8.
+/// How much of an input is read before the input is refused. Both limits count bytes of UTF-8.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
     /// The longest line, without its end.
@@ -17,12 +17,12 @@ impl Limits {
     /// The limits for a configuration, a certificate or a password: far more than any of those needs.
     pub const SMALL_FILE: Self = Self { line_bytes_max: 64 << 10, bytes_max: 1 << 20 };
 
-    /// Limits only the whole.
+    /// Returns limits on the size of the whole input only.
     pub const fn in_all(bytes_max: usize) -> Self {
         Self { line_bytes_max: bytes_max, bytes_max: bytes_max as u64 }
     }
 
-    /// Limits only each line.
+    /// Returns limits on the length of each line only.
     pub const fn per_line(line_bytes_max: usize) -> Self {
         Self { line_bytes_max, bytes_max: u64::MAX }
     }
@@ -56,7 +56,7 @@ impl LineEnd {
 /// Appends the next line to `line`, without its end. Returns none if `line` would grow beyond `bytes_max`.
 ///
 /// # Errors
-/// Those of the input.
+/// Reading from `input` fails.
 pub fn read_line(input: &mut impl BufRead, line: &mut Vec<u8>, bytes_max: usize) -> io::Result<Option<LineEnd>> {
     loop {
         let buffer = input.fill_buf()?;
@@ -90,7 +90,7 @@ pub struct Lines<R> {
 }
 
 impl<R: Read> Lines<R> {
-    /// Reads nothing yet.
+    /// Creates the line reader, without reading anything yet.
     pub fn new(input: Decoded<R>, limits: Limits) -> Self {
         Self { input, limits, line: Vec::new(), number: 0, bytes: 0 }
     }
@@ -98,7 +98,8 @@ impl<R: Read> Lines<R> {
     /// The next line, which may not be UTF-8, and its end.
     ///
     /// # Errors
-    /// Those of the input, or a limit. That of the whole has the kind [`io::ErrorKind::FileTooLarge`].
+    /// The input cannot be read, or exceeds a limit. If the whole input is too large, the error has the kind
+    /// [`io::ErrorKind::FileTooLarge`].
     pub fn next_bytes(&mut self) -> io::Result<Option<(&[u8], LineEnd)>> {
         let Limits { line_bytes_max, bytes_max } = self.limits;
         self.line.clear();

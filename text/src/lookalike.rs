@@ -25,7 +25,8 @@ impl Lookalike {
         Some(Self { character, name })
     }
 
-    /// The first one of a line of TOML or JSON that is neither in quotes nor in a comment, and its byte offset.
+    /// Returns the first confusable character in a line of TOML or JSON that is neither in quotes nor in a comment,
+    /// with its byte offset.
     pub fn find(line: &str) -> Option<(usize, Self)> {
         let (mut quote, mut is_escaped, mut quoted) = (None, false, None);
         for (at, character) in line.char_indices() {
