@@ -21,8 +21,8 @@ pub struct Activity {
     pub siblings: Vec<(ShownKey, f64)>,
     /// The mean time until a write was durable, in microseconds, if there were any lately.
     pub sync_micros: Option<u64>,
-    /// The mean time of recent reads from the disk, or how long the disk has stalled, in microseconds. 0 while all data
-    /// is in memory.
+    /// The mean time of recent reads from the disk, in microseconds; at least the stall threshold while the disk
+    /// stalls. 0 while all data is in memory.
     pub read_micros: u64,
 }
 
