@@ -124,7 +124,7 @@ pub(crate) fn one_of<T: Copy + fmt::Display + Send + Sync>(all: &'static [T]) ->
     PossibleValuesParser::new(all.iter().map(T::to_string)).map(named)
 }
 
-/// The text is no rate.
+/// The error for a text that is not a valid rate.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 #[error("a rate is a number of operations a second, more than 0 and at most {MOST}")]
 pub(crate) struct InvalidRate<const MOST: u32>;
@@ -187,7 +187,7 @@ mod tests {
         assert_eq!(refusal("quorate put k v --context c1.AQID --concurrent").kind(), ErrorKind::ArgumentConflict);
     }
 
-    /// Texts on the enum's variants once hid those of the arguments' types.
+    /// Doc comments on the enum's variants once hid the help texts of the arguments' types.
     #[test]
     fn help_of_a_command_says_all_that_its_type_does() {
         for (name, says) in

@@ -1,8 +1,8 @@
 //! `quorate backup`: the keys, buckets, users and quotas of a running cluster, in a directory or an S3 store.
 //!
-//! **Promise.** A backup that is listed is whole, and its files were read back. It holds all keys as of one instant,
-//! with every write that was acknowledged before at its level or at `linearizable`. At cluster version 18 each key has
-//! an instant of its own.
+//! **Promise.** A backup that is listed is whole, and its files were read back. The backup holds all keys as of one
+//! instant, with every write that was acknowledged before that instant at the backup's level or at `linearizable`. At
+//! cluster version 18 each key has an instant of its own.
 //!
 //! [`quorate_backup`] has the files. This module talks to the cluster.
 

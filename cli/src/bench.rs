@@ -248,7 +248,7 @@ impl Setup {
         clients.map(|client| ClientTarget::new(client.bucket(bucket), level)).collect()
     }
 
-    /// A ledger for a run of its own, in which as many workers load as measure.
+    /// Creates a `Ledger` for a separate run, in which as many workers load keys as measure.
     fn ledger(&self, keys: u64) -> Arc<Ledger> {
         Arc::new(Ledger::new(rand::random(), keys, self.workers, self.workers.saturating_mul(2)))
     }

@@ -66,8 +66,8 @@ const OPERATIONS_MAX: f64 = 5_000_000.0;
 const DEFAULT_BUCKET: &str = "default";
 /// The name, in messages, of the work that a signal stops.
 const COMPARISON: &str = "the comparison";
-/// How often nodes of clusters of its own ask each other for a sign of life: each tells a delay, and predictions want
-/// many.
+/// The heartbeat interval of the clusters that the command starts. Each heartbeat measures a delay, and predictions
+/// need many measurements.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Compare levels under the same faults.
@@ -331,7 +331,7 @@ async fn compare(command: &Compare, globals: &Globals, stop: &CancellationToken)
         show(&report, &stores, seed, &page, globals.output)?;
         return Ok(exit(report.verdict));
     };
-    // What was measured before is not thrown away; and a broken promise is one, whatever failed later.
+    // Keep the levels that were measured before a failure. A broken promise counts, whatever failed later.
     let is_broken = measured.iter().any(|level: &Level| level.verdict == Grade::Violation);
     if !measured.is_empty() {
         let page = write(&command.report(&plan, &found, started, measured), &stores, &command.out)?;
@@ -490,7 +490,7 @@ fn judge(path: PathBuf, subject: &Subject) -> Result<Level, Failure> {
     Ok(Level { lost_writes: stores::lost_writes(&history).unwrap_or(level.lost_writes), ..level })
 }
 
-/// Waits for a level, and shows how far it is.
+/// Waits for the run of one level, and shows its progress.
 async fn shown<T>(work: impl Future<Output = T>, plan: &Plan, level: impl fmt::Display, progress: &Progress) -> T {
     let due = plan.rate * plan.window.as_secs_f64();
     #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a progress bar may be wrong by one")]

@@ -1,8 +1,8 @@
 //! `quorate demo`: a real cluster on this machine, to be played with.
 //!
-//! **Promise.** The nodes are ordinary `quorate server` processes with data of their own; whatever is done at the
-//! prompt is done to them. However the demo ends (`quit`, end of input, a signal), no process of its own stays, nor a
-//! temporary directory.
+//! **Promise.** The nodes are ordinary `quorate server` processes with data of their own, and the prompt's commands act
+//! on those processes. However the demo ends (`quit`, end of input, a signal), it leaves no process and no temporary
+//! directory behind.
 //!
 //! - *Upon start*: one block that can be copied into another terminal as it is.
 //! - *Upon a line from a person*: the answer, and how it came about. An error never ends the demo, and Ctrl-C does not
@@ -102,7 +102,7 @@ enum DemoError {
     Unexpected { unexpected: usize, commands: usize },
 }
 
-/// How a script's lines went so far; a person may err as much as they like.
+/// The results of a script's lines so far. A person at the prompt may make any number of mistakes.
 #[derive(Default)]
 struct Score {
     commands: usize,
@@ -379,7 +379,7 @@ async fn talk(shell: &mut Shell, input: &mut Input, output: Output) -> Result<Sc
     }
 }
 
-/// Whether the command succeeded, whether that was expected, and what to say.
+/// Runs a command. Returns whether the command succeeded, whether that was expected, and the text to print.
 async fn answer(shell: &mut Shell, command: Result<Command, CommandError>, must_fail: bool) -> (bool, bool, String) {
     let command = match command {
         Ok(command) => command,
@@ -407,7 +407,8 @@ async fn stopped(cluster: Cluster) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Why there is no cluster: a mistake on the command line, or the world's fault.
+/// Returns the error for a cluster that did not start: a usage error for a mistake on the command line, otherwise a
+/// failure.
 fn not_started(source: ClusterError) -> CliError {
     let exit = match source {
         ClusterError::NodeCount { .. }

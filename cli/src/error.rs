@@ -223,7 +223,7 @@ impl CliError {
         Self::new(Exit::Failure, error)
     }
 
-    /// How the process ends.
+    /// Returns the exit code for this error.
     pub(crate) fn exit(&self) -> Exit {
         match self {
             Self::Connect {
@@ -240,7 +240,7 @@ impl CliError {
         }
     }
 
-    /// Whether what the command was to do may have happened.
+    /// Returns whether the command's operation may have been applied.
     pub(crate) fn outcome(&self) -> Outcome {
         match self {
             Self::Client(error, _) => error.outcome(),
@@ -328,7 +328,7 @@ impl CliError {
         ErrorFields { outcome, exit: self.exit(), error, causes, help: self.help(), findings, operation }
     }
 
-    /// The errors beneath this one whose text its own does not repeat.
+    /// Returns the texts of this error's causes, without those that the error's own text repeats.
     pub(crate) fn causes(&self) -> Vec<String> {
         let mut causes: Vec<String> = Vec::new();
         let mut printed = self.to_string();

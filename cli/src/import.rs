@@ -1,7 +1,7 @@
 //! `quorate import`: copies a database of a running Redis server into a bucket.
 //!
-//! **Promise.** It only reads the source. It ends with 0 only if it has read every key on both sides after the copy,
-//! and found them equal.
+//! **Promise.** The import only reads the source. The exit code is 0 only if the import has read every key on both
+//! sides after the copy, and found them equal.
 //!
 //! An import makes three passes: it copies the source's keys, verifies them, and asks the source for each key of the
 //! bucket. In each pass, one thread lists the keys, and workers, each with a [`source`] connection, take one [`key`] at

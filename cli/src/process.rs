@@ -34,8 +34,8 @@ pub(crate) fn interrupted(what: &'static str) -> CliError {
     CliError::failure(ProcessError::Interrupted { what })
 }
 
-/// Processor time used so far, on all cores together: what work costs, also on a machine that does other things. Zero
-/// where the system does not tell.
+/// Returns the processor time used so far, on all cores together. This measures the cost of work even on a machine that
+/// does other things. Returns zero where the system does not report it.
 pub(crate) fn time() -> Duration {
     ClockId::CLOCK_PROCESS_CPUTIME_ID.now().map_or(Duration::ZERO, Duration::from)
 }

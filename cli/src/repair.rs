@@ -46,7 +46,7 @@ pub(crate) struct ScrubCommand {}
 pub(crate) enum Job {
     /// Anti-entropy sync: each node pulls what it lacks.
     Sync,
-    /// Read everything.
+    /// Scrub: each node reads all its files, to find damage.
     Scrub,
 }
 

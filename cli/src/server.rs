@@ -278,8 +278,8 @@ async fn serve(config: Config, command: &Server, set_filter: SetFilter) -> Resul
     Ok(node.stop().await?)
 }
 
-/// Returns when a node that waits for its peers must stop. Meanwhile it reports the node as started, because the
-/// service manager may start the peers only afterwards.
+/// Returns when a node that waits for its peers must stop. Meanwhile reports the node as started, because the service
+/// manager may start the peers only afterwards.
 async fn while_waiting(mut shutdown: impl Future<Output = ()> + Unpin, listeners: &quorate_gateway::Listeners) {
     if timeout(STARTED_AFTER, &mut shutdown).await.is_err() {
         let _nobody_may_listen = sd_notify::notify(&[NotifyState::Ready]);

@@ -77,7 +77,7 @@ impl Limits {
     }
 }
 
-/// A limit in a table.
+/// Formats a limit for a table, with `-` for no limit.
 pub(super) fn shown(limit: Option<NonZeroU64>) -> String {
     limit.map_or_else(|| "-".to_owned(), |limit| limit.to_string())
 }

@@ -182,7 +182,7 @@ fn new_password() -> Result<String, UserError> {
     Ok(Argon2::default().hash_password(password.as_bytes(), &salt).expect("the default costs are valid").to_string())
 }
 
-/// 256 random bits.
+/// Returns 256 random bits as hexadecimal digits.
 pub(super) fn random_digits() -> String {
     blake3::Hash::from_bytes(rand::random()).to_string()
 }

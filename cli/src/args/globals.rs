@@ -98,7 +98,7 @@ impl Globals {
 }
 
 /// Connects to the cluster that the options name, and learns its ring. If that fails, the error reports `outcome` for
-/// the command's write, if it has one.
+/// the command's write, if the command has a write.
 ///
 /// # Errors
 /// [`CliError::Connect`] if a seed is no address, or none answers. Nothing was sent.
@@ -123,8 +123,8 @@ pub(crate) fn client(globals: &Globals) -> Result<ClientBuilder, CliError> {
     Ok(seedless(globals)?.seeds(&globals.seeds()))
 }
 
-/// Connects through the seeds. If none answers, asks the members that the last connection through them has found. So a
-/// command that connects again and again outlasts its seeds.
+/// Connects through the seeds. If no seed answers, asks the members that the last connection through these seeds has
+/// found. So a command that connects repeatedly keeps working after its seeds are gone.
 async fn through_any_member(builder: ClientBuilder, globals: &Globals) -> Result<Client, ConnectError> {
     /// The clusters found so far, by their seeds: the cluster's name and the addresses of its members.
     static FOUND: Mutex<BTreeMap<String, (String, String)>> = Mutex::new(BTreeMap::new());

@@ -2,7 +2,7 @@
 
 use quorate_protocol::quorum::ladder;
 
-/// The default of most commands.
+/// Describes the default level of most commands.
 pub(crate) const BUCKETS_OWN: &str = "the bucket's own level";
 
 /// Returns the help text that says what each level promises with the usual three replicas, and which level is the

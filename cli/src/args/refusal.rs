@@ -1,8 +1,8 @@
 //! Parse errors of arguments, as text and as JSON.
 //!
-//! The parser writes paragraphs for a terminal: what is wrong, tips, usage, a pointer to `--help`. In JSON the first is
-//! the error and the tips are its help. This module suggests the right name for a misspelt command, or for a command of
-//! another store.
+//! The parser writes paragraphs for a terminal: what is wrong, tips, usage, a pointer to `--help`. In JSON the first
+//! paragraph is the error and the tips are its help. This module suggests the right name for a misspelt command, or for
+//! a command of another store.
 
 use std::fmt;
 

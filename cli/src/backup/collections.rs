@@ -26,7 +26,8 @@ pub(super) fn is_large(body: &Body) -> bool {
     referred(body).is_some() || (large_kind(body).is_some() && Collection::of(body).is_some())
 }
 
-/// Replaces a key by a record with large collections. Each is read back at once: the next value would hide it.
+/// Replaces a key by a record with large collections. Each collection is read back at once, because the next value
+/// would hide it.
 pub(super) async fn restore(archive: &Archive, putter: &Putter, entry: &Entry) -> Result<(), CliError> {
     let values = entry.values.iter().filter(|value| !has_expired(value, putter.client.now()));
     for (place, value) in values.enumerate() {
@@ -44,7 +45,7 @@ fn linearizable(putter: &Putter) -> Bucket {
     putter.client.bucket(&putter.bucket).at(ScopedLevel::from(Level::Linearizable))
 }
 
-/// Writes one value of such a record, `beside` the others or in their place.
+/// Writes one value of a record with large collections, `beside` the key's other values or in their place.
 pub(super) async fn write(
     archive: &Archive,
     putter: &Putter,
@@ -77,8 +78,8 @@ pub(super) async fn write(
     Ok(written)
 }
 
-/// Writes a large collection behind the `held` entries that its key has, while clients may use that key. With none it
-/// creates the key. False if a client has given the key another value.
+/// Writes a large collection behind the `held` entries that its key has, while clients may use that key. If `held` is
+/// `None`, creates the key. Returns false if a client has given the key another value.
 pub(super) async fn fill(
     archive: &Archive,
     putter: &Putter,

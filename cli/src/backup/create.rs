@@ -1,8 +1,8 @@
 //! Making a backup: from a cluster snapshot, or by a scan while the cluster is at version 18.
 //!
-//! *Upon a failure of the cluster*: take a new snapshot through another node, and make another [`pass`].
-//! *Upon some buckets having no majority in the end*: back up the others.
-//! *Upon damage in the backups that it builds on*: make a full one.
+//! *Upon a failure of the cluster*: take a new snapshot through another node, and make another [`pass`]. *Upon some
+//! buckets having no majority in the end*: back up the other buckets. *Upon damage in the backups that the new backup
+//! builds on*: make a full backup.
 
 use std::num::NonZeroU64;
 use std::time::{Duration, UNIX_EPOCH};
@@ -234,7 +234,8 @@ async fn by_snapshots(
     Ok(manifest)
 }
 
-/// The buckets of which some partition has no majority. None unless a backup can do without them.
+/// Returns the buckets of which some partition has no majority. Returns `None` unless a backup can do without those
+/// buckets.
 async fn unavailable_buckets(client: &Client) -> Option<Vec<BucketName>> {
     let (_, layout) = newest(client).await.ok().filter(|(_, it)| it.version() >= ProtocolVersion::V20)?;
     let down = not_serving(client, &layout).await;

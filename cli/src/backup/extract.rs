@@ -61,7 +61,7 @@ impl Extract {
             .or_else(|| (self.prefix.is_some() || !self.key.is_empty()).then(|| "default".parse().expect("a name")))
     }
 
-    /// Whether clients may write the target meanwhile. Then it is not read back.
+    /// Whether clients may write to the target during the restore. If so, the target is not read back.
     pub(super) fn is_key_by_key(&self) -> bool {
         self.only_missing || !self.key.is_empty()
     }
@@ -177,7 +177,8 @@ pub(super) async fn run(
         let key = extract.renamed(&entry.name.2).filter(|_| entry.name.0 == source.id)?;
         Some(Entry { name: (into.id(), entry.name.1, key), ..entry })
     };
-    // Nothing is deleted before this machine holds what replaces it: the place may lose the backup meanwhile.
+    // Nothing is deleted before this machine holds the replacement: the directory or S3 store may lose the backup
+    // meanwhile.
     let archive = &match extract.replace && !dry_run {
         true => archive.spooled(&layers, |entry| pick(entry.clone()).is_some()).await?,
         false => archive.clone(),

@@ -43,7 +43,7 @@ enum Done {
     Shorter,
 }
 
-/// Restores the missing ones of the `keys` records that `pick` returns, and counts them.
+/// Restores the records that `pick` returns, `keys` in all, where the key has no value. Returns how many were restored.
 pub(super) async fn restore(
     putter: &Putter,
     (reader, keys): (Reader, u64),
@@ -80,7 +80,8 @@ pub(super) async fn restore(
 }
 
 impl Undo {
-    /// How many of the backup's entries to skip in a collection that exists, or why it is left alone.
+    /// Returns how many of the backup's entries to skip in a collection that exists, or why the collection is left
+    /// alone.
     fn resume_at(self, key: &[u8], &Held { kind, entries, in_backup, is_start }: &Held) -> Result<u64, Done> {
         let (backup, is_shorter) = (self.backup, entries < in_backup);
         let found = format!("{} has {entries} entries, and {in_backup} in the backup", KeyText(key));
@@ -122,7 +123,7 @@ async fn restore_one(archive: &Archive, putter: &Putter, entry: &Entry, undo: Un
         note(format_args!("{shown} comes back in pieces: after an interruption, go on with --backup {backup} --again"));
         collections::fill(archive, putter, (key, &first), skipped).await?
     } else {
-        // A bucket that takes only linearizable writes has no siblings: it gets the newest.
+        // A bucket that takes only linearizable writes has no siblings, so it gets the newest value.
         let takes_one = !has_large && putter.level == Some(Level::Linearizable.into());
         let only = if takes_one { values.by_ref().last() } else { None };
         create(&bucket, key, only.unwrap_or(first)).await?

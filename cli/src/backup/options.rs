@@ -1,4 +1,4 @@
-//! The options that name a place with its key, a backup, and the backups to keep.
+//! The options that name a backup location with its key, a backup, and the backups to keep.
 
 use std::fs::File;
 use std::io::Write;
@@ -149,7 +149,8 @@ fn check_name(path: &Path) -> Result<(), BackupError> {
     if is_key { Err(BackupError::KeyForFile) } else { Ok(()) }
 }
 
-/// A time without a fraction stands for the end of its second, since `list` shows times rounded down.
+/// Parses a time in the past. A time without a fraction stands for the end of its second, since `list` shows times
+/// rounded down.
 fn past(text: &str, now: SystemTime) -> Result<SystemTime, &'static str> {
     let time = match text.trim().strip_suffix("ago") {
         Some(age) => humantime::parse_duration(age.trim()).ok().and_then(|age| now.checked_sub(age)),

@@ -284,8 +284,9 @@ pub(super) async fn replace(bucket: &Bucket, level: Level, key: &[u8], values: V
     Ok(())
 }
 
-/// Leaves out the records that an earlier restore has written, and deletes what it has left of the others: a put that
-/// is retried replaces nothing, so the old value would stay as a sibling. Reading back finds what has failed here.
+/// Leaves out the records that an earlier restore has written, and deletes what that restore has left of the other
+/// records: a put that is retried replaces nothing, so the old value would stay as a sibling. Reading back finds any
+/// failure of this step.
 async fn still_to_write(putter: &Putter, records: Vec<Record>) -> Vec<Record> {
     let bucket = &putter.client.bucket(&putter.bucket).at(putter.level.unwrap_or(Level::Quorum.into()));
     let look = |record: Record| async move {
@@ -335,7 +336,7 @@ fn access_changes(access: &Access) -> Vec<AccessChange> {
     }
     let users = access.users.iter().filter(|(name, _)| is_restored(name));
     changes.extend(users.map(|(name, user)| AccessChange::SetUser(name.clone(), user.clone())));
-    // The last one: it may end the login of whoever restores.
+    // This change comes last, because it may end the login of the user who restores.
     changes.extend(access.revoked.get(&UserName::admin()).map(|at_s| AccessChange::Revoke(UserName::admin(), *at_s)));
     changes
 }

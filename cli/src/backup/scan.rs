@@ -1,7 +1,6 @@
 //! All keys of a cluster, in the order of a backup: by bucket, by partition, by key.
 //!
-//! Nothing is left out. What cannot be read is tried again from the last key on, and ends the scan if that does not
-//! help.
+//! No key is left out. A failed read is tried again from the last key on, and ends the scan if the retries do not help.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! `backup create`: makes a backup and prunes, once or as a service.
 //!
-//! The service reports a failure, and tries again at its next turn. Only a first run that is refused ends it.
-//! Like a node, it outlasts SIGHUP.
+//! The service reports a failure, and tries again at its next turn. Only a refused first run ends the service. Like a
+//! node, the service survives SIGHUP.
 
 use std::net::SocketAddr;
 use std::sync::atomic::AtomicU64;

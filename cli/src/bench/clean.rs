@@ -1,4 +1,4 @@
-//! What becomes of the keys of a measured cluster: they stay and are named, or they are deleted.
+//! Clean-up after a benchmark: the keys stay in the cluster and are named to the user, or they are deleted.
 //!
 //! A key that cannot be deleted is reported, but is no failure, because the measurement is done.
 

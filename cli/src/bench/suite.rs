@@ -38,7 +38,7 @@ struct Task {
 /// The keys that are worked on.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Keys {
-    /// Everybody works on all.
+    /// Every worker uses all keys.
     All,
     /// Each worker has its own keys, so every compare-and-set succeeds.
     Apart,

@@ -18,7 +18,7 @@ use super::cursor::LineError;
 use super::detect::{Dialect, FileOptions};
 use super::key::KeyFields;
 
-/// The most columns: as many as a spreadsheet has.
+/// The maximum number of columns, which is that of a spreadsheet.
 pub(crate) const COLUMNS_MAX: usize = 16_384;
 
 /// The delimiters that are recognised without `--delimiter`.
@@ -95,7 +95,7 @@ impl Syntax {
     }
 }
 
-/// The column of this name, or else the only one that differs from it in letter case.
+/// Returns the index of the column with this name, or else of the only column whose name differs in letter case alone.
 pub(super) fn position_of(names: &[String], wanted: &str) -> Option<usize> {
     let mut alike = (0..names.len()).filter(|at| names[*at].to_lowercase() == wanted.to_lowercase());
     names.iter().position(|name| name == wanted).or_else(|| alike.next().filter(|_| alike.next().is_none()))
@@ -139,7 +139,8 @@ impl Row {
 }
 
 impl Columns {
-    /// The columns of a header. The key is in those of `--key-column`, in any letter case; else in the first one.
+    /// Reads the columns from a header. The key is in the columns of `--key-column`, in any letter case; else in the
+    /// first column.
     pub(crate) fn of(header: &[String], options: &FileOptions) -> Result<Self, CsvError> {
         let names: Vec<String> = header.iter().map(|name| name.trim().to_owned()).collect();
         let mut seen = BTreeSet::new();

@@ -88,12 +88,12 @@ pub(super) struct Cursor {
     pub(super) dropped_quotes: bool,
     /// The last page of an export said that the store has more.
     pub(super) has_more_pages: bool,
-    /// The last object was read.
+    /// Whether the last object has been read.
     has_ended: bool,
 }
 
 impl LineError {
-    /// How many bytes of its line or object lie before the error, as far as that is known.
+    /// Returns how many bytes of the line or object lie before the error, as far as that is known.
     pub(super) fn offset(&self) -> u64 {
         match self {
             Self::Jsonl(JsonlError::Json { at, .. } | JsonlError::NotFinite { at, .. }) => *at as u64,
@@ -171,7 +171,7 @@ impl Cursor {
         self.reader.fill_buf()
     }
 
-    /// Counts the line ends within the next so many bytes, and holds no line.
+    /// Counts the line ends within the next `bytes` bytes, without holding a line in memory.
     pub(super) fn count_line_ends(self, bytes: u64) -> io::Result<u64> {
         let (mut input, mut count, mut last) = (self.reader.take(bytes), 0, 0);
         loop {
@@ -221,7 +221,7 @@ impl Cursor {
         Ok(None)
     }
 
-    /// Whether only blank lines follow. It does not move.
+    /// Whether only blank lines follow. The cursor does not move.
     pub(super) fn is_at_end(&mut self) -> io::Result<bool> {
         let more = self.reader.by_ref().bytes().find(|byte| !byte.as_ref().is_ok_and(u8::is_ascii_whitespace));
         self.reader.seek(SeekFrom::Start(self.next))?;

@@ -87,7 +87,7 @@ pub(crate) enum Dialect {
 pub(super) enum Shape {
     Pairs(Dialect),
     Jsonl,
-    /// JSON objects, and the fields with their keys. Without those they are records, as in JSON lines.
+    /// JSON objects, and the fields that hold their keys. Without key fields the objects are records, as in JSON lines.
     Objects(Frame, Option<KeyFields>),
     Export(Frame, Export),
     Table(Syntax, Columns),
@@ -159,7 +159,7 @@ fn has_tab(cursor: &mut Cursor) -> Result<bool, LineError> {
 
 fn refuse_shell_output(cursor: &mut Cursor, is_table: bool) -> Result<(), LineError> {
     for _ in 0..2 {
-        // A line that cannot be read is named when its turn comes.
+        // A line that cannot be read is reported later, when the records are read.
         match cursor.line(ROW_BYTES_MAX) {
             Ok(Some((line, _))) if is_table || !line.contains('\t') => shells::check(line)?,
             _ => break,

@@ -4,11 +4,11 @@
 //! command says how many and why, and fails. Keys written or deleted meanwhile may be printed or not. Records come in
 //! no useful order.
 //!
-//! The level is `quorum` where nobody names one, also in a bucket that is usually read at `one`: what is dumped is to
-//! be all that a majority has acknowledged. A bucket whose own level is `linearizable` is dumped at that.
+//! The default level is `quorum`, also in a bucket that is usually read at `one`: a dump should hold every write that a
+//! majority has acknowledged. A bucket whose own level is `linearizable` is dumped at `linearizable`.
 //!
-//! Records go to stdout and nothing else does; what there is to say about them goes to stderr. A terminal is shown
-//! characters that could command it escaped; what is to be loaded again goes into a file or a pipe.
+//! Only records go to stdout; messages about them go to stderr. On a terminal, control characters are escaped, so a
+//! dump that is to be loaded again must go into a file or a pipe.
 //!
 //! - *Upon a key that cannot be read*: go on, count it.
 //! - *Upon a collection that is too large for a value*: print it after the other keys of its bucket, in
@@ -97,7 +97,7 @@ enum Unprintable {
 struct Printer<W> {
     out: W,
     format: Format,
-    /// The bucket that a file without bucket names is about: that of its first record.
+    /// The only bucket that a file without bucket names may hold: the bucket of the file's first record.
     only_bucket: Option<String>,
     line: String,
     /// Whether the output goes to a terminal, where people read it.
@@ -176,7 +176,7 @@ fn at_level(command: &Dump, client: &Client, bucket: &str) -> Bucket {
     client.bucket(bucket).at(command.level.unwrap_or(default.into()))
 }
 
-/// Partition by partition: those that can be read are printed although others cannot.
+/// Scans a bucket partition by partition, so that the readable partitions are printed even if others cannot be read.
 fn scan(command: &Dump, client: &Client, bucket: &Bucket) -> impl Stream<Item = Result<Read, Error>> + Unpin + use<> {
     let partitions = client.topology().ring.partitions.iter();
     let scans: Vec<_> = partitions.map(|partition| bucket.scan().partition(partition).stream()).collect();
@@ -325,7 +325,7 @@ impl Tally {
         self.unprintable.iter().sum()
     }
 
-    /// The causes that there are, each with its number.
+    /// Lists the causes of unprintable records, each with its count.
     fn causes(&self) -> String {
         let causes = self.unprintable.iter().zip(Unprintable::CAUSES).filter(|(count, _)| **count > 0);
         causes.map(|(count, cause)| format!("{count} {cause}")).collect::<Vec<_>>().join(", ")

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! Numbers keep their digits, and sets become arrays. JSON has no bytes, so a binary attribute stays a text in base64.
-//! In a key it is decoded.
+//! A binary attribute in a key is decoded.
 
 use quorate_text::shortened;
 use serde_json::value::RawValue;
@@ -98,7 +98,7 @@ fn key_part(item: &Fields<'_>, name: &str) -> Result<Vec<u8>, LineError> {
     Ok(part.ok_or_else(|| DynamoDbError::NoKey(name.to_owned()))?)
 }
 
-/// Writes attributes as an object. The error is the name of a wrong one.
+/// Writes attributes as an object. The error is the name of an invalid attribute.
 fn write_map<'a>(map: &'a Fields<'_>, depth: usize, plain: &mut String) -> Result<(), &'a str> {
     plain.push('{');
     for (at, (name, attribute)) in map.iter().enumerate() {

@@ -88,7 +88,8 @@ pub(super) struct Base64Evidence {
 }
 
 impl Origin {
-    /// The store whose export has such objects. `has_key_column` says that the user may mean them as rows.
+    /// Returns the store whose exports have objects with these fields. `has_key_column` says that the user may mean the
+    /// objects as rows.
     pub(super) fn of(fields: &Fields<'_>, has_key_column: bool) -> Option<Self> {
         let has_only = |known: &[&str]| fields.has_only(known) && fields.field("key").is_some();
         let has_number = |name| number(fields, name).is_some();
@@ -144,7 +145,8 @@ impl fmt::Display for Export {
 }
 
 impl Base64Evidence {
-    /// Looks at a record. If it `is_row`, its value is the whole object, which may have the fields of a record.
+    /// Adds the evidence of one record. If `is_row`, the record's value is the whole object, which may have the fields
+    /// of a record.
     pub(super) fn add(&mut self, record: &Record, is_row: bool) {
         if self.is_refuted {
             return;

@@ -1,4 +1,4 @@
-//! Many records at a time, and yet those of one key in the order of the file.
+//! Concurrent loading: works on many records at a time, but on the records of one key in the order of the file.
 //!
 //! ```text
 //!                    +-> lane 0: one batch after the other --+
@@ -32,14 +32,14 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::Record;
 use super::source::{FileOffset, Placed, Records, SourceError};
 
-/// Lanes, as a rule: while one waits for the disks, the others keep the nodes busy.
+/// The usual number of lanes. While one lane waits for the disks, the other lanes keep the nodes busy.
 const LANES: usize = 4;
 
 /// Bytes of values after which a batch is full.
 const BATCH_BYTES_MAX: usize = 4 << 20;
 
-/// Batches whose records are sorted together, and the most bytes of their values. Small batches gain little by it, so
-/// fewer of them are: a load that is resumed puts all of these again.
+/// The number of batches whose records are sorted together, and the maximum bytes of their values. Small batches gain
+/// little by sorting, so fewer of them are sorted together: a resumed load puts all of these batches again.
 const SORTED_BATCHES: usize = 128;
 const SORTED_BYTES_MAX: usize = 16 << 20;
 
@@ -71,8 +71,8 @@ impl Batch {
     }
 }
 
-/// Runs `work` on all records, on at most `at_a_time` of them at a time. It returns one result for each record of a
-/// batch. The results end with the records, with the first line that is none, or soon after `stop`.
+/// Runs `work` on all records, on at most `at_a_time` records at a time. `work` returns one result for each record of a
+/// batch. The results end after the last record, at the first line that is not a record, or soon after `stop`.
 ///
 /// Must be called within a runtime.
 pub(crate) fn run<T, W, F>(
@@ -145,8 +145,8 @@ fn deal_out(
     Ok(())
 }
 
-/// The next records with the hashes of their keys, by partition. Of a key that comes again, the second record is behind
-/// all first ones, and so on.
+/// Returns the next records with the hashes of their keys, sorted by partition. If a key repeats, its second record
+/// comes after the first records of all keys, and so on.
 fn sorted(
     records: &mut Records,
     partitions: Partitions,

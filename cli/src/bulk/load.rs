@@ -1,7 +1,7 @@
 //! `quorate load`: puts every record of a file.
 //!
-//! **Promise.** Every record is counted once, under what became of it: stored, not applied, unknown, or not tried. The
-//! command succeeds only if all were stored.
+//! **Promise.** Every record is counted once, under its outcome: stored, not applied, unknown, or not tried. The
+//! command succeeds only if all records were stored.
 //!
 //! **Rules.**
 //! - *Upon a file with a line that is no record*: refuse it by line number, before anything is sent.
@@ -171,8 +171,8 @@ struct NothingToResume;
 /// Runs the command.
 ///
 /// # Errors
-/// Exit 2 for a file that is none of records, 6 if no node answers, 1 for a signal before anything was sent. Failures
-/// of single records are counted, and end in the exit code of the worst of them.
+/// Exit 2 for a file that does not hold records, 6 if no node answers, 1 for a signal before anything was sent.
+/// Failures of single records are counted, and the worst failure gives the exit code.
 pub(crate) async fn run(command: Load, globals: &Globals) -> Result<Exit, CliError> {
     if command.dry_run {
         return command.preview(globals.output).await;
@@ -353,7 +353,7 @@ impl Collector {
         self.save();
     }
 
-    /// Keeps the progress. That it cannot be kept is no reason to stop; it is said once.
+    /// Saves the progress. A failure to save does not stop the load, and is reported once.
     fn save(&mut self) {
         let place = self.watermark.place();
         let Some(progress) = self.progress.as_ref().filter(|_| place != self.saved) else { return };
@@ -389,7 +389,7 @@ impl Collector {
     }
 }
 
-/// An error with what the operating system said.
+/// Displays an error together with the operating system's error that caused it.
 struct WithCause<'a>(&'a ResumeError);
 
 impl fmt::Display for WithCause<'_> {

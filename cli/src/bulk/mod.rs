@@ -1,7 +1,7 @@
 //! `quorate load` and `quorate dump`: many records in and out.
 //!
-//! **Promise.** What `dump` wrote at a level that sees every write, `load` makes again; and neither hides a loss: each
-//! says how many records it did, failed, or does not know about, and fails unless it did all.
+//! **Promise.** `load` recreates what `dump` wrote at a level that sees every write. Neither command hides a loss: each
+//! reports how many records succeeded, failed, or have an unknown outcome, and fails unless all succeeded.
 //!
 //! | format | file | carries |
 //! |---|---|---|
@@ -62,7 +62,7 @@ pub(crate) struct Record {
 }
 
 impl Format {
-    /// The format that a file's name ends in, if it ends in one.
+    /// Returns the format that a file name's extension names, if any.
     pub(crate) fn of_name(path: &Path) -> Option<Self> {
         match path.extension().and_then(|extension| extension.to_str()).map(str::to_ascii_lowercase).as_deref() {
             Some("tsv") => Some(Self::Tsv),

@@ -43,7 +43,7 @@ pub(super) enum Frame {
     Pages(&'static str),
 }
 
-/// Tells, byte by byte, what stands within quotes.
+/// Tracks, byte by byte, whether the JSON text is within quotes.
 #[derive(Default)]
 struct Quoting {
     is_open: bool,

@@ -1,6 +1,7 @@
 //! Pieces: how a collection that is too large for one value is written, some entries at a time.
 //!
-//! **Promise.** Pieces may be written again from any of them on. No entry of a list is doubled or left out silently.
+//! **Promise.** The pieces may be written again, starting from any piece. No entry of a list is doubled or left out
+//! silently.
 //!
 //! **Rules.**
 //! - All are written at `linearizable`, so each sees those before, and a retry is applied once.
@@ -24,10 +25,11 @@ use super::put::{Failed, Putter, Retries, has_expired};
 /// Most bytes of a piece with several entries.
 const PIECE_BYTES: usize = 256 << 10;
 
-/// A collection that expires within this time may have done so on a node, and the next piece creates it anew.
+/// A margin for clock skew. A collection that expires within this time may already have expired on a node, and the next
+/// piece creates the collection again.
 const CLOCK_MARGIN: Duration = Duration::from_secs(60);
 
-/// The failure of a piece whose list has another length than the pieces before it make.
+/// The failure of a piece whose list does not have the length that the earlier pieces add up to.
 pub(super) const MISPLACED: Reason = Reason::Inapplicable { why: Inapplicable::NoSuchIndex };
 
 /// Where the last value of a record lies in its collection.
@@ -36,7 +38,7 @@ pub(super) const MISPLACED: Reason = Reason::Inapplicable { why: Inapplicable::N
 pub(crate) struct Piece {
     /// The number of the collection's entries before this piece.
     pub(crate) offset: u64,
-    /// The entries of the collection.
+    /// The number of entries in the whole collection.
     pub(crate) total: u64,
 }
 
@@ -63,8 +65,8 @@ fn at(bucket: &Bucket, level: Level) -> Bucket {
 }
 
 impl Putter {
-    /// Writes the piece behind `offset` entries. With 0 it may be any value, which goes `beside` the others or
-    /// replaces them.
+    /// Writes the piece that follows `offset` entries. At offset 0 the piece may be any value, which goes `beside` the
+    /// key's other values or replaces them.
     pub(crate) async fn store_piece(
         &self,
         bucket: &Bucket,
@@ -84,7 +86,8 @@ impl Putter {
         Ok(Retries(retries.0 + self.append(bucket, key, body, offset, false).await?.0))
     }
 
-    /// Adds a piece to a collection of `offset` entries. If it `is_in_use`, the entries of its clients stay.
+    /// Adds a piece to a collection of `offset` entries. If the collection `is_in_use`, the entries that clients have
+    /// written stay.
     pub(crate) async fn append(
         &self,
         bucket: &Bucket,

@@ -1,4 +1,4 @@
-//! Putting the records of a load, each again and again until it is stored or it is time to give up.
+//! The puts of a load: each record is retried until it is stored or it is time to give up.
 //!
 //! - *Upon a failure that may pass* (a node that is down, a full queue): wait, longer each time, and put again.
 //! - *Upon an unknown outcome*: keep the operation id from then on, so that a retry finds the earlier write instead of
@@ -28,7 +28,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// Puts records.
 #[derive(Clone, Debug)]
 pub(crate) struct Putter {
-    /// The way to the cluster.
+    /// The client that sends the puts to the cluster.
     pub(crate) client: Client,
     /// The bucket of records that name none.
     pub(crate) bucket: Arc<str>,
@@ -91,12 +91,13 @@ impl Putter {
         }
     }
 
-    /// Puts all values of a record. Fails with the first that could not be stored; those before it are.
+    /// Puts all values of a record. Fails at the first value that could not be stored; the values before that one are
+    /// stored.
     async fn store(&self, record: &Record) -> Result<Retries, Failed> {
         let bucket = self.bucket_of(record);
         let mut retries = Retries::default();
         let now = bucket.now();
-        // What has expired would replace what the key holds by nothing.
+        // Skip expired values, which would replace the key's contents by nothing.
         let is_there = |body: &&Body| !has_expired(body, now);
         for (place, body) in record.values.iter().filter(is_there).enumerate() {
             let value = (&record.key[..], body, place > 0);
@@ -108,7 +109,7 @@ impl Putter {
         Ok(retries)
     }
 
-    /// Puts one value. `failed` is what became of its first attempt, if that was made in a batch.
+    /// Puts one value. `failed` is the error of the first attempt, if that attempt was made in a batch.
     pub(super) async fn put(
         &self,
         bucket: &Bucket,
@@ -129,7 +130,7 @@ impl Putter {
         self.repeat(|unknown| unknown.into_iter().fold(write.clone(), Write::op_id).into_future(), began, failed).await
     }
 
-    /// Repeats a call. It gets the operation id of an earlier attempt whose outcome is unknown.
+    /// Retries a call. `call` gets the operation id of an earlier attempt whose outcome is unknown.
     pub(crate) async fn repeat<T, F: Future<Output = Result<T, Error>>>(
         &self,
         call: impl Fn(Option<OpId>) -> F,
@@ -172,7 +173,7 @@ fn moment(body: &Body) -> Option<SystemTime> {
     body.expires_ms().map(|at_ms| UNIX_EPOCH + Duration::from_millis(at_ms))
 }
 
-/// Doubles with every retry.
+/// Returns the pause before a retry, which doubles with every retry.
 fn backoff(retries: Retries) -> Duration {
     BACKOFF_MIN.saturating_mul(1 << retries.0.min(16)).min(BACKOFF_MAX)
 }

@@ -1,7 +1,7 @@
 //! `FILE.progress`: how far a load has come, so that `--resume` goes on from there.
 //!
-//! **Promise.** Every record before the place in the file is in the cluster. Records behind it may be in it too: they
-//! are put again, which replaces them by themselves.
+//! **Promise.** Every record before the saved offset is in the cluster. Later records may be in the cluster too: they
+//! are put again, which replaces them with the same values.
 //!
 //! **Rules.**
 //! - *Upon the begin of a load*: the file is written, whether or not it resumes an earlier one, so that every load can
@@ -25,7 +25,7 @@ use super::source::FileOffset;
 #[derive(Debug)]
 pub(crate) struct Watermark {
     place: FileOffset,
-    /// The records behind that place: at which byte each ends, if it is stored.
+    /// The records after `place`: for each stored record, the byte at which it ends.
     ahead: VecDeque<Option<u64>>,
 }
 
@@ -62,7 +62,7 @@ pub(crate) enum ResumeError {
 }
 
 impl Watermark {
-    /// Everything before `start` is stored.
+    /// Creates a watermark at `start`. Every record before `start` is stored.
     pub(crate) fn new(start: FileOffset) -> Self {
         Self { place: start, ahead: VecDeque::new() }
     }
@@ -90,7 +90,7 @@ impl Progress {
         Self { path, end }
     }
 
-    /// Where to go on: the saved place, or the beginning if none was saved.
+    /// Returns where the load goes on: the saved offset, or the beginning if no offset was saved.
     ///
     /// # Errors
     /// [`ResumeError`] if there is a progress file that cannot be used.
@@ -112,7 +112,7 @@ impl Progress {
         Ok(FileOffset { lines: saved.lines, bytes: saved.bytes })
     }
 
-    /// Saves a place.
+    /// Saves the offset up to which all records are stored.
     ///
     /// # Errors
     /// [`ResumeError::Write`]; an earlier saved place is still there then.
@@ -122,7 +122,7 @@ impl Progress {
         replace(&self.path, &text).map_err(|source| ResumeError::Write { path: self.path.clone(), source })
     }
 
-    /// Forgets the saved place.
+    /// Removes the saved offset.
     ///
     /// # Errors
     /// [`ResumeError::Write`] if the file is there and cannot be removed.
@@ -134,10 +134,10 @@ impl Progress {
     }
 }
 
-/// Replaces a file's contents at once: whoever reads it sees the old contents or the new ones.
+/// Replaces a file's contents atomically: a reader sees the old contents or the new contents.
 ///
 /// # Errors
-/// What the operating system says; the old contents are still there then.
+/// The operating system's error. The file then keeps its old contents.
 pub(crate) fn replace(path: &Path, contents: &[u8]) -> io::Result<()> {
     let mut beside = path.as_os_str().to_owned();
     beside.push(".new");

@@ -27,7 +27,7 @@ pub(super) fn snapshot(head: &[u8]) -> Option<&'static str> {
     }
 }
 
-/// Refuses a line from the top of such output.
+/// Refuses a line that looks like the start of a database shell's output.
 pub(super) fn check(line: &str) -> Result<(), ShellOutput> {
     let begins = |starts: &[&str]| starts.iter().any(|start| line.starts_with(start));
     let is_drawing = |it: char| "-+|:,; \t".contains(it) || ('─'..='╿').contains(&it);
@@ -42,7 +42,7 @@ pub(super) fn check(line: &str) -> Result<(), ShellOutput> {
     }
 }
 
-/// Whether a line counts so many rows, as psql does below a table.
+/// Whether a line states the count of `rows` rows, as psql does below a table.
 pub(super) fn is_footer(line: &str, rows: u64) -> bool {
     line.starts_with('(') && ["row", "rows", "rows affected"].iter().any(|word| line == format!("({rows} {word})"))
 }

@@ -1,8 +1,8 @@
 //! A file of records, read line by line.
 //!
 //! A file is read twice: first to its end, so that a malformed line at the end is found before anything is sent, and so
-//! that progress knows its goal; then again for sending. What comes from a pipe can be read once only, and so is copied
-//! into a temporary file first. So is a file that is not UTF-8: places are those of its copy in UTF-8.
+//! that progress knows its goal; then again for sending. Input from a pipe can be read only once, and so is first
+//! copied into a temporary file. A file that is not UTF-8 is copied too: offsets then refer to its copy in UTF-8.
 
 use std::fs::File;
 use std::io::{self, BufRead, Read, Write};
@@ -33,7 +33,7 @@ pub(crate) struct Source {
     /// Whether the bucket that a record names is ignored.
     pub(super) ignores_buckets: bool,
     pub(super) shape: Shape,
-    /// The byte behind the header.
+    /// The offset of the first byte after the header.
     start: u64,
     encoding: &'static Encoding,
     has_bom: bool,
@@ -41,7 +41,7 @@ pub(crate) struct Source {
     copy: Option<Arc<File>>,
 }
 
-/// A place in a file: how much of it lies before.
+/// An offset in a file, in records and in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct FileOffset {
     /// The number of records before this offset.
@@ -53,7 +53,7 @@ pub(crate) struct FileOffset {
 /// A record, with the file offset at which it ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Placed {
-    /// The place behind its line.
+    /// The offset after the record's line.
     pub(crate) end: FileOffset,
     /// The record.
     pub(crate) record: Record,
@@ -133,7 +133,8 @@ impl Source {
         Ok(source)
     }
 
-    /// Stops at an endless line, so that it does not fill the disk. The end of a JSON object counts as a line end.
+    /// Copies the input into a temporary file. Stops at an endless line, so that the copy does not fill the disk. The
+    /// end of a JSON object counts as a line end.
     fn copy_of(&self, mut input: Decoded<impl Read>) -> Result<File, SourceError> {
         let failed = |source| SourceError::Copy { source };
         let (mut copy, mut line, mut line_bytes) = (tempfile::tempfile().map_err(failed)?, 1, 0);
@@ -171,7 +172,7 @@ impl Source {
         file.and_then(|file| Cursor::new(file, start, is_verbatim)).map_err(|source| self.unreadable(source))
     }
 
-    /// Reads something from a byte on. An error gets the number of its line.
+    /// Runs `read` on a cursor at the byte `start`. An error gets the number of its line.
     pub(super) fn scan<T>(
         &self,
         start: u64,
@@ -188,12 +189,12 @@ impl Source {
         Ok(Records { source, cursor, count, room, kept_carriage_return: false, dropped_metadata: false })
     }
 
-    /// The number of the line that goes on behind so many bytes. A record can have several lines.
+    /// Returns the number of the line at the offset `bytes`. A record can have several lines.
     pub(crate) fn line_behind(&self, bytes: u64) -> Result<u64, SourceError> {
         Ok(1 + self.cursor(0)?.count_line_ends(bytes).map_err(|source| self.unreadable(source))?)
     }
 
-    /// The error of the line that begins behind so many bytes.
+    /// Returns the error for the line that begins at the offset `bytes`.
     pub(super) fn wrong(&self, bytes: u64, source: LineError) -> SourceError {
         match self.line_behind(bytes + source.offset()) {
             Ok(line) => SourceError::Line(WrongLine { path: self.path.clone(), line, source }),

@@ -28,7 +28,7 @@ const REMEMBERED_KEYS_MAX: usize = 1 << 20;
 /// A summary of the contents of a file.
 #[derive(Debug, Default)]
 pub(super) struct Survey {
-    /// The place behind its last record.
+    /// The offset after the file's last record.
     pub(super) end: FileOffset,
     /// One warning for each kind of doubt, with the first line that raises the doubt.
     pub(super) warnings: Vec<String>,
@@ -43,7 +43,7 @@ pub(super) struct Survey {
     last_expiry_ms: u64,
     /// The collections that lack pieces so far: the next offset, and the byte at which the last piece begins.
     unfinished: BTreeMap<(Option<String>, Bytes), (u64, u64)>,
-    /// The byte at which each doubt is first raised, and how often it is.
+    /// For each doubt, the byte at which it is first raised, and how often it is raised.
     doubts: BTreeMap<Doubt, (u64, u64)>,
     /// The byte at which the first record begins.
     first_begun: u64,
@@ -137,7 +137,7 @@ impl Survey {
         self.doubts.entry(doubt).or_insert((begun, 0)).1 += 1;
     }
 
-    /// Judges what only the whole file tells, and turns the doubts into warnings.
+    /// Makes the checks that need the whole file, and turns the doubts into warnings.
     fn conclude(&mut self, source: &Source, options: &FileOptions) -> Result<(), SourceError> {
         let (path, is_empty) = (source.path.clone(), self.end.lines == 0);
         match source.shape {
@@ -182,7 +182,7 @@ impl Survey {
     /// Warns if a record has expired by `now`, the cluster's time.
     ///
     /// # Errors
-    /// All have expired.
+    /// All records have expired.
     pub(super) fn check_expiry(&mut self, source: &Source, now: SystemTime) -> Result<(), SourceError> {
         let has_passed = |at_ms| u128::from(at_ms) <= now.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
         let Some((_, bytes)) = self.first_expiry.filter(|&(at_ms, _)| has_passed(at_ms)) else { return Ok(()) };
@@ -197,10 +197,11 @@ impl Survey {
         Ok(())
     }
 
-    /// Whether `--bucket` replaces the bucket that the records name. It does if it would have no effect otherwise.
+    /// Whether `--bucket` replaces the bucket that the records name. That is so if the option would have no effect
+    /// otherwise.
     ///
     /// # Errors
-    /// They name several.
+    /// The records name several buckets.
     pub(super) fn replaces_bucket(&self) -> Result<bool, SourceError> {
         match (self.has_record_without_bucket, self.buckets.len() > 1) {
             (true, _) => Ok(false),
@@ -218,7 +219,7 @@ impl Survey {
         if all.len() < 2 || missing.is_empty() { Ok(()) } else { Err(SourceError::NoBuckets(missing.join(" or "))) }
     }
 
-    /// Where the records go, in words. `default` is for those that name no bucket.
+    /// Describes where the records go. `default` is the bucket for records that name no bucket.
     pub(super) fn destination(&self, source: &Source, default: &str) -> String {
         match self.buckets.first().filter(|_| !source.ignores_buckets) {
             None => format!("bucket {default}"),

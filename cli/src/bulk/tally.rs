@@ -15,7 +15,7 @@ pub(crate) struct Tally {
     pub(crate) stored: u64,
     /// The number of records that are not in the cluster, and never will be.
     pub(crate) not_applied: u64,
-    /// Perhaps in the cluster.
+    /// The number of records whose outcome is unknown: they may be in the cluster.
     pub(crate) unknown: u64,
     /// Stored, but not by the first attempt.
     pub(crate) retried: u64,
@@ -84,7 +84,7 @@ impl Tally {
         self.worst.is_none() && self.stopped.is_none()
     }
 
-    /// How the command ends.
+    /// Returns the exit code of the load.
     pub(crate) fn exit(&self) -> Exit {
         match &self.worst {
             Some(failed) => failed.exit(),

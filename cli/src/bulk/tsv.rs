@@ -58,7 +58,7 @@ pub(crate) fn decode(line: &str) -> Result<(Cow<'_, str>, Cow<'_, str>), TsvErro
     Ok((unescape(key, &[])?, unescape(value, &[])?))
 }
 
-/// The first two fields. A spreadsheet may add empty ones.
+/// Returns the first two fields as key and value. A spreadsheet may add further empty fields.
 pub(super) fn key_and_value<'a>(mut fields: impl Iterator<Item = &'a str>) -> Result<(&'a str, &'a str), TsvError> {
     let pair = fields.next().zip(fields.next()).ok_or(TsvError::NoTab)?;
     if fields.all(str::is_empty) { Ok(pair) } else { Err(TsvError::ManyTabs) }

@@ -16,10 +16,10 @@ use crate::error::CliError;
 /// The longest line. As a tree of JSON it can take eighty times as much.
 const LINE_BYTES_MAX: usize = 4 << 20;
 
-/// Bytes of memory that a byte of a history may need, with the room that lists take while they grow.
+/// The bytes of memory that one byte of a history may need, including the spare capacity of growing lists.
 const MEMORY_PER_BYTE: u64 = 8;
 
-/// A read or write of a transaction counts as at least so many bytes: a short one takes as much memory.
+/// The minimum bytes that a read or write of a transaction counts as, because even a short one takes that much memory.
 const ACCESS_BYTES_MIN: u64 = 32;
 
 /// The history that a file holds.
@@ -52,7 +52,7 @@ enum Problem {
     Json { line: u64, mistake: Mistake },
 }
 
-/// Reads a file or a pipe. Its first line tells the kind.
+/// Reads a history from a file or a pipe. The first line shows the kind of history.
 pub(super) fn read(path: &Path, bytes_max: Option<u64>) -> Result<Input, CliError> {
     let bytes_max = bytes_max.unwrap_or_else(|| (memory_bytes() / MEMORY_PER_BYTE).next_multiple_of(1 << 20));
     let path = path.to_owned();

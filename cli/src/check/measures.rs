@@ -1,5 +1,5 @@
-//! What is measured of a history and decides nothing: how far behind reads were, and how often session guarantees would
-//! have been broken, by level.
+//! Measures of a history that do not affect the verdict: how far behind reads were, and how often session guarantees
+//! would have been broken, by level.
 
 use std::collections::BTreeMap;
 
@@ -43,7 +43,7 @@ struct StalenessFields<'a> {
 
 #[derive(Debug, Serialize)]
 struct StepFields {
-    /// Null: without bound.
+    /// The bound in nanoseconds. Null means no bound.
     within_ns: Option<Nanos>,
     reads: u64,
     fresh: u64,

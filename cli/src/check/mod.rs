@@ -1,6 +1,6 @@
 //! `quorate check`: any history in our format, held to what its levels promise.
 //!
-//! What is judged, and of which operations. All but the last decide the exit code:
+//! The checks, and the operations that each covers. All checks but the last decide the exit code:
 //!
 //! - linearizability, key by key: those at `linearizable`, and those that name no level.
 //! - X + Y > N, and monotonic reads at `quorum` and `all`: those at levels that we know (`quorate_checker::promises`).
@@ -14,12 +14,12 @@
 //!
 //! *With `--live`* the histories come from a running cluster (`live.rs`).
 //!
-//! *Upon a key*: one with linearizable operations alone is judged exactly, as a register; by search, where values are
-//! not unique. One that takes eventual writes too is judged by search as a multi-value register, without its eventual
-//! reads: they keep their own levels' promises. That works for short histories; the search ends at `--limit`, and the
-//! key is undecided.
+//! *Upon a key*: a key with only linearizable operations is checked exactly, as a register; by search, where values are
+//! not unique. A key that takes eventual writes too is checked by search as a multi-value register, without its
+//! eventual reads, which keep their own levels' promises. The search works for short histories; at `--limit` it ends,
+//! and the key is undecided.
 //!
-//! *With `--hold-to linearizable`* every operation is judged as if it had promised linearizability, and nothing else
+//! *With `--hold-to linearizable`* every operation is checked as if it had promised linearizability, and nothing else
 //! decides.
 //!
 //! **Header.** Members of a history's header that a checker cannot find out:
@@ -164,7 +164,7 @@ struct Seconds {
     wall: f64,
 }
 
-/// A history in a word.
+/// The verdict on a history, in one word.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 enum HistoryResult {
@@ -173,7 +173,7 @@ enum HistoryResult {
     Undecided,
     /// The simulator found a violation that no history can show.
     Beyond,
-    /// There was nothing to judge.
+    /// The history had nothing to check.
     Empty,
 }
 

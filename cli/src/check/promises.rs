@@ -1,4 +1,4 @@
-//! What the checks of the levels' promises say, in words and in JSON. What they check: [`quorate_checker::promises`].
+//! The results of checking the levels' promises, in words and in JSON. The checks are in [`quorate_checker::promises`].
 
 use std::fmt;
 
@@ -10,7 +10,7 @@ use serde::Serialize;
 
 use crate::output::Count;
 
-/// Findings of one check that are told, each with at most so many operations drawn.
+/// The maximum number of findings that are printed for one check, and of operations that are drawn for each finding.
 const TOLD_MAX: usize = 10;
 const DRAWN_MAX: usize = 12;
 

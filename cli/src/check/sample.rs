@@ -13,7 +13,7 @@ use quorate_checker::history::{Action, History, Nanos, Operation, Outcome, Seen,
 
 use crate::error::CliError;
 
-/// Processes.
+/// The number of client processes in the sample history.
 const PROCESSES: u64 = 16;
 /// Nanoseconds between one operation's effect and the next one's.
 const STEP: Nanos = 1_000;

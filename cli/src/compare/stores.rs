@@ -54,7 +54,7 @@ pub(super) enum Entry<'a> {
 }
 
 impl Stores {
-    /// Finds all of them, so that a mistake shows before the first trial.
+    /// Finds all the stores to compare, so that a mistake shows before the first trial.
     pub(super) async fn find(command: &Compare) -> Result<Self, Failure> {
         let lists = command.stores.store.iter().map(|text| Choice::list(text)).collect::<Result<Vec<_>, _>>()?;
         let mut stores = Self(if lists.is_empty() { vec![None] } else { Vec::new() });

@@ -6,10 +6,10 @@ use quorate_protocol::api::failure::Micros;
 
 use crate::output::Columns;
 
-/// Whether a level is linearizable that does not promise it, after a run without a violation.
+/// The table's answer for a level that does not promise linearizability, after a run without a violation.
 const NOT_PROMISED: &str = "no*";
 
-/// A row: what is asked, and a level's answer.
+/// A row of the table: the question, and a function that gives a level's answer.
 type Row = (&'static str, fn(&Level) -> String);
 
 /// Further levels get another table, so that lines fit a terminal.
@@ -136,7 +136,7 @@ pub(super) fn line(level: &Level) -> String {
     format!("{name}: promise {}; {told}", promise(level.verdict))
 }
 
-/// Why a level was judged as it was; nothing if all is well.
+/// Returns the sentences that explain a level's verdict; none if all is well.
 fn sentences(level: &Level) -> Vec<String> {
     let name = &level.name;
     let broken = level.verdict == Grade::Violation;
@@ -184,7 +184,7 @@ fn share(rate: &Rate) -> String {
     percent(rate.percent)
 }
 
-/// Few are more than none: what is not zero is not shown as zero.
+/// Formats a percentage. A share that is not zero is never shown as zero.
 pub(super) fn percent(percent: Option<f64>) -> String {
     match percent {
         None => "-".to_owned(),

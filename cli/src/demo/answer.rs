@@ -52,7 +52,7 @@ pub(super) fn line(read: &Read) -> (Bytes, String) {
     (read.key().clone(), lines.collect::<Vec<_>>().join("\n"))
 }
 
-/// A key alone.
+/// Formats a key without its values.
 pub(super) fn key(key: &Bytes) -> (Bytes, String) {
     (key.clone(), OneLine(key).to_string())
 }
@@ -95,7 +95,8 @@ pub(super) fn siblings(read: &Read) -> String {
     lines.join("\n")
 }
 
-/// A value with the write that put it, and when that was by the clock of its coordinator, however wrong.
+/// Formats a value with its dot, and with the time of the write by its coordinator's clock, however wrong that clock
+/// is.
 fn sibling(sibling: &Sibling) -> String {
     let written = humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(sibling.hlc.ms()));
     let expires = sibling.expiry.map(|expiry| format!("    {}", expires_in(Duration::from_millis(expiry.left_ms))));
@@ -125,7 +126,7 @@ fn at(token: Option<Token>) -> String {
 
 /// Explains a failed operation: the cause, the outcome, and what helps.
 ///
-/// `mending` are the commands that would bring back what was taken away.
+/// `mending` lists the commands that would bring back the nodes and links that are down.
 pub(super) fn failure(error: &Error, access: Access, scope: Scope, mending: &[String]) -> String {
     let mut lines = vec![scope.named_in(error)];
     let is_question = matches!(error.operation().verb, Verb::Outcome | Verb::Settle);

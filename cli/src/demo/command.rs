@@ -300,7 +300,7 @@ struct Arguments {
 }
 
 impl Arguments {
-    /// Reads what stands behind a command, which takes the options that the manual says.
+    /// Parses the words after a command, which takes the options that the manual lists for it.
     fn read(command: &str, words: &[&str]) -> Result<Self, CommandError> {
         let takes = manual::about(command).map_or(&[][..], |entry| entry.options);
         let mut read = Self::default();

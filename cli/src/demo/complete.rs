@@ -96,7 +96,7 @@ impl Completer for Offers {
 impl Hinter for Offers {
     type Hint = String;
 
-    /// Shows nothing: this is where the editor tells what the line is.
+    /// Shows no hint. The editor passes the current line here, so this method records whether the line is empty.
     fn hint(&self, line: &str, _: usize, _: &Context<'_>) -> Option<String> {
         self.is_empty.set(line.is_empty());
         None

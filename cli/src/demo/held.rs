@@ -1,4 +1,5 @@
-//! What the prompt goes on with while other commands run: keys that it follows, and locks that it holds.
+//! The prompt's background work while other commands run: the keys that the prompt follows, and the locks that it
+//! holds.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -60,7 +61,7 @@ impl Held {
         lines
     }
 
-    /// Follows nothing any more. False if it did not before.
+    /// Stops following all keys. Returns false if no key was followed.
     pub(super) fn unfollow(&mut self) -> bool {
         self.followed.take().is_some()
     }
@@ -77,7 +78,7 @@ impl Held {
         Ok(said)
     }
 
-    /// Lets a lock go. None if it is not held.
+    /// Releases a lock. Returns `None` if the lock is not held.
     pub(super) async fn unlock(&mut self, name: &Bytes) -> Option<Result<(), quorate_client::Error>> {
         Some(self.leases.remove(name)?.release().await)
     }

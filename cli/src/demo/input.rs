@@ -1,6 +1,6 @@
 //! Where the prompt's lines come from: a person at a terminal, or a script on stdin.
 //!
-//! Lines are read on a thread of their own, one when one is asked for. The thread is never waited for: it may be
+//! Lines are read on a separate thread, one line for each request. The thread is never joined, because it may be
 //! blocked in a read when the demo ends.
 //!
 //! - *Upon Ctrl-C in a line*: clear it. *Upon Ctrl-C or Ctrl-D on an empty line*: ask whether to end the cluster,
@@ -51,7 +51,7 @@ pub(super) enum InputError {
 
 /// The reading thread, seen from the demo.
 pub(super) struct Input {
-    /// A line is wanted; these are the nodes that Tab offers.
+    /// Asks the reading thread for a line. The message lists the nodes that Tab offers.
     wanted: mpsc::Sender<Vec<String>>,
     lines: mpsc::Receiver<Line>,
     /// The terminal as it was, to be put back if the demo ends while a line is being edited.
@@ -184,7 +184,7 @@ impl Prompt {
     }
 }
 
-/// Where lines are kept between runs; nowhere if there is no such place.
+/// Returns the file that keeps the prompt's history between runs, or `None` if there is no directory for it.
 fn history_file() -> Option<PathBuf> {
     let given = env::var_os("XDG_STATE_HOME").map(PathBuf::from).filter(|path| path.is_absolute());
     let directory = given.or_else(|| Some(env::home_dir()?.join(".local/state")))?.join("quorate");

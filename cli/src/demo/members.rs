@@ -15,7 +15,7 @@ use crate::membership::layout;
 use crate::membership::layout::LayoutError;
 use crate::output::Columns;
 
-/// Characters for what the node with the most partitions had and has.
+/// The width in characters of the bar for the node with the most partitions.
 const BAR: usize = 40;
 
 impl Shell {
@@ -62,7 +62,7 @@ impl Shell {
         planned.map_err(LayoutError::from)?;
         if let Some(new) = comes {
             self.cluster.join_in(new, region).await?;
-            // The node that they know may be the one that goes.
+            // Refresh both clients: the node that they know may be the one that leaves.
             tokio::join!(operator.refresh(), self.client.refresh());
         }
         if let Some(leave) = leave.map(LayoutChange::Member) {
@@ -86,7 +86,7 @@ impl Shell {
     }
 }
 
-/// How many copies of partitions each node had and has, and where they went.
+/// How many copies of partitions each node had and has, and where the copies went.
 struct Moved(BTreeMap<NodeId, Share>);
 
 /// The numbers of partition copies that stayed at one node or moved.

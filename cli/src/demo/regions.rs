@@ -69,7 +69,8 @@ impl Shell {
         Ok(format!("round trips: {}\n  `heal` leaves them so", round_trips(self.cluster.regions())))
     }
 
-    /// A line on the client's way to a coordinator in another region. The times of a receipt do not include it.
+    /// Returns a line about the client's trip to a coordinator in another region. The times of a receipt do not include
+    /// that trip.
     pub(super) fn detour(&self, receipt: &Receipt) -> String {
         let (regions, node) = (self.cluster.regions(), receipt.coordinator);
         let far = self.region.zip(regions.of(node)).filter(|(here, there)| here != there);

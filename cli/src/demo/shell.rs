@@ -1,4 +1,4 @@
-//! Doing what the prompt's commands ask for: requests go through the client, everything else to the processes.
+//! Runs the prompt's commands: requests go through the client, and all other commands act on the processes.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -50,12 +50,13 @@ pub(super) enum Failure {
         access: Access,
         mending: Vec<String>,
     },
-    /// A compare-and-set or a command found something else; this is what.
+    /// A compare-and-set or a command found something other than it expected. The text says what was found.
     Conflict(String),
     /// Some keys of a batch failed. The lines give the outcome of each key.
     Batch(Vec<String>),
     Cluster(Box<ClusterError>),
-    /// Keys cannot move between nodes that do not reach each other; these commands mend that.
+    /// Keys cannot move between nodes that do not reach each other. The variant lists the commands that reconnect the
+    /// nodes.
     Apart {
         mending: Vec<String>,
     },
@@ -131,7 +132,7 @@ impl Shell {
         self.cluster.nodes().len()
     }
 
-    /// Does what a command asks for; `quit` is the caller's to do.
+    /// Runs a command. The caller handles `quit`.
     pub(super) async fn run(&mut self, command: Command) -> Reply {
         if let Some(Err(unknown)) = command.region().map(|region| self.cluster.regions().check(region)) {
             return Err(ClusterError::from(unknown)).into();
@@ -453,7 +454,7 @@ impl Shell {
         self.cluster.node(id).map(Node::life)
     }
 
-    /// How many hints all others keep for a node, as far as they answer.
+    /// Returns how many hints the other nodes keep for a node, counting the nodes that answer.
     async fn hints_for(&self, id: NodeId) -> u64 {
         let others = self.running_beside(id);
         let asked = join_all(others.into_iter().map(|other| self.cluster.status(other))).await;
@@ -517,7 +518,7 @@ impl Shell {
 }
 
 impl Reply {
-    /// A line for each key of a batch. It has failed if any key has.
+    /// Builds a reply with a line for each key of a batch. The reply is a failure if any key has failed.
     fn of_each(results: Vec<Result<String, Error>>) -> Self {
         let is_whole = results.iter().all(Result::is_ok);
         let lines: Vec<String> =

@@ -39,7 +39,7 @@ pub(super) fn ring(ring: &Ring, topology: &Topology, regions: &Regions, key: Opt
     )
 }
 
-/// How each node is, by its process and by its own word, and what is broken.
+/// Describes each node, by the state of its process and by its own status, and lists the faults.
 pub(super) async fn status(cluster: &Cluster, level: Option<ScopedLevel>, client: Option<Region>) -> String {
     let statuses = join_all(cluster.nodes().map(async |node| match node.life() {
         Life::Running => cluster.status(node.id()).await.ok(),

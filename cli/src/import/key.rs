@@ -1,4 +1,4 @@
-//! One key of the source, read page by page, in the form that the store holds it in.
+//! One key of the source, read page by page, in the form in which the store holds that key.
 
 use bytes::Bytes;
 use quorate_client::{Collection, Kind};
@@ -167,7 +167,7 @@ impl Pages {
         }
     }
 
-    /// Takes the words and the next position from a reply. It does not follow a list or a stream that grows.
+    /// Takes the words and the next position from a reply. Does not follow a list or a stream that grows.
     fn advance(&mut self, reply: Value) -> Result<Vec<Bytes>, Problem> {
         if let Some(stream) = &self.stream {
             let head = stream_head(&stream.last_id).ok_or(SourceError::Unexpected)?;

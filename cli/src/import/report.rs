@@ -15,7 +15,7 @@ use crate::output::progress::Display;
 use crate::output::text::{OneLine, text_or_base64};
 use crate::output::{self, Count};
 
-/// Most findings in JSON. All are on stderr.
+/// The maximum number of findings in the JSON output. All findings go to stderr.
 const FINDINGS_MAX: usize = 1_000;
 
 const DIFFERS: &str = "differs";
@@ -76,7 +76,7 @@ impl Report {
         Self { began: Instant::now(), state: Mutex::new(State { totals, ..State::default() }) }
     }
 
-    /// A pass begins.
+    /// Starts the progress display of a pass.
     pub(super) fn begin(&self, what: &'static str, goal: Option<u64>) {
         let state = &mut *self.state();
         state.display.take().into_iter().for_each(Display::end);

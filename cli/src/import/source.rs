@@ -183,7 +183,8 @@ impl<'a> Source<'a> {
         .map_err(|source| SourceError::Lost { source })
     }
 
-    /// The next page of `SCAN`. A key that is too long to be read is given as an empty one, which is not taken either.
+    /// Returns the next page of `SCAN`. A key that is too long to be read is returned as an empty key, which is not
+    /// imported either.
     pub(super) fn next_keys(&mut self, cursor: &mut Option<Bytes>) -> Result<Option<Vec<Bytes>>, SourceError> {
         let Some(at) = cursor else { return Ok(None) };
         let (next, keys) = headed(self.ask(&[b"SCAN", at, b"COUNT", b"500"])?)?;

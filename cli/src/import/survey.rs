@@ -1,4 +1,4 @@
-//! Survey of the source: what it can tell, and what it holds beside the keys of one database.
+//! Survey of the source: what the server can report, and what it holds beside the keys of one database.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

@@ -58,7 +58,7 @@ impl Target {
         match self.copy_if_needed(source, name) {
             Err(problem @ (Problem::Failed(_) | Problem::NotTaken(REFUSED, _))) => Err(problem),
             Err(problem @ Problem::NotTaken(..)) => {
-                // What an earlier import has copied is out of date.
+                // The copy from an earlier import is out of date.
                 if !self.keeps() && check_key(name).is_ok() && !self.ask(name, None)?.read.siblings().is_empty() {
                     self.delete(name)?;
                 }
@@ -155,7 +155,8 @@ impl Target {
         Ok(())
     }
 
-    /// Reads all of the source's key also behind a difference, to find what cannot be taken.
+    /// Compares a key of the source with the values that the bucket holds. Reads the whole key even after a difference,
+    /// to find anything that cannot be imported.
     fn compare(&self, source: &mut Source<'_>, name: &[u8], key: Key, held: &[Sibling]) -> Result<Compared, Problem> {
         let mut compared = Compared::default();
         let mut is_equal = held.len() == 1;

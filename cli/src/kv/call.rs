@@ -74,7 +74,7 @@ pub(crate) fn said_lines(said: &Said) -> Vec<String> {
     }
 }
 
-/// A value for people. A collection is told by its kind and its entries.
+/// Formats a value for people. A collection is shown as its kind and its entries.
 pub(crate) fn value_line(sibling: &Sibling) -> String {
     let Some(collection @ Collection { kind, .. }) = sibling.collection() else {
         return OneLine(&super::readable(sibling)).to_string();

@@ -1,4 +1,4 @@
-//! `cas` and `incr`: changes that depend on what is there. They are linearizable, and take no level.
+//! `cas` and `incr`: changes that depend on the current value. They are linearizable, and take no level.
 
 use std::str::FromStr;
 use std::time::Duration;
@@ -112,7 +112,7 @@ impl FromStr for ExpectText {
 }
 
 impl ExpectText {
-    /// The expectation, its value read as base64 if that is said.
+    /// Converts the text to an expectation. Decodes the value from base64 if `base64` is set.
     ///
     /// # Errors
     /// [`InvalidInput`] for a value that is too long, or not base64.

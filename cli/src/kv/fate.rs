@@ -63,7 +63,7 @@ pub(crate) async fn outcome(command: &OutcomeCommand, globals: &Globals) -> Resu
     Ok(exit(&fate))
 }
 
-/// How `outcome` ends.
+/// Returns the exit code of the command `outcome`.
 pub(super) fn exit(fate: &Fate) -> Exit {
     match fate {
         Fate::Applied { .. } => Exit::Ok,

@@ -1,4 +1,4 @@
-//! `lock`: runs a command while it holds a lock.
+//! `lock`: runs a command while holding a lock.
 //!
 //! - *Upon a lock that somebody else holds*: wait; with `--wait`, not longer than that, then exit 4.
 //! - *While the command runs*: renew the lock. The command finds its fencing token in `QUORATE_FENCE`.
@@ -114,10 +114,10 @@ fn holder() -> String {
     format!("process {} on {}", std::process::id(), host.display())
 }
 
-/// Runs the command to its end, which a lost lock brings about.
+/// Runs the command until it ends. If the lock is lost, the command is stopped.
 async fn run(command: &LockCommand, lease: &Lease) -> Result<ExitStatus, CliError> {
     let (program, arguments) = command.command.split_first().expect("it is required");
-    // All that it starts stays below this process, and so can be stopped.
+    // Every process that the command starts stays a descendant of this process, and so can be stopped.
     let _only_on_old_systems = set_child_subreaper(true);
     let mut signals = process::signals()?;
     let mut running = Command::new(program);
@@ -147,7 +147,7 @@ async fn run(command: &LockCommand, lease: &Lease) -> Result<ExitStatus, CliErro
     }
 }
 
-/// Asks the command and all that it has started to end, and kills what is left after a while.
+/// Asks the command and all its descendants to end, and kills those that are left after `grace`.
 async fn stop(running: &mut Child, grace: Duration) {
     let asked = Instant::now();
     signal(Signal::SIGTERM as i32);
@@ -168,7 +168,7 @@ fn signal(number: i32) {
     }
 }
 
-/// The processes below this one that have not ended.
+/// Returns the descendants of this process that have not ended.
 fn below() -> Vec<Pid> {
     let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
     let mut by_parent = BTreeMap::<i32, Vec<i32>>::new();

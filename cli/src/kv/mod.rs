@@ -104,14 +104,14 @@ fn unsent(goes_on_with: Option<OpId>) -> Option<Outcome> {
     Some(if goes_on_with.is_some() { Outcome::Unknown } else { Outcome::NotApplied })
 }
 
-/// A target that has been checked, and the way to it.
+/// A validated key, and the connection to its bucket.
 struct Prepared {
     key: Bytes,
     bucket: Bucket,
     session: Option<SessionFile>,
     client: Client,
     explain: bool,
-    /// The answer names the operation, so it may be sent again under that name.
+    /// Whether the answer shows the operation id, so that the operation may be sent again under that id.
     names_operation: bool,
 }
 
@@ -122,7 +122,7 @@ impl Target {
 }
 
 impl KeyOptions {
-    /// Checks everything that can be checked here, then connects; `outcome` is as [`connect`] has it.
+    /// Checks everything that can be checked locally, then connects. `outcome` means the same as in [`connect`].
     async fn prepare(
         &self,
         level: Option<ScopedLevel>,
@@ -150,7 +150,7 @@ impl KeyOptions {
 }
 
 impl Prepared {
-    /// Tells the story, if it is asked for, of a request that has ended.
+    /// Prints the explanation of a finished request, if `--explain` asks for it, and returns the request's result.
     fn answer<T>(
         &self,
         operation: &'static str,
@@ -170,8 +170,8 @@ impl Prepared {
         }
     }
 
-    /// Ends a command that had an answer, once it was printed or could not be: keeps the session, if there is one, and
-    /// lets the nodes forget the request, unless somebody has its name and might send it again.
+    /// Ends a command that got an answer, whether or not the answer could be printed. Saves the session, if there is
+    /// one, and lets the nodes forget the request, unless the user has its operation id and might send it again.
     async fn end(&self, done: &str, printed: Result<(), CliError>, exit: Exit) -> Result<Exit, CliError> {
         let kept = self.session.as_ref().map_or(Ok(()), SessionFile::save);
         if !self.names_operation {
@@ -194,7 +194,8 @@ impl Prepared {
     }
 }
 
-/// How a command ends that has `done` something, given whether its answer was `printed` and its session `kept`.
+/// Returns the exit code of a command that has `done` something, given whether its answer was `printed` and its session
+/// `kept`.
 fn ended(done: &str, printed: Result<(), CliError>, kept: Result<(), CliError>, mut exit: Exit) -> Exit {
     for (result, failed) in [(printed, "the answer could not be printed"), (kept, "the session could not be kept")] {
         if let Err(error) = result {

@@ -117,13 +117,14 @@ pub(crate) struct Wanted {
 }
 
 impl Wanted {
-    /// Refuses what no key can be in.
+    /// Refuses a range or a limit that no key can satisfy.
     pub(crate) fn checked(self) -> Result<Self, Reason> {
         self.range.check()?;
         if self.limit == Some(0) { Err(Reason::LimitOfZero) } else { Ok(self) }
     }
 
-    /// The scan. It finds one key more than the limit, if there is one: so it is known whether any is left out.
+    /// Applies the range and the limit to a scan. The scan finds one key more than the limit, if there is one, which
+    /// shows whether any key is left out.
     pub(crate) fn of<T: Send + 'static>(&self, scan: quorate_client::Scan<T>) -> quorate_client::Scan<T> {
         let scan = scan.prefix(&self.range.prefix);
         let scan = self.range.after.iter().fold(scan, |scan, after| scan.after(after));
@@ -132,7 +133,7 @@ impl Wanted {
         self.limit.iter().fold(scan, |scan, limit| scan.limit(limit.saturating_add(1)))
     }
 
-    /// Whether a key that comes after so many is beyond the limit.
+    /// Whether the key that comes after `printed` keys is beyond the limit.
     pub(crate) fn is_beyond(&self, printed: u64) -> bool {
         self.limit.is_some_and(|limit| printed >= limit)
     }
@@ -215,7 +216,7 @@ pub(crate) async fn count(command: &CountCommand, globals: &Globals) -> Result<E
     Ok(Exit::Ok)
 }
 
-/// Where lines go.
+/// Buffered output of lines to stdout.
 pub(super) struct Lines {
     out: BufWriter<io::Stdout>,
     /// Whether the lines go to a terminal, where people read them.
@@ -228,8 +229,8 @@ impl Lines {
         Self { out: BufWriter::new(io::stdout()), to_terminal: io::stdout().is_terminal(), output }
     }
 
-    /// Prints a key, and perhaps a value, as a line of TSV. A raw value keeps its bytes. People also see escaped what
-    /// could command their terminal.
+    /// Prints a key, and perhaps a value, as a line of TSV. A raw value keeps its bytes. On a terminal, control
+    /// characters are escaped too.
     pub(super) fn text(&mut self, fields: &[&Bytes]) -> io::Result<()> {
         for (place, field) in fields.iter().enumerate() {
             if place > 0 {

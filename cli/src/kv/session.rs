@@ -9,7 +9,7 @@ use quorate_text::Limits;
 use crate::bulk::resume::replace;
 use crate::error::CliError;
 
-/// Enough for the most keys of a session at the greatest length, with their contexts.
+/// The limits of a session file: enough for the maximum number of keys at the greatest length, with their contexts.
 const LIMITS: Limits = Limits { line_bytes_max: 1 << 20, bytes_max: 128 << 20 };
 
 /// A session and the file it lives in.

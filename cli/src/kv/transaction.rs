@@ -113,7 +113,7 @@ struct WrongStep {
     error: StepError,
 }
 
-/// Steps on standard input: the largest value, and as much again.
+/// The maximum bytes of steps on standard input: twice the largest value.
 const STEPS_BYTES_MAX: usize = 2 * VALUE_BYTES_MAX;
 
 impl FromStr for Step {

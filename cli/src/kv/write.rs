@@ -136,8 +136,8 @@ impl Put {
     }
 }
 
-/// Reads a value, which may be written in base64, to its end. One that is too long is counted, not held; one without
-/// end is given up.
+/// Reads a value, which may be written in base64, to its end. A value that is too long is counted but not kept in
+/// memory; an endless input is given up.
 fn read_value(input: impl Read, is_base64: bool) -> Result<Bytes, InvalidInput> {
     const COUNTED_BYTES_MAX: usize = 1 << 26;
     // Four characters for three bytes, and line breaks.

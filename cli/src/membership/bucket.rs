@@ -144,7 +144,7 @@ fn retention(text: &str) -> Result<Duration, String> {
     is_allowed.then_some(time).ok_or_else(|| LayoutRefusal::FeedRetention.to_string())
 }
 
-/// The request that keeps a bucket's feed for so long.
+/// Returns the layout change that keeps a bucket's feed for `keep_ms` milliseconds.
 pub(crate) fn feed_change(bucket: &BucketName, keep_ms: u64) -> LayoutChange {
     LayoutChange::Feed(FeedChange { bucket: bucket.clone(), keep_ms, nonce: rand::random() })
 }
@@ -203,7 +203,7 @@ impl Wanted {
         Ok(dropped_copies(layout, &next, &self.name).into_iter().chain(feed).reduce(|one, other| one + "\n" + &other))
     }
 
-    /// Changes the properties, and then the feed. It changes neither if the feed would be refused.
+    /// Changes the bucket's properties, and then its feed. Changes neither if the feed would be refused.
     async fn apply(
         &self,
         client: &Client,
@@ -278,7 +278,7 @@ pub(super) fn dropped_copies(layout: &Layout, next: &Layout, name: &BucketName) 
     drops.then(|| format!("this drops copies of bucket {name}: from {old} of each key to {new}{risk}"))
 }
 
-/// Deletes all keys of a bucket, and the bucket too if it `removes`.
+/// Deletes all keys of a bucket, and the bucket too if `removes` is set.
 async fn clear(client: &Client, target: &Target, removes: bool, globals: &Globals) -> Result<Exit, CliError> {
     let (name, key, (_, before)) = (&target.name, target.secret.key()?, newest(client).await?);
     let no_bucket = || LayoutError::from(LayoutRefusal::from(BucketRefusal::NoBucket { bucket: name.clone() }));
@@ -296,7 +296,7 @@ async fn clear(client: &Client, target: &Target, removes: bool, globals: &Global
     if !target.yes {
         confirm()?;
     }
-    // Another operator may have cleared it while this one was asked.
+    // Another operator may have cleared the bucket while this operator was asked to confirm.
     let first = newest(client).await?.1.keyspace(name.id()).ok_or_else(no_bucket)?;
     // A removal is not done while the bucket exists.
     let wanted = |now: &Layout| Ok(change(now.keyspace(name.id()).filter(|_| removes).unwrap_or(first)));

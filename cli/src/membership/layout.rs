@@ -249,7 +249,7 @@ impl DamageWatch {
     }
 }
 
-/// Partitions as in `1-3 7`.
+/// Formats partitions as ranges, such as `1-3 7`.
 pub(crate) fn ranges(partitions: impl IntoIterator<Item = PartitionId>) -> String {
     let numbers: BTreeSet<u16> = partitions.into_iter().map(|partition| partition.0).collect();
     let range = |run: &[u16]| match run {

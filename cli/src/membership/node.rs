@@ -206,7 +206,7 @@ struct MemberFields {
     zone: Option<String>,
     weight: u16,
     membership: &'static str,
-    /// Partitions of which it holds a copy, over all replica counts that buckets have.
+    /// The number of partitions of which the member holds a copy, over all replica counts that buckets have.
     partitions: usize,
     /// The number of partitions that the member will hold after rebalancing.
     partitions_in_the_end: usize,
@@ -318,7 +318,7 @@ pub(super) async fn plan_of(client: &Client, wanted: &LayoutChange) -> Result<St
     Ok(plan::describe(client, &layout, &layout.changed(wanted)?).await)
 }
 
-/// Shows the plan of a change, asks, makes it, and waits until the keys have moved.
+/// Shows the plan of a change, asks for confirmation, makes the change, and waits until the keys have moved.
 pub(super) async fn carry_out(client: &Client, wanted: LayoutChange, how: &How) -> Result<(), CliError> {
     output::note(plan_of(client, &wanted).await?);
     if !how.yes {
@@ -403,7 +403,7 @@ async fn note_quarantined(client: &Client, recovered: &Layout) {
 }
 
 /// Names the surviving members that still have an older layout. A member refuses nodes whose join it has missed. If
-/// only such nodes are left beside it, it never hears of the recovery.
+/// only such nodes are left beside that member, the member never hears of the recovery.
 async fn note_uninformed(client: &Client, recovered: &Layout) {
     for node in recovered.members().keys().copied().filter(|node| !recovered.is_given_up(*node)) {
         if matches!(client.layout_of(node).await, Ok(Some(known)) if known.epoch() < recovered.epoch()) {

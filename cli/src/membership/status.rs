@@ -2,8 +2,8 @@
 //!
 //! A node that does not answer is a line of the answer, not a failure of the command, unless it was asked for by name.
 //!
-//! How many records a node holds is the storage engine's estimate, and named so: it counts overwritten versions too
-//! until they are compacted, so that replicas with the same records show different numbers.
+//! A node's number of records is the storage engine's estimate, and is labelled as such. The estimate counts
+//! overwritten versions too until they are compacted, so replicas with the same records show different numbers.
 
 mod moves;
 mod partitions;
@@ -100,7 +100,7 @@ struct NodeFields {
     partitions: u64,
     /// The number of records, as the storage engine estimates it.
     records_estimated: u64,
-    /// Tombstones. They are purged once all replicas have seen the delete.
+    /// The number of tombstones. A tombstone is purged once all replicas have seen the delete.
     records_deleted: u64,
     disk_bytes: u64,
     requests_in_flight: u64,
@@ -133,7 +133,7 @@ struct PeerFields {
     /// Records that the node has pulled from this peer since it started.
     pulled: u64,
     pulled_bytes: u64,
-    /// How long ago a hint for it was last dropped.
+    /// Milliseconds since a hint for this peer was last dropped.
     hint_dropped_ms: Option<u64>,
 }
 

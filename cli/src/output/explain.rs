@@ -11,8 +11,8 @@
 //! ```
 //!
 //! Replicas appear in the order in which they answered or failed; the rest follow. The coordinator measures the times,
-//! so they exclude the trip to and from the client. If nodes have regions, each is named with its own, and answers
-//! from outside the coordinator's are marked.
+//! so they exclude the trip to and from the client. If nodes have regions, each node is named with its region, and
+//! answers from outside the coordinator's region are marked.
 
 use quorate_client::{Error, KeyText};
 use quorate_protocol::api::failure::{After, Micros, Receipt, ReplicaReport, ReplicaStatus};
@@ -23,7 +23,7 @@ use quorate_ring::{NodeId, Partitions, slot_of};
 /// The request to explain.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Request<'a> {
-    /// `get`, `put`, `del`, `siblings`.
+    /// The name of the operation: `get`, `put`, `del`, `siblings`.
     pub(crate) operation: &'static str,
     pub(crate) access: Access,
     pub(crate) scope: Scope,
@@ -76,7 +76,7 @@ impl Request<'_> {
     }
 }
 
-/// `n4`, or `n4 in us`.
+/// Formats a node as `n4`, or with its region as `n4 in us`.
 fn named(regions: &Regions, node: NodeId) -> String {
     regions.of(node).map_or_else(|| node.to_string(), |region| format!("{node} in {region}"))
 }

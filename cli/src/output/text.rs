@@ -51,7 +51,7 @@ pub(crate) fn checked_value(value: Bytes) -> Result<Bytes, InvalidInput> {
     Ok(value)
 }
 
-/// Refuses a value of so many bytes if that is too long.
+/// Refuses a value length of `bytes` if that is too long.
 pub(crate) fn check_value_length(bytes: usize) -> Result<(), InvalidInput> {
     check_length(Sized::Value, bytes).map_err(|reason| InvalidInput::Size(Box::new(reason)))
 }

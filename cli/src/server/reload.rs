@@ -50,7 +50,7 @@ fn read(command: &Server, node: &Running) -> Result<(EnvFilter, Config), CliErro
 
 fn report([at_start, before, now]: [&Config; 3]) {
     let is_live = |key: &str| key == "log.filter" || Running::can_change(key);
-    // Once the cluster is founded, it keeps these settings itself.
+    // Once the cluster is founded, the cluster keeps these settings itself.
     let is_founding = |key: &str| {
         key.starts_with("bucket") || (key.starts_with("cluster.") && !matches!(key, "cluster.secret" | "cluster.id"))
     };

@@ -1,7 +1,8 @@
 //! A node without a configuration file: on loopback, with Redis and HTTP, and its data in the user's home.
 //!
-//! Ports and data directory follow from the node's id, so several nodes share a machine. Only `n1` founds the cluster,
-//! and only if no other node has data beside it. So it does not found a second one after it has lost its directory.
+//! Ports and data directory follow from the node's id, so several nodes can share a machine. Only `n1` founds the
+//! cluster, and only if no other node has data beside it. So `n1` does not found a second cluster after losing its
+//! directory.
 
 use std::io::ErrorKind;
 use std::net::TcpListener;
@@ -20,7 +21,7 @@ use crate::output;
 /// The node that founds the cluster.
 pub(super) const FIRST: NodeId = NodeId(1);
 
-/// Keeps the ports of nodes and of their gateways apart.
+/// The highest node id, which keeps the ports of nodes and of their gateways apart.
 const NODES_MAX: u64 = 99;
 
 #[derive(Debug, thiserror::Error)]
@@ -72,7 +73,8 @@ pub(super) fn introduce(config: &Config, listeners: &Listeners) {
     }
 }
 
-/// Says how to avoid an address that is in use. Without a file, nothing shows which setting holds it.
+/// Says how to avoid an address that is in use. Without a configuration file, nothing shows which setting holds the
+/// address.
 pub(super) fn advise(config: &Config, error: &ServeError) {
     let ServeError::Listen { address, .. } = error else { return };
     let (node, listen) = (config.node.id, &config.node.listen);

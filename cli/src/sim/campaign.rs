@@ -129,7 +129,7 @@ struct CampaignFields<'a> {
     script: Option<StoryFields<'a>>,
 }
 
-/// A campaign in a word.
+/// The result of a campaign, in one word.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 enum CampaignResult {
@@ -262,7 +262,7 @@ fn speed(campaign: &Campaign, took: Duration) -> f64 {
     campaign.seeds as f64 / took.as_secs_f64().max(1e-9)
 }
 
-/// How often what happened, in JSON.
+/// The counts of a campaign's events, in JSON.
 #[derive(Debug, Serialize)]
 pub(super) struct TallyFields {
     operations: Counts,
@@ -312,7 +312,7 @@ pub(super) fn counts(operations: &BTreeMap<Outcome, u64>) -> Counts {
     Counts { ok: of(Outcome::Ok), not_applied: of(Outcome::Fail), unknown: of(Outcome::Unknown) }
 }
 
-/// How often what, by its name.
+/// Converts counts so that each is keyed by its name.
 fn named<K: fmt::Display>(counts: &BTreeMap<K, u64>) -> BTreeMap<String, u64> {
     counts.iter().map(|(what, count)| (what.to_string(), *count)).collect()
 }

@@ -229,7 +229,8 @@ impl Entry {
         self.trials().iter().flatten().count()
     }
 
-    /// The middle of the trials' seeds, trials that found nothing being the longest; `None` if that is one of them.
+    /// Returns the median number of seeds that the trials needed. A trial that found nothing counts as the longest; the
+    /// result is `None` if the median is such a trial.
     fn median(&self) -> Option<u64> {
         let mut seeds: Vec<u64> =
             self.trials().iter().map(|trial| trial.map_or(u64::MAX, |(seeds, _)| seeds)).collect();

@@ -1,4 +1,4 @@
-//! A failing run: made small, written down, and named by the command that repeats it.
+//! A failing run: shrunk, written to a directory, and reported with the command that repeats it.
 //!
 //! ```text
 //! DIR/options.txt     the command that repeats the run, and what the run is made of
@@ -31,7 +31,7 @@ use crate::output;
 
 /// Longest time to make a run smaller.
 const SHRINK_MAX: Duration = Duration::from_secs(10);
-/// Operations drawn of one violation.
+/// The maximum number of operations that are drawn for one violation.
 const DRAWN_MAX: usize = 12;
 
 /// A failing run, shrunk as far as possible.
@@ -76,7 +76,7 @@ impl Failure {
     /// Shrinks a failing run if the command asks for that, repeats the run with a trace, and writes it to a directory.
     ///
     /// # Errors
-    /// The directory cannot be written; exit 9 if the run is another when it is repeated.
+    /// The directory cannot be written; exit 9 if the run differs when it is repeated.
     pub(super) fn examine(report: Report, command: &Sim) -> Result<Self, CliError> {
         let found = Found { repeat: repeats(&report), trace_hash: hash(&report), operations: report.operations() };
         let small = if command.no_shrink { report } else { shrunk(report) };

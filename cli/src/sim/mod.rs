@@ -44,13 +44,13 @@ use crate::args::one_of;
 use crate::error::CliError;
 use crate::error::exit::Exit;
 
-/// A campaign begins at a seed below this one unless the command line says otherwise: code must not be fitted to the
-/// seeds that are always run, and a seed is to be read and typed by people.
+/// The bound on a campaign's first seed, unless the command line gives one. The first seed varies so that code is not
+/// fitted to seeds that are always run, and is bounded so that people can read and type a seed.
 const FROM_MAX: u64 = 1_000_000_000_000;
 /// Seeds of a campaign unless the command line says otherwise.
 const SEEDS_DEFAULT: u64 = 500;
-/// Seeds of a search for a planted bug unless the command line says otherwise: within so many every one is found that
-/// has no script.
+/// The default number of seeds in a search for a planted bug. Every bug that has no script is found within this many
+/// seeds.
 const BUG_SEEDS_DEFAULT: u64 = ENOUGH_SEEDS;
 /// Seeds until the search for a planted bug is given up, in each of a catalogue's trials.
 const CATALOGUE_SEEDS_DEFAULT: u64 = ENOUGH_SEEDS;

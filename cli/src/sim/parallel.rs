@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc;
 use std::thread;
 
-/// Does `work` for the numbers below `count`, `jobs` at a time, and gives each result to `take`, on this thread and in
-/// the order in which they come, until it breaks: then no further number is begun.
+/// Runs `work` for the numbers below `count`, `jobs` at a time. Gives each result to `take`, on this thread and in the
+/// order in which the results arrive. Once `take` returns `Break`, no further number is begun.
 pub(super) fn each<R: Send>(
     jobs: usize,
     count: u64,

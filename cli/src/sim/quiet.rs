@@ -1,8 +1,8 @@
 //! Simulating without the noise of panics.
 //!
-//! An assertion of the protocol that fails in a simulated node ends its run, which becomes a violation with the
-//! assertion's text. By then the process's panic hook has printed it as if a thread had died. Here the hook is silent
-//! while the thread simulates; any other panic is told as ever.
+//! An assertion of the protocol that fails in a simulated node ends the run, which becomes a violation with the
+//! assertion's text. By then the process's panic hook has printed the panic as if a thread had died. Here the hook is
+//! silent while the thread simulates; any other panic is printed as usual.
 
 use std::cell::Cell;
 use std::panic;
@@ -14,7 +14,7 @@ thread_local! {
     static SIMULATING: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Does `work`, which catches its own panics.
+/// Runs `work`, which catches its own panics, with the panic hook silenced on this thread.
 pub(super) fn quietly<T>(work: impl FnOnce() -> T) -> T {
     INSTALLED.call_once(|| {
         let tell = panic::take_hook();

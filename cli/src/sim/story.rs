@@ -1,4 +1,4 @@
-//! `quorate sim --bug NAME` of a bug that chance comes to too seldom: the script that shows it, played.
+//! `quorate sim --bug NAME` for a bug that random runs find too seldom: plays the script that shows the bug.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -11,7 +11,7 @@ use serde::Serialize;
 use crate::error::CliError;
 use crate::output;
 
-/// Where the scripts lie.
+/// The directory of the scripts.
 pub(super) const SCRIPTS: &str = "sim/tests/scripts";
 
 /// The file that a script is written to.

@@ -36,7 +36,8 @@ impl Nesting {
         Self { depth: 1, is_quoted: false, is_escaped: false, stops_at_array }
     }
 
-    /// The number of bytes up to and including the bracket at which to stop. None if it has not come yet.
+    /// Returns the number of bytes up to and including the bracket at which to stop, or `None` if that bracket has not
+    /// come yet.
     fn end_in(&mut self, bytes: &[u8]) -> Option<usize> {
         let mut at = 0;
         while let Some(&byte) = bytes.get(at) {

@@ -27,7 +27,7 @@ struct Sample {
     objects: Vec<(String, u64)>,
     /// The frame fits the whole file, and holds no object.
     is_empty: bool,
-    /// The objects stand in an answer of etcd, which tells their origin even if `jq` took their revisions out.
+    /// Whether the objects stand in an answer of etcd, which shows their origin even if `jq` took their revisions out.
     is_in_etcd_page: bool,
 }
 
@@ -77,7 +77,7 @@ pub(super) fn is_comment(line: &str) -> bool {
 /// array begins.
 fn nested_rows(cursor: &mut Cursor, key: &KeyFields) -> Result<Option<u64>, LineError> {
     let Some(outline) = cursor.outline()? else { return Ok(None) };
-    // An object that cannot be read is named when its turn comes.
+    // An object that cannot be read is reported later, when the records are read.
     let Ok(fields) = Fields::of(&outline.text) else { return Ok(None) };
     let Some(rows) = fields.rows().filter(|_| fields.keys(key).is_err()) else { return Ok(None) };
     let in_text = rows.as_ptr().addr() - outline.text.as_ptr().addr();
@@ -86,7 +86,8 @@ fn nested_rows(cursor: &mut Cursor, key: &KeyFields) -> Result<Option<u64>, Line
 }
 
 impl Sample {
-    /// Ends before an object that cannot be read, which is named when its turn comes.
+    /// Samples the first objects of a file. The sample ends before an object that cannot be read, which is reported
+    /// later, when the records are read.
     fn of(source: &Source, start: u64, frame: Frame) -> Result<Self, SourceError> {
         source.scan(start, |cursor| {
             let is_in_etcd_page = frame == Frame::Pages("kvs") && memmem::find(cursor.ahead()?, ETCD_HEADER).is_some();

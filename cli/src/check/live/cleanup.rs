@@ -63,7 +63,8 @@ impl Cleanup {
         self.keys.retain(|key| key.state != State::Gone);
     }
 
-    /// Deletes, deletes what came late, and looks again. Says what may be left.
+    /// Sweeps three times: deletes the keys, deletes writes that came late, and checks again. Reports keys that may be
+    /// left.
     pub(super) async fn finish(mut self, are_all_up: bool) {
         for _ in 0..3 {
             self.sweep(are_all_up).await;
@@ -81,7 +82,7 @@ impl Key {
             self.state = State::Gone;
             return Ok(());
         }
-        // A read at `all` has repaired, so a majority now has what it found.
+        // A read at `all` has repaired the replicas, so a majority now has what that read found.
         let level = if self.is_linearizable { Level::Linearizable } else { Level::Quorum };
         let read = bucket.get(&self.name).level(level).await?;
         match read.token() {

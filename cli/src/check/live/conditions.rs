@@ -1,6 +1,6 @@
 //! The conditions of a round: what the levels promised during it, as the layouts before and after it show.
 //!
-//! An operator can lose acknowledged writes on purpose, as by clearing the bucket. Such a round is not judged. Faults
+//! An operator can lose acknowledged writes on purpose, as by clearing the bucket. Such a round is not checked. Faults
 //! excuse nothing.
 
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use super::workload::Recorded;
 pub(super) struct Conditions {
     /// The newest that a node told.
     layout: Arc<Layout>,
-    /// Whether every node told one.
+    /// Whether every node reported a layout.
     pub(super) are_all_up: bool,
     /// The time of the observation by the wall clock, which also runs while this machine is suspended.
     at: SystemTime,

@@ -129,7 +129,8 @@ impl<'a> Report<'a> {
 }
 
 impl LevelReport {
-    /// Measures the reads that began after an acknowledged write, and counts them. Others could not have been stale.
+    /// Measures the reads that began after an acknowledged write, and counts them. Other reads could not have been
+    /// stale.
     fn measure(&mut self, history: &History) -> u64 {
         let mut reads = 0;
         staleness::measure(history, |index, read| {

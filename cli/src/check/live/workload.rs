@@ -1,11 +1,12 @@
 //! The workload of one round at one level: a few clients on one new key, and their history.
 //!
 //! The clients begin each turn together, so that operations overlap even at a low rate. In a turn a client reads, then
-//! writes or reads, and reads again. Mostly one of them writes, sometimes all do. Each operation names its coordinator:
-//! a client that chose would avoid the nodes that are cut off, whose answers matter most.
+//! writes or reads, and reads again. Mostly one client writes, sometimes all do. Each operation names its coordinator:
+//! a client that chose its own would avoid the nodes that are cut off, whose answers matter most.
 //!
-//! No write is blind. A put has the context of the read before it, and a linearizable write is a cas. So every bucket
-//! takes them, and the history says what each replaced. Values are unique: `c2.7` is that of client 2 in turn 7.
+//! No write is blind. A put has the context of the preceding read, and a linearizable write is a cas. So every bucket
+//! accepts the writes, and the history says what each write replaced. Values are unique: `c2.7` is the value of client
+//! 2 in turn 7.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -173,7 +174,8 @@ impl<'a> Workload<'a> {
         let outcome = self.outcome(answer.as_ref().map(|changed| changed.receipt()));
         let (outcome, token, found) = match answer.map(|changed| changed.value) {
             Ok(Cas::Applied { token }) => (outcome, Some(self.word(token)), None),
-            // The checker takes what a conflict found for a read, so it counts only where reads are linearizable too.
+            // The checker treats the value that a conflict found as a read, so the value counts only where reads are
+            // linearizable too.
             Ok(Cas::Conflict { current }) => {
                 (Outcome::Fail, None, current.values.filter(|_| self.level.read == Level::Linearizable))
             }

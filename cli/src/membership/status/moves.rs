@@ -29,7 +29,8 @@ pub(super) struct RebalanceFields {
 }
 
 impl RebalanceFields {
-    /// Asks the nodes, but not the `silent` ones, for their sizes. So far `moved` partitions took `in_ms`.
+    /// Asks the nodes, but not the `silent` ones, for their sizes. So far, `moved` partitions have moved in `in_ms`
+    /// milliseconds.
     pub(super) async fn ask(client: &Client, (moved, in_ms): (u64, u64), silent: &[NodeId]) -> Self {
         let Ok((_, layout)) = layout::newest(client).await else { return Self::default() };
         let left = layout::left(&layout) as u64;
@@ -83,7 +84,8 @@ fn lacking(layout: &Layout, reports: &BTreeMap<NodeId, MoveProgress>) -> BTreeMa
     lacking
 }
 
-/// Nodes copy in parallel, so the slowest decides. None until one of them has measured its speed.
+/// Estimates the seconds until all bytes are copied. Nodes copy in parallel, so the slowest node decides. Returns
+/// `None` until a node has measured its speed.
 fn seconds_to_copy(
     layout: &Layout,
     lacking: &BTreeMap<NodeId, u64>,
